@@ -142,9 +142,9 @@ class Lease:
     def token(self) -> int:
         """The fencing token: a number greater than that of every earlier holder.
 
-        Pass it to the resource that the job writes to, which should reject a token smaller than one it has already
-        seen. Reading it raises `LeaseLost` if the lease is not held. A child that was forked while the lease was held
-        can still read it.
+        Pass the token to the resource that the job writes to. The resource should reject a token smaller than one it
+        has already seen. Reading this property raises `LeaseLost` if the lease is not held, except in a child that was
+        forked while the lease was held.
         """
         if not self._is_inherited:
             self.check()
@@ -304,7 +304,10 @@ class Lease:
         self._join()
 
     def _on_fork(self) -> None:
-        """Stop holding the lease in a forked child, which would not learn when the parent releases or loses it."""
+        """Stop holding the lease in a forked child.
+
+        The child would not notice when the parent releases or loses the lease.
+        """
         if not self._lost.is_set():
             self._is_inherited = True
             self._loss_reason = "this process is a fork, and the lease stays with its parent"

@@ -1,6 +1,6 @@
 """The limit on the number of leases.
 
-The other lease limits are in `machine`, but there the name `LEASES` is taken by a table.
+The other lease limits are in `machine`. This one is separate because `machine` uses the name `LEASES` for a table.
 """
 
 from __future__ import annotations

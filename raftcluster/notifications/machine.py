@@ -106,7 +106,7 @@ class NotificationPage(NamedTuple):
 
     items: list[Notification]
     reached: int
-    """The position up to which the page is complete."""
+    """The last position that the page covers. The next page starts after it."""
 
 
 class NotificationsMachine(GatedMachine):

@@ -45,8 +45,8 @@ class Note(NamedTuple):
     converted: int
     """The last version whose rows the caller's class converts with `upgrade=`, or 0.
 
-    An upgrade may set a new field to something other than its default. A node that runs this version or an earlier one
-    therefore must not drop the field, even if it is listed in `spare`.
+    An upgrade may set a new field to something other than its default. A node that runs version `converted` or an
+    earlier one therefore must not drop the field, even if the field is listed in `spare`.
     """
     spare: list[str]
     """The fields that have their default values or that a typed dict omits. Dropping them loses no data."""

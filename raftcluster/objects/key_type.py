@@ -143,7 +143,8 @@ def _members_of(item: Encoding) -> dict[object, enum.Enum]:
 def _with_stored_values(item: Encoding) -> Encoding:
     """Return `item`, with each member's stored value added to its `text` if it encodes an enum other than a flag.
 
-    A class that renumbers the members then differs in the catalog, and is rejected before it can misread a key.
+    A class that renumbers the members then has a different signature in the catalog, and is rejected before it can
+    misread a key.
     """
     if not _has_members(item):
         return item

@@ -128,7 +128,7 @@ class _Limit:
 
 @dataclass(frozen=True, slots=True)
 class _Failure:
-    """A record of an attempt that has ended. The consumer of that attempt can no longer change the item.
+    """A record of an attempt that has ended. That attempt can no longer be postponed, failed or given back.
 
     The field names are stored, so they must not change.
     """
@@ -394,7 +394,7 @@ class Queue(Replicated, Generic[V]):
     @added
     @command
     def give_back(self, id: int, attempt: int) -> bool:
-        """Requeue a taken item immediately because its worker is stopping.
+        """Requeue a taken item immediately because its consumer is stopping.
 
         The attempt does not count toward `max_attempts`.
 
@@ -456,7 +456,7 @@ class Queue(Replicated, Generic[V]):
     def retry(self, id: int) -> bool:
         """Make a dead letter ready again, and grant it `max_attempts` more attempts. No `bound` applies.
 
-        The item keeps its id and its priority. The `attempt` of its deliveries continues from its last value.
+        The item keeps its id and its priority. `Delivery.attempt` keeps counting up, and does not restart at 1.
 
         Returns:
             True if the item is ready now, and False if no dead letter has this id.
@@ -519,8 +519,8 @@ class Queue(Replicated, Generic[V]):
     def count_ready(self) -> int:
         """Return the number of items that can be taken now.
 
-        This includes items whose delay or visibility timeout has expired. Until `take` requeues those, counting them
-        requires a scan.
+        This includes items whose delay or visibility timeout has expired. Such items have to be counted with a scan
+        until `take` requeues them.
         """
         return len(self._ready) + sum(1 for _ in self._overdue())
 
@@ -559,8 +559,8 @@ class Queue(Replicated, Generic[V]):
     def __look(self) -> Outlook:
         """Check whether a waiter should try to take an item.
 
-        Falls back to polling `is_ready` if the node runs release 0.2, or if a subclass overrides that method. An
-        override may depend on the time.
+        Falls back to polling `is_ready` if the node runs release 0.2. It also polls if a subclass overrides `is_ready`,
+        because the override's result may change with time alone.
         """
         if type(self).is_ready is Queue.is_ready:
             with _UnlessNodeLacksRead():
@@ -641,7 +641,7 @@ class Queue(Replicated, Generic[V]):
     # ---- attempts and dead letters
 
     def __state_in_attempt(self, id: int, attempt: int) -> _State | None:
-        """Return the item's state if the consumer of this attempt may still change it, and otherwise None."""
+        """Return the item's state if this attempt may still be postponed, failed or given back, and otherwise None."""
         state = self._states.get(id)
         if state is None or state.attempts != attempt or self.__is_dead(id):
             return None

@@ -58,7 +58,7 @@ class Replicated:
     _has_methods = True
     """Tells the node that each command starts with a method name.
 
-    A request id used with one method then never matches a call of another.
+    A call is then never mistaken for a retry of a call to another method that has the same request id.
     """
     _takes_batches = True
     """Tells the node that a three-item command is a batch.

@@ -57,7 +57,7 @@ HEAD: Final = Struct(">QIQ")
 """Row header: the expiry (0 for never), the class version that wrote the row, and the due time."""
 VALUE_IN_ROW: Final = slice(HEAD.size, None)
 AFTER_LASTING_ROWS: Final = NUMBER.pack(1)
-"""Threshold for a fast expiry test: a stored row compares less than it if and only if the row never expires.
+"""Threshold for a fast expiry test: `row < AFTER_LASTING_ROWS` if and only if the stored row never expires.
 
 The comparison is cheaper than unpacking `HEAD`.
 """
@@ -65,9 +65,10 @@ KEY_BYTES: Final = limits.KEY_BYTES - NUMBER.size
 """Maximum combined size of a prefix and a key, leaving room for the due time in the `expiry` table."""
 
 Page = tuple[list[tuple[bytes, bytes]], bytes | None]
-"""A list of (key, row) pairs, and the `start` of the next page, or its `stop` in a backward scan.
+"""A list of (key, row) pairs, and the position at which the scan continues.
 
-The second item is None on the last page.
+The position is the `start` of the next page, or the `stop` of the next page in a backward scan. It is None on the last
+page.
 """
 
 _NEVER: Final = bytes(NUMBER.size)
@@ -162,11 +163,11 @@ class ObjectRows:
         return [key for key, _ in self.tables.scan(EXPIRY, start, NUMBER.pack(self.time + 1), limit)]
 
     def changes(self, prefix: bytes, after: int, limit: int) -> list[tuple[int, bytes, bytes | None]] | None:
-        """Return up to `limit` changes of a table that follow the number `after`.
+        """Return up to `limit` changes of a table whose sequence numbers are greater than `after`.
 
         Returns:
-            The number, the key and the row of each change; the row is None for a deletion. The whole result is None if
-            some of these changes are no longer kept.
+            The sequence number, the key and the row of each change; the row is None for a deletion. The whole result is
+            None if some of these changes are no longer kept.
         """
         counts = self._counts(prefix)
         if after + 1 < counts.first_change:
@@ -227,9 +228,10 @@ class ObjectRows:
             self.tables.put(EXPIRY, new_due + key, b"")
 
     def _keep_change(self, prefix: bytes, change: bytes, first: int, last: int, size: int) -> tuple[int, int]:
-        """Store a change under the number `last`, and drop the oldest changes that exceed the limits.
+        """Store a change under the sequence number `last`, and drop the oldest changes that exceed the limits.
 
-        `first` is the number of the oldest change, and `size` the total size of all changes. Returns their new values.
+        `first` is the sequence number of the oldest change, and `size` is the total size of all changes. Returns the
+        new values of `first` and `size`.
         """
         self.tables.put(CHANGES, prefix + NUMBER.pack(last), change)
         size += len(change)

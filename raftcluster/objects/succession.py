@@ -47,7 +47,8 @@ def check_lossless(old: Definition, new: Definition) -> None:
 def check_first_start(versions: Mapping[int, Definition], node: str, tables: ReadTables) -> None:
     """Check the latest version of a class against the earlier ones, unless it has already run on this data.
 
-    The check therefore does not affect a cluster that has already migrated, or a host that joins it without any data.
+    The check therefore does not affect a cluster that has already migrated. Nor does it affect a host that joins the
+    cluster without any data.
 
     Args:
         versions: The application's definitions of one object, by version. A migration has two.

@@ -131,7 +131,7 @@ class SwitchGuard:
         return proposal._replace(callback=on_result)
 
     def _last_converted(self, name: str, definition: Definition, callers_tables: Mapping[str, int]) -> int:
-        """Return the last class version whose results of the method `name` contain values that `upgrade=` converts.
+        """Return the last class version in which the method `name` returned values that `upgrade=` converts.
 
         Returns 0 if there is no such version.
         """

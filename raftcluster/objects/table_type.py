@@ -17,7 +17,7 @@ from raftcluster.objects.keys import END, encode_key
 from raftcluster.objects.rows import HEAD, KEY_BYTES, VALUE_IN_ROW, table_prefix
 
 Upgrades = Mapping[int, Callable[[Any], Any]]
-"""Maps a version of the class to the function that converts its values to the next type."""
+"""Maps a class version to the function that converts the values written by that version to the next type."""
 
 
 class _Upgrade(NamedTuple):
@@ -66,7 +66,7 @@ class TableType:
         self.converted = max(upgrades, default=0)
         """The last version of the class whose rows an upgrade converts, or 0."""
         self.decoded = [self._value, *(each.old for each in self._upgrades)]
-        """The encodings with which rows are decoded: that of the value type, and the old type of each upgrade."""
+        """The encodings used to decode rows: one for the value type, and one for the old type of each upgrade."""
         # Types of stored values that need no conversion.
         self._scalars = frozenset[type]() if upgrades else self._value.scalars
         self.scalar = next((each for each in self._scalars if self._value is encoding_of(each, scope)), None)

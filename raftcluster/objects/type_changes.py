@@ -30,7 +30,10 @@ _READERS: Final = {
     "set": ("list", "tuple", "set", "frozenset"),
     "frozenset": ("list", "tuple", "set", "frozenset"),
 }
-"""Maps each collection type to the types that can read it losslessly. A set loses order and duplicates."""
+"""Maps each collection type to the types that can read it losslessly.
+
+A set cannot read a list or tuple, because the order and any duplicates would be lost.
+"""
 
 
 class Fault(NamedTuple):

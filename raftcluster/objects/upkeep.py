@@ -20,9 +20,9 @@ from raftcluster.objects.screening import Screening
 OBJECT_UPKEEP_SECONDS: Final = 0.25
 """Interval at which the leader checks for expired rows, and every node polls the catalogs that are incomplete."""
 SETTLED_SECONDS: Final = 10.0
-"""Interval at which a node rereads complete catalogs. It also does so whenever membership may have changed.
+"""Interval at which a node rereads complete catalogs. It also rereads them whenever membership may have changed.
 
-Also the time for which a follower leaves the announcement of a membership change to the leader.
+This is also how long a follower waits for the leader to announce a membership change before announcing it itself.
 """
 
 log = logging.getLogger("raftcluster.objects")
@@ -126,7 +126,7 @@ class ObjectUpkeep(Background):
         return self._schemas().get(name)
 
     def _update_screening(self, name: str, catalog: Catalog) -> None:
-        """Pass the catalog to the object's `Screening`, which then need not hold a command in order to read it."""
+        """Pass the catalog to the object's `Screening`, so that no command has to be held while the catalog is read."""
         if name in self._screenings:
             self._screenings[name].note(catalog)
 
@@ -144,8 +144,8 @@ class ObjectUpkeep(Background):
     def _announce(self, name: str, *, defers_to_leader: bool = False) -> None:
         """Update the catalog if it does not reflect this node's class or the current members.
 
-        With `defers_to_leader`, a follower does not announce a mere membership change. If all nodes did, each would
-        rewrite every catalog once per member.
+        With `defers_to_leader`, a follower does not announce a mere membership change. If all nodes announced it, one
+        change would rewrite every catalog once per member.
         """
         catalog = self._host.query(name, lambda tables, _: Catalog.read(tables))
         self._update_screening(name, catalog)

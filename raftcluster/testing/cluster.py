@@ -52,7 +52,7 @@ LOOPBACK: Final = "127.0.0.1"
 REALM: Final = "standalone"
 POLL_SECONDS: Final = 0.01
 JOINERS: Final = limits.JOIN_STREAMS - 1
-"""Maximum number of nodes that join concurrently, sharing one certificate generation."""
+"""Maximum number of nodes that join concurrently. They share one certificate generation."""
 SETTINGS: Final[NodeSettings] = {
     "nameservers": "none",
     "outlet": SystemLog(journal=None, syslog=None),
@@ -164,7 +164,8 @@ class Cluster:
     def worker(self, number: int) -> Worker:
         """Return a `Worker` connected to the node with this number.
 
-        The worker reconnects when the node is restarted. Other processes may open their own workers at its `path`.
+        The worker reconnects when the node is restarted. Other processes may connect their own workers to the same
+        socket, which is the worker's `path`.
 
         Raises:
             Rejected: The node is not running.
@@ -517,7 +518,7 @@ class Cluster:
     def _is_majority(self, nodes: Sequence[ControlledNode]) -> bool:
         """Return whether `nodes` include a majority of the voters.
 
-        The voters are taken from the longest log, because a test may remove members.
+        The set of voters is taken from the node with the highest log index, because a test may remove members.
         """
         if not nodes:
             return False

@@ -18,8 +18,8 @@ from raftcluster.transport.certificates import Minted, issue
 def sign_in_process(cluster_id: str, generation: int, requests: Mapping[str, bytes], manifest: bytes) -> Minted:
     """A `Signer` that issues certificates in the current process.
 
-    A real node keeps the root key in a child process, which would account for half the cost of creating a cluster. A
-    test's root key does not need to be kept secret.
+    A real node keeps the root key in a child process. In a test, that process would account for half the cost of
+    creating a cluster, and the root key does not need to be kept secret.
     """
     return issue(cluster_id, generation, requests, manifest)
 

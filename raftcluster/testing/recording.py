@@ -107,8 +107,8 @@ class Recording:
     def calls(self) -> tuple[list[MachineCall], bool]:
         """Return the calls in log order, and whether the list is complete.
 
-        The list stops at the first gap: an entry that was applied only by nodes that the test opened outside its
-        `Cluster`.
+        The list stops at the first entry that was not recorded. Such a gap arises if an entry was applied only by nodes
+        that the test opened outside its `Cluster`.
         """
         entries = self._entries.copy()
         indexes: Iterator[int] = takewhile(entries.__contains__, count(FIRST_ENTRY))
