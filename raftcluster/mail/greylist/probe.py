@@ -1,8 +1,8 @@
 """Probes that stand in for checks while no mail arrives.
 
-The `degraded` alarm is computed from the outcomes of checks, but it also makes a load balancer stop sending checks.
-After a check fails, the node therefore repeats a probe until it succeeds, and the alarms count probes like checks. The
-alarm then lasts as long as the fault, and clears when the fault does.
+The `degraded` alarm is computed from the outcomes of checks. Once it is raised, however, a load balancer stops sending
+checks, so no new outcomes arrive. After a check fails, the node therefore sends probes until they succeed, and the
+alarms count probes like checks. The alarm then lasts as long as the fault, and clears when the fault is gone.
 """
 
 from __future__ import annotations

@@ -64,7 +64,11 @@ class DeskEntries:
         return any(is_within(client, network) for network in self.networks(sender))
 
     def find(self, client: str, name: str | None, sender: bytes) -> tuple[Any, ...] | None:
-        """Return an entry for the sender, provided that the client is in its networks or looks like a mail server."""
+        """Return an entry for the sender, or None.
+
+        An entry applies only if the help desk has allowed this sender's mail from the client's network, or if the
+        client looks like a mail server.
+        """
         entries = self.entries(sender)
         if entries and (self.has_client(sender, client) or not suspicion(name, client)):
             return entries[0]

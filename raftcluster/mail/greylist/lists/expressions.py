@@ -23,7 +23,7 @@ _ANY: Final = "?"
 _SUFFIX_LENGTH: Final = 10
 """Number of trailing characters that the suffix prefilter compares.
 
-More would rule out few additional strings, and compile more slowly.
+A longer suffix would rule out few additional strings, and the prefilter would take longer to compile.
 """
 _UNKNOWN: Final = "\0" * _SUFFIX_LENGTH
 """Padding that stands for the unknown beginning of a string."""

@@ -75,7 +75,8 @@ class SkippedLine(NamedTuple):
 def guess_about(file_name: str, text: str) -> str:
     """Infer from a file's name which part of a mail its patterns apply to. The default is the client.
 
-    Raises `Rejected` if the name has several hints, or if it has none and the file contains mail addresses.
+    Raises `Rejected` if the name suggests more than one part, or if it suggests none and the file contains mail
+    addresses.
     """
     named = [about for about, hints in _HINTS.items() if any(hint in file_name.lower() for hint in hints)]
     if len(named) == 1:

@@ -51,9 +51,9 @@ BRIEF_FILE_ENTRIES: Final = 10_000
 BRIEF_EXPRESSIONS: Final = 100
 """Maximum number of new regular expressions of one kind that a check compiles inline."""
 OUTDATED_SECONDS: Final = 60.0
-"""Age of a missed change beyond which the index is outdated, and must not be used for checks.
+"""An index that lacks a change older than this is outdated, and must not be used for checks.
 
-The age is measured when the node learns of the change.
+The age of the change is measured when the node learns of it.
 """
 OUTDATED_WAIT_SECONDS: Final = 1.0
 """How long checks wait for an outdated index to be replaced. Short enough to leave time for their decision."""
@@ -242,10 +242,11 @@ class ListIndexer(Background):
         return UNTIL_WOKEN
 
     def _update(self, deadline: float, *, is_brief: bool, is_ahead: bool = False) -> None:
-        """Bring the index up to date, and schedule the next check for expired entries.
+        """Bring the index up to date, and schedule the next test for expired entries.
 
-        `is_ahead` is True if no check is waiting for the index. The first check that uses it then reads the cluster
-        time again, because that may jump in between, for example in an application's tests.
+        `is_ahead` is True if the index is built in advance rather than for a check. If any entry has a lifetime, the
+        first check that uses the index then reads the cluster time again. The reason is that cluster time may jump
+        between the build and the check, for example in an application's tests.
         """
         applied = self._applied  # Taken before the read, so that a change during it is not lost.
         _, now = self._read(deadline, "local", is_brief=is_brief)

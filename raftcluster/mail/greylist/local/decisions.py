@@ -51,14 +51,18 @@ from raftcluster.mail.greylist.request import CheckRequest
 log = logging.getLogger("raftcluster.greylist")
 
 KEPT_MAX: Final = 1_000_000
-"""Maximum number of local records, about 500 MB. Further new triplets are deferred and not stored.
+"""Maximum number of local records, which take about 500 MB.
 
-The same limit applies separately to local aliases.
+Further new triplets are not stored, and their mail is deferred unless `training` is on. The same limit applies
+separately to local aliases.
 """
 GROUP: Final = 256
 """Target number of checks in one disk write (a group commit). Also the maximum size of a `CheckList`."""
 WAITING_MAX: Final = 10_000
-"""Queue capacity, in checks. While the queue is full, further mail is deferred immediately."""
+"""Queue capacity, in checks.
+
+While the queue is full, further mail is deferred immediately, or passes if `training` is on.
+"""
 RETRY_SECONDS: Final = 1.0
 """Interval between merge attempts."""
 WANTED_SECONDS: Final = 0.05

@@ -84,8 +84,8 @@ class LocalRecord(NamedTuple):
     began: int
     """The cluster time at which the node started keeping this record.
 
-    It is earlier if the record continues the wait of a related record. While `replicate` is off, each pass resets it to
-    the current time.
+    If the record continues the wait of a related record, this time is moved back to the start of that wait. While
+    `replicate` is off, each pass resets the field to the current time.
     """
     record: Record
 

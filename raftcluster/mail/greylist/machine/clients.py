@@ -47,7 +47,7 @@ class ClientRecord(NamedTuple):
     counted: int
     """The time of the last pass that counted."""
     sequence: int
-    """The client's key in the table `allowed`, or 0 if it is not there.
+    """The client's sequence number in the table `allowed`, or 0 if the client is not in that table.
 
     In a node's local table, this field instead holds the time at which the node started counting the client locally.
     """

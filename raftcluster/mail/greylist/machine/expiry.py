@@ -51,7 +51,8 @@ def add_due(due: Due, key: bytes, expires: int, time: int) -> None:
 def due_minute(expires: int, time: int) -> int:
     """Return the first whole minute after `expires`.
 
-    If that is more than a day ahead, it is rounded up to a whole hour, so that more keys share a row.
+    If `expires` is more than a day after `time`, the result is rounded up to a whole hour, so that more keys share an
+    index row.
     """
     minute = expires // MINUTE_MS + 1
     return minute if expires - time <= DAY_MS else minute + -minute % HOUR_MINUTES

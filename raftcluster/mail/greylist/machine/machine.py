@@ -522,7 +522,7 @@ def read_former_widths(tables: ReadTables, settings: Settings) -> tuple[tuple[in
 
 
 def read_acts(tables: ReadTables, after: int, limit: int) -> list[RecordsAct]:
-    """Return up to `limit` audit entries, in order, starting after number `after`."""
+    """Return, in order, up to `limit` audit entries whose sequence number is greater than `after`."""
     return [RecordsAct(*fields) for fields in trail.read(tables, after, limit)]
 
 

@@ -1,9 +1,10 @@
 """Merging of record copies that come from a node's local table or from a file.
 
 A copy arrives as [key, began, row], where `began` is the cluster time at which its node started keeping it. A copy that
-has expired or was forgotten is dropped before the join. Its first attempt is clamped to no earlier than `began`, though
-the cluster's own record may have an earlier one. As a result, expired or forgotten records do not come back, and no
-wait in progress restarts. Like `record.join`, merging is commutative, associative and idempotent at any given time.
+has expired or was forgotten is dropped before the join. In the remaining copies, the time of the first attempt is
+clamped to no earlier than `began`, though the cluster's own record may have an earlier first attempt. As a result,
+expired or forgotten records do not come back, and no wait in progress restarts. Like `record.join`, merging is
+commutative, associative and idempotent at any given time.
 """
 
 from __future__ import annotations

@@ -43,7 +43,7 @@ The order must stay, because it decides which of several errors is returned.
 ANY_DELAY: Final = FEATURES.feature_of["greylist command configure"]
 """The feature that allows a `delay` below a minute to be set on a greylist that is already in use.
 
-It is needed only the first time, when `lab` is turned on.
+Only the first such change needs the feature, because that change turns `lab` on.
 """
 
 _SCHEMES: Final = re.compile(

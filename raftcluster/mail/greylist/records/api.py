@@ -223,7 +223,7 @@ class Records:
             yield from self._sweep(keys, named_selection, end)
 
     def _sweep(self, keys: list[bytes], named: str, end: float) -> Iterator[dict[str, Value]]:
-        """Delete the records that the tombstones with these `keys` select, and yield the progress."""
+        """Sweep until the records that the tombstones with these `keys` select are forgotten. Yield the progress."""
         waited_at = time.monotonic()
         totals = self._host.query(NAME, lambda tables, _: read_totals(tables))
         mail_at = -math.inf
@@ -334,7 +334,7 @@ class Records:
     aput_clients = twin(put_clients)
 
     def acts(self, *, after: int = 0, limit: int = limits.SCAN_ROWS) -> list[RecordsAct]:
-        """Return up to `limit` audit entries for removals and imports, in order, starting after number `after`."""
+        """Return, in order, up to `limit` audit entries for removals and imports with a `number` above `after`."""
         after = to_count(after, "after")
         limit = to_count(limit, "limit")
         return self._host.query(NAME, lambda tables, _: read_acts(tables, after, limit))
