@@ -289,15 +289,16 @@ def peek(path: Path, database: str, keys: Sequence[bytes]) -> dict[bytes, bytes]
 
 
 def _check_regular(file: Path) -> None:
-    """Raise `StorageFailed` if the data file is not a regular file. LMDB would block on a pipe."""
+    """Raise `StorageFailed` if the data file exists but is not a regular file. LMDB would block on a pipe."""
     if os.path.exists(file) and not os.path.isfile(file):
         raise disk.corrupt(file.parent, f"{DATA} is not a regular file")
 
 
 def _extend_short_file(file: Path, env: lmdb.Environment) -> None:
-    """Pad a file that lacks its last pages with zeros, which LMDB recognizes as corrupt if it reads them.
+    """If the file lacks its last pages, pad it with zeros. LMDB reports a zeroed page as corrupt if it reads one.
 
-    Reading the map past the end of the file would raise SIGBUS. See `is_truncated` for why a healthy file may be short.
+    Without the padding, reading the map past the end of the file would raise SIGBUS. See `is_truncated` for why a
+    healthy file may be short.
     """
     size = _file_bytes(env)
     if file.stat().st_size < size:

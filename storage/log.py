@@ -256,7 +256,7 @@ class LogStore:
         return True
 
     def _attempt(self, waiting: list[tuple[int, Sequence[Record]]]) -> None:
-        """Write `waiting` as one frame and clear it. If the disk is full or has failed, leave it unchanged."""
+        """Write `waiting` as one frame, and clear the list. If the disk is full or has failed, keep the records."""
         try:
             self._write([record for _, records in waiting for record in records])
         except (OSError, RaftclusterError) as error:
@@ -367,9 +367,9 @@ class LogStore:
     def _next_segment_length(self, full_after: float) -> int:
         """Return the length of the next segment, given how many seconds it took to fill the last one.
 
-        A busy log gets long segments. So does a log that is retained for an absent member, which would otherwise have
-        hundreds of them. Within the disk reserve, segments are short, because space is only allocated and freed in
-        whole segments.
+        A busy log gets long segments. So does a log that is retained for an absent member, because it would otherwise
+        need hundreds of segments. Once the free space is down to the disk reserve, segments are short, because space is
+        only allocated and freed in whole segments.
         """
         if not self._segments or not disk.has_space(self._path):
             return limits.FIRST_SEGMENT_BYTES

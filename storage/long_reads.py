@@ -3,15 +3,17 @@
 While a read is open, LMDB cannot reuse replaced pages. Once the older free pages are used up, the file grows with every
 write, and it never shrinks. Before each write, the checkpoint thread therefore aborts a read in any of these cases:
 
-* The file has grown more during the read than it still can. A read thus gets half of the available space, however
-  little that is.
+* The file's growth during the read exceeds the space that is left for it to grow. A read may thus use half of the
+  available space, however little that is.
 * The reader has stalled, and the file has grown considerably since.
-* The file is growing, and the read is about to use up the space as an earlier one did: see `_Shortage`.
+* An earlier read was aborted for lack of space, space is still short, and this read is about to exhaust it in the same
+  way. See `_Shortage`.
 
 If LMDB runs out of space all the same, every read that began before the last commit is aborted too.
 
-The pages are freed immediately, wherever the reader is waiting. The reader receives an error instead of its next chunk,
-so it cannot mistake part of the tables for the whole. Neither elapsed time nor low disk space alone aborts a read.
+Aborting a read frees its pages immediately, wherever the reader is waiting. The reader receives an error instead of its
+next chunk, so it cannot mistake part of the tables for the whole. Neither elapsed time nor low disk space alone aborts
+a read.
 """
 
 from __future__ import annotations

@@ -21,8 +21,8 @@ def restrict(root: Path, folders: Iterable[str] = ()) -> list[Path]:
     """Revoke the permissions that other users must not have, and return the paths that were changed.
 
     `folders` are the folders of the node's extensions, which may be group-readable. Files that do not belong to the
-    node are left alone, as is the permission to reach sockets in the directory. Raises `MissingPrivilege` if a private
-    key remains world-readable.
+    node are left alone. On `root` itself, only other users' write permission is revoked, so that they can still reach
+    sockets there. Raises `MissingPrivilege` if a private key remains world-readable.
     """
     changed = []
     for path, forbidden in _forbidden_bits(root, folders):

@@ -82,8 +82,8 @@ def is_truncated(path: Path) -> bool | None:
 def find_damage(path: Path, database: str | None) -> str:
     """Describe any damage to the file's list of databases or to the pages of `database`. Raises `OSError`.
 
-    Returns an empty string if they are safe to read, or if the file's format is unknown. This reads every page of
-    `database`, so it should be small.
+    Returns an empty string if both are safe to read, or if the file's format is unknown. Use this only for a small
+    `database`, because it reads all of that database's pages.
     """
     with open_file(path) as file:
         try:

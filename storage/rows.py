@@ -31,8 +31,8 @@ class RunIndex:
     table is three quarters full, another one is added. Colliding keys share the newer ordinal, so a reader must go on
     to try older runs. The index is only valid within one process.
 
-    Only one thread may add keys, and any thread may read. A reader may get an ordinal that is too new for it, but never
-    one that is too old.
+    Only one thread may add keys, and any thread may read. A reader may get the ordinal of a run that its transaction
+    does not see yet. It never gets an ordinal below that of the newest visible run with the key.
     """
 
     def __init__(self, keys: int) -> None:

@@ -453,7 +453,7 @@ class LmdbTableStore:
     def _max_runs(self, table: str, handles: Handles, rows: int) -> int:
         """Return the maximum number of runs in each of the two generations of `table`.
 
-        The limit leaves LMDB databases for the other tables.
+        Each run needs an LMDB database, and their number is limited, so the result leaves enough for the other tables.
         """
         others = sum(not name.startswith(table + runs.MARK) for name in handles)
         return min(self._bounds.full_runs(rows), (limits.TABLES // 2 - others) // 2)

@@ -188,8 +188,8 @@ def pem_of(der: bytes) -> bytes:
 def verify_root(root_pem: bytes, *, at: datetime.datetime | None = None, check_dates: bool = True) -> tuple[str, int]:
     """Verify the form, signature and dates of a root, and return its cluster id and generation.
 
-    The root must be valid at `at`, which defaults to now. Raises `Rejected` if a check fails. Only a token or an
-    endorsed manifest proves that this is the root of the intended cluster.
+    Unless `check_dates` is False, the root must be valid at `at`, which defaults to now. Raises `Rejected` if a check
+    fails. Only a token or an endorsed manifest proves that this is the root of the intended cluster.
     """
     root = _parse_certificate(root_pem)
     subject = _root_subject(root)

@@ -44,8 +44,8 @@ PROMPT: Final = "from raftcluster.transport import mint; mint.run()"
 CHILD: Final = f"import os; os.nice(5); {PROMPT}"
 """Python source for the low-priority child process.
 
-It lowers its priority before the slow imports, so that the node stays responsive. With a niceness of 10, it would take
-seconds on a host whose CPUs are all busy.
+The child lowers its priority before the slow imports, so that the node stays responsive. It adds only 5 to its
+niceness, because with 10 it would take seconds on a host whose CPUs are all busy.
 """
 TRIAL: Final = "from raftcluster.transport import mint; print(mint.__name__)"
 
