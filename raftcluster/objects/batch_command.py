@@ -50,7 +50,10 @@ Must be the same on all nodes.
 """
 
 _SUFFIX: Final = ".batch"
-"""Suffix added to the method name. It lets the cluster detect a request id used for both a batch and a single call."""
+"""Suffix added to the method name in a batch command.
+
+It lets the cluster detect that the same request id was used for both a batch and a single call.
+"""
 _NUMBER_BYTES: Final = 9
 _NUMBERS: Final = frozenset({type(None), bool, int, float})
 """Types that pack to at most `_NUMBER_BYTES`, so their size can be counted without packing."""

@@ -79,9 +79,10 @@ class Catalog:
     def usable(self, version: int) -> Signatures | None:
         """Return the signatures that may be used in this version of the class.
 
-        Normally those are the enabled ones. Until all members have announced the version, they are the ones that its
-        announcements so far have in common. If no member has announced the version, the result is None. Only release
-        0.2 nodes send commands that early; see the `screening` module.
+        Normally these are the enabled signatures. Until all members have announced the version, they are the signatures
+        that all announcements of the version so far have in common. If no member has announced the version, the result
+        is None. Only release 0.2 nodes send commands before all members have announced the version; see the `screening`
+        module.
         """
         return self.enabled[version] if version in self.enabled else self._common(version)
 

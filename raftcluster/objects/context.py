@@ -133,8 +133,8 @@ class Frame(ObjectRows):
     def _begin_call(self, method: Function) -> None:
         """Record the start of a call to `method`. Raise `RecursionError` if the stack is nearly full.
 
-        The overflow must be detected here rather than inside a table access, whose stack usage depends on where this
-        node holds the row.
+        The overflow must be detected here rather than inside a table access, because the stack usage of a table access
+        depends on where this node stores the row.
         """
         if self._overflow is not None:
             raise self._overflow

@@ -1,7 +1,7 @@
 """The calls that manage the cluster itself, and the client that makes them over the control socket.
 
 Commands such as `health` and `members` load only this client, so this module must not import the node's side of any
-feature. The administrator's calls that need one are in `core_client`.
+feature. The administrator's calls that need such an import are in `core_client`.
 """
 
 from __future__ import annotations
@@ -191,9 +191,9 @@ class RemoteMembers(ApiPart):
     @CALLS.declared("members.confirm_clock")
     @draws_one_id
     def confirm_clock(self, today: str) -> None:
-        """Confirm that the leader's clock is correct, so that a cluster time that lags by days jumps forward to it.
+        """Confirm that the leader's clock is correct, so that cluster time can catch up with it after lagging by days.
 
-        Call this on the leader. `today` is today's date as YYYY-MM-DD, which that clock must show.
+        Call this on the leader. `today` is today's date as YYYY-MM-DD, and must match the date on the leader's clock.
         """
 
     @CALLS.declared("members.rename_product")

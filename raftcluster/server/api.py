@@ -232,7 +232,7 @@ class _ObjectsSignatures(Protocol):
         """
 
     def watch(self, machine: str, table: str, since: int) -> Iteration[Value]:
-        """Return an iterator over the changes of a watched table after the number `since`.
+        """Return an iterator over the changes of a watched table, starting after the change number `since`.
 
         See `Objects.watch`.
         """

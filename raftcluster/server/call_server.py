@@ -104,7 +104,8 @@ LOOP_TASKS: Final = 65_536
 LOOP_ROWS: Final = 4_096
 """Maximum total number of rows that concurrent queries may request. Further queries run one at a time.
 
-Greylist checks queue up behind these queries on the tick thread, where each row takes a few microseconds.
+The limit exists because greylist checks wait behind queries on the tick thread, where each row takes a few
+microseconds.
 """
 SWEEP_SECONDS: Final = 1.0
 
@@ -388,7 +389,7 @@ class CallServer:
         return connection.user in (0, os.geteuid())
 
     def _recorded_author(self, connection: ClientConnection, named: Value) -> Value:
-        """Return the author to record for a change, given the one that the client named."""
+        """Return the author to record for a change. `named` is the author that the client specified, if any."""
         if not named:
             return self.author(connection)
         return named if self._is_trusted(connection) else f"{named} ({self.author(connection)})"
@@ -574,7 +575,8 @@ class CallServer:
     def _accept(self) -> None:
         """Accept up to `ACCEPTS` pending clients.
 
-        Each one is handled before the next is accepted, so that a flood of clients cannot exhaust the file descriptors.
+        Each client is set up, and refused if there are far too many, before the next is accepted. A flood of clients
+        therefore cannot exhaust the file descriptors.
         """
         for _ in range(ACCEPTS):
             try:

@@ -59,7 +59,10 @@ READ_BYTES: Final = 32 * limits.KIB
 A frame that is longer than this counts toward `ARRIVING_BYTES`.
 """
 ARRIVING_BYTES: Final = 128 * limits.MIB
-"""Limit on the total size of the large frames being read. Once it is reached, further ones wait in their sockets."""
+"""Limit on the total size of the large frames being read.
+
+Once the limit is reached, further large frames wait in their sockets.
+"""
 BEGUN_SECONDS: Final = 1.0
 """Minimum interval between BEGUN messages, which report the node's applied index to a worker that is making changes.
 
@@ -112,8 +115,8 @@ class Traffic:
     def soon(self, step: Callable[[], None]) -> None:
         """Schedule `step` to run once all ready sockets have been read.
 
-        Every read and write lets the tick thread run. If calls were submitted in between, the tick thread would create
-        a log entry for every few calls.
+        Every socket read or write lets the tick thread run. If calls were submitted between the reads, the tick thread
+        would create a log entry for every few calls.
         """
         if not self._steps:
             self.loop.call_soon(self.run_steps)

@@ -34,7 +34,7 @@ class CacheKey(NamedTuple):
     arguments: bytes
     changes: int
     is_trusted: bool
-    """False for a client with restricted rights, which must not receive answers cached for trusted clients."""
+    """False for a client with restricted rights. Such a client must not receive answers cached for trusted clients."""
 
 
 class ConfigCache:

@@ -102,7 +102,7 @@ def _refusal(action: Action, subject: str) -> MissingPrivilege:
 
 
 class RestrictedOwner(NamedTuple):
-    """A stand-in for the node in `config.*` calls. It exposes only `RestrictedConfig`, so nothing can bypass that."""
+    """A stand-in for the node in `config.*` calls. It has only a `RestrictedConfig`, so calls cannot bypass checks."""
 
     config: RestrictedConfig
 

@@ -1,8 +1,8 @@
 """Decodes a client's large frames without holding up other clients.
 
-One byte of msgpack can encode an empty list, which takes 70 bytes and 0.4 us to build, so a 10 MiB frame could cost the
-node 770 MB and 4 s. A large frame is therefore decoded on a separate thread, which lets other threads run between
-containers and stops at `FRAME_CONTAINERS`.
+One byte of msgpack can encode an empty list, which takes 70 bytes and 0.4 us to build, so decoding a 10 MiB frame could
+take 770 MB and 4 s. A large frame is therefore decoded on a separate thread. The decoder lets other threads run between
+containers, and gives up after `FRAME_CONTAINERS` containers unless the call is exempt from that limit.
 """
 
 from __future__ import annotations

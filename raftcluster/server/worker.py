@@ -184,7 +184,8 @@ class CoreWorker(NodeApi, Closing):
     def patience(self, seconds: float | None = None) -> float:
         """Return how long to wait for a node that is down.
 
-        That is the worker's `patience` if it has one, or else the call's timeout `seconds`, or else `CALL_SECONDS`.
+        The result is the worker's `patience` if that is set. Otherwise it is the call's timeout `seconds`, which
+        defaults to `CALL_SECONDS`.
         """
         if self._patience is not None:
             return self._patience

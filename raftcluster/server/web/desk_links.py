@@ -2,11 +2,12 @@
 
 A link's token has the form `desk.ID.SECRET`. The configuration key `help-desk/links/ID` stores the holder's name, the
 expiry and a hash of the token. As a result, the audit trail shows who issued or withdrew the link, and a node of
-release 0.2 replicates it without understanding it. Such a node accepts only tokens that it signed itself; see `tokens`.
+release 0.2 replicates the key without understanding it. Such a node accepts only tokens that it signed itself; see
+`tokens`.
 
 Going back to an earlier state never revives a link. After `config rollback`, the link stays invalid because only the
-first version of a key counts. After a restore or a recovery, it is invalid because its value includes the cluster's id,
-which has then changed.
+first version of a key counts. After a restore or a recovery, the link is invalid because the cluster has a new id,
+which no longer matches the id stored with the link.
 """
 
 from __future__ import annotations
@@ -36,7 +37,8 @@ PREFIX: Final = ACCESS_LINKS
 REVOKED: Final = "web/links-revoked"
 """Path of the file that records an unfinished `withdraw_all`.
 
-It holds a time in milliseconds. While it exists, the node refuses the links that were issued up to that time.
+The file holds a time in milliseconds. While the file exists, the node refuses the links that were issued up to that
+time.
 """
 _TOKEN: Final = re.compile(r"desk\.([0-9a-f]{12})\.[0-9a-f]{40}")
 

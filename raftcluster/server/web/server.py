@@ -107,7 +107,7 @@ def serve(application: Application, listener: sockets.Socket, context: tls.Conte
 class BoundedServer(HTTPServer):
     """A server that closes its oldest connection when it has too many.
 
-    Idle clients must neither use up the node's descriptors nor lock out others.
+    This keeps idle clients from using up the node's file descriptors or locking out other clients.
     """
 
     streams: list[IOStream]

@@ -2,8 +2,8 @@
 
 Tokens are not stored, so they can be issued without a quorum and on a full disk, which is when operators need the page.
 The help desk normally gets a link that all members accept; see `desk_links`. If the link cannot be stored, for lack of
-a quorum or because of a storage error, the help desk gets a signed token instead. That is the only kind that release
-0.2 supports. The scope of such a token encodes the holder's name: `desk-HEX`.
+a quorum or because of a storage error, the help desk gets a signed token instead. Release 0.2 supports only signed
+tokens. The scope of a signed help desk token encodes the holder's name: `desk-HEX`.
 """
 
 from __future__ import annotations

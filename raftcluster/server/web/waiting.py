@@ -35,7 +35,10 @@ def answering_probes(listen: tuple[str, int], waiting: Callable[[], Waiting]) ->
 
 
 def _temporary_context() -> tls.Context:
-    """Return a TLS context with a throwaway certificate. The permanent one needs the node's name and directory."""
+    """Return a TLS context with a throwaway certificate.
+
+    The permanent certificate cannot be created yet, because it needs the node's name and directory.
+    """
     key = certificates.new_key()
     certificate = certificates.self_signed(key, ["localhost"], limits.WEB_CERTIFICATE_DAYS)
     return tls.temporary_web_context(Identity(NO_CLUSTER, NO_CLUSTER, 1, certificate, key))
