@@ -65,7 +65,8 @@ class Submission(NamedTuple):
     def fail(self, error: RaftclusterError) -> None:
         """Fail every command with `error`.
 
-        Each gets its own copy, because the callers may raise it in different threads, which sets its traceback.
+        Each command gets its own copy of the error. Raising an exception sets its traceback, and the callers may raise
+        it in different threads.
         """
         count = len(self.commands)
         self.complete([None] * count, {at: copy(error) for at in range(count)})
@@ -112,7 +113,8 @@ class Requests:
 def _groups(fields: list[Any]) -> list[list[Any]]:
     """Split the fields of requests into groups that have the same machine and the same slot of the timer wheel.
 
-    Requests with an id must keep their order, so only consecutive ones (ignoring those without an id) share a group.
+    Requests with an id must keep their order, so they share a group only if they are consecutive. Requests without an
+    id are grouped separately, and do not interrupt such a run.
     """
     groups: dict[object, list[Any]] = {}
     run_number = 0
@@ -164,7 +166,7 @@ class Calls:
         self.is_unresolved = is_unresolved
         """Whether an earlier attempt with this id has an unknown outcome.
 
-        That attempt may have been applied, so these callers must never be told that their command was not.
+        That attempt may have been applied, so the callers must never be told that their command was not applied.
         """
 
     def answer(self, results: list[Result] | None, error: RaftclusterError | None) -> None:

@@ -36,7 +36,7 @@ FRESH_MS = 5_000.0
 CEILING_MS = float(limits.TIME_MS)
 """Upper bound on cluster time.
 
-It keeps a bogus time from a peer from producing an invalid message, or a timestamp too large to store.
+The bound ensures that a peer's bogus time cannot produce an invalid message or a timestamp too large to store.
 """
 STEER_MS = 100.0
 """Minimum interval between a leader's adjustments to the rate of cluster time."""
@@ -110,7 +110,7 @@ class ClusterTime:
         """Return the last recorded cluster time plus the time elapsed since then.
 
         The adjusted rate applies only for `CORRECTION_MS`, the time allowed for closing the gap to the median wall
-        clock. Otherwise a leader that was partitioned for an hour would be three minutes off when it returns.
+        clock. Otherwise a leader that was partitioned for an hour could be three minutes off when it reconnects.
         """
         assert self._time is not None
         elapsed = self._elapsed()
@@ -209,7 +209,8 @@ class ClusterTime:
     def _confirmed(self, median: float, time: float, term: int) -> float | None:
         """Return the target time for steering, given the current cluster `time`. The target is at most `median`.
 
-        Returns None if the median is so far ahead that a second clock must confirm it, and none does.
+        Returns None if the median is so far ahead that it needs confirmation from a second clock, and no other clock
+        confirms it.
         """
         if not unconfirmed_ms(time, median) or median - time <= self.believed_ms():
             return median

@@ -54,8 +54,8 @@ class Election:
         counts as heard for `sticky_seconds` after each of its appends. `is_sticky` and `has_tie_break` specify whether
         the guards `sticky` and `tie_break` are enabled.
 
-        `sticky_seconds` does not grow with network latency. Otherwise a distant voter would delay the election of a
-        nearby one that saw its leader fail long ago.
+        `sticky_seconds` does not grow with network latency. Otherwise a distant voter would keep refusing its vote to a
+        candidate that is close to the leader and noticed the leader's failure long ago.
         """
         self._engine = engine
         self._send = ports.send

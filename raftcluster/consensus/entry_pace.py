@@ -44,7 +44,10 @@ PIPELINE_SECONDS: Final = 0.004
 A deeper pipeline would cost more in work than it saves in latency.
 """
 PIPELINE_SPREAD: Final = 1.25
-"""Number of round trips over which a pipeline's entries are spread. Above 1, because the disks take time too."""
+"""Number of round trips over which a pipeline's entries are spread.
+
+It is greater than 1 because committing an entry takes a disk write in addition to the round trip.
+"""
 _WEIGHT: Final = 1 / 8
 """Weight of the newest entry in the moving averages."""
 

@@ -1,9 +1,9 @@
 """Detection of reused request ids: an id is valid only for the state machine and method that it was first used for.
 
-The ring keeps only the result of an id, and its rows must stay identical to those that earlier releases write. Each
-node therefore keeps the entries behind those results in memory, and reads an id's first use from them. It has the
-entries that it applied since startup, and those that were in its log at startup, up to a total of `FIRST_USE_BYTES`. An
-id from any other entry is treated as a retry, as in earlier releases.
+The ring keeps only the result for each id, and its rows must stay identical to those that earlier releases write. Each
+node therefore keeps the log entries that produced those results in memory, and looks up an id's first use there. A node
+keeps the entries that it applied since startup, and those that were in its log at startup, up to a total of
+`FIRST_USE_BYTES`. An id from any other entry is treated as a retry, as in earlier releases.
 """
 
 from __future__ import annotations

@@ -30,7 +30,7 @@ PAUSE_SECONDS: Final = 0.005
 RACE_ENTRIES: Final = 8
 """Number of consecutive entries sent to all followers to find the fastest voters (a *race*).
 
-This is enough for a follower that was being skipped to catch up, and then be among the first to acknowledge some.
+This gives a previously skipped follower enough time to catch up and to compete for the later entries of the race.
 """
 CYCLE_ENTRIES: Final = 256
 """Number of entries after which a busy leader measures again which voters are fastest."""
@@ -45,7 +45,10 @@ PATIENCE: Final = 2.0
 The usual latency is the median over the entries of the last race (see `RACE_ENTRIES`).
 """
 SLOW_COMMIT_SECONDS: Final = limits.NOTICE_SECONDS / 4
-"""Commit latency above which every entry goes to all followers immediately, since little could be batched."""
+"""Commit latency above which every entry goes to all followers immediately.
+
+At that latency, withholding entries would combine only a few of them into one append.
+"""
 
 
 class _Sent(NamedTuple):

@@ -144,7 +144,8 @@ class Guard:
         self.is_awaiting_snapshot = False
         """Whether the replica must fetch the leader's snapshot. Meanwhile the node accepts heartbeats but no entries.
 
-        This flag may be set only on a learner, which cannot catch up in the meantime and so does not become a voter.
+        This flag may be set only on a learner. The learner cannot catch up while the flag is set, and so is not
+        promoted to a voter.
         """
         # (ticket, peer, message) for each message that is held until that journal ticket is durable. They are sent in
         # order, over whatever link exists by then. They may safely outlive a link, since each carries its term.
@@ -248,8 +249,8 @@ class Guard:
     def _without_removal(self, peer: str, message: Message) -> Message:
         """Return the append, truncated before any uncommitted entry that removes `peer`.
 
-        A node that holds that entry neither campaigns nor votes for nodes that lack it. But if the leader dies, or its
-        disk loses the entry, the other voters may need that node's vote.
+        A node that holds its own removal entry no longer campaigns, and does not vote for nodes that lack the entry.
+        But if the leader dies, or the leader's disk loses the entry, the other voters may need that node's vote.
         """
         commit = self._engine.commit_index
         for position, (command, index, _) in enumerate(message["entries"]):

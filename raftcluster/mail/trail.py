@@ -38,7 +38,7 @@ def read_newest(tables: ReadTables) -> int:
 
 
 def read(tables: ReadTables, after: int, limit: int) -> list[list[Any]]:
-    """Return up to `limit` entries after number `after`, in order, each as [number, *fields]."""
+    """Return up to `limit` entries with sequence numbers greater than `after`, in order, each as [number, *fields]."""
     return [decode(*row) for row in tables.scan(ACTS, NUMBER.pack(after + 1), limit=limit)]
 
 

@@ -14,9 +14,10 @@ _PAGE_IDS: Final = 256
 
 
 class IdSet:
-    """Set of hexadecimal ids, packed into pages. A change rewrites a page, so change neighboring ids together.
+    """A set of hexadecimal ids, packed into pages.
 
-    Thread-safe, even while another thread iterates.
+    Each change rewrites the pages that it touches, so add or remove neighboring ids in one call. Thread-safe, even
+    while another thread iterates.
     """
 
     def __init__(self, ids: Iterable[str] = ()) -> None:

@@ -24,7 +24,10 @@ from raftcluster.mail.quarantine.store import has_disk_room
 QUARANTINE_INCOMING_MESSAGES: Final = 32
 """Maximum number of messages being read or stored concurrently. By default, Postfix sends up to 20."""
 QUARANTINE_INCOMING_BYTES: Final = 256 * MIB
-"""Maximum total size of the messages being read or stored. Enough for twenty at Postfix's default limit of 10 MB."""
+"""Maximum total size of the messages being read or stored.
+
+This is enough for twenty messages at Postfix's default size limit of 10 MB.
+"""
 QUARANTINE_LOADED_BYTES: Final = 32 * MIB
 """Maximum total size of the messages loaded into memory for storing. A larger message is loaded on its own."""
 
@@ -44,7 +47,8 @@ _NO_BYTE: Final = "\u0100"
 class DataDecoder:
     """Incremental decoder for what a client sends after DATA, regardless of block boundaries (RFC 5321, 4.5.2).
 
-    A bare CR or LF becomes a space: SMTP cannot carry it, so the message could otherwise never be released.
+    A bare CR or LF is replaced with a space. SMTP cannot carry bare line ends, so a message that kept one could never
+    be released.
     """
 
     def __init__(self) -> None:
@@ -127,7 +131,10 @@ class Intake:
 
 
 class IncomingMessage:
-    """Buffer for one message. It is dropped as soon as it exceeds a limit, which frees capacity for other messages."""
+    """The buffer for one incoming message.
+
+    The buffer is dropped as soon as the message exceeds a limit, which frees capacity for other messages.
+    """
 
     def __init__(self, intake: Intake) -> None:
         self.size = 0

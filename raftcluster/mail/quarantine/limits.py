@@ -14,7 +14,7 @@ QUARANTINE_BYTES: Final = 256 * MIB
 QUARANTINE_ENVELOPE_BYTES: Final = 128 * KIB
 """Maximum size of one message's envelope."""
 QUARANTINE_RECIPIENTS: Final = 1_000
-"""Maximum number of recipients per message, as in Postfix. RFC 5321 requires 100."""
+"""Maximum number of recipients per message, as in Postfix. RFC 5321 requires support for at least 100."""
 QUARANTINE_MESSAGE_BYTES: Final = 128 * MIB
 """Maximum size of a message. The whole message is in memory during delivery."""
 QUARANTINE_REASON_BYTES: Final = 1 * KIB
@@ -25,6 +25,6 @@ These record why a message is held or discarded, why the settings were changed, 
 QUARANTINE_CLAIM_SECONDS: Final = 120.0
 """Default duration of a claim for one delivery. If the node crashes, other nodes must wait until the claim expires."""
 QUARANTINE_COPY_SECONDS: Final = 30.0
-"""How long a new message may lack its copies before an alarm is raised."""
+"""How long a new message may remain uncopied between hosts before an alarm is raised."""
 
 assert QUARANTINE_ENVELOPE_BYTES + 8 * KIB < core_limits.OPERATION_BYTES, "A captured envelope is one command."

@@ -94,7 +94,10 @@ SWEEP_ROWS: Final = 1_000  # Rows removed per tick. A message is always removed 
 BATCH_MESSAGES: Final = 250
 """Maximum number of messages that one command or tick discards, evicts, or assigns a new expiry time to."""
 SINGLE_ACTS: Final = 20
-"""Largest bulk discard that gets one audit entry per message. More would crowd other entries out of the trail."""
+"""Maximum number of messages in a bulk discard that still gets one audit entry per message.
+
+A larger discard gets a single entry, so that it does not crowd other entries out of the trail.
+"""
 RETENTION: Final = b"retention"
 """Key of the row in `state` that exists while a changed retention is being applied."""
 
@@ -288,7 +291,10 @@ class QuarantineAct(NamedTuple):
     time: int
     """Cluster time in milliseconds."""
     deliveries: int
-    """Reported deliveries to this recipient so far; for a discarded message, the number of recipients that have it."""
+    """The number of deliveries to this recipient that were reported so far.
+
+    In the entry for a discarded message, this is the number of recipients to which the message was delivered.
+    """
     detail: str
     """The SMTP server's answer, or the reason for the action."""
 
@@ -466,7 +472,7 @@ def read_page(tables: ReadTables, time: int, after: bytes, limit: int, most: int
 
 
 def read_acts(tables: ReadTables, after: int, limit: int) -> list[QuarantineAct]:
-    """Return up to `limit` audit trail entries after the number `after`, in order."""
+    """Return up to `limit` audit trail entries whose sequence numbers are greater than `after`, in order."""
     return [QuarantineAct(*fields) for fields in trail.read(tables, after, limit)]
 
 
@@ -662,7 +668,7 @@ def _claim(tables: Tables, message: HeldMessage, claim: Release) -> list[Value]:
 
 
 def _reopen(tables: Tables, message: HeldMessage, claim: Release, last_token: int) -> None:
-    """Make a delivered recipient claimable again, unless it was claimed after `last_token`."""
+    """Make a delivered recipient claimable again, provided that `last_token` is still the token of its last claim."""
     release = read_release(tables, message, claim.number)
     if release.state == "delivered" and release.token == last_token:
         origin = (claim.author, claim.node, claim.since, "")
@@ -744,8 +750,8 @@ def _message(tables: ReadTables, ident: bytes, state: bytes) -> HeldMessage:
 def _put(tables: Tables, message: HeldMessage, release: Release, act: str, origin: _Origin) -> None:
     """Write the state of a release, and record `act` in the audit trail.
 
-    The audit entry takes its author, node, time and detail from `origin`. They can differ from those in `release`,
-    because another node may have claimed the recipient in the meantime.
+    The audit entry takes its author, node, time and detail from `origin`. These values can differ from those in
+    `release`, because another node may have claimed the recipient in the meantime.
     """
     ident, number = message.content.id, release.number
     tables.put(RELEASES, ident + _RECIPIENT.pack(number), codec.pack(list(release[1:])))

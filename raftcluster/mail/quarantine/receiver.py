@@ -1,13 +1,13 @@
 """The LMTP server (RFC 2033) to which Postfix routes marked mail.
 
-It runs on its own thread, and hands the storing of messages to other threads.
+The server runs on its own thread, and uses a thread pool to store the messages.
 
-It announces DSN, SMTPUTF8 and 8BITMIME, because Postfix would otherwise send notices and bounces to senders, who are
-often forged. For the same reason, only mail that can never be held gets a 5xx reply. aiosmtpd rejects the DSN
-parameters and rewrites addresses, so we implement MAIL and RCPT ourselves. We also implement DATA, for which aiosmtpd
+It announces DSN, SMTPUTF8 and 8BITMIME, because Postfix would otherwise send notices and bounces to sender addresses,
+which are often forged. For the same reason, only mail that can never be held gets a 5xx reply. aiosmtpd rejects the DSN
+parameters and rewrites addresses, so we implement MAIL and RCPT ourselves. We also implement DATA, because aiosmtpd
 would keep an object per line.
 
-It announces PIPELINING because LMTP requires it, and amavis insists on it.
+The server announces PIPELINING because LMTP requires that extension, and amavis insists on it.
 """
 
 from __future__ import annotations
@@ -64,7 +64,8 @@ class LmtpReceiver:
     def __init__(self, address: Address, hold: Hold, probe: Callable[[], None], folder: Path) -> None:
         """Listen on `address`. Large messages are spooled to `folder` until it is their turn to be held.
 
-        `probe` raises an error if `hold` would. It is called after a failure, until mail can be held again.
+        `probe` must raise an error whenever `hold` would fail. After a failure, `probe` is called repeatedly until mail
+        can be held again.
         """
         self._thread = SupervisedPart("raftcluster-lmtp").new_thread(self._run)
         self._job = Job(Supervision.current().jobs, "the quarantine is not accepting mail", probe=self._probe)
@@ -132,7 +133,7 @@ class _Connection(LMTP):
     """One connection from Postfix. aiosmtpd's `envelope` is only used to track the order of commands."""
 
     line_length_limit = 2 * _LINE_BYTES
-    """Limit for commands and for read-ahead. The lines of a message may have any length."""
+    """Maximum size of a command line and of the read-ahead buffer. The lines of a message may have any length."""
 
     def __init__(
         self,
@@ -315,7 +316,10 @@ class _Handler:
 
 
 def _valid(check: Callable[..., object], name: str, given: dict[str, str]) -> str:
-    """Return a DSN parameter, or "" if it is malformed, since that is no reason to bounce a message."""
+    """Return the value of the DSN parameter `name`, or "" if it is missing or malformed.
+
+    A malformed parameter is no reason to bounce a message.
+    """
     with suppress(Rejected):
         check(**{name: (value := given.get(name.upper(), ""))})
         return value
@@ -325,7 +329,7 @@ def _valid(check: Callable[..., object], name: str, given: dict[str, str]) -> st
 def _refusal(code: str, text: str) -> str:
     """Log why a message is permanently rejected, and return the LMTP reply.
 
-    The reply omits the details, because a bounce would quote it.
+    The reply omits the details, because a bounce would quote the reply.
     """
     log.warning("%s", _not_held(code, text))
     return f"{code} {'message too large' if code.startswith('552') else 'invalid address'}"
@@ -334,7 +338,7 @@ def _refusal(code: str, text: str) -> str:
 def _deferral(deferrals: QuietLog, code: str, text: str, cause: str = "") -> str:
     """Log why a message is temporarily rejected, and return a generic reply, after which Postfix will retry.
 
-    Each cause is logged only once a minute.
+    Each cause is logged at most once a minute.
     """
     deferrals.warning(_not_held(code, text), kind=f"{code} {cause}")
     return f"{code} temporary failure, try again later"

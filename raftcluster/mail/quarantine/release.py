@@ -232,7 +232,8 @@ class Releaser:
     def _read_after_delivery(self, ident: bytes, fallback: Release) -> Release:
         """Return the recorded state of a release, or `fallback` if the message is gone or the node does not answer.
 
-        The message was delivered, so an error here would make the caller believe that the release failed.
+        The message has already been delivered, so raising an error would wrongly tell the caller that the release
+        failed.
         """
         try:
             return self._host.query(
@@ -243,7 +244,7 @@ class Releaser:
             return fallback
 
     def close(self) -> None:
-        """Stop retrying the proposals of outcomes."""
+        """Stop retrying the commands that record the outcomes of deliveries."""
         self._closed.set()
 
 
@@ -255,9 +256,10 @@ def with_alone_advice(error: Unavailable, id: str, number: str) -> Unavailable:
 
 
 def _check_unreleased(message: HeldMessage, release: Release, now: int) -> None:
-    """Raise unless the recipient definitely lacks the message, according to this node's tables.
+    """Raise unless this node's tables show that the recipient has definitely not received the message.
 
-    Even an expired claim counts, because the quorum may have been lost between the delivery and its report.
+    Even an expired claim raises `Claimed`, because the quorum may have been lost after the delivery but before its
+    outcome was recorded.
     """
     if release.state == "claimed":
         raise Claimed(

@@ -1,8 +1,8 @@
 """Quarantine capacity: the alarm as a limit approaches, its remedy, and eviction at a host's size limit.
 
 With `when_full=evict`, the state machine evicts automatically at the cluster's limits. Only a host knows how full its
-store is, so at the store's limit the host names the messages to evict. Eviction removes them from all hosts, so a host
-evicts nothing while it knows that another host has a higher limit.
+store is, so at the store's limit the host chooses the messages to evict. Eviction removes those messages from all
+hosts, so a host evicts nothing while it knows that another host has a higher limit.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ QUARANTINE_ALARM_SHARE: Final = 0.9
 EVICTION_BEGINS: Final = 0.95
 """High-water mark: the share of the store's limit at which a host starts evicting.
 
-The space above it is for copies of other hosts' mail.
+The remaining space is left for copies of other hosts' mail.
 """
 EVICTION_ENDS: Final = 0.94
 """Low-water mark at which eviction stops. The gap between both marks lets one audit entry cover many messages."""
@@ -98,7 +98,10 @@ class StoreRoom(Background):
         self._refusal = ""
 
     def refusal(self) -> str:
-        """Return the alarm about refused mail. It clears once the store has room for that mail, or has shrunk."""
+        """Return the alarm about refused mail, or "" if there is none.
+
+        The alarm clears once the store has shrunk, has room for the refused message, or has accepted a new one.
+        """
         if self._store.size < self._refused_at_size:
             self._refusal = ""
         return self._refusal
@@ -171,7 +174,7 @@ class StoreRoom(Background):
     def apply_retention(self) -> None:
         """Append no-op log entries until a changed retention has been applied to all messages.
 
-        Each log entry updates one batch of messages, and an idle cluster would append none.
+        The state machine updates one batch of messages per log entry, so an idle cluster would otherwise stall.
         """
         while self._host.query(NAME, lambda tables, now: tables.get(STATE, RETENTION)) is not None:
             self._host.propose(NAME, ["evict", [], self._host.name])  # A no-op, but it triggers a tick.

@@ -108,7 +108,7 @@ def _describe_value(name: str, value: Value) -> str:
 
 
 def cluster_remedy(settings: QuarantineSettings) -> str:
-    """Return the remedy for reaching the cluster's limits. It starts with a command that frees capacity."""
+    """Return the remedy for reaching the cluster's limits: raise the message limit if possible, or else evict."""
     if settings.messages < MOST_MESSAGES:
         return f"`raftcluster quarantine settings messages={MOST_MESSAGES}` makes room and removes nothing"
     return f"{EVICT_REMEDY}; or else discard messages, or shorten the retention"

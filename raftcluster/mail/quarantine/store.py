@@ -27,7 +27,10 @@ SIZE_REMEDY: Final = f"{EVICT_REMEDY}; or else discard messages, or raise --quar
 
 _ID: Final = re.compile(r"[0-9a-f]{32}")
 _PROBE: Final = ".probe.new"
-"""Name of the probe file. It looks like an unfinished file, so that the next start deletes it after a crash."""
+"""Name of the temporary file that `MessageStore.probe` writes.
+
+The name looks like that of an unfinished file, so a probe file left by a crash is deleted at the next start.
+"""
 _NAMES_PER_STEP: Final = 5_000
 """Number of directory entries read in one step."""
 
@@ -80,7 +83,10 @@ class MessageStore:
         return self.has_noted(ident) and exists(self.folder / ident)
 
     def has_noted(self, ident: str) -> bool:
-        """Return whether the in-memory index has a message. A file that was deleted by hand may still count."""
+        """Return whether the in-memory index lists a message.
+
+        The result may still be True for a file that was deleted by hand.
+        """
         self._finish_listing()
         with self._files_lock:
             return self._files.get(ident) is not None

@@ -1,12 +1,13 @@
 """Marks for messages that this host has stored, but has not acknowledged to the mail server with a 250.
 
 The mail server still has such a message and will resend it. If the cluster is restored or recovered in the meantime,
-its file must therefore not be treated as held mail that has lost its record.
+the message's file must therefore not be treated as held mail that has lost its record.
 
 A mark may be missing, but it must never be wrong. It is therefore created without an fsync, but removed durably before
 the reply. A mark is a file that contains the modification time of the message's file, and it is valid only while that
-time matches. Versions before 0.5 do not know about marks, but they rewrite the message before they acknowledge it. The
-marks have their own folder, so that restoring a saved copy of the store does not bring back removed marks.
+time matches. Versions before 0.5 do not know about marks, but they rewrite a message before acknowledging it, which
+invalidates its mark. The marks have their own folder, so that restoring a saved copy of the store does not bring back
+removed marks.
 """
 
 from __future__ import annotations

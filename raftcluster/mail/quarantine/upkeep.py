@@ -34,7 +34,10 @@ class Plan(NamedTuple):
 
 
 def check_ids(ids: Sequence[str], advice: str = "") -> None:
-    """Reject malformed ids up front. The node receives the ids in batches, and would notice a bad one too late."""
+    """Raise `Rejected` if any of `ids` is malformed.
+
+    The node receives the ids in batches, so it would notice a bad id only after acting on the earlier batches.
+    """
     for each in ids:
         if not _ID.fullmatch(each):
             raise Rejected(

@@ -1,8 +1,8 @@
 """Determines why a message is held, from the fields that the site's filters have added to its header.
 
-A sender can write the same fields, and they cannot be distinguished from a filter's. Every field therefore counts,
-regardless of its position, and one that says "clean" never overrides one that says "infected". Forgers can only make
-their own mail look worse.
+A sender can forge the same fields, and forged fields cannot be distinguished from a filter's. Every field therefore
+counts, regardless of its position, and a field that says "clean" never overrides one that says "infected". Forgers can
+only make their own mail look worse.
 """
 
 from __future__ import annotations

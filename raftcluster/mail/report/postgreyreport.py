@@ -1,8 +1,8 @@
 """Generates input for postgrey's `postgreyreport` program.
 
 That program does not read postgrey's log. It reads the deferrals in Postfix's log, and lists those that have not passed
-according to postgrey's database. Without postgrey running, that database records no passes, so this module filters out
-the mail that has passed.
+according to postgrey's database. That database records no passes while postgrey is not running, so this module itself
+filters out the mail that has passed.
 """
 
 from __future__ import annotations

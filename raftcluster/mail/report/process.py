@@ -1,8 +1,8 @@
 """Builds the mail report in a low-priority child process.
 
-A week of mail takes seconds or minutes of CPU time, which a thread would take away from the checks. The node therefore
-only forwards the log pages that the child requests, without parsing them. The child exits when the node's end of the
-pipes is closed.
+A report on a week of mail takes seconds or minutes of CPU time. In a thread of the node, that work would slow down the
+mail checks. The node therefore only forwards the log pages that the child requests, without parsing them. The child
+exits when the node's end of the pipes is closed.
 """
 
 from __future__ import annotations

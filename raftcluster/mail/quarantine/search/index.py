@@ -1,12 +1,12 @@
 """The search index of one host. It is derived from the records and the files, and can be deleted at any time.
 
-The index only tells a search which messages it can skip. It is *complete* when it has as many entries as the cluster
-has records, and their sizes have the same sum. A search checks this first. While the index is incomplete, the search
-scans all ids, and reads each message that the index cannot rule out.
+The index only tells a search which messages to skip. The index is *complete* when it has as many entries as the cluster
+has records, and their sizes have the same sum. A search first checks for completeness. While the index is incomplete,
+the search scans all ids, and reads each message that the index cannot rule out.
 
 To *follow* the cluster, the index checks the places where changes are likely: the newest ids, the oldest ids, and the
-audit trail. If it is still incomplete, it is compared with all ids, newest first, until it is complete. A *survey* is
-such a comparison that continues to the end, and thereby checks every entry for damage.
+audit trail. If the index is still incomplete, it is compared with all ids, newest first, until it is complete. A
+*survey* is such a comparison that continues to the end, and thereby checks every entry for damage.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ log = logging.getLogger("raftcluster.quarantine")
 _NEWEST_ROWS: Final = 200
 """Number of newest ids that are compared each time the index catches up with the cluster.
 
-It also limits the audit entries that are read each time, and the size of a batch of unread headers to retry.
+This is also the maximum number of audit entries read each time, and the batch size for retrying unread headers.
 """
 _STEP_ENTRIES: Final = 50_000
 """Number of entries scanned in one step of a search."""
@@ -66,7 +66,10 @@ _STEP_IDS: Final = 200
 _WAIT_SECONDS: Final = 0.2
 """How long a search waits for the index's thread before it falls back to scanning all ids."""
 _THROTTLE_SECONDS: Final = 0.002
-"""Pause between the index's batches of table reads. These run on the tick thread, where mail checks take priority."""
+"""Pause between the index's batches of table reads.
+
+The reads run on the tick thread, where mail checks take priority.
+"""
 
 
 class _Changes(NamedTuple):
@@ -229,7 +232,10 @@ class SearchIndex(Background):
         return bool(arrived)
 
     def _has_room(self) -> bool:
-        """Return whether the index may grow. As with the messages, a disk reserve is left for the Raft log."""
+        """Return whether the index may grow.
+
+        Like the message store, the index leaves `store.QUARANTINE_RESERVE_BYTES` of disk space free for the Raft log.
+        """
         is_disk_full = shutil.disk_usage(self._folder).free < store.QUARANTINE_RESERVE_BYTES
         if is_disk_full and not self._is_disk_full:
             log.warning("the search index of held mail cannot grow, so searches will be slow: free disk space")

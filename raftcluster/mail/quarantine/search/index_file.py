@@ -18,7 +18,7 @@ _NAME: Final = "index.sqlite"
 _VERSION: Final = 2
 """Schema version of the index.
 
-Increment it when the table changes, or the way its text is derived. Each host then rebuilds its index.
+Increment it whenever the table layout or the derivation of the indexed text changes. Each host then rebuilds its index.
 """
 _SCHEMA: Final = f"""
     BEGIN;

@@ -133,8 +133,8 @@ def has_whole_header(beginning: bytes, content: Content) -> bool:
 def read_heading(beginning: bytes | None, content: Content) -> Heading:
     """Return the From header and the subject of a message.
 
-    Even without the message, the subject is known if a node received the mail itself, because the node stores the
-    subject as the reason.
+    `beginning` is None if this host cannot read the message. For mail that arrived through `serve --quarantine`, the
+    subject is known even then, because the record stores it as the `reason`.
     """
     if beginning is None:
         return Heading("", content.reason if is_kept_by_node(content) else "")

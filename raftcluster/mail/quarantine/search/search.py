@@ -1,7 +1,7 @@
 """The search for held messages, newest first.
 
-Every result is freshly read from its record and its header. A call works for a limited time, and then returns a cursor
-for the next call. If the host has an `index`, it tells the search which messages to skip.
+Every result is freshly read from its record and its header. A call searches for a limited time, and then returns a
+cursor for the next call. If the host has an `index`, the search uses it to skip messages that cannot match.
 """
 
 from __future__ import annotations
@@ -151,7 +151,7 @@ class Search:
         self._size += len(codec.pack(list(found)))
 
     def _could_match(self, message: HeldMessage) -> bool:
-        """Return whether a message that did not match without its header might have matched with it."""
+        """Return whether a message with an unreadable header might match the search if the header were available."""
         content = message.content
         subject = self._terms.subject if is_kept_by_node(content) else ""
         known = self._terms._replace(sender="", address="", subject=subject)

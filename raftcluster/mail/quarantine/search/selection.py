@@ -1,8 +1,8 @@
 """Selection of the messages and recipients for a bulk discard or release.
 
-A search is lenient, because a person reviews its results. Nobody reviews each message of a selection, so only whole
-addresses and whole domains in the envelope count. The From header and ORCPT do not, since the client can set them
-freely.
+A search is lenient, because a person reviews its results. Nobody reviews each message of a selection, so a selection
+matches only whole addresses and whole domains in the envelope. It ignores the From header and ORCPT, since the client
+can set them freely.
 """
 
 from __future__ import annotations
