@@ -183,8 +183,8 @@ class Links(Protocol):
     def use(self, identity: Identity, roots: Sequence[bytes]) -> None:
         """Replace the identity and the trusted roots (PEM).
 
-        Links stay open unless the root of the peer's generation is gone. Raises `Rejected`, and changes nothing, if the
-        identity and the roots do not match.
+        This closes a link only if `roots` lacks the root of the peer's generation. Raises `Rejected`, and changes
+        nothing, if the identity and the roots do not match.
         """
 
     def describe(self, about: Mapping[str, Value]) -> None:
@@ -209,7 +209,7 @@ class Links(Protocol):
         """Ping the linked peers. Return those that have not answered yet, each with its `Link.silence` in seconds.
 
         `since` is a past `time.monotonic` value. Any ping sent since then counts, so repeating the call does not send
-        another.
+        another ping.
         """
 
     def send(self, peer: str, message: dict[str, Value]) -> bool:

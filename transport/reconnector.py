@@ -4,9 +4,9 @@ Either side may dial, since one of them may be behind NAT. The node with the sma
 neither dials while a link opened by the other is up.
 
 A link may be replaced while it is up. The peer gets the new connection first and then closes the old one, possibly
-before this node has handed over the new one. Therefore only the newest connection counts. Losing an older connection
-does not trigger another dial, and neither does a peer's request for a newer certificate if the connection being set up
-already has that certificate.
+before this node has passed the new one to `on_link`. Therefore only the newest connection counts. Losing an older
+connection does not trigger another dial. A peer's request for a new link is also ignored if the connection being set up
+already has the peer's newer certificate.
 """
 
 from __future__ import annotations

@@ -131,7 +131,7 @@ def dial(address: Address, deadline: float, on_socket: Callable[[Socket], None],
     time. `on_socket` receives each socket before it connects, so that another thread can `abort` it.
 
     `origin` is the host that this node listens on or advertises. It is used as the source address, since firewalls know
-    the node by that address. If that fails, the kernel chooses the source address.
+    the node by that address. If connecting from that address fails, the kernel chooses the source address.
     """
     return _connect(address, socket.SOCK_STREAM, deadline, on_socket, _MEMBER_OPTIONS, origin)
 

@@ -81,8 +81,8 @@ class Credentials:
     """An identity and the trusted roots, as a pair of TLS contexts. Immutable, so any thread may use it.
 
     Creating a context takes a millisecond, and a new generation replaces the roots three times on every node, often
-    with no connection in between. Contexts are therefore created lazily, except for a new identity, which must be known
-    to work.
+    with no connection in between. Contexts are therefore created lazily. The exception is the client context of a new
+    identity, which is created immediately to verify that the identity works.
     """
 
     def __init__(self, identity: Identity, roots: Sequence[bytes], before: Credentials | None = None) -> None:
@@ -135,8 +135,8 @@ class Credentials:
     def verify(self, channel: Channel) -> PeerCertificate | None:
         """Verify and return the peer's certificate after the handshake, or return None if the peer sent none.
 
-        TLS has already accepted a chain to any trusted root. This also checks that the root belongs to the generation
-        named in the certificate, and that it is a node certificate. Raises `Refused` otherwise.
+        TLS has already accepted a chain to any trusted root. This method also checks that the root belongs to the
+        generation named in the certificate, and that the certificate is a node certificate. Raises `Refused` otherwise.
         """
         der = channel.peer_certificate()
         return None if der is None else self.verify_certificate(der)
@@ -251,7 +251,7 @@ class Channel:
         self.is_drained = False
         """True if `read_into` has nothing to return until the next `feed`.
 
-        Detecting this through an exception would cost as much as a read.
+        The flag saves a futile read, whose `SSLWantReadError` would cost as much as a successful read.
         """
 
     def handshake(self) -> bool:

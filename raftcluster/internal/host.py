@@ -76,8 +76,9 @@ class PinnedCommand(NamedTuple):
 class Outage(NamedTuple):
     """A period during which a node cannot get commands committed.
 
-    The node hears from no leader that can commit, is far behind that leader, or refuses changes because its cluster was
-    recovered elsewhere. It may replace this object during the outage, for example when a majority is lost or regained.
+    The node hears from no leader that can commit, is far behind its leader, or refuses changes because its cluster was
+    recovered elsewhere. The node may replace this object during the outage, for example when a majority is lost or
+    regained.
     """
 
     since: float

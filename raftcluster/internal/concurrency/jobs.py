@@ -1,7 +1,7 @@
 """Health monitoring of a node's jobs by their outcomes: a job that keeps failing or hangs raises an alarm.
 
-A job is something that the node is run for, such as deciding checks or writing a log. It only reports how its attempts
-end and when its steps make progress, so the alarm does not depend on knowing the cause. An idle job raises no alarm.
+A job is one of the node's duties, such as deciding checks or writing a log. It only reports how its attempts end and
+when its steps make progress, so the alarm does not depend on knowing the cause. An idle job raises no alarm.
 
 Only a success clears a failure alarm, and that alarm may keep all traffic away from the node. A job that can fail must
 therefore either retry on its own or have a *probe*: a trial run without a client, which the alarm monitor repeats after

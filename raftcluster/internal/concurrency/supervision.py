@@ -161,8 +161,8 @@ def allowing_sigpipe() -> Iterator[None]:
     """Unblock SIGPIPE around code that may start a process, such as an application's function.
 
     A child inherits the signal mask of the thread that starts it. With SIGPIPE blocked, the writer in the child's
-    pipeline would outlive the reader. If SIGPIPE is fatal in the application, it stays blocked, because it would kill
-    the node too.
+    pipeline would outlive the reader. If SIGPIPE is fatal in the application, the signal stays blocked, because it
+    would kill the node too.
     """
     is_fatal = signal.getsignal(signal.SIGPIPE) == signal.SIG_DFL
     if is_fatal or signal.SIGPIPE not in signal.pthread_sigmask(signal.SIG_BLOCK, []):

@@ -1,10 +1,10 @@
 """Runs a function on another thread, and returns its result or error as a `concurrent.futures.Future`.
 
-`run_on_thread` is for a single call that may hang, and `ThreadPool` for many calls on a limited number of threads.
+`run_on_thread` is for a single call that may hang, and `ThreadPool` is for many calls on a limited number of threads.
 
 Python's own thread pool is unsuitable. At exit, it waits for a call that hangs. Also, an application may run its node
-on another thread and let the main thread return, after which that pool accepts no work and cannot even be imported. An
-event loop's default executor is such a pool.
+on another thread and let the main thread return. After that, Python's pool accepts no work and cannot even be imported.
+An event loop's default executor is such a pool.
 """
 
 from __future__ import annotations

@@ -83,8 +83,8 @@ def note_fault(fault: StorageRefusal | MemoryError) -> None:
 def refuse_waiting(stored_remedy: str = "use submit") -> None:
     """Raise `Rejected` if state machine code is running on this thread. Call this before waiting for any node.
 
-    A command's rejection is stored, so `stored_remedy` must match what released nodes give for the same call. The
-    command's caller receives `waiting_refused` instead.
+    A command's rejection is stored in replicated state, so `stored_remedy` must match the remedy that released versions
+    store for the same call. The command's caller receives the error from `waiting_refused` instead.
     """
     confinement = _thread.confinement
     if confinement is None:

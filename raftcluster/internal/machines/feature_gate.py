@@ -93,7 +93,10 @@ class FeatureGate:
         self._feature_of = features.feature_of
 
     def is_enabled(self, feature: str) -> bool:
-        """Return True if the cluster has enabled the feature. This reads a row, so check once for many commands."""
+        """Return True if the cluster has enabled the feature.
+
+        Each call reads a row, so call this once for a batch of commands rather than once per command.
+        """
         return self._cluster is None or feature in enabled_features(self._cluster)
 
     def is_hidden(self, category: str, name: Value) -> bool:

@@ -134,7 +134,7 @@ class Step:
     stand_in: Alternative | None = None
     """The alternative in which another host takes the place of `host`, if `host` is lost.
 
-    It avoids repeating the same advice for each host.
+    With a stand-in, the steps in the `if_gone` chain that would repeat the same advice for each host are skipped.
     """
 
     def all_alternatives(self) -> list[Alternative]:

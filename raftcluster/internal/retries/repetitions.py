@@ -1,8 +1,9 @@
 """Detects retries of calls that the cluster has already applied.
 
 A precondition check before a proposal may see the effect of the call's first attempt, such as a file that is already
-removed. It must not reject the retry, because `once` promises the first result. The node has that result as soon as it
-has the effect, so no quorum is needed. The lookup proposes nothing, so a rejected call leaves its request id unused.
+removed. The check must not reject the retry, because `once` promises the first result. A node stores that result when
+it applies the first attempt, so looking it up needs no quorum. The lookup proposes nothing, so a rejected call leaves
+its request id unused.
 """
 
 from __future__ import annotations

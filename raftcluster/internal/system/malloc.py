@@ -1,8 +1,8 @@
 """Memory tuning for a node's process: return freed memory to the system, and collect garbage less often.
 
 glibc keeps the memory that each thread's arena has once held. Snapshots briefly need a lot of memory on several
-threads, so a node would keep growing for hours, until every arena had handled one. If the C library is not glibc,
-`trim` and `lean` do nothing.
+threads, so a node would keep growing for hours, until every arena had handled a snapshot. If the C library is not
+glibc, `trim` and `lean` do nothing.
 """
 
 from __future__ import annotations
@@ -44,8 +44,9 @@ def trim() -> None:
 class Trimmer(Background):
     """Returns free pages to the system every `TRIM_SECONDS`, in a process that only runs a node.
 
-    A snapshot leaves large gaps in the arenas. glibc then places even large blocks there instead of mapping them, and
-    keeps their pages when they are freed. On its own, it only returns the free space at the end of an arena.
+    A snapshot leaves large gaps in the arenas. glibc then places even large blocks in those gaps instead of mapping
+    them, and keeps the pages when the blocks are freed. On its own, glibc only returns the free space at the end of an
+    arena.
     """
 
     def __init__(self) -> None:

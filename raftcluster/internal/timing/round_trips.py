@@ -26,7 +26,7 @@ FAILURE: Final = 8.0
 NEW_STREAM: Final = 10.0
 """Number of round trips allowed for a query on a new stream.
 
-TCP, TLS, the hellos and the query take four. The others allow for packet loss.
+TCP, TLS, the hellos and the query take four round trips. The rest is a margin for packet loss.
 """
 
 LONGEST_SECONDS: Final = 0.5

@@ -21,7 +21,7 @@ from raftcluster.errors import OutcomeUnknown, Unavailable
 CALLS_AT_ONCE: Final = 24
 """Maximum number of concurrent calls of each kind per event loop.
 
-A node of release 0.4 accepts only 64 calls from one worker.
+The limit is low because a node that runs release 0.4 accepts only 64 calls at a time from one worker.
 """
 
 

@@ -1,8 +1,8 @@
 """Runs a blocking call on behalf of an asyncio task, on one of the library's threads.
 
 This does not use the event loop's executor, because the application may have filled it with its own work. Nor does it
-use `internal.concurrency.threads`: these calls belong to the application, so they run in its context, and it waits for
-them at exit.
+use `internal.concurrency.threads`: these calls belong to the application, so they run with the calling task's context
+variables, and the process waits for them at exit.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
 """Cursors over the numbered items of a state machine, such as configuration changes and notifications.
 
-A cursor holds a number, not a queue: it reads the following items page by page, and is woken when there are more. It
-therefore neither loses nor repeats items, however slow its reader is. A reader that falls behind the retained items
-gets `FellBehind`.
+A cursor holds a sequence number, not a queue: it reads the following items page by page, and is woken when there are
+more. It therefore neither loses nor repeats items, however slow its reader is. A reader that falls behind the retained
+items gets `FellBehind`.
 
-Each step is written once, as a coroutine. A task awaits it. A thread runs it with blocking functions, so that it never
-suspends.
+Each step is written once, as a coroutine. An asyncio task awaits the coroutine. A thread runs the same coroutine with
+blocking functions, so that it never suspends.
 """
 
 from __future__ import annotations

@@ -52,7 +52,7 @@ class Doorbell:
     """Coalesces wakeups: wakes the reader of a queue once for all items that accumulate until it reads.
 
     A writer appends its item and calls `ring`. The reader calls `answer`, and then takes the items. A ring only counts
-    once `wake` has returned, so the next writer repeats one that was interrupted.
+    once `wake` has returned, so if a ring is interrupted, the next writer wakes the reader again.
     """
 
     __slots__ = ("_round", "_rung_in", "_wake")

@@ -21,7 +21,7 @@ log = logging.getLogger("raftcluster.node")
 
 RETRY_SECONDS: Final = 0.2
 FAILURE_SECONDS: Final = 1.0
-"""Interval at which the leader is polled even without a signal, because a node that fails sends none."""
+"""Seconds between polls of the leader's name. Polling is needed because a node sends no signal when it fails."""
 
 
 class Leaders(Followers):

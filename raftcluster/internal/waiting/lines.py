@@ -1,8 +1,9 @@
 """Wait queues (*lines*) of threads and tasks that compete for a resource, such as a lease or a queue item.
 
-Only the head of a line checks the tables, and only when the state machine has changed or a known time has come. If
-something is available, it makes an attempt, and invites as many other waiters as can succeed too. A change therefore
-costs one read no matter how many are waiting, and an idle line costs nothing.
+Only the head of a line checks the tables, and only when the state machine has changed or the resource is due to become
+available. If something is available, the head makes an attempt, and invites as many other waiters as can succeed too,
+up to `INVITED` in total. A change therefore costs one read no matter how many are waiting, and an idle line costs
+nothing.
 
 Each event loop has its own lines, and all threads share another set, so a blocked loop holds up no one else.
 """
