@@ -234,8 +234,8 @@ def _results(name: str, change: dict[str, Any], how: dict[str, Any]) -> dict[str
 def _report(result: dict[str, Any] | list[dict[str, Any]], verb: str = "stored") -> None:
     """Print the results of one or more changes.
 
-    Exits with an error if a running host failed to apply a change or did not answer in time. Except for a removal, it
-    also does so if no host has a folder for shared tables.
+    Exits with an error if a running host failed to apply a change or did not answer in time. For any change other than
+    a removal, it is also an error if no host has a folder for shared tables.
     """
     changes = result if isinstance(result, list) else [result]
 

@@ -55,7 +55,10 @@ def invite(name: str, ttl: float, addresses: tuple[str, ...], observer: bool, re
 
 
 def _show_invitation(invited: IssuedInvitationDict) -> None:
-    """Print the instructions and then the token, which scripts may take from the last line of the merged output."""
+    """Print the instructions for joining, and then the token.
+
+    The token must come last, because a script that merges stdout and stderr may take it from the last line.
+    """
     with suppress(RaftclusterError):  # The token is valid either way.
         _warn_of_missing_voters()
     command = shlex.join(["raftcluster", "join", output.address(invited), "--node", invited["name"]])

@@ -156,7 +156,8 @@ def _outcome_line(outcome: Mapping[str, Any]) -> str:
 def _select(terms: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Return the messages that match `terms`.
 
-    If a search by address finds nothing, print a hint that only the envelope is searched here, unlike in `list`.
+    If a search by address finds nothing, print a hint that bulk commands search only the envelope, whereas `list` also
+    searches the From header and aliases.
     """
     if not terms:
         return []

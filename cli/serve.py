@@ -309,8 +309,8 @@ def _cluster_name(given: str | None, marks: str | None) -> str | None:
     """Return the value of --name, stripping any trailing comment from its environment variable.
 
     Earlier releases treated the comment as part of the name, so the comment is kept if this host knows a cluster with
-    such a name. Otherwise the name would change: the members would not admit new hosts, and hosts that lost their data
-    would found a second cluster.
+    such a name. Stripping it would change that cluster's name: the members would not admit new hosts, and hosts that
+    lost their data would create a second cluster.
     """
     from raftcluster.lifecycle.forming.known_clusters import known_clusters  # The other commands do not need it.
 

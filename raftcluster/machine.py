@@ -108,8 +108,8 @@ ApplyMany = Callable[[list[Value], int, Tables, int], list[bytes]]
 """Type of `apply_many(commands, start, tables, time)`, an optional fast path of built-in state machines.
 
 It applies the commands from position `start` on, and returns their packed results, exactly as `apply` would one by one.
-It may stop before a command that it leaves to `apply`, in which case it has changed nothing for that command. Any
-exception in it stops the node, because its writes cannot be undone.
+It may stop early and leave the next command to `apply`, but must then have made no changes for that command. Any
+exception from `apply_many` stops the node, because the writes made so far cannot be undone.
 """
 
 

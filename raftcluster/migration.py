@@ -1,8 +1,9 @@
 """Migrations, which add, upgrade or remove one of an application's state machines while the cluster is running.
 
 A migration is a feature (see `membership.state.features`), so it takes effect on all nodes after the same log entry:
-the one in which the last member reports it. The feature's name records what became of the state machine, so that later
-versions of the application, which no longer contain the migration, can still tell:
+the one in which the last member reports that it supports the feature. The feature's name records what became of the
+state machine. Later versions of the application no longer contain the migration, but can still read the outcome from
+that name:
 
     raftcluster.machine.limits.2          `limits` has schema 2.
     raftcluster.machine.limits.removed    `limits` is removed, and its name is not used again.
