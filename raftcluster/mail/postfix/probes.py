@@ -45,7 +45,8 @@ def is_on_this_host(endpoint: Endpoint) -> bool:
 def greet(endpoint: Endpoint, *, tries_recipient: bool) -> tuple[int, str]:
     """Return the code and the text of an SMTP server's greeting. Raises `OSError`.
 
-    With `tries_recipient`, return its reply to a RCPT for another site instead, or the first refusal before that.
+    With `tries_recipient`, return the server's reply to a RCPT for another site instead. If the server refuses the
+    client before the RCPT, return that refusal.
     """
     with closing(smtplib.SMTP(local_hostname=HELO, timeout=GREETING_TIMEOUT)) as smtp:
         code, text = smtp.connect(*endpoint)

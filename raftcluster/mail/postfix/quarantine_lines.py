@@ -301,9 +301,10 @@ def _apply_rule(
 def _apply_only_rule(
     edits: Edits, configuration: Configuration, service: MasterService, cleanup: MasterService
 ) -> None:
-    """Apply the rule at a service with `no_header_body_checks`, which would disable it.
+    """Apply the rule at a service that has the option `no_header_body_checks`, which would disable the rule.
 
-    The option is removed. The site's own checks still must not run a second time, so `cleanup` has none of them.
+    The option is removed. The site's own header and body checks still must not run a second time, so they are disabled
+    in `cleanup`.
     """
     for name in CONTENT_CHECKS:
         edits.override(cleanup, name, f"${RULE}" if name == "header_checks" else "")
@@ -415,7 +416,7 @@ def _override_all(
 ) -> None:
     """Apply the overrides in `always` and `if_set` to the service.
 
-    One in `if_set` is skipped if the parameter is empty or already has that value.
+    An override in `if_set` is skipped if the parameter is empty or already has the override's value.
     """
     for name, value in always.items():
         edits.override(service, name, value)

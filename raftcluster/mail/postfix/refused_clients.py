@@ -52,7 +52,7 @@ def remarks(configuration: Configuration, policy: str) -> Iterator[str]:
 def _check_former_list(configuration: Configuration, server: MasterService, policy: str) -> Iterator[Finding]:
     """Yield a finding if the recipient restrictions are the ones that older releases suggested (`_FORMER_LIST`).
 
-    It is reported only if they refuse clients that need to relay through this server.
+    There is a finding only if those restrictions refuse clients that need to relay through this server.
     """
     items = restrictions(configuration, server, RECIPIENTS)
     if [each.name for each in items if not policy_services.is_greylisting(configuration, each, policy)] != _FORMER_LIST:

@@ -4,8 +4,8 @@ Postfix evaluates a list from left to right, until a restriction permits or reje
 list, so the mail has to get through the other lists as well.
 
 *Incoming* mail is for this site's domains, and *outgoing* mail is relayed to other sites. A *barrier* is a restriction
-that rejects all outgoing mail, such as `reject_unauth_destination`. A client can therefore relay only if each list with
-a barrier permits it before that barrier.
+that rejects all outgoing mail, such as `reject_unauth_destination`. A client can therefore relay only if, in each list
+that has a barrier, an earlier restriction permits the client.
 """
 
 from __future__ import annotations

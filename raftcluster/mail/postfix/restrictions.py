@@ -30,7 +30,10 @@ class Restriction(NamedTuple):
     setting: str
     """The setting that contains the restriction: the list itself, a restriction class, or a referenced parameter."""
     span: tuple[int, int] | None
-    """Start and end offsets in the setting's text. None if it has no text of its own, as within a condition."""
+    """Start and end offsets of the restriction in the setting's text.
+
+    None if the restriction has no text of its own, for example if it is one of several that a `${name?...}` expands to.
+    """
 
     def __str__(self) -> str:
         return f"{self.name} {self.argument}".strip()

@@ -1,8 +1,8 @@
 """Adds the settings that make Postfix notice a change of a shared file that it reads without an index.
 
-A Postfix process reads such a file, for example a cidr or regexp table, only when it starts. But it does restart when
-one of its indexed tables has changed. So each list with such a file also gets the indexed table `CHANGED`, which the
-node rewrites after a change.
+A Postfix process reads such a file, for example a cidr or regexp table, only at startup. However, the process restarts
+when one of its indexed tables has changed. Each list with an unindexed shared file therefore also gets the indexed
+table `CHANGED`, which the node rewrites after a change.
 """
 
 from __future__ import annotations

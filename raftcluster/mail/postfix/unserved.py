@@ -55,7 +55,8 @@ def check_policy(configuration: Configuration, policy: str | None) -> Iterator[F
 def _is_for_node(configuration: Configuration, argument: str) -> bool:
     """Return True if the argument of a policy check looks like one that a node printed.
 
-    Other policy services also have a timeout and a default action, so the address or the values must be a node's.
+    A timeout and a default action are not enough, because other policy services have them too. Either the address or
+    the values of those two attributes must also be typical of a node.
     """
     asked = policy_services.address(argument)
     attributes = policy_services.attributes(argument)

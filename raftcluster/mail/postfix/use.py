@@ -43,9 +43,9 @@ class PostfixUse:
     marked_by: Marker | None = None
     """What marks mail for the quarantine. By default, it is derived from the site's milters and content filter."""
     has_no_quarantine: bool = False
-    """True if the node is known to run no quarantine. A rule that sends mail to one is then reported."""
+    """True if the node is known to run no quarantine. A rule that sends mail to a quarantine is then reported."""
     has_no_files: bool = False
-    """True if the node is known to write no shared tables. A Postfix setting that reads one is then reported."""
+    """True if the node is known to write no shared tables. A setting that reads a shared table is then reported."""
 
     def __post_init__(self) -> None:
         policy = self.policy

@@ -303,9 +303,9 @@ class Quarantine:
     def _lag_ms(self, seconds: float) -> int:
         """Return the milliseconds to subtract from a caller's time to make it comparable with capture times.
 
-        While cluster time is held back, the newest messages are dated too early. A time more than a minute ahead of
-        cluster time must then come from the wall clock. An earlier one may be a message's own date, so it is not
-        adjusted.
+        While cluster time is held back, the newest messages are dated too early. If `seconds` is more than a minute
+        ahead of cluster time, it must then come from the wall clock. An earlier value of `seconds` may be a message's
+        own capture time, so it is not adjusted.
         """
         now = self._host.query(NAME, lambda tables, now: now)
         return unconfirmed_ms(now, time.time() * 1000) if seconds > now / 1000 + 60 else 0

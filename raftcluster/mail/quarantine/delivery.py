@@ -133,8 +133,8 @@ class PostfixDelivery(SmtpDelivery):
     ) -> _Declarations:
         """Declare SMTPUTF8 only if the client did, and require no extension from the server.
 
-        Postfix accepts any bytes without a declaration. With one that the client never made, it would bounce the
-        message at a next hop without SMTPUTF8, such as Dovecot.
+        Postfix accepts any bytes without a declaration. If SMTPUTF8 were declared although the client never did so,
+        Postfix would bounce the message at a next hop that lacks SMTPUTF8, such as Dovecot.
         """
         return _Declarations(
             smtputf8=envelope.smtputf8 and smtp.has_extn("smtputf8"),

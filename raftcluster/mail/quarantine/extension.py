@@ -34,9 +34,10 @@ if TYPE_CHECKING:
     from raftcluster.mail.quarantine.held_mail import HeldMail
 
 QUARANTINE_STREAMS: Final = 16
-"""Maximum number of concurrent streams from members. Further ones are refused.
+"""Maximum number of concurrent streams from members. Further streams are refused.
 
-The limit applies separately to requests for copies, which are retried, and to the streams of `handing_back`.
+The limit applies separately to requests for copies and to the streams of `handing_back`. A refused request for copies
+is retried.
 """
 
 

@@ -70,7 +70,8 @@ def to_outline(configuration: Configuration) -> Outline:
 def differences(own: Outline, theirs: Outline) -> list[str]:
     """Return the names of the entries that differ between two outlines.
 
-    An entry that either one lacks is ignored. So is `relay_domains` if both have its replacement, `_RELAYED`.
+    An entry is ignored if either outline lacks it. `relay_domains` is also ignored if both outlines have its
+    replacement, `_RELAYED`.
     """
     names = [name for name in own if name in theirs]
     if _RELAYED in names:

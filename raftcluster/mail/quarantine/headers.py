@@ -89,7 +89,10 @@ def _text(value: bytes, body_label: str) -> str:
 
 
 def _decoded(words: str) -> Iterator[str]:
-    """Decode adjacent encoded words. Those in one character set are joined first, as a character may span two."""
+    """Decode adjacent encoded words.
+
+    Consecutive words in the same character set are joined first, because a character may be split across two words.
+    """
     for codec, run in groupby(_WORD.finditer(words), key=lambda word: _codec(word[1])):
         data = b"".join(_bytes(word[2], word[3]) for word in run)
         text = _decode_strict(data, codec or "utf_8")

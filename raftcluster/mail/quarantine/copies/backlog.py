@@ -1,9 +1,9 @@
 """The backlog: the held messages that this host lacks, and what is known about where they are.
 
 A missing message starts in the group *to fetch*. It becomes *lost* if all members report that they do not have it. It
-becomes *away* if all linked members report that while another member has no link, unless the message dates from before
-this host joined. A message that was held a moment ago is not *due* yet and is not counted, because ordinary traffic
-must not make a host unready.
+becomes *away* if no linked member has it and some other member has no link, unless the message dates from before this
+host joined. A message that was held a moment ago is not *due* yet and is not counted, because ordinary traffic must not
+make a host unready.
 """
 
 from __future__ import annotations

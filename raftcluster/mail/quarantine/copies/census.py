@@ -173,9 +173,9 @@ class Census:
         return contents, after
 
     def _is_stored_by_hosts(self, message: HeldMessage) -> bool:
-        """Return whether the nodes store this message, rather than an embedding application.
+        """Return whether this message is stored by the nodes rather than by an embedding application.
 
-        The reference alone does not prove it, because an application may also use the id as its reference.
+        The nodes use the message's id as its reference. That alone is no proof, because an application may do the same.
         """
         if message.content.reference != message.content.id.hex():
             return False

@@ -70,12 +70,12 @@ _GATHER_SECONDS: Final = 0.1
 _TASK_BUDGET_SECONDS: Final = 1.0
 """Time budget per round for each of three tasks: deleting, repairing and fetching files.
 
-It keeps them from delaying new messages.
+The budget keeps these tasks from delaying the copying of new messages.
 """
 _MESSAGES_PER_SURVEY_PAUSE: Final = 200_000
-"""Number of records that adds one more `QUARANTINE_SURVEY_SECONDS` to the pause between surveys.
+"""Number of records that lengthens the pause between surveys by another `QUARANTINE_SURVEY_SECONDS`.
 
-This bounds the load in a large quarantine.
+The longer pause bounds the load in a large quarantine.
 """
 _SURVEY_BATCH_IDS: Final = 1_000
 """Number of records that a survey processes between pauses."""
@@ -643,7 +643,10 @@ def _read_contents(ids: Iterable[str], tables: ReadTables, now: int) -> list[Con
 
 
 def _read_ages(ids: Iterable[str], tables: ReadTables, now: int) -> dict[str, float]:
-    """Return the seconds since each message was captured. The id can be days older if Postfix had to retry."""
+    """Return the seconds since each message was captured.
+
+    The timestamp in the id is not used, because it can be days older if Postfix had to retry.
+    """
     return {each.content.reference: (now - each.captured) / 1000 for each in _read_messages(ids, tables, now)}
 
 

@@ -1,17 +1,19 @@
 """Sets aside messages that a former cluster held, and for which this cluster never had a record.
 
 After a `restore` or a `recover`, a host may have files of mail that arrived later than the state from which the cluster
-was created. Without a record, they would be deleted like discarded mail. Instead they are moved to a separate folder,
-and an alarm stays raised until the administrator empties it. If `rejoin` saved the former cluster's record of a
-message, its envelope is written next to it. A message that this host is known never to have acknowledged is deleted
-instead, because the mail server will send it again. It then gets a new id based on this cluster's time.
+was created. Without a record, these files would be deleted like discarded mail. Instead they are moved to a separate
+folder, and an alarm stays raised until the administrator empties that folder. If `rejoin` saved the former cluster's
+record of a message, the envelope is written next to the message's file. A message that this host is known never to have
+acknowledged is deleted instead, because the mail server will send it again. The resent message gets a new id based on
+this cluster's time.
 
 An id starts with the time of its message, so the later mail has ids between the newest id that the cluster inherited
 and the cluster's founding. A host that comes from another cluster may have continued to hold mail there, so the files
-that it had before it joined count as well.
+that the host had before it joined also count as former mail.
 
 A deferred message keeps its id when the mail server resends it, so it may be held after mail with newer ids. Its file
-is rewritten at that point. A file with an older id therefore also counts if it was written during that period.
+is rewritten at that point. A file with an older id therefore also counts as former mail if it was written after the
+newest inherited message, and before the founding or this host's move.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
 """Detection of held messages that exist only on this host's disk.
 
-The hosts that lack a message cannot be relied on to report it, since they may not run a quarantine. This host therefore
-asks the members about each of its messages until one has it. That answer remains valid while the member is down, and is
-dropped when the member is removed or restarts, possibly with an empty disk. If many messages are in question, comparing
-the checksums of both stores settles most of them in one step.
+The hosts that lack a message cannot be relied on to report that, since they may not run a quarantine. This host
+therefore asks the members about each of its messages until one of them confirms that it has a copy. The confirmation
+remains valid while that member is down. It is dropped when the member is removed, or when it restarts, because its disk
+may then be empty. If many messages are in question, comparing the checksums of both stores settles most of them in one
+step.
 """
 
 from __future__ import annotations

@@ -2,9 +2,10 @@
 
 The tables keep no change list, and no ordering reveals what is new: messages have different lifetimes, and an id can be
 days older than its capture. Only a full comparison of all ids finds every change. Each change triggers such a
-comparison, but they are throttled to a small share of the time. So that a large quarantine need not wait for them, a
-quick check first covers the places where changes are likely: the newest and the oldest ids, the next expiries, and the
-latest audit trail entries. If the record count then shows that a change was missed, the full comparison runs sooner.
+comparison, but the comparisons are throttled to a small share of the time. To find changes sooner in a large
+quarantine, a quick check first covers the places where changes are likely: the newest and the oldest ids, the next
+expiries, and the latest audit trail entries. If the record count then shows that a change was missed, the full
+comparison runs sooner.
 """
 
 from __future__ import annotations

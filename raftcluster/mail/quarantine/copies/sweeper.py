@@ -33,7 +33,10 @@ _ROWS: Final = 500
 _QUORUM_SECONDS: Final = 1.0
 """How long a deletion waits for a quorum before it is postponed."""
 _OVERDUE_MILLISECONDS: Final = 1_000
-"""How long after its expiry a record counts as overdue. Unless the cluster is idle, it is removed before then."""
+"""Time after its expiry at which a record counts as overdue.
+
+Unless the cluster is idle, an expired record is removed sooner than that.
+"""
 _NO_MESSAGE: Final = b"\xff" * ID_BYTES
 """An id that no message has: its timestamp is in the year 10889."""
 
