@@ -192,7 +192,7 @@ class AddressInUse(Refusal):
 
 
 class MissingPrivilege(Refusal):
-    """The operating system does not permit this user to perform the action."""
+    """The operating system or the node's access rights do not permit this user to perform the action."""
 
     code = "missing-privilege"
     exit_code = 10
@@ -227,7 +227,7 @@ class MixedRealms(Refusal):
 
 
 class FrameError(Refusal):
-    """A frame is malformed, truncated or too large. Its connection was closed."""
+    """A frame is malformed, truncated or too large. Its connection may have been closed."""
 
     code = "frame"
     exit_code = 11

@@ -49,7 +49,7 @@ class TrailStep(NamedTuple):
     """One step through an audit trail: the change number that it advances to, and the event to record, if any."""
 
     number: int
-    """The number of the last change that this step covers."""
+    """The sequence number of the last change that this step covers."""
     event: str | None = None
     """The name of the event kind, or None if there is nothing to record."""
     fields: Mapping[str, Field] = MappingProxyType({})
@@ -75,7 +75,7 @@ class AuditTrail(ABC):
 
     @abstractmethod
     def last_number(self, host: Host) -> int:
-        """Return the number of the newest change, or 0 if there is none."""
+        """Return the sequence number of the newest change, or 0 if there is none."""
 
     @abstractmethod
     def newest(self, host: Host, limit: int) -> Iterable[Audited]:

@@ -2,7 +2,7 @@
 
 An arbiter stores everything, because it may be the only survivor that has an acknowledged change. For the same reason,
 it can be elected. It then transfers leadership to another voter, so that checks do not wait for a small or distant
-machine. It remains the leader as long as the other voters have no link to each other.
+machine. However, the arbiter remains the leader as long as the other voters have no link to each other.
 """
 
 from __future__ import annotations

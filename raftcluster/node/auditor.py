@@ -48,7 +48,10 @@ GATHER_SECONDS: Final = 0.1
 Such entries come in bursts: a new generation of certificates takes a dozen.
 """
 POLL_SECONDS: Final = 5.0
-"""Interval at which all audit trails are read. Trails without `is_polled` are also read after their commands."""
+"""Interval at which all audit trails are read.
+
+A trail without `is_polled` is also read after each command of its state machine.
+"""
 LEADERLESS_SECONDS: Final = 2.0
 """Time without a leader after which an event is recorded. An election takes less."""
 START_ATTEMPTS: Final = 5
@@ -123,10 +126,10 @@ class Auditor(Background):
         super().start()
 
     def _store_baseline(self) -> None:
-        """Store the baseline for a new node's events, so that they include its very first changes.
+        """Store the baseline for a new node's events, so that they include the node's very first changes.
 
-        A joining node has no tables yet. Its first step sets the baseline, and the existing members record its first
-        changes.
+        A joining node has no tables yet, so the auditor's first step sets the baseline instead. The existing members
+        record such a node's first changes.
         """
         if self._last is None:
             self._compare()

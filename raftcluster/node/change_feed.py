@@ -1,8 +1,8 @@
 """Records the changes in the audit trails as events.
 
-The number of each trail's last recorded change is kept in the data directory, so that a node also records what happened
-while it was down. The number is written after the events, so a crash in between duplicates an event rather than losing
-it.
+The sequence number of each trail's last recorded change is kept in the data directory, so that a node also records what
+happened while it was down. The number is written after the events, so a crash in between duplicates an event rather
+than losing it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from raftcluster.storage.directory import DataDirectory
 log = logging.getLogger("raftcluster.events")
 
 FILE: Final = "audit-config.json"
-"""The file in the data directory that holds the number of each trail's last recorded change."""
+"""The file in the data directory that holds the sequence number of each trail's last recorded change."""
 
 
 class ChangeFeed:
@@ -45,7 +45,7 @@ class ChangeFeed:
         self._recorded = self._read()
 
     def begin(self) -> dict[str, int]:
-        """Return the number of each trail's last recorded change. Raises `Unavailable`.
+        """Return the sequence number of each trail's last recorded change. Raises `Unavailable`.
 
         On a new node, the first call determines and stores the starting point in each trail.
         """

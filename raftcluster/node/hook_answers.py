@@ -122,7 +122,7 @@ def _is_metric(metric: Metric) -> bool:
 
 
 def last_number(answer: object) -> int:
-    """Validate and return the number of a change in an audit trail."""
+    """Validate and return the sequence number of a change in an audit trail."""
     if type(answer) is not int:
         raise WrongAnswerError(f"a {type(answer).__name__} instead of an integer")
     return answer

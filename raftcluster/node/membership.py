@@ -264,7 +264,10 @@ class NodeMembership:
             self._firewall.wake()
 
     def _on_renaming(self, old: str, new: str, author: str) -> None:
-        """Copy a member's config overrides to its new name. The member uses the old ones until it restarts."""
+        """Copy a member's config overrides to its new name.
+
+        The member keeps using the overrides under its old name until it restarts.
+        """
         prefix = override(old, "")
         reason = f"{old} is renamed to {new}"
         for key in self._config.keys(prefix, consistency="linearizable"):

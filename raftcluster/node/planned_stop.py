@@ -3,17 +3,17 @@
 Two voters need each other for every change, but a single voter can decide alone. The stopping node therefore leaves the
 set of voters first:
 
-1. It tells the voters that it is `stopping`. If it is the leader, it hands over leadership.
-2. The leader removes it from the voters, through an ordinary voter change.
+1. The node tells the voters that it is `stopping`. If it is the leader, it hands over leadership.
+2. The leader removes the node from the voters, through an ordinary voter change.
 3. Once that change is committed, the leader replies `confirmed`. Only then can the node stop without affecting the
-   cluster. Its own log is not proof, because an entry that restores the vote may be in flight.
-4. After its next start, the node finds that it has no vote, and announces that it is `back`. The leader makes it a
-   voter again as soon as it has caught up.
+   cluster. The node's own log is not proof, because an entry that restores the vote may be in flight.
+4. After its next start, the node finds that it has no vote, and announces that it is `back`. The leader makes the node
+   a voter again as soon as the node has caught up.
 
 Only the engine's set of voters changes. The member's row keeps the role `voter`, and the chain of manifests still names
-it. A member that is a voter according to its row, but not in the engine, is *away*. Nothing else needs to be stored, no
-feature is needed, and any crash leaves a state from which step 4 can proceed. Safety depends solely on Raft's rule of
-one membership change at a time.
+the member. A member that is a voter according to its row, but not in the engine, is *away*. Nothing else needs to be
+stored, no feature is needed, and any crash leaves a state from which step 4 can proceed. Safety depends solely on
+Raft's rule of one membership change at a time.
 
 This module does no I/O. The simulation runs it unmodified.
 """

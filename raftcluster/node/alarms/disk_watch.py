@@ -17,7 +17,7 @@ DISK_PROBE_SECONDS: Final = 2.0
 PROBES_PER_WRITE: Final = 5
 """One in this many probes modifies the file, so that its fsync writes about 12 kB.
 
-The other probes have nothing to sync. If the disk has no write cache, their fsync may never reach it.
+The other probes have nothing to sync. If the disk has no write cache, their fsync may never reach the disk.
 """
 
 
@@ -35,8 +35,9 @@ class DiskSpace(NamedTuple):
 class DiskWatch(Background):
     """Probes the disk periodically on its own thread. Any thread may read the results.
 
-    A probe reads the free space, makes a call that blocks while the file system is frozen, and fsyncs a file. In some
-    probes, the second call is an update of the file's modification time. All of these calls work even on a full disk.
+    A probe reads the free space, makes a call that blocks while the file system is frozen, and fsyncs a file. In one of
+    every `PROBES_PER_WRITE` probes, the blocking call updates the file's modification time. All of these calls work
+    even on a full disk.
     """
 
     def __init__(self, file: Path) -> None:

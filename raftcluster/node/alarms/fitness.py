@@ -1,9 +1,9 @@
 """Decides whether a node is fit, meaning that it has recently shown that it can do its job.
 
 The health check, `/ready`, the status page and the metrics all use this decision. The absence of alarms is not enough,
-because an alarm needs a known cause, takes a few seconds, and depends on a thread to detect it. The decision is
-therefore made by the reader of the status, from how long ago the node was last up to date and last checked its alarms.
-The existence of a status proves that the tick thread is running.
+because an alarm needs a known cause, takes a few seconds to be raised, and depends on a running monitor thread. The
+reader of the status therefore makes the decision, based on how long ago the node was last up to date and how long ago
+it last checked its alarms. The existence of a status proves that the tick thread is running.
 
 This module does no I/O.
 """

@@ -1,6 +1,7 @@
 """Detects problems that show only in a series of samples. This module does no I/O.
 
-There are two: members that keep lagging behind the log, and checks that keep being answered without the cluster.
+There are two such problems: a member keeps lagging behind the log, or this node keeps answering checks without the
+cluster.
 """
 
 from __future__ import annotations
@@ -178,7 +179,7 @@ class CheckHistory:
     def forget_share(self) -> None:
         """Discard the samples that `late_share` uses, except for the latest one.
 
-        Their failed checks are already covered by another alarm, such as `degraded`.
+        The failed checks in those samples are already covered by another alarm, such as `degraded`.
         """
         self._steps = deque([self._steps[-1]])
 

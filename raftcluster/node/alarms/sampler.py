@@ -41,7 +41,8 @@ class StateAge:
     """Measures how long ago the node was last known to be up to date. Runs on the tick thread.
 
     A node is up to date if it has everything that a leader with a quorum has committed. Every heartbeat can confirm
-    this, so no other traffic is needed. The time is kept here because the replica forgets it when its role changes.
+    this, so no other traffic is needed. This class keeps the time of the last confirmation, because the replica forgets
+    that time on a role change.
     """
 
     def __init__(self) -> None:
@@ -118,7 +119,7 @@ class NodeSampler:
         """Resolve the peers' host names, and check that this host still has its own address. Blocks on DNS.
 
         Later samples report the results. Without these lookups, a name that no longer resolves would go unnoticed until
-        its link had to be reestablished.
+        the link to that peer had to be reestablished.
         """
         members = {}
         for peer in self._mesh.peers.values():

@@ -39,7 +39,8 @@ It is also how long a peer stays in this node's `_Report.links` after its last d
 ALARM_STALL_COUNTS_SECONDS: Final = 0.5
 """Seconds that are added to the wait of a pending disk write when this node resumes after a stall.
 
-The stall's full length is not counted, but the node must have been running for a moment before it took the sample.
+The stall itself does not count as waiting time. This amount stands for the moment during which the node must have been
+running before it took the sample.
 """
 LATE_CHECKS_SHARE: Final = 0.1
 """Share of late checks at which `checks-late` is raised. A leader change delays fewer checks than this."""
