@@ -55,7 +55,7 @@ def forms_of(address: str) -> list[str]:
 
 
 def original_of(address: str) -> str:
-    """Return the address as it was before SRS and BATV rewrote it. Their hashes and tags differ from day to day."""
+    """Return the address as it was before SRS and BATV rewrote it, without the hashes and tags that change daily."""
     for _ in range(_MAX_LAYERS):
         if inner := _unwrapped(address):
             address = inner[-1]

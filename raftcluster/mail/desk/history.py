@@ -1,9 +1,9 @@
 """Reconstructs what happened to the deferred mail from one sender to one recipient. This module is pure.
 
 The mail logs contain the delivery attempts, which are grouped into mails by the same rule as in the report
-(`maillog.waits`). The greylist records only show what is still waiting, which matters if a log is missing or too short.
-A waiting record stands in for a deferral that is missing from the logs. A record that has passed keeps the desk from
-claiming that its mail was never retried.
+(`maillog.waits`). A greylist record shows only whether its mail is still waiting, which matters if a log is missing or
+does not reach back far enough. A waiting record stands in for a deferral that is missing from the logs. A record that
+has passed keeps the desk from claiming that the mail was never retried.
 """
 
 from __future__ import annotations

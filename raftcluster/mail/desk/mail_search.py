@@ -32,7 +32,8 @@ DESK_SEARCHES: Final = 16
 DESK_ENTRIES: Final = 10_000
 """Number of matching log entries after which a search stops reading the logs.
 
-It also limits the records of passed mail that a search keeps, except for envelopes that it already knows.
+The same limit applies to the records of passed mail. Beyond it, a search keeps such a record only if the search has
+already seen the record's envelope.
 """
 DESK_LATE_ROUNDS: Final = 2
 """Number of consecutive timeouts after which a search continues without a member's log."""
@@ -40,7 +41,10 @@ DESK_LATE_ROUNDS: Final = 2
 _ID_BYTES: Final = 8
 _CURSOR: Final = Struct(f">{KEY_BYTES}s{_ID_BYTES}sB")
 _TABLE_START: Final = (256).to_bytes(KEY_BYTES)
-"""The key at which the table scan starts, below every hash. Release 0.5 would read a smaller one as a log position."""
+"""The key at which the table scan starts. It sorts before every hash.
+
+Release 0.5 would interpret a smaller key as a log position.
+"""
 
 
 class SearchCursor(NamedTuple):
@@ -72,7 +76,8 @@ class SearchCursor(NamedTuple):
 class MailSearch:
     """The accumulated state of one search. Only one thread at a time may use it.
 
-    Its steps return the rows that are new or have changed. A row with only `mail` and `time` withdraws an earlier one.
+    Each step returns the rows that are new or have changed. A row that has only the fields `mail` and `time` withdraws
+    the earlier row for that mail.
     """
 
     def __init__(self, words: AddressSearch, recent: RecentMail, waiting: WaitingMail) -> None:

@@ -1,8 +1,8 @@
 """Asks all members to search their mail logs.
 
 On a stream of kind `desk`, the request {"text", "before"} is answered with {"lines", "since", "keys", "next"}, or with
-None if the member has no log. Release 0.5 knows only the last two fields. Only members whose hello lists this kind of
-stream are asked.
+None if the member has no log. An answer from release 0.5 has only "keys" and "next". A member is asked only if its
+hello lists this kind of stream.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ def _results(
 ) -> Value:
     """Serve `files.results`.
 
-    The timeout is called `wait` rather than `deadline`, because the answer may come only after it has expired.
+    The timeout is called `wait` rather than `deadline`, because the answer may be sent after the timeout has expired.
     """
     return extension.files.results(name, revision, node=node, deadline=wait)
 

@@ -1,7 +1,7 @@
 """Converts a file supplied by an administrator into the text that is stored.
 
-Hosts with version 0.2 write the same stored text. They accept only UTF-8 without U+FFFD and without duplicate keys, so
-everything accepted here is first normalized to that form.
+Hosts that run version 0.2 must also be able to write the stored text to their folders. They accept only UTF-8 without
+U+FFFD and without duplicate keys, so everything accepted here is first normalized to that form.
 """
 
 from __future__ import annotations
@@ -116,8 +116,8 @@ def _check_bytes(name: str, content: bytes) -> None:
 def _without_replacement(line: str, *, is_literal: bool) -> str:
     """Return the line without U+FFFD, if that is possible without changing its meaning.
 
-    `is_literal` means that the file is for PCRE and contains the character itself, not as a replacement for an
-    undecodable byte.
+    `is_literal` means that this is a `.pcre` file in which each U+FFFD was really saved as that character, and does not
+    stand for an undecodable byte.
     """
     if line.lstrip().startswith("#"):
         return line.replace(_REPLACEMENT, "?")

@@ -29,7 +29,8 @@ COMMAND_PARAMETERS: Final = (
 )
 """Parameters whose tables name commands to run or users to act as.
 
-Postfix runs an alias's command as the owner of the index. For a shared file, that user has the node's keys.
+Postfix runs an alias's command as the owner of the index. The index of a shared file belongs to the node's user, who
+can read the node's keys.
 """
 INDEX_ENDINGS: Final = {"hash": ".db", "btree": ".db", "lmdb": ".lmdb", "cdb": ".cdb", "dbm": ".pag", "sdbm": ".pag"}
 """The suffix that Postfix appends to a table's name to find its index, by table type."""
@@ -256,7 +257,10 @@ def check_usable(configuration: Configuration, uses: Sequence[Use], name: str, t
 
 
 def _is_served_by_proxy(configuration: Configuration, use: Use) -> bool:
-    """Return whether the proxy serves this table. It compares table names literally, without following symlinks."""
+    """Return whether Postfix's proxy serves this table.
+
+    The proxy compares table names literally, without following symlinks.
+    """
     listed = _TABLE.findall(configuration.value(PROXIED))
     named = _TABLE.findall(dict(configuration.settings())[use.setting])
     return all(each in listed for each in named if each[0] and each[2].endswith(f"/{use.name}"))

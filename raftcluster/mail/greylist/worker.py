@@ -51,7 +51,7 @@ _warnings: Final = QuietLog(logging.getLogger("raftcluster.workers"))
 class WorkerGreylist(RemoteGreylist):
     """The greylist in a worker process, `worker.greylist`. It forwards the calls of `Greylist` to the worker's node.
 
-    All methods may be called from any thread, but a callback must not call a blocking one. Times are in seconds.
+    All methods may be called from any thread, but a callback must not call a method that blocks. Times are in seconds.
     """
 
     def __init__(self, worker: StreamClient, on_unavailable: Action = PASS) -> None:
@@ -225,7 +225,8 @@ class WorkerGreylist(RemoteGreylist):
     def _outgoing(self, fields: list[Value], deadline: float) -> OutgoingCall:
         """Return the call for a check.
 
-        A malformed check raises `Rejected` here, because the node would close the connection that all calls share.
+        A malformed check raises `Rejected` here. If it were sent, the node would close the connection, which all calls
+        share.
         """
         try:
             deadline = max(float(deadline), 0.001)  # The caller may have no time left.

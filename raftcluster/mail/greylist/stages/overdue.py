@@ -20,7 +20,7 @@ PROMISED_SECONDS: Final = 2.0
 RESERVE_SECONDS: Final = 0.12
 """Safety margin: a check stops waiting for the node at least this long before its verdict is due.
 
-The margin for waiting for the cluster is twice as long.
+The check stops waiting for the cluster earlier still, with twice this margin.
 """
 POLL_INTERVAL: Final = 0.05
 """Interval in seconds at which the watch polls for overdue checks, while any are in progress."""

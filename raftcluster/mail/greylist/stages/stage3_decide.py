@@ -7,16 +7,16 @@
 4. If the cluster does not answer in time, the setting `on_unavailable` applies. With `local`, the node's own table
    decides.
 
-Once an outage has lasted for a third of a check's deadline, `on_unavailable` applies immediately if too few voters are
-linked to elect a leader, or if a check has already timed out waiting for the election. Checks wait for the cluster
-again as soon as a majority is linked or heard again.
+Once an outage has lasted for a third of a check's deadline, `on_unavailable` applies immediately if no election could
+end the outage (see `Outage.can_elect`), or if a check has already timed out waiting for the election. Checks wait for
+the cluster again as soon as this node regains its links to a majority, or hears from a majority again.
 
 A check is decided under one revision of the settings. The state machine decides at the check's position in the log, and
 this node decides between two entries that it applies. For a check that was packed under older settings, either one
-returns `Outdated`, and stage 4 re-runs the check. If `replicate` was toggled, it then goes to the node's own table
-instead of the cluster, or the reverse. Everything that the cluster decides thus precedes such a switch in the log, and
-everything that a node decides alone follows it. Only a check that has run out of time for the cluster is repacked here,
-and stays in this stage.
+returns `Outdated`, and stage 4 re-runs the check. If `replicate` was toggled, the check then goes to the node's own
+table instead of the cluster, or the reverse. When `replicate` is turned off, everything that the cluster decides thus
+precedes that change in the log, and everything that a node decides alone follows the change. Only a check that has run
+out of time for the cluster is repacked here, and stays in this stage.
 """
 
 from __future__ import annotations
