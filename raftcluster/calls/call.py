@@ -111,9 +111,9 @@ class Call:
     restrict: Callable[[dict[str, Value], Callable[[Value], Value]], dict[str, Value]] | None = None
     """A function that adjusts or rejects the arguments of an untrusted caller.
 
-    Only root and the node's own user are trusted, and not on a group's socket. The function returns the arguments to
-    use. Its second argument is a function that maps the author name given by the caller to the author name that is
-    recorded.
+    Only root and the node's own user are trusted, and even they are untrusted on a group's socket. The function returns
+    the arguments to use. Its second argument is a function that maps the author name given by the caller to the author
+    name that is recorded.
     """
 
     def __post_init__(self) -> None:

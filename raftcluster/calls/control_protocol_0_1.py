@@ -1,7 +1,7 @@
 """The control socket protocol of the earliest build of 0.1, kept for compatibility. This module is pure.
 
-During a package upgrade, commands of one release talk to a node of the other, so both nodes and clients still support
-this protocol.
+During a package upgrade, the command-line tool of one release talks to a node of another release, so both nodes and
+clients still support this protocol.
 
 A frame contains one msgpack value: the request `[call, arguments]`, or an answer `[kind, value]`. Each connection
 carries one call.

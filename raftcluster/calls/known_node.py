@@ -17,7 +17,7 @@ from raftcluster.internal.waiting.flags import Flag
 MINOR_0_5: Final = 4
 """The `minor` of release 0.5.
 
-From that release on, a node accepts large frames, and enough sockets for each worker thread to have its own.
+From that release on, a node accepts large frames. It also accepts enough sockets to give each worker thread its own.
 """
 
 _MOUNT_FOLDER: Final = (

@@ -339,9 +339,9 @@ class WorkerBacklog:
 def _call_for_retry(connection: NodeConnection, outgoing: OutgoingCall, error: RaftclusterError) -> OutgoingCall:
     """Return the call to add to the backlog in place of one that failed.
 
-    This is normally the same call. However, a node older than 0.6 that was paused still executes what it was sent, and
-    would execute a retry as well. If the outcome is unknown, such a node is therefore only probed to see whether it
-    responds again.
+    This is normally the same call. However, a paused node older than 0.6 executes the original call when it resumes,
+    and would execute a retry as well. If such a node leaves the outcome unknown, the call is therefore replaced by a
+    probe, which only checks whether the node responds again.
     """
     if isinstance(error, OutcomeUnknown) and minor_of(connection.about or {}) < MINOR_0_6:
         return OutgoingCall(_PROBE, {}, None, 0, 0)

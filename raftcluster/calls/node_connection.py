@@ -33,7 +33,7 @@ from raftcluster.internal.machines.confinement import refuse_waiting
 from raftcluster.internal.waiting.flags import Flag
 
 GRACE_SECONDS: Final = 1.0
-"""How long a caller keeps waiting for the shared socket after its deadline.
+"""How long after its call's deadline a caller keeps waiting for an answer from the shared socket.
 
 This limit matters only if the socket's thread is blocked, for example by a callback.
 """

@@ -1,12 +1,12 @@
 """Records which release added which calls and arguments. This module is pure.
 
-During an upgrade, a client may talk to a node of an earlier release. Its connection then passes each call through
-`for_older_node`. Code that makes a call therefore need not know the node's release, and can catch `NodeTooOld` if the
-call is optional.
+During an upgrade, a client may talk to a node of an earlier release. The client's connection then passes each call
+through `for_older_node`. Code that makes a call therefore need not know the node's release, and can catch `NodeTooOld`
+if the call is optional.
 
-The row of a released version never changes, because its nodes are identified by the row's `minor`. Add a new call or
-argument to the row of the unreleased version. If `RELEASES` has no such row, add one with the next `minor`. A test
-compares the rows with what each release recorded.
+The row of a released version never changes, because nodes of that version are identified by the row's `minor`. Add a
+new call or argument to the row of the unreleased version. If `RELEASES` has no such row, add one with the next `minor`.
+A test compares the rows with what each release recorded.
 """
 
 from __future__ import annotations

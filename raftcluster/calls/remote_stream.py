@@ -225,7 +225,7 @@ class StreamClient(NodeClient):
     """A client that also reads streams."""
 
     def stream(self, method: str, **arguments: Value) -> RemoteIteration:
-        """Return an iterator over the items of a stream. It runs until the node ends it or it is closed."""
+        """Return an iterator over the items of a stream, until the node ends the stream or the iterator is closed."""
         return RemoteIteration(self._cursor(method, arguments))
 
     def astream(self, method: str, **arguments: Value) -> AsyncRemoteIteration:

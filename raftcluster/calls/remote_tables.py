@@ -1,9 +1,9 @@
 """Queries on a state machine's tables from another process.
 
 A query function cannot be sent to the node, but its reads can. The function runs in the client's process, on the rows
-fetched so far. When it needs another row, it is aborted. The node then performs all of the function's reads so far
-between two log entries, and the function is re-run. Its result is therefore as consistent as it would be in the node's
-process.
+fetched so far, and is aborted when it needs another row. The client then sends all of the function's reads so far to
+the node, which performs them together between two log entries, and the function is re-run. Its result is therefore as
+consistent as it would be in the node's process.
 
 The function runs once for each distinct `get` or `scan`, plus once more, so it must do nothing but read. All runs see
 the cluster time of the first run; otherwise, a function that derives its keys from the time would never finish.

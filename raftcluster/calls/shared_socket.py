@@ -34,7 +34,10 @@ if TYPE_CHECKING:
 EXPIRY_INTERVAL: Final = 0.02
 """Minimum interval between checks of the pending calls' deadlines, because there may be thousands of calls."""
 MAX_SLEEP_SECONDS: Final = 1.0
-"""Maximum time that the thread sleeps. If the application closes all descriptors, nothing else can wake it."""
+"""Maximum time that the thread sleeps.
+
+If the application closes all descriptors, only this timeout can wake the thread.
+"""
 
 _Result = tuple["asyncio.Future[Answer]", Answer]
 

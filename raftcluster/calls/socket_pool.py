@@ -1,14 +1,14 @@
 """The path for blocking calls: each runs on its caller's thread, with exclusive use of a pooled socket.
 
-A call takes an idle socket or opens a new one, and returns it to the pool when it is done. It holds no lock, so a
-signal handler or a destructor that interrupts it simply takes another socket. If a call is aborted by an exception, its
-socket is closed. If it merely times out, the socket is kept, because a late answer can be recognized by its number.
-That does not apply to a stream, or to a request that was only partly written.
+A call takes an idle socket or opens a new one, and returns the socket to the pool afterward. The call holds no lock, so
+a signal handler or a destructor that interrupts it simply takes another socket. If a call is aborted by an exception,
+its socket is closed. If it merely times out, the socket is kept, because a late answer can be recognized by its number.
+The socket is still closed if the call was a stream, or if its request was only partly written.
 
 A process may be unable to open more sockets, because it has dropped its privileges or reached a limit. The pool also
 leaves the upper half of the descriptors to the application: only the `KEPT_SOCKETS` oldest callers may use them. A call
-that cannot get its own socket uses the shared socket. Until that is connected, the threads take turns with the pool's
-existing sockets.
+that cannot get its own socket uses the shared socket. Until the shared socket is connected, the threads take turns with
+the pool's existing sockets.
 """
 
 from __future__ import annotations

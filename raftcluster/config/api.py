@@ -373,8 +373,9 @@ class Config:
     def reports(self, *, consistency: Consistency = "local") -> list[ApplyReport]:
         """Return the progress of each member that uses `apply`: its revision, and its problem if it has one.
 
-        If only a member's workers use `apply`, its report has the newest revision that any of them has applied. While
-        some of them are failing, it has the revision and problem of the one that lags furthest.
+        If a member uses `apply` only in its workers, its report has the newest revision that any worker has applied.
+        While some workers are failing, the report has the revision and problem of the failing worker that lags
+        furthest.
         """
         found = self._host.query(NAME, lambda tables, _: read_reports(tables), consistency=consistency)
         if not found or self._members is None:

@@ -19,7 +19,7 @@ CONFIG_INLINE_BYTES: Final = 64 * KIB
 CONFIG_PART_BYTES: Final = 128 * KIB
 """Size of the parts in which a large value is uploaded."""
 CONFIG_PAGE_BYTES: Final = 1 * MIB
-"""Size at which a page of a read ends.
+"""Soft limit on the size of one page of a paginated read.
 
 A revision is never split across pages, so a page may exceed this size.
 """

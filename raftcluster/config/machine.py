@@ -334,8 +334,9 @@ def read_history(tables: ReadTables, key: str, limit: int) -> list[ConfigVersion
 def read_changes(tables: ReadTables, prefix: str, after: int, limit: int) -> ChangePage | None:
     """Return the next changes after the revision `after` to keys with `prefix`, oldest first.
 
-    The page ends with the revision that reaches `limit` or `CONFIG_PAGE_BYTES`, or after `SCAN_ROWS` revisions. The
-    result is None if any change after `after` is no longer kept, even one to a key without `prefix`.
+    The page ends after the revision that brings it to `limit` changes or `CONFIG_PAGE_BYTES`, and covers at most
+    `SCAN_ROWS` revisions. The result is None if any change after `after` is no longer kept, even a change to a key
+    without `prefix`.
     """
     if after < read_number(tables, FORGOTTEN):
         return None
@@ -346,8 +347,8 @@ def read_changes(tables: ReadTables, prefix: str, after: int, limit: int) -> Cha
 def read_log(tables: ReadTables, prefix: str, before: int, limit: int) -> ChangePage:
     """Return the changes before the revision `before` to keys with `prefix`, newest first.
 
-    The page ends with the revision that reaches `limit` or `CONFIG_PAGE_BYTES`, or after `SCAN_ROWS` revisions. On the
-    last page, `reached` is 1.
+    The page ends after the revision that brings it to `limit` changes or `CONFIG_PAGE_BYTES`, and covers at most
+    `SCAN_ROWS` revisions. On the last page, `reached` is 1.
     """
     first = max(1, before - core_limits.SCAN_ROWS)
     rows = tables.scan(CHANGES, NUMBER.pack(first), NUMBER.pack(before), limit=core_limits.SCAN_ROWS)
@@ -355,10 +356,10 @@ def read_log(tables: ReadTables, prefix: str, before: int, limit: int) -> Change
 
 
 def read_at(tables: ReadTables, prefix: str, revision: int, after: str, limit: int) -> list[ConfigVersion]:
-    """Return the versions that the next `limit` keys after the key `after` had at `revision`.
+    """Return the versions at `revision` of the next `limit` keys with `prefix`, starting after the key `after`.
 
-    Returns fewer if the values are large, and none after the last key. A key that was not set has a `deleted` version,
-    with revision 0 if it had never been set. Raises `Forgotten` if a version is no longer kept.
+    The list is shorter if the values are large, and empty if no keys remain. A key that was not set has a `deleted`
+    version, with revision 0 if it had never been set. Raises `Forgotten` if a version is no longer kept.
     """
     found: list[ConfigVersion] = []
     size = 0

@@ -28,7 +28,7 @@ from raftcluster.internal.host import Host
 from raftcluster.machine import ReadTables
 
 CONFIG_CATCH_UP_SECONDS: Final = 5.0
-"""How long `config.apply` waits for a quorum. Enough for several elections."""
+"""How long the reconciler waits for a quorum before it first runs the callbacks. Enough for several elections."""
 
 
 log = logging.getLogger("raftcluster.config")

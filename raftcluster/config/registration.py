@@ -41,7 +41,10 @@ _DROPPED: Final = "only an earlier version has this field"
 _ANNOTATION_KEYWORDS: Final = ("title", "description", "default", "examples", "deprecated")
 """Annotation keywords, which do not affect validation."""
 _OMITTED_KEYWORDS: Final = ("uniqueItems", "writeOnly", "readOnly")
-"""JSON Schema keywords that the nodes neither support nor need. A set, for example, drops duplicates when loaded."""
+"""JSON Schema keywords that the nodes neither support nor need.
+
+For example, `uniqueItems` is unnecessary because loading a list into a set drops the duplicates.
+"""
 
 log = logging.getLogger("raftcluster.config")
 

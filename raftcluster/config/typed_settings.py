@@ -50,7 +50,7 @@ _CLUSTER: Final = ""
 _Layers = dict[str, dict[str, Value]]
 """The values below one prefix, by node name and then by field.
 
-Each node has its overrides, and `_CLUSTER` has the cluster-wide values.
+A node's name maps to that node's overrides, and `_CLUSTER` maps to the cluster-wide values.
 """
 
 log = logging.getLogger("raftcluster.config")

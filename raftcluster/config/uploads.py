@@ -29,7 +29,7 @@ HURRY_SECONDS: Final = 30.0
 FULL_LINE_SIGHTINGS: Final = 3
 """Number of congestion observations after which an upload over a low-latency link requests the pieces feature.
 
-A host that pauses briefly looks the same as congestion, but only once.
+One observation is not enough, because a brief pause of a host also looks like congestion.
 """
 SIGHTING_SECONDS: Final = 2 * core_limits.PING_SECONDS
 """Minimum time between two observations of congestion, so that they are not based on the same ping."""
