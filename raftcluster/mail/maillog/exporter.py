@@ -6,14 +6,14 @@ read. When a connection breaks, the exporter therefore rewinds to `position` and
 
 Over TCP and TLS, delivery is at least once, and the numbers reveal duplicates. `position` trails `sent` by the last
 minute or 16 MiB, whichever is less. It also never passes data that the receiver's host has not acknowledged, since TCP
-retries for a quarter of an hour. When the node stops or the export settings change, the receiver confirms that it has
-read everything by closing its side, so nothing is sent twice. Over UDP, `position` trails by only a second, and with
-the operating system's log it does not trail at all.
+retries for a quarter of an hour. When the node stops or the export settings change, the exporter waits briefly for the
+receiver to close its side of the connection. That confirms that the receiver has read everything, so nothing has to be
+sent twice. Over UDP, `position` trails by only a second, and with the operating system's log it does not trail at all.
 
 If files were deleted before they could be sent, the numbers show the gap, and a `Dropped` entry reports its length.
 
 Only durable entries are sent. During a backlog, the thread pauses after each group of entries, for about as long as the
-group took, so that it does not slow down the node.
+group took, so that the export does not slow down the node.
 """
 
 from __future__ import annotations

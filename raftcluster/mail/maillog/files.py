@@ -58,7 +58,7 @@ class LogPage(NamedTuple):
     end: bool
     """True if there are currently no more entries."""
     oldest: int
-    """The lowest entry number still on disk. A reader whose position is before it has missed the entries in between."""
+    """The lowest entry number still on disk. A reader has missed any entries between its position and this number."""
 
 
 def files(folder: Path) -> list[LogFile]:
@@ -317,9 +317,10 @@ def _truncate_torn_line(path: Path) -> None:
 
 
 def _blocks_backwards(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
-    """Yield (offset, block) pairs from the end of a file. The blocks overlap, so each line is complete in one.
+    """Yield (offset, block) pairs from the end of a file to its start.
 
-    The last block alone is not enough, since a power failure may leave long runs of zeros.
+    The blocks overlap, so each line is complete in at least one block. A power failure may leave long runs of zeros, so
+    the file's last block does not always contain its last complete line.
     """
     end = file.seek(0, os.SEEK_END)
     while end:

@@ -1,10 +1,10 @@
 """Merges the mail logs of several nodes by time while they are being read.
 
-One thread per node reads its pages, at most a few ahead. Existing entries are merged in order of time, according to
-each node's clock. When following the logs, new entries are sorted within a window of `HOLD_SECONDS`. A node that does
-not answer delays the merge of existing entries only until its request fails, and is reported once. When following, the
-node is retried, and reported again when it recovers. Lines are merged and passed to the node's clients unparsed,
-because parsing would take ten times as long and compete with the checks for the GIL.
+Each node's log is read by its own thread, which stays at most a few pages ahead of the merge. Existing entries are
+merged in order of time, according to each node's clock. When following the logs, new entries are sorted within a window
+of `HOLD_SECONDS`. A node that does not answer delays the merge of existing entries only until the request to it fails,
+and is reported once. When following, the node is retried, and reported again when it recovers. Lines are merged and
+passed to clients unparsed, because parsing would take ten times as long and compete with greylist checks for the GIL.
 
 Wire protocol, on a connection of kind `logs`: the request {"after", "since", "wait"} is answered with {"lines", "last",
 "end", "oldest"} or {"error"}. Requests may be repeated until an error ends the connection. `after` is the number of the

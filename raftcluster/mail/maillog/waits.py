@@ -30,7 +30,7 @@ from raftcluster.mail.maillog.entry import NOT_VERIFIED, REJECTED, MailLogEntry
 REPORT_WAITS: Final = 75_000
 """Maximum number of deferred mails that a report tracks at a time. Each takes 650 bytes."""
 REPORT_ORIGINS: Final = 64
-"""Maximum number of networks and pools tracked per mail, which only botnets exceed.
+"""Maximum number of networks and pools tracked per mail. Only botnets exceed this limit.
 
 It also limits how many waits with the same sender and recipient are searched for a mail's earlier attempts.
 """

@@ -1,8 +1,8 @@
 """Admission control: gives an overloaded node only as many checks as it can decide in time. This module does no I/O.
 
-Without a limit, such a node would work only on checks that were answered long ago, and would still be working through
-them after the overload. Checks therefore wait here, where they cost nothing once they are overdue. The queue is LIFO,
-because the newest check has the most time left.
+Without a limit, such a node would work only on checks that timed out and got the fallback answer long ago. It would
+still be working through them after the overload. Checks therefore wait here, where they cost nothing once they are
+overdue. The queue is LIFO, because the newest check has the most time left.
 """
 
 from __future__ import annotations

@@ -27,7 +27,7 @@ OnRequest = Callable[["PolicyConnection", Request], str | None]
 class PolicyConnection:
     """The buffers and request state of one client connection. Used only by the server's thread.
 
-    Any method that starts on the next request raises `FrameError` if that request is malformed.
+    Any method that starts processing the next request raises `FrameError` if that request is malformed.
     """
 
     def __init__(self, client: Socket, on_request: OnRequest, now: float) -> None:

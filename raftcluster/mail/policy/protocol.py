@@ -38,7 +38,7 @@ NO_OPINION: Final = "DUNNO"
 UNKNOWN: Final = "unknown"
 """Postfix's placeholder for a client without a verified name, and for an address that a proxy withheld.
 
-Exim sends no name for such a client.
+For a client without a verified name, Exim sends no name instead of this placeholder.
 """
 NO_ADDRESS: Final = "0.0.0.0"
 ACCESS_POLICY: Final = "smtpd_access_policy"

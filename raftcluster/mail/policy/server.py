@@ -326,7 +326,7 @@ class PolicyServer:
     def _submit_queued(self, checks: dict[PolicyConnection, Mail]) -> None:
         """Submit each check that waited behind another request as its own batch, and remove it from `checks`.
 
-        Its deadline counts from when it arrived.
+        The deadline of each such batch counts from the arrival of its request.
         """
         for connection in self._queued:
             if connection in checks:

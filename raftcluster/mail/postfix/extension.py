@@ -31,7 +31,10 @@ USUAL_DIRECTORY: Final = "/etc/postfix"
 POLL_INTERVAL: Final = 2.0
 """Interval in seconds at which the node polls main.cf and master.cf for changes."""
 CHECK_INTERVAL: Final = 60.0
-"""Interval in seconds between checks while main.cf and master.cf are unchanged. A lookup table may have changed."""
+"""Interval in seconds between checks while main.cf and master.cf are unchanged.
+
+These checks are needed because a lookup table may have changed.
+"""
 FAILURES_BEFORE_ALARM: Final = 2
 """Number of consecutive failed checks that raise an alarm. A single failure may be due to a half-written file."""
 

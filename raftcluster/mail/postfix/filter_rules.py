@@ -2,7 +2,8 @@
 
 The table action `FILTER transport:nexthop` sends a mail to that destination after it is queued, and overrides
 `content_filter`. The quarantine receives its mail from such a rule, which looks for the *mark*: the header that a spam
-filter adds. The rule must therefore apply after the mark is added, or it holds only mail that arrived with one.
+filter adds. The rule must therefore apply after the mark is added. Otherwise, it holds only mail that already had the
+mark when it arrived.
 """
 
 from __future__ import annotations

@@ -114,7 +114,8 @@ def _check_connection_settings(
 ) -> Iterator[Finding]:
     """Yield a finding if smtpd cannot reach the policy server, or unintentionally defers mail while the node is down.
 
-    The deferral counts as unintentional if the default action is Postfix's own default, or one that it does not know.
+    The deferral counts as unintentional if `default_action` is left at Postfix's default, or is set to an action that
+    Postfix does not know.
     """
     asked = address(question.argument)
     action = policy_services.default_action(configuration, server, question)

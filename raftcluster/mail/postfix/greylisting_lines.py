@@ -50,7 +50,7 @@ Those servers override it with an empty value.
 
 REJECT_UNLISTED: Final = "reject_unlisted_recipient"
 _DEFAULT_ATTRIBUTES: Final = " timeout=5s, default_action=DUNNO }"
-"""Default attributes of the policy check, used unless the node's own restriction has some.
+"""Default attributes of the policy check, used if the restriction that the node prints has no attributes.
 
 With DUNNO, mail passes while the node is down.
 """
@@ -181,9 +181,10 @@ def _find_place(edits: Edits, configuration: Configuration, entrance: MasterServ
 def _candidates(configuration: Configuration, entrance: MasterService) -> Sequence[tuple[str, int]]:
     """Return the candidate (list name, position) pairs for the policy check, best first.
 
-    In each list, the check goes as late as incoming mail can reach, so that the site's exemptions apply to greylisting,
-    and mail that is rejected anyway is not looked up. The recipient restrictions are preferred for the same reasons. A
-    position after a table that may accept every mailbox is the last resort, since possibly no mail gets there.
+    In each list, the check goes at the last position that incoming mail reaches. That way, the site's exemptions apply
+    to greylisting, and mail that is rejected anyway is not looked up. The recipient restrictions are preferred for the
+    same reasons. A position after a table that may accept every mailbox is the last resort, because mail may never get
+    there.
     """
     surely_reached = []
     perhaps_reached = []
@@ -302,10 +303,10 @@ def should_refuse_unlisted(
 ) -> bool:
     """Return True if `reject_unlisted_recipient` should be added before the policy check.
 
-    That is the case if mail to unknown recipients reaches the check, although Postfix rejects it after the lists
-    anyway. Such mail would be deferred first, and its retry would make the sender known. The result is False if a later
-    restriction may answer DISCARD, with which Postfix accepts the mail and drops it, because rejecting earlier would
-    then change the outcome.
+    That is the case if mail to unknown recipients reaches the check, although Postfix rejects such mail after the
+    restriction lists anyway. The mail would be deferred first, and its retry would make the sender known to the
+    greylist. The result is False if a later restriction may answer DISCARD. That action makes Postfix accept the mail
+    and drop it, so rejecting the mail earlier would change the outcome.
 
     `before` and `after` are the restrictions around the policy check in its list.
     """

@@ -2,8 +2,8 @@
 
 The node trusts that check, and makes each recipient a correspondent of the sender, even if Postfix refuses the mail
 afterward. Outsiders who reach the check can therefore exempt their own mail from greylisting, by trying to relay from a
-user's address to themselves. A barrier (see `relaying`) must therefore come first, in the same list or in an earlier
-one. Incoming mail passes a barrier, so it has to be permitted before the check.
+user's address to themselves. To prevent this, a barrier (see `relaying`) must come first, in the same list or in an
+earlier one. A barrier does not stop incoming mail, so a permit for incoming mail must also precede the check.
 """
 
 from __future__ import annotations
