@@ -17,7 +17,7 @@ from raftcluster.internal.arguments import spell_address, split_address
 
 NAME: Final = "typed"
 HOSTS: Final = 64
-"""Maximum number of hosts on a command line or in one file. A cluster has at most 9 voters."""
+"""Maximum number of hosts on a command line or in one file. Well above a cluster's limit of 9 voters."""
 _USER: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@+\\-]*\$?")
 _WORD: Final = re.compile(r'[^\s,"\u200b\ufeff]+')
 

@@ -22,7 +22,7 @@ from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.transport import sockets
 
 WORKERS: Final = 16
-"""Maximum number of concurrent lookups and connections. Each unresponsive server can take seconds."""
+"""Maximum number of concurrent lookups and connections. Each can block for seconds on an unresponsive server."""
 CONNECT_SECONDS: Final = 2.0
 """Timeout for probing one port of a host, shared among all of the host's addresses."""
 _NO_ROUTE: Final = (errno.EHOSTUNREACH, errno.ENETUNREACH, errno.EACCES, errno.EPERM)

@@ -5,8 +5,8 @@ through every chain on the input hook. If one path through a chain accepts the c
 outcome is uncertain.
 
 The suggested remedy is a command for the program that manages the chain. We suggest an nft command only for unmanaged
-tables, because a manager rewrites its rules from its own records, where a rule added with nft is missing or wrong. For
-example, iptables-save 1.8.7 omits nft's port match, so the next restore opens every port.
+tables. A managing program rewrites the rules from its own records, and those records lack or misrepresent a rule that
+was added with nft. For example, iptables-save 1.8.7 omits nft's port match, so the next restore opens every port.
 """
 
 from __future__ import annotations

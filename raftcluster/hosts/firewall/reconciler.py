@@ -73,7 +73,10 @@ class WantedRules:
     listed: frozenset[str] = frozenset()
     """Hosts that may ask to join with the shared secret."""
     joined_from: Mapping[str, Iterable[str]] = field(default_factory=dict)
-    """The addresses in the last invitation that each member used, by node id, while the cluster still has it."""
+    """The addresses in the last invitation that each member used, by node id.
+
+    A member is omitted once the cluster no longer stores its invitation.
+    """
 
 
 class FirewallReconciler(Background):
@@ -219,8 +222,8 @@ class FirewallReconciler(Background):
     def _remove_orphans(self, found: list[Obstacle]) -> list[Obstacle]:
         """Remove the tables that former nodes left behind for this port, and return the remaining blocking chains.
 
-        The tables are kept while another socket is listening on the port, because it may belong to a node on another of
-        this host's addresses.
+        The tables are kept while another socket is listening on the port, because that socket may belong to a running
+        node on another of this host's addresses.
         """
         orphans = [each.table for each in found if is_node_table(each.table)]
         if not orphans or sockets.listeners(self.port) > 1:

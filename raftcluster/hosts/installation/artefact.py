@@ -3,14 +3,14 @@
     FOLDER/SHA256SUMS       for `sha256sum -c`; its own SHA-256 is the artifact's hash
     FOLDER/wheels/*.whl
 
-Equal hashes mean identical software, because a host verifies both checksums before it runs anything from the artifact,
-and installs only from these files. A wheel with native code usually supports a single Python version, so such a project
-has one wheel for each of `PYTHONS`.
+Equal hashes mean identical software: a host verifies the artifact's hash and the wheels' checksums before it runs
+anything from the artifact, and installs only from these files. A wheel with native code usually supports a single
+Python version, so a dependency with native code usually has one wheel for each of `PYTHONS`.
 
 `build` runs pip, pinned to the locally installed package versions. For a checkout (`pip install --editable`), it builds
 from a copy of the sources to keep the checkout clean. Timestamps are fixed, so the same sources and versions produce
-the same hash. A build from a checkout includes the C extension in use, unless it is stale. The extension works with
-every supported Python version.
+the same hash. A build from a checkout includes the C extension in use, unless that extension is stale. The extension
+works with every supported Python version.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ PYTHONS: Final = ((3, 11), (3, 12), (3, 13), (3, 14))
 GLIBC: Final = 28
 """Minor version of the oldest glibc supported on target hosts (that of Red Hat 8)."""
 _BACKPORTS: Final = ("typing-extensions",)
-"""Dependencies needed only on older Python versions, which pip omits when it runs on a newer one."""
+"""Dependencies that only older Python versions need. pip would omit them when it runs on a newer version."""
 _USE_PREBUILT: Final = (
     "run `raftcluster artefact FOLDER` where pip can reach a package index, and pass --artefact FOLDER"
 )

@@ -130,7 +130,7 @@ def explain_two_hosts(rollout: Rollout, member: MemberCommand | None, works: Seq
 def _enable_local_greylisting(rollout: Rollout, founder: Work) -> None:
     """Set `on_unavailable=local` on a new two-host cluster, so that each host greylists while the other is down.
 
-    A failure is only reported, and the cluster's status then keeps suggesting the setting.
+    A failure is reported to the operator rather than raised. The cluster's status then keeps suggesting the setting.
     """
     try:
         founder.target.command("greylist", "settings", "on_unavailable=local", "--reason", "a new cluster of two hosts")

@@ -1,10 +1,10 @@
 """Rolling upgrades: one node at a time, with the leader last.
 
 The new release is installed on every host before the first node stops. A leader transfers leadership before it stops,
-unless it is the only voter. The next node waits until all members are connected and up to date (see `unready`).
-Observers go first, and we do not wait for observers that are not being upgraded. If a node does not come back, it is
-rolled back to its previous release, and the others are left as they are. Adjacent releases are compatible, so a cluster
-may keep running with both.
+unless it is the only voter. The next node is not stopped until all members are connected and up to date (see
+`unready`). Observers go first, and we do not wait for observers that are not being upgraded. If a node does not come
+back, it is rolled back to its previous release, and the other nodes are left as they are. Adjacent releases are
+compatible, so a cluster may keep running with a mix of the old and the new release.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
 """Port tests: each host briefly listens on the cluster port, and all others connect to it.
 
 An accepted connection proves little, because the address may belong to a different host. Each listener therefore sends
-a random token that it was given, and the caller verifies it. If a node or another program already holds the port, we
-cannot listen there, and an accepted connection has to suffice.
+a random token that it was given, and the connecting host verifies the token. If a node or another program already holds
+the port, we cannot listen there, and an accepted connection has to suffice.
 
-The scripts need only the Python standard library. A listener exits when its standard input closes, so none is left
-behind if this host fails.
+The scripts need only the Python standard library. A listener exits when its standard input closes, so no listener is
+left behind if the host that runs the preflight checks fails.
 """
 
 from __future__ import annotations
@@ -89,7 +89,7 @@ class PortHost:
     python: str
     port: int
     addresses: Mapping[str, str]
-    """The name or address that each caller uses to reach this host, by caller name."""
+    """The name or address that each other host uses to reach this host, by the name of the connecting host."""
     closed: str = ""
     """If set, the reason why other hosts should not try to connect to this one."""
 

@@ -37,7 +37,7 @@ wheels = [each for folder in folders for each in sorted(glob.glob(folder + "/pip
 """
 """Python code that sets `wheels` to the pip wheels shipped with an interpreter, with the preferred one last.
 
-Distributions keep these wheels in their own directories.
+It searches several directories, because Linux distributions move these wheels out of the standard library.
 """
 _BEGIN: Final = read_script("facts_head.sh")
 _HOST: Final = read_script("facts_host.sh")

@@ -83,8 +83,8 @@ def _executable_directory() -> str:
 class Sudo:
     """A `Shell` wrapper that runs commands as root through sudo. Thread-safe.
 
-    sudo reads the password from standard input, ahead of the command's own input. If sudo did not ask for a password,
-    the command would receive it instead, so we first find out whether sudo asks.
+    sudo reads the password from standard input, ahead of the command's own input. If sudo needed no password, the
+    command would receive the password as input. We therefore first find out whether sudo asks for one.
     """
 
     def __init__(self, shell: Shell, password: str) -> None:
