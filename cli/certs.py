@@ -70,7 +70,10 @@ def rotate(abort: bool, exclude: tuple[str, ...], no_wait: bool, reason: str) ->
 
 
 def _abort(reason: str) -> int:
-    """Abort the pending generation and return its number, or that of the newest one if it is already aborted."""
+    """Abort the pending generation and return its number.
+
+    If no generation is pending and the newest one is already aborted, return the newest one's number.
+    """
     try:
         return control().certs.abort(reason=reason, author=author())
     except Rejected as error:
@@ -85,8 +88,8 @@ def _abort(reason: str) -> int:
 def _start(exclude: tuple[str, ...], reason: str, seconds: float) -> int:
     """Start a generation and return its number. If another one is pending, wait up to `seconds` for it to end.
 
-    A generation may be pending because an earlier command was interrupted. It cannot replace the new one, because its
-    keys may predate the reason for this renewal.
+    A generation may be pending because an earlier command was interrupted. That generation cannot serve as the
+    requested renewal, because its keys may predate the reason for renewing.
     """
     end = time.monotonic() + seconds
     while True:

@@ -171,7 +171,8 @@ class Size(_ParamType):
 class Time(_ParamType):
     """Parameter type for a point in time, which is local unless it includes a time zone.
 
-    Accepts ISO 8601, the format that commands print, a time of day (meaning today), `today` and `yesterday`.
+    Accepts ISO 8601 and the format that commands print. Also accepts a time of day (meaning today), `today` and
+    `yesterday`.
     """
 
     name = "time"

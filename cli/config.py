@@ -215,8 +215,8 @@ def _read(file: BinaryIO, name: str, *, is_verbatim: bool) -> str:
 def _parse(text: str, name: str) -> Any:
     """Parse `text` as JSON, or return it unchanged if it is plain text.
 
-    Raises `Rejected` if it is invalid JSON, but starts like a JSON object or list, or comes from a file whose `name`
-    ends in `.json`. Also raises it if a number is too long or the nesting too deep.
+    Raises `Rejected` for invalid JSON that seems to be meant as JSON: either `text` starts like an object or list, or
+    the file's `name` ends in `.json`. Also raises `Rejected` if a number is too long or the nesting is too deep.
     """
     try:
         return json.loads(text)

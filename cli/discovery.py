@@ -228,7 +228,10 @@ def _show_remarks(remarks: Mapping[str, Sequence[str]], candidates: Iterable[Any
 
 
 def _is_confirmed(found: raftcluster.Survey) -> bool:
-    """Ask the user whether to use the discovered hosts. Without a terminal, decline unless there are none to use."""
+    """Ask the user whether to use the discovered hosts.
+
+    Returns True without asking if there are no hosts to use. Otherwise, returns False if there is no terminal.
+    """
     if not output.is_json():
         _show_survey(found)
     if not found.wanted:

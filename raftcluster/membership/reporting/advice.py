@@ -8,7 +8,7 @@ The status, the alarms, and the errors of a node that must not start all get the
    network is repaired.
 4. A member that has lost its data is removed or rejoins, if the other members can commit and endorse that change.
 5. Otherwise the cluster is recovered on the host that is most likely to have the latest data.
-6. A host with outdated data defers to a running member for advice, unless it can see everything that matters.
+6. A host whose view of the cluster may be too stale refers the operator to a running member for advice.
 
 If two versions of the data exist, only the operator can choose between them. The step then offers an alternative for
 each.
@@ -531,7 +531,7 @@ def _survivors(situation: Situation) -> list[str]:
 def _ask_a_member(situation: Situation) -> Step:
     """Return the step for this host after it was removed or has changed its address.
 
-    In both cases the members' firewalls may block this host, so they can appear to be down.
+    In both cases the members' firewalls may block this host, so running members can appear to be down.
     """
     me = situation.me
     launcher = situation.launcher

@@ -154,8 +154,8 @@ def _ask_all(peers: Sequence[Peer], node: Mapping[str, Any], keystore: Keystore)
 def _ask(peer: Peer, node: Mapping[str, Any], keystore: Keystore) -> _PeerAnswer:
     """Dial a peer, and return what it reveals about its own state and about this node's membership.
 
-    If the peer's certificates are newer than this node's, this node is reported as `UNACCEPTED`. Its key may have been
-    replaced, so only a token is certain to admit it.
+    If the peer's certificates are newer than this node's, this node is reported as `UNACCEPTED`. This node's key may
+    have been replaced in that case, so only a token is certain to get the node readmitted.
     """
     origin = node["listen"][0]
     try:

@@ -37,7 +37,8 @@ ASSUMED: Final = "assumed_features"
 """Key in node.json that is set if a backup was restored without `features`. It lists the application's own features.
 
 The list comes from the backup. Applications written for the earliest build of 0.1 declare no features for a restored
-cluster. They are assumed to support the listed ones, with an alarm, until an application declares its features.
+cluster. An application that declares none is therefore assumed to support the listed features, and the node raises an
+alarm until they are declared.
 """
 MAX_FEATURES: Final = 64
 """Maximum number of features that one application may support, including the library's own."""

@@ -421,8 +421,8 @@ class ClusterView:
 def of_kind(value: Value, kind: object) -> bool:
     """Return True if `value` has type `kind`.
 
-    Unlike with `isinstance`, a bool is not an int. A string must also be short, because its UTF-8 encoding may become a
-    key or a row.
+    Unlike with `isinstance`, a bool is not an int. A string must also fit in `TEXT_BYTES` bytes of UTF-8, because it
+    may become a key or a row.
     """
     if isinstance(value, bool):
         return kind is bool

@@ -341,11 +341,12 @@ def _rotate(tables: WritableClusterTables, time: int, txid: str, excluded: list[
 def start_generation(tables: WritableClusterTables, time: int, txid: str, *, patient: bool) -> Generation:
     """Return a new generation in the `collect` phase. It is registered as pending, but the caller must store it.
 
-    Voters and learners take part if they have a certificate and are awake, and observers if `standing_requests` has a
-    request for them. If a request is still missing at the deadline, a `patient` generation is aborted. Any other
-    proceeds without that member, provided that enough members remain.
+    Voters and learners take part if they have a certificate and are awake. Observers take part if `standing_requests`
+    has a request for them. If a member's request is still missing at the deadline, a `patient` generation is aborted. A
+    generation that is not `patient` proceeds without that member, provided that enough members remain.
 
-    Raises `Rejected` if too few members take part to endorse the generation, since it would then wait forever.
+    Raises `Rejected` if the participating members are too few to endorse the generation, since it would then wait
+    forever.
     """
     # Both counters only increase, so the numbers of an aborted generation are never reused.
     number = tables.read_number("last") + 1
@@ -667,9 +668,9 @@ def awaited_members(tables: ClusterTables, generation: Generation) -> set[str]:
 def advance(tables: WritableClusterTables, time: int, pending: Generation) -> None:
     """Store the generation, and enter the `switch` phase once all members trust it and a majority has endorsed it.
 
-    If a member is leaving with this generation, only the `switch` command enters that phase. That member is removed at
-    this point, so it must not be the leader. Waiting for the command ensures this, because a leaving leader never
-    proposes it.
+    If a member is leaving with this generation, only the `switch` command enters that phase. Entering the phase removes
+    the leaving member, so that member must not be the leader at the time. Waiting for `switch` ensures this, because a
+    leader that is leaving never proposes that command.
     """
     if (
         pending.phase == "trust"
@@ -776,7 +777,10 @@ def _after_retirement(member: Member, generation: Generation, time: int) -> Memb
 
 
 def _awake(tables: WritableClusterTables, time: int, node_id: str) -> Value:
-    """Record that a member that was asleep now presents the generation in force, so that the next one includes it."""
+    """Record that a member that was asleep now presents the generation in force.
+
+    The member then takes part in the next generation.
+    """
     member = tables.check_member(node_id)
     active = tables.active()
     if active is None or node_id not in active.certificates:

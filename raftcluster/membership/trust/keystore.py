@@ -93,7 +93,7 @@ class Keystore:
         return {number: key for number, key in keys.items() if _is_key(key)}
 
     def spare(self) -> bytes:
-        """Return the certificate request for the spare key, or b"" if there is none or a certificate has used it."""
+        """Return the certificate request for the spare key, or b"" if that key is missing or already certified."""
         file = self._file(UNNUMBERED, "request.pem")
         if not exists(file):
             return b""

@@ -13,9 +13,10 @@ member is removed from that cluster. This does not apply if the recovery was for
 If two members were recovered independently, the earlier recovery yields for as long as the later one answers. Both
 compare the same two signed timestamps, so exactly one of them accepts changes, whatever their clocks say.
 
-A restored cluster has no old key with which to prove anything, and a host that was rolled back to a snapshot may not
-know the key of a recovered one. In those cases the new cluster yields for as long as the original claims to accept
-changes. That claim is trusted only from a host that is on the roster or has a former member's key.
+A restored cluster has no old key with which to prove anything, and a host that was rolled back to a VM snapshot may not
+know the key with which a recovered member signed. In those cases the new cluster yields for as long as the original
+cluster claims to accept changes. That claim is trusted only from a host that is on the roster or has a former member's
+key.
 """
 
 from __future__ import annotations
