@@ -107,7 +107,7 @@ class ExtendedNode(Host, Protocol):
     def status(self) -> NodeStatus:
         """Return the node's status.
 
-        When called from a reporting hook, it does not run the hooks again, and uses their previous results instead.
+        When called from a reporting hook, this method uses the hooks' previous results instead of running them again.
         """
 
     def overview(self) -> ClusterOverview:
@@ -147,7 +147,10 @@ class TickHost(Host, Protocol):
         """
 
     def wait_for_lines(self, deadline: float) -> None:
-        """Like `wait_for_peers`, but skip members that have gone silent. The library throttles uploads with this."""
+        """Like `wait_for_peers`, but do not wait for members that have stopped responding.
+
+        The library uses this method to throttle uploads.
+        """
 
 
 class MemberLinks(Protocol):
@@ -349,8 +352,8 @@ class RecordedFiles(ABC):
     def count_only_on(self, node_id: str) -> int:
         """Return the number of recorded files that the member `node_id` has and no other responding member has.
 
-        Unless the removal is forced, `members.remove` calls this for a running member, on its caller's thread. It
-        refuses the removal if the number does not drop to 0.
+        Before it removes a running member, `members.remove` calls this method on its caller's thread, and refuses the
+        removal if the number does not drop to 0. A forced removal skips this check.
         """
         return 0
 
@@ -380,8 +383,8 @@ class Extension:
     folders: Collection[str] = ()
     """The names of the extension's folders in the data directory. The extension creates them itself.
 
-    They belong to the host: `rejoin` keeps them, and `destroy` removes them. A backup can contain only the files in
-    them that `recorded_files` describes.
+    The folders belong to the host: `rejoin` keeps them, and `destroy` removes them. Files in these folders can be
+    backed up only if `recorded_files` describes them.
     """
     recorded_files: Sequence[RecordedFiles] = ()
     """The kinds of files that the extension contributes to a backup made `with_mail`."""
@@ -410,7 +413,8 @@ class Extension:
     def wait_ready(self, seconds: float) -> None:
         """Wait up to `seconds` for whatever must be ready before `Node.open` returns. The node has a leader.
 
-        Every `Node.wait_ready` calls this, so it may be called many times or, with `ready_seconds=0`, never.
+        Each call of `Node.wait_ready` runs this hook, so it may run many times. With `ready_seconds=0`, it may not run
+        at all.
         """
 
     def serving(self, wait_for_quorum: Callable[[], None]) -> AbstractContextManager[object]:

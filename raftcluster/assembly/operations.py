@@ -22,8 +22,8 @@ T = TypeVar("T")
 def load_mail() -> list[Extension]:
     """Return new instances of the mail extensions.
 
-    They are never opened. The operations use only the parts that work without a node, such as their state machines,
-    folders and recorded files.
+    The extensions are never opened. The operations use only the parts of an extension that work without a node, such as
+    its state machines, folders and recorded files.
     """
     from raftcluster.mail.extensions import MailExtensions
 

@@ -77,7 +77,8 @@ class Recorder:
     def retry(self) -> None:
         """Try again to write the buffered events.
 
-        Recording the next event would also write them, but events are rare, so that could take too long.
+        Recording the next event would also flush the buffer, but events are rare, so the next one may be a long way
+        off.
         """
         with self._lock, suppress(Exception):
             self._write_unwritten()

@@ -1,12 +1,13 @@
 """Output to the system log: the journal, or the local syslog daemon on hosts without a journal.
 
-Sending never blocks. If the log daemon is not reading, it misses the event, which is still in the node's own file.
+Sending never blocks. If the log daemon is not reading, the event is lost to the system log, but is still in the node's
+own file.
 
 The journal accepts datagrams of fields (https://systemd.io/JOURNAL_NATIVE_PROTOCOL/). Each field is `NAME=value`
 followed by a newline. If the value contains a newline, the equals sign is replaced by a newline and the value's length,
 as a 64-bit little-endian integer.
 
-`/dev/log` is sent lines in the format of syslog(3) (RFC 3164, 4.1, without a host name), because rsyslog and syslog-ng
+Lines for `/dev/log` use the format of syslog(3) (RFC 3164, 4.1, without a host name), because rsyslog and syslog-ng
 would treat RFC 5424 as plain text there. The fields are appended as structured data (RFC 5424, 6.3).
 """
 
@@ -33,7 +34,7 @@ JOURNAL: Final = "/run/systemd/journal/socket"
 SYSLOG: Final = "/dev/log"
 SYNC_SECONDS: Final = 10.0
 LATE_SECONDS: Final = 60.0
-"""If a retried event is older than this, its original time is appended to the message.
+"""Age above which a retried event has its original time appended to its message.
 
 This is needed because log daemons timestamp messages on arrival.
 """

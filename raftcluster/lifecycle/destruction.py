@@ -325,7 +325,7 @@ def mark_this_host(
 ) -> str:
     """Commit to the teardown of this host alone, and return the id of its event. The directory must be locked.
 
-    There is no tombstone, because another host would take one as proof that the whole cluster was destroyed.
+    No tombstone is written, because other hosts would take a tombstone as proof that the whole cluster was destroyed.
     """
     check_confirmed(node, confirm)
     event_id = str(uuid.uuid4())

@@ -43,11 +43,14 @@ MARK_SECONDS: Final = 30.0
 PIECE_SECONDS: Final = 1.0
 """Time after which a frame is sent even though it is not full, as a sign of progress.
 
-Also the interval at which a check that is waiting for the mark tests whether the node is closing.
+While a check waits for the mark, this is also the interval at which it tests whether the node is closing.
 """
 PIECE_RANGES: Final = 1_024
 _CREDIT_SECONDS: Final = 0.01
-"""Maximum credit from a throttling pause that overran. Later pauses are shortened by at most this much in total."""
+"""Maximum oversleep that the throttle makes up for.
+
+If a pause lasts too long, later pauses are shortened by at most this many seconds in total.
+"""
 _TEXT_CHARACTERS: Final = 200
 
 
@@ -145,7 +148,7 @@ def check_image(
 ) -> Iterator[Value]:
     """Check the tables in `image` and the log, and yield the frames of the answer that follow its `index` frame.
 
-    These contain the digests of all tables, and then the damage that was found. Consumes the image.
+    These frames contain the digests of all tables, and then the damage that was found. Consumes the image.
     """
     damage = _Damage()
     table = ""

@@ -1,9 +1,10 @@
 """Compares all members' tables, coordinated by the node that received the request.
 
-1. Each member is armed with a random *mark*. The command `["mark"]` is then proposed with the mark as its request id,
-   and every member takes an image of its tables at that entry.
+1. Each member is sent a random *mark* to watch for. The command `["mark"]` is then proposed with the mark as its
+   request id, and every member takes an image of its tables at that entry.
 2. The members send digests of row ranges, and any damage that they found. Equal digests mean equal tables.
-3. If any ranges differ, a second round with a new mark compares their rows. Its result applies to that later entry.
+3. If any ranges differ, a second round with a new mark compares their rows. The rows are therefore compared as of the
+   second mark's entry.
 """
 
 from __future__ import annotations

@@ -223,7 +223,7 @@ def replay(
 ) -> Applier:
     """Apply the entries after the checkpoint at `anchor` in memory, and return the applier that holds the result.
 
-    A caller that reads only the core's tables can turn `migrate` off, and then needs none of the application's state
+    A caller that reads only the core's tables can pass `migrate=False`, and then does not need the application's state
     machines.
     """
     applier = Applier(machines.running(), store, Bounds().ring, anchor.stamp if anchor else 0)

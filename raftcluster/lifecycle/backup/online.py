@@ -1,8 +1,8 @@
 """Online backup of a running node, consistent at one log index.
 
-An ordinary checkpoint flushes the state to the tables on disk, which are then read in one transaction, so the tick
-thread does not wait. A full disk cannot accept a checkpoint. In that case the changes since the last one are read from
-memory.
+An ordinary checkpoint flushes the state to the tables on disk. The backup then reads those tables in one transaction,
+without blocking the tick thread. If the disk is too full for a checkpoint, the changes since the last checkpoint are
+read from memory instead.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from raftcluster.storage.ports import Snapshot, TableStore
 SECONDS: Final = 30.0
 """Default timeout for a backup's initial read and its checkpoint, taken together.
 
-The disk may be slow, or a snapshot from the leader may be in transit.
+It is generous because the disk may be slow, or a snapshot from the leader may be in transit.
 """
 PAUSE_SECONDS: Final = 0.01
 _LOCAL_REMEDY: Final = "`backup --local` writes what this node has, and needs no quorum"
@@ -101,7 +101,10 @@ def _snapshot(runtime: Runtime, store: TableStore, directory: Path, index: int) 
 
 
 def _applied_state(replica: Replica) -> Snapshot | None:
-    """Return a snapshot of everything applied so far, without writing to disk. None if the log lacks its anchor."""
+    """Return a snapshot of everything applied so far, without writing to disk.
+
+    Returns None if the log lacks the snapshot's anchor.
+    """
     anchor = replica.applied_anchor()
     return None if anchor is None else replica.applier.overlay.image(anchor.index).to_snapshot(anchor.encode())
 

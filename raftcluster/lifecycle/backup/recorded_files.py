@@ -32,7 +32,7 @@ from raftcluster.storage.directory import refusals
 from raftcluster.storage.ports import Chunk, Snapshot
 
 NAMED_FILES: Final = 1_000
-"""Maximum number of missing files of each kind that a backup lists by name. It counts all of them."""
+"""Maximum number of missing files of each kind that a backup lists by name. Any further ones are only counted."""
 LISTING_BYTES: Final = 8 * limits.MIB
 """Size above which the list of file names is spooled to disk.
 

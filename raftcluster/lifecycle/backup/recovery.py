@@ -89,7 +89,10 @@ Older versions omit "why", "observers", `GIVEN_UP` and `FORMER_KEYS`.
 """
 
 _Answers = dict[str, DataLoss | None]
-"""The other members that responded, by id. Each maps to the changes that it has and this node lacks, or to None."""
+"""The other members that responded, by id.
+
+Each value describes the changes that the member has and this node lacks, or is None if no such changes are known.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -409,7 +412,7 @@ def _stored_decision(file: Path) -> dict[str, Any] | None:
 def _has_certificate(keystore: Keystore) -> bool:
     """Return True if this node's key and certificates are intact.
 
-    Without them, it cannot link even with members that answer.
+    Without them, this node cannot link to any member, even one that is running.
     """
     try:
         keystore.check(keystore.trust())
@@ -430,7 +433,7 @@ def _current_and_past_pins(member: Member, keystore: Keystore) -> list[str]:
 def _needed_voters(view: ClusterView, state: StoppedNode) -> set[str]:
     """Return the ids of the voters, including one that gave up its vote for a planned stop.
 
-    That member still counts, because replacing a member needs its endorsement too.
+    A member that gave up its vote still counts, because its endorsement is still needed to replace a member.
     """
     return {*state.voters, *(each.node_id for each in view.away(state.voters))}
 
@@ -478,8 +481,8 @@ def _is_majority(members: Collection[str], voters: set[str]) -> bool:
 def _is_cluster_alive(view: ClusterView, state: StoppedNode, me: str, answering: _Answers) -> bool:
     """Return True if the answering members have a quorum, or would be a complete cluster together with this node.
 
-    A quorum that depends on this node does not count if it is too small to endorse: such a cluster can never again
-    change its members or renew its certificates.
+    A quorum that depends on this node counts only if it also has enough members to endorse a new generation. Otherwise
+    the cluster could never again change its members or renew its certificates.
     """
     voters = _needed_voters(view, state)
     with_me = answering.keys() | {me}
@@ -642,7 +645,7 @@ def _sign(
 ) -> None:
     """Write the statement that tells the members of the former cluster about the recovery.
 
-    If this node has lost its former key, nothing is written, because they could not verify the statement.
+    If this node has lost its former key, nothing is written, because those members could not verify the statement.
     """
     old = Keystore(directory, former.cluster_id, facts.founder)
     try:

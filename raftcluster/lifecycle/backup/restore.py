@@ -220,7 +220,7 @@ def _describe_age(age_ms: int) -> str:
 def _own_name(summary: Summary, progress: Callable[[str], None]) -> str:
     """Return this host's name among the backup's members, or its host name if it is not one of them.
 
-    The name matters because a host's own settings and tables are stored under it.
+    The name matters because host-specific settings and tables are stored under the node's name.
     """
     if name := name_among(summary.members):
         progress(f"this host is {name}, as in the backup")

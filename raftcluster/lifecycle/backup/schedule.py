@@ -1,8 +1,9 @@
 """Scheduled backups: a node writes them to a folder on its host, and keeps the newest ones.
 
-The file names determine when the next backup is due, so a node that was down at that time writes the backup when it
-starts again. An old backup is deleted only after a new one has been read back, and only if this node wrote it in this
-cluster. A file's suffix shows whether it includes mail, and whether some mail is missing.
+The timestamps in the file names determine when the next backup is due. A node that was down at that time therefore
+writes the backup when it starts again. An old backup is deleted only after a new one has been read back and verified,
+and only if this node wrote the old backup in this cluster. A file's suffix shows whether it includes mail, and whether
+some mail is missing.
 """
 
 from __future__ import annotations
@@ -36,7 +37,10 @@ BACKUP_LOOK_SECONDS: Final = 60.0
 Frequent checks limit the effect of a change to the wall clock.
 """
 BACKUP_HANG_SECONDS: Final = 120.0
-"""Time without progress after which a backup counts as hung. Allows for a wait for a checkpoint or a slow sync."""
+"""Time without progress after which a backup counts as hung.
+
+It is long enough to cover the wait for a checkpoint, or a slow fsync.
+"""
 
 
 log = logging.getLogger("raftcluster.backup")

@@ -182,8 +182,8 @@ class EmptyHost:
     def _wait_for_step(self) -> Callable[[], None] | None:
         """Poll the other hosts until this host can act, for example by founding or joining, and return that action.
 
-        The caller runs it after it has stopped answering on the node's port. Returns None if this host is stopped
-        first.
+        The caller must stop answering on the node's port before it runs the action. Returns None if this host is
+        stopped first.
         """
         first = next(iter(self._roster.hosts))
         while not self._is_stopped():
@@ -423,8 +423,8 @@ class EmptyHost:
     def _update_table(self) -> None:
         """Update the firewall table to admit only the listed hosts.
 
-        The table replaces any that former nodes left for this port. If a crash leaves it behind, the next node removes
-        it.
+        This table replaces any tables that former nodes left for the same port. If a crash leaves this table behind,
+        the next node removes it.
         """
         if self._nft is None:
             return

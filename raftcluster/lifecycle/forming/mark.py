@@ -75,7 +75,8 @@ class Mark:
     def note_roster(self) -> None:
         """Write a mark without a cluster name, unless there is a mark already.
 
-        Such a mark blocks nothing. It shows `status` that this host has a roster, so that it advises starting the node.
+        Such a mark does not keep the host from founding or joining. It only tells `status` that this host has a roster,
+        so that `status` advises starting the node.
         """
         if self._read() is None:
             with suppress(RaftclusterError):  # `write` reports the error once there is a member to protect.

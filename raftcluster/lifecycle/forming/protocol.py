@@ -40,8 +40,8 @@ OTHER_SECRET: Final = "other-secret"
 WITHOUT_MAIL: Final = " without mail"
 """Suffix of `Question.listing` from a host that would found a cluster without mail.
 
-A host running release 0.2 would reject an extra field as malformed. With a suffix, it reports that the lists differ,
-and waits.
+A suffix is used because a host running release 0.2 would reject an extra field as malformed. Given the suffix, such a
+host reports that the lists differ, and waits.
 """
 
 

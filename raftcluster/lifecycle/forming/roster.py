@@ -131,7 +131,7 @@ class Roster:
     def check_new_secret(self) -> None:
         """Raise `Refusal` if the secret is too easy to guess for a new cluster.
 
-        An existing cluster with such a secret keeps running with a warning, since release 0.2 accepted it.
+        An existing cluster with such a secret keeps running with a warning, since release 0.2 accepted such secrets.
         """
         if weakness := _weakness(self.secret):
             raise Refusal(f"the secret is too weak: {weakness}", subject="secret-file", remedy=_NEW_SECRET)
