@@ -191,14 +191,19 @@ class Members:
     aenable_feature = twin(enable_feature)
 
     def _feature_missing(self, view: ClusterView, name: str) -> Rejected:
-        """Return the error for a feature that some members have not reported, because they are down or too old."""
+        """Return the error for a feature that some members have not reported, because they are down, slow or old."""
         missing = next(feature.missing for feature in listed(view) if feature.name == name)
         up = view.live() if self._quorum is None else self._quorum().up
         down = sorted(row.name for row in view.live().values() if row.name in missing and row.node_id not in up)
         text = f"the feature {name} is not supported by all members yet; missing: {', '.join(missing)}"
         steps = []
-        if outdated := [member for member in missing if member not in down]:
-            steps.append(f"upgrade {', '.join(outdated)} to this version")
+        if running := [row for row in view.live().values() if row.name in missing and row.name not in down]:
+            names = ", ".join(sorted(row.name for row in running))
+            if not down and {row.product for row in running} == {view.members[self._host.id].product}:
+                # They are probably just slow. However, one version of an application can run on several of raftcluster.
+                remedy = "try again; if the error persists, check that all hosts run the same software"
+                return try_again("feature-missing", text, subject=names, remedy=remedy)
+            steps.append(f"upgrade {names} to this version")
         else:
             text = f"every member must confirm the feature {name} before its first use; down: {', '.join(down)}"
         if down:

@@ -16,6 +16,7 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.errors import Rejected, TryAgain
 from raftcluster.internal import limits
 from raftcluster.membership.api import FEATURE_TIMEOUT, Members, read
+from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.state.member_commands import RENAME_MEMBER
 from raftcluster.membership.trust import generations
@@ -41,6 +42,14 @@ def test_refusals_name_the_voter_that_is_down(tmp_path: Path, monkeypatch: pytes
         with pytest.raises(TryAgain, match=f"before its first use; down: {dead}") as caught:
             node.members.rename(node.name, "other")
         assert caught.value.code == "feature-missing" and "upgrade" not in str(caught.value)
+
+        # A member that is linked, but slow to confirm, needs no upgrade either.
+        everyone = frozenset(each.node_id for each in node.members.list())
+        with monkeypatch.context() as patched:
+            patched.setattr(node.members, "_quorum", lambda: Quorum(everyone, everyone))
+            with pytest.raises(TryAgain, match=f"by all members yet; missing: {dead}") as caught:
+                node.members.enable_feature(RENAME_MEMBER, deadline=0)
+        assert "upgrade" not in str(caught.value)
 
         with closing(ControlServer(node, node.directory.path / "control.sock")) as server:
             server.start()
