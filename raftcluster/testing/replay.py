@@ -1,8 +1,8 @@
 """Nondeterminism detection: replays a test cluster's commands in other processes and compares the outcomes.
 
 The nodes of a `Cluster` share one process, and therefore the hash seed, clock, time zone and process id, any of which
-can differ between real hosts. We replay all calls in the `recording` in one process where these are different. Usually
-the outcomes match, and we are done.
+can differ between real hosts. We replay all calls in the `recording` in a separate process, in which all four are
+different. Usually the outcomes match, and we are done.
 
 A mismatch may also be caused by the test, for example if it patched a constant that the replay process sees unpatched.
 So we replay in more processes, and blame a command only if those processes disagree with each other.

@@ -97,7 +97,7 @@ class Activity:
     def add_undecided(self, action: str, reason: str, is_degraded: bool, count: int, *, is_before_start: bool) -> None:
         """Count verdicts that a worker issued without the node.
 
-        Their mails and times are unknown, so they are not included in the rates.
+        These verdicts are not included in the rates, because their mails and times are unknown.
         """
         with self._lock:
             self._counts[action, reason, is_degraded] += count

@@ -78,7 +78,10 @@ class GreylistExtension(Extension, Rewindable):
     cluster_alarms = ("training",)
 
     def __init__(self, nameservers: str | Sequence[str] | None, get_log: Callable[[], DecisionLog]) -> None:
-        """Create the extension. `get_log` is called when it opens. Raises `Rejected` for an invalid name server."""
+        """Create the extension. Raises `Rejected` for an invalid name server.
+
+        `get_log` is not called until the extension is opened.
+        """
         self._nameservers = Nameservers.of(nameservers)
         self._get_log = get_log
         self._machine = GreylistMachine()

@@ -19,7 +19,7 @@ SPF_SECONDS: Final = 20.0
 SPF_QUESTIONS: Final = 24
 """Maximum number of DNS queries in an SPF evaluation. Exceeding it is a permerror.
 
-The limit allows for ten terms, one of them an `mx` with ten hosts, and for the client's names.
+The limit allows for ten terms, including an `mx` with ten hosts, plus lookups of the client's reverse DNS names.
 """
 SPF_TERM_BYTES: Final = 1_500
 """Maximum total length of the terms in an SPF evaluation. Exceeding it is a permerror.
@@ -29,9 +29,10 @@ Networks that do not contain the client do not count.
 LIST_FILES_ENTRIES: Final = 250_000
 """Maximum total number of entries in list files. Every node holds them in memory, and reindexes a changed file."""
 LIST_FILES_BYTES: Final = 32 * MIB
-"""Maximum total size of the list files. It is limited because a node has to read them between applying two log entries.
+"""Maximum total size of the list files.
 
-The same limit applies to the files that are being uploaded.
+The limit exists because a node cannot apply log entries while it reads the files from its tables. The same limit
+applies to the files that are being uploaded.
 """
 LIST_EXPRESSIONS: Final = 1_000
 """Maximum number of regular expressions in one list file."""

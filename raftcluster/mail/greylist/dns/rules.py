@@ -34,7 +34,8 @@ def may_be_correspondent(settings: Settings, mail: Mail, facts: DnsFacts) -> boo
     """Return True if the mail should be rechecked as a possible reply from a correspondent.
 
     The first check ignores correspondents if the client's name is suspicious. Such a client gets a second chance if it
-    passes SPF and is on no blocklist. A bot gains nothing here by publishing its own SPF record.
+    passes SPF and is on no blocklist. A bot gains nothing by publishing its own SPF record, because the record that
+    counts is that of the correspondent's domain.
     """
     is_vouched = facts.spf.result == "pass" and not facts.listed_by
     return (

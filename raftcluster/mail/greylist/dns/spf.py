@@ -185,9 +185,9 @@ def _for_macros(text: str, longest: int) -> str:
 async def evaluate(resolver: Resolver, client: ClientAddress, sender: str, helo: str, seconds: float) -> SpfResult:
     """Check a client against the SPF record of the sender's domain.
 
-    A local part or HELO that cannot be part of a domain name is replaced with a placeholder instead of skipping SPF:
-    most records use neither, and must still expose a forgery. If a record that does use them results in a permerror,
-    the client may have caused it, so the result is `fail`.
+    If the local part or the HELO name cannot be part of a domain name, it is replaced with a placeholder. SPF is still
+    evaluated, because most records use neither value and can expose a forgery regardless. If a record that does use one
+    of them results in a permerror, the client may have caused the error, so the result is `fail`.
     """
     local, _, domain = sender.rpartition("@")
     names = _for_macros(local, _LOCAL_PART_BYTES), _for_macros(helo, core_limits.NAME_BYTES)

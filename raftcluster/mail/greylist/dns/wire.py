@@ -132,7 +132,10 @@ class _Reader:
         """The record types in the authority section, which is read only if the wanted records are missing."""
 
     def answer(self, at: int, wanted: int, answers: int, authorities: int) -> DnsAnswer:
-        """Read the records of the `wanted` kind. Their names are ignored, because the server has followed any CNAME."""
+        """Read the records of the `wanted` type, starting at offset `at`.
+
+        The records' owner names are ignored, because the server has already followed any CNAME.
+        """
         if answers + authorities > DNS_ANSWER_RECORDS:
             raise OverflowError
         message = self._message
@@ -177,7 +180,8 @@ class _Reader:
     def _name(self, at: int, *, follow: bool) -> tuple[str, int]:
         """Return the name at offset `at`, and the offset at which reading stopped.
 
-        Without `follow`, reading stops after a compression pointer, so that offset is the start of the next field.
+        If `follow` is false, reading stops after a compression pointer, and the returned offset is the start of the
+        next field.
         """
         message = self._message
         labels = list[bytes]()

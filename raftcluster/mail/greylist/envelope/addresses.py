@@ -69,7 +69,8 @@ def plain_address(address: bytes) -> bytes:
 def plain_sender(given: str | bytes, normal: bytes) -> bytes:
     """Return the `plain_address` of a sender.
 
-    The address is also needed as it was `given`, because normalizing `prvs=user=TAG@d` loses the user.
+    `normal` is the sender in normal form, and `given` is the sender as it was received. Both are needed, because
+    normalizing `prvs=user=TAG@d` loses the user.
     """
     if given[:5].lower() in ("prvs=", b"prvs=") and len(given) <= ADDRESS_BYTES:
         untagged, tags = _TAG_BEHIND.subn(_user_before_tag, to_bytes(given).lower())

@@ -1,8 +1,8 @@
 """Tracks the addresses of the other members, whose mail is not greylisted.
 
-A backup MX relays mail that has already waited there. Deferring it again would stop no spam, since a member retries.
-Arbiters relay no mail and are not exempt. Only its hello message shows whether a member is an arbiter, so a member
-becomes exempt only once it has connected to this node.
+A backup MX relays mail that has already passed its greylisting. Deferring that mail again would stop no spam, since a
+member retries. Arbiters relay no mail and are not exempt. This node learns whether a member is an arbiter only from the
+member's hello message, so a member becomes exempt only once it has connected.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Converts an inventory, the data read from the previous greylister, into rows of the greylist's tables.
 
-Several of its records may map to the same key here, for example if their clients are in one network. Their rows are
-then joined into one. There may be millions of rows, so they are buffered in temporary files rather than in memory.
+Several of the inventory's records may map to the same table key, for example if their clients are in one network. Their
+rows are then joined into one. There may be millions of rows, so they are buffered in temporary files rather than in
+memory.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ class InventoryRows:
         self._predecessor_label = node_label(predecessor)
         self.triplets = SpooledRows(_join_records)
         self.inherited = SpooledRows(_join_records)
-        """Records that keep the previous greylister's keys, because they are hashes or lack a part of the triplet."""
+        """Records that keep the previous greylister's keys, because those keys are hashes or lack part of a triplet."""
         self.clients = SpooledRows(_join_clients)
         self.end = 0
         """The latest expiry time among the triplets and inherited records."""

@@ -1,9 +1,9 @@
 """Lookup of the records that were imported under a previous greylister's own keys. See `key_schemes`.
 
-Until a scheme in the setting `inherited` ends, a node looks up a mail's keys before it submits the check. If the
-previous greylister would have let the mail pass, it passes, and a merge gives its triplet an ordinary record. A lost
-merge is repeated with the next mail. The state machine is unaware of all this: it sees only records without addresses,
-which expire like any others.
+Each key scheme in the setting `inherited` has an end time. Until then, a node looks up a mail's keys under that scheme
+before it submits the check. If the previous greylister would have let the mail pass, the mail passes, and a `merge`
+command gives its triplet an ordinary record. If that command is lost, the triplet's next mail submits it again. The
+state machine is unaware of all this: it sees only records without addresses, which expire like any others.
 """
 
 from __future__ import annotations
