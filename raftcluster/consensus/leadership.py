@@ -6,10 +6,10 @@ leaves a gap of milliseconds instead of an election timeout. If the transfer fai
 Heartbeats keep a leader in office even if it fails to serve some or all nodes. Therefore, after `limits.STALL_SECONDS`:
 
 * A leader resigns if it cannot write or apply entries that the other voters have.
-* The followers of a leader whose majority answers late request pre-votes from each other, which only a faster majority
-  grants in time.
-* A follower that is linked to all voters asks for the leadership if one of them hears it but not the leader. It then
-  *bridges* the broken link.
+* If the leader gets only late answers from its majority, the followers request pre-votes from each other. Such a
+  pre-vote succeeds only if a faster majority exists.
+* If some voter hears a follower but not the leader, that follower asks for the leadership, provided that it is linked
+  to all voters. As the new leader, it *bridges* the broken link.
 
 `placement` uses the same transfer to move the leadership from a healthy leader to a closer or preferred voter.
 """

@@ -4,8 +4,9 @@ No commit needs an observer, yet an append to one costs the leader as much as an
 therefore left out of the voters' rounds, and receive many entries in one append. Only an observer with a waiting caller
 is served as soon as there is something to send.
 
-A voter that is much farther away than the nearest majority is served in the same way, at its heartbeat interval. On a
-lossy high-latency link, TCP lets only a few packets through per round trip, however small they are.
+A voter that is much farther away than the nearest majority is served in the same way, at its heartbeat interval. Fewer
+appends help there, because on a lossy high-latency link TCP lets only a few packets through per round trip, however
+small the packets are.
 
 This module only delays messages and never changes them, so it does not affect safety.
 """

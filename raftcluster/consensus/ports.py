@@ -37,9 +37,10 @@ class Ports:
     is_receiving: Callable[[], bool] = lambda: False
     """Return True while a long message is arriving, which may delay the heartbeats behind it."""
     advanced_ms: Callable[[], int] = lambda: 0
-    """Return the total of the jumps in cluster time that a test has requested. It must be equal on all nodes.
+    """Return the total of the jumps in cluster time that a test has requested, in milliseconds.
 
-    It is added only to stamps and reads, so the clocks that the nodes exchange do not jump.
+    The total must be equal on all nodes. It is added only to entry stamps and to the time that reads see, so the clock
+    values that the nodes exchange do not jump.
     """
     round_trip: Callable[[str], float] = lambda peer: 0.0
     """Return the round-trip time to a peer in seconds, or 0 if it is unknown."""

@@ -36,7 +36,7 @@ def is_covered(receipt: Receipt, *, by: Receipt) -> bool:
 class Evidence:
     """What a node knows about the members' disks and histories, in the form that is stored and sent.
 
-    Evidence only grows. That never bars the wrong node, because a member's id is never reused.
+    Evidence only accumulates. Old evidence cannot bar the wrong node, because a member's id is never reused.
     """
 
     receipts: dict[str, Receipt] = field(default_factory=dict)

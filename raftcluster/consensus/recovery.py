@@ -1,8 +1,8 @@
 """Recovery of a node's log after a restart. Where the log and the tables disagree, the tables take precedence.
 
-The log is kept if it holds the checkpoint's entry, with the checkpoint's term, and the entry before it. Otherwise it is
-replaced by those two entries. A checkpoint may therefore be ahead of the log on disk, as an installed snapshot is until
-the log has been updated.
+The log is kept if it holds the checkpoint's entry, with the checkpoint's term, and the entry before it. Otherwise the
+log is replaced by those two entries. A checkpoint may therefore be ahead of the log on disk. That happens, for example,
+between installing a snapshot and updating the log.
 
 Replacing the log breaks none of this node's promises. Votes and acknowledgments were durable, in order, before they
 were sent, and a checkpoint's contents are durable on a majority even without this node.
@@ -103,7 +103,8 @@ def check_stores(image: LogImage, anchor: Anchor | None) -> None:
 def recover(image: LogImage, anchor: Anchor | None, *, tables_win: bool = True) -> ResumePoint:
     """Reconcile the log (`image`) with the tables (`anchor`), and return the point from which the node resumes.
 
-    `anchor` is None before the first checkpoint. `tables_win` is the guard `recover`, which only tests turn off.
+    `anchor` is None before the first checkpoint. `tables_win` is False only in tests that disable the guard named
+    `recover`.
     """
     entries: list[Entry] = list(image.entries)
     term = image.term

@@ -1,12 +1,12 @@
 """Log retention: how much of the log a node keeps behind its checkpoint, so that other members can catch up.
 
-After each checkpoint, a node sends its *position*, the index of that checkpoint, to the members that may lead. It will
-never again need an earlier entry. Each of those members keeps the log from the lowest position on, so it does not
-matter which of them is the leader when an absent member returns. While all members keep up, that costs only the entries
-since their last checkpoints. An absent member counts for at most `Bounds.absent_seconds`.
+After each checkpoint, a node sends its *position*, the index of that checkpoint, to the members that may lead. The node
+will never again need an entry before its position. Each of those members keeps the log from the lowest position on, so
+it does not matter which of them is the leader when an absent member returns. While all members keep up, that costs only
+the entries since their last checkpoints. Entries are retained for an absent member for at most `Bounds.absent_seconds`.
 
-A member whose position the log no longer reaches needs a snapshot, and then all entries that follow the snapshot. The
-log is therefore not compacted while such a member is linked, however long the snapshot takes.
+If the log no longer reaches back to a member's position, that member needs a snapshot, and then all entries that follow
+the snapshot. The log is therefore not compacted while such a member is linked, however long the snapshot takes.
 
 Retained entries are in memory, so `Bounds.hold_bytes` overrides both rules. None of this affects safety: a member whose
 entries are gone gets a snapshot.

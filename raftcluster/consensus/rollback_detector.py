@@ -306,7 +306,7 @@ class RollbackDetector:
     def _renew_receipt(self) -> None:
         """Advance this node's receipt to the last index that is both committed and durable here.
 
-        A receipt holds one index per peer. A peer's index is updated only if it is admitted and among the `_witnesses`.
+        A receipt holds one index per peer. Only the indexes of admitted peers among the `_witnesses` are updated.
         """
         replica = self._replica
         index = min(replica.engine.commit_index, replica.journal.durable_index)

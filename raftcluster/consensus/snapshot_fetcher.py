@@ -4,8 +4,8 @@ The leader repeats its offer with every heartbeat, and knows nothing about the r
 backs off:
 
 * While its disk has no space for even the first piece, it requests nothing.
-* After a snapshot did not fit, it retries as soon as `limits.DISK_RESERVE_BYTES` more are free than at that attempt.
-  Otherwise it retries only after `NO_ROOM_SECONDS`, because the tables may have shrunk.
+* If a snapshot did not fit, the receiver retries as soon as free space has grown by `limits.DISK_RESERVE_BYTES` since
+  that attempt. It also retries after `NO_ROOM_SECONDS`, in case the tables have shrunk.
 * After any other failure it pauses briefly.
 """
 
@@ -36,7 +36,7 @@ PAUSE_SECONDS: Final = 0.5
 ASK_AGAIN_SECONDS: Final = 3.0
 """Interval at which a node that lacks disk space prompts the leader for another snapshot offer.
 
-Leaders of older releases send their whole log after each offer.
+The prompts are rate-limited because leaders of older releases send their whole log after each offer.
 """
 NO_ROOM_SECONDS: Final = 600.0
 """Time after which a snapshot that did not fit is retried, even if no more space is free."""

@@ -7,12 +7,13 @@ spools it to a file, verifies its checksum, and then installs it. The wire forma
     sender -> receiver   {"index", "anchor", "size"}, then the blocks in pieces of bytes, then {"bytes", "sha256"}
     block                length (4 bytes, big endian), msgpack [table, [[key, value], ...]]
 
-`size` is an estimate of the bytes that follow, which older versions neither send nor read. `snapshot_fetcher` decides
-when the receiver requests a snapshot, and `retention` keeps the entries that follow it. If the sender's store aborts
-the read, {"error"} with the reason replaces the rest. Older versions treat that as a damaged snapshot, and retry.
+`size` is an estimate of the number of bytes that follow. Older versions neither send nor read that field. If the
+sender's store aborts the read, an {"error"} message with the reason replaces the rest of the stream. Older versions
+treat that message as a damaged snapshot, and retry. `snapshot_fetcher` decides when the receiver requests a snapshot,
+and `retention` keeps the log entries that follow the snapshot.
 
 A transfer has no time limit as long as it makes progress. The sender may be hostile, so the receiver limits the
-snapshot's size, and decodes a block that is larger than a frame row by row.
+snapshot's size. If a block is larger than a frame, the receiver decodes it one row at a time.
 """
 
 from __future__ import annotations

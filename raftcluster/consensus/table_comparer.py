@@ -7,15 +7,16 @@ Equal logs produce equal tables only as long as `apply` is deterministic and dis
    recently written rows, and the spans that differed in the last round. It sends them in a `compare` message, with its
    applied index.
 2. Every peer replies with its `digests` of these spans, computed when it has applied exactly that index.
-3. The leader excludes a node, possibly itself, that differs twice in a row from a majority of the voters that agrees on
-   all spans. Other persistent differences are sent with each round, so that all nodes raise an alarm.
+3. If a majority of the voters agrees on all spans, the leader excludes any node, even itself, that differs from this
+   majority in a span that also differed in the previous round. Other persistent differences are sent with each round,
+   so that all nodes raise an alarm.
 
 A digest depends only on the rows at that index, so checkpoints, restarts and snapshots do not affect it, and nothing is
 stored. The work of a round is bounded, whatever the load and the size of the tables.
 
-Two things never decide an exclusion. A difference in the ring of results may be just a rejection that an upgrade
-reworded. And a table that was *copied* from a snapshot inherits any damage from its source, so it counts toward a
-majority only after a whole pass on which all voters agreed.
+Two things never decide an exclusion. One is a difference in the ring of results, which may only mean that an upgrade
+reworded a rejection. The other is a table that was *copied* from a snapshot, which inherits any damage from its source.
+Such a table counts toward a majority only after a whole pass on which all voters agreed.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ For example, take the voters A and B in one city, and C 280 ms from both, with A
 * A commits with B, so it keeps the LAN heartbeat. C is a *far voter*, which receives fewer and larger appends.
 * Once A or B has failed, the other needs C for a majority, so elections and CheckQuorum allow for the link to C.
 
-Timeouts decide only when something is tried, so a wrong measurement does not affect safety.
+Timeouts control only the timing of a replica's actions, so a wrong measurement does not affect safety.
 """
 
 from __future__ import annotations
