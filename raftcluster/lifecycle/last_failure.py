@@ -40,9 +40,9 @@ def noting_failure(path: Path) -> Iterator[None]:
 
 
 def note_failure(path: Path, error: Exception) -> None:
-    """Store the error, if the directory has a node and no other process has locked it.
+    """Store the error, if the directory has a node and no other process has locked the directory.
 
-    This is best effort, because `status` detects an unwritable disk on its own.
+    A failure to write the file is ignored, because `status` detects an unwritable disk on its own.
     """
     if lock_holder(path) not in (None, os.getpid()):  # The error comes from a second process, not from the node.
         return

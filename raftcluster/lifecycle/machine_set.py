@@ -118,8 +118,8 @@ class MachineSet:
     def missing_features(self, enabled: Collection[str], embedders: Collection[str] | None) -> str:
         """Return the reason to refuse data with the `enabled` features, or "" if all of them are supported.
 
-        `embedders` lists the application's own features. None means that it has not declared them, and `Node.open`
-        checks them later.
+        `embedders` lists the application's own features. It is None if the application has not declared its features,
+        in which case `Node.open` checks them later.
         """
         if embedders is None:
             embedders = [name for name in enabled if not name.startswith(ON_REQUEST)]

@@ -301,8 +301,8 @@ def _advise_on_damage(failure: RaftclusterError, directory: DataDirectory, old: 
 def _failure(errors: Sequence[RaftclusterError], name: str, is_untouched: bool) -> RaftclusterError:
     """Return the error to report for a failed rejoin.
 
-    If any member refused, use the most informative refusal: `no-quorum` and `older-version` rank last, since they may
-    apply only to that member. Otherwise, combine all the errors into one.
+    If any member refused, use the most informative refusal. `no-quorum` and `older-version` rank last, since they may
+    apply only to the member that answered. If no member refused, combine all the errors into one.
     """
     refusals = [each for each in errors if isinstance(each, Rejected)]
     if not refusals:

@@ -26,7 +26,10 @@ POLL_SECONDS: Final = 0.2
 TEARDOWN_SECONDS: Final = 90.0
 """Timeout in seconds for the teardown. It normally takes a few seconds, or about ten if a member is down."""
 ABSENT_SECONDS: Final = 5.0
-"""How long a node may be gone before its teardown counts as interrupted. systemd restarts it sooner."""
+"""How long a node's process may be gone before its teardown counts as interrupted.
+
+This is longer than systemd takes to restart the node.
+"""
 STOP_SECONDS: Final = 15.0
 """Timeout for a node to stop once it has learned of its removal."""
 SOFTWARE_SECONDS: Final = 20.0

@@ -2,8 +2,8 @@
 
 Most changes accept an `author` and a `reason`, which are recorded in the audit trail along with this node's name.
 
-The methods may be called from any thread. They raise `Unavailable` (also until a new cluster's genesis is committed),
-`OutcomeUnknown`, and `Rejected` with a stable code.
+The methods may be called from any thread. They raise `Unavailable`, `OutcomeUnknown`, or `Rejected` with a stable code.
+`Unavailable` is also raised while a new cluster has not committed its `genesis` command yet.
 """
 
 from __future__ import annotations
@@ -613,7 +613,7 @@ class Members:
     def _renew_without_this_node(self, author: str, reason: str) -> None:
         """Start the generation that this node's own removal needs, if any.
 
-        This comes first, because a removed node has no links, and so could not wait for the generation.
+        The generation is started before the removal, because a removed node has no links and could not wait for it.
         """
         me = self._host.id
         if not weakens_chain(read(self._host), me):
@@ -843,7 +843,8 @@ def read(host: Host) -> ClusterView:
 def remove_for_rejoin(members: Members, node_id: str, wait_s: float, author: str, reason: str) -> Member:
     """Like `Members.remove`, but return as soon as the name is free, for a host that is waiting to join under it.
 
-    The host's invitation must follow without delay. It joins with a generation that lacks the removed member anyway.
+    This does not wait for new certificates, because the host must be invited without delay. The generation that admits
+    the host leaves out the removed member anyway.
     """
     return members._remove(node_id, wait_s, False, author, reason, awaits_renewal=False)  # noqa: SLF001
 

@@ -6,13 +6,13 @@ next manifest. An *amendment* is a manifest that changes the chain's voters with
 A cluster that can commit must always be able to endorse as well, no matter which members are down. So the order
 matters:
 
-* When the number of voters becomes odd, the chain names the new voter first. The majority does not grow: it is two of
-  two, and also two of three.
+* When the number of voters becomes odd, the chain names the new voter first. The majority does not grow: for example,
+  two of two voters become two of three.
 * When the number becomes even, the majority grows, and the engine gets the new voter first.
 
 The engine adds one voter at a time, and adds the next only after the chain has named the previous one. While the chain
 names a member that has no vote, no other learner is promoted. If that member is a learner that is down, and another
-learner is waiting, a certificate renewal removes it from the chain.
+learner is waiting, a certificate renewal removes the unreachable learner from the chain.
 """
 
 from __future__ import annotations

@@ -11,15 +11,16 @@
                                (see `reconciliation.decisions`)
 
 If the other members are too few to endorse that generation without the member, `removed` starts the generation
-immediately. The member endorses it, and is removed when it enters the `switch` phase (see `trust.generations`). The
-member's links stay up until then, because commits may need them.
+immediately. The member endorses it, and is removed when the generation enters the `switch` phase (see
+`trust.generations`). The member's links stay up until then, because commits may need them.
 
 The manifest chain names the member until that generation is endorsed. Meanwhile the others may need more voters to
-endorse than to commit: of four voters less one, two can commit, but all three must endorse. One more failure would then
-block all further changes, so the removal is not complete yet (`removal_stage`).
+endorse than to commit. For example, after one of four voters is removed, two of the remaining three can commit, but all
+three must endorse. One more failure would then block all further changes, so the removal is not complete yet
+(`removal_stage`).
 
-A node that removes itself could not see that generation, because it loses its links. So it starts the generation first,
-with itself excluded, and the leader delays `removed` until the chain has dropped it.
+A node that removes itself could not see that generation, because it loses its links. So the node starts the generation
+first, with itself excluded, and the leader delays `removed` until the chain has dropped the node.
 """
 
 from __future__ import annotations
@@ -49,7 +50,8 @@ DOWN_REMEDY: Final = "start them, or first remove those that are gone for good"
 RENEWAL_TIMEOUT: Final = 40.0
 """Seconds that a removal waits for the manifest chain to drop the member.
 
-That takes about a second. With a member down, the pending generation and the next one wait for their phase deadlines.
+That normally takes about a second. The timeout allows for a member being down, in which case both the pending
+generation and the next one wait for their phase deadlines.
 """
 
 
@@ -110,9 +112,9 @@ class Quorum:
     ) -> None:
         """Raise `Rejected` if too few voters are up to endorse a generation without the member `node_id`.
 
-        `named` are the voters that the manifest chain lists, and `awake` the members that have not missed a generation.
-        If too few of the other voters are awake, the member itself must endorse the generation before it is removed, so
-        it must be up.
+        `named` are the voters that the manifest chain lists, and `awake` are the members that have not missed a
+        generation. If too few of the other voters are awake, the member itself must endorse the generation before being
+        removed, and must therefore be up.
         """
         others = (frozenset(named) & frozenset(awake)) - {node_id}
         needed = majority(len(named))

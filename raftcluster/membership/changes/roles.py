@@ -227,7 +227,7 @@ def _standing(tables: WritableClusterTables, time: int, node_id: str, newest: in
     """Store the standing request from which an observer's next certificates are issued.
 
     `newest` is the highest generation number that the observer knew. A request that arrives after a later generation
-    has started is refused, because the observer may have deleted its key by then.
+    has started is refused, because the observer may have deleted the request's key by then.
     """
     member = tables.check_member(node_id)
     if member.role != "observer" or newest != tables.read_number("last"):

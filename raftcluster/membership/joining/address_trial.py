@@ -7,9 +7,9 @@
                            --> {"findings"}       try the joiner's address, and the one that it connected from
 
 If the joiner's address fails but the one that it connected from works, the latter is recorded instead. Otherwise, an
-address that does not answer only causes a warning, since the port may be opened later, and a name that does not resolve
-is a reason to refuse the join. The exception is the name of a sole member, which is replaced by the address that the
-joiner reached. In a larger cluster it is kept, because other members may depend on it.
+address that does not answer only causes a warning, since the port may be opened later. A name that does not resolve is
+a reason to refuse the join. However, if it is the host name of the cluster's only member, it is replaced by the address
+that the joiner reached. In a larger cluster the name is kept, because other members may depend on it.
 """
 
 from __future__ import annotations

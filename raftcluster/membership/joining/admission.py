@@ -81,7 +81,7 @@ class Admission:
         `on_refused(code, address, reason)` is called for each refusal. `answer(stream, question)` answers requests for
         a tombstone, and `form(stream, nonce, question)` answers a host whose data directory is empty. `members()`
         returns the API used to remove a member that rejoins. `linked()` returns the members that are up, and
-        `catching_up()` those among them that are still receiving the cluster's data.
+        `catching_up()` returns the linked members that are still receiving the cluster's data.
         """
         self._linked = linked
         self._catching_up = catching_up
@@ -293,8 +293,8 @@ class Admission:
     def _replace(self, asked: dict[str, Any], nonce: bytes, stream: Stream) -> None:
         """Remove the rejoining member and store its token, unless that has already been done.
 
-        The joiner's proofs, name, clock and compatibility are checked first, so that a member is not removed only to be
-        refused for one of these.
+        The joiner's proofs, name, clock and compatibility are checked first, so that a member is not removed and then
+        refused by one of these checks.
         """
         node_id, token_key, proofs = expect(asked["former"], (str, bytes, list))
         if self._invitation(asked["token"]) is not None:
@@ -327,8 +327,8 @@ class Admission:
     def _remove(self, member: Member, proven: Collection[bytes], reason: str) -> None:
         """Remove a member at its own request, once any other removal has finished.
 
-        Its key is checked against the latest committed state, so that a member that an operator has removed cannot turn
-        that removal into an invitation.
+        The member's key is checked against the latest committed state. Otherwise a member that an operator has removed
+        could turn that removal into an invitation.
         """
         end = time.monotonic() + limits.JOIN_SECONDS
         view = self._current_view()
@@ -358,12 +358,12 @@ class Admission:
     def _prepare_generation(self, asked: dict[str, Any]) -> None:
         """Start the joiner's generation ahead of `begin`, if the joiner is rejoining or a learner is down.
 
-        A generation that `begin` starts would be aborted if a member did not respond. This one leaves out the learners
-        that are down, which are readmitted when they start. If the joiner is a rejoining member, all members that are
-        down are left out, because they may have to rejoin as well.
+        A generation that `begin` starts would be aborted if a member did not respond. The generation started here
+        leaves out the learners that are down, which are readmitted when they start. If the joiner is a rejoining
+        member, all members that are down are left out, because they may have to rejoin as well.
 
-        A voter that has no link to this node does not prevent the attempt. It may be linked to the leader, or return
-        before the generation is aborted.
+        A voter that has no link to this node does not prevent the attempt. That voter may be linked to the leader, or
+        may return before the generation is aborted.
         """
         view = self._host.query("cluster", ClusterView.read)
         token = self._invitation(asked["token"])
@@ -456,8 +456,9 @@ class Admission:
         """Raise `Rejected` if a generation for `returning` would fail, or would cut off a member that is catching up.
 
         A member that is catching up cannot take part in a generation, so it would lose its links and its partial copy
-        of the tables. Its own readmission would then do the same to `returning`, and so on forever. A voter waits only
-        for voters, and a learner never waits for an observer.
+        of the tables. Its own readmission would then do the same to `returning`, and so on forever. Not every such
+        member delays the readmission, however: a returning voter waits only for voters, and a returning learner does
+        not wait for observers.
         """
         view = self._host.query("cluster", ClusterView.read)
         if view.pending is not None:

@@ -150,7 +150,7 @@ class Bundle:
         """Verify the bundle, then store all of it.
 
         `known_part` trims the chain so that it starts with a link that the node trusts. Raises `StorageRefusal` or
-        `Rejected`, the latter also if the certificate is for a key that is not on this node's disk.
+        `Rejected`. One reason for `Rejected` is a certificate whose key is not on this node's disk.
         """
         links = known_part(self.chain)
         manifest_chain.verify(links, cluster_id=self.facts.cluster_id)

@@ -275,7 +275,7 @@ def _store_generation(view: ClusterView, generation: Generation, local: NodeStat
 
 
 def _endorse_amendment(view: ClusterView, me: Member) -> list[Action]:
-    """Endorse the pending amendment, if the chain names this node as a voter and it has not endorsed it yet."""
+    """Endorse the pending amendment, if this node is one of the chain's voters and has not done so yet."""
     amendment = view.amendment
     if amendment is None or me.node_id in amendment.endorsements or me.node_id not in view.chain_voters():
         return []
@@ -324,7 +324,7 @@ def _is_time_to_present(view: ClusterView, pending: Generation, local: NodeState
 
 
 def _report_generation(view: ClusterView, pending: Generation, local: NodeState) -> list[Action]:
-    """Return this node's next report on the pending generation: first that it trusts it, later that it switched."""
+    """Return this node's next report on the pending generation: first `trusted`, and later `switched`."""
     node_id = local.node_id
     has_certificate = node_id in pending.certificates
     # A leaving member gets no certificate. It endorses the generation, and is then listed only in `endorsements`.

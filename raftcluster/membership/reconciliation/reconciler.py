@@ -517,8 +517,8 @@ class Reconciler(Background):
         """Ask the peers to readmit this node, starting with those to which it has no link.
 
         Runs at most once per `READMISSION_INTERVAL`, because the node may simply be cut off. A node that is being
-        removed asks more often. Each hung peer costs a timeout, so only one observer is asked each time, and it is
-        asked last. An observer helps if all voters have been replaced.
+        removed asks more often. Each hung peer costs a timeout, so only one observer is asked each time, after all
+        other peers. Asking an observer is useful if all the voters that this node knows have been replaced.
         """
         is_waiting = self.refusal is not None and self.refusal.code == "endorsement-needed"
         is_leaving = view.removing == self._host.id
