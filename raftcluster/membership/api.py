@@ -201,7 +201,7 @@ class Members:
             names = ", ".join(sorted(row.name for row in running))
             if not down and {row.product for row in running} == {view.members[self._host.id].product}:
                 # They are probably just slow. However, one version of an application can run on several of raftcluster.
-                remedy = "try again; if the error persists, check that all hosts run the same software"
+                remedy = f"try again; if the error persists, upgrade {names} to this version"
                 return try_again("feature-missing", text, subject=names, remedy=remedy)
             steps.append(f"upgrade {names} to this version")
         else:

@@ -43,13 +43,13 @@ def test_refusals_name_the_voter_that_is_down(tmp_path: Path, monkeypatch: pytes
             node.members.rename(node.name, "other")
         assert caught.value.code == "feature-missing" and "upgrade" not in str(caught.value)
 
-        # A member that is linked, but slow to confirm, needs no upgrade either.
+        # A linked member with the same product is probably just slow to confirm.
         everyone = frozenset(each.node_id for each in node.members.list())
         with monkeypatch.context() as patched:
             patched.setattr(node.members, "_quorum", lambda: Quorum(everyone, everyone))
             with pytest.raises(TryAgain, match=f"by all members yet; missing: {dead}") as caught:
                 node.members.enable_feature(RENAME_MEMBER, deadline=0)
-        assert "upgrade" not in str(caught.value)
+        assert caught.value.remedy.startswith("try again")
 
         with closing(ControlServer(node, node.directory.path / "control.sock")) as server:
             server.start()
