@@ -173,7 +173,7 @@ def test_typed_and_detected_hosts_become_one_list(site: PreflightMachines) -> No
 
     # Nothing is taken unasked.
     code, listed, said = site.command("add", "--autodetect")
-    assert (code, listed["hosts"]) == (0, []) and "to take mx2.test, mx3.test, add --yes" in said
+    assert (code, listed["hosts"]) == (0, []) and "to use mx2.test, mx3.test, add --yes" in said
 
     # A machine under a second name is recognised as the same. A host whose key is unknown is shown, but not logged in
     # to.
