@@ -1,4 +1,4 @@
-"""The table of top-level commands. With it, the CLI imports only the module of the command that is being run."""
+"""The table of top-level commands. With it, the CLI imports a command's module only when it is needed."""
 
 from __future__ import annotations
 

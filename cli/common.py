@@ -376,6 +376,6 @@ def pages(fetch: Callable[[str], Mapping[str, Any]], field: str) -> Iterator[dic
 
 
 def until_interrupted() -> None:
-    """Make Ctrl-C exit immediately with status 0. For read-only commands, which have nothing to clean up."""
+    """Make Ctrl-C exit immediately with status 0. For commands that can be stopped without any cleanup."""
     if threading.current_thread() is threading.main_thread():
         signal.signal(signal.SIGINT, lambda *_: os._exit(0))

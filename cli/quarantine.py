@@ -120,9 +120,10 @@ def release(
 ) -> None:
     """Release held messages to Postfix.
 
-    With ID and NUMBER, releases one message to one recipient. `show` lists the recipients' numbers. The message is
-    handed over only once, even if several people release it at the same time. To see whether it arrived, search
-    Postfix's log for the printed queue id. If a filter marked the message as malware, it is released with a warning.
+    With ID and NUMBER, releases one message to one recipient. `show` lists the recipients' numbers. Without --again or
+    --alone, the message is handed over only once, even if several people release it at the same time. To see whether it
+    arrived, search Postfix's log for the printed queue id. If a filter marked the message as malware, it is released
+    with a warning.
 
     Without NUMBER, releases the messages with the given ids, or those that match all options, after confirmation. Each
     message goes to all recipients that have not received it yet, or only to the one given by --recipient. Messages that

@@ -32,8 +32,8 @@ def web() -> None:
 def token(metrics: bool, desk: str | None, lifetime: float | None) -> None:
     """Print a sign-in link for the status page. Keep the link secret. It is valid only on this node.
 
-    Works without a quorum. A help desk link (--desk) is valid on every host, unless it is issued while there is no
-    quorum.
+    Works without a quorum. A help desk link (--desk) is valid on every host, unless the cluster cannot store it,
+    for example because there is no quorum.
     """
     status = control().status()
     if desk is not None and not status.get("mail", True):

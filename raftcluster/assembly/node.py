@@ -4,8 +4,9 @@
         verdict = node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
 
 A node does not interfere with its host process. Importing it has no side effects, no thread runs before `open`, no
-signal handler is installed, only "raftcluster.*" loggers are used, and `close` leaves nothing behind. In a forked
-child, calls to the cluster raise `Rejected`, and `close` does nothing.
+signal handler is installed, and `close` leaves nothing behind in the process. The library logs to "raftcluster.*"
+loggers, but its dependencies use their own, such as aiosmtpd's "mail.log". In a forked child, calls to the cluster
+raise `Rejected`, and `close` does nothing.
 """
 
 from __future__ import annotations

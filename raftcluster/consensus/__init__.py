@@ -23,7 +23,7 @@ The contract between these modules, their users and the storage:
    schedule: see `observer_pace`. A busy leader also waits briefly between entries, so that more operations share the
    next one: see `entry_pace`.
 4. Term, vote, entries and truncations reach the disk in order. A vote, a vote request and the acknowledgment of an
-   entry are sent only after all preceding records are durable. Nothing else waits for a disk.
+   entry are sent only after all preceding records are durable. No other Raft message waits for a disk.
 5. An entry is committed when it is durable on a majority. The leader counts itself only once the entry is durable on
    its own disk, even in a single-node cluster.
 6. Every node applies each committed entry once, in log order. `StateMachine.apply` must depend only on its tables, the
