@@ -2,8 +2,8 @@
 
 Ids and names never change and are never reused, because filters and alarms depend on them. An event reports what
 happened on this node, or what this node saw happen to the cluster. Its fields are names, ids, numbers and public
-fingerprints. They never hold a key, a token's secret, a configuration value, or any part of a message, because records
-may be sent anywhere.
+fingerprints. They never hold a private key, a token's secret, a configuration value, or any part of a message, because
+records may be sent anywhere.
 
 `./run docs` generates `docs/reference/events.md` from this file and from the kinds that the mail extensions add.
 """

@@ -179,7 +179,7 @@ def nft_address(address: str) -> str:
 
 
 def lasting_rules(listing: Iterable[Json], but: str | None = None) -> list[Json]:
-    """Return the stable part of an nft listing, which changes only when an operator changes the rules.
+    """Return the stable part of an nft listing, which changes only when an operator or a program changes the rules.
 
     Handles, counter values, dynamic elements and the table named `but` are omitted.
     """

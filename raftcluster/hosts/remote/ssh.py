@@ -89,7 +89,7 @@ class Login:
     port: int | None = None
     """The SSH server port. If None, ssh's default is used."""
     identity: Path | None = None
-    """The only private key file to use. If None, the agent's keys and ssh's default keys are used."""
+    """The private key file to use, besides any in ssh_config. If None, the agent's and ssh's default keys are used."""
     known_hosts: Path | None = None
     """The only known_hosts file to use. If None, the user's and the system's files are used."""
     askpass: Path | None = None
