@@ -1,4 +1,4 @@
-"""Settings of a node's mail log: keys below `local/maillog/`, which never leave the node.
+"""Settings of a node's mail log: keys below `local/maillog/`, which are not replicated.
 
 This module is pure: it uses no clock and does no input or output.
 """

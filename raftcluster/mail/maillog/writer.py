@@ -190,8 +190,8 @@ class MailLogWriter(Background):
     def _drain(self) -> None:
         """Write the queued entries.
 
-        Entries leave the queue only after they are written, so an empty queue means that all are written. They are read
-        by index, because an iterator fails when another thread appends.
+        Entries leave the queue only after they are written or dropped, so an empty queue means that none is pending.
+        They are read by index, because an iterator fails when another thread appends.
         """
         queue = self._queue
         while count := min(len(queue), MAILLOG_GROUP):

@@ -390,7 +390,11 @@ def _is_for_released_mail(configuration: Configuration, port: MasterService) -> 
 def _add_mappings(
     edits: Edits, configuration: Configuration, port: MasterService, cleanup: MasterService, holds: Sequence[Hold]
 ) -> None:
-    """Configure the port for released mail to repeat no address mapping, except for the copy to the archive."""
+    """Turn off address mappings on the release port, so that they are not applied to a mail twice.
+
+    The exception is `always_bcc`. If all held mail has already been through it, it stays on, so that the archive also
+    gets a copy of each released mail.
+    """
     options = "no_header_body_checks,no_unknown_recipient_checks"
     # If always_bcc acts before a mail is held, the archive is just one more held recipient. It would lack the mail that
     # is released to a user, unless the release makes a new copy.

@@ -1,8 +1,9 @@
 """A cache of the clients that this node believes to be allowed, read incrementally from the table `allowed`.
 
-Only checks of these clients carry the flag `CLIENT`, which makes the state machine look up the client. The state
-machine has the final say, so a stale entry is harmless, and is dropped after the check. A client that is missing from
-the cache is greylisted as usual. Checks trigger the reads of the table, at most once a second.
+A check that is sent to the cluster carries the flag `CLIENT` only if its client is in this cache. The flag makes the
+state machine look up the client. The state machine has the final say, so a stale entry is harmless, and is dropped
+after the check. A client that is missing from the cache is greylisted as usual. Checks trigger the reads of the table,
+at most once a second.
 """
 
 from __future__ import annotations
