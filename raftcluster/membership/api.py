@@ -870,8 +870,8 @@ def unfounded() -> Unavailable:
 def propose(host: Host, command: Value) -> Value:
     """Propose a command to the `cluster` state machine, and return its result.
 
-    Raises `Rejected`, which is a `TryAgain` if the reason is temporary, or `Unavailable` until the `genesis` command is
-    applied.
+    Raises `Rejected` if the state machine refuses the command, or its subclass `TryAgain` if the refusal is temporary.
+    Raises `Unavailable` if the cluster has not applied its `genesis` command yet.
     """
     try:
         return host.propose(MACHINE, command)

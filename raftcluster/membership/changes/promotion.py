@@ -3,8 +3,8 @@
 A voter is listed in two places. The engine's voters commit entries, and the voters that the chain names endorse the
 next manifest. An *amendment* is a manifest that changes the chain's voters without issuing new certificates.
 
-A cluster that can commit must always be able to endorse as well, no matter which members are down. So the order
-matters:
+Except during a planned stop (see `node.planned_stop`), a cluster that can commit must be able to endorse as well, no
+matter which members are down. So the order matters:
 
 * When the number of voters becomes odd, the chain names the new voter first. The majority does not grow: for example,
   two of two voters become two of three.

@@ -10,8 +10,8 @@ promotion in reverse:
     `decide`, on the leader  removes its vote from the engine (`RemoveVoter`) and from the chain (`amend-without`)
     `demoted`                makes it an observer once both votes are gone
 
-A cluster that can commit must always be able to endorse. So when the number of voters becomes odd, the chain drops the
-member first, and when it becomes even, the engine does.
+Except during a planned stop, a cluster that can commit must be able to endorse. So when the number of voters becomes
+odd, the chain drops the member first, and when it becomes even, the engine does.
 
 A certificate generation never waits for an observer. Each observer keeps a spare key, and a *standing request* for that
 key in the tables. A generation starts with these requests, so it has a certificate for every observer, up or down,

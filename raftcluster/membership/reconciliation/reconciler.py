@@ -64,7 +64,7 @@ READMISSION_INTERVAL: Final = 4.0
 READMISSION_BACKOFF_FACTOR: Final = 3
 """Multiplier for `READMISSION_INTERVAL` after a refusal because too few voters are up to endorse a generation.
 
-The node then asks less often, because the members record every refusal.
+The node then asks less often, because the members record refusals in their event logs.
 """
 GENESIS: Final = "genesis"
 """File in the founder's data directory that contains the cluster's first command."""

@@ -68,7 +68,7 @@ class MemberStanding(Enum):
 
 
 _LOST: Final = (MemberStanding.GONE, MemberStanding.DAMAGED, MemberStanding.UNACCEPTED, MemberStanding.EMPTY)
-"""Standings of members that can never participate again with the data they had."""
+"""Standings of members that are assumed to be unable to participate again with the data they had."""
 
 
 @dataclass(frozen=True, slots=True)

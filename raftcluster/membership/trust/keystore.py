@@ -268,7 +268,10 @@ class Keystore:
         return endorsement
 
     def trust(self) -> StoredTrust:
-        """Return the content of trust.json. Raises `StorageFailed` if the file is missing or damaged."""
+        """Return the content of trust.json. Raises `StorageFailed` if the file is missing or damaged.
+
+        May be called from any thread.
+        """
         file = self._directory.path / "certificates" / "trust.json"
         try:
             kept = json.loads(read_file(file))

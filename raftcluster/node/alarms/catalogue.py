@@ -1,4 +1,4 @@
-"""The catalog of alarms: every alarm code and its properties. This module does no I/O.
+"""The catalog of alarms: the built-in alarm codes and their properties. This module does no I/O.
 
 Codes never change, because operators' commands and members that run other releases rely on them. A component that
 detects a fault supplies only the code and a description of the specific case.
