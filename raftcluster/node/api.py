@@ -579,7 +579,8 @@ class CoreNodeApi(Closing):
             The id of the event that every node records before it removes anything. A second call returns the same id.
 
         Raises:
-            Rejected: `confirm` is not the cluster's name, or there are other members and `every_node` is not set.
+            Rejected: `confirm` is not the cluster's name, or there are other members and `every_node` is not set. Also
+                raised if too few of the members that must sign the tombstone are up (code `endorsement-needed`).
             Unavailable: The decision was not committed.
             OutcomeUnknown: The decision may have been committed.
         """

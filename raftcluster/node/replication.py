@@ -85,7 +85,7 @@ class Replication:
         self.mesh = undo.enter_context(closing(self._make_mesh(facts, surroundings)))
 
         self.runtime = Runtime(self.mesh, facts["node_id"], facts["name"])
-        """Runs the tick thread, through which every other component reaches the replica."""
+        """Runs the tick thread, which drives the replica."""
         self._fetcher = SnapshotFetcher(
             self.mesh.open_stream, directory.path / SPOOL, storage.tables, self.runtime.post
         )

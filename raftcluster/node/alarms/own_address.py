@@ -27,7 +27,7 @@ The field is left unchanged while the host has none of the advertised addresses.
 class OwnAddress:
     """Tracks whether this host still has its advertised address.
 
-    Only one thread calls `look`, but any thread may read `lost`.
+    Only one thread at a time calls `look`, but any thread may read `lost`.
     """
 
     def __init__(self, directory: DataDirectory, facts: Mapping[str, Any]) -> None:
