@@ -144,7 +144,7 @@ class ReplicaStatus(TypedDict):
     """The node's identity and its consensus state."""
 
     id: str
-    """The node's id, which never changes."""
+    """The node's id. It stays the same across restarts, but a node that rejoins receives a new one."""
     name: str
     """The node's name."""
     cluster_id: str
@@ -289,8 +289,8 @@ class OptionalStatus(TypedDict, total=False):
 class NodeStatus(ReplicaStatus, AlarmStatus, OptionalStatus):
     """A node's view of itself and of the cluster, as returned by `Node.status`.
 
-    It is a plain dict. The keys from `firewall` to `starting` are present only on nodes that have the part in question,
-    and an extension may add keys of its own.
+    It is a plain dict. The keys inherited from `OptionalStatus` are present only on nodes that have the part in
+    question, and an extension may add keys of its own.
     """
 
     config_revision: int

@@ -6,8 +6,8 @@ Each submission to the log gets a number, its *ticket*. The durability rules are
   crash preserves a prefix of them. Only the last, unfinished write may be torn; it is removed when the log is opened.
 * The tables are written in the background, in units. Each unit is one transaction that contains the changes up to some
   log index together with that index, so replaying the log from there restores the rest.
-* `StorageFull` means that nothing was written; everything stays queued in order and is retried. `StorageFailed` is
-  fatal for this process, because after a failed fsync Linux reports success for pages that it has dropped.
+* `StorageFull` means that nothing was written; records and units stay queued in order and are retried. `StorageFailed`
+  is fatal for this process, because after a failed fsync Linux reports success for pages that it has dropped.
 * Corruption is never repaired silently. The remedy is to rejoin the cluster.
 
 Start with the interfaces in `ports.py`, then read `log.py` and `tables.py`. `overlay.py` is the state machines' view,

@@ -6,8 +6,8 @@ A cluster has one root per generation. `issue` creates it in a child process (`m
 exists nowhere else. This module alone decides what a certificate contains: only the public key is taken from a request,
 after the request's signature is verified.
 
-* A root has the cluster's id and the generation in its subject, and `pathlen` 0. It may only sign certificates, and is
-  valid for 100 days.
+* A root has the cluster's id and the generation in its subject, and `pathlen` 0. Its only key usage is certificate
+  signing, although its key also signs the generation's manifest. It is valid for 100 days.
 * A leaf has an empty subject and one subject alternative name (`SubjectId`), and works for both client and server
   authentication. It is valid for 90 days, so that no leaf outlives its root.
 
