@@ -231,7 +231,7 @@ class WorkerGreylist(RemoteGreylist):
         try:
             deadline = max(float(deadline), 0.001)  # The caller may have no time left.
         except (TypeError, ValueError):
-            raise invalid("deadline", deadline, "give a number of seconds") from None
+            raise invalid("deadline", deadline, "give seconds") from None
         fields.append(deadline)
         if not is_check(fields):
             check_deadline(deadline)

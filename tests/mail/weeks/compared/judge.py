@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from tests.mail.weeks.compared.wording import in_current_words
 from tests.released.releases import environment, install
 from tests.support.checkout import ROOT
 from tests.support.helpers import SEED
@@ -30,7 +31,7 @@ WEEKS_OF_A_PLAYER = 50
 """A player is then replaced, so that the processes share the work evenly."""
 SHOWN_DIFFERENCES = 8
 """A report has this many of the values that differ in a step."""
-_NOT_PLAYED = ("judge.py", "__main__.py", "__init__.py")
+_NOT_PLAYED = ("judge.py", "wording.py", "__main__.py", "__init__.py")
 
 Steps = list[dict[str, Any]]
 
@@ -48,7 +49,8 @@ class Side(NamedTuple):
         return self.transcripts / f"{seed}.json.gz"
 
     def steps(self, seed: int) -> Steps:
-        return json.loads(gzip.decompress(self.transcript(seed).read_bytes()))
+        steps = json.loads(gzip.decompress(self.transcript(seed).read_bytes()))
+        return steps if self.product == ROOT else in_current_words(steps)
 
 
 def compare(

@@ -17,8 +17,12 @@ from collections import defaultdict
 from typing import Any
 
 from raftcluster.internal import limits
-from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
 from tests.support.helpers import PATIENCE_SECONDS
+
+try:
+    from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
+except ModuleNotFoundError:  # The release has the module in its former place.
+    from raftcluster.internal.background import UNTIL_WOKEN, Background
 
 START = 1_798_200_000
 """Each week begins at this Unix time, some hours after the databases of other greylisters were recorded."""
