@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable
 from typing import NamedTuple
 
-from raftcluster.errors import Unavailable
+from raftcluster.errors import OutcomeUnknown, Unavailable
 from raftcluster.status import AlternativeRow, CommandRow, NextStep
 from tests.chaos.stories.hosts import LMTP_PORT, START, Host, Outcome
 from tests.chaos.stories.round import Round
@@ -189,7 +189,8 @@ class Operator:
                 case "enter-token":
                     done = site.type(host, command["command"], output)
                     # Only a try shows that the member is out of reach. The error then says so.
-                    if done.code == Unavailable.exit_code and re.search("network|firewall|cannot reach", done.errors):
+                    is_unanswered = done.code in (Unavailable.exit_code, OutcomeUnknown.exit_code)
+                    if is_unanswered and re.search("network|firewall|cannot reach", done.errors):
                         self._search({name for name, _, _ in choice.work})
                         done = site.type(host, command["command"], output)
                     _check_accepted(command, done)
