@@ -27,7 +27,9 @@ from tests.support.served import Served
 
 WATCHED_SECONDS: Final = 20.0
 PATIENCE_SECONDS: Final = 1_800.0
-WITHOUT_INDEX: Final = "from raftcluster.mail.quarantine import index; index.SearchIndex.start = lambda self: None; "
+WITHOUT_INDEX: Final = (
+    "from raftcluster.mail.quarantine.search import index; index.SearchIndex.start = lambda self: None; "
+)
 
 
 class Holding(Served):
