@@ -226,18 +226,25 @@ class Members:
         if self._has_earlier_attempt_succeeded():
             return self.get(new)
         name = plain_name(new)
-        if read(self._host).named(plain_name(old)) is None and self._was_renamed(plain_name(old), name):
-            return self.get(name)
-        member = self.get(old)
+        view = read(self._host)  # One view serves all checks, because the same rename may be running concurrently.
+        member = view.named(plain_name(old))
+        if member is None:
+            if self._was_renamed(plain_name(old), name):
+                return self.get(name)
+            member = self.get(old)
         if name != member.name:
             check_name(name)
             check_note(author, reason)
-            if read(self._host).named(name) is not None:
+            if view.named(name) is not None:
                 raise rejected("name-taken", f"{name} is already a member", subject=name, remedy="choose another name")
             self.enable_feature(RENAME_MEMBER)
             self._revoke_spare_tokens(member, author, reason)
             self._on_renaming(member.name, name, author)
-            administer(self._host, ["name", member.node_id, name], author, reason)
+            try:
+                administer(self._host, ["name", member.node_id, name], author, reason)
+            except Rejected as error:
+                if error.code != "name-taken" or self.get(member.node_id).name != name:
+                    raise
         return self.get(member.node_id)
 
     arename = twin(rename)
@@ -579,10 +586,12 @@ class Members:
 
     def _present_or_removed(self, name: str) -> Member:
         """Like `get`, but fall back to the most recent removed member with this name or node id."""
+        # The row comes from the view in which it was found. A concurrent removal could complete before a second read.
         view = read(self._host)
-        namesakes = [row for row in view.members.values() if plain_name(name) in (row.name, row.node_id)]
-        if namesakes and view.named(plain_name(name)) is None and self._latest_view().named(plain_name(name)) is None:
-            return max(namesakes, key=lambda row: row.joined_at)
+        if member := view.named(plain_name(name)):
+            return member
+        if namesakes := [row for row in view.members.values() if plain_name(name) in (row.name, row.node_id)]:
+            return self._latest_view().named(plain_name(name)) or max(namesakes, key=lambda row: row.joined_at)
         return self.get(name)
 
     def _start_removal(self, member: Member, wait_s: float, force: bool, author: str, reason: str) -> None:

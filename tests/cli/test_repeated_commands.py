@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -13,7 +14,9 @@ import pytest
 import raftcluster
 from raftcluster import InProgress, OutcomeUnknown, Rejected, TryAgain, Unavailable, errors
 from raftcluster.calls import protocol
+from raftcluster.membership import api
 from raftcluster.membership.joining import join as joining
+from raftcluster.membership.state.member_commands import RENAME_MEMBER
 from raftcluster.server.control_server import ControlServer
 from raftcluster.storage.directory import REMOVED
 from raftcluster.testing import Cluster
@@ -111,6 +114,29 @@ def test_a_repeated_command_finishes_or_is_already_done(form: Any, tmp_path: Pat
     assert (first.returncode, first.stdout) == (0, again.stdout), first.stderr + again.stderr
     for number in (1, 2):  # Or the cluster's final check would wait for these nodes to learn of their removal.
         (cluster.path(number) / REMOVED).touch()
+
+
+def test_a_command_succeeds_if_its_twin_finishes_between_any_two_of_its_reads(
+    form: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster = form(1, observers=2)
+    members, read, caller = cluster[0].members, api.read, threading.current_thread()
+    members.enable_feature(RENAME_MEMBER, deadline=SECONDS)
+    cluster.stop(2)
+    (cluster.path(2) / REMOVED).touch()  # Or the cluster's final check would wait for it to learn of its removal.
+    stale = []
+    monkeypatch.setattr(
+        api, "read", lambda host: stale.pop() if stale and threading.current_thread() is caller else read(host)
+    )
+    propose = api.propose  # A node that has committed a command has also applied everything before it.
+    monkeypatch.setattr(api, "propose", lambda *arguments, **named: stale.clear() or propose(*arguments, **named))
+    for command, name in ((lambda: members.rename("mx1", "web1"), "web1"), (lambda: members.remove("mx2"), "mx2")):
+        before = read(cluster[0])
+        command()
+        for reads in range(1, 6):
+            stale[:] = [before] * reads
+            assert command().name == name
+            stale.clear()
 
 
 def test_a_join_that_loses_its_answer_has_an_unknown_outcome(
