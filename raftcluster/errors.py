@@ -2,7 +2,7 @@
 
 * `Unavailable`: It was not applied, and a retry is safe.
 * `OutcomeUnknown`: It may have been applied. Retry with the same request id, or read the state to find out.
-* `Rejected`: It was not applied, and never will be in this form.
+* `Rejected`: It was refused, and not applied. Unless the error is a `TryAgain`, a retry will be refused too.
 
 Three subclasses are exceptions to the rule of their base class, so catch them first:
 
@@ -73,7 +73,7 @@ class OutcomeUnknown(RaftclusterError):
 
 
 class Rejected(RaftclusterError):
-    """The command was not applied, and never will be in this form."""
+    """The command was refused, and not applied. Unless the error is a `TryAgain`, a retry will be refused too."""
 
     code = "rejected"
     exit_code = 4

@@ -111,7 +111,7 @@ class Host(Protocol):
 
     @property
     def id(self) -> str:
-        """The node's id, which never changes and is never reused for another node."""
+        """The node's id, which is never reused for another node. A node that rejoins gets a new id."""
 
     @property
     def name(self) -> str:
