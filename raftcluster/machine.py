@@ -88,7 +88,8 @@ class StateMachine(Protocol):
         Args:
             command: The command as it was proposed, as a plain value that msgpack can hold.
             tables: The state machine's own tables.
-            time: The cluster time in milliseconds since the epoch. It never decreases.
+            time: The cluster time in milliseconds since the epoch. It never decreases, except that restoring a backup
+                with `today` may set it back.
 
         Returns:
             The result for the caller, as a plain value.

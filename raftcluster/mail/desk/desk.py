@@ -3,7 +3,7 @@
 All its messages are written for people who do not run the cluster. Greylist records and envelopes are replicated, so
 the node searches its own tables for the mail of all hosts. What happened to deferred mail is in the members' mail logs
 (`mail_search`). A search runs in steps that are interleaved with checks. Changes refer to a record, never to an
-address, so the desk can act only on mail that has arrived.
+address, so the desk can act only on mail that has arrived, and allow only the senders of such mail.
 """
 
 from __future__ import annotations

@@ -339,7 +339,7 @@ class SharedFiles:
         return None, []
 
     def _check_secrets(self, name: str, text: str, uses: list[Use]) -> None:
-        """Reject passwords and private keys, since nothing can be removed from the history."""
+        """Reject passwords and private keys, since a version cannot be removed from the history on request."""
         if settings := [use.setting for use in uses if use.name == name and use.has_secrets]:
             fault = f"Postfix's {settings[0]} takes secrets from {name}"
         elif "passw" in name or "PRIVATE KEY-----" in text:

@@ -209,7 +209,7 @@ def complete_seconds(latest: Mapping[str, LatestChecks], waiting: list[WaitingRo
 
 @lru_cache(2 * ACTIVITY_PASSES)
 def _envelope(sender: str | bytes, recipient: str | bytes) -> int:
-    """Return a hash of the envelope that is the same for all attempts of a mail, from any client."""
+    """Hash the sender and recipient, so that a message and its retries get the same value, even from another client."""
     try:
         return zlib.crc32(plain_address(normal_sender(sender)) + b"\0" + plain_address(normal_recipient(recipient)))
     except Rejected:

@@ -62,7 +62,7 @@ Any other reason counts as `unavailable`, because each distinct reason creates a
 
 
 class DecisionLog(Protocol):
-    """Receives every verdict, with its mail and the source of the check. It must not block."""
+    """Receives each verdict that the node logs, with its mail and the source of the check. It must not block."""
 
     def decided(self, asked: Mail, verdict: Verdict, source: str) -> None: ...
     def decided_many(self, mails: Sequence[Mail], verdicts: Sequence[Verdict], source: str) -> None: ...

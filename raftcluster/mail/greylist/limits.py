@@ -27,7 +27,10 @@ SPF_TERM_BYTES: Final = 1_500
 Networks that do not contain the client do not count.
 """
 LIST_FILES_ENTRIES: Final = 250_000
-"""Maximum total number of entries in list files. Every node holds them in memory, and reindexes a changed file."""
+"""Maximum total number of entries in list files.
+
+Every node except an arbiter holds them in memory, and reindexes a changed file.
+"""
 LIST_FILES_BYTES: Final = 32 * MIB
 """Maximum total size of the list files.
 

@@ -49,7 +49,7 @@ FEATURE: Final = "raftcluster.greylist-list-files"
 """The feature required for imported files, and for the *wide* patterns of `rules`, such as `/.../`."""
 
 ENTRIES_MAX: Final = 10_000
-"""Maximum number of entries, not counting imported files. Every node rereads all of them after a change."""
+"""Maximum number of entries, not counting imported files. Every node except an arbiter rereads them after a change."""
 CHANGE_ENTRIES: Final = 20
 """Maximum number of entries that a `ListChange` lists individually."""
 COMMAND_ENTRIES: Final = 500

@@ -29,7 +29,7 @@ HOUR_MS: Final = 3_600_000
 """Minimum interval between two counted passes of a client."""
 PASSES_MAX: Final = 2**16 - 1
 ALLOWED_MAX: Final = 100_000
-"""Maximum number of auto-allowed clients. Every node keeps their keys in memory, which takes about 10 MB."""
+"""Maximum number of auto-allowed clients. A node that checks mail keeps their keys in memory (about 10 MB)."""
 CLIENTS_MAX: Final = 100_000
 """Maximum number of clients whose passes a node counts locally while `replicate` is off."""
 

@@ -36,7 +36,7 @@ Commands
         Like "merge", but the last item, if given, is added to the audit trail. Only a file's first batch has one.
 
 Between `apply` and `tick`, the machine caches what the checks of one log entry share: settings, new keys and counts.
-Nothing is cached for longer, because a snapshot may replace the tables between two entries.
+These are not kept for longer, because a snapshot may replace the tables between two entries.
 """
 
 from __future__ import annotations

@@ -227,7 +227,7 @@ class Settings:
     correspondents: bool = True
     """If true, the greylist learns the addresses that local users write to, and their replies skip the wait."""
     skip_spf: bool = True
-    """If true, mail may skip the wait because of an SPF pass. If false, an SPF pass never exempts mail.
+    """If true, mail may skip the wait because of an SPF pass. If false, an SPF pass alone never exempts mail.
 
     Despite its name, this setting does not turn the SPF check off. For that, set `spf=off`. With the defaults, an SPF
     pass exempts only the mail of large providers, and `exempt_providers=false` is enough to end that exemption. With
