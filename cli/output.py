@@ -95,7 +95,10 @@ def raw(data: bytes) -> None:
 
 
 def change(value: Mapping[str, Any], show: str | Callable[[Any], None], *, is_changed: bool = True) -> None:
-    """Print a result like `result`, adding the field `changed` if --if-needed was given."""
+    """Print the outcome of a command that makes a change. With --if-needed, add a `changed` field to `value`.
+
+    `value` and `show` have the same meaning as in `result`.
+    """
     result({**value, "changed": is_changed} if click.get_current_context().meta.get(IF_NEEDED) else value, show)
 
 

@@ -65,17 +65,17 @@ def init(
         listen: The address on which the node listens for other members, as `(host, port)` or `"host:port"`.
         advertise: The address at which the other members reach the node. Defaults to `listen` or, if that is a wildcard
             address, to the node's name with the same port.
-        lab: Accepted for compatibility. It is only stored with the cluster.
+        lab: Accepted for compatibility. It is stored with the cluster, and turns on the greylist setting `lab`.
         mail: If false, the cluster has none of the mail features. This cannot be changed later, and joining nodes learn
             it from the cluster.
         two_hosts: If true, the cluster is meant to have two voters. Its greylist then starts with the setting
             `on_unavailable=local`, so that each host keeps greylisting while the other is down.
         product: The application that runs the nodes, as `"name"` or `"name/version"`. Nodes link only if the name is
-            the same.
+            the same, except while the product is being renamed.
         realm: The trust realm that all hosts of the cluster must share. Defaults to the Kerberos realm in which this
             host is enrolled, or else `standalone`.
-        firewall: If true, the running node uses its own nftables table to admit only members to its port. This has no
-            effect on a node that listens on loopback.
+        firewall: If true, the running node uses its own nftables table to admit only members and invited hosts to its
+            port. This has no effect on a node that listens on loopback.
         reason, author: Why the cluster is created, and by whom. Both are recorded in the audit trail.
         progress: Called with the text of each warning, for example about an existing firewall rule that blocks the
             port.

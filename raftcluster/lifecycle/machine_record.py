@@ -2,8 +2,8 @@
 
 A restarted node replays its log. If a state machine were missing at that point, its acknowledged commands would be
 rejected, and then lost at the next checkpoint. A directory can therefore be opened only with all the state machines
-with which it was used, at the same or later schema versions. The file is written when the directory is opened.
-Migrations since then are read from the checkpoint.
+with which it was used, at the same or later schema versions, except those that a migration has removed. The file is
+written when the directory is opened. Migrations since then are read from the checkpoint.
 
 A directory without the file is either new or from a version that did not write it. The names are then inferred from the
 tables and the log.

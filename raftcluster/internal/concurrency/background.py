@@ -34,11 +34,12 @@ class Background(ABC):
         """Prepare the thread.
 
         Args:
-            name: The thread is named `raftcluster-NAME`, including in the log and in the alarm.
+            name: The thread's name without its `raftcluster-` prefix. Log messages and alarms show the full name.
             is_needed: If False, the thread never starts.
             first_pause: Seconds before the first step.
-            postpone_seconds: Seconds to pause after a step raises `RaftclusterError`, as calls do without a quorum or
-                while the node is stopping. If None, such an error is treated as a defect, like any other exception.
+            postpone_seconds: How long to wait before retrying a step that raised `RaftclusterError`, for example
+                because there is no quorum or the node is stopping. If None, such an error is treated as a defect, like
+                any other exception.
             close_seconds: How long `close` waits for the thread. If None, it waits until the thread exits.
         """
         self._is_needed = is_needed

@@ -41,8 +41,8 @@ class Jobs:
     """The jobs of one node, and the clock against which they are monitored.
 
     The alarm monitor advances that clock, so it stands still while the machine is paused. It also stands still during
-    an outage, which has its own alarm and makes every job fail. All methods but `advance` may be called from any
-    thread.
+    an outage, which has its own alarm and fails the jobs that need the cluster. All methods but `advance` may be called
+    from any thread.
     """
 
     def __init__(self) -> None:

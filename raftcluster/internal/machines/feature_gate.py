@@ -128,7 +128,7 @@ class GatedMachine:
     """Base class for state machines that the node treats like its built-in ones.
 
     Such a machine may define `apply_many`, its calls are not timed, and other processes can only reach it through its
-    extension's calls. Each instance serves one node.
+    extension's calls. The lease machine is an exception: workers use it directly. Each instance serves one node.
     """
 
     features: FeatureTable = NO_FEATURES

@@ -5,8 +5,8 @@ ports bound, and clients waiting on connections that no thread serves.
 
 In the child, each of these descriptors is redirected to /dev/null. It is not simply closed, because inherited objects
 close their descriptors by number, and the number could belong to another file by then. Nothing that is shared with the
-parent is changed: there is no `shutdown`, `flock` or `epoll_ctl`. The only descriptors left open are those that wake
-the parent's threads, and they hold no resources.
+parent is changed: there is no `shutdown`, `flock` or `epoll_ctl`. Descriptors that were not registered stay open. They
+include the sockets of DNS queries, and the descriptors that wake the parent's threads, which hold no resources.
 
 A server that forks in C, as uWSGI does, skips Python's fork hooks. Any code that such a child can use therefore calls
 `notice` first.

@@ -3,7 +3,7 @@
 Only the head of a line checks the tables, and only when the state machine has changed or the resource is due to become
 available. If something is available, the head makes an attempt, and invites as many other waiters as can succeed too,
 up to `INVITED` in total. A change therefore costs one read no matter how many are waiting, and an idle line costs
-nothing.
+nothing. If changes are not being signaled, as can happen in a worker, the head polls instead.
 
 Each event loop has its own lines, and all threads share another set, so a blocked loop holds up no one else.
 """
