@@ -64,7 +64,7 @@ from raftcluster.server.config_cache import CacheKey, ConfigCache
 from raftcluster.server.core_client import CORE_TABLES
 from raftcluster.server.key_rights import KeyRights, RestrictedConfig, RestrictedOwner
 from raftcluster.server.large_frames import LargeFrame, RefusedCall
-from raftcluster.server.streams import Answer, LoopStream, ThreadStream
+from raftcluster.server.streams import LoopStream, OutgoingMessage, ThreadStream
 from raftcluster.transport.socket_file import SocketFile
 
 START_RETRIES: Final = 30
@@ -412,7 +412,7 @@ class CallServer:
         self._job.note_failure(error)
         self._last_result = object()  # Invalidate the cache: only a freshly packed result counts as a success.
 
-    def _post(self, connection: ClientConnection, number: int, answer: Answer) -> None:
+    def _post(self, connection: ClientConnection, number: int, answer: OutgoingMessage) -> None:
         """Queue an answer for the loop to send. May be called from any thread."""
         self._mailbox.put(connection, number, None, answer, None)
 
@@ -424,7 +424,7 @@ class CallServer:
         result: Any,
         error: RaftclusterError | None,
     ) -> None:
-        """Send an item from the mailbox to its client: a shortcut's result or error, or else an `Answer`."""
+        """Send an item from the mailbox to its client: a shortcut's result or error, or else an `OutgoingMessage`."""
         if shortcut is None:
             connection.send(number, result.kind, result.value)
             if result.frees is not None:
@@ -447,7 +447,7 @@ class CallServer:
 
     def _propose(self, connection: ClientConnection, message: CallRequest, work: Callable[[], Any]) -> None:
         def on_result(value: Value, error: RaftclusterError | None) -> None:
-            answer = Answer(VALUE, value) if error is None else Answer(ERROR, describe(error))
+            answer = OutgoingMessage(VALUE, value) if error is None else OutgoingMessage(ERROR, describe(error))
             self._post(connection, message.number, answer)
 
         ident, first_index = split_id(message.id)
@@ -472,9 +472,9 @@ class CallServer:
                     value = self._run(
                         message.method, lambda: run_repetition(first_index, lambda: plain(work(**shortened)))
                     )
-                answer = Answer(VALUE, value, queue, key)
+                answer = OutgoingMessage(VALUE, value, queue, key)
             except RaftclusterError as error:
-                answer = Answer(ERROR, describe(error), queue)
+                answer = OutgoingMessage(ERROR, describe(error), queue)
             self._post(connection, message.number, answer)
 
         def begin(waited: float) -> None:

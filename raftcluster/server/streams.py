@@ -19,7 +19,7 @@ from raftcluster.server.call_queue import CallQueue
 from raftcluster.server.config_cache import CacheKey
 
 
-class Answer(NamedTuple):
+class OutgoingMessage(NamedTuple):
     """A message that another thread passes to the event loop, to be sent to a client."""
 
     kind: int
@@ -37,7 +37,7 @@ class ThreadStream:
         self,
         call: Callable[[Callable[[], Any]], Any],
         work: Callable[[], Any],
-        send: Callable[[Answer], None],
+        send: Callable[[OutgoingMessage], None],
         queue: CallQueue,
     ) -> None:
         """Set up the stream, without opening it.
@@ -83,10 +83,10 @@ class ThreadStream:
                     break
                 with self._lock:
                     self._unread += 1
-                self._send(Answer(ITEM, item))
-            self._send(Answer(END, None, self._queue))
+                self._send(OutgoingMessage(ITEM, item))
+            self._send(OutgoingMessage(END, None, self._queue))
         except RaftclusterError as error:
-            self._send(Answer(ERROR, describe(error), self._queue))
+            self._send(OutgoingMessage(ERROR, describe(error), self._queue))
 
 
 class LoopStream:
