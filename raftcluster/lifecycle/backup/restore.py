@@ -254,7 +254,7 @@ def _check(summary: Summary, product: str, machines: MachineSet, features: Seque
             if summary.schema.get(name) != schema.get(name)
         ]
         raise BackupForeign(
-            f"{summary.path} has other tables: {'; '.join(differing)}",
+            f"{summary.path} cannot be restored because the schemas differ: {'; '.join(differing)}",
             subject=summary.path,
             remedy=f"restore it with the program that ran there, in the same schema versions; {NAME_THE_APP}",
         )
