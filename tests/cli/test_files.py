@@ -94,7 +94,7 @@ def test_a_host_list_in_any_encoding(tmp_path: Path, encoding: str) -> None:
 
 
 def test_a_bad_host_is_named_by_line() -> None:
-    assert "line 2: 'mx:x' is no host" in CliRunner().invoke(main, ["add", "-"], input="\nmx:x").stderr
+    assert "line 2: 'mx:x' is not a valid host" in CliRunner().invoke(main, ["add", "-"], input="\nmx:x").stderr
 
 
 @encodings

@@ -74,7 +74,7 @@ def test_a_member_is_renamed_and_rejoins_with_data_from_before(tmp_path: Path) -
 
         cluster.stop(2)
         shutil.copy(tmp_path / "node.json", cluster.path(2))
-        with pytest.raises(Rejected, match=r"of mail2.*--node"):
+        with pytest.raises(Rejected, match=r"belongs to mail2.*--node"):
             raftcluster.rejoin(cluster.path(2))
         assert raftcluster.rejoin(cluster.path(2), node="mail2").node == "mail2"
 

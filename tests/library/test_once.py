@@ -158,7 +158,7 @@ def test_an_id_answers_for_no_other_object_at_any_node(cluster: Cluster, host: H
         Runs(cluster[1]).add(1, name)
     with (
         once(request),
-        pytest.raises(Rejected, match=r"of 'jobs.put' was already used for 'runs.add' before") as caught,
+        pytest.raises(Rejected, match=r"of 'jobs.put' was already used for 'runs.add'") as caught,
     ):
         Jobs(host).put(name)
     assert caught.value.code == "id-reused"
@@ -173,9 +173,9 @@ def test_an_id_answers_for_no_other_method(host: Host, name: str) -> None:
         number = Jobs(host).put(name)
         host.notifications.publish("info", name)
     with once(request):
-        with pytest.raises(Rejected, match=r"of 'jobs.acknowledge' was used for 'jobs.put'"):
+        with pytest.raises(Rejected, match=r"of 'jobs.acknowledge' was already used for 'jobs.put'"):
             Jobs(host).acknowledge(number)
-        with pytest.raises(Rejected, match=r"of 'notifications.forget' was used for 'notifications.publish'"):
+        with pytest.raises(Rejected, match=r"of 'notifications.forget' was already used for 'notifications.publish'"):
             host.notifications.forget("pager")
     assert Jobs(host).acknowledge(number)
 

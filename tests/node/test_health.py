@@ -137,4 +137,4 @@ def test_no_thread_waits_for_standard_error(monkeypatch):
     writer.handle(logging.makeLogRecord({"msg": "last"}))
     writer.close()
     assert written[:3] == ["0\n", "1\n", "2\n"] and written[-1] == "last\n"
-    assert written[-2].startswith(f"{12 - len(written)} lines were dropped")
+    assert written[-2].startswith(f"{12 - len(written)} log lines were dropped")

@@ -239,7 +239,7 @@ def test_no_generic_call_reaches_a_built_in_state_machine(cluster, clients):
         parameters = parameters_of(call, owner)
         for machine in machines - {"lease"} if "machine" in parameters else ():
             arguments = {"machine": machine} | {each: values[each] for each in parameters if each in values}
-            with pytest.raises(Rejected, match=r"of workers|by workers|no (replicated )?object"):
+            with pytest.raises(Rejected, match=r"commands from workers|workers cannot read|no (replicated )?object"):
                 next(worker.stream(name, **arguments)) if call.is_stream else worker.call(name, **arguments)
             tried.add(name)
     assert {"config", "greylist", "quarantine"} <= machines

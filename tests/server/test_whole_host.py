@@ -112,7 +112,7 @@ def test_beyond_its_files_the_node_refuses_with_an_alarm_and_goes_on(
         greetings = [raw.hear() for raw in workers]
         assert [kind for _, kind, _ in greetings] == [ITEM] * admitted + [ERROR] * (1_100 - admitted)
         refusal = greetings[-1][2]
-        assert f"more than {admitted} connections" in refusal["message"]
+        assert f"more than {admitted} worker connections" in refusal["message"]
         assert "LimitNOFILE" in refusal["remedy"]
         assert refusal["facts"] == greetings[0][2]
 

@@ -295,7 +295,7 @@ def test_whatever_else_is_changed_is_damage(tmp_path: Path) -> None:
             changed = bytearray(data)
             changed[place] ^= 1 << chance.randrange(8)
             file.write_bytes(changed)
-            with pytest.raises(StorageFailed, match=r"is corrupt: frame .* fails its checksum") as caught:
+            with pytest.raises(StorageFailed, match=r"is corrupt: frame .* fails its (header )?checksum") as caught:
                 LogStore(tmp_path)
             assert str(tmp_path) in str(caught.value) and "rejoin it" in caught.value.remedy
             assert file.read_bytes() == changed
@@ -322,7 +322,7 @@ def test_a_sector_that_decays_before_the_last_frame_is_damage(tmp_path: Path, co
     for start in (each for each in range(0, ends[-2] - 511, 512) if data[each : each + 512] != content):
         file.write_bytes(data)
         spoil(file, start, content)
-        with pytest.raises(StorageFailed, match=r"is corrupt: frame .* fails its checksum"):
+        with pytest.raises(StorageFailed, match=r"is corrupt: frame .* fails its (header )?checksum"):
             LogStore(tmp_path)
         assert file.read_bytes() == data[:start] + content + data[start + 512 :]
 

@@ -386,9 +386,9 @@ def test_omitted_numbers_are_not_used_later(tmp_path: Path) -> None:
         ("enabled", 1, "true or false"),
         ("file_bytes", "big", "a whole number"),
         ("file_bytes", True, "a whole number"),
-        ("file_bytes", 1, "65536 to"),
+        ("file_bytes", 1, "between 65536 and"),
         ("keep_bytes", 20 * 1024**2, "less than two files"),
-        ("keep_days", 0, "1 to 3650"),
+        ("keep_days", 0, "between 1 and 3650"),
         ("colour", "red", "no setting colour"),
     ],
 )
