@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from raftcluster.status import AlternativeRow, CommandRow, ConditionRow, NextStep
 
 _INDENT = " " * 7
+_LOST = "or its data is lost for good"
 
 
 def step_lines(step: NextStep) -> list[str]:
@@ -32,11 +33,11 @@ def _alternative_lines(alternative: AlternativeRow) -> Iterator[str]:
 
 def _condition_texts(conditions: Sequence[ConditionRow]) -> list[str]:
     """Return the text of each condition. Multiple conditions about permanently lost hosts are merged into one."""
-    gone = [each["host"] for each in conditions if each["code"] == "gone"]
-    if len(gone) < 2:
+    lost = [each for each in conditions if each["text"] == f"{each['host']} {_LOST}"]
+    if len(lost) < 2:
         return [each["text"] for each in conditions]
-    others = [each["text"] for each in conditions if each["code"] != "gone"]
-    return [f"each of {', '.join(gone)} or its data is lost for good", *others]
+    others = [each["text"] for each in conditions if each not in lost]
+    return [f"each of {', '.join(each['host'] for each in lost)} {_LOST}", *others]
 
 
 def _command_line(command: CommandRow) -> str:
@@ -59,6 +60,6 @@ def _alternatives_of_0_4(step: NextStep, conditions: Sequence[ConditionRow] = ()
     if command["command"] or text:
         alternatives.append(AlternativeRow(conditions=list(conditions), commands=[command], loss=None))
     if step["if_gone"] is not None:
-        gone = ConditionRow(code="gone", host=host, text=f"{host} or its data is lost for good")
+        gone = ConditionRow(code="gone", host=host, text=f"{host} {_LOST}")
         alternatives += _alternatives_of_0_4(step["if_gone"], [*conditions, gone])
     return alternatives

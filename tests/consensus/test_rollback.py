@@ -1,6 +1,7 @@
 """Real nodes whose directories are put back to an earlier copy."""
 
 import json
+import re
 import shutil
 
 import pytest
@@ -56,12 +57,18 @@ def is_named(cluster, by, *numbers):
     return all(f"mx{number} was rolled back" in alarm for number in numbers)
 
 
-def stops(cluster, number):
+def stops(cluster, number, *, may_refer=False):
     failure = eventually(lambda: cluster.nodes[number].failure, SECONDS, f"mx{number} stops")
     assert isinstance(failure, Excluded) and f"mx{number} was rolled back" in str(failure)
     cluster.stop(number)
-    with pytest.raises(Excluded, match=r"raftcluster (-C \S+ )?(rejoin|recover)"):
+    with pytest.raises(Excluded) as refused:
         cluster.start(number)
+    repair = r"raftcluster (-C \S+ )?(rejoin|recover)"
+    # A node that stopped before it learned of another rollback cannot judge that member, and refers to a running one.
+    if may_refer and refused.value.remedy.startswith("on mx0: follow raftcluster status there"):
+        eventually(lambda: re.search(repair, str(cluster.nodes[0].status()["next_step"])), SECONDS, "advice on mx0")
+    else:
+        assert re.search(repair, refused.value.remedy)
 
 
 @pytest.mark.parametrize("parts", [(), ("log", "tables")], ids=["directory", "stores"])
@@ -96,8 +103,8 @@ def test_a_rolled_back_majority_stops_when_the_third_returns_and_both_histories_
             cluster.start(number, ready_seconds=0)
         change(cluster, "after", since)
         cluster.start(0, ready_seconds=0)
-        stops(cluster, 1)
-        stops(cluster, 2)
+        stops(cluster, 1, may_refer=True)
+        stops(cluster, 2, may_refer=True)
         eventually(lambda: is_named(cluster, 0, 1, 2), SECONDS, "the alarm")
     for number, value in ((0, "before"), (1, "after")):
         recover(cluster.path(number), confirm="test")

@@ -19,7 +19,7 @@ from raftcluster.hosts.firewall.foreign_rules import Obstacle
 from raftcluster.internal import limits
 from raftcluster.internal.system.launcher import Launcher
 from raftcluster.membership.changes.removal import Quorum
-from raftcluster.membership.reporting.advice import MemberStanding, Outsider, Situation, next_step
+from raftcluster.membership.reporting.advice import MemberStanding, Outsider, Situation, next_step, step_for_outsider
 from raftcluster.node.alarms.alarm import ClusterAlarm
 from raftcluster.node.alarms.conditions import NodeSample, of_checks, of_late_checks, of_link, of_node, of_quorum
 from raftcluster.node.alarms.first_cause import first_step
@@ -178,6 +178,27 @@ def test_a_host_with_outdated_data_does_not_guess_how_a_silent_member_is(own: Me
     step = advised(Situation("mx2", standings, standings, standings))
     assert (step["host"], step["command"]) == ("mx1", "")
     assert (step["if_gone"]["host"], step["if_gone"]["command"]) == ("mx1", STOP)
+
+
+def test_a_host_that_must_be_stopped_is_not_described_as_gone() -> None:
+    voters = ["mx1", "mx2", "mx3"]
+    others = [MemberStanding.UP, MemberStanding.SILENT, MemberStanding.OUTSIDE, MemberStanding.DAMAGED]
+    steps = [step_for_outsider(sample_of(2).situation(()), Outsider("mx3", "mx3:9777", is_rival=False))]
+    for own, second, third in product([MemberStanding.UP, MemberStanding.DAMAGED], others, others):
+        standings = {"mx1": own, "mx2": second, "mx3": third}
+        steps.append(next_step(Situation("mx1", standings, voters, voters)))
+    stops = 0
+    for step in filter(None, steps):
+        assert not re.search(r"if (\w+) is gone for good, on \1:", step.to_remedy())
+        value = step.to_value()
+        assert not missing_on_screen(value, "\n".join(step_lines(value)))
+        for alternative in value["alternatives"]:
+            hosts = {each["host"] for each in alternative["commands"]}
+            for condition in alternative["conditions"]:
+                if condition["code"] == "gone" and condition["host"] in hosts:
+                    assert condition["text"] == f"{condition['host']} was decommissioned but still runs"
+                    stops += 1
+    assert stops
 
 
 def test_a_partner_with_an_unknown_key_is_not_replaced_without_its_endorsement() -> None:

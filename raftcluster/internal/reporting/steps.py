@@ -58,10 +58,12 @@ class Condition(NamedTuple):
     """
     summary: str = ""
     """If given, replaces the names of the `members` in the text."""
+    wording: str = ""
+    """If given, replaces the usual text for the `code`."""
 
     def __str__(self) -> str:
         members = self.summary or " or ".join(self.members)
-        return _CONDITIONS[self.code].format(host=self.host, asked=self.asked, members=members)
+        return self.wording or _CONDITIONS[self.code].format(host=self.host, asked=self.asked, members=members)
 
     def to_value(self) -> ConditionRow:
         """Return the condition as it appears in the status."""
@@ -136,6 +138,8 @@ class Step:
 
     With a stand-in, the steps in the `if_gone` chain that would repeat the same advice for each host are skipped.
     """
+    premise: str = ""
+    """For a step that is the `if_gone` of another: when it applies, if "the host is gone" would be misleading."""
 
     def all_alternatives(self) -> list[Alternative]:
         """Return this step's alternatives, and those that apply if its hosts are permanently lost.
@@ -145,10 +149,11 @@ class Step:
         alternatives = list(self.alternatives)
         hosts, last_resort = self._last_resort()
         later = [] if last_resort is None else last_resort.all_alternatives()
+        premise = "" if last_resort is None else last_resort.premise
         if self.stand_in is not None:
             alternatives.append(self.stand_in)
             later = [each for each in later if not each.needs_another_host]
-        gone = [Condition("gone", host) for host in hosts]
+        gone = [Condition("gone", host, wording=premise) for host in hosts]
         alternatives += [replace(each, conditions=[*gone, *each.conditions]) for each in later]
         return sorted(alternatives, key=lambda each: each.loss is not None)
 
@@ -184,7 +189,8 @@ class Step:
         hosts, last_resort = self._last_resort()
         if last_resort is not None:
             verb = "is" if len(hosts) == 1 else "are"
-            remedy += f"; if {some_names(hosts)} {verb} gone for good, {last_resort.to_remedy()}"
+            premise = last_resort.premise or f"{some_names(hosts)} {verb} gone for good"
+            remedy += f"; if {premise}, {last_resort.to_remedy()}"
         return remedy
 
     def _last_resort(self) -> tuple[list[str], Step | None]:

@@ -213,7 +213,7 @@ def step_for_outsider(situation: Situation, outsider: Outsider) -> Step:
             Alternative(_rejoin_with_token(situation, name, me), [Condition("keep", me)], _only_on(situation, name)),
             Alternative(_rejoin_with_token(situation, me, name), [keep_other, Condition("complete", name)], own_side),
         ]
-    if_gone = simple_step("other-cluster", cause, situation.launcher.stop(name))
+    if_gone = _stop_decommissioned(situation, name, "other-cluster", cause)
     return Step("other-cluster", cause, name, alternatives, if_gone)
 
 
@@ -283,7 +283,13 @@ def _stop_retired(situation: Situation, name: str) -> Step:
     Such a host can still count as a member, for example if the record of its removal was lost.
     """
     cause = f"{name} is out of service, but its node still runs and counts as a member"
-    return simple_step("member-retired", cause, situation.launcher.stop(name))
+    return _stop_decommissioned(situation, name, "member-retired", cause)
+
+
+def _stop_decommissioned(situation: Situation, name: str, code: str, cause: str) -> Step:
+    """Return an `if_gone` step for a host that still answers, and so can be gone only by the operator's decision."""
+    step = simple_step(code, cause, situation.launcher.stop(name))
+    return replace(step, premise=f"{name} was decommissioned but still runs")
 
 
 def _retire(situation: Situation) -> Alternative:

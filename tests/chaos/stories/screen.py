@@ -29,10 +29,12 @@ def missing_on_screen(step: NextStep, screen: str) -> str:
     if len(blocks) != len(step["alternatives"]):
         return f"{len(step['alternatives'])} numbered alternatives"
     for block, alternative in zip(blocks, step["alternatives"], strict=True):
-        parts = [each["host"] for each in alternative["conditions"] if each["code"] == "gone"]
+        conditions = alternative["conditions"]
+        lost = [each for each in conditions if each["code"] == "gone" and each["text"].endswith("lost for good")]
+        parts = [each["host"] for each in lost]
         if parts:
             parts.append("lost for good")
-        parts += [each["text"] for each in alternative["conditions"] if each["code"] != "gone"]
+        parts += [each["text"] for each in conditions if each not in lost]
         for command in alternative["commands"]:
             parts += [command["host"], command["command"], command["text"]]
         if alternative["loss"]:
