@@ -357,7 +357,13 @@ def terminal_progress() -> Callable[[str], None]:
 
 def confirmed(name: str | None) -> str:
     """Return the cluster name that confirms an irreversible command. Prompt for it if `name` is None."""
-    return name if name is not None else str(click.prompt("This cannot be undone. The cluster's name", err=True))
+    if name is not None:
+        return name
+    try:
+        return str(click.prompt("This cannot be undone. The cluster's name", err=True))
+    except click.Abort:
+        progress("\nno name was entered; to confirm without a prompt, add --confirm NAME")
+        raise
 
 
 def pages(fetch: Callable[[str], Mapping[str, Any]], field: str) -> Iterator[dict[str, Any]]:

@@ -11,7 +11,7 @@ import click
 import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.common import Command, author, confirmed, control, data_directory, progress, reason_option
-from raftcluster.errors import NotRunning, OutcomeUnknown, Rejected, Unavailable
+from raftcluster.errors import NotRunning, OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
 from raftcluster.internal.system.launcher import this_host_command
@@ -46,10 +46,13 @@ def destroy(
     tables are left in place, so that mail keeps flowing.
 
     Before anything is deleted, a majority of the voters signs a proof of the destruction, called the tombstone. A
-    member that is down deletes its data when it comes back and receives the tombstone from another host.
+    member that is down deletes its data when it comes back and receives the tombstone from another host. Hosts that
+    were removed earlier are not reached, even with --every-node: clear each of them with --this-host.
 
     With --this-host, the cluster and the other hosts are not affected. The command refuses a working member: run
     `raftcluster members remove` first. If either form is interrupted, run it again.
+
+    The event log stays in DIR-destroyed, next to the data directory DIR, or else in DIR/destroyed. You may delete it.
     """
     if this_host:
         if every_node or tombstone is not None:
@@ -82,6 +85,7 @@ def _destroy_cluster(confirm: str | None, *, every_node: bool, keep_software: bo
     if confirm is None:
         control().teardown.progress()  # Fail before the prompt if no node is running.
     name = confirmed(confirm)
+    removed_notes = _removed_hosts_notes()  # Afterward, there is no node to ask.
     try:
         event_id = control().destroy(
             name, every_node=every_node, keep_software=keep_software, reason=reason, author=author()
@@ -99,7 +103,22 @@ def _destroy_cluster(confirm: str | None, *, every_node: bool, keep_software: bo
         raise
     last = teardown_watch.follow(control().teardown.progress, Path(control().path), directory, _show_progress)
     _wait_for_removal()
-    _report("cluster destroyed", event_id, last.get("tombstone"), last.get("notes", ()))
+    _report("cluster destroyed", event_id, last.get("tombstone"), [*last.get("notes", ()), *removed_notes])
+
+
+def _removed_hosts_notes() -> list[str]:
+    """Return a note that names the former members, which the destruction does not reach, if there are any."""
+    try:
+        rows = control().members.list(removed=True)
+    except RaftclusterError:  # The destruction itself reports what is wrong.
+        return []
+    removed = {row["name"] for row in rows} - {row["name"] for row in rows if row["role"] != "removed"}
+    if not removed:
+        return []
+    return [
+        f"hosts that were removed earlier are not affected: {', '.join(sorted(removed))}",
+        "if one of them still has this cluster's data, run there: raftcluster destroy --this-host",
+    ]
 
 
 def _report(outcome: str, event_id: str, tombstone: str | None, notes: Sequence[str] = ()) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import click
@@ -137,8 +138,11 @@ def remove(name: str, force: bool, reason: str) -> None:
         removed = own
     name = removed["name"]
     done = f"{name} has already been removed" if removed["role"] == "removed" else f"removed {name}"
-    hint = f"to delete its data, keys and firewall rules, run on {name}: raftcluster destroy --this-host"
-    output.result(removed, f"{done}\n{hint}")
+    output.result(removed, f"{done}\n{_how_to_clear(name)}")
+
+
+def _how_to_clear(name: str) -> str:
+    return f"to delete its data, keys and firewall rules, run on {name}: raftcluster destroy --this-host"
 
 
 def _own_removal(name: str) -> dict[str, str] | None:
@@ -175,7 +179,17 @@ def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], force: b
         text = f"no change: {error.message}"
         output.result({"name": error.subject, "token": None}, lambda _: output.echo(text, err=True))
     else:
-        output.result(invited, _show_invitation)
+        output.result(invited, partial(_show_replacement, old))
+
+
+def _show_replacement(old: str, invited: IssuedInvitationDict) -> None:
+    if plain_name(old) == invited["name"]:
+        output.echo(f"the old node of {old} has been removed", err=True)
+        output.echo("if its data is still there, use `raftcluster rejoin --invited` instead of `join`, or", err=True)
+    else:
+        output.echo(f"{old} has been removed", err=True)
+    output.echo(_how_to_clear(old), err=True)
+    _show_invitation(invited)
 
 
 @members.command()

@@ -47,6 +47,8 @@ def destroy_this_host(confirm: str | None, *, keep_software: bool, dry_run: bool
     ask_node = partial(call, name, keep_software=keep_software, reason=reason, author=user)
     event_id = host_teardown.tear_down(path, name, ask_node, keep_software=keep_software, reason=reason, author=user)
     lines = [f"the node {node.name} is deleted from this host", *(f"deleted {loss}" for loss in losses), *notes]
+    if event_id:
+        lines.append(host_teardown.archive_note(path))
     if host_teardown.is_software_left(path):
         lines.append("the program is still installed: run its script `uninstall` as root")
     output.result({"changed": True, "event_id": event_id or None, **report}, "\n".join(lines))

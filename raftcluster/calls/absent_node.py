@@ -36,8 +36,9 @@ def advice(path: str, *, is_worker: bool, is_silent: bool) -> str:
         return f"{_HANGS}; {launcher.how_to('restart')}"
     if holder := lock_holder(directory):
         return (
-            f"process {holder} is using the directory but has no control socket: if it calls `Node.open`, use "
-            "`raftcluster.Service` instead to get one; otherwise check its log for what it is waiting for"
+            f"process {holder} is using the directory but has no control socket: the node may still be starting, so "
+            "wait a few seconds and try again; if this lasts, check its log; a program that calls `Node.open` has no "
+            "socket unless it uses `raftcluster.Service` instead"
         )
     return (
         f"specify the node's directory with -C, or {launcher.how_to('start')}; "

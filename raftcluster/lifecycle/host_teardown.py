@@ -30,7 +30,7 @@ from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.stopped_host import existing_marks
 from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.membership.teardown import cleanup
-from raftcluster.membership.teardown.tombstone import Archive, Tombstone
+from raftcluster.membership.teardown.tombstone import TOMBSTONE, Archive, Tombstone
 from raftcluster.storage.directory import (
     DataDirectory,
     archive,
@@ -189,6 +189,14 @@ def remedy_without_node(path: Path, usual: str) -> str:
 
 def _has_tables(path: Path) -> bool:
     return os.path.exists(path / "tables" / "data.mdb")
+
+
+def archive_note(path: Path) -> str:
+    """Return a note that says what stays after `tear_down`, and whether it may be deleted."""
+    folder = archive(path)
+    if any(folder.glob(f"*.{TOMBSTONE}")):  # A member that missed a destruction may still need its tombstone.
+        return f"the event log stays in {folder}; you may delete it, but keep the tombstones there"
+    return f"the event log stays in {folder}; you may delete that folder"
 
 
 def is_software_left(path: Path) -> bool:

@@ -11,6 +11,7 @@ import os
 import platform
 import shlex
 import subprocess
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -32,8 +33,9 @@ from raftcluster.membership.reconciliation.reconciler import removed_error
 from raftcluster.membership.reporting.advice import MemberStanding, restore_backup
 from raftcluster.membership.reporting.stored_situation import is_removed_by_peers, stored_launcher, stored_step
 from raftcluster.membership.teardown.cleanup import is_marked
+from raftcluster.membership.teardown.tombstone import Archive, Tombstone
 from raftcluster.storage import disk
-from raftcluster.storage.directory import DataDirectory, check_version, knows_removal
+from raftcluster.storage.directory import DataDirectory, archive, check_version, knows_removal
 from raftcluster.transport import sockets
 
 SYSTEMD_TIMEOUT: Final = 1.0
@@ -310,8 +312,25 @@ def _without_node(path: Path, error: RaftclusterError, launcher: Launcher) -> St
     choices = (
         "choose another directory with -C, create a cluster with raftcluster init, or join one with raftcluster join"
     )
+    if teardown := _last_teardown(path):
+        # The archive outlives later nodes in this directory, whose loss needs the advice below.
+        choices += f"; if this host has had a node since then, move {archive(path)} away and run this command again"
+        return simple_step("no-node", teardown, HostCommand(me, "repair", choices))
     alternatives = [Alternative([HostCommand(me, "repair", choices)]), *_alternatives_without_data(me)]
     return Step("no-node", cause, me, alternatives)
+
+
+def _last_teardown(path: Path) -> str:
+    """Describe the latest teardown in the directory's archive. Return "" if there is none, or it cannot be read."""
+    with suppress(RaftclusterError, OSError):
+        kept = Archive(archive(path))
+        if cluster_id := kept.latest_cluster():
+            when = time.strftime("%Y-%m-%d %H:%M", time.localtime(kept.events(cluster_id).stat().st_mtime))
+            if tombstone := kept.find(cluster_id):
+                cluster = Tombstone.unpack(tombstone).content().cluster
+                return f"cluster {cluster} was destroyed, and its node in {path} was deleted on {when}"
+            return f"the node in {path} was destroyed on {when}"
+    return ""
 
 
 def _without_identity(damage: RaftclusterError, me: str) -> Step:

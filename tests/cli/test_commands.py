@@ -393,7 +393,8 @@ class EndOfInput(io.BytesIO):
 def test_destroying_is_confirmed_by_the_clusters_name(run: Run, founded: LocalNode) -> None:
     wrong = run("destroy", given="other\n")
     assert wrong.exit_code == 4 and "cannot be undone" in wrong.stderr
-    assert run("destroy", given=EndOfInput()).exit_code == 1
+    unanswered = run("destroy", given=EndOfInput())
+    assert unanswered.exit_code == 1 and "--confirm NAME" in unanswered.stderr
     assert run("destroy", "--dry-run").stdout == "mx1:\n  1. record the event\n  2. stop\n"
     assert value(run("destroy", "--dry-run", "--json"))[0]["reached"] is True
     assert founded.host.query("cluster", ClusterView.read).destruction is None

@@ -225,12 +225,37 @@ def test_a_repeated_destroy_says_that_it_is_done(tmp_path: Path, running: ExitSt
     assert "already destroyed" in run(path, "destroy").stdout
     assert succeeds(path, "destroy", "--tombstone", again["tombstone"]) == {"event_id": first["event_id"]}
     assert run(path, "destroy", "--confirm", "other").returncode == 7
+    status = run(path, "status")
+    assert status.returncode == 7 and "cluster test was destroyed" in status.stdout
+    assert "lost for good" not in status.stdout
 
     # The tombstone says nothing about a later cluster of the same name.
     init(path)
     assert run(path, "destroy", "--confirm", "test").returncode == 7
-    succeeds(path, *CLEAR)
+    assert f"stays in {archive(path)}; you may delete it, but keep the tombstones" in run(path, *CLEAR).stdout
     assert run(path, "destroy", "--confirm", "test").returncode == 7
+    assert f"the node in {path} was destroyed" in run(path, "status").stdout
+
+    shutil.rmtree(archive(path))
+    assert f"{path} does not exist" in run(path, "status").stdout
+    init(path)
+    assert f"stays in {archive(path)}; you may delete that folder" in run(path, *CLEAR).stdout
+
+
+def test_a_replaced_host_is_named_as_one_to_clear(tmp_path: Path, running: ExitStack) -> None:
+    with Cluster(tmp_path / "hosts", 2) as cluster:
+        cluster.nodes[0].members.remove("mx1")
+        cluster.stop(1)
+        cluster.stop(0)
+        path = cluster.path(0)
+        service = running.enter_context(Service(path, policy=None, ready_seconds=SECONDS))
+        replaced = run(path, "members", "replace", "mx1", "mx2", "--address", "127.0.0.1")
+        assert replaced.stdout.startswith("rc1.") and replaced.stdout.count("\n") == 1
+        assert replaced.stderr.startswith("mx1 has been removed\n")
+        assert "run on mx1: raftcluster destroy --this-host" in replaced.stderr
+        destroyed = run(path, "destroy", "--every-node", "--confirm", "test")
+        assert "removed earlier are not affected: mx1\n" in destroyed.stdout
+        assert service.wait(SECONDS)
 
 
 def test_a_destruction_that_cannot_be_signed_neither_hangs_nor_blocks_recovery(

@@ -82,6 +82,8 @@ def test_status_beside_a_node_without_sockets_points_to_the_service(single: Clus
     assert f"process {os.getpid()} uses {single.path(0)}" in done.stdout
     assert "raftcluster.Service" in done.stdout
     assert " serve" not in done.stdout
+    advice = commands.run(single.path(0), "members").stderr
+    assert advice.index("wait a few seconds") < advice.index("raftcluster.Service")
 
     single.stop(0)
     assert f"raftcluster -C {single.path(0)} serve" in commands.run(single.path(0), "status").stdout
