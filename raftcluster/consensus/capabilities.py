@@ -45,7 +45,7 @@ class AppliesMany(StateMachine, Protocol):
     """A `GatedMachine` with a fast path for consecutive commands."""
 
     def apply_many(self, commands: list[Value], start: int, tables: Tables, time: int) -> list[bytes]:
-        """Apply commands from position `start` on, under the contract of `machine.ApplyMany`."""
+        """Apply the commands starting at position `start`. See `machine.ApplyMany` for the contract."""
 
 
 def has_methods(machine: object) -> TypeGuard[HasMethods]:

@@ -38,7 +38,7 @@ class MethodTypes(NamedTuple):
 
 
 class TypedCall(NamedTuple):
-    """A command or batch on its way to the `Screening`, with the packed `MethodTypes` of its caller."""
+    """A command or batch with its caller's packed `MethodTypes`, for `screening.Screening` to check."""
 
     command: Value
     caller: bytes

@@ -73,7 +73,7 @@ _RELEASE_PORT_OVERRIDES_IF_SET: Final = {
 _MARK_HEADER: Final = re.compile(r"x-spam(?!-(?!flag))", re.IGNORECASE)
 """Matches X-Spam and X-Spam-Flag in a rule's pattern, but not other names with a hyphen, such as X-Spam-Level."""
 _DECIDING_ACTION: Final = re.compile(r"reject|discard|redirect|hold", re.IGNORECASE)
-"""Matches the actions of header_checks(5) that decide the fate of a mail."""
+"""Matches the header_checks(5) actions that override normal delivery of a message."""
 
 
 def add_lines(

@@ -117,7 +117,7 @@ class VoterControl(Protocol):
     """
 
     def status(self, learners: Collection[str]) -> VoterStatus:
-        """Return the current status. `learners` are the candidates for `caught_up`."""
+        """Return the current voter status. Its `caught_up` field lists which of the given `learners` have caught up."""
 
     def add_voter(self, node_id: str) -> None:
         """Promote a learner to voter."""
