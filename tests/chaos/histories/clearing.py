@@ -20,7 +20,8 @@ OWN_RULES = (
     "nft 'table inet site { chain input { type filter hook input priority 0; policy accept; tcp dport 23 drop; }; }'"
 )
 """Rules that the host had before raftcluster, and must keep."""
-TRACES = f"find /var/lib /run -path '*raftcluster*' '(' ! -type d -o -path {DIRECTORY} ')'; nft list ruleset"
+TRACES = f"find /var/lib /run -path '*raftcluster*' '(' ! -type d -o -path {DIRECTORY} ')'; nft -s list ruleset"
+"""Lists what raftcluster has put on a host. Without `-s`, the rules would include the countdowns of their elements."""
 ARCHIVE = re.compile(rf"{DIRECTORY}-destroyed/[^/]+\.(tombstone|events\.log)")
 """The files that a teardown leaves on purpose, according to the manual."""
 
