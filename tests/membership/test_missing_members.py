@@ -5,6 +5,7 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,6 +18,7 @@ from raftcluster.errors import Rejected, TryAgain
 from raftcluster.internal import limits
 from raftcluster.membership.api import FEATURE_TIMEOUT, Members, read
 from raftcluster.membership.changes.removal import Quorum
+from raftcluster.membership.joining import admission
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.state.member_commands import RENAME_MEMBER
 from raftcluster.membership.trust import generations
@@ -86,6 +88,21 @@ def test_a_join_succeeds_if_the_missing_voter_returns_in_time(tmp_path: Path, mo
         eventually(lambda: read(node).pending is not None or joining.done(), SECONDS)
         cluster.start(number, ready_seconds=0)
         assert "mx3" in joining.result().members
+
+
+def test_a_join_gives_up_without_a_quorum_and_can_be_repeated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Cluster(tmp_path, 2) as cluster:
+        node = cluster.nodes[0]
+        how: dict[str, Any] = {"address": node.mesh.address, "node": "mx2", "listen": ("127.0.0.1", free_ports(1)[0])}
+        token = node.members.invite("mx2")
+        cluster.stop(1)
+        with monkeypatch.context() as patched:
+            patched.setattr(admission, "limits", SimpleNamespace(**{**vars(limits), "JOIN_SECONDS": 0.1}))
+            patched.setitem(type(node._runtime).propose.__kwdefaults__, "deadline", 0.5)
+            with pytest.raises(raftcluster.Unavailable, match="mx0 has had no quorum"):
+                raftcluster.join(tmp_path / "new", token=token, **how)
+        cluster.start(1)
+        assert "mx2" in raftcluster.join(tmp_path / "new", token=token, **how).members
 
 
 def test_a_removal_waits_for_a_link_that_has_just_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
