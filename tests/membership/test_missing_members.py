@@ -5,7 +5,6 @@ from __future__ import annotations
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,7 +17,6 @@ from raftcluster.errors import Rejected, TryAgain
 from raftcluster.internal import limits
 from raftcluster.membership.api import FEATURE_TIMEOUT, Members, read
 from raftcluster.membership.changes.removal import Quorum
-from raftcluster.membership.joining import admission
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.state.member_commands import RENAME_MEMBER
 from raftcluster.membership.trust import generations
@@ -90,19 +88,19 @@ def test_a_join_succeeds_if_the_missing_voter_returns_in_time(tmp_path: Path, mo
         assert "mx3" in joining.result().members
 
 
-def test_a_join_gives_up_without_a_quorum_and_can_be_repeated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with Cluster(tmp_path, 2) as cluster:
+def test_a_join_outlasts_a_lost_quorum_and_says_where_to_look(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Cluster(tmp_path, 2) as cluster, ThreadPoolExecutor(1) as pool:
         node = cluster.nodes[0]
         how: dict[str, Any] = {"address": node.mesh.address, "node": "mx2", "listen": ("127.0.0.1", free_ports(1)[0])}
         token = node.members.invite("mx2")
         cluster.stop(1)
+        lines: list[str] = []
         with monkeypatch.context() as patched:
-            patched.setattr(admission, "limits", SimpleNamespace(**{**vars(limits), "JOIN_SECONDS": 0.1}))
             patched.setitem(type(node._runtime).propose.__kwdefaults__, "deadline", 0.5)
-            with pytest.raises(raftcluster.Unavailable, match="mx0 has had no quorum"):
-                raftcluster.join(tmp_path / "new", token=token, **how)
+            joining = pool.submit(raftcluster.join, tmp_path / "new", token=token, progress=lines.append, **how)
+            eventually(lambda: any("follow raftcluster status on mx0" in line for line in lines), SECONDS)
         cluster.start(1)
-        assert "mx2" in raftcluster.join(tmp_path / "new", token=token, **how).members
+        assert "mx2" in joining.result().members
 
 
 def test_a_removal_waits_for_a_link_that_has_just_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

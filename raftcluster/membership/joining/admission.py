@@ -205,9 +205,7 @@ class Admission:
         """Propose a command that admits a host, and return the number of its generation.
 
         Retries while another generation is in progress or there is no leader. `prepare` is called before each attempt.
-        Raises `JoinInterrupted` once the cluster has not answered for `JOIN_SECONDS`.
         """
-        answered_at = time.monotonic()
         while True:
             seen = self._changes
             try:
@@ -218,13 +216,8 @@ class Admission:
                     raise
                 text = f"waiting: {error.message}"
                 pause = protocol.PROGRESS_INTERVAL
-                answered_at = time.monotonic()
             except (Unavailable, OutcomeUnknown) as error:  # These commands are idempotent.
-                if time.monotonic() - answered_at >= limits.JOIN_SECONDS:
-                    text = f"{self._host.name} has had no quorum for {limits.JOIN_SECONDS:g} s"
-                    remedy = f"follow raftcluster status on {self._host.name}, then try again"
-                    raise protocol.JoinInterrupted(text, subject=self._host.name, remedy=remedy) from error
-                text = f"waiting: {error.message}"
+                text = f"waiting: {error.message}; if this lasts, follow raftcluster status on {self._host.name}"
                 pause = limits.RESEND_SECONDS
             progress(text)
             self._wait(seen, pause)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import signal
 import subprocess
@@ -15,6 +16,8 @@ from tests.chaos.stories.site import CLUSTER, StorySite, looks
 
 SIGNALS = {"ctrl-c": signal.SIGINT, "killed": signal.SIGKILL}
 SHOWN_CHARACTERS = 120
+WAITS_FOR_QUORUM = re.compile(r"waiting: .*follow raftcluster status on \S+\s*\Z")
+"""A join waits for a quorum for as long as it takes, as in all releases. The operator then follows its advice."""
 
 
 class Claim(Enum):
@@ -57,7 +60,10 @@ class Command:
         try:
             done = outcome_of(self._child, COMMAND_SECONDS)
         except subprocess.TimeoutExpired:
-            raise Violation(Rule.GOAL, f"{self.text} hangs: {self._child.tail()}") from None
+            if not WAITS_FOR_QUORUM.search(self._child.tail()):
+                raise Violation(Rule.GOAL, f"{self.text} hangs: {self._child.tail()}") from None
+            self.interrupt("ctrl-c")
+            done = outcome_of(self._child, COMMAND_SECONDS)
         self._site.note(f"    exit code {done.code}: {done.errors.strip()}")
         if "Traceback" in done.errors and not self._is_interrupted:
             raise Violation(Rule.TRUE_ERROR, f"{self.text} crashes: {done.errors}")
