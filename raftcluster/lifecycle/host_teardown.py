@@ -32,6 +32,7 @@ from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.membership.teardown import cleanup
 from raftcluster.membership.teardown.tombstone import TOMBSTONE, Archive, Tombstone
 from raftcluster.storage.directory import (
+    DESTROYED,
     DataDirectory,
     archive,
     check_node,
@@ -194,6 +195,9 @@ def _has_tables(path: Path) -> bool:
 def archive_note(path: Path) -> str:
     """Return a note that says what stays after `tear_down`, and whether it may be deleted."""
     folder = archive(path)
+    beside = path.with_name(f"{path.name}-{DESTROYED}")
+    if not os.path.isdir(folder) and os.path.isdir(beside):  # The node ran as another user, who owns that folder.
+        folder = beside
     if any(folder.glob(f"*.{TOMBSTONE}")):  # A member that missed a destruction may still need its tombstone.
         return f"the event log stays in {folder}; you may delete it, but keep the tombstones there"
     return f"the event log stays in {folder}; you may delete that folder"

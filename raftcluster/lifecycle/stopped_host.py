@@ -312,12 +312,9 @@ def _without_node(path: Path, error: RaftclusterError, launcher: Launcher) -> St
     choices = (
         "choose another directory with -C, create a cluster with raftcluster init, or join one with raftcluster join"
     )
-    if teardown := _last_teardown(path):
-        # The archive outlives later nodes in this directory, whose loss needs the advice below.
-        choices += f"; if this host has had a node since then, move {archive(path)} away and run this command again"
-        return simple_step("no-node", teardown, HostCommand(me, "repair", choices))
+    # The archive outlives later nodes in this directory, so the alternatives for lost data may still apply.
     alternatives = [Alternative([HostCommand(me, "repair", choices)]), *_alternatives_without_data(me)]
-    return Step("no-node", cause, me, alternatives)
+    return Step("no-node", _last_teardown(path) or cause, me, alternatives)
 
 
 def _last_teardown(path: Path) -> str:

@@ -227,7 +227,7 @@ def test_a_repeated_destroy_says_that_it_is_done(tmp_path: Path, running: ExitSt
     assert run(path, "destroy", "--confirm", "other").returncode == 7
     status = run(path, "status")
     assert status.returncode == 7 and "cluster test was destroyed" in status.stdout
-    assert "lost for good" not in status.stdout
+    assert "restore" in status.stdout, "a later node in this directory may have been lost"
 
     # The tombstone says nothing about a later cluster of the same name.
     init(path)
