@@ -223,9 +223,14 @@ class Members:
             Rejected: Another member has the name (code `name-taken`), the name is invalid (`bad-name`), or a member
                 runs a version without this method (`feature-missing`).
         """
-        if self._has_earlier_attempt_succeeded():
-            return self.get(new)
         name = plain_name(new)
+        try:
+            if self._has_earlier_attempt_succeeded():
+                return self.get(new)
+        except Rejected as error:  # The earlier attempt may have lost a race against the same rename.
+            if error.code != "name-taken" or not self._was_renamed(plain_name(old), name):
+                raise
+            return self.get(name)
         view = read(self._host)  # One view serves all checks, because the same rename may be running concurrently.
         member = view.named(plain_name(old))
         if member is None:
