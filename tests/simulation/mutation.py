@@ -59,7 +59,7 @@ STOP_SEEDS: Final = {
     "give_back": (4, "liveness"),
     "on_request": (31, "without a quorum"),
     "not_leaving": (20, "are shut out, and vote"),
-    "await_return": (34, "without a quorum"),
+    "await_return": (137, "without a quorum"),
     "deadline": (22, "hangs"),
 }
 """Maps each of the `STOP_RULES` to a seed of the profile `stops`, and to the violation that shows without the rule."""
