@@ -134,7 +134,8 @@ def test_importing_changes_nothing(installed: Path) -> None:
     paths = sorted(installed.glob("raftcluster/**/*.py"))
     modules = [".".join(path.relative_to(installed).with_suffix("").parts).removesuffix(".__init__") for path in paths]
     assert "raftcluster.consensus.pysyncobj_adapter" in modules
-    assert changed(installed, [name for name in modules if not name.endswith((".__main__", ".hook-raftcluster"))]) == {}
+    importable = [name for name in modules if not name.endswith(".__main__") and ".pyinstaller_hooks." not in name]
+    assert changed(installed, importable) == {}
 
 
 def test_the_probe_sees_what_the_bare_engine_changes(installed: Path) -> None:

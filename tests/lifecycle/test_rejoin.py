@@ -120,7 +120,8 @@ def test_two_of_five_nodes_of_an_embedder_rejoin(tmp_path: Path, monkeypatch: py
         new = cluster.start(0)
         wait_until_all_vote(cluster)
         assert done.former_id == old.id != new.id == done.node_id
-        assert new.facts == {**old.facts, "node_id": new.id, "rejoined": True}
+        of_this_rejoin = {"rejoined": True, "former_id": old.id, "joined_with": new.facts["joined_with"]}
+        assert new.facts == {**old.facts, "node_id": new.id, **of_this_rejoin}
         assert new.config.local.get("local/mine") == 7
         assert new.propose("counter", "mail") == total + 1
 
