@@ -4,11 +4,58 @@
     with raftcluster.Node.open("/var/lib/raftcluster", product="mail-gateway/4.2") as node:
         verdict = node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
 
-An application replicates its own data to every host with `raftcluster.objects`. If that is all it needs, it creates its
-cluster with `init(..., mail=False)`.
+Most programs need only these names:
 
-`Node` is the library's entry point; `Service` is a node with its policy server and control socket. Importing this
-package starts nothing. The engine, the storage and TLS are loaded lazily, when a name that needs them is first used.
+    init                Create the data directory of a cluster's first node.
+    join                Create the data directory of another node.
+    Service             Run a node in your program, with sockets for the command line, workers and Postfix.
+    Node                The API of a running node. `Node.open` runs one without those sockets.
+    Worker              Call this host's node from another process.
+    Config              Share settings, as `node.config`.
+    Greylist            Check mail, as `node.greylist`.
+    objects.Dict        Share a dictionary. There are also `Set`, `Counter` and `RateLimit`.
+    objects.Queue       Share work between hosts.
+    objects.Replicated  Write your own replicated class, with `Table` and `@command`.
+    RaftclusterError    Catch any error of the library.
+    testing.Cluster     Run several nodes in a test.
+
+The other names are grouped by task below. Use `help(raftcluster.NAME)` for the details of one.
+
+Nodes and calls:
+    Client Consistency Roster WorkerServer once set_interpreter
+Leases and notifications:
+    Leases Lease Notifications Notification
+State machines:
+    StateMachine Migration Host ReadTables Tables
+Greylisting and Postfix:
+    Mail Verdict list_warning move_in PostfixUse postfix_lines check_postfix Finding
+Quarantine:
+    Quarantine Envelope SmtpDelivery
+Logs and reports:
+    read_logs select_logs read_events postgrey_lines
+    greylist_report GreylistReport report_tables report_html postgreyreport_lines
+Monitoring:
+    NodeStatus ClusterOverview NodeHealth alert_rules dashboard ENGINE_VERSION EXTENSION_STATE
+Members and certificates:
+    rejoin readdress set_firewall bury request_certificate write_bundle import_bundle verify_certificates
+Backups and verification:
+    backup restore scrub verify_config
+Idempotent provisioning:
+    existing_node has_settings has_value listed_patterns missing_patterns
+Installation over SSH:
+    setup install upgrade uninstall artefact installed_artefact Artefact Way Pushed Login HostKey Report
+Host discovery:
+    discover browse known_hosts examine Wanted Candidate Survey Checked
+Errors of calls:
+    Rejected TryAgain Unavailable NotRunning InProgress OutcomeUnknown
+    RevisionMismatch LeaseHeld LeaseLost UnknownMessage
+Errors of hosts and storage:
+    Refusal AddressInUse MissingPrivilege LinkRefused OtherCluster Removed Excluded
+    Damaged DataVersion StorageRefusal StorageFailed StorageFull BackupDamaged BackupForeign BackupIncomplete
+    ChecksFailed MixedRealms PushFailed
+
+Importing this package starts nothing. The engine, the storage and TLS are loaded when a name that needs them is first
+used. A program that does not handle mail creates its cluster with `init(..., mail=False)`.
 """
 
 from __future__ import annotations
@@ -202,7 +249,7 @@ _LAZY_EXPORTS: typing.Final = {
     "raftcluster.transport.interpreter": "set_interpreter",
 }
 """Maps each module to the public names that it defines. They are imported lazily, on first use."""
-_LAZY_MODULES: typing.Final = ("backup", "codec", "machine", "migration", "status")
+_LAZY_MODULES: typing.Final = ("backup", "codec", "machine", "migration", "objects", "status", "testing")
 """Submodules that are available as attributes after a plain `import raftcluster`. They are imported on first use."""
 
 if not typing.TYPE_CHECKING:  # Type checkers cannot evaluate this, and treat `import name as name` as public.
@@ -217,3 +264,7 @@ def __getattr__(name: str) -> typing.Any:
             found = globals()[name] = getattr(former_names.load(module), name)
             return found
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+
+def __dir__() -> list[str]:
+    return [*{*globals(), *" ".join(_LAZY_EXPORTS.values()).split(), *_LAZY_MODULES}]

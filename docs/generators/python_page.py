@@ -6,11 +6,13 @@ docs/reference/python.md lists the areas and their names, and docs/reference/pyt
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
+import raftcluster
 from docs.generators.anchors import Anchors
 from docs.generators.python_docstring import argument_names, to_line, to_markdown
 from docs.generators.python_source import Definition, Function, find
@@ -22,21 +24,8 @@ HEADER = """# Python reference
 
 Look up a class or a function of the library here. If you are new to the library, start with
 [the tutorial](../python/tutorial.md)."""
-FIRST_NAMES = {
-    "init": "Create the data directory of a cluster's first node.",
-    "join": "Create the data directory of a further node.",
-    "Node": "Run a node inside your program.",
-    "Worker": "Use the node of this host from another process.",
-    "objects.Replicated": "Write a class whose state is the same on every node.",
-    "objects.command": "Mark a method that changes this state.",
-    "objects.Table": "Keep many rows in such a class.",
-    "objects.Dict": "Share a dictionary without writing a class.",
-    "objects.Queue": "Share work between hosts.",
-    "Greylist": "Check a mail.",
-    "RaftclusterError": "Catch every error of the library.",
-    "testing.Cluster": "Run several nodes in a test.",
-}
-"""Most programs need only these names. Each has what it is for."""
+FIRST_NAMES = dict(re.findall(r"^    (\S+)  +(.+)$", raftcluster.__doc__ or "", re.MULTILINE))
+"""The names that most programs need, and their uses, from the table that opens `help(raftcluster)`."""
 NOTATION = """## Notation
 
 * Names are relative to the package `raftcluster`: `objects.Queue` is `raftcluster.objects.Queue`.
@@ -135,7 +124,10 @@ AREAS = (
         title="Configuration, leases and notifications",
         purpose="Use these names to share settings, to hold leases and to notify other nodes.",
         guide="[the guide to configuration](../../python/configuration.md)",
-        names="Config RevisionMismatch Leases Lease LeaseHeld LeaseLost Notifications Notification",
+        names="""
+            Config RevisionMismatch config.rules.InvalidValue Leases Lease LeaseHeld LeaseLost Notifications
+            Notification
+        """,
     ),
     Area(
         page="greylisting",

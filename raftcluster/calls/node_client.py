@@ -84,6 +84,9 @@ class NodeClient(ABC):
         self._errors: dict[str, type[Rejected]] = {}
         self._call_slots = CallSlots()
 
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.path!r}>"
+
     @property
     def _socket_path(self) -> str:
         """`path`, resolved against the original working directory. A path assigned later is used as it is."""

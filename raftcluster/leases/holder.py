@@ -127,6 +127,10 @@ class Lease:
         self._is_inherited = False
         forks.on_fork(self, Lease._on_fork)
 
+    def __repr__(self) -> str:
+        state = f"held with token {self._token}" if self.held else "not held"
+        return f"<Lease {self.name!r}, {state}>"
+
     # ---- the holder's side
 
     @property

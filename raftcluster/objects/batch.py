@@ -47,6 +47,9 @@ class CallBatch(Generic[P, R]):
     def __init__(self, sender: Sender) -> None:
         self._sender = sender
 
+    def __repr__(self) -> str:
+        return f"<CallBatch of {len(self)} calls>"
+
     def __len__(self) -> int:
         return len(self._sender)
 

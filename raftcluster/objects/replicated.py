@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from raftcluster.codec import Value
@@ -17,7 +17,7 @@ from raftcluster.objects.handle import Handle, ObjectHost
 from raftcluster.objects.random_numbers import Random
 from raftcluster.objects.rows import TABLES, inspect_row
 from raftcluster.objects.table_type import Upgrades
-from raftcluster.objects.twins import twin_of
+from raftcluster.objects.twins import twin_names, twin_of
 
 
 class Replicated:
@@ -111,6 +111,18 @@ class Replicated:
             remedy = f'name it: class Mine({kind}, name="mine")'
             raise Rejected(f"{kind} has no name for its data in the cluster", subject=kind, remedy=remedy)
         self.__dict__["_context"] = Handle(self._definition, host, consistency, deadline)
+
+    def __repr__(self) -> str:
+        inherited = super().__repr__
+        # An application's mixin takes precedence, even if it is listed after this class.
+        if inspect.ismethod(inherited) or "_context" not in vars(self):
+            return inherited()
+        role = f", {self._context}" if self._context.is_handle else ""
+        return f"<{type(self).__name__} {self.name!r} version {self.schema}{role}>"
+
+    def __dir__(self) -> Iterable[str]:
+        twins = twin_names(type(self)) if isinstance(vars(self).get("_context"), Handle) else []
+        return {*super().__dir__(), *twins}
 
     @property
     def now(self) -> float:

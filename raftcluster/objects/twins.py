@@ -22,6 +22,11 @@ def twin_of(handle: object, name: str) -> Any:
     raise AttributeError(text, name=name, obj=handle)
 
 
+def twin_names(kind: type) -> list[str]:
+    """Return the names of the twins of a class's public commands and reads."""
+    return [f"a{name}" for name in dir(kind) if name[0] != "_" and isinstance(getattr(kind, name, None), Method)]
+
+
 def has_twin(method: F) -> F:
     """Mark a plain method as having an asyncio twin, so that a mistaken `acall` raises an error naming the twin."""
     name = method.__name__

@@ -134,6 +134,9 @@ class Cluster:
             self.close()
             raise
 
+    def __repr__(self) -> str:
+        return f"<Cluster: {len(self._nodes)} of {len(self._machines)} nodes running>"
+
     # ---- nodes
 
     def __len__(self) -> int:
