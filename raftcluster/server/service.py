@@ -20,6 +20,7 @@ from raftcluster.errors import Refusal, Unavailable
 from raftcluster.internal.arguments import to_address
 from raftcluster.internal.system import malloc
 from raftcluster.internal.waiting.queues import get_within
+from raftcluster.internal.waiting.wakes import TaskWake
 from raftcluster.lifecycle.forming.empty_host import EmptyHost, Waiting, is_empty
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.forming.roster import Roster
@@ -86,12 +87,17 @@ class CoreService(ABC, Generic[NodeT]):
         self._is_dedicated = dedicated
         self._gives_up_vote = give_up_vote
         self._stop: SimpleQueue[bool] = SimpleQueue()
+        # The tasks in `await_stop`. `stop` removes those that it wakes.
+        self._awaiting: set[TaskWake] = set()
         self._running = ExitStack()
         self._worker_server: WorkerServer | None = None
         self._web: WebServer | None = None
         self._is_started = False
         self._has_formed = False
         self._waiting = Waiting("asking the listed hosts")
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {str(self._path)!r}, {getattr(self, 'node', 'not started')}>"
 
     @abstractmethod
     def _open_node(self) -> NodeT:
@@ -181,8 +187,11 @@ class CoreService(ABC, Generic[NodeT]):
         return self._has_formed
 
     def stop(self) -> None:
-        """Make `wait` return. Safe to call from a signal handler."""
+        """Make `wait` or `await_stop` return. Safe to call from any thread, and from a signal handler."""
         self._stop.put(True)
+        for wake in self._awaiting.copy():
+            self._awaiting.discard(wake)
+            wake.signal()
 
     def wait(self, deadline: float = math.inf) -> bool:
         """Wait until the service should shut down, for at most `deadline` seconds.
@@ -203,6 +212,25 @@ class CoreService(ABC, Generic[NodeT]):
             if time.monotonic() >= end:
                 return False
         return True
+
+    async def await_stop(self, deadline: float = math.inf) -> bool:
+        """The asyncio form of `wait`, with the same result and errors.
+
+        It uses no thread, so cancellation and Ctrl-C end it immediately. Canceling it does not stop the service.
+        """
+        end = time.monotonic() + deadline
+        wake = TaskWake()
+        self._awaiting.add(wake)
+        try:
+            while not self.wait(0) and wake in self._awaiting:
+                left = end - time.monotonic()
+                if left <= 0:
+                    return False
+                await wake.wait(min(LOOK_SECONDS, left))
+                wake.clear()
+            return True
+        finally:
+            self._awaiting.discard(wake)
 
     def _answer_while_waiting(self, answering: ExitStack) -> None:
         """Start the servers that report what this host is waiting for. `answering` will close them."""
