@@ -27,6 +27,7 @@ import lmdb
 
 from raftcluster.errors import MissingPrivilege, RaftclusterError, Rejected, StorageFailed, StorageFull, StorageRefusal
 from raftcluster.internal import limits
+from raftcluster.internal.system import forks
 from raftcluster.internal.system.file_status import exists
 from raftcluster.storage import disk
 from raftcluster.storage.directory import sync_directory
@@ -246,6 +247,7 @@ class Environment:
             env.reader_check()  # Readers of killed processes may have taken all slots of the lock file.
         except lmdb.Error as error:
             raise self.refusal(error) from error
+        forks.close_on_exec(data)
         try:
             _extend_short_file(self._data_file, env)
         except OSError as error:

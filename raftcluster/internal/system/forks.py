@@ -60,6 +60,17 @@ def forget_files(paths: Collection[str]) -> None:
     _paths.difference_update(paths)
 
 
+def close_on_exec(path: str | os.PathLike[str]) -> None:
+    """Set close-on-exec on the descriptors of a file that a library such as LMDB has opened without that flag.
+
+    `os.system` and `os.posix_spawn` run no fork hooks, so their children would otherwise inherit the file.
+    """
+    with suppress(OSError):  # A chroot or sandbox may hide /proc.
+        for descriptor in _descriptors_under((os.path.realpath(path),)):
+            with suppress(OSError):  # Another thread has closed it since.
+                os.set_inheritable(descriptor, False)
+
+
 def on_fork(owner: T, listener: Callable[[T], None]) -> None:
     """Call `listener(owner)` in children that are forked while `owner` exists. May be called from any thread."""
     _watch()

@@ -32,6 +32,7 @@ from raftcluster.internal import limits as core_limits
 from raftcluster.internal.concurrency.jobs import Job, JobFailed
 from raftcluster.internal.concurrency.supervision import SupervisedPart, Supervision
 from raftcluster.internal.concurrency.threads import ThreadPool
+from raftcluster.internal.system import forks
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.internal.waiting.aio import watch_loop
 from raftcluster.mail.quarantine import limits
@@ -174,6 +175,7 @@ class _Connection(LMTP):
 
         This keeps idle clients from exhausting the file descriptors or locking Postfix out.
         """
+        forks.release(transport.get_extra_info("socket").fileno())
         super().connection_made(transport)
         self._connections[self] = None
         if len(self._connections) > LMTP_CONNECTIONS:

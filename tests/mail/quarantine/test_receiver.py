@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import itertools
+import multiprocessing
 import random
 import re
+import signal
 import smtplib
 import threading
 import tracemalloc
@@ -346,3 +348,16 @@ def test_no_command_of_a_client_counts_as_a_failure_of_the_node(receiver: Receiv
                 client.send(line + b"\r\n")
                 client.getreply()
                 assert receiver._server._job.failures == 0, line
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_child_does_not_keep_a_connection_open(receiver: Receiver) -> None:
+    client = receiver.connect()
+    child = multiprocessing.get_context("fork").Process(target=signal.pause)
+    child.start()
+    try:
+        assert client.docmd("QUIT")[0] == 221
+        assert client.sock.recv(1) == b""
+    finally:
+        child.kill()
+        child.join()
