@@ -26,6 +26,7 @@ _SWITCHES: Final = {
     **dict.fromkeys(("no", "n", "false", "f", "off", "0"), False),
 }
 SWITCH_REMEDY: Final = "write yes or no; true and false, on and off, and 1 and 0 mean the same"
+UTF8_REMEDY: Final = 'convert it with text.encode("utf-8", "backslashreplace").decode()'
 _UNITS: Final = {
     word: seconds
     for seconds, words in {
@@ -261,6 +262,24 @@ def check_deadline(deadline: object) -> None:
     """Raise `Rejected` unless `deadline` is a number of seconds that a thread can wait for."""
     if not (isinstance(deadline, _NUMBERS) and -_LONGEST_WAIT < deadline < _LONGEST_WAIT):  # Also rejects NaN.
         raise invalid("deadline", deadline, "give seconds")
+
+
+def check_utf8(**arguments: object) -> None:
+    """Raise `Rejected` if an argument contains a string that UTF-8 cannot encode, as raw 8-bit text from mail does.
+
+    Call this before a state machine's own validation, which blames the length. Its messages are replicated, and so
+    cannot change. Any other fault of an argument is left to that validation.
+    """
+    from raftcluster.codec import pack  # Lazy, so that the command line starts without msgpack.
+
+    for name, value in arguments.items():
+        try:
+            pack(value)
+        except UnicodeEncodeError as error:
+            text = f"{name} is not valid UTF-8: {error.object!a:.80}"
+            raise Rejected(text, subject=name, remedy=UTF8_REMEDY) from None
+        except (TypeError, ValueError, OverflowError):
+            continue
 
 
 def check_not_async(name: str, function: object) -> None:

@@ -9,7 +9,7 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
-from raftcluster.internal.arguments import to_count
+from raftcluster.internal.arguments import check_utf8, to_count
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machines.machine_parts import milliseconds
 from raftcluster.internal.retries.request_ids import draws_one_id
@@ -73,7 +73,8 @@ class Notifications:
             text: The human-readable message.
             key: Deduplication key. While a notification with the same key is neither acknowledged nor expired, no new
                 one is created, and the position of the existing one is returned. With a key, it is therefore safe to
-                publish again after `OutcomeUnknown`.
+                publish again after `OutcomeUnknown`. The existing notification keeps its severity, text and payload,
+                even if the new severity is higher. To escalate a problem, make the severity part of the key.
             payload: Plain values for programs that read the notification.
             ttl: Seconds until the notification expires. The default is a week.
             deadline: Timeout in seconds.
@@ -82,6 +83,7 @@ class Notifications:
             The notification's position in the stream.
         """
         fields = (severity, text, key, payload, milliseconds(ttl), self._host.name)
+        check_utf8(text=text, key=key, payload=payload)
         check_publication(*fields)
         position, *_ = self._host.propose(NAME, ["publish", *fields], deadline=deadline)
         return int(position)

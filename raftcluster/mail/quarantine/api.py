@@ -15,7 +15,7 @@ from raftcluster.codec import Value
 from raftcluster.config import limits as config_limits
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.arguments import to_count, to_seconds
+from raftcluster.internal.arguments import check_utf8, to_count, to_seconds
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.machines.machine_parts import milliseconds
@@ -189,6 +189,7 @@ class Quarantine:
         ident = self.new_id() if id is None else id
         about = (digest, size, reference, reason, milliseconds(lifetime), self._host.name)
         content = Content(to_ident(ident), envelope.values(), *about)
+        check_utf8(reference=reference, reason=reason)
         content.check()
         seal = content.seal(self._attachment.keys[0])
         try:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.arguments import to_count
+from raftcluster.internal.arguments import check_utf8, to_count
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.machine_parts import check_text, milliseconds
 from raftcluster.internal.retries.request_ids import exempt_from_once
@@ -183,6 +183,7 @@ class Releaser:
             raise self._attachment.missing()
         ident = to_ident(id)
         number = to_count(number, "number")
+        check_utf8(author=author)
         check_text("author", author, core_limits.NAME_BYTES)  # The cluster must be able to record it later.
         if self._has_quorum():
             claim = limits.QUARANTINE_CLAIM_SECONDS
