@@ -27,6 +27,15 @@ class RateLimit(Replicated):
 
     Across all nodes, no more than `limit` units are taken in any span of `seconds`. A unit counts against the limit for
     `seconds`, plus up to a sixtieth of that. A key uses no storage once all its counts have expired.
+
+    There is one window per key, so always use a key with the same `seconds`. Two limits need two keys. Take both in
+    one command, so that neither counts if the other is exceeded:
+
+        class Messages(RateLimit, name="messages"):
+            @command
+            def send(self, user: str) -> None:
+                self.take(f"minute/{user}", limit=5, seconds=60)
+                self.take(f"hour/{user}", limit=100, seconds=3600)
     """
 
     errors = (RateExceeded,)
@@ -38,7 +47,8 @@ class RateLimit(Replicated):
         """Take `count` units from the allowance of `key`, if that many are left.
 
         Args:
-            key: What the limit applies to, such as a user name.
+            key: What the limit applies to, such as a user name. There is one window per key: calls with the same key
+                share their counts, even if their `limit` or `seconds` differ.
             count: Number of units to take. 0 only queries how many are left.
             limit: Maximum number of units that the key may take within one window.
             seconds: The length of the window.

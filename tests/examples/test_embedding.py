@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import signal
 import ssl
 import subprocess
 import sys
@@ -20,7 +21,7 @@ from typing import Any
 
 import pytest
 
-from raftcluster import Node, testing
+from raftcluster import Node, init, testing
 from raftcluster.errors import Rejected
 from tests.support import python_pages
 from tests.support.clusters import Cluster
@@ -150,6 +151,21 @@ def test_a_web_application_sees_what_the_command_line_sets(tmp_path: Path, monke
     assert not Path("workers.sock").exists()
 
 
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGTERM, 0), (signal.SIGINT, -signal.SIGINT)])
+def test_a_signal_ends_the_service_of_an_asyncio_program(tmp_path: Path, number: int, code: int) -> None:
+    init(tmp_path / "data", cluster="shop", node="a", listen=("127.0.0.1", *free_ports(1)), mail=False)
+    # A shell ignores SIGINT in background jobs, and their children inherit that.
+    command = ["env", "--default-signal=INT", sys.executable, "-c", program("asyncio", "await_stop")]
+    with subprocess.Popen(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as child:
+        try:
+            assert child.stdout.readline() == "ready\n"
+            child.send_signal(number)
+            assert child.wait(60) == code
+        finally:
+            child.kill()
+    assert not (tmp_path / "data" / "control.sock").exists()
+
+
 def test_the_status_page_is_served_with_its_card() -> None:
     port, web = map(str, free_ports(2))
     pages: list[str] = []
@@ -182,6 +198,8 @@ def test_the_test_with_the_fixture_passes(raft_cluster: Callable[..., testing.Cl
     names: dict[str, Any] = {}
     run(program("testing", "(raft_cluster)"), names)
     names["test_a_sender_that_has_waited_passes_at_another_host"](raft_cluster)
+    run(program("testing", "config.apply"), names)
+    names["test_a_worker_gets_the_settings"](raft_cluster)
 
 
 def test_the_state_machine_runs_and_its_feature_is_enabled(capsys: pytest.CaptureFixture[str]) -> None:

@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 
 import raftcluster
-from raftcluster.objects import Dict, Queue, Table, named, rows
+from raftcluster.objects import Dict, Queue, RateExceeded, Table, named, rows
 from raftcluster.testing import Cluster
 from tests.objects.hosts import ObjectHost
 from tests.support import python_pages
@@ -146,6 +146,22 @@ def test_the_ready_made_objects(load: Load, start: Callable[..., Cluster]) -> No
     assert page.job == "scan"
     assert len(page.jobs) == 0
     assert len(page.Errors(node)) == 0
+
+
+def test_two_rate_limits_count_separately(load: Load, start: Callable[..., Cluster]) -> None:
+    page = load("ready-made")
+    cluster = start(page.Messages)
+    messages = page.Messages(cluster[0])
+    for _ in range(5):
+        for _ in range(5):
+            messages.send("anna")
+        with pytest.raises(RateExceeded, match="minute/anna"):
+            messages.send("anna")
+        cluster.advance(62)
+    assert messages.take("hour/anna", 75, limit=100, seconds=3600) == 0
+    with pytest.raises(RateExceeded, match="hour/anna"):
+        messages.send("anna")
+    assert messages.used("minute/anna") == 0
 
 
 def test_the_table_of_mailboxes(load: Load) -> None:
