@@ -104,10 +104,12 @@ class PendingCall:
         "is_repeated",
         "is_sent",
         "items",
+        "keeps_answer",
         "number",
         "on_answer",
         "outgoing",
         "packed",
+        "parts",
         "since",
         "unanswered",
     )
@@ -130,6 +132,8 @@ class PendingCall:
         self.number = number
         self.outgoing = outgoing
         self.on_answer = on_answer
+        self.keeps_answer = on_answer is None
+        """False for a non-blocking call. A stream would otherwise keep its first item for as long as it is open."""
         self.since = now
         self.deadline = now + (seconds if seconds > 0 else 0.0) + LATE_ANSWER_SECONDS
         self.is_sent = False
@@ -147,12 +151,14 @@ class PendingCall:
         self.answer: Answer | None = None
         self.items: list[Value] | None = None
         """An optional list, provided by the caller, that collects a stream's items for delivery as one VALUE."""
+        self.parts: bytearray | None = None
+        """What has arrived of a message that the node sends in parts."""
 
     def deliver(self, kind: int, value: Value) -> None:
         """Deliver an answer to the caller."""
         if kind == ERROR:
             value = self.for_all_attempts(value)
-        if self.answer is None:
+        if self.answer is None and self.keeps_answer:
             self.answer = (kind, value)
         if self.on_answer is not None:
             try:
@@ -187,7 +193,7 @@ class Conversation:
         self.out: list[bytes] = []
         """The messages to write next."""
         self.is_clean = True
-        """False once a stream has been abandoned. Such a stream keeps running on the node until its socket closes."""
+        """False once a stream or a long answer has been abandoned. The node keeps it until its socket closes."""
         self._node = node
         # The calls whose messages are in `out`.
         self._unsent: list[PendingCall] = []
@@ -260,13 +266,27 @@ class Conversation:
         pending.deadline = now + pending.outgoing.seconds
         if pending.items is not None:
             pending.items.append(value)
-            if len(pending.items) % (limits.WORKER_WINDOW // 2) == 0:
-                self.notify(number, MORE, limits.WORKER_WINDOW // 2)
+            self.notify(number, MORE, 1)
             return
         if pending.on_answer is None:  # A stream was requested as a plain call, which receives only the first item.
             del self.pending[number]
             self.is_clean = False
         pending.deliver(kind, value)
+
+    def on_part(self, number: int, part: bytes, now: float, *, is_last: bool) -> Value:
+        """Collect a part of a long message. Return the message if it is complete, or else None. Raises `FrameError`.
+
+        Like an item of a stream, a part restarts the timeout, except for a call that has a `deadline` argument.
+        """
+        pending = self.pending.get(number)
+        if pending is None:
+            return None
+        if not pending.outgoing.call.takes_deadline:
+            pending.deadline = max(pending.deadline, now + pending.outgoing.seconds)
+        packed = pending.parts or bytearray()
+        packed += part
+        pending.parts = None if is_last else packed
+        return unpack(packed, limit_bytes=len(packed)) if is_last else None
 
     def on_no_socket(self, now: float, *, is_refused: bool = False) -> None:
         """Record that the socket was lost or could not be opened, and fail the calls that cannot be retried."""
@@ -278,6 +298,7 @@ class Conversation:
         self.out.clear()
         for pending in list(self.pending.values()):
             call = pending.outgoing.call
+            pending.parts = None
             if self._node.is_worker and pending.items == []:  # A listing with no items yet is simply requested again.
                 pending.is_sent = False
             if not self._node.is_worker or (pending.is_sent and (call.is_stream or not call.repeatable)):
@@ -341,7 +362,7 @@ class Conversation:
 
     def _give_up(self, pending: PendingCall, error: RaftclusterError) -> None:
         del self.pending[pending.number]
-        if pending.is_sent and pending.outgoing.call.is_stream:
+        if pending.is_sent and (pending.outgoing.call.is_stream or pending.parts is not None):
             self.is_clean = False
         pending.deliver(ERROR, error)
 

@@ -15,7 +15,10 @@ from raftcluster.calls.known_node import MINOR_0_5, KnownNode, minor_of
 from raftcluster.calls.protocol import (
     ERROR,
     HELLO,
+    LAST_PART,
+    MINOR_0_7,
     OPENING,
+    PART,
     VERSION,
     FrameReader,
     answer,
@@ -67,7 +70,7 @@ class NodeSocket:
         Otherwise, a `Conversation` must continue the call on this socket. Skipping the `Conversation` saves much of the
         work in a process that makes one call at a time.
         """
-        if self.minor != MINOR and (self.minor != MINOR_0_5 or pending.outgoing.call.shortcut is None):
+        if self.minor != MINOR and ((self.minor or 0) < MINOR_0_5 or pending.outgoing.call.shortcut is None):
             return False  # The message may need a different format for this release.
         if pending.is_repeated or self._unwritten or self._unread or self._reader.is_unfinished:
             return False
@@ -146,6 +149,11 @@ class NodeSocket:
         now = time.monotonic()
         for message in messages:
             number, kind, value = answer(message)
+            if kind in (PART, LAST_PART):
+                whole = conversation.on_part(number, value, now, is_last=kind == LAST_PART)
+                if whole is None:
+                    continue
+                number, kind, value = answer(whole)
             if number:
                 conversation.on_answer(number, kind, revive(value) if kind == ERROR else value, now)
             elif kind == ERROR:
@@ -178,7 +186,7 @@ class NodeSocket:
         if self.minor is None:
             self.minor = minor_of(about)
             self._node.failure = None
-            if self._node.is_worker and self.minor >= MINOR_0_5:
+            if self.minor >= (MINOR_0_5 if self._node.is_worker else MINOR_0_7):
                 self._unwritten += b"".join(frames([packed_request(1, HELLO, MINOR, None)]))
             conversation.on_socket(self.minor)
 

@@ -12,6 +12,7 @@ time share a frame.
              [1, "hello", minor, None]                  the client's release, for nodes since 0.5; it has no answer
     node     [number, kind, value]                      kind: VALUE, ERROR, ITEM or END
              [number, BEGUN, index]                     this call and all later ones begin after this index of the log
+             [number, PART or LAST_PART, bytes]         a part of a packed message that exceeds a frame
              [0, ITEM, {...}]                           facts about the node: at first, and when they change
              [0, ERROR, {..., "facts": {...}}]          a refusal; it has "facts" unless it is a `MissingPrivilege`
 
@@ -22,6 +23,11 @@ Since 0.6, a node sends BEGUN before it executes a call that has a request id, i
 or later. It does so for the first such call on a connection, and then at most once a second. A worker that retries a
 call appends the index of its first attempt to the request id, as 8 bytes. If the cluster has discarded results since
 that index and has no result for the id, the command is not executed, and its outcome is unknown.
+
+Since 0.7, clients of the control socket say "hello" too. A client whose "hello" is from 0.7 or later receives answers
+of any size, in parts, between which other calls may be answered. An empty PART says that the node is still reading a
+long listing. Such a client also sends "more" whenever it has read all items that have arrived, which lets the node
+limit a stream's unread bytes. Older clients send it only after 32 items.
 
 A string with surrogates, such as an 8-bit address, is not valid msgpack. Arguments that contain one are sent as the
 bytes of `codec.pack_with_surrogates`. A client that has done so may also receive values in that format, with WRAPPED
@@ -51,13 +57,15 @@ WORKER_MESSAGES: Final = 1_024
 
 VERSION: Final = 2
 LENGTH_BYTES: Final = 4
-VALUE, ERROR, ITEM, END, BEGUN = range(5)
+VALUE, ERROR, ITEM, END, BEGUN, PART, LAST_PART = range(7)
 INDEX_BYTES: Final = 8
 MINOR_0_6: Final = 5
 """The `minor` of release 0.6.
 
 From that release on, a retry includes the log index at which the call's first attempt started.
 """
+MINOR_0_7: Final = 6
+"""The `minor` of release 0.7, which added answers in parts and flow control in bytes."""
 WRAPPED: Final = 16
 MORE: Final = "more"
 CANCEL: Final = "cancel"
@@ -69,6 +77,7 @@ ERRORS: Final = {
 }
 _SUBCLASSES: Final = (errors.InProgress, errors.TryAgain)
 """The error classes that clients up to 0.6 do not know, and would raise as a plain `RaftclusterError`."""
+_SEND_LESS: Final = "send less at once, or make the call in the node's own process"
 _SCALARS: Final = frozenset((str, bytes, int, float, bool, NoneType))
 
 
@@ -202,6 +211,8 @@ def packed_answer(
             wrapped = _packed(value, frame_bytes, codec.pack_with_surrogates)
             return _packed([number, kind + WRAPPED, wrapped], frame_bytes)
     except FrameError as error:
+        if error.remedy == _SEND_LESS:
+            error.remedy = "upgrade this client: since release 0.7, an answer may have any size"
         return codec.pack([number, ERROR, describe(error)])
 
 
@@ -246,6 +257,8 @@ def answer(message: Value) -> tuple[int, int, Value]:
             return number, kind - WRAPPED, codec.unpack_with_surrogates(value)
         if type(number) is int and number > 0 and kind == BEGUN and type(value) is int and value >= 0:
             return number, BEGUN, value
+        if type(number) is int and number > 0 and kind in (PART, LAST_PART) and type(value) is bytes:
+            return number, kind, value
     raise FrameError("a malformed message", subject="frame")
 
 
@@ -275,11 +288,7 @@ def _packed(message: Value, frame_bytes: int, pack: Callable[[Value], bytes] = c
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise FrameError(f"not serializable: {error}", subject="frame", remedy="use plain values") from error
     if len(packed) > frame_bytes - 16:
-        raise FrameError(
-            f"{len(packed)} bytes, a frame has at most {frame_bytes}",
-            subject="frame",
-            remedy="ask for less at once, or in the node's own process",
-        )
+        raise FrameError(f"{len(packed)} bytes, a frame has at most {frame_bytes}", subject="frame", remedy=_SEND_LESS)
     return packed
 
 

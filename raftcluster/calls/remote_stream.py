@@ -1,7 +1,7 @@
 """The client side of a node's stream.
 
 A stream is a cursor (see `raftcluster.internal.waiting.aio`) over the items that the connection receives. The node
-stays at most `limits.WORKER_WINDOW` items ahead of the reader. When a worker's connection is lost, an endless stream
+pauses while the reader is behind (see `server.streams.Window`). When a worker's connection is lost, an endless stream
 resumes at its position, and yields each item only once. Other streams are retried on the next connection if they have
 not delivered anything yet.
 """
@@ -102,11 +102,13 @@ class RemoteCursor:
         """Return the next received item, or None if none is ready. See `Cursor`."""
         if not self._received or self._received[0][0] != ITEM:
             return None
+        _, item = self._received.popleft()
         self._taken += 1
-        if self._taken == limits.WORKER_WINDOW // 2 and self._connection is not None:
-            self._connection.notify(self._number, MORE, self._taken)
+        # A single large item may fill the node's window, so the reader never waits without acknowledging.
+        if (not self._received or self._taken == limits.WORKER_WINDOW // 2) and (connection := self._connection):
+            connection.notify(self._number, MORE, self._taken)
             self._taken = 0
-        return self._received.popleft()[1]
+        return item
 
     def fetch(self) -> Idle | None:
         """Return None if an item is ready, or else `Idle`. Raises the node's error, or `_End`. See `Cursor`."""
@@ -142,6 +144,7 @@ class RemoteCursor:
             return
         if kind == ITEM:
             if not self._is_new(value):
+                connection.notify(self._number, MORE, 1)  # Duplicates count toward the node's window too.
                 return
         elif kind == VALUE:
             kind = ERROR

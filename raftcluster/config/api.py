@@ -557,10 +557,10 @@ class Config:
             )
 
         page = read("")
-        found = page
+        found = list(page)
         while len(page) == core_limits.SCAN_ROWS:
             page = read(page[-1])
-            found = found + page
+            found += page
         return found
 
     akeys = twin(keys)

@@ -19,7 +19,7 @@ from raftcluster.config.registration import is_covered_by, version_of
 from raftcluster.config.remote import CHANGED, RemoteConfig
 from raftcluster.config.rules import NODES, InvalidValue, check_prefix
 from raftcluster.config.typed_settings import TypedSettings
-from raftcluster.errors import RaftclusterError, Unavailable
+from raftcluster.errors import FrameError, RaftclusterError, Unavailable
 from raftcluster.internal.arguments import check_not_async
 from raftcluster.internal.concurrency.supervision import allowing_sigpipe
 from raftcluster.internal.host import Consistency
@@ -133,7 +133,11 @@ class _PollingReconciler(ConfigReconciler):
         return is_applied
 
     def _read_remotely(self, prefix: str, known: Versions | None) -> PrefixValues:
-        (versions, revision), *values = listing(self._client, CHANGED, {"prefix": prefix, "known": known})
+        try:
+            items = listing(self._client, CHANGED, {"prefix": prefix, "known": known})
+        except FrameError:  # `known` is too large for a request. It only saves the transfer of unchanged values.
+            items = listing(self._client, CHANGED, {"prefix": prefix, "known": None})
+        (versions, revision), *values = items
         return PrefixValues(versions, dict(values), revision)
 
     def _pause(self, seconds: float) -> None:

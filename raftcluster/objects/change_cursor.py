@@ -7,13 +7,13 @@ from collections import deque
 from raftcluster.codec import Value
 from raftcluster.errors import Unavailable
 from raftcluster.internal.host import Host
-from raftcluster.internal.waiting.aio import Idle
+from raftcluster.internal.waiting.aio import Idle, PagedCursor
 from raftcluster.internal.waiting.cursors import PAGE, RETRY_SECONDS, FellBehind
 from raftcluster.machine import ReadTables
 from raftcluster.objects.rows import ObjectRows, table_prefix
 
 
-class ChangeCursor:
+class ChangeCursor(PagedCursor):
     """An `AwaitedCursor` over a table's changes, starting after the change number `since`.
 
     Each change is a dict with the keys `number`, `key` and `row`. The cursor retries if the node does not respond in
@@ -48,7 +48,8 @@ class ChangeCursor:
 
     async def afetch(self) -> Idle | None:
         try:
-            return self._load(await self._host.aquery(self._machine, self._read))
+            async with self.throttle():
+                return self._load(await self._host.aquery(self._machine, self._read))
         except Unavailable:
             return Idle(RETRY_SECONDS)
 

@@ -54,7 +54,7 @@ class CallQueue:
     def add(self, connection: ClientConnection, message: CallRequest, begin: Begin, seconds: float) -> None:
         """Start a call, or queue it for up to `seconds`. If it cannot be started, answer it with `Unavailable`."""
         size = connection.request_bytes + CALL_BYTES
-        if self.running < self._slots and connection not in self._waiting:
+        if self.running < self._slots and connection not in self._waiting and not connection.backlog_bytes:
             self._begin(connection, message, begin, 0.0)
         elif self._bytes + size > QUEUE_BYTES:
             _refuse(connection, message, f"{QUEUE_BYTES // limits.MIB} MiB of {self._what} are already queued")
@@ -84,7 +84,7 @@ class CallQueue:
     def advance(self) -> None:
         """Start waiting calls while there are free slots."""
         while self._waiting and self.running < self._slots:
-            connection = next((each for each in self._waiting if not each.unsent), None)
+            connection = next((each for each in self._waiting if not each.backlog_bytes), None)
             if connection is None:
                 return
             self._waiting.move_to_end(connection)

@@ -9,7 +9,7 @@ One thread runs an asyncio loop that serves the connections. How a call is execu
   loses its connection retries a `repeatable` call with the same id, and the call's commands take effect only once.
 * Every other stream has its own thread for as long as its client is listening.
 
-A stream stays at most `limits.WORKER_WINDOW` items ahead of its client. Calls and streams for which no thread is free
+A stream pauses while its client is behind (`Window`, `PageTurns`). Calls and streams for which no thread is free
 wait in a `CallQueue`, except that the control sockets refuse such streams immediately.
 
 A socket's permissions determine who may connect. Each `Call` specifies the sockets on which it is offered.
@@ -36,7 +36,19 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftcluster.calls.call import Call, Shortcut
 from raftcluster.calls.mail_calls import mail_feature_of
-from raftcluster.calls.protocol import END, ERROR, ITEM, VALUE, VERSION, CallRequest, describe, plain, split_id
+from raftcluster.calls.protocol import (
+    END,
+    ERROR,
+    ITEM,
+    MINOR_0_7,
+    PART,
+    VALUE,
+    VERSION,
+    CallRequest,
+    describe,
+    plain,
+    split_id,
+)
 from raftcluster.calls.releases import MINOR
 from raftcluster.calls.socket_path import lasting_path
 from raftcluster.calls.without_mail import without_mail
@@ -57,6 +69,7 @@ from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.former_names import load
 from raftcluster.internal.retries.request_ids import check_request_id, ids_within, run_repetition
 from raftcluster.internal.waiting.aio import LoopThread, Mailbox, repeat, watch_loop
+from raftcluster.internal.waiting.read_progress import reporting_reads
 from raftcluster.server import api, large_frames, open_files
 from raftcluster.server.call_queue import CallQueue
 from raftcluster.server.client_connection import ClientConnection, Traffic
@@ -64,7 +77,8 @@ from raftcluster.server.config_cache import CacheKey, ConfigCache
 from raftcluster.server.core_client import CORE_TABLES
 from raftcluster.server.key_rights import KeyRights, RestrictedConfig, RestrictedOwner
 from raftcluster.server.large_frames import LargeFrame, RefusedCall
-from raftcluster.server.streams import LoopStream, OutgoingMessage, ThreadStream
+from raftcluster.server.page_turns import PageTurns
+from raftcluster.server.streams import LoopStream, OutgoingMessage, ThreadStream, Window
 from raftcluster.transport.socket_file import SocketFile
 
 START_RETRIES: Final = 30
@@ -462,13 +476,17 @@ class CallServer:
         deadline = _deadline(call, message)
         carries_deadline = call.takes_deadline and message.arguments.get("deadline") == deadline
 
+        def keep_client_waiting() -> None:
+            if connection.minor >= MINOR_0_7 and not call.draws_id:
+                self._post(connection, message.number, OutgoingMessage(PART, b""))
+
         def execute(waited: float) -> None:
             shortened = {"deadline": deadline - waited} if waited and deadline and carries_deadline else {}
             try:
                 ident, first_index = split_id(message.id)
                 if ident is not None:
                     check_request_id(ident)
-                with ids_within(ident, "socket"):
+                with ids_within(ident, "socket"), reporting_reads(keep_client_waiting):
                     value = self._run(
                         message.method, lambda: run_repetition(first_index, lambda: plain(work(**shortened)))
                     )
@@ -525,7 +543,7 @@ class CallServer:
         if len(connection.streams) >= WORKER_LOOP_STREAMS:
             text = f"more than {WORKER_LOOP_STREAMS} streams from one client"
             raise Unavailable(text, subject=message.method, remedy="close some")
-        stream = LoopStream(self._run(message.method, work), partial(connection.send, message.number))
+        stream = LoopStream(self._run(message.method, work), connection, message.number, self._page_turns)
         connection.streams[message.number] = stream.on_read
         self._start_task(connection, message, stream.run)
 
@@ -561,7 +579,7 @@ class CallServer:
 
         def begin(waited: float) -> None:
             send = partial(self._post, connection, message.number)
-            stream = ThreadStream(partial(self._run, message.method), work, send, queue)
+            stream = ThreadStream(partial(self._run, message.method), work, send, queue, Window(connection))
             threading.Thread(target=stream.run, name=f"{self._name}-stream", daemon=True).start()
             connection.streams[message.number] = stream.on_read  # Its first item comes later, through the mailbox.
 
@@ -571,6 +589,7 @@ class CallServer:
     def _advance_queues(self) -> None:
         for queue in self._queues:
             queue.advance()
+        self._page_turns.advance()
 
     def _accept(self) -> None:
         """Accept up to `ACCEPTS` pending clients.
@@ -604,6 +623,7 @@ class CallServer:
         self._loop = loop
         self._traffic = Traffic(self._advance_queues, getattr(self._node, "_applied_index", lambda: 0), self._decode)
         self._mailbox = Mailbox(loop, self._on_answer, self._traffic.run_steps)
+        self._page_turns = PageTurns()
         self._queues = _Queues(
             calls=CallQueue(self.threads, "calls"),
             local_reads=CallQueue(self.threads, "local reads"),
@@ -651,7 +671,7 @@ class CallServer:
         """Disconnect clients that have timed out, and send `about` to the remaining ones if it has changed."""
         self._loop.add_reader(self._listener.fileno(), self._accept)
         now = time.monotonic()
-        is_pressed = sum(len(connection.unsent) for connection in self._connections) > UNSENT_BYTES
+        is_pressed = sum(connection.backlog_bytes for connection in self._connections) > UNSENT_BYTES
         for connection in list(self._connections):
             if reason := connection.overdue(now, is_pressed=is_pressed):
                 self.trouble("overdue", f"process {connection.process} {reason}; it is disconnected")

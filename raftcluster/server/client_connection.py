@@ -7,6 +7,7 @@
    canceled, but its calls are still executed.
 4. An idle connection has no buffer. The large frames in transit on all connections share one size limit.
 5. The largest frames are decoded on another thread (`large_frames`). Their connection is not read in the meantime.
+6. An answer that exceeds a frame is sent in parts (`long_answers`), as fast as the client reads them.
 
 The socket is used without an asyncio transport, which would add overhead to every call and every connection.
 """
@@ -16,6 +17,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -30,6 +32,7 @@ from raftcluster.calls.protocol import (
     HELLO,
     ITEM,
     MINOR_0_6,
+    MINOR_0_7,
     MORE,
     VALUE,
     CallRequest,
@@ -46,6 +49,7 @@ from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError
 from raftcluster.internal import limits
 from raftcluster.internal.system import forks
 from raftcluster.server.large_frames import LARGE_FRAME_BYTES, LargeFrame, RefusedCall
+from raftcluster.server.long_answers import LongAnswers
 from raftcluster.transport import sockets
 
 WORKER_ANSWER_SECONDS: Final = 30.0
@@ -166,6 +170,8 @@ class ClientConnection:
         """The average size of the requests in the last frame."""
         self.unsent = bytearray()
         """Answer bytes that the socket has not accepted yet, because the client is not reading."""
+        self.minor = 0
+        """The client's release number, or 0 if it has not sent a "hello"."""
         self.is_refused = False
         self.streams: dict[int, Callable[[int], None]] = {}
         """Flow-control callback of each stream, by number. It receives the count of items read, or 0 to cancel."""
@@ -173,10 +179,11 @@ class ClientConnection:
         self._traffic = traffic
         self._socket = sock
         self._reader = FrameReader(max(server.frame_bytes, limits.REQUEST_FRAME_BYTES))
-        # Maximum frame size that the client accepts.
+        # Maximum answer size that the client accepts.
         self._answer_bytes = server.frame_bytes
         self._pending: set[int] = set()
         self._out: list[bytes] = []
+        self._long_answers = LongAnswers()
         self._decoding: asyncio.Future[LargeFrame | RefusedCall] | None = None
         self._is_paused = True
         self._is_finishing = False
@@ -192,6 +199,11 @@ class ClientConnection:
         self._unread = 0
 
     # ---- Methods for the server
+
+    @property
+    def backlog_bytes(self) -> int:
+        """The size of the answers that are waiting for the client to read."""
+        return len(self.unsent) + self._long_answers.size
 
     def start(self, *, is_surplus: bool) -> None:
         """Start serving the client, or refuse it.
@@ -212,7 +224,7 @@ class ClientConnection:
         `is_pressed` means that unread answers are using too much memory, which shortens the time allowed for reading
         them.
         """
-        if self.unsent and now > self._since + (limits.PRESSED_SECONDS if is_pressed else WORKER_ANSWER_SECONDS):
+        if self.backlog_bytes and now > self._since + (limits.PRESSED_SECONDS if is_pressed else WORKER_ANSWER_SECONDS):
             return "is not reading its answers"
         if not self._is_paused and self._reader.is_unfinished and now > self._since + limits.FRAME_SECONDS:
             return "has not finished sending its frame"
@@ -220,15 +232,22 @@ class ClientConnection:
             return "has not sent a request"
         return None
 
-    def send(self, number: int, kind: int, value: Value) -> None:
-        """Send one message."""
+    def send(self, number: int, kind: int, value: Value) -> int:
+        """Send one message, and return its packed size."""
         if kind in (VALUE, ERROR, END):
             self._pending.discard(number)
             self.streams.pop(number, None)
         if self._is_0_1:
-            self._send_0_1(number, kind, value)
-        else:
-            self._send(packed_answer(number, kind, value, self._answer_bytes, may_wrap=self.takes_surrogates))
+            return self._send_0_1(number, kind, value)
+        packed = packed_answer(number, kind, value, self._answer_bytes, may_wrap=self.takes_surrogates)
+        if len(packed) < limits.FRAME_BYTES and number not in self._long_answers:
+            self._send(packed)
+        elif not self._is_finishing:
+            if not self.backlog_bytes:
+                self._since = time.monotonic()
+            self._long_answers.add(number, packed)
+            self._traffic.loop.add_writer(self.descriptor, self._on_writable)
+        return len(packed)
 
     def send_result(self, number: int, packed: bytes) -> None:
         """Send a VALUE that is already packed."""
@@ -245,9 +264,10 @@ class ClientConnection:
         self._pause(True)
         self._is_closed = True
         self._is_finishing = True
-        if self.unsent:
+        if self.backlog_bytes:
             self._traffic.loop.remove_writer(self.descriptor)
             self.unsent.clear()
+            self._long_answers = LongAnswers()
             self._traffic.soon(self._traffic.on_drained)
         self._socket.close()
         if self._decoding is not None:
@@ -262,8 +282,8 @@ class ClientConnection:
         self.streams.clear()
 
     def finish(self) -> None:
-        """Disconnect after all messages are sent."""
-        self._flush()
+        """Disconnect after all messages are sent, except for the remaining parts of long answers."""
+        self.flush()
         self._is_finishing = True
         self._pause(True)
         if not self.unsent:
@@ -352,8 +372,9 @@ class ClientConnection:
                 count = message.arguments
                 on_read(count if message.method == MORE and type(count) is int and count > 0 else 0)
         elif message.method == HELLO and type(message.arguments) is int:  # An extension's call may have that name.
-            self._answer_bytes = max(self._answer_bytes, limits.FRAME_BYTES)
-            if message.arguments >= MINOR_0_6:
+            self.minor = message.arguments
+            self._answer_bytes = sys.maxsize if self.minor >= MINOR_0_7 else limits.FRAME_BYTES
+            if self.minor >= MINOR_0_6:
                 self._next_begun_at = self._since
         elif message.number in self._pending:
             raise FrameError("a call number is used twice", subject="frame")
@@ -396,26 +417,29 @@ class ClientConnection:
         self.send(0, ERROR, described)
         if self._server.speaks_first:
             # The server closes the socket later, because a client whose first write fails would not read the reason.
-            self._flush()
+            self.flush()
             sockets.finish_sending(self._socket)
         else:
             self.finish()
 
-    def _send_0_1(self, number: int, kind: int, value: Value) -> None:
-        self._write(control_protocol_0_1.answer(number, kind, value, self._answer_bytes))
+    def _send_0_1(self, number: int, kind: int, value: Value) -> int:
+        frame = control_protocol_0_1.answer(number, kind, value, self._answer_bytes)
+        self._write(frame)
         if kind != ITEM:
             self.finish()
         elif self.unsent:
             self._unread += 1
         elif not self._is_closed:
             self.streams[number](1)
+        return len(frame)
 
     def _send(self, packed: bytes) -> None:
         if not self._out:
-            self._traffic.soon(self._flush)
+            self._traffic.soon(self.flush)
         self._out.append(packed)
 
-    def _flush(self) -> None:
+    def flush(self) -> None:
+        """Write the queued messages now."""
         out = self._out
         if not out:
             return
@@ -451,7 +475,11 @@ class ClientConnection:
         del self.unsent[: self._try_to_send(self.unsent)]
         if self.unsent or self._is_closed:
             return
-        self._traffic.loop.remove_writer(self.descriptor)
+        if self._long_answers.size:
+            self._since = time.monotonic()
+            self._send(self._long_answers.pop())
+        if not self._long_answers.size:
+            self._traffic.loop.remove_writer(self.descriptor)
         self._traffic.on_drained()
         if self._is_finishing:
             self.close()
@@ -461,3 +489,7 @@ class ClientConnection:
                 on_read(self._unread)
             self._unread = 0
         self.proceed()
+        if not self._is_paused:
+            # Read now, or the next part or page would pause reading again, and checks would wait for all of them.
+            self._on_readable()
+            self.proceed()

@@ -4,19 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import math
+import sys
 import threading
-from collections.abc import Callable
+from collections import deque
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from raftcluster.calls.items import Items
-from raftcluster.calls.protocol import END, ERROR, ITEM, describe, plain
+from raftcluster.calls.protocol import END, ERROR, ITEM, MINOR_0_7, describe, packed_answer, plain
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
-from raftcluster.internal.waiting.aio import AsyncIteration
+from raftcluster.internal.waiting.aio import AsyncIteration, throttle_pages
 from raftcluster.server.call_queue import CallQueue
+from raftcluster.server.client_connection import ClientConnection
 from raftcluster.server.config_cache import CacheKey
+from raftcluster.server.page_turns import PageTurns
+
+WINDOW_BYTES: Final = limits.MIB
+"""Total size of the unread items at which a stream pauses."""
 
 
 class OutgoingMessage(NamedTuple):
@@ -30,8 +39,35 @@ class OutgoingMessage(NamedTuple):
     """The key under which to cache the value, if any."""
 
 
+class Window:
+    """A stream's flow control window: the items that the client's application has not read yet. Not thread-safe."""
+
+    def __init__(self, connection: ClientConnection) -> None:
+        # An older client acknowledges only every 32nd item, so it would never reopen a window that fewer have filled.
+        self._max_bytes = WINDOW_BYTES if connection.minor >= MINOR_0_7 else math.inf
+        self._sizes: deque[int] = deque()
+        self._bytes = 0
+        self.is_canceled = False
+
+    @property
+    def must_wait(self) -> bool:
+        """True if the stream has to pause until the client reads or cancels."""
+        return not self.is_canceled and (len(self._sizes) >= limits.WORKER_WINDOW or self._bytes >= self._max_bytes)
+
+    def on_sent(self, size: int) -> None:
+        """Record that an item of `size` bytes was sent."""
+        self._sizes.append(size)
+        self._bytes += size
+
+    def on_read(self, count: int) -> None:
+        """Record that the client has read `count` items; 0 cancels the stream."""
+        self.is_canceled |= count == 0
+        for _ in range(min(count, len(self._sizes))):
+            self._bytes -= self._sizes.popleft()
+
+
 class ThreadStream:
-    """Iterates over a stream on a thread, staying at most `WORKER_WINDOW` items ahead of the client."""
+    """Iterates over a stream on a thread, which pauses while the stream's `Window` is full."""
 
     def __init__(
         self,
@@ -39,6 +75,7 @@ class ThreadStream:
         work: Callable[[], Any],
         send: Callable[[OutgoingMessage], None],
         queue: CallQueue,
+        window: Window,
     ) -> None:
         """Set up the stream, without opening it.
 
@@ -49,22 +86,17 @@ class ThreadStream:
         self._work = work
         self._queue = queue
         self._send = send
-        self._window = threading.Semaphore(limits.WORKER_WINDOW)
-        self._unread = 0
-        self._is_canceled = False
+        self._window = window
         self._items: Any = None
-        self._lock = threading.Lock()
+        self._condition = threading.Condition()
 
     def on_read(self, count: int) -> None:
         """Record that the client has read `count` items; 0 cancels the stream. Called on the loop's thread."""
-        with self._lock:
-            count = min(count, self._unread)
-            self._unread -= count
-            if count == 0:
-                self._is_canceled = True
-                if self._items is not None:
-                    self._items.close()
-        self._window.release(count or 1)
+        with self._condition:
+            self._window.on_read(count)
+            self._condition.notify()
+            if count == 0 and self._items is not None:
+                self._items.close()
 
     def run(self) -> None:
         """Send the items until the stream ends. Runs on the stream's thread."""
@@ -72,45 +104,78 @@ class ThreadStream:
             found = self._call(self._work)
             is_closable = hasattr(found, "__next__") and hasattr(found, "close") and not inspect.isgenerator(found)
             items = found if is_closable else self._call(partial(Items, found))
-            with self._lock:
+            with self._condition:
                 self._items = items
             while True:
-                self._window.acquire()
-                if self._is_canceled:
+                with self._condition:
+                    self._condition.wait_for(lambda: not self._window.must_wait)
+                if self._window.is_canceled:
                     items.close()
                 item = self._call(lambda: plain(next(items, None)))
                 if item is None:
                     break
-                with self._lock:
-                    self._unread += 1
+                size = len(packed_answer(0, ITEM, item, sys.maxsize, may_wrap=True))
+                with self._condition:
+                    self._window.on_sent(size)
                 self._send(OutgoingMessage(ITEM, item))
             self._send(OutgoingMessage(END, None, self._queue))
         except RaftclusterError as error:
             self._send(OutgoingMessage(ERROR, describe(error), self._queue))
 
 
-class LoopStream:
-    """Iterates over a stream in a task, at most `WORKER_WINDOW` items ahead of the client. Loop thread only."""
+class _Canceled(Exception):
+    """The stream was canceled while it was waiting to load a page."""
 
-    def __init__(self, items: AsyncIteration[Any], send: Callable[[int, Value], None]) -> None:
+
+class LoopStream:
+    """Iterates over a stream in a task, which pauses while the stream's `Window` is full. Loop thread only.
+
+    A stream that loads pages pauses only between them, so that it holds no items while it waits.
+    """
+
+    def __init__(self, items: AsyncIteration[Any], connection: ClientConnection, number: int, turns: PageTurns) -> None:
         self._items = items
-        self._send = send
-        self._unread = 0
-        self._window_open = asyncio.Event()
+        self._connection = connection
+        self._number = number
+        self._turns = turns
+        self._turn: asyncio.Future[bool] | None = None
+        self._window = Window(connection)
+        self._has_read = asyncio.Event()
 
     def on_read(self, count: int) -> None:
         """Record that the client has read `count` items; 0 cancels the stream."""
-        self._unread = max(0, self._unread - count)
+        self._window.on_read(count)
+        self._has_read.set()
         if count == 0:
             self._items.close()
-        self._window_open.set()
+            if self._turn is not None and not self._turn.done():
+                self._turn.set_result(False)
 
     async def run(self) -> None:
         """Send the items until the stream ends."""
-        async for item in self._items:
-            self._unread += 1
-            self._send(ITEM, plain(item))
-            if self._unread >= limits.WORKER_WINDOW:
-                self._window_open.clear()
-                await self._window_open.wait()
-        self._send(END, None)
+        has_pages = throttle_pages(self._items, self._page_turn)
+        with suppress(_Canceled):
+            async for item in self._items:
+                self._window.on_sent(self._connection.send(self._number, ITEM, plain(item)))
+                del item  # Otherwise every idle watch would keep a copy of its last value.
+                if not has_pages:
+                    await self._wait_for_window()
+        self._connection.send(self._number, END, None)
+
+    async def _wait_for_window(self) -> None:
+        while self._window.must_wait:
+            self._has_read.clear()
+            await self._has_read.wait()
+        if self._window.is_canceled:
+            raise _Canceled
+
+    @asynccontextmanager
+    async def _page_turn(self) -> AsyncIterator[None]:
+        await self._wait_for_window()
+        self._turn = self._turns.request(self._connection)
+        if not await self._turn:
+            raise _Canceled
+        try:
+            yield
+        finally:
+            self._turns.release(self._connection)

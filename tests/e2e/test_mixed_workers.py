@@ -1,4 +1,4 @@
-"""Workers and nodes of release 0.4 and of this version work together, also while the node changes its version."""
+"""Workers and nodes of earlier releases and of this version work together, also while the node changes its version."""
 
 from __future__ import annotations
 
@@ -33,18 +33,20 @@ def node(tmp_path: Path) -> Iterator[Served]:
         yield cluster.nodes[0]
 
 
-def restart(node: Served, code: Path) -> None:
+def restart(node: Served, code: Path, release: str = "0.4.0") -> None:
     node.stop()
     node.code = code
     node.start()
-    product = f"raftcluster/{raftcluster.__version__ if code == ROOT else '0.4.0'}"
+    product = f"raftcluster/{raftcluster.__version__ if code == ROOT else release}"
     eventually(lambda: node.client.status()["members"][0]["product"] == product, SECONDS, f"the node is {product}")
 
 
+@pytest.mark.parametrize("release", ["0.4.0", "0.6.0"])
 def test_workers_of_both_versions_call_in_every_way_across_a_downgrade_and_an_upgrade(
-    node: Served, released: Path, tmp_path: Path
+    node: Served, installed: Callable[[str], Path], release: str, tmp_path: Path
 ) -> None:
-    command = [sys.executable, str(PROGRAMS / "every_way.py"), str(socket_of(node))]
+    released = installed(release)
+    command = [sys.executable, str(PROGRAMS / "every_way.py"), str(socket_of(node)), node.client.path]
     with ExitStack() as running:
         workers = []
         for name, code in (("released", released), ("present", ROOT)):
@@ -58,7 +60,7 @@ def test_workers_of_both_versions_call_in_every_way_across_a_downgrade_and_an_up
                 assert worker.line(SECONDS) == word
 
         call_in_every_way("first")
-        restart(node, released)
+        restart(node, released, release)
         call_in_every_way("downgraded")
         restart(node, ROOT)
         call_in_every_way("upgraded")

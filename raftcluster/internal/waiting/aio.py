@@ -17,7 +17,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext
 from contextvars import Context
 from functools import wraps
 from typing import Any, Concatenate, Final, Generic, NamedTuple, ParamSpec, Protocol, Self, TypeVar, runtime_checkable
@@ -104,6 +104,16 @@ class AwaitedCursor(Protocol):
 
     async def afetch(self) -> Idle | None:
         """The asyncio version of `fetch`. No item is lost if it is canceled."""
+
+
+Throttle = Callable[[], AbstractAsyncContextManager[None]]
+
+
+class PagedCursor:
+    """Base class of the cursors that load their items in pages, which may be large."""
+
+    throttle: Throttle = nullcontext
+    """Returns the context in which each page is loaded. Entering it may wait. See `throttle_pages`."""
 
 
 class _InThreads:
@@ -213,6 +223,15 @@ class AsyncIteration(Generic[T]):
             if not self._begun:
                 await self._awaited.abegin()
                 self._begun = True
+
+
+def throttle_pages(iteration: AsyncIteration[Any], throttle: Throttle) -> bool:
+    """Make the iteration load each page within `throttle()`. Return False if it does not load pages."""
+    cursor = iteration._cursor  # noqa: SLF001
+    if not isinstance(cursor, PagedCursor):
+        return False
+    cursor.throttle = throttle
+    return True
 
 
 class Signalled(Protocol):

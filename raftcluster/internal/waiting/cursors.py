@@ -15,9 +15,10 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
+from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.retries.request_ids import outside_once
-from raftcluster.internal.waiting.aio import AwaitedCursor, Cursor, Idle
+from raftcluster.internal.waiting.aio import AwaitedCursor, Cursor, Idle, PagedCursor
 from raftcluster.internal.waiting.wakes import run_blocking
 from raftcluster.machine import ReadTables
 
@@ -25,7 +26,7 @@ R = TypeVar("R")
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 
-PAGE: Final = 100  # Items read at a time.
+PAGE: Final = limits.WORKER_WINDOW  # Items read at a time. A worker is sent whole pages.
 RETRY_SECONDS: Final = 0.2
 
 
@@ -45,7 +46,7 @@ class TwinCursor(Cursor[T_co], AwaitedCursor, Protocol[T_co]):
     """A cursor with both blocking and async methods, so that threads and asyncio tasks can use it."""
 
 
-class StreamCursor(Generic[T]):
+class StreamCursor(PagedCursor, Generic[T]):
     """A cursor over the numbered items of one of this node's state machines, for both threads and asyncio tasks."""
 
     def __init__(
@@ -102,7 +103,8 @@ class StreamCursor(Generic[T]):
                 return Idle(RETRY_SECONDS)
             self._confirmed = True
         before = self._reached
-        items, reached = await self._read(query, before, PAGE)
+        async with self.throttle():
+            items, reached = await self._read(query, before, PAGE)
         if self._reached != before:  # Another task that shares the cursor has already loaded these items.
             return None
         self._reached = reached

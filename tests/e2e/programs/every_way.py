@@ -1,4 +1,4 @@
-"""A worker of any release from 0.4 on that calls its node in every way: `python every_way.py SOCKET`.
+"""A program of any release from 0.4 on that calls its node in every way: `python every_way.py WORKERS CONTROL`.
 
 It does so for each word on standard input, and prints the word if all answers were right.
 """
@@ -11,7 +11,7 @@ from itertools import islice
 from queue import SimpleQueue
 from typing import Any
 
-from raftcluster import Mail, Worker
+from raftcluster import Client, Mail, Worker
 from tests.support.varied_mail import varied_mail
 
 SECONDS = 60.0
@@ -28,7 +28,20 @@ def check_mail(worker: Worker, word: str) -> None:
     assert [verdict.reason for verdict in verdicts] == ["early", "new"]
 
 
-def main(socket: str) -> None:
+def read_streams(caller: Worker | Client, prefix: str) -> None:
+    """Watch and list more bytes, and then more items, than a stream's window holds."""
+    values = [bytes(600_000)] * 3 + list(range(150))
+    keys = [f"{prefix}{number:03}" for number in range(len(values))]
+    changes = [("set", key, value) for key, value in zip(keys, values, strict=True)]
+    with caller.config.watch(prefix, since=caller.config.revision()) as watch:
+        for some in (changes[:2], changes[2:3], changes[3:-1], changes[-1:]):
+            revision = caller.config.transact([], some, deadline=SECONDS)
+        assert [change["value"] for change in islice(watch, len(values))] == values
+    assert [entry["value"] for entry in caller.config.at(revision, prefix).values()] == values
+    assert caller.config.keys(prefix) == keys
+
+
+def main(socket: str, control: str) -> None:
     applied: SimpleQueue[Any] = SimpleQueue()
     with Worker(socket) as worker:
         worker.config.apply("site/", applied.put)
@@ -40,9 +53,11 @@ def main(socket: str) -> None:
             while word not in applied.get(timeout=SECONDS).values():
                 pass
             check_mail(worker, word)
+            read_streams(worker, f"{word}/worker/")
+            read_streams(Client(control), f"{word}/client/")
             worker.maillog.write("antispam", "Deleted", subject=word)
             print(word, flush=True)
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    main(*sys.argv[1:])

@@ -1,0 +1,38 @@
+"""Reports the progress of a call that reads the tables page by page, so that its client can tell it from a hung one."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Final
+
+REPORT_SECONDS: Final = 0.25
+"""Minimum interval between reports. A call that is shorter than this makes none."""
+
+_on_read: ContextVar[Callable[[], None] | None] = ContextVar("on_read", default=None)
+
+
+def note_read() -> None:
+    """Record that this thread starts a read, and has therefore finished its previous one."""
+    if (on_read := _on_read.get()) is not None:
+        on_read()
+
+
+@contextmanager
+def reporting_reads(report: Callable[[], None]) -> Iterator[None]:
+    """Call `report` periodically for as long as the block keeps starting reads."""
+    reported_at = time.monotonic()
+
+    def on_read() -> None:
+        nonlocal reported_at
+        if (now := time.monotonic()) >= reported_at + REPORT_SECONDS:
+            reported_at = now
+            report()
+
+    token = _on_read.set(on_read)
+    try:
+        yield
+    finally:
+        _on_read.reset(token)

@@ -1,0 +1,119 @@
+"""Streams of large values take bounded memory, and a reader that stalls holds up nobody else."""
+
+from __future__ import annotations
+
+import asyncio
+import tracemalloc
+from contextlib import AsyncExitStack, closing, contextmanager
+
+import pytest
+
+from raftcluster import Worker, WorkerServer
+from raftcluster.calls import protocol
+from raftcluster.calls.releases import MINOR
+from raftcluster.internal import limits
+from raftcluster.server.call_server import WORKER_LOOP_STREAMS
+from raftcluster.testing import Cluster
+from tests.support.helpers import eventually
+from tests.support.raw_client import Raw
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+LARGE = bytes(600_000)
+VERSIONS = 6
+
+
+@pytest.fixture(scope="module")
+def node(real_nodes):
+    with Cluster(1, replay=False) as cluster:
+        for number in range(VERSIONS):
+            cluster[0].config.set("large", [number, LARGE])
+        yield cluster[0]
+
+
+@pytest.fixture
+def server(node, tmp_path):
+    with closing(WorkerServer(node, tmp_path / "w")) as server:
+        server.start()
+        yield server
+
+
+@pytest.fixture
+def worker(server):
+    with Worker(server.path) as worker:
+        yield worker
+
+
+@contextmanager
+def bounded_memory():
+    """Check the peak memory of the node and its workers together."""
+    tracemalloc.start()
+    try:
+        yield
+        assert tracemalloc.get_traced_memory()[1] < 64 * limits.MIB
+    finally:
+        tracemalloc.stop()
+
+
+def test_all_allowed_watches_get_a_large_value_in_bounded_memory(node, server, worker):
+    value = bytes(100_000)
+    since = node.config.revision()
+
+    async def receives(watch):
+        return (await anext(watch))["value"] == value
+
+    async def main():
+        async with AsyncExitStack() as stack, asyncio.timeout(120):
+            watches = [
+                await stack.enter_async_context(worker.config.awatch("all", since)) for _ in range(WORKER_LOOP_STREAMS)
+            ]
+            received = asyncio.gather(*map(receives, watches))
+            with bounded_memory():
+                await node.config.aset("all", value)
+                assert all(await received)
+
+    asyncio.run(main())
+    assert "overdue" not in server.stats()
+
+
+@pytest.mark.parametrize("minor", [protocol.MINOR_0_6, MINOR])
+def test_a_stalled_process_holds_up_neither_watches_nor_checks(server, worker, minor):
+    with Raw(server.path) as raw, bounded_memory():
+        (stalled,) = server._connections
+        raw.say([1, protocol.HELLO, minor, None])
+        raw.say(*([number, "config.watch", {"prefix": "large", "since": 0}, None] for number in range(1, 101)))
+        eventually(lambda: stalled.unsent)
+        with worker.config.watch("large", since=0) as watch:
+            assert [next(watch)["value"][0] for _ in range(VERSIONS)] == list(range(VERSIONS))
+        assert not worker.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org").degraded
+        assert stalled in server._connections
+    eventually(lambda: not server._tasks, what="the waiting watches end with their connection")
+
+
+@pytest.mark.parametrize(
+    ("method", "arguments"), [("config.watch", {"prefix": "large", "since": 0}), ("config.history", {"key": "large"})]
+)
+def test_a_stream_pauses_at_a_mebibyte_of_unread_items(server, method, arguments):
+    with Raw(server.path) as raw:
+        raw.say([1, protocol.HELLO, MINOR, None], [1, method, arguments, None])
+        for number, reply in ((2, [1, protocol.MORE, 2, None]), (3, [1, protocol.CANCEL, None, None])):
+            assert [raw.hear()[1] for _ in range(2)] == [protocol.ITEM] * 2
+            raw.say([number, "config.keys", {}, None])
+            assert raw.hear()[0] == number
+            raw.say(reply)
+        assert raw.hear() == [1, protocol.END, None]
+
+
+@pytest.mark.parametrize("values", [[1] * 2 * limits.WORKER_WINDOW, [LARGE] * 2], ids=["items", "bytes"])
+def test_a_watch_resumes_after_a_transaction_that_fills_its_window(node, server, worker, values):
+    async def main():
+        async with worker.config.awatch("resumed/") as watch, asyncio.timeout(30):
+            node.config.transact([], [("set", f"resumed/{number}", value) for number, value in enumerate(values)])
+            assert [(await anext(watch))["value"] for _ in values] == values
+            for connection in list(server._connections):
+                server._loop.call_soon_threadsafe(connection.close)
+            eventually(lambda: server.stats()["streams"] == 2)
+            revision = node.config.set("resumed/last", len(values))
+            assert (await anext(watch))["revision"] == revision
+
+    asyncio.run(main())

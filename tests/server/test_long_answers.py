@@ -1,0 +1,133 @@
+"""Whatever can be stored can be listed: an answer that exceeds a frame arrives in parts."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import closing
+from queue import SimpleQueue
+
+import pytest
+
+from raftcluster import Client, Worker, WorkerServer
+from raftcluster.calls import protocol
+from raftcluster.calls.releases import MINOR
+from raftcluster.config import api as config_api
+from raftcluster.internal import limits
+from raftcluster.server.control_server import ControlServer
+from raftcluster.testing import Cluster
+from tests.support.helpers import eventually
+from tests.support.raw_client import Raw
+
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
+KEYS = [f"tenants/{number:06}/{'k' * 220}" for number in range(19_000)]
+CHECK = ["192.0.2.7", "a@example.net", "b@example.org", None, None, False, False, 30.0]
+
+
+@pytest.fixture(scope="module")
+def node(real_nodes):
+    with Cluster(1, replay=False) as cluster:
+        node = cluster[0]
+        for start in range(0, len(KEYS), 500):
+            node.config.transact([], [("set", key, 1) for key in KEYS[start : start + 500]], deadline=60)
+        for number in range(550):
+            node.notifications.publish("error", f"job {number} failed", payload="x" * 8_000)
+        yield node
+
+
+@pytest.fixture
+def server(node, tmp_path):
+    with closing(WorkerServer(node, tmp_path / "w")) as server:
+        server.start()
+        yield server
+
+
+@pytest.fixture
+def worker(server):
+    with Worker(server.path) as worker:
+        yield worker
+
+
+@pytest.fixture
+def client(node, tmp_path):
+    with closing(ControlServer(node, tmp_path / "c")) as server:
+        server.start()
+        yield Client(server.path)
+
+
+@pytest.mark.parametrize("kind", ["worker", "client"])
+def test_listings_that_exceed_a_frame_arrive_whole(node, kind, request):
+    caller = request.getfixturevalue(kind)
+    expected = [KEYS, protocol.plain(node.notifications.list())]
+
+    async def both_at_once():
+        return await asyncio.gather(caller.config.akeys("tenants/"), caller.notifications.alist())
+
+    assert [caller.config.keys("tenants/"), caller.notifications.list()] == expected
+    assert asyncio.run(both_at_once()) == expected
+
+
+@pytest.mark.parametrize("first", ["x", "\udcff"], ids=["text", "surrogate"])
+def test_answers_of_all_sizes_around_that_of_a_frame(worker, first):
+    for size in range(limits.FRAME_BYTES - 20, limits.FRAME_BYTES - 4):
+        value = first + "x" * size
+        is_same = worker.call("config.get", key="missing", default=value) == value
+        assert is_same, size
+
+
+def test_a_worker_applies_more_keys_than_a_frame_holds(node, worker, monkeypatch):
+    monkeypatch.setattr(limits, "REQUEST_FRAME_BYTES", limits.FRAME_BYTES)
+    applied = SimpleQueue()
+    worker.config.apply("tenants/", applied.put)
+    assert len(applied.get(timeout=60)) == len(KEYS)
+    node.config.set(KEYS[0], 2)
+    assert 2 in applied.get(timeout=60).values()
+
+
+def test_a_listing_outlasts_the_timeout_while_the_node_keeps_reading(worker, monkeypatch):
+    read_keys = config_api.read_keys
+
+    def from_a_slow_disk(*arguments):
+        time.sleep(0.2)  # noqa: TID251 - The delay is the fault under test.
+        return read_keys(*arguments)
+
+    monkeypatch.setattr(config_api, "read_keys", from_a_slow_disk)
+    worker.timeout = 3.0
+    assert worker.config.keys("tenants/") == KEYS
+
+
+def test_a_check_overtakes_a_long_answer(server):
+    with Raw(server.path) as raw:
+        raw.say([1, protocol.HELLO, MINOR, None], [1, "config.keys", {}, None])
+        while not raw.hear()[2]:
+            pass
+        raw.say([2, "check", CHECK, None])
+        while not server.stats().get("checks"):
+            assert raw.hear()[1] != protocol.LAST_PART
+        (connection,) = server._connections
+        eventually(lambda: not connection._pending)
+        assert connection._long_answers.size
+
+
+def test_a_listing_starts_over_if_its_connection_is_lost_halfway(server, worker, monkeypatch):
+    worker.about()
+    (connection,) = server._connections
+    pop = connection._long_answers.pop
+
+    def pop_and_disconnect():
+        if connection._long_answers.size < limits.MIB:
+            server._loop.call_soon(connection.close)
+        return pop()
+
+    monkeypatch.setattr(connection._long_answers, "pop", pop_and_disconnect)
+    assert worker.config.keys("tenants/") == KEYS
+    assert connection not in server._connections
+
+
+def test_a_client_of_release_0_6_is_told_to_upgrade(server):
+    with Raw(server.path) as raw:
+        raw.say([1, protocol.HELLO, protocol.MINOR_0_6, None], [1, "config.keys", {}, None])
+        _, kind, error = raw.hear()
+    assert (kind, error["code"]) == (protocol.ERROR, "frame")
+    assert "upgrade this client" in error["remedy"]
