@@ -666,11 +666,17 @@ class Queue(Replicated, Generic[V]):
     def __count_dead(self) -> int:
         """Return the number of dead letters.
 
-        That is the number of items that have started their last attempt, minus those whose attempt is still running.
-        Only the latter are scanned.
+        `__deaths` holds the dead letters and the running last attempts, and only their sum is stored. Either group may
+        be large, so both are scanned in step until the smaller one ends.
         """
-        running = self.__deaths.keys(start=(self.now, math.inf))
-        return len(self.__deaths) - sum(1 for _ in running)
+        boundary = (self.now, math.inf)
+        dead = self.__deaths.keys(stop=boundary)
+        scanned = 0
+        for _ in self.__deaths.keys(start=boundary):
+            if next(dead, None) is None:
+                return scanned
+            scanned += 1
+        return len(self.__deaths) - scanned
 
     @read
     def __count_alive(self) -> int:
@@ -699,7 +705,8 @@ class Queue(Replicated, Generic[V]):
 
     def __add(self, item: V, state: _State, bound: int | None) -> int:
         """Store a new item, and return its id. Raises `QueueFull` if the queue has `bound` items."""
-        if bound is not None and (count := self.__count_alive()) >= bound:
+        # Dead letters take a scan to count, and matter only if the queue would be full with them.
+        if bound is not None and len(self._items) >= bound and (count := self.__count_alive()) >= bound:
             raise QueueFull(f"{self.name} has {count} items", subject=self.name, remedy="try again later")
         number = self._numbers.get("last", 0) + 1
         self._numbers["last"] = number

@@ -2,11 +2,13 @@
 
 import asyncio
 import math
+from contextlib import suppress
 
 import pytest
 
 from raftcluster import Rejected
 from raftcluster.objects import DeadLetter, Delivery, Queue, QueueFull, Table, command
+from raftcluster.objects.rows import ObjectRows
 from tests.objects.hosts import handle
 
 
@@ -270,3 +272,43 @@ def test_an_item_is_found_by_its_id_until_it_is_removed():
     assert jobs.find(number) == "scan"
     jobs.acknowledge(number)
     assert jobs.find(number) is None
+
+
+def with_last_attempts(running, dead):
+    jobs, _ = handle(Jobs)
+    for _ in range(dead):
+        add_dead_letter(jobs)
+    for _ in range(running):
+        jobs.schedule("scan", max_attempts=1)
+        jobs.take()
+    return jobs
+
+
+@pytest.mark.parametrize("running", range(4))
+@pytest.mark.parametrize("dead", range(4))
+def test_the_bound_counts_running_last_attempts_but_no_dead_letters(running, dead):
+    jobs = with_last_attempts(running, dead)
+    assert counts(jobs) == {"len": running, "ready": 0, "dead": dead}
+    for bound in range(running + 1):
+        with pytest.raises(QueueFull, match=f"has {running} items"):
+            jobs.put("more", bound=bound)
+    assert jobs.put("more", bound=running + 1) == running + dead + 1
+
+
+@pytest.mark.parametrize(
+    ("running", "dead", "bound"), [(100, 100, 1000), (100, 0, 100), (100, 2, 101), (2, 100, 2), (2, 100, 3)]
+)
+def test_a_bounded_put_reads_few_rows(running, dead, bound, monkeypatch):
+    jobs = with_last_attempts(running, dead)
+    read = []
+    page = ObjectRows.page
+
+    def counting_page(*arguments):
+        rows, position = page(*arguments)
+        read.extend(rows)
+        return rows, position
+
+    monkeypatch.setattr(ObjectRows, "page", counting_page)
+    with suppress(QueueFull):
+        jobs.put("more", bound=bound)
+    assert len(read) < 20
