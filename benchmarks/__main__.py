@@ -26,7 +26,8 @@ TABLE_SECONDS: Final = 30
 
 def _parser() -> argparse.ArgumentParser:
     known = "; ".join(f"{name}: {' '.join(c.name for c in group)}" for name, group in cases.groups().items())
-    parser = argparse.ArgumentParser(prog="./run bench", description=__doc__)
+    epilog = "To load servers that are already running, see `./run bench --policy --help`."
+    parser = argparse.ArgumentParser(prog="./run bench", description=__doc__, epilog=epilog)
     add = parser.add_argument
     add("cases", nargs="*", metavar="CASE", help=f"cases or groups (default: all that are published). {known}")
     add("--baseline", type=Path, metavar="PATH", help="another checkout with a .venv, or its Python: for base-*")

@@ -13,8 +13,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from benchmarks import caller, mail
-from benchmarks.load import SLACK_SECONDS, Window, quantile
+from benchmarks import caller, go, mail
+from benchmarks.latency import quantile
+from benchmarks.load import SLACK_SECONDS, Window
 from benchmarks.peers import client
 from benchmarks.peers.etcd import DistantEtcd
 from benchmarks.peers.nodes import NODES
@@ -96,7 +97,7 @@ def _cells(leader: Mapping[str, Any], follower: Mapping[str, Any]) -> str:
 
 def run(directory: Path, seconds: float, seed: int) -> None:
     """Print a row for each layout and system. Only one system runs at a time."""
-    client.build()
+    go.build()
     with tempfile.TemporaryDirectory(dir=directory.resolve()) as work:
         window = Window(CONNECTIONS, seconds, WARM_UP_SECONDS, Path(work, "mail"), seed=seed)
         mail.write_origins(window.mail, mail.draw_origins(seed))

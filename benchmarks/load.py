@@ -13,7 +13,7 @@ import shlex
 import signal
 import subprocess
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -21,6 +21,7 @@ from typing import Final, Protocol
 
 import psutil
 
+from benchmarks.latency import quantile
 from tests.support.children import Child
 
 SECTOR_BYTES: Final = 512
@@ -175,16 +176,6 @@ def cpu_seconds(children: Sequence[Child]) -> float:
             with suppress(psutil.NoSuchProcess):
                 total += sum(process.cpu_times()[:4])
     return total
-
-
-def quantile(microseconds: Mapping[float, int], share: float) -> float:
-    """Milliseconds, from how many checks had each latency; endless when there are none."""
-    left = max(1, round(share * sum(microseconds.values())))
-    for latency in sorted(microseconds):
-        left -= microseconds[latency]
-        if left <= 0:
-            return latency / 1000
-    return math.inf
 
 
 def anonymous_bytes(pid: int) -> int:

@@ -1,3 +1,5 @@
+//go:build !stdlib
+
 package main
 
 import (
@@ -10,6 +12,11 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 )
+
+func init() {
+	peers["etcd"] = openEtcd
+	peers["etcd-once"] = openEtcdOnce
+}
 
 // etcd speaks etcd's KV service itself instead of going through etcd's own client library, because it wants exactly
 // -connections connections, each to an endpoint that it chose.

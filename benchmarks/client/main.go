@@ -2,7 +2,7 @@
 //
 // One run measures one case: it prints "begin" when the measured time begins and "end" when it ends, so that the caller can
 // read the servers' counters, then one JSON line. What a check is on each peer stands in its
-// file: etcd.go, redis.go, valkey.go, postgres.go, policy.go.
+// file: etcd.go, redis.go, valkey.go, postgres.go, policy.go. The build tag `stdlib` leaves out the peers that need a library.
 package main
 
 import (
@@ -39,9 +39,7 @@ type checker interface {
 	check(deadline time.Time, mail stream.Mail) (passed bool, err error)
 }
 
-var peers = map[string]peer{
-	"etcd": openEtcd, "etcd-once": openEtcdOnce, "redis": openRedis, "valkey": openValkey, "postgres": openPostgres, "policy": openPolicy,
-}
+var peers = map[string]peer{"policy": openPolicy, "redis": openRedis, "valkey": openValkey}
 
 // loop makes the checks of one caller until the run ends; what is answered within the measured time counts.
 func loop(caller int, c checker, next arrivals, mail *stream.Stream, tally *stream.Tally, measuring, stop *atomic.Bool) {
@@ -91,6 +89,7 @@ func main() {
 	word := flag.String("word", "", "the beginning of all senders")
 	rate := flag.Float64("rate", 0, "checks a second that arrive at random times; 0: each answer is followed by a check")
 	seed := flag.Int64("seed", 1, "of the random times")
+	isLive := flag.Bool("live", false, "the policy servers are in real use: see live.go")
 	flag.IntVar(&o.inFlight, "inflight", 1, "requests in flight")
 	flag.IntVar(&o.connections, "connections", 1, "connections; requests are dealt to them in turn")
 	flag.StringVar(&o.ca, "ca", "", "root certificate")
@@ -112,6 +111,12 @@ func main() {
 		fail(3, fmt.Errorf("cannot connect: %w", err))
 	}
 
+	sleep, finish := time.Sleep, func() {}
+	if *isLive {
+		run := newLiveRun(o.endpoints, checkers, mail)
+		sleep, finish = run.sleep, run.report
+	}
+
 	var measuring, stop atomic.Bool
 	var running sync.WaitGroup
 	next := atOnce(&stop)
@@ -126,16 +131,17 @@ func main() {
 			loop(i, checkers[i], next, mail, &tallies[i], &measuring, &stop)
 		}(i)
 	}
-	time.Sleep(time.Duration(*warmUp * float64(time.Second)))
+	sleep(time.Duration(*warmUp * float64(time.Second)))
 	fmt.Println(`"begin"`)
 	begun := time.Now()
 	measuring.Store(true)
-	time.Sleep(time.Duration(*seconds * float64(time.Second)))
+	sleep(time.Duration(*seconds * float64(time.Second)))
 	measuring.Store(false)
 	elapsed := time.Since(begun)
 	fmt.Println(`"end"`)
 	stop.Store(true)
 	running.Wait()
+	finish()
 	if err := json.NewEncoder(os.Stdout).Encode(mail.Sum(tallies, elapsed.Seconds())); err != nil {
 		fail(1, err)
 	}

@@ -1,3 +1,5 @@
+//go:build !stdlib
+
 package main
 
 import (
@@ -10,6 +12,10 @@ import (
 	"../stream"
 	_ "github.com/lib/pq"
 )
+
+func init() {
+	peers["postgres"] = openPostgres
+}
 
 // upsert reads, decides and writes in one statement: a new triplet is deferred, one that waited passes.
 const upsert = `

@@ -2,41 +2,19 @@
 
 from __future__ import annotations
 
-import os
 import socket
-import subprocess
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import cache
 from pathlib import Path
 
 import trustme
 
+from benchmarks.go import build
 from benchmarks.load import Meter, Sample, Window
 from benchmarks.mail import sender_word
 from benchmarks.peers.nodes import START_SECONDS, Servers
 from tests.support.children import Child
 from tests.support.helpers import eventually
-
-SOURCES = Path(__file__).resolve().parent.parent
-BUILD = SOURCES.parent / "build"
-GO_BUILD = {"GO111MODULE": "off", "GOPATH": "/usr/share/gocode", "GOPROXY": "off", "GOFLAGS": ""}
-
-
-@cache
-def build(program: str = "client") -> Path:
-    """Compile a Go program of `benchmarks`; CalledProcessError with the compiler's words when it does not compile."""
-    cached = os.environ.get("GOCACHE", str(Path.home() / ".cache" / "go-build"))
-    binary = BUILD / f"bench-{program}"
-    BUILD.mkdir(parents=True, exist_ok=True)
-    subprocess.run(
-        ["go", "build", "-o", str(binary), "."],
-        cwd=SOURCES / program,
-        env={**os.environ, **GO_BUILD, "GOCACHE": cached},
-        check=True,
-        timeout=300,
-    )
-    return binary
 
 
 @dataclass(frozen=True)

@@ -6,6 +6,7 @@ collect in memory, and are written to bbolt twice a second.
 
 from __future__ import annotations
 
+from benchmarks import go
 from benchmarks.peers import client
 from benchmarks.peers.nodes import NAMES, NODES, START_SECONDS, Nodes
 from tests.support.helpers import free_ports
@@ -15,7 +16,7 @@ class Hashicorp(Nodes):
     """It reads the same commands as `benchmarks.caller`, so the same code measures both libraries."""
 
     def start(self) -> None:
-        program, certificates = client.build("raftnode"), client.Certificates.make(self.directory)
+        program, certificates = go.build("raftnode"), client.Certificates.make(self.directory)
         ports = free_ports(2 * NODES)
         nodes = ",".join(f"{name}=127.0.0.1:{ports.pop()}=127.0.0.1:{ports.pop()}" for name in NAMES)
         for name in NAMES:

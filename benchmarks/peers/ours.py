@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import raftcluster
-from benchmarks import caller, creation, mail, moved_site
+from benchmarks import caller, creation, go, mail, moved_site
 from benchmarks.aged import SETTLED_CPU_SHARE, SETTLED_SECONDS, Age, try_checkpoint
 from benchmarks.load import Sample, Window, allocated_bytes, cpu_seconds
 from benchmarks.peers import client
@@ -57,7 +57,7 @@ def _start_relay(servers: Servers, targets: list[str], delay_ms: float) -> list[
     ports = free_ports(len(targets))
     addresses = [f"127.0.0.1:{port}" for port in ports]
     routes = [f"{address}={target}" for address, target in zip(addresses, targets, strict=True)]
-    command = [str(client.build("relay")), "-delay", f"{delay_ms}ms", *routes]
+    command = [str(go.build("relay")), "-delay", f"{delay_ms}ms", *routes]
     servers.relay = Child("relay", command, servers.directory / "relay.log")
     client.wait_for_port(servers.relay, ports[-1])
     return addresses
@@ -300,7 +300,7 @@ class Embedded(Nodes):
 
     def form_cluster(self) -> None:
         # The nodes see this folder and nothing else of the checkout, so that each Python imports its own raftcluster.
-        (self.directory / "benchmarks").symlink_to(client.SOURCES)
+        (self.directory / "benchmarks").symlink_to(go.SOURCES)
         self._spawn_all()
         name_server = _start_name_server(self) if self._has_defaults else ""
         addresses, first = _addresses(len(self.names)), self.children[0]

@@ -20,16 +20,17 @@ class Postgrey(Servers):
     """Asked over Postfix's policy protocol, on a connection for each check in flight."""
 
     def start(self) -> None:
-        (self._port,) = free_ports(1)
-        command = ["postgrey", f"--delay={DELAY}", f"--inet=127.0.0.1:{self._port}", f"--dbdir={self.directory}"]
+        (port,) = free_ports(1)
+        self.address = f"127.0.0.1:{port}"
+        command = ["postgrey", f"--delay={DELAY}", f"--inet={self.address}", f"--dbdir={self.directory}"]
         if os.getuid() == 0:
             for path in (self.directory, *self.directory.iterdir()):
                 shutil.chown(path, USER, USER)
             command += [f"--user={USER}", f"--group={USER}"]
-        client.wait_for_port(self.spawn("postgrey", command), self._port)
+        client.wait_for_port(self.spawn("postgrey", command), port)
 
     def measure(self, window: Window) -> Sample:
-        return client.measure(window, "policy", [f"127.0.0.1:{self._port}"], self)
+        return client.measure(window, "policy", [self.address], self)
 
 
 class UsedPostgrey(Postgrey):

@@ -8,11 +8,12 @@ import sys
 from functools import partial
 from pathlib import Path
 
+from benchmarks import go
 from benchmarks.load import Sample, Window
 from benchmarks.peers import client
 from benchmarks.peers.redis import Redis
 
-PREFIX = client.BUILD / "valkey"
+PREFIX = go.BUILD / "valkey"
 INSTALL_SECONDS = 600
 REMEDY = "Put valkey-server and valkey-cli (version 9, with TLS) or micromamba on PATH."
 

@@ -27,6 +27,7 @@ type Mail struct {
 	*Origin
 	Sender   string
 	Position int64
+	Word     string // of its stream
 }
 
 // Stream is endless, and safe for concurrent use.
@@ -34,6 +35,7 @@ type Stream struct {
 	origins []Origin
 	word    string
 	sent    atomic.Int64
+	oldest  atomic.Int64 // the number of the oldest mail that may return
 }
 
 func Open(file, word string) (*Stream, error) {
@@ -59,14 +61,15 @@ func Open(file, word string) (*Stream, error) {
 
 // Next alternates between a new mail and an earlier one.
 func (s *Stream) Next() Mail {
+	oldest := s.oldest.Load()
 	position, size := s.sent.Add(1)-1, int64(len(s.origins))
 	number := position / 2
 	if position%2 == 1 {
-		number = int64(float64(number) * s.origins[number%size].back)
+		number = oldest + int64(float64(number-oldest)*s.origins[number%size].back)
 	}
 	origin := &s.origins[number%size]
 	if origin.after == "" {
-		return Mail{origin, origin.before, position}
+		return Mail{origin, origin.before, position, s.word}
 	}
 	letters := strconv.AppendInt(make([]byte, 0, 20), number, 10)
 	if len(letters) < 4 {
@@ -75,10 +78,13 @@ func (s *Stream) Next() Mail {
 	for i, digit := range letters {
 		letters[i] = "ghjklmnpqr"[digit-'0']
 	}
-	return Mail{origin, origin.before + s.word + string(letters) + origin.after, position}
+	return Mail{origin, origin.before + s.word + string(letters) + origin.after, position, s.word}
 }
 
 func (s *Stream) Sent() int64 { return s.sent.Load() }
+
+// Retire keeps the mail that has been sent so far from returning.
+func (s *Stream) Retire() { s.oldest.Store(s.Sent() / 2) }
 
 // Key is the triplet, for a store that knows nothing of mail.
 func (m Mail) Key() string {

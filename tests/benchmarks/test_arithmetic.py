@@ -19,7 +19,8 @@ from hypothesis import strategies as st
 
 from benchmarks import report, rounds
 from benchmarks.cases import HEADINGS, RATIOS, Ratio, groups
-from benchmarks.load import Sample, Window, quantile
+from benchmarks.latency import quantile
+from benchmarks.load import Sample, Window
 from benchmarks.results import ROOT, Results, Row
 
 

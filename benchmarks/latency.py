@@ -1,0 +1,16 @@
+"""Percentiles of the latencies that the load clients report."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+
+
+def quantile(microseconds: Mapping[float, int], share: float) -> float:
+    """Milliseconds, from how many checks had each latency; endless when there are none."""
+    left = max(1, round(share * sum(microseconds.values())))
+    for latency in sorted(microseconds):
+        left -= microseconds[latency]
+        if left <= 0:
+            return latency / 1000
+    return math.inf

@@ -1,0 +1,48 @@
+"""The arguments and the mail of `./run bench --policy`. Its runs need Go, and are in tests/e2e."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from argparse import ArgumentTypeError
+from ipaddress import ip_address
+from itertools import islice
+
+import pytest
+
+from benchmarks import mail
+from benchmarks.live import origins
+from benchmarks.live.target import Target
+from raftcluster.mail.greylist.envelope.client_names import pool_of
+from raftcluster.mail.greylist.machine.rules import network_of
+from tests.support.checkout import ROOT
+
+
+def test_it_has_no_default_target_and_needs_only_the_standard_library() -> None:
+    command = [sys.executable, "-S", "-m", "benchmarks.live", "--policy"]
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
+    assert result.returncode == 2
+    assert "there is no default" in result.stderr
+
+
+def test_addresses_are_written_as_for_postfix() -> None:
+    assert Target.parse("inet:mx1:10023") == Target.parse("mx1:10023") == Target("mx1:10023", ("mx1", 10023))
+    assert Target.parse("inet:[::1]:10023") == Target("[::1]:10023", ("::1", 10023))
+    assert Target.parse("unix:/run/policy") == Target("/run/policy")
+
+
+@pytest.mark.parametrize("text", ["", "mx1", ":10023", "mx1:0", "mx1:65536", "::1:25", "a:1,b:2", "unix:private/x"])
+def test_a_malformed_address_is_refused(text: str) -> None:
+    with pytest.raises(ArgumentTypeError, match="write HOST:PORT"):
+        Target.parse(text)
+
+
+def test_the_mail_is_as_varied_as_that_of_serve_but_from_no_real_client() -> None:
+    def variety(drawn: list[mail.Origin]) -> list[int]:
+        rows = [(network_of(client, 24, 64), pool_of(name, client), *rest) for client, name, *rest in drawn]
+        return [len(set(column)) for column in zip(*rows, strict=True)]
+
+    moved = list(islice(origins.draw_origins(with_names=True), 2000))
+    assert variety(moved) == variety(list(mail.draw_origins(origins.SEED, 2000)))
+    assert not any(ip_address(each.client).is_global for each in moved)
+    assert all(each.name == "unknown" or each.name.endswith(".invalid") for each in moved)
