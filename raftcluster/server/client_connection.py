@@ -444,7 +444,11 @@ class ClientConnection:
         if not out:
             return
         self._out = []
-        self._write(frame_of_one(out[0]) if len(out) == 1 else b"".join(frames(out)))
+        if len(out) == 1:
+            self._write(frame_of_one(out[0]))
+        else:
+            for frame in frames(out):
+                self._write(frame)
         if self._is_paused and len(self._pending) <= limits.WORKER_PENDING // 2:
             self._traffic.soon(self.proceed)
 

@@ -10,13 +10,14 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, OrderedDict, deque
 from typing import Final
+from weakref import WeakSet
 
 from raftcluster.server.client_connection import ClientConnection
 
 TURNS: Final = 16
 """Maximum number of pages being loaded for all clients together. Checks wait behind them on the tick thread."""
-CONNECTION_TURNS: Final = 4
-"""Maximum number of pages being loaded for one connection, and so of those that pile up if its client stalls."""
+CONGESTED_TURNS: Final = 2
+"""The limit for a connection whose pages overflow its socket buffer. Its verdicts wait behind these pages."""
 
 
 class PageTurns:
@@ -25,6 +26,7 @@ class PageTurns:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._running: Counter[ClientConnection] = Counter()
+        self._congested: WeakSet[ClientConnection] = WeakSet()
         self._waiting: OrderedDict[ClientConnection, deque[asyncio.Future[bool]]] = OrderedDict()
 
     def request(self, connection: ClientConnection) -> asyncio.Future[bool]:
@@ -50,10 +52,15 @@ class PageTurns:
                 turn.set_result(True)
 
     def _is_ready(self, connection: ClientConnection) -> bool:
-        return not connection.unsent and self._running[connection] < CONNECTION_TURNS
+        limit = CONGESTED_TURNS if connection in self._congested else TURNS
+        return not connection.unsent and self._running[connection] < limit
 
     def _end_turn(self, connection: ClientConnection) -> None:
         connection.flush()  # Only a write shows whether the client keeps up.
+        if connection.unsent:
+            self._congested.add(connection)
+        elif connection not in self._waiting:
+            self._congested.discard(connection)
         self._running[connection] -= 1
         if not self._running[connection]:
             del self._running[connection]

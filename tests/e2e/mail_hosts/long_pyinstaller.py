@@ -49,7 +49,7 @@ def node(node_command: list[str], tmp_path: Path) -> Iterator[Child]:
 
 def test_a_frozen_node_serves_its_pages_and_a_frozen_worker(frozen: Path, node: Child, tmp_path: Path) -> None:
     assert node.line(SECONDS) == "the extension is in use"
-    command = [frozen / "every_way", tmp_path / "workers.sock"]
+    command = [frozen / "every_way", tmp_path / "workers.sock", tmp_path / "data/control.sock"]
     worker = subprocess.run(command, input="frozen\n", capture_output=True, text=True, timeout=SECONDS)
     assert (worker.returncode, worker.stdout, worker.stderr) == (0, "frozen\n", "")
     web = WebClient(tmp_path / "data")
