@@ -14,7 +14,16 @@ from benchmarks.aged import Age
 from benchmarks.objects.peers import TUNINGS, OurObjects, PySyncObj
 from benchmarks.peers import etcd, valkey
 from benchmarks.peers.hashicorp import Hashicorp
-from benchmarks.peers.ours import AgedEmbedded, AgedServed, Embedded, Failover, MovedEmbedded, MovedServed, Served
+from benchmarks.peers.ours import (
+    AgedEmbedded,
+    AgedServed,
+    Embedded,
+    Failover,
+    MovedEmbedded,
+    MovedServed,
+    Served,
+    ServedWithoutSpf,
+)
 from benchmarks.peers.postgres import Postgres
 from benchmarks.peers.postgrey import Postgrey, UsedPostgrey
 from benchmarks.peers.redis import Redis
@@ -172,11 +181,12 @@ def _workers() -> list[Case]:
 
 
 def _unpublished(baseline: Path | None) -> list[Case]:
-    """Return the cases that only serve to compare a change with the checkout before it."""
+    """Return the cases that only serve for comparison with an earlier checkout, or with `--policy`."""
     single = _short("counter-1", "`Counter.add`, one at a time", 1, partial(OurObjects, work="counter"))
     ours = {case.name: case for case in (*_moved(), *_postfix(), *_batches(), *_objects(), *_conditions(), single)}
     return [
         single,
+        _long("serve-no-spf", "`serve` without SPF", 64, ServedWithoutSpf),
         *(_twin(ours[name], baseline) for name in _WITH_TWIN),
         _twin(_submit(1), baseline, "1"),
         _twin(_submit(256), baseline, "256"),

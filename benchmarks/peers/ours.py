@@ -229,6 +229,14 @@ class Served(Servers):
         return complete(sample, self.directory, raftcluster.EXTENSION_STATE if self._has_extension else IN_USE)
 
 
+class ServedWithoutSpf(Served):
+    """`serve` with `spf=off`: the local counterpart of `./run bench --policy`, whose mail causes no lookups."""
+
+    def start(self) -> None:
+        super().start()
+        self._client(NAMES[0]).greylist.configure({"spf": "off"})
+
+
 class MovedServed(Served):
     """`serve` at the site that has moved in from postgrey."""
 
