@@ -15,6 +15,7 @@ from raftcluster.internal.machines.machine_parts import milliseconds
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting.aio import AsyncIteration, Cursor, Followers, Iteration, twin
 from raftcluster.internal.waiting.cursors import ConsumerCursor, FellBehind, MachineQuery, StreamCursor
+from raftcluster.internal.waiting.late_start import LateStartCursor
 from raftcluster.notifications.machine import (
     NAME,
     Notification,
@@ -53,6 +54,7 @@ class Notifications:
     def __init__(self, host: Host) -> None:
         self._host = host
         self._followers = Followers()
+        self._is_closed = False
         host.on_apply(NAME, self._followers.signal)
 
     @draws_one_id
@@ -223,6 +225,7 @@ class Notifications:
 
     def close(self) -> None:
         """Stop all subscriptions. Called by `Node.close`. Idempotent."""
+        self._is_closed = True
         self._followers.close()
 
     def _cursor(self, consumer: str | None, since: int | None, batch: int) -> Cursor[Notification]:
@@ -241,7 +244,7 @@ class Notifications:
                     return place
             return await query(lambda tables, _: read_dropped(tables)) if since is None else since
 
-        items = StreamCursor(self._host, NAME, begin, _confirm, _read)
+        items = LateStartCursor(StreamCursor(self._host, NAME, begin, _confirm, _read), lambda _: not self._is_closed)
         if consumer is None:
             return items
         advance = partial(self.advance, consumer)

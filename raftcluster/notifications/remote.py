@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import builtins
+import weakref
 from functools import partial
 from operator import itemgetter
 from typing import Any, Final
@@ -14,11 +15,12 @@ from raftcluster.calls.results import (
     NotificationDict,
 )
 from raftcluster.codec import Value
-from raftcluster.errors import Rejected
+from raftcluster.errors import NotRunning, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.internal.waiting.call_slots import CallSlots
 from raftcluster.internal.waiting.cursors import ConsumerCursor, FellBehind
+from raftcluster.internal.waiting.late_start import LateStartCursor
 from raftcluster.notifications.api import Notifications
 
 CALLS: Final = CallTable({FellBehind.code: FellBehind})
@@ -98,7 +100,19 @@ class RemoteNotifications(ApiPart):
             async with self._commits.take(is_local=False, deadline=limits.CALL_SECONDS):
                 await self.aadvance(consumer, position)
 
+        has_reached_node = False
+
+        def may_retry(error: Unavailable) -> bool:
+            """Like any stream, this one needs a running node to open, and then outlasts a worker's reconnections."""
+            nonlocal has_reached_node
+            has_reached_node |= not isinstance(error, NotRunning)
+            connection = self._client.connection()  # Raises if the worker is closed.
+            self._client.release(connection)
+            return has_reached_node and connection.reconnects
+
         place = Origin("notifications.cursor", {"consumer": consumer})
         remote = RemoteCursor(self._client, _FOLLOW, {"since": since}, place)
         advance = partial(self.advance, consumer)
-        return remote, ConsumerCursor(remote, itemgetter("position"), advance, aadvance, batch)
+        items = LateStartCursor(remote, may_retry)
+        weakref.finalize(items, remote.close).atexit = False  # The start may succeed just after the reader has closed.
+        return remote, ConsumerCursor(items, itemgetter("position"), advance, aadvance, batch)
