@@ -129,6 +129,9 @@ class TickHost(Host, Protocol):
     def outage(self) -> Outage | None:
         """Return the current outage, or None while a leader is committing entries and this node keeps up with it."""
 
+    def has_data(self) -> bool:
+        """Return False after `init`, `join` or `rejoin`, until the node has caught up for the first time."""
+
     def has_cluster_time(self) -> bool:
         """Return True if this node has received the cluster time since it started. Call it inside a `query`.
 
@@ -471,7 +474,7 @@ class Extension:
 
         Called once a second if the node has a worker socket. If the hook times out or raises `Unavailable`, its
         previous result is kept. After any other error, or an invalid result, its keys are missing from `Worker.about`
-        until it works again.
+        until it works again. While the node has no data yet, a worker keeps the values that it already knows.
         """
         return {}
 

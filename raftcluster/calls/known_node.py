@@ -20,6 +20,12 @@ MINOR_0_5: Final = 4
 From that release on, a node accepts large frames. It also accepts enough sockets to give each worker thread its own.
 """
 
+PROVISIONAL: Final = "raftcluster.provisional"
+"""The fact that lists the facts of the extensions while the node has no data, so that they may be mere defaults.
+
+They are still sent, because a worker of 0.6 or earlier takes a missing fact for a missing extension.
+"""
+
 _MOUNT_FOLDER: Final = (
     "a deleted socket is mounted here: mount its folder instead, since the node recreates the socket at each start"
 )
@@ -66,6 +72,8 @@ class KnownNode:
 
     def learn(self, about: dict[str, Value]) -> None:
         """Store the node's facts, which arrived on a socket that the node has accepted."""
+        if provisional := about.get(PROVISIONAL):
+            about = about | {name: value for name, value in self.last_facts.items() if name in provisional}
         if about != self.about:
             self.remember(about)
             self.minor = minor_of(about)
@@ -76,9 +84,9 @@ class KnownNode:
         """Update `last_facts` with `about`, if this client is a worker.
 
         A failing node may omit a fact, which then keeps its old value. If the node's id has changed, all old facts are
-        dropped.
+        dropped. A node without data changes nothing, as if it were stopped.
         """
-        if self.is_worker:
+        if self.is_worker and PROVISIONAL not in about:
             known = self.last_facts
             _last_facts[self.path] = known | about if known.get("id") == about.get("id") else about
 

@@ -2,7 +2,7 @@
 
 After `join` or `rejoin`, a node's tables are empty until it has caught up. Reads normally wait for that, because an
 application would mistake "no data yet" for "not set". In the meantime, however, the node must report its status and
-alarms, and answer greylist checks in time. Those reads use the tables as they are.
+alarms. Those reads use the tables as they are, so no decision may be based on them.
 """
 
 from __future__ import annotations

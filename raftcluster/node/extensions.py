@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
+from raftcluster.calls.known_node import PROVISIONAL
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.events.audit import AuditTrail
@@ -29,7 +30,7 @@ It receives the result and the keys that are already in use, and returns the val
 """
 
 _STATUS_KEYS: Final = frozenset(NodeStatus.__annotations__)
-_WORKER_FACTS: Final = ("id", "minor", "name", "version")
+_WORKER_FACTS: Final = ("id", "minor", "name", "version", PROVISIONAL)
 _ALARM_CODES: Final = frozenset(code for code, kind in KINDS.items() if kind.is_reserved) | {"extension"}
 """Reserved alarm codes. Members react to these alarms, so an application's extension must not raise them."""
 
@@ -49,6 +50,7 @@ class Extensions:
         """Reserve the extensions for `node` until `close`. Raises `Rejected` if another node is using one."""
         self._extensions = extensions
         self._is_running = False
+        self._has_data: Callable[[], bool] = lambda: True
         # The hooks called so far, by extension name and hook name.
         self._hooks: dict[tuple[str, str], Hook] = {}
         self.are_built_in = all(map(_is_built_in, extensions))
@@ -77,6 +79,7 @@ class Extensions:
 
         Raises `Rejected` if an application's extension declares a call that it cannot execute.
         """
+        self._has_data = context.host.has_data
         for extension in self._extensions:
             self._opened.callback(extension.close)
             self._opened.callback(context.closing.set)
@@ -150,7 +153,9 @@ class Extensions:
 
         Raises `Unavailable` while the node is too busy, because a worker must not start with incomplete facts.
         """
-        return _merged(self._ask("worker_facts", hook_answers.keys, _WORKER_FACTS, may_be_stale=False))
+        had_data = self._has_data()  # Read first, because the data may arrive while the hooks run.
+        facts = _merged(self._ask("worker_facts", hook_answers.keys, _WORKER_FACTS, may_be_stale=False))
+        return facts if had_data or not facts else {**facts, PROVISIONAL: list(facts)}
 
     def overview_answer(self) -> dict[str, Any]:
         return _merged(self._ask("overview_answer", hook_answers.keys, ["status"]))

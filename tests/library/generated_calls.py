@@ -198,13 +198,18 @@ def edge_steps(parts: Any) -> Iterator[Step]:
     for path in paths():
         parameters = _parameters(path, parts)
         usual = {
-            name: _values_in(VALUES, path, name)[0]
+            name: usual_value(path, name)
             for name, each in parameters.items()
             if each.kind is not each.VAR_KEYWORD and (each.default is each.empty or name in _ALWAYS_GIVEN)
         }
         for name in parameters:
             for value in _values_in(EDGES, path, name):
                 yield Step(path, {**usual, name: value})
+
+
+def usual_value(path: str, name: str) -> Any:
+    """Return a valid value for a parameter of a call."""
+    return _values_in(VALUES, path, name)[0]
 
 
 def _parameters(path: str, parts: Any) -> dict[str, inspect.Parameter]:

@@ -26,13 +26,15 @@ from raftcluster.mail.greylist.lists import remote as remote_lists
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.machine import NAME, GreylistMachine, read_settings
+from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.probe import CheckProbe
 from raftcluster.mail.greylist.records import remote as remote_records
 from raftcluster.mail.greylist.records.idle_expiry import IdleExpiry
 from raftcluster.mail.greylist.records.rewind import rewind_greylist
 from raftcluster.mail.greylist.reply import to_format
 from raftcluster.mail.greylist.settings.first_settings import FirstSettings
-from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
+from raftcluster.mail.greylist.stages.intake import CheckIntake
+from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, WITHOUT_SETTINGS, Verdict
 from raftcluster.status import ClusterOverview
 
 TRAINING: Final = (
@@ -110,6 +112,7 @@ class GreylistExtension(Extension, Rewindable):
             on_decided_many=self._on_decided_many,
             call_soon=host.call_soon,
             has_cluster_time=host.has_cluster_time,
+            has_data=host.has_data,
             wait_for_peers=host.wait_for_peers,
             wait_for_lines=host.wait_for_lines,
             on_unanswered=self.activity.add_unanswered,
@@ -139,6 +142,7 @@ class GreylistExtension(Extension, Rewindable):
     def wait_ready(self, seconds: float) -> None:
         end = time.monotonic() + seconds
         self._first_settings.join(seconds)
+        self.greylist._settings.refresh(is_brief=True)  # noqa: SLF001 - A node that fails later must know its fallback.
         if not self._node.is_arbiter:
             self._indexer.wait_ready(end - time.monotonic())
 
@@ -154,6 +158,15 @@ class GreylistExtension(Extension, Rewindable):
         self.activity.add_many(mails, verdicts)
         self._wait_endings.add_many(mails, verdicts)
         self._log.decided_many(mails, verdicts, source)
+
+    def knows_settings(self) -> bool:
+        """Return True once this node has read the cluster's settings."""
+        return CheckIntake.of(self.greylist).knows_settings
+
+    def _read_settings(self) -> Settings | None:
+        """Return the cluster's settings for a reporting hook, or None while the node has no data."""
+        self.greylist.settings()
+        return self.greylist.known_settings if self.knows_settings() else None
 
     def count_undecided(self, counts: Value, since: Value) -> None:
         """Count the verdicts that a worker issued without this node. `since` is the Unix time of the first one.
@@ -203,15 +216,19 @@ class GreylistExtension(Extension, Rewindable):
     def worker_facts(self) -> Mapping[str, Value]:
         """Return the settings that a worker needs to answer checks while the node is down."""
         try:
-            settings = self.greylist.settings()
+            settings = self._read_settings()
         except CANNOT_DECIDE as error:  # On `Unavailable`, workers keep receiving the last known facts.
             raise Unavailable(error.message, subject=error.subject, remedy=error.remedy) from error
+        if settings is None:  # Only workers of 0.6 or earlier act on these: see `known_node.PROVISIONAL`.
+            verdict = WITHOUT_SETTINGS
+            return {"without": [verdict.action, verdict.seconds_left, verdict.text], "text": verdict.text}
         without_node = [settings.without_cluster(), settings.delay, to_format(settings.text)]
         return {"without": without_node, "text": settings.text}
 
     def overview_answer(self) -> Mapping[str, Any]:
         """Return this node's rates, and its latest checks unless the setting `privacy` forbids that."""
-        latest = None if self.greylist.settings().privacy else self.activity.latest()
+        settings = self._read_settings()
+        latest = None if settings is None or settings.privacy else self.activity.latest()
         return {"rates": self.activity.rates(), "latest": latest}
 
     def complete_overview(self, overview: ClusterOverview, answers: Mapping[str, Mapping[str, Any]]) -> None:

@@ -6,6 +6,7 @@ separate modules, which a worker imports on first use.
 
 from __future__ import annotations
 
+from functools import partial
 from io import BufferedIOBase
 from itertools import product
 from operator import attrgetter
@@ -16,12 +17,14 @@ from raftcluster.calls.call import Call, OnResult, Shortcut
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns, if_node_answers
 from raftcluster.calls.node_client import NODE_SHARE
 from raftcluster.codec import Value
+from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.mail.greylist.dns.blocklists import without_keys
+from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.records.postfix_log import read_outgoing
 from raftcluster.mail.greylist.signatures import CorrespondentsSignatures, GreylistSignatures
-from raftcluster.mail.greylist.verdict import Verdict
+from raftcluster.mail.greylist.verdict import WITHOUT_SETTINGS, Verdict
 from raftcluster.mail.results import (
     ExplanationDict,
     GreylistSettingsDict,
@@ -40,6 +43,7 @@ WORKER_CHECK_SECONDS: Final = 60.0
 
 CALLS: Final = CallTable()
 
+_SOURCE: Final = "worker"
 _TEXT: Final = (str,)
 _ADDRESS: Final = (str, bytes)
 _OPTIONAL_TEXT: Final = (str, NoneType)
@@ -57,7 +61,13 @@ def is_check(fields: Value) -> bool:
 
 def _submit_check(extension: Any, fields: Value, on_verdict: OnResult) -> None:
     client, sender, recipient, client_name, instance, authenticated, spf_pass, helo, deadline = fields
-    extension.greylist.submit(
+    greylist = extension.greylist
+    source = _SOURCE
+    if not extension.knows_settings():
+        source = ""
+        mail = Mail(client, client_name, sender, recipient, instance, authenticated, spf_pass, helo)
+        on_verdict = partial(_answer_early_check, greylist, mail, on_verdict)
+    greylist.submit(
         on_verdict,
         client=client,
         sender=sender,
@@ -67,9 +77,24 @@ def _submit_check(extension: Any, fields: Value, on_verdict: OnResult) -> None:
         authenticated=authenticated,
         spf_pass=spf_pass,
         helo=helo,
-        source="worker",
+        source=source,
         deadline=min(deadline, WORKER_CHECK_SECONDS) * NODE_SHARE,
     )
+
+
+def _answer_early_check(
+    greylist: Any, mail: Mail, on_verdict: OnResult, verdict: Verdict | None, error: RaftclusterError | None
+) -> None:
+    """Answer a check that arrived before the node knew the settings. If it still does not, the worker decides."""
+    if verdict is WITHOUT_SETTINGS:
+        remedy = "wait until it has caught up; see its status"
+        on_verdict(None, Unavailable("the node does not know the settings yet", subject="greylist", remedy=remedy))
+        return
+    try:
+        if verdict is not None:
+            greylist.decided(mail, verdict, _SOURCE)
+    finally:
+        on_verdict(verdict, error)
 
 
 def _verdict_fields(verdict: Verdict) -> Value:

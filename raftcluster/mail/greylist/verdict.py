@@ -54,6 +54,16 @@ class Verdict:
     """
 
 
+WITHOUT_SETTINGS: Final = Verdict(
+    action=DEFER, reason=Unavailable.code, seconds_left=60, degraded=True, text="Try again later"
+)
+"""The verdict of a node that does not know the cluster's settings yet. It is compared by identity.
+
+It defers, because only a deferral can be made good later. Postfix and workers do not get it, since they have their own
+fallback for a node that is stopped.
+"""
+
+
 def undecided(action: Action, reason: str, delay: float, text: str, recipient: str | bytes) -> Verdict:
     """Return the degraded verdict for a mail that neither the cluster nor the node's own table decided.
 

@@ -82,8 +82,8 @@ class WorkerGreylist(RemoteGreylist):
         Returns:
             The verdict. If the node is down or does not answer in time, or too many calls are pending, authenticated
             mail passes, and other mail gets a `degraded` verdict. That verdict follows the last known value of the
-            setting `on_unavailable`. With `local` the mail passes. If the application has never reached its node, the
-            worker's argument `on_unavailable` decides.
+            setting `on_unavailable`. With `local` the mail passes. If the application has never learned that setting,
+            the worker's argument `on_unavailable` decides.
 
         Raises:
             Rejected: The client is not an IP address, the recipient is empty, an argument has the wrong type, or the
@@ -266,7 +266,8 @@ class WorkerGreylist(RemoteGreylist):
 
         Raises `error` if the cluster has no greylist, and `Rejected` if the mail is invalid.
         """
-        if connection.about is not None and "without" not in connection.last_facts:  # The cluster has no greylist.
+        about = connection.about
+        if about is not None and "without" not in about | connection.last_facts:  # The cluster has no greylist.
             raise error
         check_valid(mail)
         return self._undecided(connection, mail, error)
@@ -288,7 +289,7 @@ class WorkerGreylist(RemoteGreylist):
             action = self._on_unavailable
             delay = _DEFAULTS.delay
             text = _DEFAULTS.text
-            cause = "this worker has never reached its node"
+            cause = "this worker has never reached its node" if connection.about is None else "the node did not decide"
             kind = ""
         effect = "passes without greylisting" if action == PASS else "is deferred"
         _warnings.warning(f"mail {effect}, because {cause}: {error}", kind=kind)

@@ -9,7 +9,8 @@ repeated request gets the same verdict and counts once.
 
 1. Each request is either answered within the deadline, or its connection is closed without an answer, as Postfix
    expects of a server that has a problem. The latter happens after malformed input, an incomplete request or an
-   internal error, when the client does not read its answers, and when there are too many connections. The greylist
+   internal error, when the client does not read its answers, and when there are too many connections. It also happens
+   while the node does not know the cluster's settings, so that Postfix takes its default action. The greylist
    counts such a request as a failed check, so the alarms see it.
 2. All checks have the same timeout from their arrival, so the oldest batch is the next to become overdue. A verdict
    that arrives after its deadline is dropped. A request that waited `QUEUED_SECONDS` or more behind another on its
@@ -50,7 +51,7 @@ from raftcluster.mail.greylist.brief_reads import BRIEF_READ_SECONDS
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import PASS, Action
 from raftcluster.mail.greylist.stages.intake import CheckIntake
-from raftcluster.mail.greylist.verdict import Verdict
+from raftcluster.mail.greylist.verdict import WITHOUT_SETTINGS, Verdict
 from raftcluster.mail.policy import limits
 from raftcluster.mail.policy.admission import CheckAdmission
 from raftcluster.mail.policy.connection import PolicyConnection
@@ -393,11 +394,16 @@ class PolicyServer:
         """Log the answers to part of a batch, and queue them on the connections that are still waiting."""
         waiting, counts, connections, unflushed = batch.waiting, self._counts, self._connections, self._poller.unflushed
         answered, mails, verdicts = [], [], []
+        knows_settings = self._intake.knows_settings
         for place, answer in zip(places, answers, strict=True):
             if place not in waiting:
                 continue
             connection, mail = waiting.pop(place)
             if connection not in connections:
+                continue
+            if answer is WITHOUT_SETTINGS or not (knows_settings or isinstance(answer, Verdict | Rejected)):
+                self.warn("degraded", "the node does not know the settings yet; Postfix takes its default action")
+                self._poller.disconnect(connection, WITHOUT_SETTINGS.reason)
                 continue
             try:
                 if isinstance(answer, Verdict):

@@ -519,6 +519,7 @@ def test_the_requests_of_a_turn_are_one_batch_whose_parts_are_answered_as_they_c
 ) -> None:
     logged, batches = [], []
     server = serve(host, f"unix:{tmp_path}/s", deadline=30, decided=lambda mail, *_: logged.append(mail.sender))
+    server._intake.probe()  # Reads the settings, as the real `submit` would.
     server._intake.submit = lambda callback, mails, end: batches.append((callback, mails))
     with ExitStack() as stack:
         clients = {name: stack.enter_context(PolicyClient(server.address)) for name in "abcd"}

@@ -118,6 +118,7 @@ class ListIndexer(Background):
         brief_reads: BriefReads | None = None,
         clock: LocalClock | None = None,
         is_tick_thread: Callable[[], bool] = lambda: False,
+        has_data: Callable[[], bool] = lambda: True,
     ) -> None:
         super().__init__("lists", postpone_seconds=RETRY_SECONDS)
         self.clock = clock or LocalClock()
@@ -126,6 +127,7 @@ class ListIndexer(Background):
         self._host = host
         self._brief_reads = brief_reads or BriefReads()
         self._is_tick_thread = is_tick_thread
+        self._has_data = has_data
         # Both locks are reentrant, because a signal handler may call in during a call.
         self._lock = threading.RLock()  # Held only briefly, because the tick thread also runs checks.
         self._building = threading.RLock()  # Keeps threads from duplicating a long build. Checks skip it.
@@ -145,6 +147,8 @@ class ListIndexer(Background):
 
     def index(self) -> ListIndex:
         """Return the index for a check, or `NOT_READY`. Blocks only briefly, and only if a refresh is `due`."""
+        if not self._has_data():
+            return NOT_READY
         if self.speak and self.due:
             self.refresh()
             if self._is_outdated() and self._handover is None and self.due:  # More changes arrived meanwhile.

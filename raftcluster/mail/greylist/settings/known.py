@@ -8,7 +8,7 @@ command, so the settings are also reread if no answer has confirmed them for a s
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
@@ -16,7 +16,6 @@ from raftcluster.codec import Value
 from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machines.feature_gate import FeatureGate
-from raftcluster.internal.own_state import reading_own_state
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.brief_reads import BriefReads
 from raftcluster.mail.greylist.machine import aliases
@@ -26,12 +25,16 @@ from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
 
 FRESH_SECONDS: Final = 1.0
 """How long settings stay fresh after being read or confirmed. Stale settings are reread before the next check."""
+UNKNOWN: Final = SettingsRevision(0, {})
+"""Sentinel returned until the cluster's settings have been read. No verdict may be based on it."""
 
 
 class KnownSettings:
     """Cache of the newest settings that this node has seen. May be called from any thread."""
 
-    def __init__(self, host: Host, gate: FeatureGate, brief_reads: BriefReads) -> None:
+    def __init__(self, host: Host, gate: FeatureGate, brief_reads: BriefReads, has_data: Callable[[], bool]) -> None:
+        self.has_data = has_data
+        """Returns whether the node has received the cluster's data."""
         self._host = host
         self._gate = gate
         self._brief_reads = brief_reads
@@ -65,13 +68,14 @@ class KnownSettings:
         )
 
     def refresh(self, *, is_brief: bool = False) -> SettingsRevision:
-        """Read the settings from this node's tables. If that fails, return the last known ones, or the defaults."""
+        """Read the settings from this node's tables. If that fails, return the last known ones, or `UNKNOWN`."""
+        if not self.has_data():
+            return UNKNOWN
         self._stale_at = time.monotonic() + FRESH_SECONDS
         try:
-            with reading_own_state():  # A check must not wait for a node that has never caught up.
-                return self._brief_reads.run(partial(self.read, "local")) if is_brief else self.read("local")
+            return self._brief_reads.run(partial(self.read, "local")) if is_brief else self.read("local")
         except CANNOT_DECIDE:
-            return self.known or SettingsRevision(0, {})
+            return self.known or UNKNOWN
 
     def confirm(self, current: SettingsRevision) -> None:
         """Record that the cluster just decided a check under these settings, which shows that they are current."""
@@ -91,7 +95,7 @@ class KnownSettings:
     def _complete(self, current: SettingsRevision, tables: ReadTables) -> SettingsRevision:
         """Return a copy of the settings with `has_aliases` and `former_widths` filled in. Runs on the tick thread.
 
-        The copy becomes `known`, unless the known settings are newer.
+        The copy becomes `known`, unless the known settings are newer, or the node has no data yet.
         """
         known = self.known
         has_aliases = self._gate.is_enabled(aliases.FEATURE)
@@ -100,7 +104,7 @@ class KnownSettings:
         current = SettingsRevision(current.revision, current.changes)
         current.has_aliases = has_aliases
         current.former_widths = read_former_widths(tables, current.settings)
-        if known is None or known.revision <= current.revision:
+        if self.has_data() and (known is None or known.revision <= current.revision):
             self.known = current
         return current
 

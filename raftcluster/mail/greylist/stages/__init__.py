@@ -27,9 +27,11 @@ The stages have these helpers:
 
 * `allowed_clients` tells stage 2 which client networks have earned a pass without a delay.
 * `intake` is the interface through which the policy server and the health probes use stages 1 to 4.
+* `first_data` holds checks while the node has not received the cluster's settings and lists.
 * `collector` merges single checks into one batch between stages 2 and 3.
 * `verdicts` turns the outcomes of stage 3 into verdicts.
 * `overdue` enforces the deadline if the node hangs, and `answer_sheet` gathers the answers for `check_many`.
+* `awaited` logs the verdicts of a canceled asyncio check.
 
 Terms used in these files:
 

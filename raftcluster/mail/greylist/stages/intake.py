@@ -11,7 +11,7 @@ from typing import Final, Protocol
 
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
-from raftcluster.mail.greylist.settings.known import KnownSettings
+from raftcluster.mail.greylist.settings.known import UNKNOWN, KnownSettings
 from raftcluster.mail.greylist.stages.answer_sheet import OnAnswers
 from raftcluster.mail.greylist.stages.pipeline import Pipeline
 from raftcluster.mail.greylist.stages.stage1_screen import Screen
@@ -59,6 +59,11 @@ class CheckIntake:
         """Return the intake of a `Greylist`."""
         return greylist._intake  # noqa: SLF001 - See `_IntakeOwner`.
 
+    @property
+    def knows_settings(self) -> bool:
+        """Whether the node has read the cluster's settings. Until then, a check may get `WITHOUT_SETTINGS`."""
+        return self._settings.known is not None
+
     def submit(self, on_answers: OnAnswers, mails: Sequence[Mail], end: float) -> None:
         """Start checking `mails`, and pass their answers to `on_answers` as `Pipeline.start` describes.
 
@@ -74,7 +79,7 @@ class CheckIntake:
         The result is False if the mail is invalid, exempt, or exempt subject to a DNS lookup, and while the lists are
         not indexed.
         """
-        batch, _ = self._screen.screen(self._settings.known or SettingsRevision(0, {}), [mail])
+        batch, _ = self._screen.screen(self._settings.known or UNKNOWN, [mail])
         return bool(batch.mails)
 
     def probe(self) -> None:

@@ -15,8 +15,10 @@ from raftcluster.mail.greylist.dns.checks import DnsChecks
 from raftcluster.mail.greylist.dns.facts import DnsFacts
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
+from raftcluster.mail.greylist.settings.known import UNKNOWN
 from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
 from raftcluster.mail.greylist.stages.batch import Deciding, MailBatch
+from raftcluster.mail.greylist.stages.first_data import FirstDataWait
 from raftcluster.mail.greylist.stages.stage1_screen import ConditionalExemption, Screen, SortedOut, Unscreened
 from raftcluster.mail.greylist.stages.stage2_pack import Packer
 from raftcluster.mail.greylist.stages.stage4_review import Review
@@ -33,11 +35,13 @@ class Pipeline:
         decider: Deciding,
         dns: DnsChecks | None,
         on_facts: Callable[[DnsFacts], None] = lambda facts: None,
+        first_data: FirstDataWait | None = None,
     ) -> None:
         """Connect the stages. `on_facts` is called with each DNS answer that a check uses."""
         self._screen = screen
         self._packer = packer
         self._decider = decider
+        self._first_data = first_data
         self._review = Review(dns, self._rerun, self.count_exempt, on_facts)
         self._exempt: Counter[str] = Counter()
         self._lock = threading.RLock()  # Reentrant: a signal handler may make a nested call.
@@ -67,10 +71,12 @@ class Pipeline:
         for place, ruling in sorted_out.items():
             if isinstance(ruling, ConditionalExemption):
                 self._review.settle(ruling, batch.current, partial(_answer_place, on_answers, place), end)
-            elif isinstance(ruling, Unscreened):
-                answers[place] = self._decider.overdue(ruling.mail)
-            else:
+            elif not isinstance(ruling, Unscreened):
                 answers[place] = ruling
+            elif batch.current is UNKNOWN and self._first_data is not None:
+                self._hold(self._first_data, ruling.mail, partial(_answer_place, on_answers, place), end)
+            else:
+                answers[place] = self._decider.overdue(ruling.mail)
         if answers:
             self.count_exempt([each for each in answers.values() if isinstance(each, Verdict) and not each.degraded])
             on_answers(list(answers), list(answers.values()))
@@ -85,6 +91,15 @@ class Pipeline:
         """Return the number of exempt mails since startup, by reason."""
         with self._lock:
             return dict(self._exempt)
+
+    def _hold(self, first_data: FirstDataWait, mail: Mail, on_answer: Callable[[Answer], None], end: float) -> None:
+        """Check a mail again from stage 1, once the node knows the settings."""
+
+        def resume(current: SettingsRevision) -> None:
+            batch, sorted_out = self.prepare(current, [mail])
+            self.start(batch, sorted_out, lambda _, answers: on_answer(answers[0]), end)
+
+        first_data.hold(resume, lambda: on_answer(self._decider.overdue(mail)), end)
 
     def _rerun(self, batch: MailBatch) -> None:
         """Re-run a batch that stage 4 has sent back, starting from stage 2."""

@@ -38,6 +38,7 @@ from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import PASS, network_of, normal_sender
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.request import NO_FINDINGS
+from raftcluster.mail.greylist.settings.known import UNKNOWN
 from raftcluster.mail.greylist.stages.answer_sheet import check_types
 from raftcluster.mail.greylist.stages.batch import MailBatch, pick
 from raftcluster.mail.greylist.verdict import Verdict
@@ -82,7 +83,7 @@ class Screen:
 
     def screen(self, current: SettingsRevision, mails: Sequence[Mail]) -> tuple[MailBatch, SortedOut]:
         """Return the batch of the mails to be decided, and the rulings for the other mails."""
-        index = self._lists.index()
+        index = NOT_READY if current is UNKNOWN else self._lists.index()
         if index is NOT_READY:
             return MailBatch(current, [], [], []), dict(enumerate(map(_without_lists, mails)))
         rules, sieve = self._latest

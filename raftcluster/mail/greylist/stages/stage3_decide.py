@@ -117,7 +117,7 @@ class Decider:
         unmerged = [at for at, command in enumerate(batch.commands) if local.may_have(command[KEY_AT])]
         if len(unmerged) < len(batch.mails):
             self._propose(batch.without(unmerged), on_decided)
-        merged_by = time.monotonic() + self._seconds_to_wait(batch.current, seconds_until(batch.end))
+        merged_by = time.monotonic() + self.seconds_to_wait(batch.current, seconds_until(batch.end))
         for at in unmerged:
             local.merge_first(batch.commands[at][KEY_AT], merged_by, partial(on_merged, batch.part([at])))
 
@@ -126,13 +126,13 @@ class Decider:
         on_results = partial(self._on_results, batch, on_decided)
         ids = batch.request_ids if any(batch.request_ids) else None
         try:
-            seconds = self._seconds_to_wait(batch.current, seconds_until(batch.end))
+            seconds = self.seconds_to_wait(batch.current, seconds_until(batch.end))
             submit_many(self._host, NAME, batch.commands, on_results, ids=ids, deadline=seconds)
         except RaftclusterError as error:
             count = len(batch.mails)
             on_results([None] * count, {at: copy(error) for at in range(count)})
 
-    def _seconds_to_wait(self, current: SettingsRevision, deadline: float) -> float:
+    def seconds_to_wait(self, current: SettingsRevision, deadline: float) -> float:
         """Return how many seconds of its `deadline` a check waits for the cluster.
 
         A check is submitted even if waiting is pointless. Its answer then comes from the tick thread like any other, so
@@ -196,9 +196,12 @@ class Decider:
     def overdue(self, mail: Mail) -> Verdict:
         """Immediately return the degraded verdict for a check that the node cannot decide in time.
 
-        That happens if the tick thread or the disk hangs, or if the lists are not indexed yet.
+        That happens if the tick thread or the disk hangs, or if the settings or the lists are not available yet.
         """
-        request = self._packer.request(self._settings.known or SettingsRevision(0, {}), mail)
+        known = self._settings.known
+        if known is None:
+            return self.verdicts.without_settings()
+        request = self._packer.request(known, mail)
         settings = request.current.settings
         error = OutcomeUnknown("the node did not answer in time", subject=self._host.name)
         return self.verdicts.undecided(settings, settings.without_cluster(), mail, request.command, error)

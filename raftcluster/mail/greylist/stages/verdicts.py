@@ -17,7 +17,7 @@ from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action, normal_
 from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision
 from raftcluster.mail.greylist.reply import to_reply
 from raftcluster.mail.greylist.stages.batch import MailBatch
-from raftcluster.mail.greylist.verdict import Verdict, undecided
+from raftcluster.mail.greylist.verdict import WITHOUT_SETTINGS, Verdict, undecided
 
 DEGRADED_KEPT: Final = 10_000
 """Maximum number of triplets whose degraded verdicts are counted individually, so that `explain` can show them."""
@@ -86,6 +86,12 @@ class Verdicts:
         """Return the degraded verdict for a check that could not be decided because of `error`."""
         verdict = undecided(action, error.code, settings.delay, settings.text, _recipient_of(mail))
         return self._count_degraded(command, verdict)
+
+    def without_settings(self) -> Verdict:
+        """Return the degraded verdict for a check on a node that does not know the settings."""
+        with self._lock:
+            self.degraded[WITHOUT_SETTINGS.action] += 1
+        return WITHOUT_SETTINGS
 
     def degraded_of(self, key: bytes) -> int:
         """Return how many degraded verdicts this node has given for a triplet, as far as it remembers."""

@@ -1,0 +1,176 @@
+"""What each call needs from its host, and how to make it. `test_start.py` checks that no call is missing here."""
+
+from __future__ import annotations
+
+import inspect
+from operator import attrgetter
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+
+from tests.library.generated_calls import Jobs, Notes, Runs, usual_value
+
+
+def _paths(table: str) -> list[str]:
+    """Expand lines of the form `owner: method method`."""
+    rows = (line.split(":") for line in table.strip().splitlines())
+    return [f"{owner.strip()}.{name}".lstrip(".") for owner, names in rows for name in names.split()]
+
+
+NEEDS_NOTHING = _paths("""
+    : about overview status
+    backups: cancel status
+    config.local: delete get keys set values
+    files: hosts
+    greylist: exemptions
+    greylist.correspondents: submit
+    maillog: flush page read status write
+    members: features get list preferred
+    tokens: list
+""")
+"""Calls about the host itself, which include its view of the membership."""
+NEEDS_DATA = _paths("""
+    : audit
+    certs: show
+    config: at diff effective entry get history keys log reports revision revision_at schemas verify watch
+    files: get log read stored
+    greylist: explain renew_exemptions settings settings_history settings_revision stats
+    greylist.lists: changes files part revision rule show test
+    greylist.records: acts header page show
+    lease: list
+    local_notes: get
+    members: facts
+    notifications: last list
+    quarantine: describe headers is_malware list new_id search select settings show usage
+    teardown: progress
+""")
+NEEDS_QUORUM = _paths("""
+    config: delete register rollback set transact unregister
+    files: put remove rollback
+    greylist: configure
+    greylist.correspondents: add
+    greylist.lists: add add_all drop put_file put_part remove
+    greylist.records: forget put put_clients
+    jobs: get put
+    notes: get set
+    notes.table: watch
+    notifications: acknowledge advance cursor forget publish seek
+    quarantine: capture configure discard discard_many release settings_after
+    runs: add
+""")
+CHECKS = _paths("greylist: check check_many submit submit_many")
+WAITS = _paths("""
+    : lease on_apply on_leader
+    config: apply watch
+    jobs: get
+    notifications: follow subscribe
+""")
+
+LEFT_OUT = {
+    "A method with a case makes this call.": _paths("""
+        : call check has_result propose query stream submit submit_many
+        changes: watch
+        config: changed problem schema values
+        greylist: count_undecided
+        leaders: watch
+        maillog: count_dropped
+        objects: read watch
+    """),
+    "It reaches the cluster only through calls that have a case.": _paths("""
+        config: check_types delete_local load set_local
+        files: results
+        greylist.correspondents: load
+        greylist.lists: load ruling
+        greylist.records: export forgetting load
+        quarantine: release_many
+    """),
+    "It is an operator's procedure, with preconditions and waits of its own.": _paths("""
+        : backup backup_content bury destroy give_up_vote logs transfer verification verify
+        backups: schedule
+        certs: abort export progress rotate verify wait
+        logs: lines
+        members: confirm_clock invite move prefer remove rename rename_product replace set_role
+        quarantine: census copies export release_alone
+        status: watch
+        teardown: destroy_this_host plan
+        tokens: revoke
+        web: links revoke token withdraw
+    """),
+    "It opens, closes or connects the parts of a node or a worker.": _paths("""
+        : close connection error know open outgoing patience release
+        : report_article request result schemas wait_ready
+        config: close on_fork troubles
+        config.local: guard
+        files: alarms start status
+        greylist: close decided decided_many preload troubles
+        greylist.lists: index refresh use_delimiters
+        lease: close
+        maillog: close decided decided_many durable troubles
+        notifications: close
+        quarantine: attach close
+    """),
+}
+"""The calls without a case, by reason."""
+
+_OWNERS = """config config.local files greylist greylist.correspondents greylist.lists greylist.records lease maillog
+    notifications quarantine""".split()
+
+
+class Shop(msgspec.Struct):
+    greeting: str = "hello"
+
+
+_ARGUMENTS: dict[str, dict[str, Any]] = {
+    "config.register": {"prefix": "shop", "model": Shop},
+    "config.transact": {"conditions": [], "changes": [["set", "a/b", 1]]},
+    "config.unregister": {"prefix": "shop"},
+    **{f"files.{each}": {"name": "hosts.txt"} for each in ("get", "read", "remove")},
+    "files.put": {"name": "hosts.txt", "content": "other\n"},
+    "greylist.correspondents.add": {"mails": [("ben@example.org", "anna@example.net")]},
+    "greylist.lists.add_all": {"entries": [{"effect": "allow", "kind": "client", "pattern": "203.0.113.1"}]},
+    "greylist.lists.rule": {"sender": b"anna@example.net", "recipient": b"ben@example.org"},
+    "greylist.records.forget": {"client": "192.0.2.7"},
+    "members.get": {"name": "mx1"},
+    "quarantine.discard_many": {"ids": ["1" * 32]},
+    "quarantine.select": {"sender": "anna@example.net"},
+}
+"""Arguments for the calls that the usual values do not suit."""
+
+
+def method_of(host: Any, path: str, prefix: str = "") -> Any:
+    """Return a method of a node or a worker, or with the prefix "a" its asyncio form. Return None if there is none."""
+    handles = SimpleNamespace(
+        jobs=Jobs(host), notes=Notes(host), runs=Runs(host), local_notes=Notes(host, consistency="local")
+    )
+    owner, dot, name = path.rpartition(".")
+    try:
+        return attrgetter(owner + dot + prefix + name)(handles if path.split(".")[0] in vars(handles) else host)
+    except AttributeError:
+        return None
+
+
+def arguments_of(host: Any, path: str, deadline: float) -> dict[str, Any]:
+    """Return valid arguments for a call, with which it waits no longer than `deadline` if it takes one."""
+    method = method_of(host, path)
+    function = method._method.function if hasattr(method, "_method") else method
+    arguments = dict(_ARGUMENTS.get(path, {}))
+    for name, each in inspect.signature(function).parameters.items():
+        if name in ("deadline", "wait"):
+            arguments[name] = deadline
+        elif each.default is each.empty and each.kind is not each.VAR_KEYWORD and name not in ("self", *arguments):
+            arguments[name] = usual_value(path, name)
+    return arguments
+
+
+def public_methods(host: Any) -> set[str]:
+    """Return the paths of the blocking methods of a node or a worker."""
+    owners = {"": host} | {f"{path}.": method_of(host, path) for path in _OWNERS}
+    return {
+        prefix + name
+        for prefix, owner in owners.items()
+        for name in dir(owner)
+        if not name.startswith("_")
+        and callable(getattr(owner, name))
+        and not (name.startswith("a") and hasattr(owner, name[1:]))
+    }
