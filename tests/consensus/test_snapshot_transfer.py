@@ -117,7 +117,7 @@ def test_a_slow_copy_is_shown_and_waited_for_by_no_check_and_an_alarm_says_when_
             assert re.search(f"{line}.* MB, .* left", capsys.readouterr().out)
 
         greylist = receiver.greylist
-        eventually(lambda: greylist._decider._seconds_to_wait(greylist._settings.refresh(), 2.0) == LEAST_SECONDS)
+        eventually(lambda: greylist._decider.seconds_to_wait(greylist._settings.refresh(), 2.0) == LEAST_SECONDS)
 
         write(cluster, 30, "x" * 10_000)
         assert receiver.name in eventually(lambda: sender.status()["alarms"].get("copy-outrun"))
