@@ -73,6 +73,8 @@ class OutgoingCall(NamedTuple):
     """The timeout in seconds. For a stream, it applies to each item."""
     patience: float
     """How long the call waits for a node that is down, in seconds."""
+    max_seconds: float = 0.0
+    """The total time up to which the parts of a long answer may extend the timeout. By default, they do not."""
 
 
 class FirstAttempts:
@@ -126,7 +128,7 @@ class PendingCall:
 
         `attempts` is the worker's `FirstAttempts`, or None for a client of the control socket.
         """
-        call, arguments, ident, seconds, _ = outgoing
+        call, arguments, ident, seconds, _, _ = outgoing
         is_plain = call.shortcut is not None and type(arguments) is list  # Its client method has already checked them.
         self.packed = packed_request(number, call.name, arguments, ident, limits.REQUEST_FRAME_BYTES, is_plain)
         self.number = number
@@ -276,13 +278,13 @@ class Conversation:
     def on_part(self, number: int, part: bytes, now: float, *, is_last: bool) -> Value:
         """Collect a part of a long message. Return the message if it is complete, or else None. Raises `FrameError`.
 
-        Like an item of a stream, a part restarts the timeout, except for a call that has a `deadline` argument.
+        A part restarts the timeout, within the call's `max_seconds`.
         """
         pending = self.pending.get(number)
         if pending is None:
             return None
-        if not pending.outgoing.call.takes_deadline:
-            pending.deadline = max(pending.deadline, now + pending.outgoing.seconds)
+        extended = min(now + pending.outgoing.seconds, pending.since + pending.outgoing.max_seconds)
+        pending.deadline = max(pending.deadline, extended)
         packed = pending.parts or bytearray()
         packed += part
         pending.parts = None if is_last else packed

@@ -184,7 +184,9 @@ class NodeClient(ABC):
         wait = ANSWER_SECONDS if seconds is None else seconds
         if not ident and not call.is_read_only:
             ident = os.urandom(ID_BYTES)
-        return OutgoingCall(call, arguments, ident or None, wait, self.patience(seconds))
+        is_fixed = call.takes_deadline or given is not None or self.timeout is not None
+        max_seconds = wait if is_fixed else ANSWER_SECONDS
+        return OutgoingCall(call, arguments, ident or None, wait, self.patience(seconds), max_seconds)
 
 
 class WorkerBacklog:

@@ -245,9 +245,10 @@ def listing(client: NodeClient, call: Call, arguments: dict[str, Value]) -> list
     Unlike other streams, it has the timeout of a plain call.
     """
     seconds = client.timeout or (call.is_read_only and call.seconds) or ANSWER_SECONDS
+    outgoing = OutgoingCall(call, arguments, None, seconds, client.patience(), client.timeout or ANSWER_SECONDS)
     connection = client.connection()
     try:
-        answer = connection.wait(OutgoingCall(call, arguments, None, seconds, client.patience()), is_listing=True)
+        answer = connection.wait(outgoing, is_listing=True)
         return list(client.result(connection, call.name, *answer))
     finally:
         client.release(connection)

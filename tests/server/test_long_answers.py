@@ -9,7 +9,7 @@ from queue import SimpleQueue
 
 import pytest
 
-from raftcluster import Client, Worker, WorkerServer
+from raftcluster import Client, OutcomeUnknown, Unavailable, Worker, WorkerServer
 from raftcluster.calls import protocol
 from raftcluster.calls.releases import MINOR
 from raftcluster.config import api as config_api
@@ -85,7 +85,9 @@ def test_a_worker_applies_more_keys_than_a_frame_holds(node, worker, monkeypatch
     assert 2 in applied.get(timeout=60).values()
 
 
-def test_a_listing_outlasts_the_timeout_while_the_node_keeps_reading(worker, monkeypatch):
+@pytest.fixture
+def slow_disk(monkeypatch):
+    """Make listing `KEYS` take at least 3.8 s."""
     read_keys = config_api.read_keys
 
     def from_a_slow_disk(*arguments):
@@ -93,8 +95,26 @@ def test_a_listing_outlasts_the_timeout_while_the_node_keeps_reading(worker, mon
         return read_keys(*arguments)
 
     monkeypatch.setattr(config_api, "read_keys", from_a_slow_disk)
-    worker.timeout = 3.0
+
+
+def test_a_listing_outlasts_the_default_timeout_while_the_node_keeps_reading(worker, slow_disk, monkeypatch):
+    monkeypatch.setattr(limits, "CALL_SECONDS", 3.0)
     assert worker.config.keys("tenants/") == KEYS
+
+
+@pytest.mark.parametrize("kind", ["worker", "client"])
+def test_progress_does_not_extend_the_callers_timeout(kind, slow_disk, request):
+    caller = request.getfixturevalue(kind)
+    caller.timeout = 1.0
+    with pytest.raises((Unavailable, OutcomeUnknown)):
+        caller.config.keys("tenants/")
+
+
+def test_progress_extends_the_default_timeout_only_up_to_a_limit(worker, slow_disk, monkeypatch):
+    monkeypatch.setattr(limits, "CALL_SECONDS", 1.0)
+    monkeypatch.setattr("raftcluster.calls.node_client.ANSWER_SECONDS", 1.5)
+    with pytest.raises((Unavailable, OutcomeUnknown)):
+        worker.config.keys("tenants/")
 
 
 def test_a_check_overtakes_a_long_answer(server):
