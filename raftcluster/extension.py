@@ -474,7 +474,7 @@ class Extension:
 
         Called once a second if the node has a worker socket. If the hook times out or raises `Unavailable`, its
         previous result is kept. After any other error, or an invalid result, its keys are missing from `Worker.about`
-        until it works again. While the node has no data yet, a worker keeps the values that it already knows.
+        until it works again.
         """
         return {}
 

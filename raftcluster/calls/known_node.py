@@ -21,7 +21,7 @@ From that release on, a node accepts large frames. It also accepts enough socket
 """
 
 PROVISIONAL: Final = "raftcluster.provisional"
-"""The fact that lists the facts of the extensions while the node has no data, so that they may be mere defaults.
+"""A fact that is present while the node has no data, when the facts of its extensions may be mere defaults.
 
 They are still sent, because a worker of 0.6 or earlier takes a missing fact for a missing extension.
 """
@@ -72,8 +72,6 @@ class KnownNode:
 
     def learn(self, about: dict[str, Value]) -> None:
         """Store the node's facts, which arrived on a socket that the node has accepted."""
-        if provisional := about.get(PROVISIONAL):
-            about = about | {name: value for name, value in self.last_facts.items() if name in provisional}
         if about != self.about:
             self.remember(about)
             self.minor = minor_of(about)

@@ -155,7 +155,7 @@ class Extensions:
         """
         had_data = self._has_data()  # Read first, because the data may arrive while the hooks run.
         facts = _merged(self._ask("worker_facts", hook_answers.keys, _WORKER_FACTS, may_be_stale=False))
-        return facts if had_data or not facts else {**facts, PROVISIONAL: list(facts)}
+        return facts if had_data or not facts else {**facts, PROVISIONAL: True}
 
     def overview_answer(self) -> dict[str, Any]:
         return _merged(self._ask("overview_answer", hook_answers.keys, ["status"]))

@@ -53,7 +53,7 @@ class Greeter(Extension):
         self._node = context.node
 
     def worker_facts(self):
-        return {"greeting": self._node.config.get("a/b", "default")}
+        return {"greeting": self._node.config.get("a/b", "default"), "host": self._node.name}
 
 
 def program() -> dict[str, Any]:
@@ -308,7 +308,13 @@ def test_without_data_a_worker_keeps_what_it_knew(site: Path) -> None:
         pass
     with started(site, "empty") as (_, worker):
         assert {(each.action, each.text) for each in verdicts(worker, MAIL)} == {("defer", "Later")}
-        assert worker.about()["greeting"] == "stored"
+        assert worker.about()["host"] == "empty"  # An application's facts may describe the running process.
+
+
+def test_without_data_a_worker_of_release_0_6_is_not_told_to_defer(site: Path) -> None:
+    with started(site, "empty") as (_, worker):
+        action, _, _ = worker.about()["without"]
+    assert action == "pass"
 
 
 def test_without_data_postfix_gets_no_answer(site: Path) -> None:

@@ -34,7 +34,7 @@ from raftcluster.mail.greylist.records.rewind import rewind_greylist
 from raftcluster.mail.greylist.reply import to_format
 from raftcluster.mail.greylist.settings.first_settings import FirstSettings
 from raftcluster.mail.greylist.stages.intake import CheckIntake
-from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, WITHOUT_SETTINGS, Verdict
+from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
 from raftcluster.status import ClusterOverview
 
 TRAINING: Final = (
@@ -220,8 +220,7 @@ class GreylistExtension(Extension, Rewindable):
         except CANNOT_DECIDE as error:  # On `Unavailable`, workers keep receiving the last known facts.
             raise Unavailable(error.message, subject=error.subject, remedy=error.remedy) from error
         if settings is None:  # Only workers of 0.6 or earlier act on these: see `known_node.PROVISIONAL`.
-            verdict = WITHOUT_SETTINGS
-            return {"without": [verdict.action, verdict.seconds_left, verdict.text], "text": verdict.text}
+            settings = Settings()
         without_node = [settings.without_cluster(), settings.delay, to_format(settings.text)]
         return {"without": without_node, "text": settings.text}
 
