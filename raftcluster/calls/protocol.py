@@ -27,7 +27,7 @@ that index and has no result for the id, the command is not executed, and its ou
 Since 0.7, clients of the control socket say "hello" too. A client whose "hello" is from 0.7 or later receives answers
 of any size, in parts, between which other calls may be answered. An empty PART says that the node is still reading a
 long listing. Such a client also sends "more" whenever it has read all items that have arrived, which lets the node
-limit a stream's unread bytes. Older clients send it only after 32 items.
+limit a stream's unread bytes. Watches and older clients send it only after 32 items.
 
 A string with surrogates, such as an 8-bit address, is not valid msgpack. Arguments that contain one are sent as the
 bytes of `codec.pack_with_surrogates`. A client that has done so may also receive values in that format, with WRAPPED

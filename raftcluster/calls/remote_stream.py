@@ -104,8 +104,9 @@ class RemoteCursor:
             return None
         _, item = self._received.popleft()
         self._taken += 1
-        # A single large item may fill the node's window, so the reader never waits without acknowledging.
-        if (not self._received or self._taken == limits.WORKER_WINDOW // 2) and (connection := self._connection):
+        # A single large item may fill the node's window, except that of a watch, which counts only items.
+        may_be_paused = not self._received and self._call.resumption is None
+        if (may_be_paused or self._taken == limits.WORKER_WINDOW // 2) and (connection := self._connection):
             connection.notify(self._number, MORE, self._taken)
             self._taken = 0
         return item

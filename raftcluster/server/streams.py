@@ -25,7 +25,7 @@ from raftcluster.server.config_cache import CacheKey
 from raftcluster.server.page_turns import PageTurns
 
 WINDOW_BYTES: Final = limits.MIB
-"""Total size of the unread items at which a stream pauses."""
+"""Total size of the unread items at which a `ThreadStream` pauses."""
 
 
 class OutgoingMessage(NamedTuple):
@@ -42,9 +42,9 @@ class OutgoingMessage(NamedTuple):
 class Window:
     """A stream's flow control window: the items that the client's application has not read yet. Not thread-safe."""
 
-    def __init__(self, connection: ClientConnection) -> None:
+    def __init__(self, connection: ClientConnection, max_bytes: float = WINDOW_BYTES) -> None:
         # An older client acknowledges only every 32nd item, so it would never reopen a window that fewer have filled.
-        self._max_bytes = WINDOW_BYTES if connection.minor >= MINOR_0_7 else math.inf
+        self._max_bytes = max_bytes if connection.minor >= MINOR_0_7 else math.inf
         self._sizes: deque[int] = deque()
         self._bytes = 0
         self.is_canceled = False
@@ -139,7 +139,9 @@ class LoopStream:
         self._number = number
         self._turns = turns
         self._turn: asyncio.Future[bool] | None = None
-        self._window = Window(connection)
+        # A watch that paused after a few large values would soon fall behind the history, which is limited in bytes.
+        # `PageTurns` bounds the node's memory instead.
+        self._window = Window(connection, max_bytes=math.inf)
         self._has_read = asyncio.Event()
 
     def on_read(self, count: int) -> None:

@@ -90,12 +90,9 @@ def test_a_stalled_process_holds_up_neither_watches_nor_checks(server, worker, m
     eventually(lambda: not server._tasks, what="the waiting watches end with their connection")
 
 
-@pytest.mark.parametrize(
-    ("method", "arguments"), [("config.watch", {"prefix": "large", "since": 0}), ("config.history", {"key": "large"})]
-)
-def test_a_stream_pauses_at_a_mebibyte_of_unread_items(server, method, arguments):
+def test_a_listing_pauses_at_a_mebibyte_of_unread_items(server):
     with Raw(server.path) as raw:
-        raw.say([1, protocol.HELLO, MINOR, None], [1, method, arguments, None])
+        raw.say([1, protocol.HELLO, MINOR, None], [1, "config.history", {"key": "large"}, None])
         for number, reply in ((2, [1, protocol.MORE, 2, None]), (3, [1, protocol.CANCEL, None, None])):
             assert [raw.hear()[1] for _ in range(2)] == [protocol.ITEM] * 2
             raw.say([number, "config.keys", {}, None])
@@ -117,3 +114,28 @@ def test_a_watch_resumes_after_a_transaction_that_fills_its_window(node, server,
             assert (await anext(watch))["revision"] == revision
 
     asyncio.run(main())
+
+
+def test_a_busy_reader_does_not_fall_behind_a_burst_of_large_values(tmp_path):
+    count = 40  # The history keeps fewer values of this size.
+    with Cluster(1, mail=False, replay=False) as cluster, closing(WorkerServer(cluster[0], tmp_path / "w")) as server:
+        server.start()
+        with Worker(server.path) as worker, worker.config.watch("large") as busy, worker.config.watch("large") as fast:
+            for number in range(count):
+                worker.config.set("large", [number, LARGE])
+                next(fast)
+            assert [next(busy)["value"][0] for _ in range(count)] == list(range(count))
+
+
+def test_a_watch_does_not_acknowledge_single_items(node, server, worker):
+    """After a reconnection, a node of release 0.2 ends a watch that acknowledges an item of the old connection."""
+    counts = []
+    with worker.config.watch("single") as watch:
+        eventually(lambda: any(each.streams for each in list(server._connections)))
+        (streams,) = (each.streams for each in server._connections if each.streams)
+        ((number, on_read),) = streams.items()
+        streams[number] = lambda count: (counts.append(count), on_read(count))
+        node.config.set("single", 1)
+        next(watch)
+    eventually(lambda: counts)
+    assert counts == [0]
