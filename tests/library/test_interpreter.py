@@ -14,7 +14,7 @@ import pytest
 import raftcluster
 from raftcluster import objects
 from raftcluster.objects import Counter, Replicated, Table, command, named
-from raftcluster.objects.methods import Method
+from raftcluster.objects.methods import BoundMethod, Method
 from raftcluster.testing import Cluster
 from tests.support.helpers import free_ports
 
@@ -68,6 +68,14 @@ def test_a_handle_completes_its_asyncio_methods(cluster):
     limits = Limits(cluster[0])
     assert {"take", "atake", "sent"} <= set(dir(limits))
     assert all(hasattr(limits, name) for name in dir(limits) if name.startswith("a"))
+
+
+def test_a_patch_of_acall_reaches_the_methods_of_handles(cluster, monkeypatch):
+    async def acall(self, user):
+        return user
+
+    monkeypatch.setattr(BoundMethod, "acall", acall)
+    assert asyncio.run(Limits(cluster[0]).take.acall("anna")) == "anna"
 
 
 def test_reprs_say_what_an_object_is(cluster):
