@@ -1,4 +1,4 @@
-"""The commands of docs/mail/quickstart.md, run one by one with a real Postfix.
+"""The commands of docs/mail/quickstart.md, run one by one with a real Postfix on each of two hosts.
 
 The program is installed from this checkout, and the hosts have other addresses than those in the manual.
 """
@@ -42,8 +42,8 @@ class Step:
 class Reader:
     """Runs the page's commands; paths and addresses of the page are replaced by those of the test."""
 
-    def __init__(self, hosts: Hosts, postfix: Postfix, folder: Path, stack: ExitStack) -> None:
-        self.hosts, self.postfix, self.folder, self.stack = hosts, postfix, folder, stack
+    def __init__(self, hosts: Hosts, postfixes: dict[int, Postfix], folder: Path, stack: ExitStack) -> None:
+        self.hosts, self.postfixes, self.folder, self.stack = hosts, postfixes, folder, stack
         self.token = ""
         for number in (1, 2):
             (folder / f"bin{number}").mkdir()
@@ -51,13 +51,15 @@ class Reader:
         (folder / "venv2").symlink_to("venv1")
         (folder / "bin2/raftcluster").symlink_to(folder / "venv1/bin/raftcluster")
 
-    def do(self, step: Step) -> None:
-        """Run the command; it must succeed and print what the page shows."""
+    def do(self, step: Step) -> str:
+        """Run the command and return its output. It must succeed and print what the page shows."""
         number = ON[step.prompt]
         command = self.here(step.command, number)
         words = ["env", *self.environment(number), "bash", "-c", command]
+        if command.startswith("swaks --server mx2"):
+            self.wait_for_the_delay(command)
         if command == "postfix reload":
-            self.postfix.reload()
+            self.postfixes[number].reload()
             output = ""
         elif command.startswith("raftcluster serve"):
             output = self.serve(number, words)
@@ -66,6 +68,13 @@ class Reader:
         print(f"{step.prompt} {command}\n{output}")
         missing = [line for line in step.shown if not re.search(pattern(self.here(line, number)), output, re.MULTILINE)]
         assert missing == [], output
+        return output
+
+    def wait_for_the_delay(self, swaks: str) -> None:
+        """Ask only mx1, and without an attempt, so that the retry is the first that mx2 sees of the mail."""
+        triplet = [self.hosts.address(3), *re.findall(r"--(?:from|to) (\S+)", swaks)]
+        explain = ["env", *self.environment(1), "raftcluster", "greylist", "explain", *triplet]
+        eventually(lambda: "waited" in self.hosts.run(1, *explain).stdout.split(), SECONDS, "the delay is over")
 
     def run(self, number: int, command: str, words: list[str]) -> str:
         given = self.token if command.startswith("raftcluster join") else ""
@@ -73,7 +82,7 @@ class Reader:
             done = subprocess.run(words, capture_output=True, text=True, timeout=500)
         else:
             done = self.hosts.run(number, *words, stdin=given, timeout=SECONDS)
-        assert done.returncode == 0 or command.startswith("swaks"), f"{command}: {done.stderr}"
+        assert done.returncode == 0 or command.startswith("swaks"), f"{command}: {done.stdout}{done.stderr}"
         if command.startswith("raftcluster invite"):
             self.token = done.stdout.strip()
         return done.stdout
@@ -96,7 +105,7 @@ class Reader:
         return [
             f"PATH={self.folder / f'bin{number}'}:{os.environ['PATH']}",
             f"RAFTCLUSTER_DIR={self.folder / f'data{number}'}",
-            f"MAIL_CONFIG={self.postfix.configuration}",
+            *([f"MAIL_CONFIG={self.postfixes[number].configuration}"] if number in self.postfixes else []),
         ]
 
     def here(self, text: str, number: int) -> str:
@@ -105,7 +114,8 @@ class Reader:
             ("/usr/local/bin", self.folder / f"bin{number}"),
             ("/usr/src/raftcluster", self.folder / "source"),
             ("/var/lib/raftcluster", self.folder / f"data{number}"),
-            ("/root/restrictions.saved", self.folder / "restrictions.saved"),  # The hosts share one Postfix.
+            ("/root/restrictions.saved", self.folder / f"restrictions{number}.saved"),
+            ("delay=1m", "delay=2"),
             ("192.0.2.7", self.hosts.address(3)),
         ):
             text = text.replace(printed, str(used))
@@ -150,20 +160,24 @@ def test_quickstart(named: Hosts, system_log: SystemLog, tmp_path: Path) -> None
         (tmp_path / "source" / path).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(checkout.ROOT / path, tmp_path / "source" / path)
     with ExitStack() as stack:
-        postfix = Postfix(named, 1, system_log, "permit")
-        stack.callback(postfix.close)
-        postfix.start()
-        reader = Reader(named, postfix, tmp_path, stack)
-        before = postfix.send("192.0.2.7", "a@example.net", "box@example.test").recipient
-        assert before.code == 250, "without raftcluster the mail passes"
-        found = steps(PAGE.read_text())
+        postfixes = {number: Postfix(named, number, system_log, "permit") for number in (1, 2)}
+        for postfix in postfixes.values():
+            stack.callback(postfix.close)
+            postfix.start()
+            before = postfix.send("192.0.2.7", "a@example.net", "box@example.test").recipient
+            assert before.code == 250, "without raftcluster the mail passes"
+        reader = Reader(named, postfixes, tmp_path, stack)
+        page = PAGE.read_text()
+        connecting = page[page.index("## 3.") : page.index("## 4.")].replace("mx1#", "mx2#")
+        found = steps(page.replace("Then run the commands of step 3 on mx2", connecting))
         assert len(found) >= 18 and {each.prompt for each in found} == set(ON)
         assert sum(len(each.shown) for each in found) >= 10
-        main_cf = Path(postfix.configuration, "main.cf")
-        settings = main_cf.read_text()
-        for each in found:
-            reader.do(each)
-        assert main_cf.read_text() == settings, "the last step restores Postfix's configuration"
+        files = [Path(postfix.configuration, "main.cf") for postfix in postfixes.values()]
+        settings = [file.read_text() for file in files]
+        outputs = {each.command: reader.do(each) for each in found}
+        (log,) = [output for command, output in outputs.items() if command.startswith("raftcluster logs")]
+        assert re.search(r"mx1.*\bnew\b.*\n.*mx2.*\bwaited\b", log), log
+        assert [file.read_text() for file in files] == settings, "the last step restores Postfix's configuration"
 
 
 def test_a_line_that_was_not_printed_is_noticed() -> None:

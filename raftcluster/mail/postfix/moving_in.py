@@ -13,6 +13,9 @@ from raftcluster.mail.postfix.greylisting_lines import REJECT_UNLISTED, should_r
 from raftcluster.mail.postfix.policy_services import ASK, address
 from raftcluster.mail.postfix.restrictions import RECIPIENTS, all_restrictions, lists_at_rcpt, restrictions
 
+_Position = tuple[str, tuple[int, int] | None]
+"""The setting that contains a restriction, and the restriction's span in its text."""
+
 
 class MoveLines(NamedTuple):
     """The changes that the administrator has to make to replace another greylister."""
@@ -31,13 +34,16 @@ def move_lines(predecessor: str, port: str, restriction: str) -> MoveLines:
     try:
         configuration = read_configuration()
         if configuration is None:
-            line = f"{RECIPIENTS} = permit_mynetworks, permit_sasl_authenticated, {restriction}"
-            return MoveLines([line], ["This host has no Postfix, so the line fits only its default restrictions."])
+            line = f"{RECIPIENTS} = permit_mynetworks, permit_sasl_authenticated, {REJECT_UNLISTED}, {restriction}"
+            note = (
+                "This host has no Postfix, so the line fits only its default restrictions. "
+                f"If you accept mail to unknown recipients, leave out {REJECT_UNLISTED}."
+            )
+            return MoveLines([line], [note])
         edits = Edits(configuration, names_directory=False)
         policy = address(restriction.removeprefix(ASK).strip())
         if _replace(edits, configuration, port, restriction, notes):
             notes += [f"master.cf asks {predecessor}, too. Run: {command}" for command in edits.master_commands]
-            notes += _advice_on_unlisted(configuration, port)
         else:
             notes += _nothing_replaced(configuration, predecessor, port, policy)
             greylisting_lines.add_lines(edits, configuration, policy, restriction)
@@ -87,35 +93,32 @@ def _replace(edits: Edits, configuration: Configuration, port: str, restriction:
             elif any(_is_at(asked, port) for asked in policy_services.addresses_in(item.table)):
                 manual_places.add(item.table)  # The check is the action of an access table.
 
+    guarded = _checks_to_guard(configuration, port)
     for setting, spans in spans_by_setting.items():
         text = edits.written(setting)
         for start, end in sorted(spans, reverse=True):  # Back to front, so that the remaining spans stay valid.
-            text = text[:start] + restriction + text[end:]
+            guard = f"{REJECT_UNLISTED}, " if (setting, (start, end)) in guarded else ""
+            text = text[:start] + guard + restriction + text[end:]
         edits.set(setting, text)
     for place in sorted(manual_places):
         notes.append(f"In {place}, replace the other greylister with `{restriction}` by hand.")
     return bool(spans_by_setting or manual_places)
 
 
-def _advice_on_unlisted(configuration: Configuration, port: str) -> list[str]:
-    """Return notes that advise putting `reject_unlisted_recipient` before the policy check that queries `port`.
+def _checks_to_guard(configuration: Configuration, port: str) -> set[_Position]:
+    """Return the policy checks for `port` that should follow `reject_unlisted_recipient`, as in `postfix lines`.
 
-    A setting gets a note only if the advice is right for every SMTP server that uses the setting.
+    A check is included only if that is right for every SMTP server that uses it.
     """
-    verdicts: dict[str, list[bool]] = {}
+    verdicts: dict[_Position, list[bool]] = {}
     for server in paths.servers(configuration):
         for list_name in lists_at_rcpt(configuration, server):
             items = restrictions(configuration, server, list_name)
             for at, item in enumerate(items):
                 if item.name == ASK and not item.is_trial and _is_at(address(item.argument), port):
                     verdict = should_refuse_unlisted(configuration, server, list_name, items[:at], items[at + 1 :])
-                    verdicts.setdefault(item.setting, []).append(verdict)
-    return [
-        f"In {setting}, put `{REJECT_UNLISTED}` directly before the node's {ASK}. "
-        "Otherwise mail to a mistyped address waits first, and is refused only at its retry."
-        for setting in verdicts
-        if all(verdicts[setting])
-    ]
+                    verdicts.setdefault((item.setting, item.span), []).append(verdict)
+    return {position for position, found in verdicts.items() if all(found)}
 
 
 def _nothing_replaced(configuration: Configuration, predecessor: str, port: str, policy: str) -> list[str]:

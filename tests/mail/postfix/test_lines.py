@@ -24,6 +24,7 @@ from tests.mail.postfix.site import (
     RSPAMD,
     PostfixDirectory,
 )
+from tests.support.checkout import ROOT
 
 SPACED = "regexp:{ {/^a     b\tc$$/ REJECT} }"
 DATABASE = "socketmap:unix:private/maps:mailboxes"
@@ -98,10 +99,20 @@ def test_tables_that_cannot_be_copied_exactly_are_declined(tmp_path):
     assert "cannot be copied" in done.stderr
 
 
+def test_the_pages_and_commands_recommend_one_line(tmp_path, monkeypatch):
+    recommended = f"{RECIPIENTS} = {OWN_CLIENTS}, {LISTED_ASK}"
+    PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, check_policy_service inet:127.0.0.1:60000")
+    for directory in tmp_path, tmp_path / "no-postfix":
+        monkeypatch.setenv("MAIL_CONFIG", str(directory))
+        assert move_lines("postgrey", "60000", ASK).main_cf == [recommended]
+    for page in "README.md", "docs/mail/quickstart.md", "docs/mail/postfix.md":
+        assert recommended in " ".join((ROOT / page).read_text().split()), page
+
+
 def test_moving_in_keeps_a_pattern_and_drops_the_indents(tmp_path, monkeypatch):
     PostfixDirectory(tmp_path, f"{RECIPIENTS} =\n\tcheck_helo_access {SPACED},\n\tcheck_policy_service inet:60000")
     monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
-    assert move_lines("postgrey", "60000", ASK).main_cf == [f"{RECIPIENTS} = check_helo_access {SPACED}, {ASK}"]
+    assert move_lines("postgrey", "60000", ASK).main_cf == [f"{RECIPIENTS} = check_helo_access {SPACED}, {LISTED_ASK}"]
 
 
 @pytest.mark.parametrize("table", [DATABASE, "inline:{ann@example.org=OK}"])
@@ -197,7 +208,7 @@ def test_a_file_with_crlf_gets_the_same_commands(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("restrictions", "is_advised"),
+    ("restrictions", "is_added"),
     [
         ("POSTGREY", True),
         ("reject_unlisted_recipient, POSTGREY", False),
@@ -205,9 +216,10 @@ def test_a_file_with_crlf_gets_the_same_commands(tmp_path):
         ("POSTGREY\nsmtpd_reject_unlisted_recipient = no", False),
     ],
 )
-def test_a_move_advises_to_refuse_unknown_recipients_first(tmp_path, monkeypatch, restrictions, is_advised):
+def test_a_move_refuses_unknown_recipients_first(tmp_path, monkeypatch, restrictions, is_added):
     monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
     PostfixDirectory(
         tmp_path, f"{RECIPIENTS} = {restrictions}".replace("POSTGREY", "check_policy_service inet:127.0.0.1:60000")
     )
-    assert ("`reject_unlisted_recipient`" in str(move_lines("postgrey", "60000", ASK).notes)) == is_advised
+    lines = str(move_lines("postgrey", "60000", ASK).main_cf)
+    assert (lines.count("reject_unlisted_recipient") > restrictions.count("reject_unlisted_recipient")) == is_added

@@ -374,21 +374,21 @@ ONLY_PORT_25 = "submission inet n - y - - smtpd -o smtpd_relay_restrictions=reje
         (
             f"{RECIPIENTS} = check_policy_service unix:spf {POSTGREY},permit",
             "",
-            [f"{RECIPIENTS} = check_policy_service unix:spf {ASK},permit"],
+            [f"{RECIPIENTS} = check_policy_service unix:spf {LISTED_ASK},permit"],
             "",
         ),
         (f"smtpd_restriction_classes = slow\nslow = {POSTGREY}", "", [f"slow = {ASK}"], ""),
         (
             f"grey = {{ inet:localhost:60000, {{ timeout = 9s }} }}\n{RECIPIENTS} = check_policy_service $grey",
             "",
-            [f"{RECIPIENTS} = {ASK}"],
+            [f"{RECIPIENTS} = {LISTED_ASK}"],
             "",
         ),
         (f"{RECIPIENTS} = {OWN_CLIENTS}, {ASK}", "", [f"{RECIPIENTS} = {OWN_CLIENTS}, {ASK}"], ""),
         (
             "",
             f"2525 inet n - n - - smtpd -o {{ {RECIPIENTS} = {POSTGREY} }}",
-            [f"raftcluster_2525_{RECIPIENTS} = {ASK}"],
+            [f"raftcluster_2525_{RECIPIENTS} = {LISTED_ASK}"],
             "postconf -P '2525/inet/",
         ),
         (f"{RECIPIENTS} = check_client_access static:{{{POSTGREY}}}", "", [], "by hand"),
@@ -408,9 +408,8 @@ def test_moving_in_replaces_the_predecessor_or_adds_what_the_lines_would(
     monkeypatch.setenv("MAIL_CONFIG", str(PostfixDirectory(tmp_path, main, master).folder))
     found = move_lines("postgrey", "60000", ASK)
     assert found.main_cf == lines
-    notes = [each for each in found.notes if "mistyped address" not in each]  # `test_lines` judges that advice.
-    assert note in " ".join(notes)
-    assert bool(notes) == bool(note)
+    assert note in " ".join(found.notes)
+    assert bool(found.notes) == bool(note)
 
 
 @pytest.mark.parametrize(

@@ -214,13 +214,12 @@ def move_in_elsewhere(trial: RecipeTrial) -> None:
 
 
 def move_in(trial: RecipeTrial) -> None:
-    """Give the site a postgrey, and replace it by the lines and the advice of `move-in`."""
+    """Give the site a postgrey, and replace it by the lines of `move-in`."""
     put_last(trial, "check_policy_service inet:127.0.0.1:60000")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("MAIL_CONFIG", str(trial.world.primary.directory))
-        lines, notes = moving_in.move_lines("postgrey", "60000", PRINTED)
-    advised = re.findall(r"put `(\w+)` directly before", " ".join(notes))
-    set_lines(trial, "\n".join(lines).replace(PRINTED, ", ".join([*advised, PRINTED])))
+        lines = moving_in.move_lines("postgrey", "60000", PRINTED).main_cf
+    set_lines(trial, "\n".join(lines))
 
 
 QUICK_START = "docs/mail/quickstart.md"
@@ -230,11 +229,11 @@ QUARANTINE = "docs/reference/quarantine.md"
 WITHOUT_LIST = [has_no_recipient_list, has_lists_in_main_cf, has_usual_relay_clients]
 WITH_LIST = [has_list_with_open_end, has_lists_in_main_cf, has_usual_relay_clients]
 RECIPES = {
-    "readme": Recipe([Piece("README.md", RECIPIENTS)], set_lines, [has_no_restrictions]),
+    "readme": Recipe([Piece("README.md", RECIPIENTS)], set_lines, [has_no_restrictions, refuses_unknown_recipients]),
     "quick start": Recipe(
         [Piece(QUICK_START, "| tee"), Piece(QUICK_START, f"-e '{RECIPIENTS}")],
         run_commands,
-        WITHOUT_LIST,
+        [*WITHOUT_LIST, refuses_unknown_recipients],
         undo=Piece(QUICK_START, "$(cat"),
     ),
     "first list": Recipe(
@@ -251,7 +250,7 @@ RECIPES = {
         changes_refusals=True,
     ),
     "move-in": Recipe([], move_in, WITH_LIST),
-    "move-in elsewhere": Recipe([], move_in_elsewhere, [has_no_restrictions]),
+    "move-in elsewhere": Recipe([], move_in_elsewhere, [has_no_restrictions, refuses_unknown_recipients]),
     "tables": Recipe([Piece(TABLES, "shared ="), Piece(TABLES, "header_checks =")], share_tables, [], feature=""),
     "playbook": Recipe([Piece("examples/ansible/mail-hosts.yml", "_maps =")], share_tables, [], feature=""),
     "quarantine": Recipe(
