@@ -9,7 +9,7 @@ import click
 import raftcluster
 from raftcluster.calls.without_mail import without_mail
 from raftcluster.cli import output
-from raftcluster.cli.common import Command, author, full_control, reason_option
+from raftcluster.cli.common import Command, author, full_control, progress, reason_option
 
 _SKIPPED_SHOWN = 20
 _COUNTS = {
@@ -67,7 +67,7 @@ def _show(found: dict[str, Any], *, has_policy_server: bool) -> None:
     if found["settings"]:
         output.echo()
         titles = ["setting", found["predecessor"], "here before", "here after"]
-        output.table(titles, [list(each.values()) for each in found["settings"]])
+        output.table(titles, [_setting_row(*each.values()) for each in found["settings"]])
     skipped = [f"{each['what']}: {each['why']}" for each in found["skipped"][:_SKIPPED_SHOWN]]
     if more := len(found["skipped"]) - len(skipped):
         skipped.append(f"and {more} more; --json shows them")
@@ -75,10 +75,19 @@ def _show(found: dict[str, Any], *, has_policy_server: bool) -> None:
     _section("Note:", found["notes"])
     if found["main_cf"]:  # No indentation: in main.cf, it would continue the previous line.
         output.echo("\n".join(["\nPut this into main.cf, and run `postfix reload`:", *found["main_cf"]]))
+        progress("Then run `raftcluster postfix check`.")
     elif not has_policy_server:
         output.echo("\nThis node has no policy server; `raftcluster serve` starts one and prints the line for main.cf.")
     if found["dry_run"]:
         output.echo("\nThis was a dry run: nothing was changed.")
+
+
+def _setting_row(name: str, *values: Any) -> list[Any]:
+    # Lazy, so that `--help` does not load the greylist.
+    from raftcluster.mail.greylist.machine.settings import DURATIONS
+    from raftcluster.mail.report.tables import duration
+
+    return [name, *(duration(each) if name in DURATIONS else each for each in values)]
 
 
 def _section(title: str, lines: list[str]) -> None:

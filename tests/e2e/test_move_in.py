@@ -71,10 +71,12 @@ def test_the_move_from_a_running_postgrey(hosts: Hosts, system_log: SystemLog, t
         print(f"# raftcluster greylist move-in postgrey {database}\n{said}")
         (line,) = re.findall(r"^smtpd_.*", said, re.MULTILINE)
         assert "10041" not in line
+        assert re.search(r"delay\W+1 s\W+3 min\W+1 s", said), "durations have a unit"
         run("postconf", "-e", line)
         postfix.reload()
         postgrey.kill()
         print("# postconf -e THAT-LINE; postfix reload; postgrey is killed")
+        run(*node.words("postfix", "check"))
         assert send(*UNKNOWN) == 450
         assert [send(*mail) for mail in (KNOWN, SAME_CLIENT, WAITING, WHITELISTED)] == [250] * 4
         assert node.asked("greylist", "settings")["text"] == "Come back in %s s"

@@ -229,6 +229,10 @@ def test_sqlgreys_database_with_domains_choices_and_whitelists(site: Successor) 
     ]
 
 
+def test_a_user_of_rspamd_learns_of_selective_greylisting(site: Successor) -> None:
+    assert "clients=suspicious" in str(site.move("rspamd.rdb", dry_run=True)["notes"])
+
+
 def test_rspamds_whitelists(site: Successor) -> None:
     file = site.file("addresses.map", "198.18.7.0/24 # a partner\n")
     site.move("rspamd.rdb", f'whitelisted_ip = [\n"{file}",\n"198.18.8.1"]; # timeout = 9min;')

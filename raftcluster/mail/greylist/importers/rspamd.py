@@ -54,7 +54,8 @@ def read(sources: list[str], config: Path | None) -> Inventory:
         ),
         (
             "rspamd greylists by score, and has no record of senders whose mail scored low. "
-            "`greylist settings training=on` for a week learns them."
+            "`greylist settings training=on` for a week learns them. "
+            "To go on sparing ordinary mail servers the wait, use `greylist settings clients=suspicious`."
         ),
         "Switch rspamd's greylisting off with `enabled = false;` in local.d/greylist.conf.",
     ]
