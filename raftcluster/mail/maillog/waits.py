@@ -5,10 +5,13 @@ receives the message. The triplet is no substitute: the longest waits are those 
 not recognize. An attempt therefore continues a wait with the same sender and recipient if
 
 1. it comes from a network or pool that has tried before; or
-2. the greylist treated it as a retry; or
-3. it is deferred as new, and either both clients have a mail server's name or neither does. This keeps a bot that
+2. it comes moments later over the other IP version, with the same HELO name, as from a dual-stack host; or
+3. the greylist treated it as a retry; or
+4. it is deferred as new, and either both clients have a mail server's name or neither does. This keeps a bot that
    forges a sender from lengthening the real sender's wait. Bounces have no sender to go by, and are not joined in this
    way.
+
+Several log entries can be one attempt: see `attempts.py`.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ import json
 import sys
 from collections import OrderedDict
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from raftcluster.errors import Rejected
@@ -25,10 +28,13 @@ from raftcluster.mail.greylist.envelope.addresses import plain_address
 from raftcluster.mail.greylist.envelope.client_names import pool_of
 from raftcluster.mail.greylist.envelope.idn import to_ascii_address
 from raftcluster.mail.greylist.machine.rules import network_of, normal_recipient, normal_sender
+from raftcluster.mail.maillog.attempts import SKEW_SECONDS, WALK_PAUSE_SECONDS, Sessions
 from raftcluster.mail.maillog.entry import NOT_VERIFIED, REJECTED, MailLogEntry
 
 REPORT_WAITS: Final = 75_000
-"""Maximum number of deferred mails that a report tracks at a time. Each takes 650 bytes."""
+"""Maximum number of deferred mails that a report tracks at a time. Each takes about 750 bytes."""
+REPORT_PASSES: Final = 2_000
+"""Number of passed mails that are kept for deferrals which clock skew has put after the pass."""
 REPORT_ORIGINS: Final = 64
 """Maximum number of networks and pools tracked per mail. Only botnets exceed this limit.
 
@@ -55,37 +61,56 @@ class MailWait:
     Only these fields are kept, because the whole log entry would take a kilobyte of memory.
     """
     pool: str
-    """The registered domain of the first attempt's client name. Empty if that name is missing or generic."""
+    """The registered domain of the sending host's name. Empty if that name is missing or generic, as a bot's is."""
     last: float = 0.0
-    attempts: int = 0
     has_passed: bool = False
-    why: str = "retry"
-    """The most serious cause of the delay: `retry`, `early`, `restarted`, `forgotten` or `unavailable`.
-
-    `retry` means that the only cause is the sender's retry schedule.
-    """
     origins: tuple[str, ...] = ()
     """The client networks and pools that attempts came from. Reports name the client by the first of them."""
+    _greeting: int = 0  # Hash of the latest session's HELO name and IP version.
+    sessions: Sessions = field(default_factory=Sessions)
+
+    @property
+    def attempts(self) -> int:
+        """The number of delivery attempts. A walk over the MX hosts counts as one."""
+        return self.sessions.summary().attempts
+
+    @property
+    def why(self) -> str:
+        """The most serious cause of the delay: `retry`, `early`, `restarted`, `forgotten` or `unavailable`.
+
+        `retry` means that the only cause is the sender's retry schedule.
+        """
+        return self.sessions.summary().why
 
     @property
     def seconds(self) -> int:
         """Seconds from the first attempt to the last."""
-        return round(self.last - self.began)
+        summary = self.sessions.summary()
+        return round(summary.last - summary.began)
 
-    def add(self, entry: MailLogEntry, origins: list[str]) -> None:
-        """Count an attempt. `origins` holds the client's pool, if it has one, followed by its network."""
-        if entry.action not in DEFERRALS:
-            self.has_passed = True
-        elif entry.degraded and entry.reason not in ("new", "early"):
-            self.why = "unavailable"
-        elif self.attempts and self.why in ("retry", "early"):
-            if entry.action == NOT_VERIFIED or entry.time - self.last < 1:  # Simultaneous attempts are all `new`.
-                self.why = "early"
-            else:
-                self.why = "forgotten" if origins[-1] in self.origins else "restarted"
-        self.attempts += 1
+    def add(self, node: str, entry: MailLogEntry, pool: str, origins: list[str]) -> None:
+        """Add a log entry. `origins` holds the client's pool, if it has one, followed by its network."""
+        if self.is_begun_by(node, entry):
+            self.node = sys.intern(node)
+            self.first = _describe(entry)
+        if pool and not self.pool and self.is_other_address(entry, origins[-1]):
+            # Many mail servers have a verified name for only one of their addresses.
+            self.pool = pool
+            self.origins = (pool, *self.origins)
+        self.sessions.add(node, entry, origins)
+        self._greeting = hash((entry.helo, ":" in origins[-1])) if entry.helo else 0
+        self.has_passed |= entry.action not in DEFERRALS
         self.last = max(self.last, entry.time)
         self.origins = tuple(dict.fromkeys((*self.origins, *origins)))[:REPORT_ORIGINS]
+
+    def is_begun_by(self, node: str, entry: MailLogEntry) -> bool:
+        """Return True if this is the mail's first session, which comes late because its host's clock is ahead."""
+        is_candidate = entry.reason == "new" and node != self.node and entry.time - self.began < SKEW_SECONDS
+        return is_candidate and self.sessions.lacks_beginning()
+
+    def is_other_address(self, entry: MailLogEntry, network: str) -> bool:
+        """Return True if the host of the latest session continues its walk over the other IP version."""
+        return entry.time - self.last <= WALK_PAUSE_SECONDS and self._greeting == hash((entry.helo, ":" not in network))
 
 
 class OpenWaits:
@@ -94,28 +119,37 @@ class OpenWaits:
     def __init__(self) -> None:
         self._by_envelope: dict[int, list[MailWait]] = {}
         self._by_age: OrderedDict[MailWait, int] = OrderedDict()
+        # The mails that have just passed, by envelope and oldest first, each with the node at which it passed.
+        self._passed: OrderedDict[int, tuple[MailWait, str]] = OrderedDict()
         self.has_overflowed = False
 
     def __iter__(self) -> Iterator[MailWait]:
         return iter(self._by_age)
 
     def add(self, node: str, entry: MailLogEntry) -> MailWait | None:
-        """Process a log entry. Return the wait that it starts, continues or ends, or None if it belongs to none."""
+        """Process a log entry. Return the wait that it starts, continues or ends, or None if it belongs to none.
+
+        A host whose clock is ahead may add a deferral to a wait for up to `SKEW_SECONDS` after it has passed.
+        """
         envelope = hash(envelope_of(entry))
         if entry.action not in DEFERRALS and envelope not in self._by_envelope:
             return None
         pool = pool_of(entry.client_name, entry.client)
         origins = [pool, _network(entry.client)] if pool else [_network(entry.client)]
+        if passed := self._find_passed(envelope, node, entry, origins):
+            passed.add(node, entry, pool, origins)
+            return passed
         wait = _find_wait(self._by_envelope.get(envelope, []), entry, pool, origins)
         if wait is not None:
             self._remove(wait)
         elif entry.action in DEFERRALS:
-            first = json.dumps([entry.client, entry.client_name, entry.sender, entry.recipient])
-            wait = MailWait(sys.intern(node), entry.time, first, pool)
+            wait = MailWait(sys.intern(node), entry.time, _describe(entry), pool)
         else:
             return None
-        wait.add(entry, origins)
-        if not wait.has_passed:
+        wait.add(node, entry, pool, origins)
+        if wait.has_passed:
+            self._remember_pass(envelope, wait, node)
+        else:
             self._by_age[wait] = envelope
             self._by_envelope.setdefault(envelope, []).append(wait)
         return wait
@@ -133,6 +167,23 @@ class OpenWaits:
             self._remove(oldest)
             yield oldest
 
+    def _remember_pass(self, envelope: int, wait: MailWait, node: str) -> None:
+        self._passed[envelope] = wait, node
+        self._passed.move_to_end(envelope)
+        if len(self._passed) > REPORT_PASSES:
+            self._passed.popitem(last=False)
+
+    def _find_passed(self, envelope: int, node: str, entry: MailLogEntry, origins: list[str]) -> MailWait | None:
+        """Return the mail that has just passed at another node, if this deferral must have preceded the pass."""
+        if entry.action not in DEFERRALS or envelope not in self._passed:
+            return None
+        wait, passed_at = self._passed[envelope]
+        if node == passed_at or entry.time - wait.last >= SKEW_SECONDS:
+            return None
+        if _with_origin([wait, *self._by_envelope.get(envelope, [])[-REPORT_ORIGINS:]], origins) != [wait]:
+            return None
+        return wait if entry.reason == "early" or wait.is_begun_by(node, entry) else None
+
     def _remove(self, wait: MailWait) -> None:
         envelope = self._by_age.pop(wait)
         self._by_envelope[envelope].remove(wait)
@@ -146,15 +197,24 @@ def is_retry_overdue(last_attempt: float, now: float) -> bool:
 
 
 def _find_wait(waits: list[MailWait], entry: MailLogEntry, pool: str, origins: list[str]) -> MailWait | None:
-    """Return the latest wait that the entry belongs to, by the three rules in the module's docstring."""
+    """Return the latest wait that the entry belongs to, by the rules in the module's docstring."""
     waits = waits[-REPORT_ORIGINS:]
-    found = [each for each in waits if any(origin in each.origins for origin in origins)]
+    found = _with_origin(waits, origins) or [each for each in waits if each.is_other_address(entry, origins[-1])]
     alike = [each for each in waits if bool(each.pool) == bool(pool)]
     if not found and entry.reason in ("early", "waited"):
-        found = alike or waits
+        # With clock skew, the mail's own first session may be yet to come, and the open wait may be a forger's.
+        found = alike or [each for each in waits if each.sessions.may_share_record(entry)]
     elif not found and entry.sender and entry.action in DEFERRALS:
         found = alike
     return found[-1] if found else None
+
+
+def _with_origin(waits: list[MailWait], origins: list[str]) -> list[MailWait]:
+    return [each for each in waits if any(origin in each.origins for origin in origins)]
+
+
+def _describe(entry: MailLogEntry) -> str:
+    return json.dumps([entry.client, entry.client_name, entry.sender, entry.recipient])
 
 
 def envelope_of(entry: MailLogEntry) -> tuple[bytes, bytes]:

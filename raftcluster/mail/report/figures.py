@@ -11,7 +11,7 @@ import json
 import math
 import time
 from bisect import bisect_left, bisect_right, insort
-from collections import Counter, defaultdict
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from itertools import accumulate
@@ -20,7 +20,14 @@ from typing import Final
 from raftcluster.internal.arguments import invalid
 from raftcluster.mail.maillog.entry import GREYLISTING, PASSED, MailLogEntry
 from raftcluster.mail.maillog.merge import Batches, Logged, to_batch
-from raftcluster.mail.maillog.waits import SILENCE_SECONDS, MailWait, OpenWaits, is_retry_overdue
+from raftcluster.mail.maillog.waits import (
+    DEFERRALS,
+    REPORT_PASSES,
+    SILENCE_SECONDS,
+    MailWait,
+    OpenWaits,
+    is_retry_overdue,
+)
 from raftcluster.mail.report.rows import Counts, FirstAttempt, GreylistReport, Outcome, StoppedRow
 
 REPORT_CLIENTS: Final = 30_000
@@ -66,16 +73,21 @@ def greylist_report(
         raise invalid("since", since, "give a time in the past, and before `until`")
     figures = _Figures(since, until, now, limit)
     waits = OpenWaits()
+    passed = deque[tuple[MailWait, MailLogEntry]]()  # Counted later, because `waits` may still add to them.
     for node, entry in figures.read(logs(max(0.0, since - SILENCE_SECONDS))):
         for expired in waits.expire(entry.time):
             figures.add_wait(expired)
         wait = waits.add(node, entry)
         if wait is None:
             figures.add_pass(node, entry)
-        elif wait.has_passed:
-            figures.add_wait(wait)
+        elif entry.action not in DEFERRALS:
+            passed.append((wait, entry))
+            if len(passed) > REPORT_PASSES:
+                figures.add_passed_wait(*passed.popleft())
         if entry.time > until + 3 * SILENCE_SECONDS:  # Mail servers give up after five days.
             break
+    for passed_wait, entry in passed:
+        figures.add_passed_wait(passed_wait, entry)
     for open_wait in waits:
         figures.add_wait(open_wait)
     figures.has_overflowed |= waits.has_overflowed
@@ -128,8 +140,8 @@ class _Figures:
         self._tallies = defaultdict[tuple[str, int], _Tally](_Tally)
         self._reasons = Counter[str]()
         self._causes = Counter[str]()
-        self._longest: list[MailWait] = []
-        self._waiting: list[MailWait] = []
+        self._longest: list[tuple[int, MailWait]] = []
+        self._waiting: list[tuple[int, MailWait]] = []
         # For each client: its number of mails, its number of attempts, and its latest mail.
         self._stopped: dict[str, tuple[int, int, MailWait]] = {}
         self._silent: dict[str, str] = {}
@@ -152,13 +164,18 @@ class _Figures:
             is_undecided = entry.degraded and entry.action == PASSED
             self._reasons["training" if entry.seconds_left else "unavailable" if is_undecided else entry.reason] += 1
 
+    def add_passed_wait(self, wait: MailWait, entry: MailLogEntry) -> None:
+        """Count a mail that was deferred, and has passed with `entry`."""
+        if wait.attempts == 1 and entry.reason != "waited":  # The next MX address took it, so it was never queued.
+            self.add_pass(wait.node, entry._replace(time=wait.began))
+        elif tally := self._count(wait.node, wait.began, "delayed"):
+            tally.waits[wait.seconds] += 1
+            self._causes[wait.why] += 1
+            self._rank(self._longest, wait)
+
     def add_wait(self, wait: MailWait) -> None:
-        if wait.has_passed:
-            if tally := self._count(wait.node, wait.began, "delayed"):
-                tally.waits[wait.seconds] += 1
-                self._causes[wait.why] += 1
-                self._rank(self._longest, wait)
-        elif not is_retry_overdue(wait.last, self._now):
+        """Count a mail that has not passed."""
+        if not is_retry_overdue(wait.last, self._now):
             if self._count(wait.node, wait.began, "waiting"):
                 self._rank(self._waiting, wait)
         elif self._count(wait.node, wait.began, "stopped"):
@@ -170,9 +187,9 @@ class _Figures:
                 self._stopped = dict(ranked[len(ranked) // 2 :])
                 self.has_overflowed = True
 
-    def _rank(self, ranking: list[MailWait], wait: MailWait) -> None:
+    def _rank(self, ranking: list[tuple[int, MailWait]], wait: MailWait) -> None:
         """Insert a mail into a ranking by longest wait, preferring mail servers on ties, and trim it to the limit."""
-        insort(ranking, wait, key=lambda each: (-each.seconds, not each.pool))
+        insort(ranking, (wait.seconds, wait), key=lambda each: (-each[0], not each[1].pool))
         del ranking[self._limit :]
 
     def _count(self, node: str, began: float, outcome: Outcome) -> _Tally | None:
@@ -204,10 +221,10 @@ class _Figures:
             "causes": dict(self._causes.most_common()),
             "waits": [{"below": bound, "mails": spread[n]} for n, bound in enumerate((*WAIT_BOUNDS, None))],
             "longest": [
-                {**_mail(each), "seconds": each.seconds, "attempts": each.attempts, "why": each.why}
-                for each in self._longest
+                {**_mail(each), "seconds": seconds, "attempts": each.attempts, "why": each.why}
+                for seconds, each in self._longest
             ],
-            "waiting": [{**_mail(each), "attempts": each.attempts} for each in self._waiting],
+            "waiting": [{**_mail(each), "attempts": each.attempts} for _, each in self._waiting],
             "stopped_servers": self._ranking(are_servers=True),
             "stopped_others": self._ranking(are_servers=False),
             "silent": {node: reason for node, reason in self._silent.items() if reason},

@@ -16,7 +16,7 @@ from raftcluster.mail.maillog.waits import MailWait, OpenWaits
 
 
 def postgreyreport_lines(batches: Batches) -> Iterator[str]:
-    """Yield a line in Postfix's log format for each attempt of a mail that has not passed.
+    """Yield a line in Postfix's log format for each deferral of a mail that has not passed.
 
     Args:
         batches: The mail logs, as returned by `node.logs`, `client.logs` and `read_logs`.
@@ -28,7 +28,7 @@ def postgreyreport_lines(batches: Batches) -> Iterator[str]:
             yield from lines.pop(expired)
         if wait := waits.add(node, entry):
             if wait.has_passed:
-                del lines[wait]
+                lines.pop(wait, None)
             else:
                 lines[wait].append(reject_line(node, entry))
     for rest in lines.values():

@@ -96,6 +96,71 @@ def test_attempts_are_followed_to_their_end(story: str) -> None:
     assert [(each["seconds"], each["why"]) for each in found["longest"]] == ([wait] if wait else [])
 
 
+def deferral(seconds: float, left: int, node: str = "mx1", **fields: Any) -> Logged:
+    return at(seconds, "early" if seconds else "new", node, seconds_left=left, **fields)
+
+
+def waited(seconds: int, node: str = "mx1") -> Logged:
+    return at(seconds, "waited", node, delayed_seconds=seconds)
+
+
+IPV6: dict[str, Any] = {"client": "2001:db8::25"}
+NO_QUORUM: dict[str, Any] = {"action": REJECTED, "degraded": True}
+WALKS = {
+    "the next host": ([deferral(0.3, 180, "mx2"), waited(300)], 2, "retry"),
+    "another address of the host": ([deferral(0.3, 180), waited(300)], 2, "retry"),
+    "slow greetings": ([deferral(36, 144, "mx2"), deferral(72, 108, "mx3"), waited(400)], 2, "retry"),
+    "a slow greeting over IPv6": ([deferral(20, 160, **IPV6), waited(300, "mx2")], 2, "retry"),
+    "the delay ends during a walk": ([deferral(179, 1, "mx2"), waited(181)], 2, "retry"),
+    "an early retry at the same host": ([deferral(20, 160), waited(300)], 3, "early"),
+    "an early retry at another host": ([deferral(60, 120, "mx2"), waited(300)], 3, "early"),
+    "an early walk": ([deferral(1, 179, "mx2"), deferral(30, 150, "mx2"), deferral(31, 149), waited(300)], 3, "early"),
+}
+
+
+@pytest.mark.parametrize("skew", [0, -5, 5, -55, 400, -170])
+@pytest.mark.parametrize("story", WALKS)
+def test_a_walk_over_the_mx_hosts_is_one_attempt(story: str, skew: int) -> None:
+    later, attempts, why = WALKS[story]
+    entries = [
+        Logged(node, entry._replace(time=entry.time + skew * (node == "mx2")))
+        for node, entry in (deferral(0, 180), *later)
+    ]
+    found = report(*entries)
+    assert outcomes(found["total"]) == "delayed"
+    (row,) = found["longest"]
+    assert (row["node"], row["attempts"], row["why"]) == ("mx1", attempts, why)
+    assert row["seconds"] == later[-1].entry.delayed_seconds
+    assert not list(postgreyreport_lines([Batch(sorted(entries, key=lambda each: each.entry.time), [])]))
+
+
+@pytest.mark.parametrize(
+    ("between", "attempts", "why"),
+    [
+        ([at(6, "new", "mx2")], 2, "retry"),
+        ([at(6, "new", **IPV6)], 2, "retry"),
+        ([at(6, "unavailable", "mx2", **NO_QUORUM)], 2, "retry"),
+        ([at(8_999, "new", **IPV6)], 2, "retry"),
+        ([at(300, "new", "mx2")], 3, "forgotten"),
+        ([at(300, "new", **OTHER), at(301, "early", "mx2", **OTHER)], 3, "restarted"),
+        ([at(60, "new", client_name="mx.example.com", **IPV6), at(61, "early")], 3, "early"),
+        ([at(60 * retry + n, "early", f"mx{n}") for retry in range(1, 41) for n in range(3)], 42, "early"),
+    ],
+)
+def test_the_cause_is_that_of_a_whole_walk(between: list[Logged], attempts: int, why: str) -> None:
+    (row,) = report(at(0, "new"), *between, waited(9_000))["longest"]
+    assert (row["attempts"], row["why"], row["seconds"]) == (attempts, why, 9_000)
+
+
+def test_a_dual_stack_host_needs_a_name_for_only_one_address() -> None:
+    nameless = at(0, "new", helo="mx.example.net", client_name="unknown", **IPV6)
+    found = report(nameless, at(1, "new", helo="mx.example.net"))
+    assert [(row["origin"], row["attempts"]) for row in found["stopped_servers"]] == [("example.net", 1)]
+    assert not found["stopped_others"]
+    assert outcomes(report(nameless, at(1, "known", helo="mx.example.net"))["total"]) == "at_once"
+    assert outcomes(report(nameless, at(1, "known", helo="other.example.net"))["total"]) == "at_once stopped"
+
+
 def test_recent_mail_may_still_come_back() -> None:
     now = time() - START
     found = report(at(now - 5 * HOUR, "new", **BOT), at(now - 60, "new"), until=None)

@@ -94,13 +94,18 @@ class DeskSite:
         self._catch_up(at)
         return self.cluster[at].greylist.explain(client, sender, recipient, client_name=name)
 
-    def send(self, attempt: Attempt, at: int = 0) -> str:
+    def send(self, attempt: Attempt, at: int = 0, helo: str = "") -> str:
         """Return what Postfix is told, `pass` or `defer`."""
         client, name, sender, recipient = attempt
         instance = str(next(self._instances))
         self._catch_up(at)
         answer = self._postfix[at].ask(
-            client_address=client, client_name=name, sender=sender, recipient=recipient, instance=instance
+            client_address=client,
+            client_name=name,
+            helo_name=helo,
+            sender=sender,
+            recipient=recipient,
+            instance=instance,
         )
         # The clock must not jump while the node still works on this mail. Releases up to 0.4 have no such work.
         endings = getattr(self.cluster[at].greylist, "_wait_endings", None)

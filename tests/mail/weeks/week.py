@@ -1,7 +1,8 @@
 """Generates a week of mail, and judges it by a book of what Postfix was told.
 
 All attempts of one mail come from one network or one pool. A retry from an unrelated host is another mail to the
-greylist; `test_cases.py` has such senders.
+greylist; `test_cases.py` has such senders. `walkers.py` adds senders that try several MX hosts, and bots that forge
+them. Their mail is not in the book, but in `Walkers.mails`.
 """
 
 from __future__ import annotations
@@ -17,6 +18,8 @@ from typing import Any
 
 from raftcluster.errors import Rejected
 from tests.mail.weeks.desk_site import DAY, HOUR, MEMBER, SPF_RESULTS, Attempt, DeskSite
+from tests.mail.weeks.report_oracle import judge_report
+from tests.mail.weeks.walkers import Session, TrueMail, Walkers
 
 KINDS = ("server", "nameless", "access line", "pool", "spf pool", "changing", "member", "provider", "bot")
 SETTINGS = {
@@ -106,6 +109,7 @@ class Week:
         self._events: list[tuple[int, int, Callable[[], object]]] = []
         self._order = count()
         self._second = 0
+        self._walkers = Walkers(site, Random(f"walkers {seed}"), self._plan, self._record_session)
 
     def run(self) -> None:
         chance = self._chance
@@ -119,6 +123,7 @@ class Week:
             for _ in range(3):
                 self._plan(chance.randrange(7 * DAY), partial(self._write, sender))
         self._plan(chance.randrange(7 * DAY), partial(self._configure, "training", False))
+        self._walkers.start(self._domain)
         while self._events:
             second, _, event = heapq.heappop(self._events)
             self._site.advance(max(5, second - self._second))
@@ -126,6 +131,7 @@ class Week:
             event()
         self._judge_desk()
         self._judge_logs()
+        judge_report(self._site, self._walkers.mails, self._expect)
 
     def _plan(self, after: int, event: Callable[[], object]) -> None:
         heapq.heappush(self._events, (self._second + after, next(self._order), event))
@@ -195,6 +201,12 @@ class Week:
             self._plan(chance.choice([5, 15]), partial(self._intervene, envelope))
         if page.sender.retries:
             self._plan(chance.choice([40, 40, 400, 400, HOUR, 30 * HOUR]), partial(self._attempt, envelope))
+
+    def _record_session(self, mail: TrueMail, session: Session) -> None:
+        kind = "forger" if mail.is_forged else "walker"
+        self._note(f"{kind} {mail.sender} to {mail.recipient}: {session}")
+        self.counts[f"{kind} {session.told} {session.rule}"] += 1
+        self._told[session.at].append((mail.sender, mail.recipient, session.told, session.rule))
 
     def _configure(self, name: str, value: object) -> None:
         self._note(f"{name}={value}")

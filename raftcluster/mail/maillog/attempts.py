@@ -1,0 +1,198 @@
+"""Groups the SMTP sessions of one deferred mail into delivery attempts, and finds the cause of its delay.
+
+A mail server that gets a 450 tries the next MX address at once, and queues the mail only after that. Each session has
+its own log entry, but this walk over the MX hosts is one attempt. A walk ends with a long pause, or when the sender
+returns to a host that it has already tried over the same IP version. This module is pure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from enum import IntEnum, auto
+from struct import Struct
+from typing import Final, NamedTuple
+
+from raftcluster.mail.maillog.entry import NOT_VERIFIED, REJECTED, MailLogEntry
+
+WALK_PAUSE_SECONDS: Final = 50
+"""Maximum pause within a walk.
+
+It covers Postfix's timeout for a dead address (30 s) plus a slow greeting, but not a retry after one minute.
+"""
+SAME_HOST_SECONDS: Final = 10
+"""Time in which a walk may reach a host again, because it has several addresses or serves several MX hosts."""
+SKEW_SECONDS: Final = 900
+"""Maximum difference between two hosts' clocks that is corrected."""
+REPORT_SESSIONS: Final = 24
+"""Maximum number of sessions kept per mail. Older ones are reduced to a summary."""
+
+_SAME_END_SECONDS: Final = 5
+_PACKED: Final = Struct("<dBfIII?")
+
+
+class _Answer(IntEnum):
+    NEW = auto()
+    EARLY = auto()
+    UNAVAILABLE = auto()
+    WAITED = auto()
+    EXEMPT = auto()
+
+
+_PASSES: Final = (_Answer.WAITED, _Answer.EXEMPT)
+
+
+class _Session(NamedTuple):
+    """What is needed of a log entry. Names are only compared, so they are stored as hashes."""
+
+    time: float
+    answer: int
+    seconds: float
+    """The time left at a deferral, or the time waited at a pass, in cluster time. 0 if the log does not have it."""
+    node: int
+    origin: int
+    network: int
+    is_ipv6: bool
+
+
+class Summary(NamedTuple):
+    """The attempts of a mail so far. Its times are corrected for clock skew."""
+
+    attempts: int = 0
+    why: str = "retry"
+    began: float = 0.0
+    last: float = 0.0
+
+
+class Sessions:
+    """The sessions of one mail, packed because a report tracks tens of thousands of mails at a time.
+
+    They are grouped on demand: with clock skew, the merged logs do not have them in their true order.
+    """
+
+    __slots__ = ("_older", "_packed")
+
+    def __init__(self) -> None:
+        self._packed = b""
+        self._older: Summary | None = None
+
+    def add(self, node: str, entry: MailLogEntry, origins: list[str]) -> None:
+        """Add a session. `origins` holds the client's pool, if it has one, followed by its network."""
+        if len(self._packed) >= REPORT_SESSIONS * _PACKED.size:
+            self._compact()
+        answer = _answer(entry)
+        seconds = entry.delayed_seconds if answer in _PASSES else entry.seconds_left
+        names = (hash(name) % 2**32 for name in (node, origins[0], origins[-1]))
+        self._packed += _PACKED.pack(entry.time, answer, min(max(seconds, 0), 2**32), *names, ":" in origins[-1])
+
+    def lacks_beginning(self) -> bool:
+        """Return True if all sessions so far refer to an earlier one."""
+        return not self._older and all(each.answer in (_Answer.EARLY, _Answer.WAITED) for each in self._unpack())
+
+    def may_share_record(self, entry: MailLogEntry) -> bool:
+        """Return False if the entry's delay ends at another time than that of each session."""
+        end = entry.time + entry.seconds_left
+        return not entry.seconds_left or any(
+            abs(each.time + each.seconds - end) <= _SAME_END_SECONDS for each in self._unpack()
+        )
+
+    def summary(self) -> Summary:
+        sessions = self._unpack()
+        return _summarize(self._older or Summary(), list(_walks(sessions, _clock_offsets(sessions))))
+
+    def _unpack(self) -> list[_Session]:
+        return list(map(_Session._make, _PACKED.iter_unpack(self._packed)))
+
+    def _compact(self) -> None:
+        """Summarize all attempts but the last, which may still go on."""
+        sessions = self._unpack()
+        offsets = _clock_offsets(sessions)
+        *finished, current = _walks(sessions, offsets)
+        self._older = _summarize(self._older or Summary(), finished)
+        kept = current[: REPORT_SESSIONS // 2]
+        self._packed = b"".join(_PACKED.pack(each.time + offsets.get(each.node, 0.0), *each[1:]) for each in kept)
+
+
+def _answer(entry: MailLogEntry) -> _Answer:
+    if entry.action not in (REJECTED, NOT_VERIFIED):
+        return _Answer.WAITED if entry.reason == "waited" else _Answer.EXEMPT
+    if entry.degraded and entry.reason not in ("new", "early"):
+        return _Answer.UNAVAILABLE
+    return _Answer.EARLY if entry.action == NOT_VERIFIED else _Answer.NEW
+
+
+def _clock_offsets(sessions: list[_Session]) -> dict[int, float]:
+    """Return by how many seconds each node's clock is ahead, as far as the greylist's answers reveal it.
+
+    An answer says how much cluster time has passed since the session that created the greylist record.
+    """
+    offsets: dict[int, float] = {}
+    beginnings = [each for each in sessions if each.answer == _Answer.NEW]
+    for session in reversed(sessions):  # The pass comes first, because a change of `delay` does not distort it.
+        if session.answer not in (_Answer.EARLY, _Answer.WAITED) or not session.seconds:
+            continue
+        candidates = []
+        for first in [each for each in beginnings if each.origin == session.origin] or beginnings:
+            elapsed = session.seconds if session.answer == _Answer.WAITED else first.seconds - session.seconds
+            # `elapsed` is rounded down. The fraction keeps the session after the one that created its record.
+            offset = session.time - first.time - elapsed - 0.25
+            if elapsed >= 0 and abs(offset) < SKEW_SECONDS:
+                candidates.append((first.node, offset))
+        if len(candidates) == 1:  # With `replicate=false`, each node has a record of its own.
+            node, offset = candidates[0]
+            if node != session.node:
+                offsets.setdefault(node, offsets.get(session.node, offset) - offset)
+                offsets.setdefault(session.node, offsets[node] + offset)
+    return offsets
+
+
+def _walks(sessions: list[_Session], offsets: dict[int, float]) -> Iterator[list[_Session]]:
+    """Yield the sessions of each attempt, with corrected times."""
+    if offsets:
+        sessions = [each._replace(time=each.time - offsets.get(each.node, 0.0)) for each in sessions]
+    walk: list[_Session] = []
+    for session in sorted(sessions, key=lambda each: (each.answer in _PASSES, each.time)):
+        if walk and not _continues(walk, session):
+            yield walk
+            walk = []
+        walk.append(session)
+    yield walk
+
+
+def _continues(walk: list[_Session], session: _Session) -> bool:
+    if session.time - walk[-1].time > WALK_PAUSE_SECONDS:
+        return False
+    same_version = [each for each in walk if each.is_ipv6 == session.is_ipv6]
+    if any(each.origin != session.origin and each.network != session.network for each in same_version):
+        return False
+    if session.answer == _Answer.WAITED and walk[0].answer == _Answer.NEW and walk[0].network == session.network:
+        # A session that has waited out a short `delay` is a retry, unless it has waited since an earlier attempt.
+        return session.seconds > session.time - walk[0].time + SAME_HOST_SECONDS
+    visit = next((each for each in same_version if each.node == session.node), None)
+    return visit is None or (session.answer not in _PASSES and session.time - visit.time <= SAME_HOST_SECONDS)
+
+
+def _summarize(older: Summary, walks: list[list[_Session]]) -> Summary:
+    attempts, why, began, last = older
+    networks: set[int] = set()
+    for walk in walks:
+        decided = [each for each in walk if each.answer != _Answer.UNAVAILABLE]
+        if not decided:
+            why = "unavailable"
+        elif attempts and why in ("retry", "early") and walk[-1].answer not in _PASSES:
+            why = _cause_of_failed_retry(decided, networks)
+        if not attempts:
+            began = walk[0].time
+        attempts += 1
+        last = max(last, *(each.time for each in walk))
+        networks.update(each.network for each in walk)
+    return Summary(attempts, why, began, last)
+
+
+def _cause_of_failed_retry(walk: list[_Session], earlier_networks: set[int]) -> str:
+    # Once a walk has created a record, its next sessions are early, but a shorter delay would not help them.
+    if walk[0].answer == _Answer.EARLY:
+        return "early"
+    restarted = {each.origin for each in walk if each.answer == _Answer.NEW}
+    if any(each.origin not in restarted and each.network in earlier_networks for each in walk):
+        return "early"
+    return "forgotten" if any(each.network in earlier_networks for each in walk) else "restarted"
