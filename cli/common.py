@@ -28,6 +28,7 @@ from raftcluster.internal.arguments import (
     to_switch,
     to_text,
     with_brackets,
+    with_iso_date,
 )
 from raftcluster.internal.limits import KIB
 from raftcluster.internal.system.variables import read_variable
@@ -171,8 +172,8 @@ class Size(_ParamType):
 class Time(_ParamType):
     """Parameter type for a point in time, which is local unless it includes a time zone.
 
-    Accepts ISO 8601 and the format that commands print. Also accepts a time of day (meaning today), `today` and
-    `yesterday`.
+    Accepts ISO 8601, other unambiguous dates, and the format that commands print. Also accepts a time of day (meaning
+    today), `today` and `yesterday`.
     """
 
     name = "time"
@@ -180,7 +181,11 @@ class Time(_ParamType):
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         try:
-            return _to_time(str(value).strip().upper()).timestamp()
+            text = with_iso_date(str(value).strip().upper())
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+        try:
+            return _to_time(text).timestamp()
         except (ValueError, OverflowError):
             self.fail(f"{value!r} is not a {self.name.replace('|', ' or ')}; examples: {self.examples}", param, ctx)
 

@@ -294,3 +294,29 @@ def check_not_async(name: str, function: object) -> None:
 def invalid(name: str, given: object, remedy: str) -> Rejected:
     """Return the error for an invalid value of the parameter `name`."""
     return Rejected(f"{name}={given!r:.80} is invalid", subject=name, remedy=remedy)
+
+
+def with_iso_date(text: str) -> str:
+    """Rewrite a time such as `28.12.2026 8:30` or `12/28/2026 6:30 PM` in ISO 8601. Other text is returned unchanged.
+
+    With dots, the day precedes the month. With slashes or hyphens, both orders are common, so `ValueError` is raised
+    unless the year comes first or the numbers leave no choice.
+    """
+    if found := re.match(r"(\d{4})([./-])(\d\d?)\2(\d\d?)(?!\d)", text):
+        year, month, day = map(int, found.group(1, 3, 4))
+    elif found := re.match(r"(\d\d?)([./-])(\d\d?)\2(\d{4})(?!\d)", text):
+        day, month, year = map(int, found.group(1, 3, 4))
+        if found[2] != "." and day <= 12:
+            if month <= 12 and month != day:
+                readings = f"{year}-{month:02}-{day:02} or {year}-{day:02}-{month:02}"
+                raise ValueError(f"{found[0]!r} is ambiguous; write {readings}")
+            day, month = month, day
+    else:
+        return text
+    rest = text[found.end() :]
+    if clock := re.match(r",?\s+(0?[1-9]|1[0-2])(:[\d:]+)\s?([AP])M\b", rest, re.IGNORECASE):
+        hour = int(clock[1]) % 12 + (12 if clock[3].upper() == "P" else 0)
+        rest = f" {hour:02}{clock[2]}{rest[clock.end() :]}"
+    elif clock := re.match(r",?\s+(\d\d?):", rest):
+        rest = f" {int(clock[1]):02}:{rest[clock.end() :]}"
+    return f"{year:04}-{month:02}-{day:02}{rest}"

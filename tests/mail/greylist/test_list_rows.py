@@ -80,3 +80,39 @@ def test_either_separator_ends_the_action_after_the_pattern(row):
 
 def test_a_second_pattern_in_a_row_is_named():
     assert named_and_taken("a.example,b.example,greylist") == ([1], {"a.example": "greylist"})
+
+
+@pytest.mark.parametrize("rest", ["Orders", " Orders and bills", '"Orders, bills"', "Orders,28.12.2026", ","])
+@pytest.mark.parametrize(
+    ("about", "pattern"),
+    [("sender", "anna@partner.example"), ("sender", '"anna@partner.example"'), ("recipient", "sales@")]
+    + [("client", pattern) for pattern in PATTERNS],
+)
+def test_a_comma_starts_a_comment_as_a_semicolon_does(about, pattern, rest):
+    warnings = []
+    entries, skipped = parse(f"{pattern},{rest}", about, "allow", warnings.append)
+    assert not skipped and not warnings
+    assert entries.keys() == parse(pattern, about, "allow")[0].keys()
+    assert [(effect, "Orders" in comment) for effect, comment in entries.values()] == [("allow", "Orders" in rest)]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "Domain,Note",
+        "1,Acme",
+        "192,0,2,1",
+        "192.0,2",
+        "a.example,b.example",
+        "192.0.2.1, 192.0.2.2",
+        "a.example, b.example REJECT",
+        "a.example,550 go away",
+    ],
+)
+def test_a_doubtful_row_with_commas_allows_nothing(line):
+    assert named_and_taken(line) == ([1], {})
+
+
+def test_a_comma_within_a_pattern_or_before_an_action_starts_no_comment():
+    assert named_and_taken("a.example, check_greylist")[1] == {"a.example": "greylist"}
+    assert named_and_taken("/a/,b/")[1] == {"/a/,b/": "allow"}

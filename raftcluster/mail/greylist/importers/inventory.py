@@ -14,6 +14,7 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.errors import Rejected
+from raftcluster.internal.arguments import with_iso_date
 from raftcluster.mail.greylist.importers.spool import Spool
 from raftcluster.mail.greylist.inherited.key_schemes import KeyScheme
 
@@ -86,16 +87,17 @@ class Inventory:
 def to_time(text: str) -> float:
     """Parse a timestamp, and return it as Unix time. Raises `ValueError` if it is not recognized.
 
-    Accepted formats are seconds or milliseconds since the epoch, a spreadsheet's day number, and ISO 8601. The last two
-    are in local time, unless the string has an offset.
+    Accepted formats are seconds or milliseconds since the epoch, a spreadsheet's day number, and a date that
+    `with_iso_date` accepts. The last two are in local time, unless the string has an offset.
     """
     number = float(text.replace(",", ".")) if re.fullmatch(r"\d{1,14}([.,]\d*)?", text) else 0
     if number >= _EARLIEST:
         return number / (1000 if number > 1e11 else 1)
     if int(number) in _SPREADSHEET_DAYS:
         return (datetime.fromisoformat(_SPREADSHEET_EPOCH) + timedelta(days=number)).timestamp()
+    iso_text = with_iso_date(text)
     with suppress(ValueError):
-        if (seconds := datetime.fromisoformat(text).timestamp()) >= _EARLIEST:
+        if (seconds := datetime.fromisoformat(iso_text).timestamp()) >= _EARLIEST:
             return seconds
     raise ValueError(f"{text!r:.40} is not a time like 2026-11-24 18:30 or 1795545000")
 

@@ -120,6 +120,8 @@ def parse(
             if conditions or keyword in ("if", "endif"):
                 conditions = max(0, conditions + (keyword == "if") - (keyword == "endif"))
                 raise Rejected("conditions are not supported", remedy="write the entries without if and endif")
+            if row and row.separator == "," and row.action_column is None and not _is_entry(written, action, about):
+                written, action, comment = _split_at_commas(row, effect)
             own = _effect(action.strip().lower(), effect) if action else effect
             doubt = row.doubt(is_allowed=own in (rules.ALLOW, rules.OPT_OUT)) if row else ""
             if not action and _may_be_title(written):
@@ -167,6 +169,23 @@ def _split(line: str, row: Row | None) -> tuple[str, ...]:
     found = _LINE.fullmatch(line)
     assert found is not None, "the grammar covers every line that is no comment"
     return found.groups("")
+
+
+def _is_entry(written: str, action: str, about: str) -> bool:
+    """Return True if the pattern and the action are valid as they stand, with any commas in them."""
+    try:
+        _effect(action.strip().lower(), rules.ALLOW)
+        to_patterns(written, about)
+    except Rejected:
+        return False
+    return True
+
+
+def _split_at_commas(row: Row, effect: str) -> tuple[str, str, str]:
+    """Return the pattern, the empty action and the comment of a row. Raises `Rejected` if it may mean more."""
+    if doubt := row.comma_doubt(is_allowed=effect in (rules.ALLOW, rules.OPT_OUT)):
+        raise Rejected(doubt, remedy="write one pattern per line, OK or greylist as its action, and # before a comment")
+    return row.pattern, "", ";".join(filter(None, row.cells))
 
 
 def _may_be_title(written: str) -> bool:

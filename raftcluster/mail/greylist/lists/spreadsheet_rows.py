@@ -29,6 +29,12 @@ _AGAINST_ALLOWING: Final = re.compile(
 )
 _AGAINST_GREYLISTING: Final = re.compile(rf"(?:(?:{_ALLOWING_WORDS})(?:t?ed)?|{_REFUSAL})\b", re.IGNORECASE)
 _LIKE_A_PATTERN: Final = re.compile(r"\S+[.:]\S+")
+_WHOLE_PATTERN: Final = re.compile(
+    r"""["'<]? (?: /.+/i? | \S*@\S* | \S+\.[^\W\d][\w-]+\.?
+               | \d+(?:\.\d+){3}\S* | \S*::\S* | (?:\w+:){3}\S+ ) ["'>]?""",
+    re.VERBOSE,
+)
+"""Matches an expression, a mail address, a domain or an IP address, but not a title, a row number or a date."""
 _ROW_CHARACTERS: Final = 4_096
 """Number of characters of a line that are split into cells."""
 
@@ -43,6 +49,7 @@ class Row(NamedTuple):
     """The index of the action in `cells`, or None if no cell is clearly an action."""
     is_cut: bool
     """Whether the last cell continues on the next line."""
+    separator: str
 
     def doubt(self, *, is_allowed: bool) -> str:
         """Return a warning if the row may have been misinterpreted, or else an empty string."""
@@ -59,6 +66,21 @@ class Row(NamedTuple):
             return f"{second!r:.40} is taken as a comment; if it is a pattern, give it a line of its own"
         return ""
 
+    def comma_doubt(self, *, is_allowed: bool) -> str:
+        """Return why the cells after a comma cannot be taken as a comment, or else an empty string.
+
+        Unlike a semicolon, a comma may also separate several patterns, or be a mistyped dot.
+        """
+        if not _WHOLE_PATTERN.fullmatch(self.pattern):
+            return f"{self.pattern!r:.40} before the comma is not a complete address, domain or network"
+        contradiction = _AGAINST_ALLOWING if is_allowed else _AGAINST_GREYLISTING
+        for cell in filter(None, self.cells):
+            if contradiction.match(cell):
+                return f"{cell!r:.40} after the comma may be an action"
+            if _WHOLE_PATTERN.fullmatch(cell.split()[0]):
+                return f"{cell!r:.40} after the comma may be another pattern"
+        return ""
+
 
 def read_row(line: str) -> Row | None:
     """Return the cells of a line, or None if no separator follows its pattern."""
@@ -73,7 +95,13 @@ def read_row(line: str) -> Row | None:
     # A semicolon between spaces starts a comment, and a tab is whitespace in Postfix's tables.
     is_other_syntax = found["separator"] == "\t" or (found["gap"] and rest.startswith(" "))
     action_column = None if is_other_syntax else _action_column(cells)
-    return Row(found["pattern"], cells, action_column, is_cut=any(cell.endswith("\n") for cell in written))
+    return Row(
+        found["pattern"],
+        cells,
+        action_column,
+        is_cut=any(cell.endswith("\n") for cell in written),
+        separator=found["separator"],
+    )
 
 
 def _action_column(cells: list[str]) -> int | None:
