@@ -337,6 +337,18 @@ def test_an_allowed_sender_domain_lets_no_forgery_in(
     assert ask(recipient="sales@example.org") == ask(sender="a@no-record.shop.example") == "allowed"
 
 
+@pytest.mark.parametrize("effect", ["allow", "greylist"])
+def test_an_expression_for_other_senders_does_not_affect_the_spf_check(
+    server: NameServer, greylist: Greylist, ask: Ask, effect: str
+) -> None:
+    server.spf("shop.example", "ip4:198.51.100.0/24 -all")
+    greylist.lists.add("allow", "sender-domain", "shop.example")
+    greylist.lists.add("allow", "recipient", "sales@example.org")
+    greylist.lists.add(effect, "sender", "/^[^@]+$/")
+    assert ask() == "new"
+    assert ask(client="198.51.100.1") == ask(recipient="sales@example.org") == "allowed"
+
+
 @pytest.mark.parametrize("mode", MODES[:3], ids=str)
 def test_a_forged_correspondent_waits(
     server: NameServer, host: LocalHost, greylist: Greylist, ask: Ask, mode: dict[str, bool]

@@ -189,15 +189,17 @@ class ListIndex:
         self._unlisted_clients: dict[str, str | None] = {}
         self._unlisted_recipients: set[bytes] = set()
 
-    def rule(self, query: tuple[str, str | None, bytes, bytes], opted_in_only: bool) -> Ruling:
+    def rule(self, query: tuple[str, str | None, bytes | None, bytes], opted_in_only: bool) -> Ruling:
         """Look up a mail, which is given as the fields of a `ListQuery`.
 
-        With `opted_in_only`, mail to a recipient without an opt-in is not greylisted.
+        With `opted_in_only`, mail to a recipient without an opt-in is not greylisted. If the sender is None, the
+        entries for senders are ignored.
         """
         client, name, sender, recipient = query
         opted = None
         of_client = None
         of_name = None
+        of_sender = None
         of_recipient = None
         if recipient not in self._unlisted_recipients:
             opted = self._opts.find_address(recipient)
@@ -217,7 +219,8 @@ class ListIndex:
                 if len(self._unlisted_clients) >= LIST_LOOKUPS:
                     self._unlisted_clients.clear()
                 self._unlisted_clients[client] = name
-        of_sender = self._senders.find_address(sender) or self.desk_entries.find(client, name, sender)
+        if sender is not None:
+            of_sender = self._senders.find_address(sender) or self.desk_entries.find(client, name, sender)
         first = of_client or of_name or of_sender or of_recipient
         if first is None:
             return _NO_RULING

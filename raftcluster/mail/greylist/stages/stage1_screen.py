@@ -44,11 +44,6 @@ from raftcluster.mail.greylist.stages.batch import MailBatch, pick
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.native import kernel
 
-_NO_ADDRESS: Final = b"\0"
-"""A placeholder sender, used to match a mail against the lists without its real sender.
-
-No entry for an address or a domain matches it, although a broad regular expression may.
-"""
 _ADDRESS_TYPES: Final = (str, bytes, bytearray)
 
 
@@ -139,7 +134,7 @@ class Rules:
         if mail.authenticated:
             return exempt(AUTHENTICATED)
 
-        sender = normal_sender(mail.sender) if self.index.has_senders else _NO_ADDRESS
+        sender = normal_sender(mail.sender) if self.index.has_senders else None
         rule = self._rule_of_lists(mail, sender, recipient)
         if rule == LISTED:
             return LISTED
@@ -157,7 +152,7 @@ class Rules:
             return _unless_dns_objects(mail, UNSUSPICIOUS, question)
         return SILENT
 
-    def _rule_of_lists(self, mail: Mail, sender: bytes, recipient: bytes) -> str:
+    def _rule_of_lists(self, mail: Mail, sender: bytes | None, recipient: bytes) -> str:
         opted_in_only = self.current.opted_in_only
         if self.index.empty and not opted_in_only:
             return SILENT
@@ -173,13 +168,13 @@ class Rules:
             return PROVIDER
         return ""
 
-    def _is_allowed_by_sender_only(self, mail: Mail, sender: bytes, recipient: bytes) -> bool:
+    def _is_allowed_by_sender_only(self, mail: Mail, sender: bytes | None, recipient: bytes) -> bool:
         """Return True if an allowed mail is exempt only because of its sender address, which any client can forge."""
-        if not self.index.has_senders or mail.spf_pass or self._built_in_reason(mail, recipient):
+        if sender is None or mail.spf_pass or self._built_in_reason(mail, recipient):
             return False
         if self.index.desk_entries.has_client(sender, mail.client):
             return False
-        return self._rule_of_lists(mail, _NO_ADDRESS, recipient) != ALLOWED
+        return self._rule_of_lists(mail, None, recipient) != ALLOWED
 
     # The sieve calls the predicates below on the parts of a mail, and caches most results. It tests `authenticated`,
     # `spf_pass` and the members' addresses itself. Invariant: if those tests and all predicates are false for a mail,
