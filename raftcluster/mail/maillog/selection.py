@@ -11,7 +11,7 @@ from raftcluster.internal.arguments import invalid
 from raftcluster.mail.address_matching import forms_of, original_of, without_link
 from raftcluster.mail.greylist.lists.file_syntax import to_patterns
 from raftcluster.mail.greylist.lists.index import ListIndex
-from raftcluster.mail.greylist.lists.rules import ALLOW, ListEntry
+from raftcluster.mail.greylist.lists.rules import ALLOW, ListEntry, ListQuery
 from raftcluster.mail.greylist.machine.rules import normal_recipient, normal_sender
 
 
@@ -59,15 +59,22 @@ def _index(about: str, written: str) -> ListIndex:
 
 def _is_match(indexes: Mapping[str, ListIndex], entry: Mapping[str, Any]) -> bool:
     try:
-        return all(
-            any(_has_entry(index, {**entry, about: form}) for form in forms_of(entry.get(about, "")))
-            for about, index in indexes.items()
-        )
-    except Rejected:  # The entry is not about a mail, or has no client address.
+        return all(_has_match(index, about, entry) for about, index in indexes.items())
+    except Rejected:  # The field is missing or invalid.
         return False
 
 
-def _has_entry(index: ListIndex, entry: Mapping[str, Any]) -> bool:
-    sender = normal_sender(entry.get("sender", ""))
-    recipient = normal_recipient(entry.get("recipient", ""))
-    return bool(index.rule((entry.get("client", ""), entry.get("client_name"), sender, recipient), False).entry)
+def _has_match(index: ListIndex, about: str, entry: Mapping[str, Any]) -> bool:
+    """Match one field of an entry. `index` has patterns for no other field, so those are left empty."""
+    written = entry.get(about, "")
+    name = entry.get("client_name") if about == "client" else None
+    # The log omits empty fields. They mean the null sender or a nameless client only in an entry about a mail.
+    if not (written or name or entry.get("recipient")):
+        return False
+    if about == "client":
+        queries = [ListQuery(written, name, b"", b"")]
+    elif about == "sender":
+        queries = [ListQuery("", None, normal_sender(form), b"") for form in forms_of(written)]
+    else:
+        queries = [ListQuery("", None, b"", normal_recipient(form)) for form in forms_of(written)]
+    return any(index.rule(query, False).entry for query in queries)
