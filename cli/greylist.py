@@ -109,8 +109,8 @@ def stats() -> None:
 def settings(changes: tuple[str, ...], reason: str, if_needed: bool) -> None:
     """Show or change the cluster-wide greylist settings.
 
-    Example: `settings delay=4m 'text=Please wait %s s'`. Durations are in seconds unless they have a unit. Boolean
-    settings accept `on` or `off`. NAME=null restores the default. Conflicting settings are rejected.
+    Example: `settings delay=4m 'text=Please wait %s seconds'`. Durations are in seconds unless they have a unit.
+    Boolean settings accept `on` or `off`. NAME=null restores the default. Conflicting settings are rejected.
 
     See docs/reference/settings.md in the manual for all settings.
     """
