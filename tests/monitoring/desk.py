@@ -65,23 +65,26 @@ def log_old_deferral(node: Served, sender: str, recipient: str) -> None:
     entry = MailLogEntry(time.time() - 3 * 86_400, REJECTED, "192.0.2.25", sender=sender, recipient=recipient)
     assert node.stop() == 0
     with closing(Appender(node.directory / FOLDER, MailLogSettings())) as log:
-        log.append([entry])
+        log.append([entry._replace(client_name="mail.notary.example")])
     node.start()
 
 
 def ask(node: Served, **mail: str) -> str:
     with PolicyClient(node.policy) as postfix:
+        mail["instance"] = ""  # Within one SMTP transaction, a recipient always gets the same answer.
+        mail.setdefault("client_name", f"mail.{mail['sender'].rpartition('@')[2]}")
         return postfix.ask(**mail).split()[0].upper()
 
 
-def pass_after_wait(node: Served, **mail: str) -> None:
-    """Have a mail deferred, and retry it under a short delay until it passes."""
+def pass_after_wait(node: Served, other: Served, **mail: str) -> None:
+    """Have a mail deferred, and retry it at the `other` node under a short delay until it passes."""
     greylist = node.client.greylist
     delay = greylist.settings()["delay"]
-    mail["instance"] = ""  # Within one SMTP transaction, a recipient always gets the same answer.
     assert ask(node, **mail).startswith("DEFER")
     greylist.configure({"delay": 1}, deadline=60)
-    eventually(lambda: not ask(node, **mail).startswith("DEFER"))
+    triplet = mail["client_address"], mail["sender"], mail["recipient"]
+    eventually(lambda: greylist.explain(*triplet)["action"] == "pass")
+    eventually(lambda: not ask(other, **mail).startswith("DEFER"))
     greylist.configure({"delay": delay}, deadline=60)
 
 
@@ -94,6 +97,8 @@ def search(page: Page, web: WebClient, address: str, held: int, waiting: int) ->
     """Search as soon as the page's node has heard of all the mail."""
     for kind, count in (("held", held), ("waiting", waiting)):
         eventually(lambda kind=kind, count=count: len(web.desk(kind, address=address)["mails"]) >= min(count, 100))
+    # A record is visible a moment before the log entry that has the client's name.
+    eventually(lambda: all(row["history"][-1]["host"] for row in web.desk("waiting", address=address)["mails"]))
     page.get_by_label("Sender or recipient").fill(address)
     page.keyboard.press("Enter")
     lists = page.locator("#held-mails li"), page.locator("#waiting-mails li")
@@ -154,13 +159,18 @@ def test_picture(page: Page, web: WebClient, cluster: ServedCluster, tmp_path: P
     hold(third.lmtp, "office@school.example", ["ann+school@example.org"], "Parents’ evening on Thursday")
     for node in (first, second):
         ask(node, sender="tickets@railway.example", recipient="ann@example.org", client_address="198.51.100.7")
-    pass_after_wait(first, sender="booking@hotel.example", recipient="ann@example.org", client_address="203.0.113.9")
+    pass_after_wait(
+        first, third, sender="booking@hotel.example", recipient="ann@example.org", client_address="203.0.113.9"
+    )
+    ask(first, sender="billing@bank.example", recipient=ann[0], client_address="198.18.44.3", client_name="unknown")
     page.set_viewport_size({"width": 1100, "height": 600})
     sign_in(page, web, "helpdesk")
-    held, waiting = search(page, web, "ann@example.org", 4, 3)
-    expect(waiting).to_contain_text(["Passed greylisting", "Deferred 2 times", "Never came back"])
+    held, waiting = search(page, web, "ann@example.org", 4, 4)
+    expect(waiting).to_contain_text(
+        [f"Passed at {third.name}", "mail.railway.example 198.51.100.7", "No retry is known", "Likely bot"]
+    )
     expect(waiting.first).to_contain_text("may still have refused it")
-    expect(waiting.last).to_contain_text("Have the mail sent again")
+    expect(waiting.nth(2)).to_contain_text("have it sent again")
     expect(waiting.locator(".ok")).to_have_count(0)
     expect(waiting.first.locator("button, input")).to_have_count(0)
     expect(held).to_contain_text(["evening", "WON", "Malware", "Invoice"])
@@ -172,7 +182,7 @@ def test_picture(page: Page, web: WebClient, cluster: ServedCluster, tmp_path: P
 
     shot = Image.open(io.BytesIO(page.screenshot(full_page=True))).convert("RGB")
     shot.quantize(256, Image.Quantize.MAXCOVERAGE).save(picture, optimize=True)
-    assert picture.stat().st_size < 80_000
+    assert picture.stat().st_size < 110_000
 
 
 def test_the_page_opens_on_the_newest_and_releases_many(
@@ -262,6 +272,7 @@ def test_words_are_found_and_the_page_says_what_it_has_left_out(
 def test_a_mail_that_is_found_again_keeps_its_row(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     """Only a large greylist is searched in several parts, so the node's first answer is made an unfinished one."""
     ask(cluster.nodes[0], sender="twice@found.example", recipient="val@example.org")
+    eventually(lambda: [row["client_kind"] for row in web.desk("waiting", address="twice@")["mails"]] == ["server"])
     sign_in(page, web, "ann")
     requests: list[Route] = []
     page.route("**/desk/waiting", lambda route: requests.append(route))
@@ -282,13 +293,53 @@ def test_a_mail_that_is_found_again_keeps_its_row(page: Page, web: WebClient, cl
 def test_a_long_result_is_continued(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     with PolicyClient(cluster.nodes[0].policy) as postfix:
         for n in range(300):
-            postfix.ask(sender="list@many.example", recipient=f"user{n}@example.org")
+            postfix.ask(client_name="mail.many.example", sender="list@many.example", recipient=f"user{n}@example.org")
     sign_in(page, web, "ann")
     page.keyboard.type("many.example\n")
     expect(page.locator("#waiting-mails-note")).to_contain_text("there may be more")
-    page.get_by_role("button", name="Show more waiting mail").click()
+    page.get_by_role("button", name="Show more deferred mail").click()
     expect(page.locator("#waiting-mails-note")).to_have_text("300 mails.")
     expect(page.locator("#held-mails-note")).to_have_text("None found.")
+
+
+def test_bots_come_last_are_not_selected_and_need_a_second_click(
+    page: Page, web: WebClient, cluster: ServedCluster
+) -> None:
+    first = cluster.nodes[0]
+    for sender in ("a@clinic.example", "b@garage.example"):
+        ask(first, sender=sender, recipient="wes@example.org")
+    forged = {"sender": "c@bank.example", "recipient": "wes@example.org", "client_address": "198.18.9.3"}
+    ask(first, client_name="unknown", **forged)
+    sign_in(page, web, "ann")
+    _, waiting = search(page, web, "wes@", 0, 3)
+    expect(waiting).to_contain_text(["garage", "clinic", "Likely bot"])
+    expect(page.locator("#waiting-searched")).to_contain_text(f"{first.name} back to")
+    page.get_by_label("All from mail servers").check()
+    page.get_by_role("button", name="Let through 2 selected").click()
+    expect(page.locator("#waiting-outcome")).to_have_text("2 of 2 let through.")
+
+    _, bot = search(page, web, "wes@ bank", 0, 1)
+    expect(page.get_by_text("No deferred mail from a mail server")).to_be_visible()
+    bot.get_by_role("button").click()
+    expect(bot).to_contain_text("every computer in 198.18.9.0/24 send as c@bank.example")
+    assert_accessible(page)
+    page.keyboard.press("Enter")
+    expect(bot).not_to_contain_text("every computer")
+    assert ask(first, client_name="unknown", **forged).startswith("DEFER")
+    bot.get_by_role("button").click()
+    bot.get_by_role("button", name="Let through anyway").click()
+    expect(bot).to_contain_text("Sender is let through")
+
+
+def test_bots_do_not_end_a_search_early(page: Page, web: WebClient, cluster: ServedCluster) -> None:
+    ask(cluster.nodes[0], sender="wanted@library.example", recipient="xia@flooded.example")
+    with PolicyClient(cluster.nodes[0].policy) as postfix:
+        for n in range(300):
+            postfix.ask(client_name="unknown", sender="spam@bots.example", recipient=f"user{n}@flooded.example")
+    sign_in(page, web, "ann")
+    page.keyboard.type("flooded.example\n")
+    expect(page.locator("#waiting-mails-note")).to_contain_text("301 mails")
+    expect(page.locator("#waiting-mails li").first).to_contain_text("wanted@library.example")
 
 
 def test_failures_are_put_in_plain_words(page: Page, web: WebClient, cluster: ServedCluster) -> None:

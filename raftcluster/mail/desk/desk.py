@@ -2,8 +2,8 @@
 
 All its messages are written for people who do not run the cluster. Greylist records and envelopes are replicated, so
 the node searches its own tables for the mail of all hosts. What happened to deferred mail is in the members' mail logs
-(`mail_search`). A search runs in steps that are interleaved with checks. Changes refer to a record, never to an
-address, so the desk can act only on mail that has arrived, and allow only the senders of such mail.
+(`mail_search`). A search runs in steps that are interleaved with checks. Changes refer to a record or a log entry,
+never to an address, so the desk can act only on mail that has arrived, and allow only the senders of such mail.
 """
 
 from __future__ import annotations
@@ -64,6 +64,11 @@ log = logging.getLogger("raftcluster.web")
 _TERM_CHARACTERS: Final = 320
 _EXTENSION: Final = re.compile(r"(?<=[^+@\s])\+[^@\s]*(?=@)")
 _MALFORMED: Final = "The server does not understand this request. Reload the page."
+_CUT_OFF: Final = (
+    "This server is cut off from the others, so their latest mail may be missing. "
+    "Nothing can be let through or released until they are reachable again."
+)
+_CUT_SHORT: Final = "So much mail matches that older mail is missing. Type both the sender and the recipient."
 _ERROR_MESSAGES: Final[dict[type[RaftclusterError], str]] = {
     UnknownMessage: "This mail is no longer held: it has expired or was discarded.",
     Claimed: "This mail is being released right now. Search again in two minutes.",
@@ -103,7 +108,7 @@ class Desk:
         self, greylist: Greylist, quarantine: Quarantine, status: Callable[[], NodeStatus], recent: RecentMail
     ) -> None:
         self._greylist = greylist
-        self._waiting_mail = WaitingMail(greylist)
+        self._waiting_mail = WaitingMail(greylist, recent)
         self._quarantine = quarantine
         self._status = status
         self._running = 0
@@ -169,7 +174,7 @@ class Desk:
         It has the `mails`, the `next` cursor and the `progress`. `unread`, `without_log` and `warning` report what
         could not be searched.
         """
-        warning = "" if has_leader(self._status()) else "This server is cut off, so the latest mail is missing."
+        warning = "" if has_leader(self._status()) else _CUT_OFF
         return {
             "mails": part.rows,
             "next": part.next,
@@ -197,7 +202,9 @@ class Desk:
         part = self._search_waiting(search, cursor)
         answer = self._to_answer(part)
         answer["without_log"] = sorted(search.without_log)
-        answer["warning"] = answer["warning"] or self._waiting_warning(search)
+        answer["searched"] = search.searched()
+        if search.is_cut_short:
+            answer["warning"] = answer["warning"] or _CUT_SHORT
         if part.next:
             search.answers = (cursor.answers + 1) % 256
             answer["next"] = SearchCursor(bytes.fromhex(part.next), cursor.search_id, search.answers).text()
@@ -217,13 +224,6 @@ class Desk:
             part = self._search(partial(self._waiting_part, search), part.next)
         latest = {str(row["mail"]): row for row in rows + part.rows}
         return part._replace(rows=list(latest.values()))
-
-    def _waiting_warning(self, search: MailSearch) -> str:
-        if not self._greylist.settings().replicate:
-            return f"New mail cannot be let through, because the setting replicate is off. {ASK_ADMINISTRATOR}"
-        if search.is_cut_short:
-            return "So much mail matches that older mail is missing. Type both the sender and the recipient."
-        return ""
 
     def _waiting_part(self, search: MailSearch, after: str) -> _Part:
         page = self._greylist.records.page(after=after, selection=search.words)

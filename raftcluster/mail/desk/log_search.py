@@ -34,9 +34,9 @@ class LogStep(NamedTuple):
     keys: list[bytes]
     """The greylist record keys of the matching entries. Release 0.5 sends and understands only this form of result."""
     since: float
-    """The earliest time that the search has covered, or 0 if it reached the first entry ever written.
+    """The earliest time that the search has covered, or 0 if the log is empty.
 
-    It is infinite if the member runs release 0.5, which does not report this time.
+    Release 0.6 also reports 0 at the first entry ever written. For release 0.5, which reports no time, it is infinite.
     """
     next: LogPosition | None
     """The position from which the search continues backward, or None if it is finished."""
@@ -74,12 +74,12 @@ class LogSearch:
                         if size >= DESK_LOG_BYTES:
                             behind_line = LogPosition(begin.file, begin.offset + offset + len(line) + 1)
                             return LogStep(entries, sorted(keys), entries[-1].time, behind_line)
-                        entries.append(entry._replace(helo="", instance=""))
+                        entries.append(entry._replace(instance=""))
                         keys.add(key)
                         size += len(line)
-            if sequence_of(block) == 1:
-                return LogStep(entries, sorted(keys), 0.0, None)
             since = time_of(block) or since or time.time()
+            if sequence_of(block) == 1:
+                break
             if time.monotonic() >= end:
                 return LogStep(entries, sorted(keys), since, begin)
         return LogStep(entries, sorted(keys), since, None)

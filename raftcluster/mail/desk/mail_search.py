@@ -19,12 +19,11 @@ from typing import Final, NamedTuple
 from raftcluster.errors import Rejected
 from raftcluster.mail.desk.address_search import AddressSearch
 from raftcluster.mail.desk.answers import Row
-from raftcluster.mail.desk.history import FoundRecord, History
+from raftcluster.mail.desk.evidence import Attempt, Evidence, FoundRecord
 from raftcluster.mail.desk.recent import RecentMail
 from raftcluster.mail.desk.waiting import WaitingMail
 from raftcluster.mail.greylist.machine.rules import KEY_BYTES, key_of
 from raftcluster.mail.maillog.backwards import END
-from raftcluster.mail.maillog.entry import MailLogEntry
 from raftcluster.mail.maillog.waits import envelope_of
 
 DESK_SEARCHES: Final = 16
@@ -97,8 +96,10 @@ class MailSearch:
         self._read_since = dict.fromkeys(self._stops, math.inf)
         self._late_rounds = Counter[str]()
         # Entries held back because some log has not been read back to their time yet.
-        self._pending: list[MailLogEntry] = []
-        self._histories: defaultdict[bytes, History] = defaultdict(History)
+        self._pending: list[Attempt] = []
+        # The time back to which all logs have been read.
+        self._horizon = math.inf
+        self._evidence: defaultdict[bytes, Evidence] = defaultdict(Evidence)
         self._entry_count = 0
         self._passed_count = 0
 
@@ -109,15 +110,21 @@ class MailSearch:
     def read_logs(self) -> list[Row]:
         """Ask the members for the next part of their logs, and return the new or changed rows."""
         rows = self.add_records(self._waiting.find(self._ask_members()).values())
-        horizon = max((self._read_since[name] for name in self._stops if name not in self.without_log), default=0.0)
-        entries = [entry for entry in self._pending if entry.time >= horizon]
-        self._pending = [entry for entry in self._pending if entry.time < horizon]
+        unfinished = self._stops.keys() - self.without_log
+        self._horizon = max((self._read_since[name] for name in unfinished), default=0.0)
+        attempts = [each for each in self._pending if each.entry.time >= self._horizon]
+        self._pending = [each for each in self._pending if each.entry.time < self._horizon]
         if self._stops and self._entry_count >= DESK_ENTRIES:
             self.is_cut_short = True
             self._stops.clear()
-        for entry in entries:
-            self._histories[_envelope(entry)].entries.append(entry)
-        return rows + self._changed_rows(map(_envelope, entries))
+        for attempt in attempts:
+            self._evidence[_envelope(attempt)].attempts.append(attempt)
+        return rows + self._changed_rows(map(_envelope, attempts))
+
+    def searched(self) -> Row:
+        """Return how far back each member's log has been searched, in milliseconds. 0 stands for its whole log."""
+        times = {name: max(since, self._horizon) for name, since in sorted(self._read_since.items())}
+        return {name: int(1000 * since) for name, since in times.items() if math.isfinite(since)}
 
     def add_records(self, records: Iterable[FoundRecord | None]) -> list[Row]:
         """Add records that match the search, and return the new or changed rows."""
@@ -125,8 +132,8 @@ class MailSearch:
         for found in filter(None, records):
             envelope = _envelope(found.last_attempt())
             self._passed_count += found.has_passed
-            if not found.has_passed or envelope in self._histories or self._passed_count <= DESK_ENTRIES:
-                self._histories[envelope].records[key_of(found.record.triplet)] = found
+            if not found.has_passed or envelope in self._evidence or self._passed_count <= DESK_ENTRIES:
+                self._evidence[envelope].records[key_of(found.record.triplet)] = found
                 envelopes.append(envelope)
         return self._changed_rows(envelopes)
 
@@ -146,7 +153,7 @@ class MailSearch:
                 self.without_log.add(name)
                 keys += step.keys if step else []
             else:
-                self._pending += step.entries
+                self._pending += [Attempt(name, entry) for entry in step.entries]
                 self._entry_count += len(step.entries)
                 self._read_since[name] = min(self._read_since[name], step.since)
             if step and step.next:
@@ -156,9 +163,9 @@ class MailSearch:
         return keys
 
     def _changed_rows(self, envelopes: Iterable[bytes]) -> list[Row]:
-        histories = {envelope: self._histories[envelope] for envelope in envelopes}
+        evidence = {envelope: self._evidence[envelope] for envelope in envelopes}
         changed = []
-        for envelope, found in self._waiting.rows(histories, max(self._read_since.values(), default=0.0)):
+        for envelope, found in self._waiting.rows(evidence):
             given = self.rows[envelope]
             rows: list[Row] = [{"mail": _mail_id(envelope, number), **row} for number, row in enumerate(found)]
             rows += [{"mail": row["mail"], "time": row["time"]} for row in given[len(rows) :]]
@@ -187,8 +194,8 @@ class UnfinishedSearches:
             self._searches[cursor.search_id, text] = search
 
 
-def _envelope(entry: MailLogEntry) -> bytes:
-    return b"\0".join(envelope_of(entry))
+def _envelope(attempt: Attempt) -> bytes:
+    return b"\0".join(envelope_of(attempt.entry))
 
 
 def _mail_id(envelope: bytes, number: int) -> str:

@@ -313,11 +313,16 @@ def test_mail_of_another_host_privacy_and_no_quorum(tmp_path: Path, monkeypatch:
             [row] = eventually(lambda: found(web, "waiting", "a@example.net"))
             first.node.greylist.configure({"privacy": True}, deadline=30)
             assert "the setting privacy is on" in web.desk("waiting", address="a@example.net")
-            first.node.greylist.configure({"privacy": False}, deadline=30)
+            first.node.greylist.configure({"privacy": False, "on_unavailable": "local"}, deadline=30)
             cluster.stop(1)
             monkeypatch.setattr(desk, "DESK_CHANGE_SECONDS", 0.2)
             monkeypatch.setattr(waiting_mail, "DESK_CHANGE_SECONDS", 0.2)
             eventually(lambda: "cut off" in web.desk("waiting", address="a@example.net")["warning"])
+            assert web.desk("let-through", key=row["key"]).startswith("503 Too few mail servers")
+            first.node.greylist.check(client="192.0.2.1", sender="alone@else.example", recipient="c@example.org")
+            [row] = eventually(lambda: found(web, "waiting", "alone@"))
+            assert (row["outcome"], row["state"]) == ("Waiting", "")
+            assert "Nothing can be let through" in web.desk("waiting", address="alone@")["warning"]
             assert web.desk("let-through", key=row["key"]).startswith("503 Too few mail servers")
 
 

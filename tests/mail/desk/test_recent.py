@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
+from unittest.mock import ANY
 
 import pytest
 
@@ -94,9 +95,12 @@ def test_another_hosts_log_gives_the_row_that_the_table_gives(
     for text in texts:
         [row] = hosts.from_table(text)
         assert row["recipient"] == recipient
-        assert hosts.from_logs(text) == [row | {"time": pytest.approx(row["time"], abs=60_000)}]
+        assert hosts.from_logs(text) == [row | {"time": pytest.approx(row["time"], abs=60_000), "history": ANY}]
         assert hosts.from_logs(f"{text} absent") == []
         assert hosts.from_table(f"{text} absent") == []
+    hosts.near.greylist.records.forget(client="192.0.2.1", sender=sender, recipient=recipient)
+    [row] = hosts.from_logs(texts[0])
+    assert ("let through" if sender else "no ordinary sender") in str(hosts.web.desk("let-through", key=row["key"]))
 
 
 def test_the_newest_mail_comes_first(hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -109,6 +113,7 @@ def test_the_newest_mail_comes_first(hosts: TwoHosts, monkeypatch: pytest.Monkey
     assert sum(len(part["mails"]) for part in parts if not part["progress"]) == 2
     assert sum(len(part["mails"]) for part in parts) == 4
     assert "older mail is missing" in parts[-1]["warning"]
+    assert parts[-1]["searched"][hosts.far.name] == parts[1]["mails"][0]["time"]
 
 
 def test_a_deferral_is_not_shown_before_the_other_log_is_read_back_to_it(

@@ -9,6 +9,8 @@ import pytest
 
 from raftcluster import Mail
 from raftcluster.errors import Rejected
+from raftcluster.mail.desk.log_reference import LogReference
+from raftcluster.mail.greylist.machine.rules import Triplet, key_of
 from raftcluster.mail.maillog import api as maillog_api
 from raftcluster.testing import Cluster
 from tests.mail.weeks.desk_site import DAY, HOUR, MEMBER, Attempt, DeskSite, open_site, pretend_member_address
@@ -76,7 +78,8 @@ def test_the_desk_says_when_helped_mail_has_passed(site: DeskSite, retry: Attemp
         site.desk("let-through", key=key)
     site.advance(3 * DAY)
     site.send(MAIL)
-    assert site.search("boss@") == []
+    [row] = site.search("boss@")
+    assert row["time"] < site.now() - 2 * DAY * 1000
 
 
 def test_mail_of_the_training_has_never_waited(site: DeskSite) -> None:
@@ -202,9 +205,10 @@ def test_a_click_is_refused_if_a_rule_names_the_clients_address(site: DeskSite) 
         defer_and_click(site, MAIL)
 
 
-def test_the_desk_says_that_it_does_not_see_unshared_triplets(site: DeskSite) -> None:
+def test_a_click_works_for_unshared_triplets(site: DeskSite) -> None:
     site.greylist.configure({"replicate": False})
-    assert "replicate is off" in site.desk("waiting", address="boss@")["warning"]
+    defer_and_click(site, MAIL)
+    assert site.send(MAIL) == "pass"
     site.greylist.configure({"replicate": None})
 
 
@@ -221,21 +225,127 @@ def without_log(site: DeskSite, at: int) -> Iterator[None]:
         site.cluster[at].config.local.set("local/maillog/enabled", True)
 
 
-def test_mail_that_never_came_back_is_shown_after_its_record_has_expired(site: DeskSite) -> None:
-    site.send(MAIL, at=1)
+@pytest.mark.parametrize("is_allowed_already", [False, True])
+def test_mail_is_let_through_after_its_record_has_expired(site: DeskSite, is_allowed_already: bool) -> None:
+    mail = MAIL._replace(sender="boss@spf-softfail.example")
+    if is_allowed_already:
+        site.greylist.lists.add("allow", "sender", mail.sender)
+    site.send(mail)
     site.advance(3 * HOUR)
     assert outcomes(site) == ["Waiting"]
-    site.advance(20 * DAY)
+    site.advance(3 * DAY)
+    [row] = site.search_all_logs("boss@", at=0)
+    assert (row["outcome"], row["state"]) == ("No retry is known", "")
+    assert site.desk("let-through", at=1, key=row["key"])["text"].endswith("Have the mail sent again.")
+    assert outcomes(site) == ["No retry is known"]
+    assert site.send(mail._replace(**BOT)) == "defer"
+    site.advance(2 * DAY)
+    assert site.send(mail) == "pass"
+
+
+def test_a_made_up_key_lets_nothing_through(site: DeskSite) -> None:
+    def logged(mail: Attempt) -> LogReference:
+        site.advance(10)
+        site.send(mail)
+        site.advance(10)
+        node = site.cluster[0]
+        assert node.maillog.flush(60)
+        return LogReference(node.name, list(node.maillog.read())[-1].sequence, mail.recipient)
+
+    def click(mail: Attempt, reference: LogReference) -> None:
+        triplet = Triplet.of(site.greylist.settings(), mail.client, mail.sender, mail.recipient)
+        site.desk("let-through", key=(key_of(triplet.pack()) + reference.pack()).hex())
+
+    exempt = MAIL._replace(recipient="postmaster@site.example")
+    private = MAIL._replace(sender="private@spf-none.example")
+    deferral = logged(MAIL)
+    site.advance(3 * DAY)
+    site.greylist.configure({"privacy": True})
+    with pytest.raises(Rejected, match="no longer waiting"):
+        click(MAIL, deferral)
+    private_deferral = logged(private)
+    site.greylist.configure({"privacy": False})
+    revision = site.greylist.lists.revision()
+    for mail, reference in [
+        (exempt, logged(exempt)),
+        (private, private_deferral),
+        (private, deferral),
+        (MAIL._replace(**BOT), deferral),
+        (MAIL, deferral._replace(sequence=2**70)),
+        (MAIL, deferral._replace(sequence=2**40)),
+        (MAIL, deferral._replace(addresses="\ud800")),
+    ]:
+        with pytest.raises(Rejected, match="no longer waiting"):
+            click(mail, reference)
+    with pytest.raises(Rejected, match="log of gone cannot be read"):
+        click(MAIL, deferral._replace(host="gone"))
+    assert site.greylist.lists.revision() == revision
+    click(MAIL, deferral)
+    assert site.send(MAIL) == "pass"
+
+
+@pytest.mark.parametrize("name", ["unknown", "dsl-7-11-13.dynamic.carrier.com"])
+def test_a_forger_is_marked_and_reveals_nothing_of_the_real_mail(site: DeskSite, name: str) -> None:
+    site.greylist.configure({"training": True})
+    site.send(MAIL)
+    site.advance(HOUR)
+    site.greylist.configure({"training": False})
+    assert site.send(MAIL._replace(client=BOT["client"], name=name)) == "defer"
+    site.advance(5 * HOUR)
+    assert [site.send(MAIL), site.send(MAIL)] == ["pass", "pass"]
     [row] = site.search("boss@")
-    assert row["state"] == "Never came back"
-    assert "Have the mail sent again" in row["advice"]
+    assert (row["passed"], row["advice"], row["client_kind"]) == (0, "", "bot")
+    assert [(each["client"], each["client_name"]) for each in row["history"]] == [(BOT["client"], name)]
+
+
+def test_passed_mail_is_shown_with_its_attempts_while_the_logs_have_it(site: DeskSite) -> None:
+    for at in (0, 1, 0):
+        site.send(MAIL, at)
+        site.advance(HOUR)
+    site.advance(5 * DAY)
+    [row] = site.search_all_logs("boss@", at=0)
+    first, second = (node.name for node in site.cluster)
+    assert [(each["host"], each["answer"]) for each in row["history"]] == [(first, "Deferred"), (second, "Passed")]
+    oldest = {node.name: int(1000 * next(iter(node.maillog.read())).time) for node in site.cluster}
+    assert site.desk("waiting", address="nobody@")["searched"] == oldest
+
+
+def test_a_retry_that_no_node_has_seen_is_not_denied(site: DeskSite) -> None:
+    """To the desk, a retry that Postfix accepted while its node was stopped looks the same as no retry."""
+    site.send(MAIL)
+    site.advance(5 * HOUR)
+    [row] = site.search("boss@")
+    assert row["outcome"] == "No retry is known"
+    assert "If the mail has not arrived" in row["advice"]
+
+
+def test_a_record_adds_an_unlogged_retry_but_not_the_time_of_later_mail(site: DeskSite) -> None:
+    site.send(MAIL)
+    with without_log(site, 1):
+        site.advance(30)
+        assert site.send(MAIL, at=1) == "defer"
+        [row] = site.search("boss@")
+        assert [each["host"] for each in row["history"]] == [site.cluster[0].name, ""]
+        for _ in range(2):
+            site.advance(HOUR)
+            assert site.send(MAIL, at=1) == "pass"
+        [row] = site.search("boss@")
+        assert 0 < row["passed"] <= site.now() - HOUR * 1000
+
+
+def test_a_row_lists_the_first_and_the_latest_of_many_attempts(site: DeskSite) -> None:
+    for number in range(25):
+        site.send(MAIL._replace(client=f"198.18.1.{number}"))
+    [row] = site.search("boss@")
+    assert [each["client"] for each in row["history"]] == [f"198.18.1.{number}" for number in (0, *range(6, 25))]
+    assert (row["attempts"], row["omitted"]) == (25, 5)
 
 
 def test_a_click_after_30_hours_promises_nothing_and_lets_the_next_mail_pass(site: DeskSite) -> None:
     site.send(MAIL)
     site.advance(30 * HOUR)
     [row] = site.search("boss@")
-    assert row["outcome"] == "Never came back"
+    assert row["outcome"] == "No retry is known"
     assert site.desk("let-through", key=row["key"])["text"].endswith("Have the mail sent again.")
     assert site.send(MAIL) == "pass"
 
@@ -256,10 +366,10 @@ def test_a_mail_goes_on_waiting_while_another_passes_from_a_known_network(site: 
     assert site.send(MAIL._replace(client="198.18.2.7", name="mail.two.com")) == "defer"
     site.advance(60)
     assert site.send(MAIL, at=1) == "pass"
-    [row] = site.search("boss@")
+    row, _ = site.search("boss@")
     assert (row["network"], row["outcome"], row["state"]) == ("198.18.2.0/24", "Waiting", "")
     site.advance(5 * HOUR)
-    assert outcomes(site) == ["No retry is known"]
+    assert outcomes(site) == ["No retry is known", "Passed greylisting"]
 
 
 def test_a_sender_from_the_training_is_shown_when_it_passes_after_a_wait(site: DeskSite) -> None:
@@ -282,7 +392,8 @@ def test_a_pass_at_a_host_without_a_log_ends_the_wait(site: DeskSite, retry: Att
         site.advance(5 * HOUR)
         assert outcomes(site) == ["No retry is known"]
         assert site.send(retry, at=1) == "pass"
-        assert outcomes(site) == []
+        is_deferral_left = first_at == 0 or retry != MAIL  # In a log, or as the record of the first network.
+        assert outcomes(site) == (["Passed greylisting"] if is_deferral_left else [])
 
 
 @pytest.mark.parametrize("skew", [-600, 600])

@@ -33,10 +33,3 @@ def test_explain_the_log_and_the_desk_say_what_postfix_was_told(first: int) -> N
                 seeds_by_rule.setdefault(rule, []).append(seed)
     print(counts)
     assert not seeds_by_rule, str(seeds_by_rule)
-
-
-def test_a_retry_that_only_spf_links_keeps_its_time_after_a_later_mail_from_the_first_network() -> None:
-    with open_site() as site:
-        week = Week(site, 20449)
-        week.run()
-    assert not week.faults

@@ -17,6 +17,7 @@ from random import Random
 from typing import Any
 
 from raftcluster.errors import Rejected
+from tests.mail.weeks.desk_oracle import MARGIN_MS, NO_RETRY_MS, TrueWait, judge_deferrals, judge_rows
 from tests.mail.weeks.desk_site import DAY, HOUR, MEMBER, SPF_RESULTS, Attempt, DeskSite
 from tests.mail.weeks.report_oracle import judge_report
 from tests.mail.weeks.walkers import Session, TrueMail, Walkers
@@ -31,12 +32,10 @@ SETTINGS = {
     "exempt_providers": [True, False],
     "recipients": ["all", "all", "opted-in"],
 }
-NO_RETRY_MS = 4 * HOUR * 1000
-"""The manual says that a mail never came back if it was last deferred this long ago."""
+NAMED_KINDS = ("server", "pool", "changing", "provider")
+"""The kinds of senders whose hosts have a mail server's name."""
 SAME_MAIL_MS = 48 * HOUR * 1000
 """After a silence of this length, the next attempt is another mail."""
-MARGIN_MS = 60_000
-"""Real time passes, too. So nothing is judged that changes within this time."""
 
 
 @dataclass
@@ -74,8 +73,7 @@ class Wait:
     """The time of its last deferral."""
     client: str
     """The client of that deferral."""
-    expires: int
-    """The end of its window."""
+    sessions: list[Session]
     passed: int = 0
     is_retry_plain: bool = True
     """False if it has passed from a host that only SPF links to the one before. The log does not have that link."""
@@ -87,9 +85,6 @@ class Page:
 
     sender: Sender
     waits: list[Wait] = field(default_factory=list)
-    began: int = 0
-    """The time at which the greylist last took the mail for new."""
-    passes: list[int] = field(default_factory=list)
     is_helped: bool = False
 
 
@@ -176,14 +171,13 @@ class Week:
         self.counts[f"{told} {said['rule']}"] += 1
         self._told[at].append((*envelope, told, said["rule"]))
         self._expect(said["action"] == told, "explain says what Postfix is told", attempt)
-        if said["rule"] == "new":  # The mail log must confirm this reason in the end.
-            page.began = before
+        session = Session(before, at, attempt.client, attempt.name, told, said["rule"])
         if wait and before > wait.deferred + SAME_MAIL_MS:
             wait = None
         if told == "pass":
-            page.passes.append(before)
             if wait:
                 wait.passed = before
+                wait.sessions.append(session)
                 is_linked = page.sender.kind != "spf pool" or said["rule"] == "waited"
                 wait.is_retry_plain = is_linked or attempt.client == wait.client
             if chance.random() < 0.3:
@@ -192,11 +186,11 @@ class Week:
         self._expect(not page.is_helped, "a helped sender does not wait again", attempt)
         if wait:
             page.waits.pop()
-        page.waits.append(Wait(before, attempt.client, page.began + self._window))
+        page.waits.append(Wait(before, attempt.client, [*wait.sessions, session] if wait else [session]))
         if chance.random() < 0.3:
             self._plan(chance.choice([3 * HOUR, 5 * HOUR, 29 * HOUR, 3 * DAY]), self._judge_desk)
         if chance.random() < 0.3:
-            self._plan(chance.choice([10, 10, 10, 5 * HOUR]), partial(self._click, envelope))
+            self._plan(chance.choice([10, 10, 5 * HOUR, 3 * DAY]), partial(self._click, envelope))
         if chance.random() < 0.4:
             self._plan(chance.choice([5, 15]), partial(self._intervene, envelope))
         if page.sender.retries:
@@ -263,39 +257,27 @@ class Week:
             rows[row["sender"], row["recipient"]].append(row)
         now = self._site.now(at)
         self.counts["search"] += 1
-        for envelope, page in self._book.items():
-            self._judge_rows(rows[envelope], page, now)
+        hosts = [node.name for node in self._site.cluster]
+        waits = self._true_waits()
+        for envelope in sorted(rows.keys() | waits.keys()):
+            expect = partial(self._expect, example=(rows[envelope], waits[envelope], now))
+            page = self._book.get(envelope)
+            if page is None or all(wait.is_retry_plain for wait in page.waits):
+                self.counts["row"] += len(rows[envelope])
+                judge_rows(rows[envelope], waits[envelope], hosts, now, expect)
+            else:
+                self.counts["row with an unlinked retry"] += len(rows[envelope])
+                judge_deferrals(rows[envelope], waits[envelope], expect)
         return rows
 
-    def _judge_rows(self, rows: list[Any], page: Page, now: int) -> None:
-        expect = partial(self._expect, example=(rows, page, now))
-        expect(len(rows) <= len(page.waits), "only mail that has waited is shown, and only once")
-        for row in rows:
-            if row["passed"]:
-                expect(any(abs(row["passed"] - time) < MARGIN_MS for time in page.passes), "a pass has its true time")
-                expect(now < row["passed"] + self._window + MARGIN_MS, "passed mail is shown for one window at most")
-        for wait in page.waits:
-            unpassed = [row for row in rows if not row["passed"] and abs(row["time"] - wait.deferred) < MARGIN_MS]
-            outcomes = [row.get("outcome", "Waiting") for row in unpassed]
-            has_record = now < wait.expires - MARGIN_MS
-            if not wait.passed:
-                if now > wait.deferred + NO_RETRY_MS + MARGIN_MS:
-                    self.counts["never came back"] += 1
-                    expect(unpassed, "mail that never came back stays on the page")
-                    expect(outcomes == ["Never came back"], "mail that never came back is shown as such")
-                elif now < wait.deferred + NO_RETRY_MS - MARGIN_MS:
-                    expect(outcomes == ["Waiting"], "deferred mail is shown as waiting")
-                if has_record:
-                    expect(all(row["state"] not in outcomes for row in unpassed), "a living record has its button")
-            elif any(0 < other.deferred - wait.deferred < 2 * MARGIN_MS for other in page.waits):
-                continue  # The times do not tell the rows of these two mails apart.
-            elif wait.is_retry_plain or has_record:
-                expect(not unpassed, "delivered mail is not shown as waiting")
-                if now < wait.passed + self._window - MARGIN_MS:
-                    is_shown = any(abs(row["passed"] - wait.passed) < MARGIN_MS for row in rows)
-                    expect(is_shown, "mail that has waited is shown as passed")
-            else:
-                expect("Never came back" not in outcomes, "delivered mail is not said to have stayed away")
+    def _true_waits(self) -> defaultdict[tuple[str, str], list[TrueWait]]:
+        waits = defaultdict[tuple[str, str], list[TrueWait]](list)
+        for envelope, page in self._book.items():
+            waits[envelope] = [TrueWait(wait.sessions, page.sender.kind in NAMED_KINDS) for wait in page.waits]
+        for mail in self._walkers.mails:
+            if mail.sessions[0].told == "defer":
+                waits[mail.sender, mail.recipient].append(TrueWait(mail.sessions, not mail.is_forged))
+        return waits
 
     def _judge_logs(self) -> None:
         for node, told in zip(self._site.cluster, self._told, strict=True):

@@ -4,6 +4,8 @@ import { Refused, ask, byId, count, html, show } from "./elements.js";
 import { addPart } from "./parts.js";
 
 const ROWS = 100; // A search pauses after as many.
+const BOT_ROWS = 1000; // Bots have their own limit, so that they do not end a search before it finds the missing mail.
+const CLIENT_KINDS = ["server", "unknown", "bot"];
 const NAME_CHARACTERS = 60; // A longer name in a From header is cut, so that it cannot push the address out of sight.
 const NO_ANSWER = "The server does not answer. Search again in a minute to see where the mail is.";
 const LISTS = {
@@ -20,6 +22,9 @@ let onRefused;
 let search = new AbortController();
 
 const moment = (ms) => new Date(ms).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
+const exactMoment = (ms) => new Date(ms).toLocaleString([], { dateStyle: "medium", timeStyle: "medium" });
+const clientKind = (mail) => mail.client_kind ?? "unknown"; // A node of an older release does not say.
+const isBot = (mail) => mail.client_kind === "bot";
 const isBroken = (error) => error instanceof TypeError || error instanceof SyntaxError;
 
 async function call(name, values, signal) {
@@ -34,12 +39,13 @@ async function call(name, values, signal) {
 // --- rows
 
 // `request` has the name and the values of the call that the row's button makes. Without one, the row has no button.
-function row(list, mail, { heading = "", addresses, facts, request, more = "" }) {
+// With a `caution`, the row cannot be selected, and its button shows that text and asks before it acts.
+function row(list, mail, { heading = "", addresses, facts, request, caution, more = "" }) {
   const outcome = html("p", { role: "status", tabindex: -1 });
   const choice = html("div", { class: "choice" });
   const action = html("div", { class: "action" });
   if (mail.state) action.append(html("span", { class: mail.is_done ? "ok" : "" }, mail.state));
-  else if (request) addControls(list, mail, request, { choice, action, outcome });
+  else if (request) addControls(list, mail, request, caution, { choice, action, outcome });
   else if (mail.malware) action.append("Only the administrator can release it");
   const terms = addresses.flatMap(([name, value]) => [html("dt", {}, name), html("dd", {}, html("bdi", {}, value))]);
   return html(
@@ -47,18 +53,18 @@ function row(list, mail, { heading = "", addresses, facts, request, more = "" })
     { class: "mail" },
     choice,
     html("div", { class: "about" }, heading, html("dl", {}, ...terms)),
-    html("div", { class: "facts" }, moment(mail.time), ...facts),
+    html("div", { class: "facts" }, ...facts),
     action,
     outcome,
     more,
   );
 }
 
-function addControls(list, mail, [name, values], { choice, action, outcome }) {
+function addControls(list, mail, [name, values], caution, { choice, action, outcome }) {
   const { label } = LISTS[list];
   const which = `from ${mail.from_header || mail.sender} to ${mail.recipient}`;
   const box = html("input", { type: "checkbox", "aria-label": `Select: ${which}` });
-  const button = html("button", { "aria-label": `${label}: ${which}` }, label);
+  const button = html("button", { "aria-label": `${label}: ${which}` }, caution ? `${label}…` : label);
   const act = async () => {
     button.ariaDisabled = true;
     outcome.className = "";
@@ -82,10 +88,31 @@ function addControls(list, mail, [name, values], { choice, action, outcome }) {
   };
   let attempt;
   actions.set(box, () => (attempt = button.ariaDisabled === "true" ? attempt : act()));
+  action.append(button);
+  if (caution) {
+    button.onclick = () => button.ariaDisabled === "true" || askFirst(caution, button, outcome, act);
+    return;
+  }
   button.onclick = actions.get(box);
   box.onchange = () => showSelection(list);
   choice.append(html("label", {}, box));
-  action.append(button);
+}
+
+function askFirst(caution, button, outcome, act) {
+  const cancel = html("button", { class: "primary" }, "Cancel");
+  const proceed = html("button", {}, "Let through anyway");
+  cancel.onclick = () => {
+    outcome.replaceChildren();
+    outcome.className = "";
+    button.focus();
+  };
+  proceed.onclick = () => {
+    button.focus();
+    act();
+  };
+  outcome.className = "caution";
+  outcome.replaceChildren(html("span", {}, caution), cancel, proceed);
+  cancel.focus();
 }
 
 const envelopeSender = (mail) => mail.sender || "no address (a bounce)";
@@ -114,6 +141,7 @@ function heldRow(mail) {
     heading: html("h3", {}, mark, html("bdi", {}, mail.subject || "(no subject)")),
     addresses,
     facts: [
+      moment(mail.time),
       html("small", {}, `at ${mail.node}, ${Math.ceil(mail.size / 1000)} kB`),
       html("small", { class: "why" }, html("b", {}, "Why: "), html("bdi", {}, mail.why || noReason)),
     ],
@@ -124,20 +152,45 @@ function heldRow(mail) {
 
 function waitingRow(mail) {
   const addresses = [
-    ["Envelope", envelopeSender(mail)],
+    ["Sender", envelopeSender(mail)],
     ["To", mail.recipient],
   ];
   const outcome = mail.outcome ?? (mail.passed ? "Passed greylisting" : "Waiting"); // An older release does not say.
   const isOverdue = !mail.passed && mail.advice;
   // Green would suggest that passed mail has arrived, and greylisting does not know that.
   const shown = { ...mail, is_done: mail.is_done && !mail.passed, state: mail.state === outcome ? "" : mail.state };
+  const mark = isBot(mail) ? html("strong", { class: "bot" }, "Likely bot") : "";
+  const caution =
+    `This lets every computer in ${mail.network} send as ${envelopeSender(mail)} to all your users without a wait, ` +
+    "even if that address is forged. Greylisting then remembers them. For a day, other forgers may pass, too. " +
+    "Do this only if the sender confirms that the computer is theirs.";
   return row("waiting", shown, {
-    heading: html("h3", { class: isOverdue ? "warning" : "" }, outcome),
+    heading: html("h3", { class: isOverdue ? "warning" : "" }, mark, outcome),
     addresses,
-    facts: [html("small", {}, `Deferred ${count(mail.attempts, "time")}, from ${mail.network}`)],
+    facts: [attemptTable(mail)],
+    caution: clientKind(mail) === "server" ? "" : caution,
     request: mail.state ? null : ["let-through", { key: mail.key }],
     more: mail.advice ? html("p", { class: "advice" }, mail.advice) : "",
   });
+}
+
+function attemptTable(mail) {
+  // A node of an older release gives only the time of the last attempt.
+  const history = mail.history ?? [{ time: mail.time, answer: mail.passed ? "Passed" : "Deferred" }];
+  const rows = history.map(({ time, host, client, client_name: name, answer }) => {
+    const shownName = name === "unknown" ? "no name" : name || "name not known";
+    const address = host ? client : `network ${client ?? mail.network}`;
+    return html(
+      "tr",
+      {},
+      html("td", {}, exactMoment(time)),
+      html("td", {}, html("bdi", {}, shownName), " ", html("span", {}, address)),
+      html("td", {}, html("b", {}, answer), host ? ` at ${host}` : ""),
+    );
+  });
+  if (mail.omitted) rows.splice(1, 0, html("tr", {}, html("td", { colspan: 3 }, count(mail.omitted, "more attempt"))));
+  const head = html("tr", {}, ...["Attempt", "Sent from", "Answer"].map((name) => html("th", { scope: "col" }, name)));
+  return html("table", { class: "attempts" }, html("thead", {}, head), html("tbody", {}, ...rows));
 }
 
 // --- acting on many
@@ -191,10 +244,27 @@ function place(list, rows) {
   rows.forEach((each, n) => list.children[n] === each || list.insertBefore(each, list.children[n] ?? null));
 }
 
-function summary(terms, shown, isComplete) {
+function showMails(list, mails) {
+  const rows = (some) => some.map((each) => (each.element ??= LISTS[list].makeRow(each)));
+  if (list === "held") return place(byId("held-mails"), rows(mails));
+  for (const kind of CLIENT_KINDS)
+    place(byId(`waiting-${kind}`), rows(mails.filter((each) => clientKind(each) === kind)));
+}
+
+// `searched` has the time back to which each host's log was read, or 0 for a whole log.
+function showCoverage(searched = {}) {
+  const hosts = Object.entries(searched).map(([host, since]) =>
+    html("span", {}, html("b", {}, host), since ? ` back to ${moment(since)}` : " in full"),
+  );
+  show("waiting-searched", ...(hosts.length ? [html("span", {}, "Logs searched:"), ...hosts] : []));
+}
+
+function summary(terms, mails, isComplete) {
   const isEverything = !terms.address && !terms.subject;
-  if (!isComplete) return isEverything ? `The newest ${shown}.` : `${count(shown, "mail")} so far; there may be more.`;
-  if (shown) return `${count(shown, "mail")}.`;
+  const bots = mails.filter(isBot).length;
+  const shown = count(mails.length, "mail") + (bots ? ` (${bots} from likely bots)` : "");
+  if (!isComplete) return isEverything ? `The newest ${mails.length}.` : `${shown} so far; there may be more.`;
+  if (mails.length) return `${shown}.`;
   return isEverything ? "No mail is held." : "None found.";
 }
 
@@ -214,7 +284,7 @@ function gaps(list, state) {
   if (state.after)
     sentences.push("Recent mail comes first. The rest is not all searched yet, so a mail may still be missing.");
   const hosts = [...state.withoutLog].join(", ");
-  if (hosts) sentences.push(`The mail log of ${hosts} cannot be read, so only mail that still waits is found there.`);
+  if (hosts) sentences.push(`The mail log of ${hosts} cannot be read, so attempts at that host are missing here.`);
   return sentences;
 }
 
@@ -228,7 +298,9 @@ async function find(list, terms, signal, state) {
   const mails = () => [...state.found.values()].filter((each) => each.recipient).sort((a, b) => b.time - a.time);
   const note = (level, text) => show(`${id}-note`, html("span", { class: level }, text));
   const progress = byId(`${list}-progress`);
-  const enough = mails().length + ROWS;
+  const bots = () => mails().filter(isBot).length;
+  const others = () => mails().length - bots();
+  const enough = { bots: bots() + BOT_ROWS, others: others() + ROWS };
   byId(`${list}-card`).hidden = false;
   byId(`${id}-more`).hidden = true;
   note("", "Searching…");
@@ -241,18 +313,19 @@ async function find(list, terms, signal, state) {
       state.unread += part.unread;
       for (const name of part.without_log ?? []) state.withoutLog.add(name); // A node of an older release does not say.
       show(`${list}-gaps`, gaps(list, state).join(" "));
-      place(
-        byId(id),
-        mails().map((each) => (each.element ??= LISTS[list].makeRow(each))),
-      );
+      showMails(list, mails());
+      if (list === "waiting") {
+        showCoverage(part.searched);
+        byId("waiting-none").hidden = Boolean(state.after) || others() > 0;
+      }
       showSelection(list);
       progress.value = part.progress;
       progress.hidden = false;
       note("", `Searching… ${Math.floor(100 * part.progress)} %`);
-    } while (state.after && mails().length < enough);
+    } while (state.after && others() < enough.others && bots() < enough.bots);
     const unread = state.unread ? "This server cannot read the headers of some mails; try the recipient alone." : "";
     const warning = `${part.warning} ${unread}`.trim();
-    note(warning ? "warning" : "", `${summary(terms, mails().length, !state.after)} ${warning}`);
+    note(warning ? "warning" : "", `${summary(terms, mails(), !state.after)} ${warning}`);
   } catch (error) {
     if (signal.aborted) return;
     note("critical", error.message);
@@ -265,8 +338,10 @@ async function find(list, terms, signal, state) {
 function reset() {
   search.abort();
   search = new AbortController();
+  showCoverage();
+  byId("waiting-none").hidden = true;
   for (const list of Object.keys(LISTS)) {
-    show(`${list}-mails`);
+    showMails(list, []);
     show(`${list}-outcome`);
     show(`${list}-gaps`);
     showSelection(list);
