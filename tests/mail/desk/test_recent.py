@@ -7,7 +7,6 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
-from unittest.mock import ANY
 
 import pytest
 
@@ -95,7 +94,8 @@ def test_another_hosts_log_gives_the_row_that_the_table_gives(
     for text in texts:
         [row] = hosts.from_table(text)
         assert row["recipient"] == recipient
-        assert hosts.from_logs(text) == [row | {"time": pytest.approx(row["time"], abs=60_000), "history": ANY}]
+        [logged] = hosts.from_logs(text)
+        assert logged == row | {"time": pytest.approx(row["time"], abs=60_000), "history": logged["history"]}
         assert hosts.from_logs(f"{text} absent") == []
         assert hosts.from_table(f"{text} absent") == []
     hosts.near.greylist.records.forget(client="192.0.2.1", sender=sender, recipient=recipient)
