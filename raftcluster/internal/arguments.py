@@ -296,6 +296,12 @@ def invalid(name: str, given: object, remedy: str) -> Rejected:
     return Rejected(f"{name}={given!r:.80} is invalid", subject=name, remedy=remedy)
 
 
+_MONTHS: Final = "january february march april may june july august september october november december".split()
+_MONTH_NUMBERS: Final = {form: number for number, name in enumerate(_MONTHS, 1) for form in (name, name[:3])}
+_DAY_AND_MONTH: Final = r"(?P<day>\d\d?)\.?[ -](?P<month>[A-Za-z]+)[ -](?P<year>\d{4})\b"
+_MONTH_AND_DAY: Final = r"(?P<month>[A-Za-z]+) (?P<day>\d\d?),? (?P<year>\d{4})\b"
+
+
 def with_iso_date(text: str) -> str:
     """Rewrite a time such as `28.12.2026 8:30` or `12/28/2026 6:30 PM` in ISO 8601. Other text is returned unchanged.
 
@@ -311,6 +317,10 @@ def with_iso_date(text: str) -> str:
                 readings = f"{year}-{month:02}-{day:02} or {year}-{day:02}-{month:02}"
                 raise ValueError(f"{found[0]!r} is ambiguous; write {readings}")
             day, month = month, day
+    elif found := re.match(_DAY_AND_MONTH, text) or re.match(_MONTH_AND_DAY, text):
+        if found["month"].lower() not in _MONTH_NUMBERS:
+            return text
+        year, month, day = int(found["year"]), _MONTH_NUMBERS[found["month"].lower()], int(found["day"])
     else:
         return text
     rest = text[found.end() :]

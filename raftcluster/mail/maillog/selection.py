@@ -67,14 +67,14 @@ def _is_match(indexes: Mapping[str, ListIndex], entry: Mapping[str, Any]) -> boo
 def _has_match(index: ListIndex, about: str, entry: Mapping[str, Any]) -> bool:
     """Match one field of an entry. `index` has patterns for no other field, so those are left empty."""
     written = entry.get(about, "")
-    name = entry.get("client_name") if about == "client" else None
+    name = entry.get("client_name", "") if about == "client" else ""
     # The log omits empty fields. They mean the null sender or a nameless client only in an entry about a mail.
     if not (written or name or entry.get("recipient")):
         return False
     if about == "client":
         queries = [ListQuery(written, name, b"", b"")]
     elif about == "sender":
-        queries = [ListQuery("", None, normal_sender(form), b"") for form in forms_of(written)]
+        queries = [ListQuery("", "", normal_sender(form), b"") for form in forms_of(written)]
     else:
-        queries = [ListQuery("", None, b"", normal_recipient(form)) for form in forms_of(written)]
+        queries = [ListQuery("", "", b"", normal_recipient(form)) for form in forms_of(written)]
     return any(index.rule(query, False).entry for query in queries)

@@ -101,6 +101,7 @@ def test_a_comma_starts_a_comment_as_a_semicolon_does(about, pattern, rest):
     [
         "Domain,Note",
         "1,Acme",
+        "a.example,spam REJECT",
         "192,0,2,1",
         "192.0,2",
         "a.example,b.example",
@@ -111,6 +112,13 @@ def test_a_comma_starts_a_comment_as_a_semicolon_does(about, pattern, rest):
 )
 def test_a_doubtful_row_with_commas_allows_nothing(line):
     assert named_and_taken(line) == ([1], {})
+
+
+@pytest.mark.parametrize("line", ["anna@a.example,bob@b.example", "Orders,anna@a.example"])
+def test_cells_that_read_as_one_address_get_a_warning(line):
+    warnings = []
+    parse(line, "sender", "allow", warnings.append)
+    assert ["comma" in each.why for each in warnings] == [True]
 
 
 def test_a_comma_within_a_pattern_or_before_an_action_starts_no_comment():

@@ -57,6 +57,8 @@ _OCTETS: Final = re.compile(rf"({_OCTET}(?:\.{_OCTET}){{0,3}})(?:\.|(?:\.\*)*)")
 _GROUPS: Final = re.compile(r"[0-9a-f]{1,4}(?::[0-9a-f]{1,4}){1,6}")
 _DOMAIN: Final = re.compile(r"(?!.{254})(?>(?:[a-z0-9_-]{1,63}+\.)*)[a-z][a-z0-9_-]{0,62}")
 _TITLE_WARNING: Final = "this single word is taken as a top-level domain; if it is a title, put # before it"
+_COMMA_IN_ADDRESS: Final = re.compile(r'[^/",]++,[^@]*+@')
+_COMMA_WARNING: Final = "the comma is taken as part of the address; write one address per line, in the first column"
 _HINTS: Final = {
     rules.CLIENT: ("client", "cidr"),
     rules.SENDER: ("sender",),
@@ -126,6 +128,8 @@ def parse(
             doubt = row.doubt(is_allowed=own in (rules.ALLOW, rules.OPT_OUT)) if row else ""
             if not action and _may_be_title(written):
                 doubt = _TITLE_WARNING
+            elif _COMMA_IN_ADDRESS.match(written):
+                doubt = _COMMA_WARNING
             for kind, pattern in to_patterns(written, about):
                 expressions += (is_expression := rules.is_expression(pattern))
                 if is_expression and expressions > limits.LIST_EXPRESSIONS:

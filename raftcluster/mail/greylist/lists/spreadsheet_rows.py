@@ -75,9 +75,10 @@ class Row(NamedTuple):
             return f"{self.pattern!r:.40} before the comma is not a complete address, domain or network"
         contradiction = _AGAINST_ALLOWING if is_allowed else _AGAINST_GREYLISTING
         for cell in filter(None, self.cells):
-            if contradiction.match(cell):
+            words = re.split(r"[\s;]+", cell)
+            if any(map(contradiction.match, words)):
                 return f"{cell!r:.40} after the comma may be an action"
-            if _WHOLE_PATTERN.fullmatch(cell.split()[0]):
+            if _WHOLE_PATTERN.fullmatch(words[0]):
                 return f"{cell!r:.40} after the comma may be another pattern"
         return ""
 
