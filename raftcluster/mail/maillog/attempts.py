@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from enum import IntEnum, auto
+from functools import lru_cache
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -86,30 +87,38 @@ class Sessions:
 
     def lacks_beginning(self) -> bool:
         """Return True if all sessions so far refer to an earlier one."""
-        return not self._older and all(each.answer in (_Answer.EARLY, _Answer.WAITED) for each in self._unpack())
+        return not self._older and all(each.answer in (_Answer.EARLY, _Answer.WAITED) for each in _unpack(self._packed))
 
     def may_share_record(self, entry: MailLogEntry) -> bool:
         """Return False if the entry's delay ends at another time than that of each session."""
         end = entry.time + entry.seconds_left
         return not entry.seconds_left or any(
-            abs(each.time + each.seconds - end) <= _SAME_END_SECONDS for each in self._unpack()
+            abs(each.time + each.seconds - end) <= _SAME_END_SECONDS for each in _unpack(self._packed)
         )
 
     def summary(self) -> Summary:
-        sessions = self._unpack()
-        return _summarize(self._older or Summary(), list(_walks(sessions, _clock_offsets(sessions))))
-
-    def _unpack(self) -> list[_Session]:
-        return list(map(_Session._make, _PACKED.iter_unpack(self._packed)))
+        return _summary_of(self._packed, self._older)
 
     def _compact(self) -> None:
         """Summarize all attempts but the last, which may still go on."""
-        sessions = self._unpack()
+        sessions = _unpack(self._packed)
         offsets = _clock_offsets(sessions)
         *finished, current = _walks(sessions, offsets)
         self._older = _summarize(self._older or Summary(), finished)
         kept = current[: REPORT_SESSIONS // 2]
         self._packed = b"".join(_PACKED.pack(each.time + offsets.get(each.node, 0.0), *each[1:]) for each in kept)
+
+
+def _unpack(packed: bytes) -> list[_Session]:
+    return list(map(_Session._make, _PACKED.iter_unpack(packed)))
+
+
+@lru_cache(maxsize=1)  # The report asks for several figures of the same mail in a row.
+def _summary_of(packed: bytes, older: Summary | None) -> Summary:
+    sessions = _unpack(packed)
+    if len(sessions) == 1 and not older and sessions[0].answer == _Answer.NEW:  # Fast path for most spam.
+        return Summary(1, "retry", sessions[0].time, sessions[0].time)
+    return _summarize(older or Summary(), list(_walks(sessions, _clock_offsets(sessions))))
 
 
 def _answer(entry: MailLogEntry) -> _Answer:
