@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
@@ -51,13 +52,16 @@ class FoundRecord(NamedTuple):
         return False
 
     def is_in(self, attempts: list[Attempt]) -> bool:
-        """Return whether `attempts` already show this record's mail, even if a host's clock is hours off."""
+        """Return whether the sorted `attempts` already show this record's mail, even if a host's clock is hours off."""
         last = self.record.last / 1000
-        return any(
-            each.entry.time > last - (SILENCE_SECONDS if each.is_deferral else CLOCK_MARGIN_SECONDS)
-            and self.has_client(each.entry.client)
-            for each in attempts
+        # A botnet has thousands of records and attempts for one envelope, so start where the attempt should be.
+        start, earliest = (
+            bisect_left(attempts, last - margin, key=lambda each: each.entry.time)
+            for margin in (CLOCK_MARGIN_SECONDS, SILENCE_SECONDS)
         )
+        if any(self.has_client(each.entry.client) for each in attempts[start:]):
+            return True
+        return any(each.is_deferral and self.has_client(each.entry.client) for each in attempts[earliest:start])
 
     def has_retry_after(self, deferrals: list[Attempt]) -> bool:
         """Return whether the record has counted a further deferral of the mail with these `deferrals`."""

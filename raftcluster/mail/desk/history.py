@@ -33,16 +33,21 @@ class DeferredMail(NamedTuple):
 
 def deferred_mails(attempts: list[Attempt], records: list[FoundRecord]) -> list[DeferredMail]:
     """Return the deferred mails of one envelope. A pass that follows no deferral is left out."""
+    attempts = sorted(attempts, key=_order)
     groups = _group(attempts)
     # A record has no client name, so it could be grouped with a bot's attempts by mistake.
     groups |= _group(each.last_attempt() for each in records if not each.has_passed and not each.is_in(attempts))
     return [_with_outcome(DeferredMail(group, bool(wait.pool)), records) for wait, group in groups.items()]
 
 
+def _order(attempt: Attempt) -> tuple[float, int]:
+    return attempt.entry.time, attempt.entry.sequence
+
+
 def _group(attempts: Iterable[Attempt]) -> dict[MailWait, list[Attempt]]:
     waits = OpenWaits()
     groups: dict[MailWait, list[Attempt]] = {}
-    for attempt in sorted(attempts, key=lambda each: (each.entry.time, each.entry.sequence)):
+    for attempt in sorted(attempts, key=_order):
         entry = attempt.entry
         list(waits.expire(entry.time))
         if not attempt.is_deferral and not any(_is_retry(entry, groups[wait]) for wait in waits):
