@@ -156,4 +156,6 @@ nav:
   - Project:
       - repository/CHANGELOG.md
       - repository/CONTRIBUTING.md
+      - repository/SECURITY.md
       - contributing/architecture.md
+      - contributing/compatibility.md

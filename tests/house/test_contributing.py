@@ -1,4 +1,4 @@
-"""A contributor who follows the example of a new setting in CONTRIBUTING.md passes the contract tests."""
+"""A contributor who follows the example of a new setting in the manual passes the contract tests."""
 
 import ast
 import re
@@ -13,7 +13,7 @@ from tests.changed.selection import CALLED_FOR
 from tests.released.releases import environment
 from tests.support import checkout
 
-GUIDE = (checkout.ROOT / "CONTRIBUTING.md").read_text()
+GUIDE = (checkout.ROOT / "docs/contributing/compatibility.md").read_text()
 
 
 def additions():
@@ -30,7 +30,7 @@ def end_of_entries(source, name):
                 return max(each.end_lineno for each in statement.body if not isinstance(each, ast.FunctionDef))
             case ast.AnnAssign(value=ast.Call(args=[ast.Dict() as table])) if statement.target.id == name:
                 return table.values[-1].end_lineno
-    pytest.fail(f"CONTRIBUTING.md names {name}, which is not in its file")
+    pytest.fail(f"docs/contributing/compatibility.md names {name}, which is not in its file")
 
 
 def run_python(folder, *arguments):

@@ -21,7 +21,7 @@ COMMITS = {
     "0.5.2": "fdf9659",
     "0.6.0": "c81aa91",
 }
-"""The name of each release and its commit, oldest first. See "Making a release" in CONTRIBUTING.md."""
+"""The name of each release and its commit, oldest first. See docs/contributing/compatibility.md."""
 RELEASES = tuple(COMMITS)
 OLDEST, *_, PREVIOUS, NEWEST = RELEASES
 
