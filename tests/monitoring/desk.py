@@ -331,6 +331,23 @@ def test_bots_come_last_are_not_selected_and_need_a_second_click(
     expect(bot).to_contain_text("Sender is let through")
 
 
+def test_a_row_with_unrelated_servers_says_which_one_a_click_allows(
+    page: Page, web: WebClient, cluster: ServedCluster
+) -> None:
+    for sender, last_name in (("a@bakery.example", "mx2.bakery.example"), ("b@bakery.example", "mail.forger.example")):
+        mail = {"sender": sender, "recipient": "yan@example.org"}
+        ask(cluster.nodes[0], client_address="198.18.20.3", **mail)
+        ask(cluster.nodes[0], client_address="198.18.21.3", client_name=last_name, **mail)
+    sign_in(page, web, "ann")
+    eventually(lambda: [len(row["history"]) for row in web.desk("waiting", address="yan@")["mails"]] == [2, 2])
+    _, waiting = search(page, web, "yan@", 0, 2)
+    mixed, pooled = waiting.all()
+    expect(pooled.get_by_role("checkbox")).to_have_count(1)
+    assert mixed.get_by_role("checkbox").count() == 0
+    mixed.get_by_role("button").click()
+    expect(mixed).to_contain_text("one of them may be a forger. This lets every computer in 198.18.21.0/24 send as")
+
+
 def test_bots_do_not_end_a_search_early(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     ask(cluster.nodes[0], sender="wanted@library.example", recipient="xia@flooded.example")
     with PolicyClient(cluster.nodes[0].policy) as postfix:

@@ -7,6 +7,7 @@ from typing import Final, Literal
 from raftcluster.mail.desk.answers import Row
 from raftcluster.mail.desk.evidence import Attempt
 from raftcluster.mail.desk.history import DeferredMail
+from raftcluster.mail.greylist.envelope.client_names import pool_of
 from raftcluster.mail.greylist.machine.rules import Triplet
 from raftcluster.mail.greylist.records.wait_states import count_deferrals
 from raftcluster.mail.maillog.waits import RETRY_HOURS, is_retry_overdue
@@ -51,6 +52,7 @@ def deferred_row(mail: DeferredMail, triplet: Triplet, key: bytes, state: str, n
         "history": [_attempt_row(attempt) for attempt in listed],
         "omitted": len(mail.attempts) - len(listed),
         "client_kind": kind,
+        "has_unrelated_clients": kind == "server" and _has_unrelated_clients(deferrals),
         "passed": int(1000 * mail.passed),
         "outcome": outcome,
         "advice": "" if kind == "bot" and not mail.passed else advice,
@@ -64,6 +66,11 @@ def _client_kind(mail: DeferredMail) -> Literal["server", "bot", "unknown"]:
         return "server"
     # Postfix logs the name `unknown` for a client that has none. An empty name means that nobody has recorded it.
     return "bot" if mail.attempts[0].entry.client_name else "unknown"
+
+
+def _has_unrelated_clients(deferrals: list[Attempt]) -> bool:
+    """Return whether the logged clients are in several pools. A log cannot tell such a retry from a forger's mail."""
+    return len({pool_of(each.entry.client_name, each.entry.client) for each in deferrals if each.host}) > 1
 
 
 def _attempt_row(attempt: Attempt) -> Row:

@@ -161,6 +161,7 @@ function waitingRow(mail) {
   const shown = { ...mail, is_done: mail.is_done && !mail.passed, state: mail.state === outcome ? "" : mail.state };
   const mark = isBot(mail) ? html("strong", { class: "bot" }, "Likely bot") : "";
   const caution =
+    (mail.has_unrelated_clients ? "These computers have unrelated names, so one of them may be a forger. " : "") +
     `This lets every computer in ${mail.network} send as ${envelopeSender(mail)} to all your users without a wait, ` +
     "even if that address is forged. Greylisting then remembers them. For a day, other forgers may pass, too. " +
     "Do this only if the sender confirms that the computer is theirs.";
@@ -168,7 +169,7 @@ function waitingRow(mail) {
     heading: html("h3", { class: isOverdue ? "warning" : "" }, mark, outcome),
     addresses,
     facts: [attemptTable(mail)],
-    caution: clientKind(mail) === "server" ? "" : caution,
+    caution: clientKind(mail) === "server" && !mail.has_unrelated_clients ? "" : caution,
     request: mail.state ? null : ["let-through", { key: mail.key }],
     more: mail.advice ? html("p", { class: "advice" }, mail.advice) : "",
   });
