@@ -119,8 +119,6 @@ nav:
       - reference/events.md
       - reference/mail-log.md
       - reference/imports.md
-      - reference/greylist.md
-      - reference/postfix.md
       - reference/quarantine.md
       - reference/help-desk.md
       - reference/network.md

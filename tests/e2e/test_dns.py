@@ -23,7 +23,7 @@ BOX = f"box@{DOMAIN}"
 
 
 def test_spf_and_dnswl(hosts: Hosts, names: NameServer, system_log: SystemLog, tmp_path: Path) -> None:
-    (dnswl,) = re.findall("`(permit_dnswl_client [^`]*)`", (checkout.ROOT / "docs/mail/lists.md").read_text())
+    (dnswl,) = re.findall("`(permit_dnswl_client [^`]*)`", (checkout.ROOT / "docs/mail/postfix.md").read_text())
     for host, answer in (
         (1, "127.0.5.2"),
         (2, "127.0.5.0"),

@@ -17,7 +17,7 @@ BOX = f"box@{DOMAIN}"
 
 
 def test_correspondents_do_not_wait_and_pools_once(hosts: Hosts, system_log: SystemLog, tmp_path: Path) -> None:
-    manual = (checkout.ROOT / "docs/mail/greylisting.md").read_text()
+    manual = (checkout.ROOT / "docs/mail/postfix.md").read_text()
     (lines,) = re.findall(r"```\n(smtpd_[^`]*policy_context[^`]*)```", manual)
     main = f"{lines}mynetworks = 192.0.2.0/24\ndefault_transport = smtp:[{hosts.address(2)}]\n"
     main += "smtpd_sasl_auth_enable = yes\n"  # The login comes by XCLIENT.

@@ -242,9 +242,9 @@ RECIPES = {
     "serve": Recipe([], put_last, WITH_LIST),
     "serve as shown": Recipe([Piece(QUICK_START, "for Postfix's")], put_last, WITH_LIST),
     "deferring": Recipe([Piece(CONNECTING, "DEFER_IF_PERMIT")], put_last, WITH_LIST),
-    "dnswl": Recipe([Piece("docs/mail/lists.md", "permit_dnswl_client")], put_before_the_check, WITH_LIST),
+    "dnswl": Recipe([Piece(CONNECTING, "permit_dnswl_client")], put_before_the_check, WITH_LIST),
     "correspondents": Recipe(
-        [Piece("docs/mail/greylisting.md", "policy_context")],
+        [Piece(CONNECTING, "policy_context")],
         set_lines,
         [*WITHOUT_LIST, has_no_relay_list],
         changes_refusals=True,
