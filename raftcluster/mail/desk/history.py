@@ -6,12 +6,13 @@ mail is waiting, or that it has passed.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterable
 from typing import NamedTuple
 
 from raftcluster.mail.desk.evidence import CLOCK_MARGIN_SECONDS, Attempt, FoundRecord
 from raftcluster.mail.maillog.entry import MailLogEntry
-from raftcluster.mail.maillog.waits import MailWait, OpenWaits
+from raftcluster.mail.maillog.waits import RETRY_REASONS, MailWait, OpenWaits
 
 
 class DeferredMail(NamedTuple):
@@ -50,7 +51,8 @@ def _group(attempts: Iterable[Attempt]) -> dict[MailWait, list[Attempt]]:
     for attempt in sorted(attempts, key=_order):
         entry = attempt.entry
         list(waits.expire(entry.time))
-        if not attempt.is_deferral and not any(_is_retry(entry, groups[wait]) for wait in waits):
+        is_passed_retry = not attempt.is_deferral and entry.reason in RETRY_REASONS
+        if is_passed_retry and not any(_is_retry(entry, groups[wait]) for wait in waits.candidates(entry)):
             # Its first attempt may be in a missing log, or have passed in training. It must not end a forger's wait.
             entry = entry._replace(reason="")
         if wait := waits.add(attempt.host, entry):
@@ -60,11 +62,12 @@ def _group(attempts: Iterable[Attempt]) -> dict[MailWait, list[Attempt]]:
 
 
 def _is_retry(entry: MailLogEntry, deferrals: list[Attempt]) -> bool:
-    """Return whether the delay that was logged with the pass `entry` fits the mail with these `deferrals`."""
+    """Return whether the delay that was logged with the pass `entry` fits the mail with these sorted `deferrals`."""
     began = entry.time - entry.delayed_seconds
     first = deferrals[0].entry
     has_begun_before = first.reason == "early" and began < first.time
-    return has_begun_before or any(abs(each.entry.time - began) < CLOCK_MARGIN_SECONDS for each in deferrals)
+    at = bisect_right(deferrals, began - CLOCK_MARGIN_SECONDS, key=lambda each: each.entry.time)
+    return has_begun_before or (at < len(deferrals) and deferrals[at].entry.time < began + CLOCK_MARGIN_SECONDS)
 
 
 def _with_outcome(mail: DeferredMail, records: list[FoundRecord]) -> DeferredMail:

@@ -82,7 +82,7 @@ class Sessions:
             self._compact()
         answer = _answer(entry)
         seconds = entry.delayed_seconds if answer in _PASSES else entry.seconds_left
-        names = (hash(name) % 2**32 for name in (node, origins[0], origins[-1]))
+        names = hash(node) % 2**32, hash(origins[0]) % 2**32, hash(origins[-1]) % 2**32
         self._packed += _PACKED.pack(entry.time, answer, min(max(seconds, 0), 2**32), *names, ":" in origins[-1])
 
     def lacks_beginning(self) -> bool:
@@ -157,7 +157,7 @@ def _clock_offsets(sessions: list[_Session]) -> dict[int, float]:
 def _walks(sessions: list[_Session], offsets: dict[int, float]) -> Iterator[list[_Session]]:
     """Yield the sessions of each attempt, with corrected times."""
     if offsets:
-        sessions = [each._replace(time=each.time - offsets.get(each.node, 0.0)) for each in sessions]
+        sessions = [_Session(each.time - offsets.get(each.node, 0.0), *each[1:]) for each in sessions]
     walk: list[_Session] = []
     for session in sorted(sessions, key=lambda each: (each.answer in _PASSES, each.time)):
         if walk and not _continues(walk, session):

@@ -43,6 +43,8 @@ It also limits how many waits with the same sender and recipient are searched fo
 
 
 DEFERRALS: Final = (REJECTED, NOT_VERIFIED)
+RETRY_REASONS: Final = ("early", "waited")
+"""The reasons that the greylist gives for an attempt that it treats as a retry."""
 RETRY_HOURS: Final = 4
 """Number of hours without a retry after which a deferred mail counts as abandoned rather than waiting."""
 SILENCE_SECONDS: Final = 48 * 3_600
@@ -154,6 +156,10 @@ class OpenWaits:
             self._by_envelope.setdefault(envelope, []).append(wait)
         return wait
 
+    def candidates(self, entry: MailLogEntry) -> list[MailWait]:
+        """Return the open waits among which `add` would look for the entry's mail."""
+        return self._by_envelope.get(hash(envelope_of(entry)), [])[-REPORT_ORIGINS:]
+
     def expire(self, now: float) -> Iterator[MailWait]:
         """Remove and yield the waits that have been idle for too long.
 
@@ -198,10 +204,14 @@ def is_retry_overdue(last_attempt: float, now: float) -> bool:
 
 def _find_wait(waits: list[MailWait], entry: MailLogEntry, pool: str, origins: list[str]) -> MailWait | None:
     """Return the latest wait that the entry belongs to, by the rules in the module's docstring."""
+    if not waits:
+        return None
     waits = waits[-REPORT_ORIGINS:]
-    found = _with_origin(waits, origins) or [each for each in waits if each.is_other_address(entry, origins[-1])]
+    if found := _with_origin(waits, origins):
+        return found[-1]
+    found = [each for each in waits if each.is_other_address(entry, origins[-1])]
     alike = [each for each in waits if bool(each.pool) == bool(pool)]
-    if not found and entry.reason in ("early", "waited"):
+    if not found and entry.reason in RETRY_REASONS:
         # With clock skew, the mail's own first session may be yet to come, and the open wait may be a forger's.
         found = alike or [each for each in waits if each.sessions.may_share_record(entry)]
     elif not found and entry.sender and entry.action in DEFERRALS:
@@ -210,7 +220,8 @@ def _find_wait(waits: list[MailWait], entry: MailLogEntry, pool: str, origins: l
 
 
 def _with_origin(waits: list[MailWait], origins: list[str]) -> list[MailWait]:
-    return [each for each in waits if any(origin in each.origins for origin in origins)]
+    wanted = set(origins)
+    return [each for each in waits if not wanted.isdisjoint(each.origins)]
 
 
 def _describe(entry: MailLogEntry) -> str:
