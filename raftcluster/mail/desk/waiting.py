@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -68,6 +68,7 @@ class WaitingMail:
             ]
             self._add_records(evidence, deferred_mails(attempts, []), settings)
             mails = deferred_mails(attempts, list(filter(None, evidence.records.values())))
+            mails = [_without_private_client(mail, was_private) for mail in mails]
             mails.sort(key=lambda mail: mail.passed or mail.attempts[-1].entry.time, reverse=True)
             yield envelope, [row for mail in mails if (row := self._row(mail, settings, now))]
 
@@ -186,6 +187,15 @@ class WaitingMail:
                 raise
             return False
         return True
+
+
+def _without_private_client(mail: DeferredMail, was_private: Callable[[float], object]) -> DeferredMail:
+    """Hide the client of the mail's pass if `privacy` was on at that time."""
+    *earlier, last = mail.attempts
+    if last.is_deferral or not was_private(1000 * last.entry.time):
+        return mail
+    hidden = last._replace(entry=last.entry._replace(client="", client_name=""))
+    return mail._replace(attempts=[*earlier, hidden])
 
 
 def _sender_pattern(sender: bytes) -> str:

@@ -243,6 +243,19 @@ def test_mail_is_let_through_after_its_record_has_expired(site: DeskSite, is_all
     assert site.send(mail) == "pass"
 
 
+def test_the_client_of_a_pass_under_privacy_stays_hidden(site: DeskSite) -> None:
+    site.send(MAIL)
+    site.advance(HOUR)
+    site.greylist.configure({"privacy": True})
+    site.advance(HOUR)
+    assert site.send(MAIL._replace(client="198.18.1.9")) == "pass"
+    site.advance(HOUR)
+    site.greylist.configure({"privacy": False})
+    [row] = site.search("boss@")
+    assert row["passed"]
+    assert [(each["client"], each["client_name"]) for each in row["history"]] == [(MAIL.client, MAIL.name), ("", "")]
+
+
 def test_a_made_up_key_lets_nothing_through(site: DeskSite) -> None:
     def logged(mail: Attempt) -> LogReference:
         site.advance(10)
