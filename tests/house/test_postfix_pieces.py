@@ -14,7 +14,7 @@ JUDGED_ELSEWHERE = {
     Piece(CONNECTING, "-o raftcluster_greylisting="): "mail_hosts/long_generated_sites.py::test_a_generated_site_keeps",
     Piece(QUARANTINE, "options=no_header_body_checks"): "test_quarantine_lines.py::test_with_a_content_filter",
     Piece(QUARANTINE, "options = no_address_mappings"): "test_quarantine_lines.py::test_with_a_content_filter",
-    Piece("docs/cluster/upgrade.md", "grep policy_context"): "mail_hosts/test_sites.py::test_the_upgrade_steps_keep",
+    Piece("CHANGELOG.md", "grep policy_context"): "mail_hosts/test_sites.py::test_the_upgrade_steps_keep",
 }
 """Each of these pieces is mapped to the beginning of its test's name in tests/e2e."""
 
