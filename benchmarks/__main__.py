@@ -1,4 +1,4 @@
-"""Measures raftcluster and its rivals in interleaved rounds. docs/background/performance.md has the method."""
+"""Measures raftcluster and its rivals in interleaved rounds. benchmarks/README.md has the method."""
 
 from __future__ import annotations
 

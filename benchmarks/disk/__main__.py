@@ -1,4 +1,4 @@
-"""Counts what nodes ask of their disks for each check. docs/background/performance.md has the method.
+"""Counts what nodes ask of their disks for each check. benchmarks/README.md has the method.
 
     python -m benchmarks.disk FOLDER --rate 50 --seconds 600
 

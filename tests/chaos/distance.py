@@ -3,7 +3,8 @@
 `./run chaos --distance` shows what a far leader costs a near host, and that the leadership leaves it. The host that
 founds the cluster, and leads it at first, is 40 ms from the two others in each direction.
 
-`./run chaos --distance --failover N` prints the table of failovers for docs/cluster/sizing.md, which has the method.
+`./run chaos --distance --failover N` prints the table of failovers for docs/background/performance.md.
+benchmarks/README.md has the method.
 """
 
 from __future__ import annotations
