@@ -101,6 +101,8 @@ nav:
       - python/testing.md
       - python/embed.md
       - python/configuration.md
+      - python/leases.md
+      - python/notifications.md
       - python/mail.md
       - python/extensions.md
   - Background:
@@ -124,12 +126,9 @@ nav:
       - reference/network.md
       - reference/data-directory.md
       - reference/cluster-time.md
-      - reference/split-brain.md
       - reference/processes.md
       - reference/classes.md
-      - reference/batches.md
       - reference/state-machines.md
-      - reference/hooks.md
       - Python:
           - Overview: reference/python.md
           - Replicated objects: reference/python/objects.md

@@ -184,7 +184,10 @@ class NodeContext:
     directory: Path
     """The data directory. An extension writes only to its own `folders` there."""
     local: LocalStore
-    """Unreplicated rows of this node. Prefix each key with the extension's name."""
+    """Unreplicated rows of this node, for small values. Prefix each key with the extension's name.
+
+    `rejoin` keeps them, a backup does not contain them, and `destroy` removes them.
+    """
     links: MemberLinks
     """The connections to the other members."""
     host: TickHost
@@ -367,11 +370,17 @@ class Extension:
     An instance serves one node, from `open` to `close`. The attributes are read before `open`, and also by `join`,
     `restore` and the other functions that work without a running node.
 
+    The node calls `open`, `start`, `wait_ready`, `serving` and `close` in this order, on the thread that opens or
+    closes it. The mail extensions are opened and started first, and then yours in the order of your list.
+
     The hooks from `status` to `destroy_notes` are the reporting hooks. They are called between `start` and `close`, on
     any thread except the tick thread, and possibly concurrently. They may read the local tables, but must not wait for
     a quorum, the network or the disk. If a hook raises, returns an invalid answer or takes more than a second, the node
-    continues without its answer, and raises the `extension` alarm until the hook works again. If the hook is merely
-    late, or raises `Unavailable`, its previous answer is used.
+    logs the fault and continues without its answer. It retries the hook twice a second, and raises the `extension`
+    alarm until the hook works again. If the hook is merely late, or raises `Unavailable`, its previous answer is used.
+
+    If a call, a stream or a route raises an unexpected exception, only that request fails. The caller gets an error,
+    and the node logs the traceback.
     """
 
     name: str
@@ -384,7 +393,7 @@ class Extension:
     calls: Iterable[Call] = ()
     """The calls that workers and administrators may make to the extension over the node's sockets."""
     folders: Collection[str] = ()
-    """The names of the extension's folders in the data directory. The extension creates them itself.
+    """The names of the extension's folders in the data directory. The extension creates them in `open`.
 
     The folders belong to the host: `rejoin` keeps them, and `destroy` removes them. Files in these folders can be
     backed up only if `recorded_files` describes them.
@@ -407,7 +416,7 @@ class Extension:
         """
 
     def start(self) -> None:
-        """Start the extension's threads. The node is running, but may not have a leader yet.
+        """Start the extension's threads. All extensions are open and the node is running, but may have no leader yet.
 
         A read in this method does not wait for a newly joined node to catch up, so it may find empty tables. A read on
         the extension's threads, or in `wait_ready`, sees the cluster's data.
@@ -418,6 +427,9 @@ class Extension:
 
         Each call of `Node.wait_ready` runs this hook, so it may run many times. With `ready_seconds=0`, it may not run
         at all.
+
+        Register typed settings here, because `config.register` needs a leader. The reporting hooks may run earlier, so
+        let them use your defaults until then.
         """
 
     def serving(self, wait_for_quorum: Callable[[], None]) -> AbstractContextManager[object]:
@@ -439,8 +451,8 @@ class Extension:
     def status(self) -> Mapping[str, Any]:
         """Return the keys to add to the node's status, with JSON-serializable values.
 
-        Prefix the keys with the extension's name. A key that the node or an earlier extension already uses makes the
-        answer invalid.
+        Called whenever the status is read. Prefix the keys with the extension's name. A key that the node or an earlier
+        extension already uses makes the answer invalid.
         """
         return {}
 
@@ -452,21 +464,29 @@ class Extension:
         """Return the extension's current faults, as a mapping from code to a message that includes the remedy.
 
         Called twice a second, and for each status. A fault that persists for two seconds becomes an alarm on all
-        members until it clears. A code starts with a letter, and consists of up to 63 lowercase letters, digits, `_`
-        and `-`. Prefix it with the extension's name.
+        members until it clears. The alarm is a warning, and names this node unless its code is in `cluster_alarms`.
+
+        A code starts with a letter, and consists of up to 63 lowercase letters, digits, `_` and `-`. Prefix it with the
+        extension's name.
         """
         return {}
 
     def unready_reason(self) -> str | None:
-        """Return the reason why `/ready` must fail on this node, or None. The reason is publicly visible."""
+        """Return the reason why `/ready` must fail on this node, or None. The reason is publicly visible.
+
+        Called together with `status`.
+        """
         return None
 
     def check_counts(self) -> CheckCounts:
-        """Return the counts from which the node decides whether to raise the `degraded` and `checks-late` alarms."""
+        """Return the counts from which the node decides whether to raise the `degraded` and `checks-late` alarms.
+
+        Called together with `alarms`.
+        """
         return CheckCounts()
 
     def metrics(self) -> Iterable[Metric | Histogram]:
-        """Return the extension's metrics for `/metrics`."""
+        """Return the extension's metrics. Called whenever `/metrics` is read."""
         return ()
 
     def worker_facts(self) -> Mapping[str, Value]:
@@ -483,7 +503,11 @@ class Extension:
         return {}
 
     def complete_overview(self, overview: ClusterOverview, answers: Mapping[str, Mapping[str, Any]]) -> None:
-        """Add the extension's keys to `overview`. `answers` maps the id of each responding member to its answer."""
+        """Add the extension's keys to `overview`. Called on the member that collects it.
+
+        `answers` maps the id of each responding member to its answer. The answer of a member that runs an older
+        program lacks your keys.
+        """
 
     def destroy_notes(self) -> Sequence[str]:
         """Return what `raftcluster destroy` tells the operator: what stays on this host, and what is left to do."""

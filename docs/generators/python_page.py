@@ -123,7 +123,8 @@ AREAS = (
         page="configuration",
         title="Configuration, leases and notifications",
         purpose="Use these names to share settings, to hold leases and to notify other nodes.",
-        guide="[the guide to configuration](../../python/configuration.md)",
+        guide="the guides to [configuration](../../python/configuration.md), [leases](../../python/leases.md) and "
+        "[notifications](../../python/notifications.md)",
         names="""
             Config RevisionMismatch config.rules.InvalidValue Leases Lease LeaseHeld LeaseLost Notifications
             Notification

@@ -7,10 +7,8 @@ import inspect
 import textwrap
 from typing import get_args, get_type_hints
 
-from raftcluster.config import blobs, machine, rules, schema
-from raftcluster.config import limits as config_limits
+from raftcluster.config import rules
 from raftcluster.errors import Rejected
-from raftcluster.internal import limits
 from raftcluster.mail.greylist.machine.settings import Settings
 from tests.support.checkout import ROOT
 
@@ -18,7 +16,7 @@ PAGE = ROOT / "docs" / "reference" / "settings.md"
 WIDTH = 120
 HEADER = """# Settings
 
-This page lists the settings of the greylist, and the keys, limits and errors of the cluster's configuration. For
+This page lists the settings of the greylist, and the keys and errors of the cluster's configuration. For
 example, this command makes new senders wait for five minutes, on all hosts:
 
 ```sh
@@ -61,12 +59,7 @@ The beginning of a key decides where it applies:
 Keys below `local/` are neither replicated nor backed up. The settings of the [mail log](../mail/mail-log.md) are such
 keys.
 
-## Limits
-
-These limits apply to the configuration.
-
-| limit | applies to |
-|---|---|
+Keys, values, transactions and the history have [limits](limits.md#configuration).
 """
 ERRORS = """
 ## Errors
@@ -77,20 +70,6 @@ line, each has the exit code 4, and `--json` shows its code.
 | code | class | meaning |
 |---|---|---|
 """
-LIMITS = [
-    (rules.CONFIG_KEY_BYTES, "characters in a key"),
-    (config_limits.CONFIG_VALUE_BYTES, "bytes in a value, packed as msgpack"),
-    (config_limits.CONFIG_VALUE_ITEMS, "items in a value, nested ones included"),
-    (limits.NESTING, "levels of nesting in a value and the command that carries it"),
-    (config_limits.TRANSACTION_KEYS, "keys in one transaction"),
-    (config_limits.TRANSACTION_BYTES, "bytes in all values of a transaction"),
-    (config_limits.TRANSACTION_ITEMS, "items in all values of a transaction"),
-    (schema.SCHEMA_STEPS, "steps to validate a transaction against its schemas"),
-    (blobs.CONFIG_UPLOAD_BYTES, "bytes of large values being uploaded; an abandoned upload counts for ten minutes"),
-    (limits.HISTORY_REVISIONS, "versions kept of each key"),
-    (machine.HISTORY_BYTES, "bytes of versions kept of each key; the newest version is always kept"),
-    (machine.CONFIG_CHANGES, "changes kept in the log of all keys"),
-]
 
 
 def meanings(kind: type = Settings) -> dict[str, str]:
@@ -116,10 +95,9 @@ def page() -> str:
         f"* Values: {_values(types[name])}\n* Default: {_shown(defaults[name])}"
         for name, meaning in meanings().items()
     ]
-    bounds = [f"| {limit:,} | {meaning} |" for limit, meaning in LIMITS]
     kinds = [each for each in vars(rules).values() if isinstance(each, type) and issubclass(each, Rejected)]
     errors = [f"| `{each.code}` | `{each.__name__}` | {each.__doc__} |" for each in kinds if each is not Rejected]
-    parts = [HEADER, *_lines(settings), KEYS, *_lines(bounds), ERRORS, *_lines(errors)]
+    parts = [HEADER, *_lines(settings), KEYS, ERRORS, *_lines(errors)]
     return "".join(parts)
 
 

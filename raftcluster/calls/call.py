@@ -69,6 +69,10 @@ class Call:
     loses its connection retries the call. Commands that the call issues are then applied only once, as in a `once`
     block, but other side effects may be repeated.
 
+    The function must check the types of its arguments itself. If it raises `Rejected`, the caller gets that error with
+    its code and strings. If it has a parameter `author`, it gets the name of the caller's user. A caller can pass
+    another name instead, unless it may call only because it is in the read group or the change group.
+
     Raises:
         Rejected: `right` is unknown, or `run` is an `async def`.
     """
@@ -83,9 +87,16 @@ class Call:
     owner.
     """
     workers: bool = True
-    """Whether workers may make the call. The node's own user and root can always make it on the control socket."""
+    """Whether every user who can open the worker socket may make the call.
+
+    The node's own user and root can always make it on the control socket. Workers can call your replicated objects
+    directly, so False does not protect those objects.
+    """
     right: Right | None = None
-    """The right that a group needs for the call (see `serve --read-group`). With None, no group may make it."""
+    """The right that a group needs for the call (see `serve --read-group`). With None, no group may make it.
+
+    `change` admits the change group, and `read` admits both the read group and the change group.
+    """
     redact: Callable[[Any], Any] | None = None
     """A function that removes secrets from a result before it is sent to a user with read-only access."""
     is_stream: bool = False

@@ -59,6 +59,10 @@ class TrailStep(NamedTuple):
 class AuditTrail(ABC):
     """Reader for the numbered changes of one state machine.
 
+    `Node.audit` and `raftcluster audit` merge the `newest` changes with the cluster's other changes. Each node records
+    an event for each change from `steps_after`, even for one that was made while the node was down. List the kinds of
+    these events in the extension's `event_kinds`.
+
     The methods receive the node as `host`, and read its local tables. They are called under the same rules as the
     reporting hooks of `Extension`, but may also be called before its `start`.
     """

@@ -34,12 +34,16 @@ class CallBatch(Generic[P, R]):
         outcomes = batch.call()
 
     The calls are applied in the order in which they were added. A batch is not a transaction: each call has its own
-    result or rejection, and other commands may be applied between two calls. A batch can hold any number of calls,
-    because it is sent in consecutive parts. The handle's `deadline` applies to each part. `len` returns the number of
-    calls.
+    result or rejection, and other commands may be applied between two calls. `len` returns the number of calls. Batches
+    also work through a worker's handle.
 
-    Sending is idempotent: each call is applied once, no matter how often the batch is sent. After an error, send the
-    same batch again. Inside `once`, a batch uses one request id, like a single command.
+    A batch can hold any number of calls, because it is sent in consecutive parts. The handle's `deadline` applies to
+    each part. Your process keeps all arguments and outcomes in memory, so divide millions of calls among several
+    batches. An empty batch returns `[]` without asking the cluster.
+
+    Sending is idempotent: each call is applied once, no matter how often the batch is sent, and keeps its outcome.
+    After an error, send the same batch again. Inside `once`, a batch uses one request id, like a single command. A
+    retry, even from another host, then gets the outcomes of the first attempt, and applies only the remaining calls.
     """
 
     __slots__ = ("_sender",)

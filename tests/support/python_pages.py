@@ -12,18 +12,15 @@ PAGES = ("ready-made", "queue", "tables", "commands", "watching", "batches", "as
 
 _PARTS = {
     "tables": ("python/your-own-class", "## Tables", "## Commands and reads"),
-    "commands": ("python/your-own-class", "## Commands and reads", None),
+    "commands": ("python/your-own-class", "## Commands and reads", "## Batches"),
     "ready-made": ("python/ready-made", "", "## Watching a table"),
     "watching": ("python/ready-made", "## Watching a table", None),
     "embed": ("python/embed", "", "## Worker processes"),
     "workers": ("python/embed", "## Worker processes", "## asyncio"),
     "asyncio": ("python/embed", "## asyncio", None),
-    "configuration": ("python/configuration", "", "## Leases"),
-    "leases": ("python/configuration", "## Leases", "## Notifications"),
-    "notifications": ("python/configuration", "## Notifications", None),
     "extensions": ("python/extensions", "", "## The status page"),
     "status-page": ("python/extensions", "## The status page", None),
-    "batches": ("reference/batches", "", None),
+    "batches": ("python/your-own-class", "## Batches", None),
     "state-machines": ("reference/state-machines", "", None),
 }
 """The tests treat each of these parts as a page. It has its file, its first heading, and the heading after its end."""

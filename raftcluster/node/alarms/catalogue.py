@@ -233,7 +233,7 @@ _MEMBERS_AND_QUORUM: Final = (
 
             The alarm also names a host that runs another cluster although it is on the roster, or was given up by
             `recover`. That host may have data that you need, so do not destroy it, but [let it
-            rejoin](split-brain.md#if-old-members-return).
+            rejoin](../cluster/repair.md#if-old-members-return).
             """,
         ends="when that host no longer answers for another cluster, or is no longer expected as a member",
     ),
@@ -243,7 +243,7 @@ _MEMBERS_AND_QUORUM: Final = (
         is_shared=True,
         meaning="""
             `raftcluster recover` was run on another member, which continues as a separate cluster. This node still
-            belongs to the old cluster, and [accepts no changes](split-brain.md#if-old-members-return).
+            belongs to the old cluster, and [accepts no changes](../cluster/repair.md#if-old-members-return).
             """,
         remedy="""
             To move this host to the recovered cluster, [invite it there and let it
@@ -486,7 +486,7 @@ _DISKS_AND_DATA: Final = (
             """,
         remedy="""
             [Choose the version to
-            keep](split-brain.md#a-rolled-back-majority-started-while-the-other-hosts-were-away), and let the
+            keep](../cluster/repair.md#split-brain-after-a-rollback), and let the
             other hosts rejoin.
             """,
         ends="when only hosts with one version of the data are members",
@@ -568,7 +568,7 @@ _CERTIFICATES_AND_CLOCKS: Final = (
         meaning="""
             The clock of a host differs by more than 5 s from the median of all members' clocks. Or cluster time is more
             than twelve hours from all clocks: then follow the steps for time that is
-            [behind](../cluster/repair.md#cluster-time-is-behind) or
+            [behind](cluster-time.md#cluster-time-is-behind) or
             [ahead](cluster-time.md#cluster-time-is-ahead).
 
             Mail keeps flowing. Greylisting measures its waits in [cluster time](../glossary.md), so a wrong clock
@@ -865,7 +865,7 @@ _YOUR_OWN_PROGRAM: Final = (
     AlarmKind(
         "extension",
         meaning="""
-            A hook of one of your [extensions](hooks.md#hooks-that-report) raises an exception, takes more than a
+            A hook of one of your [extensions](../python/extensions.md) raises an exception, takes more than a
             second, or returns a wrong value.
             """,
         remedy="Fix the hook that the text names. The node's log has the details.",
