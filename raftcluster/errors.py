@@ -220,7 +220,10 @@ class ChecksFailed(Refusal):
 
 
 class MixedRealms(Refusal):
-    """The hosts belong to different trust realms and cannot form one cluster. Nothing was changed."""
+    """The hosts belong to different trust realms and cannot form one cluster. Nothing was changed.
+
+    A host's trust realm is the Kerberos realm in which it is enrolled. Without one, it is `standalone` by default.
+    """
 
     code = "mixed-realms"
     exit_code = 16

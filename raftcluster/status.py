@@ -31,9 +31,32 @@ ConditionCode = Literal[
     "repaired",
     "lasts",
 ]
+"""The kind of a condition about a host. More codes may be added. A condition holds if:
+
+* `stopped`, `not-stopped`: the step on that host has, or does not have, the code `stopped`.
+* `gone`: that host or its data is lost for good, or the host was decommissioned but still runs.
+* `retired`: that host is not to be a member again.
+* `complete`, `incomplete`: that host has, or lacks, a leader and a connection to every member.
+* `unlisted`: that host does not list the advising host as a member.
+* `points-back`: that host has a leader and a connection to every other voter, and its step is about the advising host.
+* `keep`: you choose the data of that host, where two versions exist.
+* `later-host`, `no-later-host`: the cluster has, or does not have, a host that is not among the condition's `members`.
+  Commands call it `MEMBER`, and its address `ADDRESS`.
+* `no-member`: no host has the cluster's data any more.
+* `other-host`: a former member still runs with the cluster's data.
+* `no-copy`: that host lists held messages whose files are only on hosts that are lost for good.
+* `rosters-differ`: the hosts have different lists of peers or different secrets.
+* `joined`: that host has finished joining.
+* `repaired`, `lasts`: you have fixed the cause, or it stays although you wait.
+"""
 StepAction = Literal[
     "start", "stop", "restart", "run", "enter-token", "look", "wait", "repair", "network", "roster", "restore"
 ]
+"""The kind of a command. More actions may be added.
+
+`start`, `stop` and `restart` apply to a node, and `run` is any other shell line. A command with `enter-token` reads
+what the previous one has printed. `look`, `wait`, `repair`, `network`, `roster` and `restore` are done by hand.
+"""
 
 
 class MemberRow(TypedDict):
@@ -109,10 +132,23 @@ class AlternativeRow(TypedDict):
 
 
 class NextStep(TypedDict):
-    """What an operator should do next."""
+    """What an operator should do next.
+
+    A node that knows a harmless cause offers nothing that loses data. It knows when a firewall on its host closes the
+    port, when it cannot look up a member, and when its host has lost the address that the others dial. A node that was
+    started with `--no-firewall` does not read the host's firewall.
+
+    If several members are silent, `alternatives` has the commands for the first of them, and for the loss of all.
+    `if_gone` has the `alternatives` for the next one, and for a host that has joined since.
+    """
 
     code: NotRequired[str]
-    """A code for the kind of cause. A release 0.4 node provides neither this key nor `alternatives`."""
+    """The kind of cause. A release 0.4 node provides neither this key nor `alternatives`.
+
+    It is the code of an alarm, `member-silent` or another state of a member, `quorum-lost`, `data-lost` or
+    `address-changed`. Without a node it may also be `stopped`, `hangs`, `busy`, `start-failed`, `read-only`,
+    `disk-full`, `not-mounted`, `no-node`, `waiting` or `not-permitted`. More codes may be added.
+    """
     cause: str
     """A description of what is wrong."""
     alternatives: NotRequired[list[AlternativeRow]]
@@ -120,7 +156,7 @@ class NextStep(TypedDict):
     host: str
     """Name of the member on whose host to run `command`."""
     command: str
-    """The most likely alternative as one shell line, assuming the systemd service. May be empty."""
+    """The most likely alternative as one shell line, assuming the systemd service and SSH. May be empty."""
     if_gone: "NextStep | None"
     """The step to take instead of `command` if `host` or its data is permanently lost."""
 
@@ -246,13 +282,25 @@ class QuarantineStatus(TypedDict):
     size: int
     limit: int
     to_fetch: int | None
-    """The number of messages that this host has yet to fetch. None while it is still counting and has found none."""
+    """The number of messages that this host has yet to fetch. None while it is still counting and has found none.
+
+    Alarms say `left to fetch`. Of these four counts, only this one makes `/ready` fail.
+    """
     missing: int
-    """The number of messages that neither this host nor a linked member has."""
+    """The number of messages that neither this host nor a linked member has.
+
+    Alarms say `on no linked member` or `on no member`.
+    """
     damaged: int
-    """The number of messages whose local file is damaged, and for which no member has supplied an intact copy."""
+    """The number of messages whose local file is damaged, and for which no member has supplied an intact copy.
+
+    Alarms say `damaged on this host`.
+    """
     only_here: int
-    """The number of messages of which no other member is known to have a copy; 0 in a cluster of one."""
+    """The number of messages of which no other member is known to have a copy; 0 in a cluster of one.
+
+    Alarms say `on this host only`.
+    """
 
 
 class OptionalStatus(TypedDict, total=False):
@@ -346,18 +394,20 @@ class WaitingRow(Deferral):
     """The latest delivery attempt of a message that has not passed greylisting yet."""
 
     node: str
+    """The node at which the attempt was made, `age` seconds ago."""
 
 
 class OverviewRow(MemberRow):
     """A member in the overview, with its own status if it is up."""
 
     state: Presence
-    """`up` if the member responded, or `silent` if it was asked and did not.
+    """`up` if the member responded, or `silent` if it did not within a second (longer for a distant member).
 
     `older` if the member's version does not support the request, or `unlinked` if there is no link to it.
     """
     status: NodeStatus | None
     rates: NotRequired[Rates | None]
+    """The greylist's recent activity, in a cluster with mail."""
 
 
 class ClusterOverview(TypedDict):

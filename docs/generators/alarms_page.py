@@ -24,12 +24,7 @@ An alarm is a warning, unless its entry says **critical**. A critical alarm mean
 with the cluster, or that nodes decide by different data. An alarm begins when its cause has lasted for 2 s, unless its
 entry gives another time. It ends by itself, usually 2 s after the moment that its entry names.
 
-The entries use these words, which the [glossary](../glossary.md) explains further:
-
-* A *voter* is a member that takes part in decisions, and a *quorum* is a majority of the voters.
-* The *leader* is the voter that puts all changes in order.
-* A *link*, in codes and messages, is the connection between two members.
-* A *check* is one request to greylist a mail.
+The [glossary](../glossary.md) explains terms such as *voter*, *quorum*, *link* and *check*.
 
 The alarms are grouped by topic, and [other codes](#other-codes) come last:
 """

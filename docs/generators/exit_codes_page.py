@@ -30,6 +30,8 @@ and as `error.code` in Python. A `Rejected` or a `TryAgain` often has a more spe
 | 2 | | | The command line is wrong. Nothing was tried. |
 """
 FOOTER = """
+`raftcluster postfix check` also exits with 16, if it finds an error or a warning.
+
 `raftcluster health` is an exception: it uses the
 [exit codes of monitoring plugins](../cluster/monitoring.md#health-check).
 

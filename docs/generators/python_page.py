@@ -204,7 +204,12 @@ AREAS = (
         title="Status",
         purpose="These names describe the state of a node and of its cluster.",
         guide="[the guide to monitoring](../../cluster/monitoring.md)",
-        names="NodeStatus ClusterOverview NodeHealth alert_rules dashboard ENGINE_VERSION EXTENSION_STATE",
+        names="""
+            NodeStatus status.MemberRow status.AlarmRow status.QuarantineStatus status.NextStep status.AlternativeRow
+            status.ConditionRow status.ConditionCode status.CommandRow status.StepAction status.LossRow
+            ClusterOverview status.OverviewRow status.Rates status.WaitingRow
+            NodeHealth alert_rules dashboard ENGINE_VERSION EXTENSION_STATE
+        """,
     ),
     Area(
         page="installation",

@@ -15,6 +15,7 @@ from docs.generators import (
     events_page,
     exit_codes_page,
     logs_page,
+    metrics_page,
     python_page,
     settings_page,
     unit_file,
@@ -24,7 +25,7 @@ from raftcluster.cli.main import main
 
 def committed_pages() -> dict[Path, str]:
     """Return the text of each short page, and of the unit that the page on installing names."""
-    generators = (alarms_page, events_page, exit_codes_page, logs_page, settings_page)
+    generators = (alarms_page, events_page, exit_codes_page, logs_page, metrics_page, settings_page)
     pages = {module.PAGE: module.page() for module in generators}
     return pages | {unit_file.FILE: unit_file.text()}
 

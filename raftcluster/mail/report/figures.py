@@ -56,7 +56,7 @@ def greylist_report(
         limit: The length of each ranking.
 
     Returns:
-        The report as plain data. docs/reference/json.md describes the keys.
+        The report as plain data. `GreylistReport` describes the keys.
 
     Raises:
         Rejected: The period or the limit is invalid.

@@ -58,7 +58,7 @@ class _Scrape:
         yield metric("term", "The Raft term, which rises with each election.", status["term"])
         yield metric("commit_index", "The last log entry known to be committed.", status["commit_index"])
         yield metric("applied_index", "The last applied log entry.", status["applied_index"])
-        yield metric("log_bytes", "The size of the log since the last checkpoint.", status["log_bytes"])
+        yield metric("log_bytes", "The size of the Raft log entries kept in memory.", status["log_bytes"])
         yield metric("config_revision", "The revision of the configuration.", status["config_revision"])
         yield metric(
             "storage_ok",
@@ -80,17 +80,34 @@ class _Scrape:
         voters = self._status["voters"]
         linked = sum(row["linked"] for row in rows if row["id"] in voters)
         yield self._metric("voters", "Members that vote.", len(voters))
-        yield self._metric("spare_voters", "Linked voters beyond the quorum.", linked - len(voters) // 2 - 1)
+        yield self._metric(
+            "spare_voters", "Linked voters beyond the quorum; negative without one.", linked - len(voters) // 2 - 1
+        )
         observers = {row["name"]: 1 for row in rows if row["role"] == "observer"}
         yield self._metric("member_is_observer", "1 for each member that never votes.", observers, "member")
-        columns: list[tuple[str, str, Literal["linked", "round_trip", "trails_by", "clock_skew"]]] = [
-            ("member_linked", "1 if the node has a link to the member.", "linked"),
-            ("member_round_trip_seconds", "The round-trip time of the last ping on the link.", "round_trip"),
-            ("member_lag_entries", "Log entries that the member lacks; known to the leader.", "trails_by"),
-            ("member_clock_skew_seconds", "The member's clock minus the median; known to the leader.", "clock_skew"),
-        ]
-        for name, text, key in columns:
-            yield self._metric(name, text, {row["name"]: row[key] for row in rows}, "member")
+
+        def column(key: Literal["linked", "round_trip", "trails_by", "clock_skew"]) -> dict[str, float | None]:
+            return {row["name"]: row[key] for row in rows}
+
+        yield self._metric("member_linked", "1 if the node has a link to the member.", column("linked"), "member")
+        yield self._metric(
+            "member_round_trip_seconds",
+            "The round-trip time of the last ping on the link.",
+            column("round_trip"),
+            "member",
+        )
+        yield self._metric(
+            "member_lag_entries",
+            "Log entries that the member lacks; known to the leader.",
+            column("trails_by"),
+            "member",
+        )
+        yield self._metric(
+            "member_clock_skew_seconds",
+            "The member's clock minus the median; known to the leader.",
+            column("clock_skew"),
+            "member",
+        )
 
     def _of_extensions(self) -> Iterator[Metric]:
         for each in self._node.extensions.metrics():

@@ -57,6 +57,17 @@ def move_in(
 
     May be called from any thread, and blocks until everything is imported. The predecessor's files are only read.
 
+    The result has these keys:
+
+    * `passed`, `waiting`, `inherited`: the numbers of records copied.
+    * `clients`, `allowed_clients`: the numbers of clients copied, and of those that are exempt.
+    * `entries`: the number of list entries copied.
+    * `expired`, `forgotten`: the numbers of records left out.
+    * `settings`: the settings that differed, each with `setting`, `there`, `before` and `now`.
+    * `lists`: the whitelist files, each with `file` and `entries`.
+    * `skipped`: the items not copied, each with `what` and `why`.
+    * `sources`, `notes`, `main_cf`: lines of text.
+
     Args:
         greylist: The greylist of a node or of a worker.
         predecessor: `postgrey`, `sqlgrey` or `rspamd`, or `csv` for triplets in CSV files.
@@ -70,7 +81,7 @@ def move_in(
         author, reason: Who makes the changes, and why. Both are kept in the audit trail.
 
     Returns:
-        A dictionary that reports what was imported and what was skipped. docs/mail/moving-in.md explains its keys.
+        A dictionary that reports what was imported and what was skipped.
 
     Raises:
         Rejected: The predecessor is unknown, or a source cannot be read. Nothing was changed.
