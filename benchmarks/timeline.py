@@ -17,7 +17,7 @@ from typing import Any, Final
 from matplotlib.figure import Figure
 
 from raftcluster.internal import limits
-from tests.rollover.load import Load
+from tests.long.rollover.load import Load
 from tests.support.helpers import eventually
 from tests.support.served import SECONDS, Served, ServedCluster, retried
 

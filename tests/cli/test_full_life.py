@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from tests.rollover.load import Load
+from tests.long.rollover.load import Load
 from tests.support import commands
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports

@@ -7,7 +7,7 @@ from typing import Any
 from raftcluster.consensus.calls import WHEEL_SECONDS, Calls, Requests
 from raftcluster.consensus.operations import DONE, FAILED, REJECTED, UNKNOWN
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
-from tests.fuzz.commands import Node
+from tests.long.fuzz.commands import Node
 
 IDENT = b"0123456789abcdef"
 

@@ -13,7 +13,7 @@ from raftcluster.consensus.operations import REGULAR, Operation, encode_entry, e
 from raftcluster.machine import ReadTables
 from raftcluster.objects import Replicated, Table, command
 from raftcluster.testing import Cluster
-from tests.fuzz.commands import Node
+from tests.long.fuzz.commands import Node
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 

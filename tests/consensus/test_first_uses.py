@@ -11,7 +11,7 @@ from raftcluster.consensus.calls import Calls, Submission
 from raftcluster.consensus.operations import REGULAR, Operation, encode_entry, encode_operation
 from raftcluster.internal.host import Errors
 from raftcluster.machine import Tables
-from tests.fuzz.commands import RING, Node
+from tests.long.fuzz.commands import RING, Node
 
 FIRST = b"a" * 16
 SECOND = b"b" * 16

@@ -17,8 +17,8 @@ from raftcluster.errors import Rejected
 from raftcluster.internal.machines.feature_gate import GatedMachine
 from raftcluster.machine import Tables
 from raftcluster.membership.state.machine import ClusterMachine
-from tests.fuzz.commands import Node
-from tests.fuzz.surfaces.cluster import GENESIS
+from tests.long.fuzz.commands import Node
+from tests.long.fuzz.surfaces.cluster import GENESIS
 
 A, B, C = (letter * 16 for letter in (b"a", b"b", b"c"))
 ENABLE = Operation("cluster", bytes(16), 0, [GENESIS, ["report", "id-1", "mta/1", ["raftcluster.id-per-command"]]])

@@ -22,7 +22,7 @@ from raftcluster.codec import Value, pack, unpack_items
 from raftcluster.consensus.operations import DONE, UNREADABLE, Operation, encode_entry, encode_operation
 from raftcluster.consensus.ports import Timing
 from raftcluster.errors import FrameError, OutcomeUnknown, Rejected, StorageFailed, StorageFull
-from tests.fuzz import commands
+from tests.long.fuzz import commands
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually, free_ports
 

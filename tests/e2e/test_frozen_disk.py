@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.alarms.campaign import health, running
 from tests.chaos.volumes import LoopVolume
+from tests.long.alarms.campaign import health, running
 from tests.support.helpers import eventually
 
 

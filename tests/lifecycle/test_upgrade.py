@@ -15,7 +15,7 @@ import pytest
 from raftcluster.errors import DataVersion, Rejected
 from raftcluster.internal import host
 from raftcluster.internal.version import VERSION
-from tests.rollover.load import Load
+from tests.long.rollover.load import Load
 from tests.support.checkout import ROOT
 from tests.support.helpers import eventually
 from tests.support.served import SECONDS, Patient, Served, ServedCluster, retried

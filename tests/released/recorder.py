@@ -28,9 +28,9 @@ from raftcluster.codec import pack, unpack
 from raftcluster.consensus.applier import Applier
 from raftcluster.errors import FrameError
 from raftcluster.internal import limits
-from tests.fuzz.commands import Make
-from tests.fuzz.source import Source
-from tests.fuzz.surfaces.cluster import FOUNDER, GENESIS
+from tests.long.fuzz.commands import Make
+from tests.long.fuzz.source import Source
+from tests.long.fuzz.surfaces.cluster import FOUNDER, GENESIS
 from tests.released import objects
 from tests.released.releases import NEWEST, before
 from tests.released.replay import FIRST_INDEX, Recording, load, replay, save, traced
@@ -118,7 +118,7 @@ def from_fuzzer(machine: str, data: bytes) -> Log:
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Applier, "apply", apply)
-        import_module(f"tests.fuzz.surfaces.{machine}").run(data)
+        import_module(f"tests.long.fuzz.surfaces.{machine}").run(data)
     return machine, list(entries.values())
 
 
@@ -142,7 +142,7 @@ def candidates(seed: int) -> Iterator[Log]:
             machine, [(time, each) for time, command in commands for each in (spoilt(command, random), command)]
         )
     for machine in [each.name for each in all_machines()]:
-        corpus = [file.read_bytes() for file in sorted(Path("tests/fuzz/corpus", machine).iterdir())]
+        corpus = [file.read_bytes() for file in sorted(Path("tests/long/fuzz/corpus", machine).iterdir())]
         for data in corpus + [random.randbytes(800) for _ in range(FUZZED)]:
             yield from_fuzzer(machine, data)
 

@@ -12,7 +12,7 @@ from types import FrameType
 from typing import Any, NamedTuple
 
 from raftcluster.codec import pack, unpack
-from tests.fuzz.commands import Make, Node
+from tests.long.fuzz.commands import Make, Node
 from tests.released.releases import recorded_file
 
 FIRST_INDEX = 2

@@ -44,7 +44,7 @@ from raftcluster.membership.joining import join_protocol
 from raftcluster.membership.state import machine as cluster
 from raftcluster.storage import directory
 from raftcluster.transport import handshake
-from tests.fuzz.commands import Node
+from tests.long.fuzz.commands import Node
 from tests.released.releases import NEWEST, file_in_force, having
 from tests.released.replay import FIRST_INDEX, Recording, load, traced
 from tests.support import checkout

@@ -23,8 +23,8 @@ from raftcluster.mail.greylist.machine.record_merge import ROWS_MAX
 from raftcluster.mail.greylist.machine.settings import NAMES
 from raftcluster.mail.quarantine.machine import BATCH_MESSAGES
 from raftcluster.notifications import machine as notifications_machine
-from tests.fuzz.surfaces.cluster import GENESIS
-from tests.fuzz.surfaces.lists import PATTERNS
+from tests.long.fuzz.surfaces.cluster import GENESIS
+from tests.long.fuzz.surfaces.lists import PATTERNS
 from tests.support.cluster_log import Log
 from tests.support.cluster_log import key as public_key
 

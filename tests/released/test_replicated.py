@@ -19,7 +19,7 @@ from raftcluster.codec import pack, unpack
 from raftcluster.consensus import messages, operations
 from raftcluster.membership.state.audit_trail import ATTRIBUTED, attributed
 from raftcluster.membership.state.features import ON_REQUEST, checked
-from tests.fuzz.surfaces.cluster import GENESIS
+from tests.long.fuzz.surfaces.cluster import GENESIS
 from tests.released import objects, replicated
 from tests.released.object_logs import with_objects
 from tests.released.releases import NEWEST, before, having

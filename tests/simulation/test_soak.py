@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from tests.long.soak.virtual import VirtualSoak, grew, reachable
 from tests.simulation.process import machines
 from tests.simulation.world import World
-from tests.soak.virtual import VirtualSoak, grew, reachable
 
 
 def test_a_replica_is_counted_object_by_object_and_no_further() -> None:

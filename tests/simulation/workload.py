@@ -16,7 +16,7 @@ from raftcluster.consensus.operations import Operation
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.mail.greylist.machine.check import HEAD, command
 from raftcluster.mail.greylist.machine.record import node_label
-from tests.fuzz.surfaces.cluster import GENESIS
+from tests.long.fuzz.surfaces.cluster import GENESIS
 from tests.simulation.checker import Checker
 from tests.simulation.machines import count
 from tests.simulation.process import Process

@@ -14,7 +14,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from raftcluster.mail.greylist.dns import spf, wire
-from tests.fuzz.surfaces import answers, envelope
+from tests.long.fuzz.surfaces import answers, envelope
 
 VALUES = st.lists(
     st.tuples(st.sampled_from(envelope.PIECES) | st.binary(max_size=8), st.sampled_from([1, 2, 60, 9_000])), max_size=4

@@ -1,0 +1,384 @@
+"""The help desk in Chromium.
+
+`PICTURE=docs/screenshots/help-desk.png ./run monitoring -k picture` renews the manual's picture.
+"""
+
+from __future__ import annotations
+
+import io
+import os
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+
+from raftcluster.mail.maillog.cluster_logs import FOLDER
+from raftcluster.mail.maillog.entry import REJECTED, MailLogEntry
+from raftcluster.mail.maillog.files import Appender
+from raftcluster.mail.maillog.settings import MailLogSettings
+from tests.long.monitoring import chromium
+from tests.long.monitoring.chromium import MARKUP, assert_accessible, expect
+from tests.support.helpers import eventually, free_ports
+from tests.support.policy_client import PolicyClient
+from tests.support.served import Served, ServedCluster
+from tests.support.smtp_server import SmtpServer
+from tests.support.web_client import WebClient, WebServed, hold
+
+if TYPE_CHECKING:
+    from playwright.sync_api import Locator, Page, Route
+
+browser = chromium.browser
+page = chromium.page
+
+
+class MailHost(WebServed):
+    lmtp = release = 0
+
+    def command(self) -> list[str]:
+        self.lmtp = self.lmtp or free_ports(1)[0]
+        return [*super().command(), "--quarantine", f"127.0.0.1:{self.lmtp}", "--release", f"127.0.0.1:{self.release}"]
+
+
+@pytest.fixture(scope="module")
+def smtp() -> Iterator[SmtpServer]:
+    with SmtpServer() as server:
+        MailHost.release = server.port
+        yield server
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory, smtp: SmtpServer) -> Iterator[ServedCluster]:
+    with ServedCluster(tmp_path_factory.mktemp("desk"), 3, MailHost) as cluster:
+        log_old_deferral(cluster.nodes[0], sender="office@notary.example", recipient="ann@example.org")
+        cluster.grow()
+        cluster.grow()
+        eventually(cluster.settled_but_for_load)
+        yield cluster
+
+
+def log_old_deferral(node: Served, sender: str, recipient: str) -> None:
+    """Begin the node's mail log with a deferral of three days ago."""
+    entry = MailLogEntry(time.time() - 3 * 86_400, REJECTED, "192.0.2.25", sender=sender, recipient=recipient)
+    assert node.stop() == 0
+    with closing(Appender(node.directory / FOLDER, MailLogSettings())) as log:
+        log.append([entry._replace(client_name="mail.notary.example")])
+    node.start()
+
+
+def ask(node: Served, **mail: str) -> str:
+    with PolicyClient(node.policy) as postfix:
+        mail["instance"] = ""  # Within one SMTP transaction, a recipient always gets the same answer.
+        mail.setdefault("client_name", f"mail.{mail['sender'].rpartition('@')[2]}")
+        return postfix.ask(**mail).split()[0].upper()
+
+
+def pass_after_wait(node: Served, other: Served, **mail: str) -> None:
+    """Have a mail deferred, and retry it at the `other` node under a short delay until it passes."""
+    greylist = node.client.greylist
+    delay = greylist.settings()["delay"]
+    assert ask(node, **mail).startswith("DEFER")
+    greylist.configure({"delay": 1}, deadline=60)
+    triplet = mail["client_address"], mail["sender"], mail["recipient"]
+    eventually(lambda: greylist.explain(*triplet)["action"] == "pass")
+    eventually(lambda: not ask(other, **mail).startswith("DEFER"))
+    greylist.configure({"delay": delay}, deadline=60)
+
+
+def sign_in(page: Page, web: WebClient, name: str) -> None:
+    page.goto(f"{web.url}#token={web.control.web_token(desk=name)['token']}")
+    expect(page.get_by_label("Sender or recipient")).to_be_focused()
+
+
+def search(page: Page, web: WebClient, address: str, held: int, waiting: int) -> tuple[Locator, Locator]:
+    """Search as soon as the page's node has heard of all the mail."""
+    for kind, count in (("held", held), ("waiting", waiting)):
+        eventually(lambda kind=kind, count=count: len(web.desk(kind, address=address)["mails"]) >= min(count, 100))
+    # A record is visible a moment before the log entry that has the client's name.
+    eventually(lambda: all(row["history"][-1]["host"] for row in web.desk("waiting", address=address)["mails"]))
+    page.get_by_label("Sender or recipient").fill(address)
+    page.keyboard.press("Enter")
+    lists = page.locator("#held-mails li"), page.locator("#waiting-mails li")
+    expect(page.locator("#desk")).not_to_contain_text("Searching")
+    assert [each.count() for each in lists] == [held, waiting]
+    return lists
+
+
+def test_markup_stays_text_and_one_key_acts(
+    page: Page, web: WebClient, cluster: ServedCluster, smtp: SmtpServer
+) -> None:
+    _, second, third = cluster.nodes
+    mail = {"sender": f"{MARKUP}@example.net", "recipient": "kim@example.org"}
+    assert ask(second, **mail).startswith("DEFER")
+    hold(third.lmtp, f'"{MARKUP}"@example.net', ["kim@example.org"], f"</h3><script>alert(1)</script>{MARKUP}")
+    sign_in(page, web, "<u>Ann</u>")
+    held, waiting = search(page, web, "kim@", 1, 1)
+    expect(held.get_by_role("heading")).to_contain_text("</h3><script>alert(1)</script>")
+    expect(waiting).to_contain_text(MARKUP[:20])
+    held.get_by_text("Headers").press("Enter")
+    expect(held.locator("pre")).to_contain_text(f'From: "{MARKUP}"')
+    assert_accessible(page)
+
+    held.get_by_role("button", name="Release").press("Enter")
+    expect(held).to_contain_text("Released by <u>Ann</u>")
+    expect(held.get_by_role("status")).to_be_focused()
+    assert b"RCPT TO:<kim@example.org>" in smtp.taken[-1].commands
+    waiting.get_by_role("button", name="Let through").press("Enter")
+    expect(waiting).to_contain_text("Sender is let through")
+    eventually(lambda: ask(third, **mail) == "DUNNO")
+    assert page.locator("main img, main script, u").count() == 0
+    assert "the body" not in page.content()
+    assert_accessible(page)
+
+    page.goto(f"{web.url}#token={web.token}")
+    expect(page.locator("#members li")).to_have_count(3)
+    expect(page.locator("#desk")).to_be_hidden()
+    assert page.locator(".mail").count() == 0
+    expect(page.locator("#quarantine-count")).to_contain_text("1 mail in quarantine")
+    expect(page.locator("#members li")).to_contain_text(["1 % full"] * 3)
+    assert_accessible(page)
+
+
+def test_picture(page: Page, web: WebClient, cluster: ServedCluster, tmp_path: Path) -> None:
+    first, second, third = cluster.nodes
+    ann = ["ann@example.org"]
+    supplier = "Supplier Ltd <billing@supplier.example>"
+    score = "X-Spam-Status: Yes, score=6.4"
+    hold(second.lmtp, "b-7f3a91@mailer.example", ann, "Invoice for November", shown=supplier, mark=score)
+    hold(third.lmtp, "scan@copier.example", ann, "Your scanned document", mark="X-Virus: Doc.Dropper.Agent")
+    hold(
+        third.lmtp,
+        "prize@lottery.example",
+        ann,
+        "You have WON 1,000,000 dollars",
+        mark="X-Spam-Status: Yes, score=14.2",
+    )
+    hold(third.lmtp, "office@school.example", ["ann+school@example.org"], "Parents’ evening on Thursday")
+    for node in (first, second):
+        ask(node, sender="tickets@railway.example", recipient="ann@example.org", client_address="198.51.100.7")
+    pass_after_wait(
+        first, third, sender="booking@hotel.example", recipient="ann@example.org", client_address="203.0.113.9"
+    )
+    ask(first, sender="billing@bank.example", recipient=ann[0], client_address="198.18.44.3", client_name="unknown")
+    page.set_viewport_size({"width": 1100, "height": 600})
+    sign_in(page, web, "helpdesk")
+    held, waiting = search(page, web, "ann@example.org", 4, 4)
+    expect(waiting).to_contain_text(
+        [f"Passed at {third.name}", "mail.railway.example 198.51.100.7", "No retry is known", "Likely bot"]
+    )
+    expect(waiting.first).to_contain_text("may still have refused it")
+    expect(waiting.nth(2)).to_contain_text("have it sent again")
+    expect(waiting.locator(".ok")).to_have_count(0)
+    expect(waiting.first.locator("button, input")).to_have_count(0)
+    expect(held).to_contain_text(["evening", "WON", "Malware", "Invoice"])
+    held.last.get_by_role("button").click()
+    expect(held.last).to_contain_text("Released by helpdesk")
+    held.first.get_by_role("checkbox").check()
+    picture = Path(os.environ.get("PICTURE", tmp_path / "help-desk.png"))
+    from PIL import Image  # It is of the extra `browser`, too.
+
+    shot = Image.open(io.BytesIO(page.screenshot(full_page=True))).convert("RGB")
+    shot.quantize(256, Image.Quantize.MAXCOVERAGE).save(picture, optimize=True)
+    assert picture.stat().st_size < 110_000
+
+
+def test_the_page_opens_on_the_newest_and_releases_many(
+    page: Page, web: WebClient, cluster: ServedCluster, smtp: SmtpServer
+) -> None:
+    port = cluster.nodes[0].lmtp
+    hold(port, "a@example.net", ["mo@example.org"], "Rota: infected", mark="X-Virus-Status: Infected (Test)")
+    hold(port, "b@example.net", ["mo@example.org"], "Rota: discarded meanwhile")
+    shown = "A very long name " * 20 + "<real@sender.example>"
+    hold(port, "c@example.net", ["mo@example.org", "pia@example.org"], "Rota: " + "and so on " * 75, shown=shown)
+    sign_in(page, web, "ann")
+    held = page.locator("#held-mails li")
+    expect(held.first).to_contain_text("Rota: and so on")
+    expect(page.locator("#desk")).to_contain_text("nothing of mail that was rejected")
+
+    page.get_by_label("Subject").fill("rota:")
+    page.keyboard.press("Enter")
+    expect(page.locator("#held-mails-note")).to_have_text("4 mails.")
+    expect(held.first).to_contain_text("… <real@sender.example>")
+    expect(held.first).to_contain_text("c@example.net")
+    expect(held.last).to_contain_text("Malware")
+    expect(held.last.locator("button, input")).to_have_count(0)
+
+    web.control.quarantine.discard(web.desk("held", subject="discarded meanwhile")["mails"][0]["id"])
+    before = len(smtp.taken)
+    page.locator("#held-card").get_by_label("All shown").check()
+    page.get_by_role("button", name="Release 3 selected").click()
+    expect(page.locator("#held-outcome")).to_have_text("2 of 3 released. 1 failed: see below.")
+    expect(held).to_contain_text(["Handed to the mail server for mo@", "for pia@", "no longer held", "Only the admin"])
+    recipients = [line for each in smtp.taken[before:] for line in each.commands if line.startswith(b"RCPT")]
+    assert recipients == [b"RCPT TO:<mo@example.org>", b"RCPT TO:<pia@example.org>"]
+
+    page.set_viewport_size({"width": 375, "height": 667})
+    # The real time is narrower during most of the day.
+    held.first.locator(".facts").evaluate("facts => facts.firstChild.data = 'May 28, 2026, 10:00 AM'")
+    assert held.first.get_by_role("heading").bounding_box()["height"] < 60
+    assert held.first.bounding_box()["height"] < 667 / 2
+    assert_accessible(page)
+
+
+def test_releasing_many_can_be_stopped(page: Page, web: WebClient, cluster: ServedCluster, smtp: SmtpServer) -> None:
+    hold(cluster.nodes[0].lmtp, "all@staff.example", [f"staff{n}@example.org" for n in range(3)], "To all")
+    sign_in(page, web, "ann")
+    search(page, web, "staff.example", 3, 0)
+    before = len(smtp.taken)
+    stopped = threading.Event()
+    smtp.before["DATA"] = lambda: stopped.wait(60)
+    page.locator("#held-card").get_by_label("All shown").check()
+    page.get_by_role("button", name="Release 3 selected").click()
+    page.get_by_role("button", name="Stop").click()
+    stopped.set()
+    expect(page.locator("#held-outcome")).to_have_text("1 of 3 released. 2 not tried.")
+    assert len(smtp.taken) == before + 1
+
+
+def test_a_long_search_shows_its_progress(page: Page, web: WebClient, cluster: ServedCluster) -> None:
+    """A search that takes seconds needs very many mails, so the node's first answer is made an unfinished one."""
+    sign_in(page, web, "ann")
+    expect(page.locator("#held-mails-note")).not_to_contain_text("Searching")
+    requests: list[Route] = []
+    page.route("**/desk/held", lambda route: requests.append(route))
+    page.get_by_label("Subject").fill("no such subject")
+    page.keyboard.press("Enter")
+    eventually(lambda: page.title() and requests)
+    requests[0].fulfill(json={**web.desk("held", subject="no such subject"), "next": "f" * 32, "progress": 0.42})
+    expect(page.locator("#held-mails-note")).to_have_text("Searching… 42 %")
+    expect(page.get_by_role("progressbar")).to_have_js_property("value", 0.42)
+    eventually(lambda: page.title() and len(requests) == 2)
+    requests[1].continue_()
+    expect(page.locator("#held-mails-note")).to_have_text("None found.")
+    expect(page.get_by_role("progressbar")).to_have_count(0)
+
+
+def test_words_are_found_and_the_page_says_what_it_has_left_out(
+    page: Page, web: WebClient, cluster: ServedCluster
+) -> None:
+    first = cluster.nodes[0]
+    hold(first.lmtp, "ty@far.example", ["ute@example.org"], "Rechnung für März 4711", shown="山田 <ty@far.example>")
+    sign_in(page, web, "ann")
+    expect(page.get_by_text("Waiting mail was not searched")).to_be_visible()
+    page.get_by_label("Subject").fill("4711 Rechnung")
+    search(page, web, "山田", 1, 0)
+    expect(page.get_by_text("Waiting mail was not searched")).to_be_hidden()
+    expect(page.locator("#waiting-gaps")).to_contain_text("The subject was not searched")
+
+
+def test_a_mail_that_is_found_again_keeps_its_row(page: Page, web: WebClient, cluster: ServedCluster) -> None:
+    """Only a large greylist is searched in several parts, so the node's first answer is made an unfinished one."""
+    ask(cluster.nodes[0], sender="twice@found.example", recipient="val@example.org")
+    eventually(lambda: [row["client_kind"] for row in web.desk("waiting", address="twice@")["mails"]] == ["server"])
+    sign_in(page, web, "ann")
+    requests: list[Route] = []
+    page.route("**/desk/waiting", lambda route: requests.append(route))
+    page.keyboard.type("twice@\n")
+    eventually(lambda: page.title() and requests)
+    unfinished = {"next": bytes(16).hex(), "progress": 0, "without_log": ["mx3"]}
+    requests[0].fulfill(json=web.desk("waiting", address="twice@") | unfinished)
+    expect(page.locator("#waiting-gaps")).to_contain_text("may still be missing. The mail log of mx3 cannot be read")
+    waiting = page.locator("#waiting-mails li")
+    waiting.get_by_role("checkbox").check()
+    eventually(lambda: page.title() and len(requests) == 2)
+    requests[1].continue_()
+    expect(page.locator("#waiting-mails-note")).to_have_text("1 mail.")
+    expect(waiting.get_by_role("checkbox")).to_be_checked()
+    expect(page.locator("#waiting-gaps")).not_to_contain_text("may still be missing")
+
+
+def test_a_long_result_is_continued(page: Page, web: WebClient, cluster: ServedCluster) -> None:
+    with PolicyClient(cluster.nodes[0].policy) as postfix:
+        for n in range(300):
+            postfix.ask(client_name="mail.many.example", sender="list@many.example", recipient=f"user{n}@example.org")
+    sign_in(page, web, "ann")
+    page.keyboard.type("many.example\n")
+    expect(page.locator("#waiting-mails-note")).to_contain_text("there may be more")
+    page.get_by_role("button", name="Show more deferred mail").click()
+    expect(page.locator("#waiting-mails-note")).to_have_text("300 mails.")
+    expect(page.locator("#held-mails-note")).to_have_text("None found.")
+
+
+def test_bots_come_last_are_not_selected_and_need_a_second_click(
+    page: Page, web: WebClient, cluster: ServedCluster
+) -> None:
+    first = cluster.nodes[0]
+    for sender in ("a@clinic.example", "b@garage.example"):
+        ask(first, sender=sender, recipient="wes@example.org")
+    forged = {"sender": "c@bank.example", "recipient": "wes@example.org", "client_address": "198.18.9.3"}
+    ask(first, client_name="unknown", **forged)
+    sign_in(page, web, "ann")
+    _, waiting = search(page, web, "wes@", 0, 3)
+    expect(waiting).to_contain_text(["garage", "clinic", "Likely bot"])
+    expect(page.locator("#waiting-searched")).to_contain_text(f"{first.name} back to")
+    page.get_by_label("All from mail servers").check()
+    page.get_by_role("button", name="Let through 2 selected").click()
+    expect(page.locator("#waiting-outcome")).to_have_text("2 of 2 let through.")
+
+    _, bot = search(page, web, "wes@ bank", 0, 1)
+    expect(page.get_by_text("No deferred mail from a mail server")).to_be_visible()
+    bot.get_by_role("button").click()
+    expect(bot).to_contain_text("every computer in 198.18.9.0/24 send as c@bank.example")
+    assert_accessible(page)
+    page.keyboard.press("Enter")
+    expect(bot).not_to_contain_text("every computer")
+    assert ask(first, client_name="unknown", **forged).startswith("DEFER")
+    bot.get_by_role("button").click()
+    bot.get_by_role("button", name="Let through anyway").click()
+    expect(bot).to_contain_text("Sender is let through")
+
+
+def test_a_row_with_unrelated_servers_says_which_one_a_click_allows(
+    page: Page, web: WebClient, cluster: ServedCluster
+) -> None:
+    for sender, last_name in (("a@bakery.example", "mx2.bakery.example"), ("b@bakery.example", "mail.forger.example")):
+        mail = {"sender": sender, "recipient": "yan@example.org"}
+        ask(cluster.nodes[0], client_address="198.18.20.3", **mail)
+        ask(cluster.nodes[0], client_address="198.18.21.3", client_name=last_name, **mail)
+    sign_in(page, web, "ann")
+    eventually(lambda: [len(row["history"]) for row in web.desk("waiting", address="yan@")["mails"]] == [2, 2])
+    _, waiting = search(page, web, "yan@", 0, 2)
+    mixed, pooled = waiting.all()
+    expect(pooled.get_by_role("checkbox")).to_have_count(1)
+    assert mixed.get_by_role("checkbox").count() == 0
+    mixed.get_by_role("button").click()
+    expect(mixed).to_contain_text("one of them may be a forger. This lets every computer in 198.18.21.0/24 send as")
+
+
+def test_bots_do_not_end_a_search_early(page: Page, web: WebClient, cluster: ServedCluster) -> None:
+    ask(cluster.nodes[0], sender="wanted@library.example", recipient="xia@flooded.example")
+    with PolicyClient(cluster.nodes[0].policy) as postfix:
+        for n in range(300):
+            postfix.ask(client_name="unknown", sender="spam@bots.example", recipient=f"user{n}@flooded.example")
+    sign_in(page, web, "ann")
+    page.keyboard.type("flooded.example\n")
+    expect(page.locator("#waiting-mails-note")).to_contain_text("301 mails")
+    expect(page.locator("#waiting-mails li").first).to_contain_text("wanted@library.example")
+
+
+def test_failures_are_put_in_plain_words(page: Page, web: WebClient, cluster: ServedCluster) -> None:
+    first, second, third = cluster.nodes
+    hold(first.lmtp, "a@example.net", ["lee@example.org"], "")
+    sign_in(page, web, "ann")
+    held, _ = search(page, web, "lee@", 1, 0)
+    try:
+        second.pause()
+        third.pause()
+        held.get_by_role("button").click()
+        expect(held).to_contain_text("Too few mail servers are reachable")
+        assert_accessible(page)
+        assert first.stop() == 0
+        held.get_by_role("button").click()
+        expect(held).to_contain_text("The server does not answer")
+    finally:
+        second.resume()
+        third.resume()
+    first.start()
+    web.control.revoke_web_tokens()
+    held.get_by_role("button").click()
+    expect(page.get_by_role("alert")).to_contain_text("revoked")
+    assert "lee@" not in page.content()
+    assert "Traceback" not in first.log()
