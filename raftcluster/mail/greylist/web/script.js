@@ -4,7 +4,8 @@ import { byId, count, html, number, show, span, svg } from "./elements.js";
 import { addPart } from "./parts.js";
 
 const MEAN_SECONDS = 10;
-const REASONS = { new: "First attempt", early: "Retried too early" };
+// `early` is not always a retry: a deferred sender tries the next MX host at once.
+const REASONS = { new: "First attempt", early: "Delay not over" };
 
 let overview = null;
 
@@ -72,7 +73,7 @@ function showWaiting() {
   );
   const cell = (text, detail) => html("td", {}, text, html("small", {}, detail));
   const found = rows.length
-    ? `${count(rows.length, "mail")} lately deferred and not passed since, newest first.`
+    ? `${count(rows.length, "mail")} recently deferred and not passed since, newest first.`
     : `No listed mail ${wanted ? "matches" : "is waiting"}.`;
   const note =
     `${found} The list is complete for the last ${span(overview.waiting_seconds)}; ` +
