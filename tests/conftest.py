@@ -10,7 +10,7 @@ import gc
 import inspect
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from functools import partialmethod
 
 import pytest
@@ -41,9 +41,15 @@ def pytest_report_header() -> str:
     return f"SEED={SEED}"
 
 
-def pytest_collection_finish() -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
     """Keep all that is imported out of the garbage collections, each of which would otherwise walk through it."""
-    gc.freeze()
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.fixture(autouse=True)

@@ -259,7 +259,7 @@ def whole(*blocks: bytes) -> Pipe:
     return pipe
 
 
-DEEP = pack(["machine.rows", [[b"k", [[] for _ in range(limits.FRAME_BYTES)]]]])
+DEEP = pack(["machine.rows", [[b"k", [[]] * limits.FRAME_BYTES]]])
 BLOCKS: dict[str, bytes] = {
     "no list": pack(7),
     "no rows": pack(["machine.rows", [[b"k"]]]),
