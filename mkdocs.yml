@@ -79,6 +79,7 @@ nav:
       - mail/shared-tables.md
       - mail/quarantine.md
       - mail/held-mail.md
+      - mail/help-desk.md
       - mail/mail-log.md
   - Cluster:
       - cluster/sizing.md
@@ -121,8 +122,6 @@ nav:
       - reference/events.md
       - reference/mail-log.md
       - reference/imports.md
-      - reference/quarantine.md
-      - reference/help-desk.md
       - reference/network.md
       - reference/data-directory.md
       - reference/cluster-time.md

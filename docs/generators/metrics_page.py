@@ -42,7 +42,7 @@ greylist a mail. The action `none` counts the [requests without a verdict](../cl
 | `/live`, `/ready` | the probes | nothing |
 | `/metrics` | metrics in Prometheus' text format | a page token, a metrics token or a member's certificate |
 | `/overview`, `/report/1d`, `/report/7d` | the data of the status page | a page token or a member's certificate |
-| `/desk/...` (POST) | the [help desk](../mail/held-mail.md#help-desk) | a token made with `--desk` |
+| `/desk/...` (POST) | the [help desk](../mail/help-desk.md) | a token made with `--desk` |
 
 `raftcluster web token` makes a page token. With `--metrics` it makes a metrics token. The page on security
 [compares the tokens](../background/security.md#the-status-page-needs-a-token). A program sends its token in the header

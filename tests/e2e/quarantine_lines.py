@@ -7,12 +7,12 @@ from typing import Final
 
 from tests.support.checkout import ROOT
 
-_PAGES: Final = "".join((ROOT / "docs" / part / "quarantine.md").read_text() for part in ("mail", "reference"))
+_PAGE: Final = (ROOT / "docs/mail/quarantine.md").read_text()
 
 
 def _block_after(words: str) -> str:
     """Return the first block of code that follows these words in the manual."""
-    return _PAGES[_PAGES.index(words) :].split("```\n")[1]
+    return _PAGE[_PAGE.index(words) :].split("```\n")[1]
 
 
 MAIN_LINES: Final = _block_after("In `main.cf`")

@@ -225,7 +225,7 @@ def move_in(trial: RecipeTrial) -> None:
 QUICK_START = "docs/mail/quickstart.md"
 CONNECTING = "docs/mail/postfix.md"
 TABLES = "docs/mail/shared-tables.md"
-QUARANTINE = "docs/reference/quarantine.md"
+QUARANTINE = "docs/mail/quarantine.md"
 WITHOUT_LIST = [has_no_recipient_list, has_lists_in_main_cf, has_usual_relay_clients]
 WITH_LIST = [has_list_with_open_end, has_lists_in_main_cf, has_usual_relay_clients]
 RECIPES = {
