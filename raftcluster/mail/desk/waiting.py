@@ -18,10 +18,12 @@ from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.desk_entries import desk_comment, desk_networks
 from raftcluster.mail.greylist.lists.index import LISTED
 from raftcluster.mail.greylist.lists.rules import ALLOW, SENDER, normal_pattern, wide_pattern
+from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.record import Record
 from raftcluster.mail.greylist.machine.rules import ANY_NETWORK, KEY_BYTES, Triplet, key_of, triplet_of
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.records.wait_states import ENDED
+from raftcluster.mail.maillog.entry import MailLogEntry
 from raftcluster.mail.maillog.waits import is_retry_overdue
 from raftcluster.mail.text import printable
 
@@ -44,6 +46,7 @@ class WaitingMail:
         self._recent = recent
         self._greylist = greylist
         self._states = greylist._wait_states  # noqa: SLF001 - It is no part of the public API.
+        self._endings = greylist._wait_endings  # noqa: SLF001
 
     def find(self, keys: list[bytes]) -> dict[bytes, FoundRecord | None]:
         """Look up greylist records by key. A key maps to None unless it has an unexpired record of an actual mail."""
@@ -107,7 +110,8 @@ class WaitingMail:
         The triplet is not marked if the lists have a `greylist` entry for any client name, because a known triplet
         would bypass that entry. Raises `Declined` if the mail is no longer waiting or cannot be let through.
         """
-        record, triplet, deferred = self._find_deferred(key)
+        record, triplet, logged = self._find_deferred(key)
+        deferred = logged.time if logged else record.last / 1000
         text = _SEND_AGAIN if is_retry_overdue(deferred, self._states.now() / 1000) else _ARRIVES
         if not record.passed:
             if self._is_listed(triplet):
@@ -123,12 +127,15 @@ class WaitingMail:
                 return {"state": LET_THROUGH, "text": f"{text} {_MAY_WAIT}"}
             why = None if is_audited else (f"a pass for {printable(triplet.sender):.100}", author, reason)
             self._states.make_known(key_of(triplet.pack()), record, why, DESK_CHANGE_SECONDS)
+            if logged:
+                mail = Mail(logged.client, logged.client_name, logged.sender, logged.recipient, None)
+                self._endings.restore_aliases(mail, DESK_CHANGE_SECONDS)
         return {"state": LET_THROUGH, "text": text}
 
-    def _find_deferred(self, row_key: str) -> tuple[Record, Triplet, float]:
-        """Return the record, the triplet and the time of the deferral that a row's key stands for.
+    def _find_deferred(self, row_key: str) -> tuple[Record, Triplet, MailLogEntry | None]:
+        """Return the record and the triplet of the deferral that a row's key stands for.
 
-        If only a log has the deferral, the record is a new one without attempts.
+        If only a log has the deferral, the record is a new one without attempts, and the third item is the log entry.
         """
         try:
             packed = bytes.fromhex(row_key)
@@ -136,7 +143,7 @@ class WaitingMail:
             raise Declined(_NOT_WAITING) from None
         key = packed[:KEY_BYTES]
         if (found := self.find([key])[key]) and not found.has_passed:
-            return found.record, found.triplet, found.record.last / 1000
+            return found.record, found.triplet, None
         settings = self._greylist.settings()
         reference = LogReference.parse(packed)
         attempt = reference.read(self._recent) if reference and not settings.privacy else None
@@ -145,7 +152,7 @@ class WaitingMail:
             if triplet and key_of(triplet.pack()) == key:
                 now = self._states.now()
                 counters = ((ENDED, 0, 0),)  # A valid record has at least one.
-                return Record(now, now, now, False, counters, triplet.pack()), triplet, attempt.entry.time
+                return Record(now, now, now, False, counters, triplet.pack()), triplet, attempt.entry
         # One message for all causes, so that a made-up key reveals nothing about mail that is not shown.
         raise Declined(_NOT_WAITING)
 

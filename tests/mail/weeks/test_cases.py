@@ -243,6 +243,21 @@ def test_mail_is_let_through_after_its_record_has_expired(site: DeskSite, is_all
     assert site.send(mail) == "pass"
 
 
+@pytest.mark.parametrize("days_before_click", [0, 3])
+@pytest.mark.parametrize(
+    ("sender", "name"), [("boss@spf-none.example", "mail.one.com"), ("boss@spf-pass.example", "unknown")]
+)
+def test_a_click_holds_for_the_senders_pool(site: DeskSite, sender: str, name: str, days_before_click: int) -> None:
+    mail = MAIL._replace(client="198.18.11.7", name=name, sender=sender)
+    assert site.send(mail) == "defer"
+    site.advance(10 + days_before_click * DAY)
+    [row] = site.search_all_logs("boss@", at=0)
+    site.desk("let-through", at=1, key=row["key"])
+    site.advance(3 * DAY)
+    assert site.send(mail._replace(**BOT)) == "defer"
+    assert site.send(mail._replace(client="198.18.10.7")) == "pass"
+
+
 def test_the_client_of_a_pass_under_privacy_stays_hidden(site: DeskSite) -> None:
     site.send(MAIL)
     site.advance(HOUR)

@@ -125,6 +125,17 @@ class WaitEndings(Background):
             if verdict.reason not in _IGNORED_REASONS:
                 self.add(mail, verdict)
 
+    def restore_aliases(self, mail: Mail, deadline: float) -> None:
+        """Store the aliases of a deferral again, after the help desk has recreated its expired record.
+
+        Without them, the mail would wait again if it came from another host of its pool. Blocks, also for DNS.
+        """
+        current = self._settings.fresh()
+        findings = Findings(pool=self._confirmed_pool(current, mail))
+        request = CheckRequest(self._host.id, self._node, current, mail, None, findings)
+        if rows := [[alias, request.key] for alias in earned(request.aliases, passed=False)]:
+            self._host.propose(NAME, ["aliases", rows], deadline=deadline)
+
     def _step(self) -> float:
         self.is_idle = not self._queue
         if not self._queue:  # Check again: a mail may have been queued just before the flag was set.
