@@ -20,7 +20,7 @@ def draw_origins(*, with_names: bool) -> Iterator[mail.Origin]:
             _reserved_address(client),
             name.rpartition(".")[0] + ".invalid" if with_names and name != NO_NAME else NO_NAME,
             # For a domain of one label, a node looks up neither SPF nor block lists. A reserved domain would not do,
-            # because a node with --nameserver looks that up.
+            # because a node with --nameserver looks that up, and would flood its block lists with made-up clients.
             sender.rpartition(".")[0],
             f"{recipient.partition('@')[0]}@{RECIPIENT_DOMAIN}",
             back,

@@ -59,6 +59,7 @@ def summary(endpoints: Sequence[str], result: Result) -> Iterator[str]:
         latencies = (f"{name} {quantile(result.microseconds, share):g} ms" for name, share in PERCENTILES.items())
         rate = writes / result.seconds
         yield f"Rate:     {rate:,.0f} writes a second, over {result.seconds:.1f} s, without DNS lookups"
+        yield "          Real mail also needs SPF lookups, which can halve this rate while the caches are cold."
         yield f"Latency:  {', '.join(latencies)}"
     else:
         yield "No check wrote a record in the measured time."
