@@ -13,7 +13,7 @@ import subprocess
 import sys
 import tempfile
 import textwrap
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from http.client import HTTPSConnection
 from pathlib import Path
@@ -38,9 +38,11 @@ STARTS = "class Starts("
 
 
 @pytest.fixture(autouse=True)
-def temporary_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Keep the temporary directories of the programs in the test's directory."""
-    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+def temporary_directory(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Remove the temporary directories of the programs. `tmp_path` is too long for the sockets in them."""
+    with tempfile.TemporaryDirectory() as folder:
+        monkeypatch.setattr(tempfile, "tempdir", folder)
+        yield
 
 
 def programs(page: str) -> list[str]:
