@@ -100,6 +100,7 @@ def test_both_sides_of_a_ratio_are_measured_equally_long(ratio: Ratio) -> None:
 timings = st.tuples(st.sampled_from([1, 120]), st.sampled_from([20, 60]), st.sampled_from([1, 3]))
 
 
+@pytest.mark.slow
 @given(ours=timings, theirs=timings)
 def test_only_cases_with_the_same_warm_up_seconds_and_rounds_have_a_ratio(
     ours: tuple[int, int, int], theirs: tuple[int, int, int]

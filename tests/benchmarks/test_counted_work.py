@@ -13,7 +13,7 @@ from raftcluster.internal import limits
 from tests.support.clusters import Cluster
 from tests.support.counted_work import Sent, count
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 CHECKS: Final = 6_000
 IN_FLIGHT: Final = 256

@@ -27,6 +27,7 @@ def write_dump(directory: Path) -> Path:
     return directory / "dump"
 
 
+@pytest.mark.slow
 def test_each_kind_of_mail_has_its_share_of_the_verdicts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(moved_site, "WAITING_TRIPLETS", 100)
     (tmp_path / "whitelist_clients").write_text(WHITELIST)

@@ -97,6 +97,7 @@ def test_the_tries_of_a_request_id_are_one_step_with_one_result():
     assert "several results" in found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_a_long_history_of_the_real_objects_passes_with_overlaps_and_unknown_outcomes(seed):
     random, host = Random(seed), ObjectHost(*CLASSES.values())

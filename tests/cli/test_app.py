@@ -177,6 +177,7 @@ def test_the_option_is_named_where_only_the_state_machines_differ(folder: Path) 
         assert "--app MODULE:NAME" in each.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
 @pytest.mark.parametrize("machines", [(), (Visits,)], ids=["plain", "own classes"])
 def test_the_advice_to_rejoin_names_the_option_only_where_it_is_needed(machines: tuple[type, ...]) -> None:
@@ -197,6 +198,7 @@ def test_the_advice_to_rejoin_names_the_option_only_where_it_is_needed(machines:
         cluster.start(0)
 
 
+@pytest.mark.slow
 def test_the_installed_command_does_not_import_from_the_current_directory(folder: Path) -> None:
     command = [str(Path(sys.executable).with_name("raftcluster")), "-C", "a", "recover", "--app", "shop:app"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS, check=False)

@@ -137,6 +137,7 @@ def test_a_second_start_is_no_failure_of_the_node_that_runs(path: Path) -> None:
     assert step_of(path)["code"] == "stopped"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("file", ["tables/data.mdb", "log/*"])
 def test_a_member_with_damaged_data_is_told_to_rejoin(file: str) -> None:
     with Cluster(3, mail=False) as cluster:
@@ -226,6 +227,7 @@ def test_a_directory_that_is_in_use_is_not_called_stopped(path: Path) -> None:
     assert f"process {os.getpid()} uses" in step["cause"]
 
 
+@pytest.mark.slow
 def test_a_node_that_hangs_is_to_be_restarted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     node = Served("mx1", tmp_path, *free_ports(2))
     node.init()

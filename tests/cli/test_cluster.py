@@ -21,7 +21,7 @@ from tests.support.helpers import eventually, free_ports
 from tests.support.leaders import agreed_leader
 from tests.support.policy_client import PolicyClient
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 NAMES = ("mx1", "mx2", "mx3")
 

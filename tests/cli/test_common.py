@@ -88,6 +88,7 @@ def test_every_command_can_answer_in_json(path: tuple[tuple[str, ...], click.Com
     assert "--json" in [name for each in path[1].params for name in each.opts]
 
 
+@pytest.mark.slow
 def test_the_real_command_exits_7_without_a_node(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "raftcluster.cli", "-C", str(tmp_path), "status", "--json"],

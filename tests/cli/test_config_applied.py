@@ -8,7 +8,7 @@ import raftcluster
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 def test_the_error_of_a_worker_is_a_warning_with_and_without_json(tmp_path):

@@ -66,6 +66,7 @@ def no_wait_for_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.server.service.READY_SECONDS", 0.0)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_wait_for_quorum")
 def test_each_kind_of_host_is_cleared_and_the_cluster_is_not(tmp_path: Path, running: ExitStack) -> None:
     with Cluster(tmp_path / "hosts", 3) as cluster:
@@ -174,6 +175,7 @@ def test_a_process_that_does_not_answer_keeps_its_directory(tmp_path: Path, monk
     assert (path / "node.json").exists()
 
 
+@pytest.mark.slow
 def test_an_interrupted_teardown_is_finished_by_the_next_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     template = tmp_path / "template"
     init(template)
@@ -242,6 +244,7 @@ def test_a_repeated_destroy_says_that_it_is_done(tmp_path: Path, running: ExitSt
     assert f"stays in {archive(path)}; you may delete that folder" in run(path, *CLEAR).stdout
 
 
+@pytest.mark.slow
 def test_a_replaced_host_is_named_as_one_to_clear(tmp_path: Path, running: ExitStack) -> None:
     with Cluster(tmp_path / "hosts", 2) as cluster:
         cluster.nodes[0].members.remove("mx1")
@@ -258,6 +261,7 @@ def test_a_replaced_host_is_named_as_one_to_clear(tmp_path: Path, running: ExitS
         assert service.wait(SECONDS)
 
 
+@pytest.mark.slow
 def test_a_destruction_that_cannot_be_signed_neither_hangs_nor_blocks_recovery(
     tmp_path: Path, running: ExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -284,6 +288,7 @@ def test_a_destruction_that_cannot_be_signed_neither_hangs_nor_blocks_recovery(
         assert_clear(cluster.path(1))
 
 
+@pytest.mark.slow
 def test_a_quorum_that_cannot_endorse_is_refused_by_destroy_and_can_be_recovered(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -44,6 +44,7 @@ def test_this_host_is_left_out() -> None:
     assert "left out, this host" in run("add", "127.0.0.2").stderr
 
 
+@pytest.mark.slow
 def test_an_unresolved_name_is_an_error_of_add_and_a_row_of_preflight() -> None:
     said = run("add", NOWHERE)
     assert said.exit_code == 4 and f"no address is known for {NOWHERE}" in said.stderr

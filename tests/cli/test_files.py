@@ -143,6 +143,7 @@ for command in sys.argv[2:]:
 """
 
 
+@pytest.mark.slow
 def test_every_reader_refuses_beyond_its_limit_within_a_gigabyte(directory: Path, tmp_path: Path) -> None:
     (tmp_path / "lines").write_bytes(b"ab\r" * (greylist_limits.LIST_FILES_BYTES // 3))
     for name in ("block", BUNDLE):

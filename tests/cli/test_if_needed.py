@@ -47,6 +47,7 @@ def test_init_and_join(node: Path, tmp_path: Path) -> None:
     assert not is_changed(tmp_path / "mx2", join)
 
 
+@pytest.mark.slow
 def test_each_command_changes_once_and_makes_no_revision_after_that(node: Path) -> None:
     client = Client(node / "control.sock")
 

@@ -21,7 +21,7 @@ from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
 from tests.support.served import Served, ServedCluster, program, retried
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 ABOUT_MAIL = re.compile(r"mail|greylist|postfix|quarantine|policy|on_unavailable", re.IGNORECASE)
 TRIPLET = "192.0.2.7 a@example.net b@example.org"

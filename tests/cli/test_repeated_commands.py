@@ -82,6 +82,7 @@ def test_a_bad_argument_changes_nothing(form: Any) -> None:
         assert state() == before, line
 
 
+@pytest.mark.slow
 def test_a_repeated_command_finishes_or_is_already_done(form: Any, tmp_path: Path) -> None:
     cluster = form(1, observers=2)
     here, members = cluster.path(0), cluster[0].members
@@ -116,6 +117,7 @@ def test_a_repeated_command_finishes_or_is_already_done(form: Any, tmp_path: Pat
         (cluster.path(number) / REMOVED).touch()
 
 
+@pytest.mark.slow
 def test_a_command_succeeds_if_its_twin_finishes_between_any_two_of_its_reads(
     form: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -162,6 +164,7 @@ def test_a_join_that_loses_its_answer_has_an_unknown_outcome(
         cluster[0].members.set_role("mx1", "voter", deadline=0)
 
 
+@pytest.mark.slow
 def test_a_renewal_waits_for_an_interrupted_one_and_is_aborted_once(form: Any) -> None:
     cluster = form(3)
     here, certs = cluster.path(0), cluster[0].certs
@@ -173,6 +176,7 @@ def test_a_renewal_waits_for_an_interrupted_one_and_is_aborted_once(form: Any) -
     assert output(here, "certs rotate --abort") == output(here, "certs rotate --abort")
 
 
+@pytest.mark.slow
 def test_errors_tell_a_committed_change_from_a_refused_one(form: Any) -> None:
     cluster = form(3)
     here, node = cluster.path(0), cluster[0]

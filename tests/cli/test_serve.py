@@ -21,7 +21,7 @@ from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
 from tests.support.served import program, started
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 def run(directory: Path, *arguments: str, given: str = "") -> subprocess.CompletedProcess[str]:

@@ -27,6 +27,7 @@ def check(node: Node, number: int, deadline: float = 30.0) -> Verdict:
     return node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient=recipient, deadline=deadline)
 
 
+@pytest.mark.slow
 def test_two_mail_servers_and_an_arbiter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.node.arbiter.ARBITER_RETRY_SECONDS", 0.1)
     with Cluster(tmp_path, 2) as cluster:
@@ -53,6 +54,7 @@ def test_two_mail_servers_and_an_arbiter(tmp_path: Path, monkeypatch: pytest.Mon
         assert not check(second, 11).degraded
 
 
+@pytest.mark.slow
 def test_a_member_is_renamed_and_rejoins_with_data_from_before(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         first, before = cluster.nodes[0], cluster.nodes[2]

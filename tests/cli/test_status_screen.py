@@ -15,7 +15,7 @@ import raftcluster
 from tests.support.helpers import eventually, free_ports
 from tests.support.served import program
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 def test_the_screen_fits_outlasts_a_restart_and_is_restored(tmp_path: Path) -> None:

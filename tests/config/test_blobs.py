@@ -301,6 +301,7 @@ CHANGES = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(CHANGES)
 @settings(max_examples=60)
 def test_references_equal_the_versions_that_are_kept(changes: list[tuple[str, int | None, bool]]) -> None:

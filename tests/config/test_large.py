@@ -28,7 +28,7 @@ from raftcluster.server.control_server import ControlServer
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 LARGE = 600_000
 ROUNDS = 12

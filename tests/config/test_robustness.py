@@ -199,6 +199,7 @@ VALUES_OF_ALL_KINDS = st.recursive(
 )  # fmt: skip
 
 
+@pytest.mark.slow
 @given(VALUES_OF_ALL_KINDS)
 def test_values_are_returned_unchanged(value: Any) -> None:
     host = LocalHost([ConfigMachine()])

@@ -15,7 +15,7 @@ from raftcluster.consensus.ports import Bounds
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 BURST = 600  # more than twice `LOG_KEEP_ENTRIES`: who was away for so long needs a snapshot
 

@@ -72,6 +72,7 @@ def test_a_caught_fault_gives_no_result(way: str, fault: Exception, monkeypatch:
     assert node.applier.results(bytes(16)) is None
 
 
+@pytest.mark.slow
 def test_a_query_raises_the_fault_and_a_command_is_applied_after_the_restart(monkeypatch: pytest.MonkeyPatch) -> None:
     def read(tables: ReadTables, time: int) -> bytes | None:
         with suppress(Rejected):

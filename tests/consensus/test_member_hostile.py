@@ -30,7 +30,7 @@ from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 from tests.support.meshes import PATIENCE_SECONDS, Client, client, context
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 LAST = 2**62 - 1
 MIB = 1024 * 1024
@@ -200,7 +200,6 @@ HARMLESS: dict[str, Forgery] = {
 
 
 @pytest.mark.parametrize("name", HARMLESS)
-@pytest.mark.slow
 def test_what_only_others_may_say_has_no_effect(siege: Siege, name: str) -> None:
     term = siege.term()
     for node in siege.nodes:
@@ -249,7 +248,6 @@ FLOODS: dict[str, bytes] = {
 
 
 @pytest.mark.parametrize("name", FLOODS)
-@pytest.mark.slow
 def test_a_flood_leaves_others_their_turn_and_memory_flat(siege: Siege, name: str) -> None:
     """While the enemy sends as fast as it can, changes are taken at both nodes, and nobody is deposed. Without a bound
     for messages a turn took in 200,000 of them: seconds in which the node did nothing else, and 80 MB."""

@@ -45,6 +45,7 @@ def test_the_dependency_has_the_range_that_the_adapter_accepts():
     assert pysyncobj_adapter.check_version(allow_other=False) is None
 
 
+@pytest.mark.slow
 def test_another_version_is_refused_unless_it_is_allowed(tmp_path):
     other_engine(tmp_path, "version.py", "VERSION = '0.4.0'")
     child = run(NODE, tmp_path)
@@ -54,12 +55,14 @@ def test_another_version_is_refused_unless_it_is_allowed(tmp_path):
     assert allowed.startswith("1 ") and "engine" in allowed and "0.4.0" in allowed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", ["from .journal import other", "from .missing import anything"])
 def test_an_engine_that_cannot_be_loaded_is_named_with_the_remedy(tmp_path, text):
     other_engine(tmp_path, "syncobj.py", text)
     assert "pip install pysyncobj==0.3.17" in run("from raftcluster import Node", tmp_path).stderr.splitlines()[-1]
 
 
+@pytest.mark.slow
 def test_a_node_imports_nothing_of_the_package_and_leaves_pickle_alone(tmp_path):
     before = "import pickle, sys; dispatch = dict(pickle._Unpickler.dispatch)"
     after = (

@@ -16,7 +16,7 @@ from tests.consensus.test_table_comparer import assert_excluded
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 LASTING_LEADER = Timing(check_quorum=3600.0, compare=0.05)
 

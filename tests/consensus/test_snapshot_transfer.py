@@ -18,7 +18,7 @@ from tests.support.clusters import Cluster
 from tests.support.digests import digest
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 ENTRIES = 600  # more than twice `LOG_KEEP_ENTRIES`
 

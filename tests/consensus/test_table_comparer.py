@@ -10,7 +10,7 @@ from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 from tests.verification.test_cluster import RECORDS, Own, check, flipped, load, rewrite
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 OFTEN = Timing(compare=0.05)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -39,6 +40,7 @@ class Restarted:
         return self.last
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(
     voters=st.integers(1, 3),

@@ -127,6 +127,7 @@ def test_the_mail_features_are_used(capsys: pytest.CaptureFixture[str]) -> None:
     assert names["text"] == "example.org\n"
 
 
+@pytest.mark.slow
 def test_a_web_application_sees_what_the_command_line_sets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The test calls the application as a WSGI server does, because gunicorn is not among its dependencies."""
     visits, run_node, shop = programs("workers")
@@ -153,6 +154,7 @@ def test_a_web_application_sees_what_the_command_line_sets(tmp_path: Path, monke
     assert not Path("workers.sock").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGTERM, 0), (signal.SIGINT, -signal.SIGINT)])
 def test_a_signal_ends_the_service_of_an_asyncio_program(tmp_path: Path, number: int, code: int) -> None:
     init(tmp_path / "data", cluster="shop", node="a", listen=("127.0.0.1", *free_ports(1)), mail=False)
@@ -184,6 +186,7 @@ def test_the_status_page_is_served_with_its_card() -> None:
     assert ['id="size-members"' in page for page in pages] == [False, True]
 
 
+@pytest.mark.slow
 def test_the_tests_with_a_counter_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The program is a module in a file, as on the page, so that the replay can import its class."""
     (tmp_path / "test_visits.py").write_text(program("testing", "class Visits") + program("testing", ".partition("))
@@ -196,6 +199,7 @@ def test_the_tests_with_a_counter_pass(tmp_path: Path, monkeypatch: pytest.Monke
         sys.modules.pop("test_visits", None)
 
 
+@pytest.mark.slow
 def test_the_test_with_the_fixture_passes(raft_cluster: Callable[..., testing.Cluster]) -> None:
     names: dict[str, Any] = {}
     run(program("testing", "(raft_cluster)"), names)
@@ -244,6 +248,7 @@ def test_more_rows_than_a_scan_returns_are_counted(limits: Any) -> None:
     assert names["count"](host) == 1_100
 
 
+@pytest.mark.slow
 def test_the_limit_is_one_for_three_nodes(limits: Any) -> None:
     limits.apply.__globals__["HOUR"] *= 10**6  # no hour ends during the test
     with testing.Cluster(3, limits) as cluster:
@@ -253,6 +258,7 @@ def test_the_limit_is_one_for_three_nodes(limits: Any) -> None:
             cluster[1].propose("limits", ["take", "anna", 1, 100])
 
 
+@pytest.mark.slow
 def test_a_table_is_added_while_the_cluster_runs(limits: Any) -> None:
     class Monthly(limits):  # type: ignore[misc]
         tables = (*limits.tables, "months")

@@ -24,7 +24,7 @@ from tests.support.gateways import SECONDS, Gateway, started
 from tests.support.helpers import eventually, free_ports
 from tests.support.served import ServedCluster
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 CLIENT = b"client.test\x004\x00\x19192.0.2.7\x00"
 
@@ -39,7 +39,6 @@ def gateway(tmp_path: Path) -> Iterator[Gateway]:
         yield node
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("has_node", "code"), [(False, 450), (True, 451)], ids=["before its node", "after an error"])
 def test_smtpd_bounces_no_mail(tmp_path: Path, has_node: bool, code: int) -> None:
     (port,) = free_ports(1)
@@ -61,7 +60,6 @@ def test_smtpd_takes_no_message_before_it_knows_the_settings() -> None:
     assert asyncio.run(handler.handle_DATA(None, None, Envelope())).startswith("451 ")
 
 
-@pytest.mark.slow
 def test_smtpd_that_starts_before_its_node_gets_the_settings_and_their_type_in_force(
     gateway: Gateway, tmp_path: Path
 ) -> None:

@@ -80,6 +80,7 @@ def start(real_nodes: None) -> Iterator[Callable[..., Cluster]]:
         yield lambda *machines: stack.enter_context(Cluster(1, *machines, mail=False, replay=False))
 
 
+@pytest.mark.slow
 def test_the_test_passes(tmp_path: Path) -> None:
     (tmp_path / "limits.py").write_text(LIMITS)
     (tmp_path / "test_limits.py").write_text(TEST)
@@ -94,6 +95,7 @@ def ask(terminal: Child, line: str) -> str:
     return terminal.line(SECONDS)
 
 
+@pytest.mark.slow
 def test_three_processes_form_a_cluster_and_have_the_dialogue_of_the_table(tmp_path: Path, limits: ModuleType) -> None:
     host = HOST
     for number, port in enumerate(free_ports(3), start=1):
@@ -124,6 +126,7 @@ def test_three_processes_form_a_cluster_and_have_the_dialogue_of_the_table(tmp_p
         assert ask(first, "anna 0") == "3"
 
 
+@pytest.mark.slow
 def test_the_fixture_is_called_as_the_tutorial_says(raft_cluster: Callable[..., Cluster]) -> None:
     page = ModuleType("tutorial")
     page.raft_cluster = raft_cluster
@@ -291,6 +294,7 @@ def assert_not_enabled(write: Callable[[], object]) -> None:
     assert refusal.value.code == "not-enabled"
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
 def test_the_type_of_a_field_changes_while_the_cluster_runs(load: Load) -> None:
     """This follows the page's three steps, and checks each cell of its table."""

@@ -22,7 +22,7 @@ from tests.support import python_pages
 from tests.support.checkout import ROOT
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 SOURCE = (ROOT / "examples" / "watchdog.py").read_text()
 EXCERPT, SERVICE, MIGRATION, RESTORE, TEST = python_pages.blocks("extensions")

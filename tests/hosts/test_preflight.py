@@ -196,6 +196,7 @@ def foreign() -> Iterator[int]:
         yield server.getsockname()[1]
 
 
+@pytest.mark.slow
 def test_all_hosts_connect_to_all_and_no_listener_is_left(foreign: int) -> None:
     one, two, nowhere = free_ports(3)
     parties = [
@@ -233,6 +234,7 @@ class Elsewhere(LocalShell):
         return super().start([*words[:3], str(port), words[4]])
 
 
+@pytest.mark.slow
 def test_an_answer_of_another_host_is_recognized(foreign: int) -> None:
     (port,) = free_ports(1)
     impostor = PortHost("b", Elsewhere("b"), sys.executable, foreign, {"a": "127.0.0.1"})

@@ -160,6 +160,7 @@ def test_lines_of_a_running_command() -> None:
     ended.close()
 
 
+@pytest.mark.slow
 def test_facts_of_this_host(tmp_path: Path) -> None:
     directory = tmp_path / "it's" / "node"
     before = time.time()
@@ -263,6 +264,7 @@ def test_the_names_in_the_facts_script_are_found() -> None:
     assert {"now", "nft", "pythons", "node", "keytab"} <= {name.split(";")[0].strip() for name in NAMES}
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.sampled_from([name.split(";")[0].strip() for name in NAMES]), VALUES))
 def test_any_output_of_a_host_has_a_finding_and_a_remedy(values: dict[str, str]) -> None:
     facts = query(Scripted("mx1", values), "/d")

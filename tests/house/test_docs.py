@@ -64,6 +64,7 @@ def test_every_field_of_the_mail_log_says_what_it_is() -> None:
         assert list(meanings) == list(inspect.get_annotations(kind)) and all(meanings.values())
 
 
+@pytest.mark.slow
 def test_the_python_names_are_documented_as_they_are() -> None:
     assert list(python_page.undocumented()) == []
     assert list(python_page.unknown_arguments()) == []
@@ -195,6 +196,7 @@ def test_functions_in_the_architecture_exist() -> None:
     assert seen
 
 
+@pytest.mark.slow
 def test_the_pages_that_the_code_names_exist() -> None:
     sources = "".join(checkout.sources(*checkout.LIBRARY, "examples", "benchmarks").values())
     named = {"docs/cluster/alarms.md", "docs/mail/report.md"}  # Released versions name these.

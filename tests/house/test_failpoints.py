@@ -5,6 +5,8 @@ from __future__ import annotations
 import ast
 from collections import Counter
 
+import pytest
+
 from raftcluster.internal import failpoints
 from tests.lifecycle.test_destroy_failpoints import CRASHED_AT
 from tests.lifecycle.test_rejoin import MOVE
@@ -23,6 +25,7 @@ def reached() -> Counter[str]:
     return found
 
 
+@pytest.mark.slow
 def test_every_failpoint_is_somewhere_and_in_one_place() -> None:
     assert reached() == Counter(dict.fromkeys(failpoints.NAMES, 1))
 

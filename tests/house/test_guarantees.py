@@ -72,6 +72,7 @@ def unchecked(text: str) -> list[str]:
     return [heading for heading, body in sections(text) if not commands(body) and UNCHECKED not in body]
 
 
+@pytest.mark.slow
 def test_every_command_exists() -> None:
     found = commands(PROOFS.read_text())
     assert len(found) > 60

@@ -11,6 +11,8 @@ import pytest
 from raftcluster.testing import Cluster
 from tests.support.helpers import free_ports
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def without_coverage(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -135,6 +135,7 @@ def circles(library: Library) -> Iterator[str]:
 Check = Callable[[Library], Iterator[str]]
 
 
+@pytest.mark.slow
 def test_the_library_obeys_the_rules() -> None:
     library = Library(checkout.sources(*checkout.LIBRARY))
     assert {*PURE_MODULES, *STATE_MACHINES, *BY_NAME, ADAPTER, *HOOKS} <= set(library.trees)

@@ -32,6 +32,7 @@ def test_every_file_with_tests_is_collected(pytestconfig: pytest.Config) -> None
         assert any(fnmatch(path if "/" in pattern else Path(path).name, pattern) for pattern in patterns), path
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "expected"),
     [

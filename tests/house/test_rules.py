@@ -6,6 +6,8 @@ import ast
 import re
 from collections import defaultdict
 
+import pytest
+
 from tests.support import checkout
 
 
@@ -47,6 +49,7 @@ def test_pathlib_is_not_asked_whether_a_file_is_there() -> None:
     assert asking == ["raftcluster/native/sources.py"]  # setup.py runs this file without the package.
 
 
+@pytest.mark.slow
 def test_public_class_names_are_unique() -> None:
     assert duplicate_classes(checkout.sources(*checkout.LIBRARY)) == {}
 

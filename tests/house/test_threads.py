@@ -5,6 +5,8 @@ from __future__ import annotations
 import ast
 import re
 
+import pytest
+
 from tests.support import checkout
 
 PACKAGES = ("raftcluster", "cli", "storage", "transport")
@@ -45,6 +47,7 @@ def test_no_pool_depends_on_the_main_thread() -> None:
     assert found == [], "use ThreadPool or in_thread"
 
 
+@pytest.mark.slow
 def test_every_thread_is_supervised_or_has_a_reason() -> None:
     found = []
     for path in checkout.files():

@@ -66,6 +66,7 @@ hosts = st.ip_addresses().filter(lambda each: not each.is_unspecified and not ge
 ports = st.integers(1, 65_535)
 
 
+@pytest.mark.slow
 @given(hosts.map(str), ports)
 def test_every_reader_understands_what_a_node_writes(host: str, port: int) -> None:
     text = sockets.text((host, port))
@@ -139,6 +140,7 @@ def test_a_list_in_brackets_is_read_as_it_was_released() -> None:
     assert Nameservers.of("[192.0.2.1, ::1]") == Nameservers((("192.0.2.1", 53), ("::1", 53)))
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(st.lists(st.sampled_from(["[", "]", ":", "::", "1", "9777", "mx1", "%eth0", " ", "\n", "²"])).map("".join))
 def test_a_host_that_is_accepted_can_be_written_and_read_again(text: str) -> None:

@@ -20,7 +20,7 @@ from tests.support.checkout import ROOT
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes", "signs_in_child")
+pytestmark = [pytest.mark.usefixtures("real_nodes", "signs_in_child"), pytest.mark.slow]
 
 OWNER = """
 import os, sys, time

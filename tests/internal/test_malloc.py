@@ -12,6 +12,8 @@ import weakref
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from raftcluster.internal import limits
 from raftcluster.internal.system import malloc
 from tests.support.helpers import PATIENCE_SECONDS, eventually
@@ -43,6 +45,7 @@ def test_trim_returns_free_memory_of_every_arena() -> None:
     assert all(len(block) == BLOCK_BYTES for blocks in kept for block in blocks)
 
 
+@pytest.mark.slow
 def test_a_trimmer_returns_free_memory_again_and_again(monkeypatch):
     monkeypatch.setattr(malloc, "TRIM_SECONDS", 0.01)
     with closing(malloc.Trimmer()) as trimmer:

@@ -17,7 +17,7 @@ from raftcluster.transport.mesh import Mesh
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 RUNS = 12
 

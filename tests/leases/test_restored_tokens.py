@@ -44,6 +44,7 @@ def test_tokens_grow_across_two_restores_of_one_backup(host, tmp_path):
     assert tokens == sorted(set(tokens))
 
 
+@pytest.mark.slow
 def test_tokens_grow_across_the_recovery_of_a_member_that_was_behind(host, tmp_path):
     add_voter(host)
     behind = shutil.copytree(host, tmp_path / "behind")

@@ -22,7 +22,7 @@ from raftcluster.node import node as node_node
 from tests.support.clusters import SECONDS, Cluster, joined
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 class Echo:

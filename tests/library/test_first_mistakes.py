@@ -17,7 +17,7 @@ from raftcluster.testing.cluster import SETTINGS
 from tests.support import commands
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 class Rows(Replicated, name="rows"):

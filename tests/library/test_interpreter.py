@@ -50,6 +50,7 @@ def test_the_help_lists_every_public_name_once():
     assert all(pydoc.locate(f"raftcluster.{name}") for name in first)
 
 
+@pytest.mark.slow
 def test_a_fresh_interpreter_lists_every_name_and_needs_no_extra_for_it():
     """Tools such as freezegun fetch every attribute that `dir` names."""
     program = """

@@ -293,6 +293,7 @@ def test_a_repeated_rollback_has_its_first_result(host: Host, name: str, changes
     assert host.config.get(f"{name}/b") == 2
 
 
+@pytest.mark.slow
 def test_submit_counts_once(host: Host, name: str) -> None:
     results = SimpleQueue()
     for _ in range(2):

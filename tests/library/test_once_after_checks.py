@@ -96,6 +96,7 @@ def test_the_drop_of_an_imported_list(host, name, tmp_path):
         attempt(f"another {name}", lists.drop, "clients")
 
 
+@pytest.mark.slow
 def test_the_renaming_and_the_removal_of_a_member():
     with Cluster(3, mail=False, replay=False) as cluster:
         members = cluster[0].members

@@ -52,6 +52,7 @@ def run(program: str, *arguments: object) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, timeout=120)
 
 
+@pytest.mark.slow
 def test_a_node_runs_without_the_names_for_memory_files(tmp_path: Path) -> None:
     done = run(OLD_BUILD + NODE, tmp_path / "node", *free_ports(1))
     assert done.returncode == 0, done.stderr

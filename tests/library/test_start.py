@@ -34,7 +34,7 @@ from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
 from tests.support.real_nodes import with_the_usual_deadline
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 SHORT_SECONDS = 0.2
 MAIL = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
@@ -191,7 +191,6 @@ def test_each_call_has_a_case(site: Path) -> None:
         assert {path for _, _, path, _ in forms([*tried], node, worker)} == tried
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", HOSTS)
 def test_a_call_fails_only_if_it_lacks_what_it_needs(site: Path, name: str) -> None:
     possible = cases.NEEDS_NOTHING + (cases.NEEDS_DATA if name in WITH_DATA else [])
@@ -252,7 +251,6 @@ WAITERS: dict[str, list[Callable[[Any], Any]]] = {
 """The ways to wait with each method. Each returns a true value if it got what the cluster has."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", HOSTS)
 def test_waits_and_callbacks_outlast_the_start(site: Path, name: str) -> None:
     table = site / "files" / "hosts.txt"

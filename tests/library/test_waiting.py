@@ -445,6 +445,7 @@ def start_waiters(pool: Executor, host: Node | Worker) -> list[Any]:
     return futures
 
 
+@pytest.mark.slow
 def test_waits_outlast_the_loss_of_the_quorum_and_a_restart_of_the_workers_node() -> None:
     with ThreadPoolExecutor(8) as pool, open_cluster(3) as cluster:
         leader = cluster.leader()
@@ -465,6 +466,7 @@ def test_waits_outlast_the_loss_of_the_quorum_and_a_restart_of_the_workers_node(
         assert [each.result(PATIENCE_SECONDS) for each in futures] == [True] * 8
 
 
+@pytest.mark.slow
 def test_waits_end_with_their_worker_and_with_their_node() -> None:
     with ThreadPoolExecutor(8) as pool, open_cluster(1) as cluster:
         assert cluster[0].lease("lock", seconds=3600).acquire()

@@ -22,7 +22,7 @@ from raftcluster.testing import Cluster
 from tests.support.checkout import ROOT
 from tests.support.helpers import free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 NO_SYSTEM_LOG = SystemLog(journal=None, syslog=None)
 MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}

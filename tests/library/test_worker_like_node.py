@@ -25,7 +25,7 @@ from raftcluster.testing import Cluster
 from tests.library.generated_calls import BODY, Jobs, Notes, Runs, Step, edge_steps, parts_of, paths, random_step
 from tests.support.helpers import SEED, eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 SEEDS = range(SEED, SEED + int(os.environ.get("SCALE", "1")))
 SEQUENCES = 50
@@ -100,7 +100,6 @@ def run_at_both(steps: list[Step], node: Any, worker: Any, request: bytes, rando
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.slow
 def test_results_errors_and_effects_are_those_of_the_node(seed: int) -> None:
     print(f"SEED={seed}")
     random = Random(seed)

@@ -81,6 +81,7 @@ def file(tmp_path: Path) -> Path:
     return tmp_path / "file"
 
 
+@pytest.mark.slow
 def test_a_backup_has_all_acknowledged_entries_up_to_one_index(tmp_path: Path) -> None:
     """Two keys are set in turn, so in every backup they differ by at most one.
 
@@ -159,6 +160,7 @@ def test_a_restored_cluster_has_the_former_tables_only(tmp_path: Path, file: Pat
         assert node.config.get("antispam/threshold") == 6
 
 
+@pytest.mark.slow
 def test_a_restored_cluster_grows(tmp_path: Path, file: Path) -> None:
     port, other = free_ports(2)
     restored(tmp_path / "new", file, node="mx0", listen=("127.0.0.1", port), cluster="phoenix")
@@ -175,6 +177,7 @@ def test_a_restored_cluster_grows(tmp_path: Path, file: Path) -> None:
             assert first.config.get("antispam/threshold", consistency="linearizable") == 7
 
 
+@pytest.mark.slow
 def test_members_of_the_former_cluster_are_refused(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2) as cluster:
         fill(cluster.nodes[0], 3)
@@ -245,6 +248,7 @@ def test_a_damaged_backup_creates_no_directory(tmp_path: Path, file: Path) -> No
             restored(tmp_path / "new", file, **wrong)
 
 
+@pytest.mark.slow
 def test_an_interrupted_restore_can_be_repeated(tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The restore is interrupted at each of its durable steps."""
     steps = 0

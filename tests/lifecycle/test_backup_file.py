@@ -84,6 +84,7 @@ def test_only_the_owner_can_read_a_backup_and_its_pieces_are_limited(file: Path)
     assert verify(large).rows == {"machine.rows": 1}
 
 
+@pytest.mark.slow
 def test_truncation_at_any_byte_is_detected(file: Path) -> None:
     whole = file.read_bytes()
     for length in range(len(whole)):

@@ -81,6 +81,7 @@ def test_a_folder_that_systemd_deletes_is_refused(data: Path, monkeypatch: pytes
         eventually(lambda: node.backups.status()["files"])
 
 
+@pytest.mark.slow
 def test_the_last_host_writes_its_backup_without_a_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path / "cluster", 3) as cluster:
         last = cluster[0]

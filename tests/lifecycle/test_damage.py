@@ -43,6 +43,7 @@ def templates(tmp_path_factory: pytest.TempPathFactory) -> Templates:
     return cache(lambda size: build(tmp_path_factory.mktemp("template"), size))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_damage_is_named_and_repaired(
     name: str, templates: Templates, tmp_path_factory: pytest.TempPathFactory

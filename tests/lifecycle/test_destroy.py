@@ -23,7 +23,7 @@ from tests.support.clusters import SECONDS, Cluster
 from tests.support.counter import Counter
 from tests.support.helpers import UNREACHABLE, eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")
+pytestmark = [pytest.mark.usefixtures("real_nodes", "impatient"), pytest.mark.slow]
 
 
 @pytest.fixture

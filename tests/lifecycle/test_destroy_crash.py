@@ -19,7 +19,7 @@ from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
 from tests.support.served import program, started
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 STEPS = [
     "destroy.record.before",

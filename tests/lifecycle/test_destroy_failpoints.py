@@ -19,7 +19,7 @@ from tests.support.crashes import deaths
 from tests.support.crashes.cluster import CrashingCluster, places
 from tests.support.helpers import SEED, eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 NODES = 3
 GONE_SECONDS = 100.0

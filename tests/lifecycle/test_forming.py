@@ -109,6 +109,7 @@ def hosts(tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.
     found.stop(*found.services)
 
 
+@pytest.mark.slow
 def test_an_emptied_first_host_replaces_itself(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     hosts.start(3, 1, 2)
     cluster = hosts.formed()
@@ -141,6 +142,7 @@ def test_an_emptied_first_host_replaces_itself(hosts: Hosts, monkeypatch: pytest
     assert SECRET.encode() not in stored and SECRET not in hosts.log.text + repr(hosts.roster(1))
 
 
+@pytest.mark.slow
 def test_founding_waits_for_no_observer_unless_that_is_a_member(hosts: Hosts) -> None:
     observers = hosts.peers[1:]
     del hosts.peers[1:]
@@ -196,6 +198,7 @@ def test_voters_without_data_wait_while_the_surviving_observer_is_recovered(host
     assert hosts.services[1].node.config.get("kept", consistency="linearizable") == b"yes"
 
 
+@pytest.mark.slow
 def test_a_listed_observer_in_another_cluster_is_an_alarm(hosts: Hosts) -> None:
     observers = [hosts.peers[1]]
     del hosts.peers[1:]
@@ -216,6 +219,7 @@ def test_a_listed_observer_in_another_cluster_is_an_alarm(hosts: Hosts) -> None:
     assert "invite mx2 --observer" in eventually(commands_that_keep_mx1)
 
 
+@pytest.mark.slow
 def test_a_restored_host_accepts_no_changes_while_a_listed_host_runs_the_original(hosts: Hosts, monkeypatch) -> None:
     monkeypatch.setattr(recovery_statement, "GIVE_WAY_DELAY", 0)
     monkeypatch.setattr(recovery_statement, "RETRY_INTERVAL", 0)
@@ -258,6 +262,7 @@ def test_observers_are_part_of_the_settings_that_hosts_compare(hosts: Hosts) -> 
         hosts.roster(1, peers="", observers="web1")
 
 
+@pytest.mark.slow
 def test_an_interrupted_join_goes_on_at_once(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     store, attempts = join.store_member, []
 
@@ -274,6 +279,7 @@ def test_an_interrupted_join_goes_on_at_once(hosts: Hosts, monkeypatch: pytest.M
     assert attempts == [hosts.services[2].node.id] * 2
 
 
+@pytest.mark.slow
 def test_reasons_to_wait_are_logged_and_reported(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     del hosts.peers[2]
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
@@ -322,6 +328,7 @@ def test_a_member_admits_only_listed_hosts_with_the_secret(hosts: Hosts, monkeyp
         assert (step["host"], step["command"]) == ("mx2", "systemctl start raftcluster")
 
 
+@pytest.mark.slow
 def test_a_member_with_former_settings_is_an_alarm_and_admits_no_removed_host(hosts: Hosts) -> None:
     def alarm(number: int) -> str:
         return str(hosts.services[number].node.status()["alarms"].get("peers", ""))
@@ -351,6 +358,7 @@ def test_a_member_with_former_settings_is_an_alarm_and_admits_no_removed_host(ho
     eventually(lambda: "mx2 is a member of cluster mail, but its settings name post" in alarm(2), what="the alarm")
 
 
+@pytest.mark.slow
 def test_a_destroyed_cluster_is_not_founded_again(hosts: Hosts) -> None:
     del hosts.peers[1:]
     hosts.start(1)
@@ -364,6 +372,7 @@ def test_a_destroyed_cluster_is_not_founded_again(hosts: Hosts) -> None:
     assert not hosts.has_node(1)
 
 
+@pytest.mark.slow
 def test_former_members_found_no_second_cluster_until_all_marks_are_deleted(hosts: Hosts) -> None:
     del hosts.peers[2]
     hosts.start(1, 2)
@@ -379,6 +388,7 @@ def test_former_members_found_no_second_cluster_until_all_marks_are_deleted(host
     assert hosts.formed() != cluster
 
 
+@pytest.mark.slow
 def test_a_mark_belongs_to_one_directory_and_ends_with_its_cluster(hosts: Hosts) -> None:
     marks = hosts.folder / "marks"
     roster = hosts.roster(1, peers=hosts.peers[:1])
@@ -391,6 +401,7 @@ def test_a_mark_belongs_to_one_directory_and_ends_with_its_cluster(hosts: Hosts)
     assert [*marks.iterdir()] == [first]
 
 
+@pytest.mark.slow
 def test_a_mark_that_cannot_be_written_is_a_warning_until_its_remedy_is_followed(hosts: Hosts) -> None:
     directory = hosts.folder / "mx1"
     roster = hosts.roster(1, peers=hosts.peers[:1])
@@ -405,6 +416,7 @@ def test_a_mark_that_cannot_be_written_is_a_warning_until_its_remedy_is_followed
         assert "mark" not in service.node.status()["alarms"]
 
 
+@pytest.mark.slow
 def test_a_waiting_host_answers_status_health_and_the_probes(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     (port,) = free_ports(1)
 
@@ -488,6 +500,7 @@ def test_a_host_under_stale_names_waits_and_then_takes_its_own(hosts: Hosts, mon
     assert answer == protocol.FormingAnswer(protocol.EMPTY, "mx2.test")
 
 
+@pytest.mark.slow
 def test_a_host_that_cannot_join_while_a_voter_is_down_is_an_alarm_and_begins_no_generation(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -508,6 +521,7 @@ def test_a_host_that_cannot_join_while_a_voter_is_down_is_an_alarm_and_begins_no
     eventually(lambda: "mx4 cannot join" not in member.status()["alarms"].get("forming", ""))
 
 
+@pytest.mark.slow
 def test_an_emptied_host_joins_once_the_name_of_a_member_resolves_again(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -535,6 +549,7 @@ def test_an_emptied_host_joins_once_the_name_of_a_member_resolves_again(
     assert hosts.formed() == cluster
 
 
+@pytest.mark.slow
 def test_joins_that_fail_back_off_and_are_an_alarm(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*arguments: Any) -> None:
         raise Rejected("the clocks differ")
@@ -617,6 +632,7 @@ def test_the_manual_gives_the_secret_to_the_group_of_the_service() -> None:
     assert re.findall(r"-g (\w+)", (root / "docs/cluster/roster.md").read_text()) == groups
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "secret",
     [
@@ -648,6 +664,7 @@ def test_a_host_must_fit_one_entry(hosts: Hosts) -> None:
         hosts.roster(1, node=None).own_entry()
 
 
+@pytest.mark.slow
 def test_hosts_that_disagree_about_mail_say_so_and_an_emptied_host_follows_the_cluster(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -675,6 +692,7 @@ def test_settings_for_mail_are_refused_before_a_cluster_without_it_is_founded(ho
         Service(hosts.folder / "mx1", roster=hosts.roster(1, mail=False), files=hosts.folder / "tables")
 
 
+@pytest.mark.slow
 def test_a_listed_host_that_was_stopped_before_it_joined_is_advised_to_start(hosts: Hosts) -> None:
     hosts.start(2)
     hosts.logged("waiting for")

@@ -21,7 +21,7 @@ from tests.support.clusters import Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 def stop_copying(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -25,7 +25,7 @@ from tests.support.counter import Counter
 from tests.support.helpers import free_ports
 from tests.support.served import program
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 SECONDS = 60.0
 COUNT = 10

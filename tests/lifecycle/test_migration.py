@@ -27,7 +27,7 @@ from tests.support.clusters import SECONDS, Cluster, joined
 from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 Program = Sequence[StateMachine | Migration]
 STEP = 1_000_000

@@ -33,7 +33,7 @@ from tests.support.counter import Counter
 from tests.support.helpers import UNREACHABLE, eventually
 from tests.support.served import program
 
-pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")
+pytestmark = [pytest.mark.usefixtures("real_nodes", "impatient"), pytest.mark.slow]
 
 MOVE = "rejoin.move"
 DRAWS = itertools.count()
@@ -91,7 +91,6 @@ def exclude_stopped_members_soon(cluster: Cluster, monkeypatch: pytest.MonkeyPat
         monkeypatch.setattr(module, "COLLECT_TIMEOUT_MS", 2_000)
 
 
-@pytest.mark.slow
 def test_two_of_five_nodes_of_an_embedder_rejoin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 5, lambda: [Counter()]) as cluster:
         old = cluster.nodes[0]
@@ -168,7 +167,6 @@ def test_a_node_that_rejoins_a_young_cluster_runs_no_earlier_command_again(tmp_p
         assert drawn(new) in numbers
 
 
-@pytest.mark.slow
 def test_interruptions_and_refusals(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 3) as cluster:
         path, outdated, removed = cluster.path(2), tmp_path / "outdated", tmp_path / "removed"

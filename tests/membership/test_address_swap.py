@@ -38,6 +38,7 @@ def test_a_member_that_has_not_moved_keeps_its_address() -> None:
     assert log.view.members == before
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
 @pytest.mark.parametrize("size", [2, 3])
 def test_two_members_swap_their_addresses(tmp_path: Path, size: int) -> None:

@@ -34,7 +34,7 @@ from tests.support.cluster_nodes import PRODUCT, SCHEMA, MembershipCluster, Runn
 from tests.support.helpers import eventually
 from tests.support.hierarchy import Forge
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 SECONDS = 60.0
 

@@ -22,7 +22,7 @@ from tests.support.clusters import SECONDS
 from tests.support.helpers import eventually, free_ports
 from tests.support.tap import Tap
 
-pytestmark = pytest.mark.usefixtures("real_nodes", "signs_in_child")
+pytestmark = [pytest.mark.usefixtures("real_nodes", "signs_in_child"), pytest.mark.slow]
 
 MARKER = b"this passes in clear text"
 

@@ -88,6 +88,7 @@ def test_features_of_the_library_are_always_checked(path: Path) -> None:
         raftcluster.restore(path.with_name("new"), path.with_name("newer"), node="mx9", listen=where)
 
 
+@pytest.mark.slow
 def test_a_snapshot_with_an_enabled_feature_stops_a_program_without_it(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, bounds=Bounds(checkpoint_keys=100, absent_seconds=0)) as cluster:
         sleeper = next(number for number in cluster.nodes if number != cluster.leader())

@@ -7,6 +7,8 @@ import pytest
 from raftcluster.membership.trust.generations import COLLECT_TIMEOUT_MS
 from tests.support.cluster_world import ROUND_MS, World
 
+pytestmark = pytest.mark.slow
+
 PHASES = ("collect", "trust", "switch")
 SEEDS = range(10)
 
@@ -108,7 +110,6 @@ def test_removing_three_of_five_one_by_one(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.slow
 def test_an_adversary_with_everything(seed: int) -> None:
     """Nodes are down at random for longer than any deadline, they crash at any step, and leaders change.
 

@@ -19,7 +19,7 @@ from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import SEED, eventually, free_ports
 from tests.support.served import program
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 PHASES = ("collect", "trust", "switch")
 
@@ -86,7 +86,6 @@ def test_a_minority_invites_and_mints_nothing(three: Cluster, soon_told: None) -
     assert three.nodes[1].certs.show().generation == before
 
 
-@pytest.mark.slow
 def test_two_joins_and_a_rotation_while_the_leader_is_killed(tmp_path: Path) -> None:
     chance = random.Random(SEED)
     ports = free_ports(10)

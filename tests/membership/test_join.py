@@ -74,6 +74,7 @@ def only_replaced(one: Running, other: Running) -> bool:
     return 0 < max(len(here), len(there)) <= (here + there).count("replaced by a newer link")
 
 
+@pytest.mark.slow
 def test_growing_to_three_then_renewing_while_the_links_stay(cluster: MembershipCluster) -> None:
     for number in (2, 3):
         said: list[str] = []
@@ -409,6 +410,7 @@ def test_a_removed_member_is_shut_out_and_a_generation_without_it_follows(cluste
     assert second.removed.wait(60), "it knows"
 
 
+@pytest.mark.slow
 def test_members_that_stop_in_the_middle_of_a_generation_go_on_where_they_were(cluster: MembershipCluster) -> None:
     """Every phase, with real files: whoever stops is opened again from its directory."""
     ask(cluster, cluster.members.invite("mx2.example.org"))

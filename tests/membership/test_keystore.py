@@ -173,6 +173,7 @@ def test_init_makes_a_complete_node(tmp_path: Path) -> None:
         assert not (tmp_path / "other").exists()
 
 
+@pytest.mark.slow
 def test_init_again_after_it_was_interrupted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "mx1"
 

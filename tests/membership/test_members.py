@@ -20,7 +20,7 @@ from tests.support.clusters import SECONDS, Cluster, joined
 from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 class Load:
@@ -78,7 +78,6 @@ def join_anew(cluster: Cluster, number: int, token: str, path: Path, node: str) 
     return cluster.nodes[number]
 
 
-@pytest.mark.slow
 def test_the_leader_is_removed_under_load_and_nothing_is_lost(tmp_path: Path) -> None:
     with cluster_of(tmp_path, 3) as cluster:
         leader = cluster.leader()

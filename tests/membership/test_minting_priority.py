@@ -8,6 +8,8 @@ from raftcluster.membership.reconciliation import reconciler
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.usefixtures("real_nodes")
 def test_only_a_plain_renewal_is_minted_gently(tmp_path, monkeypatch):

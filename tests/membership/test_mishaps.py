@@ -29,7 +29,7 @@ from raftcluster.transport import certificates
 from tests.support.clusters import SECONDS, Cluster, joined
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 HERE = "127.0.0.1"
 
@@ -62,7 +62,6 @@ def alarm(node: Node, code: str) -> str:
     return eventually(lambda: node.status()["alarms"].get(code, ""), SECONDS, f"the alarm {code}")
 
 
-@pytest.mark.slow
 def test_certificates_from_clocks_that_were_ahead_are_an_alarm_and_are_renewed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -25,7 +25,7 @@ from raftcluster.server.control_server import ControlServer
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 def test_refusals_name_the_voter_that_is_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -46,6 +46,7 @@ def test_a_named_product_is_kept(tmp_path: Path) -> None:
         eventually(lambda: not node.status()["alarms"])
 
 
+@pytest.mark.slow
 def test_a_running_cluster_is_renamed_node_by_node(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         down = next(number for number in cluster.nodes if number != cluster.leader())

@@ -132,6 +132,7 @@ def disk(monkeypatch: pytest.MonkeyPatch) -> list[Exception | None]:
     return outcomes
 
 
+@pytest.mark.slow
 def test_peers_that_could_not_be_stored_are_stored_later(founder: Founder, disk: list[Exception | None]) -> None:
     """A failed write must not count as done until the tables change again."""
     founder.let_in("mx2")
@@ -154,6 +155,7 @@ def test_links_that_could_not_be_configured_are_configured_later(founder: Founde
     assert founder.links.peers == {"mx2"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", ["disk", "links"])
 @pytest.mark.parametrize("before", range(3), ids=["both roots", "its certificate", "its root alone"])
 def test_a_change_of_certificates_that_failed_is_repeated(

@@ -33,6 +33,7 @@ def test_a_removal_waits_for_certificates_only_if_some_quorum_could_not_endorse(
     assert removal_stage(view, "n2") == ("complete" if can_all_endorse else "renewing")
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
 @pytest.mark.parametrize("how", ["by-another", "by-itself", "demoted"])
 def test_the_chain_has_dropped_the_fourth_voter_when_the_call_returns(

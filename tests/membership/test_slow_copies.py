@@ -19,7 +19,7 @@ from raftcluster.transport.stream import Stream
 from tests.support.clusters import joined
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")
+pytestmark = [pytest.mark.usefixtures("real_nodes", "impatient"), pytest.mark.slow]
 
 
 def test_hosts_that_catch_up_do_not_cut_each_other_off(

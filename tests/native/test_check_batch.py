@@ -19,6 +19,8 @@ from raftcluster.storage.tables import LmdbTableStore
 from tests.support.helpers import SEED, eventually
 from tests.support.program import FEATURE_OF, all_machines
 
+pytestmark = pytest.mark.slow
+
 SCALE = int(os.environ.get("SCALE", "1"))
 NODES = [b"node-one", b"node-two", b"another\0"]
 PAUSES_MS = [0, 1, 1_000, 30_000, 60_000, 180_000, 3_600_000]

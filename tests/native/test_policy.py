@@ -5,6 +5,8 @@ from collections import Counter
 from contextlib import ExitStack, suppress
 from random import Random
 
+import pytest
+
 from raftcluster import native
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.policy import protocol
@@ -49,6 +51,7 @@ def request(chance):
     return bytes(data)
 
 
+@pytest.mark.slow
 def test_requests_are_read_as_the_parser_reads_them():
     print("seed", SEED)
     chance, kinds = Random(SEED), Counter()

@@ -286,6 +286,7 @@ def test_one_of_two_that_is_down_without_a_vote_cannot_be_removed_either() -> No
     assert RECOVER in found["member-down"]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
 def test_recover_is_advised_only_when_the_host_that_has_refused_the_link_is_gone(
     monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
@@ -491,6 +492,7 @@ SCREEN_COLUMNS = 120
 SIDES = st.integers(0, 2)
 
 
+@pytest.mark.slow
 @given(st.lists(SIDES, min_size=1, max_size=limits.VOTERS), st.lists(SIDES, max_size=limits.OBSERVERS), st.booleans())
 @example([0] + [1] * (limits.VOTERS - 1), [2] + [1] * (limits.OBSERVERS - 1), False)
 def test_the_advice_for_any_partition_fits_one_screen_and_leads_to_the_network(

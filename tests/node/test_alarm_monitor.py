@@ -20,6 +20,7 @@ def events(path, code):
     return [each["event"] for each in read_events(path) if each["fields"].get("code") == code]
 
 
+@pytest.mark.slow
 def test_a_dead_member_is_announced_once_and_by_name(tmp_path, caplog, monkeypatch):
     out = tmp_path / "out"
     out.touch()
@@ -48,6 +49,7 @@ def test_a_dead_member_is_announced_once_and_by_name(tmp_path, caplog, monkeypat
     assert events(cluster.path(other), "member-down") == ["alarm-raised", "alarm-ended"]
 
 
+@pytest.mark.slow
 def test_a_dead_member_stays_down_when_it_loses_its_vote(tmp_path, monkeypatch):
     """As a learner it used to get the grace of a host that has just joined, and its alarm was announced as ended."""
     monkeypatch.setattr(limits, "DOWN_SECONDS", 2.0)

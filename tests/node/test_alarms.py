@@ -63,6 +63,7 @@ class World:
         return "; ".join(map(str, self.trackers[node].alarms.values()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_each_failure_and_return_is_announced_once_within_ten_seconds(seed):
     world = World(seed)
@@ -325,6 +326,7 @@ def test_checks_that_keep_doing_without_the_cluster_are_an_alarm_whatever_the_ca
     assert checks(3, 3, degraded=True) + world.run(40) == ["+degraded mx2", "-degraded mx2"], "no checks come"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("period", "expected"), [(10, ["+checks-late mx2"]), (200, [])])
 def test_a_share_of_late_checks_is_a_warning_and_a_rare_election_is_not(period, expected):
     world, counts, found = World(), [0, 0], []
@@ -356,6 +358,7 @@ def test_an_overload_whose_late_answers_come_in_waves_is_one_alarm():
     assert found == ["+degraded mx2"]
 
 
+@pytest.mark.slow
 def test_a_link_that_flaps_is_one_alarm():
     world, found = World(), []
     for _ in range(40):
@@ -364,6 +367,7 @@ def test_a_link_that_flaps_is_one_alarm():
     assert found == ["+link-unstable mx2 and mx3"] and world.run(160) == ["-link-unstable mx2 and mx3"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("fault", "title", "words"),
     [

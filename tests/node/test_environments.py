@@ -19,7 +19,7 @@ from raftcluster import Node, Refusal
 from raftcluster.storage import environment
 from raftcluster.transport import interpreter, mint
 
-pytestmark = pytest.mark.usefixtures("real_nodes", "signs_in_child")
+pytestmark = [pytest.mark.usefixtures("real_nodes", "signs_in_child"), pytest.mark.slow]
 
 RENEW = """
 import raftcluster

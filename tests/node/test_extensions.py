@@ -210,6 +210,7 @@ def test_a_survivor_is_recovered_with_its_extension(tmp_path: Path) -> None:
 # ---- Hooks that report
 
 
+@pytest.mark.slow
 def test_every_report_arrives_at_its_reader(directory: Path) -> None:
     async def hello() -> str:
         return "hello"
@@ -289,6 +290,7 @@ FAULTS = [
 ]
 
 
+@pytest.mark.slow
 def test_no_fault_of_a_hook_harms_a_reader_and_each_is_in_the_alarm(directory: Path) -> None:
     first = kind(name="first", status=returning({"first": 1}))
     faulty = [kind(name=f"e{number}", **{hook: fault}) for number, (hook, fault, _) in enumerate(FAULTS)]
@@ -309,6 +311,7 @@ def test_no_fault_of_a_hook_harms_a_reader_and_each_is_in_the_alarm(directory: P
         eventually(lambda: NodeHealth.from_status(web.control.status()).level == "warning")
 
 
+@pytest.mark.slow
 def test_the_alarm_reaches_another_member_and_ends_though_nobody_asks_the_hook_again() -> None:
     is_broken = threading.Event()
     extension = kind(
@@ -324,6 +327,7 @@ def test_the_alarm_reaches_another_member_and_ends_though_nobody_asks_the_hook_a
         eventually(lambda: not alarm(cluster[1]))
 
 
+@pytest.mark.slow
 def test_hooks_that_wait_for_a_lost_quorum_leave_the_node_visible_to_the_member_beside_it() -> None:
     def count(self: Plain) -> int:
         return len(Notes(self.context.node, deadline=600).texts)
@@ -347,6 +351,7 @@ def test_hooks_that_wait_for_a_lost_quorum_leave_the_node_visible_to_the_member_
         eventually(lambda: not alarm(cluster[1]))
 
 
+@pytest.mark.slow
 def test_a_hook_that_hangs_is_not_called_again_and_does_not_keep_the_node_from_closing(directory: Path) -> None:
     released = threading.Event()
     calls = []
@@ -543,6 +548,7 @@ def test_a_call_streams_from_any_iterator_and_its_reader_may_leave(directory: Pa
 # ---- Between members
 
 
+@pytest.mark.slow
 def test_a_member_answers_a_stream_even_after_its_service_has_failed(caplog: Any) -> None:
     def answer(self: Plain, stream: Stream) -> None:
         stream.send([self.context.node.name, stream.peer, 10 // stream.receive()])
@@ -569,6 +575,7 @@ def events(path: Path, name: str) -> list[str]:
     return [each["message"] for each in raftcluster.read_events(path) if each["event"] == name]
 
 
+@pytest.mark.slow
 def test_an_audit_trail_is_in_the_audit_and_in_the_events_of_a_node_that_was_down() -> None:
     extension = kind(machines=[Notes()], audit_trails=[NotesTrail()], event_kinds=[event()])
     with Cluster(3, mail=False, replay=False, extensions=[extension]) as cluster:
@@ -601,6 +608,7 @@ def test_a_faulty_trail_is_an_alarm_and_the_others_go_on(directory: Path, steps_
         assert "in newest of the audit trail notes" in node.status()["alarms"]["extension"]
 
 
+@pytest.mark.slow
 def test_a_gated_command_is_hidden_until_the_last_member_is_upgraded() -> None:
     def version(machine: type[Tally]) -> Any:
         return kind(__init__=lambda self: setattr(self, "machines", [machine()]))
@@ -641,6 +649,7 @@ class Spooling(Plain):
         (context.directory / "spool").mkdir(exist_ok=True)
 
 
+@pytest.mark.slow
 def test_a_folder_and_local_rows_stay_through_a_rejoin() -> None:
     with Cluster(3, mail=False, replay=False, extensions=[Spooling]) as cluster:
         old_id = cluster[2].id

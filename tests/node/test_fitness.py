@@ -84,6 +84,7 @@ def test_a_joining_host_without_tables_is_not_ok_and_its_leader_says_so(tmp_path
             eventually(lambda: is_fit(new) and is_fit(leader))
 
 
+@pytest.mark.slow
 def test_a_host_that_returns_is_not_ok_before_it_has_caught_up_and_announces_nothing(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "DOWN_SECONDS", 600.0)
     with Cluster(tmp_path, 3) as cluster:

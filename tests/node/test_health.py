@@ -49,6 +49,7 @@ def check(node, **how):
     return node.greylist.check(client="192.0.2.1", sender="a@example.net", recipient="b@example.org", **how)
 
 
+@pytest.mark.slow
 def test_an_idle_node_names_a_disk_that_hangs_and_does_not_wait_for_it(node, monkeypatch):
     thawed = threading.Event()
     with monkeypatch.context() as patch:
@@ -64,6 +65,7 @@ def test_an_idle_node_names_a_disk_that_hangs_and_does_not_wait_for_it(node, mon
     named(node, "RAFTCLUSTER OK")
 
 
+@pytest.mark.slow
 def test_a_node_that_keeps_answering_without_the_cluster_is_neither_ok_nor_ready(node, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(progress, "DEGRADED_SECONDS", 0.1)

@@ -38,7 +38,7 @@ from raftcluster.testing import Cluster
 from tests.support.helpers import eventually, free_ports
 from tests.support.receivers import StreamReceiver
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 HANG_SECONDS = 1.5
 POLICY_CONNECTIONS = 20

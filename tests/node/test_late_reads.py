@@ -10,6 +10,8 @@ from raftcluster import Unavailable
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.testing import Cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("is_async", [False, True])
 def test_the_time_out_of_the_last_attempt_does_not_hide_the_obstacle(monkeypatch, is_async):

@@ -19,7 +19,7 @@ from raftcluster.server.worker_server import WorkerServer
 from tests.support.clusters import SECONDS, joined
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 MAIL = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
 

@@ -291,6 +291,7 @@ def test_a_closed_node_says_so(tmp_path: Path) -> None:
         node.config.set("a/b", 1)
 
 
+@pytest.mark.slow
 def test_a_good_guest_leaves_nothing_behind(tmp_path: Path) -> None:
     path = single(tmp_path)
     handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
@@ -307,6 +308,7 @@ def test_a_good_guest_leaves_nothing_behind(tmp_path: Path) -> None:
     assert root == logging.getLogger().handlers
 
 
+@pytest.mark.slow
 def test_waiting_callers_get_an_error_when_it_closes(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2, lambda: [Counter()]) as cluster:
         node = cluster.nodes[0]

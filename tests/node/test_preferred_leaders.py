@@ -13,7 +13,7 @@ from raftcluster.node.leader_wishes import HOLD_SECONDS, read_wishes
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 def test_the_leadership_goes_to_the_preferred_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -42,6 +42,7 @@ def wait_for_commit_on_disk(node: Node, index: int) -> None:
     eventually(lambda: node._storage.log.load().commit >= index, SECONDS, "the commit index is in the log")
 
 
+@pytest.mark.slow
 def test_after_a_crash_of_all_a_node_alone_has_what_only_its_log_holds(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, timing=SOON) as cluster:
         nodes = dict(cluster.nodes)
@@ -126,6 +127,7 @@ def test_rows_are_offered_for_comparison_although_no_checkpoint_has_them(tmp_pat
         assert node.status()["checkpoint_index"] == base
 
 
+@pytest.mark.slow
 def test_new_receipts_are_written_in_place(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2) as cluster:
         first, second = cluster.nodes.values()

@@ -95,6 +95,7 @@ def open_with_all_parts(folder: Path, ports: list[int], running: ExitStack) -> r
     return node
 
 
+@pytest.mark.slow
 def test_every_part_reports_a_defect_and_recovers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -133,6 +134,7 @@ def test_every_part_reports_a_defect_and_recovers(
         eventually(lambda: len(node.status()["voters"]) == 2)
 
 
+@pytest.mark.slow
 def test_the_members_hear_of_a_defect_and_the_work_is_done_afterwards(monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(2, mail=False) as cluster:
         node, other = cluster

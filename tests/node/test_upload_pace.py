@@ -21,7 +21,7 @@ from raftcluster.membership.changes import roles
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 FOREVER = 3600.0
 

@@ -98,6 +98,7 @@ def test_a_consumer_that_fell_behind_can_seek(api: Notifications, monkeypatch: p
     assert next(api.subscribe("pager")).text == "3"
 
 
+@pytest.mark.slow
 @given(count=st.integers(1, 40), batch=st.integers(1, 7), crashes=st.lists(st.integers(1, 12), max_size=4))
 def test_a_crash_repeats_at_most_one_batch(count: int, batch: int, crashes: list[int]) -> None:
     api = Notifications(LocalHost([NotificationsMachine()]))

@@ -23,7 +23,7 @@ from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 from tests.support.served import program
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 COUNT = 60
 

@@ -279,6 +279,7 @@ def test_a_command_ends_before_a_malformed_group(group):
 # ---- in real nodes
 
 
+@pytest.mark.slow
 def test_nodes_and_workers_send_batches_in_all_three_ways():
     with Cluster(3, Bank) as cluster:
         assert FEATURE not in [each.name for each in cluster[0].members.features()]
@@ -307,6 +308,7 @@ def test_nodes_and_workers_send_batches_in_all_three_ways():
         assert caught.value.code == "id-reused"
 
 
+@pytest.mark.slow
 def test_a_batch_that_is_sent_again_after_a_lost_quorum_and_a_cancellation_applies_each_call_once():
     calls = 8 * COMMAND_CALLS
     with Cluster(3, Visits) as cluster:
@@ -332,6 +334,7 @@ def test_a_batch_that_is_sent_again_after_a_lost_quorum_and_a_cancellation_appli
         assert Visits(node, deadline=PATIENT).get() == calls
 
 
+@pytest.mark.slow
 def test_large_and_defective_calls_get_the_outcomes_of_single_calls():
     most = limits.RESULT_BYTES
     calls = [(1,), (most,), (most + 1,), (-1,), (2,), (-2,), *[(6_000,)] * 5, (3, bytes(200_000)), (4, bytes(300_000))]
@@ -350,6 +353,7 @@ def test_large_and_defective_calls_get_the_outcomes_of_single_calls():
             assert bank.total() == before + 2 * (len(calls) - 5)
 
 
+@pytest.mark.slow
 def test_no_batch_is_applied_until_all_members_have_the_feature(monkeypatch):
     with Cluster(3, Visits) as cluster:
         cluster.stop(2)
@@ -396,6 +400,7 @@ class Users2(Dict[str, User2], name="users", version=2):
         self.table[key] = User2(key, blocked=True)
 
 
+@pytest.mark.slow
 def test_during_a_migration_only_the_calls_that_the_running_class_would_change_are_refused():
     calls = [("a", User2("a")), ("b", User2("b", blocked=True)), ("c", User2("c"))]
     with Cluster(3, Users) as cluster:
@@ -424,6 +429,7 @@ class Hashes(Replicated, name="hashes"):
         return hash(text)
 
 
+@pytest.mark.slow
 def test_the_replay_finds_a_command_that_differs_between_hosts_in_a_batch():
     with pytest.raises(ReplicasDiffer) as caught, Cluster(1, Hashes) as cluster:
         filled(Hashes(cluster[0], deadline=PATIENT).of, [("a",), ("b",)]).call()

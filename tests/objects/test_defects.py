@@ -104,6 +104,7 @@ def assert_unchanged(cluster):
         assert len(Jobs(node)) == 0
 
 
+@pytest.mark.slow
 def test_an_endless_recursion_fails_on_every_node(cluster):
     request = os.urandom(16)
     for node in cluster:

@@ -159,6 +159,7 @@ PLAIN = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(PLAIN)
 def test_any_plain_value_is_decoded_or_a_mismatch(value):
     for annotation, _ in VALUES:

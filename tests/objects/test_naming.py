@@ -49,6 +49,7 @@ def test_nonsense_is_refused(kind, name, text):
         named(kind, name)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
 def test_the_test_cluster_repeats_its_commands_in_another_process():
     with pytest.raises(ReplicasDiffer, match=r"OtherHashes\.store"), Cluster(1, OtherHashes) as cluster:

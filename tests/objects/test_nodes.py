@@ -22,6 +22,8 @@ from raftcluster.storage.overlay import TableReader
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.slow
+
 PATIENT = 30.0
 
 

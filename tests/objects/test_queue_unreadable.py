@@ -69,6 +69,7 @@ def test_another_rejection_still_reaches_the_taker():
     assert jobs.take().attempt == 1
 
 
+@pytest.mark.slow
 def test_items_that_an_upgrade_spoils_block_neither_the_queue_nor_its_dead_letters():
     async def names_of_dead(jobs, names):
         async for letter in jobs.adead_letters():
@@ -104,6 +105,7 @@ class TaggedJob:
 class TaggedJobs(Queue[TaggedJob], name="jobs", version=2): ...
 
 
+@pytest.mark.slow
 def test_takers_of_both_versions_read_items_that_have_only_gained_a_default():
     with Cluster(1, Jobs, mail=False) as cluster:
         Jobs(cluster[0]).put(Job("old"))

@@ -20,7 +20,7 @@ from raftcluster.storage.overlay import Overlay
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 PATIENT = 30.0
 HALF_DONE = -1

@@ -302,6 +302,7 @@ def test_an_expired_row_is_hidden_at_once_and_leaves_nothing_behind():
 STEPS = st.tuples(st.sampled_from(["put", "delete", "advance", "sweep"]), st.integers(0, 3), st.integers(0, 2))
 
 
+@pytest.mark.slow
 @given(st.lists(STEPS, max_size=30))
 def test_a_table_is_a_dict_with_expiry(steps):
     (rows, host), model = handle(Rows), {}

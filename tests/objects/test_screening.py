@@ -14,7 +14,7 @@ from raftcluster.objects import Dict, Replicated, Table, command, read
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 PATIENT = 30.0
 

@@ -15,7 +15,7 @@ from raftcluster.objects import Counter, Dict, Queue
 from raftcluster.testing import Cluster
 from tests.support.helpers import PATIENCE_SECONDS, eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 def to_bytes(kib: int) -> int:

@@ -15,6 +15,8 @@ from raftcluster.objects import Dict, Replicated, Table, command
 from raftcluster.testing import Cluster
 from tests.support.helpers import free_ports
 
+pytestmark = pytest.mark.slow
+
 PATIENT = 30.0
 
 

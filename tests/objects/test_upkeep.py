@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from raftcluster.objects import Dict
 from raftcluster.objects.catalog import Catalog
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.slow
 
 
 class Notes(Dict[str, int], name="notes"): ...

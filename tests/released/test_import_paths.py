@@ -73,6 +73,7 @@ def run(program: str) -> None:
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("module", MODULES)
 def test_a_released_module_is_imported_by_its_name(module: str) -> None:
     names = MODULES[module].split()
@@ -84,6 +85,7 @@ def test_a_module_that_has_moved_is_the_same_under_both_names() -> None:
     run(MOVED)
 
 
+@pytest.mark.slow
 def test_every_limit_of_release_0_2_can_be_read_where_it_was() -> None:
     run(LIMITS)
 

@@ -67,6 +67,7 @@ def test_every_released_state_machine_has_a_log() -> None:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("release", "machine"), with_logs("logs.msgpack.xz"))
 def test_released_logs_give_the_same_results_and_tables(release: str, machine: str) -> None:
     own = [each for each in load(release) if each.machine == machine]
@@ -75,6 +76,7 @@ def test_released_logs_give_the_same_results_and_tables(release: str, machine: s
         assert_same_outcome(released, replay(all_machines, machine, released.entries))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("release", "machine"), with_logs("objects.msgpack.xz"))
 def test_released_logs_of_objects_give_the_same_results_and_tables(release: str, machine: str) -> None:
     own = [each for each in load(release, "objects.msgpack.xz") if each.machine == machine]
@@ -83,6 +85,7 @@ def test_released_logs_of_objects_give_the_same_results_and_tables(release: str,
         assert_same_outcome(released, replay(partial(with_objects, release), machine, released.entries))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", having("replicated.json"))
 def test_the_logs_have_every_released_command_both_applied_and_rejected(release: str) -> None:
     seen = set()
@@ -95,6 +98,7 @@ def test_the_logs_have_every_released_command_both_applied_and_rejected(release:
     assert {(verb, kind) for verb in verbs for kind in (operations.DONE, operations.REJECTED)} - seen == set()
 
 
+@pytest.mark.slow
 def test_every_change_is_declared() -> None:
     command = [sys.executable, "-m", "tests.released.replicated", "--compare"]
     if found := subprocess.check_output(command, cwd=checkout.ROOT, text=True):

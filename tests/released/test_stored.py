@@ -144,6 +144,7 @@ def test_a_released_data_directory_is_refused_without_its_state_machine(stored: 
         assert node.propose("counter", "apples", deadline=SECONDS) == 3
 
 
+@pytest.mark.slow
 def test_a_released_backup_is_restored_whole(stored: Path, machines: list[Counter], expected: dict[str, Any]) -> None:
     listen, file = ("127.0.0.1", free_ports(1)[0]), stored / "state.backup"
     raftcluster.restore(stored / "new", file, node="mx1", listen=listen, product=PRODUCT, machines=machines)

@@ -19,7 +19,11 @@ from tests.support.smtp_server import SmtpServer
 
 SECONDS = 60.0
 
-pytestmark = [pytest.mark.parametrize("release", having("service.tar.xz")), pytest.mark.usefixtures("real_nodes")]
+pytestmark = [
+    pytest.mark.parametrize("release", having("service.tar.xz")),
+    pytest.mark.usefixtures("real_nodes"),
+    pytest.mark.slow,
+]
 
 
 @pytest.fixture

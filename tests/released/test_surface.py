@@ -11,6 +11,8 @@ from tests.released.documented import undocumented_additions
 from tests.released.releases import NEWEST, RELEASES
 from tests.released.surface import Surface, recorded, surface
 
+pytestmark = pytest.mark.slow
+
 
 def differences(old: Surface, new: Surface) -> list[str]:
     """One line for each thing that a program could use and cannot use any more, or not in the same way."""

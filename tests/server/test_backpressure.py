@@ -17,7 +17,7 @@ from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
 from tests.support.raw_client import Raw
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 LARGE = bytes(600_000)
 VERSIONS = 6

@@ -77,6 +77,7 @@ def test_only_an_unchanged_local_read_is_answered_without_the_tick_thread(node: 
     assert worker.config.get("a") is None
 
 
+@pytest.mark.slow
 def test_a_change_that_arrives_in_a_snapshot_is_seen() -> None:
     with testing.Cluster(
         3, replay=False, bounds=Bounds(checkpoint_keys=4, keep_entries=4, absent_seconds=0)

@@ -31,7 +31,7 @@ from raftcluster.transport import sockets
 from tests.server.test_rights import OTHER_USER, RIGHTS
 from tests.support.checkout import ROOT
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 GROUPS_BY_CALL = {call: groups.split() for groups, calls in RIGHTS.items() for call in calls.split()}
 ALL = {"read", "set", "delete"}

@@ -19,7 +19,7 @@ from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
 from tests.support.raw_client import Raw
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 KEYS = [f"tenants/{number:06}/{'k' * 220}" for number in range(19_000)]
 CHECK = ["192.0.2.7", "a@example.net", "b@example.org", None, None, False, False, 30.0]

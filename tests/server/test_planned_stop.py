@@ -23,7 +23,7 @@ from tests.support.commands import run
 from tests.support.helpers import eventually
 from tests.support.smtp_server import SmtpServer
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 @pytest.fixture

@@ -77,6 +77,7 @@ def is_admitted(client, call: str) -> bool:
     return not isinstance(caught.value, MissingPrivilege) and "there is no method" not in caught.value.message
 
 
+@pytest.mark.slow
 def test_each_socket_admits_the_calls_of_its_group_and_no_others(cluster, clients):
     expected = {call: {"control", *groups.split()} for groups, calls in RIGHTS.items() for call in calls.split()}
     found = {call: {name for name in clients if is_admitted(clients[name], call)} for call in offered_calls(cluster[0])}

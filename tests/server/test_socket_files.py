@@ -72,6 +72,7 @@ def test_each_deleted_socket_comes_back_with_its_rights(service, tmp_path, run):
     assert [path for path in paths if path.exists()] == []
 
 
+@pytest.mark.slow
 def test_a_node_is_not_ok_until_the_folder_is_back(service, run):
     with service:
         run.rename(run.with_name("former"))
@@ -84,6 +85,7 @@ def test_a_node_is_not_ok_until_the_folder_is_back(service, run):
         assert ask_policy(run / "p") == b"action=DUNNO\n\n"
 
 
+@pytest.mark.slow
 def test_the_path_of_another_program_is_neither_taken_nor_deleted(service, run):
     with service:
         others = [listening_at(run / name) for name in "wp"]

@@ -42,6 +42,7 @@ def join(cluster, number, **role):
     return service_of(cluster, number)
 
 
+@pytest.mark.slow
 def test_two_services_that_have_just_started_survive_the_founder(tmp_path):
     with Cluster(tmp_path, 1) as cluster, join(cluster, 1) as second, join(cluster, 2) as third:
         assert len(third.node.status()["voters"]) == 3
@@ -49,6 +50,7 @@ def test_two_services_that_have_just_started_survive_the_founder(tmp_path):
         assert second.node.config.set("a/b", 1, deadline=SECONDS) == 1
 
 
+@pytest.mark.slow
 def test_a_service_that_gave_up_its_vote_has_it_back_when_it_has_started(tmp_path):
     with Cluster(tmp_path, 2) as cluster:
         assert cluster.nodes[1].give_up_vote()

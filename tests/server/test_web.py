@@ -89,6 +89,7 @@ def test_a_token_has_a_scope_and_an_end(service: Service, web: WebClient) -> Non
             web.control.web_token(lifetime=lifetime)
 
 
+@pytest.mark.slow
 @given(st.text() | st.text().map("page.never.".__add__))
 def test_arbitrary_text_is_no_token(text: str) -> None:
     assert tokens.scope_of(text, bytes(32), 0) is None
@@ -178,6 +179,7 @@ def test_reasons_not_to_be_ready(service: Service, change: dict[str, object], re
     assert obstacle(service.node.status() | change) == reason
 
 
+@pytest.mark.slow
 def test_a_cluster_from_one_node(tmp_path: Path, service: Service) -> None:
     def with_certificate_of(path: Path) -> WebClient:
         folder = max((path / "certificates").glob("[0-9]*"), key=lambda each: int(each.name))
@@ -212,6 +214,7 @@ def test_a_cluster_from_one_node(tmp_path: Path, service: Service) -> None:
             assert web.get("/live")[0] == 200
 
 
+@pytest.mark.slow
 def test_an_own_certificate_is_taken_up_and_a_bad_one_named(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     authority = trustme.CA()
     own = authority.issue_cert("127.0.0.1")

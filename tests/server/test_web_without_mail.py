@@ -44,6 +44,7 @@ def web(tmp_path: Path, visits: Visits) -> Iterator[WebClient]:
         yield WebClient(tmp_path)
 
 
+@pytest.mark.slow
 def test_serving_loads_no_module_of_mail(tmp_path: Path) -> None:
     path = founded_without_mail(tmp_path / "data")
     program = Child("program", [sys.executable, "-c", PROGRAM, str(path)], tmp_path / "log", pipes=True)

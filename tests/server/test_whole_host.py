@@ -20,7 +20,7 @@ from tests.support.helpers import eventually, free_ports
 from tests.support.raw_client import Raw
 from tests.support.served import started
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 PROGRAM = """
 import os, resource, sys, threading

@@ -67,6 +67,7 @@ def check_in_threads(worker, threads):
         assert list(pool.map(check, range(threads))) == [[False] * 5] * threads
 
 
+@pytest.mark.slow
 def test_calls_that_wait_need_one_socket_and_no_thread(node, server, worker):
     before = worker_threads()
     versions = 3 * limits.WORKER_WINDOW
@@ -297,6 +298,7 @@ def test_a_new_worker_follows_what_the_program_last_knew_and_logs_once(server, w
     assert f"no node answers at {server.path}" in line
 
 
+@pytest.mark.slow
 def test_a_removed_host_gives_degraded_verdicts(monkeypatch):
     monkeypatch.setattr(allowed_clients.AllowedClients, "late", True)
     with Cluster(3, replay=False) as cluster:

@@ -327,11 +327,13 @@ def violated(seeds: int, profile: str = "static") -> str:
     pytest.fail(f"{seeds} seeds of {profile}, and nothing was seen")
 
 
+@pytest.mark.slow
 def test_a_holder_that_believes_for_too_long_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "LEASE_BELIEF", 1.5)
     assert "believes for" in violated(40)
 
 
+@pytest.mark.slow
 def test_a_lease_machine_that_forgets_its_tokens_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
     """On all nodes alike: equal tables show nothing."""
     applied = LeaseMachine.apply
@@ -345,6 +347,7 @@ def test_a_lease_machine_that_forgets_its_tokens_is_seen(monkeypatch: pytest.Mon
     assert "lease: the fencing token 1 of sync follows" in violated(20)
 
 
+@pytest.mark.slow
 def test_a_release_that_is_handed_out_twice_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
     """On all nodes alike, and only when both ask within half a second."""
 

@@ -143,6 +143,7 @@ def test_a_returning_member_looks_at_its_links_between_entries_that_wait_for_its
     assert lab.history("n3") == lab.history("n1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("profile", ["static", "snapshot", "adversarial", "membership_snapshot", "full_disk"])
 def test_every_promise_holds_when_followers_are_paused_all_the_time(profile, monkeypatch):
     monkeypatch.setattr(limits, "APPEND_ENTRIES", 2)
@@ -150,6 +151,7 @@ def test_every_promise_holds_when_followers_are_paused_all_the_time(profile, mon
     assert simulate(profile, 1).violations == []
 
 
+@pytest.mark.slow
 def test_the_simulation_finds_a_log_that_is_not_kept(monkeypatch):
     monkeypatch.setattr(Retention, "set_members", lambda retention, members: None)
     assert "of steady load" in simulate("slow_copy", 0).violations[0]

@@ -40,12 +40,14 @@ def history_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("history_alone")
 def test_the_history_of_the_objects_alone_shows_a_missing_guard() -> None:
     assert simulate("objects", 520).violations == []
     assert "none of these can follow" in simulate("objects", 520, ["ack_gate"]).violations[0]
 
 
+@pytest.mark.slow
 def test_a_delay_may_end_early_only_by_the_step_of_cluster_time_after_a_power_cut(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -73,6 +75,7 @@ DEFECTS = {
 """What is replaced and by what, a seed that shows it, and the finding."""
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("history_alone")
 @pytest.mark.parametrize("defect", DEFECTS)
 def test_the_history_of_the_objects_alone_shows_a_defect(defect: str, monkeypatch: pytest.MonkeyPatch) -> None:

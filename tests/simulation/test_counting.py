@@ -11,6 +11,7 @@ from raftcluster.consensus.operations import Ring
 from tests.simulation.counting import Counting
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 def test_counters_are_equal_to_the_distinct_events(seed: int) -> None:
     found = Counting(10, seed).carry_out()

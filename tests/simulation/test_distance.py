@@ -105,6 +105,7 @@ def elections_of_two_far_voters(**options):
     return engine.term - term, max(run.seconds["n1"] + run.seconds["n3"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_slight_loss_deposes_no_far_leader(seed):
     elections, longest_check = elections_of_two_far_voters(seed=seed)
@@ -112,6 +113,7 @@ def test_slight_loss_deposes_no_far_leader(seed):
     assert longest_check < limits.CALL_SECONDS
 
 
+@pytest.mark.slow
 def test_slight_loss_deposes_a_far_leader_that_has_the_time_outs_of_a_lan():
     elections, _ = elections_of_two_far_voters(is_measured=False)
     assert elections > 0
@@ -124,6 +126,7 @@ def test_a_check_waits_for_no_earlier_entry():
     assert median(run.seconds["n2"]) < 2.2 * FAR
 
 
+@pytest.mark.slow
 def test_a_far_voter_gets_few_appends_and_its_callers_wait_one_round_trip():
     run = DistantRun(0, 0, FAR)
     messages = run.count_messages()
@@ -163,6 +166,7 @@ def failover_seconds(distances, **options):
     return run.world.time - began
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("distances", [(0, 0, FAR), (FAR, 0, 0), (0, 0, 0, 0, FAR)])
 def test_near_hosts_beside_a_far_one_fail_over_as_with_the_time_outs_of_a_lan(distances):
     derived = mean(failover_seconds(distances, seed=seed) for seed in range(8))
@@ -170,6 +174,7 @@ def test_near_hosts_beside_a_far_one_fail_over_as_with_the_time_outs_of_a_lan(di
     assert derived < 1.1 * constant
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("voters", [3, 5])
 @pytest.mark.parametrize("seed", range(3))
 def test_far_followers_replace_a_killed_leader_promptly_and_in_one_election(voters, seed):
@@ -185,6 +190,7 @@ def test_far_followers_replace_a_killed_leader_promptly_and_in_one_election(vote
     assert run.processes[run.leader()].replica.engine.term == term + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("is_replaced", [False, True], ids=["one breaks", "all are replaced"])
 def test_links_that_return_start_no_election(is_replaced, seed):

@@ -533,6 +533,7 @@ def test_a_divergent_tail_of_several_batches_catches_up(kind: str, lab: Callable
     expect(kind, x.log("n1")[-1] != x.log("n2")[-1])
 
 
+@pytest.mark.slow
 def test_a_leader_without_a_snapshot_does_not_spin(kind: str, lab: Callable[..., Any_Lab]) -> None:
     x = lab(keep_entries=0)
     x.elect("n1", ["n2"])

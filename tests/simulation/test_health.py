@@ -15,6 +15,8 @@ from tests.simulation.process import Process
 from tests.simulation.profiles import Options
 from tests.simulation.simulation import Simulation
 
+pytestmark = pytest.mark.slow
+
 OPTIONS = Options(
     voters=1,
     spares=1,

@@ -25,6 +25,8 @@ from raftcluster.machine import ReadTables
 from tests.simulation.simulation import Simulation
 from tests.simulation.workload import Client
 
+pytestmark = pytest.mark.slow
+
 UPLOADERS = 12
 KEYS = ("large/a", "large/b", "d")
 """The last one is set and deleted by the other clients, too."""

@@ -108,6 +108,7 @@ class Sites(LightCluster):
         self.nodes[name].start()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("size", "far"), [(3, ["n1"]), (5, ["n1", "n2"])])
 def test_the_leadership_goes_to_the_site_with_the_majority_once(size, far):
     sites = Sites(size, far=far, jitter=0.02)
@@ -194,6 +195,7 @@ def test_a_preferred_host_whose_disk_has_stalled_is_not_offered_the_leadership()
     assert sites.leader() == "n1"
 
 
+@pytest.mark.slow
 def test_a_preferred_host_that_keeps_crashing_waits_longer_each_time_until_it_is_named_again():
     first_wait, second_wait, *_ = PASS_OVER_SECONDS
     sites = Sites()

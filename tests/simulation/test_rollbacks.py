@@ -52,6 +52,7 @@ def test_a_clone_stops_the_others_unless_it_is_shown_its_receipts():
     assert simulate("clone", 3, ["own_receipt"]).violations[0].startswith("progress")
 
 
+@pytest.mark.slow
 def test_a_fork_through_a_clone_is_named_by_digests_or_receipts():
     outcome = simulate("clone_recent", 30)
     assert outcome.violations == [] and outcome.counts["forks"] == 1

@@ -6,6 +6,8 @@ import pytest
 
 from tests.simulation.simulation import simulate
 
+pytestmark = pytest.mark.slow
+
 SEEDS = {
     "a holder was told before its predecessors of the same entry were looked at": ("small", 300315),
     "a stamp was only in the new leader's log, and its time known to nobody": ("membership_snapshot", 301534),

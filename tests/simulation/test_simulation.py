@@ -26,6 +26,7 @@ def test_a_few_seeds_of_each_profile_keep_every_promise(profile: str) -> None:
             assert outcome.counts["acknowledged"] > 0, f"{profile}/{seed} did nothing"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("profile", ["membership_snapshot", "adversarial"])
 def test_a_seed_is_one_run_whatever_python_hashes(profile: str) -> None:
     program = (
@@ -47,6 +48,7 @@ def test_a_seed_is_one_run_whatever_python_hashes(profile: str) -> None:
     assert told == {f"{outcome.fingerprint} {outcome.counts}\n"}
 
 
+@pytest.mark.slow
 def test_a_violation_is_named_with_the_command_that_repeats_it() -> None:
     command = [sys.executable, "-m", "tests.simulation", "--profile", "single", "--seeds", "0:3", "--without", "single"]
     ran = subprocess.run(command, cwd=checkout.ROOT, check=False, capture_output=True, text=True)
@@ -55,6 +57,7 @@ def test_a_violation_is_named_with_the_command_that_repeats_it() -> None:
     assert "python -m tests.simulation --profile single --seed 0 --without single --story" in ran.stdout
 
 
+@pytest.mark.slow
 def test_what_was_done_of_a_long_run_is_not_done_again(tmp_path: Path) -> None:
     done = tmp_path / "done"
     command = [sys.executable, "-m", "tests.simulation", "--profile", "single", "--seeds", "0:2", "--long", str(done)]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.long.soak.virtual import VirtualSoak, grew, reachable
 from tests.simulation.process import machines
 from tests.simulation.world import World
@@ -16,6 +18,7 @@ def test_a_replica_is_counted_object_by_object_and_no_further() -> None:
     assert reachable([World("any"), machines, rows])[0] == reachable(rows)[0] + 1
 
 
+@pytest.mark.slow
 def test_it_runs_and_samples_every_replica() -> None:
     soak = VirtualSoak(1)
     told: list[str] = []

@@ -14,6 +14,8 @@ from raftcluster.consensus import follower_pace
 from raftcluster.consensus.follower_pace import FollowerPace
 from tests.simulation.simulation import simulate
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("profile", ["snapshot", "membership_snapshot", "adversarial", "power", "hung_disk", "seven"])
 def test_a_run_with_spared_followers_violates_nothing(profile: str, monkeypatch: pytest.MonkeyPatch) -> None:

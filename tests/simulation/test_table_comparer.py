@@ -174,6 +174,7 @@ def test_a_round_reads_a_bounded_slice_and_costs_two_messages_per_follower_and_n
     assert sent["compare"] + sent["digests"] <= 4 * rounds and leader.replica.journal.last[1] == index
 
 
+@pytest.mark.slow
 def test_the_work_does_not_grow_with_the_commands_of_an_entry():
     def lines(commands):
         """The lines of the table comparer that run during ten entries, and a round after each."""

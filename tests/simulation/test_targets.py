@@ -7,6 +7,8 @@ import pytest
 from tests.simulation.soak import Soak
 from tests.simulation.targets import WITHIN_SECONDS, deposes, steps_down
 
+pytestmark = pytest.mark.slow
+
 SEEDS = range(1_000, 1_008)
 
 

@@ -100,6 +100,7 @@ def leads(run: Simulation) -> Process:
     return leader
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", MOMENTS)
 @pytest.mark.parametrize("happening", HAPPENINGS)
 def test_no_wrong_verdict_at_any_pair_of_nodes(happening: str, moment: str) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import islice, pairwise
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -36,6 +37,7 @@ def test_a_table_without_rows_has_one_range() -> None:
     assert (only.last, only.rows) == (None, 0)
 
 
+@pytest.mark.slow
 @given(st.integers(0, 4_999), st.sampled_from(["another value", "missing", "one too many"]))
 @settings(max_examples=100, deadline=None)
 def test_one_row_changes_few_ranges_and_the_tables_digest(number: int, how: str) -> None:

@@ -58,6 +58,7 @@ def installed(store: LmdbTableStore, index: int, rows: int, value: bytes = bytes
     store.refresh()
 
 
+@pytest.mark.slow
 def test_a_snapshot_is_not_in_memory_while_it_is_installed_nor_afterwards(tmp_path: Path) -> None:
     """LMDB keeps a page in memory for each page that its largest transaction has changed."""
     command = [sys.executable, "-c", MEMORY, str(tmp_path)]
@@ -113,6 +114,7 @@ def test_a_snapshot_reader_gets_an_error_when_another_snapshot_is_installed(tmp_
         assert {value for _, rows in after.chunks for _, value in rows} == {b"other"}
 
 
+@pytest.mark.slow
 def test_a_writer_goes_on_with_the_handles_of_the_new_environment(tmp_path: Path) -> None:
     """Units, bursts that make runs, and snapshots from other threads, while snapshots are installed again and again."""
     ending, troubles = threading.Event(), []

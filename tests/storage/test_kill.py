@@ -18,6 +18,8 @@ from tests.storage.writer import OUTSTANDING
 from tests.support import checkout
 from tests.support.helpers import SEED
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("round_", range(24))
 def test_a_killed_process_leaves_a_prefix_that_holds_all_that_was_durable(tmp_path: Path, round_: int) -> None:

@@ -28,6 +28,8 @@ from tests.storage.disk import Disk, Ended
 from tests.storage.models import LogModel
 from tests.support.helpers import SEED, memory
 
+pytestmark = pytest.mark.slow
+
 LIVES = int(os.environ.get("RAFTCLUSTER_LOG_LIVES", "100"))
 PROCESSES = 10
 SEGMENTS = ((1_024, 4_096), (2_048, 2_048), (6_000, 20_000))

@@ -154,6 +154,7 @@ def written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Written
     found.store.close()
 
 
+@pytest.mark.slow
 def test_all_readers_see_rows_in_runs(written: Written) -> None:
     seen: set[int] = set()
     for _ in range(40):

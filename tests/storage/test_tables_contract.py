@@ -161,6 +161,7 @@ def test_scans_are_bounded_on_both_sides_and_in_number(store: TableStore) -> Non
     assert keys(longest + b"0", longest + b"1", 9) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", TABLES)
 @given(seed=st.integers(0, 2**32), units=st.lists(st.integers(0, 12), min_size=1, max_size=4))
 @settings(max_examples=30)

@@ -54,6 +54,7 @@ class Unsteady:
         tables.put("seen", b"key", self._value)
 
 
+@pytest.mark.slow
 def test_observers_send_commands_and_count_for_no_majority() -> None:
     with Cluster(1, Notes, observers=2, mail=False, replay=False) as cluster:
         assert [each.status()["role"] for each in cluster] == ["leader", "observer", "observer"]
@@ -103,6 +104,7 @@ def test_the_majority_goes_on_after_each_fault_of_the_leader() -> None:
     eventually(lambda: {*threading.enumerate()} <= threads, 30, "all threads have ended")
 
 
+@pytest.mark.slow
 def test_time_jumps_on_all_nodes_and_outlasts_their_restart() -> None:
     with Cluster(3, Notes) as cluster:
         began = Notes(cluster[0]).write("short", "lived", ttl=DAY)
@@ -125,6 +127,7 @@ def test_time_jumps_on_all_nodes_and_outlasts_their_restart() -> None:
         assert not [code for each in cluster for code in each.status()["alarms"] if "cl" in code or "cert" in code]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("verb", "finding"),
     [("count_calls", "table 'numbers' of machine 'notes', on mx0, mx1"), ("answer_calls", "the results of commands")],
@@ -138,6 +141,7 @@ def test_a_command_that_is_not_deterministic_fails_its_test_also_without_a_quoru
     assert "texts" not in str(raised.value)
 
 
+@pytest.mark.slow
 def test_a_node_that_the_table_comparer_has_excluded_fails_the_test() -> None:
     cluster = Cluster(3, Unsteady, timing=Timing(compare=0.02))
     with pytest.raises(ReplicasDiffer, match=r"table 'seen' of machine 'unsteady'.*\n.*mx2 has tables"), cluster:  # noqa: PT012

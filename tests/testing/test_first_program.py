@@ -1,8 +1,12 @@
 """The first program of an embedder: a replicated class and its test."""
 
+import pytest
+
 from raftcluster import Rejected
 from raftcluster.objects import Replicated, Table, command
 from raftcluster.testing import Cluster
+
+pytestmark = pytest.mark.slow
 
 
 class OverLimit(Rejected):

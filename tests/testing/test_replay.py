@@ -72,6 +72,7 @@ def shown_by_check(cluster: Cluster) -> list[str]:
     return [str(each.message) for each in shown]
 
 
+@pytest.mark.slow
 def test_each_command_that_would_split_real_hosts_is_named() -> None:
     with closing(Cluster(1, Careless, Pids, mail=False)) as cluster:
         careless = Careless(cluster[0])
@@ -96,6 +97,7 @@ def test_each_command_that_would_split_real_hosts_is_named() -> None:
     assert "Careless.hashed(user='anna') returns " in findings[2]
 
 
+@pytest.mark.slow
 def test_correct_machines_pass_across_faults_snapshots_and_a_migration(processes: list[Any]) -> None:
     ticks = Ticks(("a", 1))
     short_log = Bounds(checkpoint_keys=10, keep_entries=2, absent_seconds=0)
@@ -126,6 +128,7 @@ def test_correct_machines_pass_across_faults_snapshots_and_a_migration(processes
     assert len(processes) == 1
 
 
+@pytest.mark.slow
 def test_a_constant_that_the_test_has_patched_is_no_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replay, "PROCESSES", 2)
     monkeypatch.setattr(replayed, "LIMIT", 3)
@@ -163,6 +166,7 @@ def test_a_process_that_fails_is_reported_and_fails_no_test(monkeypatch: pytest.
     assert "the other process exited with status 1" in warning
 
 
+@pytest.mark.slow
 def test_a_script_without_a_guard_is_replayed_but_does_not_run_again(tmp_path: Path) -> None:
     (tmp_path / "script.py").write_text(SCRIPT)
     line = [sys.executable, "-W", "error", "script.py"]

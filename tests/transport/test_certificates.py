@@ -187,6 +187,7 @@ def pem(certificate: x509.Certificate) -> bytes:
 # --- subjects
 
 
+@pytest.mark.slow
 @given(st.from_regex(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,62}[A-Za-z0-9])?", fullmatch=True), st.integers(1, 10**18 - 1))
 def test_a_subject_survives_its_uri(name: str, generation: int) -> None:
     subject = SubjectId(name, generation, name)
@@ -212,6 +213,7 @@ def test_generations_have_one_spelling(number: str) -> None:
 # --- requests and minting
 
 
+@pytest.mark.slow
 def test_the_child_mints_and_gives_away_public_data_only() -> None:
     keys = {node: certificates.new_key() for node in ("a", "b")}
     requests = {node: certificates.make_request(pem, "somebody-else") for node, pem in keys.items()}
@@ -272,6 +274,7 @@ def test_extensions_and_names_of_a_request_are_ignored() -> None:
     assert certificates.verify_leaf(minted.certificates["a"], minted.root_pem) == SubjectId("mail", 1, "a")
 
 
+@pytest.mark.slow
 def test_a_request_that_its_own_key_has_not_signed_is_rejected() -> None:
     der = bytearray(
         x509.load_pem_x509_csr(certificates.make_request(certificates.new_key(), "a")).public_bytes(
@@ -286,6 +289,7 @@ def test_a_request_that_its_own_key_has_not_signed_is_rejected() -> None:
         certificates.request_hash(forged)
 
 
+@pytest.mark.slow
 def test_a_request_for_another_kind_of_key_is_rejected() -> None:
     key = rsa.generate_private_key(65537, 2048)
     request = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())

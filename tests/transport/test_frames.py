@@ -44,6 +44,7 @@ def authorised() -> Decoder:
     return decoder
 
 
+@pytest.mark.slow
 @given(st.lists(VALUES, max_size=8), st.integers(1, 200))
 def test_values_survive_any_cutting_into_pieces(values: list[Any], piece: int) -> None:
     stream = b"".join(map(frames.encode, values))

@@ -625,6 +625,7 @@ def opened_and_closed(members: int) -> None:
         turned.mesh.close()
 
 
+@pytest.mark.slow
 def test_opening_and_closing_a_hundred_times_leaves_nothing(nodes: Nodes) -> None:
     opened_and_closed(2)
     gc.collect()
@@ -663,6 +664,7 @@ def test_closing_ends_the_streams(nodes: Nodes, monkeypatch: pytest.MonkeyPatch)
     stream.close()
 
 
+@pytest.mark.slow
 def test_configuring_from_many_threads_while_links_come_and_go(nodes: Nodes) -> None:
     for node in "abc":
         nodes.start(node)

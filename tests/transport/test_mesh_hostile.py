@@ -285,6 +285,7 @@ def test_handshakes_that_stall_do_not_keep_a_member_out(siege: Siege, monkeypatc
         sock.close()
 
 
+@pytest.mark.slow
 def test_a_flood_of_connections_from_one_address_blocks_no_other_address(
     siege: Siege, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -344,6 +345,7 @@ def test_a_handshake_in_drops_has_one_deadline_for_all_of_it(siege: Siege, monke
     siege.all_is_well()
 
 
+@pytest.mark.slow
 def test_a_peer_that_never_says_hello(siege: Siege) -> None:
     with siege.member() as attacker:
         assert attacker.refusal() in ("end", "reset")
@@ -638,6 +640,7 @@ def test_a_second_connection_of_the_same_member_replaces_the_first(siege: Siege)
 # --- joining
 
 
+@pytest.mark.slow
 def test_unauthenticated_peers_are_slowed_down(siege: Siege) -> None:
     reasons = []
     for _ in range(int(limits.JOIN_BURST) + 20):

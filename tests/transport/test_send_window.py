@@ -19,6 +19,7 @@ from raftcluster.transport.stream import Stream
 from tests.support.helpers import eventually
 
 
+@pytest.mark.slow
 @given(st.integers(180_000, 100_000_000), st.floats(0.0001, 0.3))
 @settings(max_examples=30)
 def test_a_simulated_line_is_busy_and_its_queue_is_short(bytes_per_second: int, round_trip: float) -> None:

@@ -28,7 +28,7 @@ from raftcluster.verification.report import DIFFERENT, EQUAL, SILENT, Verificati
 from tests.support.clusters import NO_TABLE_COMPARISON, Cluster
 from tests.support.helpers import SEED, eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 RECORDS = "greylist.records"
 CHECKS_PER_SECOND = 500
@@ -96,7 +96,6 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield made
 
 
-@pytest.mark.slow
 def test_equal_nodes_are_equal_at_each_of_them_while_checks_go_on(cluster: Cluster) -> None:
     began = time.monotonic()
     with load(list(cluster.nodes.values()), SEED) as answered:

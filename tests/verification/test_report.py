@@ -175,6 +175,7 @@ def test_a_members_error_is_its_reason_and_truncated() -> None:
     assert len(str(raised.value)) <= limits.KIB
 
 
+@pytest.mark.slow
 def test_an_answer_is_bounded() -> None:
     found = Answer()
     piece = {"table": "m.t", "ranges": [[b"k" * 500, 1, bytes(32)]] * 10_000}

@@ -200,6 +200,7 @@ TEXTS = st.lists(
 ).map("\n".join)
 
 
+@pytest.mark.slow
 @given(TEXTS)
 def test_any_text_is_parsed_or_refused(text: str) -> None:
     for read in (

@@ -33,6 +33,7 @@ def surface(name: str) -> Callable[[bytes], object]:
     return run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", corpus.SURFACES)
 def test_what_was_found_is_replayed_within_its_bounds(name: str) -> None:
     run, inputs = surface(name), corpus.inputs(name)
@@ -56,6 +57,7 @@ def test_the_corpus_is_small() -> None:
     assert {folder.name for folder in corpus.CORPUS.iterdir()} == set(corpus.SURFACES)
 
 
+@pytest.mark.slow
 def test_machines_do_not_depend_on_the_order_of_hashes() -> None:
     """The same commands in two processes whose sets and dicts of text are ordered otherwise."""
     command = [sys.executable, "-m", "tests.long.fuzz.corpus"]

@@ -49,6 +49,7 @@ def finders(typed, sender):
     }
 
 
+@pytest.mark.slow
 @given(st.data(), st.sampled_from(["ann", "Ann.Lee", "news-2027"]), st.sampled_from(DOMAINS))
 def test_an_address_finds_its_mail_everywhere_and_no_other(data, user, domains):
     def draw(choices):

@@ -31,7 +31,7 @@ from tests.support.helpers import eventually, free_ports
 from tests.support.smtp_server import SmtpServer
 from tests.support.web_client import WebClient, hold
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 CALLS = ("session", "waiting", "held", "headers", "let-through", "release")
 

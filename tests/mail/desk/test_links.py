@@ -17,7 +17,7 @@ from tests.support.clusters import Cluster
 from tests.support.helpers import eventually, free_ports
 from tests.support.web_client import WebClient
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 class Pair:

@@ -66,6 +66,7 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[SharingNode
         yield SharingNodes(cluster, tmp_path, stack)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("site", [3], indirect=True)
 def test_each_host_writes_a_file_and_reports_its_result(site: SharingNodes) -> None:
     first = site.put(ANN)
@@ -102,6 +103,7 @@ def test_each_host_writes_a_file_and_reports_its_result(site: SharingNodes) -> N
     assert (nowhere.returncode, "r.table was not written on any host" in nowhere.stderr) == (1, True)
 
 
+@pytest.mark.slow
 def test_a_node_writes_nothing_before_it_has_had_a_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reconciler, "CONFIG_CATCH_UP_SECONDS", 0)
     with Cluster(2) as cluster:
@@ -202,6 +204,7 @@ def test_history_rollback_and_removal(site: SharingNodes, tmp_path: Path) -> Non
     assert "there is no file r.table" in site.run("files", "get", "r.table").stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("site", [2], indirect=True)
 def test_log_and_rollback_include_the_versions_of_single_hosts(site: SharingNodes) -> None:
     def rows(*words: str) -> list[tuple[object, ...]]:
@@ -296,6 +299,7 @@ def test_a_host_that_takes_too_long_is_named(site: SharingNodes, monkeypatch: py
     assert (done.returncode, done.stdout.split("\n")[2].split()[:2]) == (1, ["mx0", "late"])
 
 
+@pytest.mark.slow
 def test_a_host_whose_folder_hangs_is_not_healthy(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     def health() -> NodeHealth:
         return NodeHealth.from_status(site.cluster[0].status())

@@ -16,6 +16,8 @@ from hypothesis import strategies as st
 from raftcluster.mail.greylist.dns import spf, wire
 from tests.long.fuzz.surfaces import answers, envelope
 
+pytestmark = pytest.mark.slow
+
 VALUES = st.lists(
     st.tuples(st.sampled_from(envelope.PIECES) | st.binary(max_size=8), st.sampled_from([1, 2, 60, 9_000])), max_size=4
 ).map(lambda parts: b"".join(piece * times for piece, times in parts).replace(b"\n", b"")[: envelope.VALUE_BYTES])

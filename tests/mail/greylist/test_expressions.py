@@ -12,6 +12,8 @@ from raftcluster.mail.greylist.lists.expressions import ExpressionSet, find_prob
 from raftcluster.mail.greylist.lists.literals import required_literals
 from tests.support.helpers import SEED
 
+pytestmark = pytest.mark.slow
+
 PIECES = [
     *(("mail", "mail"), ("Kiss", "\u212ais\u017f"), ("x41y", "x41y"), (r"\.org", ".org"), (r"\-", "-"), (".", "z")),
     *((r"\d", "7"), (r"\x41", "a"), (r"\x{41}", "a"), (r"\101", "a"), (r"\pL", "q"), (r"\p{Latin}", "q")),

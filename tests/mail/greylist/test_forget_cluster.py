@@ -25,6 +25,7 @@ def small_steps(monkeypatch):
     monkeypatch.setattr(records_api, "SWEEP_AHEAD_SECONDS", 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at_leader", [True, False])
 def test_a_slow_member_stays_near_enough_to_decide_its_checks(tmp_path, monkeypatch, at_leader):
     with Cluster(tmp_path, 3) as cluster:

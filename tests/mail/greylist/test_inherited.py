@@ -119,6 +119,7 @@ SENDER_PARTS = [
 ]
 
 
+@pytest.mark.slow
 def test_no_sender_with_a_key_in_postgrey_is_passed_over() -> None:
     print("seed", SEED)
     chance = Random(SEED)

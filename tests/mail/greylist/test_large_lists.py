@@ -21,7 +21,7 @@ from raftcluster.testing import Cluster
 from tests.support.helpers import PATIENCE_SECONDS, eventually
 from tests.support.policy_client import PolicyClient
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 _senders = count()
 

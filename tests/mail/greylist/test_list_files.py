@@ -199,6 +199,7 @@ def test_a_failed_download_removes_nothing(lists: GreylistLists, file: Path, con
     assert allowed(lists) == "ab"
 
 
+@pytest.mark.slow
 def test_100000_entries_take_effect_at_one_moment(host: LocalHost, lists: GreylistLists, file: Path) -> None:
     lists.load(file)
     other, seen = GreylistLists(host), []

@@ -14,7 +14,7 @@ from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 from tests.support.served import program
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 def test_a_file_reaches_the_other_node_is_followed_and_survives_a_restart(tmp_path: Path) -> None:

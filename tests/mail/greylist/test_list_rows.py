@@ -32,6 +32,7 @@ def named_and_taken(text, effect="allow"):
     return [each.line for each in warnings + skipped], {key[2]: taken for key, (taken, _) in entries.items()}
 
 
+@pytest.mark.slow
 @settings(max_examples=1500)
 @given(st.data(), st.sampled_from(PATTERNS), st.sampled_from(list(MEANINGS)), st.sampled_from(["allow", "greylist"]))
 def test_a_row_is_taken_as_it_was_meant_or_is_named(data, pattern, meant, default):

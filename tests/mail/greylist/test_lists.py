@@ -447,6 +447,7 @@ def entries(draw: st.DrawFn) -> list[ListEntry]:
     return list(found.values())
 
 
+@pytest.mark.slow
 @given(entries(), CLIENTS, st.one_of(st.just(""), DOMAINS), st.one_of(st.just(""), ADDRESSES), ADDRESSES, st.booleans())
 def test_the_index_and_the_explanation_agree(
     kept: list[ListEntry], client: str, name: str, sender: str, recipient: str, opted_in_only: bool

@@ -119,6 +119,7 @@ def stories(**arguments: tuple[Any, ...]) -> st.SearchStrategy[list[tuple[str, A
     return st.lists(st.one_of(steps), min_size=4, max_size=20)
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(story=stories(restart_alone=(1, 100, 3_600), regain_quorum=(0,)), replicate=st.booleans())
 def test_with_a_right_clock_no_restart_and_no_merge_changes_a_wait(story: list[Any], replicate: bool) -> None:
@@ -126,6 +127,7 @@ def test_with_a_right_clock_no_restart_and_no_merge_changes_a_wait(story: list[A
         node.play(story)
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(
     wall_error=st.sampled_from((0, *WRONG)),

@@ -18,7 +18,7 @@ from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 from tests.support.policy_client import PolicyClient
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 SECONDS = 60.0
 DELAY = 2

@@ -388,6 +388,7 @@ def test_blocks_of_text_are_the_whole_text(text: str, encoding: str, size: int) 
         assert "".join(sources.text_lines(io.BytesIO(content), Path("file"))) == to_text(content)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("predecessor", "head", "row"),
     [

@@ -74,6 +74,7 @@ def shown(greylist: Greylist, limit: int = limits.SCAN_ROWS, **named: Any) -> li
 # --- list
 
 
+@pytest.mark.slow
 def test_all_living_records_are_shown_page_by_page_once(host: LocalHost, greylist: Greylist) -> None:
     for number in range(2_300):
         greylist.check(**mail(number))
@@ -620,6 +621,7 @@ def merged(host: LocalHost, batches: list[list[Any]]) -> dict[bytes, Record]:
     return kept(host)
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(CHECKED, FORGETS, COPIES, st.integers(0, 8), st.integers(0, 8), st.randoms(use_true_random=False))
 def test_the_merge_is_commutative_associative_and_idempotent(
@@ -635,6 +637,7 @@ def test_the_merge_is_commutative_associative_and_idempotent(
     assert merged(world(checks, forgets), [copies, copies[:again], copies]) == once, "idempotent"
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(CHECKED, FORGETS, COPIES)
 def test_nothing_forgotten_or_expired_comes_back_no_wait_restarts_and_no_count_is_lost(

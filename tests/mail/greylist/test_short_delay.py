@@ -21,6 +21,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
 
 
+@pytest.mark.slow
 def test_a_short_delay_waits_for_the_older_member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 2, lab=False) as cluster:
         cluster.stop(1)

@@ -15,7 +15,7 @@ from tests.support.helpers import eventually, free_ports
 from tests.support.name_server import NameServer
 from tests.support.served import Served
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 def ask(node: Served, client: str, sender: str) -> str:

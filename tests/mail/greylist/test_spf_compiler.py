@@ -16,6 +16,8 @@ from raftcluster.mail.greylist.dns.resolver import CachingResolver
 from raftcluster.mail.greylist.dns.spf_compiler import Compiler
 from raftcluster.mail.greylist.dns.wire import DnsAnswer
 
+pytestmark = pytest.mark.slow
+
 NAMES = [f"{each}.example" for each in "abcdef"]
 ADDRESSES = {
     4: ["0.0.0.0", "192.0.2.7", "192.0.2.8", "192.0.2.255", "192.0.3.0", "192.9.0.1", "255.255.255.255"],

@@ -432,6 +432,7 @@ CLIENTS: Any = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None)
 @given(CLIENTS, CLIENTS, st.booleans(), st.randoms(use_true_random=False))
 def test_merging_clients_is_commutative_associative_and_idempotent(
@@ -502,6 +503,7 @@ STEPS: Any = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=150)
 @given(STEPS)
 def test_random_switches_give_no_wrong_verdict_and_decide_each_check_once(steps: list[Any]) -> None:

@@ -17,7 +17,7 @@ from raftcluster.internal import limits
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 SECONDS = 60.0
 DELAY = 1.0

@@ -17,7 +17,7 @@ from raftcluster.server.control_server import ControlServer
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")

@@ -205,6 +205,7 @@ def test_unconfirmed_entries_are_repeated_after_a_crash(sender: Sender, monkeypa
         assert receiver.sequences() == [*range(1, 101), *range(1, 102)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("transport", ["tcp", "tls"], indirect=True)
 def test_a_blocked_receiver_is_shown_and_waited_for(sender: Sender, transport: StreamReceiver) -> None:
     with transport as receiver:

@@ -59,6 +59,7 @@ def test_the_message_has_its_number_in_both_places() -> None:
     assert formats.octet_counted(message) == b"%d " % len(message) + message
 
 
+@pytest.mark.slow
 def test_generated_lines_are_exported_with_the_bytes_of_release_0_5_2() -> None:
     """The digest was made by that release, so the seed is fixed. `generated_lines.py` says how to find a difference."""
     digest = sha256(b"\n".join(exported(seed=1, count=5_000))).hexdigest()

@@ -83,6 +83,7 @@ def test_each_decision_is_logged_for_every_kind_of_caller(service: raftcluster.S
     assert node.status()["maillog"]["last"] == 8
 
 
+@pytest.mark.slow
 def test_a_client_parses_the_merged_log_itself(
     service: raftcluster.Service, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

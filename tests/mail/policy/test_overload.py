@@ -111,6 +111,7 @@ def test_checks_whose_callers_have_given_up_are_not_carried_out(cluster, monkeyp
     assert greylist.stats()["records"] == 1
 
 
+@pytest.mark.slow
 def test_a_node_that_is_too_slow_for_its_workers_is_not_ok_until_it_recovers(cluster, monkeypatch):
     monkeypatch.setattr("raftcluster.node.alarms.progress.DEGRADED_SECONDS", 0.1)
     node = cluster[0]

@@ -359,6 +359,7 @@ def test_an_idle_client_is_disconnected(host: LocalHost, serve: Serve) -> None:
     assert server.stats()["idle"] == 1
 
 
+@pytest.mark.slow
 def test_a_policy_client_that_does_not_read_is_disconnected(host: LocalHost, serve: Serve) -> None:
     server = serve(host, request_seconds=0.3)
     with PolicyClient(server.address) as client:

@@ -88,6 +88,7 @@ def test_the_first_matching_pattern_decides_whether_a_service_is_disabled(disabl
     assert [server.name for server in paths.servers(read_configuration(tmp_path))] == enabled
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("option", "demands_tls"), [("smtpd_tls_wrappermode=YES", True), ("smtpd_tls_security_level=MAY", False)]
 )

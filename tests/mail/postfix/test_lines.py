@@ -71,6 +71,7 @@ def test_a_service_with_restrictions_of_its_own_gets_the_question_there(tmp_path
     assert site.value(RECIPIENTS) == ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("main", "master", "options", "copies"),
     [

@@ -16,7 +16,7 @@ from tests.mail.postfix.site import OWN_CLIENTS, RECIPIENTS, PostfixDirectory
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 @pytest.fixture(autouse=True)

@@ -65,6 +65,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
         yield service.node
 
 
+@pytest.mark.slow
 def test_restored_mail_is_fetched_by_another_host_and_released_byte_for_byte(node: Node, tmp_path: Path) -> None:
     held = {hold(node, content): content for content in (message("small"), message("large", 10_000))}
     file = tmp_path / "backup"

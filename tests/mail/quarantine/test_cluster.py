@@ -20,7 +20,7 @@ from tests.support.helpers import eventually
 from tests.support.served import Served, ServedCluster, retried
 from tests.support.smtp_server import SmtpServer
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 KEY = b"the product's own key, 32 bytes."
 MESSAGE = b"To: spoofed@example.com\r\nCc: c@example.com\r\nBcc: d@example.com\r\nResent-To: e@example.com\r\n\r\n.\r\n"
@@ -215,7 +215,6 @@ def test_another_node_delivers_after_the_claim_of_a_killed_node_has_ended(
     assert caught.value.code == "quarantine-delivered"
 
 
-@pytest.mark.slow
 def test_a_kill_between_answer_and_commit_delivers_at_most_twice(gateways: ServedCluster, server: SmtpServer) -> None:
     """The only way to a second delivery: see the quarantine's DESIGN.md."""
     ident, other, until = release_and_kill(gateways, server, ".")

@@ -27,7 +27,7 @@ from raftcluster.server.web.readiness import obstacle
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 OPTION: dict[str, Any] = {"quarantine": ("127.0.0.1", 0)}
 

@@ -126,6 +126,7 @@ def test_any_bytes_are_rejected_or_one_path(address: bytes) -> None:
     assert not set(bare) & set(b" <>"), "outside of quotes nothing ends the path"
 
 
+@pytest.mark.slow
 @given(st.recursive(st.none() | st.binary() | st.text() | st.booleans(), lambda deeper: st.lists(deeper, max_size=5)))
 def test_malformed_envelopes(values: Any) -> None:
     with suppress(Rejected):

@@ -263,6 +263,7 @@ def test_bad_options_are_refused_and_a_stop_closes_connections(host: Host) -> No
         assert "is not a size" in run(host.path, "serve", "--quarantine-size", size).stderr
 
 
+@pytest.mark.slow
 def test_without_a_quorum_mail_is_deferred_and_a_release_names_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

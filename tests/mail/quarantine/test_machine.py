@@ -377,6 +377,7 @@ class Model(RuleBasedStateMachine):
         assert size == sum(map(len, self.one.rows.rows["messages"].values()))
 
 
+@pytest.mark.slow
 @pytest.mark.hypothesis
 def test_against_a_plain_model_on_two_nodes() -> None:
     run_state_machine_as_test(Model, settings=settings(settings.default, stateful_step_count=40))

@@ -107,6 +107,7 @@ def decoded(blocks: list[bytes]) -> tuple[bytes, bytes]:
     return message, decoder.rest + b"".join(remaining)
 
 
+@pytest.mark.slow
 def test_any_message_is_decoded_byte_for_byte_however_it_is_cut() -> None:
     dice = random.Random(SEED)
     for _ in range(2_000):
@@ -115,6 +116,7 @@ def test_any_message_is_decoded_byte_for_byte_however_it_is_cut() -> None:
         assert decoded(any_blocks(dice, stuffed(message) + END + following)) == (message, following)
 
 
+@pytest.mark.slow
 def test_all_short_inputs_are_decoded_as_if_they_were_read_line_by_line() -> None:
     for length in range(7):
         for letters in itertools.product(b"\r\n.a", repeat=length):
@@ -189,6 +191,7 @@ def test_receiving_takes_little_more_memory_than_the_message_has(receiver: Recei
     assert is_whole
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("tracing")
 @pytest.mark.parametrize("kind", ["empty lines", "lines of a dot"])
 def test_releasing_makes_no_copy_of_the_message(receiver: Receiver, kind: str) -> None:

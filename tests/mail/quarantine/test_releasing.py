@@ -55,6 +55,7 @@ def test_a_message_is_released_again_only_on_request_and_that_is_audited(host: H
     assert run(host.path, "verify").returncode == 0
 
 
+@pytest.mark.slow
 def test_a_message_larger_than_a_frame_is_exported_as_it_was_held_and_that_is_audited(host: Host) -> None:
     message = b"X-Spam: Yes\r\n" + MESSAGE + b"\xff\0" * (2 * limits.FRAME_BYTES) + b"\r\n"
     ident = host.hold(message)
@@ -91,6 +92,7 @@ def test_neither_a_worker_nor_a_group_may_export() -> None:
     assert not call.is_open_to("change")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unbuffered", ["", "1"])
 def test_an_export_that_is_cut_short_fails_plainly(host, tmp_path, monkeypatch, unbuffered):
     monkeypatch.setenv("PYTHONUNBUFFERED", unbuffered)

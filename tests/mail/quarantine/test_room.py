@@ -43,6 +43,7 @@ def offer(host: Host, sender: str) -> list[str]:
         return send(client, MESSAGE, sender, ANN)
 
 
+@pytest.mark.slow
 def test_the_command_that_the_alarm_names_makes_room_at_each_limit(
     host: Host, caplog: pytest.LogCaptureFixture
 ) -> None:

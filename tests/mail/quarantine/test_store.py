@@ -61,6 +61,7 @@ def memory_of_messages(count: int) -> int:
     return used
 
 
+@pytest.mark.slow
 def test_a_message_takes_few_bytes_of_memory() -> None:
     """The difference leaves out the fixed cost of the groups, which depends on the version of Python."""
     assert memory_of_messages(30_000) - memory_of_messages(10_000) < 50 * 20_000

@@ -25,7 +25,7 @@ from tests.support.clusters import Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 IDENT = "a" * 32
 STEPS = ["defer", "hold", "hold by an old release", "expire", "restart", "tidy", "delete"]

@@ -119,6 +119,7 @@ def test_the_mail_log_expires_only_by_a_confirmed_date(host: Path, set_day: SetD
     assert all(each.exists() for each in old_files) != is_confirmed
 
 
+@pytest.mark.slow
 def test_a_real_absence_is_confirmed_and_mail_that_came_meanwhile_stays(host: Path, set_day: SetDay) -> None:
     another_day = today()
     set_day(40)
@@ -171,6 +172,7 @@ def test_days_without_a_change_do_not_count_as_an_absence(host: Path, set_day: S
             eventually(lambda: time.time() - node._runtime.replica.applier.stamp / 1000 < 3_600)
 
 
+@pytest.mark.slow
 def test_a_restore_brings_back_a_time_that_is_far_ahead(host: Path, set_day: SetDay) -> None:
     file = host.with_name("ahead")
     with Node.open(host, **HOLDING) as node:
@@ -244,6 +246,7 @@ def test_a_clock_that_is_ahead_by_a_short_retention_deletes_nothing(host: Path, 
         assert days_behind(node) == 0
 
 
+@pytest.mark.slow
 def test_a_time_that_was_believed_and_is_two_days_ahead_raises_the_alarm(host: Path, set_day: SetDay) -> None:
     set_day(2)
     with Node.open(host, **HOLDING) as node:

@@ -416,6 +416,7 @@ def play(cluster: GreylistHost, steps: list[Step], seen: Callable[[list[Any], St
         seen(cluster.entry("greylist", commands), step)
 
 
+@pytest.mark.slow
 @given(STEPS)
 def test_results_equal_a_naive_greylist(steps: list[Step]) -> None:
     cluster, naive = GreylistHost(), Naive()
@@ -445,6 +446,7 @@ def test_results_equal_a_naive_greylist(steps: list[Step]) -> None:
     assert sum(deferred + passed for deferred, passed, *_ in read_totals(cluster.rows).values()) == checks
 
 
+@pytest.mark.slow
 @given(STEPS, st.integers(0, 39))
 def test_two_nodes_get_the_same_bytes_whenever_one_of_them_begins(steps: list[Step], restart: int) -> None:
     """The second one restarts, with a snapshot of the first one's tables, between two entries."""

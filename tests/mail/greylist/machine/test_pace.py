@@ -80,6 +80,7 @@ def test_the_pace_grows_with_the_table_and_not_with_the_entries(
     assert deleted == per_second
 
 
+@pytest.mark.slow
 @settings(max_examples=25)
 @given(
     window=st.sampled_from([HOUR, 5 * HOUR, WINDOW]),
