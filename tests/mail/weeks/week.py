@@ -276,7 +276,9 @@ class Week:
             waits[envelope] = [TrueWait(wait.sessions, page.sender.kind in NAMED_KINDS) for wait in page.waits]
         for mail in self._walkers.mails:
             if mail.sessions[0].told == "defer":
-                waits[mail.sender, mail.recipient].append(TrueWait(mail.sessions, not mail.is_forged))
+                # A real server may have used only its nameless IPv6 address. The rule for bots goes by the name.
+                has_server_name = not mail.is_forged and any(each.name != "unknown" for each in mail.sessions)
+                waits[mail.sender, mail.recipient].append(TrueWait(mail.sessions, has_server_name))
         return waits
 
     def _judge_logs(self) -> None:
