@@ -14,7 +14,7 @@ from tests.support.checkout import ROOT
 def listed_by_git(*words):
     done = subprocess.run(["git", words[0], "-z", *words[1:]], cwd=ROOT, capture_output=True, text=True)
     if done.returncode:
-        sys.exit(f"git cannot list the changes: {done.stderr.strip()}\n`./run test` runs all tests.")
+        sys.exit(f"git cannot list the changes: {done.stderr.strip()}\n`./run test` needs no git.")
     return [Path(name) for name in done.stdout.split("\0") if name]
 
 
@@ -28,7 +28,7 @@ def main():
     chosen = tests_of(changed, {file.relative_to(ROOT): file.read_text() for file in files})
     print(f"Files that differ from {commit}: {len(changed)}. Test files for them: {len(chosen)} of {len(files)}.")
     if not chosen:
-        print("No test was run. `./run check COMMIT` compares with an earlier commit, and `./run test` runs all tests.")
+        print("No test was run. Try `./run check COMMIT` to compare with an earlier commit, or `./run test`.")
         return
     print(*chosen, sep="\n", flush=True)
     sys.exit(pytest.main(["--quiet", "--numprocesses=4", "--dist=worksteal", *map(str, chosen)]))
