@@ -258,6 +258,14 @@ def test_a_click_holds_for_the_senders_pool(site: DeskSite, sender: str, name: s
     assert site.send(mail._replace(client="198.18.10.7")) == "pass"
 
 
+def test_a_second_click_days_later_is_not_shown_as_an_attempt(site: DeskSite) -> None:
+    defer_and_click(site, MAIL)
+    site.advance(3 * DAY)
+    [before] = site.search_all_logs("boss@", at=0)
+    site.desk("let-through", key=before["key"])
+    assert [row["history"] for row in site.search_all_logs("boss@", at=0)] == [before["history"]]
+
+
 def test_the_client_of_a_pass_under_privacy_stays_hidden(site: DeskSite) -> None:
     site.send(MAIL)
     site.advance(HOUR)

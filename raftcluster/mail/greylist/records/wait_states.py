@@ -81,9 +81,18 @@ class WaitStates:
         return self._host.query(NAME, read)
 
     def make_known(self, key: bytes, record: Record, why: tuple[str, str, str] | None, deadline: float) -> None:
-        """Mark the triplet as known, so that it passes. `why` is (description, author, reason) for the audit trail."""
-        life = self._host.query(NAME, lambda tables, _: read_settings(tables).waits.life)
-        known = record._replace(passed=True, expires=record.last + life)
+        """Mark the triplet as known, so that it passes. `why` is (description, author, reason) for the audit trail.
+
+        `record` is used only if the triplet has no unexpired record. Merging it into one would advance the time of the
+        last attempt, although there was no attempt.
+        """
+
+        def read_known(tables: ReadTables, now: int) -> Record:
+            stored = read_record(tables, key)
+            current = stored if stored is not None and now < stored.expires else record
+            return current._replace(passed=True, expires=current.last + read_settings(tables).waits.life)
+
+        known = self._host.query(NAME, read_known)
         origin = None
         if why is not None:
             description, author, reason = why
