@@ -14,7 +14,7 @@ from raftcluster.server.control_server import ControlServer
 from tests.support.clusters import Cluster
 from tests.support.commands import run
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 LIST_MODULES = """
 import sys

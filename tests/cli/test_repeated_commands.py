@@ -53,6 +53,7 @@ def join_line(cluster: Cluster, name: str) -> str:
     return f"join 127.0.0.1:{port} --node {name} --listen 127.0.0.1:{free_ports(1)[0]} --realm {REALM}"
 
 
+@pytest.mark.slow
 def test_a_bad_argument_changes_nothing(form: Any) -> None:
     cluster = form(2)
     members = cluster[0].members

@@ -187,6 +187,7 @@ def test_a_cluster_that_was_named_with_its_comment_keeps_that_name(tmp_path: Pat
     assert cluster_name(directory, name="other # checked", marks=marks) == "other"
 
 
+@pytest.mark.slow
 def test_a_roster_with_comments_forms_the_cluster_that_was_meant(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     (tmp_path / "secret").write_text(bytes(range(32)).hex())

@@ -200,6 +200,7 @@ def test_a_recomputed_chain_has_another_digest(cluster: RevisedConfig) -> None:
     assert forger.tables["config"].rows["state"][HEAD].hex() == forged.verify().digest
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(st.sampled_from("abc"), st.none() | st.integers(0, 3)), min_size=1, max_size=40),
     st.integers(1, 5),

@@ -255,6 +255,7 @@ OPERATIONS = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(OPERATIONS)
 def test_against_a_naive_configuration_on_two_nodes(operations: list[tuple[str, str, int, int | None]]) -> None:
     one, other = ConfigHost(), ConfigHost()

@@ -211,6 +211,7 @@ def test_values_are_returned_unchanged(value: Any) -> None:
     host.machines["config"].inspect(VALUES, b"a", host.tables["config"].rows[VALUES][b"a"])  # type: ignore[attr-defined]
 
 
+@pytest.mark.slow
 @given(VALUES_OF_ALL_KINDS, VALUES_OF_ALL_KINDS)
 def test_canonical_bytes_are_equal_for_equal_values_only(one: Any, other: Any) -> None:
     assert (canonical(one) == canonical(other)) == (_text(one) == _text(other))

@@ -58,6 +58,7 @@ def steps_until_appended(network: Network, operations: int = 1, padding: str = "
     raise AssertionError("the leader appends nothing")
 
 
+@pytest.mark.slow
 def test_many_callers_share_larger_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     gathered = keep_busy(with_delay(12), 800)
     monkeypatch.setattr(entry_pace, "BUSY_OPERATIONS", math.inf)

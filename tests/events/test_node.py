@@ -62,6 +62,7 @@ def test_a_nodes_life_is_in_its_file(tmp_path: Path) -> None:
     assert CliRunner().invoke(main, ["-C", str(tmp_path / "none"), "events"]).exit_code == 8
 
 
+@pytest.mark.slow
 def test_the_logs_of_a_join_and_a_removal_name_members_by_name(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -84,6 +85,7 @@ def run_probes(jobs: Jobs, seconds: float) -> None:
             job.run_probe()
 
 
+@pytest.mark.slow
 @given(st.integers(1, 5), st.integers(0, 300))
 def test_without_traffic_the_alarm_lasts_as_long_as_the_fault(attempts: int, seconds: int) -> None:
     faults = [OSError(errno.EROFS, "Read-only file system")]

@@ -125,6 +125,7 @@ print(held() - before)
 """
 
 
+@pytest.mark.slow
 def test_large_blocks_go_back_whatever_lies_behind_them() -> None:
     def kib(how: str) -> int:
         command = [sys.executable, "-c", LARGE, how]

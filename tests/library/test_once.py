@@ -280,6 +280,7 @@ def test_tasks_that_share_a_block_are_told_the_cure(host: Host, name: str, has_o
     assert ("Give each its own block" in caplog.text) != has_own_block
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("changes", [0, 1])
 def test_a_repeated_rollback_has_its_first_result(host: Host, name: str, changes: int) -> None:
     revision = host.config.set(f"{name}/a", 0)

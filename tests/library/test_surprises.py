@@ -14,7 +14,7 @@ from raftcluster import Rejected, Worker
 from raftcluster.objects import Counter, Replicated, command
 from raftcluster.testing import Cluster
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 class Tags(Replicated, name="tags"):

@@ -391,6 +391,7 @@ def test_a_callback_of_the_node_is_refused_a_place_in_the_line(cluster: Cluster)
     assert Jobs(node).acknowledge(ident)
 
 
+@pytest.mark.slow
 def test_a_worker_polls_a_node_that_announces_no_changes(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -130,6 +130,7 @@ def test_a_backup_has_no_secrets(tmp_path: Path) -> None:
     assert key.read_bytes()[40:100] not in data
 
 
+@pytest.mark.slow
 def test_a_restored_cluster_has_the_former_tables_only(tmp_path: Path, file: Path) -> None:
     old = backup.verify(file)
     done = restored(tmp_path / "new", file)
@@ -221,6 +222,7 @@ def test_a_backup_of_another_product_or_of_other_tables_is_refused(tmp_path: Pat
     restored(tmp_path / "new", file, product="raftcluster/7")
 
 
+@pytest.mark.slow
 def test_a_directory_that_is_not_empty_is_refused_unchanged(tmp_path: Path, file: Path) -> None:
     before = on_disk(tmp_path / "old")
     with pytest.raises(StorageRefusal, match="is already a data directory"):
@@ -236,6 +238,7 @@ def test_a_directory_that_is_not_empty_is_refused_unchanged(tmp_path: Path, file
     restored(tmp_path / "empty", file)
 
 
+@pytest.mark.slow
 def test_a_damaged_backup_creates_no_directory(tmp_path: Path, file: Path) -> None:
     data = bytearray(file.read_bytes())
     data[len(data) // 2] ^= 1

@@ -91,6 +91,7 @@ def test_truncation_at_any_byte_is_detected(file: Path) -> None:
         assert isinstance(refused(changed(file, whole[:length])), BackupDamaged), length
 
 
+@pytest.mark.slow
 def test_a_changed_bit_at_any_byte_is_detected(file: Path) -> None:
     whole = file.read_bytes()
     for position in range(len(whole)):

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 import raftcluster
 from raftcluster import Client, Service
 from raftcluster.internal.throttling import progress
 from tests.support.helpers import free_ports
+
+pytestmark = pytest.mark.slow
 
 
 def test_each_pass_over_the_file_is_reported(tmp_path, monkeypatch):

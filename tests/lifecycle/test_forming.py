@@ -301,6 +301,7 @@ def test_reasons_to_wait_are_logged_and_reported(hosts: Hosts, monkeypatch: pyte
         assert not hosts.has_node(1) and not hosts.has_node(2)
 
 
+@pytest.mark.slow
 def test_a_member_admits_only_listed_hosts_with_the_secret(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inviter, "FORMING_ALARM_SECONDS", 0)
     roster = hosts.roster(1)

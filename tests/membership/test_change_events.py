@@ -348,6 +348,7 @@ def test_actions_on_held_messages_are_logged_with_author_message_recipient_time_
     assert missed == {"first": 8, "last": 10}
 
 
+@pytest.mark.slow
 def test_member_and_certificate_decisions_are_logged_once_with_author_origin_time_and_reason(
     told: Told, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

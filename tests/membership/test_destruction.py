@@ -165,6 +165,7 @@ def test_what_proves_nothing_is_refused(one: One, tmp_path: Path) -> None:
     assert one.refusal(statement=replaced, signatures={me: signature(one.key, replaced)}) == "tombstone-unsigned"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "rubbish",
     [
@@ -268,6 +269,7 @@ def test_a_teardown_whose_archive_takes_nothing_says_so_and_goes_on_later(
     assert not one.directory.path.exists()
 
 
+@pytest.mark.slow
 def test_the_archive_answers_about_clusters_only(one: One, tmp_path: Path) -> None:
     archive = Archive(tmp_path / "kept")
     cluster_id = one.node["cluster_id"]

@@ -54,6 +54,7 @@ def hosts(node: Node) -> dict[str, str]:
     return {each.name: each.host for each in node.members.list()}
 
 
+@pytest.mark.slow
 def test_hosts_without_dns_get_the_addresses_at_which_they_were_reached(first: Node, tmp_path: Path) -> None:
     said: list[str] = []
     joined(tmp_path / "q", **invited(first, "q"), progress=said.append)

@@ -26,7 +26,7 @@ from tests.support.helpers import eventually, free_ports
 from tests.support.program import FEATURES, all_machines
 from tests.support.served import PRODUCT, SECONDS, ServedCluster
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 @pytest.fixture(scope="module")

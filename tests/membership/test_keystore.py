@@ -243,6 +243,7 @@ def test_events_of_an_interrupted_teardown_are_kept(tmp_path: Path, monkeypatch:
 DAMAGED = [b"", b"{", b"[]", b"{}", b"\xff", b"[" * 100_000, b'{"token": 1, "node_id": []}']
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("content", DAMAGED)
 def test_a_marker_that_is_damaged_is_named_and_nothing_is_removed(tmp_path: Path, content: bytes) -> None:
     path = tmp_path / "mx1"

@@ -195,6 +195,7 @@ def test_tokens_expire_by_cluster_time_and_can_be_revoked() -> None:
     assert log.refused("revoke", "t2") == "token-used"
 
 
+@pytest.mark.slow
 def test_invitations_are_bounded_and_forgotten_a_day_after_their_end() -> None:
     log = founded()
     assert log.refused("invite", "t1", b"k" * 32, "mx1.example.org", 60, []) == "name-taken"

@@ -21,6 +21,7 @@ FORMER = "mail-gateway/4.2"
 NEW = "mail-fortress/5.0"
 
 
+@pytest.mark.slow
 def test_the_first_program_that_opens_a_cluster_names_its_product(tmp_path: Path) -> None:
     first, second = free_ports(2)
     raftcluster.init(tmp_path / "mx0", cluster="mail", node="mx0", listen=("127.0.0.1", first))

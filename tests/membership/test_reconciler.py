@@ -145,6 +145,7 @@ def test_peers_that_could_not_be_stored_are_stored_later(founder: Founder, disk:
     assert set(founder.keystore.trust().peers) == {"mx2"}
 
 
+@pytest.mark.slow
 def test_links_that_could_not_be_configured_are_configured_later(founder: Founder) -> None:
     founder.let_in("mx2")
     founder.links.outcomes.append(Unavailable("no more threads"))

@@ -196,6 +196,7 @@ def test_a_node_without_its_extension_is_refused_and_loses_nothing(directory: Pa
         assert Notes(node).texts[1] == "kept"
 
 
+@pytest.mark.slow
 def test_a_survivor_is_recovered_with_its_extension(tmp_path: Path) -> None:
     extension = kind(machines=[Notes()])
     with closing(Cluster(2, mail=False, extensions=[extension], directory=tmp_path)) as cluster:

@@ -166,6 +166,7 @@ def test_a_holder_is_told_when_the_renewal_of_its_lease_fails(monkeypatch: pytes
         assert eventually(lambda: reasons) == ["its renewal failed with PlantedError"]
 
 
+@pytest.mark.slow
 def test_the_servers_do_not_fail_in_silence(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

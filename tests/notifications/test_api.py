@@ -182,6 +182,7 @@ def test_asynchronous_publishing_and_reading(api: Notifications) -> None:
         asyncio.run(api.apublish("loud", "x"))
 
 
+@pytest.mark.slow
 @given(count=st.integers(1, 25), batch=st.integers(1, 5), cancelled=st.lists(st.integers(0, 24), max_size=6))
 def test_a_cancelled_step_neither_loses_nor_repeats_notifications(count: int, batch: int, cancelled: list[int]) -> None:
     api = Notifications(LocalHost([NotificationsMachine()]))

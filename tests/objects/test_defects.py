@@ -114,6 +114,7 @@ def test_an_endless_recursion_fails_on_every_node(cluster):
     assert_unchanged(cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("host", ["node", "worker"])
 @pytest.mark.parametrize("way", WAITS)
 def test_a_call_that_would_wait_is_refused(cluster, way, host):

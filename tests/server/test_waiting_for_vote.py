@@ -59,6 +59,7 @@ def test_a_service_that_gave_up_its_vote_has_it_back_when_it_has_started(tmp_pat
             assert service.node.id in service.node.status()["voters"]
 
 
+@pytest.mark.slow
 def test_a_voter_starts_without_a_quorum(tmp_path, caplog):
     with Cluster(tmp_path, 2) as cluster:
         cluster.stop(0)

@@ -60,6 +60,7 @@ def ask(web: WebClient, sender: str) -> str:
         return postfix.ask(sender=sender)
 
 
+@pytest.mark.slow
 def test_only_probes_and_constant_files_are_public(web: WebClient) -> None:
     assert [web.get("/live"), web.get("/ready")] == [(200, "live\n"), (200, "ready\n")]
     assert web.get("/ready", method="HEAD") == (200, "")

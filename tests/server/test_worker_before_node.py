@@ -51,6 +51,7 @@ def test_another_value_is_refused(wrong):
         Worker("unused", on_unavailable=wrong)
 
 
+@pytest.mark.slow
 def test_a_new_child_of_a_forkserver_follows_the_argument(tmp_path):
     with ProcessPoolExecutor(1, multiprocessing.get_context("forkserver")) as children:
         assert children.submit(check, tmp_path / "w", on_unavailable="defer").result().action == "defer"

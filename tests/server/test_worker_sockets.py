@@ -91,6 +91,7 @@ def test_a_command_of_an_administrator_needs_no_thread(node, tmp_path, monkeypat
     server.close()
 
 
+@pytest.mark.slow
 def test_200_threads_share_a_worker_without_a_thread_of_ours(server, worker):
     before = worker_threads()
     check_in_threads(worker, 200)
@@ -104,6 +105,7 @@ def scarce_descriptors(monkeypatch):
     monkeypatch.setattr(socket_pool, "resource", SimpleNamespace(getrlimit=lambda _: (2, 2), RLIMIT_NOFILE=None))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("scarce_descriptors")
 def test_600_threads_with_few_descriptors_neither_connect_in_vain_nor_wait_for_each_other(node, worker, monkeypatch):
     worker.about()

@@ -359,6 +359,7 @@ def test_a_release_that_is_handed_out_twice_is_seen(monkeypatch: pytest.MonkeyPa
     assert violated(60).startswith(("quarantine: ", "lease: "))
 
 
+@pytest.mark.slow
 def test_a_notification_that_is_swept_too_early_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
     ticked = NotificationsMachine.tick
     monkeypatch.setattr(NotificationsMachine, "tick", lambda self, tables, time: ticked(self, tables, time + 2_000))

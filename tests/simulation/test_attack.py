@@ -57,6 +57,7 @@ HOSTILE: dict[str, Message] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", HOSTILE)
 @pytest.mark.parametrize("victim", ["n1", "n2"])
 def test_nonsense_of_a_member_stops_no_node(name: str, victim: str) -> None:

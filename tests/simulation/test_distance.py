@@ -119,6 +119,7 @@ def test_slight_loss_deposes_a_far_leader_that_has_the_time_outs_of_a_lan():
     assert elections > 0
 
 
+@pytest.mark.slow
 def test_a_check_waits_for_no_earlier_entry():
     run = DistantRun(FAR / 2, FAR / 2, FAR / 2)
     run.load(["n1", "n2"], rate=20, seconds=5)

@@ -79,6 +79,7 @@ def give_snapshot(lab: Any_Lab, leader: str, node: str) -> None:
         lab.bring_snapshots()
 
 
+@pytest.mark.slow
 def test_an_offer_of_a_snapshot_commits_nothing(kind: str, lab: Callable[..., Any_Lab]) -> None:
     """An isolated old leader holds a command; the majority went on and compacted; the first message of the snapshot
     carries the new commit index, and the old leader answers its caller: success."""

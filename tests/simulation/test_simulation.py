@@ -15,9 +15,14 @@ from tests.support import checkout
 
 SEEDS = range(5_000, 5_002)
 """`./run simulate --ci` has the seeds from 0 on."""
+QUICK_PROFILES = {"static", "snapshot", "membership", "adversarial", "power", "full_disk", "objects", "rollback"}
+"""The short simulation of `./run test`."""
 
 
-@pytest.mark.parametrize("profile", [*PROFILES, *LIGHT])
+@pytest.mark.parametrize(
+    "profile",
+    [pytest.param(name, marks=() if name in QUICK_PROFILES else pytest.mark.slow) for name in [*PROFILES, *LIGHT]],
+)
 def test_a_few_seeds_of_each_profile_keep_every_promise(profile: str) -> None:
     for seed in SEEDS:
         outcome = simulate(profile, seed)

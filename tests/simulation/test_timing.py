@@ -107,6 +107,7 @@ def test_no_wrong_verdict_at_any_pair_of_nodes(happening: str, moment: str) -> N
     matrix(happening, moment, DELAY)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("delay", [DELAY - 3, DELAY + 3])
 def test_a_wait_that_is_wrong_by_seconds_is_seen(delay: int) -> None:
     with pytest.raises(AssertionError, match=r"passed|deferred"):

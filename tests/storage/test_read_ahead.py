@@ -70,6 +70,7 @@ def test_a_range_is_asked_for_unless_it_has_too_many_pages(store, requests):
     assert sum(map(len, requests)) < len(rows) + 50
 
 
+@pytest.mark.slow
 def test_a_page_that_is_not_understood_changes_no_result(store, monkeypatch):
     chance = random.Random(SEED)
     pread = os.pread

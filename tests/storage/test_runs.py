@@ -30,6 +30,7 @@ SMALL = runs.RunBounds(burst_keys=50, burst_share=2, run_keys=200, runs=3, slice
 ROWS = st.dictionaries(st.binary(min_size=1, max_size=2), st.none() | st.binary(max_size=2), max_size=30)
 
 
+@pytest.mark.slow
 @given(layers=st.lists(ROWS, min_size=1, max_size=5), plain=st.booleans())
 def test_merging_yields_the_newest_version_of_every_key_in_order(
     layers: list[dict[bytes, bytes | None]], plain: bool

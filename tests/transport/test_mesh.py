@@ -328,6 +328,7 @@ def test_a_peer_that_is_killed_without_a_word_is_noticed(nodes: Nodes, monkeypat
     assert b.seen == [Up("a")]
 
 
+@pytest.mark.slow
 def test_an_idle_link_stays_up_and_knows_its_round_trip(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", 2.0)
     monkeypatch.setattr(limits, "PING_SECONDS", 0.1)

@@ -28,7 +28,7 @@ from raftcluster.testing import Cluster
 from tests.support.helpers import SEED
 from tests.support.settings_types import LIBRARIES, REQUIRED, WORDINGS, define, worded
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 SEEDS = range(SEED, SEED + 10 * int(os.environ.get("SCALE", "1")))
 HOSTS = ("mx0", "mx1")

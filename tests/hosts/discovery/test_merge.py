@@ -120,6 +120,7 @@ SIGHTINGS = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(SIGHTINGS, max_size=12))
 def test_no_two_candidates_share_a_name_or_an_address_and_the_order_does_not_matter(sightings: list[Sighting]) -> None:
     known = names({})

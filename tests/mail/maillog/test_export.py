@@ -415,6 +415,7 @@ def system(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> Iterat
         yield lambda: sock.recv(65_536)
 
 
+@pytest.mark.slow
 def test_to_the_journal(sender: Sender, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with system(tmp_path, monkeypatch, "journal") as heard:
         sender.set(export="system")

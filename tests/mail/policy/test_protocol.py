@@ -66,6 +66,7 @@ line = st.builds(lambda name, value: name + b"=" + value, st.binary(max_size=6),
 stream = st.lists(st.one_of(line, st.just(b""), st.binary(max_size=8), st.just(POSTFIX)), max_size=12).map(b"\n".join)
 
 
+@pytest.mark.slow
 @given(stream, st.lists(st.integers(0, 10_000), max_size=20))
 def test_fragmentation_does_not_change_the_requests(data: bytes, places: list[int]) -> None:
     whole = parse([data])
@@ -77,6 +78,7 @@ names = st.text(st.characters(exclude_characters="=\n", exclude_categories=["Cs"
 values = st.text(st.characters(exclude_characters="\n", exclude_categories=["Cs"])).map(lambda text: text.rstrip("\r"))
 
 
+@pytest.mark.slow
 @given(st.dictionaries(names, values, min_size=1), st.lists(st.integers(0, 10_000), max_size=5))
 def test_text_values_are_preserved(attributes: dict[str, str], places: list[int]) -> None:
     data = "".join(f"{name}={value}\n" for name, value in attributes.items()).encode() + b"\n"

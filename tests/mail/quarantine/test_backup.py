@@ -126,6 +126,7 @@ def test_a_lost_message_is_named_and_the_backup_is_kept_but_no_success(node: Nod
     assert raftcluster.backup.verify(tmp_path / "second").files["held messages"].saved == 1
 
 
+@pytest.mark.slow
 def test_a_message_that_this_host_lacks_is_fetched(tmp_path: Path) -> None:
     with Cluster(tmp_path / "cluster", 2, quarantine=("127.0.0.1", 0)) as cluster:
         ids = [hold(cluster[0], message(subject)) for subject in ("deleted", "damaged")]

@@ -47,6 +47,7 @@ def test_the_commands_find_and_explain_held_mail(host: Host) -> None:
     eventually(lambda: not (host.path / INDEX_FOLDER).exists(), what="the index is removed")
 
 
+@pytest.mark.slow
 def test_another_host_finds_the_mail_by_its_header(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2, quarantine=("127.0.0.1", 0)) as cluster:
         assert cluster[0].keeper is not None

@@ -234,6 +234,7 @@ def test_mail_that_only_the_log_has_after_a_crash_counts_as_held(tmp_path: Path,
         assert held(node) == {"last"}
 
 
+@pytest.mark.slow
 def test_a_clock_that_is_ahead_by_a_short_retention_deletes_nothing(host: Path, set_day: SetDay) -> None:
     with Node.open(host, **HOLDING) as node:
         node.quarantine.configure({"retention": "2d"})
