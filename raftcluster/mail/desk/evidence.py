@@ -84,7 +84,7 @@ class FoundRecord(NamedTuple):
 
 
 @dataclass
-class Evidence:
+class MailEvidence:
     """All that a search has found for one envelope."""
 
     attempts: list[Attempt] = field(default_factory=list)

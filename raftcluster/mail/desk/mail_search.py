@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from raftcluster.errors import Rejected
 from raftcluster.mail.desk.address_search import AddressSearch
 from raftcluster.mail.desk.answers import Row
-from raftcluster.mail.desk.evidence import Attempt, Evidence, FoundRecord
+from raftcluster.mail.desk.evidence import Attempt, FoundRecord, MailEvidence
 from raftcluster.mail.desk.recent import RecentMail
 from raftcluster.mail.desk.waiting import WaitingMail
 from raftcluster.mail.greylist.machine.rules import KEY_BYTES, key_of
@@ -99,7 +99,7 @@ class MailSearch:
         self._pending: list[Attempt] = []
         # The time back to which all logs have been read.
         self._horizon = math.inf
-        self._evidence: defaultdict[bytes, Evidence] = defaultdict(Evidence)
+        self._evidence: defaultdict[bytes, MailEvidence] = defaultdict(MailEvidence)
         self._entry_count = 0
         self._passed_count = 0
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from raftcluster.errors import Rejected
 from raftcluster.mail.desk.answers import ASK_ADMINISTRATOR, DESK_CHANGE_SECONDS, Declined, Row
-from raftcluster.mail.desk.evidence import Evidence, FoundRecord
+from raftcluster.mail.desk.evidence import FoundRecord, MailEvidence
 from raftcluster.mail.desk.history import DeferredMail, deferred_mails
 from raftcluster.mail.desk.log_reference import LogReference
 from raftcluster.mail.desk.log_search import logged_triplet
@@ -57,7 +57,7 @@ class WaitingMail:
                     found[key] = FoundRecord(triplet, record, has_passed)
         return found
 
-    def rows(self, found: Mapping[bytes, Evidence]) -> Iterator[tuple[bytes, list[Row]]]:
+    def rows(self, found: Mapping[bytes, MailEvidence]) -> Iterator[tuple[bytes, list[Row]]]:
         """Yield each envelope with the rows of its mails, newest first."""
         if not found:
             return
@@ -75,7 +75,7 @@ class WaitingMail:
             mails.sort(key=lambda mail: mail.passed or mail.attempts[-1].entry.time, reverse=True)
             yield envelope, [row for mail in mails if (row := self._row(mail, settings, now))]
 
-    def _add_records(self, evidence: Evidence, mails: list[DeferredMail], settings: Settings) -> None:
+    def _add_records(self, evidence: MailEvidence, mails: list[DeferredMail], settings: Settings) -> None:
         """Look up the records of the mails whose pass is not in the logs, and add them to `evidence`."""
         triplets = (logged_triplet(mail.attempts[-1].entry, settings) for mail in mails if not mail.passed)
         keys = {key_of(triplet.pack()) for triplet in triplets if triplet}

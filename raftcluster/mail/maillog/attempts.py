@@ -55,7 +55,7 @@ class _Session(NamedTuple):
     is_ipv6: bool
 
 
-class Summary(NamedTuple):
+class AttemptSummary(NamedTuple):
     """The attempts of a mail so far. Its times are corrected for clock skew."""
 
     attempts: int = 0
@@ -74,7 +74,7 @@ class Sessions:
 
     def __init__(self) -> None:
         self._packed = b""
-        self._older: Summary | None = None
+        self._older: AttemptSummary | None = None
 
     def add(self, node: str, entry: MailLogEntry, origins: list[str]) -> None:
         """Add a session. `origins` holds the client's pool, if it has one, followed by its network."""
@@ -96,7 +96,7 @@ class Sessions:
             abs(each.time + each.seconds - end) <= _SAME_END_SECONDS for each in _unpack(self._packed)
         )
 
-    def summary(self) -> Summary:
+    def summary(self) -> AttemptSummary:
         return _summary_of(self._packed, self._older)
 
     def _compact(self) -> None:
@@ -104,7 +104,7 @@ class Sessions:
         sessions = _unpack(self._packed)
         offsets = _clock_offsets(sessions)
         *finished, current = _walks(sessions, offsets)
-        self._older = _summarize(self._older or Summary(), finished)
+        self._older = _summarize(self._older or AttemptSummary(), finished)
         kept = current[: REPORT_SESSIONS // 2]
         self._packed = b"".join(_PACKED.pack(each.time + offsets.get(each.node, 0.0), *each[1:]) for each in kept)
 
@@ -114,11 +114,11 @@ def _unpack(packed: bytes) -> list[_Session]:
 
 
 @lru_cache(maxsize=1)  # The report asks for several figures of the same mail in a row.
-def _summary_of(packed: bytes, older: Summary | None) -> Summary:
+def _summary_of(packed: bytes, older: AttemptSummary | None) -> AttemptSummary:
     sessions = _unpack(packed)
     if len(sessions) == 1 and not older and sessions[0].answer == _Answer.NEW:  # Fast path for most spam.
-        return Summary(1, "retry", sessions[0].time, sessions[0].time)
-    return _summarize(older or Summary(), list(_walks(sessions, _clock_offsets(sessions))))
+        return AttemptSummary(1, "retry", sessions[0].time, sessions[0].time)
+    return _summarize(older or AttemptSummary(), list(_walks(sessions, _clock_offsets(sessions))))
 
 
 def _answer(entry: MailLogEntry) -> _Answer:
@@ -180,7 +180,7 @@ def _continues(walk: list[_Session], session: _Session) -> bool:
     return visit is None or (session.answer not in _PASSES and session.time - visit.time <= SAME_HOST_SECONDS)
 
 
-def _summarize(older: Summary, walks: list[list[_Session]]) -> Summary:
+def _summarize(older: AttemptSummary, walks: list[list[_Session]]) -> AttemptSummary:
     attempts, why, began, last = older
     networks: set[int] = set()
     for walk in walks:
@@ -194,7 +194,7 @@ def _summarize(older: Summary, walks: list[list[_Session]]) -> Summary:
         attempts += 1
         last = max(last, *(each.time for each in walk))
         networks.update(each.network for each in walk)
-    return Summary(attempts, why, began, last)
+    return AttemptSummary(attempts, why, began, last)
 
 
 def _cause_of_failed_retry(walk: list[_Session], earlier_networks: set[int]) -> str:
