@@ -96,6 +96,8 @@ def test_another_hosts_log_gives_the_row_that_the_table_gives(
         assert row["recipient"] == recipient
         [logged] = hosts.from_logs(text)
         assert logged == row | {"time": pytest.approx(row["time"], abs=60_000), "history": logged["history"]}
+        attempts = [(each["host"], each["client"], each["answer"]) for each in logged["history"]]
+        assert attempts == [(hosts.far.name, "192.0.2.1", "Deferred")]
         assert hosts.from_logs(f"{text} absent") == []
         assert hosts.from_table(f"{text} absent") == []
     hosts.near.greylist.records.forget(client="192.0.2.1", sender=sender, recipient=recipient)

@@ -402,7 +402,8 @@ def test_a_mail_goes_on_waiting_while_another_passes_from_a_known_network(site: 
     assert site.send(MAIL._replace(client="198.18.2.7", name="mail.two.com")) == "defer"
     site.advance(60)
     assert site.send(MAIL, at=1) == "pass"
-    row, _ = site.search("boss@")
+    row, earlier = site.search("boss@")
+    assert earlier["passed"] < row["time"], "the pass of the mail that never waited stays hidden"
     assert (row["network"], row["outcome"], row["state"]) == ("198.18.2.0/24", "Waiting", "")
     site.advance(5 * HOUR)
     assert outcomes(site) == ["No retry is known", "Passed greylisting"]
