@@ -66,6 +66,8 @@ def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Fil
     config.mdx_configs["toc"]["slugify"] = lambda heading, separator: anchors.add(heading)
     if page.file.generated_by:
         return markdown  # `_content` has changed the links already.
+    if page.file.inclusion.is_not_in_nav():
+        page.meta["search"] = {"exclude": True}  # The page only leads on to another, which the search should find.
     return _with_links_of_site(DOCS / page.file.src_uri)
 
 

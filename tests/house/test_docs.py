@@ -199,8 +199,7 @@ def test_functions_in_the_architecture_exist() -> None:
 @pytest.mark.slow
 def test_the_pages_that_the_code_names_exist() -> None:
     sources = "".join(checkout.sources(*checkout.LIBRARY, "examples", "benchmarks").values())
-    named = {"docs/cluster/alarms.md", "docs/mail/report.md"}  # Released versions name these.
-    named |= set(re.findall(r"docs/[\w/-]+\.md", sources))
+    named = set(re.findall(r"docs/[\w/-]+\.md", sources))
     assert sorted(named - set(map(str, DOCS))) == []
 
 

@@ -1,0 +1,48 @@
+"""The pages of the manual that a release names are still there, if only to lead on to their new place."""
+
+from __future__ import annotations
+
+from docs.generators import python_page
+from tests.support import checkout
+from tests.support.markdown_links import anchors
+
+NAMED = {
+    "0.1": """
+        alarms.md configuration.md divergences.md embedding.md events.md exit-codes.md five-minutes.md guarantees.md
+        installing.md logs-and-events.md logs.md mapping.md monitoring.md moving-in.md operate.md operations.md
+        performance.md quickstart.md reference/events.md reference/settings.md report.md
+    """,
+    "0.2": """
+        files.md forming.md help-desk.md install.md#the-service objects.md operate.md#rejoin quarantine.md
+        reference/python.md upgrade.md
+    """,
+    "0.3": """
+        cluster/alarms.md cluster/monitoring.md cluster/repair.md cluster/roster.md cluster/two-hosts.md index.md
+        mail/mail-log.md mail/moving-in.md mail/quarantine.md mail/quickstart.md mail/report.md mail/shared-tables.md
+        python/examples.md python/extensions.md reference/exit-codes.md reference/mail-log.md
+    """,
+    "0.4": """
+        reference/json.md
+    """,
+    "0.6": """
+        reference/alarms.md
+    """,
+}
+"""Paths below docs/, by the first release that names them in its code, its examples, its man pages or its metadata.
+
+The Debian packages of 0.1 and 0.2 have a changelog but no manual, so the links of that changelog count, too. Later
+packages hold the pages that their changelog links to.
+"""
+
+
+def test_the_pages_that_releases_name_exist() -> None:
+    links = [link for text in NAMED.values() for link in text.split()]
+    assert [link for link in links if not _exists(link)] == [], "see docs/contributing/compatibility.md#paths-of-pages"
+
+
+def _exists(link: str) -> bool:
+    path, _, anchor = link.partition("#")
+    page = checkout.ROOT / "docs" / path
+    if page == python_page.INDEX:
+        return True  # It is generated for the site and the package, and is not committed.
+    return page.is_file() and (not anchor or anchor in anchors(page.read_text()))
