@@ -14,6 +14,7 @@ from docs.generators import (
     cli_page,
     events_page,
     exit_codes_page,
+    limits_page,
     logs_page,
     metrics_page,
     python_page,
@@ -25,7 +26,7 @@ from raftcluster.cli.main import main
 
 def committed_pages() -> dict[Path, str]:
     """Return the text of each short page, and of the unit that the page on installing names."""
-    generators = (alarms_page, events_page, exit_codes_page, logs_page, metrics_page, settings_page)
+    generators = (alarms_page, events_page, exit_codes_page, limits_page, logs_page, metrics_page, settings_page)
     pages = {module.PAGE: module.page() for module in generators}
     return pages | {unit_file.FILE: unit_file.text()}
 
