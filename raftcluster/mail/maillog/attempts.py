@@ -7,9 +7,9 @@ returns to a host that it has already tried over the same IP version. This modul
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from enum import IntEnum, auto
+from dataclasses import dataclass
 from functools import lru_cache
+from itertools import starmap
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -30,19 +30,17 @@ REPORT_SESSIONS: Final = 24
 _SAME_END_SECONDS: Final = 5
 _PACKED: Final = Struct("<dBfIII?")
 
-
-class _Answer(IntEnum):
-    NEW = auto()
-    EARLY = auto()
-    UNAVAILABLE = auto()
-    WAITED = auto()
-    EXEMPT = auto()
-
-
-_PASSES: Final = (_Answer.WAITED, _Answer.EXEMPT)
+# The greylist's answers. They are plain integers, because looking up an enum's member is slow in Python 3.11.
+_NEW: Final = 1
+_EARLY: Final = 2
+_UNAVAILABLE: Final = 3
+_WAITED: Final = 4
+_EXEMPT: Final = 5
+_PASSES: Final = (_WAITED, _EXEMPT)
 
 
-class _Session(NamedTuple):
+@dataclass(slots=True)
+class _Session:
     """What is needed of a log entry. Names are only compared, so they are stored as hashes."""
 
     time: float
@@ -53,6 +51,9 @@ class _Session(NamedTuple):
     origin: int
     network: int
     is_ipv6: bool
+
+    def pack(self) -> bytes:
+        return _PACKED.pack(self.time, self.answer, self.seconds, self.node, self.origin, self.network, self.is_ipv6)
 
 
 class AttemptSummary(NamedTuple):
@@ -82,12 +83,19 @@ class Sessions:
             self._compact()
         answer = _answer(entry)
         seconds = entry.delayed_seconds if answer in _PASSES else entry.seconds_left
-        names = hash(node) % 2**32, hash(origins[0]) % 2**32, hash(origins[-1]) % 2**32
-        self._packed += _PACKED.pack(entry.time, answer, min(max(seconds, 0), 2**32), *names, ":" in origins[-1])
+        self._packed += _PACKED.pack(
+            entry.time,
+            answer,
+            0 if seconds < 0 else min(seconds, 2**32),
+            hash(node) % 2**32,
+            hash(origins[0]) % 2**32,
+            hash(origins[-1]) % 2**32,
+            ":" in origins[-1],
+        )
 
     def lacks_beginning(self) -> bool:
         """Return True if all sessions so far refer to an earlier one."""
-        return not self._older and all(each.answer in (_Answer.EARLY, _Answer.WAITED) for each in _unpack(self._packed))
+        return not self._older and all(each.answer in (_EARLY, _WAITED) for each in _unpack(self._packed))
 
     def may_share_record(self, entry: MailLogEntry) -> bool:
         """Return False if the entry's delay ends at another time than that of each session."""
@@ -95,6 +103,14 @@ class Sessions:
         return not entry.seconds_left or any(
             abs(each.time + each.seconds - end) <= _SAME_END_SECONDS for each in _unpack(self._packed)
         )
+
+    def count_attempts(self) -> int:
+        """Return `summary().attempts` at less cost. It is all that a report needs of mail that never came back."""
+        earlier = self._older.attempts if self._older else 0
+        if len(self._packed) == _PACKED.size:  # Fast path for most spam.
+            return earlier + 1
+        sessions = _unpack(self._packed)
+        return earlier + len(_walks(sessions, _clock_offsets(sessions)))
 
     def summary(self) -> AttemptSummary:
         return _summary_of(self._packed, self._older)
@@ -106,27 +122,29 @@ class Sessions:
         *finished, current = _walks(sessions, offsets)
         self._older = _summarize(self._older or AttemptSummary(), finished)
         kept = current[: REPORT_SESSIONS // 2]
-        self._packed = b"".join(_PACKED.pack(each.time + offsets.get(each.node, 0.0), *each[1:]) for each in kept)
+        for session in kept:  # Back to the node's own clock, which later sessions will have too.
+            session.time += offsets.get(session.node, 0.0)
+        self._packed = b"".join(map(_Session.pack, kept))
 
 
 def _unpack(packed: bytes) -> list[_Session]:
-    return list(map(_Session._make, _PACKED.iter_unpack(packed)))
+    return list(starmap(_Session, _PACKED.iter_unpack(packed)))
 
 
 @lru_cache(maxsize=1)  # The report asks for several figures of the same mail in a row.
 def _summary_of(packed: bytes, older: AttemptSummary | None) -> AttemptSummary:
     sessions = _unpack(packed)
-    if len(sessions) == 1 and not older and sessions[0].answer == _Answer.NEW:  # Fast path for most spam.
+    if len(sessions) == 1 and not older and sessions[0].answer == _NEW:  # Fast path for most waiting mail.
         return AttemptSummary(1, "retry", sessions[0].time, sessions[0].time)
-    return _summarize(older or AttemptSummary(), list(_walks(sessions, _clock_offsets(sessions))))
+    return _summarize(older or AttemptSummary(), _walks(sessions, _clock_offsets(sessions)))
 
 
-def _answer(entry: MailLogEntry) -> _Answer:
+def _answer(entry: MailLogEntry) -> int:
     if entry.action not in (REJECTED, NOT_VERIFIED):
-        return _Answer.WAITED if entry.reason == "waited" else _Answer.EXEMPT
+        return _WAITED if entry.reason == "waited" else _EXEMPT
     if entry.degraded and entry.reason not in ("new", "early"):
-        return _Answer.UNAVAILABLE
-    return _Answer.EARLY if entry.action == NOT_VERIFIED else _Answer.NEW
+        return _UNAVAILABLE
+    return _EARLY if entry.action == NOT_VERIFIED else _NEW
 
 
 def _clock_offsets(sessions: list[_Session]) -> dict[int, float]:
@@ -135,13 +153,15 @@ def _clock_offsets(sessions: list[_Session]) -> dict[int, float]:
     An answer says how much cluster time has passed since the session that created the greylist record.
     """
     offsets: dict[int, float] = {}
-    beginnings = [each for each in sessions if each.answer == _Answer.NEW]
+    if len({each.node for each in sessions}) == 1:
+        return offsets
+    beginnings = [each for each in sessions if each.answer == _NEW]
     for session in reversed(sessions):  # The pass comes first, because a change of `delay` does not distort it.
-        if session.answer not in (_Answer.EARLY, _Answer.WAITED) or not session.seconds:
+        if session.answer not in (_EARLY, _WAITED) or not session.seconds:
             continue
         candidates = []
         for first in [each for each in beginnings if each.origin == session.origin] or beginnings:
-            elapsed = session.seconds if session.answer == _Answer.WAITED else first.seconds - session.seconds
+            elapsed = session.seconds if session.answer == _WAITED else first.seconds - session.seconds
             # `elapsed` is rounded down. The fraction keeps the session after the one that created its record.
             offset = session.time - first.time - elapsed - 0.25
             if elapsed >= 0 and abs(offset) < SKEW_SECONDS:
@@ -154,29 +174,33 @@ def _clock_offsets(sessions: list[_Session]) -> dict[int, float]:
     return offsets
 
 
-def _walks(sessions: list[_Session], offsets: dict[int, float]) -> Iterator[list[_Session]]:
-    """Yield the sessions of each attempt, with corrected times."""
+def _walks(sessions: list[_Session], offsets: dict[int, float]) -> list[list[_Session]]:
+    """Correct the times of the sessions in place, and return the sessions of each attempt."""
     if offsets:
-        sessions = [_Session(each.time - offsets.get(each.node, 0.0), *each[1:]) for each in sessions]
-    walk: list[_Session] = []
+        for session in sessions:
+            session.time -= offsets.get(session.node, 0.0)
+    walks: list[list[_Session]] = []
     for session in sorted(sessions, key=lambda each: (each.answer in _PASSES, each.time)):
-        if walk and not _continues(walk, session):
-            yield walk
-            walk = []
-        walk.append(session)
-    yield walk
+        if walks and _continues(walks[-1], session):
+            walks[-1].append(session)
+        else:
+            walks.append([session])
+    return walks
 
 
 def _continues(walk: list[_Session], session: _Session) -> bool:
     if session.time - walk[-1].time > WALK_PAUSE_SECONDS:
         return False
-    same_version = [each for each in walk if each.is_ipv6 == session.is_ipv6]
-    if any(each.origin != session.origin and each.network != session.network for each in same_version):
-        return False
-    if session.answer == _Answer.WAITED and walk[0].answer == _Answer.NEW and walk[0].network == session.network:
+    visit = None  # The walk's first session with this node over the same IP version.
+    for each in walk:
+        if each.is_ipv6 == session.is_ipv6:
+            if each.origin != session.origin and each.network != session.network:
+                return False
+            if visit is None and each.node == session.node:
+                visit = each
+    if session.answer == _WAITED and walk[0].answer == _NEW and walk[0].network == session.network:
         # A session that has waited out a short `delay` is a retry, unless it has waited since an earlier attempt.
         return session.seconds > session.time - walk[0].time + SAME_HOST_SECONDS
-    visit = next((each for each in same_version if each.node == session.node), None)
     return visit is None or (session.answer not in _PASSES and session.time - visit.time <= SAME_HOST_SECONDS)
 
 
@@ -184,7 +208,7 @@ def _summarize(older: AttemptSummary, walks: list[list[_Session]]) -> AttemptSum
     attempts, why, began, last = older
     networks: set[int] = set()
     for walk in walks:
-        decided = [each for each in walk if each.answer != _Answer.UNAVAILABLE]
+        decided = [each for each in walk if each.answer != _UNAVAILABLE]
         if not decided:
             why = "unavailable"
         elif attempts and why in ("retry", "early") and walk[-1].answer not in _PASSES:
@@ -192,16 +216,18 @@ def _summarize(older: AttemptSummary, walks: list[list[_Session]]) -> AttemptSum
         if not attempts:
             began = walk[0].time
         attempts += 1
-        last = max(last, *(each.time for each in walk))
-        networks.update(each.network for each in walk)
+        for session in walk:
+            if session.time > last:
+                last = session.time
+            networks.add(session.network)
     return AttemptSummary(attempts, why, began, last)
 
 
 def _cause_of_failed_retry(walk: list[_Session], earlier_networks: set[int]) -> str:
     # Once a walk has created a record, its next sessions are early, but a shorter delay would not help them.
-    if walk[0].answer == _Answer.EARLY:
+    if walk[0].answer == _EARLY:
         return "early"
-    restarted = {each.origin for each in walk if each.answer == _Answer.NEW}
+    restarted = {each.origin for each in walk if each.answer == _NEW}
     if any(each.origin not in restarted and each.network in earlier_networks for each in walk):
         return "early"
     return "forgotten" if any(each.network in earlier_networks for each in walk) else "restarted"

@@ -114,11 +114,15 @@ def to_batch(given: Batch | Mapping[str, Value]) -> Batch:
     """
     if isinstance(given, Batch):
         return given
-    entries = [
-        Logged(node, MailLogEntry(**{name: record[name] for name in MailLogEntry._fields if name in record}))
-        for node, record in given["entries"]
-    ]
+    entries = [Logged(node, _to_entry(record)) for node, record in given["entries"]]
     return Batch(entries, [Notice(*each) for each in given["notices"]])
+
+
+def _to_entry(record: Mapping[str, Value]) -> MailLogEntry:
+    try:
+        return MailLogEntry(**record)
+    except TypeError:  # Unknown fields are rare, and filtering takes longer than creating the entry.
+        return MailLogEntry(**{name: record[name] for name in MailLogEntry._fields if name in record})
 
 
 class MergedLog:

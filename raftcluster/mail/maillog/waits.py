@@ -16,18 +16,19 @@ Several log entries can be one attempt: see `attempts.py`.
 
 from __future__ import annotations
 
-import json
+import re
 import sys
 from collections import OrderedDict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from functools import lru_cache
+from json.encoder import encode_basestring_ascii
 from typing import Final
 
 from raftcluster.errors import Rejected
-from raftcluster.mail.greylist.envelope.addresses import plain_address
+from raftcluster.mail.greylist.envelope.addresses import plain_address, recipient_forms, simple_sender
 from raftcluster.mail.greylist.envelope.client_names import pool_of
-from raftcluster.mail.greylist.envelope.idn import to_ascii_address
-from raftcluster.mail.greylist.machine.rules import network_of, normal_recipient, normal_sender
+from raftcluster.mail.greylist.machine.rules import network_of, normal_sender
 from raftcluster.mail.maillog.attempts import SKEW_SECONDS, WALK_PAUSE_SECONDS, Sessions
 from raftcluster.mail.maillog.entry import NOT_VERIFIED, REJECTED, MailLogEntry
 
@@ -49,6 +50,9 @@ RETRY_HOURS: Final = 4
 """Number of hours without a retry after which a deferred mail counts as abandoned rather than waiting."""
 SILENCE_SECONDS: Final = 48 * 3_600
 """Time without an attempt after which the next attempt counts as a different mail."""
+_RECENT_MAILS: Final = 4_096  # Size of the caches. Each session of a mail repeats its envelope, and often its client.
+_OCTET: Final = "(?:25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])"
+_IPV4: Final = re.compile(rf"({_OCTET}\.{_OCTET}\.{_OCTET})\.{_OCTET}")
 
 
 @dataclass(slots=True, eq=False)
@@ -74,7 +78,7 @@ class MailWait:
     @property
     def attempts(self) -> int:
         """The number of delivery attempts. A walk over the MX hosts counts as one."""
-        return self.sessions.summary().attempts
+        return self.sessions.count_attempts()
 
     @property
     def why(self) -> str:
@@ -98,12 +102,15 @@ class MailWait:
         if pool and not self.pool and self.is_other_address(entry, origins[-1]):
             # Many mail servers have a verified name for only one of their addresses.
             self.pool = pool
-            self.origins = (pool, *self.origins)
+            self.origins = tuple(dict.fromkeys((pool, *self.origins)))[:REPORT_ORIGINS]
         self.sessions.add(node, entry, origins)
         self._greeting = hash((entry.helo, ":" in origins[-1])) if entry.helo else 0
         self.has_passed |= entry.action not in DEFERRALS
-        self.last = max(self.last, entry.time)
-        self.origins = tuple(dict.fromkeys((*self.origins, *origins)))[:REPORT_ORIGINS]
+        if entry.time > self.last:
+            self.last = entry.time
+        for origin in origins:
+            if origin not in self.origins and len(self.origins) < REPORT_ORIGINS:
+                self.origins += (origin,)
 
     def is_begun_by(self, node: str, entry: MailLogEntry) -> bool:
         """Return True if this is the mail's first session, which comes late because its host's clock is ahead."""
@@ -206,6 +213,8 @@ def _find_wait(waits: list[MailWait], entry: MailLogEntry, pool: str, origins: l
     """Return the latest wait that the entry belongs to, by the rules in the module's docstring."""
     if not waits:
         return None
+    if origins[-1] in waits[-1].origins:  # Fast path for most retries.
+        return waits[-1]
     waits = waits[-REPORT_ORIGINS:]
     if found := _with_origin(waits, origins):
         return found[-1]
@@ -225,18 +234,28 @@ def _with_origin(waits: list[MailWait], origins: list[str]) -> list[MailWait]:
 
 
 def _describe(entry: MailLogEntry) -> str:
-    return json.dumps([entry.client, entry.client_name, entry.sender, entry.recipient])
+    """Return the value of `MailWait.first`. This is faster than `json.dumps`."""
+    fields = entry.client, entry.client_name, entry.sender, entry.recipient
+    return f"[{','.join(map(encode_basestring_ascii, fields))}]"
 
 
 def envelope_of(entry: MailLogEntry) -> tuple[bytes, bytes]:
     """Return the entry's sender and recipient, normalized so that they are equal for all attempts of the same mail."""
+    return _normal_envelope(entry.sender, entry.recipient)
+
+
+@lru_cache(maxsize=_RECENT_MAILS)
+def _normal_envelope(sender: str, recipient: str) -> tuple[bytes, bytes]:
     try:
-        return plain_address(normal_sender(entry.sender)), to_ascii_address(normal_recipient(entry.recipient))
+        return simple_sender(sender) or plain_address(normal_sender(sender)), recipient_forms(recipient).in_ascii
     except Rejected:
-        return ascii(entry.sender).encode(), ascii(entry.recipient).encode()
+        return ascii(sender).encode(), ascii(recipient).encode()
 
 
+@lru_cache(maxsize=_RECENT_MAILS)
 def _network(client: str) -> str:
+    if address := _IPV4.fullmatch(client):  # Fast path: most bots are not in any cache, and `ipaddress` is slow.
+        return f"{address[1]}.0/24"
     try:
         return network_of(client, 24, 64).decode()
     except Rejected:

@@ -153,7 +153,8 @@ class _Figures:
         for entries, notices in map(to_batch, batches):
             self._silent.update(notices)
             for each in entries:
-                self._oldest = min(self._oldest, each.entry.time)
+                if each.entry.time < self._oldest:
+                    self._oldest = each.entry.time
                 if each.entry.category == GREYLISTING:
                     yield each
                 elif each.entry.time >= self._since:
@@ -166,7 +167,7 @@ class _Figures:
 
     def add_passed_wait(self, wait: MailWait, entry: MailLogEntry) -> None:
         """Count a mail that was deferred, and has passed with `entry`."""
-        if wait.attempts == 1 and entry.reason != "waited":  # The next MX address took it, so it was never queued.
+        if entry.reason != "waited" and wait.attempts == 1:  # The next MX address took it, so it was never queued.
             self.add_pass(wait.node, entry._replace(time=wait.began))
         elif tally := self._count(wait.node, wait.began, "delayed"):
             tally.waits[wait.seconds] += 1
@@ -189,8 +190,10 @@ class _Figures:
 
     def _rank(self, ranking: list[tuple[int, MailWait]], wait: MailWait) -> None:
         """Insert a mail into a ranking by longest wait, preferring mail servers on ties, and trim it to the limit."""
-        insort(ranking, (wait.seconds, wait), key=lambda each: (-each[0], not each[1].pool))
-        del ranking[self._limit :]
+        seconds = wait.seconds
+        if len(ranking) < self._limit or seconds >= ranking[-1][0]:
+            insort(ranking, (seconds, wait), key=lambda each: (-each[0], not each[1].pool))
+            del ranking[self._limit :]
 
     def _count(self, node: str, began: float, outcome: Outcome) -> _Tally | None:
         """Count a mail and return its tally, or return None if the mail is outside the period."""

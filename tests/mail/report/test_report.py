@@ -15,9 +15,10 @@ from typing import Any
 import pytest
 
 from raftcluster import Rejected, greylist_report, postgrey_lines, postgreyreport_lines, report_html
+from raftcluster.mail.greylist.machine.rules import network_of
 from raftcluster.mail.maillog import waits as report_waits
 from raftcluster.mail.maillog.entry import DROPPED, LOG, NOT_VERIFIED, PASSED, REJECTED, VERIFIED, MailLogEntry
-from raftcluster.mail.maillog.merge import Batch, Logged, Notice
+from raftcluster.mail.maillog.merge import Batch, Logged, Notice, to_batch
 from raftcluster.mail.maillog.waits import OpenWaits
 from raftcluster.mail.report import figures
 from raftcluster.mail.report.rows import OUTCOMES
@@ -280,3 +281,22 @@ def test_a_late_client_with_much_mail_is_ranked_beyond_the_limit(monkeypatch: py
         "10.1.0.7",
         14,
     )
+
+
+@pytest.mark.parametrize("octet", ["0", "9", "10", "99", "199", "249", "255", "256", "300", "00", "07", "", "7\n", "७"])
+@pytest.mark.parametrize("form", ["{}.0.2.7", "192.0.{}.7", "192.0.2.{}", "::ffff:192.0.{}.7", "192.0.2.7.{}"])
+def test_a_client_has_the_network_that_the_greylist_gives_it(form: str, octet: str) -> None:
+    client = form.format(octet)
+    try:
+        expected = network_of(client, 24, 64).decode()
+    except Rejected:
+        expected = client
+    (row,) = report(at(0, "new", client=client, client_name="unknown"))["stopped_others"]
+    assert row["origin"] == expected
+
+
+def test_a_plain_batch_may_have_fields_of_a_later_version() -> None:
+    batch = Batch([at(0, "new"), at(300, "waited")], [])
+    plain = batch.to_value()
+    plain["entries"][0][1]["score"] = 7
+    assert to_batch(plain) == batch
