@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from hashlib import sha256
 from typing import Any
 
@@ -63,6 +64,20 @@ class Rows:
 
     def __init__(self) -> None:
         self.rows: dict[tuple[str, bytes], bytes] = {}
+        self._view: ClusterView | None = None
+        self._viewed_rows: dict[tuple[str, bytes], bytes] = {}
+
+    def view(self, time: int) -> ClusterView:
+        """Return `ClusterView.read(self, time)`, without decoding rows again that have not changed."""
+        view = self._view
+        if view is None or self.rows != self._viewed_rows:
+            view, self._viewed_rows = ClusterView.read(self, time), dict(self.rows)
+        elif time != view.time:
+            # Only the count of open invitations depends on the time, and only while a generation has joiners.
+            has_joiners = view.pending is not None and view.pending.joiners
+            view = ClusterView.read(self, time) if has_joiners else replace(view, time=time)
+        self._view = view
+        return view
 
     def get(self, table: str, key: bytes) -> bytes | None:
         return self.rows.get((table, key))
@@ -88,7 +103,6 @@ class Log:
         self.replicas = [(ClusterMachine(), Rows()), (ClusterMachine(), Rows())]
         self.time = 1_000_000
         self.commands: list[bytes] = []
-        self._viewed = (-1, 0)
         self.times: list[int] = []
         """Of each command, in milliseconds."""
 
@@ -150,9 +164,7 @@ class Log:
 
     @property
     def view(self) -> ClusterView:
-        if self._viewed != (len(self.commands), self.time):
-            self._viewed, self._view = (len(self.commands), self.time), ClusterView.read(self.rows, self.time)
-        return self._view
+        return self.rows.view(self.time)
 
     def pending(self) -> Generation:
         found = self.view.pending

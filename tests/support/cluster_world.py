@@ -107,25 +107,26 @@ class Node:
         self.asked: set[int] = set()  # durable: the generations started by its readmission requests
         self.applied = 0
         self.rows = Rows()
+        self._checkpoints = [dict(self.rows.rows)]  # by the number of commands applied
         self.restart()
 
     def restart(self) -> None:
         """Simulate a restart: drop the volatile state, and roll the tables back to a random recent checkpoint."""
         self.links: dict[str, int] = {}
         self.awaiting = 0
-        checkpoint = self.world.random.randint(max(0, self.applied - 6), self.applied)
-        self.rows, self.applied = Rows(), 0
-        self.apply(checkpoint)
+        self.applied = self.world.random.randint(max(0, self.applied - 6), self.applied)
+        del self._checkpoints[self.applied + 1 :]
+        self.rows.rows = dict(self._checkpoints[-1])
 
     def apply(self, upto: int) -> None:
         machine = ClusterMachine()
         while self.applied < upto:
-            before = dict(self.rows.rows)
             try:
                 log = self.world.log
                 machine.apply(unpack(log.commands[self.applied]), self.rows, log.times[self.applied])
             except Rejected:
-                self.rows.rows = before
+                self.rows.rows = dict(self._checkpoints[-1])
+            self._checkpoints.append(dict(self.rows.rows))
             self.applied += 1
 
     def can_link(self, other: Node) -> bool:
@@ -151,7 +152,7 @@ class Node:
         if self.heard:
             self.apply(self.world.random.randint(self.applied, len(self.world.log.commands)))
         leader = self.world.leader == self.id
-        view = ClusterView.read(self.rows, self.world.log.time)
+        view = self.rows.view(self.world.log.time)
         unheard = False
         for action in decide(view, self.local(leader)):
             if unheard and not isinstance(action, RequestReadmission):
