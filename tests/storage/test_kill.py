@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import random
-import subprocess
-import sys
 from itertools import islice
 from pathlib import Path
 
@@ -15,8 +13,8 @@ from raftcluster.storage.runs import DEFAULT, RunBounds
 from raftcluster.storage.tables import LmdbTableStore
 from tests.storage.models import TINY, LogModel, Tables, change, content, log_history, table_history
 from tests.storage.writer import OUTSTANDING
-from tests.support import checkout
-from tests.support.helpers import SEED
+from tests.support.fork_server import ForkedChild
+from tests.support.helpers import PATIENCE_SECONDS, SEED
 
 pytestmark = pytest.mark.slow
 
@@ -34,14 +32,12 @@ def test_a_killed_process_leaves_a_prefix_that_holds_all_that_was_durable(tmp_pa
 
 def killed(path: Path, seed: int, after: int) -> dict[str, int]:
     """Run a writer until it has reported `after` times, kill it; returns the last number reported of each store."""
-    command = [sys.executable, "-m", "tests.storage.writer", str(path), str(seed)]
-    with subprocess.Popen(command, cwd=checkout.ROOT, stdout=subprocess.PIPE, text=True) as writer:
-        assert writer.stdout is not None
-        lines = list(islice(writer.stdout, after))
+    writer = ForkedChild("the writer", ["tests.storage.writer", str(path), str(seed)], path / "errors", pipes=True)
+    try:
+        lines = [writer.line(2 * PATIENCE_SECONDS) for _ in range(after)]
+    finally:
         writer.kill()
-        lines += writer.stdout
-    assert len(lines) >= after, "the writer ended by itself"
-    reports = (line.split() for line in lines if line.endswith("\n"))
+    reports = map(str.split, lines + writer.rest())  # Each report is one write to a pipe, so none is torn.
     return {store: int(number) for store, number in reports}
 
 

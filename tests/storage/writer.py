@@ -1,6 +1,6 @@
 """A process to be killed: writes a history into an LMDB store and prints what it is told is durable.
 
-python -m tests.storage.writer PATH SEED
+It is started as a `ForkedChild`, with the arguments PATH and SEED.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def write_tables(path: Path, seed: int, bounds: RunBounds) -> None:
         store.checkpoint(unit, done)
 
 
-if __name__ == "__main__":
+def main() -> None:
     root, number = Path(sys.argv[1]), int(sys.argv[2])
     threading.Thread(target=write_tables, args=(root / "tables", number, DEFAULT), daemon=True).start()
     threading.Thread(target=write_tables, args=(root / "runs", number, TINY), daemon=True).start()
