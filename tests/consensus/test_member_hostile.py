@@ -122,6 +122,11 @@ def ended(enemy: Client) -> bool:
         return True
 
 
+def applied_index(node: Node) -> int:
+    """The same number as in `Node.status`, which is too expensive to call for each message."""
+    return node._replica.engine.applied
+
+
 def append(**fields: Any) -> dict[str, Any]:
     return {"type": "append_entries", "commit_index": 0, "seq": 1, "entries": [], **fields}
 
@@ -163,7 +168,7 @@ def test_nonsense_ends_its_link_and_changes_nothing(siege: Siege, name: str, cap
     caplog.set_level(logging.INFO, "raftcluster")
     term = siege.term()
     for node in siege.nodes:
-        last = int(str(node.status()["applied_index"]))
+        last = applied_index(node)
         with siege.linked(node) as enemy:
             enemy.say(NONSENSE[name](term, last))
             assert ended(enemy)
@@ -205,7 +210,7 @@ def test_what_only_others_may_say_has_no_effect(siege: Siege, name: str) -> None
     for node in siege.nodes:
         with siege.linked(node) as enemy:
             for _ in range(50):
-                enemy.say(HARMLESS[name](term, int(str(node.status()["applied_index"]))))
+                enemy.say(HARMLESS[name](term, applied_index(node)))
             siege.well()
     assert siege.term() == term, "nobody was deposed"
 
