@@ -69,6 +69,7 @@ def let_catch_up(node: Node) -> None:
 def test_a_joining_host_without_tables_is_not_ok_and_its_leader_says_so(tmp_path, monkeypatch):
     monkeypatch.setattr(monitor, "STEP_SECONDS", 0.05)
     monkeypatch.setattr(progress, "DEGRADED_SECONDS", 0.1)
+    monkeypatch.setattr(progress, "DEGRADED_QUIET_SECONDS", 2.0)
     with Cluster(tmp_path, 1) as cluster:
         leader = cluster.nodes[0]
         token = str(leader.members.invite("new"))
