@@ -31,7 +31,7 @@ from raftcluster.storage.directory import files_below
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.counter import Counter
 from tests.support.helpers import UNREACHABLE, eventually
-from tests.support.served import program
+from tests.support.served import program, started
 
 pytestmark = [pytest.mark.usefixtures("real_nodes", "impatient"), pytest.mark.slow]
 
@@ -58,10 +58,17 @@ def content(folder: Path) -> dict[str, bytes]:
     return {str(each.relative_to(folder)): each.read_bytes() for each in files_below(folder) if os.path.isfile(each)}
 
 
-def command(path: Path, *arguments: str, failpoint: str = "", stdin: str = "") -> subprocess.CompletedProcess[str]:
-    environment = {**os.environ, **({failpoints.VARIABLE: failpoint} if failpoint else {})}
-    line = [*program(), "-C", str(path), "rejoin", "--json", *arguments]
-    return subprocess.run(line, env=environment, input=stdin, capture_output=True, text=True, check=False)
+def command_line(path: Path) -> list[str]:
+    return [*program(), "-C", str(path), "rejoin", "--json"]
+
+
+def command(path: Path, *arguments: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+    return subprocess.run([*command_line(path), *arguments], input=stdin, capture_output=True, text=True, check=False)
+
+
+def die_in_rejoin(path: Path, failpoint: str) -> None:
+    child = started("rejoin", command_line(path), path.with_name("rejoin.log"), **{failpoints.VARIABLE: failpoint})
+    assert child.process.wait() == -signal.SIGKILL, child.tail()
 
 
 def wait_until_all_vote(cluster: Cluster) -> None:
@@ -190,7 +197,7 @@ def test_interruptions_and_refusals(tmp_path: Path, monkeypatch: pytest.MonkeyPa
             os.chown(each, owner, -1)
         # With the new certificate half stored, with the old data half aside, with the new data half in place.
         for failpoint in ("file.rename.after:8", f"{MOVE}:2", "file.rename.after:2", MOVE):
-            assert command(path, failpoint=failpoint).returncode == -signal.SIGKILL
+            die_in_rejoin(path, failpoint)
         with pytest.raises(StorageRefusal, match="`raftcluster rejoin` was started"):
             cluster.start(2)
         done = json.loads(command(path).stdout)

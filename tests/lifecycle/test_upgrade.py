@@ -32,7 +32,7 @@ PER_SECOND = 100.0
 def newer(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Where the newer version lies."""
     root = tmp_path_factory.mktemp("newer")
-    shutil.copytree(ROOT / "raftcluster", root / "raftcluster", ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copytree(ROOT / "raftcluster", root / "raftcluster")  # The bytecode of unchanged files stays valid.
     for name, old, new in (
         ("internal/version.py", VERSION, NEWER_VERSION),
         (
