@@ -1,6 +1,6 @@
 """A node on a host, driven through the command `raftcluster` as an administrator would drive it.
 
-Only `settle` asks the node's socket directly.
+A plain command is forked, and one with a wrapper starts the installed program. What only waits asks the node's socket.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import Any
 
 from raftcluster import Unavailable
 from raftcluster.assembly.client import Client
+from tests.e2e import forked
 from tests.e2e.hosts import COMMAND_SECONDS, Hosts
 from tests.support.children import STOP_SECONDS, Child
 from tests.support.helpers import eventually
@@ -44,7 +45,10 @@ class RaftNode:
         self, *arguments: str, stdin: str | None = None, timeout: float = COMMAND_SECONDS
     ) -> subprocess.CompletedProcess[str]:
         """`raftcluster -C DIRECTORY ...`; the exit status is the caller's to judge."""
-        return self._hosts.run(self._number, *self.words(*arguments), stdin=stdin, timeout=timeout)
+        program, *rest = self.words(*arguments)
+        if program == COMMAND:
+            return forked.run(self._hosts, self._number, *rest, stdin=stdin, timeout=timeout)
+        return self._hosts.run(self._number, program, *rest, stdin=stdin, timeout=timeout)
 
     def words(self, *arguments: str) -> list[str]:
         """The command line of `raftcluster -C DIRECTORY ...`."""
@@ -72,29 +76,37 @@ class RaftNode:
 
     def launch(self, *options: str) -> None:
         """Start it with these options of `serve`; waits for nothing."""
-        command = self.words("serve", "--deadline", self._deadline, *options)
-        self._child = self._hosts.start(self._number, f"raftcluster {self.name}", command, self._log)
+        name = f"raftcluster {self.name}"
+        program, *rest = self.words("serve", "--deadline", self._deadline, *options)
+        if program == COMMAND:
+            self._child = forked.start(self._hosts, self._number, name, rest, self._log)
+        else:
+            self._child = self._hosts.start(self._number, name, [program, *rest], self._log)
 
     def serve(self, *options: str) -> str:
         """Start it; returns when it has a leader, with the line that it prints for Postfix's main.cf."""
         earlier = len(self._postfix_lines())
         self.launch(*options)
-        eventually(self._ready, READY_SECONDS, f"{self.name} has a leader")
+        self.wait_for_leader()
         return eventually(lambda: self._postfix_lines()[earlier:], READY_SECONDS, f"{self.name} serves Postfix")[0]
 
-    def _ready(self) -> bool:
-        assert self._child is not None and self._child.alive()
-        return self.command("status").returncode == 0 and self.leader() != ""
+    def wait_for_leader(self) -> None:
+        """Wait until the launched node knows a leader."""
+        assert self._child is not None
+        wait_for_leader(self._child, self.directory)
 
     def _postfix_lines(self) -> list[str]:
         """One for each time that its policy server has started."""
         text = self._log.read_text() if self._log.exists() else ""
         return re.findall(r"^check_policy_service .*$", text, re.MULTILINE)
 
+    def status(self) -> Any:
+        """Its status, straight from the socket, which is cheap enough for polling."""
+        return _client(self.directory).status()
+
     def leader(self) -> str:
         """The name of the leader as this node sees it, "" when it sees none."""
-        status = self.asked("status")
-        return next((row["name"] for row in status["members"] if row["id"] == status["leader"]), "")
+        return _leader(self.status())
 
     def explain(self, client: str, sender: str, recipient: str) -> Any:
         return self.asked("greylist", "explain", client, sender, recipient)
@@ -126,9 +138,29 @@ class RaftNode:
             self._child = None
 
 
+def _client(directory: Path) -> Client:
+    return Client(directory / "control.sock", timeout=READY_SECONDS)
+
+
+def _leader(status: Any) -> str:
+    return next((row["name"] for row in status.get("members", ()) if row["id"] == status["leader"]), "")
+
+
+def wait_for_leader(child: Child, directory: Path) -> None:
+    """Wait until the node that `child` runs in `directory` knows a leader."""
+
+    def has_leader() -> bool:
+        try:
+            return _leader(_client(directory).status()) != ""
+        except Unavailable:
+            return False
+
+    eventually(lambda: child.alive() and has_leader(), READY_SECONDS, f"{child.name} has a leader")
+
+
 def settle(directories: Iterable[Path]) -> None:
     """Wait until these nodes all vote, are linked, get answers from one leader and have no certificates under way."""
-    clients = [Client(each / "control.sock", timeout=READY_SECONDS) for each in directories]
+    clients = [_client(each) for each in directories]
 
     def is_settled() -> bool:
         try:

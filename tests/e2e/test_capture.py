@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import json
 import random
 import string
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 import pytest
 
+from tests.e2e import forked
 from tests.e2e.capture import Capture
 from tests.e2e.hosts import Hosts
-from tests.e2e.node import COMMAND, settle
+from tests.e2e.node import settle, wait_for_leader
 from tests.membership.test_clear_text import generic, seen, spelled, spelled_token
 from tests.support.children import Child
 from tests.support.helpers import SEED, eventually
@@ -48,20 +47,14 @@ class Node:
         self.child: Child | None = None
 
     def said(self, *arguments: str, given: str = "") -> str:
-        done = self.host.run(1, COMMAND, "-C", str(self.directory), *arguments, stdin=given, timeout=SECONDS)
+        done = forked.run(self.host, 1, "-C", str(self.directory), *arguments, stdin=given, timeout=SECONDS)
         assert done.returncode == 0, f"{self.name}: {arguments}: {done.stderr}"
         return done.stdout
 
-    def asked(self, *arguments: str) -> Any:
-        """The result as JSON has it; empty while the node does not answer."""
-        words = [COMMAND, "-C", str(self.directory), *arguments, "--json"]
-        done = self.host.run(1, *words, timeout=SECONDS)
-        return json.loads(done.stdout) if done.returncode == 0 else {}
-
     def serve(self) -> None:
-        words = [COMMAND, "-C", str(self.directory), "serve", "--policy", f"inet:127.0.0.1:{PORTS[self.name] + 10}"]
-        self.child = self.host.start(1, self.name, words, self.directory.with_suffix(".log"))
-        eventually(lambda: self.asked("status").get("leader"), SECONDS, f"{self.name} has a leader")
+        words = ["-C", str(self.directory), "serve", "--policy", f"inet:127.0.0.1:{PORTS[self.name] + 10}"]
+        self.child = forked.start(self.host, 1, self.name, words, self.directory.with_suffix(".log"))
+        wait_for_leader(self.child, self.directory)
 
     def private(self) -> set[bytes]:
         """The private keys that are on its disk now."""

@@ -15,7 +15,7 @@ import pytest
 
 from raftcluster.hosts.firewall.table import lasting_rules
 from tests.e2e.hosts import Hosts
-from tests.e2e.node import READY_SECONDS, RaftNode, settle
+from tests.e2e.node import READY_SECONDS, RaftNode, settle, wait_for_leader
 from tests.support.helpers import eventually
 
 FOREIGN = """
@@ -67,7 +67,7 @@ def test_an_archive_of_another_user_neither_stops_a_destruction_nor_is_touched(h
     words = node.words("serve", "--policy", "inet:127.0.0.1:9778")
     serving = hosts.start(1, "raftcluster mx1", words, tmp_path / "mx1.log")
     try:
-        eventually(lambda: serving.alive() and node.command("status").returncode == 0 and node.leader())
+        wait_for_leader(serving, node.directory)
         done = node.command("destroy", "--confirm", "e2e", "--reason", "over", timeout=90)
         assert done.returncode == 0, f"{done.stderr}\n{serving.tail()}"
         assert serving.process.wait(60) == 0
@@ -129,7 +129,7 @@ def test_destroyed_with_a_node_down_that_returns(hosts: Hosts, prepared: dict[in
     nodes[3].forget()
     nodes[3].join(nodes[1])
     nodes[3].serve()
-    eventually(lambda: len(nodes[1].asked("status")["voters"]) == 2, 60)
+    eventually(lambda: len(nodes[1].status()["voters"]) == 2, 60)
 
 
 def test_a_host_that_missed_its_removal_is_cleared_with_its_firewall_table(

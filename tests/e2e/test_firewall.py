@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from raftcluster import Unavailable
 from raftcluster.hosts.firewall.foreign_rules import obstacles
 from raftcluster.hosts.firewall.table import lasting_rules
 from tests.e2e.hosts import Hosts
@@ -54,7 +55,7 @@ def connects(hosts: Hosts, origin: int, target: int) -> bool:
 
 
 def dropped(node: RaftNode) -> int:
-    return int(node.asked("status")["firewall"]["dropped"])
+    return int(node.status()["firewall"]["dropped"])
 
 
 def members(node: RaftNode) -> list[str]:
@@ -74,10 +75,10 @@ def test_only_members_pass_and_foreign_rules_stay(four: Hosts, tmp_path: Path) -
     assert begun.returncode == 0 and MEND in begun.stderr, begun.stderr
     assert lasting_rules(ruleset(four, 1)) == before
     first.serve()
-    assert MEND in eventually(lambda: first.asked("status")["alarms"].get("firewall-foreign", ""))
+    assert MEND in eventually(lambda: first.status()["alarms"].get("firewall-foreign", ""))
     assert not connects(four, 2, 1)
     assert four.run(1, *MEND.split()).returncode == 0
-    eventually(lambda: "firewall-foreign" not in first.asked("status")["alarms"])
+    eventually(lambda: "firewall-foreign" not in first.status()["alarms"])
     table = first.asked("status")["firewall"]["table"]
     before = lasting_rules(ruleset(four, 1), table)
 
@@ -170,11 +171,11 @@ def test_a_host_that_was_given_up_learns_of_the_recovery_through_the_firewall(fo
     second.stop()
     first.said("recover", "--confirm", "e2e")
     first.serve()
-    eventually(lambda: first.asked("status")["firewall"], what="the table is that of the new cluster")
+    eventually(lambda: first.status()["firewall"], what="the table is that of the new cluster")
     second.serve()
-    eventually(lambda: "recovered" in second.asked("status")["alarms"])
+    eventually(lambda: "recovered" in second.status()["alarms"])
     assert "accepts no changes" in second.command("config", "set", "a/b", "2").stderr
-    eventually(lambda: "other-cluster" in first.asked("status")["alarms"])
+    eventually(lambda: "other-cluster" in first.status()["alarms"])
     assert not connects(four, UNINVITED, 1)
     for node in (first, second):
         node.stop()
@@ -237,7 +238,7 @@ def test_a_member_at_a_new_address_is_admitted_once_one_member_knows_it(four: Ho
         eventually(lambda: alarms(second) == {} == alarms(first), what="and all is well")
         (row,) = [each for each in first.asked("members") if each["name"] == "mx2"]
         assert row["host"] == elsewhere
-        eventually(lambda: elsewhere in first.asked("status")["firewall"]["members"])
+        eventually(lambda: elsewhere in first.status()["firewall"]["members"])
         moves = [each for each in second.asked("audit") if each["action"] == "move"]
         assert "a new rack" in [each["reason"] for each in moves]
     finally:
@@ -247,8 +248,10 @@ def test_a_member_at_a_new_address_is_admitted_once_one_member_knows_it(four: Ho
 
 def alarms(node: RaftNode) -> dict[str, str]:
     """Empty also while it does not answer."""
-    done = node.command("status", "--json")
-    return dict(json.loads(done.stdout)["alarms"]) if done.returncode == 0 else {}
+    try:
+        return dict(node.status()["alarms"])
+    except Unavailable:
+        return {}
 
 
 def test_without_privilege_joining_says_what_to_do(four: Hosts, tmp_path: Path) -> None:

@@ -25,7 +25,7 @@ def site(system_log: SystemLog, tmp_path_factory: pytest.TempPathFactory) -> Ite
         node.init()
         node.launch("--quarantine", "127.0.0.1:9779", "--quarantine-size", "50K")
         stack.callback(node.stop)
-        eventually(lambda: node.command("status").returncode == 0 and node.leader(), READY_SECONDS, "the node leads")
+        node.wait_for_leader()
         yield MailHost(hosts, system_log, node), node
 
 

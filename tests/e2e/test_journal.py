@@ -14,7 +14,7 @@ import pytest
 from raftcluster.events.catalogue import SEVERITIES
 from raftcluster.mail.maillog.formats import KINDS
 from tests.e2e.daemons.journal import Journal
-from tests.e2e.node import COMMAND
+from tests.e2e.node import COMMAND, wait_for_leader
 from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
@@ -58,12 +58,8 @@ class Served:
     def serve(self) -> None:
         self.policy = f"inet:127.0.0.1:{free_ports(1)[0]}"
         self.child = Child("mx1", self.words("serve", "--policy", self.policy, "--deadline", "30s"), self.log)
-        eventually(lambda: self.child is not None and self.child.alive() and self._leads(), what="it leads")
+        wait_for_leader(self.child, self.directory)
         eventually(lambda: "check_policy_service" in self.log.read_text(), what="its policy server listens")
-
-    def _leads(self) -> bool:
-        done = subprocess.run(self.words("status", "--json"), capture_output=True, text=True, timeout=60, check=False)
-        return done.returncode == 0 and bool(json.loads(done.stdout)["leader"])
 
     def export(self) -> dict[str, Any]:
         """How far the mail log's export is."""

@@ -47,7 +47,7 @@ def test_a_floating_address_and_new_connections_that_fail_beside_the_link(hosts:
         token = first.said("invite", "mx2", "--address", fixed)
         second.said("join", first.address, "--node", "mx2", "--advertise", f"{floating}:{PORT}", stdin=token)
         eventually(
-            lambda: {fixed, floating} <= {*first.asked("status")["firewall"]["members"]},
+            lambda: {fixed, floating} <= {*first.status()["firewall"]["members"]},
             what="both addresses are admitted for good, before any link has shown them",
         )
         second.serve()
@@ -88,7 +88,7 @@ def test_second_addresses_nat_and_the_table_of_a_former_node(hosts: Hosts, tmp_p
         second.said("join", first.address, "--node", "mx2", "--listen", second.address, stdin=token)
         second.serve()
         settle([first.directory, second.directory])
-        table = eventually(lambda: second.asked("status")["firewall"].get("table"))
+        table = eventually(lambda: second.status()["firewall"].get("table"))
         assert root(hosts, 2, "nft", "list", "tables") == f"table inet {table}\n"
         assert second.asked("status")["firewall"]["members"] == ["10.77.0.11"]
 

@@ -21,7 +21,7 @@ from tests.support.children import Child
 from tests.support.gateways import example
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.timeout(400)  # each command is a process, and there are dozens
+pytestmark = pytest.mark.timeout(400)  # The first test also starts three hosts.
 
 MILTER_PORT = 10025
 MILTERS = f"""\
@@ -59,7 +59,7 @@ class QuarantineNode(RaftNode):
         self.launch(
             "--policy", "none", "--workers", str(self.directory / "workers.sock"), "--quarantine", "127.0.0.1:9779"
         )
-        eventually(self._ready, READY_SECONDS, f"{self.name} has a leader")
+        self.wait_for_leader()
         return "permit"
 
 

@@ -16,11 +16,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e import forked
 from tests.e2e.daemons.postfix import Postfix, SystemLog
 from tests.e2e.hosts import Hosts
-from tests.e2e.node import settle
+from tests.e2e.node import settle, wait_for_leader
 from tests.support import checkout
-from tests.support.children import Child
 from tests.support.helpers import eventually
 
 PAGE = checkout.ROOT / "docs" / "mail" / "quickstart.md"
@@ -73,12 +73,12 @@ class Reader:
     def wait_for_the_delay(self, swaks: str) -> None:
         """Ask only mx1, and without an attempt, so that the retry is the first that mx2 sees of the mail."""
         triplet = [self.hosts.address(3), *re.findall(r"--(?:from|to) (\S+)", swaks)]
-        explain = ["env", *self.environment(1), "raftcluster", "greylist", "explain", *triplet]
-        eventually(lambda: "waited" in self.hosts.run(1, *explain).stdout.split(), SECONDS, "the delay is over")
+        explain = ["-C", str(self.folder / "data1"), "greylist", "explain", *triplet]
+        eventually(lambda: "waited" in forked.run(self.hosts, 1, *explain).stdout.split(), SECONDS, "the delay is over")
 
     def run(self, number: int, command: str, words: list[str]) -> str:
         given = self.token if command.startswith("raftcluster join") else ""
-        if "pip install" in command:  # the package index is not in the hosts' network
+        if "pip install" in command or "-m venv" in command:  # Both take long, and pip needs the machine's network.
             done = subprocess.run(words, capture_output=True, text=True, timeout=500)
         else:
             done = self.hosts.run(number, *words, stdin=given, timeout=SECONDS)
@@ -91,15 +91,10 @@ class Reader:
         log = self.folder / f"serve{number}.log"
         child = self.hosts.start(number, f"serve {number}", words, log)
         self.stack.callback(child.stop)
-        eventually(lambda: self.leads(child, number), SECONDS, "the node has a leader")
+        wait_for_leader(child, self.folder / f"data{number}")
         eventually(lambda: "check_policy_service" in log.read_text(), SECONDS, "Postfix is served")
         settle(self.folder.glob("data?"))
         return log.read_text()
-
-    def leads(self, child: Child, number: int) -> bool:
-        assert child.alive()
-        done = self.hosts.run(number, "env", *self.environment(number), "raftcluster", "status", "--json")
-        return '"leader": "' in done.stdout
 
     def environment(self, number: int) -> list[str]:
         return [

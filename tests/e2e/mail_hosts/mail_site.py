@@ -132,7 +132,7 @@ def mail_site(log: SystemLog, folder: Path) -> Iterator[MailSite]:
         node.launch("--quarantine", "127.0.0.1:9779", "--nameserver", "none")
         stack.callback(node.stop)
         mailboxes = stack.enter_context(dovecot.dovecot(hosts, 1))
-        eventually(lambda: node.command("status").returncode == 0 and node.leader(), READY_SECONDS, "the node leads")
+        node.wait_for_leader()
         eventually(lambda: hosts.listens(1, MILTER_PORT, at="127.0.0.1"), READY_SECONDS, "rspamd listens")
         yield MailSite(hosts, log, node, mailboxes)
 

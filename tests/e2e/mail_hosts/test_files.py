@@ -22,7 +22,7 @@ def test_postfix_follows_a_change_at_another_host_and_needs_no_node(system_log: 
 
         assert "clients.cidr, line 1: non-null host address bits" in first.put("clients.cidr", "10.0.0.1/8 OK").stderr
         first.said("config", "set", "files/recipients.table", table("eve") + "no-value\n")
-        eventually(lambda: "recipients.table, line 2" in second.asked("status")["alarms"].get("config", ""))
+        eventually(lambda: "recipients.table, line 2" in second.status()["alarms"].get("config", ""))
 
         with (second.postfix.configuration / "master.cf").open("a") as master:
             master.write("local unix - n n - - local -o alias_maps=hash:$shared/aliases.table\n")

@@ -131,7 +131,7 @@ def running_world() -> Iterator[World]:
         first.init()
         first.launch(*SERVE, "--files", str(world.shared))
         stack.callback(first.stop)
-        eventually(lambda: first.command("status").returncode == 0 and first.leader(), READY_SECONDS, "mx1 leads")
+        first.wait_for_leader()
         second.join(first)
         second.launch(*SERVE)
         stack.callback(second.stop)
