@@ -28,6 +28,8 @@ DOMAIN = "example.test"
 DEV_LOG = Path("/dev/log")
 DATAGRAM_BYTES = 65536
 RELOADED = ": reload -- version"
+MACHINE_MAIN_CF = Path("/etc/postfix/main.cf")
+LONG_AGO = 1e9
 
 MAIN_CF = """\
 compatibility_level = 3.6
@@ -254,12 +256,17 @@ class Postfix:
         }
         (self._home / "etc" / "main.cf").write_text(_each_once(MAIN_CF.format(**values) + self._more["main.cf"]))
         (self._home / "etc" / "master.cf").write_text(MASTER_CF.format(**values) + self._more["master.cf"])
-        Path("/etc/postfix/main.cf").touch()  # it reads the machine's own before ours; it may be empty
+        for name in ("main.cf", "master.cf"):  # Postfix's programs pause while a file has only just been changed.
+            os.utime(self.configuration / name, (LONG_AGO, LONG_AGO))
+        if not MACHINE_MAIN_CF.exists():  # Postfix reads it before ours. It may be empty.
+            MACHINE_MAIN_CF.touch()
 
     def _greets(self) -> bool:
         assert self._child is not None and self._child.alive()
-        probe = f"exec 3<>/dev/tcp/{self._hosts.address(self._number)}/{PORT} && timeout 2 head -c 3 <&3"
-        return self._hosts.run(self._number, "timeout", "3", "bash", "-c", probe).stdout == "220"
+        address = (self._hosts.address(self._number), PORT)
+        with suppress(OSError), self._hosts.inside(self._number), socket.create_connection(address, 2) as probe:
+            return probe.recv(3) == b"220"
+        return False
 
     def _complaints(self) -> str:
         files = [
