@@ -29,10 +29,10 @@ def prepare(folder: Path, on_path: int, system: int) -> None:
     (folder / "run").write_text((ROOT / "run").read_text().replace("/usr/bin/python3", str(folder / "system")))
 
 
-def run(folder: Path, **variables: str) -> subprocess.CompletedProcess[str]:
+def run(folder: Path, verb: str = "demo", **variables: str) -> subprocess.CompletedProcess[str]:
     env = {"PATH": f"{folder}:{os.environ['PATH']}", **variables}
     return subprocess.run(
-        ["sh", folder / "run", "demo"], env=env, capture_output=True, text=True, timeout=60, check=False
+        ["sh", folder / "run", verb], env=env, capture_output=True, text=True, timeout=60, check=False
     )
 
 
@@ -55,6 +55,13 @@ def test_a_changed_pin_is_installed(tmp_path: Path) -> None:
     run(tmp_path)
     (tmp_path / "constraints.txt").write_text("pytest==9.2.0\n")
     assert "setting up" in run(tmp_path).stderr
+
+
+def test_only_a_missing_extra_is_installed(tmp_path: Path) -> None:
+    prepare(tmp_path, 7, 8)
+    assert "setting up .venv (cli,test)" in run(tmp_path, "simulate").stderr
+    assert "setting up" not in run(tmp_path, "demo").stderr
+    assert "setting up .venv (test,fuzz)" in run(tmp_path, "fuzz").stderr
 
 
 def test_a_venv_is_replaced_only_by_a_complete_one(tmp_path: Path) -> None:
