@@ -18,6 +18,7 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from importlib import import_module
@@ -36,7 +37,8 @@ _servers: dict[str, socket.socket] = {}
 class ForkedChild(Child):
     """A child whose `arguments` are the name of a module, whose `main()` it runs, and the arguments for that.
 
-    Of the variables that the library reads when it is imported, `env` can only set the failpoint.
+    Of the variables that the library reads when it is imported, `env` can only set the failpoint. The child waits for
+    its threads and runs its `atexit` handlers, but the destructors of its globals do not run.
     """
 
     def _start(self, arguments: Sequence[str], output: IO[bytes], env: Mapping[str, str] | None, pipes: bool) -> Any:
@@ -113,6 +115,13 @@ def start_server(module: str, variables: Mapping[str, str]) -> socket.socket:
 # ---- in the server
 
 
+def preload_node() -> None:
+    """Load what a node with mail loads only when it starts, so that each child does not have to."""
+    for module in ("assembly.service", "assembly.node", "assembly.operations", "mail.extensions", "mail.postfix.api"):
+        import_module(f"raftcluster.{module}")
+    import_module("raftcluster.mail.greylist.envelope.client_names").load_suffixes()
+
+
 def _fork() -> int:
     """Fork a process that the kernel ends with this one."""
     if (pid := os.fork()) == 0:
@@ -143,8 +152,22 @@ def _run(main: Callable[[], None], words: list[str], env: dict[str, str]) -> NoR
     if failpoint := env.get(failpoints.VARIABLE):
         name, _, count = failpoint.partition(":")
         failpoints.arm(name, int(count or 1))
-    main()
-    sys.exit()
+    try:
+        main()
+    except SystemExit as end:
+        if isinstance(end.code, int):
+            _exit(end.code)
+        raise
+    _exit(0)
+
+
+def _exit(status: int) -> NoReturn:
+    """Exit as Python does, but leave the modules intact. Taking them apart costs five times as much as a command."""
+    threading._shutdown()  # type: ignore[attr-defined]
+    atexit._run_exitfuncs()
+    sys.stdout.flush()
+    sys.stderr.flush()
+    os._exit(status)
 
 
 def _serve(module: str) -> None:
