@@ -1,14 +1,14 @@
 """Small programs that treat a node or a worker as real programs do. `test_host_process` runs each in a process.
 
-    python host_programs.py NAME node|worker
+    python -m tests.library.host_programs FOLDER NAME node|worker
 
-A worker's node is a child process. Nothing of raftcluster is imported before a program asks for it.
+A worker's node is the program `serve`, whose pid is in the variable NODE_PID. Nothing of raftcluster is imported before
+a program asks for it.
 """
 
 import os
 import random
 import signal
-import subprocess
 import sys
 import traceback
 from contextlib import contextmanager, suppress
@@ -17,7 +17,6 @@ MAIL = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@exampl
 PATIENT = 30.0
 INTERRUPTS = int(os.environ.get("INTERRUPTS", "600"))
 LONGEST_SECONDS = 100 + INTERRUPTS / 20
-NODE_PROCESSES = []
 
 
 def machines():
@@ -41,15 +40,14 @@ def opened(kind):
         with raftcluster.Service("data", workers="workers.sock", policy=None, **settings) as service:
             yield Program(service.node, classes)
         return
-    command = [sys.executable, __file__, "serve", "node"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as node:
-        NODE_PROCESSES.append(node)
-        try:
-            assert node.stdout.readline() == b"ready\n"
-            with raftcluster.Worker("workers.sock") as worker:
-                yield Program(worker, classes)
-        finally:
-            node.kill()
+    with raftcluster.Worker("workers.sock") as worker:
+        yield Program(worker, classes)
+
+
+def node_process():
+    import psutil
+
+    return psutil.Process(int(os.environ["NODE_PID"]))
 
 
 class Program:
@@ -303,7 +301,7 @@ def at_exit(kind):
 
     atexit.register(last_calls)
     never_left = opened(kind)
-    ctypes.pythonapi.Py_IncRef(ctypes.py_object(never_left))  # A worker's node then runs until this process has ended.
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(never_left))  # Otherwise its destructor would close the host.
     program = never_left.__enter__()
     asyncio.run(program.awork())
     program.host.on_leader(id)
@@ -326,8 +324,9 @@ def default_sigpipe(kind):
         asyncio.run(program.awork())
         program.work()
         if kind == "worker":
-            NODE_PROCESSES[0].kill()
-            NODE_PROCESSES[0].wait()
+            node = node_process()
+            node.kill()
+            node.wait()
             assert program.host.greylist.check(**MAIL, deadline=0.1).degraded
             assert asyncio.run(program.host.greylist.acheck(**MAIL, deadline=0.1)).degraded
             return
@@ -500,12 +499,14 @@ def node_down(kind):
         if kind == "node":
             program.host.close()
         else:
-            NODE_PROCESSES[0].kill()
+            node_process().kill()
         _all_calls_end(program)
 
 
 def node_paused(kind):
     import threading
+
+    from tests.support.helpers import eventually
 
     with opened(kind) as program:
         program.work()
@@ -513,8 +514,9 @@ def node_paused(kind):
         if kind == "node":
             program.host._runtime.post(resumed.wait)
         else:
-            NODE_PROCESSES[0].send_signal(signal.SIGSTOP)
-            os.waitpid(NODE_PROCESSES[0].pid, os.WUNTRACED)
+            node = node_process()
+            node.suspend()
+            eventually(lambda: node.status() == "stopped")
         try:
             _all_calls_end(program)
         finally:
@@ -546,11 +548,16 @@ def busy_threads(kind):
         done.set()
 
 
-if __name__ == "__main__":
+def main():
     import faulthandler
 
-    name, kind = sys.argv[1:]
+    folder, name, kind = sys.argv[1:]
+    os.chdir(folder)
     if name != "serve":
         faulthandler.dump_traceback_later(LONGEST_SECONDS, exit=True)
     random.seed(os.environ.get("SEED", "1"))
     globals()[name](kind)
+
+
+if __name__ == "__main__":
+    main()
