@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import subprocess
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -19,7 +18,7 @@ from raftcluster.hosts.installation import paths
 from tests.support.children import Child
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
-from tests.support.served import Served, ServedCluster, program, retried
+from tests.support.served import Served, ServedCluster, program, retried, started
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -81,6 +80,16 @@ def said(node: Served, *words: str, code: int = 0, given: str = "") -> str:
     text = (done.stdout + done.stderr).replace(str(node.directory.parent), "")
     assert not ABOUT_MAIL.search(text), text
     return done.stdout
+
+
+def refusal(node: Served, *options: str, code: int) -> str:
+    """Start a node with options that it refuses, check its exit code, and return its standard error."""
+    child = started(node.name, [*node.command(), *options], node.directory.with_suffix(".log"), pipes=True)
+    try:
+        assert child.process.wait(60) == code, child.tail()
+    finally:
+        child.kill()
+    return node.log()
 
 
 @pytest.fixture(scope="module")
@@ -148,10 +157,8 @@ def test_a_mail_command_gets_that_error_without_a_running_node(tmp_path: Path, l
 def test_serve_refuses_options_for_mail(tmp_path: Path, option: str, feature: str) -> None:
     node = plain(tmp_path, "app1")
     node.init(mail=False)
-    words = [*node.command(), option.format(port=free_ports(1)[0], folder=tmp_path)]
-    done = subprocess.run(words, capture_output=True, text=True, check=False, timeout=60)
-    assert done.returncode == 4
-    assert f"error: cluster test was created without mail, so it has no {feature} (" in done.stderr
+    errors = refusal(node, option.format(port=free_ports(1)[0], folder=tmp_path), code=4)
+    assert f"error: cluster test was created without mail, so it has no {feature} (" in errors
 
 
 def test_serve_starts_with_the_variable_that_the_systemd_unit_always_sets(tmp_path: Path) -> None:
@@ -167,10 +174,7 @@ def test_serve_starts_with_the_variable_that_the_systemd_unit_always_sets(tmp_pa
 def test_serve_cannot_take_mail_out_of_a_cluster(tmp_path: Path) -> None:
     node = plain(tmp_path, "mx1")
     node.init()
-    words = [*node.command(), "--no-mail", "--policy=none"]
-    done = subprocess.run(words, capture_output=True, text=True, check=False, timeout=60)
-    assert done.returncode == 8
-    assert "which was created with mail" in done.stderr
+    assert "which was created with mail" in refusal(node, "--no-mail", "--policy=none", code=8)
 
 
 def test_serve_forms_a_cluster_as_its_variable_says(tmp_path: Path) -> None:

@@ -49,14 +49,15 @@ def program(script: Path | None = None, **other_limits: float) -> list[str]:
     return [sys.executable, "-P", "-c", f"{prelude}; runpy.{run}, run_name='__main__')"]
 
 
-def started(name: str, words: list[str], log: Path, **variables: str) -> Child:
+def started(name: str, words: list[str], log: Path, *, pipes: bool = False, **variables: str) -> Child:
     """Start a command line.
 
     A plain `raftcluster` in a test of real nodes is forked instead, which is much cheaper.
     """
     if words[:4] == program() and limits.CALL_SECONDS == PATIENCE_SECONDS and "PYTHONPATH" not in variables:
-        return ForkedChild(name, ["tests.support.patient_command", *words[4:]], log, env={**os.environ, **variables})
-    return Child(name, words, log, env={**os.environ, "PYTHONPATH": str(ROOT), **variables})
+        arguments = ["tests.support.patient_command", *words[4:]]
+        return ForkedChild(name, arguments, log, env={**os.environ, **variables}, pipes=pipes)
+    return Child(name, words, log, env={**os.environ, "PYTHONPATH": str(ROOT), **variables}, pipes=pipes)
 
 
 class Served:
