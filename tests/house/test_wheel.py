@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import fcntl
 import json
 import os
 import shutil
 import subprocess
 import sys
 import zipfile
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -43,47 +45,54 @@ after = state()
 print(json.dumps({what: [before[what], after[what]] for what in before if before[what] != after[what]}))
 """
 
+MakeOnce = Callable[[str, Callable[[Path], None]], Path]
+
 
 @pytest.fixture(scope="module")
-def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The wheel, built from the sdist of nothing but the tracked files."""
-    folder = tmp_path_factory.mktemp("wheel")
+def make_once(tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config) -> MakeOnce:
+    """Returns the folder of a name, which the first of a run's workers to ask has filled. Tests must not change it."""
+    own = tmp_path_factory.getbasetemp()
+    shared = own.parent if hasattr(pytestconfig, "workerinput") else own
+
+    def folder(name: str, fill: Callable[[Path], None]) -> Path:
+        with (shared / f"{name}.lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not (shared / name).exists():
+                draft = tmp_path_factory.mktemp(name)
+                fill(draft)
+                draft.rename(shared / name)
+        return shared / name
+
+    return folder
+
+
+def build(folder: Path) -> None:
     for path in checkout.files():
         (folder / "source" / path).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(checkout.ROOT / path, folder / "source" / path)
-    build = [
-        sys.executable,
-        "-m",
-        "build",
-        "--no-isolation",
-        "--outdir",
-        str(folder),
-        str(folder / "source"),
-    ]
-    done = subprocess.run(build, capture_output=True, text=True, env={**os.environ, "CFLAGS": "-O0"})
+    # To learn the build's dependencies, setup.py would run Cython once more.
+    options = ["--no-isolation", "--skip-dependency-check", f"--outdir={folder}"]
+    command = [sys.executable, "-m", "build", *options, str(folder / "source")]
+    done = subprocess.run(command, capture_output=True, text=True, env={**os.environ, "CFLAGS": "-O0"})
     assert done.returncode == 0, done.stdout + done.stderr
-    (built,) = folder.glob("*.whl")
+
+
+@pytest.fixture(scope="module")
+def wheel(make_once: MakeOnce) -> Path:
+    """The wheel, built from the sdist of nothing but the tracked files."""
+    (built,) = make_once("wheel", build).glob("*.whl")
     return built
 
 
 @pytest.fixture(scope="module")
-def installed(wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def installed(wheel: Path, make_once: MakeOnce) -> Path:
     """A folder to put on an embedder's path."""
-    target = tmp_path_factory.mktemp("embedder")
-    install = [
-        sys.executable,
-        "-m",
-        "pip",
-        "install",
-        "-qq",
-        "--no-index",
-        "--no-deps",
-        "--target",
-        str(target),
-        str(wheel),
-    ]
-    subprocess.run(install, check=True)
-    return target
+
+    def install(target: Path) -> None:
+        options = ["-qq", "--no-index", "--no-deps", f"--target={target}"]
+        subprocess.run([sys.executable, "-m", "pip", "install", *options, wheel], check=True)
+
+    return make_once("embedder", install)
 
 
 def embedder(installed: Path, code: str) -> subprocess.CompletedProcess[str]:
