@@ -18,6 +18,8 @@ def reached() -> Counter[str]:
     """How often each name is reached in the library's sources. AssertionError when one is not written out."""
     found: Counter[str] = Counter()
     for path, text in checkout.sources(*checkout.LIBRARY).items():
+        if "failpoints" not in text:
+            continue
         for node in ast.walk(ast.parse(text)):
             if isinstance(node, ast.Call) and ast.unparse(node.func) == "failpoints.reach":
                 assert isinstance(node.args[0], ast.Constant), f"{path}:{node.lineno}"

@@ -57,20 +57,29 @@ BY_NAME = (
 
 
 class Library:
-    """The syntax tree of each module, and all that it imports, also in functions and for type checkers."""
+    """For each module, all that it imports, also in functions and for type checkers, and its names and strings."""
 
     def __init__(self, sources: Mapping[str, str]) -> None:
-        self.trees = {checkout.module_name(path): ast.parse(text, path) for path, text in sources.items()}
-        self.imports = {module: set(self._imported(tree)) for module, tree in self.trees.items()}
+        self.imports: dict[str, set[str]] = {checkout.module_name(path): set() for path in sources}
+        self.names: dict[str, set[str]] = {module: set() for module in self.imports}
+        self.strings: dict[str, set[str]] = {module: set() for module in self.imports}
+        for path, text in sources.items():
+            self._read(checkout.module_name(path), ast.parse(text, path))
 
-    def _imported(self, tree: ast.Module) -> Iterator[str]:
+    def _read(self, module: str, tree: ast.Module) -> None:
         for node in ast.walk(tree):
-            if isinstance(node, ast.Import):
-                yield from (alias.name for alias in node.names)
+            if isinstance(node, ast.Name):
+                self.names[module].add(node.id)
+            elif isinstance(node, ast.Attribute):
+                self.names[module].add(node.attr)
+            elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+                self.strings[module].add(node.value)
+            elif isinstance(node, ast.Import):
+                self.imports[module].update(alias.name for alias in node.names)
             elif isinstance(node, ast.ImportFrom):
                 for alias in node.names:
                     deeper = f"{node.module}.{alias.name}"
-                    yield deeper if deeper in self.trees else str(node.module)
+                    self.imports[module].add(deeper if deeper in self.imports else str(node.module))
 
 
 def is_within(module: str, package: str) -> bool:
@@ -106,22 +115,16 @@ def packages_without_owner(library: Library) -> Iterator[str]:
 
 def hidden_imports(library: Library) -> Iterator[str]:
     """Find the imports by name, which no checker can follow, and the private names of the engine."""
-    for module, tree in library.trees.items():
+    for module, names in library.names.items():
         if module == ADAPTER:
             continue
         for target in library.imports[module] - {"importlib.metadata", "importlib.resources"}:
             if is_within(target, "importlib") and module not in BY_NAME:
                 yield f"{module} imports {target}, which belongs to {ADAPTER}"
-        for node in ast.walk(tree):
-            match node:
-                case ast.Name(id=name) | ast.Attribute(attr=name):
-                    imports_by_name = name == "__import__" or (name == "import_module" and module not in BY_NAME)
-                case ast.Constant(value=str(name)):
-                    imports_by_name = False
-                case _:
-                    continue
-            if imports_by_name or "_SyncObj__" in name:
-                yield f"{module} uses {name}, which belongs to {ADAPTER}"
+        importers = {"__import__"} if module in BY_NAME else {"__import__", "import_module"}
+        private = {name for name in names | library.strings[module] if "_SyncObj__" in name}
+        for name in (names & importers) | private:
+            yield f"{module} uses {name}, which belongs to {ADAPTER}"
 
 
 def circles(library: Library) -> Iterator[str]:
@@ -138,7 +141,7 @@ Check = Callable[[Library], Iterator[str]]
 @pytest.mark.slow
 def test_the_library_obeys_the_rules() -> None:
     library = Library(checkout.sources(*checkout.LIBRARY))
-    assert {*PURE_MODULES, *STATE_MACHINES, *BY_NAME, ADAPTER, *HOOKS} <= set(library.trees)
+    assert {*PURE_MODULES, *STATE_MACHINES, *BY_NAME, ADAPTER, *HOOKS} <= set(library.imports)
     checks = (impure_imports, packages_without_owner, hidden_imports, circles)
     assert [offence for check in checks for offence in check(library)] == []
 
