@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import fcntl
+import os
 import shutil
 import subprocess
+import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import closing
-from functools import cache
 from pathlib import Path
 
 import pytest
@@ -23,12 +25,15 @@ from tests.support.name_server import NameServer
 LONGEST = (
     "test_mixed_versions.py",
     "test_setup.py",
-    "test_firewall.py",
     "test_quickstart.py",
     "test_stories.py",
     "test_histories.py",
-    "test_destroy.py",
     "test_power_loss.py",
+    "test_live_benchmark.py",
+    "test_released_programs.py",
+    "test_replay.py",
+    "test_slow_line.py",
+    "test_web_service.py",
 )
 
 
@@ -90,5 +95,16 @@ def artefact(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="session")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
-    """Give the folder of a release, which tests share and must not change. Its modules are thus compiled only once."""
-    return cache(lambda release: install(release, tmp_path_factory.mktemp("released")))
+    """Give the folder of a release, which all workers share and no test may change. It is thus compiled only once."""
+    own = tmp_path_factory.getbasetemp()
+    shared = own.parent if "PYTEST_XDIST_WORKER" in os.environ else own
+
+    def folder_of(release: str) -> Path:
+        link = shared / f"release-{release}"
+        with (shared / f"release-{release}.lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not link.exists():
+                link.symlink_to(install(release, Path(tempfile.mkdtemp(prefix="released", dir=shared))))
+        return link.resolve()
+
+    return folder_of

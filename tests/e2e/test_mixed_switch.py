@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from queue import SimpleQueue
@@ -16,7 +16,7 @@ from raftcluster.migration import PINS_FEATURE
 from raftcluster.testing import Cluster
 from tests.released import migrating_member
 from tests.released.migrating_member import Sizes, Sizes2
-from tests.released.releases import environment, install
+from tests.released.releases import environment
 from tests.support.children import Child
 from tests.support.helpers import PATIENCE_SECONDS, eventually
 
@@ -26,14 +26,14 @@ MIGRATION = Migration(old=Sizes(), new=Sizes2())
 
 
 @pytest.fixture(scope="module")
-def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return install("0.4.0", tmp_path_factory.mktemp("released"))
+def released(installed: Callable[[str], Path]) -> Path:
+    return installed("0.4.0")
 
 
 @contextmanager
-def run_released(released: Path, role: str, path: object) -> Iterator[Child]:
+def run_released(released: Path, role: str, path: object, logs: Path) -> Iterator[Child]:
     command = [sys.executable, "-P", migrating_member.__file__, role, str(path)]
-    child = Child(role, command, released / f"{role}.log", env=environment(released), pipes=True)
+    child = Child(role, command, logs / f"{role}.log", env=environment(released), pipes=True)
     try:
         assert child.line(PATIENCE_SECONDS).startswith(str(released))
         yield child
@@ -66,9 +66,11 @@ def write_while_cut_off(cluster: Cluster) -> SimpleQueue[Any]:
     return errors
 
 
-def test_commands_are_protected_if_the_last_host_gets_both_upgrades_at_once(cluster: Cluster, released: Path) -> None:
-    with run_released(released, "worker", cluster.worker(0).path) as worker:
-        with run_released(released, "old", cluster.path(2)) as node:
+def test_commands_are_protected_if_the_last_host_gets_both_upgrades_at_once(
+    cluster: Cluster, released: Path, tmp_path: Path
+) -> None:
+    with run_released(released, "worker", cluster.worker(0).path, tmp_path) as worker:
+        with run_released(released, "old", cluster.path(2), tmp_path) as node:
             assert write(worker, "worker") == "done"
             assert write(node, "node") == "done"
             eventually(lambda: len(cluster[0].mesh.links()) == 2)
@@ -82,9 +84,11 @@ def test_commands_are_protected_if_the_last_host_gets_both_upgrades_at_once(clus
     assert dict(Sizes2(cluster[0]).items()) == {"early": 5120, "node": 5120, "worker": 5120}
 
 
-def test_all_nodes_agree_if_one_runs_release_0_4_at_the_switch(cluster: Cluster, released: Path) -> None:
+def test_all_nodes_agree_if_one_runs_release_0_4_at_the_switch(
+    cluster: Cluster, released: Path, tmp_path: Path
+) -> None:
     errors = write_while_cut_off(cluster)
-    with run_released(released, "migrating", cluster.path(2)) as node:
+    with run_released(released, "migrating", cluster.path(2), tmp_path) as node:
         eventually(lambda: cluster[1].schemas()["sizes"] == 2)
         cluster[1].transfer("mx1")  # `heal` waits for a leader among its own nodes.
         cluster.heal()

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from tests.cli.test_no_mail import Plain, plain, said
-from tests.released.releases import environment, install
+from tests.released.releases import environment
 from tests.support.served import ServedCluster
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
-def test_a_host_of_release_0_2_is_refused_and_harms_nothing(tmp_path: Path) -> None:
-    (tmp_path / "release").mkdir()
-    released = environment(install("0.2.0", tmp_path / "release"))
+def test_a_host_of_release_0_2_is_refused_and_harms_nothing(tmp_path: Path, installed: Callable[[str], Path]) -> None:
+    released = environment(installed("0.2.0"))
     with ServedCluster(tmp_path, 1, Plain, mail=False) as cluster:
         member = cluster.leader()
         new = plain(tmp_path, "app2")
