@@ -73,7 +73,7 @@ def die_in_rejoin(path: Path, failpoint: str) -> None:
 
 def wait_until_all_vote(cluster: Cluster) -> None:
     ids = {node.id for node in cluster.nodes.values()}
-    eventually(lambda: set(cluster.nodes[1].status()["voters"]) == ids and cluster.settled(), SECONDS, "all vote")
+    eventually(lambda: cluster.nodes[1].position().voters == ids and cluster.settled(), SECONDS, "all vote")
 
 
 def refusal(path: Path) -> Rejected:

@@ -59,8 +59,14 @@ def hold(node: Node, subject: str, body: bytes = b"") -> str:
     return node.keeper.hold(envelope(), f"Subject: {subject}\r\n\r\n".encode() + body + b"\r\n")
 
 
+def files(node: Node) -> list[str]:
+    return sorted(os.listdir(store(node).folder))
+
+
 def wait_for_copies(cluster: Cluster, *ids: str) -> None:
-    eventually(lambda: all(store(node).ids() == sorted(ids) for node in cluster), what="all have these messages")
+    what = "all have these messages"
+    eventually(lambda: all(files(node) == sorted(ids) for node in cluster), what=what)  # This is far cheaper to poll.
+    eventually(lambda: all(store(node).ids() == sorted(ids) for node in cluster), what=what)
 
 
 def copies_alarm(node: Node) -> str:
@@ -187,10 +193,6 @@ def test_a_round_reads_only_new_records_and_none_of_an_embedding_program(
     ids.append(hold(cluster[2], "last"))
     wait_for_copies(cluster, *ids)
     assert ids[-1] in asked and not asked & {*ids[:5]}
-
-
-def files(node: Node) -> list[str]:
-    return sorted(os.listdir(store(node).folder))
 
 
 def capture(node: Node, ident: str, lifetime: float) -> str:

@@ -42,6 +42,7 @@ class Hosts:
         self._secret.chmod(0o600)
         self.services: dict[str, Service] = {}
         self._threads: dict[str, threading.Thread] = {}
+        self._clients: dict[str, WebClient] = {}
 
     def start(self, name: str) -> None:
         service = Service(
@@ -66,6 +67,7 @@ class Hosts:
     def stop(self, name: str) -> None:
         self.services.pop(name).stop()
         self._threads.pop(name).join()
+        self._clients.pop(name, None)
 
     def fail(self, name: str) -> None:
         """End a host's node without a word to the others."""
@@ -78,8 +80,9 @@ class Hosts:
     def ready(self, name: str) -> tuple[int, str]:
         """Return the answer of `/ready`, with the status 0 while the host has no web server."""
         with suppress(RaftclusterError, OSError, KeyError):
-            web = WebClient(self.folder / name)
+            web = self._clients.pop(name, None) or WebClient(self.folder / name)
             status, text = web.get("/ready")
+            self._clients[name] = web  # A new one costs more than the request, so it is kept for as long as it works.
             return status, text.strip()
         return 0, ""
 
