@@ -76,10 +76,11 @@ class Hosts:
 
         def clusters() -> set[str]:
             with suppress(AttributeError, Unavailable):  # A service has no node yet.
-                states = [each.node.status() for each in self.services.values()]
-                ids = sorted(each["id"] for each in states)
+                nodes = [each.node for each in self.services.values()]
+                ids = sorted(node.id for node in nodes)
+                states = (node.status() for node in nodes)  # Lazily, because a status is expensive.
                 if all(each["voters"] == ids and not each["forming"] and not obstacle(each) for each in states):
-                    return {each["cluster_id"] for each in states}
+                    return {node.cluster_id for node in nodes}
             return set()
 
         (cluster,) = eventually(clusters, what="the cluster is formed")
@@ -263,6 +264,7 @@ def test_observers_are_part_of_the_settings_that_hosts_compare(hosts: Hosts) -> 
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("signs_in_child")
 def test_an_interrupted_join_goes_on_at_once(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     store, attempts = join.store_member, []
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import gc
 import inspect
+import os
 import sys
 from collections.abc import Callable, Iterator, Mapping
-from functools import partial
+from functools import cache, partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,6 +17,8 @@ import raftcluster
 from raftcluster.assembly.operations import load_mail
 from raftcluster.internal import limits
 from raftcluster.lifecycle.tombstone_search import TombstoneSearch
+from raftcluster.mail import postconf
+from raftcluster.mail.postfix.extension import USUAL_DIRECTORY
 from raftcluster.membership.api import Members
 from raftcluster.membership.reconciliation import decisions, reconciler
 from raftcluster.membership.reconciliation.reconciler import Reconciler
@@ -33,6 +37,17 @@ def looks_often() -> Iterator[None]:
     """
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("raftcluster.node.membership.Reconciler", partial(Reconciler, interval_s=0.2))
+        yield
+
+
+@pytest.fixture(scope="module")
+def polls_less_often() -> Iterator[None]:
+    """Have `testing.Cluster` poll no more often than `eventually` does.
+
+    A poll queries every node and wakes its reconciler. On a busy machine, that takes CPU time from the awaited work.
+    """
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("raftcluster.testing.cluster.POLL_SECONDS", 0.05)
         yield
 
 
@@ -83,7 +98,11 @@ def waits_long() -> Iterator[None]:
         yield
 
 
-MINTERS = ("raftcluster.membership.joining.creation.mint", "raftcluster.membership.reconciliation.reconciler.mint")
+MINTERS = (
+    "raftcluster.lifecycle.forming.empty_host.mint",
+    "raftcluster.membership.joining.creation.mint",
+    "raftcluster.membership.reconciliation.reconciler.mint",
+)
 
 
 @pytest.fixture(scope="module")
@@ -113,6 +132,26 @@ def signs_in_child(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(scope="module")
+def reads_postfix_once() -> Iterator[None]:
+    """Let the nodes of this process share what they read of the host's own Postfix, while its files stay the same.
+
+    Otherwise each node that serves mail runs `postconf` six times when it starts. A test's own Postfix or `postconf`
+    is read every time.
+    """
+    usual_program = postconf.find("postconf")
+    read_at = cache(lambda *change_times: postconf.read_configuration())
+
+    def read() -> postconf.Configuration | None:
+        if "MAIL_CONFIG" in os.environ or postconf.find("postconf") != usual_program:
+            return postconf.read_configuration()
+        return read_at(*postconf.change_times(Path(USUAL_DIRECTORY)) or ())
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("raftcluster.mail.postfix.extension.read_configuration", read)
+        yield
+
+
+@pytest.fixture(scope="module")
 def no_full_collections() -> Iterator[None]:
     """Put off full garbage collections until the tests of this file have ended.
 
@@ -127,7 +166,13 @@ def no_full_collections() -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def real_nodes(
-    looks_often: None, enough_disk_space: None, waits_long: None, signs_in_process: None, no_full_collections: None
+    looks_often: None,
+    polls_less_often: None,
+    enough_disk_space: None,
+    waits_long: None,
+    signs_in_process: None,
+    reads_postfix_once: None,
+    no_full_collections: None,
 ) -> None:
     """Make the nodes of this process independent of the speed and the free space of the host."""
 
