@@ -1,0 +1,60 @@
+"""A pending linearizable read is confirmed without the help of a later read."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.simulation.lab import GuardedLab
+
+
+def start_read(lab: GuardedLab, node: str) -> list[str]:
+    """Start a read at `node`, and let it reach the leader, n1. Return the list that receives its outcome."""
+    outcome: list[str] = []
+    lab.nodes[node].queries.ask(lambda: outcome.append("read"), lambda _: outcome.append("failed"), within=None)
+    if node != "n1":
+        lab.give(node, "n1")
+    return outcome
+
+
+def with_learner(voters: list[str], learner: str) -> GuardedLab:
+    lab = GuardedLab([*voters, learner], boot=voters)
+    lab.elect("n1", voters[1:])
+    lab.flow([*voters, learner], rounds=8)
+    return lab
+
+
+@pytest.mark.parametrize("reader", ["n1", "n2"])
+def test_a_read_is_confirmed_by_a_second_voter_that_is_added_meanwhile(reader: str) -> None:
+    lab = with_learner(["n1"], "n2")
+    outcome = start_read(lab, reader)
+    assert lab.add("n1", "n2")
+    lab.flow(["n1"])
+    assert outcome == []  # The leader alone is no longer a quorum.
+    lab.flow(["n1", "n2"], rounds=8)
+    assert outcome == ["read"]
+
+
+def test_a_read_is_confirmed_by_a_new_voter_while_another_is_down() -> None:
+    lab = with_learner(["n1", "n2", "n3"], "n4")
+    lab.crash("n3")
+    outcome = start_read(lab, "n1")
+    assert lab.add("n1", "n4")
+    lab.flow(["n1", "n2", "n4"], rounds=8)
+    assert outcome == ["read"]
+
+
+def test_a_probe_that_did_not_fit_into_the_send_buffer_is_sent_later(monkeypatch: pytest.MonkeyPatch) -> None:
+    lab = with_learner(["n1", "n2"], "n3")
+    with monkeypatch.context() as patch:
+        patch.setattr(lab, "queue", lambda source, target, message: False)
+        outcome = start_read(lab, "n1")
+    lab.flow(["n1", "n2"], rounds=8)
+    assert outcome == ["read"]
+
+
+def test_a_voter_gets_each_probe_once() -> None:
+    lab = with_learner(["n1", "n2"], "n3")
+    start_read(lab, "n1")
+    for _ in range(3):
+        lab.tick("n1")
+    assert [message["type"] for message in lab.sent["n1", "n2"]].count("read_probe") == 1
