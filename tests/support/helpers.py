@@ -37,12 +37,17 @@ UNREACHABLE = "/" + "x" * 256
 
 def eventually(condition: Callable[[], T], deadline_s: float = 60.0, what: str = "the condition") -> T:
     """The first true value of `condition`; AssertionError when `deadline_s` seconds pass without one."""
-    end = time.monotonic() + deadline_s
+    asked_at = time.monotonic()
+    end = asked_at + deadline_s
     pause = 0.001
     while not (value := condition()):
-        assert time.monotonic() < end, f"{what} did not come true within {deadline_s} s"
-        time.sleep(pause)  # noqa: TID251 - This is the one place where a test sleeps.
+        now = time.monotonic()
+        assert now < end, f"{what} did not come true within {deadline_s} s"
+        # A costly condition is asked less often, because it takes processor time from the work that it waits for.
+        rest = min(2 * (now - asked_at), 0.2)
+        time.sleep(max(pause, rest))  # noqa: TID251 - This is the one place where a test sleeps.
         pause = min(pause * 1.5, 0.05)
+        asked_at = time.monotonic()
     return value
 
 
