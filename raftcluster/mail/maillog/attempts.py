@@ -86,7 +86,7 @@ class Sessions:
         self._packed += _PACKED.pack(
             entry.time,
             answer,
-            0 if seconds < 0 else min(seconds, 2**32),
+            min(seconds, 2**32) if seconds and seconds > 0 else 0,  # A program's own record may have None.
             hash(node) % 2**32,
             hash(origins[0]) % 2**32,
             hash(origins[-1]) % 2**32,
@@ -99,10 +99,10 @@ class Sessions:
 
     def may_share_record(self, entry: MailLogEntry) -> bool:
         """Return False if the entry's delay ends at another time than that of each session."""
+        if not entry.seconds_left:
+            return True
         end = entry.time + entry.seconds_left
-        return not entry.seconds_left or any(
-            abs(each.time + each.seconds - end) <= _SAME_END_SECONDS for each in _unpack(self._packed)
-        )
+        return any(abs(each.time + each.seconds - end) <= _SAME_END_SECONDS for each in _unpack(self._packed))
 
     def count_attempts(self) -> int:
         """Return `summary().attempts` at less cost. It is all that a report needs of mail that never came back."""

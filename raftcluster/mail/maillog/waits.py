@@ -235,7 +235,7 @@ def _with_origin(waits: list[MailWait], origins: list[str]) -> list[MailWait]:
 
 def _describe(entry: MailLogEntry) -> str:
     """Return the value of `MailWait.first`. This is faster than `json.dumps`."""
-    fields = entry.client, entry.client_name, entry.sender, entry.recipient
+    fields = entry.client, entry.client_name or "", entry.sender, entry.recipient
     return f"[{','.join(map(encode_basestring_ascii, fields))}]"
 
 

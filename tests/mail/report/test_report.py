@@ -300,3 +300,13 @@ def test_a_plain_batch_may_have_fields_of_a_later_version() -> None:
     plain = batch.to_value()
     plain["entries"][0][1]["score"] = 7
     assert to_batch(plain) == batch
+
+
+@pytest.mark.parametrize("field", ["client_name", "seconds_left", "delayed_seconds", "helo", "instance"])
+def test_a_programs_own_records_may_have_none_for_an_unknown_field(field: str) -> None:
+    """Rows of a database have it for NULL."""
+    plain = Batch([at(0, "new"), at(60, "early"), at(300, "waited"), at(400, "new", sender="b@example.net")], [])
+    records = plain.to_value()
+    for _, record in records["entries"]:
+        record[field] = None
+    assert report(*to_batch(records).entries)["total"]["mails"] == report(*plain.entries)["total"]["mails"] == 2
