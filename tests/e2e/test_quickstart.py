@@ -28,6 +28,8 @@ SECONDS = 60.0
 NAMES = {1: "mx1.example.org", 2: "mx2.example.org", 3: "far.example.net"}
 ON = {"mx1#": 1, "mx2#": 2, "far$": 3}
 LEFT_OUT = "..."
+CHEAP_BUILD = {"CFLAGS": "-O0", "PIP_NO_COMPILE": "0"}
+"""No optimization of the C extension, and no bytecode in advance: for this variable of pip, 0 turns that off."""
 
 
 @dataclass
@@ -79,7 +81,7 @@ class Reader:
     def run(self, number: int, command: str, words: list[str]) -> str:
         given = self.token if command.startswith("raftcluster join") else ""
         if "pip install" in command or "-m venv" in command:  # Both take long, and pip needs the machine's network.
-            done = subprocess.run(words, capture_output=True, text=True, timeout=500)
+            done = subprocess.run(words, env=os.environ | CHEAP_BUILD, capture_output=True, text=True, timeout=500)
         else:
             done = self.hosts.run(number, *words, stdin=given, timeout=SECONDS)
         assert done.returncode == 0 or command.startswith("swaks"), f"{command}: {done.stdout}{done.stderr}"

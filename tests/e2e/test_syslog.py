@@ -18,6 +18,8 @@ from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient, request
 from tests.support.served import Patient
 
+pytestmark = pytest.mark.usefixtures("real_nodes")
+
 SECONDS = 60.0
 HELO = 'mx|1=a\\b]"c'
 CONNECTIONS = 50
