@@ -50,6 +50,8 @@ class Target(NamedTuple):
 @contextmanager
 def _ours(network: Network, directory: Path, lines: Mapping[int, Line]) -> Iterator[Target]:
     with closing(Providers(network, directory)) as providers:
+        for node in providers.nodes.values():
+            node.wrapper = ("env",)  # This starts the installed program, and not a fork of a preloaded one.
         providers.form()
         providers.client(1).greylist.configure(caller.SETTINGS)
         providers.move(lines)

@@ -21,7 +21,12 @@ from raftcluster.consensus import pysyncobj_adapter
 from tests.support import jitter
 from tests.support.helpers import SEED
 
-pytest_plugins = ["tests.support.alarm_codes", "tests.support.markers", "tests.support.real_nodes"]
+pytest_plugins = [
+    "tests.support.alarm_codes",
+    "tests.support.made_once",
+    "tests.support.markers",
+    "tests.support.real_nodes",
+]
 
 BUSY = (HealthCheck.too_slow,)  # a machine with other work is no finding, nor is a deadline that it made us miss
 SEARCH = settings(deadline=None, suppress_health_check=BUSY, print_blob=True, derandomize=False)

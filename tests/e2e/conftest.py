@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import fcntl
-import os
 import shutil
 import subprocess
-import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -20,6 +18,7 @@ from tests.e2e.node import COMMAND
 from tests.e2e.providers import Providers
 from tests.released.releases import install
 from tests.support.helpers import SEED
+from tests.support.made_once import MakeOnce
 from tests.support.name_server import NameServer
 
 LONGEST = (
@@ -86,25 +85,17 @@ def system_log() -> Iterator[SystemLog]:
 
 
 @pytest.fixture(scope="session")
-def artefact(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def artefact(make_once: MakeOnce) -> Path:
     """The wheelhouse of this checkout."""
-    folder = tmp_path_factory.mktemp("artefact") / "wheels"
-    subprocess.run([COMMAND, "artefact", str(folder)], check=True, timeout=280, stdout=subprocess.DEVNULL)
-    return folder
+
+    def build(folder: Path) -> None:
+        command = [COMMAND, "artefact", str(folder / "wheels")]
+        subprocess.run(command, check=True, timeout=280, stdout=subprocess.DEVNULL)
+
+    return make_once("artefact", build) / "wheels"
 
 
 @pytest.fixture(scope="session")
-def installed(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
+def installed(make_once: MakeOnce) -> Callable[[str], Path]:
     """Give the folder of a release, which all workers share and no test may change. It is thus compiled only once."""
-    own = tmp_path_factory.getbasetemp()
-    shared = own.parent if "PYTEST_XDIST_WORKER" in os.environ else own
-
-    def folder_of(release: str) -> Path:
-        link = shared / f"release-{release}"
-        with (shared / f"release-{release}.lock").open("w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            if not link.exists():
-                link.symlink_to(install(release, Path(tempfile.mkdtemp(prefix="released", dir=shared))))
-        return link.resolve()
-
-    return folder_of
+    return lambda release: make_once(f"release-{release}", partial(install, release))

@@ -8,13 +8,11 @@ import signal
 from importlib import import_module
 
 from raftcluster.cli.main import main
-from raftcluster.mail.greylist.envelope.client_names import load_suffixes
 
 for _package in ("assembly", "cli", "lifecycle", "mail", "node", "server"):
     for _module in pkgutil.walk_packages(import_module(f"raftcluster.{_package}").__path__, f"raftcluster.{_package}."):
         if not _module.name.endswith(".__main__"):
             import_module(_module.name)
-load_suffixes()
 
 
 def run_command() -> None:

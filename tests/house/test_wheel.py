@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
 import shutil
 import subprocess
 import sys
 import zipfile
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.support import checkout
+from tests.support.made_once import MakeOnce
 
 pytestmark = pytest.mark.slow
 
@@ -44,26 +43,6 @@ for module in modules:
 after = state()
 print(json.dumps({what: [before[what], after[what]] for what in before if before[what] != after[what]}))
 """
-
-MakeOnce = Callable[[str, Callable[[Path], None]], Path]
-
-
-@pytest.fixture(scope="module")
-def make_once(tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config) -> MakeOnce:
-    """Returns the folder of a name, which the first of a run's workers to ask has filled. Tests must not change it."""
-    own = tmp_path_factory.getbasetemp()
-    shared = own.parent if hasattr(pytestconfig, "workerinput") else own
-
-    def folder(name: str, fill: Callable[[Path], None]) -> Path:
-        with (shared / f"{name}.lock").open("w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            if not (shared / name).exists():
-                draft = tmp_path_factory.mktemp(name)
-                fill(draft)
-                draft.rename(shared / name)
-        return shared / name
-
-    return folder
 
 
 def build(folder: Path) -> None:

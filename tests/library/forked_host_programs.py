@@ -3,10 +3,8 @@
 from importlib import import_module
 
 from tests.library.host_programs import main
-from tests.support.fork_server import preload_node
 
 __all__ = ["main"]
 
 import_module("raftcluster.server.service")
 import_module("raftcluster.objects.queue")
-preload_node()

@@ -115,7 +115,7 @@ def start_server(module: str, variables: Mapping[str, str]) -> socket.socket:
 # ---- in the server
 
 
-def preload_node() -> None:
+def _preload_node() -> None:
     """Load what a node with mail loads only when it starts, so that each child does not have to."""
     for module in ("assembly.service", "assembly.node", "assembly.operations", "mail.extensions", "mail.postfix.api"):
         import_module(f"raftcluster.{module}")
@@ -172,6 +172,7 @@ def _exit(status: int) -> NoReturn:
 
 def _serve(module: str) -> None:
     main = import_module(module).main
+    _preload_node()  # The module comes first, because it may change limits that are read on import.
     import_module("raftcluster.transport.mint").check_interpreter()  # once for all nodes
     gc.freeze()  # A collection in a child would copy every page.
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)

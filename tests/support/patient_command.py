@@ -8,7 +8,6 @@ from __future__ import annotations
 from importlib import import_module
 
 from raftcluster.internal import limits
-from tests.support.fork_server import preload_node
 from tests.support.helpers import PATIENCE_SECONDS
 
 limits.CALL_SECONDS = PATIENCE_SECONDS  # before the functions that have it as a default are defined
@@ -16,7 +15,6 @@ import_module("raftcluster.server.service")
 _command = import_module("raftcluster.cli.main").main
 _commands = dict(_command.commands)  # Import them all, and the client, once instead of in each fork.
 import_module("raftcluster.assembly.client")
-preload_node()
 
 
 def main() -> None:

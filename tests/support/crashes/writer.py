@@ -53,7 +53,6 @@ from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.node.node import READY_SECONDS
 from tests.support.digests import digest
-from tests.support.fork_server import preload_node
 
 IN_FLIGHT = 32
 TRIPLETS = 150  # few, so that records are counted up again and again, by all nodes
@@ -61,8 +60,6 @@ DEADLINE_SECONDS = 15.0
 _telling = threading.Lock()
 RECIPIENT = "box@example.test"
 CLIENT = "192.0.2.7"
-
-preload_node()
 
 
 def triplet_of(seed: int, number_of_round: int, node: int, number: int) -> int:
