@@ -107,7 +107,7 @@ class Served:
             return
         log = self.directory.with_suffix(".log")
         other_version = {} if self.code == ROOT else {"PYTHONPATH": str(self.code)}
-        self._child = started(self.name, self.command(), log, **other_version)
+        self._child = started(self.name, self.command(), log, pipes=False, **other_version)
 
     def start(self) -> None:
         """Launch it; returns when it has its policy server, which waits for a leader, but not for long."""
