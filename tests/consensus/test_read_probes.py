@@ -58,3 +58,51 @@ def test_a_voter_gets_each_probe_once() -> None:
     for _ in range(3):
         lab.tick("n1")
     assert [message["type"] for message in lab.sent["n1", "n2"]].count("read_probe") == 1
+
+
+def test_a_restarted_voter_confirms_a_probe_that_arrives_before_it_knows_the_leader() -> None:
+    lab = with_learner(["n1", "n2"], "n3")
+    lab.crash("n2")
+    outcome = start_read(lab, "n1")
+    lab.start("n2")
+    lab.flow(["n1", "n2"], rounds=8)
+    assert outcome == ["read"]
+
+
+def test_a_voter_that_missed_the_election_confirms_a_probe_that_arrives_first() -> None:
+    lab = GuardedLab(["n1", "n2", "n3"])
+    lab.crash("n3")
+    lab.elect("n1", ["n2"])
+    lab.flow(["n1", "n2"], rounds=8)
+    lab.crash("n2")
+    outcome = start_read(lab, "n1")
+    lab.start("n3")
+    lab.flow(["n1", "n3"], rounds=8)
+    assert outcome == ["read"]
+
+
+def test_a_probe_of_an_earlier_term_is_never_confirmed() -> None:
+    lab = with_learner(["n1", "n2", "n3"], "n4")
+    start_read(lab, "n1")
+    (probe,) = [message for message in lab.take("n1", "n3") if message["type"] == "read_probe"]
+    lab.drop("n1", "n2")
+    lab.elect("n2", ["n3"])
+    lab.deliver("n1", "n3", probe)
+    lab.flow(["n2", "n3"], rounds=8)
+    assert "read_ack" not in [message["type"] for message in lab.sent["n3", "n1"] + lab.sent["n3", "n2"]]
+
+
+def test_a_voter_that_missed_its_leader_being_elected_again_confirms_a_probe_that_arrives_first() -> None:
+    lab = GuardedLab(["n1", "n2", "n3"])
+    lab.elect("n1", ["n2", "n3"])
+    lab.flow(["n1", "n2", "n3"], rounds=8)
+    lab.crash("n1")
+    lab.start("n1")
+    lab.unlink("n1", "n3")
+    lab.elect("n1", ["n2"])
+    lab.flow(["n1", "n2"], rounds=8)
+    lab.crash("n2")
+    outcome = start_read(lab, "n1")
+    lab.link("n1", "n3")
+    lab.flow(["n1", "n3"], rounds=8)
+    assert outcome == ["read"]
