@@ -36,6 +36,11 @@ def since(release: str) -> tuple[str, ...]:
     return RELEASES[RELEASES.index(release) :]
 
 
+def after(release: str) -> tuple[str, ...]:
+    """Return the releases that are newer than this one, oldest first. There are none after the newest."""
+    return since(release)[1:]
+
+
 BEFORE_0_2 = before("0.2.0")
 SINCE_0_2 = since("0.2.0")
 """The releases that have replicated objects, shared tables and held mail."""

@@ -15,6 +15,7 @@ from pathlib import Path
 import httpx
 
 from tests.released.programs.pauses import SECONDS, Computer, Program
+from tests.released.releases import after
 from tests.support.children import Child
 from tests.support.helpers import eventually
 
@@ -82,6 +83,28 @@ def objects(released: Path) -> dict[str, str]:
     return {"main.py": classes + WITH_OBJECTS + textwrap.indent(calls, "    ")}
 
 
+WITH_MESSAGES = """
+import raftcluster
+from raftcluster.objects import RateExceeded
+
+if raftcluster.existing_node("data") is None:
+    raftcluster.init("data", cluster="demo", node="host1", listen="127.0.0.1:9777", mail=False)
+with raftcluster.Node.open("data", machines=[Messages()]) as node:
+    messages = Messages(node)
+    try:
+        for _ in range(6):
+            messages.send("anna")
+    except RateExceeded:
+        print("refused")
+    print(messages.used("minute/anna"), messages.used("hour/anna"))
+"""
+"""The manual has only the class, so this sends one message too many, and prints what each limit has counted."""
+
+
+def two_limits(released: Path) -> dict[str, str]:
+    return {"main.py": blocks(released, "class Messages(") + WITH_MESSAGES}
+
+
 def product(released: Path) -> dict[str, str]:
     creation = blocks(released, "PRODUCT = ")
     constants, _, _ = creation.partition("raftcluster.init(")
@@ -115,7 +138,7 @@ with raftcluster.Node.open("/var/lib/jobs", extensions=[Watchdog]) as node:
 def web_application(released: Path) -> dict[str, str]:
     return {
         "visits.py": blocks(released, 'class Visits(Counter, name="visits"): ...'),
-        "run_node.py": blocks(released, "signal.pause()"),
+        "run_node.py": blocks(released, 'Service("data", machines=[Visits()]'),
         "shop.py": blocks(released, "def application("),
         "main.py": "import shop\nprint(shop.application({}, lambda *_: None)[0].decode(), end='')",
     }
@@ -192,6 +215,7 @@ _ONE_OF_TWO = ["action=DUNNO", "action=450 4.7.1 Too many recipients in the last
 PROGRAMS = {
     "single-node": Program(single_node, run_main, [["1"], ["2"], ["3"], ["4"]]),
     "objects": Program(objects, run_main, [["90 [] []"]] + [_LEFT_BY_OBJECTS] * 3),
+    "two-limits": Program(two_limits, run_main, [["refused", "5 5"]] * 4, releases=after("0.6.0")),
     "product": Program(product, use_product, [["app1.example.org voter", "app1.example.org"]] * 4),
     "watchdog": Program(watchdog, use_product, [["[]"]] + [["['backup']"]] * 3),
     "web-application": Program(web_application, visit, [["ready", f"hello, visitor {n}"] for n in (1, 2, 3, 4)]),

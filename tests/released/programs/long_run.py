@@ -11,19 +11,22 @@ from tests.released.programs.keeping_data import PROGRAMS
 from tests.released.programs.pauses import assert_same_output, distinct
 from tests.released.releases import SINCE_0_3, install
 
+RELEASED = [name for name, program in PROGRAMS.items() if program.releases]
+"""A program is added before its first release is recorded, and runs from then on."""
+
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     return {release: install(release, tmp_path_factory.mktemp(release)) for release in SINCE_0_3}
 
 
-@pytest.mark.parametrize("name", PROGRAMS)
+@pytest.mark.parametrize("name", RELEASED)
 def test_a_program_prints_the_same_after_pauses(name: str, installed: dict[str, Path], tmp_path: Path) -> None:
     for release in distinct(PROGRAMS[name], installed):
         assert_same_output(PROGRAMS[name], installed[release], tmp_path / release)
 
 
-@pytest.mark.parametrize("name", PROGRAMS)
+@pytest.mark.parametrize("name", RELEASED)
 def test_the_expected_output_is_that_of_its_release(name: str, installed: dict[str, Path], tmp_path: Path) -> None:
     released = installed[PROGRAMS[name].releases[0]]
     assert_same_output(PROGRAMS[name], released, tmp_path / "run", library=released)
