@@ -27,6 +27,9 @@ NAMED = {
     "0.6": """
         reference/alarms.md
     """,
+    "0.7": """
+        contributing/compatibility.md reference/limits.md
+    """,
 }
 """Paths below docs/, by the first release that names them in its code, its examples, its man pages or its metadata.
 

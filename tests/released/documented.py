@@ -51,9 +51,16 @@ def _is_documented(name: str) -> bool:
     at_node = re.sub(r"^(worker|client)\b", "node", owner)  # Their calls are described at the node.
     for each in (owner, at_node):
         entry = IN_THE_REFERENCE.get(each, each)
-        if entry in python_page.names() and member in python_page.members(entry):
+        if entry in python_page.names() and member in _described_members(entry):
             return True
     return _is_in_manual(".".join(name.split(".")[-2:]))
+
+
+def _described_members(entry: str) -> set[str]:
+    """Return the members that the reference lists for a class, or for a base class with an entry of its own."""
+    bases = [base.node for base in python_page.definition(entry).bases()]
+    inherited = [_described_members(name) for name in python_page.names() if python_page.definition(name).node in bases]
+    return set(python_page.members(entry)).union(*inherited)
 
 
 def _is_in_manual(words: str) -> bool:

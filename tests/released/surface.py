@@ -82,6 +82,8 @@ MODULES = {
     "raftcluster.pytest_plugin": "raft_cluster",
     "raftcluster.server.call_server": "ControlServer",
     "raftcluster.server.client": "Client",
+    "raftcluster.status": "AlarmRow AlternativeRow CommandRow ConditionCode ConditionRow LossRow MemberRow NextStep "
+    "OverviewRow QuarantineStatus Rates StepAction WaitingRow",
     "raftcluster.testing": "Cluster NotReplayed ReplicasDiffer",
     "raftcluster.version": "VERSION",
 }

@@ -114,6 +114,8 @@ def test_every_new_public_name_is_documented(present: Surface) -> None:
         ({"node.greylist.lists.check": None}, ["node.greylist.lists.check"]),
         ({"node.greylist.check()": {"members": ["action", "unheard_of"]}}, ["node.greylist.check().unheard_of"]),
         ({"node.greylist.lists.add": None, "worker.greylist.acheck": None, "raftcluster.Verdict.action": None}, []),
+        ({"raftcluster.status.OverviewRow.trails_by": None}, []),  # It is described in the base class.
+        ({"raftcluster.status.MemberRow.rates": None}, ["raftcluster.status.MemberRow.rates"]),
     ],
 )
 def test_a_name_that_the_manual_lacks_is_found(added: Surface, found: list[str]) -> None:
