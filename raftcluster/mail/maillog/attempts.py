@@ -86,7 +86,7 @@ class Sessions:
         self._packed += _PACKED.pack(
             entry.time,
             answer,
-            min(seconds, 2**32) if seconds and seconds > 0 else 0,  # A program's own record may have None.
+            _usable_seconds(seconds),
             hash(node) % 2**32,
             hash(origins[0]) % 2**32,
             hash(origins[-1]) % 2**32,
@@ -99,9 +99,10 @@ class Sessions:
 
     def may_share_record(self, entry: MailLogEntry) -> bool:
         """Return False if the entry's delay ends at another time than that of each session."""
-        if not entry.seconds_left:
+        seconds_left = _usable_seconds(entry.seconds_left)
+        if not seconds_left:
             return True
-        end = entry.time + entry.seconds_left
+        end = entry.time + seconds_left
         return any(abs(each.time + each.seconds - end) <= _SAME_END_SECONDS for each in _unpack(self._packed))
 
     def count_attempts(self) -> int:
@@ -125,6 +126,14 @@ class Sessions:
         for session in kept:  # Back to the node's own clock, which later sessions will have too.
             session.time += offsets.get(session.node, 0.0)
         self._packed = b"".join(map(_Session.pack, kept))
+
+
+def _usable_seconds(seconds: object) -> float:
+    """Return a duration from a log entry, or 0 if it is not a positive number.
+
+    A program can pass records of its own, in which a database or a CSV file has left None, NaN or text.
+    """
+    return min(seconds, 2**32) if isinstance(seconds, (int, float)) and seconds > 0 else 0
 
 
 def _unpack(packed: bytes) -> list[_Session]:

@@ -16,6 +16,7 @@ Several log entries can be one attempt: see `attempts.py`.
 
 from __future__ import annotations
 
+import json
 import re
 import sys
 from collections import OrderedDict
@@ -234,9 +235,12 @@ def _with_origin(waits: list[MailWait], origins: list[str]) -> list[MailWait]:
 
 
 def _describe(entry: MailLogEntry) -> str:
-    """Return the value of `MailWait.first`. This is faster than `json.dumps`."""
-    fields = entry.client, entry.client_name or "", entry.sender, entry.recipient
-    return f"[{','.join(map(encode_basestring_ascii, fields))}]"
+    """Return the value of `MailWait.first`."""
+    fields = entry.client, entry.client_name, entry.sender, entry.recipient
+    try:  # This is faster than `json.dumps`, but takes only strings.
+        return f"[{','.join(map(encode_basestring_ascii, fields))}]"
+    except TypeError:  # A program's own record may have None.
+        return json.dumps(fields)
 
 
 def envelope_of(entry: MailLogEntry) -> tuple[bytes, bytes]:

@@ -6,7 +6,8 @@ import gc
 import json
 import tracemalloc
 from collections import Counter
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
 from html.parser import HTMLParser
 from random import Random
 from time import time
@@ -310,3 +311,25 @@ def test_a_programs_own_records_may_have_none_for_an_unknown_field(field: str) -
     for _, record in records["entries"]:
         record[field] = None
     assert report(*to_batch(records).entries)["total"]["mails"] == report(*plain.entries)["total"]["mails"] == 2
+
+
+@pytest.mark.parametrize("field", ["seconds_left", "delayed_seconds"])
+@pytest.mark.parametrize("value", ["300", Decimal(300), timedelta(minutes=5), float("nan"), -1], ids=repr)
+def test_seconds_that_are_not_a_positive_number_count_as_unknown(field: str, value: object) -> None:
+    """A program's own records have such values if they come from a CSV file, a database or a data frame."""
+
+    def total(seconds: object) -> Any:
+        entries = [at(0, "new"), at(60, "early", client="198.51.100.9"), at(300, "waited")]
+        records = Batch(entries, []).to_value()
+        for _, record in records["entries"]:
+            record[field] = seconds
+        return report(*to_batch(records).entries)["total"]
+
+    assert total(value) == total(0)
+
+
+def test_a_client_name_of_none_is_reported_unchanged() -> None:
+    records = Batch([at(0, "new"), at(300, "waited")], []).to_value()
+    for _, record in records["entries"]:
+        record["client_name"] = None
+    assert '"client_name": null' in json.dumps(report(*to_batch(records).entries))
