@@ -28,9 +28,13 @@ class _Command(ForkedChild):
         self.output = self.process.stdout.read()
 
 
+def _words(hosts: Hosts, number: int, arguments: Sequence[str]) -> list[str]:
+    return [MODULE, hosts.namespace(number), str(Path.cwd()), *arguments]
+
+
 def start(hosts: Hosts, number: int, name: str, arguments: Sequence[str], log: Path) -> Child:
     """Like `Hosts.start`, with the arguments of `raftcluster`."""
-    return ForkedChild(name, [MODULE, hosts.namespace(number), *arguments], log)
+    return ForkedChild(name, _words(hosts, number, arguments), log)
 
 
 def run(
@@ -38,7 +42,7 @@ def run(
 ) -> subprocess.CompletedProcess[str]:
     """Like `Hosts.run`, with the arguments of `raftcluster`."""
     with tempfile.NamedTemporaryFile("r") as errors:
-        command = _Command("raftcluster", [MODULE, hosts.namespace(number), *arguments], Path(errors.name), pipes=True)
+        command = _Command("raftcluster", _words(hosts, number, arguments), Path(errors.name), pipes=True)
         assert command.process.stdin is not None
         try:
             with suppress(BrokenPipeError), command.process.stdin as keyboard:

@@ -1,8 +1,9 @@
-"""The command `raftcluster` for the fork server. Its first argument names the network namespace in which it runs."""
+"""The command `raftcluster` for the fork server. Its first two arguments are its network namespace and its folder."""
 
 from __future__ import annotations
 
 import ctypes
+import os
 import sys
 from pathlib import Path
 
@@ -18,6 +19,7 @@ _libc = ctypes.CDLL(None)
 
 def main() -> None:
     _enter(sys.argv.pop(1))
+    os.chdir(sys.argv.pop(1))
     run_command()
 
 
