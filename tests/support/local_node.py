@@ -39,6 +39,11 @@ class LocalTeardown:
     def progress(self) -> dict[str, Value]:
         return {"event_id": None}
 
+    def destroy_this_host(
+        self, confirm: str, *, keep_software: bool = False, dry_run: bool = False, reason: str = "", author: str = ""
+    ) -> str:
+        raise Rejected("mx1 is a working member", subject="mx1", remedy="remove it from the cluster first")
+
 
 class LocalNode:
     """A single node that leads; `held` is set when a transfer may end, `broken` makes `status` fail as a bug would."""

@@ -27,6 +27,8 @@ ARGUMENTS = (
 def seeds() -> Iterable[bytes]:
     for number in range(len(METHODS)):
         yield bytes([0, number, 1, 0, 6, 3])
+    for method in METHODS:  # This fails in CI already if the fake node lacks a new call.
+        yield b"\x01" + pack([1, method, {}, None])
     yield b"\x01" + pack([1, "config.set", {"key": "a/b", "value": [1, {"x": 2.5}], "reason": "r"}, None])
     yield b"\x01" + pack([1, "greylist.explain", {"client": "192.0.2.1", "sender": "a@b", "recipient": "c@d"}, None])
     yield b"\x01" + pack([1, "members.invite", {"name": "mx2.example.org", "ttl_s": 60}, None])
