@@ -106,3 +106,10 @@ def test_a_voter_that_missed_its_leader_being_elected_again_confirms_a_probe_tha
     lab.link("n1", "n3")
     lab.flow(["n1", "n3"], rounds=8)
     assert outcome == ["read"]
+
+
+@pytest.mark.parametrize("terms_later", [-1, 1])
+def test_the_leaders_probe_is_not_confirmed_in_another_term(terms_later: int) -> None:
+    lab = with_learner(["n1", "n2"], "n3")
+    lab.deliver("n1", "n2", {"type": "read_probe", "term": lab.term("n2") + terms_later, "number": 1})
+    assert "read_ack" not in [message["type"] for message in lab.sent["n2", "n1"]]
