@@ -105,7 +105,7 @@ class MailWait:
             self.pool = pool
             self.origins = tuple(dict.fromkeys((pool, *self.origins)))[:REPORT_ORIGINS]
         self.sessions.add(node, entry, origins)
-        self._greeting = hash((entry.helo, ":" in origins[-1])) if entry.helo else 0
+        self._greeting = _hash_greeting(entry, ":" in origins[-1]) if entry.helo else 0
         self.has_passed |= entry.action not in DEFERRALS
         if entry.time > self.last:
             self.last = entry.time
@@ -120,7 +120,8 @@ class MailWait:
 
     def is_other_address(self, entry: MailLogEntry, network: str) -> bool:
         """Return True if the host of the latest session continues its walk over the other IP version."""
-        return entry.time - self.last <= WALK_PAUSE_SECONDS and self._greeting == hash((entry.helo, ":" not in network))
+        is_recent = entry.time - self.last <= WALK_PAUSE_SECONDS
+        return is_recent and self._greeting == _hash_greeting(entry, ":" not in network)
 
 
 class OpenWaits:
@@ -232,6 +233,10 @@ def _find_wait(waits: list[MailWait], entry: MailLogEntry, pool: str, origins: l
 def _with_origin(waits: list[MailWait], origins: list[str]) -> list[MailWait]:
     wanted = set(origins)
     return [each for each in waits if not wanted.isdisjoint(each.origins)]
+
+
+def _hash_greeting(entry: MailLogEntry, is_ipv6: bool) -> int:
+    return hash((str(entry.helo), is_ipv6))  # A program's own record may have an unhashable value.
 
 
 def _describe(entry: MailLogEntry) -> str:

@@ -333,3 +333,10 @@ def test_a_client_name_of_none_is_reported_unchanged() -> None:
     for _, record in records["entries"]:
         record["client_name"] = None
     assert '"client_name": null' in json.dumps(report(*to_batch(records).entries))
+
+
+def test_a_programs_own_records_may_have_a_list_as_helo() -> None:
+    records = Batch([at(0, "new"), at(2, "new", client="2001:db8::1"), at(300, "waited")], []).to_value()
+    for _, record in records["entries"]:
+        record["helo"] = ["mx.example.net"]
+    assert report(*to_batch(records).entries)["total"]["mails"] == 1
