@@ -73,7 +73,7 @@ class MailWait:
     has_passed: bool = False
     origins: tuple[str, ...] = ()
     """The client networks and pools that attempts came from. Reports name the client by the first of them."""
-    _greeting: int = 0  # Hash of the latest session's HELO name and IP version.
+    _greeting: int = 0  # Hash of the latest session's HELO name and IP version, or 0 without a name.
     sessions: Sessions = field(default_factory=Sessions)
 
     @property
@@ -105,7 +105,7 @@ class MailWait:
             self.pool = pool
             self.origins = tuple(dict.fromkeys((pool, *self.origins)))[:REPORT_ORIGINS]
         self.sessions.add(node, entry, origins)
-        self._greeting = _hash_greeting(entry, ":" in origins[-1]) if entry.helo else 0
+        self._greeting = _hash_greeting(entry.helo, ":" in origins[-1])
         self.has_passed |= entry.action not in DEFERRALS
         if entry.time > self.last:
             self.last = entry.time
@@ -121,7 +121,7 @@ class MailWait:
     def is_other_address(self, entry: MailLogEntry, network: str) -> bool:
         """Return True if the host of the latest session continues its walk over the other IP version."""
         is_recent = entry.time - self.last <= WALK_PAUSE_SECONDS
-        return is_recent and self._greeting == _hash_greeting(entry, ":" not in network)
+        return is_recent and self._greeting != 0 and self._greeting == _hash_greeting(entry.helo, ":" not in network)
 
 
 class OpenWaits:
@@ -235,8 +235,9 @@ def _with_origin(waits: list[MailWait], origins: list[str]) -> list[MailWait]:
     return [each for each in waits if not wanted.isdisjoint(each.origins)]
 
 
-def _hash_greeting(entry: MailLogEntry, is_ipv6: bool) -> int:
-    return hash((str(entry.helo), is_ipv6))  # A program's own record may have an unhashable value.
+def _hash_greeting(helo: object, is_ipv6: bool) -> int:
+    """Return 0 if there is no HELO name. A program's own record may have None, NaN or another placeholder there."""
+    return hash((helo, is_ipv6)) if isinstance(helo, str) and helo else 0
 
 
 def _describe(entry: MailLogEntry) -> str:

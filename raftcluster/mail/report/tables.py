@@ -161,7 +161,7 @@ def _tallies(title: str, note: str, key: str, tallies: Mapping[str, Counts]) -> 
 
 
 def _client(mail: FirstAttempt) -> str:
-    return _shown(mail["client"] if mail["client_name"] in ("", "unknown") else mail["client_name"])
+    return _shown(mail["client"] if mail["client_name"] in (None, "", "unknown") else mail["client_name"])
 
 
 def _envelope(mail: FirstAttempt) -> tuple[str, str, str]:

@@ -332,11 +332,27 @@ def test_a_client_name_of_none_is_reported_unchanged() -> None:
     records = Batch([at(0, "new"), at(300, "waited")], []).to_value()
     for _, record in records["entries"]:
         record["client_name"] = None
-    assert '"client_name": null' in json.dumps(report(*to_batch(records).entries))
+    result = report(*to_batch(records).entries)
+    assert '"client_name": null' in json.dumps(result)
+    assert records["entries"][0][1]["client"] in report_html(result)
 
 
-def test_a_programs_own_records_may_have_a_list_as_helo() -> None:
-    records = Batch([at(0, "new"), at(2, "new", client="2001:db8::1"), at(300, "waited")], []).to_value()
-    for _, record in records["entries"]:
-        record["helo"] = ["mx.example.net"]
-    assert report(*to_batch(records).entries)["total"]["mails"] == 1
+class NotAvailable:
+    """A missing value that is neither true nor false, like `pandas.NA`."""
+
+    def __bool__(self) -> bool:
+        raise TypeError("the truth of a missing value is ambiguous")
+
+
+@pytest.mark.parametrize(
+    "helo", [None, float("nan"), NotAvailable(), ["mx.example.net"]], ids=lambda x: type(x).__name__
+)
+def test_a_helo_that_is_not_text_counts_as_missing(helo: object) -> None:
+    def mails(value: object) -> int:
+        records = Batch([at(0, "new"), at(2, "new", client="2001:db8::1")], []).to_value()
+        for _, record in records["entries"]:
+            record.update(helo=value, sender="", client_name="unknown")
+        return report(*to_batch(records).entries)["total"]["mails"]
+
+    assert mails("mx.example.net") == 1
+    assert mails(helo) == mails("") == 2
