@@ -29,6 +29,7 @@ RELEASES: Final = {
     "1951555": "0.5.1",
     "fdf9659": "0.5.2",
     "c81aa91": "0.6",
+    "ed9f708": "0.7",
 }
 PROBES: Final = 200
 PROBE_BYTES: Final = 4096

@@ -20,6 +20,7 @@ COMMITS = {
     "0.5.1": "1951555",
     "0.5.2": "fdf9659",
     "0.6.0": "c81aa91",
+    "0.7.0": "ed9f708",
 }
 """The name of each release and its commit, oldest first. See docs/contributing/compatibility.md."""
 RELEASES = tuple(COMMITS)
