@@ -24,6 +24,7 @@ from docs.generators import man_pages, reference
 from docs.site import contents
 from raftcluster import native
 from raftcluster.cli.main import main
+from raftcluster.errors import Refusal
 from raftcluster.hosts.deployment import artefact
 from raftcluster.hosts.installation import scripts
 from raftcluster.hosts.installation.artefact import GLIBC, SUMS, WHEELS, Artefact
@@ -187,4 +188,7 @@ def _write(file: Path, content: str | bytes, mode: int = 0o644) -> None:
 
 
 if __name__ == "__main__":
-    print(build(Path(sys.argv[1] if len(sys.argv) > 1 else ROOT / "dist")))
+    try:
+        print(build(Path(sys.argv[1] if len(sys.argv) > 1 else ROOT / "dist")))
+    except Refusal as error:  # Its remedy is an option of `setup`, which this program does not have.
+        sys.exit(f"the package was not built: {error.message}")

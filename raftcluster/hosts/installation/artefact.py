@@ -26,6 +26,7 @@ import sys
 import tempfile
 from contextlib import suppress
 from dataclasses import dataclass
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote, urlsplit
@@ -331,6 +332,9 @@ def _copy(checkout: Path, target: Path) -> Path:
 def _run_pip(verb: str, *words: str) -> None:
     options = ["--quiet", "--no-input", "--disable-pip-version-check"]
     env = {**os.environ, "SOURCE_DATE_EPOCH": EPOCH, "PYTHONHASHSEED": "0"}
+    if find_spec("wheel") is None:
+        # pysyncobj is published as source. Before 23.1, pip builds it with the package `wheel` even if that is missing.
+        env["PIP_USE_PEP517"] = "1"
     try:
         result = run([sys.executable, "-m", "pip", verb, *options, *words], "", SECONDS, env)
     except Unavailable as error:
