@@ -21,7 +21,8 @@ from raftcluster.hosts.discovery import named_hosts
 from raftcluster.hosts.discovery.candidate import PORT, Candidate
 from raftcluster.hosts.discovery.host_checks import Checked, CheckedHost
 from raftcluster.hosts.discovery.ssh_config import ssh_to
-from raftcluster.hosts.installation.artefact import Artefact, build, given_or_built, installed_from, read
+from raftcluster.hosts.installation.artefact import Artefact, installed_from, read
+from raftcluster.hosts.installation.artefact_build import build, given_or_built
 from raftcluster.hosts.installation.clones import find_clones
 from raftcluster.hosts.installation.enrolment import (
     MemberCommand,

@@ -19,6 +19,7 @@ from raftcluster.calls.call import Right
 from raftcluster.errors import Refusal, Unavailable
 from raftcluster.internal.arguments import to_address
 from raftcluster.internal.system import malloc
+from raftcluster.internal.system.install_advice import extra_remedy
 from raftcluster.internal.waiting.queues import get_within
 from raftcluster.internal.waiting.wakes import TaskWake
 from raftcluster.lifecycle.forming.empty_host import EmptyHost, Waiting, is_empty
@@ -307,5 +308,5 @@ def _needing_web_extra() -> Iterator[None]:
     try:
         yield
     except ModuleNotFoundError as error:
-        remedy = f"install the extra: {sys.executable} -m pip install 'raftcluster[web]'"
+        remedy = extra_remedy("web")
         raise Refusal(f"the web server needs {error.name}", subject="web", remedy=remedy) from error

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
@@ -11,12 +13,13 @@ from pathlib import Path
 
 import pytest
 
+from raftcluster.hosts.installation import own_wheel
 from tests.chaos.network import Network
 from tests.e2e.daemons.postfix import SystemLog
 from tests.e2e.hosts import Hosts
-from tests.e2e.node import COMMAND
 from tests.e2e.providers import Providers
 from tests.released.releases import install
+from tests.support import checkout
 from tests.support.helpers import SEED
 from tests.support.made_once import MakeOnce
 from tests.support.name_server import NameServer
@@ -86,11 +89,18 @@ def system_log() -> Iterator[SystemLog]:
 
 @pytest.fixture(scope="session")
 def artefact(make_once: MakeOnce) -> Path:
-    """The wheelhouse of this checkout."""
+    """The wheelhouse of this checkout, built as a user builds it: in a plain venv, and with an empty pip cache.
+
+    The tests' own environment has newer build tools, and its cache has wheels that the index offers only as source.
+    """
 
     def build(folder: Path) -> None:
-        command = [COMMAND, "artefact", str(folder / "wheels")]
-        subprocess.run(command, check=True, timeout=280, stdout=subprocess.DEVNULL)
+        env = {**os.environ, "PIP_CACHE_DIR": str(folder / "cache")}
+        run = partial(subprocess.run, check=True, timeout=280, stdout=subprocess.DEVNULL, cwd=folder, env=env)
+        run([sys.executable, "-m", "venv", "venv"])
+        options = ["--no-cache-dir", "--no-compile", f"--constraint={checkout.ROOT / 'constraints.txt'}"]
+        run([folder / "venv/bin/pip", "install", *options, f"{own_wheel.pack(folder)}[cli,quarantine,web]"])
+        run([folder / "venv/bin/raftcluster", "artefact", "wheels"])
 
     return make_once("artefact", build) / "wheels"
 

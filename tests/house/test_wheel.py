@@ -8,11 +8,14 @@ import shutil
 import subprocess
 import sys
 import zipfile
+from importlib.metadata import PathDistribution
 from pathlib import Path
 from typing import Any
 
 import pytest
+from packaging.requirements import Requirement
 
+from raftcluster.internal.version import VERSION
 from tests.support import checkout
 from tests.support.made_once import MakeOnce
 
@@ -99,6 +102,26 @@ def test_the_wheel_holds_exactly_what_is_tracked(wheel: Path) -> None:
         "raftcluster/native/extension.abi3.so",
     }
     assert [name for name in names if name.endswith("licenses/LICENSE")]
+
+
+def contents(wheel: Path) -> tuple[set[str], dict[str, int], set[Requirement]]:
+    """Return a wheel's modules and data files, the checksums of those that no tool generates, and its requirements."""
+    with zipfile.ZipFile(wheel) as archive:
+        generated = ("/METADATA", "/RECORD", "/WHEEL", "/top_level.txt")
+        files = [each for each in archive.infolist() if not each.filename.endswith(generated)]
+        checksums = {each.filename: each.CRC for each in files if not each.filename.endswith(".so")}
+        requirements = PathDistribution(zipfile.Path(archive, f"raftcluster-{VERSION}.dist-info/")).requires
+        return {each.filename for each in files}, checksums, set(map(Requirement, requirements))
+
+
+@pytest.mark.parametrize("origin", ["wheel", "checkout"])
+def test_the_artefact_gets_the_same_files_as_a_built_wheel(origin, wheel, installed, tmp_path, monkeypatch) -> None:
+    monkeypatch.delenv("RAFTCLUSTER_EXTENSION", raising=False)
+    code = "import pathlib\nfrom raftcluster.hosts.installation.own_wheel import pack\n"
+    code += f"print(pack(pathlib.Path({str(tmp_path)!r})))"
+    done = embedder(installed if origin == "wheel" else checkout.ROOT, code)
+    assert done.returncode == 0, done.stderr
+    assert contents(Path(done.stdout.strip())) == contents(wheel)
 
 
 def test_it_is_installed_without_a_compiler(wheel: Path, tmp_path: Path) -> None:

@@ -11,7 +11,6 @@ import hashlib
 import math
 import re
 import smtplib
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -24,6 +23,7 @@ from raftcluster.errors import Refusal
 from raftcluster.extension import MemberLinks
 from raftcluster.internal.arguments import invalid, to_address
 from raftcluster.internal.host import Host
+from raftcluster.internal.system.install_advice import extra_remedy
 from raftcluster.internal.timing.time_jumps import DAY_MS, unconfirmed_ms
 from raftcluster.machine import ReadTables
 from raftcluster.mail.maillog.api import MailLog
@@ -89,7 +89,7 @@ class HeldMail:
         try:
             from raftcluster.mail.quarantine.receiver import LmtpReceiver
         except ModuleNotFoundError as error:
-            remedy = f"install the extra: {sys.executable} -m pip install 'raftcluster[quarantine]'"
+            remedy = extra_remedy("quarantine")
             raise Refusal(f"the quarantine needs {error.name}", subject="quarantine", remedy=remedy) from error
         listen, release = to_address(listen, "quarantine"), to_address(release, "release")
         if release == listen:

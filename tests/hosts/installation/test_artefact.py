@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import hashlib
-import json
 import os
 import subprocess
-from importlib import metadata
 from pathlib import Path
 
 import pytest
 
-from raftcluster import native
 from raftcluster.errors import Refusal
 from raftcluster.hosts.installation import artefact
-from raftcluster.hosts.installation.artefact import Wheel, _copy, build, read, seal
+from raftcluster.hosts.installation.artefact import Wheel, read, seal
 
 OURS = "raftcluster-0.1.0-py3-none-any.whl"
 NATIVE = "cffi-2.1.1-cp311-cp311-manylinux2014_x86_64.manylinux_2_17_x86_64.whl"
@@ -110,19 +107,3 @@ def test_other_folders_are_no_artefacts(tmp_path: Path, names: list[str], text: 
 def test_python_versions_that_can_install_a_wheel(name: str, fitting: list[tuple[int, int]]) -> None:
     wheel = Wheel(name, "", 0)
     assert [each for each in ((3, 11), (3, 12), (3, 13)) if wheel.fits(each)] == fitting
-
-
-def test_an_outdated_extension_is_not_shipped(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    checkout = _copy(Path(__file__).parents[3], tmp_path / "checkout")
-    assert len(list(checkout.rglob("*.so"))) == (native.EXTENSION is not None)
-    with (checkout / "raftcluster" / "native" / "extension.pyx").open("a") as source:
-        source.write("# changed\n")
-    assert list(_copy(checkout, tmp_path / "source").rglob("*.so")) == []
-    assert "this release has no C extension" in caplog.text
-
-
-def test_sources_that_are_gone_are_not_fetched_by_their_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / "direct_url.json").write_text(json.dumps({"url": (tmp_path / "gone").as_uri(), "dir_info": {}}))
-    monkeypatch.setattr(metadata, "distribution", lambda name: metadata.PathDistribution(tmp_path))
-    with pytest.raises(Refusal, match=r"which is gone.*--artefact"):
-        build(tmp_path / "release")

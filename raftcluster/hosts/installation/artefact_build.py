@@ -1,0 +1,162 @@
+"""Builds the deployment artifact: the running raftcluster, and the wheels of its dependencies.
+
+Only the dependencies come from a package index. pip fetches them in the versions that are installed here. Timestamps
+are fixed, so the same program, versions and build tools produce the same hash.
+"""
+
+from __future__ import annotations
+
+import os
+import platform
+import re
+import shutil
+import sys
+import tempfile
+from collections.abc import Iterable
+from contextlib import suppress
+from importlib.metadata import PackageNotFoundError, distribution
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Final
+
+from raftcluster.errors import Refusal, Unavailable
+from raftcluster.hosts.installation import own_wheel
+from raftcluster.hosts.installation.artefact import (
+    GLIBC,
+    PYTHONS,
+    USE_PREBUILT,
+    WHEELS,
+    Artefact,
+    installed_from,
+    list_wheels,
+    read,
+    seal,
+)
+from raftcluster.hosts.remote.facts import PIP_WHEELS
+from raftcluster.hosts.remote.shell import run
+from raftcluster.internal.system.file_status import exists
+
+EXTRAS: Final = ("cli", "quarantine", "web")
+SECONDS: Final = 600.0
+EPOCH: Final = "315532800"
+"""The fixed timestamp for files in wheels: the earliest that a zip file can represent."""
+_BACKPORTS: Final = ("typing-extensions",)
+"""Dependencies that only older Python versions need. pip would omit them when it runs on a newer version."""
+
+
+def build(folder: Path) -> Artefact:
+    """Build an artifact in `folder`, which must be empty or missing. Blocks on pip. Raises `Refusal` on failure.
+
+    If raftcluster is running from an artifact, the result is a copy of that one.
+    """
+    if exists(folder) and any(folder.iterdir()):
+        raise Refusal(f"{folder} is not empty", subject=str(folder), remedy="name a folder that does not exist yet")
+    folder.mkdir(parents=True, exist_ok=True)
+    try:
+        if (source := installed_from()) is not None:
+            shutil.copytree(read(source).folder / WHEELS, folder / WHEELS)
+        else:
+            _collect_wheels(folder)
+            _add_native_wheels(folder)
+        return seal(folder)
+    except BaseException:
+        shutil.rmtree(folder / WHEELS, ignore_errors=True)  # A retry would take the rest for a damaged artifact.
+        raise
+
+
+def given_or_built(given: Path | None, folder: Path) -> Artefact:
+    """Return the artifact to install: the one at `given`, or else the one that raftcluster is running from.
+
+    If neither is available, a new artifact is built in `folder`.
+    """
+    source = given or installed_from()
+    return read(source) if source is not None else build(folder)
+
+
+def _collect_wheels(folder: Path) -> None:
+    """Put the wheels of raftcluster and of its dependencies for this Python into `folder`."""
+    with tempfile.TemporaryDirectory(prefix="raftcluster-build-") as temporary:
+        program = f"{own_wheel.pack(Path(temporary))}[{','.join(EXTRAS)}]"
+        constraints = Path(temporary) / "constraints.txt"
+
+        def collect(versions: dict[str, str]) -> None:
+            constraints.write_text("".join(f"{name}=={version}\n" for name, version in versions.items()))
+            _run_pip("wheel", f"--wheel-dir={folder / WHEELS}", f"--constraint={constraints}", program, *_BACKPORTS)
+
+        try:
+            collect(_installed_versions([*own_wheel.requirements(), *_BACKPORTS], EXTRAS))
+        except Refusal as error:
+            if "ResolutionImpossible" not in error.message:
+                raise
+            # If raftcluster was installed without an extra, another program may have brought an older version of the
+            # extra's library.
+            collect(_installed_versions(own_wheel.requirements(), extras=()))
+
+
+def _installed_versions(requirements: Iterable[str], extras: Iterable[str]) -> dict[str, str]:
+    """Return the versions that this process would import of the `requirements`, and of all that those require.
+
+    Unrelated packages are left out, because those of a Linux distribution may have versions that pip rejects.
+    """
+    versions: dict[str, str] = {}
+    pending = [(text, extras) for text in requirements]
+    while pending:
+        text, wanted = pending.pop()
+        name = re.split(r"[^\w.-]", text)[0]
+        extra = re.search(r"""extra *== *["'](.+?)["']""", text)
+        if name in versions or (extra is not None and extra[1] not in wanted):
+            continue
+        with suppress(PackageNotFoundError):
+            installed = distribution(name)
+            versions[name] = installed.version
+            pending += [(each, ()) for each in installed.requires or []]
+    return versions
+
+
+def _add_native_wheels(folder: Path) -> None:
+    """Download published wheels of the native dependencies for each supported Python version.
+
+    Host-specific wheels that the downloads supersede are deleted.
+    """
+    built = [each for each in list_wheels(folder) if not each.name.endswith("-any.whl")]
+    systems = [*(f"manylinux_2_{minor}" for minor in range(GLIBC, 16, -1)), "manylinux2014"]
+    words = ["--no-deps", "--only-binary=:all:", f"--dest={folder / WHEELS}"]
+    words += [f"--platform={each}_{platform.machine()}" for each in systems]
+    words += [f"{each.project}=={each.version}" for each in built]
+    for major, minor in PYTHONS:
+        with suppress(Refusal):  # the other versions still work, and a host with this one gets an error
+            _run_pip("download", f"--python-version={major}.{minor}", *words)
+    replaced = {each.project for each in list_wheels(folder) if each not in built and each.fits(sys.version_info[:2])}
+    for each in built:
+        if each.project in replaced and "manylinux" in each.name and not any(tag in each.name for tag in systems):
+            (folder / WHEELS / each.name).unlink()
+
+
+def _pip_command() -> list[str]:
+    """Return the command that runs pip for this Python. An environment that uv has made has no pip of its own."""
+    if find_spec("pip") is not None:
+        return [sys.executable, "-P", "-m", "pip"]
+    if shipped := run([sys.executable, "-I", "-c", f"{PIP_WHEELS}print(*wheels[-1:])"], "", SECONDS).out.strip():
+        return [sys.executable, f"{shipped}/pip"]
+    raise Refusal(
+        f"pip is needed to fetch the libraries for the hosts, and {sys.executable} has none",
+        subject="pip",
+        remedy=f"install pip (on Debian and Ubuntu: apt install python3-venv), or {USE_PREBUILT}",
+    )
+
+
+def _run_pip(verb: str, *words: str) -> None:
+    options = ["--progress-bar=off", "--no-input", "--disable-pip-version-check"]
+    env = {**os.environ, "SOURCE_DATE_EPOCH": EPOCH, "PYTHONHASHSEED": "0"}
+    if find_spec("wheel") is None:
+        # pysyncobj is published as source. Before 23.1, pip builds it with the package `wheel` even if that is missing.
+        env["PIP_USE_PEP517"] = "1"
+    try:
+        result = run([*_pip_command(), verb, *options, *words], "", SECONDS, env)
+    except Unavailable as error:
+        raise Refusal(f"pip: {error.message}", subject="pip", remedy=USE_PREBUILT) from error
+    if result.status != 0:
+        # pip reports a pinned version that it cannot find as a conflict, and names it only on its standard output.
+        missing = ", ".join(re.findall(r"\(constraint\) (\S+)", result.out))
+        problem = f"get {missing}, which is installed here" if missing else "build the wheels"
+        raise Refusal(f"pip cannot {problem}: {result.complaint}", subject="pip", remedy=USE_PREBUILT)

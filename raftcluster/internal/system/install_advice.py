@@ -1,0 +1,34 @@
+"""Commands that install a missing library, for the remedies of errors.
+
+They name the libraries, and never an extra of raftcluster: an installer might look raftcluster up in a package index,
+where the name may belong to another project.
+"""
+
+from __future__ import annotations
+
+import shlex
+import shutil
+import sys
+from importlib.util import find_spec
+from typing import Final
+
+EXTRA_REQUIREMENTS: Final = {
+    "quarantine": ("aiosmtpd>=1.4.6",),
+    "web": ("prometheus-client>=0.20", "tornado>=6.5"),
+}
+"""The requirements of these extras in pyproject.toml. A vendored copy has no metadata to read them from."""
+
+
+def install_command(*requirements: str) -> str:
+    """Return the shell command that installs `requirements` for the running interpreter."""
+    if find_spec("pip") is not None:
+        return shlex.join([sys.executable, "-m", "pip", "install", *requirements])
+    if shutil.which("uv") is not None:  # Its environments have no pip.
+        return shlex.join(["uv", "pip", "install", "--python", sys.executable, *requirements])
+    python = shlex.quote(sys.executable)
+    return f"{python} -m ensurepip && {python} -m pip install {shlex.join(requirements)}"
+
+
+def extra_remedy(extra: str) -> str:
+    """Return the remedy for a missing library of `extra`."""
+    return f"install the libraries of the extra `{extra}`: {install_command(*EXTRA_REQUIREMENTS[extra])}"

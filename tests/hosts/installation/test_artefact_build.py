@@ -1,0 +1,122 @@
+"""Building the artefact. tests/house/test_wheel.py compares raftcluster's own wheel with that of a normal build."""
+
+import shutil
+import sys
+import zipfile
+from importlib import metadata
+
+import pytest
+from packaging.requirements import Requirement
+
+from raftcluster import native
+from raftcluster.errors import Refusal
+from raftcluster.hosts.installation import artefact_build, own_wheel
+from raftcluster.hosts.installation.artefact import seal
+from raftcluster.internal.version import VERSION
+
+pytestmark = pytest.mark.slow
+
+
+def publish(index, name, version):
+    """Add a wheel without code to the folder `index`."""
+    with zipfile.ZipFile(index / f"{name}-{version}-py3-none-any.whl", "w") as wheel:
+        info = f"{name}-{version}.dist-info"
+        wheel.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n")
+        wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+        wheel.writestr(f"{info}/RECORD", "")
+
+
+def add_installed_version(site, name, version):
+    (site / f"{name}-0.dist-info").mkdir()
+    (site / f"{name}-0.dist-info/METADATA").write_text(f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n")
+
+
+@pytest.fixture
+def index(tmp_path, monkeypatch):
+    """The only source of pip: a folder with the dependencies, and another project that is also named raftcluster."""
+    folder = tmp_path / "index"
+    folder.mkdir()
+    for each in map(Requirement, [*metadata.requires("raftcluster"), "typing-extensions"]):
+        if each.marker is None or any(each.marker.evaluate({"extra": extra}) for extra in artefact_build.EXTRAS):
+            publish(folder, each.name.replace("-", "_"), metadata.version(each.name))
+    publish(folder, "raftcluster", VERSION)
+    monkeypatch.setenv("PIP_NO_INDEX", "1")
+    monkeypatch.setenv("PIP_FIND_LINKS", str(folder))
+    monkeypatch.setattr(artefact_build, "PYTHONS", ())  # None of these wheels has native code.
+    return folder
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    """A folder whose packages hide those of the tests' environment."""
+    (tmp_path / "site").mkdir()
+    monkeypatch.syspath_prepend(tmp_path / "site")
+    return tmp_path / "site"
+
+
+def test_an_installation_from_a_wheel_does_not_take_a_namesake_from_the_index(index, site, tmp_path):
+    installed = own_wheel._distribution()
+    info = installed.locate_file(f"raftcluster-{installed.version}.dist-info")
+    shutil.copytree(info, site / info.name, ignore=shutil.ignore_patterns("direct_url.json"))
+    built = artefact_build.build(tmp_path / "built")
+    (ours,) = [each for each in built.wheels if each.project == "raftcluster"]
+    with zipfile.ZipFile(built.file(ours)) as wheel:
+        assert "raftcluster/cli/main.py" in wheel.namelist()
+
+
+def test_dependencies_are_pinned_to_the_imported_versions_unless_an_extra_is_too_old(index, site, tmp_path):
+    add_installed_version(site, "click", "8.1.1")
+    publish(index, "click", "8.1.1")
+    newest_tornado = metadata.version("tornado")
+    add_installed_version(site, "tornado", "6.2")
+    add_installed_version(site, "distro_info", "0.23 ubuntu1")
+    versions = {each.project: each.version for each in artefact_build.build(tmp_path / "built").wheels}
+    assert (versions["click"], versions["tornado"]) == ("8.1.1", newest_tornado)
+
+
+def test_an_environment_without_pip_uses_the_pip_of_its_python(index, tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, "pip", None)
+    assert artefact_build.build(tmp_path / "built").version == VERSION
+    monkeypatch.setattr(artefact_build, "PIP_WHEELS", "wheels = []\n")
+    with pytest.raises(Refusal, match=r"pip is needed.*apt install python3-venv"):
+        artefact_build.build(tmp_path / "other")
+
+
+def test_a_failed_build_leaves_the_folder_empty_for_a_retry(index, tmp_path):
+    next(index.glob("lmdb-*")).unlink()
+    with pytest.raises(Refusal, match=r"lmdb.*--artefact FOLDER"):
+        artefact_build.build(tmp_path / "built")
+    assert list((tmp_path / "built").iterdir()) == []
+
+
+def test_an_installation_from_an_artefact_copies_that_artefact(tmp_path, monkeypatch):
+    (tmp_path / "release/wheels").mkdir(parents=True)
+    publish(tmp_path / "release/wheels", "raftcluster", VERSION)
+    release = seal(tmp_path / "release")
+    monkeypatch.setattr(sys, "prefix", str(release.folder / "venv"))
+    assert artefact_build.build(tmp_path / "copy").hash == release.hash
+
+
+def test_a_checkout_is_packed_with_its_own_version_and_requirements_if_the_metadata_is_older(site, tmp_path):
+    add_installed_version(site, "raftcluster", "0.1.0")
+    with zipfile.ZipFile(own_wheel.pack(tmp_path)) as wheel:
+        packed = metadata.PathDistribution(zipfile.Path(wheel, f"raftcluster-{VERSION}.dist-info/"))
+        assert packed.version == VERSION
+        assert "spftrace" in [Requirement(each).name for each in packed.requires]
+
+
+def test_an_outdated_extension_is_not_shipped(tmp_path, monkeypatch, caplog):
+    def has_extension():
+        with zipfile.ZipFile(own_wheel.pack(tmp_path)) as wheel:
+            return any(name.endswith(".so") for name in wheel.namelist())
+
+    assert has_extension() == (native.EXTENSION is not None)
+    monkeypatch.setattr(own_wheel, "checksum", lambda: -1)
+    assert not has_extension()
+    assert "this release has no C extension" in caplog.text
+
+
+def test_a_frozen_program_is_told_to_use_a_prebuilt_artefact(tmp_path, monkeypatch):
+    monkeypatch.setattr(sys, "frozen", True, raising=False)
+    with pytest.raises(Refusal, match=r"bundle.*--artefact FOLDER"):
+        artefact_build.build(tmp_path / "built")
