@@ -34,6 +34,7 @@ from raftcluster.cli.common import (
     terminal_progress,
 )
 from raftcluster.internal import limits
+from raftcluster.internal.system.file_status import path_within
 
 file_argument = click.argument("file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True))
 HELD_MESSAGES = "held messages"
@@ -77,6 +78,7 @@ def write(file: Path, local: bool, with_mail: bool) -> None:
     messages, the backup is written without it, and the exit code is 19.
     """
     if str(file) != "-":
+        _warn_about_location(file)
         found = full_control().backup(file.absolute(), local=local, with_mail=with_mail, progress=terminal_progress())
         output.result(found, _show_summary)
         _warn_about_omitted_mail(found)
@@ -96,6 +98,15 @@ def write(file: Path, local: bool, with_mail: bool) -> None:
         ) from error
     if not with_mail:
         _warn_about_held_mail("`backup --with-mail`")
+
+
+def _warn_about_location(target: Path) -> None:
+    """Warn if `target`, a backup or a folder for backups, would be lost along with the node."""
+    if path_within(target, data_directory()) is not None:
+        progress(
+            f"warning: {target} is inside the data directory, so `destroy` deletes it along with the node; "
+            f"keep backups outside {data_directory()}"
+        )
 
 
 def _warn_about_held_mail(remedy: str) -> None:
@@ -193,6 +204,8 @@ def schedule(folder: Path | None, every: float | None, keep: int | None, with_ma
     if changes:
         found = dict(control().backups.schedule(**{name: found[name] for name in given if name in found} | changes))
     output.result(found, _show_schedule if found else "this node has no backup schedule")
+    if found:
+        _warn_about_location(Path(found["folder"]))
     if found and not found.get("with_mail"):
         _warn_about_held_mail("`backup schedule --with-mail`")
 

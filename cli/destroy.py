@@ -156,6 +156,4 @@ def _wait_for_removal() -> None:
 
 def _show_plan(plan: list[dict[str, Any]]) -> None:
     for row in plan:
-        output.echo(f"{output.text(row['node'])}:")
-        for number, step in enumerate(row["steps"], 1):
-            output.echo(f"  {number}. {output.text(step)}")
+        output.echo(output.numbered(row["node"], row["steps"]))

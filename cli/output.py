@@ -117,6 +117,11 @@ def one_line(value: Any) -> str:
     return json.dumps(value, default=_from_bytes)
 
 
+def numbered(heading: str, steps: Iterable[str]) -> str:
+    """Return the heading, followed by a numbered line for each step."""
+    return "\n".join([f"{text(heading)}:", *(f"  {number}. {text(step)}" for number, step in enumerate(steps, 1))])
+
+
 def table(columns: Sequence[str], rows: Sequence[Sequence[Cell]], more: Iterable[Sequence[Cell]] = ()) -> None:
     """Print a table, with numeric columns right-aligned.
 

@@ -17,7 +17,7 @@ from raftcluster.mail.quarantine.local_losses import held_mail_losses
 
 
 def destroy_this_host(confirm: str | None, *, keep_software: bool, dry_run: bool, reason: str) -> None:
-    """Show what would be lost, ask for confirmation, and delete the node. The arguments are the command's options."""
+    """Show the plan, ask for confirmation, and delete the node. The arguments are the command's options."""
     path = data_directory()
     node = host_teardown.describe(path)
     if node is None:
@@ -31,17 +31,16 @@ def destroy_this_host(confirm: str | None, *, keep_software: bool, dry_run: bool
     losses = _losses(path, node)
     notes = _notes(path, node)
     report = {"node": node.name, "cluster": node.cluster, "losses": losses, "notes": notes}
-    if dry_run:
+    if dry_run or (confirm is None and not node.is_teardown_begun):
         steps = host_teardown.plan(path, keep_software=keep_software)
-        lines = [f"{node.name}:", *(f"  {number}. {output.text(step)}" for number, step in enumerate(steps, 1))]
-        lines += [*(f"this would delete {loss}" for loss in losses), *notes]
-        output.result({"changed": False, "event_id": None, **report, "steps": steps}, "\n".join(lines))
-        return
-
-    if confirm is None and not node.is_teardown_begun:
-        for loss in losses or [f"what is left of the node in {path}"]:
-            progress(f"this deletes {loss}")
+        lines = [output.numbered(node.name, steps), *(f"this would delete {loss}" for loss in losses), *notes]
+        plan = "\n".join(lines)
+        if dry_run:
+            output.result({"changed": False, "event_id": None, **report, "steps": steps}, plan)
+            return
+        progress(plan)
         confirm = confirmed(confirm)
+
     name = confirm or ""
     user = author()
     ask_node = partial(call, name, keep_software=keep_software, reason=reason, author=user)

@@ -62,3 +62,10 @@ def _has_mode(path: Path, is_wanted: Callable[[int], bool], *, follow_symlinks: 
         if error.errno in _NO_FILE:
             return False
         raise
+
+
+def path_within(path: Path, folder: Path) -> Path | None:
+    """Return `path` relative to `folder`, or None if it is outside. Symlinks are followed, and neither has to exist."""
+    real = Path(os.path.realpath(path))
+    real_folder = os.path.realpath(folder)
+    return real.relative_to(real_folder) if real.is_relative_to(real_folder) else None

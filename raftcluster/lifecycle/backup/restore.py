@@ -14,22 +14,26 @@ from __future__ import annotations
 import json
 import os
 import platform
+import shlex
 import shutil
 import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
-from itertools import groupby
+from itertools import count, groupby
+from pathlib import Path
 
-from raftcluster.errors import BackupDamaged, BackupForeign, StorageFailed
+from raftcluster.errors import BackupDamaged, BackupForeign, StorageFailed, StorageRefusal
 from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import RecordedFiles
 from raftcluster.internal.arguments import plain_name
 from raftcluster.internal.host import PRODUCT
-from raftcluster.internal.system.file_status import exists, is_dir
+from raftcluster.internal.system.file_status import exists, is_dir, path_within
+from raftcluster.internal.system.launcher import Launcher, lock_holder
+from raftcluster.internal.system.volumes import mount_points
 from raftcluster.internal.throttling.progress import occasionally
 from raftcluster.internal.timing.time_jumps import LARGE_JUMP_MS, check_today, describe_days
 from raftcluster.lifecycle import machine_record
@@ -135,7 +139,8 @@ def restore(
     wall = int(time.time() * 1000)
     if today is not None:
         check_today(today, wall)
-    node = _own_name(summary, progress) if node is None else plain_name(node)
+    name_notes: list[str] = []
+    node = _own_name(summary, name_notes.append) if node is None else plain_name(node)
     listen, advertise = own_addresses(node, listen, advertise)
     before = firewall_record(listen, firewall, progress)
     check_name(node)
@@ -153,7 +158,10 @@ def restore(
         )
     node_id = str(uuid.uuid4())
     cluster_id = str(uuid.uuid4())
-    with DataDirectory.begin(path, lambda root: exists(root / RESTORE)) as directory:
+    with _begin_directory(Path(path), Path(file)) as directory:
+        # A note may advise deleting the restored node, so it must not appear while the directory holds another one.
+        for note in name_notes:
+            progress(note)
         _clear(directory)
         machine_record.write(directory, machine_record.MachineRecord(summary.schema))
         install(directory, file, summary.sha256, kinds, occasionally(progress))
@@ -201,6 +209,35 @@ def restore(
             )
         directory.remove(RESTORE)
     return Restored(name, cluster_id, node, node_id, generation, index, summary, mail)
+
+
+def _begin_directory(path: Path, backup: Path) -> DataDirectory:
+    """Open a new data directory, or one left unfinished by an earlier restore."""
+    try:
+        return DataDirectory.begin(path, lambda root: exists(root / RESTORE))
+    except StorageRefusal as error:
+        if os.path.exists(path / "VERSION") or path_within(backup, path) is not None:
+            error.remedy = f"{_how_to_make_room(Path(os.path.abspath(path)), backup)}; or choose another directory"
+        raise
+
+
+def _how_to_make_room(path: Path, backup: Path) -> str:
+    """Return the advice for restoring into an occupied directory.
+
+    The advice deletes nothing, because the directory may hold backups, or data that is newer than the backup.
+    """
+    steps = [Launcher.find(path).how_to("stop")] if lock_holder(path) else []
+    inside = path_within(backup, path)
+    if os.path.islink(path) or os.path.realpath(path) in mount_points() or not os.access(path.parent, os.W_OK):
+        steps.append(f"move everything in {path} to a folder outside it")
+        source = "the backup's new place"
+    else:
+        names = (f"{path}-old{number if number > 1 else ''}" for number in count(1))
+        aside = next(name for name in names if not os.path.lexists(name))
+        steps.append(f"move the directory away with {shlex.join(['mv', str(path), aside])}")
+        source = shlex.quote(os.path.join(aside, inside or ""))
+    steps.append("and restore again" if inside is None else f"and restore from {source}")
+    return ", ".join(steps)
 
 
 def _describe_age(age_ms: int) -> str:
