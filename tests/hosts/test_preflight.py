@@ -7,6 +7,7 @@ import socket
 import sys
 import time
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 import pytest
 
@@ -75,6 +76,23 @@ def test_a_host_that_is_this_one_under_another_name_does_not_take_its_own_port()
     checked = Checked((CheckedHost(candidate, here),), "standalone")
     report = examine(checked, lambda each: LocalShell(), here, login=Login(), directory="/d", port=candidate.port)
     assert row(report, Check.INWARD, "alias").said == "there is no other host"
+
+
+@pytest.mark.parametrize("has_node", [False, True])
+def test_the_local_host_takes_part_in_the_port_tests_only_with_a_node(has_node: bool) -> None:
+    own_port, port = free_ports(2)
+    facts = query(LocalShell(), "/d")
+    here = replace(facts, host="admin", node={"listen": ["0.0.0.0", own_port]} if has_node else None)
+    checked = Checked((CheckedHost(Candidate("mx1", ("127.0.0.1",), "127.0.0.1", port), facts),), "standalone")
+    report = examine(checked, lambda each: LocalShell(), here, login=Login(), directory="/d", port=own_port)
+    for direction in (Check.INWARD, Check.OUTWARD):
+        assert row(report, direction).said == ("admin" if has_node else "there is no other host")
+
+
+def test_remedies_name_ask_pass_where_a_password_helps() -> None:
+    assert "--ask-pass" in row(examined(Scripted("mx1", error=lost(Failure.ACCOUNT))), Check.ACCOUNT).remedy
+    assert "--ask-pass" in row(examined(fit(uid="1000", sudo="password")), Check.PRIVILEGE).remedy
+    assert "--ask-pass" not in row(examined(fit(uid="1000")), Check.PRIVILEGE).remedy
 
 
 def test_a_suitable_host_passes_every_check() -> None:

@@ -25,7 +25,7 @@ from raftcluster.hosts.firewall.table import is_node_table
 from raftcluster.hosts.preflight.connectivity import WORKERS, PortHost, PortResults, connect_all
 from raftcluster.hosts.remote.facts import PYTHON, HostFacts
 from raftcluster.hosts.remote.shell import LocalShell, Shell
-from raftcluster.hosts.remote.ssh import Failure, Login, SshFailed
+from raftcluster.hosts.remote.ssh import OR_ASK_PASS, Failure, Login, SshFailed
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.transport import sockets
@@ -135,7 +135,10 @@ def examine(
     directory: str,
     port: int = PORT,
 ) -> Report:
-    """Run all checks on the hosts in `checked`. This host, whose facts are `here`, takes part in the port tests."""
+    """Run all checks on the hosts in `checked`.
+
+    This host, whose facts are `here`, takes part in the port tests only if it has a node. A workstation needs only SSH.
+    """
     ports = connect_all(_port_hosts(checked.hosts, shell, here, port))
     with ThreadPool(WORKERS, "raftcluster-preflight") as pool:
         keys = list(pool.map(lambda each: _presented_keys(each, login), checked.hosts))
@@ -223,7 +226,8 @@ def _privilege(facts: HostFacts) -> Finding:
     text = f"{facts.user} is not root, and " + ("sudo asks for a password" if facts.sudo else "there is no sudo")
     install = "" if facts.sudo else _install(facts, "sudo") + " && "
     rule = f"{facts.user} ALL=(ALL:ALL) NOPASSWD: ALL"
-    return _failed(text, f"{install}echo '{rule}' | install -m 440 /dev/stdin /etc/sudoers.d/raftcluster")
+    remedy = f"{install}echo '{rule}' | install -m 440 /dev/stdin /etc/sudoers.d/raftcluster"
+    return _failed(text, remedy + (OR_ASK_PASS if facts.sudo else ""))
 
 
 def _realm(host: CheckedHost, facts: HostFacts, checked: Checked) -> Finding:
@@ -334,7 +338,7 @@ def _install(facts: HostFacts, packages: str) -> str:
 def _port_hosts(
     hosts: Sequence[CheckedHost], shell: Callable[[Candidate], Shell], here: HostFacts | None, port: int
 ) -> list[PortHost]:
-    """Return the participants in the port tests: the hosts that have Python, plus the local host.
+    """Return the participants in the port tests: the hosts that have Python, plus the local host if it has a node.
 
     The list is empty if none of `hosts` has Python.
     """
@@ -346,8 +350,8 @@ def _port_hosts(
         for name, candidate, python in able
     ]
     is_among_them = here is not None and any(each.facts and each.facts.identity == here.identity for each in hosts)
-    if able and own not in names and not is_among_them:
-        node: Mapping[str, Any] = (here.node if here is not None else None) or {}
+    node = here.node if here is not None else None
+    if able and node is not None and own not in names and not is_among_them:
         listen = node.get("listen")
         found.append(
             PortHost(

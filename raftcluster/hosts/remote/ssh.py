@@ -26,6 +26,8 @@ from raftcluster.hosts.remote.hostkeys import KNOWN_HOSTS, OTHER_FILE_REMEDY, PO
 from raftcluster.hosts.remote.shell import SECONDS, CommandResult, RunningCommand, run
 
 CONNECT_SECONDS: Final = 10
+OR_ASK_PASS: Final = " # or use the password: give --ask-pass to setup or push"
+"""The end of a remedy that a password makes unnecessary. It is a comment, so that the remedy can be run as printed."""
 _SSH_ERROR_STATUS: Final = 255
 """The exit status with which ssh reports its own failures. A remote command may also return it."""
 _ENVIRONMENT: Final = (
@@ -248,7 +250,8 @@ class Ssh:
                 return f"{forget}, once it is clear why its key has changed"
             case Failure.ACCOUNT:
                 key = ["-i", f"{login.identity}.pub"] if login.identity is not None else []
-                return shlex.join(["ssh-copy-id", *key, *options, destination])
+                copy_key = shlex.join(["ssh-copy-id", *key, *options, destination])
+                return copy_key + (OR_ASK_PASS if login.askpass is None else "")
             case Failure.UNREACHABLE:
                 return f"on {self.host}: systemctl enable --now ssh; let TCP port {route.port} through its firewall"
             case Failure.OTHER:
