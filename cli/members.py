@@ -141,8 +141,11 @@ def remove(name: str, force: bool, reason: str) -> None:
     output.result(removed, f"{done}\n{_how_to_clear(name)}")
 
 
-def _how_to_clear(name: str) -> str:
-    return f"to delete its data, keys and firewall rules, run on {name}: raftcluster destroy --this-host"
+def _how_to_clear(name: str, *, joins_again: bool = False) -> str:
+    advice = f"to delete its data, keys and firewall rules, run on {name}: raftcluster destroy --this-host"
+    if joins_again:
+        return f"{advice} --keep-software"
+    return f"{advice}\nadd --keep-software if you will run raftcluster on that host again"
 
 
 def _own_removal(name: str) -> dict[str, str] | None:
@@ -183,12 +186,13 @@ def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], force: b
 
 
 def _show_replacement(old: str, invited: IssuedInvitationDict) -> None:
-    if plain_name(old) == invited["name"]:
+    joins_again = plain_name(old) == invited["name"]
+    if joins_again:
         output.echo(f"the old node of {old} has been removed", err=True)
         output.echo("if its data is still there, use `raftcluster rejoin --invited` instead of `join`, or", err=True)
     else:
         output.echo(f"{old} has been removed", err=True)
-    output.echo(_how_to_clear(old), err=True)
+    output.echo(_how_to_clear(old, joins_again=joins_again), err=True)
     _show_invitation(invited)
 
 

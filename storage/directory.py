@@ -43,7 +43,7 @@ from raftcluster.errors import DataVersion, MissingPrivilege, StorageFailed, Sto
 from raftcluster.internal import failpoints
 from raftcluster.internal.system import forks
 from raftcluster.internal.system.file_status import exists, is_dir, is_file
-from raftcluster.internal.system.launcher import this_host_command
+from raftcluster.internal.system.launcher import reuse_command
 from raftcluster.internal.system.volumes import SYSTEM_NAMES, own_names
 
 VERSION: Final = "raftcluster-data 2"
@@ -157,7 +157,7 @@ class DataDirectory:
         with refusals(root):
             if exists(root / TEARDOWN_MARKER):  # The next start would delete the new node.
                 text = f"the node in {root} was destroyed, but its teardown has not finished"
-                raise StorageRefusal(text, subject=str(root), remedy=f"run {this_host_command(root)}")
+                raise StorageRefusal(text, subject=str(root), remedy=f"run {reuse_command(root)}, and try again")
             if not exists(root / "VERSION"):
                 return cls.create(root)
             directory = cls.open(root)
@@ -328,10 +328,10 @@ def _is_new(root: Path) -> bool:
 
 def _exists_error(root: Path) -> StorageRefusal:
     text = f"{root} is already a data directory"
-    remedy = f"start its node, choose another directory, or delete the node with {this_host_command(root)}"
+    remedy = f"start its node, choose another directory, or delete the node with {reuse_command(root)}"
     if knows_removal(root):
         text += ", and its node was removed from its cluster"
-        remedy = f"delete that node with {this_host_command(root)}, and try again"
+        remedy = f"delete that node with {reuse_command(root)}, and try again"
     return StorageRefusal(text, subject=str(root), remedy=remedy)
 
 

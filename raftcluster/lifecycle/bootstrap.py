@@ -19,6 +19,7 @@ from raftcluster.hosts.remote.shell import LocalShell
 from raftcluster.internal.arguments import is_address, plain_name, to_address
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.system.file_status import is_dir
+from raftcluster.internal.system.launcher import reuse_command
 from raftcluster.lifecycle.machine_set import MachineSet
 from raftcluster.lifecycle.program import GivenExtensions, LoadMail, choose_extensions
 from raftcluster.machine import StateMachine
@@ -110,7 +111,7 @@ def init(
     if before is not None and Nft().node_tables(listen[1]):
         progress(
             f"warning: a node has used port {listen[1]} of this host before, and this is a new cluster. "
-            "To return to that node's cluster instead, run raftcluster destroy --this-host --keep-software, "
+            f"To return to that node's cluster instead, run {reuse_command(path)}, "
             "and join with the token of: "
             f"raftcluster members replace {node} {node} (with only two voters: raftcluster recover, then invite)"
         )

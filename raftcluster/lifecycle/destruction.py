@@ -14,8 +14,9 @@ import os
 import threading
 import time
 import uuid
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -45,7 +46,7 @@ from raftcluster.membership.temporary import try_again
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.membership.trust.manifest_chain import signers
 from raftcluster.membership.trust.manifests import is_endorsed, majority
-from raftcluster.storage.directory import DataDirectory, archive, refusals
+from raftcluster.storage.directory import DataDirectory, archive, refusals, replace_file
 from raftcluster.transport.handshake import JOIN
 from raftcluster.transport.stream import Stream
 
@@ -176,7 +177,7 @@ class ClusterDestruction:
                 return
             remedy = "the cluster is being destroyed, including this host: run raftcluster destroy to wait for that"
         elif len(view.live()) == 1:
-            remedy = "it is the only member: run raftcluster destroy without --this-host"
+            remedy = "it is the only member: run this command again without --this-host"
         text = f"{name} is a working member of cluster {node['cluster']}"
         raise rejected("working-member", text, subject=name, remedy=remedy)
 
@@ -292,6 +293,7 @@ def removal_steps(path: Path, node: Mapping[str, Any], keep_software: bool) -> l
         steps.append(f"remove {mark}")
     if marked := cleanup.find_marker(path):
         before = marked.before
+        keep_software = keep_software or not marked.software
     elif exists(path / "VERSION"):
         before = DataDirectory.look(path).read_before()
     else:
@@ -358,18 +360,29 @@ def finish(path: str | os.PathLike[str], *, outlet: SystemLog | None = None, nft
         Refusal: The firewall table or a file cannot be removed, and the directory stays marked. If only the firewall
             table is affected, the data is still removed.
     """
+    with _locked_marker(Path(path)) as marked:
+        if marked:
+            _finish_locked(path, marked, outlet, nft)
+
+
+def cancel_uninstall(path: Path) -> None:
+    """If a teardown has begun in `path`, withdraw its request to remove the installed software."""
+    with _locked_marker(path) as marked, refusals(path):
+        if marked and marked.software:
+            replace_file(path / cleanup.MARKER, replace(marked, software="").pack())
+
+
+@contextmanager
+def _locked_marker(path: Path) -> Iterator[cleanup.TeardownMarker | None]:
+    """Yield the directory's teardown marker, if any, while no other process works on the teardown."""
     with ExitStack() as locked:
         # The node and any number of commands may get here together. The file LOCK is among those to be removed, so
         # they take turns by locking the directory itself.
-        with refusals(Path(path)):
-            try:
-                descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-            except FileNotFoundError:
-                return
+        with refusals(path), suppress(FileNotFoundError):
+            descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             locked.callback(os.close, descriptor)
             fcntl.flock(descriptor, fcntl.LOCK_EX)
-        if marked := cleanup.find_marker(path):
-            _finish_locked(path, marked, outlet, nft)
+        yield cleanup.find_marker(path)
 
 
 def _finish_locked(

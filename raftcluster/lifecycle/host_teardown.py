@@ -107,6 +107,8 @@ def tear_down(
         _finish(path, was_running=True)
         return event_id
     if marked := cleanup.find_marker(path):
+        if keep_software:
+            destruction.cancel_uninstall(path)
         _finish(path, was_running=lock_holder(path) is not None)
         return marked.event_id
     return _tear_down_stopped(path, confirm, keep_software, reason, author)

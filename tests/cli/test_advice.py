@@ -12,6 +12,9 @@ import pytest
 
 import raftcluster
 from raftcluster import Service
+from raftcluster.hosts.installation import installed_software
+from raftcluster.membership.teardown import cleanup
+from raftcluster.storage.directory import DataDirectory
 from tests.support.clusters import SECONDS
 from tests.support.commands import run
 from tests.support.helpers import free_ports
@@ -26,6 +29,18 @@ def init(path: Path) -> None:
     raftcluster.init(path, cluster="test", node="mx0", listen=("127.0.0.1", free_ports(1)[0]), mail=False)
 
 
+def interrupt_teardown(path: Path, software: str) -> None:
+    with DataDirectory.open(path) as directory:
+        cleanup.mark(directory, "event", software)
+
+
+def destroy_as_advised(path: Path, advice: str) -> None:
+    words = shlex.split(find(r"raftcluster (-C '[^']+' destroy( --[a-z-]+)+)", advice))
+    assert words[:2] == ["-C", str(path)]
+    done = run(path, *words[2:], given="test\n")
+    assert done.returncode == 0, done.stderr
+
+
 def find(pattern: str, text: str) -> str:
     found = re.search(pattern, text)
     assert found, text
@@ -37,6 +52,18 @@ def path(tmp_path: Path) -> Path:
     """The data directory of a stopped node. Its name needs quotes in a shell."""
     init(tmp_path / "my node")
     return tmp_path / "my node"
+
+
+@pytest.fixture
+def program(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The prefix of a program that `setup` installed for the node. Its script `uninstall` touches no system files."""
+    prefix = tmp_path / "opt"
+    prefix.mkdir()
+    script = prefix / "uninstall"
+    script.write_text(f"#!/bin/sh\nrm -r '{prefix}' '{path}/DESTROYED'\n")
+    script.chmod(0o755)
+    monkeypatch.setattr(installed_software, "here", lambda: installed_software.Software(prefix, str(path)))
+    return prefix
 
 
 @pytest.fixture(scope="module")
@@ -86,3 +113,36 @@ def test_restore_advice_leaves_a_symlink_in_place(path: Path, backup: Path, tmp_
     link = tmp_path / "link"
     link.symlink_to(path)
     assert f"move everything in {link} " in run(link, "restore", str(backup), *ADDRESS).stderr
+
+
+@pytest.mark.parametrize("state", ["member", "removed", "interrupted teardown"])
+@pytest.mark.parametrize("command", ["init", "certs request"])
+def test_advice_to_clear_and_retry_keeps_the_program(path: Path, program: Path, state: str, command: str) -> None:
+    if state == "removed":
+        (path / "REMOVED").touch()
+    elif state == "interrupted teardown":
+        interrupt_teardown(path, str(program))
+    arguments = ["init", "--name", "new"] if command == "init" else ["certs", "request", f"{path}.request"]
+    destroy_as_advised(path, run(path, *arguments, *ADDRESS).stderr)
+    assert program.exists()
+    assert run(path, *arguments, *ADDRESS).returncode == 0
+
+
+def test_advice_to_restore_again_clears_the_restored_directory(path: Path, program: Path, backup: Path) -> None:
+    shutil.rmtree(path)
+    destroy_as_advised(path, run(path, "restore", str(backup), *ADDRESS).stderr)
+    assert program.exists()
+    assert run(path, "restore", str(backup), "--node", "mx0", *ADDRESS).returncode == 0
+
+
+@pytest.mark.parametrize("was_kept", [False, True])
+@pytest.mark.parametrize("options", [(), ("--keep-software",)])
+def test_resumed_teardown_keeps_the_program_if_either_run_asks(
+    path: Path, program: Path, was_kept: bool, options: tuple[str, ...]
+) -> None:
+    interrupt_teardown(path, "" if was_kept else str(program))
+    plan = run(path, "destroy", "--this-host", "--dry-run", *options).stdout
+    assert run(path, "destroy", "--this-host", *options).returncode == 0
+    is_kept = program.exists() and not cleanup.is_marked(path)  # Without root, the marker stays for the supervisor.
+    assert is_kept == (was_kept or bool(options))
+    assert ("leave the program" in plan) == is_kept

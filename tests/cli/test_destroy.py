@@ -255,7 +255,9 @@ def test_a_replaced_host_is_named_as_one_to_clear(tmp_path: Path, running: ExitS
         replaced = run(path, "members", "replace", "mx1", "mx2", "--address", "127.0.0.1")
         assert replaced.stdout.startswith("rc1.") and replaced.stdout.count("\n") == 1
         assert replaced.stderr.startswith("mx1 has been removed\n")
-        assert "run on mx1: raftcluster destroy --this-host" in replaced.stderr
+        assert "run on mx1: raftcluster destroy --this-host\n" in replaced.stderr
+        reused = run(path, "members", "replace", "mx1", "mx1", "--address", "127.0.0.1")
+        assert "run on mx1: raftcluster destroy --this-host --keep-software\n" in reused.stderr
         destroyed = run(path, "destroy", "--every-node", "--confirm", "test")
         assert "removed earlier are not affected: mx1\n" in destroyed.stdout
         assert service.wait(SECONDS)

@@ -115,8 +115,16 @@ class Launcher:
 
 
 def this_host_command(directory: str | os.PathLike[str]) -> str:
-    """Return the shell command that deletes the node in `directory`."""
+    """Return the shell command that deletes the node in `directory`, and the program if `push` installed it.
+
+    Advice that continues with another command on this host must use `reuse_command` instead.
+    """
     return Launcher(directory=os.path.abspath(directory)).run("", "destroy", "--this-host").line
+
+
+def reuse_command(directory: str | os.PathLike[str]) -> str:
+    """Return the shell command that deletes the node in `directory`, and keeps the program for a new node."""
+    return f"{this_host_command(directory)} --keep-software"
 
 
 def lock_holder(directory: Path) -> int | None:

@@ -32,7 +32,7 @@ from raftcluster.extension import RecordedFiles
 from raftcluster.internal.arguments import plain_name
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.system.file_status import exists, is_dir, path_within
-from raftcluster.internal.system.launcher import Launcher, lock_holder
+from raftcluster.internal.system.launcher import Launcher, lock_holder, reuse_command
 from raftcluster.internal.system.volumes import mount_points
 from raftcluster.internal.throttling.progress import occasionally
 from raftcluster.internal.timing.time_jumps import LARGE_JUMP_MS, check_today, describe_days
@@ -140,7 +140,7 @@ def restore(
     if today is not None:
         check_today(today, wall)
     name_notes: list[str] = []
-    node = _own_name(summary, name_notes.append) if node is None else plain_name(node)
+    node = _own_name(summary, Path(path), name_notes.append) if node is None else plain_name(node)
     listen, advertise = own_addresses(node, listen, advertise)
     before = firewall_record(listen, firewall, progress)
     check_name(node)
@@ -185,7 +185,7 @@ def restore(
             if today is not None:
                 state.set_time(wall, chosen)
             elif state.doubts_clock(wall) or summary.cluster_time_ms > wall + LARGE_JUMP_MS:
-                progress(_describe_age(wall - summary.cluster_time_ms))
+                progress(_describe_age(wall - summary.cluster_time_ms, directory.path))
             state.found_cluster(genesis, origin, node_id, revision)
             state.reset_log()
             index = state.last[0] + 1
@@ -240,7 +240,7 @@ def _how_to_make_room(path: Path, backup: Path) -> str:
     return ", ".join(steps)
 
 
-def _describe_age(age_ms: int) -> str:
+def _describe_age(age_ms: int, path: Path) -> str:
     """Return the warning about a backup whose time is far from this host's clock."""
     if age_ms > 0:
         return (
@@ -249,12 +249,11 @@ def _describe_age(age_ms: int) -> str:
         )
     return (
         f"warning: the backup's cluster time is {describe_days(age_ms)} ahead of this host's clock; "
-        "if the clock is right, run raftcluster destroy --this-host --keep-software, "
-        "and restore again with --today YYYY-MM-DD"
+        f"if the clock is right, run {reuse_command(path)}, and restore again with --today YYYY-MM-DD"
     )
 
 
-def _own_name(summary: Summary, progress: Callable[[str], None]) -> str:
+def _own_name(summary: Summary, path: Path, progress: Callable[[str], None]) -> str:
     """Return this host's name among the backup's members, or its host name if it is not one of them.
 
     The name matters because host-specific settings and tables are stored under the node's name.
@@ -265,8 +264,7 @@ def _own_name(summary: Summary, progress: Callable[[str], None]) -> str:
     name = plain_name(platform.node())
     progress(
         f"warning: this host, {name}, is not one of the backup's members ({', '.join(summary.members)}); "
-        "if it replaces one of them, run raftcluster destroy --this-host --keep-software, "
-        "and restore again with --node NAME"
+        f"if it replaces one of them, run {reuse_command(path)}, and restore again with --node NAME"
     )
     return name
 

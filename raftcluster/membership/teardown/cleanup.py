@@ -24,7 +24,7 @@ import json
 import os
 import shutil
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
 
@@ -61,12 +61,15 @@ class TeardownMarker:
     software: str = ""
     """Installation prefix of software to remove as well, or "" if there is none."""
 
+    def pack(self) -> bytes:
+        """Return the content of the file. The script `uninstall` depends on its formatting."""
+        return json.dumps(asdict(self), indent=2, sort_keys=True).encode()
+
 
 def mark(directory: DataDirectory, event_id: str, software: str = "", node: Mapping[str, Any] | None = None) -> None:
     """Write the teardown marker to the data directory. It stores `node` if given, or else the content of node.json."""
     before = directory.read_before()
-    marked = {"event_id": event_id, "node": node or directory.read_node(), "before": before, "software": software}
-    directory.write(MARKER, json.dumps(marked, indent=2, sort_keys=True).encode())
+    directory.write(MARKER, TeardownMarker(event_id, dict(node or directory.read_node()), before, software).pack())
 
 
 def is_marked(path: str | os.PathLike[str]) -> bool:
