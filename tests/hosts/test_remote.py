@@ -274,3 +274,13 @@ def test_any_output_of_a_host_has_a_finding_and_a_remedy(values: dict[str, str])
     )
     for _, (outcome, text, command) in host_findings(host, "/d", checked):
         assert text and (command or outcome is not Outcome.FAILED)
+
+
+@pytest.mark.parametrize("repeats", [1, 100, 10_000])
+def test_a_remote_error_keeps_its_beginning_and_its_end(repeats: int) -> None:
+    text = f"mx3.example.org was removed{' details' * repeats}\nrun raftcluster rejoin"
+    complaint = CommandResult(13, "", text).complaint
+    assert complaint.startswith("mx3.example.org was removed details")
+    assert complaint.endswith("details run raftcluster rejoin")
+    assert set(complaint.split()) - set(text.split()) == ({"[...]"} if repeats == 10_000 else set())
+    assert len(complaint) < 2100

@@ -247,7 +247,10 @@ def test_it_is_off_and_needs_no_extra_unless_wanted(
         pass
     monkeypatch.delitem(sys.modules, "raftcluster.server.web.server")
     monkeypatch.setitem(sys.modules, "tornado.httpserver", None)
-    with pytest.raises(Refusal, match=r"extra `web`: .* install .*tornado"), Service(tmp_path, policy=None, web="127.0.0.1:0"):
+    with (
+        pytest.raises(Refusal, match=r"extra `web`: .* install .*tornado"),
+        Service(tmp_path, policy=None, web="127.0.0.1:0"),
+    ):
         pass
     with Service(tmp_path, policy=None, ready_seconds=60):
         assert "serve --web" in CliRunner().invoke(main, ["-C", str(tmp_path), "web", "token"]).stderr

@@ -19,6 +19,8 @@ CLOSE_SECONDS: Final = 5.0
 OUTPUT_BYTES: Final = 16 * 1024 * 1024
 """Maximum size of each output stream, so that a remote host cannot exhaust our memory."""
 LINE_BYTES: Final = 64 * 1024
+COMPLAINT_CHARACTERS: Final = 2000
+"""The length above which a command's error output is shortened in a message."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,8 +33,15 @@ class CommandResult:
 
     @property
     def complaint(self) -> str:
-        """The tail of the command's stderr (or else stdout) on a single line, for use in error messages."""
-        return " ".join((self.err.strip() or self.out).split())[-400:] or f"exit {self.status}"
+        """The command's stderr (or else stdout) on a single line, for use in error messages.
+
+        A long text loses its middle: an error of raftcluster begins with the cause, and a traceback ends with it.
+        """
+        text = " ".join((self.err.strip() or self.out).split())
+        if len(text) > COMPLAINT_CHARACTERS:
+            half = COMPLAINT_CHARACTERS // 2
+            text = f"{text[:half].rsplit(' ', 1)[0]} [...] {text[-half:].split(' ', 1)[-1]}"
+        return text or f"exit {self.status}"
 
 
 class Shell(Protocol):
