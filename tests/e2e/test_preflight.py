@@ -153,6 +153,19 @@ def test_hosts_are_checked_and_mended_by_what_is_printed(site: PreflightMachines
     assert {each["said"] for each in report["rows"] if each["check"] == "privilege"} == {"sudo without a password"}
 
 
+def test_a_former_nodes_table_from_a_saved_ruleset_fails_no_check(site: PreflightMachines) -> None:
+    site.machines[2].said("nft", FIREWALL.replace("inet filter", "inet raftcluster_0123456789ab"))
+    code, report, said = site.command("preflight", "mx2.test", "mx3.test")
+    assert (code, failed(report)) == (0, {}), said
+    rows = {(each["host"], each["check"]): each["said"] for each in report["rows"]}
+    assert "raftcluster_0123456789ab closes the port" in rows["mx2.test", "others reach its port"]
+
+    # The host's own rules still count.
+    site.machines[2].said("nft", FIREWALL)
+    code, report, said = site.command("preflight", "mx2.test", "mx3.test")
+    assert (code, list(failed(report))) == (16, [("mx2.test", "firewall")]), said
+
+
 def test_typed_and_detected_hosts_become_one_list(site: PreflightMachines) -> None:
     one, two, three, _ = site.machines.values()
     conf = (

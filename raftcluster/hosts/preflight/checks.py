@@ -11,7 +11,7 @@ import platform
 import shlex
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
@@ -20,7 +20,7 @@ from raftcluster.errors import ChecksFailed
 from raftcluster.hosts.discovery.candidate import PORT, Candidate, Reach
 from raftcluster.hosts.discovery.host_checks import Checked, CheckedHost
 from raftcluster.hosts.discovery.ssh_config import ssh_to
-from raftcluster.hosts.firewall.foreign_rules import obstacles
+from raftcluster.hosts.firewall.foreign_rules import Obstacle, obstacles
 from raftcluster.hosts.firewall.table import is_node_table
 from raftcluster.hosts.preflight.connectivity import WORKERS, PortHost, PortResults, connect_all
 from raftcluster.hosts.remote.facts import PYTHON, HostFacts
@@ -140,6 +140,7 @@ def examine(
     This host, whose facts are `here`, takes part in the port tests only if it has a node. A workstation needs only SSH.
     """
     ports = connect_all(_port_hosts(checked.hosts, shell, here, port))
+    ports = _excusing_leftover_tables(ports, checked.hosts)
     with ThreadPool(WORKERS, "raftcluster-preflight") as pool:
         keys = list(pool.map(lambda each: _presented_keys(each, login), checked.hosts))
     own = {each.name: list(host_findings(each, directory, checked)) for each in checked.hosts}
@@ -313,9 +314,8 @@ def _firewall(facts: HostFacts, port: int) -> list[Finding]:
         ]
     if facts.ruleset is None:
         return [_unknown("only root may list the rules")]
-    try:
-        found = obstacles(facts.ruleset, port)
-    except (LookupError, TypeError, ValueError, AttributeError, StopIteration):  # the listing is remote input
+    found = _blocking_chains(facts, port)
+    if found is None:
         return [_unknown("its rules are listed in an unknown format")]
     found = [each for each in found if not is_node_table(each.table)]  # The node keeps or removes it.
     blocked = [
@@ -327,6 +327,33 @@ def _firewall(facts: HostFacts, port: int) -> list[Finding]:
         for each in found
     ]
     return blocked or [_passed(f"no rule blocks TCP port {port}")]
+
+
+def _blocking_chains(facts: HostFacts, port: int) -> list[Obstacle] | None:
+    """Return the firewall chains that block or may block the port, or None if the rules have an unknown format."""
+    try:
+        return obstacles(facts.ruleset or [], port)
+    except (LookupError, TypeError, ValueError, AttributeError, StopIteration):  # the listing is remote input
+        return None
+
+
+def _excusing_leftover_tables(ports: PortResults, hosts: Sequence[CheckedHost]) -> PortResults:
+    """Return `ports` with the connections that a former node's table has dropped counted as untried.
+
+    A saved ruleset restores such a table at every boot. It does no harm, because the new node removes it.
+    """
+    closed = {
+        host.name: f"a former node's table {chain.table} closes the port, and the new node will remove it"
+        for host in hosts
+        if host.facts is not None and host.node is None
+        for chain in _blocking_chains(host.facts, host.candidate.port) or []
+        if is_node_table(chain.table)
+    }
+    reached = {
+        (caller, target): Reach.UNTRIED if target in closed and reach is Reach.SILENT else reach
+        for (caller, target), reach in ports.reached.items()
+    }
+    return replace(ports, reached=reached, closed=ports.closed | closed)
 
 
 def _install(facts: HostFacts, packages: str) -> str:
@@ -393,7 +420,8 @@ def _port_findings(
         remedy = f"ss -ltnp 'sport = :{port}' shows it; stop it, or use another port: {name}:PORT"
         first = _failed(f"something other than a node is already listening on TCP port {port}", remedy)
     else:
-        first = _reached(inward, {}, _inward_remedy(host.candidate, inward, opening[name]))
+        closed = dict.fromkeys(inward, ports.closed[name]) if name in ports.closed else {}
+        first = _reached(inward, closed, _inward_remedy(host.candidate, inward, opening[name]))
     return first, _reached(outward, ports.closed, _outward_remedy(port, outward, known, opening))
 
 
