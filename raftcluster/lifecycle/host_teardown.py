@@ -27,7 +27,7 @@ from raftcluster.internal.system.launcher import Launcher, lock_holder, this_hos
 from raftcluster.lifecycle import destruction, teardown_watch
 from raftcluster.lifecycle.backup.offline import REJOIN
 from raftcluster.lifecycle.forming.mark import Mark
-from raftcluster.lifecycle.stopped_host import existing_marks
+from raftcluster.lifecycle.stopped_host import existing_marks, forget_service_failure
 from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.membership.teardown import cleanup
 from raftcluster.membership.teardown.tombstone import TOMBSTONE, Archive, Tombstone
@@ -295,6 +295,7 @@ def _tear_down_stopped(path: Path, confirm: str, keep_software: bool, reason: st
         node = find_node(path) or node  # Only now is it certain that no other command replaces the node.
         with closing(Recorder(EventLog(directory.events), node)) as recorder:
             event_id = destruction.mark_this_host(directory, node, recorder, confirm, keep_software, reason, author)
+    forget_service_failure(path)  # The service of a removed or damaged node fails at every boot.
     destruction.finish_stopped(path)
     return event_id
 

@@ -269,6 +269,12 @@ def _failed_service(launcher: Launcher) -> Step | None:
     return _repair_and_start("start-failed", reason, repair, launcher)
 
 
+def forget_service_failure(path: Path) -> None:
+    """Take the service of the deleted node in `path` out of `systemctl --failed`, if this user may do that."""
+    if Launcher.find(path).has_service:
+        _output_of("systemctl", "--no-ask-password", "reset-failed", UNIT)
+
+
 def _output_of(*command: str) -> str:
     """Return the output of a systemd command, or "" if it cannot be run or times out."""
     try:

@@ -171,3 +171,21 @@ def test_the_manual_gives_an_installation_by_pip_the_confined_service(tmp_path: 
         assert f"`{remedy}`" in host.said(*journal)
         host.said("sh", "-ec", f"{remedy}; systemctl reset-failed raftcluster; systemctl restart raftcluster")
         eventually(lambda: host.run(COMMAND, "health").returncode == 0)
+
+
+def test_neither_a_removed_nor_a_cleared_host_has_a_failed_unit(tmp_path: Path, artefact: Path) -> None:
+    with bare(tmp_path, 2, 2, systemd=2) as site:
+        login = ["--identity", f"{KEYS}/id", "--user", "root", "--artefact", str(artefact)]
+        code, _, errors = site.command("setup", *login, "--name", "mail", *site.names)
+        assert code == 0, errors
+        member, removed = site.machines
+        member.said(PROGRAM, "members", "remove", "mx2.test", timeout=120)
+        eventually(lambda: unit_property(removed, "ActiveState") in ("inactive", "failed"))
+        assert unit_property(removed, "ActiveState") == "inactive"
+
+        # An attempt to start the removed node is still an error, and systemd does not repeat it.
+        assert removed.run("systemctl", "start", "raftcluster").returncode != 0
+        assert unit_property(removed, "ActiveState") == "failed"
+        assert "was removed" in removed.run(PROGRAM, "status").stdout
+        removed.said(PROGRAM, "destroy", "--this-host", "--keep-software", "--confirm", "mail")
+        assert unit_property(removed, "ActiveState") == "inactive"

@@ -147,7 +147,8 @@ ExecStartPre=+/usr/bin/install -d -o {USER} -g {USER} {MARKS}
 ExecStart={program} -C {directory} serve $RAFTCLUSTER_OPTIONS
 {after}Restart=on-failure
 RestartSec=2
-# 13: the node was removed from its cluster.
+# 13: the node was removed from its cluster, as intended. 18: its data must not be used.
+SuccessExitStatus=13
 RestartPreventExitStatus=13 18
 TimeoutStartSec=240
 TimeoutStopSec=60

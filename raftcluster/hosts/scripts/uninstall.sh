@@ -45,6 +45,7 @@ fi
 # Before its user, without whom it would be started again and again; from here on systemd does not go on by itself.
 if made unit; then
     if [ -d /run/systemd/system ]; then systemctl disable --quiet raftcluster.service || :; fi
+    if [ -d /run/systemd/system ]; then systemctl reset-failed raftcluster.service 2>/dev/null || :; fi
     rm -f @UNIT@
     if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
 fi
