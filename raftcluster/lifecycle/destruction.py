@@ -397,6 +397,7 @@ def _finish_locked(
     try:
         with refusals(root):
             kept.copy_events(node["cluster_id"], root)
+            kept.note_teardown()
         firewall_error: RaftclusterError | None = None
         if node.get("firewall"):
             try:

@@ -17,6 +17,7 @@ from raftcluster.membership.joining import creation
 from raftcluster.membership.reconciliation.reconciler import check_not_removed
 from raftcluster.membership.state.features import ASSUMED
 from raftcluster.membership.state.records import ClusterFacts, product_name
+from raftcluster.membership.teardown.tombstone import supersede_archive
 from raftcluster.node.arbiter import ARBITER
 from raftcluster.storage import modes
 from raftcluster.storage.directory import DataDirectory
@@ -106,10 +107,11 @@ def follow_product(directory: DataDirectory, facts: dict[str, Any], cluster: Clu
 
 
 def mark_started(directory: DataDirectory, entries: LogStore) -> None:
-    """If this is the node's first start, record it in the data directory.
+    """Record in the data directory and in its archive that the node has run.
 
     The log is made durable first, so that it has its first entry before this node can be asked for a vote.
     """
+    supersede_archive(directory.path)  # The node may have been created by an older version, or by another user.
     if not has_run(directory):
         entries.block()
         directory.write(STARTED, b"")

@@ -231,8 +231,12 @@ def test_a_repeated_destroy_says_that_it_is_done(tmp_path: Path, running: ExitSt
     assert status.returncode == 7 and "cluster test was destroyed" in status.stdout
     assert "restore" in status.stdout, "a later node in this directory may have been lost"
 
-    # The tombstone says nothing about a later cluster of the same name.
+    # The tombstone says nothing about a later cluster of the same name, even if that cluster's node is lost.
     init(path)
+    moved = path.rename(tmp_path / "moved")
+    assert run(path, "destroy", "--confirm", "test").returncode == 7
+    assert "was destroyed" not in run(path, "status").stdout
+    moved.rename(path)
     assert run(path, "destroy", "--confirm", "test").returncode == 7
     assert f"stays in {archive(path)}; you may delete it, but keep the tombstones" in run(path, *CLEAR).stdout
     assert run(path, "destroy", "--confirm", "test").returncode == 7

@@ -50,6 +50,7 @@ from raftcluster.membership.state.audit_trail import attributed
 from raftcluster.membership.state.features import ASSUMED, ON_REQUEST
 from raftcluster.membership.state.records import product_name
 from raftcluster.membership.state.tables import check_address, check_name
+from raftcluster.membership.teardown.tombstone import supersede_archive
 from raftcluster.membership.trust.keystore import Keystore, StoredTrust
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import DataDirectory
@@ -197,6 +198,7 @@ def restore(
         }
         if features is None and (unnamed := [each for each in summary.features if not each.startswith(ON_REQUEST)]):
             about[ASSUMED] = unnamed
+        supersede_archive(directory.path)
         directory.write_node(about)
         with closing(Recorder(EventLog(directory.events), about, outlet)) as events:
             events.note(

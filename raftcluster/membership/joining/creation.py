@@ -17,6 +17,7 @@ from raftcluster.membership.reconciliation.reconciler import GENESIS
 from raftcluster.membership.state.audit_trail import ATTRIBUTED, attributed
 from raftcluster.membership.state.records import SCHEMA, ClusterFacts, product_name
 from raftcluster.membership.state.tables import check_address, check_name
+from raftcluster.membership.teardown.tombstone import supersede_archive
 from raftcluster.membership.trust.keystore import Keystore, StoredTrust
 from raftcluster.membership.trust.manifests import MANIFEST, Manifest, ManifestLink
 from raftcluster.storage.directory import DataDirectory
@@ -68,6 +69,7 @@ def init(
         own = own_fields(name, listen, product, firewall, mail=mail)
         if two_hosts:
             own[TWO_HOSTS] = True
+        supersede_archive(directory.path)
         directory.write_node(own | cluster_fields(facts, node_id, advertise))
     return cluster_id
 

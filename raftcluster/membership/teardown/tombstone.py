@@ -6,8 +6,9 @@ which is normally outside the data directory:
 
     <archive>/<cluster id>.tombstone     a `Tombstone`
     <archive>/<cluster id>.events.log    the node's events up to the last step of its teardown
+    <archive>/superseded                 an empty file, from the creation of a later node until that node's teardown
 
-Both files are durable before anything is removed. `storage.directory.archive` returns the archive's location.
+The first two files are durable before anything is removed. `storage.directory.archive` returns the archive's location.
 """
 
 from __future__ import annotations
@@ -38,6 +39,7 @@ CONTEXT: Final = "raftcluster-tombstone-v1"
 TOMBSTONE: Final = "tombstone"
 DESTROYED: Final = "cluster-destroyed"
 """Name of the event that records the destruction."""
+_SUPERSEDED: Final = "superseded"
 _CLUSTER_ID: Final = re.compile(r"[0-9a-f-]{36}")
 
 
@@ -229,9 +231,18 @@ class Archive:
         return data if statement.cluster_id == cluster_id else None
 
     def latest_cluster(self) -> str:
-        """Return the id of the cluster whose node was torn down last, or "" if there is none. Raises `OSError`."""
+        """Return the id of the cluster whose node was torn down last. Raises `OSError`.
+
+        Returns "" if there is none, or if the data directory has had another node since.
+        """
+        if exists(self.folder / _SUPERSEDED):
+            return ""
         logs = sorted(self.folder.glob(f"*.{EVENTS}"), key=lambda file: file.stat().st_mtime_ns)
         return logs[-1].name.removesuffix(f".{EVENTS}") if logs else ""
+
+    def note_teardown(self) -> None:
+        """Record that the data directory's latest node is being torn down, which undoes `supersede_archive`."""
+        (self.folder / _SUPERSEDED).unlink(missing_ok=True)
 
     def statements(self, younger_than_s: float) -> Iterator[DestructionStatement]:
         """Yield the statements of all tombstones stored within the last `younger_than_s` seconds."""
@@ -255,6 +266,20 @@ class Archive:
             self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             sync_directory(self.folder.parent)
         replace_file(target, data)
+
+
+def supersede_archive(directory: Path) -> None:
+    """Record in a data directory's archive, if it has one, that the directory has a newer node.
+
+    If that node's data is lost or moved away, an earlier cluster's tombstone is then not mistaken for its own. A
+    failure is only logged, because the node does not need the archive to run.
+    """
+    try:
+        folder = archive(directory)
+        if is_dir(folder) and not exists(folder / _SUPERSEDED):
+            replace_file(folder / _SUPERSEDED, b"")
+    except OSError as error:
+        log.warning("cannot record the new node in the archive of %s: %s", directory, error)
 
 
 def archives(directory: Path) -> list[Archive]:
