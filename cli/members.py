@@ -25,6 +25,7 @@ from raftcluster.cli.common import (
     data_directory,
     invitation_options,
     json_option,
+    progress,
     reason_option,
 )
 from raftcluster.errors import NotRunning, RaftclusterError, Rejected
@@ -151,15 +152,18 @@ def _how_to_clear(name: str, *, joins_again: bool = False) -> str:
 def _own_removal(name: str) -> dict[str, str] | None:
     """Return a result for `members remove` if this host's own node is `name`, and knows that it was removed.
 
-    Such a node has stopped, so it cannot answer the command. Returns None in any other case.
+    Such a node has stopped, so it cannot answer the command. Returns None in any other case. Raises `InProgress` if
+    the members have not completed the removal.
     """
     from raftcluster.lifecycle import host_teardown
 
+    node = None
     with suppress(RaftclusterError):
         node = host_teardown.describe(data_directory())
-        if node is not None and node.knows_removal and node.name == plain_name(name):
-            return {"name": node.name, "role": "removed"}
-    return None
+    if node is None or not node.knows_removal or node.name != plain_name(name):
+        return None
+    host_teardown.check_removal_complete(data_directory(), progress)
+    return {"name": node.name, "role": "removed"}
 
 
 @members.command()

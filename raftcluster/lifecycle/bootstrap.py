@@ -141,7 +141,8 @@ def join(
 
     The call blocks until the cluster has admitted the member, but does not start a node. Once started, the node is a
     learner, and becomes a voter when it has caught up, unless it was invited as an observer. It is safe to retry with
-    the same directory and token: if that join has already completed, the call returns its result.
+    the same directory and token: if that join has already completed, the call returns its result. It first asks
+    the members, and raises `Rejected` (code `removed`) if one of them says that the node has been removed since.
 
     Args:
         path: The data directory. It must be empty or missing, or left over from an interrupted call.

@@ -18,7 +18,15 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from raftcluster.calls.releases import NodeTooOld
-from raftcluster.errors import OutcomeUnknown, RaftclusterError, Removed, StorageFailed, StorageRefusal, Unavailable
+from raftcluster.errors import (
+    InProgress,
+    OutcomeUnknown,
+    RaftclusterError,
+    Removed,
+    StorageFailed,
+    StorageRefusal,
+    Unavailable,
+)
 from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.internal.system import volumes
@@ -29,6 +37,7 @@ from raftcluster.lifecycle.backup.offline import REJOIN
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.stopped_host import existing_marks, forget_service_failure
 from raftcluster.membership.joining.node_record import has_mail
+from raftcluster.membership.reporting.confirmation import confirm_removal
 from raftcluster.membership.teardown import cleanup
 from raftcluster.membership.teardown.tombstone import TOMBSTONE, Archive, Tombstone
 from raftcluster.storage.directory import (
@@ -74,6 +83,16 @@ def describe(path: Path) -> LocalNode | None:
         knows_removal=knows_removal(path),
         is_teardown_begun=cleanup.is_marked(path),
     )
+
+
+def check_removal_complete(path: Path, warn: Callable[[str], None]) -> None:
+    """Raise `InProgress` if the members have not completed the removal of the node in `path`."""
+    try:
+        confirm_removal(DataDirectory.look(path), warn)
+    except InProgress:
+        raise
+    except RaftclusterError as error:  # The directory is damaged, or partly deleted.
+        warn(f"warning: cannot ask the members whether the removal is complete: {error.message}")
 
 
 def plan(path: Path, *, keep_software: bool) -> list[str]:
@@ -164,12 +183,12 @@ def applied_event(path: Path, tombstone: bytes) -> str:
 def _own_tombstone(path: Path) -> bytes | None:
     """Return the archived tombstone of the node's cluster, or None if there is none or it cannot be read.
 
-    If the host no longer has a node, use the cluster whose node was torn down last.
+    If the host no longer has a node, use the cluster of its last node, provided that this node was torn down.
     """
     with suppress(RaftclusterError, OSError):  # The caller's next step reports what is wrong with the directory.
         kept = Archive(archive(path))
         node = find_node(path)
-        if node is not None and (node["node_id"] or _has_tables(path)):
+        if node is not None and (node["node_id"] or node["cluster"] or _has_tables(path)):
             return kept.find(node["cluster_id"])
         return kept.find(kept.latest_cluster())
     return None

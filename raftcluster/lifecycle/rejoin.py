@@ -45,6 +45,7 @@ from raftcluster.membership.joining.join import FormerMember, join
 from raftcluster.membership.joining.join_protocol import JoinInterrupted
 from raftcluster.membership.joining.node_record import JOINED_WITH, REJOINED, has_mail
 from raftcluster.membership.reporting.advice import MemberStanding
+from raftcluster.membership.reporting.confirmation import confirm_join, invitation_remedy
 from raftcluster.membership.reporting.stored_situation import stored_step
 from raftcluster.membership.state.records import rejected
 from raftcluster.membership.temporary import classified, try_again
@@ -77,15 +78,11 @@ _FORMER_ID: Final = "former_id"
 
 _RECOVER: Final = "start a majority of the other members; if their data is lost as well: raftcluster recover"
 _REPLACE: Final = "on a running member: raftcluster members replace {0} {0}; then here: raftcluster rejoin --invited"
-_INVITE: Final = (
-    "on a running member: raftcluster invite {0}; then here: raftcluster rejoin --invited; "
-    "a host that should not vote needs invite --observer"
-)
 _TOO_FEW_MEMBERS: Final = ("no-quorum", "endorsement-needed")
 """Refusal codes meaning that too few members are running."""
 _REMEDIES: Final = {
     **dict.fromkeys(("pin", "slept-too-long", "fingerprint", "chain-forked", "older-version"), _REPLACE),
-    **dict.fromkeys(("removed", "no-member", "token-expired", "token-revoked"), _INVITE),
+    **dict.fromkeys(("removed", "no-member", "token-expired", "token-revoked"), invitation_remedy("{0}")),
     "no-quorum": _RECOVER,
     "token-name": "if {0} was renamed, give its current name with --node",
 }
@@ -155,8 +152,10 @@ def rejoin(
         chosen = choose_extensions(load_mail, has_mail(old), extensions)
         staying = {folder for extension in chosen for folder in extension.folders}
         if decision is None and invitation is not None and _has_just_rejoined(directory, old, invitation):
+            confirm_join(directory, address, progress)
             progress(f"{old['name']} has already rejoined with this token")
             return _result(directory, old[_FORMER_ID])
+        is_resumed = decision is not None or exists(_staging_folder(directory, old) / "new" / "node.json")
         if decision is None:
             _check_exchangeable(directory, old, staying)
             ask = partial(
@@ -188,7 +187,10 @@ def rejoin(
                 if tables := [kind.table for extension in chosen for kind in extension.recorded_files]:
                     _save_records(directory, old, MachineSet(machines, chosen), tables, progress)
             directory.write(REJOIN, json.dumps({"node": old}).encode())
-        return _exchange(directory, staying)
+        rejoined = _exchange(directory, staying)
+        if is_resumed:  # The new member may have been removed since the interrupted call.
+            confirm_join(directory, address, progress)
+        return rejoined
 
 
 def _old_node(directory: DataDirectory, decision: Mapping[str, Any] | None) -> dict[str, Any]:
@@ -310,7 +312,7 @@ def _failure(errors: Sequence[RaftclusterError], name: str, is_untouched: bool) 
         remedy = _RECOVER if is_untouched else f"run it again; if no member answers, {_RECOVER}"
         if errors:
             remedy += ". If they are running, check the network path to them"
-            remedy += f". If {name} was removed, firewalls keep it out; {_INVITE.format(name)}"
+            remedy += f". If {name} was removed, firewalls keep it out; {invitation_remedy(name)}"
         kind = JoinInterrupted if any(isinstance(each, OutcomeUnknown) for each in errors) else Unavailable
         return kind(f"{name} has not rejoined: {why}", subject=name, remedy=remedy)
     error = min(refusals, key=lambda each: (each.code == "older-version", each.code == "no-quorum"))

@@ -31,7 +31,8 @@ from raftcluster.lifecycle.last_failure import LastFailure, read_failure
 from raftcluster.lifecycle.service_file import service_setting
 from raftcluster.membership.reconciliation.reconciler import removed_error
 from raftcluster.membership.reporting.advice import MemberStanding, restore_backup
-from raftcluster.membership.reporting.stored_situation import is_removed_by_peers, stored_launcher, stored_step
+from raftcluster.membership.reporting.confirmation import is_removed_by_peers
+from raftcluster.membership.reporting.stored_situation import stored_launcher, stored_step
 from raftcluster.membership.teardown.cleanup import is_marked
 from raftcluster.membership.teardown.tombstone import Archive, Tombstone
 from raftcluster.storage import disk

@@ -31,7 +31,9 @@ from raftcluster.membership.changes.removal import (
     RENEWAL_TIMEOUT,
     Quorum,
     check_nobody_away,
+    is_relied_on,
     removal_stage,
+    unconfirmed_removal,
     weakens_chain,
 )
 from raftcluster.membership.reporting import member_history
@@ -51,6 +53,7 @@ from raftcluster.membership.state.product import check_product
 from raftcluster.membership.state.records import ClusterFacts, Invitation, Member, product_name, rejected
 from raftcluster.membership.state.tables import MAX_INVITATIONS, ClusterTables, ClusterView, check_address, check_name
 from raftcluster.membership.temporary import classified, try_again
+from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
 
@@ -97,6 +100,7 @@ class Members:
         recorded_files: Sequence[CountedFiles] = (),
         on_clock_confirmed: Callable[[str], None] = lambda today: None,
         locate: Callable[[Member], Address] = recorded_address,
+        _stored_chain: Callable[[], Sequence[ManifestLink]] = tuple,
     ) -> None:
         """Connect the API to its node.
 
@@ -108,6 +112,7 @@ class Members:
             recorded_files: The kinds of files, such as held messages, that a removal must not lose.
             on_clock_confirmed: Implements `confirm_clock`.
             locate: Returns where this node knows a member to be, even if the tables have another address.
+            _stored_chain: Returns the manifest chain on this node's disk, which is still readable after its removal.
         """
         self._host = host
         self._resolve = resolve
@@ -118,6 +123,7 @@ class Members:
         self._recorded_files = recorded_files
         self._on_clock_confirmed = on_clock_confirmed
         self._locate = locate
+        self._stored_chain = _stored_chain
 
     def facts(self) -> ClusterFacts:
         """Return the cluster's id, name, product and trust realm.
@@ -255,10 +261,15 @@ class Members:
     arename = twin(rename)
 
     def _was_renamed(self, old: str, new: str) -> bool:
-        if not member_history.was_renamed(self.log(audit_trail.MAX_ENTRIES), old, new):
+        """Return True if the last member that was called `old` is now called `new`."""
+        renamed = member_history.FormerHolder(new, is_member=True)
+        if self._former_holder(old) != renamed:
             return False
-        view = self._latest_view()
-        return view.named(old) is None and view.named(new) is not None
+        view = self._latest_view()  # This may also bring newer entries of the audit trail.
+        return view.named(old) is None and view.named(new) is not None and self._former_holder(old) == renamed
+
+    def _former_holder(self, name: str) -> member_history.FormerHolder:
+        return member_history.former_holder(self.log(audit_trail.MAX_ENTRIES), name)
 
     def _latest_view(self) -> ClusterView:
         """Return a linearizable view of the tables, or raise `TryAgain` if there is no quorum.
@@ -283,6 +294,9 @@ class Members:
             Rejected: A member runs a version without this method (code `feature-missing`), some members still run
                 under the name from before an earlier rename (`renaming`), or `product` is malformed (`bad-product`).
         """
+        if product_name(self.facts().product) == product_name(product):
+            with suppress(TryAgain):  # Released versions need no quorum for this answer.
+                self._latest_view()
         if product_name(self.facts().product) != product_name(product):
             check_product(product)
             check_note(author, reason)
@@ -560,7 +574,8 @@ class Members:
                 being removed or made an observer (`change-under-way`), or the member is running and has the only copy
                 of some files (`only-there`).
             InProgress: The member was not removed within `wait_s` seconds, or the new certificates did not follow in
-                time. The removal is already committed, and the leader continues with it.
+                time, or this node was removed before it saw them. The removal is already committed, and the leader
+                continues with it.
         """
         return self._remove(name, wait_s, force, author, reason, awaits_renewal=True)
 
@@ -579,7 +594,9 @@ class Members:
                     is_done = self._wait_for_removal(member.node_id, wait_s)
                 else:
                     is_done = _wait(lambda: member.node_id not in read(self._host).live(), wait_s)
-        except Removed:  # The member was this node.
+        except Removed as error:
+            if member.node_id != self._host.id or is_relied_on(self._stored_chain(), member.node_id):
+                raise unconfirmed_removal(member.name) from error
             return member
         if not is_done:
             raise InProgress(
@@ -590,14 +607,21 @@ class Members:
         return member
 
     def _present_or_removed(self, name: str) -> Member:
-        """Like `get`, but fall back to the most recent removed member with this name or node id."""
+        """Like `get`, but fall back to the last member with this name or node id, if it was removed under it."""
         # The row comes from the view in which it was found. A concurrent removal could complete before a second read.
         view = read(self._host)
         if member := view.named(plain_name(name)):
             return member
-        if namesakes := [row for row in view.members.values() if plain_name(name) in (row.name, row.node_id)]:
-            return self._latest_view().named(plain_name(name)) or max(namesakes, key=lambda row: row.joined_at)
-        return self.get(name)
+        name = plain_name(name)
+        if _last_removed(view, name):
+            view = self._latest_view()
+            if member := view.named(name):
+                return member
+        holder = self._former_holder(name)
+        if holder.name != name:
+            text = f"{name} is not a member: it was renamed to {holder.name}"
+            raise rejected("no-member", text, subject=name, remedy="see `raftcluster members`")
+        return _last_removed(view, name) or self.get(name)
 
     def _start_removal(self, member: Member, wait_s: float, force: bool, author: str, reason: str) -> None:
         """Check that the cluster can do without `member`, and commit its removal."""
@@ -838,6 +862,12 @@ def _wait(is_done: Callable[[], bool], seconds: float) -> bool:
             return False
         threading.Event().wait(POLL_INTERVAL)
     return True
+
+
+def _last_removed(view: ClusterView, name: str) -> Member | None:
+    """Of the removed members with this name or node id, return the one that had a certificate last, if any."""
+    namesakes = [row for row in view.members.values() if row.role == "removed" and name in (row.name, row.node_id)]
+    return max(namesakes, key=lambda row: (row.generation, row.joined_at), default=None)
 
 
 def _is_changing_to(view: ClusterView, node_id: str, role: str) -> bool:

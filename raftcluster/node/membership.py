@@ -97,6 +97,7 @@ class NodeMembership:
             recorded_files,
             voters.confirm_clock,
             self._locate,
+            keystore.readable_chain,
         )
         self.tokens = Tokens(host)
         self.destruction = ClusterDestruction(

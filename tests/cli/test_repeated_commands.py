@@ -114,6 +114,13 @@ def test_a_repeated_command_finishes_or_is_already_done(form: Any, tmp_path: Pat
     output(tmp_path / "web2", join, raftcluster.StorageRefusal.exit_code, token)
     first, again = (run(tmp_path / "web2", "rejoin", "--invited", "--json", given=token) for _ in range(2))
     assert (first.returncode, first.stdout) == (0, again.stdout), first.stderr + again.stderr
+
+    # The removed namesake says nothing about the member that had the name after it.
+    members.rename("web2", "web3")
+    for line in ("members remove web2", "members replace web2 web4"):
+        assert "renamed to web3" in output(here, line, Rejected.exit_code)
+    members.remove("web3")
+    assert "has since been removed" in output(tmp_path / "web2", "rejoin --invited", Rejected.exit_code, token)
     for number in (1, 2):  # Or the cluster's final check would wait for these nodes to learn of their removal.
         (cluster.path(number) / REMOVED).touch()
 
@@ -163,6 +170,25 @@ def test_a_join_that_loses_its_answer_has_an_unknown_outcome(
     output(cluster.path(0), "transfer mx1", TryAgain.exit_code)
     with pytest.raises(InProgress):
         cluster[0].members.set_role("mx1", "voter", deadline=0)
+
+
+@pytest.mark.slow
+def test_a_repeated_join_asks_whether_the_host_is_still_a_member(form: Any, tmp_path: Path) -> None:
+    cluster, other = form(1), form(1)
+    host = tmp_path / "mx1"
+    token, join = str(cluster[0].members.invite("mx1")), join_line(cluster, "mx1")
+    elsewhere = join.replace(join.split()[1], join_line(other, "mx1").split()[1], 1)
+    output(host, join, 0, token)
+    assert "no member confirms" not in output(host, join, 0, token)
+
+    cluster.stop(0)
+    assert "no member confirms" in output(host, join, 0, token)
+    assert "another cluster" in output(host, elsewhere, Rejected.exit_code, token)
+
+    cluster.start(0)
+    cluster[0].members.remove("mx1")
+    assert "rejoin --invited" in output(host, join, Rejected.exit_code, token)
+    output(host, "rejoin --invited", 0, str(cluster[0].members.invite("mx1")))
 
 
 @pytest.mark.slow

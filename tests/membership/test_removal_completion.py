@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import combinations
 from pathlib import Path
 
 import pytest
 
-from raftcluster import Node
-from raftcluster.membership.changes.removal import removal_stage
+from raftcluster import InProgress, Node
+from raftcluster.membership.api import Members
+from raftcluster.membership.changes.removal import RENEWAL_TIMEOUT, removal_stage
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust.manifests import is_endorsed, majority
-from tests.support.cluster_world import joined_by
+from tests.support.cluster_world import World, joined_by
 from tests.support.clusters import SECONDS, Cluster
+from tests.support.commands import run
+from tests.support.helpers import eventually
 
 
 def view_of(node: Node) -> ClusterView:
@@ -54,3 +58,45 @@ def test_the_chain_has_dropped_the_fourth_voter_when_the_call_returns(
                 node.certs.abort()
             node.members.remove(gone.name, wait_s=SECONDS)
         assert gone.id not in view_of(node).chain_voters()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("by_itself", [False, True])
+@pytest.mark.parametrize("victim", ["n1", "n2"])
+def test_a_leaving_member_endorses_in_place_of_a_voter_that_dies(victim: str, by_itself: bool) -> None:
+    world = World(1)
+    for node_id in ("n2", "n3", "n4"):
+        world.admit(node_id, 0.0)
+    world.link(1.0)
+    world.time = True
+    if by_itself:
+        world.log.apply("rotate", "remove n4", ["n4"], False)
+    world.log.apply("leaving", "n4")
+    world.stop(victim)
+    end = world.log.time + RENEWAL_TIMEOUT * 1000
+    while world.log.view.removing:
+        assert world.log.time < end
+        world.round(0.0)
+    view = world.log.view
+    assert is_endorsed(view.chain_voters(), set(view.live()) - {victim})
+    assert removal_stage(view, "n4") == "complete"
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_nodes")
+def test_a_node_that_is_removed_before_the_chain_drops_it_does_not_report_success(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with Cluster(tmp_path, 4) as cluster:
+        gone, node = cluster.nodes[3], cluster.nodes[0]
+        eventually(lambda: len(view_of(gone).chain_voters()) == 4, SECONDS)
+        repeat = partial(run, cluster.path(3), "members", "remove", gone.name)
+        with monkeypatch.context() as patch:
+            # As after an aborted generation, none is pending when the leader removes the node.
+            patch.setattr(Members, "_renew_without_this_node", lambda *arguments: None)
+            patch.setattr(decisions, "_is_time_to_renew", lambda *arguments: False)
+            with pytest.raises(InProgress, match="left the cluster before it was complete"):
+                gone.members.remove(gone.name, wait_s=SECONDS)
+            eventually(lambda: repeat().returncode == InProgress.exit_code, SECONDS)
+        node.members.remove(gone.name, wait_s=SECONDS)
+        eventually(lambda: repeat().returncode == 0, SECONDS)

@@ -20,7 +20,12 @@ three must endorse. One more failure would then block all further changes, so th
 (`removal_stage`).
 
 A node that removes itself could not see that generation, because it loses its links. So the node starts the generation
-first, with itself excluded, and the leader delays `removed` until the chain has dropped the node.
+first, with itself excluded, and the leader delays `removed` until the chain has dropped the node. If the node is
+removed earlier all the same, it reports the removal as still in progress (`is_relied_on`).
+
+Another voter may fail after the removal has begun, and leave too few to endorse without the member. The leader then
+delays `removed` as well, and first starts a generation that the member endorses, and that leaves out the failed voter
+(`is_needed_to_endorse`).
 """
 
 from __future__ import annotations
@@ -30,7 +35,7 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from raftcluster.codec import Value, pack
-from raftcluster.errors import Rejected
+from raftcluster.errors import InProgress, Rejected
 from raftcluster.membership.reconciliation.actions import Action, NodeState, Propose, RemoveVoter
 from raftcluster.membership.state.records import Member, rejected
 from raftcluster.membership.state.tables import FACTS, ClusterView, Commands, WritableClusterTables
@@ -44,7 +49,7 @@ from raftcluster.membership.trust.generations import (
     with_leaving,
     without,
 )
-from raftcluster.membership.trust.manifests import Manifest, is_endorsed, majority
+from raftcluster.membership.trust.manifests import Manifest, ManifestLink, is_endorsed, majority
 
 DOWN_REMEDY: Final = "start them, or first remove those that are gone for good"
 RENEWAL_TIMEOUT: Final = 40.0
@@ -169,6 +174,38 @@ def weakens_chain(view: ClusterView, node_id: str) -> bool:
     return any(
         node_id in named and len(voters & set(named)) - tolerated_failures < majority(len(named)) for named in manifests
     )
+
+
+def is_relied_on(chain: Sequence[ManifestLink], node_id: str) -> bool:
+    """Like `weakens_chain`, but for a removed node, which has only its stored `chain` to judge by."""
+    named = chain[-1].content().voters if chain else {}
+    others = len(named) - 1
+    # If even all the others are too few, the node was removed by the very entry that dropped it from the chain.
+    return node_id in named and majority(others) < majority(len(named)) <= others
+
+
+def unconfirmed_removal(name: str) -> InProgress:
+    """Return the error of a node that was removed before it saw the removal of `name` complete."""
+    return InProgress(
+        f"the removal of {name} is committed, but this node left the cluster before it was complete",
+        subject=name,
+        remedy=f"keep the other voters running, and run on one of them: raftcluster members remove {name}",
+    )
+
+
+def is_needed_to_endorse(view: ClusterView, local: NodeState) -> bool:
+    """Return True if the member being removed has lost its vote, but must still endorse in place of a failed voter.
+
+    `local` is the leader's state. The command `removed` makes this check only for voters that are asleep, because the
+    tables do not show who is down.
+    """
+    if not view.removing or view.removing in local.voters:
+        return False
+    named = view.chain_voters()
+    awake = {member.node_id for member in view.live().values() if not member.asleep_since}
+    up = awake & {local.node_id, *local.links}
+    leaver = {view.removing}
+    return is_endorsed(named, awake - leaver) and is_endorsed(named, up) and not is_endorsed(named, up - leaver)
 
 
 def is_renewal_urgent(view: ClusterView) -> bool:
@@ -309,7 +346,7 @@ def decide(view: ClusterView, local: NodeState) -> list[Action]:
     actions: list[Action] = []
     if node_id in local.voters:
         actions.append(RemoveVoter(node_id))
-    elif node_id and not is_endorsing and not is_watching:
+    elif node_id and not is_endorsing and not is_watching and not is_needed_to_endorse(view, local):
         actions.append(Propose(["removed", node_id]))
     # A Raft voter that is no longer a member also loses its vote.
     for voter in sorted(set(local.voters) - set(view.live())):

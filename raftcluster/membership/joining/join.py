@@ -54,9 +54,11 @@ from raftcluster.membership.joining.join_protocol import (
     request_chain,
 )
 from raftcluster.membership.joining.node_record import JOINED_WITH, cluster_fields, has_mail, own_fields
+from raftcluster.membership.reporting.confirmation import confirm_join
 from raftcluster.membership.state.features import checked
 from raftcluster.membership.state.records import SCHEMA, rejected
 from raftcluster.membership.state.tables import check_address, check_name
+from raftcluster.membership.teardown.tombstone import supersede_archive
 from raftcluster.membership.trust import manifest_chain
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.membership.trust.manifests import ManifestLink
@@ -191,6 +193,7 @@ def join(
         raise rejected("malformed", f"the reason is longer than {limits.NAME_BYTES} bytes", subject="reason")
     arguments = [token.id, name, list(listen), list(advertise), product, firewall is not None, arbiter]
     if joined := _earlier_result(Path(path), arguments):
+        confirm_join(DataDirectory.look(path), address, progress)
         progress(f"{name} has already joined with this token")
         return joined
     with _begin_directory(path) as directory:
@@ -365,6 +368,7 @@ def _begin_attempt(directory: DataDirectory, token_id: str) -> str:
             return str(earlier["node_id"])
         Keystore(directory, "", "").forget([UNNUMBERED])
     node_id = str(uuid.uuid4())
+    supersede_archive(directory.path)
     directory.write("join.json", json.dumps({"token": token_id, "node_id": node_id}).encode())
     return node_id
 

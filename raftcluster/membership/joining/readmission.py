@@ -35,7 +35,7 @@ from raftcluster.membership.joining.join_protocol import (
 from raftcluster.membership.state.records import rejected
 from raftcluster.membership.trust import manifest_chain
 from raftcluster.membership.trust.keystore import Keystore, StoredTrust
-from raftcluster.membership.trust.manifests import Manifest, ManifestLink
+from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.transport.connect import dial_rooted
 from raftcluster.transport.ports import Address, Peer
 
@@ -124,7 +124,7 @@ class ReadmissionClient:
         links = request_chain(peer.address, since, self._hello, cluster_id=self._cluster_id, origin=self._origin())
         links = manifest_chain.after(links, known)
         newest = manifest_chain.verify(links, cluster_id=self._cluster_id)
-        with self._removal_checked(newest, is_leaving):
+        with self._removal_checked(links, is_leaving):
             # The chain's generation is lower while the generation that admitted this node is still pending.
             if newest.generation <= presented:
                 self._check_member(peer.address, self._keystore.roots([newest.generation])[0])
@@ -144,18 +144,20 @@ class ReadmissionClient:
             return self._request_bundle(peer.address, roots[-2], known_part)
 
     @contextmanager
-    def _removal_checked(self, newest: Manifest, is_leaving: bool) -> Iterator[None]:
+    def _removal_checked(self, links: Sequence[ManifestLink], is_leaving: bool) -> Iterator[None]:
         """Convert an authenticated peer's "removed" refusal into `Removed`, if a second source confirms it.
 
-        That source is the `newest` manifest or, if `is_leaving` is true, this node's own tables. An unconfirmed refusal
-        becomes `Unavailable`.
+        That source is the newest of the verified `links` or, if `is_leaving` is true, this node's own tables. An
+        unconfirmed refusal becomes `Unavailable`.
         """
         try:
             yield
         except Rejected as error:
             if error.code != Removed.code:
                 raise
-            if self._node_id in newest.voters and not is_leaving:
+            if is_leaving:  # A node that removes itself judges by its stored chain whether the removal is complete.
+                self._keystore.keep_chain(_extended(self._keystore.chain(), links[0], links))
+            elif self._node_id in links[-1].content().voters:
                 raise Unavailable(f"{error.message}, but the chain of manifests does not confirm that yet") from error
             raise Removed(error.message, subject=error.subject, remedy=error.remedy) from error
 

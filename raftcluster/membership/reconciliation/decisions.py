@@ -146,6 +146,8 @@ def renewal_reason(view: ClusterView, local: NodeState | None = None) -> str:
         return f"{', '.join(removed)} removed: a generation without it"
     age_ms = view.time - view.active.minted
     if local is not None:
+        if local.leader and removal.is_needed_to_endorse(view, local):
+            return f"a voter went down during the removal of {view.members[view.removing].name}"
         if stalled := promotion.stalled_learners(view, local):
             return f"{', '.join(stalled)} down before getting a vote: other members wait for theirs"
         # Age alone is not enough, because cluster time lags if hosts were frozen or started with old clocks. A leader
@@ -381,13 +383,15 @@ def _is_paused(view: ClusterView) -> bool:
 
 
 def _is_time_to_renew(view: ClusterView, local: NodeState) -> bool:
-    if _is_paused(view) or not renewal_reason(view, local):
+    if _is_paused(view) and not removal.is_needed_to_endorse(view, local):
+        return False
+    if not renewal_reason(view, local):
         return False
     # The chain still names a member that is away for a planned stop, so nothing can be endorsed without it.
     return not view.away(local.voters)
 
 
-def _missing_endorsers(view: ClusterView, pending: Generation, local: NodeState) -> list[str]:
+def missing_endorsers(view: ClusterView, pending: Generation, local: NodeState) -> list[str]:
     """Return the names of the members that are down, if the generation cannot be endorsed without them.
 
     An excluded member that comes back counts toward the quorum, but may not endorse. Without this check, a cluster with
@@ -430,7 +434,7 @@ def _end_collect_phase(view: ClusterView, pending: Generation, local: NodeState)
         return []
 
     # A minted generation can no longer be aborted, so this is the last chance for these two checks.
-    if down := _missing_endorsers(view, pending, local):
+    if down := missing_endorsers(view, pending, local):
         reason = f"{', '.join(down)} went down, and too few are left to sign it"
         return [Propose(["abort", pending.number, reason])]
     if local.clock_ahead:

@@ -28,7 +28,13 @@ from raftcluster.membership.changes.removal import is_renewal_urgent
 from raftcluster.membership.joining.readmission import ReadmissionClient
 from raftcluster.membership.reconciliation import actions
 from raftcluster.membership.reconciliation.actions import Action, NodeState
-from raftcluster.membership.reconciliation.decisions import decide, has_majority, peers, renewal_reason
+from raftcluster.membership.reconciliation.decisions import (
+    decide,
+    has_majority,
+    missing_endorsers,
+    peers,
+    renewal_reason,
+)
 from raftcluster.membership.reporting.advice import MemberStanding
 from raftcluster.membership.reporting.stored_situation import stored_step
 from raftcluster.membership.state.audit_trail import ITSELF, attributed
@@ -497,6 +503,8 @@ class Reconciler(Background):
         sign = self._sign or partial(mint, gently=not is_urgent)
         minted = sign(view.facts.cluster_id, number, requests, manifest)
         failpoints.reach("mint.after")
+        if pending is not None and missing_endorsers(view, pending, self._state(view)):
+            return  # A voter went down during the minting. The next step aborts the generation while it still can.
         issued = {}
         for node_id, request in requests.items():
             certificate = minted.certificates[node_id]

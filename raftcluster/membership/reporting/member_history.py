@@ -8,21 +8,51 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import takewhile
+from typing import NamedTuple
 
 from raftcluster.membership.state.audit_trail import MembershipChange
 
 
-def was_renamed(changes: Sequence[MembershipChange], old: str, new: str) -> bool:
-    """Return True if a member was renamed from `old` to `new`, and no member called `new` has been removed since."""
-    return any((change.action, change.subject) == ("rename", f"{old} to {new}") for change in _since(changes, new))
+class FormerHolder(NamedTuple):
+    """What has become of the member that last had a name."""
+
+    name: str
+    """Its latest name."""
+    is_member: bool
+
+
+def former_holder(changes: Sequence[MembershipChange], name: str) -> FormerHolder:
+    """Follow the last member that was called `name`, which no member is now, through its later renames.
+
+    If the trail does not say how the name became free, that member counts as removed under this name.
+    """
+    holder = FormerHolder(name, is_member=False)
+    for change in reversed(changes):
+        followed = (name, holder.name) if holder.is_member else (name,)
+        match change.action, change.subject.split(" "):
+            case "rename", [old, "to", new] if old in followed:
+                holder = FormerHolder(new, is_member=True)
+            case "remove", [removed] if removed in followed:
+                holder = FormerHolder(removed, is_member=False)
+            case ("join", [taken, *_]) | ("rename", [_, "to", taken]) if taken == holder.name:
+                # The name was free, so a recovery has dropped the member. That leaves no "remove" entry.
+                holder = FormerHolder(taken, is_member=False)
+    return holder
 
 
 def has_joined_in_place_of(changes: Sequence[MembershipChange], old: str, new: str) -> bool:
-    """Return True if a host called `new` has joined since the last removal of `old`.
+    """Return True if the member that is now called `new` has joined under that name since the last removal of `old`.
 
-    If the trail has no such removal, any join of `new` counts.
+    If the trail has no such removal, the time of the join does not matter.
     """
-    return any(change.action == "join" and change.subject.startswith(f"{new} ") for change in _since(changes, old))
+    name = new
+    for change in _since(changes, old):
+        match change.action, change.subject.split(" "):
+            case "rename", [before, "to", after] if after == name:
+                name = before
+            case "join", [joined, *_] if joined == name:
+                return name == new
+    return False
 
 
 def role_before_removal(changes: Sequence[MembershipChange], name: str) -> str | None:

@@ -119,14 +119,6 @@ def stored_step(
     return step
 
 
-def is_removed_by_peers(directory: DataDirectory, node: Mapping[str, Any]) -> bool:
-    """Ask the members whether they have removed this node. Return False if none answers. May take several seconds."""
-    keystore = Keystore(directory, node["cluster_id"], node["node_id"])
-    peers = list(keystore.trust().peers.values())
-    answers = _ask_all(peers, node, keystore) if peers else {}
-    return any(answer.standings.get(node["name"]) is MemberStanding.REMOVED for answer in answers.values())
-
-
 def _forked_peers(me: str, evidence: RollbackEvidence, answers: Mapping[str, _PeerAnswer]) -> list[str]:
     """Return the ids of the peers whose history has forked from this node's.
 

@@ -1,0 +1,124 @@
+"""Checks a data directory's record of a join or a removal against what the members know now.
+
+A node that is not running hears of no changes. So a repeated command asks the members before it reports that nothing is
+left to do. Their answers are not authenticated, and therefore never change anything on this host.
+
+If no member answers, the record stands, with a warning. An application that joins at every start must be able to start
+before the other members do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from concurrent.futures import wait
+from contextlib import closing
+from typing import Any, NamedTuple
+
+from raftcluster.errors import RaftclusterError, Removed
+from raftcluster.internal import limits
+from raftcluster.internal.concurrency.threads import ThreadPool
+from raftcluster.membership.changes.removal import is_relied_on, unconfirmed_removal
+from raftcluster.membership.state.records import rejected
+from raftcluster.membership.trust.keystore import Keystore
+from raftcluster.storage.directory import DataDirectory, knows_removal
+from raftcluster.transport import sockets
+from raftcluster.transport.certificates import root_subject
+from raftcluster.transport.connect import dial_any_cluster
+from raftcluster.transport.handshake import NO_CLUSTER
+from raftcluster.transport.ports import Address
+
+
+class _Answer(NamedTuple):
+    """What another host says about itself and about this node."""
+
+    cluster_id: str
+    generation: int
+    """The generation that the host presents."""
+    is_member: bool
+    is_removed: bool
+
+
+def invitation_remedy(name: str) -> str:
+    """Return the advice for a host that still has its data, but is no longer a member."""
+    return (
+        f"on a running member: raftcluster invite {name}; then here: raftcluster rejoin --invited; "
+        "a host that should not vote needs invite --observer"
+    )
+
+
+def is_removed_by_peers(directory: DataDirectory, node: Mapping[str, Any]) -> bool:
+    """Ask the members whether they have removed this node. Return False if none answers. May take several seconds."""
+    return any(answer.is_removed for answer in _ask_all(directory, node).values())
+
+
+def confirm_join(directory: DataDirectory, address: Address | None, warn: Callable[[str], None]) -> None:
+    """Raise `Rejected` if the node has been removed since it joined, or its cluster has been replaced by another one.
+
+    The host at `address` is asked along with the members that the node knows.
+    """
+    node = directory.read_node()
+    name = node["name"]
+    answers = _ask_all(directory, node, address)
+    if knows_removal(directory.path) or any(answer.is_removed for answer in answers.values()):
+        text = f"{name} had joined, but has since been removed from cluster {node['cluster']}"
+        raise rejected(Removed.code, text, subject=name, remedy=invitation_remedy(name))
+    if any(answer.is_member for answer in answers.values()):
+        return
+    if address is not None and address in answers and answers[address].cluster_id != node["cluster_id"]:
+        where = sockets.text(address)
+        raise rejected(
+            "fingerprint",
+            f"{name} had joined, but the host at {where} now belongs to another cluster",
+            subject=where,
+            remedy=f"to join that cluster, run there: raftcluster invite {name}; "
+            f"then here: raftcluster rejoin {where} --invited",
+        )
+    warn(
+        f"warning: no member confirms that {name} is still a member. They may be down, or their firewalls keep it out "
+        "because it was removed; check with raftcluster members on one of them"
+    )
+
+
+def confirm_removal(directory: DataDirectory, warn: Callable[[str], None]) -> None:
+    """Raise `InProgress` if the node's removal needs a certificate generation that the members do not have yet."""
+    node = directory.read_node()
+    chain = Keystore(directory, node["cluster_id"], node["node_id"]).readable_chain()
+    if not is_relied_on(chain, node["node_id"]):
+        return
+    answers = _ask_all(directory, node).values()
+    generations = [answer.generation for answer in answers if answer.cluster_id == node["cluster_id"]]
+    if not generations:
+        warn("warning: no member confirms that the removal is complete; to be sure, run this command on a member")
+    elif max(generations) <= chain[-1].content().generation:
+        raise unconfirmed_removal(node["name"])
+
+
+def _ask_all(directory: DataDirectory, node: Mapping[str, Any], extra: Address | None = None) -> dict[Address, _Answer]:
+    """Ask the node's peers and the host at `extra` concurrently, and return the answers that arrive in time."""
+    peers = Keystore(directory, node["cluster_id"], node["node_id"]).trust().peers.values()
+    addresses = {peer.address for peer in peers} | ({extra} if extra else set())
+    if not addresses:
+        return {}
+    pool = ThreadPool(len(addresses), "raftcluster-situation")
+    questions = {address: pool.submit(_ask, address, node) for address in addresses}
+    pool.shutdown(wait=False)  # A DNS lookup cannot be interrupted, so its thread is abandoned.
+    wait(questions.values(), limits.CALL_SECONDS)
+    return {address: answer for address, asked in questions.items() if asked.done() and (answer := asked.result())}
+
+
+def _ask(address: Address, node: Mapping[str, Any]) -> _Answer | None:
+    """Return the answer of the host at `address`, or None if no node of any cluster answers there."""
+    try:
+        with closing(dial_any_cluster(address, node["listen"][0])) as stream:
+            root = stream.greeting["root"]
+            if stream.greeting["cluster"] == NO_CLUSTER or not isinstance(root, bytes):
+                return None
+            cluster_id, generation = root_subject(root)
+            stream.receive()
+            stream.send({"member": node["node_id"]})
+            reply = stream.receive()
+    except RaftclusterError:
+        return None
+    if cluster_id != node["cluster_id"] or not isinstance(reply, dict):
+        reply = {}
+    return _Answer(cluster_id, generation, reply.get("member") is True, reply.get("refused") == Removed.code)
