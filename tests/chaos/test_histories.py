@@ -13,7 +13,9 @@ HISTORIES = [generate(seed) for seed in range(1000)]
 def test_the_seeds_run_every_command_in_every_manner_that_fits_all() -> None:
     pairs = {(step.command, step.manner) for history in HISTORIES for step in history.events}
     assert pairs >= {(command, manner) for command in COMMANDS for manner in (*MANNERS, "down", "crash")}
-    assert pairs >= {(command, manner) for command in ("remove", "replace", "join", "role") for manner in MISHAPS}
+    assert pairs >= {
+        (command, manner) for command in ("remove", "leave", "replace", "join", "role") for manner in MISHAPS
+    }
     assert set(COMMANDS) <= set(vars(Goals))
 
 

@@ -1,4 +1,4 @@
-"""Two generated histories of membership commands. `./run chaos --histories N` plays more."""
+"""Two histories of membership commands. `./run chaos --histories N` plays more."""
 
 from __future__ import annotations
 
@@ -7,21 +7,20 @@ import sys
 
 import pytest
 
-from tests.chaos.histories.history import generate
 from tests.support.checkout import ROOT
 
-SEEDS = {60: "4 firewall: remove mx2 lost-after mx4,", 247: "2: replace mx2 killed,"}
-"""The beginning of each seed's history. If the generator changes, choose other seeds that begin like this.
-
-In the first, a host dies right after a removal, and both hosts are cleared. The second repeats an interrupted command.
-"""
+HISTORIES = (
+    # A host dies right after a removal, and both hosts are cleared.
+    "4 firewall: remove mx2 lost-after mx4, prefer mx1 crash mx1, rename mx1 mistyped, destroy mx1 mistyped",
+    # An interrupted command is repeated.
+    "2: replace mx2 killed, remove mx2 down mx2, join web once, destroy web ctrl-c",
+)
+"""They are given as texts, because the history of a seed changes with the generator."""
 
 
 @pytest.mark.timeout(900)
 def test_membership_commands_survive_their_histories() -> None:
-    histories = [str(generate(seed)) for seed in SEEDS]
-    assert all(map(str.startswith, histories, SEEDS.values())), histories
-    command = [sys.executable, "-m", "tests.chaos", "--no-shrink", *(f"--history={each}" for each in histories)]
+    command = [sys.executable, "-m", "tests.chaos", "--no-shrink", *(f"--history={each}" for each in HISTORIES)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert f"{len(SEEDS)} passed" in done.stdout
+    assert f"{len(HISTORIES)} passed" in done.stdout

@@ -14,6 +14,7 @@ from tests.chaos.stories.rules import Rule, Violation
 from tests.chaos.stories.site import CLUSTER, StorySite, looks, pause
 
 CLEAR = "destroy --this-host"
+DESTROY = f"destroy --every-node --confirm {CLUSTER}"
 CLEARING_SECONDS = 90.0
 LATEST_INTERRUPTION_SECONDS = 0.3
 OWN_RULES = (
@@ -55,6 +56,15 @@ class Clearing:
             line = f"join {self._site.in_service[0].name}:9777 --node {host.name} --if-needed"
             if self._terminal.run(host, line, "").code == 0:
                 raise Violation(Rule.TRUE_ERROR, f"`{line}` reports success on a removed host")
+        self.clear_removed(host)
+
+    def clear_removed(self, host: Host) -> None:
+        """Clear a host whose cluster goes on. An earlier cluster's tombstone must not pass for the end of this one."""
+        if any(host.folder.glob("*-destroyed/*.tombstone")):
+            self._site.type(host, f"systemctl stop raftcluster && mv {DIRECTORY} {DIRECTORY}.old")
+            if self._terminal.run(host, DESTROY).code == 0:
+                raise Violation(Rule.TRUE_ERROR, f"`{DESTROY}` reports success on {host.name}, but the cluster runs")
+            self._site.type(host, f"mv {DIRECTORY}.old {DIRECTORY}")
         self.clear(host)
 
     def clear(self, host: Host) -> None:

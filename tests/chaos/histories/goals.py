@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from tests.chaos.histories.clearing import Clearing
+from tests.chaos.histories.clearing import DESTROY, Clearing
 from tests.chaos.histories.history import NAMES, Step
 from tests.chaos.histories.terminal import Terminal
 from tests.chaos.histories.view import View, committed_view, wait_for
@@ -34,6 +34,8 @@ class Goal:
     answer: str = CLUSTER
     leaver: Host | None = None
     """The host that is no longer a member once the goal is reached."""
+    first_host: Host | None = None
+    """The host on which to type the first attempt, if its node runs."""
     is_lasting: bool = True
     """False if an election can also reach or undo the goal."""
 
@@ -69,6 +71,11 @@ class Goals:
             leaver=host,
         )
 
+    def leave(self, host: Host) -> Goal | None:
+        """Let the member remove itself."""
+        goal = self.remove(host)
+        return goal and replace(goal, first_host=host)
+
     def replace(self, host: Host) -> Goal | None:
         if not self._can_leave(host):
             return None
@@ -78,7 +85,7 @@ class Goals:
         line = f"members replace {host.name} {new}"
 
         def follow_up(done: Outcome) -> None:
-            self._clearing.clear(host)
+            self._clearing.clear_removed(host)
             self._reach(self._join(self._clearing.empty_host(new), done.output, old.role))
 
         mistakes = [
@@ -164,6 +171,9 @@ class Goals:
         new = f"new-{host.name}"
 
         def follow_up(done: Outcome) -> None:
+            for line in (f"members remove {host.name}", f"members replace {host.name} {host.name}"):
+                if self._terminal.run(self._member, line).code == 0:
+                    raise Violation(Rule.TRUE_ERROR, f"`{line}` reports success, but that member is now called {new}")
             self._reach(Goal(f"members rename {new} {host.name}", lambda view: host.name in view.members, ()))
             wait_for(lambda: host.name in committed_view(host).members, Rule.TRUE_ERROR, "the name is not back")
             self._site.type(host, "systemctl restart raftcluster")
@@ -175,6 +185,30 @@ class Goals:
             [f"members rename {each}" for each in mistakes],
             follow_up,
         )
+
+    def reuse(self, host: Host) -> Goal | None:
+        """Replace the member by a new one of the same name, and then rename that. Stop it first if a quorum remains."""
+        if not self._can_leave(host):
+            return None
+        is_stopped = 2 * len(self._view.voters - {host.name}) > len(self._view.voters)
+        if is_stopped:
+            self._site.type(host, "systemctl stop raftcluster")
+        token = self._terminal.finish(self._member, f"members replace {host.name} {host.name}").output
+        self._site.retire(host)
+        if is_stopped:
+            self._repeat_join(host)
+        self._clearing.clear_removed(host)
+        self._reach(self._join(host, token, self._view.members[host.name].role))
+        return self.rename(host)
+
+    def _repeat_join(self, host: Host) -> None:
+        """Repeat the `join` of a host that was removed while it was stopped."""
+        if host.last_join is None:
+            return
+        done = self._terminal.run(host, *host.last_join)
+        has_firewall = not self._site.firewall_option
+        if done.code == 0 and not (has_firewall and "no member confirms" in done.errors):
+            raise Violation(Rule.TRUE_ERROR, f"`join` reports success on {host.name}, which was removed")
 
     def move(self, host: Host) -> Goal | None:
         """Let the cluster know the member by its IP address instead of its name, or the other way around."""
@@ -225,7 +259,7 @@ class Goals:
         ]
         if len(self._view.members) > 1:
             mistakes.append(f"destroy --confirm {CLUSTER}")
-        return Goal(f"destroy --every-node --confirm {CLUSTER}", lambda view: False, mistakes, host=host)
+        return Goal(DESTROY, lambda view: False, mistakes, host=host)
 
     def _can_leave(self, host: Host) -> bool:
         """Return True if the host is a member, and a voter remains without it and without a rival's removal."""

@@ -13,13 +13,16 @@ STEPS = 3
 FIREWALL_PERIOD = 6
 """Every sixth seed uses nftables."""
 NAMES = tuple(each for each in HOSTS if each != ARBITER)
-TRAITS = ("observer", "firewall")
+TRAITS = ("observer", "firewall", "trial")
+"""With "trial", the hosts have had an earlier cluster of the same name."""
 COMMANDS = {
-    "remove": 6,
+    "remove": 4,
+    "leave": 4,
     "replace": 4,
     "join": 3,
     "role": 3,
-    "rename": 2,
+    "rename": 1,
+    "reuse": 2,
     "rejoin": 1,
     "invite": 1,
     "revoke": 1,
@@ -30,6 +33,8 @@ COMMANDS = {
     "destroy": 0,
 }
 """Weight of each command, which is a method of `Goals`. Every history ends with `destroy`."""
+REMOVALS = ("remove", "leave")
+"""The commands that are `members remove`."""
 MANNERS = {"once": 1, "twice": 2, "mistyped": 3, "together": 2, "ctrl-c": 2, "killed": 2}
 """Weight of each way to run a command while all hosts work."""
 MISHAPS = {"against": 2, "down": 2, "crash": 2, "lost-during": 1, "lost-after": 2}
@@ -79,7 +84,7 @@ def _is_step(words: list[str]) -> bool:
 def generate(seed: int) -> History:
     """Return the history of a seed."""
     dice = random.Random(seed)
-    has_trait = {"observer": dice.random() < 0.2, "firewall": seed % FIREWALL_PERIOD == 0}
+    has_trait = {"observer": dice.random() < 0.2, "firewall": seed % FIREWALL_PERIOD == 0, "trial": dice.random() < 0.3}
     shape = History(dice.choice((2, 3, 3, 4, 4)), tuple(each for each in TRAITS if has_trait[each]))
     members = set(shape.founders)
     steps: list[Step] = []
@@ -102,8 +107,10 @@ def _draw(dice: random.Random, weights: dict[str, int]) -> str:
 
 def _step(dice: random.Random, command: str, host: str, members: set[str]) -> Step:
     weights = MANNERS | MISHAPS
-    if command in ("remove", "replace", "role"):
+    if command in ("remove", "leave", "replace", "role"):
         weights["lost-after"] *= 3  # A loss matters most when the voters have just changed.
+    if command == "leave":
+        weights["lost-during"] *= 8  # The member that reports the outcome may be gone before it is decided.
     while True:
         manner = _draw(dice, weights)
         step = Step(command, host, manner, dice.choice(sorted(members)) if manner in MISHAPS else "")
@@ -120,7 +127,7 @@ def is_playable(step: Step, members: set[str]) -> bool:
     if step.manner in ("down", "crash"):
         return step.other != step.host or step.command not in ("rejoin", "destroy")
     # The operator knows hosts only by their own names, so it cannot follow advice about a renamed member.
-    if step.other == step.host or step.command == "rename":
+    if step.other == step.host or step.command in ("rename", "reuse"):
         return False
     if step.manner == "against":
         return step.command not in ("rejoin", "destroy")
@@ -133,4 +140,6 @@ def _members_after(step: Step, members: set[str]) -> set[str]:
         members = members - {step.other}
     if step.manner == "lost-during":
         return members
-    return {"join": members | {step.host}, "remove": members - {step.host}}.get(step.command, members)
+    if step.command in REMOVALS:
+        return members - {step.host}
+    return members | {step.host} if step.command == "join" else members

@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from raftcluster.errors import Rejected, StorageRefusal
-from tests.chaos.histories.clearing import Clearing
+from tests.chaos.histories.clearing import DESTROY, Clearing
 from tests.chaos.histories.goals import Goal, Goals
-from tests.chaos.histories.history import History, Step, is_playable
+from tests.chaos.histories.history import REMOVALS, History, Step, is_playable
 from tests.chaos.histories.terminal import SIGNALS, Claim, Command, Terminal
 from tests.chaos.histories.view import View, committed_view, local_view, wait_for
 from tests.chaos.stories.hosts import COMMAND_SECONDS, START, Host, Outcome
@@ -51,6 +51,8 @@ class Player:
         site = self._site
         for name in self._history.founders:
             self._clearing.empty_host(name)
+        if "trial" in self._history.traits:
+            self._hold_trial()
         site.form(self._history.founders)
         for step in self._history.events:
             if site.in_service:
@@ -58,6 +60,15 @@ class Player:
         if site.in_service:
             self._take(Step("destroy", site.in_service[0].name))
         return self._traffic.excused
+
+    def _hold_trial(self) -> None:
+        """Form a cluster and destroy it, which leaves its tombstone on each host."""
+        site = self._site
+        site.form(self._history.founders)
+        wait_for(self._is_quiet, Rule.ADVICE, "the trial cluster is not OK")
+        self._terminal.finish(site.in_service[0], DESTROY)
+        for host in site.in_service:
+            self._clearing.check(host)
 
     def _take(self, step: Step) -> None:
         site = self._site
@@ -75,6 +86,8 @@ class Player:
         if (member is host and step.command != "destroy") or not (goal := getattr(goals, step.command)(host)):
             site.note("# the step is impossible")
             return
+        if step.command == "reuse":  # Its preparation has changed the members.
+            self._settle()
         if step.manner == "mistyped":
             self._mistype(goal, member)
         if step.command == "destroy":
@@ -121,6 +134,10 @@ class Player:
         before = committed_view(member)
         outcomes = self._attempt(step, goals, member)
         if step.manner == "lost-during":
+            [(goal, done)] = outcomes
+            if step.command in REMOVALS and done.code == 0:
+                self._site.retire(goal.leaver)
+                self._tolerate_loss(self._site.host(step.other), member)
             self._outlive(self._site.host(step.other), goals[0])
             return
         if step.manner == "down":
@@ -159,7 +176,7 @@ class Player:
         if step.manner == "together":
             goals = goals * 2
         before = local_view(member)
-        hosts = [each.host or self._choose_terminal(step, goals, member) for each in goals]
+        hosts = [each.host or self._choose_terminal(step, each, goals) for each in goals]
         commands = [self._terminal.begin(host, goal.line, goal.answer) for host, goal in zip(hosts, goals, strict=True)]
         if step.manner in (*SIGNALS, "crash", "lost-during"):
             self._wait_for_moment(commands[0], member, before)
@@ -172,8 +189,10 @@ class Player:
             site.type(other, START)
         return [(goal, command.wait()) for goal, command in zip(goals, commands, strict=True)]
 
-    def _choose_terminal(self, step: Step, goals: list[Goal], member: Host) -> Host:
+    def _choose_terminal(self, step: Step, goal: Goal, goals: list[Goal]) -> Host:
         """Return any running member, even one that is about to crash, or that alone is to be removed."""
+        if goal.first_host and goal.first_host.is_running:
+            return goal.first_host
         can_be_leaver = step.command == "remove" and len(goals) == 1
         leavers = [] if can_be_leaver else [each.leaver for each in goals]
         return self._dice.choice([each for each in self._site.in_service if each.is_running and each not in leavers])
@@ -219,7 +238,7 @@ class Player:
 
     def _tolerate_loss(self, lost: Host, member: Host) -> bool:
         """Lose a host for good, and remove it. Return False if it cannot be removed, because a majority is gone."""
-        voters = local_view(member).voters
+        voters = local_view(member).voters & {each.name for each in self._site.in_service}
         self._kill(lost)
         if 2 * len(voters - {lost.name}) <= len(voters):
             return False

@@ -155,6 +155,8 @@ class Host(Machine):
             "RAFTCLUSTER_QUARANTINE": f"127.0.0.1:{LMTP_PORT}" if self.handles_mail else "",
             "RAFTCLUSTER_ARBITER": "" if self.handles_mail else "1",
         }
+        self.last_join: tuple[str, str] | None = None
+        """The arguments and the input of the last `join` that was typed on this host."""
         self._bridge = bridge
         self._node: Child | None = None
         self._command_numbers = itertools.count()
@@ -176,6 +178,8 @@ class Host(Machine):
 
     def launch(self, words: list[str], typed: str) -> Child:
         """Like `run`, but do not wait for the command."""
+        if words[0] == "join":
+            self.last_join = shlex.join(words), typed
         errors = self.folder / f"errors-{next(self._command_numbers)}"
         child = ForkedChild(self.name, [COMMAND, *words], errors, env=self._environment(), pipes=True)
         with suppress(BrokenPipeError), child.process.stdin as keyboard:
