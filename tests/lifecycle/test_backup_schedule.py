@@ -48,6 +48,8 @@ def test_the_newest_are_kept_through_failures_and_restarts(data: Path, monkeypat
             now += DAY
             eventually(lambda: "backup" in node.status()["alarms"])
             assert (folder / name(1)).exists(), "a bad backup replaces no good one"
+            patch.setattr(node.backups, "_content", lambda with_mail: iter([(folder / "absent").read_bytes()]))
+            eventually(lambda: "No such file" in str(node.backups.status()["failure"]), what="the latest error")
         wait_for(2, 3)
         eventually(lambda: "backup" not in node.status()["alarms"])
         node.config.set("a/b", 1)

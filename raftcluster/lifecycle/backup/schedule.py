@@ -222,8 +222,10 @@ class ScheduledBackups:
         # A startup or an election is no cause for an alarm.
         if isinstance(error, Unavailable) and not self._has_waited:
             self._has_waited = True
-        elif not self._failure:
-            self._failure = f"the scheduled backup failed, and is retried every minute: {error}"
+            return
+        is_first = not self._failure
+        self._failure = f"the scheduled backup failed, and is retried every minute: {error}"
+        if is_first:  # The text has the name of the file, which differs at each retry.
             log.error("%s", self._failure)
 
     def _follow(self, wanted: _Schedule) -> float:
