@@ -13,8 +13,8 @@ import click
 
 import raftcluster
 from raftcluster.cli import output
-from raftcluster.cli.app import app_option, load_app
-from raftcluster.cli.cluster import node_options, realm_option, show_joined
+from raftcluster.cli.app import app_option, how_to_start, load_app
+from raftcluster.cli.cluster import node_options, realm_option
 from raftcluster.cli.common import Commands, author, control, data_directory, json_option, progress, reason_option
 from raftcluster.cli.members import observer_option
 from raftcluster.errors import InProgress, NotRunning, Rejected, Unavailable
@@ -164,12 +164,16 @@ def export(file: BinaryIO, folder: Path, observer: bool, reason: str) -> None:
 
     Writes the new host's certificates to DIR. Copy DIR to that host, and run `certs import` there.
     """
+    from raftcluster.membership.joining.root_hashes import exported_root_hash  # Slow: imports cryptography.
+
     content = read_limited(file, limits.CARRIED_BYTES, "name the file of `certs request`")
     bundle = control().certs.export(content, observer=observer, reason=reason, author=author())
     raftcluster.write_bundle(folder, bundle)
+    root_hash = exported_root_hash(bundle)
+    command = shlex.join(["raftcluster", "certs", "import", str(folder)])
     output.result(
-        {"folder": str(folder), "generation": bundle["generation"]},
-        "on the new host run: " + shlex.join(["raftcluster", "certs", "import", str(folder)]),
+        {"folder": str(folder), "generation": bundle["generation"], "root_hash": root_hash},
+        f"SHA-256 of the cluster's root certificate: {root_hash}\non the new host run: {command}",
     )
 
 
@@ -177,4 +181,13 @@ def export(file: BinaryIO, folder: Path, observer: bool, reason: str) -> None:
 @folder_argument
 def import_(folder: Path) -> None:
     """Join by files, step 3: on the new host, import DIR. The output explains how to start the node."""
-    show_joined(raftcluster.import_bundle(data_directory(), folder))
+    from raftcluster.membership.joining.root_hashes import imported_root_hash  # Slow: imports cryptography.
+
+    joined = raftcluster.import_bundle(data_directory(), folder)
+    root_hash = imported_root_hash(data_directory(), joined.generation)
+    lines = [
+        f"SHA-256 of the cluster's root certificate: {root_hash}",
+        "start the node only if `certs export` printed the same",
+        f"joined {joined.cluster}; {how_to_start(None)}",
+    ]
+    output.result({**asdict(joined), "root_hash": root_hash}, "\n".join(lines))

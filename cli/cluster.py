@@ -82,11 +82,6 @@ def node_options(command: F) -> F:
     )(collected)  # type: ignore[return-value]
 
 
-def show_joined(joined: Any, app: str | None = None) -> None:
-    """Print the result of a join."""
-    output.change(asdict(joined), f"joined {joined.cluster}; {how_to_start(app)}")
-
-
 def _refuse_removed() -> None:
     """Raise `Removed` if the node in the data directory was removed from its cluster, even while it was down."""
     from raftcluster.lifecycle.stopped_host import refuse_removed  # Slow: imports parts of a node.
@@ -177,7 +172,7 @@ def join(app: str | None, new: dict[str, Any], if_needed: bool, **given: Any) ->
         return
     program = load_app(app)
     joined = raftcluster.join(data_directory(), token=read_token(), progress=progress, **program, **new, **given)
-    show_joined(joined, app)
+    output.change(asdict(joined), f"joined {joined.cluster}; {how_to_start(app)}")
 
 
 @click.command(cls=Command)

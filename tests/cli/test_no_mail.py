@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import re
+import ssl
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -213,8 +215,11 @@ def test_a_host_joins_by_files_when_it_asks_for_the_right_kind(tmp_path: Path) -
         said(new, *request)
         assert "created without mail, so make the request with --no-mail" in run(member.directory, *export).stderr
         said(new, *request, "--no-mail")
-        said(member, *export)
-        said(new, "certs", "import", str(tmp_path / "bundle"))
+        exported = said(member, *export)
+        root = ssl.PEM_cert_to_DER_cert((tmp_path / "bundle" / "root.pem").read_text())
+        fingerprint = hashlib.sha256(root).hexdigest()
+        assert fingerprint in exported
+        assert fingerprint in said(new, "certs", "import", str(tmp_path / "bundle"))
         cluster.nodes.append(new)
         new.start()
         eventually(lambda: len(cluster.voters()) == 2, what="the new host votes")

@@ -1,0 +1,23 @@
+"""The fingerprints that the operator compares after a join by files, which has no token to identify the cluster."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from raftcluster.codec import Value
+from raftcluster.membership.joining.join_protocol import Bundle
+from raftcluster.membership.trust.keystore import Keystore
+from raftcluster.storage.directory import DataDirectory
+from raftcluster.transport.certificates import certificate_hash
+
+
+def exported_root_hash(bundle: Value) -> str:
+    """Return the SHA-256 of the root that has signed the certificate in `bundle`, a result of `certs.export`."""
+    parsed = Bundle.read(bundle)
+    return certificate_hash(parsed.roots[parsed.generation]).hex()
+
+
+def imported_root_hash(path: Path, generation: int) -> str:
+    """Return the SHA-256 of the root that the node in `path` has stored for `generation`."""
+    (root,) = Keystore(DataDirectory.look(path), "", "").roots([generation])
+    return certificate_hash(root).hex()
