@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, redirect_stdout, suppress
 from dataclasses import asdict
 from functools import partial
 from itertools import chain, islice
@@ -299,10 +299,13 @@ def recover(is_preview: bool, confirm: str | None, force: bool, app: str | None,
     output of `recover --preview` on each. Then recover one of them. The other survivors have to join the new cluster.
     """
     program = load_app(app, "machines", "extensions", "features")
-    if is_preview or (confirm is None and not output.is_json()):
-        output.result(asdict(raftcluster.backup.preview(data_directory(), **program)), _show_preview)
-    if is_preview:
-        return
+    if is_preview or confirm is None:
+        preview = asdict(raftcluster.backup.preview(data_directory(), **program))
+        if is_preview:
+            output.result(preview, _show_preview)
+            return
+        with redirect_stdout(sys.stderr if output.is_json() else sys.stdout):  # JSON output has only the result.
+            _show_preview(preview)
     done = raftcluster.backup.recover(
         data_directory(), confirm=confirmed(confirm), force=force, reason=reason, author=author(), **program
     )

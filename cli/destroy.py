@@ -70,20 +70,23 @@ def destroy(
         return
     try:
         if dry_run:
-            output.result(control().teardown.plan(keep_software=keep_software), _show_plan)
+            plan = control().teardown.plan(keep_software=keep_software)
+            output.result(plan, _plan_text(plan, keep_software))
         elif earlier := host_teardown.finish_destruction(data_directory(), confirm):
-            _report("cluster already destroyed", earlier.event_id, str(earlier.tombstone))
+            _report("cluster already destroyed", earlier.event_id, str(earlier.tombstone), keep_software)
         else:
             _destroy_cluster(confirm, every_node=every_node, keep_software=keep_software, reason=reason)
-    except NotRunning as error:
-        error.remedy = host_teardown.remedy_without_node(data_directory(), error.remedy)
+    except RaftclusterError as error:
+        if isinstance(error, NotRunning):
+            error.remedy = host_teardown.remedy_without_node(data_directory(), error.remedy)
+        error.remedy = _carry_option(error.remedy, keep_software)
         raise
 
 
 def _destroy_cluster(confirm: str | None, *, every_node: bool, keep_software: bool, reason: str) -> None:
     directory = data_directory()
     if confirm is None:
-        control().teardown.progress()  # Fail before the prompt if no node is running.
+        progress(_plan_text(control().teardown.plan(keep_software=keep_software), keep_software))
     name = confirmed(confirm)
     removed_notes = _removed_hosts_notes()  # Afterward, there is no node to ask.
     try:
@@ -93,7 +96,7 @@ def _destroy_cluster(confirm: str | None, *, every_node: bool, keep_software: bo
     except (Rejected, Unavailable, OutcomeUnknown) as error:
         # Another `destroy` may have taken the node away in the meantime.
         if earlier := host_teardown.finish_destruction(directory, name):
-            _report("cluster already destroyed", earlier.event_id, str(earlier.tombstone))
+            _report("cluster already destroyed", earlier.event_id, str(earlier.tombstone), keep_software)
             return
         if error.code == "has-members":
             error.remedy = "check the steps with --dry-run, then add --every-node; or remove the other members first"
@@ -103,7 +106,9 @@ def _destroy_cluster(confirm: str | None, *, every_node: bool, keep_software: bo
         raise
     last = teardown_watch.follow(control().teardown.progress, Path(control().path), directory, _show_progress)
     _wait_for_removal()
-    _report("cluster destroyed", event_id, last.get("tombstone"), [*last.get("notes", ()), *removed_notes])
+    _report(
+        "cluster destroyed", event_id, last.get("tombstone"), keep_software, [*last.get("notes", ()), *removed_notes]
+    )
 
 
 def _removed_hosts_notes() -> list[str]:
@@ -121,7 +126,7 @@ def _removed_hosts_notes() -> list[str]:
     ]
 
 
-def _report(outcome: str, event_id: str, tombstone: str | None, notes: Sequence[str] = ()) -> None:
+def _report(outcome: str, event_id: str, tombstone: str | None, keep_software: bool, notes: Sequence[str] = ()) -> None:
     missing = teardown_watch.unconfirmed_members(data_directory(), event_id)
     lines = [f"{outcome}; recorded as event {event_id} on each node; the tombstone is in {tombstone}"]
     lines += map(output.text, notes)
@@ -130,7 +135,8 @@ def _report(outcome: str, event_id: str, tombstone: str | None, notes: Sequence[
             f"{name} has not confirmed. If it was down, it gets the tombstone when it returns; otherwise run there:",
             "  raftcluster destroy --this-host",
         ]
-    output.result({"event_id": event_id, "missing": missing, "tombstone": tombstone}, "\n".join(lines))
+    text = _carry_option("\n".join(lines), keep_software)
+    output.result({"event_id": event_id, "missing": missing, "tombstone": tombstone}, text)
 
 
 def _apply_tombstone(data: bytes) -> None:
@@ -154,6 +160,13 @@ def _wait_for_removal() -> None:
         progress("the program is still installed: run its script `uninstall` as root")
 
 
-def _show_plan(plan: list[dict[str, Any]]) -> None:
-    for row in plan:
-        output.echo(output.numbered(row["node"], row["steps"]))
+def _plan_text(plan: list[dict[str, Any]], keep_software: bool) -> str:
+    return _carry_option("\n".join(output.numbered(row["node"], row["steps"]) for row in plan), keep_software)
+
+
+def _carry_option(advice: str, keep_software: bool) -> str:
+    """If the operator wants to keep the program, add that option to each `destroy --this-host` in `advice`.
+
+    The text is edited here, because much of it comes from the node, which may run an older version.
+    """
+    return advice.replace("destroy --this-host", "destroy --this-host --keep-software") if keep_software else advice

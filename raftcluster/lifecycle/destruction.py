@@ -29,6 +29,7 @@ from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.table import table_name
 from raftcluster.hosts.installation import installed_software
 from raftcluster.internal import limits
+from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.host import Host
 from raftcluster.internal.system.file_status import exists, is_file, tree_without_links
 from raftcluster.internal.system.launcher import this_host_command
@@ -36,7 +37,7 @@ from raftcluster.internal.system.volumes import SYSTEM_NAMES
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.membership.api import administer, facts_of, read
 from raftcluster.membership.changes.removal import Quorum, check_nobody_away
-from raftcluster.membership.state.records import rejected
+from raftcluster.membership.state.records import Member, rejected
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.teardown import cleanup
 from raftcluster.membership.teardown.destruction import UNSIGNED_REMEDY
@@ -67,6 +68,8 @@ QUORUM_SECONDS: Final = 5.0
 This is long enough for an election or a restart.
 """
 _POLL_SECONDS: Final = 0.1
+_CONCURRENT_PLANS: Final = 16
+"""Maximum number of members that are asked for their plans at once."""
 
 
 class ClusterDestruction:
@@ -205,18 +208,21 @@ class ClusterDestruction:
         Like `destroy`, raises `Rejected` if too few members are up to sign the tombstone.
         """
         self._check_signers()
-        rows: list[dict[str, Value]] = []
-        for member in sorted(read(self._host).live().values(), key=lambda each: each.name):
-            steps = [UNREACHED]
-            reached = False
-            try:
-                own = member.node_id == self._host.id
-                steps = self.steps(keep_software) if own else self._ask_plan(member.node_id, keep_software)
-                reached = True
-            except RaftclusterError as error:
-                log.info("no plan from %s: %s", member.name, error)
-            rows.append({"node": member.name, "node_id": member.node_id, "reached": reached, "steps": [*steps]})
-        return rows
+        members = sorted(read(self._host).live().values(), key=lambda each: each.name)
+        # Each member that is down may cost a timeout, and the operator's prompt waits for the plan.
+        with ThreadPool(_CONCURRENT_PLANS, "raftcluster-plan") as pool:
+            return list(pool.map(lambda member: self._plan_of(member, keep_software), members))
+
+    def _plan_of(self, member: Member, keep_software: bool) -> dict[str, Value]:
+        steps = [UNREACHED]
+        reached = False
+        try:
+            own = member.node_id == self._host.id
+            steps = self.steps(keep_software) if own else self._ask_plan(member.node_id, keep_software)
+            reached = True
+        except RaftclusterError as error:
+            log.info("no plan from %s: %s", member.name, error)
+        return {"node": member.name, "node_id": member.node_id, "reached": reached, "steps": [*steps]}
 
     def _ask_plan(self, peer: str, keep_software: bool) -> list[str]:
         with closing(self._open_stream(peer, JOIN)) as stream:
@@ -499,5 +505,8 @@ def _size(path: Path) -> str:
 
     Symlink targets are not deleted, so they are not counted.
     """
-    size = sum(each.stat().st_size for each in tree_without_links(path) if is_file(each))
+    size = 0
+    for each in tree_without_links(path):
+        with suppress(FileNotFoundError):  # A running node deletes files at any time.
+            size += each.stat().st_size if is_file(each) else 0
     return f"{size / limits.MIB:.1f} MiB" if size >= limits.MIB else f"{size} bytes"

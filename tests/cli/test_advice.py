@@ -82,6 +82,21 @@ def test_this_host_prompt_shows_the_dry_run(path: Path) -> None:
     assert run(path, "destroy", "--this-host", given="no\n").stderr.startswith(plan)
 
 
+def test_cluster_prompt_names_the_files_and_the_program(path: Path, program: Path) -> None:
+    (path / "backups").mkdir()
+    with Service(path, policy=None, ready_seconds=SECONDS):
+        prompt = run(path, "destroy", given="no\n").stderr
+        assert f"remove {path / 'backups'}" in prompt
+        assert f"remove what a push installed here: {program}" in prompt
+        assert "leave the program" in run(path, "destroy", "--keep-software", given="no\n").stderr
+
+
+def test_advice_of_a_failed_destroy_repeats_keep_software(path: Path, program: Path) -> None:
+    destroy_as_advised(path, run(path, "destroy", "--keep-software").stderr)
+    assert program.exists()
+    assert not path.exists()
+
+
 def test_backup_warns_about_a_path_in_the_data_directory(path: Path, tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to(path)
     with Service(path, policy=None, ready_seconds=SECONDS):

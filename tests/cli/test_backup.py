@@ -96,6 +96,9 @@ def test_recovering_shows_asks_and_refuses(served: Path, tmp_path: Path) -> None
     assert "none is known, but a member that does not answer may have later changes" in preview
     wrong = run(tmp_path / "new", "recover", given="other\n")
     assert wrong.exit_code == 4 and "cannot be undone" in wrong.stderr and "last index" in wrong.stdout
+    as_json = run(tmp_path / "new", "recover", "--json", given="other\n")
+    assert as_json.stderr.startswith(preview)
+    assert "last index" not in as_json.stdout
     needless = run(tmp_path / "new", "recover", "--confirm", "mail")
     assert needless.exit_code == 4 and "needs no other member" in needless.stderr
 

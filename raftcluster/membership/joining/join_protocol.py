@@ -249,8 +249,7 @@ def request_chain(
                 f"{sockets.text(address)} answers as cluster {theirs!r:.80}, but this node belongs to {cluster_id}",
                 subject=sockets.text(address),
                 remedy="give each cluster on a host its own port, or tell the members the right address; "
-                "if this node's cluster was destroyed: raftcluster destroy --this-host, "
-                "with a file that its other hosts keep in DIR-destroyed",
+                "if this node's cluster was destroyed: raftcluster destroy --this-host",
             )
         # Skip the member's opening nonce, which this public query does not need.
         stream.receive()

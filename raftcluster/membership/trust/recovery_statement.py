@@ -376,7 +376,7 @@ class RecoveryInquiry(Background):
             return ""
         return (
             f"another cluster ({printable(greeting['cluster'])[:64]}) answers at the address of {member.name}. "
-            f"If that cluster was created by mistake, run raftcluster destroy on that host; "
+            "If that cluster was created by mistake, run raftcluster destroy --keep-software on that host; "
             f"{emptied_remedy(member.name)}"
         )
 

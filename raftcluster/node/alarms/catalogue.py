@@ -227,9 +227,9 @@ _MEMBERS_AND_QUORUM: Final = (
             host by mistake.
             """,
         remedy="""
-            If so, run `raftcluster destroy` on that host, and make sure that the name you confirm is that of the
-            unwanted cluster. Then [replace the member](../cluster/members.md) with the emptied host, as the text
-            describes.
+            If so, run `raftcluster destroy --keep-software` on that host, and make sure that the name you confirm is
+            that of the unwanted cluster. Then [replace the member](../cluster/members.md) with the emptied host, as
+            the text describes.
 
             The alarm also names a host that runs another cluster although it is on the roster, or was given up by
             `recover`. That host may have data that you need, so do not destroy it, but [let it
