@@ -464,7 +464,7 @@ class Members:
                     subject=name,
                     remedy="specify the host's address with --address",
                 )
-        return sources[:MAX_INVITED_ADDRESSES]
+        return list(dict.fromkeys(sources))[:MAX_INVITED_ADDRESSES]
 
     @draws_one_id
     def set_role(

@@ -356,6 +356,24 @@ def test_an_invitation_is_a_token_alone_on_standard_output(run: Run, founded: Lo
     assert "yes" in run("tokens").stdout
 
 
+@pytest.mark.parametrize(("count", "repeats"), [(16, 1), (16, 2), (18, 1)])
+def test_invite_names_the_addresses_beyond_the_limit(run: Run, founded: LocalNode, count: int, repeats: int) -> None:
+    addresses = [f"192.0.2.{number}" for number in range(1, count + 1)]
+    invited = run("invite", "mx2", *(f"--address={each}" for each in addresses for _ in range(repeats)))
+    assert value(run("tokens", "--json"))[0]["addresses"] == addresses[:16]
+    if count > 16:
+        assert "not admitted: 192.0.2.17, 192.0.2.18" in invited.stderr
+    else:
+        assert "warning" not in invited.stderr
+
+
+def test_invite_warns_if_a_name_has_too_many_addresses(
+    run: Run, founded: LocalNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(founded.members, "_resolve", lambda name: [f"192.0.2.{number}" for number in range(1, 18)])
+    assert "not admitted: any further addresses of mx2" in run("invite", "mx2").stderr
+
+
 def test_the_audit_log_is_one_for_configuration_settings_and_members(run: Run, founded: LocalNode) -> None:
     assert run("audit").stdout.splitlines()[0].split() == list(AUDIT_COLUMNS)
     done = [
@@ -393,6 +411,7 @@ class EndOfInput(io.BytesIO):
 def test_destroying_is_confirmed_by_the_clusters_name(run: Run, founded: LocalNode) -> None:
     wrong = run("destroy", given="other\n")
     assert wrong.exit_code == 4 and "cannot be undone" in wrong.stderr
+    assert wrong.stderr.startswith(run("destroy", "--dry-run").stdout)
     unanswered = run("destroy", given=EndOfInput())
     assert unanswered.exit_code == 1 and "--confirm NAME" in unanswered.stderr
     assert run("destroy", "--dry-run").stdout == "mx1:\n  1. record the event\n  2. stop\n"

@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from raftcluster.codec import Value
+from raftcluster.internal import limits
 from raftcluster.membership.state.features import report
 from raftcluster.membership.state.product import end_renaming
 from raftcluster.membership.state.records import Invitation, product_name, rejected
@@ -23,7 +24,7 @@ RENAME_MEMBER: Final = "raftcluster.rename-member"
 """The feature that gates the `name` command."""
 MAX_TOKEN_LIFETIME: Final = 30 * 86_400
 """Maximum lifetime of a token, in seconds."""
-MAX_INVITED_ADDRESSES: Final = 16
+MAX_INVITED_ADDRESSES: Final = limits.INVITED_ADDRESSES
 """Maximum number of addresses in one invitation."""
 EXPIRED_TOKEN_RETENTION_MS: Final = 86_400_000
 """How long an invitation is kept after it expires, so that a joiner whose answer was lost can still retry."""
