@@ -81,6 +81,16 @@ def host_options(command: F, prompt: Callable[[], Sequence[str]] | None = None) 
             autodetect = not hosts
         if not (hosts or files or autodetect):
             raise click.UsageError("name a HOST, or give --from or --autodetect")
+        confirmed: set[str] = set()
+
+        def agree(found: raftcluster.Survey) -> bool:
+            # `setup` looks for the hosts again after it has asked for the cluster's name.
+            names = {each.name for each in found.candidates}
+            if yes or not autodetect or (confirmed and names <= confirmed) or _is_confirmed(found):
+                confirmed.update(names)
+                return True
+            return False
+
         wanted = raftcluster.Wanted(
             [each for each in hosts if each != "-"],
             [
@@ -91,7 +101,7 @@ def host_options(command: F, prompt: Callable[[], Sequence[str]] | None = None) 
                 for file in (*files, *([sys.stdin.buffer] if "-" in hosts else []))
             ],
             autodetect,
-            lambda found: yes or not autodetect or _is_confirmed(found),
+            agree,
             providers,
             domains,
             nameservers,

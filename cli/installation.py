@@ -131,7 +131,7 @@ def push(
     running on this host, the hosts also join its cluster.
 
     Completed steps are skipped. If the first installation on a host fails before the host is ready to join, it is
-    undone. The exit code is 17 if a step fails on a host.
+    undone. The exit code is 17 if a step fails on a host, or if --remove cannot log in to one.
     """
     if observers and (upgrade or remove or no_join):
         raise click.UsageError("--observer is for hosts that join; otherwise name an observer like any of the HOSTS")
@@ -171,12 +171,32 @@ def setup(
     """Set up a cluster on HOSTS over SSH.
 
     Checks the hosts and installs raftcluster on them. The first host then creates the cluster, and the others join it.
-    At a terminal, prompts for HOSTS if none are given.
+    At a terminal, prompts for HOSTS if none are given, and for the name of a new cluster. A host whose service runs the
+    Debian package or an installation by pip keeps that program.
 
-    Run the command again to resume after a failure, or to add hosts. Hosts that are already members are not changed.
+    Run the command again to resume after a failure. To add hosts, name at least one member too, because otherwise they
+    become a new cluster. Hosts that are already members are not changed.
+
     The exit code is 16 if a check fails, in which case nothing is changed, and 17 if a step fails on a host.
     """
-    _finish(raftcluster.setup(wanted, way, cluster=name, lab=lab, mail=not no_mail, check=check, observers=observers))
+    set_up = partial(raftcluster.setup, wanted, way, lab=lab, mail=not no_mail, check=check, observers=observers)
+    done = set_up(cluster=name)
+    # Only the hosts can tell whether a name is needed. If it is, nothing has been changed so far.
+    if not name and not check and any(each.is_founder for each in done.works) and sys.stdin.isatty():
+        progress("None of these hosts is in a cluster. To extend a cluster, press Ctrl-C and name a member too.")
+        done = set_up(cluster=click.prompt("Name of the new cluster", err=True).strip())
+    _finish(done)
+    if done.members and done.works:
+        progress(output.text(_describe_outcome(done)))
+
+
+def _describe_outcome(done: raftcluster.Pushed) -> str:
+    """Say which cluster a successful `setup` has created or extended."""
+    cluster = done.works[0].status["cluster"]
+    added = ", ".join(each.member_name for each in done.works if not each.found.node)
+    if any(each.is_founder for each in done.works):
+        return f"created the new cluster {cluster} on {added}"
+    return f"added {added} to the cluster {cluster}" if added else f"all hosts are members of the cluster {cluster}"
 
 
 def _finish(done: raftcluster.Pushed) -> None:
@@ -194,10 +214,13 @@ def _show(done: raftcluster.Pushed) -> None:
     rows = [
         {
             **each,
+            "done": [str(work.step_name(step)) for step in work.done],
+            "left": [str(work.step_name(step)) for step in work.left],
             "artefact": each["artefact"] and each["artefact"][:16],
-            "result": each["error"] or ("undone" if each["undone"] else "ok"),
+            "result": each["error"]
+            or ("undone" if work.undone else "unchanged" if done.error and not work.done else "ok"),
         }
-        for each in done.rows()
+        for work, each in zip(done.works, done.rows(), strict=True)
     ]
     output.records("host", "done", "left", "role", "generation", "artefact", "result")(rows)
     for name, why in done.left_out:

@@ -27,12 +27,14 @@ from raftcluster.hosts.installation.clones import find_clones
 from raftcluster.hosts.installation.enrolment import (
     MemberCommand,
     NewCluster,
+    choose_founder,
     enrol,
     explain_two_hosts,
     run_here,
     statuses_of,
     wait_for_voters,
 )
+from raftcluster.hosts.installation.existing import describe_program
 from raftcluster.hosts.installation.paths import PREFIX, HostPaths
 from raftcluster.hosts.installation.quarantine_options import quarantine_options, report_quarantine
 from raftcluster.hosts.installation.rollout import Rollout, Work, failed
@@ -92,7 +94,7 @@ class Pushed:
     """The result of `setup`, `install`, `upgrade` or `uninstall`. Check `error` to see whether the call succeeded."""
 
     artefact: Artefact | None
-    """The wheelhouse that was used. None after `uninstall` or a failed preflight check."""
+    """The wheelhouse that was used. None after `uninstall`, a failed preflight check or a missing cluster name."""
     works: tuple[Work, ...] = ()
     """The progress of each host: its `name`, the steps that are `done` and `left`, and its `error`, if any."""
     report: Report | None = None
@@ -104,11 +106,13 @@ class Pushed:
 
     Set only by `setup` and `install`, and empty with `check=True` or if the hosts were not joined to a cluster.
     """
+    # The hosts of `left_out` that count as failed, because the login failed.
+    _unreached: tuple[str, ...] = field(default=(), kw_only=True, repr=False)
 
     @property
     def error(self) -> RaftclusterError | None:
         """An error describing the failed checks or hosts, or None if everything succeeded."""
-        return (self.report.error if self.report is not None else None) or failed(self.works)
+        return (self.report.error if self.report is not None else None) or failed(self.works, self._unreached)
 
     def rows(self) -> list[dict[str, Any]]:
         """Return the outcome of each host as a dict of plain values.
@@ -123,12 +127,17 @@ class Pushed:
                 "left": [str(step) for step in each.left],
                 "undone": each.undone,
                 "error": str(each.error) if each.error is not None else None,
-                "artefact": self.artefact.hash if self.artefact is not None and each.error is None else None,
+                "artefact": self._hash_on(each),
                 "role": members.get(each.member_name, {}).get("role"),
                 "generation": members.get(each.member_name, {}).get("generation"),
             }
             for each in self.works
         ]
+
+    def _hash_on(self, work: Work) -> str | None:
+        if self.artefact is None or work.error is not None:
+            return None
+        return (work.found.active_hash or None) if work.keeps_program else self.artefact.hash
 
     def as_dict(self) -> dict[str, Any]:
         """Return the whole result as a JSON-serializable dict."""
@@ -180,6 +189,8 @@ def install(
     join, that installation is rolled back. Calling again runs the remaining steps. May be called from any thread, and
     blocks until all hosts are done.
 
+    A host whose service runs the Debian package or an installation by pip keeps that program.
+
     Args:
         wanted: The hosts, as a list of names or as a `Wanted`.
         way: How to log in, and what to install where. The default is `Way()`.
@@ -222,7 +233,8 @@ def setup(
         wanted: The hosts, as a list of names or as a `Wanted`.
         way: How to log in, and what to install where. The default is `Way()`.
         cluster: The name of the new cluster. Required only if a cluster is created. A missing name is reported in
-            `Pushed.error`, as a failure of the host that would create the cluster.
+            `Pushed.error`, as a failure of the host that would create the cluster, and nothing is installed. An
+            existing cluster keeps its name, with a warning to `Way.say` if this one differs.
         lab: If true, the new cluster is created with `init --lab`.
         mail: If false, the new cluster is created without mail. An existing cluster is not changed.
         check: If true, nothing is installed, and the result lists the missing steps of each host as `left`.
@@ -230,7 +242,8 @@ def setup(
 
     Returns:
         The outcome for each host, as for `install`. If a preflight check fails, nothing is installed, and
-        `Pushed.report` contains the remedies.
+        `Pushed.report` contains the remedies. Nor is anything installed if a host is refused, such as a member of
+        another version.
 
     Raises:
         Refusal: A cluster has to be created, but all hosts are observers.
@@ -247,6 +260,9 @@ def upgrade(wanted: Wanted | Sequence[str], way: Way | None = None, *, check: bo
     The new release is installed on every host before the first node stops. If a node does not come back, it is rolled
     back to its previous release and the upgrade stops. May be called from any thread, and blocks until the upgrade is
     over.
+
+    A host whose service runs the Debian package or an installation by pip is not changed. If it has another version
+    than the wheelhouse, it is reported as failed, and no host is upgraded.
 
     Args:
         wanted: The hosts, as a list of names or as a `Wanted`.
@@ -267,7 +283,7 @@ def upgrade(wanted: Wanted | Sequence[str], way: Way | None = None, *, check: bo
         clones = session.clones(hosts)
         works = [Work(session.target(each), enter=True, error=clones.get(each.name)) for each in hosts]
         rollout.look(works, upgrade=True)
-        if not check:
+        if not check and failed(works) is None:
             rollout.prepare(works, switch=False)
             if failed(works) is None:
                 roll(rollout, works)
@@ -298,28 +314,33 @@ def uninstall(wanted: Wanted | Sequence[str], way: Way | None = None) -> Pushed:
     """Remove the software that `setup`, `install` and `upgrade` installed on the hosts.
 
     The shared tables are kept, because Postfix may still read them. The removal fails on a host that still has a node,
-    so destroy the cluster or remove the member first. A host that cannot be queried over SSH is skipped, and does not
-    appear in the result.
+    so destroy the cluster or remove the member first. A host that cannot be queried over SSH is skipped, and is listed
+    in `Pushed.left_out`. The Debian package and an installation by pip stay.
 
     Args:
         wanted: The hosts, as a list of names or as a `Wanted`.
         way: How to log in, and where raftcluster is installed. The default is `Way()`.
 
     Returns:
-        The outcome for each host. A failed removal is reported in `Pushed.error` rather than raised.
+        The outcome for each host. A failed login or removal is reported in `Pushed.error` rather than raised.
 
     Raises:
         RaftclusterError: The hosts cannot be selected, for one of the reasons listed under `browse`.
     """
-    with _Session(wanted, way or Way()) as session:
+    way = way or Way()
+    with _Session(wanted, way) as session:
         works = [Work(session.target(each)) for each in session.checked.hosts if each.facts is not None]
         for work in works:
             try:
                 work.target.undo()
                 work.undone = True
+                if work.target.facts.root and (other := work.target.look(None).adopted):
+                    way.say(work.name, f"{describe_program(other)} stays, because no push has installed it")
             except RaftclusterError as error:
                 work.error = error
-        return Pushed(None, tuple(works), left_out=session.checked.left_out)
+        unreached = {each.name: str(each.failure) for each in session.checked.hosts if each.facts is None}
+        left_out = (*session.checked.left_out, *unreached.items())
+        return Pushed(None, tuple(works), left_out=left_out, _unreached=tuple(unreached))
 
 
 def _install(
@@ -357,7 +378,6 @@ def _install(
                 subject=", ".join(each.name for each in unfit),
                 remedy="see raftcluster preflight",
             )
-        rollout = session.rollout()
         clones = session.clones(members)
         originals = [each for each in members if each.name not in clones]
         member = session.member(originals or members) if join else None
@@ -369,9 +389,17 @@ def _install(
             work.is_observer = work.name in observing
             work.options = quarantine if work.name in new_voters else ""
             work.error = clones.get(work.name)
+        if new_cluster is not None:
+            founder = choose_founder(works) if member is None else None
+            if founder is not None and not new_cluster.name and not check:
+                founder.error = Refusal("a new cluster needs a name", subject="cluster", remedy="give --name")
+                return Pushed(None, tuple(works), left_out=left_out)
+            session.announce_cluster(new_cluster.name, members, founder)
+        rollout = session.rollout()
         rollout.look(works)
+        is_refused = new_cluster is not None and failed(works) is not None
         found: list[dict[str, Any]] = []
-        if not check:
+        if not check and not is_refused:
             enrol(rollout, works, {each.name: each.candidate for each in hosts}, member, new_cluster)
             report_quarantine(rollout, works)
             found = wait_for_voters(rollout, member, works) if enter else []
@@ -435,11 +463,26 @@ class _Session:
                     accepted = True
         return accepted
 
-    def check_cluster(self, members: Sequence[CheckedHost]) -> None:
-        """Raise `Refusal` unless `members` and the local node, if any, all belong to the same cluster."""
+    def _nodes(self, members: Sequence[CheckedHost]) -> dict[str, dict[str, Any]]:
+        """Return the node.json of `members` and of the local node, if any, by host name."""
         nodes = {each.name: each.node for each in members if each.node is not None}
         if self._here is not None and self._here.node is not None:
             nodes["this host"] = self._here.node
+        return nodes
+
+    def announce_cluster(self, name: str, members: Sequence[CheckedHost], founder: Work | None) -> None:
+        """Tell the operator if a cluster is going to be created, or if the existing one is not called `name`."""
+        if founder is not None:
+            cluster = f"the new cluster {name}" if name else "a new cluster, which needs --name"
+            self._way.say(founder.name, f"is to create {cluster}; to extend a cluster, name one of its members too")
+        elif name and (nodes := self._nodes(members)):
+            host, node = next(iter(nodes.items()))
+            if (actual := node.get("cluster")) != name:
+                self._way.say(host, f"warning: it is a member of the cluster {actual}, so the name {name} is not used")
+
+    def check_cluster(self, members: Sequence[CheckedHost]) -> None:
+        """Raise `Refusal` unless `members` and the local node, if any, all belong to the same cluster."""
+        nodes = self._nodes(members)
         if len({str(node.get("cluster_id")) for node in nodes.values()}) > 1:
             texts = (f"{name}: {node.get('cluster')} ({node.get('cluster_id')})" for name, node in nodes.items())
             raise Refusal(

@@ -128,6 +128,13 @@ UNDOCUMENTED = """
     node.teardown.destroy_this_host client.teardown.destroy_this_host
 """.split()
 """Names and fields of results that only the library itself uses. No release records them, so they may change."""
+UNDOCUMENTED += [
+    f"raftcluster.{call}().works.{name}"
+    for call in ("install", "setup", "uninstall", "upgrade")
+    for name in """
+        is_founder keeps_program found.active_hash found.adopted found.other_directory found.unused found.version
+    """.split()
+]
 OF_ENUMS = {"raftcluster.discovery.candidate.Reach.__init__", "raftcluster.discovery.candidate.State.__init__"}
 """Releases have recorded these constructors, but they are Python's own, and differ between its versions."""
 FOR_PEERS = {"examine", "glance", "join", "recall", "snapshot"}

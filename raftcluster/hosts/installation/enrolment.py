@@ -14,7 +14,7 @@ from contextlib import suppress
 from threading import Event
 from typing import Any, Final, NamedTuple
 
-from raftcluster.errors import PushFailed, RaftclusterError, Refusal
+from raftcluster.errors import PushFailed, RaftclusterError
 from raftcluster.hosts.discovery.candidate import Candidate
 from raftcluster.hosts.installation.catch_up_deadline import CatchUpDeadline
 from raftcluster.hosts.installation.rollout import Enrolment, InstallStep, Rollout, Work
@@ -59,6 +59,14 @@ def statuses_of(commands: Mapping[str, MemberCommand]) -> dict[str, dict[str, An
     return statuses
 
 
+def choose_founder(works: Sequence[Work]) -> Work | None:
+    """Mark and return the host that creates the cluster: the first that is no observer and has not failed."""
+    founder = next((each for each in works if each.error is None and not each.is_observer), None)
+    for work in works:
+        work.is_founder = work is founder
+    return founder
+
+
 def enrol(
     rollout: Rollout,
     works: Sequence[Work],
@@ -75,7 +83,7 @@ def enrol(
     rollout.finish([each for each in works if InstallStep.ENTER not in each.left])
     alive = [each for each in works if each.error is None]
     if member is None and new_cluster is not None and alive:
-        founder = next((each for each in alive if not each.is_observer), None)
+        founder = choose_founder(works)
         if founder is None:  # All prospective voters failed, and their errors have been reported.
             return
         rollout.finish([founder], lambda work: _init_command(candidates[work.name], work.name, new_cluster))
@@ -141,8 +149,6 @@ def _enable_local_greylisting(rollout: Rollout, founder: Work) -> None:
 
 
 def _init_command(candidate: Candidate, name: str, cluster: NewCluster) -> Enrolment:
-    if not cluster.name:
-        raise Refusal("a new cluster needs a name", subject="cluster", remedy="give --name")
     lab = ["--lab"] if cluster.lab else []
     no_mail = [] if cluster.mail else ["--no-mail"]
     return Enrolment(["init", "--name", cluster.name, *_node_options(candidate, name), *lab, *no_mail])

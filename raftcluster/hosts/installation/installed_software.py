@@ -13,7 +13,7 @@ from typing import Final
 
 from raftcluster.errors import Refusal
 from raftcluster.hosts.installation.artefact import installed_from
-from raftcluster.hosts.installation.paths import COMMAND, LOG, OPTIONS, UNIT, USER
+from raftcluster.hosts.installation.paths import COMMAND, LOG, OPTIONS, PACKAGE_UNIT, UNIT, USER
 from raftcluster.hosts.remote.shell import run
 from raftcluster.internal.system.file_status import is_file
 
@@ -56,7 +56,10 @@ def found(release: Path, package_files: Path = PACKAGE_FILES) -> Software:
     directory = prefix / "directory"
     if not is_file(before) or not is_file(directory):
         return Software()
-    return Software(prefix, directory.read_text().strip(), before.read_text().splitlines())
+    made = before.read_text().splitlines()
+    if is_file(Path(PACKAGE_UNIT)):  # `uninstall` leaves these to the package.
+        made = [each for each in made if each not in ("options", "user")]
+    return Software(prefix, directory.read_text().strip(), made)
 
 
 def prefix_for(directory: str | os.PathLike[str]) -> str:

@@ -34,6 +34,10 @@ UNIT: Final = "/etc/systemd/system/raftcluster.service"
 OPTIONS: Final = "/etc/default/raftcluster"
 """The environment file for `serve`. Command-line options go in its RAFTCLUSTER_OPTIONS variable."""
 COMMAND: Final = "/usr/local/bin/raftcluster"
+PACKAGE_COMMAND: Final = "/usr/bin/raftcluster"
+PACKAGE_UNIT: Final = "/usr/lib/systemd/system/raftcluster.service"
+"""The unit of the Debian package. `UNIT` overrides it."""
+RUN_NODE: Final = read_script("run_node.sh", FILES=FILES, MARKS=MARKS, OPTIONS=OPTIONS, USER=USER).rstrip()
 _OURS: Final = "# Written by raftcluster push; what is changed here is lost at the next one."
 KEEP_FILES: Final = read_script("keep_files.sh", FILES=FILES).rstrip()
 """Shell fragment that preserves the shared tables whenever raftcluster is uninstalled.
@@ -67,7 +71,8 @@ class HostPaths:
             "OPTIONS": OPTIONS,
             "COMMAND": COMMAND,
             "LOG": LOG,
-            "FILES": FILES,
+            "PACKAGE_UNIT": PACKAGE_UNIT,
+            "RUN_NODE": RUN_NODE,
             "MARKS": MARKS,
             "KEEP_FILES": KEEP_FILES,
             "SYSTEM_NAMES": " | ".join(SYSTEM_NAMES),

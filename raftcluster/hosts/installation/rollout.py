@@ -18,9 +18,10 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final
 
-from raftcluster.errors import PushFailed, RaftclusterError, Refusal
+from raftcluster.errors import PushFailed, RaftclusterError
+from raftcluster.hosts.installation import existing
 from raftcluster.hosts.installation.artefact import Artefact
-from raftcluster.hosts.installation.paths import HostPaths
+from raftcluster.hosts.installation.paths import OPTIONS, HostPaths
 from raftcluster.hosts.installation.target import InstalledState, TargetHost
 from raftcluster.internal.concurrency.threads import ThreadPool
 
@@ -50,22 +51,25 @@ def plan(
 ) -> list[InstallStep]:
     """Return the steps still needed on a host. Has no side effects.
 
-    If `enter` is true, the host should become a node. If the host has a node of a different release, the steps restart
-    it if `upgrade` is true, and `Refusal` is raised otherwise.
+    If `enter` is true, the host should become a node. If `upgrade` is true, a node of another release is restarted.
+    Raises `Refusal` if what the host has is in the way.
     """
-    runs = found.running == f"{place.prefix}/releases/{artefact.id}/venv/bin/python"
-    if found.node and not upgrade and (found.current != artefact.id or (found.running and not runs)):
-        raise Refusal(
-            f"{host} is a node of another release" + (f", {found.current}" if found.current else ""),
-            subject=host,
-            remedy="raftcluster push --upgrade replaces the program, node by node",
-        )
-    copied = found.copied == artefact.hash
-    missing = {
-        InstallStep.COPY: not copied,
-        InstallStep.INSTALL: not copied or not found.installed,
-        InstallStep.ARRANGE: found.arranged != place.digest,
-        InstallStep.SWITCH: found.current != artefact.id,
+    existing.check_existing(found, artefact, place, upgrade=upgrade, host=host)
+    if found.node or enter:
+        existing.check_service(found, place, host)
+    if existing.keeps_program(found, artefact, upgrade=upgrade):
+        runs = bool(found.running)
+        missing = {}
+    else:
+        runs = existing.runs_release(found, place, artefact.id)
+        copied = found.copied == artefact.hash
+        missing = {
+            InstallStep.COPY: not copied,
+            InstallStep.INSTALL: not copied or not found.installed,
+            InstallStep.ARRANGE: found.arranged != place.digest,
+            InstallStep.SWITCH: found.current != artefact.id,
+        }
+    missing |= {
         InstallStep.ENTER: enter and not found.node,
         InstallStep.START: (found.node or enter) and not runs,
         InstallStep.VERIFY: found.node or enter,
@@ -100,6 +104,14 @@ class Work:
     undone: bool = False
     status: dict[str, Any] = field(default_factory=dict)
     """The node's status as of the `VERIFY` step. Empty until that step has succeeded."""
+    keeps_program: bool = False
+    """Whether the host goes on with the program that it has, in place of the artifact."""
+    is_founder: bool = False
+    """Whether the host creates the cluster."""
+
+    def step_name(self, step: InstallStep) -> str:
+        """Return the name under which the operator sees a step of this host."""
+        return "create" if step is InstallStep.ENTER and self.is_founder else step
 
     @property
     def name(self) -> str:
@@ -129,11 +141,15 @@ class Rollout:
 
         def look(work: Work) -> None:
             target = work.target
-            target.check(self.artefact)
             work.found = target.look(self.artefact)
+            work.keeps_program = existing.keeps_program(work.found, self.artefact, upgrade=upgrade)
+            if not work.keeps_program:
+                target.check(self.artefact)
             work.left = plan(
                 work.found, self.artefact, target.place, enter=work.enter, upgrade=upgrade, host=target.name
             )
+            if note := existing.describe_existing(work.found, target.place):
+                self.say(work.name, note)
 
         self._each(works, look)
 
@@ -152,20 +168,27 @@ class Rollout:
             if InstallStep.ENTER in work.left:
                 assert entry is not None, "hosts that are to become nodes have an entry"
                 enrolment = entry(work)
+                options = self._options_of(work)
+                if work.found.adopted and options and not work.target.configure(options):
+                    self.say(work.name, f"warning: it keeps the settings in its {OPTIONS}, and does not get {options}")
                 work.target.enter(self.artefact, enrolment.words, enrolment.token)
                 self._complete(work, InstallStep.ENTER)
             self.run_steps(work, (InstallStep.START, InstallStep.VERIFY))
 
         self._each(works, finish)
 
+    def _options_of(self, work: Work) -> str:
+        return f"{self.options} {work.options}".strip()
+
     def _complete(self, work: Work, step: InstallStep) -> None:
         """Record that a step was done."""
         work.left.remove(step)
         work.done.append(step)
-        self.say(work.name, step)
+        self.say(work.name, work.step_name(step))
 
     def run_steps(self, work: Work, steps: Sequence[InstallStep]) -> None:
         """Run each of `steps` that the host still needs. Errors propagate to the caller."""
+        release = work.found.current if work.keeps_program else self.artefact.id
         for step in [each for each in work.left if each in steps]:
             match step:
                 case InstallStep.COPY:
@@ -173,13 +196,13 @@ class Rollout:
                 case InstallStep.INSTALL:
                     work.target.install(self.artefact)
                 case InstallStep.ARRANGE:
-                    work.target.arrange(self.artefact, f"{self.options} {work.options}".strip())
+                    work.target.arrange(self.artefact, self._options_of(work))
                 case InstallStep.SWITCH:
                     work.target.switch(self.artefact.id)
                 case InstallStep.START:
-                    work.target.start(self.artefact.id)
+                    work.target.start(release)
                 case InstallStep.VERIFY:
-                    work.status = work.target.status(self.artefact.id)
+                    work.status = work.target.status(release)
             self._complete(work, step)
 
     def _each(self, works: Sequence[Work], act: Callable[[Work], None]) -> None:
@@ -215,13 +238,14 @@ class Rollout:
             self.say(work.name, "restored to its previous state")
 
 
-def failed(works: Sequence[Work]) -> PushFailed | None:
-    """Return an error naming the failed hosts, or None if none failed."""
-    names = ", ".join(each.name for each in works if each.error is not None)
+def failed(works: Sequence[Work], unreached: Sequence[str] = ()) -> PushFailed | None:
+    """Return an error naming the failed hosts, or None if none failed. `unreached` are further failed hosts."""
+    hosts = [*(each.name for each in works if each.error is not None), *unreached]
+    names = ", ".join(hosts)
     if not names:
         return None
     return PushFailed(
-        f"{sum(each.error is not None for each in works)} of {len(works)} hosts failed: {names}",
+        f"{len(hosts)} of {len(works) + len(unreached)} hosts failed: {names}",
         subject=names,
         remedy="fix the problem listed for each host, then retry: completed steps are skipped",
     )

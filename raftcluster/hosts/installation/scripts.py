@@ -12,7 +12,17 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftcluster.hosts.installation.paths import COMMAND, FILES, LOG, OPTIONS, UNIT, USER
+from raftcluster.hosts.installation.paths import (
+    COMMAND,
+    DIRECTORY,
+    FILES,
+    LOG,
+    OPTIONS,
+    PACKAGE_COMMAND,
+    PACKAGE_UNIT,
+    UNIT,
+    USER,
+)
 from raftcluster.hosts.remote.facts import PIP_WHEELS
 from raftcluster.hosts.script_files import read_script
 
@@ -20,9 +30,18 @@ READINESS: Final = "raftcluster/server/supervisor.py"
 """A source file that exists only in releases that notify systemd when the node is ready."""
 
 HEAD: Final = read_script(
-    "head.sh", COMMAND=COMMAND, LOG=LOG, OPTIONS=OPTIONS, READINESS=READINESS, UNIT=UNIT, USER=USER
+    "head.sh",
+    COMMAND=COMMAND,
+    DIRECTORY=DIRECTORY,
+    LOG=LOG,
+    OPTIONS=OPTIONS,
+    PACKAGE_COMMAND=PACKAGE_COMMAND,
+    PACKAGE_UNIT=PACKAGE_UNIT,
+    READINESS=READINESS,
+    UNIT=UNIT,
+    USER=USER,
 )
-LOOK: Final = read_script("look.sh", UNIT=UNIT)
+LOOK: Final = read_script("look.sh", COMMAND=COMMAND, PACKAGE_COMMAND=PACKAGE_COMMAND, UNIT=UNIT)
 COPY: Final = read_script("copy.sh")
 ENVIRONMENT: Final = read_script("environment.sh", PIP_WHEELS=PIP_WHEELS)
 ACCOUNT: Final = read_script("account.sh", FILES=FILES, USER=USER)
@@ -31,7 +50,9 @@ INSTALL: Final = read_script("install.sh", ENVIRONMENT=ENVIRONMENT)
 ARRANGE: Final = read_script(
     "arrange.sh", ACCOUNT=ACCOUNT, COMMAND=COMMAND, OPTIONS=OPTIONS, SENDMAIL=SENDMAIL, UNIT=UNIT
 )
+CONFIGURE: Final = read_script("configure.sh", OPTIONS=OPTIONS)
 SWITCH: Final = read_script("switch.sh")
 ENTER: Final = read_script("enter.sh")
 START: Final = read_script("start.sh", LOG=LOG)
 STATUS: Final = read_script("status.sh")
+RUN_COMMAND: Final = read_script("command.sh")

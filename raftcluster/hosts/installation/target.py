@@ -13,7 +13,7 @@ from typing import Any, Final
 from raftcluster.errors import MissingPrivilege, PushFailed, Refusal
 from raftcluster.hosts.installation import scripts
 from raftcluster.hosts.installation.artefact import SUMS, WHEELS, Artefact
-from raftcluster.hosts.installation.paths import HostPaths
+from raftcluster.hosts.installation.paths import RUN_NODE, HostPaths
 from raftcluster.hosts.remote.facts import HostFacts
 from raftcluster.hosts.remote.shell import Shell
 
@@ -23,8 +23,6 @@ COMMAND_SECONDS: Final = 60.0
 ENTER_SECONDS: Final = 180.0
 ATTEMPTS: Final = 60
 """Maximum number of status polls, 0.3 s apart, while waiting for a node to have a leader."""
-COMMAND: Final = 'program=$1; shift; [ -x "$program" ] || program=raftcluster; exec "$program" "$@"'
-"""Shell snippet that runs the `raftcluster` installed by a push, or else the one in PATH."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +49,19 @@ class InstalledState:
 
     The cluster may already have admitted a member with this id, but that member can never start.
     """
+    adopted: str = ""
+    """The path of the program that the host's service runs, if the Debian package or pip has installed it.
+
+    Such a program is used as it is, and nothing is installed beside it.
+    """
+    version: str = ""
+    """The version of the adopted program, or else of the active release."""
+    active_hash: str = ""
+    """The hash of the artifact from which that program or release was installed, if any."""
+    unused: str = ""
+    """The path of a `raftcluster` that no push has installed, and that is not adopted."""
+    other_directory: str = ""
+    """The data directory of a service that can be neither adopted nor replaced, because it is for another node."""
 
     @classmethod
     def parse(cls, text: str) -> InstalledState:
@@ -76,12 +87,7 @@ class TargetHost:
 
         Raises `Refusal` or `MissingPrivilege` if installation is impossible.
         """
-        if not self.facts.root:
-            raise MissingPrivilege(
-                f"{self.facts.user} is not root on {self.name}, and sudo asks for a password",
-                subject=self.name,
-                remedy="give --ask-pass, or use root or an account with sudo",
-            )
+        self._check_root()
         if self.facts.lacks:
             raise Refusal(
                 f"{self.name} lacks {', '.join(self.facts.lacks)}, or has only BusyBox's",
@@ -107,8 +113,18 @@ class TargetHost:
             ),
         )
 
-    def look(self, artefact: Artefact) -> InstalledState:
-        return InstalledState.parse(self._run(scripts.LOOK, artefact.id, seconds=LOOK_SECONDS))
+    def _check_root(self) -> None:
+        if not self.facts.root:
+            raise MissingPrivilege(
+                f"{self.facts.user} is not root on {self.name}, and sudo asks for a password",
+                subject=self.name,
+                remedy="give --ask-pass, or use root or an account with sudo",
+            )
+
+    def look(self, artefact: Artefact | None) -> InstalledState:
+        """Return what the host has, in general and of `artefact`. Raises `MissingPrivilege` without root access."""
+        self._check_root()
+        return InstalledState.parse(self._run(scripts.LOOK, artefact.id if artefact else "", seconds=LOOK_SECONDS))
 
     def copy(self, artefact: Artefact) -> None:
         self._run(scripts.COPY, artefact.id, [artefact.hash], packed(artefact))
@@ -123,6 +139,10 @@ class TargetHost:
         """
         self._run(scripts.ARRANGE, artefact.id, [self.place.digest, *self.place.files().values(), options])
 
+    def configure(self, options: str) -> bool:
+        """Give an adopted service these `serve` options. Return False if it has other settings, which it keeps."""
+        return not self._run(scripts.CONFIGURE, "", [options]).strip()
+
     def switch(self, release: str) -> None:
         self._run(scripts.SWITCH, release)
 
@@ -131,7 +151,7 @@ class TargetHost:
         self._run(scripts.ENTER, artefact.id, words, token, seconds=ENTER_SECONDS)
 
     def start(self, release: str) -> None:
-        self._run(scripts.START, release)
+        self._run(scripts.START, release, [RUN_NODE])
 
     def status(self, release: str) -> dict[str, Any]:
         """Wait until the node is running `release` and has a leader, then return its status."""
@@ -146,8 +166,7 @@ class TargetHost:
 
         Raises `PushFailed` if the command fails or prints no JSON, and propagates errors from `Shell.run`.
         """
-        words = (self.place.program, "-C", self.place.directory, *words, "--json")
-        return self._from_json(self._run_as_root(["sh", "-c", COMMAND, "sh", *words], seconds=COMMAND_SECONDS))
+        return self._from_json(self._run(scripts.RUN_COMMAND, "", [*words, "--json"], seconds=COMMAND_SECONDS))
 
     def _from_json(self, text: str) -> Any:
         try:

@@ -10,10 +10,10 @@ shift 3
 # The end of the last cluster has asked for the program's removal, which was not carried out: now the program is needed.
 [ ! -f "$directory/DESTROYED" ] || [ -e "$directory/VERSION" ] || rm -f "$directory/DESTROYED"
 umask 077
-said=$(mktemp "$prefix/said.XXXXXX")
+said=$(mktemp "${lock_file%/*}/said.XXXXXX")
 trap 'rm -f "$said"' EXIT
 token=$(cat)
 code=0
-printf '%s\n' "$token" | setsid -w "$prefix/bin/raftcluster" -C "$directory" "$@" >"$said" 2>&1 || code=$?
+printf '%s\n' "$token" | setsid -w "$program" -C "$directory" "$@" >"$said" 2>&1 || code=$?
 cat "$said" || :
 exit $code

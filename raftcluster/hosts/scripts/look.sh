@@ -10,11 +10,29 @@ tell() { echo "$1=$2"; }
 [ ! -f "$prefix/arranged" ] || tell arranged "$(cat "$prefix/arranged")"
 [ ! -L "$prefix/current" ] || tell current "$(basename "$(readlink "$prefix/current")")"
 [ ! -f "$directory/node.json" ] || tell node yes
-if [ ! -f "$directory/node.json" ] && [ -f "$directory/join.json" ] && [ -f "$prefix/lock" ]; then
-    exec 9<"$prefix/lock"
+if [ ! -f "$directory/node.json" ] && [ -f "$directory/join.json" ] && [ -f "$lock_file" ]; then
+    exec 9<"$lock_file"
     # While another step holds the lock, the join may still succeed.
     ! flock -n 9 || tell joining "$(sed 's/.*"node_id": "//; s/".*//' "$directory/join.json")"
 fi
 if found=$(running); then tell running "$found"; fi
 [ ! -d /run/systemd/system ] || tell systemd yes
 [ -f "$prefix/before" ] || [ ! -e @UNIT@ ] || tell foreign @UNIT@
+if [ -n "$adopted" ]; then
+    tell adopted "$adopted"
+    version=$("$adopted" --version) || fail "the service's program $adopted does not run: install it again"
+    tell version "$version"
+else
+    for each in "$prefix"/current/wheels/raftcluster-*.whl; do
+        [ ! -f "$each" ] || tell version "$(basename "$each" | cut -d- -f2)"
+    done
+    for each in @COMMAND@ @PACKAGE_COMMAND@; do
+        ! is_foreign $each || tell unused $each
+    done
+    if [ -d /run/systemd/system ] && [ -f @UNIT@ ] && is_foreign "$service_program"; then
+        tell other_directory "$service_directory"
+    fi
+fi
+if found=$(readlink -f "$program") && [ -f "${found%/venv/bin/*}/SHA256SUMS" ]; then
+    tell active_hash "$(sha256sum <"${found%/venv/bin/*}/SHA256SUMS" | cut -d' ' -f1)"
+fi

@@ -1,10 +1,10 @@
 # shellcheck shell=sh
-# Start the node, or restart it unless it runs the release.
+# Start the node, or restart it unless it runs the release. Argument 4 is run_node.sh, for an adopted program.
 # shellcheck source-path=SCRIPTDIR
 . ./head.sh
 
 lock
-if found=$(running) && [ "$found" = "$release/venv/bin/python" ]; then exit 0; fi
+if runs_release; then exit 0; fi
 if [ -d /run/systemd/system ]; then
     load_unit
     systemctl reset-failed raftcluster.service 2>/dev/null || :
@@ -24,4 +24,5 @@ if running >/dev/null; then
 fi
 (umask 077; : >>@LOG@)
 exec 9>&-
-setsid "$prefix/supervise" </dev/null >>@LOG@ 2>&1 &
+if [ -n "$adopted" ]; then set -- sh -euc "$4" sh "$adopted" "$directory"; else set -- "$prefix/supervise"; fi
+setsid "$@" </dev/null >>@LOG@ 2>&1 &

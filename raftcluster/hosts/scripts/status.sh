@@ -5,8 +5,8 @@
 
 left=$4
 while :; do
-    if found=$(running) && [ "$found" = "$release/venv/bin/python" ]; then
-        if said=$("$prefix/bin/raftcluster" -C "$directory" status --json 2>/dev/null); then
+    if runs_release; then
+        if said=$("$program" -C "$directory" status --json 2>/dev/null); then
             case $said in *'"leader": "'*) echo "$said"; exit 0 ;; esac
         fi
     fi

@@ -28,12 +28,14 @@ fi
 exec 9>@PREFIX@/lock
 flock -w 300 9
 made() { grep -qx "$1" @PREFIX@/before; }
+# The Debian package needs the user, the options and the folders, even if it was installed after the push.
+has_package() { [ -f @PACKAGE_UNIT@ ]; }
 if [ -d /run/systemd/system ] && made unit && [ "${1-}" != destroyed ]; then
     systemctl stop raftcluster.service || : # with `destroyed` it is the unit's own end
 fi
 # Before anything else: a push that finds what is left of this does all of it again.
 rm -f @PREFIX@/arranged @PREFIX@/releases/*/installed @PREFIX@/releases/*/SHA256SUMS
-if made options; then rm -f @OPTIONS@; fi
+if made options && ! has_package; then rm -f @OPTIONS@; fi
 if made command; then rm -f @COMMAND@; fi
 rm -rf @PREFIX@/releases @PREFIX@/current @PREFIX@/bin @PREFIX@/current.new @PREFIX@/said.* @PREFIX@/*.new
 if [ -d @DIRECTORY@ ]; then
@@ -44,16 +46,20 @@ if [ -d @DIRECTORY@ ]; then
 fi
 # Before its user, without whom it would be started again and again; from here on systemd does not go on by itself.
 if made unit; then
-    if [ -d /run/systemd/system ]; then systemctl disable --quiet raftcluster.service || :; fi
+    if has_package; then # Its unit takes over, and is enabled if ours was.
+        find /etc/systemd/system -lname @UNIT@ -exec ln -sfn @PACKAGE_UNIT@ {} \;
+    elif [ -d /run/systemd/system ]; then
+        systemctl disable --quiet raftcluster.service || :
+    fi
     if [ -d /run/systemd/system ]; then systemctl reset-failed raftcluster.service 2>/dev/null || :; fi
     rm -f @UNIT@
     if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
 fi
 rm -rf @MARKS@
-if made unit || made user; then
+if { made unit || made user; } && ! has_package; then
 @KEEP_FILES@
 fi
-if made user && id -u @USER@ >/dev/null 2>&1; then
+if made user && ! has_package && id -u @USER@ >/dev/null 2>&1; then
     userdel @USER@ >/dev/null 2>&1 || { echo "the user @USER@ cannot be removed: do processes run as it?" >&2; exit 1; }
 fi
 if made directory && [ -d @DIRECTORY@ ]; then

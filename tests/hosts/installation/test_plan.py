@@ -86,6 +86,27 @@ def test_a_node_of_another_release_needs_an_upgrade() -> None:
     ]
 
 
+def test_a_member_keeps_another_build_of_the_same_version() -> None:
+    running = "/opt/raftcluster/releases/rebuilt/venv/bin/python"
+    member = InstalledState(begun=True, current="rebuilt", node=True, running=running, version=ARTEFACT.version)
+    assert steps(member) == [InstallStep.VERIFY]
+    assert steps(replace(member, running="")) == [InstallStep.START, InstallStep.VERIFY]
+    assert InstallStep.SWITCH in steps(member, upgrade=True)
+    with pytest.raises(Refusal, match=r"another release, 0\.0\.9"):
+        steps(replace(member, version="0.0.9"))
+
+
+def test_an_adopted_program_is_never_replaced() -> None:
+    packaged = InstalledState(adopted="/usr/bin/raftcluster", version="0.0.9")
+    assert steps(packaged) == [InstallStep.ENTER, InstallStep.START, InstallStep.VERIFY]
+    assert steps(packaged, enter=False) == []
+    member = replace(packaged, node=True, running="/usr/lib/raftcluster/releases/a/venv/bin/python")
+    assert steps(member) == [InstallStep.VERIFY]
+    assert steps(replace(member, version=ARTEFACT.version), upgrade=True) == [InstallStep.VERIFY]
+    with pytest.raises(Refusal, match="from the Debian package"):
+        steps(member, upgrade=True)
+
+
 def test_a_damaged_release_is_copied_again() -> None:
     assert steps(replace(DONE, copied="f" * 64)) == [InstallStep.COPY, InstallStep.INSTALL, InstallStep.VERIFY]
 

@@ -1,0 +1,100 @@
+"""`setup` and `push` on hosts that already have the Debian package, an installation by pip, or a data directory."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from docs.generators import unit_file
+from raftcluster.hosts.installation.artefact import seal
+from raftcluster.hosts.installation.paths import COMMAND, DIRECTORY, OPTIONS, PACKAGE_COMMAND, UNIT
+from raftcluster.internal.version import VERSION
+from tests.e2e.installed import is_deferred, unit_property
+from tests.e2e.machines import Machine, debian
+from tests.e2e.site import KEYS, PREFIX, bare
+from tests.support.checkout import ROOT
+from tests.support.helpers import eventually
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]  # `./run setups` runs this file.
+
+BY_PIP = """
+python3 -m venv /usr/local/lib/raftcluster
+/usr/local/lib/raftcluster/bin/pip install --no-index --find-links "$0/wheels" raftcluster
+ln -s /usr/local/lib/raftcluster/bin/raftcluster /usr/local/bin/
+useradd --system --user-group raftcluster
+install -d -o raftcluster -g raftcluster /var/lib/raftcluster-files
+"""
+
+
+@pytest.fixture(scope="module")
+def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("package")
+    subprocess.run([sys.executable, ROOT / "debian/build.py", folder], check=True)
+    (file,) = folder.glob("*.deb")
+    return file
+
+
+def options(artefact: Path) -> list[str]:
+    return ["--identity", f"{KEYS}/id", "--user", "root", "--artefact", str(artefact)]
+
+
+def install_package(machine: Machine, package: Path) -> str:
+    machine.copy(package, "/root/package.deb")
+    return machine.said("sh", "-c", "dpkg --force-confold -i /root/package.deb 2>&1", timeout=600)
+
+
+def exists(machine: Machine, path: str) -> bool:
+    return machine.run("test", "-e", path).returncode == 0
+
+
+def test_setup_uses_the_package_and_an_installation_by_pip(tmp_path: Path, artefact: Path, package: Path) -> None:
+    with bare(tmp_path, 3, 3, systemd=2, roots=[debian("bookworm")] * 2) as site:
+        without_systemd, packaged, by_pip = site.machines
+        install_package(without_systemd, package)
+        install_package(packaged, package)
+        by_pip.said("sh", "-ec", BY_PIP, str(artefact), timeout=600)
+        by_pip.write(UNIT, unit_file.text())
+        by_pip.write(OPTIONS, "RAFTCLUSTER_NAMESERVERS=none\n")
+        setup = ["setup", *options(artefact), "--name", "mail", "--policy", "inet:0.0.0.0:10023", *site.names]
+
+        # One host's service is for another data directory, so no host is changed.
+        by_pip.write(f"{UNIT}.d/other.conf", f"[Service]\nExecStart=\nExecStart={COMMAND} -C /srv/other serve\n")
+        code, told, said = site.command(*setup)
+        assert code == 17, said
+        assert "give -C /srv/other" in said
+        assert [each["done"] for each in told["hosts"]] == [[]] * 3
+        by_pip.said("rm", "-r", f"{UNIT}.d")
+
+        code, told, said = site.command(*setup)
+        assert code == 0, said
+        assert [each["done"] for each in told["hosts"]] == [["join", "start", "verify"]] * 3
+        assert told["hosts"][1]["artefact"] in packaged.said(PACKAGE_COMMAND, "version")
+        assert told["hosts"][2]["artefact"] is None
+        assert "mx3.test  warning: it keeps the settings" in said
+        assert "--policy inet:0.0.0.0:10023" in packaged.said("cat", OPTIONS)
+        assert [is_deferred(each) for each in site.machines] == [True] * 3
+
+        # Neither a repetition nor an upgrade touches the nodes.
+        pid = unit_property(packaged, "MainPID")
+        assert site.command(*setup)[0] == 0
+        assert site.command("push", *options(artefact), "--upgrade", *site.names)[0] == 0
+        newer = shutil.copytree(artefact, tmp_path / "newer")
+        (wheel,) = newer.glob("wheels/raftcluster-*")
+        wheel.rename(wheel.with_name(wheel.name.replace(VERSION, "99.0")))
+        seal(newer)
+        code, told, said = site.command("push", *options(newer), "--upgrade", *site.names)
+        assert code == 17, said
+        assert f"mx2.test has version {VERSION} from the Debian package" in said
+        assert unit_property(packaged, "MainPID") == pid
+        assert [exists(each, PREFIX) for each in site.machines] == [False] * 3
+        assert not exists(packaged, UNIT)
+
+        packaged.said(PACKAGE_COMMAND, "destroy", "--every-node", "--confirm", "mail", timeout=120)
+        eventually(lambda: not exists(packaged, f"{DIRECTORY}/VERSION"))
+        code, told, said = site.command("push", *options(artefact), "--remove", "mx2.test")
+        assert "the Debian package stays" in said
+        assert unit_property(packaged, "UnitFileState") == "enabled"
