@@ -31,7 +31,7 @@ from raftcluster.hosts.installation import installed_software
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.host import Host
-from raftcluster.internal.system.file_status import exists, is_file, tree_without_links
+from raftcluster.internal.system.file_status import exists, is_dir, is_file, tree_without_links
 from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.internal.system.volumes import SYSTEM_NAMES
 from raftcluster.lifecycle.forming.mark import Mark
@@ -507,6 +507,13 @@ def _size(path: Path) -> str:
     """
     size = 0
     for each in tree_without_links(path):
-        with suppress(FileNotFoundError):  # A running node deletes files at any time.
-            size += each.stat().st_size if is_file(each) else 0
+        try:
+            if is_file(each):
+                size += each.stat().st_size
+            elif is_dir(each):
+                os.scandir(each).close()  # A folder that only root can list must not look empty.
+        except FileNotFoundError:  # A running node deletes files at any time.
+            continue
+        except PermissionError:
+            return "size unknown: permission denied"
     return f"{size / limits.MIB:.1f} MiB" if size >= limits.MIB else f"{size} bytes"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import shutil
@@ -89,6 +90,21 @@ def test_cluster_prompt_names_the_files_and_the_program(path: Path, program: Pat
         assert f"remove {path / 'backups'}" in prompt
         assert f"remove what a push installed here: {program}" in prompt
         assert "leave the program" in run(path, "destroy", "--keep-software", given="no\n").stderr
+
+
+def test_plan_does_not_show_an_unreadable_folder_as_empty(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    folder = path / "backups"
+    folder.mkdir()
+    scandir = os.scandir
+
+    def deny_folder(name: str) -> object:  # A file mode would not keep root out.
+        if Path(name) == folder:
+            raise PermissionError
+        return scandir(name)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "scandir", deny_folder)
+        assert f"remove {folder} (size unknown" in run(path, "destroy", "--this-host", "--dry-run").stdout
 
 
 def test_advice_of_a_failed_destroy_repeats_keep_software(path: Path, program: Path) -> None:
