@@ -30,6 +30,8 @@ ARTEFACT_BYTES: Final = 256 * MIB
 ARTEFACT_SUMS_BYTES: Final = 1 * MIB
 """Maximum size of the checksum file, enough for about 6,000 wheels."""
 
+EPOCH: Final = "315532800"
+"""The fixed timestamp for files in wheels: the earliest that a zip file can represent."""
 SUMS: Final = "SHA256SUMS"
 WHEELS: Final = "wheels"
 PACKAGE: Final = "raftcluster"

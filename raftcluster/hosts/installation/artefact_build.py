@@ -22,6 +22,7 @@ from typing import Final
 from raftcluster.errors import Refusal, Unavailable
 from raftcluster.hosts.installation import own_wheel
 from raftcluster.hosts.installation.artefact import (
+    EPOCH,
     GLIBC,
     PYTHONS,
     USE_PREBUILT,
@@ -38,8 +39,6 @@ from raftcluster.internal.system.file_status import exists
 
 EXTRAS: Final = ("cli", "quarantine", "web")
 SECONDS: Final = 600.0
-EPOCH: Final = "315532800"
-"""The fixed timestamp for files in wheels: the earliest that a zip file can represent."""
 _BACKPORTS: Final = ("typing-extensions",)
 """Dependencies that only older Python versions need. pip would omit them when it runs on a newer version."""
 
