@@ -28,7 +28,18 @@ from raftcluster.errors import Refusal
 from raftcluster.hosts.deployment import artefact
 from raftcluster.hosts.installation import scripts
 from raftcluster.hosts.installation.artefact import GLIBC, SUMS, WHEELS, Artefact
-from raftcluster.hosts.installation.paths import DIRECTORY, KEEP_FILES, MARKS, OPTIONS, USER, unit
+from raftcluster.hosts.installation.paths import (
+    DIRECTORY,
+    KEEP_FILES,
+    MARKS,
+    OPTIONS,
+    PREFIX,
+    REMOVE_USER,
+    UNIT,
+    USER,
+    unit,
+)
+from raftcluster.internal.system.volumes import SYSTEM_NAMES
 
 HERE = Path(__file__).parent
 ROOT = HERE.parent
@@ -159,7 +170,9 @@ def _changelog(pushed: Artefact) -> str:
 def _filled(text: str, pushed: Artefact) -> str:
     steps = {"ENVIRONMENT": scripts.ENVIRONMENT, "ACCOUNT": scripts.ACCOUNT, "SENDMAIL": scripts.SENDMAIL}
     steps["KEEP_FILES"] = KEEP_FILES
-    steps["MARKS"] = MARKS
+    steps |= {"MARKS": MARKS, "OPTIONS": OPTIONS, "PREFIX": PREFIX, "REMOVE_USER": REMOVE_USER, "UNIT": UNIT}
+    steps["NO_SYSTEM_NAME"] = " ".join(f"! -name {name}" for name in SYSTEM_NAMES)
+    steps["IS_OVERRIDDEN"] = f"grep -qs '^ExecStart={PREFIX}/' {UNIT}"
     for name, value in {"HOME": HOME, "ID": pushed.id, "USER": USER, "DIRECTORY": DIRECTORY, **steps}.items():
         text = text.replace(f"@{name}@", value)
     return text

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import sys
@@ -98,3 +99,45 @@ def test_setup_uses_the_package_and_an_installation_by_pip(tmp_path: Path, artef
         code, told, said = site.command("push", *options(artefact), "--remove", "mx2.test")
         assert "the Debian package stays" in said
         assert unit_property(packaged, "UnitFileState") == "enabled"
+
+
+def test_a_host_with_two_installations_keeps_working(tmp_path: Path, artefact: Path, package: Path) -> None:
+    with bare(tmp_path, 2, 2, systemd=2, roots=[debian("bookworm")] * 2) as site:
+        first, second = site.machines
+        second.said("sh", "-ec", f"mkdir -m 750 /srv/data; ln -s /srv/data {DIRECTORY}")
+        setup = ["setup", *options(artefact), "--name", "mail", "--policy", "inet:0.0.0.0:10023", *site.names]
+        code, _, said = site.command(*setup)
+        assert code == 0, said
+        for machine in site.machines:
+            assert "Hosts with two installations" in install_package(machine, package)
+        code, _, said = site.command(*setup)
+        assert code == 0, said
+        assert "upgrading the Debian package does not upgrade it" in said
+
+        # A purge of the unused package leaves the node alone.
+        first.said("dpkg", "--purge", "raftcluster", timeout=120)
+        assert unit_property(first, "ActiveState") == "active"
+        assert exists(first, f"{DIRECTORY}/node.json")
+        assert "--policy" in first.said("cat", OPTIONS)
+        install_package(first, package)
+
+        # The manual's commands hand the node over to the package.
+        section = (ROOT / "docs/cluster/upgrade.md").read_text().partition("## Hosts with two installations")[2]
+        second.said("sh", "-ec", "\n".join(re.findall("mx1# (.*)", section)), timeout=240)
+        code, _, said = site.command(*setup)
+        assert code == 0, said
+        assert "mx2.test  uses the Debian package" in said
+
+        # A purge deletes the node behind a link, and keeps the owner of the backups.
+        second.said("install", "-d", "-o", "raftcluster", "-m", "700", "/var/backups/raftcluster")
+        second.said("dpkg", "--purge", "raftcluster", timeout=120)
+        assert second.said("find", "/srv/data", "-printf", "%p %u %m") == "/srv/data root 750"
+        assert second.said("stat", "-c", "%U", "/var/backups/raftcluster") == "raftcluster\n"
+
+        # The removal of the pushed program leaves the package complete.
+        first.said("systemctl", "stop", "raftcluster", timeout=120)
+        first.said(COMMAND, "destroy", "--this-host", "--confirm", "mail", timeout=120)
+        eventually(lambda: not exists(first, PREFIX))
+        assert unit_property(first, "UnitFileState") == "enabled"
+        assert exists(first, OPTIONS)
+        first.said("id", "raftcluster")

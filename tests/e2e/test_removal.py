@@ -104,6 +104,34 @@ def test_shared_tables_outlast_the_removal(tmp_path: Path) -> None:
         assert machine.run("id", "raftcluster").returncode != 0
 
 
+def test_the_user_stays_while_it_has_files(tmp_path: Path) -> None:
+    with bare(tmp_path, 1, 0) as site:
+        (machine,) = site.machines
+        for path, *kind in (
+            ("/mnt/nas/backups/mail/mx1", "-d", "-o", "raftcluster", "-m", "700"),
+            ("/etc/raftcluster.secret", "-g", "raftcluster", "-m", "640", "/dev/null"),
+        ):
+            installed(machine)
+            machine.said("install", *kind, path)
+            assert f"no later user gets {path}" in machine.run(f"{PLACE.prefix}/uninstall", "destroyed").stderr
+            machine.said("useradd", "--system", "successor")
+            assert "successor" not in machine.said("stat", "-c", "%U %G", path)
+            machine.said("sh", "-ec", f"test ! -e {PLACE.prefix}; rm -r {path}; userdel successor; userdel raftcluster")
+
+
+@pytest.mark.parametrize("is_from_0_7", [False, True])
+def test_the_target_of_a_linked_data_directory_keeps_its_mode(tmp_path: Path, is_from_0_7: bool) -> None:
+    with bare(tmp_path, 1, 0) as site:
+        (machine,) = site.machines
+        machine.said("sh", "-ec", f"mkdir -m 750 /srv/data; ln -sT /srv/data {PLACE.directory}")
+        installed(machine)
+        if is_from_0_7:
+            machine.said("sed", "-i", "s/^was .*/was 0:0 777/", f"{PLACE.prefix}/before")
+        machine.said("chown", "-R", "raftcluster:", "/srv/data")
+        machine.said(f"{PLACE.prefix}/uninstall", "destroyed")
+        assert machine.said("stat", "-c", "%U:%G %a", "/srv/data") == "root:root 750\n"
+
+
 def test_uninstall_deletes_the_mark_of_a_former_member(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 1, 1, systemd=2) as site:
         (machine,) = site.machines

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import subprocess
 import time
 from contextlib import ExitStack
@@ -14,7 +15,7 @@ import pytest
 from raftcluster.hosts.installation.paths import HostPaths
 from tests.e2e import secrets
 from tests.e2e.daemons.postfix import DOMAIN, Postfix, SystemLog
-from tests.e2e.site import MARK, PASSWORD, PREFIX, USER, SshSite, bare, traces
+from tests.e2e.site import KEYS, MARK, PASSWORD, PREFIX, USER, SshSite, bare, traces
 from tests.support.helpers import eventually
 
 DELAY_SECONDS = 2
@@ -43,6 +44,16 @@ def test_bare_hosts_become_a_cluster(tmp_path: Path, artefact: Path, system_log:
         assert code == 16 and told["hosts"] == [], said
         assert site.machines[0].run("test", "-e", PREFIX).returncode != 0
 
+        code, told, _ = site.command("push", "--remove", "mx3.test")
+        assert (code, list(told["left_out"])) == (17, ["mx3.test"])
+
+        # At a terminal, the name of a new cluster is asked for before the first change.
+        login = ["--user", "root", "--identity", f"{KEYS}/id", "--artefact", str(artefact)]
+        wizard = ["script", "-qec", shlex.join(site.admin.command(site.words("setup", *login))), "/dev/null"]
+        screen = subprocess.run(wizard, input="mx1.test\n\x04", capture_output=True, text=True, timeout=120).stdout
+        assert "Name of the new cluster" in screen
+        assert traces(site.machines[0]) == before[0]
+
         keys = [
             line.split()[-1]
             for line in said.splitlines()
@@ -53,6 +64,8 @@ def test_bare_hosts_become_a_cluster(tmp_path: Path, artefact: Path, system_log:
         code, told, said = site.command("setup", *accepted, *asked, given=PASSWORD)
         print(f"from bare hosts to a verified cluster: {time.monotonic() - began:.1f} s")
         assert code == 0, (told, said)
+        assert "mx1.test  create\n" in said
+        assert said.endswith("created the new cluster mail on mx1.test, mx2.test, mx3.test\n")
         assert {each["role"] for each in told["hosts"]} == {"leader", "voter"}
         assert {each["artefact"] for each in told["hosts"]} == {told["artefact"]}
         assert {each["generation"] for each in told["hosts"]} == {2}
@@ -67,7 +80,8 @@ def test_bare_hosts_become_a_cluster(tmp_path: Path, artefact: Path, system_log:
         deferred_and_passed(site, system_log)
 
         # Again: there is nothing to do.
-        code, told, said = site.command("setup", *asked, given=PASSWORD)
+        code, told, said = site.command("setup", *asked, "--name", "other", given=PASSWORD)
+        assert "a member of the cluster mail, so the name other is not used" in said
         assert code == 0 and {str(each["done"]) for each in told["hosts"]} == {"['verify']"}, said
         assert watch.seen == set() and watch.looked > 20
         for machine in [*site.machines, site.admin]:

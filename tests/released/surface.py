@@ -124,7 +124,7 @@ UNDOCUMENTED = """
     raftcluster.objects.CallBatch.__init__ raftcluster.extension.Call.run_in_loop client.files.describe_doubts
     node.own_vote raftcluster.extension.Call.draws_id raftcluster.extension.Call.restrict node.config.worker_problems
     node.greylist.lists.use_delimiters node.quarantine.delivery_for node.supervision
-    raftcluster.extension.Call.is_brief node.has_app
+    raftcluster.extension.Call.is_brief node.has_app raftcluster.browse().hosts.facts.missing_target
     node.teardown.destroy_this_host client.teardown.destroy_this_host
 """.split()
 """Names and fields of results that only the library itself uses. No release records them, so they may change."""
@@ -133,6 +133,7 @@ UNDOCUMENTED += [
     for call in ("install", "setup", "uninstall", "upgrade")
     for name in """
         is_founder keeps_program found.active_hash found.adopted found.other_directory found.unused found.version
+        target.facts.missing_target
     """.split()
 ]
 OF_ENUMS = {"raftcluster.discovery.candidate.Reach.__init__", "raftcluster.discovery.candidate.State.__init__"}

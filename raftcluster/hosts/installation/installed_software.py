@@ -95,6 +95,8 @@ def steps(software: Software, directory: str | os.PathLike[str], keep: bool) -> 
     if keep:
         return [f"leave the program in {software.prefix}, as asked"]
     removed = [str(software.prefix), *(name for part, name in _PARTS.items() if part in software.made)]
+    if "user" in software.made:
+        removed[-1] += " (unless it still owns files, such as backups)"
     left = [name for part, name in _PARTS.items() if part not in software.made]
     steps = [f"remove what a push installed here: {', '.join(removed)}"]
     return [*steps, f"leave what was there before the push: {', '.join(left)}"] if left else steps

@@ -37,6 +37,7 @@ COMMAND: Final = "/usr/local/bin/raftcluster"
 PACKAGE_COMMAND: Final = "/usr/bin/raftcluster"
 PACKAGE_UNIT: Final = "/usr/lib/systemd/system/raftcluster.service"
 """The unit of the Debian package. `UNIT` overrides it."""
+REMOVE_USER: Final = read_script("remove_user.sh", USER=USER).rstrip()
 RUN_NODE: Final = read_script("run_node.sh", FILES=FILES, MARKS=MARKS, OPTIONS=OPTIONS, USER=USER).rstrip()
 _OURS: Final = "# Written by raftcluster push; what is changed here is lost at the next one."
 KEEP_FILES: Final = read_script("keep_files.sh", FILES=FILES).rstrip()
@@ -72,6 +73,7 @@ class HostPaths:
             "COMMAND": COMMAND,
             "LOG": LOG,
             "PACKAGE_UNIT": PACKAGE_UNIT,
+            "REMOVE_USER": REMOVE_USER,
             "RUN_NODE": RUN_NODE,
             "MARKS": MARKS,
             "KEEP_FILES": KEEP_FILES,
@@ -145,8 +147,8 @@ ExecCondition=+/bin/sh -c '[ -e {directory}/VERSION ] || [ -e {directory}/DESTRO
 [ -n "$$RAFTCLUSTER_PEERS" ] || \\
     echo "$$RAFTCLUSTER_OPTIONS" | grep -q -e --peers'
 ExecStartPre=+/bin/mkdir -p -m 700 {directory}
-# init, join and restore are run by root; whose files they are is settled here.
-ExecStartPre=+/bin/chown -R {USER}:{USER} {directory}
+# init, join and restore are run by root; whose files they are is settled here. The slash follows a symbolic link.
+ExecStartPre=+/bin/chown -R {USER}:{USER} {directory}/
 # As a StateDirectory this folder would be a mount point, which the end of a destroyed node could not remove.
 ExecStartPre=+/usr/bin/install -d -o {USER} -g {USER} {MARKS}
 ExecStart={program} -C {directory} serve $RAFTCLUSTER_OPTIONS

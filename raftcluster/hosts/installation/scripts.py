@@ -41,7 +41,7 @@ HEAD: Final = read_script(
     UNIT=UNIT,
     USER=USER,
 )
-LOOK: Final = read_script("look.sh", COMMAND=COMMAND, PACKAGE_COMMAND=PACKAGE_COMMAND, UNIT=UNIT)
+LOOK: Final = read_script("look.sh", COMMAND=COMMAND, PACKAGE_COMMAND=PACKAGE_COMMAND, UNIT=UNIT, USER=USER)
 COPY: Final = read_script("copy.sh")
 ENVIRONMENT: Final = read_script("environment.sh", PIP_WHEELS=PIP_WHEELS)
 ACCOUNT: Final = read_script("account.sh", FILES=FILES, USER=USER)

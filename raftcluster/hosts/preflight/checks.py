@@ -35,6 +35,8 @@ FREE_BYTES: Final = 2 * limits.GIB
 SHARED: Final = frozenset({"nfs", "nfs4", "cifs", "smb", "smb2", "fuse", "fuseblk", "9p", "v9fs", "afs", "ceph"})
 """File systems on which LMDB's locking or syncing is unreliable."""
 MEMORY: Final = frozenset({"tmpfs", "ramfs"})
+PROTECTED: Final = ("/boot", "/etc", "/home", "/root", "/tmp", "/usr", "/var/tmp")
+"""The folders that the systemd unit hides from the node, or makes read-only."""
 _INSTALL: Final = {
     **dict.fromkeys(("apt-get", "dnf", "zypper"), "install -y"),
     "pacman": "-S --noconfirm",
@@ -216,7 +218,7 @@ def host_findings(host: CheckedHost, directory: str, checked: Checked) -> Iterat
     yield Check.INSTALLED, _installed(facts, directory)
     yield Check.PYTHON, _python(facts)
     yield Check.TOOLS, _tools(facts)
-    yield Check.DISK, _disk(facts)
+    yield Check.DISK, _disk(facts, directory)
     yield Check.CLOCK, _clock(facts, host.clock_off)
     yield from ((Check.FIREWALL, found) for found in _firewall(facts, host.candidate.port))
 
@@ -274,7 +276,14 @@ def _tools(facts: HostFacts) -> Finding:
     return _failed(f"missing, or only BusyBox's: {', '.join(facts.lacks)}", _install(facts, packages))
 
 
-def _disk(facts: HostFacts) -> Finding:
+def _disk(facts: HostFacts, directory: str) -> Finding:
+    if facts.missing_target:
+        remedy = f"install -d -m 700 {shlex.quote(facts.missing_target)} # after mounting its disk, if it has one"
+        return _failed(f"{directory} is a link to {facts.missing_target}, which is not a directory", remedy)
+    is_link = not Path(directory).is_relative_to(facts.place) and Path(directory).is_absolute()
+    if is_link and facts.systemd and any(map(Path(facts.place).is_relative_to, PROTECTED)):
+        remedy = f"replace the link with a folder, and mount {facts.place} there: mount --bind, and in /etc/fstab"
+        return _failed(f"{directory} is a link to {facts.place}, where the service may not write", remedy)
     if facts.free_bytes is None:
         return _unknown(f"df reports nothing for {facts.place}")
     if facts.read_only:

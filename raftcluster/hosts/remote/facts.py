@@ -109,6 +109,8 @@ class HostFacts:
     """The host's firewall ruleset, as listed by nft."""
     lacks: tuple[str, ...] = ()
     """Commands needed for installation that are missing or provided only by BusyBox."""
+    missing_target: str = ""
+    """The target of the data directory, if that is a symbolic link that leads to no directory."""
 
     @property
     def identity(self) -> tuple[str, str, str]:
@@ -179,6 +181,7 @@ def parse(text: str, began: float, ended: float) -> HostFacts | None:
         pythons=tuple(found for line in value("pythons").splitlines() if (found := _python(line))),
         lacks=tuple(value("lacks").split()),
         place=value("place"),
+        missing_target=value("missing_target"),
         free_bytes=_free_bytes(value("disk")),
         filesystem=value("filesystem"),
         read_only="ro" in value("mount").split(","),

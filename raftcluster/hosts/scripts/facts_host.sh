@@ -37,6 +37,10 @@ print(sys.executable, "%d.%d.%d" % sys.version_info[:3], " ".join(lacks))
 sys.exit(bool(lacks) or sys.version_info < (3, 11))' 2>/dev/null && break
 done | tell pythons
 place=$DIR
+if [ -L "$DIR" ]; then
+    place=$($as_root readlink -m "$DIR" 2>/dev/null) || place=$DIR
+    $as_root test -d "$DIR" || echo "$place" | tell missing_target
+fi
 while [ ! -d "$place" ] && [ "$place" != / ]; do place=$(dirname "$place"); done
 echo "$place" | tell place
 df -Pk "$place" 2>/dev/null | tail -n 1 | tell disk

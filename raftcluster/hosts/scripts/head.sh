@@ -29,7 +29,7 @@ lock() {
     while :; do
         if [ ! -f "$prefix/before" ]; then
             found=$({ id -u @USER@ >/dev/null 2>&1 || echo user
-                if [ -e "$directory" ]; then stat -c 'was %u:%g %a' "$directory"; else echo directory; fi
+                if [ -e "$directory" ]; then stat -L -c 'was %u:%g %a' "$directory"; else echo directory; fi
                 [ -e @UNIT@ ] || echo unit
                 [ -e @OPTIONS@ ] || echo options
                 [ -e @COMMAND@ ] || [ -L @COMMAND@ ] || echo command

@@ -22,6 +22,9 @@ if [ -n "$adopted" ]; then
     tell adopted "$adopted"
     version=$("$adopted" --version) || fail "the service's program $adopted does not run: install it again"
     tell version "$version"
+    if grep -qsx User=@USER@ @UNIT@ && ! grep -qs ^User= @UNIT@.d/*.conf && ! id -u @USER@ >/dev/null 2>&1; then
+        fail "the service's user @USER@ does not exist: create it as docs/cluster/install.md shows"
+    fi
 else
     for each in "$prefix"/current/wheels/raftcluster-*.whl; do
         [ ! -f "$each" ] || tell version "$(basename "$each" | cut -d- -f2)"

@@ -15,7 +15,7 @@ RAFTCLUSTER_MARKS=@MARKS@
 set +a
 umask 077
 mkdir -p "$directory"
-chown -R @USER@:@USER@ "$directory"
+chown -R @USER@:@USER@ "$directory/" # with the slash, also behind a symbolic link
 install -d -o @USER@ -g @USER@ @MARKS@
 # shellcheck disable=SC2086
 setpriv --reuid=@USER@ --regid=@USER@ --init-groups --inh-caps=-all,+net_admin --ambient-caps=-all,+net_admin \

@@ -30,6 +30,7 @@ flock -w 300 9
 made() { grep -qx "$1" @PREFIX@/before; }
 # The Debian package needs the user, the options and the folders, even if it was installed after the push.
 has_package() { [ -f @PACKAGE_UNIT@ ]; }
+@REMOVE_USER@
 if [ -d /run/systemd/system ] && made unit && [ "${1-}" != destroyed ]; then
     systemctl stop raftcluster.service || : # with `destroyed` it is the unit's own end
 fi
@@ -40,8 +41,10 @@ if made command; then rm -f @COMMAND@; fi
 rm -rf @PREFIX@/releases @PREFIX@/current @PREFIX@/bin @PREFIX@/current.new @PREFIX@/said.* @PREFIX@/*.new
 if [ -d @DIRECTORY@ ]; then
     was=$(sed -n 's/^was //p' @PREFIX@/before)
-    [ -n "$was" ] || was='root:root 700'
-    chown -R "${was%% *}" @DIRECTORY@
+    # Up to 0.7, a push recorded the mode of a symbolic link itself.
+    if [ -L @DIRECTORY@ ] && [ "${was#* }" = 777 ]; then was=; fi
+    [ -n "$was" ] || was="root:root $(stat -L -c %a @DIRECTORY@)"
+    if id -u @USER@ >/dev/null 2>&1; then chown -R --from=@USER@ "${was%% *}" @DIRECTORY@/; fi
     chmod "${was#* }" @DIRECTORY@
 fi
 # Before its user, without whom it would be started again and again; from here on systemd does not go on by itself.
@@ -59,8 +62,8 @@ rm -rf @MARKS@
 if { made unit || made user; } && ! has_package; then
 @KEEP_FILES@
 fi
-if made user && ! has_package && id -u @USER@ >/dev/null 2>&1; then
-    userdel @USER@ >/dev/null 2>&1 || { echo "the user @USER@ cannot be removed: do processes run as it?" >&2; exit 1; }
+if made user && ! has_package; then
+    remove_user || { echo "the user @USER@ cannot be removed: do processes run as it?" >&2; exit 1; }
 fi
 if made directory && [ -d @DIRECTORY@ ]; then
     find @DIRECTORY@ -mindepth 1 -maxdepth 1 ! -name destroyed ! -name DESTROYED -exec rm -rf {} +
