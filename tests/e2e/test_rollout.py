@@ -53,7 +53,7 @@ def test_ended_at_every_step_and_asked_again(tmp_path: Path, artefact: Path) -> 
     with bare(tmp_path, 3, 3) as site:
         asked = ["--user", USER, "--ask-pass", "--artefact", str(artefact), "--name", "mail", "--lab", *site.names]
         # The hosts are prepared concurrently, so each of those steps is interrupted at whichever host is first.
-        for line in (".test  copy", ".test  install", ".test  switch", "mx1.test  join", "mx2.test  join"):
+        for line in (".test  copy", ".test  install", ".test  switch", "mx1.test  create", "mx2.test  join"):
             assert site.until(line, "setup", *asked, given=PASSWORD), line
         code, told, said = site.command("setup", *asked, given=PASSWORD)
         assert code == 0, (told, said)
