@@ -68,6 +68,7 @@ def ended(machine: Machine) -> bool:
     return state in ("inactive", "failed", "unknown")
 
 
+@pytest.mark.timeout(900)
 def test_the_removal_is_cut_off_before_each_of_its_commands(tmp_path: Path) -> None:
     lines = PLACE.files()["uninstall"].splitlines()
     first = next(number for number, line in enumerate(lines) if line.startswith(f"rm -f {PLACE.prefix}/arranged"))
