@@ -113,7 +113,12 @@ def test_a_suitable_host_passes_every_check() -> None:
         ),
         (Check.PRIVILEGE, {"uid": "1000", "user": "bob", "sudo": "password"}, "asks for a password", "/etc/sudoers.d/"),
         (Check.REALM, {"keytab": "unreadable"}, "unknown: its keytab", "--realm"),
-        (Check.INSTALLED, {"node": '{"cluster": "lab", "cluster_id": "c9"}'}, "the cluster lab (c9)", "-C /d destroy"),
+        (
+            Check.INSTALLED,
+            {"node": '{"cluster": "lab", "cluster_id": "c9"}'},
+            "the cluster lab (c9)",
+            "-C /d destroy --keep-software",
+        ),
         (Check.INSTALLED, {"directory": "yes"}, "is partly initialized, but contains no node", "mv /d /d.old"),
         (Check.PYTHON, {}, "3.11 or later is required, found none", "apt-get install -y python3 python3-venv"),
         (Check.PYTHON, {"pythons": "/usr/bin/python3 3.9.2 "}, "found 3.9.2", "apt-get install"),
