@@ -22,7 +22,7 @@ def test_the_remedy_installs_what_the_extra_requires(extra):
 
 @pytest.mark.parametrize(("has_uv", "expected"), [(True, "uv pip install --python"), (False, "-m ensurepip && ")])
 def test_the_remedy_does_not_rely_on_a_missing_pip(has_uv, expected, tmp_path, monkeypatch):
-    monkeypatch.setitem(sys.modules, "pip", None)
+    monkeypatch.setattr(install_advice, "is_installed", lambda project: False)
     monkeypatch.setenv("PATH", str(tmp_path))
     if has_uv:
         (tmp_path / "uv").touch(0o755)

@@ -15,7 +15,6 @@ import tempfile
 from collections.abc import Iterable
 from contextlib import suppress
 from importlib.metadata import PackageNotFoundError, distribution
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
@@ -36,6 +35,7 @@ from raftcluster.hosts.installation.artefact import (
 from raftcluster.hosts.remote.facts import PIP_WHEELS
 from raftcluster.hosts.remote.shell import run
 from raftcluster.internal.system.file_status import exists
+from raftcluster.internal.system.install_advice import is_installed
 
 EXTRAS: Final = ("cli", "quarantine", "web")
 SECONDS: Final = 600.0
@@ -133,7 +133,7 @@ def _add_native_wheels(folder: Path) -> None:
 
 def _pip_command() -> list[str]:
     """Return the command that runs pip for this Python. An environment that uv has made has no pip of its own."""
-    if find_spec("pip") is not None:
+    if is_installed("pip"):
         return [sys.executable, "-P", "-m", "pip"]
     if shipped := run([sys.executable, "-I", "-c", f"{PIP_WHEELS}print(*wheels[-1:])"], "", SECONDS).out.strip():
         return [sys.executable, f"{shipped}/pip"]
@@ -147,7 +147,7 @@ def _pip_command() -> list[str]:
 def _run_pip(verb: str, *words: str) -> None:
     options = ["--progress-bar=off", "--no-input", "--disable-pip-version-check"]
     env = {**os.environ, "SOURCE_DATE_EPOCH": EPOCH, "PYTHONHASHSEED": "0"}
-    if find_spec("wheel") is None:
+    if not is_installed("wheel"):
         # pysyncobj is published as source. Before 23.1, pip builds it with the package `wheel` even if that is missing.
         env["PIP_USE_PEP517"] = "1"
     try:

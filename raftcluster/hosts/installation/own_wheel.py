@@ -16,14 +16,13 @@ import sys
 import tomllib
 import zipfile
 from importlib.metadata import Distribution, distributions
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
 from raftcluster import native
 from raftcluster.errors import Refusal
 from raftcluster.hosts.installation.artefact import PACKAGE, USE_PREBUILT
-from raftcluster.internal.system.file_status import is_file
+from raftcluster.internal.system.file_status import is_dir, is_file
 from raftcluster.internal.version import VERSION
 from raftcluster.native.sources import checksum
 
@@ -59,9 +58,7 @@ def _program_files() -> dict[str, Path]:
     """Return the files of the running program by their names in a wheel."""
     folders = {PACKAGE: _ROOT}
     for name in _ROOT_FOLDERS:
-        spec = find_spec(f"{PACKAGE}.{name}")
-        assert spec is not None and spec.origin is not None
-        folders[f"{PACKAGE}/{name}"] = Path(spec.origin).parent
+        folders[f"{PACKAGE}/{name}"] = _ROOT / name if is_dir(_ROOT / name) else _ROOT.parent / name
     files = {
         f"{prefix}/{path.relative_to(folder)}": path
         for prefix, folder in folders.items()

@@ -9,7 +9,6 @@ from __future__ import annotations
 import shlex
 import shutil
 import sys
-from importlib.util import find_spec
 from typing import Final
 
 EXTRA_REQUIREMENTS: Final = {
@@ -19,9 +18,16 @@ EXTRA_REQUIREMENTS: Final = {
 """The requirements of these extras in pyproject.toml. A vendored copy has no metadata to read them from."""
 
 
+def is_installed(project: str) -> bool:
+    """Return whether the running interpreter has the package `project`."""
+    from importlib.metadata import distributions  # Slow, and a node does not need it.
+
+    return any(distributions(name=project))
+
+
 def install_command(*requirements: str) -> str:
     """Return the shell command that installs `requirements` for the running interpreter."""
-    if find_spec("pip") is not None:
+    if is_installed("pip"):
         return shlex.join([sys.executable, "-m", "pip", "install", *requirements])
     if shutil.which("uv") is not None:  # Its environments have no pip.
         return shlex.join(["uv", "pip", "install", "--python", sys.executable, *requirements])

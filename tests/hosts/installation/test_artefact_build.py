@@ -75,7 +75,7 @@ def test_dependencies_are_pinned_to_the_imported_versions_unless_an_extra_is_too
 
 
 def test_an_environment_without_pip_uses_the_pip_of_its_python(index, tmp_path, monkeypatch):
-    monkeypatch.setitem(sys.modules, "pip", None)
+    monkeypatch.setattr(artefact_build, "is_installed", lambda project: False)
     assert artefact_build.build(tmp_path / "built").version == VERSION
     monkeypatch.setattr(artefact_build, "PIP_WHEELS", "wheels = []\n")
     with pytest.raises(Refusal, match=r"pip is needed.*apt install python3-venv"):
