@@ -577,3 +577,10 @@ def test_a_shell_passes_an_advised_argument_on_as_it_is(address):
     script = f'shopt -s failglob; printf "%s\\n" {line}'
     words = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=True).stdout.splitlines()
     assert words == ["raftcluster", "-C", "/srv/my node", "rejoin", "--invited", address]
+
+
+def test_a_member_that_the_minted_generation_leaves_out_does_not_count_as_an_endorser() -> None:
+    standings = dict.fromkeys(["mx1", "mx2", "mx3"], MemberStanding.UP) | {"mx4": MemberStanding.SILENT}
+    situation = Situation("mx1", standings, ["mx1", "mx2", "mx4"], standings)
+    assert "members remove mx4" in advised(situation)["if_gone"]["command"]
+    assert "recover" in advised(replace(situation, left_out=["mx3"]))["if_gone"]["command"]

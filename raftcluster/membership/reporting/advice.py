@@ -103,6 +103,8 @@ class Situation:
     outsiders: Collection[Outsider] = ()
     obstacle: Step | None = None
     """The step that removes a known blocker between this host and the others, such as a firewall."""
+    left_out: Collection[str] = ()
+    """Members that cannot endorse the generation that is waiting for endorsements, because it excludes them."""
 
     def having(self, *standings: MemberStanding) -> list[str]:
         """Return the members with one of the given standings. Those most likely to have all the data come first."""
@@ -123,7 +125,8 @@ class Situation:
     def can_change_members(self, *standings: MemberStanding) -> bool:
         """Return True if the members with the given standings suffice to commit and endorse a membership change."""
         present = self.having(*standings)
-        return all(is_endorsed(list(group), present) for group in (self.voters, self.endorsers or self.voters))
+        signing = [name for name in present if name not in self.left_out]
+        return is_endorsed(self.voters, present) and is_endorsed(self.endorsers or self.voters, signing)
 
     def describe(self, name: str) -> str:
         """Return a sentence that describes the state of the member `name`."""

@@ -195,6 +195,7 @@ class NodeSampler:
             observers=observers,
             away=away,
             endorsers=frozenset(view.head.content().voters if view.head else ()),
+            left_out=view.pending.excluded if view.pending and view.pending.phase == "trust" else (),
             refusals=self._refusals(standings),
             failed_streams=self._failed_streams(observers),
             standings=standings,
