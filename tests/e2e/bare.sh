@@ -7,6 +7,8 @@
 set -eu
 [ $# -gt 0 ] || set -- demo test
 checkout=$(cd "$(dirname "$0")/../.." && pwd)
+# shellcheck source=tests/e2e/from_host.sh
+. "$checkout/tests/e2e/from_host.sh"
 work=$(mktemp -d /var/tmp/raftcluster-bare.XXXXXX)
 trap 'rm -rf --one-file-system "$work"' EXIT
 trap 'exit 130' INT TERM
@@ -14,17 +16,6 @@ user=1000
 
 say() { echo "bare: $*"; }
 fail() { say "$*"; exit 1; }
-
-copy() { # PATH: to the same place in the base, when this host has it
-    [ -e "$1" ] || return 0
-    mkdir -p "$work/base$(dirname "$1")"
-    cp -RLp "$1" "$work/base$(dirname "$1")/"
-}
-
-mirror() { # the first one of this host's apt sources
-    cat /etc/apt/sources.list /etc/apt/sources.list.d/*.sources /etc/apt/sources.list.d/*.list 2>/dev/null |
-        grep -Eo '^(URIs:|deb ).*' | grep -Eo '[a-z]+://[^] ]+' | head -n 1
-}
 
 inside() { # CHROOT UID COMMAND: in its own mount and process namespace, with an empty environment
     chroot=$work/$1 uid=$2 command=$3
@@ -48,17 +39,9 @@ inside() { # CHROOT UID COMMAND: in its own mount and process namespace, with an
 say "a Debian 12 with nothing"
 debootstrap --variant=minbase bookworm "$work/base" "$(mirror)" >"$work/log" 2>&1 || fail "$(tail -n 1 "$work/log")"
 [ ! -d /etc/apt ] || rm -rf "$work/base/etc/apt"
-for path in /etc/apt /etc/pip.conf /etc/xdg/pip /root/.config/pip /etc/ssl/certs/ca-certificates.crt \
-    /usr/local/share/ca-certificates /etc/resolv.conf /etc/hosts; do
-    copy "$path"
-done
-env | grep -Ei '^(https?_proxy|no_proxy|all_proxy|pip_[a-z_]+|ssl_cert_file|requests_ca_bundle)=' >"$work/environment" || :
-mkdir "$work/base/root/project"
-if git -C "$checkout" rev-parse HEAD >/dev/null 2>&1; then
-    git -C "$checkout" archive HEAD | tar -x -C "$work/base/root/project"
-else
-    tar -c -C "$checkout" --exclude=./.venv --exclude=__pycache__ . | tar -x -C "$work/base/root/project"
-fi
+copy_package_settings "$work/base"
+package_variables >"$work/environment"
+copy_project "$checkout" "$work/base/root/project"
 chroot "$work/base" useradd --uid $user --create-home guest
 cp -R "$work/base/root/project" "$work/base/home/guest/project"
 [ ! -d "$work/base/root/.config" ] || cp -R "$work/base/root/.config" "$work/base/home/guest/"
