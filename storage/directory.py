@@ -52,6 +52,8 @@ EVENTS: Final = "events.log"
 BEFORE: Final = "before.json"
 DESTROYED: Final = "destroyed"
 """Name of the folder for the records of destroyed clusters. `archive` returns its location."""
+STARTED: Final = "STARTED"
+"""Marker file in the data directory, showing that the node has run before and so must have a log."""
 REMOVED: Final = "REMOVED"
 """Name of the file that a node writes when it learns that it was removed from its cluster."""
 TEARDOWN_MARKER: Final = "DESTROYED"
@@ -333,6 +335,11 @@ def _exists_error(root: Path) -> StorageRefusal:
         text += ", and its node was removed from its cluster"
         remedy = f"delete that node with {reuse_command(root)}, and try again"
     return StorageRefusal(text, subject=str(root), remedy=remedy)
+
+
+def has_run(directory: DataDirectory) -> bool:
+    """Return True if a node has been started in this directory before."""
+    return exists(directory.path / STARTED)
 
 
 def knows_removal(root: Path) -> bool:

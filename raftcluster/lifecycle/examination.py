@@ -13,24 +13,19 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
-from typing import Final
 
 from raftcluster.consensus.entry_fields import INDEX
 from raftcluster.consensus.receipts import Evidence
 from raftcluster.consensus.recovery import Anchor, check_stores
 from raftcluster.errors import FrameError, StorageFailed
-from raftcluster.internal.system.file_status import exists
 from raftcluster.lifecycle import machine_record
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage import disk
-from raftcluster.storage.directory import DataDirectory, damaged, read_object, refusals
+from raftcluster.storage.directory import DataDirectory, damaged, has_run, read_object, refusals
 from raftcluster.storage.environment import peek
 from raftcluster.storage.local import VALUES
 from raftcluster.storage.log import StoredLog, read_log
 from raftcluster.storage.tables import read_checkpoint
-
-STARTED: Final = "STARTED"
-"""Marker file in the data directory, showing that the node has run before and so must have a log."""
 
 
 class Part(StrEnum):
@@ -124,11 +119,6 @@ def examine(directory: DataDirectory) -> DirectoryReport:
     with examining(Part.LOCAL, disk.CorruptData):
         peek(directory.local, VALUES, [])
     return DirectoryReport(log, anchor, {part: faults[part] for part in Part if part in faults})
-
-
-def has_run(directory: DataDirectory) -> bool:
-    """Return True if a node has been started in this directory before."""
-    return exists(directory.path / STARTED)
 
 
 def read_evidence(directory: DataDirectory, cluster_id: str) -> Evidence:

@@ -18,7 +18,6 @@ from raftcluster.consensus.runtime import Runtime
 from raftcluster.consensus.snapshot_fetcher import SnapshotFetcher
 from raftcluster.internal import limits
 from raftcluster.lifecycle import machine_record
-from raftcluster.lifecycle.examination import has_run
 from raftcluster.lifecycle.machine_set import MachineSet, Migrator, checkpoint_features
 from raftcluster.membership.joining.node_record import REJOINED, has_mail, mail_field
 from raftcluster.membership.state.tables import ClusterTables
@@ -30,6 +29,7 @@ from raftcluster.node.arbiter import arbiter_hello
 from raftcluster.node.storage import NodeStorage
 from raftcluster.node.surroundings import Surroundings
 from raftcluster.status import CopyRow
+from raftcluster.storage.directory import has_run
 from raftcluster.storage.ports import Entry
 from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.stream import Stream

@@ -12,7 +12,6 @@ from typing import Any
 from raftcluster.consensus import pysyncobj_adapter
 from raftcluster.errors import Refusal
 from raftcluster.lifecycle.backup.offline import check_finished
-from raftcluster.lifecycle.examination import STARTED, has_run
 from raftcluster.membership.joining import creation
 from raftcluster.membership.reconciliation.reconciler import check_not_removed
 from raftcluster.membership.state.features import ASSUMED
@@ -20,7 +19,7 @@ from raftcluster.membership.state.records import ClusterFacts, product_name
 from raftcluster.membership.teardown.tombstone import supersede_archive
 from raftcluster.node.arbiter import ARBITER
 from raftcluster.storage import modes
-from raftcluster.storage.directory import DataDirectory
+from raftcluster.storage.directory import STARTED, DataDirectory, has_run
 from raftcluster.storage.log import LogStore
 from raftcluster.transport import mint
 

@@ -16,9 +16,10 @@ from raftcluster import InProgress, OutcomeUnknown, Rejected, TryAgain, Unavaila
 from raftcluster.calls import protocol
 from raftcluster.membership import api
 from raftcluster.membership.joining import join as joining
+from raftcluster.membership.reporting.confirmation import confirm_join
 from raftcluster.membership.state.member_commands import RENAME_MEMBER
 from raftcluster.server.control_server import ControlServer
-from raftcluster.storage.directory import REMOVED
+from raftcluster.storage.directory import REMOVED, DataDirectory
 from raftcluster.testing import Cluster
 from raftcluster.testing.cluster import REALM
 from tests.support.commands import run
@@ -189,6 +190,25 @@ def test_a_repeated_join_asks_whether_the_host_is_still_a_member(form: Any, tmp_
     cluster[0].members.remove("mx1")
     assert "rejoin --invited" in output(host, join, Rejected.exit_code, token)
     output(host, "rejoin --invited", 0, str(cluster[0].members.invite("mx1")))
+
+
+@pytest.mark.slow
+def test_a_member_that_joins_at_every_start_outlasts_the_host_that_admitted_it(form: Any, tmp_path: Path) -> None:
+    cluster, other = form(1), form(1)
+    host = tmp_path / "mx1"
+    token, join = str(cluster[0].members.invite("mx1")), join_line(cluster, "mx1")
+    to_reused_host = join.replace(join.split()[1], join_line(other, "mx1").split()[1], 1)
+    output(host, join, 0, token)
+    with raftcluster.Node(host):
+        eventually(lambda: cluster[0].members.get("mx1").role == "voter", SECONDS)
+
+    cluster.stop(0)
+    assert "another cluster" in output(host, to_reused_host, 0, token)
+
+    # The only member of a cluster has nobody to ask, and nobody who could have removed it.
+    warnings: list[str] = []
+    confirm_join(DataDirectory.look(other.path(0)), None, warnings.append)
+    assert warnings == []
 
 
 @pytest.mark.slow

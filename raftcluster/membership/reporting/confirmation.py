@@ -20,7 +20,7 @@ from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.membership.changes.removal import is_relied_on, unconfirmed_removal
 from raftcluster.membership.state.records import rejected
 from raftcluster.membership.trust.keystore import Keystore
-from raftcluster.storage.directory import DataDirectory, knows_removal
+from raftcluster.storage.directory import DataDirectory, has_run, knows_removal
 from raftcluster.transport import sockets
 from raftcluster.transport.certificates import root_subject
 from raftcluster.transport.connect import dial_any_cluster
@@ -52,9 +52,10 @@ def is_removed_by_peers(directory: DataDirectory, node: Mapping[str, Any]) -> bo
 
 
 def confirm_join(directory: DataDirectory, address: Address | None, warn: Callable[[str], None]) -> None:
-    """Raise `Rejected` if the node has been removed since it joined, or its cluster has been replaced by another one.
+    """Raise `Rejected` if the node has been removed since it joined, or its cluster was replaced before it ever ran.
 
-    The host at `address` is asked along with the members that the node knows.
+    The host at `address` is asked along with the members that the node knows. A node that has run does not depend on
+    that host, which may have left the cluster and been reused since.
     """
     node = directory.read_node()
     name = node["name"]
@@ -62,17 +63,18 @@ def confirm_join(directory: DataDirectory, address: Address | None, warn: Callab
     if knows_removal(directory.path) or any(answer.is_removed for answer in answers.values()):
         text = f"{name} had joined, but has since been removed from cluster {node['cluster']}"
         raise rejected(Removed.code, text, subject=name, remedy=invitation_remedy(name))
-    if any(answer.is_member for answer in answers.values()):
+    if any(answer.is_member for answer in answers.values()) or not _peer_addresses(directory, node):
         return
     if address is not None and address in answers and answers[address].cluster_id != node["cluster_id"]:
         where = sockets.text(address)
-        raise rejected(
-            "fingerprint",
-            f"{name} had joined, but the host at {where} now belongs to another cluster",
-            subject=where,
-            remedy=f"to join that cluster, run there: raftcluster invite {name}; "
-            f"then here: raftcluster rejoin {where} --invited",
+        text = f"{name} had joined, but the host at {where} now belongs to another cluster"
+        remedy = (
+            f"to join that cluster, run there: raftcluster invite {name}; "
+            f"then here: raftcluster rejoin {where} --invited"
         )
+        if not has_run(directory):
+            raise rejected("fingerprint", text, subject=where, remedy=remedy)
+        warn(f"warning: {text} ({remedy})")
     warn(
         f"warning: no member confirms that {name} is still a member. They may be down, or their firewalls keep it out "
         "because it was removed; check with raftcluster members on one of them"
@@ -93,10 +95,14 @@ def confirm_removal(directory: DataDirectory, warn: Callable[[str], None]) -> No
         raise unconfirmed_removal(node["name"])
 
 
+def _peer_addresses(directory: DataDirectory, node: Mapping[str, Any]) -> set[Address]:
+    peers = Keystore(directory, node["cluster_id"], node["node_id"]).trust().peers.values()
+    return {peer.address for peer in peers}
+
+
 def _ask_all(directory: DataDirectory, node: Mapping[str, Any], extra: Address | None = None) -> dict[Address, _Answer]:
     """Ask the node's peers and the host at `extra` concurrently, and return the answers that arrive in time."""
-    peers = Keystore(directory, node["cluster_id"], node["node_id"]).trust().peers.values()
-    addresses = {peer.address for peer in peers} | ({extra} if extra else set())
+    addresses = _peer_addresses(directory, node) | ({extra} if extra else set())
     if not addresses:
         return {}
     pool = ThreadPool(len(addresses), "raftcluster-situation")
