@@ -89,6 +89,16 @@ def test_the_local_host_takes_part_in_the_port_tests_only_with_a_node(has_node: 
         assert row(report, direction).said == ("admin" if has_node else "there is no other host")
 
 
+@pytest.mark.parametrize(("directory", "node"), [("/d", {"name": "mx1"}), ("/home/app/data", None)])
+def test_a_link_into_a_home_passes_if_the_stock_unit_does_not_apply(
+    directory: str, node: dict[str, str] | None
+) -> None:
+    facts = replace(query(fit(place="/home/data", systemd="yes"), directory), node=node)
+    checked = Checked((CheckedHost(candidate("mx1"), facts),), "standalone")
+    report = examine(checked, lambda each: fit(), None, login=Login(), directory=directory)
+    assert row(report, Check.DISK) not in report.failed
+
+
 def test_remedies_name_ask_pass_where_a_password_helps() -> None:
     assert "--ask-pass" in row(examined(Scripted("mx1", error=lost(Failure.ACCOUNT))), Check.ACCOUNT).remedy
     assert "--ask-pass" in row(examined(fit(uid="1000", sudo="password")), Check.PRIVILEGE).remedy

@@ -276,12 +276,17 @@ def _tools(facts: HostFacts) -> Finding:
     return _failed(f"missing, or only BusyBox's: {', '.join(facts.lacks)}", _install(facts, packages))
 
 
+def _is_protected(path: str) -> bool:
+    return any(map(Path(path).is_relative_to, PROTECTED))
+
+
 def _disk(facts: HostFacts, directory: str) -> Finding:
     if facts.missing_target:
         remedy = f"install -d -m 700 {shlex.quote(facts.missing_target)} # after mounting its disk, if it has one"
         return _failed(f"{directory} is a link to {facts.missing_target}, which is not a directory", remedy)
-    is_link = not Path(directory).is_relative_to(facts.place) and Path(directory).is_absolute()
-    if is_link and facts.systemd and any(map(Path(facts.place).is_relative_to, PROTECTED)):
+    # An existing node has found a way to run, and a path that is itself protected is not meant for the stock unit.
+    is_for_stock_unit = facts.systemd and facts.node is None and not _is_protected(directory)
+    if is_for_stock_unit and Path(directory).is_absolute() and _is_protected(facts.place):
         remedy = f"replace the link with a folder, and mount {facts.place} there: mount --bind, and in /etc/fstab"
         return _failed(f"{directory} is a link to {facts.place}, where the service may not write", remedy)
     if facts.free_bytes is None:
