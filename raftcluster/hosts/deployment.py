@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import tempfile
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -334,8 +334,9 @@ def uninstall(wanted: Wanted | Sequence[str], way: Way | None = None) -> Pushed:
             try:
                 work.target.undo()
                 work.undone = True
-                if work.target.facts.root and (other := work.target.look(None).adopted):
-                    way.say(work.name, f"{describe_program(other)} stays, because no push has installed it")
+                with suppress(RaftclusterError):  # The removal is done, whatever the state of another installation.
+                    if other := work.target.look(None).adopted:
+                        way.say(work.name, f"{describe_program(other)} stays, because no push has installed it")
             except RaftclusterError as error:
                 work.error = error
         unreached = {each.name: str(each.failure) for each in session.checked.hosts if each.facts is None}

@@ -32,8 +32,8 @@ This is longer than systemd takes to restart the node.
 """
 STOP_SECONDS: Final = 15.0
 """Timeout for a node to stop once it has learned of its removal."""
-SOFTWARE_SECONDS: Final = 20.0
-"""Timeout for removing the installed software, which takes about a second."""
+SOFTWARE_SECONDS: Final = 40.0
+"""Timeout for removing the installed software, of which remove_user.sh may spend 20 s on its search for files."""
 
 Report = Mapping[str, Any]
 """The result of `Node.teardown.progress`."""

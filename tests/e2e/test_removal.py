@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from raftcluster.hosts.installation import scripts
-from raftcluster.hosts.installation.paths import FILES, MARKS, OPTIONS, HostPaths
+from raftcluster.hosts.installation.paths import COMMAND, FILES, MARKS, OPTIONS, UNIT, HostPaths
 from raftcluster.membership.teardown.cleanup import MARKER
 from tests.e2e.machines import Machine
 from tests.e2e.site import KEYS, bare, traces
@@ -131,6 +131,29 @@ def test_the_target_of_a_linked_data_directory_keeps_its_mode(tmp_path: Path, is
         machine.said("chown", "-R", "raftcluster:", "/srv/data")
         machine.said(f"{PLACE.prefix}/uninstall", "destroyed")
         assert machine.said("stat", "-c", "%U:%G %a", "/srv/data") == "root:root 750\n"
+
+
+def test_a_broken_installation_by_pip_does_not_fail_the_removal(tmp_path: Path) -> None:
+    with bare(tmp_path, 1, 1) as site:
+        (machine,) = site.machines
+        machine.write(COMMAND, "#!/bin/sh\nexit 1\n", "755")
+        machine.write(UNIT, f"[Service]\nExecStart={COMMAND} serve\n")
+        code, _, said = site.command("push", "--identity", f"{KEYS}/id", "--user", "root", "--remove", *site.names)
+        assert code == 0, said
+
+
+@pytest.mark.timeout(600)
+def test_destroy_outwaits_a_slow_search_for_the_files_of_the_user(tmp_path: Path, artefact: Path) -> None:
+    with bare(tmp_path, 1, 1, systemd=2) as site:
+        (machine,) = site.machines
+        login = ["--identity", f"{KEYS}/id", "--user", "root", "--artefact", str(artefact)]
+        code, _, said = site.command("setup", *login, "--name", "mail", *site.names)
+        assert code == 0, said
+        machine.write("/usr/sbin/find", '#!/bin/sh\n[ "$1" != / ] || exec sleep 600\nexec /usr/bin/find "$@"\n', "755")
+        done = machine.run(COMMAND, "destroy", "--confirm", "mail", timeout=180)
+        assert done.returncode == 0, done.stderr
+        assert "still installed" not in done.stderr
+        eventually(lambda: machine.run("test", "-e", PLACE.prefix).returncode != 0)
 
 
 def test_uninstall_deletes_the_mark_of_a_former_member(tmp_path: Path, artefact: Path) -> None:
