@@ -294,8 +294,10 @@ class Members:
             Rejected: A member runs a version without this method (code `feature-missing`), some members still run
                 under the name from before an earlier rename (`renaming`), or `product` is malformed (`bad-product`).
         """
-        if product_name(self.facts().product) == product_name(product):
-            with suppress(TryAgain):  # Released versions need no quorum for this answer.
+        # This node may lag behind another rename. Without a quorum, a repeated call neither fails nor waits.
+        has_quorum = self._quorum is None or self._quorum().has_quorum()
+        if has_quorum and product_name(self.facts().product) == product_name(product):
+            with suppress(TryAgain):
                 self._latest_view()
         if product_name(self.facts().product) != product_name(product):
             check_product(product)
@@ -618,7 +620,8 @@ class Members:
             if member := view.named(name):
                 return member
         holder = self._former_holder(name)
-        if holder.name != name:
+        # The trail records a rename of the product in the same words as that of a member.
+        if holder.name != name and any(row.name == holder.name for row in view.members.values()):
             text = f"{name} is not a member: it was renamed to {holder.name}"
             raise rejected("no-member", text, subject=name, remedy="see `raftcluster members`")
         return _last_removed(view, name) or self.get(name)

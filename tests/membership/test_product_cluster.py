@@ -74,3 +74,29 @@ def test_a_running_cluster_is_renamed_node_by_node(tmp_path: Path) -> None:
             Node.open(cluster.path(down), ready_seconds=2.0)
         cluster.start(down, product=NEW)
         eventually(cluster.settled, SECONDS)
+
+
+@pytest.mark.slow
+def test_a_renamed_product_is_not_taken_for_a_renamed_member(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 2) as cluster:
+        members = cluster.nodes[0].members
+        namesake = "gateway"
+        members.rename(cluster.nodes[1].name, namesake)
+        removed = members.remove(namesake)
+        members.rename_product(namesake)
+        members.rename_product(PRODUCT)
+        assert members.remove(namesake).node_id == removed.node_id
+
+
+@pytest.mark.slow
+def test_a_repeated_rename_of_the_product_waits_for_no_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Cluster(tmp_path, 2) as cluster:
+        members = cluster.nodes[0].members
+        reads = []
+        monkeypatch.setattr(members, "_latest_view", lambda: reads.append("linearizable"))
+        members.rename_product(PRODUCT)
+        assert reads == ["linearizable"]
+        cluster.stop(1)
+        eventually(lambda: not members._quorum().has_quorum(), SECONDS)
+        members.rename_product(PRODUCT)
+        assert reads == ["linearizable"]
