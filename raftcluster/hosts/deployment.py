@@ -373,6 +373,7 @@ def _install(
             report = session.examine(new)
             if report.failed:
                 return Pushed(None, report=report, left_out=left_out)
+            session.warn_of_unreached(members, new)
         if unfit := [each for each in new if each.facts is None]:
             raise ChecksFailed(
                 "; ".join(f"{each.name}: {each.failure}" for each in unfit),
@@ -505,6 +506,13 @@ class _Session:
         # These data directories were left by an interrupted push, which this push will complete.
         begun = {each.name for each in new if each.facts is not None and each.facts.directory == "yes"}
         return Report(tuple(e for e in report.rows if e.check is not Check.INSTALLED or e.host not in begun))
+
+    def warn_of_unreached(self, members: Sequence[CheckedHost], new: Sequence[CheckedHost]) -> None:
+        """Try the ports of the `new` hosts from a member, unless `examine` has tried them from the local node."""
+        if members and new and (self._here is None or self._here.node is None):
+            found = checks.unreached_from(members[0], new, lambda each: shell_of(each, self._login, self._way.password))
+            for host, warning in found.items():
+                self._way.say(host, warning)
 
     def rollout(self) -> Rollout:
         folder = self._stack.enter_context(tempfile.TemporaryDirectory(prefix="raftcluster-artefact-"))

@@ -13,7 +13,7 @@ import pytest
 
 from raftcluster.hosts.discovery.candidate import Candidate, Reach
 from raftcluster.hosts.discovery.host_checks import Checked, CheckedHost, check
-from raftcluster.hosts.preflight.checks import FREE_BYTES, Check, CheckResult, Outcome, Report, examine
+from raftcluster.hosts.preflight.checks import FREE_BYTES, Check, CheckResult, Outcome, Report, examine, unreached_from
 from raftcluster.hosts.preflight.connectivity import PortHost, PortResults, connect_all
 from raftcluster.hosts.remote.facts import query
 from raftcluster.hosts.remote.shell import CommandResult, LocalShell, RunningCommand
@@ -97,6 +97,22 @@ def test_a_link_into_a_home_passes_if_the_stock_unit_does_not_apply(
     checked = Checked((CheckedHost(candidate("mx1"), facts),), "standalone")
     report = examine(checked, lambda each: fit(), None, login=Login(), directory=directory)
     assert row(report, Check.DISK) not in report.failed
+
+
+def test_a_new_host_gets_a_warning_if_a_member_cannot_connect_to_it() -> None:
+    facts = query(LocalShell(), "/d")
+    member, reachable, blocked = (
+        CheckedHost(Candidate(name, ("127.0.0.1",), "127.0.0.1", port), facts)
+        for name, port in zip(("mx1", "mx2", "mx3"), free_ports(3), strict=True)
+    )
+
+    class ListeningElsewhere(LocalShell):
+        def start(self, command):
+            return super().start(["0" if word == str(blocked.candidate.port) else word for word in command])
+
+    warnings = unreached_from(member, [reachable, blocked], lambda each: ListeningElsewhere())
+    assert list(warnings) == ["mx3"]
+    assert f"mx1 cannot connect to its TCP port {blocked.candidate.port}" in warnings["mx3"]
 
 
 def test_remedies_name_ask_pass_where_a_password_helps() -> None:

@@ -160,6 +160,34 @@ def examine(
     return Report(tuple(results))
 
 
+def unreached_from(
+    member: CheckedHost, hosts: Sequence[CheckedHost], shell: Callable[[Candidate], Shell]
+) -> dict[str, str]:
+    """Return a warning for each of the new `hosts` to whose port `member` cannot connect, by the host's name.
+
+    This fails no check, because a host behind NAT can be a member with outgoing connections alone.
+    """
+    participants = [
+        PortHost(
+            each.name,
+            shell(each.candidate),
+            python,
+            each.candidate.port,
+            {member.name: each.candidate.target},
+            "its node has the port" if each is member else "",
+        )
+        for each in (member, *hosts)
+        if (python := _any_python(each.facts))
+    ]
+    reached = _excusing_leftover_tables(connect_all(participants), hosts).reached
+    return {
+        each.name: f"warning: the member {member.name} cannot connect to its TCP port {each.candidate.port}: "
+        f'{_UNREACHED[reach]}; see "Ports and firewall" in docs/cluster/install.md'
+        for each in hosts
+        if (reach := reached.get((member.name, each.name), Reach.UNTRIED)) in _UNREACHED
+    }
+
+
 def _passed(text: str) -> Finding:
     return Outcome.PASSED, text, ""
 
