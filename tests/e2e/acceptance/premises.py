@@ -27,7 +27,7 @@ table inet workstation {
 """
 FIRST_BOOT = f"""
 ssh-keygen -q -t ed25519 -N '' -f {HOST_KEY}
-echo {ADMIN}:{PASSWORD} | chpasswd
+chpasswd
 postconf -e "myhostname = $(hostname).{DOMAIN}"
 systemctl start systemd-user-sessions nftables ssh postfix
 """
@@ -71,7 +71,7 @@ def booted(folder: Path, host_root: str, workstation_root: str) -> Iterator[Prem
             machine.write("/etc/resolv.conf", "")
         for machine in mail_hosts:
             stack.callback(_save_journal, machine, folder)
-            machine.said("sh", "-ec", FIRST_BOOT, timeout=240)
+            machine.said("sh", "-ec", FIRST_BOOT, stdin=f"{ADMIN}:{PASSWORD}\n", timeout=240)
 
         hosts.run(WORKSTATION, "nft", ONLY_SSH).check_returncode()
         assert hosts.listens(1, 22, origin=WORKSTATION), "the workstation cannot reach sshd"
