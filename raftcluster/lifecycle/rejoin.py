@@ -20,6 +20,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -45,7 +46,7 @@ from raftcluster.membership.joining.join import FormerMember, join
 from raftcluster.membership.joining.join_protocol import JoinInterrupted
 from raftcluster.membership.joining.node_record import JOINED_WITH, REJOINED, has_mail
 from raftcluster.membership.reporting.advice import MemberStanding
-from raftcluster.membership.reporting.confirmation import confirm_join, invitation_remedy
+from raftcluster.membership.reporting.confirmation import confirm_join, invitation_remedy, is_confirmed_member
 from raftcluster.membership.reporting.stored_situation import stored_step
 from raftcluster.membership.state.records import rejected
 from raftcluster.membership.temporary import classified, try_again
@@ -58,6 +59,7 @@ from raftcluster.storage.directory import (
     VERSION,
     DataDirectory,
     check_node,
+    has_run,
     read_file,
     read_object,
     sync_directory,
@@ -75,6 +77,11 @@ The event log and the extensions' folders also stay.
 
 _FORMER_ID: Final = "former_id"
 """Field of node.json with the id of the member that `rejoin` replaced."""
+_REPETITION_SECONDS: Final = 600.0
+"""How long another rejoin without a token counts as a repetition of the last one.
+
+An older directory may come from a VM snapshot of a member that has run since, so its member is replaced again.
+"""
 
 _RECOVER: Final = "start a majority of the other members; if their data is lost as well: raftcluster recover"
 _REPLACE: Final = "on a running member: raftcluster members replace {0} {0}; then here: raftcluster rejoin --invited"
@@ -154,6 +161,10 @@ def rejoin(
         if decision is None and invitation is not None and _has_just_rejoined(directory, old, invitation):
             confirm_join(directory, address, progress)
             progress(f"{old['name']} has already rejoined with this token")
+            return _result(directory, old[_FORMER_ID])
+        is_unchanged = plain_name(node or old["name"]) == old["name"] and product in (None, old["product"])
+        if decision is None and invitation is None and is_unchanged and _is_repetition(directory, old, address):
+            progress(f"{old['name']} has already rejoined, and has not run since")
             return _result(directory, old[_FORMER_ID])
         is_resumed = decision is not None or exists(_staging_folder(directory, old) / "new" / "node.json")
         if decision is None:
@@ -358,8 +369,21 @@ def _result(directory: DataDirectory, former_id: str) -> Rejoined:
 
 def _has_just_rejoined(directory: DataDirectory, node: Mapping[str, Any], invitation: Token) -> bool:
     """Return True if `node` was created by a rejoin with `invitation`, and has not run since."""
-    has_run = exists(directory.path / "machines.json") or any(directory.path.glob("tables/*"))
-    return _FORMER_ID in node and invitation.id in node.get(JOINED_WITH, ()) and not has_run
+    return _is_unused(directory, node) and invitation.id in node.get(JOINED_WITH, ())
+
+
+def _is_repetition(directory: DataDirectory, node: Mapping[str, Any], address: Address | None) -> bool:
+    """Return True if a recent rejoin has created `node`, which has not run since and is still a member."""
+    if not _is_unused(directory, node) or has_run(directory) or exists(_staging_folder(directory, node) / "new"):
+        return False
+    age = time.time() - (directory.path / "node.json").stat().st_mtime
+    return 0 <= age < _REPETITION_SECONDS and is_confirmed_member(directory, node, address)
+
+
+def _is_unused(directory: DataDirectory, node: Mapping[str, Any]) -> bool:
+    """Return True if `node` was created by a rejoin, and has no data yet."""
+    has_data = exists(directory.path / "machines.json") or any(directory.path.glob("tables/*"))
+    return _FORMER_ID in node and not has_data
 
 
 def _staging_folder(directory: DataDirectory, old: Mapping[str, Any]) -> Path:

@@ -222,3 +222,21 @@ def test_interruptions_and_refusals(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         cluster.stop(0)
         with pytest.raises(Unavailable, match="raftcluster recover"):
             raftcluster.rejoin(cluster.path(1))
+
+
+@pytest.mark.slow
+def test_a_repeated_rejoin_keeps_the_new_member_only_while_it_is_recent_and_unused(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 3) as cluster:
+        path = cluster.path(2)
+        cluster.stop(2)
+        first = raftcluster.rejoin(path)
+        assert raftcluster.rejoin(path) == first
+
+        os.utime(path / "node.json", (0, 0))  # As in an old snapshot of the host.
+        second = raftcluster.rejoin(path)
+        assert second.former_id == first.node_id
+
+        cluster.start(2)
+        wait_until_all_vote(cluster)
+        cluster.stop(2)
+        assert raftcluster.rejoin(path).former_id == second.node_id

@@ -51,6 +51,15 @@ def is_removed_by_peers(directory: DataDirectory, node: Mapping[str, Any]) -> bo
     return any(answer.is_removed for answer in _ask_all(directory, node).values())
 
 
+def is_confirmed_member(directory: DataDirectory, node: Mapping[str, Any], address: Address | None) -> bool:
+    """Return True if a peer or the host at `address` knows this node as a member, and none knows of its removal."""
+    try:
+        answers = _ask_all(directory, node, address).values()
+    except RaftclusterError:  # The node's certificates are damaged.
+        return False
+    return any(answer.is_member for answer in answers) and not any(answer.is_removed for answer in answers)
+
+
 def confirm_join(directory: DataDirectory, address: Address | None, warn: Callable[[str], None]) -> None:
     """Raise `Rejected` if the node has been removed since it joined, or its cluster was replaced before it ever ran.
 
