@@ -9,6 +9,7 @@ import os
 import shutil
 import signal
 import subprocess
+import time
 from pathlib import Path
 
 import pytest
@@ -22,6 +23,7 @@ from raftcluster.errors import Rejected, StorageRefusal, Unavailable
 from raftcluster.internal import failpoints
 from raftcluster.internal.own_state import reading_own_state
 from raftcluster.membership.joining import join_protocol
+from raftcluster.membership.joining.admission import Admission
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.reconciliation.actions import Action, NodeState
 from raftcluster.membership.state.records import Generation
@@ -240,3 +242,19 @@ def test_a_repeated_rejoin_keeps_the_new_member_only_while_it_is_recent_and_unus
         wait_until_all_vote(cluster)
         cluster.stop(2)
         assert raftcluster.rejoin(path).former_id == second.node_id
+
+
+@pytest.mark.slow
+def test_a_slow_removal_is_not_taken_for_a_wrong_clock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    remove = Admission._remove
+
+    def remove_in_ten_seconds(self, *arguments):
+        remove(self, *arguments)
+        self._clock = lambda: time.time() + 10
+
+    monkeypatch.setattr(Admission, "_remove", remove_in_ten_seconds)
+    with Cluster(tmp_path, 3) as cluster:
+        former_id = cluster.nodes[2].id
+        cluster.stop(2)
+        only_member_asked = tuple(cluster.nodes[0].facts["advertise"])
+        assert raftcluster.rejoin(cluster.path(2), address=only_member_asked).former_id == former_id

@@ -243,11 +243,12 @@ class Admission:
 
     def _join(self, asked: dict[str, Any], nonce: bytes, stream: Stream) -> None:
         """Admit a host that joins or rejoins, and send it its bundle. `asked` is its request."""
+        skew_s = self._skew(asked)  # Later, the time that a removal has taken would count as an error of the clock.
         # A member that rejoins is first removed and invited. After that it joins like any other host.
         if "former" in asked:
             with self._replacing:
-                self._replace(asked, nonce, stream)
-        self._check_joiner(asked, nonce, stream)
+                self._replace(asked, nonce, stream, skew_s)
+        self._check_joiner(asked, nonce, stream, skew_s)
         own_address = self._try_addresses(asked, stream)
         fields = ("node", "name", "host", "port", "product", "schema", "realm", "token")
         joiner = [*(asked[name] for name in fields), request_hash(asked["request"]), asked["request"]]
@@ -290,7 +291,7 @@ class Admission:
         asked["host"], asked["port"] = tried.joiner
         return tried.member
 
-    def _replace(self, asked: dict[str, Any], nonce: bytes, stream: Stream) -> None:
+    def _replace(self, asked: dict[str, Any], nonce: bytes, stream: Stream, skew_s: float) -> None:
         """Remove the rejoining member and store its token, unless that has already been done.
 
         The joiner's proofs, name, clock and compatibility are checked first, so that a member is not removed and then
@@ -305,7 +306,7 @@ class Admission:
         proven = _proven(proofs, pack([protocol.REJOIN_CONTEXT, node_id, token_key, message]))
         member = _proven_member(view, node_id, proven)
         verify_token_signature(token_key, message, asked["proof"])
-        self._check_compatible(view, asked)
+        self._check_compatible(view, asked, skew_s)
         if differing := differences(facts, asked["product"], asked["schema"], asked["realm"]):
             raise rejected("incompatible", f"{member.name} cannot join: {'; '.join(differing)}", subject=member.name)
         if asked["name"] != member.name:
@@ -404,7 +405,7 @@ class Admission:
             raise rejected("malformed", "not a valid join request")
         return self._host.query("cluster", lambda tables, now: ClusterTables(tables).invitation(token_id))
 
-    def _check_joiner(self, asked: dict[str, Any], nonce: bytes, stream: Stream) -> None:
+    def _check_joiner(self, asked: dict[str, Any], nonce: bytes, stream: Stream, skew_s: float) -> None:
         """Raise `Rejected` if the joiner's token, proof or name is wrong, or if `_check_compatible` refuses it.
 
         The proof is checked right after the token's id, so that a host without the token's secret learns nothing
@@ -423,11 +424,11 @@ class Admission:
         if token.name != name:
             text = f"token {token.token_id} invites {token.name}, not {name}"
             raise rejected("token-name", text, subject=name, remedy=f"join with --node {token.name}")
-        self._check_compatible(view, asked)
+        self._check_compatible(view, asked, skew_s)
 
-    def _check_compatible(self, view: ClusterView, asked: dict[str, Any]) -> None:
+    def _check_compatible(self, view: ClusterView, asked: dict[str, Any], skew_s: float) -> None:
         """Raise `Rejected` if the joiner's clock is off, it lacks a feature, or another member has its key."""
-        self._check_clock(asked["time"])
+        self._check_clock(skew_s)
         if missing := lacking(view.enabled, asked.get("features", [])):
             name = asked["name"]
             raise rejected(
@@ -440,8 +441,11 @@ class Admission:
         if any(pin in member.pins for member in view.members.values() if member.node_id != asked["node"]):
             raise rejected("key-known", "a member already has that key", remedy="start with an empty data directory")
 
-    def _check_clock(self, theirs_ms: int) -> None:
-        skew_s = theirs_ms / 1000 - self._clock()
+    def _skew(self, asked: dict[str, Any]) -> float:
+        """Return by how many seconds the clock in the request `asked`, which has just arrived, is ahead of ours."""
+        return float(asked["time"]) / 1000 - self._clock()
+
+    def _check_clock(self, skew_s: float) -> None:
         if abs(skew_s) > limits.CLOCK_ALARM_SECONDS:
             raise rejected(
                 "clock",
@@ -507,7 +511,7 @@ class Admission:
             self._key_refusals[node_id] = time.monotonic()
         member = _proven_member(view, node_id, proven)
         accepted_pins = [pin for pin in proven if pin in member.pins]
-        self._check_clock(asked["time"])
+        self._check_clock(self._skew(asked))
         certifying = [generation for generation in view.minted_generations() if node_id in generation.certificates]
         if any(fingerprint(generation.certificates[node_id]) in proven for generation in certifying):
             # One of the member's keys already has a certificate, so the member only has to fetch it.
