@@ -286,6 +286,7 @@ def is_healthy(machine: Machine) -> bool:
     return health.returncode == 0
 
 
+@pytest.mark.timeout(900)
 def test_three_nodes_are_upgraded_while_mail_comes_in(tmp_path: Path, artefact: Path) -> None:
     newer = changed(artefact, tmp_path / "newer", "raftcluster/internal/version.py", VERSION, NEWER_VERSION)
     with bare(tmp_path, 3, 3) as site:
