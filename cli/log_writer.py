@@ -1,58 +1,45 @@
-"""Non-blocking logging for `serve`.
+"""The log of `serve`, on standard error.
 
-Standard error may be a file on a hung disk, or a pipe that nobody reads, so the node must never wait for it.
+Standard error may be a file on a hung disk, or a pipe that nobody reads. So the records of all loggers, also those of
+an `--app`, go through the library's queue.
 """
 
 from __future__ import annotations
 
 import logging
 import sys
-import threading
-from contextlib import suppress
-from queue import SimpleQueue
-from typing import Final
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 from raftcluster.cli import output
-from raftcluster.internal import limits
-
-LOG_LINES: Final = 10_000
-"""Maximum number of log lines queued for standard error."""
+from raftcluster.internal.reporting.log_queue import process_queue
+from raftcluster.internal.reporting.loggers import QueuedHandler
 
 
-class LogWriter(logging.Handler):
-    """A thread-safe logging handler that writes to standard error from its own thread.
+@contextmanager
+def logging_to_stderr(level: str) -> Iterator[None]:
+    """Configure the root logger, and flush the log at the end of the block."""
+    line = "%(asctime)s %(levelname)s %(name)s: %(message)s"
+    logging.basicConfig(level=level.upper(), handlers=[QueuedHandler(_LogWriter())], format=line)
+    with process_queue().running():
+        yield
 
-    Once `LOG_LINES` lines are queued, further lines are dropped and counted.
-    """
+
+class _LogWriter(logging.Handler):
+    """Writes to standard error. Only the queue calls it."""
 
     def __init__(self) -> None:
         super().__init__()
         self._stream = sys.stderr
-        self._lines: SimpleQueue[str | None] = SimpleQueue()
-        self._dropped = 0
-        self._thread = threading.Thread(target=self._run, name="raftcluster-stderr", daemon=True)
-        self._thread.start()
 
-    def emit(self, record: logging.LogRecord) -> None:
-        if self._lines.qsize() >= LOG_LINES:
-            self._dropped += 1
-            return
-        if self._dropped:
-            self._lines.put(f"{self._dropped} log lines were dropped here: standard error was blocked")
-            self._dropped = 0
+    def handle(self, record: logging.LogRecord) -> bool:
+        """Write the record without taking this handler's lock, for which Python would wait at exit."""
         try:
-            self._lines.put(self.format(record))
+            line = self.format(record)
         except Exception:  # noqa: BLE001 - as all handlers do
             self.handleError(record)
-
-    def close(self) -> None:
-        """Flush the queued lines and stop the thread, waiting at most `DISK_HANG_SECONDS`. Idempotent."""
-        self._lines.put(None)
-        self._thread.join(limits.DISK_HANG_SECONDS)
-        super().close()
-
-    def _run(self) -> None:
-        for line in iter(self._lines.get, None):
-            with suppress(OSError, ValueError):
-                self._stream.write(f"{output.for_stream(self._stream, line)!s}\n")
-                self._stream.flush()
+            return False
+        with suppress(OSError, ValueError):
+            self._stream.write(f"{output.for_stream(self._stream, line)!s}\n")
+            self._stream.flush()
+        return True

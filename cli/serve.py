@@ -18,7 +18,7 @@ from raftcluster.assembly import defaults
 from raftcluster.cli import output
 from raftcluster.cli.app import app_option, load_app
 from raftcluster.cli.common import Address, Duration, Size, VariableOption, data_directory
-from raftcluster.cli.log_writer import LogWriter
+from raftcluster.cli.log_writer import logging_to_stderr
 from raftcluster.errors import Rejected
 from raftcluster.internal.system.variables import without_comment
 
@@ -238,11 +238,7 @@ def serve(
     /etc/default/raftcluster.
     """
     wants_firewall = _wants_firewall(firewall, no_firewall)
-    writer = LogWriter()
-    click.get_current_context().call_on_close(writer.close)
-    logging.basicConfig(
-        level=log_level.upper(), handlers=[writer], format="%(asctime)s %(levelname)s %(name)s: %(message)s"
-    )
+    click.get_current_context().with_resource(logging_to_stderr(log_level))
     if log_level != "debug":  # Tornado logs every handshake that a browser aborts over an unknown certificate.
         logging.getLogger("tornado.general").setLevel(logging.ERROR)
     logging.getLogger("mail.log").setLevel(logging.WARNING)  # aiosmtpd logs each line of each message.

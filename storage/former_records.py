@@ -7,15 +7,15 @@ old tables.
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.storage.directory import DataDirectory, refusals
 
-log = logging.getLogger(__name__)
+log = get_logger(__name__)
 
 FORMER: Final = "former"
 """Folder in the data directory for old data. `rejoin` creates one subfolder in it for each former member id."""

@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import errno
 import inspect
-import logging
 import os
 import re
 import threading
@@ -31,6 +30,7 @@ from typing import Final
 
 from raftcluster.errors import RaftclusterError, Refusal, StorageFailed, StorageFull, Unavailable
 from raftcluster.internal import failpoints, limits
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import exists, is_file
 from raftcluster.storage import disk, segment
 from raftcluster.storage.directory import read_file, sync_directory
@@ -52,7 +52,7 @@ _FREEING_KINDS: Final = {"cut", "reset"}
 """Record kinds after which old segments may be removed."""
 _ZEROS: Final = bytes(256 * limits.KIB)
 
-logger = logging.getLogger(__name__)
+logger = get_logger(__name__)
 
 
 @dataclass(slots=True)

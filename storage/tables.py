@@ -28,7 +28,6 @@ empty commit is made first to make all of them usable.
 
 from __future__ import annotations
 
-import logging
 import math
 import threading
 import time
@@ -42,6 +41,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftcluster.errors import RaftclusterError, Rejected, StorageFull, StorageRefusal
 from raftcluster.internal import failpoints, limits
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.waiting.queues import get_within
 from raftcluster.storage import disk, key_files, runs
 from raftcluster.storage.environment import DATA, Environment, LmdbError, database_names, peek, remove_drafts
@@ -86,7 +86,7 @@ RECENT_VALUE_BYTES: Final = 1024
 INSTALL_CHUNKS: Final = 8
 """Number of snapshot chunks installed per transaction."""
 
-logger = logging.getLogger(__name__)
+logger = get_logger(__name__)
 
 _NO_ROWS: Final[Mapping[bytes, bytes]] = {}
 _Done = Callable[[bool], None]

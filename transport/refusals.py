@@ -12,8 +12,9 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.errors import LinkRefused, OtherCluster
 from raftcluster.internal import limits
+from raftcluster.internal.reporting.loggers import get_logger
 
-LOGGER: Final = logging.getLogger("raftcluster.transport")
+LOGGER: Final = get_logger("raftcluster.transport")
 
 REASONS: Final = {
     "not-tls": "the received bytes are not TLS",

@@ -7,7 +7,6 @@ second, and switches to a new listener if necessary.
 from __future__ import annotations
 
 import errno
-import logging
 import os
 from collections.abc import Callable
 from contextlib import suppress
@@ -15,9 +14,10 @@ from typing import NamedTuple
 
 from raftcluster.errors import Refusal
 from raftcluster.internal.concurrency.jobs import Job, Jobs
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.transport import sockets
 
-log = logging.getLogger("raftcluster.service")
+log = get_logger("raftcluster.service")
 
 
 class _FileId(NamedTuple):

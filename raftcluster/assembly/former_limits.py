@@ -25,7 +25,6 @@ _MOVED: Final = {
     "calls.protocol": "WORKER_MESSAGES",
     "cli.common": "TYPED_BYTES",
     "cli.discovery": "HOST_LIST_BYTES",
-    "cli.log_writer": "LOG_LINES",
     "config.blobs": "CONFIG_UPLOAD_BYTES CONFIG_UPLOAD_SECONDS",
     "config.limits": (
         "CONFIG_VALUE_BYTES CONFIG_VALUE_ITEMS CONFIG_INLINE_BYTES CONFIG_PART_BYTES CONFIG_PAGE_BYTES "
@@ -39,6 +38,7 @@ _MOVED: Final = {
     "hosts.discovery.provider": "DISCOVERY_FILE_BYTES",
     "hosts.installation.artefact": "ARTEFACT_BYTES ARTEFACT_SUMS_BYTES",
     "hosts.remote.hostkeys": "KNOWN_HOSTS_BYTES",
+    "internal.reporting.log_queue": "LOG_LINES",
     "leases.api": "LEASE_SECONDS",
     "leases.limits": "LEASES",
     "leases.machine": "LEASE_NAME_BYTES LEASE_MIN_SECONDS LEASE_MAX_SECONDS",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 from functools import partial
 from typing import TYPE_CHECKING, Unpack
@@ -14,13 +13,14 @@ from raftcluster.calls.without_mail import without_mail
 from raftcluster.errors import Refusal
 from raftcluster.internal import limits
 from raftcluster.internal.host import PRODUCT
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.lifecycle.forming.mark import MarkAlarm
 from raftcluster.server.service import CoreService
 
 if TYPE_CHECKING:
     from raftcluster.mail.policy.extension import PolicyExtension
 
-log = logging.getLogger("raftcluster.forming")
+log = get_logger("raftcluster.forming")
 
 
 class Service(CoreService[Node]):

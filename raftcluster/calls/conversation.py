@@ -13,7 +13,6 @@
 
 from __future__ import annotations
 
-import logging
 import math
 from collections import OrderedDict
 from collections.abc import Callable
@@ -38,8 +37,9 @@ from raftcluster.calls.releases import MINOR, NodeTooOld, for_older_node
 from raftcluster.codec import Value, unpack
 from raftcluster.errors import FrameError, InProgress, OutcomeUnknown, RaftclusterError, Refusal, Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.reporting.loggers import get_logger
 
-log = logging.getLogger("raftcluster.workers")
+log = get_logger("raftcluster.workers")
 
 LATE_ANSWER_SECONDS: Final = 0.02
 """Grace period after a call's deadline, so that even a call with no time left receives the node's own answer."""

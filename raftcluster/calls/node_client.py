@@ -5,7 +5,6 @@ This module also has `WorkerBacklog`, which holds the calls that workers could n
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 import sys
@@ -30,6 +29,7 @@ from raftcluster.errors import MissingPrivilege, OutcomeUnknown, RaftclusterErro
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.concurrency.supervision import SupervisedPart, join_thread
 from raftcluster.internal.machines.machine_parts import by_code
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.request_ids import ID_BYTES, check_request_id, request_id
 from raftcluster.internal.system import forks
 from raftcluster.internal.throttling.quiet_log import QuietLog
@@ -53,7 +53,7 @@ UNDELIVERED: Final = (Unavailable, OutcomeUnknown, MissingPrivilege)
 
 _PROBE: Final = Call("config.revision")
 """A read-only call that every release supports."""
-_warnings: Final = QuietLog(logging.getLogger("raftcluster.workers"))
+_warnings: Final = QuietLog(get_logger("raftcluster.workers"))
 _backlogs: Final[dict[str, WorkerBacklog]] = {}
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import logging
 import time
 from collections.abc import Collection
 from typing import Final
@@ -32,8 +31,9 @@ from raftcluster.calls.releases import MINOR
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.reporting.loggers import get_logger
 
-log = logging.getLogger("raftcluster.workers")
+log = get_logger("raftcluster.workers")
 
 USUAL_ANSWER_BYTES: Final = 448
 """Receive buffer size for a typical answer. Python allocates a buffer this small more cheaply than a larger one."""

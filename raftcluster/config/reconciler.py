@@ -7,7 +7,6 @@ callback is retried with increasing backoff.
 
 from __future__ import annotations
 
-import logging
 import math
 import threading
 import time
@@ -25,13 +24,14 @@ from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.host import Host
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.machine import ReadTables
 
 CONFIG_CATCH_UP_SECONDS: Final = 5.0
 """How long the reconciler waits for a quorum before it first runs the callbacks. Enough for several elections."""
 
 
-log = logging.getLogger("raftcluster.config")
+log = get_logger("raftcluster.config")
 
 Apply = Callable[[Mapping[str, Value], int], None]
 """A callback that receives the values by key, and the revision."""

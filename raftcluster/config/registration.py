@@ -7,7 +7,6 @@ node copies that field from the previous schema.
 
 from __future__ import annotations
 
-import logging
 import re
 import time
 from collections.abc import Callable
@@ -21,6 +20,7 @@ from raftcluster.config.rules import InvalidValue, canonical, check_key, pack_va
 from raftcluster.config.schema import check_document
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal.host import Consistency, Host
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.request_ids import outside_once
 
 NEW_NAME_REMEDY: Final = (
@@ -46,7 +46,7 @@ _OMITTED_KEYWORDS: Final = ("uniqueItems", "writeOnly", "readOnly")
 For example, `uniqueItems` is unnecessary because loading a list into a set drops the duplicates.
 """
 
-log = logging.getLogger("raftcluster.config")
+log = get_logger("raftcluster.config")
 
 
 def register_schema(host: Host, /, prefix: str, document: Value, version: int, deadline: float) -> int:

@@ -7,7 +7,6 @@ by this process, because only it knows the constraints between its fields.
 from __future__ import annotations
 
 import enum
-import logging
 import re
 import sys
 import types
@@ -23,6 +22,7 @@ from raftcluster.config.rules import InvalidValue, override, shared_key
 from raftcluster.config.schema import Validation, check_setting
 from raftcluster.errors import Rejected
 from raftcluster.internal.host import Consistency, Host
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.machine import ReadTables
 
 _REFERENCE: Final = "#/$defs/"
@@ -53,7 +53,7 @@ _Layers = dict[str, dict[str, Value]]
 A node's name maps to that node's overrides, and `_CLUSTER` maps to the cluster-wide values.
 """
 
-log = logging.getLogger("raftcluster.config")
+log = get_logger("raftcluster.config")
 
 
 class TypedSettings:

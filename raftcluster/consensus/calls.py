@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy
@@ -15,8 +14,9 @@ from raftcluster.consensus.applier import Applier
 from raftcluster.consensus.operations import KIND, VALUE, Result, error_of, rejection
 from raftcluster.errors import SAME_ID, OutcomeUnknown, RaftclusterError, Refusal, Unavailable
 from raftcluster.internal.host import Completion, Errors
+from raftcluster.internal.reporting.loggers import get_logger
 
-log = logging.getLogger("raftcluster.node")
+log = get_logger("raftcluster.node")
 
 WHEEL_SECONDS: Final = 0.02
 """Resolution of the runtime's timer wheel. A call's timeout is rounded up to the next step."""

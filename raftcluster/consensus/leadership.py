@@ -16,7 +16,6 @@ Heartbeats keep a leader in office even if it fails to serve some or all nodes. 
 
 from __future__ import annotations
 
-import logging
 from typing import Final, NamedTuple
 
 from raftcluster.consensus.cluster_time import ClusterTime
@@ -25,9 +24,10 @@ from raftcluster.consensus.guard import Guard
 from raftcluster.consensus.ports import Ports
 from raftcluster.consensus.pysyncobj_adapter import Engine
 from raftcluster.internal import limits
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.timing import round_trips
 
-log = logging.getLogger("raftcluster.engine")
+log = get_logger("raftcluster.engine")
 
 CLOCK_CHECK_SECONDS: Final = 1.0
 """Interval at which a leader compares its wall clock with those of its peers."""

@@ -17,7 +17,6 @@ These rules keep the leadership from flapping:
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
@@ -27,8 +26,9 @@ from raftcluster.consensus.leadership import is_clearly_nearer
 from raftcluster.consensus.messages import Message
 from raftcluster.consensus.replica import Replica
 from raftcluster.internal import limits
+from raftcluster.internal.reporting.loggers import get_logger
 
-log = logging.getLogger("raftcluster.engine")
+log = get_logger("raftcluster.engine")
 
 CHECK_SECONDS: Final = 1.0
 """Interval at which followers report their fitness to lead, and the leader compares those reports."""

@@ -12,7 +12,6 @@ backs off:
 from __future__ import annotations
 
 import errno
-import logging
 import shutil
 import threading
 import time
@@ -26,6 +25,7 @@ from raftcluster.consensus import snapshots
 from raftcluster.consensus.copy_progress import CopyProgress
 from raftcluster.errors import StorageFull
 from raftcluster.internal import limits
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system import malloc
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.storage.ports import TableStore
@@ -41,7 +41,7 @@ The prompts are rate-limited because leaders of older releases send their whole 
 NO_ROOM_SECONDS: Final = 600.0
 """Time after which a snapshot that did not fit is retried, even if no more space is free."""
 
-log = logging.getLogger("raftcluster.node")
+log = get_logger("raftcluster.node")
 
 
 class SnapshotFetcher:

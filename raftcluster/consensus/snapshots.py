@@ -19,7 +19,6 @@ snapshot's size. If a block is larger than a frame, the receiver decodes it one 
 from __future__ import annotations
 
 import hashlib
-import logging
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
@@ -32,11 +31,12 @@ from raftcluster.consensus.operations import Ring
 from raftcluster.consensus.recovery import Anchor
 from raftcluster.errors import FrameError, StorageFull, Unavailable
 from raftcluster.internal import failpoints, limits
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system import malloc
 from raftcluster.storage.ports import Chunk, Row, TableStore
 from raftcluster.transport.ports import MessageStream
 
-log = logging.getLogger("raftcluster.node")
+log = get_logger("raftcluster.node")
 
 LENGTH_BYTES = 4
 

@@ -16,8 +16,9 @@ from raftcluster.events.log import EventLog, encode
 from raftcluster.events.system_log import SystemLog
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
+from raftcluster.internal.reporting.loggers import get_logger
 
-log = logging.getLogger("raftcluster.events")
+log = get_logger("raftcluster.events")
 
 UNWRITTEN_EVENTS: Final = 1_000
 """Maximum number of events buffered while the event file cannot be written.

@@ -14,7 +14,6 @@ would treat RFC 5424 as plain text there. The fields are appended as structured 
 from __future__ import annotations
 
 import errno
-import logging
 import os
 import shutil
 import socket
@@ -26,9 +25,10 @@ from datetime import UTC, datetime
 from typing import Final
 
 from raftcluster.events.catalogue import SEVERITIES, Event, Field
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.transport.memory_file import memory_file
 
-log = logging.getLogger("raftcluster.events")
+log = get_logger("raftcluster.events")
 
 JOURNAL: Final = "/run/systemd/journal/socket"
 SYSLOG: Final = "/dev/log"

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
-is_reading_own_state: Final = ContextVar("is_reading_own_state", default=False)
+is_reading_own_state: Final = ContextVar("raftcluster.is_reading_own_state", default=False)
 
 
 @contextmanager

@@ -23,7 +23,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
-import logging
 import math
 import threading
 import time
@@ -38,6 +37,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.concurrency.supervision import join_thread
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.confinement import refuse_waiting
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.request_ids import current_caller, exempt_from_once, request_id
 from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.completions import Submit, complete
@@ -46,7 +46,7 @@ from raftcluster.internal.waiting.lines import Lines, Outlook
 from raftcluster.leases.machine import NAME, LeaseHeld, LeaseLost, read_lease
 from raftcluster.machine import ReadTables
 
-log = logging.getLogger("raftcluster.lease")
+log = get_logger("raftcluster.lease")
 
 LONGEST_WAIT: Final = 0.5  # the clock behind `Event.wait` stops while the machine is suspended
 RETRY_SECONDS: Final = 0.1

@@ -9,7 +9,6 @@ starts with `mark_this_host`.
 from __future__ import annotations
 
 import fcntl
-import logging
 import os
 import threading
 import time
@@ -31,6 +30,7 @@ from raftcluster.hosts.installation import installed_software
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.host import Host
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import exists, is_dir, is_file, tree_without_links
 from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.internal.system.volumes import SYSTEM_NAMES
@@ -51,7 +51,7 @@ from raftcluster.storage.directory import DataDirectory, archive, refusals, repl
 from raftcluster.transport.handshake import JOIN
 from raftcluster.transport.stream import Stream
 
-log = logging.getLogger("raftcluster.cluster")
+log = get_logger("raftcluster.cluster")
 
 _PLAN_REQUESTS: Final[Mapping[bool, dict[str, Value]]] = {
     False: {"plan": True},

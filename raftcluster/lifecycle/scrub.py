@@ -5,7 +5,6 @@ Applications never pass the `load_mail` parameter, because `raftcluster.assembly
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing
@@ -18,6 +17,7 @@ from raftcluster.consensus.entry_fields import COMMAND, INDEX
 from raftcluster.errors import DataVersion
 from raftcluster.internal.limits import SCAN_ROWS
 from raftcluster.internal.machines.machine_parts import NUMBER
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.backup.offline import check_finished, replay
 from raftcluster.lifecycle.examination import DirectoryReport, Part, examine
@@ -35,7 +35,7 @@ from raftcluster.verification.answer import Answer, Trouble
 from raftcluster.verification.report import NodeFinding, VerificationReport, compare_tables
 from raftcluster.verification.table_checker import check_image, inspectors
 
-log = logging.getLogger("raftcluster.scrub")
+log = get_logger("raftcluster.scrub")
 
 
 def scrub(

@@ -7,17 +7,17 @@ therefore come from an untrusted source. A node of another cluster or another pr
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Iterable
 from contextlib import closing
 from typing import Final
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.transport.connect import dial_any_cluster
 from raftcluster.transport.ports import Address, Peer
 
-log = logging.getLogger("raftcluster.cluster")
+log = get_logger("raftcluster.cluster")
 
 INTERVAL_SECONDS: Final = 5.0
 """Seconds between two checks for a leader, and between search rounds. A working cluster elects a leader faster."""

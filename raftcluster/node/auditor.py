@@ -10,7 +10,6 @@ The state is saved only after its events are recorded, so a crash in between dup
 from __future__ import annotations
 
 import json
-import logging
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -28,6 +27,7 @@ from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.host import Host
 from raftcluster.internal.limits import REFUSAL_LOG_SECONDS
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import exists
 from raftcluster.membership.reconciliation.reconciler import GENESIS
 from raftcluster.membership.reporting.change_events import ObservedCluster, changes
@@ -36,7 +36,7 @@ from raftcluster.node.change_feed import ChangeFeed, keep_progress
 from raftcluster.storage.directory import DataDirectory, read_file
 from raftcluster.transport.ports import Address
 
-log = logging.getLogger("raftcluster.events")
+log = get_logger("raftcluster.events")
 
 FILE: Final = "audit.json"
 """The file in the data directory that holds the cluster state that the auditor last saw."""

@@ -8,7 +8,6 @@ than losing it.
 from __future__ import annotations
 
 import json
-import logging
 from collections.abc import Collection, Sequence
 from typing import Final
 
@@ -17,9 +16,10 @@ from raftcluster.events.audit import AuditTrail
 from raftcluster.events.recorder import Recorder
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.host import Host
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.storage.directory import DataDirectory
 
-log = logging.getLogger("raftcluster.events")
+log = get_logger("raftcluster.events")
 
 FILE: Final = "audit-config.json"
 """The file in the data directory that holds the sequence number of each trail's last recorded change."""

@@ -6,7 +6,6 @@ This module maintains their evidence file, and turns their findings into errors,
 from __future__ import annotations
 
 import json
-import logging
 from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -19,6 +18,7 @@ from raftcluster.consensus.rollback_detector import RollbackDetector, RollbackDe
 from raftcluster.consensus.table_comparer import DIVERGED, Disagreement, TableComparer
 from raftcluster.errors import Excluded, StorageRefusal
 from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.lifecycle.examination import Part, read_evidence
 from raftcluster.membership.reporting.advice import MemberStanding
 from raftcluster.membership.reporting.stored_situation import stored_step
@@ -26,7 +26,7 @@ from raftcluster.membership.state.tables import ClusterTables
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.storage.sector_file import SectorFile
 
-log = logging.getLogger("raftcluster.node")
+log = get_logger("raftcluster.node")
 
 REASONS: Final = {
     ROLLED_BACK: "was rolled back to an earlier state and lacks changes that it had acknowledged",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from collections.abc import Callable
@@ -14,9 +13,10 @@ from raftcluster.errors import Unavailable
 from raftcluster.internal.concurrency.supervision import allowing_sigpipe
 from raftcluster.internal.concurrency.threads import has_result, run_on_thread
 from raftcluster.internal.own_state import reading_own_state
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.node.hook_answers import WrongAnswerError
 
-log = logging.getLogger("raftcluster.node")
+log = get_logger("raftcluster.node")
 
 HOOK_SECONDS: Final = 1.0
 """Timeout for a hook of an application's extension.

@@ -13,10 +13,11 @@ from raftcluster.consensus.dispatcher import Dispatcher
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import RaftclusterError
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
 from raftcluster.node.planned_stop import GIVE_UP_SECONDS, MESSAGE, PlannedStop, StopOutcome
 
-log = logging.getLogger("raftcluster.cluster")
+log = get_logger("raftcluster.cluster")
 
 LATE_SECONDS: Final = 1.0
 """Extra time that `give_up` waits beyond `GIVE_UP_SECONDS`. The tick thread enforces that timeout, but may hang."""

@@ -5,12 +5,12 @@ In all functions, `facts` is the content of node.json. Those that change the fil
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from typing import Any
 
 from raftcluster.consensus import pysyncobj_adapter
 from raftcluster.errors import Refusal
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.lifecycle.backup.offline import check_finished
 from raftcluster.membership.joining import creation
 from raftcluster.membership.reconciliation.reconciler import check_not_removed
@@ -23,7 +23,7 @@ from raftcluster.storage.directory import STARTED, DataDirectory, has_run
 from raftcluster.storage.log import LogStore
 from raftcluster.transport import mint
 
-log = logging.getLogger("raftcluster.node")
+log = get_logger("raftcluster.node")
 
 
 def read_facts(directory: DataDirectory) -> dict[str, Any]:

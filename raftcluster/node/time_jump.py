@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from functools import partial
 
 from raftcluster.consensus.replica import Replica
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal.machines.machine_parts import NUMBER
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.timing.time_jumps import (
     BELIEVED_MS,
     Perishable,
@@ -20,7 +20,7 @@ from raftcluster.internal.timing.time_jumps import (
 from raftcluster.leases import machine as leases
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
 
-log = logging.getLogger("raftcluster.node")
+log = get_logger("raftcluster.node")
 
 
 def supervise_clock(replica: Replica, perishables: Sequence[Perishable]) -> None:

@@ -15,7 +15,6 @@ start with two underscores. Public ones are marked as `added`, and no method cal
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -28,6 +27,7 @@ from raftcluster.codec import pack
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting.completions import complete
 from raftcluster.internal.waiting.lines import POLL_SECONDS, Outlook
@@ -38,7 +38,7 @@ from raftcluster.objects.replicated import Replicated
 from raftcluster.objects.table import Table
 from raftcluster.objects.twins import has_twin
 
-log = logging.getLogger("raftcluster.objects")
+log = get_logger("raftcluster.objects")
 
 V = TypeVar("V")
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -12,6 +11,7 @@ from typing import Final
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Consistency, Host
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.objects.catalog import ANNOUNCEMENT, Announcement, Catalog
 from raftcluster.objects.definition import ANNOUNCE, SWEEP, Definition
 from raftcluster.objects.rows import ObjectRows
@@ -25,7 +25,7 @@ SETTLED_SECONDS: Final = 10.0
 This is also how long a follower waits for the leader to announce a membership change before announcing it itself.
 """
 
-log = logging.getLogger("raftcluster.objects")
+log = get_logger("raftcluster.objects")
 
 ReadMembers = Callable[[Consistency], tuple[dict[str, str], int]]
 """A function that returns the member names by id, and the revision of the member table."""

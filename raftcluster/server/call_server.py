@@ -22,7 +22,6 @@ import contextlib
 import errno
 import grp
 import inspect
-import logging
 import os
 import pwd
 import shlex
@@ -67,6 +66,7 @@ from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.former_names import load
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.request_ids import check_request_id, ids_within, run_repetition
 from raftcluster.internal.waiting.aio import LoopThread, Mailbox, repeat, watch_loop
 from raftcluster.internal.waiting.read_progress import reporting_reads
@@ -179,7 +179,7 @@ class CallServer:
         self._calls = calls
         self._name = f"raftcluster-{name}"
         self._group = group
-        self._log = logging.getLogger(f"raftcluster.{name}")
+        self._log = get_logger(f"raftcluster.{name}")
         self._connections: set[ClientConnection] = set()
         self._counts: Counter[str] = Counter()
         self._refused: deque[ClientConnection] = deque()

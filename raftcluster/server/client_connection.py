@@ -15,7 +15,6 @@ The socket is used without an asyncio transport, which would add overhead to eve
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 import sys
 import time
@@ -47,6 +46,7 @@ from raftcluster.calls.protocol import (
 from raftcluster.codec import Value, unpack
 from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError
 from raftcluster.internal import limits
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system import forks
 from raftcluster.server.large_frames import LARGE_FRAME_BYTES, LargeFrame, RefusedCall
 from raftcluster.server.long_answers import LongAnswers
@@ -73,7 +73,7 @@ BEGUN_SECONDS: Final = 1.0
 Each message costs an extra write, so most calls go without one.
 """
 
-log = logging.getLogger("raftcluster.workers")
+log = get_logger("raftcluster.workers")
 
 
 class Server(Protocol):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 import sys
@@ -18,6 +17,7 @@ from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar
 from raftcluster.calls.call import Right
 from raftcluster.errors import Refusal, Unavailable
 from raftcluster.internal.arguments import to_address
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system import malloc
 from raftcluster.internal.system.install_advice import extra_remedy
 from raftcluster.internal.waiting.queues import get_within
@@ -38,7 +38,7 @@ from raftcluster.status import NodeStatus, OptionalStatus
 if TYPE_CHECKING:
     from raftcluster.server.web.server import WebServer
 
-log = logging.getLogger("raftcluster.service")
+log = get_logger("raftcluster.service")
 
 NodeT = TypeVar("NodeT", bound=CoreNode)
 

@@ -5,12 +5,12 @@ A host that is waiting for its cluster to form reports readiness earlier; see `C
 
 from __future__ import annotations
 
-import logging
 import os
 
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.transport import sockets
 
-log = logging.getLogger("raftcluster.service")
+log = get_logger("raftcluster.service")
 
 
 class Supervisor:

@@ -16,6 +16,7 @@ from raftcluster.errors import Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.host import Completion
+from raftcluster.internal.reporting.log_queue import process_queue
 from raftcluster.internal.retries.request_ids import from_uuid
 from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.aio import Followers
@@ -165,6 +166,7 @@ class CoreWorker(NodeApi, Closing):
             connection.close()
             backlog.on_closed()
         self.config.close()
+        process_queue().wait_briefly()  # Not a flush: a program may open and close a worker for each request.
 
     # ---- Implementation of `NodeClient`
 

@@ -14,7 +14,7 @@ MAKERS = ("Thread", "Timer", "start_new_thread")
 STOPS_NODE = "Its failure stops the node."
 ONE_REQUEST = "It serves one request, and the next request gets a new thread."
 BY_HAND = [
-    ("cli/log_writer.py", "It writes the log itself, and belongs to no node."),
+    ("raftcluster/internal/reporting/log_queue.py", "It writes the log itself, and belongs to no node."),
     ("raftcluster/consensus/runtime.py", STOPS_NODE),
     ("raftcluster/consensus/snapshot_fetcher.py", "A node that gets no copy has the alarm `catching-up`."),
     ("raftcluster/hosts/remote/passwords.py", ONE_REQUEST),
@@ -45,6 +45,12 @@ def test_no_pool_depends_on_the_main_thread() -> None:
     sources = [path for path in checkout.files() if path.suffix == ".py" and path.parts[0] in PACKAGES]
     found = [path for path in sources if pools.search((checkout.ROOT / path).read_text())]
     assert found == [], "use ThreadPool or in_thread"
+
+
+def test_every_logger_of_the_library_is_queued() -> None:
+    sources = checkout.sources("raftcluster", "storage", "transport")
+    found = [path for path, text in sources.items() if "getLogger(" in text]
+    assert found == ["raftcluster/internal/reporting/loggers.py"], "use get_logger"
 
 
 @pytest.mark.slow

@@ -2,15 +2,12 @@
 
 import logging
 import os
-import sys
 import threading
 from types import SimpleNamespace
 
 import pytest
 
 from raftcluster import Migration, NodeHealth
-from raftcluster.cli import log_writer
-from raftcluster.cli.log_writer import LogWriter
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.lifecycle import machine_watch
@@ -124,19 +121,3 @@ def test_a_slow_machine_is_named_while_it_holds_up_the_node_and_afterwards(node,
         go.set()
         caller.join()
     assert f"s for {subject}" in node.status()["alarms"]["machine"]
-
-
-def test_no_thread_waits_for_standard_error(monkeypatch):
-    thawed, written = threading.Event(), []
-    stream = SimpleNamespace(write=lambda text: thawed.wait() and written.append(text), flush=lambda: None)
-    monkeypatch.setattr(sys, "stderr", stream)
-    monkeypatch.setattr(log_writer, "LOG_LINES", 3)
-    writer = LogWriter()
-    for number in range(10):
-        writer.handle(logging.makeLogRecord({"msg": number}))
-    thawed.set()
-    eventually(lambda: len(written) >= 3)
-    writer.handle(logging.makeLogRecord({"msg": "last"}))
-    writer.close()
-    assert written[:3] == ["0\n", "1\n", "2\n"] and written[-1] == "last\n"
-    assert written[-2].startswith(f"{12 - len(written)} log lines were dropped")

@@ -16,7 +16,6 @@ status is the command that admits it, `raftcluster members move`.
 from __future__ import annotations
 
 import json
-import logging
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -29,10 +28,11 @@ from raftcluster.hosts.firewall.foreign_rules import Obstacle, obstacles
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.table import KernelTable, NodeTable, is_node_table, nft_address
 from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import sockets
 
-log = logging.getLogger("raftcluster.firewall")
+log = get_logger("raftcluster.firewall")
 
 INTERVAL_SECONDS: Final = 5.0
 CLOSE_SECONDS: Final = 5.0

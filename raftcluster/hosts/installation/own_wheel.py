@@ -11,7 +11,6 @@ import base64
 import csv
 import hashlib
 import io
-import logging
 import sys
 import tomllib
 import zipfile
@@ -22,11 +21,12 @@ from typing import Final
 from raftcluster import native
 from raftcluster.errors import Refusal
 from raftcluster.hosts.installation.artefact import PACKAGE, USE_PREBUILT
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import is_dir, is_file
 from raftcluster.internal.version import VERSION
 from raftcluster.native.sources import checksum
 
-log = logging.getLogger("raftcluster.artefact")
+log = get_logger("raftcluster.artefact")
 
 _ROOT: Final = Path(__file__).parents[2]
 _ROOT_FOLDERS: Final = ("cli", "storage", "transport")

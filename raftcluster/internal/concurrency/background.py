@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import threading
 from abc import ABC, abstractmethod
@@ -11,12 +10,13 @@ from typing import Final
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.concurrency.supervision import SupervisedPart, join_thread
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.waiting.flags import Flag
 
 UNTIL_WOKEN: Final = math.inf
 """The pause that a step returns if there is nothing to do until the next `wake`."""
 
-log = logging.getLogger("raftcluster.background")
+log = get_logger("raftcluster.background")
 
 
 class Background(ABC):

@@ -7,7 +7,6 @@ defects.
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 import signal
@@ -20,6 +19,7 @@ from contextvars import Context, ContextVar
 from typing import Final
 
 from raftcluster.internal.concurrency.jobs import Jobs
+from raftcluster.internal.reporting.loggers import get_logger
 
 FIRST_RETRY_SECONDS: Final = 1.0
 """Initial backoff after an unexpected exception. It doubles while the exception recurs."""
@@ -33,7 +33,7 @@ This ensures that a single failure is announced, and that a recurring one is ann
 REFUSAL_SECONDS: Final = 60.0
 """How long the `workers-refused` alarm stays raised after the node last refused a worker."""
 
-log = logging.getLogger("raftcluster.background")
+log = get_logger("raftcluster.background")
 
 _current: Final[ContextVar[Supervision | None]] = ContextVar("raftcluster.supervision", default=None)
 

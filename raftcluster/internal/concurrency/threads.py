@@ -9,7 +9,6 @@ An event loop's default executor is such a pool.
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
@@ -18,7 +17,9 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any, ParamSpec, TypeVar
 
-log = logging.getLogger("raftcluster.node")
+from raftcluster.internal.reporting.loggers import get_logger
+
+log = get_logger("raftcluster.node")
 
 P = ParamSpec("P")
 T = TypeVar("T")

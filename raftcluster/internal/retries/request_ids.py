@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import logging
 import os
 import threading
 from collections.abc import Callable, Iterator
@@ -24,12 +23,13 @@ from uuid import UUID
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.host import ID_BYTES as ID_BYTES
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
 
 F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
 
-_warnings: Final = QuietLog(logging.getLogger("raftcluster.once"))
+_warnings: Final = QuietLog(get_logger("raftcluster.once"))
 
 
 class _Ids:

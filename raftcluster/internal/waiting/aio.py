@@ -28,6 +28,7 @@ from raftcluster.internal.closing import Closing
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import SupervisedPart
 from raftcluster.internal.machines.confinement import refuse_waiting
+from raftcluster.internal.reporting.loggers import queue_foreign_loggers
 from raftcluster.internal.retries.request_ids import ids_within, is_drawing, request_id
 from raftcluster.internal.waiting.call_threads import in_thread, in_thread_within
 from raftcluster.internal.waiting.flags import Doorbell, Flag
@@ -308,6 +309,7 @@ class LoopThread:
     """
 
     def __init__(self, name: str) -> None:
+        queue_foreign_loggers("asyncio", "concurrent.futures")
         self.loop = asyncio.SelectorEventLoop()  # The application's policy might pick another loop, such as uvloop.
         self._thread = SupervisedPart(name).new_thread(self._run)
         self._thread.start()

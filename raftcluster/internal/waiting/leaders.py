@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -15,9 +14,10 @@ from raftcluster.internal.arguments import check_not_async, invalid
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.concurrency.supervision import allowing_sigpipe
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Idle, Iteration
 
-log = logging.getLogger("raftcluster.node")
+log = get_logger("raftcluster.node")
 
 RETRY_SECONDS: Final = 0.2
 FAILURE_SECONDS: Final = 1.0

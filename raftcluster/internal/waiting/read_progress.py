@@ -11,7 +11,7 @@ from typing import Final
 REPORT_SECONDS: Final = 0.25
 """Minimum interval between reports. A call that is shorter than this makes none."""
 
-_on_read: ContextVar[Callable[[], None] | None] = ContextVar("on_read", default=None)
+_on_read: ContextVar[Callable[[], None] | None] = ContextVar("raftcluster.on_read", default=None)
 
 
 def note_read() -> None:

@@ -20,7 +20,6 @@ Applications never pass the `load_mail` parameter, because `raftcluster.assembly
 from __future__ import annotations
 
 import json
-import logging
 import os
 import time
 import uuid
@@ -38,6 +37,7 @@ from raftcluster.events.recorder import Recorder
 from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import Extension
 from raftcluster.internal.concurrency.threads import ThreadPool
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.lifecycle.backup.offline import RECOVER, StoppedNode, check_finished
@@ -69,7 +69,7 @@ from raftcluster.storage.directory import DataDirectory, damaged, read_object
 from raftcluster.transport.certificates import certificate_hash, key_matches
 from raftcluster.transport.connect import dial_untrusted
 
-log = logging.getLogger("raftcluster.backup")
+log = get_logger("raftcluster.backup")
 
 _DECISION: Final[dict[str, type]] = {
     "cluster_id": str,

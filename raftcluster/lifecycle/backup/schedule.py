@@ -8,7 +8,6 @@ some mail is missing.
 
 from __future__ import annotations
 
-import logging
 import os
 import shlex
 import tempfile
@@ -27,6 +26,7 @@ from raftcluster.internal.arguments import invalid, to_seconds
 from raftcluster.internal.concurrency.background import BackgroundTask
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.lifecycle.backup.file import Summary, save, summarize
 from raftcluster.storage.directory import sync_directory
@@ -43,7 +43,7 @@ It is long enough to cover the wait for a checkpoint, or a slow fsync.
 """
 
 
-log = logging.getLogger("raftcluster.backup")
+log = get_logger("raftcluster.backup")
 
 KEY: Final = "local/raftcluster/backup-schedule"
 DAY: Final = 86_400

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 import random
@@ -28,6 +27,7 @@ from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.hosts.firewall.table import NodeTable, table_name
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency import fan_out
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import exists
 from raftcluster.lifecycle import bootstrap
 from raftcluster.lifecycle.backup.offline import RECOVER, REJOIN, RESTORE
@@ -63,7 +63,7 @@ FORMING_LOG_SECONDS: Final = 60.0
 """Interval at which an unchanged reason for waiting is logged again."""
 
 
-log = logging.getLogger("raftcluster.forming")
+log = get_logger("raftcluster.forming")
 
 REASON: Final = "formed from the list of peers"
 _FOR_HOSTS: Final = "waiting for other hosts"

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import logging
 import os
 from collections.abc import Mapping
 from contextlib import suppress
@@ -17,10 +16,11 @@ from typing import Any, Final
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.extension import Extension
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.volumes import mount_points
 from raftcluster.storage.directory import DataDirectory, read_object, refusals, replace_file, sync_directory
 
-log = logging.getLogger("raftcluster.forming")
+log = get_logger("raftcluster.forming")
 
 _FOLDER: Final = "marks"
 """Field of node.json that names the mark's folder, so that the teardown can find the mark."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import grp
 import hmac
-import logging
 import os
 import platform
 import re
@@ -21,6 +20,7 @@ from raftcluster.hosts.firewall.reconciler import addresses_of
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid, plain_name, read_limited, to_address, to_names, to_text
 from raftcluster.internal.limits import KIB
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.lifecycle.bootstrap import is_loopback
 from raftcluster.lifecycle.own_name import named_like_this_host
 from raftcluster.membership.changes.address_change import is_wildcard, listening_for
@@ -34,7 +34,7 @@ SECRET_FILE_BYTES: Final = 4 * KIB
 """Maximum size of the file that contains the hosts' shared secret."""
 
 
-log = logging.getLogger("raftcluster.forming")
+log = get_logger("raftcluster.forming")
 
 SECRET_BYTES: Final = 32
 _MIN_DISTINCT_BYTES: Final = 8

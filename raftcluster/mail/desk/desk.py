@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import json
-import logging
 import re
 import time
 import unicodedata
@@ -23,6 +22,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal.concurrency.threads import run_on_thread
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.throttling.duty_cycle import DutyCycle
 from raftcluster.mail.address_matching import words_of
 from raftcluster.mail.desk.address_search import AddressSearch
@@ -59,7 +59,7 @@ Up to this size, the request that finishes reading the mail logs also scans the 
 """
 
 
-log = logging.getLogger("raftcluster.web")
+log = get_logger("raftcluster.web")
 
 _TERM_CHARACTERS: Final = 320
 _EXTENSION: Final = re.compile(r"(?<=[^+@\s])\+[^@\s]*(?=@)")

@@ -15,7 +15,6 @@ that was edited by hand is overwritten. No file is ever deleted.
 
 from __future__ import annotations
 
-import logging
 import os
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
@@ -27,6 +26,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import exists, is_dir
 from raftcluster.mail.files import limits, postfix
 from raftcluster.mail.files.content import PATTERNS, PREFIX, is_name, to_key, unpack
@@ -35,7 +35,7 @@ from raftcluster.mail.postconf import Configuration, read_configuration
 from raftcluster.status import FilesStatus
 from raftcluster.storage.directory import sync_directory
 
-log = logging.getLogger("raftcluster.files")
+log = get_logger("raftcluster.files")
 
 WORK: Final = ".new"
 

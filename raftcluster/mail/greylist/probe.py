@@ -7,7 +7,6 @@ alarms count probes like checks. The alarm then lasts as long as the fault, and 
 
 from __future__ import annotations
 
-import logging
 import threading
 from collections.abc import Callable
 from typing import Final
@@ -18,13 +17,14 @@ from raftcluster.internal import limits
 from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
 from raftcluster.internal.concurrency.jobs import PROBE_SECONDS
 from raftcluster.internal.host import Errors, Host, Outage, submit_many
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.mail.greylist.activity import Activity
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.machine.machine import NAME
 from raftcluster.mail.greylist.stages.intake import CheckIntake
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE
 
-log = logging.getLogger("raftcluster.greylist")
+log = get_logger("raftcluster.greylist")
 
 SUCCESSES: Final = 3
 """Number of consecutive successes that are counted after a failed probe. One more success then stops the probing."""

@@ -9,7 +9,6 @@ verdicts as soon as it is reachable again. A check with an `instance` counts onl
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
@@ -25,6 +24,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_deadline, invalid
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action
@@ -45,7 +45,7 @@ from raftcluster.mail.text import cut
 _UNSENT: Final = (Unavailable, FrameError)
 """Errors that prevent a check from being sent: too many calls are pending, or the check is larger than a frame."""
 _DEFAULTS: Final = Settings()
-_warnings: Final = QuietLog(logging.getLogger("raftcluster.workers"))
+_warnings: Final = QuietLog(get_logger("raftcluster.workers"))
 
 
 class WorkerGreylist(RemoteGreylist):

@@ -7,7 +7,6 @@ only in this node's files, not in the Raft log, snapshots or backups. `read` ret
 
 from __future__ import annotations
 
-import logging
 import os
 import threading
 import time
@@ -19,6 +18,7 @@ from typing import Any
 from raftcluster.config.local_keys import LocalConfig
 from raftcluster.errors import Forked, Rejected
 from raftcluster.internal.concurrency.supervision import Supervision
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.version import VERSION
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.verdict import Verdict
@@ -32,7 +32,7 @@ from raftcluster.mail.maillog.writer import MailLogWriter
 from raftcluster.mail.text import cut
 from raftcluster.status import MailLogStatus
 
-log = logging.getLogger("raftcluster.maillog")
+log = get_logger("raftcluster.maillog")
 
 
 class MailLog:

@@ -6,7 +6,6 @@ again. Entries that do not fit in the backlog are counted, and the node logs the
 
 from __future__ import annotations
 
-import logging
 from functools import partial
 from typing import Final
 
@@ -17,6 +16,7 @@ from raftcluster.calls.protocol import ERROR
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.maillog.remote import COUNT_DROPPED, WRITE, RemoteMailLog
 
@@ -25,7 +25,7 @@ WRITE_SHARE: Final = 0.25
 WRITE_PATIENCE_SECONDS: Final = 0.1
 """How long a write waits for the node to come back if it is down."""
 
-_warnings: Final = QuietLog(logging.getLogger("raftcluster.workers"))
+_warnings: Final = QuietLog(get_logger("raftcluster.workers"))
 
 
 class WorkerMailLog(RemoteMailLog):

@@ -9,7 +9,6 @@ the numbers of later ones are reused after a power failure.
 
 from __future__ import annotations
 
-import logging
 import os
 import threading
 import time
@@ -24,6 +23,7 @@ from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.waiting.flags import Doorbell
 from raftcluster.mail.maillog.entry import DROPPED, LOG, Decision, MailLogEntry
@@ -40,7 +40,7 @@ MAILLOG_RESERVE_BYTES: Final = 64 * MIB
 assert limits.DISK_RESERVE_BYTES < MAILLOG_RESERVE_BYTES, "The mail log does not fill the disk."
 
 
-log = logging.getLogger("raftcluster.maillog")
+log = get_logger("raftcluster.maillog")
 
 GATHER_SECONDS: Final = 0.1
 SYNC_SECONDS: Final = 1.0

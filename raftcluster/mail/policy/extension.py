@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import resource
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
@@ -10,6 +9,7 @@ from typing import Any, Final, NamedTuple
 
 from raftcluster import native
 from raftcluster.extension import Extension, Histogram, Metric, NodeContext
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.mail.greylist.extension import GreylistExtension
 from raftcluster.mail.policy import limits
 from raftcluster.mail.policy.server import DURATION_BOUNDS, PolicyServer
@@ -22,7 +22,7 @@ half of that limit is reserved.
 """
 
 
-log = logging.getLogger("raftcluster.service")
+log = get_logger("raftcluster.service")
 
 _ERRORS: Final = ("overdue", "malformed", "rejected", "refused", "unended")
 """Names of the server's counters of failed requests and connections."""

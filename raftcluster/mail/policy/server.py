@@ -28,7 +28,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import logging
 import os
 import threading
 import time
@@ -45,6 +44,7 @@ from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import spell_address, to_address, with_brackets
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import SupervisedPart, Supervision
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.brief_reads import BRIEF_READ_SECONDS
@@ -73,7 +73,7 @@ POLICY_IDLE_SECONDS: Final = 600.0
 """Time after which an idle connection is closed. It is long because Postfix keeps its connections open."""
 
 
-log = logging.getLogger("raftcluster.policy")
+log = get_logger("raftcluster.policy")
 DEADLINE_MAX: Final = 60.0
 """Upper limit of the `deadline` in seconds. Postfix itself gives up after 100 s."""
 RESERVE_SHARE: Final = 0.1

@@ -5,7 +5,6 @@ A check that cannot run raises the alarm `postfix-unchecked`.
 
 from __future__ import annotations
 
-import logging
 import os
 import time
 from collections.abc import Callable, Mapping
@@ -16,6 +15,7 @@ from typing import Final
 from raftcluster.errors import Refusal
 from raftcluster.extension import Extension, NodeContext
 from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.mail.files.content import PREFIX
 from raftcluster.mail.files.extension import FilesExtension
 from raftcluster.mail.greylist.extension import GreylistExtension
@@ -24,7 +24,7 @@ from raftcluster.mail.postconf import Configuration, Finding, change_times, read
 from raftcluster.mail.postfix.use import PostfixUse
 from raftcluster.mail.quarantine.extension import QuarantineExtension
 
-log = logging.getLogger("raftcluster.postfix")
+log = get_logger("raftcluster.postfix")
 
 USUAL_DIRECTORY: Final = "/etc/postfix"
 """The directory that the node watches until `postconf` reports a different one."""

@@ -8,7 +8,6 @@ loss the node's tables may be older than the report.
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from collections import Counter
@@ -23,6 +22,7 @@ from raftcluster.events.catalogue import utc_time
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.machine_parts import by_code
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.features import UPKEEP
@@ -39,7 +39,7 @@ from raftcluster.mail.quarantine.machine import (
 )
 from raftcluster.storage.local import LocalStore
 
-log = logging.getLogger("raftcluster.quarantine")
+log = get_logger("raftcluster.quarantine")
 
 RETRY_SECONDS: Final = 0.5
 """Interval between attempts to report a release that was made without a quorum.

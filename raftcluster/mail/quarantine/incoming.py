@@ -9,7 +9,6 @@ The sender controls the number of lines, so nothing here allocates an object per
 from __future__ import annotations
 
 import asyncio
-import logging
 import tempfile
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
@@ -18,6 +17,7 @@ from typing import Final
 
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.limits import KIB, MIB
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.store import has_disk_room
 
@@ -34,7 +34,7 @@ QUARANTINE_LOADED_BYTES: Final = 32 * MIB
 assert limits.QUARANTINE_MESSAGE_BYTES <= QUARANTINE_INCOMING_BYTES, "The largest message is taken when it comes alone."
 
 
-log = logging.getLogger("raftcluster.quarantine")
+log = get_logger("raftcluster.quarantine")
 
 _SMALL_BYTES: Final = 256 * KIB
 """Size up to which a message is buffered in memory."""

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
-import logging
 import re
 import sys
 import threading
@@ -32,6 +31,7 @@ from raftcluster.internal import limits as core_limits
 from raftcluster.internal.concurrency.jobs import Job, JobFailed
 from raftcluster.internal.concurrency.supervision import SupervisedPart, Supervision
 from raftcluster.internal.concurrency.threads import ThreadPool
+from raftcluster.internal.reporting.loggers import get_logger, queue_foreign_loggers
 from raftcluster.internal.system import forks
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.internal.waiting.aio import watch_loop
@@ -42,7 +42,7 @@ from raftcluster.mail.quarantine.machine import QuarantineFull
 from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address
 
-log = logging.getLogger("raftcluster.quarantine")
+log = get_logger("raftcluster.quarantine")
 
 Hold = Callable[[Envelope, bytearray], str]
 """Callback that holds a message and returns its id. The message buffer is valid only during the call."""
@@ -54,6 +54,8 @@ LMTP_CONNECTIONS: Final = 128
 _BUSY: Final = "too many messages are arriving at once"
 _LINE_BYTES: Final = 4 * core_limits.KIB
 """Maximum length of a command: enough for the longest address with all parameters."""
+
+queue_foreign_loggers("mail.log")  # aiosmtpd's logger
 
 
 class LmtpReceiver:

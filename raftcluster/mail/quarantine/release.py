@@ -5,7 +5,6 @@ DESIGN.md explains how often a message can arrive, and why it cannot go to anoth
 
 from __future__ import annotations
 
-import logging
 import os
 import threading
 import time
@@ -20,6 +19,7 @@ from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import check_utf8, to_count
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.machine_parts import check_text, milliseconds
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.request_ids import exempt_from_once
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine import limits
@@ -56,7 +56,7 @@ QUORUM_SECONDS: Final = 3.0
 RETRY_SECONDS: Final = 0.2
 """Delay before a release proposes its outcome again."""
 
-log = logging.getLogger("raftcluster.quarantine")
+log = get_logger("raftcluster.quarantine")
 
 _DeliveryOf = Callable[[HeldMessage], Deliver]
 

@@ -12,7 +12,6 @@ removed marks.
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 import threading
@@ -20,12 +19,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.storage.directory import read_file, refusals, sync_directory
 
 UNACKNOWLEDGED_FOLDER: Final = "quarantine-unacknowledged"
 
-log = logging.getLogger("raftcluster.quarantine")
+log = get_logger("raftcluster.quarantine")
 
 
 class Unacknowledged:

@@ -9,7 +9,6 @@ node.json has `"announce": true` until the cluster has recorded the address from
 
 from __future__ import annotations
 
-import logging
 import os
 from collections.abc import Callable
 from contextlib import closing
@@ -22,6 +21,7 @@ from raftcluster.errors import FrameError, RaftclusterError, Rejected
 from raftcluster.internal.arguments import is_address, to_address
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.membership.changes.address_swap import record_address
 from raftcluster.membership.joining.admission import peer_host
 from raftcluster.membership.state.audit_trail import attributed
@@ -32,7 +32,7 @@ from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address
 from raftcluster.transport.stream import Stream
 
-log = logging.getLogger("raftcluster.cluster")
+log = get_logger("raftcluster.cluster")
 
 RETRY_INTERVAL: Final = 1.0
 """Seconds between announcements, until the tables have the new address."""

@@ -13,7 +13,6 @@ a refusal, which the `force` option overrides.
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from collections.abc import Iterable, Mapping, Sequence
@@ -23,6 +22,7 @@ from typing import Final, NamedTuple, Protocol
 
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.membership.state.records import Member
 from raftcluster.membership.temporary import try_again
 from raftcluster.membership.trust.keystore import Keystore
@@ -31,7 +31,7 @@ from raftcluster.transport.connect import dial_member
 from raftcluster.transport.handshake import STATUS
 from raftcluster.transport.trust import Trust
 
-log = logging.getLogger("raftcluster.cluster")
+log = get_logger("raftcluster.cluster")
 
 POLL_INTERVAL: Final = 0.5
 """Seconds between recounts while the other members fetch files."""

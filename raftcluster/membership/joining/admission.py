@@ -11,7 +11,6 @@ host, which receives its `Bundle` as soon as a generation has a certificate for 
 
 from __future__ import annotations
 
-import logging
 import secrets
 import threading
 import time
@@ -25,6 +24,7 @@ from raftcluster.errors import FrameError, OutcomeUnknown, Rejected, Removed, Un
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import host_of, to_address
 from raftcluster.internal.host import Host
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.membership.api import DEFAULT_TOKEN_LIFETIME, Members, emptied_remedy, facts_of, remove_for_rejoin
 from raftcluster.membership.changes.roles import invitation_verb
 from raftcluster.membership.joining import address_trial
@@ -49,7 +49,7 @@ from raftcluster.transport.certificates import (
 from raftcluster.transport.ports import Address
 from raftcluster.transport.stream import Stream
 
-log = logging.getLogger("raftcluster.cluster")
+log = get_logger("raftcluster.cluster")
 
 Progress = Callable[[str], None]
 REJOIN_REASON: Final = "it rejoins without its data"

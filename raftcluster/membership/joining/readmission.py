@@ -12,7 +12,6 @@ that its removal has started.
 
 from __future__ import annotations
 
-import logging
 import secrets
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -21,6 +20,7 @@ from functools import partial
 from typing import Any
 
 from raftcluster.errors import LinkRefused, RaftclusterError, Rejected, Removed, Unavailable
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.membership.joining.join_protocol import (
     CHAIN_BEHIND,
     NONCE_BYTES,
@@ -39,7 +39,7 @@ from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.transport.connect import dial_rooted
 from raftcluster.transport.ports import Address, Peer
 
-log = logging.getLogger("raftcluster.cluster")
+log = get_logger("raftcluster.cluster")
 
 
 class ReadmissionClient:

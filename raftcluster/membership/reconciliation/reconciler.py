@@ -7,7 +7,6 @@ may block on the disk, on the child process that mints certificates, or on a com
 from __future__ import annotations
 
 import json
-import logging
 import secrets
 import time
 import uuid
@@ -22,6 +21,7 @@ from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Remov
 from raftcluster.internal import failpoints
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.membership.changes.removal import is_renewal_urgent
@@ -49,7 +49,7 @@ from raftcluster.transport.certificates import fingerprint, validity
 from raftcluster.transport.mint import Signer, mint
 from raftcluster.transport.ports import Address, Links, Peer
 
-log = logging.getLogger("raftcluster.cluster")
+log = get_logger("raftcluster.cluster")
 
 STEP_INTERVAL: Final = 1.0
 """Maximum seconds between two steps of the reconciler."""

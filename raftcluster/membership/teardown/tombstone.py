@@ -13,7 +13,6 @@ The first two files are durable before anything is removed. `storage.directory.a
 
 from __future__ import annotations
 
-import logging
 import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -24,6 +23,7 @@ from typing import Final, Self
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError
 from raftcluster.events.log import files, read
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import exists, is_dir
 from raftcluster.membership.state.records import TableRow, rejected
 from raftcluster.membership.state.tables import ClusterView
@@ -33,7 +33,7 @@ from raftcluster.membership.trust.manifests import ManifestLink, majority
 from raftcluster.storage.directory import EVENTS, archive, neighbours, read_file, replace_file, sync_directory
 from raftcluster.transport.certificates import public_key, sign
 
-log = logging.getLogger("raftcluster.cluster")
+log = get_logger("raftcluster.cluster")
 
 CONTEXT: Final = "raftcluster-tombstone-v1"
 TOMBSTONE: Final = "tombstone"

@@ -21,7 +21,6 @@ key.
 
 from __future__ import annotations
 
-import logging
 import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
@@ -33,6 +32,7 @@ from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, RaftclusterError, Rejected
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import exists
 from raftcluster.membership.api import emptied_remedy
 from raftcluster.membership.changes.removal import Quorum
@@ -46,7 +46,7 @@ from raftcluster.transport.connect import dial_untrusted
 from raftcluster.transport.handshake import NO_CLUSTER, printable
 from raftcluster.transport.ports import Address, Links
 
-log = logging.getLogger("raftcluster.cluster")
+log = get_logger("raftcluster.cluster")
 
 STATEMENT: Final = "statement"
 """Name of the statement's file in the data directory, and its key in the greeting."""

@@ -6,7 +6,6 @@ the busy threads have had their turns.
 
 from __future__ import annotations
 
-import logging
 import math
 import threading
 import time
@@ -14,6 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
 
 LOOK_SECONDS: Final = 2.0
@@ -27,7 +27,7 @@ It is also the CPU time that a thread must use between two polls to count as bus
 """
 REMEMBERED_SECONDS: Final = 60.0
 
-log = logging.getLogger("raftcluster.node")
+log = get_logger("raftcluster.node")
 
 
 class BusyThreads(Background):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import time
 from contextlib import suppress
@@ -11,6 +10,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.reporting.loggers import get_logger
 
 DISK_PROBE_SECONDS: Final = 2.0
 """Interval between the fsync calls that test whether the disk responds."""
@@ -21,7 +21,7 @@ The other probes have nothing to sync. If the disk has no write cache, their fsy
 """
 
 
-log = logging.getLogger("raftcluster.alarms")
+log = get_logger("raftcluster.alarms")
 
 
 class DiskSpace(NamedTuple):

@@ -8,7 +8,6 @@ that may block runs on short-lived helper threads.
 from __future__ import annotations
 
 import json
-import logging
 import math
 import time
 from collections import deque
@@ -25,6 +24,7 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.background import Background, BackgroundTask
 from raftcluster.internal.concurrency.supervision import Supervision
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.node.alarms import conditions, outlets
 from raftcluster.node.alarms.alarm import ClusterAlarm, Key
 from raftcluster.node.alarms.catalogue import kind_of
@@ -43,7 +43,7 @@ ALARM_REPORT_SECONDS: Final = 1.0
 """Interval at which a member sends its alarm report when nothing has changed."""
 
 
-log = logging.getLogger("raftcluster.alarms")
+log = get_logger("raftcluster.alarms")
 
 FILE: Final = "alarms.json"
 """The file in the data directory that holds the ledger."""

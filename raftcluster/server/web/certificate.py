@@ -6,7 +6,6 @@ therefore creates a self-signed certificate, which the operator may replace. Cli
 
 from __future__ import annotations
 
-import logging
 from pathlib import Path
 from typing import Final
 
@@ -14,6 +13,7 @@ from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import exists
 from raftcluster.node.node import CoreNode
 from raftcluster.transport import certificates, tls
@@ -22,7 +22,7 @@ WEB_PEM_BYTES: Final = 1 * MIB
 """Maximum size of the web server's certificate file, and of its key file."""
 
 
-log = logging.getLogger("raftcluster.web")
+log = get_logger("raftcluster.web")
 
 CERTIFICATE: Final = "web/certificate.pem"
 KEY: Final = "web/key.pem"

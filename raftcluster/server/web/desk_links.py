@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import hashlib
 import hmac
-import logging
 import re
 import secrets
 import time
@@ -26,6 +25,7 @@ from raftcluster.config.history import ACCESS_LINKS
 from raftcluster.config.machine import NAME as CONFIG
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal import limits
+from raftcluster.internal.reporting.loggers import get_logger
 
 if TYPE_CHECKING:
     from raftcluster.node.node import CoreNode
@@ -42,7 +42,7 @@ time.
 """
 _TOKEN: Final = re.compile(r"desk\.([0-9a-f]{12})\.[0-9a-f]{40}")
 
-log = logging.getLogger("raftcluster.web")
+log = get_logger("raftcluster.web")
 
 
 class DeskLink(NamedTuple):

@@ -9,7 +9,6 @@ tokens. The scope of a signed help desk token encodes the holder's name: `desk-H
 from __future__ import annotations
 
 import hmac
-import logging
 import math
 import secrets
 import time
@@ -20,6 +19,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, StorageRefusal, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import exists
 from raftcluster.server.web import desk_links
 
@@ -41,7 +41,7 @@ METRICS: Final = "metrics"
 DESK: Final = "desk"
 """The scope of help desk tokens, which name their holder."""
 
-log = logging.getLogger("raftcluster.web")
+log = get_logger("raftcluster.web")
 
 
 def issue(

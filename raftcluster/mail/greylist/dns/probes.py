@@ -7,12 +7,12 @@ influence. Only probes can establish that the name servers are not working.
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import time
 from collections.abc import Sequence
 from typing import Final
 
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.dns import blocklists
 from raftcluster.mail.greylist.dns.nameservers import RESOLV_CONF, Nameservers, Server
@@ -25,7 +25,7 @@ DNS_PROBE_SECONDS: Final = 5.0
 """Minimum interval between tests of the name servers."""
 
 
-log = logging.getLogger("raftcluster.greylist")
+log = get_logger("raftcluster.greylist")
 
 _REFUSED: Final = "refuses this node's queries with {} (use your own resolver, and stay within the list's quota)"
 

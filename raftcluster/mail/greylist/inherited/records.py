@@ -8,7 +8,6 @@ state machine is unaware of all this: it sees only records without addresses, wh
 
 from __future__ import annotations
 
-import logging
 import sys
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -20,6 +19,7 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.host import Host
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system import forks
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.inherited.key_schemes import from_setting
@@ -36,7 +36,7 @@ INHERITED: Final = Verdict(action=PASS, reason="inherited")
 INHERITED_LOOK_UPS: Final = 256
 """Maximum number of mails looked up in one go on the tick thread, so that a flood does not delay heartbeats."""
 
-log = logging.getLogger("raftcluster.greylist")
+log = get_logger("raftcluster.greylist")
 
 
 @dataclass(slots=True)

@@ -18,7 +18,6 @@ One background thread does the work. It starts with the first decision, or immed
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from collections import OrderedDict
@@ -33,6 +32,7 @@ from raftcluster.errors import OutcomeUnknown, RaftclusterError, Refusal, Reject
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
 from raftcluster.internal.host import Host
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.local.clock import ClockReading, LocalClock
@@ -48,7 +48,7 @@ from raftcluster.mail.greylist.machine.rules import DEFER, decide
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.request import CheckRequest
 
-log = logging.getLogger("raftcluster.greylist")
+log = get_logger("raftcluster.greylist")
 
 KEPT_MAX: Final = 1_000_000
 """Maximum number of local records, which take about 500 MB.

@@ -6,7 +6,6 @@ and forgotten like any triplet. It expires one `life` after the last mail to it.
 
 from __future__ import annotations
 
-import logging
 from io import BufferedIOBase
 from typing import Final
 
@@ -14,6 +13,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.host import Host
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.internal.waiting.aio import twin
@@ -33,7 +33,7 @@ from raftcluster.mail.greylist.records.postfix_log import read_outgoing
 from raftcluster.mail.greylist.settings.known import KnownSettings
 from raftcluster.mail.greylist.signatures import Outgoing
 
-log = logging.getLogger("raftcluster.greylist")
+log = get_logger("raftcluster.greylist")
 _failures = QuietLog(log)
 
 BATCH_ROWS: Final = 100

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from typing import Any
+
+from raftcluster.internal.reporting.loggers import get_logger
+
+logger = get_logger("raftcluster.greylist")
 
 
 class AwaitedAnswer:
@@ -40,4 +43,4 @@ class AwaitedAnswer:
         try:
             log(*answer)
         except Exception:  # No caller is left to raise it to, and it must not stop the node's thread.
-            logging.getLogger("raftcluster.greylist").exception("a canceled check could not be logged")
+            logger.exception("a canceled check could not be logged")

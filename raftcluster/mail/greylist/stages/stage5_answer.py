@@ -7,19 +7,19 @@ Those callers are `Greylist.check`, `Greylist.check_many` and the policy server.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from typing import cast
 
 from raftcluster.errors import Forked, RaftclusterError, Refusal, Rejected
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
 from raftcluster.mail.greylist.stages.batch import pick
 from raftcluster.mail.greylist.verdict import Verdict
 
-log = logging.getLogger("raftcluster.greylist")
+log = get_logger("raftcluster.greylist")
 
 OnVerdict = Callable[[Verdict | None, RaftclusterError | None], None]
 """Callback that receives either a verdict or an error, such as `Rejected` for an invalid request."""

@@ -5,7 +5,6 @@ Any member can run it, even one without a quarantine. It works page by page to k
 
 from __future__ import annotations
 
-import logging
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
@@ -18,13 +17,14 @@ from raftcluster.extension import MemberLinks
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.host import Host
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.api import QUARANTINE_PAGE_BYTES
 from raftcluster.mail.quarantine.copies.copies import STREAM, Copies, FileState, ask_for_presence, ask_for_states
 from raftcluster.mail.quarantine.machine import NAME, STATES, Content, HeldMessage, read_message, read_page
 from raftcluster.mail.quarantine.store import is_id
 
-log = logging.getLogger("raftcluster.quarantine")
+log = get_logger("raftcluster.quarantine")
 
 _PAGE_MESSAGES: Final = 1_000
 """Maximum number of messages per page."""

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import hashlib
 import io
-import logging
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -29,6 +28,7 @@ from raftcluster.extension import MemberLinks
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.copies.backlog import Backlog, Count, Tally, count
@@ -52,7 +52,7 @@ QUARANTINE_SURVEY_SECONDS: Final = 600.0
 """Base interval at which a node compares all records with all its files. A large quarantine uses a multiple."""
 
 
-log = logging.getLogger("raftcluster.quarantine")
+log = get_logger("raftcluster.quarantine")
 
 ReadMembers = Callable[[], Mapping[str, int]]
 """Returns the cluster time at which each member joined, in milliseconds, by member id."""

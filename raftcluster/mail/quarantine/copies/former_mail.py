@@ -18,7 +18,6 @@ newest inherited message, and before the founding or this host's move.
 
 from __future__ import annotations
 
-import logging
 import math
 import os
 import shutil
@@ -33,6 +32,7 @@ from raftcluster import codec
 from raftcluster.errors import RaftclusterError, Unavailable
 from raftcluster.extension import NodeContext
 from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.timing.time_jumps import unconfirmed_ms
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.envelope import Envelope
@@ -49,7 +49,7 @@ LOOK_SECONDS: Final = 2.0
 COMPARE_SECONDS: Final = 1_200.0
 """Interval between comparisons of files and records, so that a file copied in by hand is found before it is deleted."""
 
-log = logging.getLogger("raftcluster.quarantine")
+log = get_logger("raftcluster.quarantine")
 
 _KEY: Final = b"quarantine/inherited"
 """Key of the `_Inheritance` in the local store."""

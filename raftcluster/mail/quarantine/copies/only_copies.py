@@ -9,7 +9,6 @@ step.
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 from collections.abc import Mapping, Sequence
@@ -17,6 +16,7 @@ from typing import Final
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.concurrency.background import Background
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.copies.backlog import Count, count
 from raftcluster.mail.quarantine.copies.copies import Copies, ReadMembers
@@ -30,7 +30,7 @@ HAND_OVER_SECONDS: Final = 10.0
 """Maximum time that a stopping service waits for the members to fetch the messages that only it has."""
 
 
-log = logging.getLogger("raftcluster.quarantine")
+log = get_logger("raftcluster.quarantine")
 
 _HAND_OVER_PAUSE_SECONDS: Final = 0.1
 """Interval between searches while a shutdown waits for the copies."""

@@ -11,7 +11,6 @@ audit trail. If the index is still incomplete, it is compared with all ids, newe
 
 from __future__ import annotations
 
-import logging
 import shutil
 import sqlite3
 import threading
@@ -27,6 +26,7 @@ from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.backward_scan import scan_back
 from raftcluster.internal.machines.machine_parts import NUMBER, read_number
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.machine import ReadTables
 from raftcluster.mail import trail
 from raftcluster.mail.quarantine import store
@@ -52,7 +52,7 @@ INDEX_SURVEY_SECONDS: Final = 6 * 3_600.0
 INDEX_RETRY_SECONDS: Final = 60.0
 """Interval between rounds while the disk is full or the index keeps failing."""
 
-log = logging.getLogger("raftcluster.quarantine")
+log = get_logger("raftcluster.quarantine")
 
 _NEWEST_ROWS: Final = 200
 """Number of newest ids that are compared each time the index catches up with the cluster.

@@ -1,0 +1,277 @@
+"""The queue between the threads that log and the application's handlers, which may be slow or hang.
+
+A process has one queue, so its records keep their order. The queue's thread runs while a node is open, and otherwise
+only while records are waiting, because a worker's process may fork at any time.
+
+Adding a record takes no lock: signal handlers and destructors log too, and may interrupt a thread anywhere.
+"""
+
+from __future__ import annotations
+
+import atexit
+import copy
+import logging
+import math
+import os
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import Context, copy_context
+from functools import lru_cache, partial
+from queue import SimpleQueue
+from typing import Final
+
+LOG_LINES: Final = 10_000
+"""Maximum number of queued records. Further ones are dropped and counted."""
+CRITICAL_RESERVE: Final = 100
+"""Additional room for critical records, which say why a node has stopped."""
+LIVE_TRACEBACKS: Final = 100
+"""Queue length from which tracebacks are kept as text, because their frames keep all local variables alive."""
+FLUSH_SECONDS: Final = 5.0
+"""Maximum wait for the handlers when a node closes or the process exits."""
+STDERR_SECONDS: Final = 0.5
+"""Maximum wait for standard error, when a flush that has timed out is reported there."""
+GRACE_SECONDS: Final = 0.05
+"""Total time that the application's threads give the handlers in each `GRACE_PERIOD_SECONDS`."""
+GRACE_PERIOD_SECONDS: Final = 5.0
+
+Destination = Callable[[logging.LogRecord], object]
+
+_IMMUTABLE: Final = (str, int, float, bool, bytes, type(None))
+
+
+class LogQueue:
+    """Passes records to their destinations in order, on its own thread. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._work: SimpleQueue[Callable[[], object]] = SimpleQueue()
+        # Held by the one thread that takes work. No thread ever waits for it.
+        self._consuming = threading.Lock()
+        self._consumer: threading.Thread | None = None
+        self._keepers: set[object] = set()
+        self._dropped = 0
+        self._reported_drops = 0
+        self._last_drop: tuple[Destination, str, int] | None = None
+        self._waiting_critical: list[logging.LogRecord] = []
+        # The number of finished items of work, and what it was when a flush or a brief wait last timed out.
+        self._finished = 0
+        self._flush_failed_at: int | None = None
+        self._grace_failed_at: int | None = None
+        self._grace_left = 0.0
+        self._grace_renewal = -math.inf
+
+    def put(self, destination: Destination, record: logging.LogRecord) -> None:
+        """Have `destination` called with a snapshot of the record, or count the record if the queue is full."""
+        if sys.is_finalizing():  # Python runs no other thread any more.
+            destination(record)
+            return
+        length = self._work.qsize()
+        is_critical = record.levelno >= logging.CRITICAL
+        if length >= LOG_LINES + (CRITICAL_RESERVE if is_critical else 0):
+            self._last_drop = (destination, record.name, record.levelno)
+            self._dropped += 1
+        else:
+            record = _snapshot(record, keep_frames=length < LIVE_TRACEBACKS)
+            if is_critical:
+                self._waiting_critical.append(record)
+            self._work.put(partial(self._deliver, destination, record, _application_context(), self._dropped))
+        self._start()
+        self.wait_briefly()
+
+    def wait_briefly(self) -> None:
+        """Give the handlers a moment to catch up, unless this thread is the library's or runs an event loop.
+
+        With prompt handlers, a call's records thus come before whatever its caller does next, such as logging, forking
+        or `os._exit`.
+        """
+        if is_library_thread() or _runs_event_loop() or self._grace_failed_at == self._finished:
+            return
+        began = time.monotonic()
+        if began >= self._grace_renewal:
+            self._grace_renewal = began + GRACE_PERIOD_SECONDS
+            self._grace_left = GRACE_SECONDS
+        if (seconds := self._grace_left) > 0:
+            self._grace_failed_at = self._wait(seconds)
+            self._grace_left -= time.monotonic() - began
+
+    def flush(self) -> None:
+        """Wait up to `FLUSH_SECONDS` for the records queued so far, and report a timeout on standard error.
+
+        A handler that has hung since an earlier flush is not waited for again.
+        """
+        lines = []
+        if self._flush_failed_at != self._finished:
+            self._flush_failed_at = self._wait(FLUSH_SECONDS)
+            if self._flush_failed_at is None:
+                return
+            count = self._work.qsize() + self._dropped - self._reported_drops
+            lines.append(f"logging is blocked or slow: about {count} records have not been written")
+        critical, self._waiting_critical = self._waiting_critical, []
+        for record in critical:
+            with suppress(Exception):  # Its arguments do not fit its message.
+                lines.append(logging.Formatter().format(record))
+        if lines:
+            _write_to_stderr("".join(f"raftcluster: {line}\n" for line in lines))
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Keep the thread during the block, so that even a lack of threads can be logged. Flush at its end."""
+        keeper = object()
+        self._keepers.add(keeper)
+        try:
+            self._start()
+            yield
+        finally:
+            self._keepers.discard(keeper)
+            self.flush()
+
+    def is_delivering(self) -> bool:
+        """Return True if the caller was called by the queue, as a handler is."""
+        return self._consumer is threading.current_thread()
+
+    def _wait(self, seconds: float) -> int | None:
+        """Wait for the work that is queued now. Return None, or on timeout the number of finished items."""
+        if self.is_delivering() or sys.is_finalizing() or (self._work.empty() and not self._consuming.locked()):
+            return None
+        end = time.monotonic() + seconds
+        consumer = self._consumer
+        reached = threading.Lock()
+        reached.acquire()
+        self._work.put(partial(self._end_wait, reached.release, self._dropped))
+        self._start()
+        if not reached.acquire(timeout=seconds):
+            finished = self._finished
+            return finished if reached.locked() else None
+        if consumer is not None and not self._keepers and self._work.empty():
+            consumer.join(min(GRACE_SECONDS, end - time.monotonic()))  # It is about to exit, and the caller may fork.
+        return None
+
+    def _start(self) -> None:
+        if self._consuming.locked():
+            return
+        try:
+            _start_thread(partial(self._consume, may_idle=True))
+        except RuntimeError:
+            # The process is exiting, or may not have threads. Only the application's own thread can stand in.
+            if not is_library_thread():
+                self._consume(may_idle=False)
+
+    def _consume(self, *, may_idle: bool) -> None:
+        def is_needed() -> bool:
+            return not self._work.empty() or (may_idle and bool(self._keepers))
+
+        # The outer loop finds work that was added just before the release, for which no thread was started.
+        while is_needed() and self._consuming.acquire(blocking=False):
+            try:
+                self._consumer = threading.current_thread()
+                while is_needed():
+                    self._work.get()()
+                    if self._work.empty():
+                        self._report_drops(self._dropped)
+                    self._finished += 1
+            finally:
+                self._consumer = None
+                self._consuming.release()
+
+    def _deliver(self, destination: Destination, record: logging.LogRecord, context: Context, dropped: int) -> None:
+        self._report_drops(dropped)
+        context.run(_call, destination, record)
+        with suppress(ValueError):
+            self._waiting_critical.remove(record)
+
+    def _end_wait(self, wake: Callable[[], None], dropped: int) -> None:
+        self._report_drops(dropped)
+        wake()
+
+    def _report_drops(self, total: int) -> None:
+        """Report the drops up to number `total` where the last dropped record would have gone."""
+        count = total - self._reported_drops
+        if count > 0 and self._last_drop is not None:
+            self._reported_drops = total
+            destination, name, level = self._last_drop
+            text = f"{count} log lines were dropped here: logging was blocked or too slow"
+            make_record = logging.getLogRecordFactory()
+            _call(destination, make_record(name, max(level, logging.WARNING), __file__, 0, text, (), None))
+
+
+def process_queue() -> LogQueue:
+    """Return this process's queue. A forked child gets an empty one, also if the fork has skipped Python's hooks."""
+    return _queue_of(os.getpid())
+
+
+@lru_cache(maxsize=1)
+def _queue_of(process: int) -> LogQueue:
+    return LogQueue()
+
+
+# Exit handlers run in reverse order, so this one runs before `logging` closes the handlers.
+atexit.register(lambda: process_queue().flush())
+
+
+def is_library_thread() -> bool:
+    """Return True if the library has started the current thread."""
+    return threading.current_thread().name.startswith("raftcluster-")
+
+
+def _runs_event_loop() -> bool:
+    try:
+        sys.modules["asyncio"].get_running_loop()  # A blocking worker does not load asyncio.
+    except (KeyError, AttributeError, RuntimeError):
+        return False
+    return True
+
+
+def _application_context() -> Context:
+    """Copy the context without the library's variables: a handler that calls a node must not draw the ids of `once`."""
+    context = Context()
+    for variable, value in copy_context().items():
+        if not variable.name.startswith("raftcluster."):
+            context.run(variable.set, value)
+    return context
+
+
+def _snapshot(record: logging.LogRecord, *, keep_frames: bool) -> logging.LogRecord:
+    """Return a copy whose text cannot change. It keeps its template if possible, since error trackers group by that."""
+    record = copy.copy(record)
+    if isinstance(record.args, dict) or any(
+        type(each) not in _IMMUTABLE for each in (record.msg, *(record.args or ()))
+    ):
+        with suppress(Exception):  # The handler gets the same error, and reports it.
+            record.msg, record.args = record.getMessage(), ()
+    if record.exc_info and not keep_frames:
+        record.exc_text = logging.Formatter().formatException(record.exc_info)
+        record.exc_info = None
+    return record
+
+
+def _call(destination: Destination, record: logging.LogRecord) -> None:
+    try:
+        destination(record)
+    except KeyboardInterrupt:  # The main thread is standing in for the queue's.
+        raise
+    except BaseException:  # noqa: BLE001 - Not even `sys.exit` in a handler may cost the records that follow.
+        if logging.raiseExceptions:
+            with suppress(Exception):
+                sys.stderr.write(f"raftcluster: cannot log {record.getMessage()!r}\n{traceback.format_exc()}")
+
+
+def _write_to_stderr(text: str) -> None:
+    """Write from another thread, and past the lock of `sys.stderr`, since that stream may be what hangs."""
+
+    def write() -> None:
+        with suppress(AttributeError, OSError, ValueError):  # The application has closed or replaced the stream.
+            os.write(sys.stderr.fileno(), text.encode(errors="backslashreplace"))
+
+    try:
+        _start_thread(write).join(STDERR_SECONDS)
+    except RuntimeError:  # Since Python 3.12, an exit handler may be unable to start a thread.
+        write()
+
+
+def _start_thread(work: Callable[[], None]) -> threading.Thread:
+    thread = threading.Thread(target=Context().run, args=(work,), name="raftcluster-logging", daemon=True)
+    thread.start()
+    return thread

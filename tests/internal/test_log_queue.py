@@ -1,0 +1,231 @@
+"""The application's log handlers get the library's records, but cannot hold up its threads."""
+
+import logging
+import subprocess
+import sys
+import threading
+import unittest  # noqa: TID251 - Applications test with assertLogs.
+from contextlib import ExitStack
+from contextvars import ContextVar
+from types import SimpleNamespace
+
+import pytest
+
+from raftcluster import once
+from raftcluster.cli.log_writer import logging_to_stderr
+from raftcluster.internal.concurrency.threads import run_on_thread
+from raftcluster.internal.reporting import log_queue
+from raftcluster.internal.reporting.log_queue import process_queue
+from raftcluster.internal.reporting.loggers import get_logger, queue_foreign_loggers
+from raftcluster.internal.retries import request_ids
+from tests.support.clusters import Cluster
+from tests.support.helpers import eventually
+
+SECONDS = 30
+log = get_logger("raftcluster.example")
+
+
+class HangingHandler(logging.Handler):
+    """Hangs at its first record, until it is thawed."""
+
+    def __init__(self):
+        super().__init__()
+        self.entered = threading.Event()
+        self.thawed = threading.Event()
+        self.records = []
+
+    def emit(self, record):
+        self.entered.set()
+        self.thawed.wait(2 * SECONDS)
+        self.records.append(record)
+
+    def take_over(self):
+        """Become the library's only handler. A fixture cannot do that, because pytest adds its own afterwards."""
+        logging.getLogger("raftcluster").handlers = [self]
+
+    def hang(self):
+        self.take_over()
+        on_library_thread(log.warning, "first")
+        assert self.entered.wait(SECONDS)
+
+    def thaw(self):
+        """Return all messages after the first."""
+        self.thawed.set()
+        assert process_queue()._wait(SECONDS) is None
+        return [each.getMessage() for each in self.records[1:]]
+
+
+def on_library_thread(function, *arguments, **named):
+    return run_on_thread("raftcluster-example", function, *arguments, **named).result(SECONDS)
+
+
+@pytest.fixture
+def handler(monkeypatch):
+    made = HangingHandler()
+    logger = logging.getLogger("raftcluster")
+    monkeypatch.setattr(logger, "handlers", [made])
+    monkeypatch.setattr(logger, "propagate", False)
+    # Nodes of other tests may still be running.
+    made.addFilter(logging.Filter(log.name))
+    yield made
+    made.thaw()
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_nodes")
+def test_cluster_survives_the_loss_of_a_node_and_closes_while_a_handler_hangs(tmp_path, handler, caplog, monkeypatch):
+    monkeypatch.setattr(log_queue, "FLUSH_SECONDS", 0.01)
+    caplog.set_level(logging.INFO, "raftcluster")
+    handler.filters.clear()
+    handler.take_over()
+    with Cluster(tmp_path, 3) as cluster:
+        cluster.stop(2)
+        cluster.nodes[0].config.set("key", 1)
+    assert handler.records == []
+    handler.thaw()
+    assert "raftcluster-tick" in {each.threadName for each in handler.records}
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_nodes")
+def test_handler_may_call_the_node_and_close_flushes(tmp_path, handler, caplog):
+    caplog.set_level(logging.INFO, "raftcluster")
+    handler.thawed.set()
+    handler.take_over()
+    with Cluster(tmp_path, 1) as cluster:
+        node = cluster.nodes[0]
+        handler.filters = [lambda record: record.name != log.name or node.config.set("logged", record.msg)]
+        node._runtime.call(lambda _: log.warning("on the tick thread"))
+        eventually(lambda: node.config.get("logged") == "on the tick thread")
+    assert any(each.getMessage().startswith("node-stopped") for each in handler.records)
+
+
+def test_record_keeps_its_origin_arguments_and_handlers(handler):
+    handler.hang()
+    peers, error = ["mx1"], ValueError()
+    on_library_thread(log.error, "peers: %s", peers, exc_info=error)
+    log.warning("peer %s", "mx2")
+    peers.clear()
+    logging.getLogger("raftcluster").removeHandler(handler)
+    assert handler.thaw() == ["peers: ['mx1']", "peer mx2"]
+    _, failure, warning = handler.records
+    assert (failure.name, failure.levelname, failure.threadName) == (log.name, "ERROR", "raftcluster-example")
+    assert failure.exc_info[1] is error
+    assert (warning.msg, warning.pathname) == ("peer %s", __file__)
+
+
+def test_filter_is_queued_with_the_callers_context_but_without_its_request_ids(handler, monkeypatch):
+    handler.hang()
+    request, seen = ContextVar("request"), []
+    monkeypatch.setattr(log, "filters", [lambda _: seen.append((request.get(), request_ids._ids.get()))])
+    request.set(1)
+    with once("work"):
+        log.warning("filtered out")
+    request.set(2)
+    assert seen == []
+    assert handler.thaw() == []
+    assert seen == [(1, None)]
+
+
+def test_full_queue_reports_drops_in_place_and_keeps_critical_records(handler, monkeypatch):
+    monkeypatch.setattr(log_queue, "LOG_LINES", 2)
+    monkeypatch.setattr(log_queue, "LIVE_TRACEBACKS", 1)
+    handler.hang()
+    for number in range(5):
+        on_library_thread(log.error, number, exc_info=ValueError("cause"))
+    on_library_thread(log.critical, "fatal")
+    on_library_thread(log.error, "late")
+    dropped = "log lines were dropped here: logging was blocked or too slow"
+    assert handler.thaw() == ["0", "1", f"3 {dropped}", "fatal", f"1 {dropped}"]
+    assert (handler.records[2].exc_info, handler.records[2].exc_text) == (None, "ValueError: cause")
+
+
+def test_flush_that_times_out_prints_critical_records(handler, monkeypatch, capfd):
+    monkeypatch.setattr(log_queue, "FLUSH_SECONDS", 0.01)
+    monkeypatch.setattr(log_queue, "STDERR_SECONDS", SECONDS)
+    handler.hang()
+    log.critical("fatal")
+    process_queue().flush()
+    assert "records have not been written\nraftcluster: fatal\n" in capfd.readouterr().err
+
+
+def test_failing_handler_gets_later_records(handler, capsys):
+    handler.hang()
+    handler.addFilter(lambda record: record.msg != "bad" or sys.exit())
+    log.warning("bad")
+    log.warning("good")
+    assert handler.thaw() == ["good"]
+    assert "cannot log 'bad'" in capsys.readouterr().err
+
+
+def test_test_frameworks_capture_at_once_beside_a_hanging_handler(handler, caplog):
+    logging.getLogger("raftcluster").propagate = True
+    handler.hang()
+    assert "first" in caplog.messages
+    with unittest.TestCase().assertLogs(log) as captured:
+        on_library_thread(log.warning, "second")
+    assert captured.output == ["WARNING:raftcluster.example:second"]
+
+
+def test_foreign_logger_is_queued_only_on_the_librarys_threads(handler, monkeypatch):
+    queue_foreign_loggers("foreign")
+    foreign, seen = logging.getLogger("foreign"), []
+    monkeypatch.setattr(foreign, "propagate", False)
+    monkeypatch.setattr(foreign, "filters", [lambda record: seen.append(record.msg)])
+    handler.hang()
+    on_library_thread(foreign.warning, "library")
+    foreign.warning("application")
+    handler.thaw()
+    assert seen == ["application", "library"]
+
+
+def test_serve_queues_all_loggers_while_standard_error_hangs(monkeypatch):
+    thawed, written = threading.Event(), []
+    stream = SimpleNamespace(write=lambda text: thawed.wait() and written.append(text), flush=lambda: None)
+    with monkeypatch.context() as patch, ExitStack() as cleanup:
+        patch.setattr(sys, "stderr", stream)
+        patch.setattr(logging.root, "handlers", [])
+        cleanup.callback(logging.root.setLevel, logging.root.level)
+        cleanup.enter_context(logging_to_stderr("warning"))
+        cleanup.callback(thawed.set)
+        on_library_thread(logging.getLogger("app.example").warning, "one")
+        on_library_thread(log.warning, "two")
+    lines = [each.split(" ", 2)[2] for each in written if ".example: " in each]
+    assert lines == ["WARNING app.example: one\n", "WARNING raftcluster.example: two\n"]
+
+
+FORKING_PROGRAM = """
+import logging.config, os, threading
+from raftcluster.internal.reporting.loggers import get_logger
+
+log = get_logger("raftcluster.example")
+thawed, parent = threading.Event(), os.getpid()
+
+class Handler(logging.Handler):
+    def emit(self, record):
+        if os.getpid() == parent:
+            thawed.wait()
+        print(record.msg, flush=True)
+
+def refuse(thread):
+    raise RuntimeError("can't start new thread")
+
+loggers = {"raftcluster": {"handlers": ["own"]}}
+logging.config.dictConfig({"version": 1, "handlers": {"own": {"()": Handler}}, "loggers": loggers})
+log.warning("one")
+log.warning("two")
+for name in ("child", "threadless"):
+    if os.fork() == 0:
+        if name == "threadless":
+            threading.Thread.start = refuse
+        log.warning(name)
+        raise SystemExit
+    os.wait()
+thawed.set()
+"""
+
+
+@pytest.mark.slow
+def test_forked_children_log_only_their_own_records_and_exit_flushes():
+    printed = subprocess.check_output([sys.executable, "-c", FORKING_PROGRAM], text=True, timeout=SECONDS)
+    assert printed.split() == ["child", "threadless", "one", "two"]
