@@ -23,6 +23,7 @@ import raftcluster
 from raftcluster import Service
 from raftcluster.cli.main import main
 from raftcluster.errors import AddressInUse, Refusal, Rejected
+from raftcluster.server.web import routes as web_routes
 from raftcluster.server.web import server as web_server
 from raftcluster.server.web import tokens
 from raftcluster.server.web.readiness import obstacle
@@ -77,6 +78,27 @@ def test_the_page_leaves_the_authorization_header_to_a_proxy(web: WebClient) -> 
         with closing(web.connect()) as connection:
             connection.request("GET", "/overview", headers={"Authorization": "Basic YTpi", TOKEN_HEADER: token})
             assert connection.getresponse().status == status
+
+
+def test_probes_answer_while_reading_the_secret_hangs(web: WebClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    token, read_secret = web.token, tokens.secret
+    thawed = threading.Event()
+    reads = []
+
+    def hanging_read(node: raftcluster.Node) -> bytes:
+        reads.append(node)
+        thawed.wait(20)
+        return read_secret(node)
+
+    with monkeypatch.context() as patch, ExitStack() as cleanup:
+        cleanup.callback(thawed.set)
+        patch.setattr(tokens, "secret", hanging_read)
+        patch.setattr(web_routes, "WEB_SECRET_SECONDS", 0.01)
+        assert web.get("/metrics", token)[0] == 503
+        assert web.get("/metrics", token)[0] == 503
+        assert web.get("/live") == (200, "live\n")
+        eventually(lambda: len(reads) == 1)
+    assert web.get("/metrics", token)[0] == 200
 
 
 def test_a_token_has_a_scope_and_an_end(service: Service, web: WebClient) -> None:

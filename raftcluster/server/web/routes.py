@@ -17,6 +17,7 @@ from tornado.web import RequestHandler
 
 from raftcluster.errors import RaftclusterError, Rejected, Unavailable
 from raftcluster.extension import Route
+from raftcluster.internal import limits
 from raftcluster.internal.concurrency.reading import Reading
 from raftcluster.internal.waiting.call_threads import in_thread
 from raftcluster.node.alarms.health import NodeHealth
@@ -30,6 +31,8 @@ WEB_STATUS_SECONDS: Final = 0.5
 """Maximum age of the cached status for probes and scrapes. Caching bounds their cost."""
 WEB_OVERVIEW_SECONDS: Final = 1.0
 """Maximum age of the cached overview for the status page. Caching bounds the page's cost."""
+WEB_SECRET_SECONDS: Final = limits.DISK_HANG_SECONDS
+"""Maximum time that a request waits for the tokens' secret, and so occupies one of the connections."""
 
 
 HEADERS: Final = {
@@ -102,11 +105,29 @@ class Visitor(NamedTuple):
     """The holder's name, for a help desk token."""
 
 
+class SecretReader:
+    """Reads the tokens' secret on one thread at a time, since the disk may hang. Only one event loop may use it."""
+
+    def __init__(self, node: CoreNode) -> None:
+        self._reading = Reading(lambda: tokens.secret(node), 0)
+        # Requests take turns instead of sharing a read, which may have begun before the tokens were revoked.
+        self._turn = asyncio.Lock()
+
+    async def get(self) -> bytes:
+        """Return the current secret. Raises `Unavailable` after `WEB_SECRET_SECONDS`."""
+        try:
+            async with asyncio.timeout(WEB_SECRET_SECONDS), self._turn:
+                return await self._reading.get()
+        except TimeoutError as error:
+            raise Unavailable("This server cannot check the token now. Try again in a minute.") from error
+
+
 class RouteHandler(RequestHandler):
     """Answers one request."""
 
-    def initialize(self, node: CoreNode, routes: Mapping[str, Route]) -> None:
+    def initialize(self, node: CoreNode, routes: Mapping[str, Route], secret: SecretReader) -> None:
         self._node = node
+        self._secret = secret
         self._routes = routes
 
     def set_default_headers(self) -> None:
@@ -166,7 +187,7 @@ class RouteHandler(RequestHandler):
             except RaftclusterError as error:  # The error's text must not be made public.
                 raise Unavailable("This server cannot check the link now. Try again in a minute.") from error
             return Visitor() if name is None else Visitor(tokens.DESK, name)
-        scope = tokens.scope_of(token, tokens.secret(self._node), time.time())
+        scope = tokens.scope_of(token, await self._secret.get(), time.time())
         return Visitor(scope, tokens.holder(token) if scope == tokens.DESK else "")
 
     def _refuse(self, status: int, text: str) -> None:

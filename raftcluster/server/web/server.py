@@ -14,13 +14,14 @@ from tornado.web import Application
 from raftcluster.errors import AddressInUse
 from raftcluster.internal import limits
 from raftcluster.internal.limits import KIB
+from raftcluster.internal.reporting.loggers import queue_foreign_loggers
 from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.aio import LoopThread, repeat
 from raftcluster.internal.waiting.call_threads import in_thread
 from raftcluster.node.node import CoreNode
 from raftcluster.server.web import tokens
 from raftcluster.server.web.certificate import WebCertificate, log
-from raftcluster.server.web.routes import RouteHandler, routes
+from raftcluster.server.web.routes import RouteHandler, SecretReader, routes
 from raftcluster.status import NodeStatus, WebStatus
 from raftcluster.transport import sockets, tls
 
@@ -32,6 +33,8 @@ WEB_IDLE_SECONDS: Final = 75.0
 """Idle timeout of a connection. Longer than typical scrape intervals, so that a scrape needs no new handshake."""
 WEB_CERTIFICATE_SECONDS: Final = 1.0
 """Interval at which the web server checks for a new certificate or root."""
+
+queue_foreign_loggers("tornado.access", "tornado.application", "tornado.general")
 
 
 class WebServer:
@@ -69,7 +72,7 @@ class WebServer:
         self._thread.close()
 
     async def _open(self, listener: sockets.Socket) -> None:
-        handler = (".*", RouteHandler, {"node": self._node, "routes": self._routes})
+        handler = (".*", RouteHandler, {"node": self._node, "routes": self._routes, "secret": SecretReader(self._node)})
         self._server = serve(Application([handler], log_function=lambda _: None), listener, self._certificate.context)
         self._follower = asyncio.create_task(
             repeat("raftcluster-web", self._follow_certificate, WEB_CERTIFICATE_SECONDS)
