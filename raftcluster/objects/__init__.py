@@ -14,7 +14,7 @@
 The package is built on `StateMachine`. To find your way around, follow one call:
 
 1. `replicated`, `methods` and `table` define what an application declares: the class, its commands and reads, and its
-   tables.
+   tables. `decorator_order` warns of a decorator that hides a command.
 2. `handle` encodes a call with `encoding`. It proposes commands to the cluster, and sends reads to the node's `api`.
 3. `definition` executes the call in the node. A command must first be enabled in the `catalog`. On its way to the log
    it passes through `screening`, where `fit` checks that another version of the class would not alter its arguments.

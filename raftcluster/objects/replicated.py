@@ -12,6 +12,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency
 from raftcluster.machine import Tables
 from raftcluster.objects.context import Context
+from raftcluster.objects.decorator_order import report_hidden_methods
 from raftcluster.objects.definition import Apply, Definition
 from raftcluster.objects.handle import Handle, ObjectHost
 from raftcluster.objects.random_numbers import Random
@@ -80,6 +81,7 @@ class Replicated:
             frame = frame.f_back
         if frame is not None and frame.f_locals is not frame.f_globals:
             cls.__local_names__ = {**frame.f_locals}  # type: ignore[attr-defined]
+        report_hidden_methods(cls)
         if upgrade is not None:
             cls.__upgrades__ = upgrade
         if name is not None:
