@@ -176,6 +176,7 @@ nav:
           - Status: reference/python/status.md
           - Installation over SSH: reference/python/installation.md
           - Discovery of hosts: reference/python/discovery.md
+          - Types of results: reference/python/types.md
   - Project:
       - repository/CHANGELOG.md
       - repository/CONTRIBUTING.md

@@ -54,6 +54,8 @@ Errors of hosts and storage:
     Damaged DataVersion StorageRefusal StorageFailed StorageFull BackupDamaged BackupForeign BackupIncomplete
     ChecksFailed MixedRealms PushFailed
 
+The module `raftcluster.types` has the other types that calls return.
+
 Importing this package starts nothing. The engine, the storage and TLS are loaded when a name that needs them is first
 used. A program that does not handle mail creates its cluster with `init(..., mail=False)`.
 """
@@ -134,7 +136,7 @@ if typing.TYPE_CHECKING:
         examine as examine,
         known_hosts as known_hosts,
     )
-    from raftcluster import backup as backup
+    from raftcluster import backup as backup, types as types
     from raftcluster.assembly.client import Client as Client
     from raftcluster.assembly.operations import (
         join as join,
@@ -249,7 +251,7 @@ _LAZY_EXPORTS: typing.Final = {
     "raftcluster.transport.interpreter": "set_interpreter",
 }
 """Maps each module to the public names that it defines. They are imported lazily, on first use."""
-_LAZY_MODULES: typing.Final = ("backup", "codec", "machine", "migration", "objects", "status", "testing")
+_LAZY_MODULES: typing.Final = ("backup", "codec", "machine", "migration", "objects", "status", "testing", "types")
 """Submodules that are available as attributes after a plain `import raftcluster`. They are imported on first use."""
 
 if not typing.TYPE_CHECKING:  # Type checkers cannot evaluate this, and treat `import name as name` as public.

@@ -228,6 +228,14 @@ AREAS = (
         guide="[the guide to forming a cluster](../../cluster/forming.md)",
         names="discover browse known_hosts examine Wanted Candidate Survey Checked MixedRealms",
     ),
+    Area(
+        page="types",
+        title="Types of results",
+        purpose="Use these names to annotate what calls return. Only the library creates their instances. A type whose "
+        "name ends in `Dict` is the form in which a `Worker` or a `Client` returns a result.",
+        guide="[the guide to embedding](../../python/embed.md)",
+        names=" ".join(f"types.{name}" for name in raftcluster.types.__all__),
+    ),
 )
 """The pages in their order. A test checks that no exported name is missing."""
 PARTS = {
@@ -270,8 +278,16 @@ INTERNAL = {
     "Envelope": "values of",
     "node.files": "start status",
     "node.maillog": "decided decided_many page troubles durable close",
+    "types.HostFacts": "missing_target",
+    "types.InstalledState": "active_hash adopted other_directory unused version",
+    "types.LinkInfo": "line_round_trip",
+    "types.Method": "is_reported",
+    "types.TargetHost": "shell",
+    "types.Work": "is_founder keeps_program",
 }
 """Name -> its members that only the library uses."""
+METHODS_OF_TYPES = ("close", "aclose")
+"""The methods that the entries of `raftcluster.types` show beside their fields and operators."""
 CONSTRUCTED = """
     objects.Replicated objects.Table testing.Cluster Migration Service Worker WorkerServer Client Envelope SmtpDelivery
     RaftclusterError extension.FeatureTable
@@ -319,6 +335,8 @@ def members(name: str) -> dict[str, Definition]:
     hidden = INTERNAL.get(name, "").split()
     assert set(hidden) <= set(found), f"{name} lacks {set(hidden) - set(found)}"
     hidden += [f"a{each}" for each in hidden]
+    if name.startswith("types."):
+        hidden += [key for key, each in found.items() if not each.is_field and key not in METHODS_OF_TYPES]
     return {key: each for key, each in found.items() if key in shown or not (key.startswith("_") or key in hidden)}
 
 
@@ -402,9 +420,21 @@ def _last(name: str) -> str:
     return name.rpartition(".")[2]
 
 
+def _link_to_part(kind: Definition) -> str | None:
+    """Return a link to the entry that describes a class as one of the `PARTS`, if there is one."""
+    for area in AREAS:
+        for name in PARTS.keys() & area.names.split():
+            if definition(name).node is kind.node:
+                return f"[`{name}`]({area.page}.md#{Anchors().add(name)})"
+    return None
+
+
 def _entry(name: str) -> Iterator[str]:
     found = definition(name)
     yield f"## `{name}`"
+    if name.startswith("types.") and (link := _link_to_part(found)):
+        yield f"The class of {link}."
+        return
     if isinstance(found.node, ast.FunctionDef):
         yield _signature(_last(name), found)
     elif isinstance(found.node, ast.Assign):

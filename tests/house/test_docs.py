@@ -70,7 +70,7 @@ def test_the_python_names_are_documented_as_they_are() -> None:
     assert list(python_page.unknown_arguments()) == []
 
 
-@pytest.mark.parametrize("package", ["", "objects.", "testing.", "backup.", "extension."])
+@pytest.mark.parametrize("package", ["", "objects.", "testing.", "backup.", "extension.", "types."])
 def test_every_exported_name_is_in_the_python_reference(package: str) -> None:
     exported = importlib.import_module(f"raftcluster.{package}".rstrip(".")).__all__
     assert {package + name for name in exported} - {"backup", *python_page.names()} == set()

@@ -156,6 +156,8 @@ def surface() -> Surface:
         home = importlib.import_module(module)
         for name in names.split():
             found |= _described(f"{module}.{name}", getattr(home, name))
+    # Programs do not construct these types, and their fields are recorded with the calls that return them.
+    found |= dict.fromkeys(f"raftcluster.types.{name}" for name in raftcluster.types.__all__)
     found |= _commands()
     documented = {name: about for name, about in found.items() if name.partition("(")[0] not in UNDOCUMENTED}
     for name, about in documented.items():
@@ -214,7 +216,7 @@ def _described(name: str, thing: Any) -> Iterator[tuple[str, Any]]:
             yield from _members(name, thing)
     elif inspect.isroutine(thing):
         yield name, {"await" if inspect.iscoroutinefunction(thing) else "call": _parameters(thing)}
-        yield from _result(f"{name}()", _hints(thing).get("return"), ())
+        yield from _result(f"{name}()", type_hints(thing).get("return"), ())
     elif isinstance(thing, ModuleType | click.Command) or callable(thing):
         yield name, None
     else:
@@ -232,11 +234,11 @@ def _members(name: str, kind: type) -> Iterator[tuple[str, Any]]:
     yield from ((f"{name}.{each}", None) for each in OPERATORS if any(vars(base).get(each) for base in ours))
     if any("__call__" in vars(base) for base in ours):
         yield from _described(f"{name}.__call__", kind.__call__)
-    for each in _public(kind):
+    for each in public_members(kind):
         static = inspect.getattr_static(kind, each, None)
         if isinstance(static, property):
             yield f"{name}.{each}", None
-            yield from _result(f"{name}.{each}", _hints(static.fget).get("return"), ())
+            yield from _result(f"{name}.{each}", type_hints(static.fget).get("return"), ())
         elif static is None or hasattr(static, "__objclass__"):
             yield f"{name}.{each}", None
         elif inspect.isfunction(getattr(static, "function", None)):  # It is a command or a read of an object.
@@ -247,7 +249,7 @@ def _members(name: str, kind: type) -> Iterator[tuple[str, Any]]:
             yield from _described(f"{name}.{each}", getattr(kind, each))
 
 
-def _public(kind: type) -> list[str]:
+def public_members(kind: type) -> list[str]:
     """Members and fields, without those of Python's own classes."""
     ours = [each for each in kind.__mro__ if each.__module__.startswith("raftcluster")]
     return sorted(
@@ -282,15 +284,15 @@ def _result(name: str, hint: Any, above: tuple[type, ...]) -> Iterator[tuple[str
         yield from _result(name, each, above)
     hint = typing.get_origin(hint) or hint
     if isinstance(hint, type) and hint.__module__.startswith("raftcluster") and hint not in above:
-        members = _public(hint)
+        members = public_members(hint)
         fields = [each for each in members if not inspect.isroutine(inspect.getattr_static(hint, each, None))]
         yield name, {"members": fields or members}
-        for field, inner in _hints(hint).items():
+        for field, inner in type_hints(hint).items():
             if not field.startswith("_"):
                 yield from _result(f"{name}.{field}", inner, (*above, hint))
 
 
-def _hints(thing: Any) -> dict[str, Any]:
+def type_hints(thing: Any) -> dict[str, Any]:
     """Return the annotations of `thing` as types.
 
     Names that a module imports only for type checkers are looked up among all of the library's classes.

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import importlib
+import json
 import subprocess
 import sys
 
 import pytest
 
-from raftcluster.internal.former_names import FORMER
-from tests.released.surface import MODULES
+from raftcluster.internal.former_names import FORMER, FORMER_WITHIN, RENAMED
+from tests.released.surface import MODULES, public_members
 from tests.support.checkout import LIBRARY, ROOT, module_name, sources
+
+TYPE_PATHS = json.loads((ROOT / "tests/released/type_paths.json").read_text())
+"""Where the releases without `raftcluster.types` defined the types that their calls return, and the fields of each."""
 
 EVERY_WAY = """
 import {module}
@@ -90,10 +95,23 @@ def test_every_limit_of_release_0_2_can_be_read_where_it_was() -> None:
     run(LIMITS)
 
 
+def test_returned_types_keep_their_released_paths_and_fields() -> None:
+    for path, fields in TYPE_PATHS.items():
+        module, _, name = path.rpartition(".")
+        kind = getattr(importlib.import_module(module), name)
+        assert set(fields) <= set(public_members(kind)), path
+
+
+def test_former_module_can_be_the_first_import_from_its_package() -> None:
+    run("\n".join(f"import {former}" for names in FORMER_WITHIN.values() for former in names))
+
+
 def test_former_names_are_released_ones_and_hide_no_module() -> None:
-    packages = {module.rpartition(".")[0] for module in MODULES}
-    assert FORMER.keys() <= MODULES.keys() | packages, "a line that no released program needs"
-    hidden = {*FORMER, *(former.rpartition(".")[0] for former in FORMER)} - {"raftcluster", "raftcluster.server"}
+    parents = {path.rpartition(".")[0] for path in (*MODULES, *TYPE_PATHS)}
+    assert FORMER.keys() <= MODULES.keys() | parents, "a line that no released program needs"
+    assert RENAMED.keys() <= TYPE_PATHS.keys(), "a line that no released program needs"
+    hidden = {former.rsplit(".", levels)[0] for former in FORMER for levels in range(former.count("."))}
+    hidden = hidden.union(*FORMER_WITHIN.values()) - {"raftcluster.internal", "raftcluster.server"}
     assert hidden.isdisjoint(module_name(path) for path in sources(*LIBRARY)), "a module or package is still there"
 
 

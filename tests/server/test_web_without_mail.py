@@ -29,7 +29,7 @@ from raftcluster import Service
 with Service(sys.argv[1], web="127.0.0.1:0", ready_seconds=60):
     print("serving", flush=True)
     sys.stdin.readline()
-    print([name for name in sys.modules if name.startswith("raftcluster.mail")], flush=True)
+    print([name for name in sys.modules if name.split(".")[:2] == ["raftcluster", "mail"]], flush=True)
 """
 
 

@@ -25,15 +25,4 @@ setting `replicate` off, it is based on this node's local record, joined with th
 
 from raftcluster.internal import former_names
 
-# Applications may import these modules by their former paths, because they define classes of the API or were named in
-# the reference.
-former_names.register(
-    {
-        f"{__name__}.correspondents": f"{__name__}.records.correspondents",
-        f"{__name__}.explanation": f"{__name__}.explain.explanation",
-        f"{__name__}.record_file": f"{__name__}.records.record_file",
-        f"{__name__}.records_api": f"{__name__}.records.api",
-        f"{__name__}.remote_lists": f"{__name__}.lists.remote",
-        f"{__name__}.remote_records": f"{__name__}.records.remote",
-    }
-)
+former_names.register(former_names.FORMER_WITHIN[__name__])

@@ -1,0 +1,305 @@
+"""The types of results and of their attributes, for a program's annotations.
+
+    from raftcluster.types import Member
+
+    def names(members: list[Member]) -> list[str]:
+        return [member.name for member in members]
+
+Import them from here, because the modules that define them may move. Types that `raftcluster` or another public module
+exports are not repeated. Each type is imported on first use, so a program loads mail only if it names a type of mail.
+"""
+
+from __future__ import annotations
+
+import typing
+
+from raftcluster.internal import former_names
+
+if typing.TYPE_CHECKING:
+    from raftcluster.calls.remote_stream import (
+        AsyncRemoteIteration as AsyncRemoteIteration,
+        RemoteIteration as RemoteIteration,
+    )
+    from raftcluster.calls.results import (
+        ApplyReportDict as ApplyReportDict,
+        AuditedDict as AuditedDict,
+        BackupScheduleDict as BackupScheduleDict,
+        CertificateDict as CertificateDict,
+        CertificateReportDict as CertificateReportDict,
+        ClusterFactsDict as ClusterFactsDict,
+        ConfigVersionDict as ConfigVersionDict,
+        DeskLinkDict as DeskLinkDict,
+        DifferenceDict as DifferenceDict,
+        FeatureDict as FeatureDict,
+        GenerationDict as GenerationDict,
+        GenerationSummaryDict as GenerationSummaryDict,
+        HierarchyDict as HierarchyDict,
+        InvitationDict as InvitationDict,
+        IssuedInvitationDict as IssuedInvitationDict,
+        MemberDict as MemberDict,
+        NotificationDict as NotificationDict,
+        ProofDict as ProofDict,
+        RevokedLinksDict as RevokedLinksDict,
+        SchemaDict as SchemaDict,
+        TenureDict as TenureDict,
+        WebTokenDict as WebTokenDict,
+    )
+    from raftcluster.config.change_chain import Proof as Proof
+    from raftcluster.config.history import Difference as Difference
+    from raftcluster.config.local_keys import LocalConfig as LocalConfig
+    from raftcluster.config.machine import ApplyReport as ApplyReport, ConfigVersion as ConfigVersion, Schema as Schema
+    from raftcluster.config.remote import RemoteConfig as RemoteConfig, RemoteLocal as RemoteLocal
+    from raftcluster.config.worker import WorkerConfig as WorkerConfig
+    from raftcluster.hosts.discovery.candidate import Reach as Reach, State as State
+    from raftcluster.hosts.discovery.host_checks import CheckedHost as CheckedHost
+    from raftcluster.hosts.installation.artefact import Wheel as Wheel
+    from raftcluster.hosts.installation.paths import HostPaths as HostPaths
+    from raftcluster.hosts.installation.rollout import InstallStep as InstallStep, Work as Work
+    from raftcluster.hosts.installation.target import InstalledState as InstalledState, TargetHost as TargetHost
+    from raftcluster.hosts.preflight.checks import Check as Check, CheckResult as CheckResult, Outcome as Outcome
+    from raftcluster.hosts.remote.facts import HostFacts as HostFacts, Python as Python
+    from raftcluster.internal.host import Outage as Outage
+    from raftcluster.internal.machines.feature_gate import FeatureGate as FeatureGate
+    from raftcluster.internal.waiting.aio import AsyncIteration as AsyncIteration, Iteration as Iteration
+    from raftcluster.internal.waiting.leaders import LeaderCallback as LeaderCallback, Leaders as Leaders
+    from raftcluster.leases.machine import Tenure as Tenure
+    from raftcluster.leases.remote import RemoteLeases as RemoteLeases
+    from raftcluster.lifecycle.backup.schedule import ScheduledBackups as ScheduledBackups
+    from raftcluster.lifecycle.rejoin import Rejoined as Rejoined
+    from raftcluster.mail.files.api import (
+        FileChange as FileChange,
+        FileRow as FileRow,
+        HostResult as HostResult,
+        SharedFiles as SharedFiles,
+    )
+    from raftcluster.mail.files.remote import RemoteFiles as RemoteFiles
+    from raftcluster.mail.greylist.lists.api import GreylistLists as GreylistLists
+    from raftcluster.mail.greylist.lists.index import Ruling as Ruling
+    from raftcluster.mail.greylist.lists.machine import ListChange as ListChange
+    from raftcluster.mail.greylist.lists.remote import RemoteLists as RemoteLists
+    from raftcluster.mail.greylist.lists.rules import ListEntry as ListEntry
+    from raftcluster.mail.greylist.machine.machine import RecordsAct as RecordsAct
+    from raftcluster.mail.greylist.machine.settings import Settings as Settings
+    from raftcluster.mail.greylist.records.api import Records as Records
+    from raftcluster.mail.greylist.records.correspondents import Correspondents as Correspondents
+    from raftcluster.mail.greylist.records.remote import RemoteRecords as RemoteRecords
+    from raftcluster.mail.greylist.remote import (
+        RemoteCorrespondents as RemoteCorrespondents,
+        RemoteGreylist as RemoteGreylist,
+    )
+    from raftcluster.mail.greylist.worker import WorkerGreylist as WorkerGreylist
+    from raftcluster.mail.maillog.api import MailLog as MailLog
+    from raftcluster.mail.maillog.entry import MailLogEntry as MailLogEntry
+    from raftcluster.mail.maillog.files import LogPage as LogPage
+    from raftcluster.mail.maillog.merge import (
+        Batch as Batch,
+        Logged as Logged,
+        MergedLog as MergedLog,
+        Notice as Notice,
+    )
+    from raftcluster.mail.maillog.remote import RemoteMailLog as RemoteMailLog
+    from raftcluster.mail.maillog.worker import WorkerMailLog as WorkerMailLog
+    from raftcluster.mail.quarantine.envelope import Recipient as Recipient
+    from raftcluster.mail.quarantine.remote import RemoteQuarantine as RemoteQuarantine
+    from raftcluster.mail.quarantine.results import (
+        Details as Details,
+        Discarded as Discarded,
+        Listing as Listing,
+        MessageSummary as MessageSummary,
+        RecipientState as RecipientState,
+    )
+    from raftcluster.mail.quarantine.search.search import FoundMessage as FoundMessage, SearchPage as SearchPage
+    from raftcluster.mail.quarantine.search.selection import (
+        ReleaseOutcome as ReleaseOutcome,
+        SelectedMessage as SelectedMessage,
+        SelectionPage as SelectionPage,
+    )
+    from raftcluster.mail.quarantine.settings import QuarantineSettings as QuarantineSettings
+    from raftcluster.mail.report.rows import (
+        Counts as Counts,
+        DayRow as DayRow,
+        DelayedRow as DelayedRow,
+        HourRow as HourRow,
+        MailRow as MailRow,
+        NodeRow as NodeRow,
+        StoppedRow as StoppedRow,
+        WaitsRow as WaitsRow,
+    )
+    from raftcluster.mail.report.tables import ReportTable as ReportTable, WordedReport as WordedReport
+    from raftcluster.mail.results import (
+        CensusPageDict as CensusPageDict,
+        ClientStandingDict as ClientStandingDict,
+        DiscardedDict as DiscardedDict,
+        ExplanationDict as ExplanationDict,
+        FileChangeDict as FileChangeDict,
+        FileHostDict as FileHostDict,
+        FileRowDict as FileRowDict,
+        ForgottenDict as ForgottenDict,
+        FoundMessageDict as FoundMessageDict,
+        GreylistSettingsDict as GreylistSettingsDict,
+        GreylistStatsDict as GreylistStatsDict,
+        HostResultDict as HostResultDict,
+        ListChangeDict as ListChangeDict,
+        ListEntryDict as ListEntryDict,
+        ListFileDict as ListFileDict,
+        ListPageDict as ListPageDict,
+        ListTestDict as ListTestDict,
+        ListingDict as ListingDict,
+        MessageDetailsDict as MessageDetailsDict,
+        MessageSummaryDict as MessageSummaryDict,
+        QuarantineSettingsDict as QuarantineSettingsDict,
+        QuarantineUsageDict as QuarantineUsageDict,
+        RecipientStateDict as RecipientStateDict,
+        RecordPageDict as RecordPageDict,
+        RecordsActDict as RecordsActDict,
+        ReleaseOutcomeDict as ReleaseOutcomeDict,
+        RenewedRangesDict as RenewedRangesDict,
+        SearchPageDict as SearchPageDict,
+        SeenByDict as SeenByDict,
+        SelectedMessageDict as SelectedMessageDict,
+        SelectionPageDict as SelectionPageDict,
+        SettingsChangeDict as SettingsChangeDict,
+        TestedEntryDict as TestedEntryDict,
+    )
+    from raftcluster.membership.api import Members as Members, Tokens as Tokens
+    from raftcluster.membership.certs import (
+        Certificate as Certificate,
+        CertificateReport as CertificateReport,
+        Certs as Certs,
+        GenerationSummary as GenerationSummary,
+        Hierarchy as Hierarchy,
+    )
+    from raftcluster.membership.joining.join import JoinRequestFile as JoinRequestFile, Joined as Joined
+    from raftcluster.membership.state.audit_trail import MembershipChange as MembershipChange
+    from raftcluster.membership.state.features import Feature as Feature
+    from raftcluster.membership.state.records import (
+        ClusterFacts as ClusterFacts,
+        Generation as Generation,
+        Invitation as Invitation,
+        Member as Member,
+    )
+    from raftcluster.node.alarms.alarm import ClusterAlarm as ClusterAlarm
+    from raftcluster.notifications.remote import RemoteNotifications as RemoteNotifications
+    from raftcluster.objects.handle import ObjectReads as ObjectReads
+    from raftcluster.objects.methods import Method as Method
+    from raftcluster.server.admin import (
+        RemoteBackups as RemoteBackups,
+        RemoteCerts as RemoteCerts,
+        RemoteMembers as RemoteMembers,
+        RemoteTokens as RemoteTokens,
+    )
+    from raftcluster.status import (
+        CopyRow as CopyRow,
+        FilesStatus as FilesStatus,
+        MailLogStatus as MailLogStatus,
+        WebStatus as WebStatus,
+    )
+    from raftcluster.storage.local import LocalStore as LocalStore
+    from raftcluster.transport.certificates import Token as Token
+    from raftcluster.transport.ports import LinkInfo as LinkInfo
+    from raftcluster.verification.answer import Trouble as Trouble
+    from raftcluster.verification.report import (
+        NodeFinding as NodeFinding,
+        RowFinding as RowFinding,
+        TableFinding as TableFinding,
+        VerificationReport as VerificationReport,
+    )
+
+_LAZY_EXPORTS: typing.Final = {
+    "raftcluster.calls.remote_stream": "AsyncRemoteIteration RemoteIteration",
+    "raftcluster.calls.results": (
+        "ApplyReportDict AuditedDict BackupScheduleDict CertificateDict CertificateReportDict ClusterFactsDict "
+        "ConfigVersionDict DeskLinkDict DifferenceDict FeatureDict GenerationDict GenerationSummaryDict HierarchyDict "
+        "InvitationDict IssuedInvitationDict MemberDict NotificationDict ProofDict RevokedLinksDict SchemaDict "
+        "TenureDict WebTokenDict"
+    ),
+    "raftcluster.config.change_chain": "Proof",
+    "raftcluster.config.history": "Difference",
+    "raftcluster.config.local_keys": "LocalConfig",
+    "raftcluster.config.machine": "ApplyReport ConfigVersion Schema",
+    "raftcluster.config.remote": "RemoteConfig RemoteLocal",
+    "raftcluster.config.worker": "WorkerConfig",
+    "raftcluster.hosts.discovery.candidate": "Reach State",
+    "raftcluster.hosts.discovery.host_checks": "CheckedHost",
+    "raftcluster.hosts.installation.artefact": "Wheel",
+    "raftcluster.hosts.installation.paths": "HostPaths",
+    "raftcluster.hosts.installation.rollout": "InstallStep Work",
+    "raftcluster.hosts.installation.target": "InstalledState TargetHost",
+    "raftcluster.hosts.preflight.checks": "Check CheckResult Outcome",
+    "raftcluster.hosts.remote.facts": "HostFacts Python",
+    "raftcluster.internal.host": "Outage",
+    "raftcluster.internal.machines.feature_gate": "FeatureGate",
+    "raftcluster.internal.waiting.aio": "AsyncIteration Iteration",
+    "raftcluster.internal.waiting.leaders": "LeaderCallback Leaders",
+    "raftcluster.leases.machine": "Tenure",
+    "raftcluster.leases.remote": "RemoteLeases",
+    "raftcluster.lifecycle.backup.schedule": "ScheduledBackups",
+    "raftcluster.lifecycle.rejoin": "Rejoined",
+    "raftcluster.mail.files.api": "FileChange FileRow HostResult SharedFiles",
+    "raftcluster.mail.files.remote": "RemoteFiles",
+    "raftcluster.mail.greylist.lists.api": "GreylistLists",
+    "raftcluster.mail.greylist.lists.index": "Ruling",
+    "raftcluster.mail.greylist.lists.machine": "ListChange",
+    "raftcluster.mail.greylist.lists.remote": "RemoteLists",
+    "raftcluster.mail.greylist.lists.rules": "ListEntry",
+    "raftcluster.mail.greylist.machine.machine": "RecordsAct",
+    "raftcluster.mail.greylist.machine.settings": "Settings",
+    "raftcluster.mail.greylist.records.api": "Records",
+    "raftcluster.mail.greylist.records.correspondents": "Correspondents",
+    "raftcluster.mail.greylist.records.remote": "RemoteRecords",
+    "raftcluster.mail.greylist.remote": "RemoteCorrespondents RemoteGreylist",
+    "raftcluster.mail.greylist.worker": "WorkerGreylist",
+    "raftcluster.mail.maillog.api": "MailLog",
+    "raftcluster.mail.maillog.entry": "MailLogEntry",
+    "raftcluster.mail.maillog.files": "LogPage",
+    "raftcluster.mail.maillog.merge": "Batch Logged MergedLog Notice",
+    "raftcluster.mail.maillog.remote": "RemoteMailLog",
+    "raftcluster.mail.maillog.worker": "WorkerMailLog",
+    "raftcluster.mail.quarantine.envelope": "Recipient",
+    "raftcluster.mail.quarantine.remote": "RemoteQuarantine",
+    "raftcluster.mail.quarantine.results": "Details Discarded Listing MessageSummary RecipientState",
+    "raftcluster.mail.quarantine.search.search": "FoundMessage SearchPage",
+    "raftcluster.mail.quarantine.search.selection": "ReleaseOutcome SelectedMessage SelectionPage",
+    "raftcluster.mail.quarantine.settings": "QuarantineSettings",
+    "raftcluster.mail.report.rows": "Counts DayRow DelayedRow HourRow MailRow NodeRow StoppedRow WaitsRow",
+    "raftcluster.mail.report.tables": "ReportTable WordedReport",
+    "raftcluster.mail.results": (
+        "CensusPageDict ClientStandingDict DiscardedDict ExplanationDict FileChangeDict FileHostDict FileRowDict "
+        "ForgottenDict FoundMessageDict GreylistSettingsDict GreylistStatsDict HostResultDict ListChangeDict "
+        "ListEntryDict ListFileDict ListPageDict ListTestDict ListingDict MessageDetailsDict MessageSummaryDict "
+        "QuarantineSettingsDict QuarantineUsageDict RecipientStateDict RecordPageDict RecordsActDict "
+        "ReleaseOutcomeDict RenewedRangesDict SearchPageDict SeenByDict SelectedMessageDict SelectionPageDict "
+        "SettingsChangeDict TestedEntryDict"
+    ),
+    "raftcluster.membership.api": "Members Tokens",
+    "raftcluster.membership.certs": "Certificate CertificateReport Certs GenerationSummary Hierarchy",
+    "raftcluster.membership.joining.join": "JoinRequestFile Joined",
+    "raftcluster.membership.state.audit_trail": "MembershipChange",
+    "raftcluster.membership.state.features": "Feature",
+    "raftcluster.membership.state.records": "ClusterFacts Generation Invitation Member",
+    "raftcluster.node.alarms.alarm": "ClusterAlarm",
+    "raftcluster.notifications.remote": "RemoteNotifications",
+    "raftcluster.objects.handle": "ObjectReads",
+    "raftcluster.objects.methods": "Method",
+    "raftcluster.server.admin": "RemoteBackups RemoteCerts RemoteMembers RemoteTokens",
+    "raftcluster.status": "CopyRow FilesStatus MailLogStatus WebStatus",
+    "raftcluster.storage.local": "LocalStore",
+    "raftcluster.transport.certificates": "Token",
+    "raftcluster.transport.ports": "LinkInfo",
+    "raftcluster.verification.answer": "Trouble",
+    "raftcluster.verification.report": "NodeFinding RowFinding TableFinding VerificationReport",
+}
+"""Maps each module to the types that it defines."""
+
+if not typing.TYPE_CHECKING:  # A type checker that saw `__getattr__` would accept a misspelled name.
+    __all__ = sorted(" ".join(_LAZY_EXPORTS.values()).split())
+
+    def __getattr__(name: str) -> type:
+        for module, names in _LAZY_EXPORTS.items():
+            if name in names.split():
+                found = globals()[name] = getattr(former_names.load(module), name)
+                return found
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+    def __dir__() -> list[str]:
+        return [*{*globals(), *__all__}]
