@@ -6,7 +6,7 @@ Each mistake has a comment that ignores it, and a comment that ignores nothing i
 from dataclasses import dataclass
 from typing import assert_type
 
-from raftcluster import Client, Node, Rejected, Worker
+from raftcluster import Client, Mail, Node, Rejected, Worker, types
 from raftcluster.objects import Dict, Queue, Replicated, Table, command, read
 from raftcluster.testing import Cluster
 
@@ -96,3 +96,16 @@ async def with_wrong_fields(worker: Worker, client: Client) -> None:
     assert_type((await worker.notifications.alist())[0]["position"], int)
     print(worker.quarantine.settings().retention)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]
     print(client.members.get("mx1")["adress"])  # type: ignore[misc]  # pyright: ignore[reportGeneralTypeIssues]
+
+
+def with_incomplete_mail() -> None:
+    assert_type(Mail(client="192.0.2.7", sender="", recipient="b@example.org")._replace(helo="mx"), Mail)
+    assert_type(Mail("192.0.2.7", None, "", "b@example.org").client, str)
+    Mail(client="192.0.2.7", sender="")  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue]
+    Mail("192.0.2.7", "", "b@example.org")  # type: ignore[call-overload]  # pyright: ignore[reportCallIssue]
+
+
+def with_returned_types(node: Node, client: Client) -> None:
+    assert_type(node.members.list(), list[types.Member])
+    assert_type(client.members.get("mx1"), types.MemberDict)
+    print(types.Membre)  # type: ignore[attr-defined]  # pyright: ignore[reportAttributeAccessIssue]

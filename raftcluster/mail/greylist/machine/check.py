@@ -25,8 +25,9 @@ Both are big-endian and packed by hand, because every node reads and writes them
 
 from __future__ import annotations
 
+import typing
 from struct import Struct
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Self, overload
 
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.machine.record import NODE_BYTES
@@ -69,12 +70,8 @@ _MISSING: Final[Any] = None
 """Placeholder default for the required fields of `Mail` that follow an optional one. A check rejects it."""
 
 
-class Mail(NamedTuple):
-    """One message to one recipient, as passed to `Greylist.check_many` and `Greylist.submit_many`.
-
-    Write `Mail(client=..., sender=..., recipient=...)`; these three fields are required. Except for `pool`, the fields
-    have the same meaning as the arguments of `Greylist.check`.
-    """
+class _MailFields(NamedTuple):
+    """The fields of `Mail`. They have a class of their own because a `NamedTuple` cannot declare `__new__`."""
 
     client: str
     """The IP address of the SMTP client."""
@@ -94,6 +91,47 @@ class Mail(NamedTuple):
     """The name that the client gave in HELO."""
     pool: str = ""
     """Must be left empty. The node determines a mail's SPF pool itself, and rejects a mail that specifies one."""
+
+
+class Mail(_MailFields):
+    """One message to one recipient, as passed to `Greylist.check_many` and `Greylist.submit_many`.
+
+    Write `Mail(client=..., sender=..., recipient=...)`; these three fields are required. Except for `pool`, the fields
+    have the same meaning as the arguments of `Greylist.check`.
+    """
+
+    __slots__ = ()
+
+    if typing.TYPE_CHECKING:  # The placeholder defaults would make `sender` and `recipient` look optional.
+
+        @overload
+        def __new__(
+            cls,
+            client: str,
+            client_name: str | None = None,
+            *,
+            sender: str | bytes,
+            recipient: str | bytes,
+            instance: str | None = None,
+            authenticated: bool = False,
+            spf_pass: bool = False,
+            helo: str = "",
+            pool: str = "",
+        ) -> Self: ...
+        @overload
+        def __new__(
+            cls,
+            client: str,
+            client_name: str | None,
+            sender: str | bytes,
+            recipient: str | bytes,
+            instance: str | None = None,
+            authenticated: bool = False,
+            spf_pass: bool = False,
+            helo: str = "",
+            pool: str = "",
+        ) -> Self: ...
+        def __new__(cls, *fields: Any, **named: Any) -> Self: ...
 
 
 def command(
