@@ -234,7 +234,7 @@ AREAS = (
         purpose="Use these names to annotate what calls return. Only the library creates their instances. A type whose "
         "name ends in `Dict` is the form in which a `Worker` or a `Client` returns a result.",
         guide="[the guide to embedding](../../python/embed.md)",
-        names=" ".join(f"types.{name}" for name in raftcluster.types.__all__),
+        names=" ".join(f"types.{name}" for name in vars(raftcluster.types)["__all__"]),
     ),
 )
 """The pages in their order. A test checks that no exported name is missing."""
