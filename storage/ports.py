@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from itertools import chain
 from typing import Final, Literal, NamedTuple, Protocol
@@ -174,6 +175,14 @@ class Finder(Protocol):
         """Return the value of `key`, or None."""
 
 
+class RowSource(Protocol):
+    """One durable state of the tables. The methods are documented on `TableStore`."""
+
+    def get(self, table: str, key: bytes) -> bytes | None: ...
+    def scan(self, table: str, start: bytes, stop: bytes | None, limit: int) -> list[Row]: ...
+    def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[Row]: ...
+
+
 class TableStore(Protocol):
     """Storage for the state machines' tables, written one checkpoint at a time.
 
@@ -203,6 +212,13 @@ class TableStore(Protocol):
 
     def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[Row]:
         """Return the last `limit` rows with start <= key < stop, in descending order, as of the last `refresh`."""
+
+    def pin(self) -> AbstractContextManager[RowSource]:
+        """Return the rows as of the last `refresh` or a later checkpoint, for one `with` block on any thread.
+
+        Later checkpoints do not change them. `close` waits for the block, so keep it to seconds. This call, or entering
+        the block, may raise `Unavailable` if the tables were closed or replaced by a snapshot.
+        """
 
     def refresh(self) -> None:
         """Make the newest durable checkpoint visible to reads."""

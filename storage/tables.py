@@ -31,15 +31,15 @@ from __future__ import annotations
 import math
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, closing, suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from functools import partial
 from itertools import chain, islice
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Final
 
-from raftcluster.errors import RaftclusterError, Rejected, StorageFull, StorageRefusal
+from raftcluster.errors import RaftclusterError, Rejected, StorageFull, StorageRefusal, Unavailable
 from raftcluster.internal import failpoints, limits
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.waiting.queues import get_within
@@ -47,9 +47,20 @@ from raftcluster.storage import disk, key_files, runs
 from raftcluster.storage.environment import DATA, Environment, LmdbError, database_names, peek, remove_drafts
 from raftcluster.storage.filters import FilterBuilder
 from raftcluster.storage.long_reads import LongReads
-from raftcluster.storage.ports import Changes, Chunk, Finder, Health, InvalidSnapshot, Row, Snapshot, Unit, validated
+from raftcluster.storage.ports import (
+    Changes,
+    Chunk,
+    Finder,
+    Health,
+    InvalidSnapshot,
+    Row,
+    RowSource,
+    Snapshot,
+    Unit,
+    validated,
+)
 from raftcluster.storage.preloader import Preloader
-from raftcluster.storage.rows import RowFinder, sorted_rows
+from raftcluster.storage.rows import sorted_rows
 from raftcluster.storage.runs import Generations, RunGeneration
 from raftcluster.storage.sweep_pace import SweepPace
 from raftcluster.storage.view import ANCHOR, CHECKPOINT, INDEX, StoreState, View, read_reached
@@ -88,7 +99,6 @@ INSTALL_CHUNKS: Final = 8
 
 logger = get_logger(__name__)
 
-_NO_ROWS: Final[Mapping[bytes, bytes]] = {}
 _Done = Callable[[bool], None]
 _Job = Callable[[], bool]
 """A job for the checkpoint thread. It returns False if the thread must exit."""
@@ -144,6 +154,9 @@ class LmdbTableStore:
         self._queue: SimpleQueue[_Job | None] = SimpleQueue()
         self._closing = threading.Event()
         self._long_reads = LongReads(path, self._begin_view)
+        # Held while a pinned view is read, so that its environment is not closed. It is not the lock of the snapshots,
+        # for which the tick thread may wait.
+        self._reading_pinned = threading.Lock()
         # Environments that were replaced by a snapshot but are still open.
         self._replaced: list[Environment] = []
         # Whether a new view would free pages or pick up a new filter, even though it shows the same rows.
@@ -205,22 +218,16 @@ class LmdbTableStore:
         """
         recent = self._view.recent
         if len(key) >= RECENT_KEY_BYTES:
-            return self.finder(table).get(key)
+            return self._view.finder(table).get(key)
         if (table, key) in recent:
             return recent[table, key]
-        value = self.finder(table).get(key)
+        value = self._view.finder(table).get(key)
         if len(recent) < RECENT_ROWS and len(value or b"") <= RECENT_VALUE_BYTES:
             recent[table, key] = value
         return value
 
     def finder(self, table: str) -> Finder:
-        view = self._view
-        if table not in view.handles:
-            return _NO_ROWS
-        if table not in view.finders:
-            found = view.handles[table], view.filters.get(table), view.generations.get(table, [])
-            view.finders[table] = RowFinder(view.transaction.get, *found, runs.REMOVED, LmdbError, self._env.refusal)
-        return view.finders[table]
+        return self._view.finder(table)
 
     def scan(
         self, table: str, start: bytes = b"", stop: bytes | None = None, limit: int = limits.SCAN_ROWS
@@ -242,14 +249,36 @@ class LmdbTableStore:
         """Return the tables that have rows, as of the last `refresh`."""
         return [table for table in self._view.tables() if self.scan(table, limit=1)]
 
+    def pin(self) -> AbstractContextManager[RowSource]:
+        view = self._begin_view()
+        if view.env is not self._view.env:
+            view.abort()
+            raise self._tables_gone()
+        if view.reached == self._view.reached:
+            view.share_gaps(self._view)
+        return self._reading(view)
+
+    @contextmanager
+    def _reading(self, view: View) -> Iterator[View]:
+        """Keep a pinned view valid during the block, and then release it. Any thread may enter the block."""
+        with self._reading_pinned:
+            if view.env.is_closed:
+                raise self._tables_gone()
+            try:
+                yield view
+            except LmdbError as error:
+                raise view.env.refusal(error) from error
+            finally:
+                view.abort()
+
+    def _tables_gone(self) -> Unavailable:
+        text = "the tables were closed, or replaced by a snapshot"
+        return Unavailable(text, subject=str(self._env.path), remedy="try again")
+
     def refresh(self) -> None:
         self._view.abort()
-        # If a snapshot is being read, leave this to the next call.
-        if self._replaced and self._long_reads.lock.acquire(blocking=False):
-            try:
-                self._close_replaced()
-            finally:
-                self._long_reads.lock.release()
+        if self._replaced:
+            self._close_replaced_unless_read()
         self._view = self._begin_view()
 
     def renew(self) -> None:
@@ -263,6 +292,15 @@ class LmdbTableStore:
                 view.first_keys = self._view.first_keys
                 view, self._view = self._view, view
             view.abort()
+
+    def _close_replaced_unless_read(self) -> None:
+        """Call `_close_replaced`. If another thread is reading, leave that to the next call."""
+        with ExitStack() as held:
+            for lock in (self._reading_pinned, self._long_reads.lock):
+                if not lock.acquire(blocking=False):
+                    return
+                held.callback(lock.release)
+            self._close_replaced()
 
     def _close_replaced(self) -> None:
         """Close the environments that snapshots have replaced, which frees their disk space."""
@@ -290,7 +328,7 @@ class LmdbTableStore:
             self._queue.put(None)
             self._writer.join()
             self._long_reads.close()
-            with self._long_reads.lock:
+            with self._reading_pinned, self._long_reads.lock:
                 self._view.abort()
                 self._close_replaced()
                 self._env.close()

@@ -10,10 +10,12 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftcluster.internal import limits
+from raftcluster.internal.machines.row_meter import metered
 from raftcluster.storage import runs
 from raftcluster.storage.bloom import BloomFilter
-from raftcluster.storage.environment import Environment
+from raftcluster.storage.environment import Environment, LmdbError
 from raftcluster.storage.ports import Finder, Row, size_of
+from raftcluster.storage.rows import RowFinder
 from raftcluster.storage.runs import Generations
 
 if TYPE_CHECKING:
@@ -33,6 +35,8 @@ SAMPLE_ROWS: Final = 256
 """Maximum number of rows sampled to estimate the size of a table."""
 ROW_WIRE_BYTES: Final = 5
 """Overhead of a small row in a snapshot, in addition to its key and value."""
+
+_NO_ROWS: Final[Mapping[bytes, bytes]] = {}
 
 
 class StoreState(NamedTuple):
@@ -97,9 +101,25 @@ class View:
 
     def abort(self) -> None:
         self.recent.clear()
-        self._gaps.clear()
+        self._gaps = {}  # Another view may share the old dictionary.
         self._paging = None
         self.transaction.abort()
+
+    def share_gaps(self, other: View) -> None:
+        """Share what scans learn about empty key ranges with a view of the same checkpoint, on any thread."""
+        self.first_keys = other.first_keys
+        self._gaps = other._gaps
+
+    def finder(self, table: str) -> Finder:
+        if table not in self.handles:
+            return _NO_ROWS
+        if table not in self.finders:
+            found = self.handles[table], self.filters.get(table), self.generations.get(table, [])
+            self.finders[table] = RowFinder(self.transaction.get, *found, runs.REMOVED, LmdbError, self.env.refusal)
+        return self.finders[table]
+
+    def get(self, table: str, key: bytes) -> bytes | None:
+        return self.finder(table).get(key)
 
     def scan(self, table: str, start: bytes, stop: bytes | None, limit: int) -> list[Row]:
         if table not in self.handles or limit <= 0 or self._is_in_gap(table, start, stop):
@@ -169,7 +189,7 @@ class View:
 
         def rows_of(name: str) -> Iterator[Row]:
             rows = runs.rows_from(self.transaction, self.handles[name], start, behind=behind)
-            return self.env.read_ahead.along(rows, self.transaction, name)
+            return metered(self.env.read_ahead.along(rows, self.transaction, name))
 
         oldest_first = [run for generation in self._state.generations.get(table, ()) for run in generation.runs]
         return runs.table_rows(rows_of(table), [rows_of(run) for run in reversed(oldest_first)])

@@ -35,7 +35,7 @@ from raftcluster.objects.definition import NOT_ENABLED
 from raftcluster.objects.handle import Handle
 from raftcluster.objects.methods import BoundMethod, added, command, read
 from raftcluster.objects.replicated import Replicated
-from raftcluster.objects.table import Table
+from raftcluster.objects.table import Bound, BoundTable, Table
 from raftcluster.objects.twins import has_twin
 
 log = get_logger("raftcluster.objects")
@@ -522,7 +522,7 @@ class Queue(Replicated, Generic[V]):
         This includes items whose delay or visibility timeout has expired. Such items have to be counted with a scan
         until `take` requeues them.
         """
-        return len(self._ready) + sum(1 for _ in self._overdue())
+        return len(self._ready) + sum(1 for _ in _stored_rows(self._taken, stop=(self.now, math.inf)))
 
     @added
     @read
@@ -670,9 +670,9 @@ class Queue(Replicated, Generic[V]):
         be large, so both are scanned in step until the smaller one ends.
         """
         boundary = (self.now, math.inf)
-        dead = self.__deaths.keys(stop=boundary)
+        dead = _stored_rows(self.__deaths, stop=boundary)
         scanned = 0
-        for _ in self.__deaths.keys(start=boundary):
+        for _ in _stored_rows(self.__deaths, start=boundary):
             if next(dead, None) is None:
                 return scanned
             scanned += 1
@@ -791,6 +791,17 @@ def _instead_of_not_enabled(error: Rejected) -> Iterator[None]:
         if refusal.code == NOT_ENABLED:
             raise error from None
         raise
+
+
+def _stored_rows(table: BoundTable[Any, None], *, start: Bound = None, stop: Bound = None) -> Iterator[object]:
+    """Yield the rows of a range for counting. Decoding their keys would take most of the time."""
+    position: bytes | None
+    position, end = table._type.to_range(None, start, stop)
+    limit = 4  # The caller may stop early, so the pages start small.
+    while position is not None:
+        rows, position = table._context.page(position, end, limit)
+        yield from rows
+        limit = min(8 * limit, limits.OBJECT_PAGE_ROWS)
 
 
 def _check_delay(delay: float) -> None:

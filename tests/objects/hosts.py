@@ -1,6 +1,15 @@
-"""Replicated objects on one host in memory, whose time a test moves."""
+"""Replicated objects on one host without a cluster, whose time a test moves."""
+
+from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from queue import SimpleQueue
+from typing import Any
 
 from raftcluster.objects.api import Objects
+from raftcluster.objects.rows import ObjectRows
+from raftcluster.storage.overlay import Overlay
+from raftcluster.storage.tables import LmdbTableStore
 from tests.support.local_host import LocalHost
 
 
@@ -20,6 +29,44 @@ class ObjectHost(LocalHost):
 
     def stored(self, machine, table):
         return self.query(machine, lambda tables, _: tables.scan(table, limit=10**6))
+
+
+class StoredObjectHost(ObjectHost):
+    """One object whose reads use real storage, and which writes a checkpoint only on request.
+
+    Reads run on a thread of their own, as in a node. They see only what `write` has stored.
+    """
+
+    def __init__(self, kind: Any, folder: Path, **store_options: Any) -> None:
+        self.store = LmdbTableStore(folder, **store_options)
+        self._overlay = Overlay(self.store)
+        self._view = self._overlay.view(kind.name, kind.tables)
+        self._tick_thread = ThreadPoolExecutor(1, "tick")
+        super().__init__(kind)
+        self.handle = kind(self, deadline=60)
+
+    def query(self, machine: str, read: Any, **options: Any) -> Any:
+        return self._tick_thread.submit(read, self._view, self.now).result()
+
+    def write(self, name: str, keys: Iterable[Any], value: Any = ..., ttl: int = 0) -> None:
+        """Store `value` under all keys of a table, or delete them if it is omitted."""
+        table = getattr(self.handle, name)
+        row = None if value is ... else table._type.to_row(value, ttl and self.now + 1000 * ttl)
+        rows = ObjectRows(self._view, self.now)
+        for key in keys:
+            rows.write(table._type.prefix, table._type.to_key(key), row)
+            self._overlay.keep()
+
+    def checkpoint(self) -> None:
+        self.index += 1
+        done: SimpleQueue[bool] = SimpleQueue()
+        self.store.checkpoint(self._overlay.freeze(self.index, b"anchor"), done.put)
+        done.get(timeout=60)
+        self._overlay.release()
+
+    def close(self) -> None:
+        self._tick_thread.shutdown()
+        self.store.close()
 
 
 def handle(kind):

@@ -137,6 +137,19 @@ class OverlayAgainstModel(RuleBasedStateMachine):
         self.release()
         assert [row for table, rows in image.chunks() for row in rows] == before
 
+    @rule(writes=WRITES)
+    def pin(self, writes: list[tuple[bytes, bytes | None]]) -> None:
+        """Pinned tables are not affected by later writes, scans and checkpoints."""
+        before = sorted(self.model.items())
+        pinned = self.view.pin()
+        self.operation(writes)
+        self.scan(b"", None, 1000)
+        if not self.overlay.frozen:
+            self.freeze()
+        self.release()
+        with pinned as tables:
+            assert tables.scan("t") == before
+
     @invariant()
     def the_other_table_is_empty(self) -> None:
         assert self.view.scan("other") == []

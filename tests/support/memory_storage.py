@@ -23,6 +23,8 @@ import sys
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from contextlib import nullcontext
+from copy import copy
 from itertools import pairwise
 from types import SimpleNamespace
 
@@ -296,6 +298,12 @@ class MemoryTables(_Health):
     def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[Row]:
         """Return the last rows of the range, the last one first, as of the last `refresh`."""
         return self.scan(table, start, stop, sys.maxsize)[::-1][:limit]
+
+    def pin(self) -> nullcontext[MemoryTables]:
+        """Return a copy of the rows as of the last `refresh`."""
+        pinned = copy(self)
+        pinned._view = {table: _View(view.rows.copy()) for table, view in self._view.items()}
+        return nullcontext(pinned)
 
     def refresh(self) -> None:
         """Let reads see the newest durable unit."""
