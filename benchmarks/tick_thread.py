@@ -105,7 +105,9 @@ def _deletion(folder: Path) -> None:
                 host.write("table", keys[start : start + limits.CHECKPOINT_KEYS])
                 if state.endswith("in runs"):
                     host.checkpoint()
+            page = partial(host.overlay.page, "entries.rows", b"", None, limits.COMPARE_ROWS, limits.COMPARE_BYTES)
             _measure_table(state, host.handle)
+            _measure(state, {"digest": partial(_timed, page)})
 
 
 def _large_values(folder: Path) -> None:
@@ -141,16 +143,15 @@ def _node(folder: Path) -> None:
         for batch in range(1_000):
             entries = [["allow", "sender", f"s{batch}x{number}@example.org", "", None] for number in range(10)]
             node.submit("lists", ["add", entries, "", "", "", False], lambda *_: None, deadline=60)
-        node.propose("lists", ["add", entries, "", "", "", True], deadline=60)
         for number in range(LEASES):
             acquire = ["acquire", f"lease{number}", node.id, node.name, 600_000, 0]
             node.submit("leases", acquire, lambda *_: None, deadline=60)
-        eventually(lambda: len(node.leases.list()) == LEASES)
+        eventually(lambda: len(node.lease.list()) == LEASES)
         calls: dict[str, Callable[[], object]] = {
             "status": node.status,
             "overview": node.overview,
             "audit": lambda: node.audit(1_000),
-            "leases": node.leases.list,
+            "leases": node.lease.list,
             "records": greylist.records.show,
             "search": lambda: greylist.records.show(sender="nobody@example.org"),
             "stats": greylist.stats,

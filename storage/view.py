@@ -170,10 +170,10 @@ class View:
 
     def _is_in_gap(self, table: str, start: bytes, stop: bytes | None) -> bool:
         """Return True if the last scan has shown that the table has no row with start <= key < stop."""
-        if table not in self._gaps or type(start) is not bytes or type(stop) is not bytes:
+        if table not in self._gaps or type(start) is not bytes or not (stop is None or type(stop) is bytes):
             return False  # Some bytes-like types fail in a scan, and must fail on every node, whatever is cached.
         gap_start, next_key = self._gaps[table]
-        return gap_start <= start and (next_key is None or stop <= next_key)
+        return gap_start <= start and (next_key is None or (stop is not None and stop <= next_key))
 
     def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[Row]:
         if table not in self.handles:

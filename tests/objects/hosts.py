@@ -14,20 +14,20 @@ from tests.support.local_host import LocalHost
 
 
 class ObjectHost(LocalHost):
-    def __init__(self, *kinds):
+    def __init__(self, *kinds: Any) -> None:
         machines = [kind() for kind in kinds]
         super().__init__(machines)
         schemas, members = {each.name: each.schema for each in machines}, ({self.id: "mx1"}, 1)
         self.objects = Objects(self, self, machines, lambda: schemas, lambda consistency: members, lambda: True)
         self.objects.announce()
 
-    def advance(self, seconds):
+    def advance(self, seconds: float) -> None:
         self.now += round(seconds * 1000)
 
-    def sweep(self):
+    def sweep(self) -> None:
         self.objects._sweep_all()
 
-    def stored(self, machine, table):
+    def stored(self, machine: str, table: str) -> Any:
         return self.query(machine, lambda tables, _: tables.scan(table, limit=10**6))
 
 
@@ -39,8 +39,8 @@ class StoredObjectHost(ObjectHost):
 
     def __init__(self, kind: Any, folder: Path, **store_options: Any) -> None:
         self.store = LmdbTableStore(folder, **store_options)
-        self._overlay = Overlay(self.store)
-        self._view = self._overlay.view(kind.name, kind.tables)
+        self.overlay = Overlay(self.store)
+        self._view = self.overlay.view(kind.name, kind.tables)
         self._tick_thread = ThreadPoolExecutor(1, "tick")
         super().__init__(kind)
         self.handle = kind(self, deadline=60)
@@ -55,21 +55,21 @@ class StoredObjectHost(ObjectHost):
         rows = ObjectRows(self._view, self.now)
         for key in keys:
             rows.write(table._type.prefix, table._type.to_key(key), row)
-            self._overlay.keep()
+            self.overlay.keep()
 
     def checkpoint(self) -> None:
         self.index += 1
         done: SimpleQueue[bool] = SimpleQueue()
-        self.store.checkpoint(self._overlay.freeze(self.index, b"anchor"), done.put)
+        self.store.checkpoint(self.overlay.freeze(self.index, b"anchor"), done.put)
         done.get(timeout=60)
-        self._overlay.release()
+        self.overlay.release()
 
     def close(self) -> None:
         self._tick_thread.shutdown()
         self.store.close()
 
 
-def handle(kind):
+def handle(kind: Any) -> tuple[Any, ObjectHost]:
     """A handle of the class, and its host."""
     host = ObjectHost(kind)
     return kind(host), host

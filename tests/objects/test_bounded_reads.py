@@ -154,3 +154,14 @@ def test_long_reads_work_in_threads_tasks_and_workers(monkeypatch):
         assert Jobs(cluster.worker(0)).count_ready() == 2 * TICK_ROWS
         assert len(threads) == 3
         assert cluster[0].query("jobs", lambda *_: threading.get_ident()) not in threads
+
+
+@pytest.mark.parametrize("is_in_runs", [False, True])
+def test_digest_pages_do_not_reread_deleted_rows(host, tick_rows, monkeypatch, is_in_runs):
+    monkeypatch.setattr(runs, "is_scattered", lambda *_: True)
+    host.write("table", range(ROWS))
+    if is_in_runs:
+        host.checkpoint()
+    for _ in range(3 if is_in_runs else 1):  # Only the store remembers that a table is empty.
+        assert host.query("entries", lambda *_: host.overlay.page("entries.rows", b"", None, 10, 10_000)) == []
+    assert len(tick_rows) == 2 * ROWS  # Each row, and its removal.
