@@ -56,8 +56,13 @@ class Catalog:
     @staticmethod
     def read(tables: ReadTables) -> Catalog:
         """Return the stored catalog, or an empty one before the first announcement."""
-        row = tables.get(FACTS, _KEY)
+        row = Catalog.read_packed(tables)
         return Catalog() if row is None else _CATALOG.decode(unpack(row))
+
+    @staticmethod
+    def read_packed(tables: ReadTables) -> bytes | None:
+        """Return the catalog's stored row. Comparing it is a cheap way to tell whether the catalog has changed."""
+        return tables.get(FACTS, _KEY)
 
     def add(self, announcement: Announcement, tables: Tables) -> None:
         """Record the announcement, enable the signatures that all members now share, and store the catalog.

@@ -98,7 +98,7 @@ class Frame(ObjectRows):
     It rejects any operation that would wait. Used only on the tick thread.
     """
 
-    __slots__ = ("_calls", "_overflow", "pack_scalar")
+    __slots__ = ("_calls", "_overflow", "has_snapshots", "pack_scalar")
 
     is_handle: ClassVar[bool] = False
 
@@ -106,6 +106,8 @@ class Frame(ObjectRows):
         super().__init__(tables, time)
         self.pack_scalar = packer
         """The function that packs the scalar values that commands store."""
+        self.has_snapshots = False
+        """Whether the catalog has enabled `snapshots.SNAPSHOT_ITERATION` for the running command."""
         # Stack of the nested method calls in progress, outermost first.
         self._calls: list[Function] = []
         # The error that aborts a runaway recursion. Stays set until the last recursive call has exited.

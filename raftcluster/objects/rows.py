@@ -33,6 +33,7 @@ from raftcluster.internal.machines.backward_scan import scan_back
 from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.machine import Tables
 from raftcluster.objects.keys import decode_key
+from raftcluster.objects.snapshots import RowHistory, Span
 
 OBJECT_CHANGES: Final = 10_000
 """Maximum number of changes retained per watched table for lagging readers. Must be the same on all nodes."""
@@ -99,7 +100,7 @@ def table_prefix(name: str) -> bytes:
 class ObjectRows:
     """Access to the stored rows of one replicated object at a fixed cluster time. Not thread-safe."""
 
-    __slots__ = ("_unwatched", "tables", "time")
+    __slots__ = ("_history", "_unwatched", "tables", "time")
 
     def __init__(self, tables: Any, time: int) -> None:
         self.tables: Tables = tables
@@ -107,6 +108,8 @@ class ObjectRows:
         self.time = time
         # Prefixes of tables known to be unwatched, where replacing a row does not affect the counts.
         self._unwatched: set[bytes] = set()
+        # None until the first `snapshot`, because most commands do not iterate.
+        self._history: RowHistory | None = None
 
     # ---- reading
 
@@ -134,6 +137,12 @@ class ObjectRows:
         """Like `page`, but scan backward from the end of the range, so that the last row comes first."""
         limit = min(limit, limits.OBJECT_PAGE_ROWS)
         return self._to_page(scan_back(self.tables, ROWS, start, stop, limit), limit)
+
+    def snapshot(self, spans: Iterator[Span], reverse: bool) -> Iterator[Span]:
+        """Return the lazily read `spans` of a table, without the effect of writes that follow the first read."""
+        if self._history is None:
+            self._history = RowHistory()
+        return self._history.snapshot(spans, reverse)
 
     def _to_page(self, found: list[tuple[bytes, bytes]], limit: int) -> Page:
         """Return the live rows of a scan that fit in a page, and the last key examined (None if no more follow)."""
@@ -188,6 +197,8 @@ class ObjectRows:
 
         Also updates the table's due times, counts and changes.
         """
+        if self._history is not None and self._history.unfinished:
+            self._history.save(key, self.get(key))
         tables = self.tables
         old_row = tables.get(ROWS, key)
         if old_row and row and old_row < AFTER_LASTING_ROWS and row < AFTER_LASTING_ROWS and prefix in self._unwatched:
@@ -276,6 +287,10 @@ class ObjectRows:
         try:
             yield
         except Exception:
+            # An iteration that began in the block can outlive it, and to that iteration the undo is another write.
+            if self._history is not None and self._history.unfinished:
+                for key in inner.keys_written(ROWS, earlier_writes):
+                    self._history.save(key, self.get(key))
             inner.undo(earlier_writes)
             raise
         finally:
@@ -327,6 +342,10 @@ class _UndoableTables:
     def writes(self) -> int:
         """The number of writes that can be undone."""
         return len(self._replaced)
+
+    def keys_written(self, table: str, skipped: int) -> list[bytes]:
+        """Return the keys of `table` in all writes but the first `skipped`."""
+        return [key for name, key, _ in self._replaced[skipped:] if name == table]
 
     def undo(self, kept: int) -> None:
         """Undo all writes but the first `kept`."""

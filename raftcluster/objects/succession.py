@@ -60,7 +60,8 @@ def check_first_start(versions: Mapping[int, Definition], node: str, tables: Rea
     """
     new = versions[max(versions)]
     catalog = Catalog.read(tables)
-    if new.version in catalog.enabled or catalog.announced.get(node, {}).get(new.version) == new.signatures:
+    announced = catalog.announced.get(node, {}).get(new.version)
+    if new.version in catalog.enabled or (announced is not None and _own(announced) == _own(new.signatures)):
         return
     known = catalog.enabled or {version: each for own in catalog.announced.values() for version, each in own.items()}
     earlier = {version: signatures for version, signatures in known.items() if version < new.version}
@@ -154,6 +155,11 @@ def _upgrade_remedy(table: TableType, version: int) -> str:
 
 def _by_stored_name(definition: Definition) -> dict[str, TableType]:
     return {table.name: table for table in definition.tables.values()}
+
+
+def _own(signatures: Signatures) -> Signatures:
+    """Return the signatures without the library's rules, which an upgrade of the library adds to an unchanged class."""
+    return {name: text for name, text in signatures.items() if not name.startswith(".")}
 
 
 def _table_signatures(signatures: Signatures) -> Signatures:

@@ -57,7 +57,7 @@ def test_commands_fail_as_in_release_0_2_until_all_members_have_a_later_one():
     machine = Tickets()
     tables = LocalTables(machine.tables)
     present = Tickets._definition.signatures
-    released = {name: text for name, text in present.items() if name != TEXT_ENUMS}
+    released = {name: text for name, text in present.items() if not name.startswith(".")}
 
     def announce(node, signatures):
         announcement = Announcement(node, {1: signatures}, {"1": "mx1", "2": "mx2"}, 1)

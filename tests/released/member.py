@@ -62,6 +62,12 @@ class Member:
 
         self.machines += [Tags(), Chores()]
 
+    def add_moving_rows(self) -> None:
+        """Add the object of `moving_rows` to those of `equip`."""
+        from tests.released.moving_rows import Retries
+
+        self.machines.append(Retries())
+
     def init(self) -> None:
         raftcluster.init(self.path, cluster="mail", **self.place)
 
