@@ -28,6 +28,7 @@ from raftcluster.lifecycle.backup.offline import check_finished
 from raftcluster.lifecycle.examination import DirectoryReport, Part, examine, read_evidence
 from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.lifecycle.last_failure import LastFailure, read_failure
+from raftcluster.lifecycle.machine_watch import is_holdup
 from raftcluster.lifecycle.service_file import service_setting
 from raftcluster.membership.reconciliation.reconciler import removed_error
 from raftcluster.membership.reporting.advice import MemberStanding, restore_backup
@@ -188,13 +189,16 @@ def _hanging(path: Path, error: RaftclusterError, launcher: Launcher) -> Step:
     """Return the step for a node whose process runs, but does not answer."""
     with suppress(RaftclusterError):  # The host may have no node yet, or this user may not read its name.
         launcher = stored_launcher(path, DataDirectory.look(path).read_node())
-    cause = f"the node of {launcher.me} hangs, or its host is overloaded"
-    if not isinstance(error, NotRunning):  # The process answered, and may know what is blocking its node.
-        cause += f": {error.message}"
     restart = launcher.restart(launcher.me)
     if not launcher.has_service:  # Without systemd, nothing kills a process that does not exit.
         holder = lock_holder(path) or "PID"
         restart = restart._replace(text=f"{restart.text}; if its process does not exit, run kill -KILL {holder}")
+    if is_holdup(error):
+        correct = HostCommand(launcher.me, "repair", error.remedy)
+        return Step("hangs", error.message, launcher.me, [Alternative([correct, restart])])
+    cause = f"the node of {launcher.me} hangs, or its host is overloaded"
+    if not isinstance(error, NotRunning):  # The process answered, and may know what is blocking its node.
+        cause += f": {error.message}"
     return simple_step("hangs", cause, restart)
 
 

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import DataVersion, Unavailable
 from raftcluster.internal import limits
+from raftcluster.lifecycle.machine_watch import MachineWatch
 from raftcluster.membership.reconciliation.reconciler import Reconciler
 from raftcluster.membership.state.features import reportable
 from raftcluster.membership.state.tables import ClusterView
@@ -31,6 +32,7 @@ class Readiness:
         reconciler: Reconciler,
         objects: Objects,
         extensions: Extensions,
+        machine_watch: MachineWatch,
         *,
         features: Sequence[str],
         default_features: Sequence[str],
@@ -44,6 +46,7 @@ class Readiness:
         self._reconciler = reconciler
         self._objects = objects
         self._extensions = extensions
+        self._machine_watch = machine_watch
         self._features = features
         self._default_features = default_features
         self._sleep = sleep
@@ -64,6 +67,8 @@ class Readiness:
                     text = f"the node has stopped: {failure.message}"
                     raise Unavailable(text, subject=self._runtime.name, remedy=failure.remedy) from error
                 if time.monotonic() >= end:
+                    if holdup := self._machine_watch.holdup(self._runtime.name):
+                        raise holdup from error
                     raise no_leader(
                         self._runtime.name, seconds, self._mesh, self._own_vote.awaited_partner()
                     ) from error

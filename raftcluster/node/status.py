@@ -56,8 +56,8 @@ class StatusReader:
         try:
             return self._assemble()
         except Unavailable as error:
-            if holdup := self._machines.watch.holdup():
-                raise Unavailable(holdup, subject=self._runtime.name, remedy="fix it in the application") from error
+            if holdup := self._machines.watch.holdup(self._runtime.name):
+                raise holdup from error
             raise
 
     def _assemble(self) -> NodeStatus:

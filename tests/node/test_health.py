@@ -11,6 +11,7 @@ from raftcluster import Migration, NodeHealth
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.lifecycle import machine_watch
+from raftcluster.lifecycle.stopped_host import explain
 from raftcluster.mail.maillog import files
 from raftcluster.node.alarms import disk_watch, monitor, progress
 from raftcluster.server.web.readiness import obstacle
@@ -121,3 +122,26 @@ def test_a_slow_machine_is_named_while_it_holds_up_the_node_and_afterwards(node,
         go.set()
         caller.join()
     assert f"s for {subject}" in node.status()["alarms"]["machine"]
+
+
+def test_the_advice_for_an_endless_command_is_to_correct_the_code(node, machine, monkeypatch, caplog):
+    corrected = threading.Event()
+
+    def endless_loop(command, tables, time):
+        corrected.wait()
+
+    machine.apply = endless_loop
+    monkeypatch.setattr(machine_watch, "MACHINE_SLOW_SECONDS", 0.05)
+    monkeypatch.setattr(limits, "ALARM_SAMPLE_SECONDS", 0.1)
+    caller = threading.Thread(target=node.propose, args=("mine", 1), kwargs={"deadline": 60})
+    caller.start()
+    try:
+        eventually(lambda: "in endless_loop" in caplog.text, what="the node logs the stack without being asked")
+        with pytest.raises(Unavailable, match="'mine' has not returned") as caught:
+            node.wait_ready(0.1)
+        advice = explain(node.directory.path, caught.value, is_silent=True).to_remedy()
+    finally:
+        corrected.set()
+        caller.join()
+    assert advice.index("correct the application's code on every host") < advice.index("restart the node")
+    assert caplog.text.count("in endless_loop") == 1

@@ -859,7 +859,10 @@ _YOUR_OWN_PROGRAM: Final = (
             Within the last minute, one of your [state machines](state-machines.md#failures) has failed, or has taken
             0.5 s or more for one log entry or one query.
             """,
-        remedy="Fix the state machine that the text names.",
+        remedy="""
+            Fix the state machine that the text names. If `health` says that it "has not returned", a restart alone does
+            not help: see [a command that never returns](state-machines.md#a-command-that-never-returns).
+            """,
         ends="a minute after the last such fault",
     ),
     AlarmKind(

@@ -80,11 +80,12 @@ class AlarmMonitor(Background):
         notifications: Notifications,
         record: Callable[..., None],
         command: str | None,
+        on_stall: Callable[[], object],
     ) -> None:
         """Read the stored ledger. Nothing is sampled before `start`.
 
         `facts` is the content of node.json. `record(event, **fields)` records an event, and must not block. `command`
-        is the operator's shell command, if there is one.
+        is the operator's shell command, if there is one. `on_stall` is called when the tick thread does not answer.
         """
         super().__init__("alarms", first_pause=STEP_SECONDS, postpone_seconds=STEP_SECONDS)
         self._host = host
@@ -96,6 +97,7 @@ class AlarmMonitor(Background):
         self._node_jobs = Supervision.current().jobs
         self._record = record
         self._command = command
+        self._on_stall = on_stall
         self._tracker = AlarmTracker(host.id, host.name, time.monotonic(), bool(command), self._read())
         # The ledger as last written to the file.
         self._saved = self._tracker.ledger.to_value()
@@ -177,7 +179,12 @@ class AlarmMonitor(Background):
 
     def _step(self) -> float:
         # If the tick thread is late or has failed, the step is postponed, and the peers raise the alarm.
-        self._track(self._sampler.sample(limits.ALARM_SAMPLE_SECONDS))
+        try:
+            sample = self._sampler.sample(limits.ALARM_SAMPLE_SECONDS)
+        except RaftclusterError:
+            self._on_stall()
+            raise
+        self._track(sample)
         return STEP_SECONDS
 
     def _track(self, sample: NodeSample) -> None:
