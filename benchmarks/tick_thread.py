@@ -142,7 +142,7 @@ def _node(folder: Path) -> None:
         bring(node, 0, ROWS, cluster_now(node) + DAY_MS)
         for batch in range(1_000):
             entries = [["allow", "sender", f"s{batch}x{number}@example.org", "", None] for number in range(10)]
-            node.submit("lists", ["add", entries, "", "", "", False], lambda *_: None, deadline=60)
+            node.propose("lists", ["add", entries, "", "", "", False], deadline=60)
         for number in range(LEASES):
             acquire = ["acquire", f"lease{number}", node.id, node.name, 600_000, 0]
             node.submit("leases", acquire, lambda *_: None, deadline=60)
