@@ -153,13 +153,16 @@ class LogQueue:
         if self._consuming.locked():
             return
         try:
-            _start_thread(partial(self._consume, may_idle=True))
+            _start_thread(partial(self._consume, threading.get_native_id()))
         except RuntimeError:
             # The process is exiting, or may not have threads. Only the application's own thread can stand in.
             if not is_library_thread():
-                self._consume(may_idle=False)
+                self._consume(threading.get_native_id())
 
-    def _consume(self, *, may_idle: bool) -> None:
+    def _consume(self, starter: int) -> None:
+        # A stand-in or a greenlet runs on its starter's native thread, and would block that by waiting for work.
+        may_idle = threading.get_native_id() != starter
+
         def is_needed() -> bool:
             return not self._work.empty() or (may_idle and bool(self._keepers))
 
