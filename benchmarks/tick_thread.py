@@ -24,11 +24,11 @@ from unittest.mock import patch
 from benchmarks.filling import DAY_MS, bring, cluster_now
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.internal import limits
+from raftcluster.leases import machine as leases
 from raftcluster.leases.limits import LEASES
 from raftcluster.objects import Dict, Queue
 from raftcluster.testing import Cluster
 from tests.objects.hosts import StoredObjectHost
-from tests.support.helpers import eventually
 
 ROWS: Final = 200_000
 
@@ -145,8 +145,7 @@ def _node(folder: Path) -> None:
             node.propose("lists", ["add", entries, "", "", "", False], deadline=60)
         for number in range(LEASES):
             acquire = ["acquire", f"lease{number}", node.id, node.name, 600_000, 0]
-            node.submit("leases", acquire, lambda *_: None, deadline=60)
-        eventually(lambda: len(node.lease.list()) == LEASES)
+            node.propose(leases.NAME, acquire, deadline=60)
         calls: dict[str, Callable[[], object]] = {
             "status": node.status,
             "overview": node.overview,
