@@ -4,7 +4,7 @@ Start with `machine`, which defines the tables and commands. It uses `rules` for
 values, and `blobs` to store large ones. `change_chain` verifies the history. DESIGN.md explains the rationale.
 
 `api` is what applications call. It builds on `history`, `uploads`, `typed_settings`, `registration`, `local_keys` and
-`reconciler`.
+`reconciler`. `prefix_copy` reads the values for callbacks and types, and `paging` keeps each step of a read short.
 """
 
 from raftcluster.internal import former_names

@@ -6,6 +6,7 @@ See `Config` for keys and errors.
 from __future__ import annotations
 
 import math
+import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -33,7 +34,8 @@ from raftcluster.config.machine import (
     read_revision_at,
     read_schemas,
 )
-from raftcluster.config.reconciler import Apply, ConfigReconciler, read_changed, report
+from raftcluster.config.prefix_copy import Position, Row, Update, read_update
+from raftcluster.config.reconciler import Apply, ConfigCallback, ConfigReconciler, report
 from raftcluster.config.registration import register_schema, unregister_schema, version_of
 from raftcluster.config.rules import (
     KINDS,
@@ -106,16 +108,19 @@ class Config:
         self._members = members
         self._peers = peers or Peers()
         self._rows = local
-        # Calls from workers use these three as well.
+        # Calls from workers use these two as well.
         self._register_schema = partial(register_schema, host)
         self._read_values = partial(read_values, host)
-        self._read_changed = partial(read_changed, host)
         self._typed = TypedSettings(self._register_schema, self._read_values)
         confirm = partial(host.query, NAME, lambda tables, _: None, consistency="linearizable", deadline=1.0)
-        self._reconciler = ConfigReconciler(host.name, self._read_changed, partial(report, host), confirm)
+        self._reconciler = ConfigReconciler(
+            host.name, lambda prefix, copy: self._read_update(prefix, copy.position), partial(report, host), confirm
+        )
         self.worker_problems = WorkerProblems(self._on_worker_progress)  # Fed by the `config.problem` call.
         self._is_repetition = partial(is_repetition, host)  # Also used by the shared files and the sockets.
-        self.local = LocalConfig(local)
+        self.local = LocalConfig(local, self._on_local_change)
+        # Local keys have no history. This token takes the place of its digest, and is replaced at each change.
+        self._local_token = os.urandom(16)
         self._followers = Followers()
         host.on_apply(NAME, self._on_apply)
 
@@ -347,28 +352,40 @@ class Config:
 
     def schemas(self, *, consistency: Consistency = "local") -> list[Schema]:
         """Return the schemas of all registered types, sorted by prefix."""
-        stored = self._host.query(NAME, lambda tables, _: read_schemas(tables), consistency=consistency)
+
+        def read(after: str, consistency: Consistency) -> list[Schema]:
+            return self._host.query(NAME, lambda tables, _: read_schemas(tables, after), consistency=consistency)
+
+        stored = read("", consistency)
+        while stored and (page := read(stored[-1].prefix, "local")):
+            stored += page
         return [each._replace(version=version_of(each)) for each in stored]
 
     aschemas = twin(schemas)
 
-    def apply(self, prefix: str, apply: Apply, *, lifetime: float | None = None, needs_quorum: bool = False) -> None:
+    def apply(
+        self, prefix: str, apply: Apply, *, lifetime: float | None = None, needs_quorum: bool = False
+    ) -> ConfigCallback:
         """Register a callback that receives the values below a prefix, now and whenever they change.
 
         The callback runs on a thread of this node, and may receive the same values twice. If it raises, all nodes see
-        the error in `reports`, and it is retried after a second and then with increasing backoff.
+        the error in `reports`, and it is retried after a second and then with increasing backoff. Callbacks run one at
+        a time, and one that has not returned after 30 seconds is reported likewise. Both raise the `config` alarm.
 
         The first call waits up to 5 seconds for a quorum. Without one, it receives this node's values, which may be
         stale.
 
         Args:
-            prefix: The key prefix.
+            prefix: The key prefix. Below `local/`, the callback receives this node's own keys.
             apply: Called as `apply(values, revision)`, with the values in effect on this node.
             lifetime: If given, the callback is also called after this many seconds without a change.
             needs_quorum: If true, the first call waits for a quorum indefinitely.
+
+        Returns:
+            A handle whose `close` stops the calls. If you discard it, they continue until the node is closed.
         """
         check_not_async("apply", apply)
-        self._reconciler.add(prefix, allowing_sigpipe()(apply), lifetime, needs_quorum=needs_quorum)
+        return self._reconciler.add(prefix, allowing_sigpipe()(apply), lifetime, needs_quorum=needs_quorum)
 
     def reports(self, *, consistency: Consistency = "local") -> list[ApplyReport]:
         """Return the progress of each member that uses `apply`: its revision, and its problem if it has one.
@@ -386,7 +403,7 @@ class Config:
     areports = twin(reports)
 
     def troubles(self) -> dict[str, str]:
-        """Return this node's alarm about failing `apply` callbacks, as a dict from alarm code to message.
+        """Return this node's alarm about failing or hung `apply` callbacks, as a dict from alarm code to message.
 
         Callbacks in the node's workers are included. The result is usually empty.
         """
@@ -537,7 +554,8 @@ class Config:
         """Return the latest `limit` versions of `key`, newest first. A deletion is a version with `deleted` set."""
         check_key(key)
         limit = to_count(limit, "limit")
-        return self._host.query(NAME, lambda tables, _: read_history(tables, key, limit), consistency=consistency)
+        found = self._host.query(NAME, lambda tables, _: read_history(tables, key, limit), consistency=consistency)
+        return [each.unpack() for each in found]
 
     ahistory = twin(history)
 
@@ -613,6 +631,21 @@ class Config:
     def _on_apply(self, index: int) -> None:
         self._followers.signal()
         self._reconciler.wake()
+
+    def _on_local_change(self) -> None:
+        self._local_token = os.urandom(16)
+        self._reconciler.wake()
+
+    def _read_update(self, prefix: str, since: Position | None, is_visible: KeyFilter = any_key) -> Update:
+        """Return what has changed below `prefix` on this node. Calls from workers use this as well."""
+        if not is_local(prefix):
+            return read_update(self._host, prefix, self._host.name, since, is_visible)
+        # The token is read before the values, so a change in between is seen again by the next read.
+        position = Position(self.revision(), self._local_token, self._host.name)
+        if since is not None and since.digest == position.digest:
+            return Update(position, is_complete=False, rows=[])
+        rows = [Row(key, 0, codec.pack(value)) for key, value in self.local.values(prefix).items() if is_visible(key)]
+        return Update(position, is_complete=True, rows=rows)
 
     def _on_worker_progress(self) -> None:
         self._reconciler.report_for_workers(lambda: self.worker_problems.progress(time.monotonic()))

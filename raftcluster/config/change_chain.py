@@ -11,10 +11,10 @@ the history.
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import NamedTuple
 
 from raftcluster import codec
-from raftcluster.config import limits
 from raftcluster.config.blobs import read_packed
 from raftcluster.config.machine import (
     BLOB,
@@ -29,6 +29,7 @@ from raftcluster.config.machine import (
     read_kept,
     read_revision,
 )
+from raftcluster.config.paging import PageBudget, scan_lazily
 from raftcluster.errors import FrameError
 from raftcluster.internal.machines.machine_parts import NUMBER, STATE, read_number
 from raftcluster.machine import ReadTables
@@ -82,8 +83,9 @@ def _verify_changes(tables: ReadTables, position: ProofPosition, limit: int) -> 
     dropped = read_number(tables, DROPPED)
     if position.revision < dropped or position.digest is None:
         position = ProofPosition(dropped)
-    size = versions = 0
-    for stamp, row in tables.scan(CHANGES, NUMBER.pack(position.revision + 1), limit=limit):
+    versions = 0
+    budget = PageBudget()
+    for stamp, row in islice(scan_lazily(tables, CHANGES, NUMBER.pack(position.revision + 1)), limit):
         revision = position.revision + 1
         if stamp != NUMBER.pack(revision):
             break
@@ -97,12 +99,12 @@ def _verify_changes(tables: ReadTables, position: ProofPosition, limit: int) -> 
                 problem, read = _check_version(tables, key.encode(), stamp, number, expected)
                 if problem:
                     return _failed(position, revision, f"{key}: {problem}")
-                size += read
+                budget.spend(0, unpacked=read)
                 versions += 1
         except (ValueError, TypeError, AttributeError, FrameError) as error:
             return _failed(position, revision, f"the record of this change cannot be read: {error}"[:200])
         position = position._replace(revision=revision, digest=digest)
-        if size >= limits.CONFIG_PAGE_BYTES or versions >= limit:
+        if budget.is_spent or versions >= limit:
             return position
     following = position.revision + 1
     if following <= read_revision(tables) and tables.get(CHANGES, NUMBER.pack(following)) is None:
@@ -135,23 +137,26 @@ def _verify_rows(tables: ReadTables, position: ProofPosition, limit: int) -> Pro
     """Verify the next rows of `history` and `values`: each must have been created by a recorded change."""
     dropped = NUMBER.pack(read_number(tables, DROPPED))
     keys_of: dict[bytes, set[str]] = {}  # cache by revision, since many rows share one
+    budget = PageBudget()
     for table, mark in ((HISTORY, b"h"), (VALUES, b"v")):
         if position.key[:1] > mark:
             continue
-        rows = tables.scan(table, position.key[1:] if position.key[:1] == mark else b"", limit=limit)
-        for key, row in rows:
+        rows = scan_lazily(tables, table, position.key[1:] if position.key[:1] == mark else b"")
+        for count, (key, row) in enumerate(rows, 1):
             name, _, stamp = key.partition(b"\0") if table == HISTORY else (key, b"", NUMBER.pack(_revision_of(row)))
             if stamp not in keys_of:
                 change = tables.get(CHANGES, stamp)
                 keys_of[stamp] = set() if change is None else {each[0] for each in codec.unpack(change)[2]}
+                budget.spend(len(change or b""))
             text = name.decode(errors="replace")
             is_listed = text in keys_of[stamp] or stamp <= dropped
             if not is_listed or tables.get(HISTORY, name + b"\0" + stamp) != row:
                 return _failed(
                     position, int.from_bytes(stamp[:8]), f"{text}: its row in {table} was not created by any change"
                 )
-        if len(rows) == limit:
-            return position._replace(key=mark + rows[-1][0] + b"\0")
+            budget.spend(0, unpacked=len(row))
+            if count == limit or budget.is_spent:
+                return position._replace(key=mark + key + b"\0")
         position = position._replace(key=bytes([mark[0] + 1]))
     return position._replace(done=True)
 

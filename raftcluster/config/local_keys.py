@@ -38,7 +38,8 @@ class LocalConfig:
     `StorageFailed`).
     """
 
-    def __init__(self, rows: LocalRows) -> None:
+    def __init__(self, rows: LocalRows, on_change: Callable[[], None] = lambda: None) -> None:
+        self._on_change = on_change
         self._rows = rows
         self._guards: list[tuple[str, Check, Callable[[], None]]] = []
         self._lock = threading.RLock()  # makes checking and writing a value atomic
@@ -88,9 +89,9 @@ class LocalConfig:
         return {key.decode(): unpack(row) for key, row in found if row is not None}
 
     def _check(self, key: str, change: Mapping[str, Value]) -> list[Callable[[], None]]:
-        """Run the checks of the guards that cover `key`, and return their `changed` callbacks."""
+        """Run the checks of the guards that cover `key`, and return the functions to call after the change."""
         concerned = [each for each in self._guards if key.startswith(each[0])]
         for prefix, check, _ in concerned:
             others = {name: value for name, value in self.values(prefix).items() if name != key}
             check({**others, **change})
-        return [changed for _, _, changed in concerned]
+        return [self._on_change, *(changed for _, _, changed in concerned)]

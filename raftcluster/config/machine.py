@@ -44,11 +44,13 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from hashlib import sha256
+from itertools import islice
 from typing import Final, NamedTuple
 
 from raftcluster import codec
 from raftcluster.codec import Value
 from raftcluster.config import blobs, limits
+from raftcluster.config.paging import PageBudget, scan_lazily
 from raftcluster.config.rules import (
     NODES,
     Forgotten,
@@ -143,6 +145,21 @@ class ConfigVersion(NamedTuple):
     number: int
     """The sequence number of this change among the key's changes, starting at 1."""
     deleted: bool = False
+
+
+class PackedVersion(NamedTuple):
+    """A version as it is stored. Unpacking costs far more than copying, so it is best done off the tick thread."""
+
+    key: str
+    row: bytes
+    large_value: bytes
+    """The packed value if the row only refers to it, and otherwise empty."""
+
+    def unpack(self) -> ConfigVersion:
+        """Return the decoded version."""
+        revision, kind, content, author, reason, node, time, number = codec.unpack(self.row)
+        value = codec.unpack(self.large_value) if kind == BLOB else content
+        return ConfigVersion(self.key, revision, value, author, reason, node, time, number, kind == DELETED)
 
 
 class ChangePage(NamedTuple):
@@ -266,20 +283,6 @@ def read_reports(tables: ReadTables) -> list[ApplyReport]:
     ]
 
 
-def read_effective(tables: ReadTables, prefix: str, node: str) -> dict[str, tuple[str, int]]:
-    """Return the keys with `prefix` that are in effect on `node`.
-
-    Each maps to the stored key that supplies its value (the key itself or the node's override), and to the revision of
-    that stored key.
-    """
-    found: dict[str, tuple[str, int]] = {}
-    for start in (prefix, override(node, prefix)):
-        for key, row in read_values(tables, start):
-            if start != prefix or shared_key(key) == key:
-                found[shared_key(key)] = (key, codec.unpack(row)[0])
-    return found
-
-
 def read_revision(tables: ReadTables) -> int:
     """Return the revision of the newest change, or 0 when there was none."""
     return read_number(tables, LAST)
@@ -299,9 +302,13 @@ def read_entry(tables: ReadTables, key: str) -> ConfigVersion | None:
 
 def entry_of(tables: ReadTables, key: str, row: bytes) -> ConfigVersion:
     """Decode a row of `values` or `history`, loading its value from `blobs` if it is a large one."""
-    revision, kind, content, author, reason, node, time, number = codec.unpack(row)
-    value = codec.unpack(blobs.read_packed(tables, content[0])) if kind == BLOB else content
-    return ConfigVersion(key, revision, value, author, reason, node, time, number, kind == DELETED)
+    return read_packed_version(tables, key, row).unpack()
+
+
+def read_packed_version(tables: ReadTables, key: str, row: bytes) -> PackedVersion:
+    """Return a row of `values` or `history` with any large value that it refers to, without decoding the value."""
+    _, kind = codec.unpack_head(row, lengths=[8], scalars=2)
+    return PackedVersion(key, row, blobs.read_packed(tables, codec.unpack(row)[2][0]) if kind == BLOB else b"")
 
 
 def size_of(row: bytes) -> int:
@@ -321,38 +328,34 @@ def read_values(tables: ReadTables, prefix: str) -> Iterator[tuple[str, bytes]]:
 def read_keys(tables: ReadTables, prefix: str, after: str, limit: int) -> list[str]:
     """Return up to `limit` keys that begin with `prefix` and come after `after`, in order."""
     start = max(prefix.encode(), after.encode() + b"\0" if after else b"")
-    return [key.decode() for key, _ in tables.scan(VALUES, start, prefix.encode() + _END, limit=limit)]
+    return [key.decode() for key, _ in islice(scan_lazily(tables, VALUES, start, prefix.encode() + _END), limit)]
 
 
-def read_history(tables: ReadTables, key: str, limit: int) -> list[ConfigVersion]:
+def read_history(tables: ReadTables, key: str, limit: int) -> list[PackedVersion]:
     """Return the newest `limit` versions of `key`, newest first."""
     start = key.encode() + b"\0"
     rows = tables.scan(HISTORY, start, key.encode() + b"\1", limit=core_limits.HISTORY_REVISIONS)
-    return [entry_of(tables, key, row) for _, row in rows[::-1][: max(0, limit)]]
+    return [read_packed_version(tables, key, row) for _, row in rows[::-1][: max(0, limit)]]
 
 
 def read_changes(tables: ReadTables, prefix: str, after: int, limit: int) -> ChangePage | None:
     """Return the next changes after the revision `after` to keys with `prefix`, oldest first.
 
-    The page ends after the revision that brings it to `limit` changes or `CONFIG_PAGE_BYTES`, and covers at most
-    `SCAN_ROWS` revisions. The result is None if any change after `after` is no longer kept, even a change to a key
-    without `prefix`.
+    The page ends after the revision that brings it to `limit` changes or spends its `PageBudget`. The result is None if
+    any change after `after` is no longer kept, even a change to a key without `prefix`.
     """
     if after < read_number(tables, FORGOTTEN):
         return None
-    rows = tables.scan(CHANGES, NUMBER.pack(after + 1), limit=core_limits.SCAN_ROWS)
-    return _page(tables, rows, prefix, limit, NUMBER.unpack(rows[-1][0])[0] if rows else after)
+    newest = read_revision(tables)
+    return _page(tables, range(after + 1, newest + 1), prefix, limit, max(after, newest))
 
 
 def read_log(tables: ReadTables, prefix: str, before: int, limit: int) -> ChangePage:
     """Return the changes before the revision `before` to keys with `prefix`, newest first.
 
-    The page ends after the revision that brings it to `limit` changes or `CONFIG_PAGE_BYTES`, and covers at most
-    `SCAN_ROWS` revisions. On the last page, `reached` is 1.
+    The page ends as in `read_changes`. On the last page, `reached` is 1.
     """
-    first = max(1, before - core_limits.SCAN_ROWS)
-    rows = tables.scan(CHANGES, NUMBER.pack(first), NUMBER.pack(before), limit=core_limits.SCAN_ROWS)
-    return _page(tables, reversed(rows), prefix, limit, first)
+    return _page(tables, range(before - 1, read_number(tables, DROPPED), -1), prefix, limit, 1)
 
 
 def read_at(tables: ReadTables, prefix: str, revision: int, after: str, limit: int) -> list[ConfigVersion]:
@@ -362,9 +365,9 @@ def read_at(tables: ReadTables, prefix: str, revision: int, after: str, limit: i
     version, with revision 0 if it had never been set. Raises `Forgotten` if a version is no longer kept.
     """
     found: list[ConfigVersion] = []
-    size = 0
+    budget = PageBudget()
     start = max(prefix.encode(), after.encode() + b"\1" if after else b"")
-    while len(found) < limit and size < limits.CONFIG_PAGE_BYTES:
+    while len(found) < limit and not budget.is_spent:
         rows = tables.scan(KEPT, start, prefix.encode() + _END, limit=1)
         if not rows:
             break
@@ -375,7 +378,7 @@ def read_at(tables: ReadTables, prefix: str, revision: int, after: str, limit: i
         )
         if until:
             found.append(entry_of(tables, key, until[-1][1]))
-            size += size_of(until[-1][1]) + sum(len(row) for _, row in until)
+            budget.spend(sum(len(row) for _, row in until), unpacked=size_of(until[-1][1]))
         elif KeyHistory(*codec.unpack(rows[0][1])).forgotten:
             raise Forgotten(f"what {key} was at revision {revision} is no longer kept", subject=key)
         else:
@@ -413,26 +416,35 @@ def read_schema(tables: ReadTables, key: str) -> Schema | None:
     return None
 
 
-def read_schemas(tables: ReadTables) -> list[Schema]:
-    """Return all schemas, sorted by prefix."""
-    return [Schema(key.decode(), *codec.unpack(row)) for key, row in tables.scan(SCHEMAS, limit=core_limits.SCAN_ROWS)]
+def read_schemas(tables: ReadTables, after: str) -> list[Schema]:
+    """Return the next page of schemas whose prefixes come after `after`, in order. It is empty if none remain."""
+    found = []
+    budget = PageBudget()
+    for prefix, row in scan_lazily(tables, SCHEMAS, after.encode() + b"\0"):
+        found.append(Schema(prefix.decode(), *codec.unpack(row)))
+        budget.spend(0, unpacked=len(row))
+        if budget.is_spent:
+            break
+    return found
 
 
-def _page(tables: ReadTables, rows: Iterable[tuple[bytes, bytes]], prefix: str, limit: int, end: int) -> ChangePage:
-    """Return a page of the retained versions that these rows of `changes` created.
+def _page(tables: ReadTables, revisions: Iterable[int], prefix: str, limit: int, end: int) -> ChangePage:
+    """Return a page of the retained versions that these revisions created.
 
-    `end` is the revision that the page reaches if it covers all the rows.
+    `end` is the revision that the page reaches if it covers all of them.
     """
     found: list[ConfigVersion] = []
-    size = 0
-    for revision, change in rows:
-        for key, _, _ in codec.unpack(change)[2]:
-            row = tables.get(HISTORY, key.encode() + b"\0" + revision) if key.startswith(prefix) else None
+    budget = PageBudget()
+    for revision in revisions:
+        stamp = NUMBER.pack(revision)
+        change = tables.get(CHANGES, stamp)
+        for key, _, _ in codec.unpack(change)[2] if change else ():
+            row = tables.get(HISTORY, key.encode() + b"\0" + stamp) if key.startswith(prefix) else None
             if row is not None:
                 found.append(entry_of(tables, key, row))
-                size += size_of(row)
-        if len(found) >= limit or size >= limits.CONFIG_PAGE_BYTES:
-            return ChangePage(found, NUMBER.unpack(revision)[0])
+            budget.spend(0, unpacked=0 if row is None else size_of(row))
+        if len(found) >= limit or budget.is_spent:
+            return ChangePage(found, revision)
     return ChangePage(found, end)
 
 

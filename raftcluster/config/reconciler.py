@@ -2,12 +2,13 @@
 
 A callback receives all values below its prefix that are in effect on this node, initially and after each change. It may
 receive the same values again. If it raises, all nodes see the error as the reason why this node is lagging, and the
-callback is retried with increasing backoff.
+callback is retried with increasing backoff. A callback that hangs is reported likewise, by a watchdog thread.
 """
 
 from __future__ import annotations
 
 import math
+import os
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -15,17 +16,19 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from raftcluster.codec import Value
-from raftcluster.config.machine import NAME, read_effective, read_entry, read_revision
-from raftcluster.config.rules import KeyFilter, any_key
+from raftcluster.config.machine import NAME
+from raftcluster.config.prefix_copy import PrefixCopy, ReadUpdate
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_not_async, invalid
+from raftcluster.internal.closing import Closing
+from raftcluster.internal.concurrency import jobs
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.host import Host
 from raftcluster.internal.reporting.loggers import get_logger
-from raftcluster.machine import ReadTables
+from raftcluster.internal.waiting.flags import Flag
 
 CONFIG_CATCH_UP_SECONDS: Final = 5.0
 """How long the reconciler waits for a quorum before it first runs the callbacks. Enough for several elections."""
@@ -38,40 +41,8 @@ Apply = Callable[[Mapping[str, Value], int], None]
 RETRY_SECONDS: Final = 0.5
 RETRY_MOST_SECONDS: Final = 60.0
 PROBLEM_LENGTH: Final = 500
-
-
-Versions = Mapping[str, int]
-"""The revision of each stored key that is in effect on a node.
-
-A stored key is either the node's override or the cluster-wide key.
-"""
-
-
-class PrefixValues(NamedTuple):
-    """The values below a prefix at one revision."""
-
-    versions: Versions
-    values: Mapping[str, Value]
-    revision: int
-
-
-ReadChanged = Callable[[str, Versions | None], PrefixValues]
-
-
-def read_changed(host: Host, prefix: str, known: Versions | None, is_visible: KeyFilter = any_key) -> PrefixValues:
-    """Return the values below `prefix` that are in effect on this node, along with their versions.
-
-    If the versions equal `known`, the values are omitted.
-    """
-
-    def read(tables: ReadTables, now: int) -> PrefixValues:
-        effective = {key: at for key, at in read_effective(tables, prefix, host.name).items() if is_visible(key)}
-        versions = dict(effective.values())
-        entries = {} if versions == known else {key: read_entry(tables, at) for key, (at, _) in effective.items()}
-        values = {key: entry.value for key, entry in entries.items() if entry}
-        return PrefixValues(versions, values, read_revision(tables))
-
-    return host.query(NAME, read)
+WATCHDOG_SECONDS: Final = 5.0
+"""Interval at which the watchdog checks for a hung callback, and repeats its report."""
 
 
 def report(host: Host, revision: int, problem: str) -> None:
@@ -79,11 +50,29 @@ def report(host: Host, revision: int, problem: str) -> None:
     host.propose(NAME, ["report", host.id, host.name, revision, problem])
 
 
+class ConfigCallback(Closing):
+    """The handle returned by `config.apply`. Close it or leave its `with` block to stop the callbacks. Thread-safe."""
+
+    def __init__(self, remove: Callable[[], None]) -> None:
+        self._remove: Callable[[], None] | None = remove
+        self._pid = os.getpid()
+
+    def close(self) -> None:
+        """Stop the callbacks, and wait up to 2 s for a running one to finish.
+
+        May be called from the callback itself. Idempotent.
+        """
+        remove = self._remove
+        if remove is not None and self._pid == os.getpid():  # After a fork, the callback stays with the parent.
+            remove()
+        self._remove = None  # A closed handle must not keep the worker and its connection alive.
+
+
 class _Target:
     """A registered callback and its progress."""
 
     def __init__(self, prefix: str, apply: Apply, every: float, needs_quorum: bool) -> None:
-        self._prefix = prefix
+        self.prefix = prefix
         self._apply = apply
         self._every = every
         self.needs_quorum = needs_quorum
@@ -91,29 +80,71 @@ class _Target:
         """Monotonic time at which the callback is called again even without a change."""
         self.revision = 0
         self.problem = ""
-        # The versions that were last applied.
-        self._applied: Versions | None = None
+        self._copy = PrefixCopy()
+        self._read_revision = 0
+        self._is_applied = False
 
-    def update(self, read: ReadChanged) -> None:
-        """Run the callback if its values have changed or it is due."""
+    def refresh(self, read: ReadUpdate) -> bool:
+        """Bring the values up to date, and return whether they have changed."""
         if time.monotonic() >= self.due:
-            self._applied = None
+            self._is_applied = False
             self.due = math.inf
-        versions, values, revision = read(self._prefix, self._applied)
+        update = read(self.prefix, self._copy)
+        self._read_revision = update.position.revision
+        if has_changed := self._copy.merge(update):
+            self._is_applied = False
+        return has_changed
+
+    def run(self) -> None:
+        """Run the callback, unless it has applied the values of the last `refresh`."""
         try:
-            if versions != self._applied:
-                self._applied = None
+            if not self._is_applied:
                 self.due = time.monotonic() + self._every
-                self._apply(values, revision)
+                self._apply(self._copy.values(), self._read_revision)
         except Exception as error:  # noqa: BLE001 - the embedding program's error is reported to the cluster
-            text = f"{self._prefix}: {type(error).__name__}: {error}"
+            text = f"{self.prefix}: {type(error).__name__}: {error}"
             # The message may contain a file name that is not valid Unicode.
             self.problem = text.encode("utf-8", "backslashreplace").decode()[:PROBLEM_LENGTH]
-            log.warning("revision %d of the configuration is not applied: %s", revision, self.problem)
+            log.warning("revision %d of the configuration is not applied: %s", self._read_revision, self.problem)
         else:
-            self._applied = versions
-            self.revision = revision
+            self._is_applied = True
+            self.revision = self._read_revision
             self.problem = ""
+
+
+class _RunningCall(NamedTuple):
+    target: _Target
+    hung_at: float
+    """Monotonic time from which the call counts as hung."""
+    finished: Flag
+
+
+class _Watchdog(Background):
+    """Reports on behalf of the reconciler's thread while that is stuck in a callback."""
+
+    def __init__(self, hang: Callable[[], str], publish: Callable[[], None], on_exit: Callable[[], None]) -> None:
+        super().__init__("apply-watchdog", first_pause=WATCHDOG_SECONDS, close_seconds=limits.CALL_SECONDS)
+        self._hang = hang
+        self._publish = publish
+        self._on_exit = on_exit
+        self._logged = ""
+
+    def stop(self) -> None:
+        """Make the thread exit, without waiting for it."""
+        self._closed.set()
+        self.wake()
+
+    def _step(self) -> float:
+        if problem := self._hang():
+            with suppress(RaftclusterError):  # The next step reports it again.
+                self._publish()
+            if problem != self._logged:
+                log.warning("the configuration is not applied: %s", problem)
+        self._logged = problem
+        return WATCHDOG_SECONDS
+
+    def _finish(self) -> None:
+        self._on_exit()
 
 
 class ConfigReconciler(Background):
@@ -123,7 +154,7 @@ class ConfigReconciler(Background):
     """
 
     def __init__(
-        self, name: str, read: ReadChanged, report: Callable[[int, str], None], confirm: Callable[[], object]
+        self, name: str, read: ReadUpdate, report: Callable[[int, str], None], confirm: Callable[[], object]
     ) -> None:
         """Create the reconciler. `confirm` makes a linearizable read, to check that there is a quorum."""
         super().__init__(f"config-{name}")
@@ -132,25 +163,44 @@ class ConfigReconciler(Background):
         self._confirm = confirm
         self._lock = threading.Lock()
         self._targets: list[_Target] = []
+        self._running: _RunningCall | None = None
+        self._watchdog = _Watchdog(self._hang, self._report_hang, self._withdraw)
+        # Keeps the watchdog's report of a hang from overtaking the report that the hang has ended.
+        self._report_lock = threading.Lock()
         self._has_waited_for_quorum = False
         # Consecutive steps that left something to apply or report.
         self._failures = 0
         self._reported: tuple[int, str] | None = None
+        # Whether the last attempt to report failed. It may still have taken effect.
+        self._is_report_in_doubt = False
         self._is_confirmed = False
         # Whether the node has answered a read of the values yet.
         self._has_read = False
         self._job = Job(Supervision.current().jobs, "the configuration is not applied")
         self._progress_of_workers: Callable[[], tuple[int, str]] = lambda: (0, "")
 
-    def add(self, prefix: str, apply: Apply, lifetime: float | None = None, *, needs_quorum: bool = False) -> None:
+    def add(
+        self, prefix: str, apply: Apply, lifetime: float | None = None, *, needs_quorum: bool = False
+    ) -> ConfigCallback:
         """Register a callback for the values below `prefix`. See `Config.apply`."""
         check_not_async("apply", apply)
         if lifetime is not None and not 0 < lifetime < threading.TIMEOUT_MAX:
             raise invalid("lifetime", lifetime, "give seconds, more than 0")
+        target = _Target(prefix, apply, lifetime or math.inf, needs_quorum)
         with self._lock:
             self.start()
-            self._targets.append(_Target(prefix, apply, lifetime or math.inf, needs_quorum))
+            self._watchdog.start()
+            self._targets.append(target)
         self._wake.set()
+        return ConfigCallback(lambda: self._remove(target))
+
+    def close(self) -> None:
+        """Stop the callbacks. Wait for a running one until it counts as hung. Idempotent."""
+        with self._lock:
+            self._stop()
+            running = self._running
+        self.join(None if running is None else max(running.hung_at - time.monotonic(), limits.CALL_SECONDS))
+        self._watchdog.close()
 
     def report_for_workers(self, progress: Callable[[], tuple[int, str]]) -> None:
         """Publish the progress of the node's workers, if this process has no callbacks of its own.
@@ -162,8 +212,70 @@ class ConfigReconciler(Background):
         self._wake.set()
 
     def problems(self) -> list[str]:
-        """Return the errors of the callbacks whose last call failed."""
-        return [each.problem for each in list(self._targets) if each.problem]
+        """Return the description of a hung callback, and the errors of the callbacks whose last call failed."""
+        return list(filter(None, [self._hang(), *(each.problem for each in list(self._targets))]))
+
+    def _hang(self) -> str:
+        running = self._running
+        if running is None or time.monotonic() < running.hung_at:
+            return ""
+        return f"{running.target.prefix}: the callback has not returned for {jobs.HANG_SECONDS:g} s"
+
+    def _remove(self, target: _Target) -> None:
+        with self._lock:
+            self._targets = [each for each in self._targets if each is not target]
+            running = self._running
+            if not self._targets:
+                self._on_last_removed()
+        self._wake.set()
+        if running is not None and running.target is target and threading.current_thread() is not self._thread:
+            running.finished.wait(limits.CALL_SECONDS)
+
+    def _stop(self) -> None:
+        self._closed.set()
+        self._wake.set()
+        self._watchdog.stop()
+
+    def _on_last_removed(self) -> None:
+        """React to the removal of the last callback, with the lock held. A node goes on reporting for its workers."""
+
+    def _withdraw(self) -> None:
+        """Take back the reported problems after a stop, on the watchdog's thread. A node's last report stays."""
+
+    def _run_callback(self, target: _Target) -> None:
+        running = _RunningCall(target, time.monotonic() + jobs.HANG_SECONDS, Flag())
+        with self._lock:
+            if target not in self._targets or self._closed.is_set():
+                return
+            self._running = running
+        try:
+            target.run()
+        finally:
+            self._running = None
+            running.finished.set()
+
+    def _progress(self) -> tuple[int, str]:
+        """Return the revision that all callbacks have applied, and the first problem."""
+        problem = next(iter(self.problems()), "")
+        if targets := list(self._targets):
+            return min(each.revision for each in targets), problem
+        revision, workers_problem = self._progress_of_workers()
+        if not workers_problem and self._reported is not None:  # Closing a callback does not undo what it applied.
+            revision = max(revision, self._reported[0])
+        return revision, problem or workers_problem
+
+    def _report_hang(self) -> None:
+        self._publish()
+
+    def _publish(self) -> None:
+        """Report the progress, if it differs from the last report."""
+        with self._report_lock:
+            progress = self._progress()
+            if progress != self._reported or self._is_report_in_doubt:
+                self._is_report_in_doubt = True
+                self._report(*progress)
+                self._is_report_in_doubt = False
+                self._reported = progress
 
     def _step(self) -> float:
         if not self._has_waited_for_quorum:
@@ -202,18 +314,14 @@ class ConfigReconciler(Background):
         try:
             ready = [each for each in targets if not each.needs_quorum or self._is_confirmed or self._has_quorum()]
             for each in ready:
-                each.update(self._read)
+                each.refresh(self._read)
+                self._run_callback(each)
                 self._has_read = True
-            if ready != targets:
+            if ready != targets or self._closed.is_set():
                 return False
-            if targets:
-                revision = min(each.revision for each in targets)
-                problem = next((each.problem for each in targets if each.problem), "")
-            else:
-                revision, problem = self._progress_of_workers()
-            if (revision, problem) != self._reported:
-                self._report(revision, problem)
-                self._reported = revision, problem
+            if any(each not in targets for each in list(self._targets)):
+                return False  # A callback was just added, and the next step follows at once.
+            self._publish()
         except (Unavailable, OutcomeUnknown) as error:
             log.debug("the progress of the configuration will be reported later: %s", error)
             return False
@@ -222,4 +330,4 @@ class ConfigReconciler(Background):
             self._job.note_failure(error)
             return False
         self._job.note_success()
-        return not problem
+        return not self._progress()[1]

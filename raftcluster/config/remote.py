@@ -26,22 +26,45 @@ from raftcluster.codec import Value, pack
 from raftcluster.config.api import Config, default_deadline
 from raftcluster.config.limits import CONFIG_INLINE_BYTES
 from raftcluster.config.local_keys import LocalConfig
-from raftcluster.config.reconciler import Versions
+from raftcluster.config.prefix_copy import Position, PrefixCopy, Versions
 from raftcluster.config.rules import KINDS, InvalidValue, check_prefix, check_revision, override
+from raftcluster.internal.arguments import invalid
 from raftcluster.internal.retries.request_ids import check_request_id
 from raftcluster.internal.waiting.aio import twin
 
 CALLS: Final = CallTable(KINDS)
 
 
-def _changed(node: Any, *, prefix: str, known: Versions | None) -> Items:
-    """Run `read_changed` for a client, and stream the result, which may be too large for one frame.
+def _updates(node: Any, *, prefix: str, since: Sequence[Value] | None) -> Items:
+    """Stream the `Update` for a worker's copy of a prefix. It may be too large for one frame.
 
-    The first item is [versions, revision]. Each further item is a [key, value] pair.
+    The first item is [position, is_complete]. Each further item has the fields of a `Row`.
     """
     check_prefix(prefix)
-    versions, values, revision = node.config._read_changed(prefix, known)  # noqa: SLF001
-    return Items([(versions, revision), *values.items()])
+    match since:
+        case None:
+            position = None
+        case [revision, bytes(digest), str(name)]:
+            check_revision(revision)
+            position = Position(revision, digest, name)
+        case _:
+            raise invalid("since", since, "give the position of an earlier answer, or None")
+    update = node.config._read_update(prefix, position)  # noqa: SLF001
+    return Items([(list(update.position), update.is_complete), *update.rows], list)
+
+
+def _changed(node: Any, *, prefix: str, known: Versions | None) -> Items:
+    """Stream all values below a prefix, for a worker of release 0.7 or earlier.
+
+    The first item is [versions, revision]. Unless the versions equal `known`, a [key, value] follows for each key.
+    """
+    check_prefix(prefix)
+    update = node.config._read_update(prefix, None)  # noqa: SLF001
+    copy = PrefixCopy()
+    copy.merge(update)
+    versions = copy.versions()
+    values = {} if versions == known else copy.values()
+    return Items([(versions, update.position.revision), *values.items()])
 
 
 def _register_schema(node: Any, /, prefix: str, document: Value, version: int, deadline: float) -> Value:
@@ -73,6 +96,7 @@ CALLS.add(Call("has_result", api=_has_result, run=_has_result, is_brief=True, ri
 # Calls behind the methods of `worker.WorkerConfig`.
 CALLS.add(Call("config.schema", api=Config.register, run=_register_schema))
 CALLS.add(Call("config.values", api=Config.load, run=_read_values))
+UPDATES: Final = CALLS.add(Call("config.updates", api=_updates, run=_updates, is_stream=True))
 CHANGED: Final = CALLS.add(Call("config.changed", api=_changed, run=_changed, is_stream=True))
 CALLS.add(Call("config.problem", api=_problem, run=_problem, is_brief=True))
 

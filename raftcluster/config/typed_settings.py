@@ -16,7 +16,9 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from raftcluster.codec import Value
-from raftcluster.config.machine import NAME, Schema, read_entry, read_schema
+from raftcluster.config.machine import NAME, SCHEMAS, VALUES, Schema, read_schema
+from raftcluster.config.paging import PageBudget
+from raftcluster.config.prefix_copy import PrefixCopy, read_update
 from raftcluster.config.registration import NEW_NAME_REMEDY, to_supported
 from raftcluster.config.rules import InvalidValue, override, shared_key
 from raftcluster.config.schema import Validation, check_setting
@@ -200,16 +202,37 @@ def check_schemas(host: Host, changes: Sequence[Sequence[Value]], has_type: Call
     If this process has a type for a prefix (`has_type`), dict keys are left to that type, which may allow more than the
     schema.
     """
-
-    def read(tables: ReadTables, now: int) -> list[Schema | None]:
-        return [read_schema(tables, str(change[1])) for change in changes]
-
+    schemas = _read_schemas_of(host, [str(change[1]) for change in changes])
     validation = Validation(patterns=True)
-    for change, schema in zip(changes, host.query(NAME, read), strict=True):
+    for change, schema in zip(changes, schemas, strict=True):
         if schema is not None and change[0] == "set":
             check_setting(schema.document, schema.prefix, shared_key(str(change[1])), change[2], validation)
             if not has_type(schema.prefix):
                 _check_keys(schema, shared_key(str(change[1])), change[2])
+
+
+def _read_schemas_of(host: Host, keys: Sequence[str]) -> list[Schema | None]:
+    """Return the schema that applies to each key, reading them in pages."""
+    found: list[Schema | None] = []
+
+    def read(tables: ReadTables, now: int) -> list[Schema | None]:
+        page: list[Schema | None] = []
+        budget = PageBudget()
+        schema = None
+        for key in keys[len(found) :]:
+            # Schemas are never nested, so the previous key's schema applies to everything below its prefix.
+            if schema is None or not shared_key(key).startswith(f"{schema.prefix}/"):
+                schema = read_schema(tables, key)
+                row = tables.get(SCHEMAS, schema.prefix.encode()) if schema else None
+                budget.spend(0, unpacked=len(key) + len(row or b""))
+            page.append(schema)
+            if budget.is_spent:
+                break
+        return page
+
+    while len(found) < len(keys):
+        found += host.query(NAME, read)
+    return found
 
 
 def _check_keys(schema: Schema, key: str, value: Value) -> None:
@@ -236,19 +259,24 @@ def check_required(
     deleted = [key for key in keys if not has_type(_split_key(key).prefix)]
     given = {change[1] for change in changes if change[0] == "set"}
 
-    def read(tables: ReadTables, now: int) -> list[str]:
-        needed = []
-        for key in deleted:
-            schema = read_schema(tables, key)
-            is_required = schema is not None and _split_key(key).name in schema.document.get("required", ())
-            if is_required and read_entry(tables, key) is not None:
-                shared = shared_key(key)
-                if shared == key or not (shared in given or read_entry(tables, shared)):
-                    needed.append(key)
-        return needed
+    def is_last_value(tables: ReadTables, key: str) -> bool:
+        shared = shared_key(key)
+        has_fallback = shared != key and (shared in given or tables.get(VALUES, shared.encode()) is not None)
+        return not has_fallback and tables.get(VALUES, key.encode()) is not None
 
-    if deleted and host.query(NAME, read):
-        for key in host.query(NAME, read, consistency="linearizable", deadline=deadline):
+    def read_needed() -> list[str]:
+        required = [
+            key
+            for key, schema in zip(deleted, _read_schemas_of(host, deleted), strict=True)
+            if schema is not None and _split_key(key).name in schema.document.get("required", ())
+        ]
+        if not required:
+            return []
+        return host.query(NAME, lambda tables, _: [key for key in required if is_last_value(tables, key)])
+
+    if read_needed():
+        host.query(NAME, lambda tables, _: None, consistency="linearizable", deadline=deadline)
+        for key in read_needed():
             node = _split_key(key).node
             if node == _CLUSTER or is_member(node):
                 raise InvalidValue(
@@ -263,21 +291,12 @@ def read_values(host: Host, /, prefix: str, node: str | None, consistency: Consi
 
     For `node`, None means this node, and "" the cluster's values without any overrides.
     """
-    node = host.name if node is None else node
-
-    def read(tables: ReadTables, now: int) -> dict[str, Value]:
-        schema = read_schema(tables, prefix)
-        if schema is None:
-            return {}
-        found = {}
-        for name in schema.document["properties"]:
-            key = f"{prefix}/{name}"
-            entry = (read_entry(tables, override(node, key)) if node else None) or read_entry(tables, key)
-            if entry is not None:
-                found[name] = entry.value
-        return found
-
-    return host.query(NAME, read, consistency=consistency)
+    if host.query(NAME, lambda tables, _: read_schema(tables, prefix), consistency=consistency) is None:
+        return {}
+    # The state machine accepts no other keys below the prefix than the schema's fields.
+    copy = PrefixCopy()
+    copy.merge(read_update(host, f"{prefix}/", host.name if node is None else node))
+    return {key.removeprefix(f"{prefix}/"): value for key, value in copy.values().items()}
 
 
 def document_of(model: type) -> dict[str, Value]:

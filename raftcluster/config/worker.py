@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -12,12 +13,13 @@ from typing import Any, Final
 from raftcluster.calls.preparation import Preparation
 from raftcluster.calls.releases import NodeTooOld
 from raftcluster.calls.remote_stream import StreamClient, listing
-from raftcluster.codec import Value
+from raftcluster.codec import Value, pack
 from raftcluster.config.machine import Schema
-from raftcluster.config.reconciler import Apply, ConfigReconciler, PrefixValues, Versions
+from raftcluster.config.prefix_copy import Position, PrefixCopy, Row, Update, Versions
+from raftcluster.config.reconciler import Apply, ConfigCallback, ConfigReconciler
 from raftcluster.config.registration import is_covered_by, version_of
-from raftcluster.config.remote import CHANGED, RemoteConfig
-from raftcluster.config.rules import NODES, InvalidValue, check_prefix
+from raftcluster.config.remote import CHANGED, UPDATES, RemoteConfig
+from raftcluster.config.rules import NODES, InvalidValue, check_prefix, is_local, shared_key
 from raftcluster.config.typed_settings import TypedSettings
 from raftcluster.errors import FrameError, RaftclusterError, Unavailable
 from raftcluster.internal.arguments import check_not_async
@@ -35,6 +37,7 @@ class WorkerConfig(RemoteConfig):
         super().__init__(client)
         self._typed = TypedSettings(self._register_schema, partial(_read_values, client.call))
         self._reconciler = _PollingReconciler(client)
+        self._reconciler_lock = threading.Lock()
 
     def register(self, prefix: str, model: type, *, version: int = 1, deadline: float = 10.0) -> int:
         """Register a type whose fields are the keys below a prefix. See `Config.register`."""
@@ -47,16 +50,27 @@ class WorkerConfig(RemoteConfig):
     aregister = twin(register)
     aload = twin(load)
 
-    def apply(self, prefix: str, apply: Apply, *, lifetime: float | None = None, needs_quorum: bool = False) -> None:
+    def apply(
+        self, prefix: str, apply: Apply, *, lifetime: float | None = None, needs_quorum: bool = False
+    ) -> ConfigCallback:
         """Register a callback that receives the values below a prefix, as `Config.apply` does.
 
         The callback runs on a thread of this worker, which polls for changes every `POLL_SECONDS`. The callback's
-        errors are logged in the worker, and raise the node's `config` alarm.
+        errors and hangs are logged in the worker, and raise the node's `config` alarm.
+
+        Returns:
+            A handle whose `close` stops the calls. If you discard it, they continue until the worker is closed.
         """
         check_prefix(prefix)
-        self._client.connection()  # If the worker is closed, fail here rather than on the callback thread.
         check_not_async("apply", apply)
-        self._reconciler.add(prefix, allowing_sigpipe()(apply), lifetime, needs_quorum=needs_quorum)
+        while True:
+            self._client.connection()  # If the worker is closed, fail here rather than on the callback thread.
+            with self._reconciler_lock:
+                callback = self._reconciler.add(prefix, allowing_sigpipe()(apply), lifetime, needs_quorum=needs_quorum)
+                # Checked afterward, because until then another thread may close the reconciler's last callback.
+                if not self._reconciler.is_stopped:
+                    return callback
+                self._reconciler = _PollingReconciler(self._client)
 
     def _prepares_slowly(self) -> bool:
         return self._typed.has_types()
@@ -86,6 +100,7 @@ class WorkerConfig(RemoteConfig):
     def on_fork(self) -> None:
         """Drop the `apply` callbacks in a forked child. They stay with the parent, which has their thread."""
         self._reconciler = _PollingReconciler(self._client)
+        self._reconciler_lock = threading.Lock()
 
     def _register_schema(self, prefix: str, document: Value, version: int, deadline: float) -> int:
         try:
@@ -109,7 +124,8 @@ def _read_values(call: Callable[..., Value], prefix: str, node: str | None, cons
 class _PollingReconciler(ConfigReconciler):
     """A worker's reconciler, which polls the configuration's revision.
 
-    It polls because a node running release 0.2 would need one thread per worker to serve a watch.
+    It polls because a node running release 0.2 would need one thread per worker to serve a watch. It stops with
+    its last callback, because its threads would keep a discarded worker and its connection alive.
     """
 
     def __init__(self, client: StreamClient) -> None:
@@ -119,26 +135,63 @@ class _PollingReconciler(ConfigReconciler):
         self._revision: int | None = None
         self._id = os.urandom(8).hex()
 
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the reconciler runs no more callbacks."""
+        return self._closed.is_set()
+
+    def _on_last_removed(self) -> None:
+        self._stop()
+
+    def _withdraw(self) -> None:
+        with suppress(RaftclusterError):  # The node also forgets a problem that is not repeated.
+            self._tell_node()
+
+    def _report_hang(self) -> None:
+        self._publish()
+        self._tell_node()
+
     def _reconcile(self) -> bool:
         is_applied = super()._reconcile()
-        applied = None if self._reported is None else self._reported[0]
         try:
-            # Report after every attempt, because the node forgets an error that is not repeated.
-            with suppress(NodeTooOld):
-                self._client.call(
-                    "config.problem", worker=self._id, problem="; ".join(self.problems()), applied=applied
-                )
+            self._tell_node()  # After every attempt, because the node forgets an error that is not repeated.
         except RaftclusterError:  # The node is down; retry on the next step.
             return False
         return is_applied
 
-    def _read_remotely(self, prefix: str, known: Versions | None) -> PrefixValues:
+    def _tell_node(self) -> None:
+        with self._report_lock, suppress(NodeTooOld):
+            applied = None if self._reported is None else self._reported[0]
+            problem = "" if self.is_stopped else "; ".join(self.problems())
+            self._client.call("config.problem", worker=self._id, problem=problem, applied=applied)
+
+    def _read_remotely(self, prefix: str, copy: PrefixCopy) -> Update:
+        since = None if copy.position is None else list(copy.position)
+        try:
+            (position, is_complete), *rows = listing(self._client, UPDATES, {"prefix": prefix, "since": since})
+        except NodeTooOld:
+            return self._read_from_older_node(prefix, None if since is None else copy.versions())
+        return Update(Position(*position), is_complete, [Row(*row) for row in rows])
+
+    def _read_from_older_node(self, prefix: str, known: Versions | None) -> Update:
+        """Read the whole prefix, which is all that a node of release 0.7 or earlier offers."""
         try:
             items = listing(self._client, CHANGED, {"prefix": prefix, "known": known})
         except FrameError:  # `known` is too large for a request. It only saves the transfer of unchanged values.
             items = listing(self._client, CHANGED, {"prefix": prefix, "known": None})
-        (versions, revision), *values = items
-        return PrefixValues(versions, dict(values), revision)
+        (versions, revision), *pairs = items
+        position = Position(revision, b"", "")  # Once the node is upgraded, it answers this position with all rows.
+        if versions == known:
+            return Update(position, is_complete=False, rows=[])
+        values = dict(pairs)
+        rows = [Row(key, changed_at, pack(values[shared_key(key)])) for key, changed_at in versions.items()]
+        return Update(position, is_complete=True, rows=rows)
+
+    def _has_local_changes(self) -> bool:
+        """Poll the prefixes below `local/`, whose changes do not raise the revision."""
+        with suppress(RaftclusterError):
+            return any(each.refresh(self._read) for each in list(self._targets) if is_local(each.prefix))
+        return False
 
     def _pause(self, seconds: float) -> None:
         end = time.monotonic() + seconds
@@ -149,4 +202,6 @@ class _PollingReconciler(ConfigReconciler):
                 self._revision = self._client.call("config.revision")
             if self._revision not in (None, before):
                 self._catch_up()  # The node may have restarted.
+                return
+            if self._revision is not None and self._has_local_changes():
                 return

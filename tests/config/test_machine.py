@@ -16,6 +16,7 @@ from raftcluster.config.machine import (
     VALUES,
     ChangePage,
     ConfigMachine,
+    PackedVersion,
     read_changes,
     read_entry,
     read_history,
@@ -60,12 +61,15 @@ def test_every_change_gets_the_next_revision_of_the_cluster(cluster: ConfigHost)
     entry = read_entry(cluster.rows, "a/b")
     assert entry == ("a/b", 3, [1, {"x": None}], "me", "why", "mx1", cluster.now, 2, False)
     assert read_entry(cluster.rows, "b") is None
-    assert [(each.revision, each.value, each.deleted) for each in read_history(cluster.rows, "c", 10)] == [
+    assert [
+        (each.revision, each.value, each.deleted)
+        for each in map(PackedVersion.unpack, read_history(cluster.rows, "c", 10))
+    ] == [
         (5, b"\xff", False),
         (4, None, True),
         (2, "text", False),
     ]
-    assert [each.revision for each in read_history(cluster.rows, "c", 1)] == [5]
+    assert [each.unpack().revision for each in read_history(cluster.rows, "c", 1)] == [5]
 
 
 @pytest.mark.parametrize(
@@ -206,7 +210,7 @@ def test_history_is_bounded_per_key(cluster: ConfigHost, monkeypatch: pytest.Mon
         cluster.set("key", number)
         if number == 6:
             cluster.delete("key")
-    assert [each.value for each in read_history(cluster.rows, "key", 100)] == [9, 8, 7, None]
+    assert [each.unpack().value for each in read_history(cluster.rows, "key", 100)] == [9, 8, 7, None]
     assert len(read_history(cluster.rows, "other", 100)) == 1
     assert len(cluster.rows.rows[HISTORY]) == 5
     assert len(cluster.rows.rows[CHANGES]) == 12, "what has happened is listed longer than what it was is kept"

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import threading
+import weakref
 from collections.abc import Iterator
 from operator import attrgetter
 from pathlib import Path
@@ -14,6 +16,7 @@ import msgspec
 import pytest
 
 from raftcluster import Worker, WorkerServer
+from raftcluster.calls.releases import for_older_node
 from raftcluster.config import worker as worker_config
 from raftcluster.config.rules import InvalidValue
 from raftcluster.config.worker_problems import KEPT_SECONDS, KEPT_WORKERS, WorkerProblems
@@ -180,3 +183,135 @@ def test_the_errors_of_dead_workers_are_bounded_and_forgotten():
     assert len(problems.texts(0)) == KEPT_WORKERS
     problems.note(1, "living", "error")
     assert problems.texts(KEPT_SECONDS) == ["in a worker, error"]
+
+
+@pytest.fixture(params=["node", "worker"])
+def config(request):
+    return request.getfixturevalue(request.param).config
+
+
+@pytest.fixture
+def release(monkeypatch):
+    """An event for a callback to hang on, with limits that detect the hang soon."""
+    monkeypatch.setattr("raftcluster.internal.concurrency.jobs.HANG_SECONDS", 0.05)
+    monkeypatch.setattr("raftcluster.config.reconciler.WATCHDOG_SECONDS", 0.02)
+    event = threading.Event()
+    yield event
+    event.set()
+
+
+def test_closed_callback_stops_and_discarded_handle_does_not(config):
+    closed, kept = SimpleQueue(), SimpleQueue()
+    with config.apply("a/", lambda values, revision: closed.put(values)) as callback:
+        config.apply("a/", lambda values, revision: kept.put(values))
+        assert closed.get(timeout=60) == {}
+        assert kept.get(timeout=60) == {}
+    callback.close()
+    config.set("a/x", 1)
+    assert kept.get(timeout=60) == {"a/x": 1}
+    assert closed.empty()
+
+
+def test_apply_works_after_the_last_callback_closed_itself(config):
+    handles, seen = SimpleQueue(), SimpleQueue()
+
+    def once(values, revision):
+        handles.get(timeout=60).close()
+        seen.put(values)
+
+    for number in range(3):
+        config.set("a/x", number)
+        handles.put(config.apply("a/", once))
+        assert seen.get(timeout=60) == {"a/x": number}
+
+
+def test_closing_a_failing_callback_clears_the_alarm(node, config):
+    with config.apply("a/", lambda values, revision: values["a/missing"]):
+        eventually(lambda: any(each.problem for each in node.config.reports()))
+    eventually(lambda: not node.config.troubles())
+    eventually(lambda: not any(each.problem for each in node.config.reports()))
+
+
+def test_discarded_worker_is_freed_once_its_callback_is_closed(server):
+    worker = Worker(server.path, timeout=60)
+    threads = SimpleQueue()
+    with worker.config.apply("a/", lambda values, revision: threads.put(threading.current_thread())) as callback:
+        thread = threads.get(timeout=60)
+    reference = weakref.ref(worker)
+    del worker
+    eventually(lambda: not thread.is_alive())
+
+    def is_freed():
+        gc.collect()
+        return reference() is None
+
+    eventually(is_freed)
+    callback.close()
+
+
+def test_hung_callback_raises_the_alarm_until_it_returns(release, node, config):
+    revision = config.set("a/x", 1)
+    config.apply("a/", lambda values, revision: release.wait(60))
+    assert "a/: the callback has not returned" in eventually(node.config.troubles)["config"]
+    eventually(lambda: any("not returned" in each.problem for each in node.config.reports()))
+
+    # A worker repeats its report, so the alarm outlasts the report's expiry.
+    node.config.worker_problems._problems.clear()
+    eventually(node.config.troubles)
+
+    release.set()
+    eventually(lambda: not node.config.troubles())
+    eventually(lambda: [(each.revision, each.problem) for each in node.config.reports()] == [(revision, "")])
+
+
+def test_close_gives_up_on_a_hung_callback(release, node, config, monkeypatch):
+    returned = []
+    callback = config.apply("a/", lambda values, revision: returned.append(release.wait(60)))
+    eventually(node.config.troubles)
+    monkeypatch.setattr("raftcluster.internal.limits.CALL_SECONDS", 0.05)
+    callback.close()
+    config.close()
+    assert returned == []
+
+
+def test_apply_follows_local_keys(config):
+    seen = SimpleQueue()
+    config.local.set("local/ui/theme", "dark")
+    config.apply("local/ui/", lambda values, revision: seen.put(values))
+    assert seen.get(timeout=60) == {"local/ui/theme": "dark"}
+    config.local.set("local/other", 1)
+    config.local.set("local/ui/theme", "light")
+    assert seen.get(timeout=60) == {"local/ui/theme": "light"}
+    config.local.delete("local/ui/theme")
+    assert seen.get(timeout=60) == {}
+
+
+def test_worker_follows_an_older_node_and_gets_only_changes_after_its_upgrade(node, worker, monkeypatch):
+    seen = SimpleQueue()
+    is_upgraded = threading.Event()
+    listing = worker_config.listing
+    sent_keys = []
+
+    def list_as_release(client, call, arguments):
+        if not is_upgraded.is_set():
+            for_older_node(6, call.name, arguments)
+        items = listing(client, call, arguments)
+        sent_keys.extend(item[0] for item in items[1:])
+        return items
+
+    monkeypatch.setattr(worker_config, "listing", list_as_release)
+    node.config.set("a/x", 1)
+    worker.config.apply("a/", lambda values, revision: seen.put(values))
+    assert seen.get(timeout=60) == {"a/x": 1}
+    node.config.set("a/x", 2, node=node.name)
+    assert seen.get(timeout=60) == {"a/x": 2}
+
+    is_upgraded.set()
+    node.config.delete("a/x", node=node.name)
+    assert seen.get(timeout=60) == {"a/x": 1}
+    node.config.set("a/y", 3)
+    assert seen.get(timeout=60) == {"a/x": 1, "a/y": 3}
+    sent_keys.clear()
+    node.config.set("a/z", 4)
+    assert seen.get(timeout=60) == {"a/x": 1, "a/y": 3, "a/z": 4}
+    assert sent_keys == ["a/z"]

@@ -47,7 +47,8 @@ LEFT_OUT = {
     "has_result": "A client asks this by itself when it repeats a call.",
     "status": "It describes the process and the moment.",
     **dict.fromkeys(
-        ["config.schema", "config.values", "config.changed", "config.problem"], "It takes a type or a function."
+        ["config.schema", "config.values", "config.changed", "config.updates", "config.problem"],
+        "It takes a type or a function.",
     ),
     **dict.fromkeys(
         ["changes.watch", "config.watch", "leaders.watch", "notifications.follow", "objects.watch"], "It never ends."

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 import raftcluster
-from raftcluster.config import reconciler
+from raftcluster.config import prefix_copy
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.events.log import EventLog
 from raftcluster.internal.concurrency import jobs
@@ -50,7 +50,7 @@ WORKERS = (Greylist, "submit")
 HOLDING = (MessageStore, "put")
 RECEIVING = (IncomingMessage, "append")
 TABLES = (writer, "sync_directory")
-READING = (reconciler, "read_effective")
+READING = (prefix_copy, "read_revision")
 MAIL_LOG = (Appender, "append")
 EXPORT = (SyslogReceiver, "ended")
 EVENTS = (EventLog, "append")

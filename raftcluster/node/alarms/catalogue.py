@@ -637,11 +637,12 @@ _FORMING_AND_SETTINGS: Final = (
         meaning="""
             A host cannot put a value of the configuration into effect. It cannot write a [shared
             table](../mail/shared-tables.md#when-postfix-sees-a-change), or a function that your program gave to
-            `config.apply` has failed, in the node or in a worker.
+            `config.apply` has failed or has not returned for 30 s, in the node or in a worker.
             """,
         remedy="""
             Correct the value, or fix the cause that the text names. The node or the worker retries automatically. If a
-            worker exits, the node forgets its error within three minutes.
+            worker exits, the node forgets its error within three minutes. If a function never returns, give its
+            blocking calls a timeout, and restart its process.
             """,
         ends="when the value is in effect",
     ),
