@@ -34,7 +34,7 @@ from raftcluster.config.machine import (
     read_revision_at,
     read_schemas,
 )
-from raftcluster.config.prefix_copy import Position, Row, Update, read_update
+from raftcluster.config.prefix_copy import CopyPosition, Update, read_update
 from raftcluster.config.reconciler import Apply, ConfigCallback, ConfigReconciler, report
 from raftcluster.config.registration import register_schema, unregister_schema, version_of
 from raftcluster.config.rules import (
@@ -636,15 +636,15 @@ class Config:
         self._local_token = os.urandom(16)
         self._reconciler.wake()
 
-    def _read_update(self, prefix: str, since: Position | None, is_visible: KeyFilter = any_key) -> Update:
+    def _read_update(self, prefix: str, since: CopyPosition | None, is_visible: KeyFilter = any_key) -> Update:
         """Return what has changed below `prefix` on this node. Calls from workers use this as well."""
         if not is_local(prefix):
             return read_update(self._host, prefix, self._host.name, since, is_visible)
         # The token is read before the values, so a change in between is seen again by the next read.
-        position = Position(self.revision(), self._local_token, self._host.name)
+        position = CopyPosition(self.revision(), self._local_token, self._host.name)
         if since is not None and since.digest == position.digest:
             return Update(position, is_complete=False, rows=[])
-        rows = [Row(key, 0, codec.pack(value)) for key, value in self.local.values(prefix).items() if is_visible(key)]
+        rows = [(key, 0, codec.pack(value)) for key, value in self.local.values(prefix).items() if is_visible(key)]
         return Update(position, is_complete=True, rows=rows)
 
     def _on_worker_progress(self) -> None:

@@ -36,7 +36,7 @@ A stored key is either the node's override or the cluster-wide key.
 """
 
 
-class Position(NamedTuple):
+class CopyPosition(NamedTuple):
     """The state of the configuration that a copy reflects."""
 
     revision: int
@@ -46,19 +46,17 @@ class Position(NamedTuple):
     """The name of the node whose overrides the copy has."""
 
 
-class Row(NamedTuple):
-    """The state of a stored key."""
+Row = tuple[str, int, bytes]
+"""A stored key, its revision, and its packed value, which is empty if the key was deleted.
 
-    key: str
-    revision: int
-    packed: bytes
-    """The packed value. Empty if the key was deleted."""
+The garbage collector stops tracking a plain tuple, but not a named one. With many keys, it would pause the process.
+"""
 
 
 class Update(NamedTuple):
     """The rows that bring a copy to `position`."""
 
-    position: Position
+    position: CopyPosition
     is_complete: bool
     """Whether the rows replace the whole copy."""
     rows: list[Row]
@@ -68,14 +66,14 @@ class PrefixCopy:
     """The values below a prefix that are in effect on one node. Not thread-safe."""
 
     def __init__(self) -> None:
-        self.position: Position | None = None
+        self.position: CopyPosition | None = None
         # Both are indexed by the cluster-wide key.
         self._shared: dict[str, Row] = {}
         self._overrides: dict[str, Row] = {}
 
     def merge(self, update: Update) -> bool:
         """Apply an update, and return whether it changed any version that is in effect."""
-        touched = {shared_key(row.key) for row in update.rows}
+        touched = {shared_key(stored_key) for stored_key, _, _ in update.rows}
         if update.is_complete:
             touched.update(self._shared, self._overrides)
         before = self._in_effect(touched)
@@ -83,9 +81,10 @@ class PrefixCopy:
             self._shared.clear()
             self._overrides.clear()
         for row in update.rows:
-            key = shared_key(row.key)
-            layer = self._shared if key == row.key else self._overrides
-            if row.packed:
+            stored_key, _, packed = row
+            key = shared_key(stored_key)
+            layer = self._shared if key == stored_key else self._overrides
+            if packed:
                 layer[key] = row
             else:
                 layer.pop(key, None)
@@ -95,11 +94,11 @@ class PrefixCopy:
     def values(self) -> dict[str, Value]:
         """Return the values by key, as new objects that the caller may modify."""
         rows = dict(sorted(self._shared.items())) | dict(sorted(self._overrides.items()))
-        return {key: codec.unpack(row.packed) for key, row in rows.items()}
+        return {key: codec.unpack(packed) for key, (_, _, packed) in rows.items()}
 
     def versions(self) -> Versions:
         """Return the versions that are in effect."""
-        return {row.key: row.revision for row in (self._shared | self._overrides).values()}
+        return {key: revision for key, revision, _ in (self._shared | self._overrides).values()}
 
     def _in_effect(self, keys: Iterable[str]) -> list[Row | None]:
         return [self._overrides.get(key) or self._shared.get(key) for key in keys]
@@ -110,7 +109,7 @@ ReadUpdate = Callable[[str, PrefixCopy], Update]
 
 
 def read_update(
-    host: Host, prefix: str, node: str, since: Position | None = None, is_visible: KeyFilter = any_key
+    host: Host, prefix: str, node: str, since: CopyPosition | None = None, is_visible: KeyFilter = any_key
 ) -> Update:
     """Return what has changed below `prefix` after `since`, or all rows if that position is not in the history.
 
@@ -123,11 +122,11 @@ def read_update(
     return Update(position, reader.is_complete, [_to_row(key, version) for key, version in reader.found.items()])
 
 
-def _to_row(key: str, packed: PackedVersion | None) -> Row:
+def _to_row(key: str, packed: tuple[bytes, bytes] | None) -> Row:
     if packed is None:
-        return Row(key, 0, b"")
-    version = packed.unpack()
-    return Row(key, version.revision, codec.pack(version.value))
+        return key, 0, b""
+    version = PackedVersion(key, *packed).unpack()
+    return key, version.revision, codec.pack(version.value)
 
 
 class _Reader:
@@ -137,7 +136,7 @@ class _Reader:
     after `_position`.
     """
 
-    def __init__(self, prefix: str, node: str, since: Position | None, is_visible: KeyFilter) -> None:
+    def __init__(self, prefix: str, node: str, since: CopyPosition | None, is_visible: KeyFilter) -> None:
         self._prefixes = (prefix, override(node, prefix)) if node else (prefix,)
         self._node = node
         self._position = since
@@ -145,11 +144,12 @@ class _Reader:
         # The start and the end of each range of keys that remains to be scanned.
         self._ranges: list[tuple[bytes, bytes]] = []
         self.is_complete = False
-        self.found: dict[str, PackedVersion | None] = {}
+        self.found: dict[str, tuple[bytes, bytes] | None] = {}
+        """The row and the large value of each key, or None if it was deleted. See `Row` for the plain tuples."""
 
-    def step(self, tables: ReadTables) -> Position | None:
+    def step(self, tables: ReadTables) -> CopyPosition | None:
         """Read one page on the tick thread. Return the newest position once it is reached, and otherwise None."""
-        newest = Position(read_revision(tables), tables.get(STATE, HEAD) or NO_DIGEST, self._node)
+        newest = CopyPosition(read_revision(tables), tables.get(STATE, HEAD) or NO_DIGEST, self._node)
         if self._position is None or (self._position != newest and not self._can_follow(tables, self._position)):
             self._position = newest
             self._ranges = [(prefix.encode(), prefix.encode() + b"\xff") for prefix in self._prefixes]
@@ -162,7 +162,7 @@ class _Reader:
             self._position = self._follow(tables, self._position.revision + 1, budget)
         return newest if self._position.revision == newest.revision and not self._ranges else None
 
-    def _can_follow(self, tables: ReadTables, position: Position) -> bool:
+    def _can_follow(self, tables: ReadTables, position: CopyPosition) -> bool:
         following = tables.get(CHANGES, NUMBER.pack(position.revision + 1))
         return position.node == self._node and following is not None and codec.unpack(following)[0] == position.digest
 
@@ -175,7 +175,7 @@ class _Reader:
                 self._ranges.append((name + b"\0", stop))
                 return
 
-    def _follow(self, tables: ReadTables, revision: int, budget: PageBudget) -> Position:
+    def _follow(self, tables: ReadTables, revision: int, budget: PageBudget) -> CopyPosition:
         stamp = NUMBER.pack(revision)
         change = tables.get(CHANGES, stamp)
         assert change is not None, "changes are dropped oldest first"
@@ -183,7 +183,7 @@ class _Reader:
             # A key is read only at its last change, so the limits of a transaction also bound this loop.
             is_needed = self._is_wanted(key) and read_kept(tables, key.encode()).changes == number
             budget.spend(self._keep(tables, key, tables.get(VALUES, key.encode())) if is_needed else 0)
-        return Position(revision, digest_of(stamp + change), self._node)
+        return CopyPosition(revision, digest_of(stamp + change), self._node)
 
     def _is_wanted(self, key: str) -> bool:
         shared = shared_key(key)
@@ -192,6 +192,9 @@ class _Reader:
 
     def _keep(self, tables: ReadTables, key: str, row: bytes | None) -> int:
         """Record the current row of a key, and return the number of bytes read."""
-        version = None if row is None else read_packed_version(tables, key, row)
-        self.found[key] = version
-        return 0 if version is None else len(version.row) + len(version.large_value)
+        if row is None:
+            self.found[key] = None
+            return 0
+        large_value = read_packed_version(tables, key, row).large_value
+        self.found[key] = row, large_value
+        return len(row) + len(large_value)

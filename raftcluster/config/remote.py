@@ -26,7 +26,7 @@ from raftcluster.codec import Value, pack
 from raftcluster.config.api import Config, default_deadline
 from raftcluster.config.limits import CONFIG_INLINE_BYTES
 from raftcluster.config.local_keys import LocalConfig
-from raftcluster.config.prefix_copy import Position, PrefixCopy, Versions
+from raftcluster.config.prefix_copy import CopyPosition, PrefixCopy, Versions
 from raftcluster.config.rules import KINDS, InvalidValue, check_prefix, check_revision, override
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.retries.request_ids import check_request_id
@@ -46,7 +46,7 @@ def _updates(node: Any, *, prefix: str, since: Sequence[Value] | None) -> Items:
             position = None
         case [revision, bytes(digest), str(name)]:
             check_revision(revision)
-            position = Position(revision, digest, name)
+            position = CopyPosition(revision, digest, name)
         case _:
             raise invalid("since", since, "give the position of an earlier answer, or None")
     update = node.config._read_update(prefix, position)  # noqa: SLF001

@@ -15,7 +15,7 @@ from raftcluster.calls.releases import NodeTooOld
 from raftcluster.calls.remote_stream import StreamClient, listing
 from raftcluster.codec import Value, pack
 from raftcluster.config.machine import Schema
-from raftcluster.config.prefix_copy import Position, PrefixCopy, Row, Update, Versions
+from raftcluster.config.prefix_copy import CopyPosition, PrefixCopy, Update, Versions
 from raftcluster.config.reconciler import Apply, ConfigCallback, ConfigReconciler
 from raftcluster.config.registration import is_covered_by, version_of
 from raftcluster.config.remote import CHANGED, UPDATES, RemoteConfig
@@ -171,7 +171,7 @@ class _PollingReconciler(ConfigReconciler):
             (position, is_complete), *rows = listing(self._client, UPDATES, {"prefix": prefix, "since": since})
         except NodeTooOld:
             return self._read_from_older_node(prefix, None if since is None else copy.versions())
-        return Update(Position(*position), is_complete, [Row(*row) for row in rows])
+        return Update(CopyPosition(*position), is_complete, [tuple(row) for row in rows])
 
     def _read_from_older_node(self, prefix: str, known: Versions | None) -> Update:
         """Read the whole prefix, which is all that a node of release 0.7 or earlier offers."""
@@ -180,11 +180,11 @@ class _PollingReconciler(ConfigReconciler):
         except FrameError:  # `known` is too large for a request. It only saves the transfer of unchanged values.
             items = listing(self._client, CHANGED, {"prefix": prefix, "known": None})
         (versions, revision), *pairs = items
-        position = Position(revision, b"", "")  # Once the node is upgraded, it answers this position with all rows.
+        position = CopyPosition(revision, b"", "")  # Once the node is upgraded, it answers this position with all rows.
         if versions == known:
             return Update(position, is_complete=False, rows=[])
         values = dict(pairs)
-        rows = [Row(key, changed_at, pack(values[shared_key(key)])) for key, changed_at in versions.items()]
+        rows = [(key, changed_at, pack(values[shared_key(key)])) for key, changed_at in versions.items()]
         return Update(position, is_complete=True, rows=rows)
 
     def _has_local_changes(self) -> bool:

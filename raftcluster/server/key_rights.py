@@ -23,7 +23,7 @@ from raftcluster.codec import Value
 from raftcluster.config.api import Config, roll_back
 from raftcluster.config.history import ACCESS_LINKS, Difference, list_changes
 from raftcluster.config.machine import ConfigVersion
-from raftcluster.config.prefix_copy import Position, Update
+from raftcluster.config.prefix_copy import CopyPosition, Update
 from raftcluster.config.rules import shared_key
 from raftcluster.errors import MissingPrivilege
 from raftcluster.internal.arguments import to_count
@@ -202,7 +202,7 @@ class RestrictedConfig:
         self._rights.check("read", prefix)
         return self._config._awatch(prefix, since, self._rights.may_read)  # noqa: SLF001
 
-    def _read_update(self, prefix: str, since: Position | None) -> Update:
+    def _read_update(self, prefix: str, since: CopyPosition | None) -> Update:
         self._rights.check("read", prefix)
         return self._config._read_update(prefix, since, self._rights.may_read)  # noqa: SLF001
 
