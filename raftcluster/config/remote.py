@@ -35,20 +35,20 @@ from raftcluster.internal.waiting.aio import twin
 CALLS: Final = CallTable(KINDS)
 
 
-def _updates(node: Any, *, prefix: str, since: Sequence[Value] | None) -> Items:
+def _updates(node: Any, *, prefix: str, known: Sequence[Value] | None) -> Items:
     """Stream the `Update` for a worker's copy of a prefix. It may be too large for one frame.
 
     The first item is [position, is_complete]. Each further item has the fields of a `Row`.
     """
     check_prefix(prefix)
-    match since:
+    match known:
         case None:
             position = None
         case [revision, bytes(digest), str(name)]:
             check_revision(revision)
             position = CopyPosition(revision, digest, name)
         case _:
-            raise invalid("since", since, "give the position of an earlier answer, or None")
+            raise invalid("known", known, "give the position of an earlier answer, or None")
     update = node.config._read_update(prefix, position)  # noqa: SLF001
     return Items([(list(update.position), update.is_complete), *update.rows], list)
 

@@ -168,7 +168,7 @@ class _PollingReconciler(ConfigReconciler):
     def _read_remotely(self, prefix: str, copy: PrefixCopy) -> Update:
         since = None if copy.position is None else list(copy.position)
         try:
-            (position, is_complete), *rows = listing(self._client, UPDATES, {"prefix": prefix, "since": since})
+            (position, is_complete), *rows = listing(self._client, UPDATES, {"prefix": prefix, "known": since})
         except NodeTooOld:
             return self._read_from_older_node(prefix, None if since is None else copy.versions())
         return Update(CopyPosition(*position), is_complete, [tuple(row) for row in rows])
