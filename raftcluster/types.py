@@ -48,6 +48,7 @@ if typing.TYPE_CHECKING:
     from raftcluster.config.history import Difference as Difference
     from raftcluster.config.local_keys import LocalConfig as LocalConfig
     from raftcluster.config.machine import ApplyReport as ApplyReport, ConfigVersion as ConfigVersion, Schema as Schema
+    from raftcluster.config.reconciler import ConfigCallback as ConfigCallback
     from raftcluster.config.remote import RemoteConfig as RemoteConfig, RemoteLocal as RemoteLocal
     from raftcluster.config.worker import WorkerConfig as WorkerConfig
     from raftcluster.hosts.discovery.candidate import Reach as Reach, State as State
@@ -217,6 +218,7 @@ _LAZY_EXPORTS: typing.Final = {
     "raftcluster.config.history": "Difference",
     "raftcluster.config.local_keys": "LocalConfig",
     "raftcluster.config.machine": "ApplyReport ConfigVersion Schema",
+    "raftcluster.config.reconciler": "ConfigCallback",
     "raftcluster.config.remote": "RemoteConfig RemoteLocal",
     "raftcluster.config.worker": "WorkerConfig",
     "raftcluster.hosts.discovery.candidate": "Reach State",

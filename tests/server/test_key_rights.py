@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from raftcluster import Client, MissingPrivilege, RaftclusterError, Rejected, Worker
+from raftcluster.codec import pack
 from raftcluster.internal.machines.feature_gate import GatedMachine
 from raftcluster.lifecycle.backup.schedule import KEY as SCHEDULE
 from raftcluster.mail.files import limits as file_limits
@@ -181,7 +182,8 @@ def achieved(client, target: Target, group: str) -> dict[str, set[str]]:
                 said = ""
             has_compared = bool(said and arguments.get("conditions"))
             is_named = name.endswith(".keys") and target.key in said
-            if has_compared or is_named or re.search(rf"(^|'value': |', )({former}|{present})\b", said):
+            is_packed = any(repr(pack(value)) in said for value in (former, present))
+            if has_compared or is_named or is_packed or re.search(rf"(^|'value': |', )({former}|{present})\b", said):
                 found.setdefault("read", set()).add(name)
             if target.value() != present:
                 found.setdefault("delete" if target.value() is None else "set", set()).add(name)
