@@ -266,8 +266,9 @@ def test_iteration_changes_when_a_raft_snapshot_brings_the_last_announcement():
 
 @pytest.mark.parametrize("name", ["pop", "setdefault", "update"])
 def test_a_command_does_not_find_the_dict_methods_while_a_member_lacks_them(name):
-    with pytest.raises(AttributeError, match=r"until all members run raftcluster 0\.8"):
+    with pytest.raises(AttributeError, match=r"until all members run raftcluster 0\.8") as raised:
         Members(is_upgraded=False).run(lambda owner: getattr(owner.cells, name))
+    assert str(raised.value) == f"'BoundTable' object has no attribute '{name}'"
 
 
 def test_pop_without_a_default_raises_for_a_missing_key():
