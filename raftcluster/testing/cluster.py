@@ -25,6 +25,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.host import PRODUCT
+from raftcluster.internal.reporting.log_queue import process_queue
 from raftcluster.internal.system.file_status import exists
 from raftcluster.machine import StateMachine
 from raftcluster.membership.joining import creation
@@ -129,7 +130,9 @@ class Cluster:
             self._directory = self._temporary if directory is None else Path(directory)
             self._ports = self._reserve_ports(size)
             self._undo.callback(self._close_nodes)
-            self._form()
+            with process_queue().testing():  # The many records of forming must not use up the time of the test.
+                self._form()
+            self._undo.enter_context(process_queue().testing())
         except BaseException:
             self.close()
             raise

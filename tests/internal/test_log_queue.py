@@ -11,7 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftcluster import once
+from raftcluster import once, testing
 from raftcluster.cli.log_writer import logging_to_stderr
 from raftcluster.internal.concurrency.threads import run_on_thread
 from raftcluster.internal.reporting import log_queue
@@ -98,6 +98,19 @@ def test_handler_may_call_the_node_and_close_flushes(tmp_path, handler, caplog):
         node._runtime.call(lambda _: log.warning("on the tick thread"))
         eventually(lambda: node.config.get("logged") == "on the tick thread")
     assert any(each.getMessage().startswith("node-stopped") for each in handler.records)
+
+
+@pytest.mark.slow
+def test_own_handler_has_a_record_at_once_in_a_test_cluster(handler, monkeypatch):
+    def log_and_look():
+        log.warning("at once")
+        return [each.msg for each in handler.records]
+
+    monkeypatch.setattr(log_queue, "TEST_GRACE_SECONDS", SECONDS)
+    handler.thawed.set()
+    handler.take_over()
+    with testing.Cluster(1, mail=False, replay=False):
+        assert on_library_thread(log_and_look) == ["at once"]
 
 
 def test_record_keeps_its_origin_arguments_and_handlers(handler):

@@ -37,6 +37,8 @@ STDERR_SECONDS: Final = 0.5
 GRACE_SECONDS: Final = 0.05
 """Total time that the application's threads give the handlers in each `GRACE_PERIOD_SECONDS`."""
 GRACE_PERIOD_SECONDS: Final = 5.0
+TEST_GRACE_SECONDS: Final = 0.25
+"""Replaces `GRACE_SECONDS` while a test cluster is open. Shorter than an election timeout."""
 
 Destination = Callable[[logging.LogRecord], object]
 
@@ -52,6 +54,7 @@ class LogQueue:
         self._consuming = threading.Lock()
         self._consumer: threading.Thread | None = None
         self._keepers: set[object] = set()
+        self._tests: set[object] = set()
         self._dropped = 0
         self._reported_drops = 0
         self._last_drop: tuple[Destination, str, int] | None = None
@@ -85,14 +88,15 @@ class LogQueue:
         """Give the handlers a moment to catch up, unless this thread is the library's or runs an event loop.
 
         With prompt handlers, a call's records thus come before whatever its caller does next, such as logging, forking
-        or `os._exit`.
+        or `os._exit`. Within `testing`, every thread waits.
         """
-        if is_library_thread() or _runs_event_loop() or self._grace_failed_at == self._finished:
+        may_wait = bool(self._tests) or not (is_library_thread() or _runs_event_loop())
+        if not may_wait or self.is_delivering() or self._grace_failed_at == self._finished:
             return
         began = time.monotonic()
         if began >= self._grace_renewal:
             self._grace_renewal = began + GRACE_PERIOD_SECONDS
-            self._grace_left = GRACE_SECONDS
+            self._grace_left = TEST_GRACE_SECONDS if self._tests else GRACE_SECONDS
         if (seconds := self._grace_left) > 0:
             self._grace_failed_at = self._wait(seconds)
             self._grace_left -= time.monotonic() - began
@@ -127,6 +131,18 @@ class LogQueue:
         finally:
             self._keepers.discard(keeper)
             self.flush()
+
+    @contextmanager
+    def testing(self) -> Iterator[None]:
+        """Make every thread wait briefly for its records, because a test may look at them as soon as a call returns."""
+        test = object()
+        self._tests.add(test)
+        self._grace_renewal = -math.inf
+        try:
+            yield
+        finally:
+            self._tests.discard(test)
+            self._grace_renewal = -math.inf
 
     def is_delivering(self) -> bool:
         """Return True if the caller was called by the queue, as a handler is."""

@@ -14,7 +14,7 @@ from typing import Final
 
 from raftcluster.internal.reporting.log_queue import is_library_thread, process_queue
 
-_TEST_FRAMEWORKS: Final = ("_pytest.logging", "unittest._log", "testfixtures.logcapture")
+_TEST_FRAMEWORKS: Final = ("_pytest.logging", "unittest._log", "unittest.mock", "testfixtures.logcapture")
 """The modules whose handlers capture records for a test."""
 
 
