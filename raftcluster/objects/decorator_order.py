@@ -7,14 +7,16 @@ made callable to raise a better error: a class decorator that wraps every callab
 from __future__ import annotations
 
 import inspect
-import warnings
 from collections.abc import Callable
 from contextlib import suppress
 from functools import wraps
 from types import FunctionType
 from typing import Any
 
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.objects.methods import Method
+
+log = get_logger("raftcluster.objects")
 
 
 def report_hidden_methods(kind: type) -> None:
@@ -32,7 +34,8 @@ def report_hidden_methods(kind: type) -> None:
                 f"{owner.__name__}.{name} is not a {marker}, because another decorator is above @{marker}. "
                 f"Move that decorator below @{marker}, or onto an ordinary method that calls this one."
             )
-            warnings.warn(advice, RuntimeWarning, stacklevel=3)  # The class statement called `__init_subclass__`.
+            # `warnings.warn` would stop a program that treats warnings as errors.
+            log.warning("%s: %s", owner.__module__, advice)
             if type(value) is FunctionType and not inspect.iscoroutinefunction(value):
                 setattr(owner, name, _with_advice(value, advice))
 

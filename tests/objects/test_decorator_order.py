@@ -26,29 +26,28 @@ def traced_twice(function):
 
 @pytest.mark.parametrize("marker", [command, read])
 @pytest.mark.parametrize("decorator", [traced, traced_without_wraps, traced_twice])
-def test_decorator_above_the_marker_is_reported_and_other_methods_work(decorator, marker):
+def test_decorator_above_the_marker_is_reported_and_other_methods_work(decorator, marker, caplog):
     advice = rf"Mine\.hidden is not a {marker.__name__}.*below @{marker.__name__}"
-    with pytest.warns(RuntimeWarning, match=advice) as warned:
 
-        class Mine(Replicated, name="mine"):
-            @decorator
-            @marker
-            def hidden(self) -> None: ...
+    class Mine(Replicated, name="mine"):
+        @decorator
+        @marker
+        def hidden(self) -> None: ...
 
-            @command
-            def other(self) -> int:
-                return 1
+        @command
+        def other(self) -> int:
+            return 1
 
     class Derived(Mine, name="derived"): ...
 
-    assert [each.filename for each in warned] == [__file__]
+    assert caplog.text.count(f"{__name__}: Mine.hidden is not a {marker.__name__}") == 1
     derived, _ = handle(Derived)
     assert derived.other() == 1
     with pytest.raises(TypeError, match=advice):
         derived.hidden()
 
 
-def test_decorators_below_a_command_or_on_its_caller_give_no_warning():
+def test_decorators_below_a_command_or_on_its_caller_give_no_warning(caplog):
     class Mine(Replicated, name="mine"):
         @command
         @traced
@@ -66,3 +65,4 @@ def test_decorators_below_a_command_or_on_its_caller_give_no_warning():
     mine, _ = handle(Mine)
     assert mine.caller() == 4
     assert mine.alias(3) == 6
+    assert "another decorator" not in caplog.text
