@@ -269,3 +269,7 @@ def test_a_setting_of_another_node_exempts_mail_after_a_second(host: BatchHost, 
     Greylist(host).configure({"recipients": "opted-in"})
     eventually(lambda: greylist._settings.due)
     assert reasons(greylist.check_many([mail("b")])) == ["not-opted-in"]
+
+
+def test_mail_has_the_annotations_of_its_fields() -> None:
+    assert tuple(Mail.__annotations__) == Mail._fields

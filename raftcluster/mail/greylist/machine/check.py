@@ -134,6 +134,10 @@ class Mail(_MailFields):
         def __new__(cls, *fields: Any, **named: Any) -> Self: ...
 
 
+# Annotations are not inherited, and serializers find the field types of a named tuple in them.
+Mail.__annotations__ = _MailFields.__annotations__
+
+
 def command(
     revision: int, key: bytes, node: bytes, null_sender: bool, rest: bytes, hashed: bool = False, client: bool = False
 ) -> bytes:
