@@ -42,7 +42,8 @@ This module is pure: it uses no clock and does no input or output.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import cache
 from hashlib import sha256
 from itertools import islice
 from typing import Final, NamedTuple
@@ -405,13 +406,16 @@ def read_revision_at(tables: ReadTables, time: int) -> int:
     return oldest - 1 + number
 
 
-def read_schema(tables: ReadTables, key: str) -> Schema | None:
-    """Return the schema that applies to `key` and its overrides, or None if there is none."""
+def read_schema(tables: ReadTables, key: str, unpack: Callable[[bytes], Value] = codec.unpack) -> Schema | None:
+    """Return the schema that applies to `key` and its overrides, or None if there is none.
+
+    A caller with many keys passes a caching `unpack`.
+    """
     name = shared_key(key)
     while name:
         row = tables.get(SCHEMAS, name.encode())
         if row is not None:
-            return Schema(name, *codec.unpack(row))
+            return Schema(name, *unpack(row))
         name = name.rpartition("/")[0]
     return None
 
@@ -466,6 +470,7 @@ def _transact(
     revision = read_revision(tables) + 1
     validation = Validation()
     changed: dict[str, list[Value]] = {}
+    unpack_schema = cache(codec.unpack)
     kind: int
     content: Value
     for change in changes:
@@ -484,7 +489,7 @@ def _transact(
                 content = None
             case _:
                 raise malformed()
-        if kind != DELETED and (schema := read_schema(tables, key)) is not None:
+        if kind != DELETED and (schema := read_schema(tables, key, unpack_schema)) is not None:
             value = codec.unpack(blobs.read_packed(tables, content[0])) if kind == BLOB else content
             check_setting(schema.document, schema.prefix, shared_key(key), value, validation)
         changed[key] = _store(tables, key, [revision, kind, content, author, reason, node, time])

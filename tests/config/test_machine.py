@@ -8,11 +8,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from raftcluster import codec
 from raftcluster.config import limits as config_limits
 from raftcluster.config import rules as config_rules
 from raftcluster.config.machine import (
     CHANGES,
     HISTORY,
+    SCHEMAS,
     VALUES,
     ChangePage,
     ConfigMachine,
@@ -49,6 +51,14 @@ def cluster() -> ConfigHost:
 
 def test_is_a_state_machine() -> None:
     assert isinstance(ConfigMachine(), StateMachine)
+
+
+def test_transaction_decodes_a_schema_once(cluster: ConfigHost, monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster.propose("config", ["schema", "p", 1, {"properties": {name: {} for name in "abc"}}])
+    unpack, decoded = codec.unpack, []
+    monkeypatch.setattr(codec, "unpack", lambda row: decoded.append(row) or unpack(row))
+    cluster.propose("config", ["transact", [], [["set", f"p/{name}", 1] for name in "abc"], "me", "why", "mx1"])
+    assert decoded.count(cluster.rows.get(SCHEMAS, b"p")) == 1
 
 
 def test_every_change_gets_the_next_revision_of_the_cluster(cluster: ConfigHost) -> None:
