@@ -387,6 +387,10 @@ class Config:
         check_not_async("apply", apply)
         return self._reconciler.add(prefix, allowing_sigpipe()(apply), lifetime, needs_quorum=needs_quorum)
 
+    def _apply_unwatched(self, prefix: str, apply: Apply, lifetime: float) -> None:
+        """Like `apply` with `needs_quorum`, for a callback that may take long and that reports its own hangs."""
+        self._reconciler.add(prefix, allowing_sigpipe()(apply), lifetime, needs_quorum=True, is_watched=False)
+
     def reports(self, *, consistency: Consistency = "local") -> list[ApplyReport]:
         """Return the progress of each member that uses `apply`: its revision, and its problem if it has one.
 

@@ -71,11 +71,13 @@ class ConfigCallback(Closing):
 class _Target:
     """A registered callback and its progress."""
 
-    def __init__(self, prefix: str, apply: Apply, every: float, needs_quorum: bool) -> None:
+    def __init__(self, prefix: str, apply: Apply, every: float, needs_quorum: bool, is_watched: bool) -> None:
         self.prefix = prefix
         self._apply = apply
         self._every = every
         self.needs_quorum = needs_quorum
+        self.is_watched = is_watched
+        """Whether a long call is reported as a hang."""
         self.due = math.inf
         """Monotonic time at which the callback is called again even without a change."""
         self.revision = 0
@@ -180,26 +182,35 @@ class ConfigReconciler(Background):
         self._progress_of_workers: Callable[[], tuple[int, str]] = lambda: (0, "")
 
     def add(
-        self, prefix: str, apply: Apply, lifetime: float | None = None, *, needs_quorum: bool = False
+        self,
+        prefix: str,
+        apply: Apply,
+        lifetime: float | None = None,
+        *,
+        needs_quorum: bool = False,
+        is_watched: bool = True,
     ) -> ConfigCallback:
         """Register a callback for the values below `prefix`. See `Config.apply`."""
         check_not_async("apply", apply)
         if lifetime is not None and not 0 < lifetime < threading.TIMEOUT_MAX:
             raise invalid("lifetime", lifetime, "give seconds, more than 0")
-        target = _Target(prefix, apply, lifetime or math.inf, needs_quorum)
+        target = _Target(prefix, apply, lifetime or math.inf, needs_quorum, is_watched)
         with self._lock:
             self.start()
-            self._watchdog.start()
+            if is_watched:
+                self._watchdog.start()
             self._targets.append(target)
         self._wake.set()
         return ConfigCallback(lambda: self._remove(target))
 
     def close(self) -> None:
-        """Stop the callbacks. Wait for a running one until it counts as hung. Idempotent."""
+        """Stop the callbacks, and wait for a running one, unless its handle has been closed. Idempotent."""
         with self._lock:
-            self._stop()
+            self._closed.set()
             running = self._running
-        self.join(None if running is None else max(running.hung_at - time.monotonic(), limits.CALL_SECONDS))
+            is_abandoned = running is not None and running.target not in self._targets
+        if not is_abandoned:
+            super().close()  # Meanwhile, the watchdog logs a callback that hangs.
         self._watchdog.close()
 
     def report_for_workers(self, progress: Callable[[], tuple[int, str]]) -> None:
@@ -217,7 +228,7 @@ class ConfigReconciler(Background):
 
     def _hang(self) -> str:
         running = self._running
-        if running is None or time.monotonic() < running.hung_at:
+        if running is None or not running.target.is_watched or time.monotonic() < running.hung_at:
             return ""
         return f"{running.target.prefix}: the callback has not returned for {jobs.HANG_SECONDS:g} s"
 

@@ -170,7 +170,7 @@ class RemoteConfig(ApiPart):
     at, aat = CALLS.listed(
         "config.at",
         Config.at,
-        lambda node, **given: Items(node.config.at(**given).values()),
+        lambda node, revision, prefix="": Items(node.config.at(revision, prefix).values()),
         returns=Returns[dict[str, ConfigVersionDict]],
         to_result=_by_key,
         right="change",

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from raftcluster import Worker, WorkerServer
+from raftcluster import Rejected, Worker, WorkerServer
 from raftcluster.calls.releases import for_older_node
 from raftcluster.config import worker as worker_config
 from raftcluster.config.rules import InvalidValue
@@ -264,7 +264,29 @@ def test_hung_callback_raises_the_alarm_until_it_returns(release, node, config):
     eventually(lambda: [(each.revision, each.problem) for each in node.config.reports()] == [(revision, "")])
 
 
-def test_close_gives_up_on_a_hung_callback(release, node, config, monkeypatch):
+def test_close_waits_for_a_callback_that_counts_as_hung(release, node, config, monkeypatch):
+    returned = []
+    config.apply("a/", lambda values, revision: returned.append(release.wait(60)))
+    eventually(node.config.troubles)
+    join = config._reconciler.join
+
+    def outlast_any_timeout(seconds):
+        if seconds is None:
+            release.set()
+            join()
+
+    monkeypatch.setattr(config._reconciler, "join", outlast_any_timeout)
+    config.close()
+    assert returned == [True]
+
+
+def test_at_rejects_an_unknown_argument(worker, caplog):
+    with pytest.raises(Rejected, match="use a client of this version"):
+        worker.call("config.at", revision=0, unknown=1)
+    assert "Traceback" not in caplog.text
+
+
+def test_close_gives_up_on_a_hung_callback_whose_handle_is_closed(release, node, config, monkeypatch):
     returned = []
     callback = config.apply("a/", lambda values, revision: returned.append(release.wait(60)))
     eventually(node.config.troubles)

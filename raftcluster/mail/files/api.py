@@ -96,7 +96,7 @@ class SharedFiles:
     def start(self) -> None:
         """Start writing the files to the folder. This continues until the configuration is closed."""
         if self._writer is not None:
-            self._config.apply(PREFIX, self._writer.apply, lifetime=FILES_COMPARE_SECONDS, needs_quorum=True)
+            self._config._apply_unwatched(PREFIX, self._writer.apply, FILES_COMPARE_SECONDS)  # noqa: SLF001
 
     def status(self) -> OptionalStatus:
         """Return the shared files' part of the node's status. Never blocks."""

@@ -311,6 +311,7 @@ def test_a_host_whose_folder_hangs_is_not_healthy(site: SharingNodes, monkeypatc
         site.cluster[0].files.put("r.txt", ANN)
         eventually(lambda: f"a write to {site.folder / 'mx0'} has not finished" in health().summary)
         assert health().level == "warning"
+        assert site.cluster[0].config.troubles() == {}
     finally:
         thawed.set()
     eventually(lambda: "files-late" not in site.cluster[0].status()["alarms"])
