@@ -16,6 +16,7 @@ from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.waiting.aio import AsyncIteration, Cursor, Followers, Iteration, twin
 from raftcluster.internal.waiting.cursors import ConsumerCursor, FellBehind, MachineQuery, StreamCursor
 from raftcluster.internal.waiting.late_start import LateStartCursor
+from raftcluster.machine import ReadTables
 from raftcluster.notifications.machine import (
     NAME,
     Notification,
@@ -29,6 +30,8 @@ from raftcluster.notifications.machine import (
     read_page,
 )
 
+_LIST_PAGE: Final = 100
+"""Number of notifications that `list` decodes in one turn on the tick thread."""
 NOTIFICATION_SECONDS: Final = 7 * 86_400.0
 """Default lifetime of a notification: one week."""
 
@@ -125,14 +128,14 @@ class Notifications:
             consistency: How fresh the list must be.
         """
         found: list[Notification] = []
-        query = partial(self._host.query, NAME, consistency=consistency)
-        after = max(to_count(after, "after"), query(lambda tables, _: read_dropped(tables)))
+        after = to_count(after, "after")
         while True:
-            page = query(partial(read_page, after=after, limit=limits.SCAN_ROWS))
-            if page is None or page.reached == after:  # dropped in the meantime, or end of stream
+            page = self._host.query(NAME, partial(_read_kept, after), consistency=consistency)
+            if page.reached == after:
                 return found
             found += [each for each in page.items if acknowledged or each.acknowledged is None]
             after = page.reached
+            consistency = "local"  # This state is no older than that of the first page.
 
     alist = twin(list)  # noqa: A003
 
@@ -258,6 +261,13 @@ async def _confirm(query: MachineQuery, position: int) -> None:
 
     if position > await newest("local") and position > (last := await newest("linearizable")):
         raise Rejected(f"there is no position {position} yet", subject="position", remedy=f"the newest is {last}")
+
+
+def _read_kept(after: int, tables: ReadTables, time: int) -> NotificationPage:
+    """Return the next page of a listing, which skips the notifications that were dropped."""
+    page = read_page(tables, time, max(after, read_dropped(tables)), _LIST_PAGE)
+    assert page is not None, "the page starts after the dropped notifications"
+    return page
 
 
 async def _read(query: MachineQuery, after: int, limit: int) -> NotificationPage:
