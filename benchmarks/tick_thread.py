@@ -4,7 +4,7 @@ Each line has the processor time of a call's longest turn on that thread, and of
 and for a repeated call.
 
 Objects are read from the real overlay and LMDB, but without a node, whose sweeps and checkpoints would end the state
-that is being measured. The case `node` reads the built-in state machines of a real node.
+that is being measured. The cases `node`, `streams` and `quarantine` read from a real node.
 """
 
 from __future__ import annotations
@@ -21,12 +21,16 @@ from tempfile import TemporaryDirectory
 from typing import Any, Final
 from unittest.mock import patch
 
+from benchmarks import held_search
 from benchmarks.filling import DAY_MS, bring, cluster_now
 from raftcluster.consensus.runtime import Runtime
+from raftcluster.consensus.table_comparer import SLICE_REMOVALS
 from raftcluster.internal import limits
 from raftcluster.leases import machine as leases
 from raftcluster.leases.limits import LEASES
+from raftcluster.mail.quarantine.limits import QUARANTINE_MESSAGES
 from raftcluster.objects import Dict, Queue
+from raftcluster.server.web import metrics
 from raftcluster.testing import Cluster
 from tests.objects.hosts import StoredObjectHost
 
@@ -105,9 +109,13 @@ def _deletion(folder: Path) -> None:
                 host.write("table", keys[start : start + limits.CHECKPOINT_KEYS])
                 if state.endswith("in runs"):
                     host.checkpoint()
-            page = partial(host.overlay.page, "entries.rows", b"", None, limits.COMPARE_ROWS, limits.COMPARE_BYTES)
+            _measure(state, {"digest": partial(_timed, _read_slice, host)})
             _measure_table(state, host.handle)
-            _measure(state, {"digest": partial(_timed, page)})
+
+
+def _read_slice(host: StoredObjectHost) -> None:
+    stop = host.overlay.horizon("entries.rows", b"", SLICE_REMOVALS)
+    host.overlay.page("entries.rows", b"", stop, limits.COMPARE_ROWS, limits.COMPARE_BYTES)
 
 
 def _large_values(folder: Path) -> None:
@@ -130,12 +138,48 @@ def _queue(folder: Path) -> None:
             host.advance(0.5)
 
 
-def _node(folder: Path) -> None:
+def _measure_node(state: str, calls: Mapping[str, Callable[[], object]]) -> None:
     call = Runtime.call
 
     def timed_call(runtime: Runtime, work: Callable[..., Any], **options: Any) -> Any:
         return call(runtime, partial(_timed, work), **options)
 
+    with patch.object(Runtime, "call", timed_call):
+        _measure(state, calls)
+
+
+def _streams(folder: Path) -> None:
+    with Cluster(1, Entries, directory=folder, replay=False) as cluster:
+        node = cluster[0]
+        entries = Entries(node, deadline=60)
+        entries.table.watch().close()
+        for batch in range(100):
+            entries.update({f"{batch}/{number}": "x" * 1_500 for number in range(100)})
+        for _ in range(limits.SCAN_ROWS):
+            node.notifications.publish("info", "text", payload=["ab"] * 2_700, deadline=60)
+        calls: dict[str, Callable[[], object]] = {
+            "watch": lambda: list(islice(entries.table.watch(since=0), 10_000)),
+            "notifications": node.notifications.list,
+            "subscription": lambda: list(islice(node.notifications.subscribe(since=0), limits.SCAN_ROWS)),
+        }
+        _measure_node("full pages of large items", calls)
+
+
+def _quarantine(folder: Path) -> None:
+    with Cluster(1, directory=folder, replay=False) as cluster:
+        node = cluster[0]
+        held_search.fill(node, folder / "messages", QUARANTINE_MESSAGES)
+        calls: dict[str, Callable[[], object]] = {
+            "list": node.quarantine.list,
+            "list since": lambda: node.quarantine.list(since=time.time()),
+            "search": lambda: node.quarantine.search(recipient="nobody@example.org"),
+            "live, ready": node.status,
+            "metrics": lambda: metrics.scrape(node, node.status()),
+        }
+        _measure_node("full quarantine", calls)
+
+
+def _node(folder: Path) -> None:
     with Cluster(1, directory=folder, replay=False) as cluster:
         node = cluster[0]
         greylist = node.greylist
@@ -157,11 +201,18 @@ def _node(folder: Path) -> None:
             "list entries": greylist.lists.show,
             "list changes": greylist.lists.changes,
         }
-        with patch.object(Runtime, "call", timed_call):
-            _measure("built-in state machines", calls)
+        _measure_node("built-in state machines", calls)
 
 
-CASES: Final = {"expiry": _expiry, "deletion": _deletion, "large": _large_values, "queue": _queue, "node": _node}
+CASES: Final = {
+    "expiry": _expiry,
+    "deletion": _deletion,
+    "large": _large_values,
+    "queue": _queue,
+    "node": _node,
+    "streams": _streams,
+    "quarantine": _quarantine,
+}
 
 
 def main(names: Sequence[str]) -> None:

@@ -213,6 +213,14 @@ class TableStore(Protocol):
     def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[Row]:
         """Return the last `limit` rows with start <= key < stop, in descending order, as of the last `refresh`."""
 
+    def scan_within(self, table: str, start: bytes, stop: bytes | None, limit: int) -> list[Row]:
+        """Return the same rows as `scan`, which may pass over removed rows after `stop`. This method does not."""
+        ...
+
+    def horizon(self, table: str, start: bytes, keys: int) -> bytes | None:
+        """Return a key after `start`, or None for the end, up to which a scan skips at most `keys` removed rows."""
+        ...
+
     def pin(self) -> AbstractContextManager[RowSource]:
         """Return the rows as of the last `refresh` or a later checkpoint, for one `with` block on any thread.
 

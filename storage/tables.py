@@ -249,6 +249,18 @@ class LmdbTableStore:
         """Return the tables that have rows, as of the last `refresh`."""
         return [table for table in self._view.tables() if self.scan(table, limit=1)]
 
+    def scan_within(self, table: str, start: bytes, stop: bytes | None, limit: int) -> list[Row]:
+        try:
+            return self._view.scan_within(table, start, stop, limit)
+        except LmdbError as error:
+            raise self._env.refusal(error) from error
+
+    def horizon(self, table: str, start: bytes, keys: int) -> bytes | None:
+        try:
+            return self._view.horizon(table, start, keys)
+        except LmdbError as error:
+            raise self._env.refusal(error) from error
+
     def pin(self) -> AbstractContextManager[RowSource]:
         view = self._begin_view()
         if view.env is not self._view.env:

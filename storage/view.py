@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping
+from heapq import merge
 from itertools import chain, islice, takewhile
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -141,6 +142,20 @@ class View:
             rows = takewhile(lambda row: row[0] < stop, rows)
         return list(islice(rows, int(min(limit, sys.maxsize))))  # A state machine may pass infinity.
 
+    def scan_within(self, table: str, start: bytes, stop: bytes | None, limit: int) -> list[Row]:
+        if stop is None or table not in self.generations or self._is_in_gap(table, start, stop):
+            return self.scan(table, start, stop, limit)
+        first = max(start, self.first_keys.get(table, b""))
+        begin = first[: limits.KEY_BYTES]
+        rows = list(islice(self.rows(table, begin, behind=begin < first, stop=stop), limit))
+        if rows and not start:
+            self.first_keys[table], _ = rows[0]
+        return rows
+
+    def horizon(self, table: str, start: bytes, keys: int) -> bytes | None:
+        sources = [runs.keys_of(self.transaction, run, start[: limits.KEY_BYTES]) for run in self._runs_of(table)]
+        return next(islice(filter(start.__lt__, merge(*sources)), keys - 1, None), None)
+
     def _is_page(self, table: str, start: bytes, limit: int) -> bool:
         """Return True if an open-ended scan is probably one of many that page through a large table."""
         is_usual = type(start) is bytes and len(start) <= limits.KEY_BYTES and type(limit) is int
@@ -184,12 +199,15 @@ class View:
     def tables(self) -> list[str]:
         return sorted(name for name in self.handles if name != CHECKPOINT and runs.MARK not in name)
 
-    def rows(self, table: str, start: bytes = b"\0", *, behind: bool = False) -> Iterator[Row]:
-        """Return the rows with key >= start in key order, or those with key > start if `behind` is True."""
+    def rows(
+        self, table: str, start: bytes = b"\0", *, behind: bool = False, stop: bytes | None = None
+    ) -> Iterator[Row]:
+        """Return the rows with start <= key < stop in key order. If `behind` is True, `start` itself is excluded."""
 
         def rows_of(name: str) -> Iterator[Row]:
             rows = runs.rows_from(self.transaction, self.handles[name], start, behind=behind)
-            return metered(self.env.read_ahead.along(rows, self.transaction, name))
+            rows = metered(self.env.read_ahead.along(rows, self.transaction, name))
+            return rows if stop is None else takewhile(lambda row: row[0] < stop, rows)
 
         oldest_first = [run for generation in self._state.generations.get(table, ()) for run in generation.runs]
         return runs.table_rows(rows_of(table), [rows_of(run) for run in reversed(oldest_first)])

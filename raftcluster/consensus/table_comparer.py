@@ -40,6 +40,9 @@ from raftcluster.storage.ports import Entry, Row, size_of
 DIVERGED: Final = "diverged"
 """Exclusion reason for a member whose tables differ from those of the majority."""
 
+SLICE_REMOVALS: Final = 4_000
+"""Number of recently removed rows at which the leader ends a slice early, because a scan has to skip each of them."""
+
 CHECKS: Final = {
     "slices": "A pass through all tables finds differences in old rows.",
     "samples": "Recently written rows are compared without waiting for the pass.",
@@ -299,17 +302,19 @@ class TableComparer:
         room = min(self._replica.bounds.compare_rows, limits.COMPARE_SPAN_ROWS)
         room_bytes = limits.COMPARE_BYTES
         for table, start in self._cursors.items():
-            if room <= 0 or room_bytes <= 0 or "slices" in self._disabled:
+            if room <= 0 or "slices" in self._disabled:
                 break
-            rows = self._replica.applier.overlay.page(table, start, None, room, room_bytes)
+            overlay = self._replica.applier.overlay
+            stop = overlay.horizon(table, start, SLICE_REMOVALS)
+            rows = overlay.page(table, start, stop, room, room_bytes)
             room -= len(rows)
             room_bytes -= size_of(rows)
-            if room > 0 and room_bytes > 0:  # Budget is left, so the table has ended.
-                stop = None
-            else:
+            if room <= 0 or room_bytes <= 0:
                 last_key, _ = rows[-1]
                 stop = last_key + b"\0"
             found[KeySpan(table, start, stop)] = _digest_of(rows)
+            if stop is not None:
+                break
         return found
 
     def _sample(self) -> dict[KeySpan, bytes]:

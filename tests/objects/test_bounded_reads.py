@@ -165,3 +165,50 @@ def test_digest_pages_do_not_reread_deleted_rows(host, tick_rows, monkeypatch, i
     for _ in range(3 if is_in_runs else 1):  # Only the store remembers that a table is empty.
         assert host.query("entries", lambda *_: host.overlay.page("entries.rows", b"", None, 10, 10_000)) == []
     assert len(tick_rows) == 2 * ROWS  # Each row, and its removal.
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_repeated_read_does_not_pass_over_the_deleted_rows_again(host, tick_rows, reverse):
+    host.write("table", range(ROWS))
+    assert list(host.handle.keys(reverse=reverse)) == []
+    tick_rows.clear()
+    assert list(host.handle.keys(reverse=reverse)) == []
+    assert tick_rows == []
+
+
+@pytest.mark.parametrize("key", [500, ROWS])
+@pytest.mark.parametrize("has_checkpoint", [False, True])
+def test_row_written_during_a_long_read_is_found_by_the_next(host, monkeypatch, key, has_checkpoint):
+    def write():
+        host.write("table", [key], 0)
+        if has_checkpoint:
+            host.checkpoint()
+            host.write("table", [-1], 0)
+            host.write("table", [-1])
+
+    host.write("table", range(ROWS))
+    with monkeypatch.context() as patch:
+        before_pinned_read(patch, write)
+        assert next(iter(host.handle), None) is None
+    assert next(iter(host.handle), None) == key
+
+
+@pytest.mark.parametrize("is_in_runs", [False, True])
+def test_digest_pages_up_to_the_horizon_skip_few_rows_and_cover_the_table(host, tick_rows, monkeypatch, is_in_runs):
+    def read_slice(*_):
+        stop = host.overlay.horizon("entries.rows", start, TICK_ROWS)
+        return host.overlay.page("entries.rows", start, stop, 10, 10_000), stop
+
+    monkeypatch.setattr(runs, "is_scattered", lambda *_: True)
+    host.write("table", set(range(ROWS)) - {500, 501})
+    if is_in_runs:
+        host.checkpoint()
+    found = []
+    start = b""
+    while start is not None:
+        tick_rows.clear()
+        rows, start = host.query("entries", read_slice)
+        found += rows
+        assert len(tick_rows) <= 3 * TICK_ROWS
+    assert len(found) == 2
+    assert found == host.overlay.scan("entries.rows")

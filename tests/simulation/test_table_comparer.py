@@ -109,6 +109,18 @@ def test_small_tables_that_nearly_fill_a_slice_do_not_hold_up_a_large_one():
     assert cluster.compare(10) and cluster.leader.table_comparer._cursors[TABLE] > cluster.old[before + 4 * 24]
 
 
+def test_slices_that_end_early_at_removed_rows_still_find_damage(monkeypatch):
+    def horizon(table, start, keys):
+        return next((key for key in cluster.old[::5] if table == TABLE and key > start), None)
+
+    cluster = running()
+    monkeypatch.setattr(cluster.leader.disk.tables, "horizon", horizon)
+    assert cluster.work(lambda: cluster.leader.table_comparer._cursors[TABLE] in cluster.old)
+    victim = cluster.followers[0]
+    victim.damage("altered", cluster.old[5])
+    assert cluster.work(lambda: cluster.has_stopped([victim]))
+
+
 def test_a_new_leader_continues_the_pass():
     cluster = running(rows=1000)
     cluster.compare(10)

@@ -150,6 +150,14 @@ class OverlayAgainstModel(RuleBasedStateMachine):
         with pinned as tables:
             assert tables.scan("t") == before
 
+    @rule(start=KEYS, stop=KEYS, writes=WRITES)
+    def pinned_scan(self, start: bytes, stop: bytes, writes: list[tuple[bytes, bytes | None]]) -> None:
+        """What a pinned scan hands back hides no row that was written in the meantime."""
+        with self.view.pin() as tables:
+            tables.scan("t", start, stop)
+            self.operation(writes)
+        self.scan(start, None, 1000)
+
     @invariant()
     def the_other_table_is_empty(self) -> None:
         assert self.view.scan("other") == []

@@ -299,6 +299,13 @@ class MemoryTables(_Health):
         """Return the last rows of the range, the last one first, as of the last `refresh`."""
         return self.scan(table, start, stop, sys.maxsize)[::-1][:limit]
 
+    def scan_within(self, table: str, start: bytes, stop: bytes | None, limit: int) -> list[Row]:
+        return self.scan(table, start, stop, limit)
+
+    def horizon(self, table: str, start: bytes, keys: int) -> bytes | None:
+        """Return None, because these tables keep no removed rows."""
+        return None
+
     def pin(self) -> nullcontext[MemoryTables]:
         """Return a copy of the rows as of the last `refresh`."""
         pinned = copy(self)
