@@ -136,7 +136,7 @@ if typing.TYPE_CHECKING:
         examine as examine,
         known_hosts as known_hosts,
     )
-    from raftcluster import backup as backup, types as types
+    from raftcluster import backup as backup
     from raftcluster.assembly.client import Client as Client
     from raftcluster.assembly.operations import (
         join as join,
