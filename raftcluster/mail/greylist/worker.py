@@ -77,6 +77,9 @@ class WorkerGreylist(RemoteGreylist):
     ) -> Verdict:
         """Ask the node whether one message to one recipient passes or is deferred.
 
+        Each call waits for a commit, so a loop of calls is slow. For throughput, pass lists of about 500 mails to
+        `check_many`, or make concurrent calls with `acheck` or from threads, which share their commits.
+
         The arguments are the same as for `Greylist.check`.
 
         Returns:
