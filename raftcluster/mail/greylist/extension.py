@@ -11,7 +11,7 @@ from typing import Any, Final, Protocol
 from raftcluster import errors
 from raftcluster.codec import Value
 from raftcluster.errors import Unavailable
-from raftcluster.extension import CheckCounts, Extension, Metric, NodeContext, PagePart
+from raftcluster.extension import CheckCounts, Extension, Histogram, Metric, NodeContext, PagePart
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.retries.recent_requests import WORKER_COUNT_LIMIT, RecentRequests
@@ -199,7 +199,7 @@ class GreylistExtension(Extension, Rewindable):
     def check_counts(self) -> CheckCounts:
         return self.probe.counts()
 
-    def metrics(self) -> Iterator[Metric]:
+    def metrics(self) -> Iterator[Metric | Histogram]:
         checks = dict.fromkeys(_USUAL_VERDICTS, 0)
         degraded = 0
         for (action, reason, is_degraded), count in self.activity.counts().items():
@@ -209,6 +209,11 @@ class GreylistExtension(Extension, Rewindable):
         stats = self.greylist.stats()
         yield Metric("checks_total", "Checks of Postfix, workers and the API.", checks, ("action", "reason"))
         yield Metric("degraded_checks_total", "Checks answered without the cluster, or not at all.", degraded)
+        yield Histogram(
+            "greylist_check_duration_seconds",
+            "Time from a check's arrival at the node to its answer, for Postfix, workers and the API.",
+            *CheckIntake.of(self.greylist).durations.snapshot(),
+        )
         yield Metric("greylist_records", "Records in the cluster's greylist.", stats["records"])
         yield Metric("greylist_local_records", "The node's records that are not merged yet.", stats["alone"])
         yield Metric("greylist_allowed_clients", "Clients that no longer wait.", stats["allowed_clients"])

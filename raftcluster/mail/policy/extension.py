@@ -12,7 +12,7 @@ from raftcluster.extension import Extension, Histogram, Metric, NodeContext
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.mail.greylist.extension import GreylistExtension
 from raftcluster.mail.policy import limits
-from raftcluster.mail.policy.server import DURATION_BOUNDS, PolicyServer
+from raftcluster.mail.policy.server import PolicyServer
 
 RESERVED_FILES: Final = 512
 """Number of file descriptors that Postfix's connections must leave free.
@@ -90,9 +90,7 @@ class PolicyExtension(Extension):
         yield Histogram(
             "policy_duration_seconds",
             "Time from Postfix's request to the answer.",
-            DURATION_BOUNDS,
-            list(self.server.durations),
-            self.server.total_duration,
+            *self.server.durations.snapshot(),
         )
 
 

@@ -31,7 +31,6 @@ import errno
 import os
 import threading
 import time
-from bisect import bisect_left
 from collections import Counter, OrderedDict, deque
 from collections.abc import Collection, Sequence
 from functools import cache, partial
@@ -46,6 +45,7 @@ from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import SupervisedPart, Supervision
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.throttling.quiet_log import QuietLog
+from raftcluster.internal.timing.latencies import Latencies
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.brief_reads import BRIEF_READ_SECONDS
 from raftcluster.mail.greylist.machine.check import Mail
@@ -155,9 +155,8 @@ class PolicyServer:
         self._connections: Collection[PolicyConnection] = ()
         self._postfix_line = cache(postfix_line)  # Cached: it may run postconf and warn on every `status`.
         self._counts: Counter[str] = Counter()
-        self.durations = [0] * (len(DURATION_BOUNDS) + 1)
-        """Latency histogram: the number of checks in each bucket of `DURATION_BOUNDS`, plus an overflow bucket."""
-        self.total_duration = 0.0
+        self.durations = Latencies(DURATION_BOUNDS)
+        """The time from Postfix's request to the answer."""
         self.asked_at = 0.0
         """The time of the last request in seconds since the epoch, or 0 if there was none."""
         self._problems = QuietLog(log)
@@ -426,8 +425,8 @@ class PolicyServer:
             self._batches.pop(batch, None)
         if not answered:
             return
-        self.durations[bisect_left(DURATION_BOUNDS, now - batch.asked_at)] += len(answered)
-        self.total_duration += (now - batch.asked_at) * len(answered)
+        self.durations.observe(now - batch.asked_at, len(answered))
+        self._intake.durations.observe(now - batch.asked_at, len(answered))
         unflushed.update(answered)
         try:
             self._greylist.decided_many(mails, verdicts, SOURCE)

@@ -534,7 +534,8 @@ def test_the_requests_of_a_turn_are_one_batch_whose_parts_are_answered_as_they_c
         server._batch_timeout = 0.01
         assert clients["b"].answer() == "DUNNO"
     assert logged == ["c", "a", "b"]
-    assert (server.stats()["requests"], server.stats()["overdue"], sum(server.durations)) == (4, 1, 3)
+    _, counts, _ = server.durations.snapshot()
+    assert (server.stats()["requests"], server.stats()["overdue"], sum(counts)) == (4, 1, 3)
 
 
 def test_a_mail_that_fails_its_batch_ends_only_its_connection(host: LocalHost, serve: Serve, tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, cast
 
@@ -69,6 +70,7 @@ class AnswerSheet:
     def __init__(self, mails: list[Mail], on_done: Callable[[], None]) -> None:
         """Create an empty sheet for `mails`. `on_done` is called when all of them have their answers."""
         self.mails = mails
+        self.began = time.monotonic()
         self._on_done = on_done
         self._answers: list[Any] = [None] * len(mails)
         self._missing = len(mails)

@@ -86,6 +86,7 @@ class Collector:
                 raise ruling
             elif isinstance(ruling, Verdict):
                 self._pipeline.count_exempt([ruling])
+                self._answering.note_answered(began)
                 self._answering.answer_at_once(callback, mail, source, ruling)
             else:
                 self._start(batch, sorted_out, (mail,), (callback,), source, began, deadline)
@@ -130,7 +131,8 @@ class Collector:
         began: float,
         deadline: float,
     ) -> None:
-        watched = self._watch.mails(mails, partial(self._answering.answer_singles, callbacks, mails, source))
+        answer = partial(self._answering.answer_singles, callbacks, mails, source)
+        watched = self._watch.mails(mails, self._answering.timed(began, answer))
         self._pipeline.start(batch, sorted_out, watched.put, began + cluster_seconds(deadline))
         watched.watch_until(began + node_seconds(deadline))
 

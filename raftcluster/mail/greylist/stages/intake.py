@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
+from raftcluster.internal.timing.latencies import Latencies
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.settings.known import UNKNOWN, KnownSettings
@@ -41,6 +42,7 @@ class CheckIntake:
         catch_up: Callable[[], SettingsRevision],
         probe_log: Callable[[], None],
         count_unanswered: CountUnanswered,
+        durations: Latencies,
     ) -> None:
         """Wrap the pipeline of one `Greylist`.
 
@@ -53,6 +55,8 @@ class CheckIntake:
         self._probe_log = probe_log
         self.count_unanswered = count_unanswered
         """Callback that counts requests that received no verdict, given the reason and their number."""
+        self.durations = durations
+        """The durations of all of the node's checks. A caller of `submit` records its own here."""
 
     @staticmethod
     def of(greylist: _IntakeOwner) -> CheckIntake:

@@ -7,6 +7,7 @@ Those callers are `Greylist.check`, `Greylist.check_many` and the policy server.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Sequence
 from typing import cast
 
@@ -14,6 +15,7 @@ from raftcluster.errors import Forked, RaftclusterError, Refusal, Rejected
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.timing.latencies import Latencies
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
 from raftcluster.mail.greylist.stages.batch import pick
@@ -37,9 +39,24 @@ class Answering:
     """
 
     def __init__(self, write_log: WriteLog, count_unanswered: CountUnanswered) -> None:
+        self.durations = Latencies()
+        """The time from the call to the answer, for the checks of all callers."""
         self._write_log = write_log
         self._count_unanswered = count_unanswered
         self._logging = Job(Supervision.current().jobs, "verdicts are not logged", probe=lambda: write_log([], [], ""))
+
+    def note_answered(self, began: float, count: int = 1) -> None:
+        """Record the duration of `count` checks that began at this `time.monotonic` value, and are answered now."""
+        self.durations.observe(time.monotonic() - began, count)
+
+    def timed(self, began: float, on_answers: OnAnswers) -> OnAnswers:
+        """Return a callback that calls `note_answered`, and passes the answers on."""
+
+        def note_and_answer(places: Sequence[int], answers: Sequence[Answer]) -> None:
+            self.note_answered(began, len(places))
+            on_answers(places, answers)
+
+        return note_and_answer
 
     def note_error(self, error: Exception, count: int = 1) -> None:
         """Count checks whose caller gets an error instead of a verdict."""
