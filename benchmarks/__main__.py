@@ -29,11 +29,11 @@ def _parser() -> argparse.ArgumentParser:
     epilog = "To load servers that are already running, see `./run bench --policy --help`."
     parser = argparse.ArgumentParser(prog="./run bench", description=__doc__, epilog=epilog)
     add = parser.add_argument
-    add("cases", nargs="*", metavar="CASE", help=f"cases or groups (default: all that are published). {known}")
+    add("cases", nargs="*", metavar="CASE", help=f"cases or groups (default: those of the main table). {known}")
     add("--baseline", type=Path, metavar="PATH", help="another checkout with a .venv, or its Python: for base-*")
     add("--rounds", type=int, default=3, help="default: %(default)s")
     add("--seconds", type=float, help="of every case in a round (default: each case has its own)")
-    add("--warm-up", type=float, default=1, help="seconds before that (default: %(default)s)")
+    add("--warm-up", type=float, help="seconds before that (default: each case has its own)")
     add("--seed", type=int, default=1, help="of the mail, its arrivals and the curve's keys (default: %(default)s)")
     add("--directory", type=Path, default=DIRECTORY, help="for the servers' data: choose a real disk")
     add("--json", type=Path, metavar="FILE", help="for the samples (default: results.json in the directory)")
@@ -52,24 +52,27 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _choose(parser: argparse.ArgumentParser, options: argparse.Namespace) -> list[Case]:
-    """Return the cases that the command line names, or else the published ones."""
+    """Return the cases that the command line names, or else those of the main table."""
     baseline = options.baseline
     python = baseline and (baseline / ".venv/bin/python" if baseline.is_dir() else baseline).absolute()
     if python and not python.exists():
         parser.error(f"--baseline: {python} does not exist; `./run demo` in that checkout makes it")
-    names = options.cases or [*cases.HEADINGS]
+    names = options.cases or report.THROUGHPUT.groups
     groups = cases.groups(python)
     if unknown := set(names) - set(groups) - {case.name for group in groups.values() for case in group}:
         parser.error(f"there is no case {', '.join(sorted(unknown))}; --help lists them")
     if not python and any(name.startswith(cases.BASE) for name in names):
         parser.error("the cases base-* need --baseline")
-    if options.write and (options.cases or options.seconds):
-        parser.error("--write publishes a whole run: name no cases, and leave out --seconds")
+    is_whole = tuple(names) in (report.THROUGHPUT.groups, report.SUSTAINED.groups)
+    if options.write and (not is_whole or options.seconds or options.warm_up is not None):
+        parser.error("--write publishes a whole run: name no cases or `sustained`, without --seconds and --warm-up")
     chosen = [case for name, group in groups.items() for case in group if name in names or case.name in names]
     if not python:
         chosen = [case for case in chosen if not case.name.startswith(cases.BASE)]
     if options.seconds:
         chosen = [replace(case, seconds=options.seconds) for case in chosen]
+    if options.warm_up is not None:
+        chosen = [replace(case, warm_up=options.warm_up) for case in chosen]
     return chosen
 
 
@@ -88,7 +91,7 @@ def _compare(chosen: list[Case], options: argparse.Namespace) -> Results:
         work = Path(name).resolve()
         work.chmod(0o711)
         results = Results(commit(), machine(work), options.seed, baseline_name)
-        window = Window(0, 0, options.warm_up, work / "mail", options.profile, options.seed)
+        window = Window(0, 0, 0, work / "mail", options.profile, options.seed)
         mail.write_origins(window.mail, mail.draw_origins(options.seed))
         mail.write_origins(moved_site.origins_file(window.mail), moved_site.draw_origins(options.seed))
         print(f"{results.machine}. Data goes to {work}, samples to {file}.", flush=True)
@@ -141,9 +144,10 @@ def main() -> None:
         if objections := report.objections(results):
             sys.exit(f"The page was not written: {'; '.join(objections)}.")
         report.write(results)
-        from benchmarks import plot  # Matplotlib takes seconds to load.
+        if report.section_of(results).picture:
+            from benchmarks import plot  # Matplotlib takes seconds to load.
 
-        plot.draw(results, ROOT / report.PAGE.parent / report.PLOT)
+            plot.draw(results, ROOT / report.PAGE.parent / report.PLOT)
 
 
 if __name__ == "__main__":

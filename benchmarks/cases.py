@@ -34,6 +34,8 @@ BASE: Final = "base-"
 LONG_SECONDS: Final = 20
 """The headline cases, and all that are compared with them, are measured for this long in each round."""
 SHORT_SECONDS: Final = 5
+SUSTAINED_WARM_UP: Final = 45
+"""The seconds of load that fill the DNS caches before a sustained case is measured."""
 THREADS: Final = 48
 """This many threads call `check`, a third of them inside each node."""
 TASKS: Final = 192
@@ -51,6 +53,7 @@ HEADINGS: Final = {
     "objects": "Replicated objects",
     "workers": "Worker processes, beside redis-py",
     "conditions": "Other loads, and a fault",
+    "sustained": "A site that has moved in: cold and sustained",
 }
 """These groups of cases are published, each under its heading."""
 _WITH_TWIN: Final = (
@@ -73,6 +76,7 @@ def groups(baseline: Path | None = None) -> dict[str, list[Case]]:
         "objects": _objects(),
         "workers": _workers(),
         "conditions": _conditions(),
+        "sustained": _sustained(),
         "unpublished": _unpublished(baseline),
     }
 
@@ -103,6 +107,17 @@ def _moved() -> list[Case]:
         _long("acheck-moved", "`acheck` in tasks, as installed", TASKS, partial(MovedEmbedded, call="acheck")),
         _long("many-moved", "**`check_many`, as installed**", 4096, partial(MovedEmbedded, call="check_many")),
     ]
+
+
+def _sustained() -> list[Case]:
+    """Return the sustained cases with cold ones of their own, because only the figures of one run are comparable."""
+
+    def beside_postgrey(suffix: str, warm_up: float) -> list[Case]:
+        theirs = _long(f"postgrey-{suffix}", f"postgrey on one host, {suffix}", 64, UsedPostgrey, stored=NO_DISK)
+        ours = _long(f"serve-{suffix}", f"`serve`, as installed, {suffix}", 64, MovedServed)
+        return [replace(case, warm_up=warm_up) for case in (theirs, ours)]
+
+    return [*beside_postgrey("cold", Case.warm_up), *beside_postgrey("sustained", SUSTAINED_WARM_UP)]
 
 
 def _postfix() -> list[Case]:
@@ -228,6 +243,10 @@ RATIOS: Final = (
     Ratio("worker-threads", "redis-py-threads", reach=0.9, aim=1.5),
     Ratio("worker-get", "redis-py-get", reach=0.5, aim=1),
     # The others have no target.
+    Ratio("serve-cold", "postgrey-cold"),
+    Ratio("serve-cold", "postgrey-cold", figure="p99_ms"),
+    Ratio("serve-sustained", "postgrey-sustained"),
+    Ratio("serve-sustained", "postgrey-sustained", figure="p99_ms"),
     Ratio("serve-moved", "serve"),
     Ratio("check-moved", "check"),
     Ratio("acheck-moved", "acheck"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import statistics
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -14,8 +15,6 @@ from benchmarks.results import ROOT, Results, Row
 
 PAGE: Final = Path("docs/background/performance.md")
 PLOT: Final = "plots/throughput.png"
-SAMPLES: Final = Path("benchmarks/samples.json")
-BEGIN: Final = "<!-- `./run bench --write` replaces what follows. -->\n"
 END: Final = "<!-- End of the measured part. -->\n"
 UNEVEN_FACTOR: Final = 2
 """The table gives the range of a case's rates if one round was this much faster than another."""
@@ -27,6 +26,37 @@ _HEAD: Final = (
     "|---|---|--:|--:|--:|--:|--:|--:|---|"
 )
 _FIGURES: Final = {"rate": "rate", "p50_ms": "median", "p99_ms": "p99"}
+
+
+@dataclass(frozen=True)
+class Section:
+    """A measured part of the page. All of its figures come from one run."""
+
+    command: str
+    groups: tuple[str, ...]
+    samples: Path
+    """The file that keeps the published run."""
+    picture: str = ""
+
+    @property
+    def begin(self) -> str:
+        """The line of the page after which the section begins. It lasts until the next `END`."""
+        return f"<!-- `{self.command}` replaces what follows. -->\n"
+
+
+SUSTAINED: Final = Section("./run bench sustained --write", ("sustained",), Path("benchmarks/sustained.json"))
+THROUGHPUT: Final = Section(
+    "./run bench --write",
+    tuple(group for group in HEADINGS if group not in SUSTAINED.groups),
+    Path("benchmarks/samples.json"),
+    f"![The rates of the table's first five groups, as bars]({PLOT})",
+)
+
+
+def section_of(results: Results) -> Section:
+    """Return the section in which a run would be published."""
+    sustained = {case.name for group in SUSTAINED.groups for case in cases.groups()[group]}
+    return SUSTAINED if results.rows.keys() <= sustained else THROUGHPUT
 
 
 def progress(name: str, figure: str, sample: Sample) -> str:
@@ -87,7 +117,7 @@ def verdict(ratio: Ratio, bound: float | None, rows: Mapping[str, Row]) -> str:
 
 
 def targets(results: Results) -> str:
-    """Return a table with the verdict on each target that the run has measured."""
+    """Return a table with the verdict on each target that the run has measured, or nothing without any."""
     rows = results.rows
     lines = ["| case | figure | measured | reach | aim |", "|---|---|--:|---|---|"]
     for ratio in _measured(rows):
@@ -95,7 +125,7 @@ def targets(results: Results) -> str:
             figure = f"{_FIGURES[ratio.figure]}, times {_rival(ratio, results)}"
             verdicts = [verdict(ratio, bound, rows) for bound in (ratio.reach, ratio.aim)]
             lines.append(_cells(f"`{ratio.case}`", figure, _spread(_values(ratio, rows)), *verdicts))
-    return "\n".join(lines)
+    return "\n".join(lines) if lines[2:] else ""
 
 
 def _ratios(name: str, results: Results) -> Iterable[str]:
@@ -161,8 +191,9 @@ def _sizes(rows: Mapping[str, Row]) -> Iterable[str]:
 
 def _facts(results: Results) -> str:
     rounds = max(len(row.samples) for row in results.rows.values())
+    kind = "medians of the rounds, with their ranges in brackets" if rounds > 1 else "single samples of unknown spread"
     return (
-        f"The figures are medians of the rounds, with their ranges in brackets. Rounds: {rounds}, "
+        f"The figures are {kind}. Rounds: {rounds}, "
         f"commit: {results.commit}, seed: {results.seed}.\nThe machine had {results.machine}."
     )
 
@@ -181,12 +212,15 @@ def table(results: Results) -> str:
 def objections(results: Results) -> list[str]:
     """Return the reasons for which a run must not be published."""
     rows = results.rows
-    published = [case for group in HEADINGS for case in cases.groups()[group]]
+    published = [case for group in section_of(results).groups for case in cases.groups()[group]]
     found = sorted({f"{name}: {each.warning}" for name, row in rows.items() for each in row.samples if each.warning})
     if missing := [case.name for case in published if case.name not in rows]:
         found.append(f"the run lacks {', '.join(missing)}")
     if brief := [case.name for case in published if case.name in rows and rows[case.name].seconds < case.seconds]:
         found.append(f"--seconds has shortened {', '.join(brief)}")
+    present = [case for case in published if case.name in rows]
+    if changed := [case.name for case in present if set(rows[case.name].values("warm_up")) != {case.warm_up}]:
+        found.append(f"--warm-up has changed {', '.join(changed)}")
     if unequal := sorted({ratio.case for ratio in _present(rows) if ratio not in _measured(rows)}):
         found.append(f"the warm-up, seconds or rounds of {', '.join(unequal)} differ from those of the other side")
     if silent := [name for name, row in rows.items() if 0 in row.values("checks")]:
@@ -196,7 +230,8 @@ def objections(results: Results) -> list[str]:
 
 def write(results: Results, root: Path = ROOT) -> None:
     """Publish a run in the checkout `root`: its samples and its table."""
-    results.save(root / SAMPLES)
-    picture = f"![The rates of the table's first five groups, as bars]({PLOT})"
-    before, after = (root / PAGE).read_text().split(BEGIN)
-    (root / PAGE).write_text(f"{before}{BEGIN}\n{table(results)}\n\n{picture}\n\n{after[after.index(END) :]}")
+    section = section_of(results)
+    results.save(root / section.samples)
+    body = f"{table(results)}\n\n{section.picture}".rstrip()
+    before, after = (root / PAGE).read_text().split(section.begin)
+    (root / PAGE).write_text(f"{before}{section.begin}\n{body}\n\n{after[after.index(END) :]}")

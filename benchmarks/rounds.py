@@ -37,25 +37,31 @@ class Case:
     """An answer is given when its change is stored there."""
     figure: str = "rate"
     """The table shows this attribute of its samples."""
+    warm_up: float = 1
+    """The seconds of load before the measured time."""
 
 
 def measure(cases: Sequence[Case], rounds: int, window: Window, directory: Path) -> Iterator[tuple[Case, Sample]]:
     """Yield the samples as they come.
 
-    Each case puts its own load and seconds into `window`. The warm-up and the rounds are the same for all cases.
+    Each case puts its own load, warm-up and seconds into `window`. The rounds are the same for all cases.
     `directory` is made for each sample and removed afterwards.
     """
     turns = [(case, _fastest(case, window, directory)) for case in cases]
     for number in range(rounds):
         ordered = turns[::-1] if number % 2 else turns
         for case, layout in ordered:
-            yield case, _sample(layout, replace(window, in_flight=case.in_flight, seconds=case.seconds), directory)
+            yield case, _sample(layout, _window_of(case, window), directory)
+
+
+def _window_of(case: Case, window: Window) -> Window:
+    return replace(window, in_flight=case.in_flight, seconds=case.seconds, warm_up=case.warm_up)
 
 
 def _fastest(case: Case, window: Window, directory: Path) -> Layout:
     if len(case.layouts) == 1:
         return case.layouts[0]
-    trial = replace(window, in_flight=case.in_flight, seconds=min(case.seconds, TRIAL_SECONDS), profiler="")
+    trial = replace(_window_of(case, window), seconds=min(case.seconds, TRIAL_SECONDS), profiler="")
     return max(case.layouts, key=lambda layout: _sample(layout, trial, directory).rate)
 
 

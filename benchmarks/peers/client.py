@@ -53,8 +53,9 @@ def wait_for_port(server: Child, port: int) -> None:
 
 def command(window: Window, peer: str, endpoints: Sequence[str], *flags: str, name: str = "client") -> list[str]:
     """Return the client's command line. Clients with different names have different senders."""
+    program = build(stdlib_only=peer == "policy")
     return [
-        *(str(build()), "-peer", peer, "-endpoints", ",".join(endpoints), "-inflight", str(window.in_flight)),
+        *(str(program), "-peer", peer, "-endpoints", ",".join(endpoints), "-inflight", str(window.in_flight)),
         *("-seconds", str(window.seconds), "-warmup", str(window.warm_up)),
         *("-mail", str(window.mail), "-word", sender_word(name), *flags),
     ]

@@ -18,28 +18,28 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from benchmarks import report, rounds
-from benchmarks.cases import HEADINGS, RATIOS, Ratio, groups
+from benchmarks.cases import RATIOS, Ratio, groups
 from benchmarks.latency import quantile
 from benchmarks.load import Sample, Window
 from benchmarks.results import ROOT, Results, Row
 
 
-def sample(rate: float, p99_ms: float = 1.0, **more: Any) -> Sample:
-    return Sample(checks=int(rate * 2), seconds=2.0, p99_ms=p99_ms, **more)
+def sample(rate: float, p99_ms: float = 1.0, warm_up: float = 1, **more: Any) -> Sample:
+    return Sample(checks=int(rate * 2), seconds=2.0, p99_ms=p99_ms, warm_up=warm_up, **more)
 
 
 def row(*samples: Sample) -> Row:
     return Row("label", 64, 20, "2 of 3 disks", "rate", [*samples])
 
 
-def whole_run() -> Results:
-    """Return a run of all published cases, each with the same two samples."""
+def whole_run(section: report.Section = report.THROUGHPUT) -> Results:
+    """Return a run of all cases of a section, each with the same two samples."""
     samples = [sample(100, pause_seconds=pause, triplets=1000, table_bytes=500_000) for pause in (0.2, 0.4)]
-    rows = {
-        case.name: Row(case.label, case.in_flight, case.seconds, case.stored, case.figure, samples)
-        for group in HEADINGS
-        for case in groups()[group]
-    }
+    rows = {}
+    for group in section.groups:
+        for case in groups()[group]:
+            own = [replace(each, warm_up=case.warm_up) for each in samples]
+            rows[case.name] = Row(case.label, case.in_flight, case.seconds, case.stored, case.figure, own)
     return Results("abc", "two cores", 1, "release 0.2", rows)
 
 
@@ -79,11 +79,11 @@ def test_a_system_that_ends_fails_its_round_and_the_run_goes_on(tmp_path: Path) 
     assert [(each.rate, each.errors.total()) for _, each in taken] == [(0, 1), (5, 0)]
 
 
-def test_each_case_has_its_own_seconds_and_the_warm_up_and_rounds_of_the_run(tmp_path: Path) -> None:
+def test_each_case_has_its_own_seconds_and_warm_up(tmp_path: Path) -> None:
     layouts = [partial(Recorder, "", 1, [])]
-    cases = [rounds.Case("short", "", 1, layouts, 5), rounds.Case("long", "", 1, layouts, 60)]
-    taken = rounds.measure(cases, 2, Window(0, 0, 3, tmp_path), tmp_path / "data")
-    assert [(each.warm_up, each.seconds) for _, each in taken] == [(3, 5), (3, 60), (3, 60), (3, 5)]
+    cases = [rounds.Case("short", "", 1, layouts, 5), rounds.Case("long", "", 1, layouts, 60, warm_up=45)]
+    taken = rounds.measure(cases, 2, Window(0, 0, 0, tmp_path), tmp_path / "data")
+    assert [(each.warm_up, each.seconds) for _, each in taken] == [(1, 5), (45, 60), (45, 60), (1, 5)]
 
 
 def test_names_of_cases_are_unique() -> None:
@@ -92,8 +92,8 @@ def test_names_of_cases_are_unique() -> None:
 
 
 @pytest.mark.parametrize("ratio", RATIOS, ids=lambda ratio: ratio.case)
-def test_both_sides_of_a_ratio_are_measured_equally_long(ratio: Ratio) -> None:
-    seconds = {case.name: case.seconds for group in groups().values() for case in group}
+def test_both_sides_of_a_ratio_have_the_same_warm_up_and_seconds(ratio: Ratio) -> None:
+    seconds = {case.name: (case.warm_up, case.seconds) for group in groups().values() for case in group}
     assert seconds[ratio.case] == seconds[ratio.against]
 
 
@@ -111,7 +111,8 @@ def test_only_cases_with_the_same_warm_up_seconds_and_rounds_have_a_ratio(
         results.rows[name] = replace(results.rows[name], seconds=seconds, samples=samples)
     is_alike = ours == theirs
     assert ("of `many`" in report.table(results)) == is_alike
-    assert any("many-11m" in objection for objection in report.objections(results)) != is_alike
+    unequal = [objection for objection in report.objections(results) if "the other side" in objection]
+    assert any("many-11m" in objection for objection in unequal) != is_alike
     with nullcontext() if is_alike else pytest.raises(ValueError, match="differ in their warm-up, seconds or rounds"):
         results.rows["many-11m"].ratios(results.rows["many"], "rate")
 
@@ -181,8 +182,40 @@ def test_a_row_says_how_many_of_its_checks_write_if_they_were_counted() -> None:
     assert "of `serve`<br>80 % of the checks write a record |" in report.table(results)
 
 
-def test_the_page_has_the_table_of_the_published_samples() -> None:
-    assert report.table(Results.load(ROOT / report.SAMPLES)) in (ROOT / report.PAGE).read_text()
+def split_page(root: Path, section: report.Section) -> tuple[str, str, str]:
+    """Return the text before a section, within it, and after it."""
+    before, rest = (root / report.PAGE).read_text().split(section.begin)
+    within, after = rest.split(report.END, 1)
+    return before, within, after
+
+
+@pytest.mark.parametrize("section", [report.THROUGHPUT, report.SUSTAINED], ids=["throughput", "sustained"])
+def test_the_page_has_exactly_the_figures_of_the_published_samples(section: report.Section) -> None:
+    file = ROOT / section.samples
+    table = report.table(Results.load(file)) if file.exists() else "No run is published."
+    _, within, _ = split_page(ROOT, section)
+    assert within.replace(section.picture, "").strip() == table
+
+
+def test_sustained_run_is_published_without_changing_the_main_table(tmp_path: Path) -> None:
+    (tmp_path / report.PAGE).parent.mkdir(parents=True)
+    (tmp_path / "benchmarks").mkdir()
+    (tmp_path / report.PAGE).write_text((ROOT / report.PAGE).read_text())
+    results = whole_run(report.SUSTAINED)
+    assert report.objections(results) == []
+    report.write(results, tmp_path)
+    before, _, after = split_page(ROOT, report.SUSTAINED)
+    assert split_page(tmp_path, report.SUSTAINED) == (before, f"\n{report.table(results)}\n\n", after)
+    assert "of `postgrey-sustained`" in report.table(results)
+    assert Results.load(tmp_path / report.SUSTAINED.samples) == results
+    assert not (tmp_path / report.THROUGHPUT.samples).exists()
+
+
+def test_sustained_run_with_a_short_warm_up_is_not_published() -> None:
+    results = whole_run(report.SUSTAINED)
+    for each in results.rows.values():
+        each.samples = [sample(100, warm_up=1)]
+    assert report.objections(results) == ["--warm-up has changed postgrey-sustained, serve-sustained"]
 
 
 def test_publishing_keeps_the_samples_and_replaces_only_the_measured_part_of_the_page(tmp_path: Path) -> None:
@@ -192,14 +225,14 @@ def test_publishing_keeps_the_samples_and_replaces_only_the_measured_part_of_the
     (tmp_path / report.PAGE).write_text(before)
     report.write(whole_run(), tmp_path)
     page = (tmp_path / report.PAGE).read_text()
-    assert page.startswith(before[: before.index(report.BEGIN)])
+    assert page.startswith(before[: before.index(report.THROUGHPUT.begin)])
     assert page.endswith(before[before.index(report.END) :])
     assert page.count("(`worker-check`)") == 1
     assert "| 1.00 (1.00-1.00) of `serve` |" in page
     assert "release 0.2" not in page
     assert "| a pause of 0.30 (0.20-0.40) s |" in page
     assert "500 bytes for each of 1,000 triplets" in page
-    assert Results.load(tmp_path / report.SAMPLES) == whole_run()
+    assert Results.load(tmp_path / report.THROUGHPUT.samples) == whole_run()
 
 
 def test_quantiles_are_the_latency_that_so_many_had_at_most() -> None:
