@@ -35,7 +35,7 @@ Logs and reports:
     read_logs select_logs read_events postgrey_lines
     greylist_report GreylistReport report_tables report_html postgreyreport_lines
 Monitoring:
-    NodeStatus ClusterOverview NodeHealth alert_rules dashboard ENGINE_VERSION EXTENSION_STATE
+    NodeStatus ClusterOverview NodeHealth MetricsCollector alert_rules dashboard ENGINE_VERSION EXTENSION_STATE
 Members and certificates:
     rejoin readdress set_firewall bury request_certificate write_bundle import_bundle verify_certificates
 Backups and verification:
@@ -180,6 +180,7 @@ if typing.TYPE_CHECKING:
     from raftcluster.internal.retries.request_ids import once as once
     from raftcluster.server.worker_server import WorkerServer as WorkerServer
     from raftcluster.assembly.service import Service as Service
+    from raftcluster.assembly.metrics_collector import MetricsCollector as MetricsCollector
     from raftcluster.assembly.monitoring_files import alert_rules as alert_rules, dashboard as dashboard
     from raftcluster.assembly.worker import Worker as Worker
     from raftcluster.transport.interpreter import set_interpreter as set_interpreter
@@ -245,6 +246,7 @@ _LAZY_EXPORTS: typing.Final = {
     "raftcluster.mail.report.tables": "report_tables",
     "raftcluster.internal.retries.request_ids": "once",
     "raftcluster.assembly.service": "Service",
+    "raftcluster.assembly.metrics_collector": "MetricsCollector",
     "raftcluster.assembly.monitoring_files": "alert_rules dashboard",
     "raftcluster.assembly.worker": "Worker",
     "raftcluster.server.worker_server": "WorkerServer",

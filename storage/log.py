@@ -32,6 +32,7 @@ from raftcluster.errors import RaftclusterError, Refusal, StorageFailed, Storage
 from raftcluster.internal import failpoints, limits
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import exists, is_file
+from raftcluster.internal.timing.latencies import Latencies
 from raftcluster.storage import disk, segment
 from raftcluster.storage.directory import read_file, sync_directory
 from raftcluster.storage.ports import Health, LogImage, Record
@@ -143,6 +144,8 @@ class LogStore:
         self.health: Health = "ok"
         self.on_durable: Callable[[int], None] = lambda ticket: None
         self.on_health: Callable[[Health, str], None] = lambda health, reason: None
+        self.sync_durations = Latencies()
+        """The time that each frame took to write and sync."""
         self._path = path
         self._most_bytes = most_bytes
         self._ticket = 0
@@ -307,7 +310,9 @@ class LogStore:
             data = segment.frame(self._place.sequence, records)
         failpoints.reach("log.commit.before")
         self._torn_bytes = len(data)
+        began = time.monotonic()
         _write_at(self._file, data, self._place.offset)
+        self.sync_durations.observe(time.monotonic() - began)
         self._torn_bytes = 0
         with self._segments_lock:
             self._place = SegmentPosition(self._place.offset + len(data), self._place.sequence + 1)

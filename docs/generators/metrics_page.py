@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from tests.support.checkout import ROOT
 
 PAGE = ROOT / "docs" / "reference" / "metrics.md"
-CORE = ROOT / "raftcluster" / "server" / "web" / "metrics.py"
+CORE = [ROOT / "raftcluster" / "server" / "metrics.py", ROOT / "raftcluster" / "node" / "replication.py"]
 MAIL = ROOT / "raftcluster" / "mail"
 CONSTRUCTORS = ("metric", "self._metric", "Metric", "Histogram")
 TEMPLATE = """# Metrics
@@ -20,7 +20,8 @@ This page lists what a node [serves to Prometheus](../cluster/monitoring.md#prom
 `./run docs`.
 
 Each name has the prefix `raftcluster_`, and each metric has the labels `cluster` and `node`. The node also serves the
-usual `process_` metrics.
+usual `process_` metrics. The [collector for your own registry](../cluster/monitoring.md#your-applications-own-registry)
+leaves those out, and adds `collector_up`, whose only label is `source`.
 
 | metric | value | further labels |
 |---|---|---|
@@ -57,8 +58,9 @@ that member. If your browser offers to present a personal certificate, choose no
 
 def page() -> str:
     """Return the text of docs/reference/metrics.md."""
+    core = [row for file in CORE for row in _rows(file.read_text())]
     mail = [row for file in MAIL.glob("*/extension.py") for row in _rows(file.read_text())]
-    return TEMPLATE.format(core="\n".join(sorted(_rows(CORE.read_text()))), mail="\n".join(sorted(mail)))
+    return TEMPLATE.format(core="\n".join(sorted(core)), mail="\n".join(sorted(mail)))
 
 
 def _rows(source: str) -> Iterator[str]:

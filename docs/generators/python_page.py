@@ -208,7 +208,7 @@ AREAS = (
             NodeStatus status.MemberRow status.AlarmRow status.QuarantineStatus status.NextStep status.AlternativeRow
             status.ConditionRow status.ConditionCode status.CommandRow status.StepAction status.LossRow
             ClusterOverview status.OverviewRow status.Rates status.WaitingRow
-            NodeHealth alert_rules dashboard ENGINE_VERSION EXTENSION_STATE
+            NodeHealth MetricsCollector alert_rules dashboard ENGINE_VERSION EXTENSION_STATE
         """,
     ),
     Area(

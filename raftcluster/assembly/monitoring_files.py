@@ -18,4 +18,4 @@ def alert_rules() -> str:
 def dashboard() -> str:
     """Return the dashboard for Grafana, as JSON."""
     plots = [greylist.CHECKS, greylist.CHECKS_PER_NODE, policy.ANSWER_TIME, greylist.DEGRADED_CHECKS]
-    return dashboard_with([greylist.RECORDS], plots)
+    return dashboard_with([greylist.RECORDS], plots, [greylist.CHECK_TIME])

@@ -72,7 +72,7 @@ RELEASES: Final = (
         "0.6", minor=5, calls=["config.unregister", "greylist.count_undecided", "maillog.count_dropped"], arguments={}
     ),
     Additions("0.7", minor=6, calls=["teardown.destroy_this_host"], arguments={"logs.lines": ["own_only"]}),
-    Additions("0.8", minor=7, calls=["config.updates"], arguments={}),
+    Additions("0.8", minor=7, calls=["config.updates", "status.metrics"], arguments={}),
 )
 MINOR: Final = RELEASES[-1].minor
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from copy import copy
 from functools import partial
@@ -15,6 +16,7 @@ from raftcluster.consensus.operations import KIND, VALUE, Result, error_of, reje
 from raftcluster.errors import SAME_ID, OutcomeUnknown, RaftclusterError, Refusal, Unavailable
 from raftcluster.internal.host import Completion, Errors
 from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.timing.latencies import Latencies
 
 log = get_logger("raftcluster.node")
 
@@ -27,10 +29,13 @@ _COMMAND: Final = 1
 _CALLBACK: Final = 2
 _ID: Final = 3
 _DEADLINE: Final = 4
-_FIELDS: Final = 5
+_BEGAN: Final = 5
+_FIELDS: Final = 6
 
 _kind_of = itemgetter(KIND)
 _value_of = itemgetter(VALUE)
+
+OnOutcome = Callable[[int, list[Value], Errors], None]
 
 
 class Submission(NamedTuple):
@@ -42,7 +47,7 @@ class Submission(NamedTuple):
     """For each command, the request id that its caller chose, or None."""
     deadline: float
     """When the callers stop waiting, in `time.monotonic` seconds."""
-    on_outcome: Callable[[int, list[Value], Errors], None]
+    on_outcome: OnOutcome
     """Called with `start`, a value for each command, and the errors by command position."""
     start: int = 0
     """Position of the first command in the original submission, if that was split by `parts`."""
@@ -82,9 +87,10 @@ class Submission(NamedTuple):
 class Requests:
     """A buffer of single commands that wait for the tick thread. May be used from any thread."""
 
-    def __init__(self) -> None:
+    def __init__(self, durations: Latencies) -> None:
+        self._durations = durations
         self.fields: list[Any] = []
-        """To add a request, extend this list with (machine, command, callback, id, deadline). `extend` is atomic.
+        """To add a request, extend this list with the fields of a `Proposal`. `extend` is atomic.
 
         The list is flat so that its columns are slices, and the garbage collector has no per-request object to visit.
         """
@@ -106,8 +112,8 @@ class Requests:
             and (all(ids) or not any(ids))
             and int(min(deadlines) / WHEEL_SECONDS) == int(max(deadlines) / WHEEL_SECONDS)
         ):
-            return [submission_of(fields)]
-        return list(map(submission_of, _groups(fields)))
+            return [submission_of(fields, self._durations)]
+        return [submission_of(group, self._durations) for group in _groups(fields)]
 
 
 def _groups(fields: list[Any]) -> list[list[Any]]:
@@ -130,13 +136,26 @@ def _groups(fields: list[Any]) -> list[list[Any]]:
     return list(groups.values())
 
 
-def submission_of(fields: list[Any]) -> Submission:
+def submission_of(fields: list[Any], durations: Latencies) -> Submission:
     """Build one submission from the fields of a group of requests, with the latest of their deadlines."""
     commands = fields[_COMMAND::_FIELDS]
     ids = fields[_ID::_FIELDS]
     deadline = max(fields[_DEADLINE::_FIELDS])
     on_outcome = partial(_complete_each, fields[_CALLBACK::_FIELDS])
-    return Submission(fields[_MACHINE], commands, ids, deadline, on_outcome)
+    began = sum(fields[_BEGAN::_FIELDS]) / len(commands)  # With the mean, the sum of the durations is exact.
+    return Submission(fields[_MACHINE], commands, ids, deadline, timed(on_outcome, durations, began))
+
+
+def timed(on_outcome: OnOutcome, durations: Latencies, began: float) -> OnOutcome:
+    """Return a callback that records the time since `began` for each command, and passes the outcome on."""
+    return partial(_record_and_complete, on_outcome, durations, began)
+
+
+def _record_and_complete(
+    on_outcome: OnOutcome, durations: Latencies, began: float, start: int, values: list[Value], errors: Errors
+) -> None:
+    durations.observe(time.monotonic() - began, len(values))
+    on_outcome(start, values, errors)
 
 
 def _complete_each(callbacks: Sequence[Completion], start: int, values: list[Value], errors: Errors) -> None:

@@ -55,9 +55,11 @@ class Proposal(NamedTuple):
     id: bytes | None
     end: float
     """The caller's deadline, as a `time.monotonic` value."""
+    began: float
+    """When the command was submitted, on the same clock."""
 
 
-PlainProposal = tuple[str, Value, Completion, bytes | None, float]
+PlainProposal = tuple[str, Value, Completion, bytes | None, float, float]
 """The fields of a `Proposal` as a plain tuple, which is cheaper to create."""
 
 

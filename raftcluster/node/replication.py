@@ -16,6 +16,7 @@ from raftcluster.consensus.ports import Bounds, Observer, Ports, Timing
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.consensus.snapshot_fetcher import SnapshotFetcher
+from raftcluster.extension import Histogram
 from raftcluster.internal import limits
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.machine_set import MachineSet, Migrator, checkpoint_features
@@ -145,6 +146,26 @@ class Replication:
         """Describe the snapshot transfers that this node is sending or receiving. Thread-safe."""
         copies = filter(None, [self._fetcher.progress, *self._sending])
         return [row for each in copies if (row := each.row()) is not None]
+
+    def histograms(self) -> list[Histogram]:
+        """Return the latency histograms of consensus. Thread-safe."""
+        return [
+            Histogram(
+                "command_duration_seconds",
+                "Time from the submission of a command at the node to its result or error.",
+                *self.runtime.command_durations.snapshot(),
+            ),
+            Histogram(
+                "log_fsync_duration_seconds",
+                "Time to write and sync one batch of records to the Raft log.",
+                *self._storage.log.sync_durations.snapshot(),
+            ),
+            Histogram(
+                "apply_duration_seconds",
+                "Time to apply one log entry, which may hold many commands.",
+                *self.replica.apply_durations.snapshot(),
+            ),
+        ]
 
     def troubles(self) -> dict[str, str]:
         """Return the `copy-outrun` alarm if any members cannot catch up. Runs on the tick thread."""

@@ -158,6 +158,14 @@ def _changes(node: Any, *, machine: str) -> AsyncIteration[bool]:
     return lines.awatch()
 
 
+def _metrics(node: Any) -> Value:
+    """Return the node's metrics, for a `MetricsCollector` in another process."""
+    from raftcluster.server.metrics import read_metrics  # Workers load this module, and have no use for the node's.
+
+    return read_metrics(node, node.status())
+
+
+METRICS: Final = CALLS.add(Call("status.metrics", api=_metrics, run=_metrics, right="read"))
 CALLS.add(Call(CHANGES, run=_changes, run_in_loop=_changes, is_stream=True))
 CALLS.add(Call("leaders.watch", api=Leaders.watch, run_in_loop=lambda node: node.leaders.awatch(), is_stream=True))
 CALLS.add(Call("propose", api=_propose, run=_propose))

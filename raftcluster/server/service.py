@@ -279,10 +279,10 @@ class CoreService(ABC, Generic[NodeT]):
         with _needing_web_extra():
             from raftcluster.server.web.server import WebServer
 
-        def status() -> NodeStatus:
-            return {**self.node.status(), **self._status(), "starting": not self._is_started}
+        return WebServer(self.node, address, self._whole_status)
 
-        return WebServer(self.node, address, status)
+    def _whole_status(self) -> NodeStatus:
+        return {**self.node.status(), **self._status(), "starting": not self._is_started}
 
     def _wait_for_quorum(self) -> None:
         end = time.monotonic() + READY_SECONDS

@@ -7,15 +7,16 @@ from typing import Any
 from raftcluster.consensus.calls import WHEEL_SECONDS, Calls, Requests
 from raftcluster.consensus.operations import DONE, FAILED, REJECTED, UNKNOWN
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Unavailable
+from raftcluster.internal.timing.latencies import Latencies
 from tests.long.fuzz.commands import Node
 
 IDENT = b"0123456789abcdef"
 
 
 def calls_of(callbacks: list[Any]) -> Calls:
-    requests = Requests()
+    requests = Requests(Latencies())
     for callback in callbacks:
-        requests.fields.extend(("counter", "a", callback, None, 1.0))
+        requests.fields.extend(("counter", "a", callback, None, 1.0, 0.0))
     (batch,) = requests.take()
     return Calls(IDENT, batch, 0, Node(list).applier)
 
@@ -91,10 +92,10 @@ def test_an_unresolved_call_never_ends_in_unavailable() -> None:
 
 
 def test_requests_share_a_batch_by_machine_and_deadline_and_those_with_an_id_keep_their_order() -> None:
-    requests, later = Requests(), 1.0 + 2 * WHEEL_SECONDS
+    requests, later = Requests(Latencies()), 1.0 + 2 * WHEEL_SECONDS
     plain = [("a", None, 1.0), ("b", None, 1.0), ("a", None, later), ("a", None, 1.0)]
     named = [("a", IDENT, 1.0), ("a", IDENT, 1.0), ("b", IDENT, 1.0), ("a", IDENT, 1.0), ("a", IDENT, later)]
     for number, (machine, ident, deadline) in enumerate(plain + named):
-        requests.fields.extend((machine, number, print, ident, deadline))
+        requests.fields.extend((machine, number, print, ident, deadline, 0.0))
     assert [batch.commands for batch in requests.take()] == [[0, 3], [1], [2], [4, 5], [6], [7], [8]]
     assert requests.take() == []

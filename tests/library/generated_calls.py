@@ -45,7 +45,7 @@ REACHED_THROUGH = {
 """Programs make these calls through other methods."""
 LEFT_OUT = {
     "has_result": "A client asks this by itself when it repeats a call.",
-    "status": "It describes the process and the moment.",
+    **dict.fromkeys(["status", "status.metrics"], "It describes the process and the moment."),
     **dict.fromkeys(
         ["config.schema", "config.values", "config.changed", "config.updates", "config.problem"],
         "It takes a type or a function.",

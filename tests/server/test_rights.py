@@ -22,7 +22,8 @@ OTHER_USER = 54_321
 RIGHTS = {
     "read change workers": """status config.revision config.reports lease.list notifications.follow notifications.list
         notifications.last notifications.cursor greylist.stats greylist.settings greylist.settings_revision
-        greylist.settings_history greylist.exemptions quarantine.settings quarantine.settings_after quarantine.usage""",
+        greylist.settings_history greylist.exemptions quarantine.settings quarantine.settings_after quarantine.usage
+        status.metrics""",
     "read change": """status.watch members.facts members.features members.list members.get members.preferred
         backups.status certs.show certs.progress""",
     "change workers": """config.local.get config.local.keys config.get config.effective config.entry config.keys

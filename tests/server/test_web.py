@@ -131,6 +131,7 @@ def test_metrics_count_checks(web: WebClient) -> None:
     deferred = web.control.status()["policy"]["defer"]
     eventually(lambda: web.metric("raftcluster_checks_total", action="defer", node="mx0") == deferred)
     assert web.metric("raftcluster_policy_duration_seconds_count") == deferred
+    assert web.metric("raftcluster_greylist_check_duration_seconds_count") == deferred
     assert web.metric("raftcluster_is_leader") == 1
     assert 88 <= web.metric("raftcluster_certificate_remaining_seconds") / 86_400 <= 90
 

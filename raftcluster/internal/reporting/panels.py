@@ -36,3 +36,9 @@ def now(metric: str) -> str:
 def rate(metric: str) -> str:
     """Return the query for the per-second rate of a counter."""
     return f"rate({now(metric)}[$__rate_interval])"
+
+
+def latency_plot(title: str, histogram: str) -> Plot:
+    """Return the panel with each node's 99th percentile of a histogram of seconds."""
+    buckets = rate(f"{histogram}_bucket")
+    return Plot(f"{title}, 99th percentile", f"histogram_quantile(0.99, sum by (node, le) ({buckets}))", "s")

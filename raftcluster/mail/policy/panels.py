@@ -2,8 +2,6 @@
 
 from typing import Final
 
-from raftcluster.internal.reporting.panels import Plot, rate
+from raftcluster.internal.reporting.panels import latency_plot
 
-_DURATIONS: Final = f"sum by (node, le) ({rate('policy_duration_seconds_bucket')})"
-
-ANSWER_TIME: Final = Plot("Time to answer Postfix, 99th percentile", f"histogram_quantile(0.99, {_DURATIONS})", "s")
+ANSWER_TIME: Final = latency_plot("Time to answer Postfix", "policy_duration_seconds")

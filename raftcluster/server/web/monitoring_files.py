@@ -9,7 +9,7 @@ from importlib.resources import files
 from typing import Final
 
 from raftcluster.codec import Value
-from raftcluster.internal.reporting.panels import Figure, Plot, now
+from raftcluster.internal.reporting.panels import Figure, Plot, latency_plot, now
 
 _RULE_INDENT: Final = " " * 6
 _RULES_PLACEHOLDER: Final = f"{_RULE_INDENT}# The rules of the extensions go here.\n"
@@ -36,6 +36,9 @@ _PLOTS: Final = (
     Plot("Free disk space", now("disk_free_bytes"), "bytes"),
     Plot("CPU", f"rate(process_cpu_seconds_total[$__rate_interval]) {_OF_NODE}", "percentunit"),
     Plot("Memory", f"process_resident_memory_bytes {_OF_NODE}", "bytes"),
+    latency_plot("Time to answer a command", "command_duration_seconds"),
+    latency_plot("Time to sync the log", "log_fsync_duration_seconds"),
+    latency_plot("Time to apply an entry", "apply_duration_seconds"),
 )
 
 
@@ -45,10 +48,13 @@ def rules_with(added: Sequence[str]) -> str:
     return core.replace(_RULES_PLACEHOLDER, textwrap.indent("\n".join(added), _RULE_INDENT))
 
 
-def dashboard_with(added_figures: Sequence[Figure], added_plots: Sequence[Plot]) -> str:
-    """Return the dashboard as JSON. `added_figures` follow the core's figures, and `added_plots` precede its plots."""
+def dashboard_with(added_figures: Sequence[Figure], first_plots: Sequence[Plot], last_plots: Sequence[Plot]) -> str:
+    """Return the dashboard as JSON. `added_figures` follow the core's figures, and the given plots surround its own.
+
+    Links to a panel contain its number, so released panels keep their order.
+    """
     figures = [_figure(each) for each in (*_FIGURES, *added_figures)]
-    plots = [_plot(each) for each in (*added_plots, *_PLOTS)]
+    plots = [_plot(each) for each in (*first_plots, *_PLOTS, *last_plots)]
     for n, panel in enumerate(figures):
         panel["gridPos"] = {"x": 4 * n, "y": 0, "w": 4, "h": 4}
     for n, panel in enumerate(plots):

@@ -1,0 +1,119 @@
+"""The collector for an application's own Prometheus registry.
+
+The node's modules are imported only for a node in this process, because a worker's process has no other use for them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+from raftcluster.errors import RaftclusterError, Refusal, Unavailable
+from raftcluster.internal.arguments import invalid
+from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.system.install_advice import PROMETHEUS_CLIENT, install_command
+from raftcluster.internal.throttling.quiet_log import QuietLog
+from raftcluster.server.api import METRICS, NodeApi
+
+if TYPE_CHECKING:
+    from raftcluster.assembly.client import Client
+    from raftcluster.assembly.node import Node
+    from raftcluster.assembly.service import Service
+    from raftcluster.assembly.worker import Worker
+    from raftcluster.server.metrics import Family, Sample
+
+ANSWER_SECONDS: Final = 3.0
+"""How long a scrape waits for the answer of a node in another process. Prometheus gives up after 10 s by default."""
+PATIENCE_SECONDS: Final = 0.25
+"""How long a scrape waits for such a node while it is down, whatever the worker's own `patience`."""
+
+_UP: Final = "raftcluster_collector_up"
+
+log = get_logger("raftcluster.metrics")
+
+
+class MetricsCollector:
+    """A collector that adds the metrics of nodes to your application's `prometheus_client` registry.
+
+        prometheus_client.REGISTRY.register(raftcluster.MetricsCollector(node))
+
+    It reads the metrics at each scrape, and none at registration. A node that is down, closed or not started yet does
+    not fail the scrape: its metrics are left out, the reason is logged, and `raftcluster_collector_up` is 0. A registry
+    takes one such collector, so give it all of your nodes.
+    """
+
+    def __init__(self, *sources: Node | Service | Worker | Client) -> None:
+        """Create the collector, without calling any node.
+
+        Args:
+            *sources: The nodes to report on. A `Service`, a `Worker` or a `Client` stands for its node.
+
+        Raises:
+            Rejected: There is no source, or one has another type.
+            Refusal: The package `prometheus-client` is not installed.
+        """
+        if not sources:
+            raise invalid("sources", sources, "give at least one Node, Service, Worker or Client")
+        self._readers = [_reader(source) for source in sources]
+        try:
+            from raftcluster.server.prometheus import to_metrics
+        except ModuleNotFoundError as error:
+            remedy = f"install it: {install_command(PROMETHEUS_CLIENT)}"
+            raise Refusal("MetricsCollector needs prometheus-client", subject="metrics", remedy=remedy) from error
+        self._to_metrics = to_metrics
+        self._problems = QuietLog(log)
+
+    def describe(self) -> list[Any]:
+        """Return the one metric that is known without asking a node. The registry calls this at registration."""
+        return self._to_metrics([_up_family([])])
+
+    def collect(self) -> list[Any]:
+        """Return the current metrics. The registry calls this at each scrape. It blocks while the nodes answer."""
+        families: list[Family] = []
+        states: list[Sample] = []
+        for position, read in enumerate(self._readers):
+            source = str(position)
+            try:
+                families += read()
+            except RaftclusterError as error:
+                self._problems.warning(f"cannot collect the metrics of source {source}: {error}", source)
+                states.append((_UP, {"source": source}, 0))
+            else:
+                states.append((_UP, {"source": source}, 1))
+        return self._to_metrics([_up_family(states), *families])
+
+
+def _up_family(states: list[Sample]) -> Family:
+    return _UP, "1 if the collector could read the metrics of its source.", "gauge", states
+
+
+def _reader(source: object) -> Callable[[], list[Family]]:
+    """Return the function that reads the metrics of `source`. Raises `Rejected` for a source of the wrong type."""
+    if isinstance(source, NodeApi):
+        return partial(_read_remote, source)
+
+    from raftcluster.node.node import CoreNode
+    from raftcluster.server.metrics import read_metrics
+    from raftcluster.server.service import CoreService
+
+    def read_service(service: CoreService[Any]) -> list[Family]:
+        if not hasattr(service, "node"):
+            raise Unavailable("the service has not started", subject="service")
+        return read_metrics(service.node, service._whole_status())  # noqa: SLF001 - It is no public API.
+
+    if isinstance(source, CoreNode):
+        return lambda: read_metrics(source, source.status())
+    if isinstance(source, CoreService):
+        return partial(read_service, source)
+    raise invalid("sources", source, "give a Node, a Service, a Worker or a Client")
+
+
+def _read_remote(client: NodeApi) -> list[Family]:
+    outgoing = client.outgoing(METRICS.name, {}, None)
+    outgoing = outgoing._replace(seconds=ANSWER_SECONDS, max_seconds=ANSWER_SECONDS, patience=PATIENCE_SECONDS)
+    connection = client.connection()
+    try:
+        return list(client.result(connection, METRICS.name, *connection.wait(outgoing)))
+    finally:
+        client.release(connection)

@@ -1,0 +1,168 @@
+"""The latency histograms, and the collector for an application's own registry."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from prometheus_client import CollectorRegistry, generate_latest
+
+import raftcluster
+from raftcluster import Client, Mail, MetricsCollector, Refusal, Rejected, Service, Worker
+from raftcluster.config.machine import ConfigMachine
+from raftcluster.extension import Extension, Metric
+from raftcluster.storage import log
+from raftcluster.testing import Cluster
+from raftcluster.transport.link import Link
+from tests.support.helpers import eventually, free_ports
+
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
+
+SLOW_SECONDS = 0.1
+"""The bound of a bucket. Each injected delay exceeds it."""
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    """Two voters, so that each command needs both disks and the link."""
+    with Cluster(2, replay=False) as running:
+        yield running
+
+
+def registry_of(*sources: Any) -> CollectorRegistry:
+    registry = CollectorRegistry(auto_describe=True)
+    registry.register(MetricsCollector(*sources))
+    return registry
+
+
+def value(registry: CollectorRegistry, name: str, **labels: str) -> float:
+    found = registry.get_sample_value(f"raftcluster_{name}", {"cluster": "test", "node": "mx0", **labels})
+    assert found is not None, name
+    return found
+
+
+def slow_counts(collector: MetricsCollector) -> dict[str, float]:
+    """Return the number of observations above `SLOW_SECONDS` in each histogram."""
+    counts = {}
+    for metric in collector.collect():
+        if metric.type == "histogram":
+            buckets = {sample.labels.get("le"): sample.value for sample in metric.samples}
+            name = metric.name.removeprefix("raftcluster_").removesuffix("_duration_seconds")
+            counts[name] = buckets["+Inf"] - buckets[str(SLOW_SECONDS)]
+    return counts
+
+
+def delayed(function: Callable[..., Any]) -> Callable[..., Any]:
+    def call(*arguments: Any) -> Any:
+        time.sleep(1.1 * SLOW_SECONDS)  # noqa: TID251 - The delay is the fault.
+        return function(*arguments)
+
+    return call
+
+
+@pytest.mark.parametrize(
+    ("owner", "function", "expected"),
+    [
+        pytest.param(log, "_write_at", {"command", "log_fsync"}, id="disk"),
+        pytest.param(ConfigMachine, "apply", {"command", "apply"}, id="command"),
+        pytest.param(Link, "send", {"command"}, id="network"),
+    ],
+)
+def test_fault_shows_in_its_own_histogram(cluster: Cluster, owner: object, function: str, expected: set[str]) -> None:
+    collector = MetricsCollector(cluster[0])
+
+    def shows_nowhere_else() -> bool:
+        before = slow_counts(collector)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(owner, function, delayed(getattr(owner, function)))
+            cluster[0].config.set("key", time.time(), deadline=30)
+        slow = {name for name, count in slow_counts(collector).items() if count > before[name]}
+        assert slow >= expected
+        return slow == expected
+
+    # A busy host can slow down the other steps too, but it cannot hide the fault.
+    eventually(shows_nowhere_else)
+
+
+@pytest.mark.parametrize("is_worker", [False, True], ids=["node", "worker"])
+@pytest.mark.parametrize("is_exempt", [False, True], ids=["greylisted", "exempt"])
+def test_each_way_to_check_is_timed_once(cluster: Cluster, is_worker: bool, is_exempt: bool) -> None:
+    source = cluster.worker(0) if is_worker else cluster[0]
+    greylist = source.greylist
+    registry = registry_of(source)
+    mail = Mail("192.0.2.7", None, "anna@example.net", "ben@example.org", None, is_exempt)
+    fields = {name: getattr(mail, name) for name in ("client", "sender", "recipient", "authenticated")}
+    answers: list[object] = []
+    before = value(registry, "greylist_check_duration_seconds_count")
+
+    answers.append(greylist.check(**fields, deadline=30))
+    answers.append(asyncio.run(greylist.acheck(**fields, deadline=30)))
+    answers += greylist.check_many([mail] * 3, deadline=30)
+    answers += asyncio.run(greylist.acheck_many([mail] * 3, deadline=30))
+    greylist.submit(lambda verdict, error: answers.append(verdict), **fields, deadline=30)
+    greylist.submit_many(lambda places, verdicts: answers.extend(verdicts), [mail] * 3, deadline=30)
+
+    eventually(lambda: len(answers) == 12)
+    assert value(registry, "greylist_check_duration_seconds_count") == before + 12
+
+
+def test_collector_reports_each_metric_and_node_once(cluster: Cluster) -> None:
+    registry = registry_of(cluster[0], cluster[1], cluster.worker(0))
+    page = generate_latest(registry).decode()
+    assert page.count("# TYPE raftcluster_term ") == 1
+    assert page.count("raftcluster_term{") == 2
+    assert "process_cpu" not in page
+    with pytest.raises(ValueError, match="Duplicated"):
+        registry.register(MetricsCollector(cluster[0]))
+
+
+class OwnMetric(Extension):
+    name = "own"
+
+    def metrics(self) -> list[Metric]:
+        return [Metric("apply_duration_seconds", "The application's own metric.", 7)]
+
+
+def test_extension_keeps_a_metric_that_has_the_name_of_a_core_histogram() -> None:
+    with Cluster(1, mail=False, replay=False, extensions=[OwnMetric]) as single:
+        registry = registry_of(single[0])
+        assert value(registry, "apply_duration_seconds") == 7
+        assert b"apply_duration_seconds_bucket" not in generate_latest(registry)
+
+
+def test_scrape_works_before_during_and_after_a_service_without_mail(tmp_path: Path) -> None:
+    def states() -> list[float]:
+        up, *_ = registry.collect()
+        return [sample.value for sample in up.samples]
+
+    data = tmp_path / "data"
+    raftcluster.init(data, cluster="test", node="mx0", listen=("127.0.0.1", *free_ports(1)), mail=False)
+    service = Service(data, workers=tmp_path / "workers.sock")
+    with Worker(tmp_path / "workers.sock", patience=3600) as worker:
+        registry = registry_of(service, worker, Client(data / "control.sock"))
+        assert states() == [0, 0, 0]
+        with service:
+            eventually(lambda: states() == [1, 1, 1])
+            assert value(registry, "log_fsync_duration_seconds_count") > 0
+            assert b"greylist" not in generate_latest(registry)
+        assert states() == [0, 0, 0]
+    registry = registry_of(service.node, worker)
+    assert states() == [0, 0]
+
+
+@pytest.mark.parametrize("sources", [[], ["/var/lib/raftcluster"]])
+def test_collector_rejects_invalid_sources(sources: list[Any]) -> None:
+    with pytest.raises(Rejected, match="Node"):
+        MetricsCollector(*sources)
+
+
+def test_collector_says_how_to_install_its_library(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delitem(sys.modules, "raftcluster.server.prometheus", raising=False)
+    monkeypatch.setitem(sys.modules, "prometheus_client", None)
+    with pytest.raises(Refusal, match=r"pip install .*prometheus-client"):
+        MetricsCollector(cluster[0])
