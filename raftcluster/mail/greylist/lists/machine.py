@@ -21,7 +21,6 @@ lists, so that unchanged lists add no work to a log entry.
 
 from __future__ import annotations
 
-import math
 from typing import Final, NamedTuple
 
 from raftcluster import codec
@@ -79,14 +78,6 @@ class ListChange(NamedTuple):
     """The time of the change, in milliseconds of cluster time."""
 
 
-class _ExpiryBound(NamedTuple):
-    """A time before which no entry expires. It only saves scans that would find nothing, so it affects no result."""
-
-    last_change: tuple[int, bytes | None]
-    """Identifies the state for which the bound holds, because a snapshot or a rollback may replace that state."""
-    time: float
-
-
 class ListsMachine(GatedMachine):
     """The state machine that keeps the entries of the lists, and the history of their changes."""
 
@@ -94,22 +85,12 @@ class ListsMachine(GatedMachine):
     schema = 2
     features = FEATURES
     tables = (ENTRIES, CHANGES, STATE, *file_tables.TABLES)
-    _expiry_bound: _ExpiryBound | None = None
 
     def apply(self, command: Value, tables: Tables, time: int) -> Value:
-        bound = self._expiry_bound
-        first_expiry = bound.time if bound is not None and bound.last_change == _last_change(tables) else -math.inf
         match self.gate.command(NAME, command):
             case ["add", list(items), author, node, reason, bool(replace)] if 0 < len(items) <= COMMAND_ENTRIES:
                 _check_origin(author, node, reason)
-                held = read_number(tables, _HELD)
-                if held + COMMAND_ENTRIES > ENTRIES_MAX and time >= first_expiry:
-                    deleted, first_expiry = _delete_expired(tables, time)
-                    held -= deleted
-                    if not deleted:  # The bound then holds even if the command is rejected.
-                        self._expiry_bound = _ExpiryBound(_last_change(tables), first_expiry)
-                revision = _add(tables, time, held, items, author, node, replace, self.gate)
-                first_expiry = min([first_expiry, *(time + lifetime for *_, lifetime in items if lifetime is not None)])
+                revision = _add(tables, time, items, author, node, replace, self.gate)
                 what = "added"
                 named = [item[:4] for item in items]
             case ["remove", list(items), author, node, reason] if 0 < len(items) <= COMMAND_ENTRIES:
@@ -132,7 +113,6 @@ class ListsMachine(GatedMachine):
                     f"malformed lists command, or not of 1 to {COMMAND_ENTRIES} entries", subject="greylist lists"
                 )
         _put_change(tables, revision, [what, named[:CHANGE_ENTRIES], len(named), author, node, reason, time])
-        self._expiry_bound = _ExpiryBound(_last_change(tables), first_expiry)
         return revision
 
     def tick(self, tables: Tables, time: int) -> None:
@@ -187,8 +167,9 @@ def has_entry(tables: ReadTables, which: str, kind: str, pattern: str) -> bool:
 
 
 def _add(
-    tables: Tables, time: int, held: int, items: list[Value], author: str, node: str, replace: bool, gate: FeatureGate
+    tables: Tables, time: int, items: list[Value], author: str, node: str, replace: bool, gate: FeatureGate
 ) -> int:
+    held = read_number(tables, _HELD) - _delete_expired(tables, time)
     for item in items:
         match item:
             case [effect, kind, pattern, comment, lifetime]:
@@ -240,23 +221,14 @@ def _remove(tables: Tables, time: int, items: list[Value]) -> tuple[int, list[li
     return _count_change(tables, held), removed
 
 
-def _delete_expired(tables: Tables, time: int) -> tuple[int, float]:
-    """Delete the expired entries. Return their number, and the time at which the next entry expires."""
-    deleted = 0
-    first_expiry = math.inf
-    for key, row in tables.scan(ENTRIES, limit=ENTRIES_MAX):
-        entry = _entry(key, row)
-        if not entry.alive(time):
-            tables.delete(ENTRIES, key)
-            deleted += 1
-        elif entry.expires is not None:
-            first_expiry = min(first_expiry, entry.expires)
-    return deleted, first_expiry
-
-
-def _last_change(tables: ReadTables) -> tuple[int, bytes | None]:
-    revision = read_revision(tables)
-    return revision, tables.get(CHANGES, NUMBER.pack(revision))
+def _delete_expired(tables: Tables, time: int) -> int:
+    """Delete expired entries if the lists are nearly full, and return how many were deleted."""
+    if read_number(tables, _HELD) + COMMAND_ENTRIES <= ENTRIES_MAX:
+        return 0
+    expired = [key for key, row in tables.scan(ENTRIES, limit=ENTRIES_MAX) if not _entry(key, row).alive(time)]
+    for key in expired:
+        tables.delete(ENTRIES, key)
+    return len(expired)
 
 
 def _count_change(tables: Tables, held: int) -> int:
