@@ -71,7 +71,7 @@ LEFT_OUT = {
     "A method with a case makes this call.": _paths("""
         : call check has_result propose query stream submit submit_many
         changes: watch
-        config: changed problem schema values
+        config: changed problem schema updates values
         greylist: count_undecided
         leaders: watch
         maillog: count_dropped
@@ -84,6 +84,7 @@ LEFT_OUT = {
         greylist.lists: load ruling
         greylist.records: export forgetting load
         quarantine: release_many
+        status: metrics
     """),
     "It is an operator's procedure, with preconditions and waits of its own.": _paths("""
         : backup backup_content bury destroy give_up_vote logs transfer verification verify
