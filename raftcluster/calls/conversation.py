@@ -75,6 +75,8 @@ class OutgoingCall(NamedTuple):
     """How long the call waits for a node that is down, in seconds."""
     max_seconds: float = 0.0
     """The total time up to which the parts of a long answer may extend the timeout. By default, they do not."""
+    with_timeout: Callable[[Value, float], Value] | None = None
+    """Returns the arguments with another timeout. A call that has this waits for room on the shared socket."""
 
 
 class FirstAttempts:
@@ -128,7 +130,7 @@ class PendingCall:
 
         `attempts` is the worker's `FirstAttempts`, or None for a client of the control socket.
         """
-        call, arguments, ident, seconds, _, _ = outgoing
+        call, arguments, ident, seconds, _, _, _ = outgoing
         is_plain = call.shortcut is not None and type(arguments) is list  # Its client method has already checked them.
         self.packed = packed_request(number, call.name, arguments, ident, limits.REQUEST_FRAME_BYTES, is_plain)
         self.number = number
@@ -155,6 +157,13 @@ class PendingCall:
         """An optional list, provided by the caller, that collects a stream's items for delivery as one VALUE."""
         self.parts: bytearray | None = None
         """What has arrived of a message that the node sends in parts."""
+
+    def deduct_wait(self, now: float) -> None:
+        """Repack an unsent call with the time that it has left, so that the node gives up before the caller does."""
+        call, arguments, ident, seconds, _, _, with_timeout = self.outgoing
+        if with_timeout is not None and now - self.since > LATE_ANSWER_SECONDS:
+            arguments = with_timeout(arguments, self.since + seconds - now)
+            self.packed = packed_request(self.number, call.name, arguments, ident, limits.REQUEST_FRAME_BYTES, True)
 
     def deliver(self, kind: int, value: Value) -> None:
         """Deliver an answer to the caller."""
@@ -219,6 +228,10 @@ class Conversation:
             self.pending.pop(number, None)
         if self._minor is not None:
             self.out.append(packed_request(number, method, arguments, None))
+
+    def fail_unsent(self, pending: PendingCall, text: str) -> None:
+        """Fail a call that was never added, with `text` as the reason unless the node is unreachable."""
+        pending.deliver(ERROR, self._error(pending, text))
 
     def fail_all(self, text: str) -> None:
         """Fail all pending calls, with `text` as the reason.

@@ -246,15 +246,15 @@ class WorkerBacklog:
         self._has_failed = True
         return self.keep(_call_for_retry(connection, outgoing, error))
 
-    def count(self, call: Call, *labels: Value) -> None:
-        """Increment the count with these labels.
+    def count(self, call: Call, *labels: Value, amount: int = 1) -> None:
+        """Add `amount` to the count with these labels.
 
         The counts are delivered later by making `call` with two arguments. `counts` is a list of `[*labels, count]`
         rows, and `since` is the time at which counting started.
         """
         with self._lock:
             _, counts = self._counts.get(call.name) or self._counts.setdefault(call.name, (time.time(), Counter()))
-            counts[labels] += 1
+            counts[labels] += amount
             self._start()
 
     def flush(self) -> None:

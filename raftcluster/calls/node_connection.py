@@ -146,7 +146,7 @@ class NodeConnection:
         for pending in calls:
             pending.on_answer = lambda kind, value: answered.set()
             try:
-                self.check_room(1)
+                self._check_limit(pending.outgoing)
                 self._shared.put(pending)
             except Unavailable as error:
                 pending.deliver(ERROR, error)
@@ -176,7 +176,7 @@ class NodeConnection:
         number = next(self._numbers)
         pending = PendingCall(number, outgoing, time.monotonic(), self._attempts, on_answer)
         try:
-            self.check_room(1)
+            self._check_limit(outgoing)
             if not outgoing.call.is_stream:
                 pending.unanswered = self._submitted
                 self._submitted.add(number)
@@ -196,8 +196,15 @@ class NodeConnection:
         return await future
 
     def check_room(self, calls: int) -> None:
-        """Raise `Unavailable` if `calls` more calls would exceed the limit on pending calls."""
-        pending = len(self._shared.pending)
+        """Raise `Unavailable` if `calls` more calls would exceed the limit, counting those that wait for room."""
+        self._check_pending(len(self._shared.pending) + self._shared.room.waiting, calls)
+
+    def _check_limit(self, outgoing: OutgoingCall) -> None:
+        """Apply the limit on pending calls. Calls that wait for room are neither refused, nor crowd out the others."""
+        if outgoing.with_timeout is None:
+            self._check_pending(len(self._shared.pending) - self._shared.room.in_flight, 1)
+
+    def _check_pending(self, pending: int, calls: int) -> None:
         if pending + calls > limits.WORKER_PENDING:
             raise Unavailable(f"{pending} calls are pending", subject=self.path, remedy="wait for some to finish")
 

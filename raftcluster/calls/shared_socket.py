@@ -2,12 +2,13 @@
 
 Some blocking calls use this path too; see `node_connection`. The thread starts when it is first needed. Callers append
 their calls to a queue without taking a lock, and calls that are ready at the same time share a write. A worker's socket
-is reconnected whenever it is lost.
+is reconnected whenever it is lost. Checks wait for room in a `DeadlineQueue`, and other calls go past them.
 """
 
 from __future__ import annotations
 
 import _thread
+import math
 import os
 import sys
 import threading
@@ -15,10 +16,11 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from functools import partial
 from types import BuiltinFunctionType
 from typing import TYPE_CHECKING, Final
 
-from raftcluster.calls.conversation import Answer, Conversation, PendingCall
+from raftcluster.calls.conversation import Answer, Conversation, OnAnswer, PendingCall
 from raftcluster.calls.guarded_socket import GuardedSocket, wait_for_sockets
 from raftcluster.calls.known_node import KnownNode
 from raftcluster.calls.node_socket import NodeSocket
@@ -26,6 +28,7 @@ from raftcluster.calls.socket_pool import SocketPool, retry_pauses
 from raftcluster.codec import Value
 from raftcluster.errors import Unavailable
 from raftcluster.internal.concurrency.supervision import SupervisedPart, join_thread
+from raftcluster.internal.throttling.deadline_queue import DeadlineQueue, Ticket
 from raftcluster.internal.waiting.flags import Doorbell
 
 if TYPE_CHECKING:
@@ -59,6 +62,9 @@ class SharedSocket:
         self._conversation = Conversation(node)
         self.pending = self._conversation.pending
         """The unfinished calls and streams that the thread has taken from the queue."""
+        self.room: DeadlineQueue[PendingCall] = DeadlineQueue()
+        """The calls that wait for room. Those that it counts as in flight are in `pending`."""
+        self._shed_at = 0.0
         self._socket: NodeSocket | None = None
         # A socket pair for wakeups. The thread waits on the first socket, and a byte sent on the second wakes it.
         self._wakers: tuple[GuardedSocket, ...] = ()
@@ -148,6 +154,7 @@ class SharedSocket:
                 time.sleep(min(self._supervised.note_defect(error), MAX_SLEEP_SECONDS))
         self._take_queue()
         self._conversation.fail_all("the worker's connection was closed")
+        self._shed(math.inf, "the worker's connection was closed")
         self._wake_loops()
         for socket in self._wakers:
             socket.close()
@@ -159,6 +166,8 @@ class SharedSocket:
         self._ensure_wakers()
         self._take_queue()
         now = time.monotonic()
+        if self.room.waiting:
+            self._admit(now)
         if self._socket is None and now >= self._connect_at:
             self._connect(now)
         if self._socket is not None:
@@ -185,17 +194,54 @@ class SharedSocket:
 
     def _take_queue(self) -> None:
         self._bell.answer()
-        while self._queue:
+        for _ in range(len(self._queue)):  # A flood of new calls must not keep the thread from its socket.
             try:
                 item = self._queue.popleft()
             except IndexError:  # The client is closed, and a caller has withdrawn its call.
                 return
-            if isinstance(item, PendingCall):
-                self._conversation.add(item)
-                if item.deadline < self._expire_at:
-                    self._expire_at = item.deadline
-            else:
+            if not isinstance(item, PendingCall):
                 item()
+            elif item.outgoing.with_timeout is None:
+                self._add(item)
+            else:
+                self._start_or_enqueue(item)
+
+    def _add(self, pending: PendingCall) -> None:
+        self._conversation.add(pending)
+        if pending.deadline < self._expire_at:
+            self._expire_at = pending.deadline
+
+    def _start_or_enqueue(self, pending: PendingCall) -> None:
+        now = time.monotonic()
+        ticket = Ticket(pending, 1, pending.since + pending.outgoing.seconds)
+        if self.room.try_start(ticket, now):
+            self._start(ticket, now)
+        elif not self.room.enqueue(ticket, pending.since):
+            self._conversation.fail_unsent(pending, "too many calls are waiting")
+
+    def _admit(self, now: float) -> None:
+        if now >= self._shed_at:
+            self._shed(now, "timed out waiting behind other calls")
+            now = time.monotonic()
+            self._shed_at = now + EXPIRY_INTERVAL
+        for ticket in self.room.admit(now):
+            self._start(ticket, now)
+
+    def _shed(self, now: float, text: str) -> None:
+        for ticket in self.room.expire(now):
+            self._conversation.fail_unsent(ticket.work, text)
+
+    def _start(self, ticket: Ticket[PendingCall], now: float) -> None:
+        pending = ticket.work
+        pending.deduct_wait(now)
+        pending.on_answer = partial(self._release, ticket, pending.on_answer)
+        self._add(pending)
+
+    def _release(self, ticket: Ticket[PendingCall], on_answer: OnAnswer | None, kind: int, value: Value) -> None:
+        ticket.work.on_answer = on_answer  # Breaks the reference cycle.
+        self.room.release(ticket, 1, time.monotonic())
+        if on_answer is not None:
+            on_answer(kind, value)
 
     def _connect(self, now: float) -> None:
         """Take an idle socket from the pool, or open a new one if there is none.
@@ -214,7 +260,8 @@ class SharedSocket:
     def _sleep(self, now: float) -> Collection[int]:
         if self._node.is_closed:  # The wakeup byte from `close` may already have been consumed.
             return ()
-        seconds = min(self._expire_at - now, MAX_SLEEP_SECONDS if self._wakers else EXPIRY_INTERVAL)
+        must_poll = self.room.waiting or not self._wakers
+        seconds = min(self._expire_at - now, EXPIRY_INTERVAL if must_poll else MAX_SLEEP_SECONDS)
         if self._socket is None:
             return wait_for_sockets(self._wakers[:1], None, min(seconds, self._connect_at - now))
         return self._socket.wait(seconds, *self._wakers[:1])

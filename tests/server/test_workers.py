@@ -146,7 +146,7 @@ def test_a_list_of_mails_gets_its_verdicts_in_order(worker: Worker, server: Work
     with pytest.raises(Rejected, match=r"^mails\[3\]: client"):
         worker.greylist.check_many([*mails, bad])
     with pytest.raises(Rejected, match="too many"):
-        worker.greylist.check_many(mails[:1] * (limits.WORKER_PENDING + 1))
+        worker.greylist.submit_many(lambda *_: None, mails[:1] * (limits.WORKER_PENDING + 1))
     assert server.stats()["checks"] == 6
     parts: SimpleQueue[tuple[int, Any]] = SimpleQueue()
     worker.greylist.submit_many(

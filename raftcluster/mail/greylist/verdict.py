@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
 from raftcluster.errors import Excluded, OutcomeUnknown, Removed, StorageRefusal, Unavailable
@@ -69,8 +70,18 @@ def undecided(action: Action, reason: str, delay: float, text: str, recipient: s
 
     `delay` and `text` are the values of the settings with those names.
     """
+    if action == DEFER and "%r" in text:
+        return _undecided(action, reason, delay, text, recipient)
+    return _shared_undecided(action, reason, delay, text, b"")
+
+
+def _undecided(action: Action, reason: str, delay: float, text: str, recipient: str | bytes) -> Verdict:
     if action == PASS:
         return Verdict(action=PASS, reason=reason, degraded=True)
     seconds = math.ceil(delay)
     reply = to_reply(text, seconds, recipient)
     return Verdict(action=DEFER, reason=reason, seconds_left=seconds, degraded=True, text=reply)
+
+
+_shared_undecided: Final = lru_cache(maxsize=32)(_undecided)
+"""Cached, because under overload a degraded verdict must cost much less than a decision."""

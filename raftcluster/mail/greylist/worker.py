@@ -9,19 +9,22 @@ verdicts as soon as it is reachable again. A check with an `instance` counts onl
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
+from itertools import count
 from typing import Final
 
 from raftcluster.calls.call import OnResult
 from raftcluster.calls.conversation import OutgoingCall
 from raftcluster.calls.node_client import WorkerBacklog
-from raftcluster.calls.node_connection import NodeConnection
+from raftcluster.calls.node_connection import GRACE_SECONDS, NodeConnection
 from raftcluster.calls.protocol import VALUE
 from raftcluster.calls.remote_stream import StreamClient
 from raftcluster.codec import Value
-from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError, Rejected, Unavailable
+from raftcluster.errors import FrameError, MissingPrivilege, OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import check_deadline, invalid
 from raftcluster.internal.reporting.loggers import get_logger
@@ -31,6 +34,7 @@ from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.remote import CHECK, COUNT_UNDECIDED, RemoteGreylist, is_check
 from raftcluster.mail.greylist.stages.answer_sheet import (
+    Answer,
     AnswerSheet,
     OnAnswers,
     answer_one,
@@ -39,11 +43,19 @@ from raftcluster.mail.greylist.stages.answer_sheet import (
     check_valid,
     to_mails,
 )
+from raftcluster.mail.greylist.stages.sliced_list import LIST_IN_FLIGHT, SLICE_MAILS, Release, SlicedList, SliceSteps
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict, undecided
 from raftcluster.mail.text import cut
 
 _UNSENT: Final = (Unavailable, FrameError)
-"""Errors that prevent a check from being sent: too many calls are pending, or the check is larger than a frame."""
+"""Errors that prevent a check from being sent: its thread cannot run, or the check is larger than a frame."""
+_LIST_WINDOW: Final = 2 * SLICE_MAILS
+"""Number of mails of a long list that are in flight. The worker's other calls queue behind them in the socket."""
+_RELEASE_MAILS: Final = 256
+"""Number of answers for which the caller of a long list is woken once."""
+_LEAST_SECONDS: Final = 0.001
+"""Deadline of a check whose caller has no time left."""
+_AUTHENTICATED: Final = Verdict(action=PASS, reason="authenticated")
 _DEFAULTS: Final = Settings()
 _warnings: Final = QuietLog(get_logger("raftcluster.workers"))
 
@@ -83,7 +95,7 @@ class WorkerGreylist(RemoteGreylist):
         The arguments are the same as for `Greylist.check`.
 
         Returns:
-            The verdict. If the node is down or does not answer in time, or too many calls are pending, authenticated
+            The verdict. If the node is down or does not answer in time, for example under overload, authenticated
             mail passes, and other mail gets a `degraded` verdict. That verdict follows the last known value of the
             setting `on_unavailable`. With `local` the mail passes. If the application has never learned that setting,
             the worker's argument `on_unavailable` decides.
@@ -114,7 +126,7 @@ class WorkerGreylist(RemoteGreylist):
         helo: str = "",
         deadline: float = limits.CALL_SECONDS,
     ) -> Verdict:
-        """The asyncio version of `check`. Up to `limits.WORKER_PENDING` calls may be pending concurrently."""
+        """The asyncio version of `check`. Under overload, it waits for room within its deadline."""
         fields = [client, sender, recipient, client_name, instance, bool(authenticated), bool(spf_pass), helo or ""]
         connection = self._client.connection()
         try:
@@ -152,26 +164,32 @@ class WorkerGreylist(RemoteGreylist):
         """
         fields = [client, sender, recipient, client_name, instance, bool(authenticated), bool(spf_pass), helo or ""]
         connection = self._client.connection()
-        connection.send(self._outgoing(fields, deadline), partial(self._call_back, callback, connection, fields))
+        outgoing = self._outgoing(fields, deadline)
+        connection.check_room(1)
+        connection.send(outgoing, partial(self._call_back, callback, connection, fields))
 
     def check_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
         """Run `check` for several mails.
 
         Args:
-            mails: The mails to check. Each counts toward the limit of `limits.WORKER_PENDING` pending calls.
-            deadline: The maximum time to wait for the verdicts.
+            mails: The mails to check. A long list is checked in slices, from its start.
+            deadline: The maximum time to wait for the verdicts. The mails that do not fit into it get `degraded` ones.
 
         Returns:
             The verdicts, in the order of the mails.
 
         Raises:
-            Rejected: A mail is invalid, the number of mails exceeds the limit on pending calls, or the caller is a
-                callback on the connection's thread. No mail was checked.
+            Rejected: A mail is invalid, or the caller is a callback on the connection's thread. No mail was checked.
             Unavailable: The worker is closed.
         """
         connection = self._client.connection()
         connection.check_may_wait()
-        checks = [self._outgoing(_to_fields(mail), deadline) for mail in _valid_mails(mails, deadline)]
+        mails = to_mails(mails)
+        check_deadline(deadline)
+        if len(mails) > LIST_IN_FLIGHT:
+            return self._sliced(connection, mails, deadline).run()
+        _validate(mails)
+        checks = [self._outgoing(_to_fields(mail), deadline) for mail in mails]
         answers = connection.wait_all(checks)
         return [
             self._verdict(connection, check.arguments, *answer) for check, answer in zip(checks, answers, strict=True)
@@ -179,6 +197,11 @@ class WorkerGreylist(RemoteGreylist):
 
     async def acheck_many(self, mails: Iterable[Mail], *, deadline: float = limits.CALL_SECONDS) -> list[Verdict]:
         """The asyncio version of `check_many`."""
+        mails = to_mails(mails)
+        check_deadline(deadline)
+        if len(mails) > LIST_IN_FLIGHT:
+            return await self._sliced(self._client.connection(), mails, deadline).arun()
+        _validate(mails)
         loop = asyncio.get_running_loop()
         done = asyncio.Event()
 
@@ -186,12 +209,8 @@ class WorkerGreylist(RemoteGreylist):
             with suppress(RuntimeError):  # The loop is closed.
                 loop.call_soon_threadsafe(done.set)
 
-        sheet = AnswerSheet(_valid_mails(mails, deadline), on_done)
-        connection = self._client.connection()
-        try:
-            self.submit_many(sheet.put, sheet.mails, deadline=deadline)
-        except Unavailable as error:
-            return [self._without_node(connection, mail, error) for mail in sheet.mails]
+        sheet = AnswerSheet(mails, on_done)
+        self._send_all(self._client.connection(), sheet.put, mails, deadline)
         await done.wait()
         return sheet.verdicts()
 
@@ -214,14 +233,45 @@ class WorkerGreylist(RemoteGreylist):
         _check_limits(mails, deadline)
         connection = self._client.connection()
         connection.check_room(len(mails))
+        self._send_all(connection, callback, mails, deadline)
+
+    def _sliced(self, connection: NodeConnection, mails: list[Mail], deadline: float) -> SlicedList:
+        """Prepare the check of a list that is too long to be sent at once."""
+        end = time.monotonic() + deadline
+
+        def start(sheet: AnswerSheet, release: Release) -> None:
+            answered = count(1)
+
+            def on_answer(places: Sequence[int], answers: Sequence[Answer]) -> None:
+                if next(answered) % _RELEASE_MAILS == 0:  # Only the last slice has a remainder, and nothing follows it.
+                    release(_RELEASE_MAILS)
+                sheet.put(places, answers)
+
+            self._send_all(connection, on_answer, sheet.mails, end - time.monotonic())
+
+        def finish(sheet: AnswerSheet) -> list[Verdict]:
+            # An answer is missing only while the connection's thread is blocked, which counts the check later.
+            error = OutcomeUnknown("check: timed out waiting for an answer", subject=connection.path)
+            return sheet.verdicts(lambda mail: self._decide_alone(connection, [mail], error)[0])
+
+        def skip(part: list[Mail]) -> list[Verdict]:
+            remedy = "give a longer deadline, or a shorter list"
+            error = Unavailable("no time is left for the rest of the list", subject="mails", remedy=remedy)
+            return self._undecided(connection, part, error)
+
+        steps = SliceSteps(_validate, start, finish, skip)
+        return SlicedList(mails, steps, decide_by=end, answer_by=end + GRACE_SECONDS, window=_LIST_WINDOW)
+
+    def _send_all(self, connection: NodeConnection, callback: OnAnswers, mails: list[Mail], deadline: float) -> None:
+        """Start a check for each mail. The checks wait for room if necessary, and are answered one by one."""
         for place, mail in enumerate(mails):
             try:
                 check_types(mail)
-                arguments = mail._asdict()
-                del arguments["pool"]
-                self.submit(partial(answer_one, callback, place), **arguments, deadline=deadline)
+                fields = _to_fields(mail)
+                on_answer = partial(self._call_back, partial(answer_one, callback, place), connection, fields)
+                connection.send(self._outgoing(fields, deadline), on_answer)
             except _UNSENT as error:
-                callback((place,), (self._undecided(connection, mail, error),))
+                callback((place,), self._undecided(connection, [mail], error))
             except RaftclusterError as error:
                 callback((place,), (error,))
 
@@ -232,7 +282,7 @@ class WorkerGreylist(RemoteGreylist):
         share.
         """
         try:
-            deadline = max(float(deadline), 0.001)  # The caller may have no time left.
+            deadline = max(float(deadline), _LEAST_SECONDS)
         except (TypeError, ValueError):
             raise invalid("deadline", deadline, "give seconds") from None
         fields.append(deadline)
@@ -241,7 +291,7 @@ class WorkerGreylist(RemoteGreylist):
             mail = _to_mail(fields)
             check_types(mail)
             fields = [*_to_fields(mail._replace(helo=cut(mail.helo))), deadline]  # HELO may be bytes.
-        return OutgoingCall(CHECK, fields, None, deadline, self._client.patience(deadline))
+        return OutgoingCall(CHECK, fields, None, deadline, self._client.patience(deadline), with_timeout=_with_deadline)
 
     def _call_back(
         self, callback: OnResult, connection: NodeConnection, fields: list[Value], kind: int, value: Value
@@ -270,19 +320,22 @@ class WorkerGreylist(RemoteGreylist):
         Raises `error` if the cluster has no greylist, and `Rejected` if the mail is invalid.
         """
         about = connection.about
-        if about is not None and "without" not in about | connection.last_facts:  # The cluster has no greylist.
-            raise error
+        if about is not None and "without" not in about and "without" not in connection.last_facts:
+            raise error  # The cluster has no greylist.
         check_valid(mail)
-        return self._undecided(connection, mail, error)
-
-    def _undecided(self, connection: NodeConnection, mail: Mail, error: RaftclusterError) -> Verdict:
-        verdict = self._decide_alone(connection, mail, error)
+        (verdict,) = self._decide_alone(connection, [mail], error)
         WorkerBacklog.of(connection).count(COUNT_UNDECIDED, verdict.action, verdict.reason, verdict.degraded)
         return verdict
 
-    def _decide_alone(self, connection: NodeConnection, mail: Mail, error: RaftclusterError) -> Verdict:
-        if mail.authenticated:
-            return Verdict(action="pass", reason="authenticated")
+    def _undecided(self, connection: NodeConnection, mails: list[Mail], error: RaftclusterError) -> list[Verdict]:
+        verdicts = self._decide_alone(connection, mails, error)
+        for labels, amount in Counter((each.action, each.reason, each.degraded) for each in verdicts).items():
+            WorkerBacklog.of(connection).count(COUNT_UNDECIDED, *labels, amount=amount)
+        return verdicts
+
+    def _decide_alone(self, connection: NodeConnection, mails: list[Mail], error: RaftclusterError) -> list[Verdict]:
+        if all(mail.authenticated for mail in mails):
+            return [_AUTHENTICATED] * len(mails)
         about = connection.last_facts
         if "without" in about:
             action, delay, text = about["without"]
@@ -296,22 +349,27 @@ class WorkerGreylist(RemoteGreylist):
             kind = ""
         effect = "passes without greylisting" if action == PASS else "is deferred"
         _warnings.warning(f"mail {effect}, because {cause}: {error}", kind=kind)
-        return undecided(action, error.code, delay, about.get("text", text), mail.recipient)
+        text = about.get("text", text)
+        return [
+            _AUTHENTICATED if mail.authenticated else undecided(action, error.code, delay, text, mail.recipient)
+            for mail in mails
+        ]
 
 
-def _valid_mails(mails: Iterable[Mail], deadline: float) -> list[Mail]:
-    """Return the mails as a list. Raises `Rejected` unless all of them can be checked."""
-    mails = to_mails(mails)
-    for place, mail in enumerate(mails):
+def _validate(mails: list[Mail], offset: int = 0) -> None:
+    """Raise `Rejected` for the first invalid mail of the slice at `offset` in the caller's list."""
+    for place, mail in enumerate(mails, offset):
         check_mail(mail, place)
-    _check_limits(mails, deadline)
-    return mails
+
+
+def _with_deadline(fields: Value, deadline: float) -> Value:
+    return [*fields[:-1], max(deadline, _LEAST_SECONDS)]
 
 
 def _check_limits(mails: list[Mail], deadline: float) -> None:
     check_deadline(deadline)
     if len(mails) > limits.WORKER_PENDING:
-        remedy = f"send at most {limits.WORKER_PENDING} at a time"
+        remedy = f"send at most {limits.WORKER_PENDING} at a time, or use check_many"
         raise Rejected(f"{len(mails)} checks are too many for a worker", subject="mails", remedy=remedy)
 
 

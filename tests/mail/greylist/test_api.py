@@ -226,11 +226,12 @@ def test_the_tick_thread_must_not_wait_for_a_check(host: LocalHost) -> None:
 def test_stored_degraded_triplets_are_bounded(
     host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(verdicts, "DEGRADED_KEPT", 10)
+    monkeypatch.setattr("raftcluster.mail.greylist.stages.degraded_counts.DEGRADED_KEPT", 10)
     host.failure = Unavailable("no quorum")
     for number in range(50):
         greylist.check(**{**MAIL, "recipient": f"b{number}x@example.org"})
-    assert len(greylist._decider.verdicts._degraded_by_triplet) == 10
+    assert greylist.explain(MAIL["client"], MAIL["sender"], "b49x@example.org")["degraded_here"] == 1
+    assert len(greylist._degraded._by_triplet) == 10
 
 
 # --- `ack = early`, of earlier versions

@@ -31,9 +31,9 @@ from raftcluster.mail.greylist.reply import to_reply
 from raftcluster.mail.greylist.request import CheckRequest
 from raftcluster.mail.greylist.settings.known import KnownSettings
 from raftcluster.mail.greylist.stages.allowed_clients import AllowedClients
+from raftcluster.mail.greylist.stages.degraded_counts import DegradedCounts
 from raftcluster.mail.greylist.stages.stage1_screen import Screen, valid_recipient
 from raftcluster.mail.greylist.stages.stage2_pack import Packer
-from raftcluster.mail.greylist.stages.verdicts import Verdicts
 
 _ELECTION_SECONDS: Final = 1.0
 """Maximum wait for an election in progress. Half of a call's default deadline, so that callers do not time out."""
@@ -51,7 +51,7 @@ class Explainer:
     allowed_clients: AllowedClients
     screen: Screen
     packer: Packer
-    verdicts: Verdicts
+    degraded: DegradedCounts
     dns: DnsChecks | None
     local: LocalDecisions | None
     clock: LocalClock
@@ -134,6 +134,6 @@ class Explainer:
             return as_undecided(explanation, current.settings) if is_cut_off else explanation
 
         explanation = self.host.query(NAME, read, consistency=consistency)
-        explanation["degraded_here"] = self.verdicts.degraded_of(request.key)
+        explanation["degraded_here"] = self.degraded.of_triplet(request.key)
         explanation["alone_first_seen_ms"] = None if own.record is None else own.record.record.first
         return explanation

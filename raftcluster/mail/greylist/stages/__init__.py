@@ -29,7 +29,8 @@ The stages have these helpers:
 * `intake` is the interface through which the policy server and the health probes use stages 1 to 4.
 * `first_data` holds checks while the node has not received the cluster's settings and lists.
 * `collector` merges single checks into one batch between stages 2 and 3.
-* `verdicts` turns the outcomes of stage 3 into verdicts.
+* `waiting_room` holds batches before stage 3 under overload, and `sliced_list` feeds it a long list in slices.
+* `verdicts` turns the outcomes of stage 3 into verdicts, and `degraded_counts` counts the degraded ones.
 * `overdue` enforces the deadline if the node hangs, and `answer_sheet` gathers the answers for `check_many`.
 * `awaited` logs the verdicts of a canceled asyncio check.
 

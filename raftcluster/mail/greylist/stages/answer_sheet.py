@@ -9,6 +9,7 @@ from typing import Any, cast
 
 from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.internal.arguments import invalid
+from raftcluster.mail.greylist.dns.nameservers import packed_address
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import network_of, normal_recipient
 from raftcluster.mail.greylist.verdict import Verdict
@@ -34,25 +35,34 @@ def check_types(mail: object) -> None:
     """Raise `Rejected` if an argument of a check has the wrong type."""
     if not isinstance(mail, Mail):
         raise invalid("mail", mail, "give a Mail")
-    given: dict[str, object] = mail._asdict()
-    if not isinstance(given["client"], str):
-        raise invalid("client", mail.client, "give the IP address as a string")
-    for name in ("sender", "recipient"):
-        if not isinstance(given[name], (str, bytes)):
-            raise invalid(name, given[name], 'give the address as a string; the null sender is ""')
-    for name in ("client_name", "instance"):
-        if not isinstance(given[name], str | None):
-            raise invalid(name, given[name], "give a string")
-    if not isinstance(given["helo"], str | bytes | None):
-        raise invalid("helo", mail.helo, "give a string")
+    fields: tuple[object, ...] = mail
+    client, client_name, sender, recipient, instance, _, _, helo, _ = fields
+    if not isinstance(client, str):
+        raise invalid("client", client, "give the IP address as a string")
+    for name, given in (("sender", sender), ("recipient", recipient)):
+        if not isinstance(given, (str, bytes)):
+            raise invalid(name, given, 'give the address as a string; the null sender is ""')
+    for name, given in (("client_name", client_name), ("instance", instance)):
+        if given is not None and not isinstance(given, str):
+            raise invalid(name, given, "give a string")
+    if helo is not None and not isinstance(helo, (str, bytes)):
+        raise invalid("helo", helo, "give a string")
     if mail.pool:
         raise invalid("pool", mail.pool, "leave it out: the node finds the pool")
+
+
+def check_client(client: str) -> None:
+    """Raise `Rejected` unless `client` is an IP address. The cheap `packed_address` is tried first."""
+    try:
+        packed_address(client)
+    except (OSError, ValueError):
+        network_of(client, 32, 128)
 
 
 def check_valid(mail: Mail) -> None:
     """Raise `Rejected` if the mail has a field of the wrong type, or an invalid client or recipient."""
     check_types(mail)
-    network_of(mail.client, 32, 128)
+    check_client(mail.client)
     normal_recipient(mail.recipient)
 
 
@@ -77,6 +87,11 @@ class AnswerSheet:
         self._lock = threading.Lock()
         if not mails:
             on_done()
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all mails have their answers."""
+        return not self._missing
 
     def put(self, places: Sequence[int], answers: Sequence[Verdict | RaftclusterError]) -> None:
         """Store the answers for `places`, which must be in ascending order."""

@@ -23,6 +23,7 @@ from raftcluster.mail.greylist.stages.overdue import OverdueWatch, cluster_secon
 from raftcluster.mail.greylist.stages.pipeline import Pipeline
 from raftcluster.mail.greylist.stages.stage1_screen import SortedOut
 from raftcluster.mail.greylist.stages.stage5_answer import Answering, OnVerdict
+from raftcluster.mail.greylist.stages.waiting_room import WaitingRoom
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
 
 FLUSH_SECONDS: Final = 0.5
@@ -33,7 +34,7 @@ STEP_SECONDS: Final = 0.02
 Checks whose deadlines fall in the same step can share a batch, which gets the deadline of its first check.
 """
 
-_Group = tuple[SettingsRevision, str, float]
+_Group = tuple[SettingsRevision, str | None, float]
 """Batching key of a check: its settings, its source, and the step in which its deadline falls."""
 _Single = tuple[_Group, MailBatch, OnVerdict, float, float]
 """A collected check: its group, its batch of one, its callback, the time of the call, and its deadline."""
@@ -46,6 +47,7 @@ class Collector:
         self,
         catch_up: Callable[[], SettingsRevision],
         pipeline: Pipeline,
+        room: WaitingRoom,
         answering: Answering,
         watch: OverdueWatch,
         call_soon: Callable[[Callable[[], None]], None],
@@ -56,6 +58,7 @@ class Collector:
         """
         self._catch_up = catch_up
         self._pipeline = pipeline
+        self._room = room
         self._answering = answering
         self._watch = watch
         self._call_soon = call_soon
@@ -67,7 +70,12 @@ class Collector:
         self._bell = Doorbell(self._schedule_flush)
 
     def submit(
-        self, callback: OnVerdict, mail: Mail, source: str, deadline: float, current: SettingsRevision | None = None
+        self,
+        callback: OnVerdict,
+        mail: Mail,
+        source: str | None,
+        deadline: float,
+        current: SettingsRevision | None = None,
     ) -> None:
         """Check a mail, as `Greylist.submit` does. Passing the `current` settings skips the refresh of stale state.
 
@@ -127,13 +135,13 @@ class Collector:
         sorted_out: SortedOut,
         mails: Sequence[Mail],
         callbacks: Sequence[OnVerdict],
-        source: str,
+        source: str | None,
         began: float,
         deadline: float,
     ) -> None:
         answer = partial(self._answering.answer_singles, callbacks, mails, source)
         watched = self._watch.mails(mails, self._answering.timed(began, answer))
-        self._pipeline.start(batch, sorted_out, watched.put, began + cluster_seconds(deadline))
+        self._pipeline.start(batch, sorted_out, watched.put, began + cluster_seconds(deadline), self._room.decide)
         watched.watch_until(began + node_seconds(deadline))
 
 

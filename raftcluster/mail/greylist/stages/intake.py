@@ -13,7 +13,8 @@ from raftcluster.internal.timing.latencies import Latencies
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.settings.known import UNKNOWN, KnownSettings
-from raftcluster.mail.greylist.stages.answer_sheet import OnAnswers
+from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
+from raftcluster.mail.greylist.stages.degraded_counts import DegradedCounts
 from raftcluster.mail.greylist.stages.pipeline import Pipeline
 from raftcluster.mail.greylist.stages.stage1_screen import Screen
 from raftcluster.mail.greylist.stages.stage5_answer import CountUnanswered
@@ -38,6 +39,7 @@ class CheckIntake:
         pipeline: Pipeline,
         screen: Screen,
         settings: KnownSettings,
+        degraded: DegradedCounts,
         *,
         catch_up: Callable[[], SettingsRevision],
         probe_log: Callable[[], None],
@@ -51,6 +53,7 @@ class CheckIntake:
         self._pipeline = pipeline
         self._screen = screen
         self._settings = settings
+        self._degraded = degraded
         self._catch_up = catch_up
         self._probe_log = probe_log
         self.count_unanswered = count_unanswered
@@ -74,8 +77,13 @@ class CheckIntake:
         The verdicts are not logged. If the node hangs, answers may be missing at `end`, and the caller must supply
         them.
         """
+
+        def count_and_answer(places: Sequence[int], answers: Sequence[Answer]) -> None:
+            self._degraded.add(mails, places, answers)
+            on_answers(places, answers)
+
         batch, sorted_out = self._pipeline.prepare(self._catch_up(), mails)
-        self._pipeline.start(batch, sorted_out, on_answers, end)
+        self._pipeline.start(batch, sorted_out, count_and_answer, end)
 
     def needs_record(self, mail: Mail) -> bool:
         """Return True if the mail can only be decided by looking up its greylist record.

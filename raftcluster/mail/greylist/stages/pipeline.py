@@ -17,7 +17,7 @@ from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.settings.known import UNKNOWN
 from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
-from raftcluster.mail.greylist.stages.batch import Deciding, MailBatch
+from raftcluster.mail.greylist.stages.batch import Deciding, MailBatch, OnDecided
 from raftcluster.mail.greylist.stages.first_data import FirstDataWait
 from raftcluster.mail.greylist.stages.stage1_screen import ConditionalExemption, Screen, SortedOut, Unscreened
 from raftcluster.mail.greylist.stages.stage2_pack import Packer
@@ -57,16 +57,23 @@ class Pipeline:
             self._packer.pack(batch)
         return batch, sorted_out
 
-    def start(self, batch: MailBatch, sorted_out: SortedOut, on_answers: OnAnswers, end: float) -> None:
+    def start(
+        self,
+        batch: MailBatch,
+        sorted_out: SortedOut,
+        on_answers: OnAnswers,
+        end: float,
+        decide: Callable[[MailBatch, OnDecided], None] | None = None,
+    ) -> None:
         """Start deciding the prepared mails. Their answers are due by the `time.monotonic()` value `end`.
 
         `on_answers` receives each mail's answer exactly once. It runs on any thread, possibly before this returns, and
-        must not block.
+        must not block. `decide` is the way into stage 3, such as the `WaitingRoom`. By default, nothing waits.
         """
         if batch.mails:
             batch.on_answers = on_answers
             batch.end = end
-            self._decider.decide(batch, self._review.review)
+            (decide or self._decider.decide)(batch, self._review.review)
         answers: dict[int, Answer] = {}
         for place, ruling in sorted_out.items():
             if isinstance(ruling, ConditionalExemption):
@@ -80,6 +87,19 @@ class Pipeline:
         if answers:
             self.count_exempt([each for each in answers.values() if isinstance(each, Verdict) and not each.degraded])
             on_answers(list(answers), list(answers.values()))
+
+    def skip(
+        self, current: SettingsRevision, mails: Sequence[Mail], degraded: Callable[[Mail], Verdict]
+    ) -> list[Verdict]:
+        """Return the verdicts of valid mails for which no time is left. Exempt mail passes, as if DNS were silent."""
+        _, sorted_out = self._screen.screen(current, mails)
+        exempt = {
+            place: ruling if isinstance(ruling, Verdict) else ruling.verdict
+            for place, ruling in sorted_out.items()
+            if isinstance(ruling, Verdict | ConditionalExemption)
+        }
+        self.count_exempt(list(exempt.values()))
+        return [exempt.get(place) or degraded(mail) for place, mail in enumerate(mails)]
 
     def count_exempt(self, verdicts: Sequence[Verdict]) -> None:
         """Count the verdicts of exempt mails, by reason."""

@@ -35,11 +35,11 @@ from raftcluster.mail.greylist.limits import CHECK_PARTS
 from raftcluster.mail.greylist.lists.index import ALLOWED, BLOCK_SHIFT, LISTED, SILENT, ListIndex
 from raftcluster.mail.greylist.lists.indexer import NOT_READY, ListIndexer
 from raftcluster.mail.greylist.machine.check import Mail
-from raftcluster.mail.greylist.machine.rules import PASS, network_of, normal_sender
+from raftcluster.mail.greylist.machine.rules import PASS, normal_sender
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.request import NO_FINDINGS
 from raftcluster.mail.greylist.settings.known import UNKNOWN
-from raftcluster.mail.greylist.stages.answer_sheet import check_types
+from raftcluster.mail.greylist.stages.answer_sheet import check_client, check_mail, check_types
 from raftcluster.mail.greylist.stages.batch import MailBatch, pick
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.native import kernel
@@ -106,6 +106,16 @@ class Screen:
         for at in listed:
             findings[at] = findings[at]._replace(must_wait=True)
         return MailBatch(current, places, mails, findings), sorted_out
+
+    def validate(self, mails: Sequence[Mail], offset: int) -> None:
+        """Raise `Rejected` for the first invalid mail of the slice at `offset` in the caller's list. Never blocks."""
+        _, sieve = self._latest
+        for place in sieve.concerned(mails):
+            try:
+                valid_recipient(mails[place])
+            except Rejected:
+                check_mail(mails[place], offset + place)
+                raise
 
     def _make_rules(self, current: SettingsRevision, index: ListIndex) -> tuple[Rules, Sieve]:
         rules = Rules(current, index, self.members, self._dns)
@@ -251,7 +261,7 @@ def valid_recipient(mail: Mail) -> bytes:
         check_types(mail)  # Raises an error that names the field.
     given = mail.recipient
     recipient = recipient_forms(given if isinstance(given, str) else bytes(given)).normal
-    _check_client(mail.client)
+    check_client(mail.client)
     return recipient
 
 
@@ -272,11 +282,3 @@ def _has_usable_types(mail: object) -> bool:
         and isinstance(client_name or "", str)
         and isinstance(instance or "", str)
     )
-
-
-def _check_client(client: str) -> None:
-    """Raise `Rejected` unless `client` is an IP address. The cheap `packed_address` is tried first."""
-    try:
-        packed_address(client)
-    except (OSError, ValueError):
-        network_of(client, 32, 128)

@@ -43,7 +43,7 @@ from raftcluster.mail.greylist.stages.batch import MailBatch, OnDecided, Outcome
 from raftcluster.mail.greylist.stages.overdue import LEAST_SECONDS, seconds_until
 from raftcluster.mail.greylist.stages.stage2_pack import Packer
 from raftcluster.mail.greylist.stages.verdicts import Verdicts
-from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
+from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, WITHOUT_SETTINGS, Verdict
 
 LOCAL_DECISION_SECONDS: Final = 0.400
 """Maximum part of a check's deadline that is reserved for a local decision, which may need several fsyncs."""
@@ -182,9 +182,10 @@ class Decider:
         current = self._settings.refresh()
         settings = current.settings
         if settings.replicate and settings.on_unavailable != "local":
+            action = settings.without_cluster()
             verdicts = [
-                self.verdicts.undecided(settings, settings.without_cluster(), mail, command, error)
-                for mail, command, error in zip(batch.mails, batch.commands, errors, strict=True)
+                self.verdicts.undecided(settings, action, mail, error.code)
+                for mail, error in zip(batch.mails, errors, strict=True)
             ]
             on_decided(batch, verdicts)
             return
@@ -193,18 +194,23 @@ class Decider:
             self._packer.pack(batch)
         self._decide_locally(batch, on_decided, errors, has_cluster_failed=True)
 
-    def overdue(self, mail: Mail) -> Verdict:
+    def shed(self, batch: MailBatch, on_decided: OnDecided) -> None:
+        """Apply `on_unavailable` to a batch that found no room in time. This may wait for the tick thread."""
+        if batch.current.replicate:
+            error = Unavailable("the node is overloaded", subject=self._host.name)
+            self._without_cluster(batch, on_decided, [error] * len(batch.mails))
+        else:
+            on_decided(batch, [self.overdue(mail, Unavailable.code) for mail in batch.mails])
+
+    def overdue(self, mail: Mail, reason: str = OutcomeUnknown.code) -> Verdict:
         """Immediately return the degraded verdict for a check that the node cannot decide in time.
 
         That happens if the tick thread or the disk hangs, or if the settings or the lists are not available yet.
         """
         known = self._settings.known
         if known is None:
-            return self.verdicts.without_settings()
-        request = self._packer.request(known, mail)
-        settings = request.current.settings
-        error = OutcomeUnknown("the node did not answer in time", subject=self._host.name)
-        return self.verdicts.undecided(settings, settings.without_cluster(), mail, request.command, error)
+            return WITHOUT_SETTINGS
+        return self.verdicts.undecided(known.settings, known.settings.without_cluster(), mail, reason)
 
     # Decisions by this node's own table.
 
@@ -255,5 +261,5 @@ class Decider:
             if isinstance(outcome, CheckOutcome):
                 outcomes.append(self.verdicts.of_own_table(current, mail, command, outcome))
             else:
-                outcomes.append(self.verdicts.undecided(current.settings, if_full, mail, command, error))
+                outcomes.append(self.verdicts.undecided(current.settings, if_full, mail, error.code))
         on_decided(batch, outcomes)

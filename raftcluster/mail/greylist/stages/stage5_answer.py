@@ -19,6 +19,7 @@ from raftcluster.internal.timing.latencies import Latencies
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
 from raftcluster.mail.greylist.stages.batch import pick
+from raftcluster.mail.greylist.stages.degraded_counts import DegradedCounts
 from raftcluster.mail.greylist.verdict import Verdict
 
 log = get_logger("raftcluster.greylist")
@@ -34,13 +35,14 @@ CountUnanswered = Callable[[str, int], None]
 class Answering:
     """Stage 5, which logs answers and calls the callers' callbacks. May be used from any thread.
 
-    With an empty `source`, its methods log nothing. A callback is application code, so its exceptions must not stop the
-    node's thread.
+    With an empty `source`, its methods log nothing. With None, the caller also counts a degraded verdict itself. A
+    callback is application code, so its exceptions must not stop the node's thread.
     """
 
-    def __init__(self, write_log: WriteLog, count_unanswered: CountUnanswered) -> None:
+    def __init__(self, write_log: WriteLog, count_unanswered: CountUnanswered, degraded: DegradedCounts) -> None:
         self.durations = Latencies()
         """The time from the call to the answer, for the checks of all callers."""
+        self._degraded = degraded
         self._write_log = write_log
         self._count_unanswered = count_unanswered
         self._logging = Job(Supervision.current().jobs, "verdicts are not logged", probe=lambda: write_log([], [], ""))
@@ -73,6 +75,7 @@ class Answering:
             for answer in answers:
                 if not isinstance(answer, Verdict):
                     self.note_error(answer)
+        self._degraded.add(mails, places, answers)
         if source:
             self._log(pick(mails, places), answers, source)
         try:
@@ -84,11 +87,13 @@ class Answering:
         self,
         callbacks: Sequence[OnVerdict],
         mails: Sequence[Mail],
-        source: str,
+        source: str | None,
         places: Sequence[int],
         answers: Sequence[Answer],
     ) -> None:
         """Answer the single checks at `places`, each of which has its own callback."""
+        if source is not None:
+            self._degraded.add(mails, places, answers)
         if source:
             self._log(pick(mails, places), answers, source)
         for callback, answer in zip(pick(callbacks, places), answers, strict=True):
@@ -101,7 +106,7 @@ class Answering:
             except BaseException:  # One caller must not keep the others from getting their answers.
                 log.exception("a caller's callback failed")
 
-    def answer_at_once(self, callback: OnVerdict, mail: Mail, source: str, verdict: Verdict) -> None:
+    def answer_at_once(self, callback: OnVerdict, mail: Mail, source: str | None, verdict: Verdict) -> None:
         """Answer a single exempt mail on the caller's own thread.
 
         `KeyboardInterrupt` and `SystemExit` from the callback propagate. Other exceptions are logged.

@@ -1,4 +1,4 @@
-"""Conversion of the outcomes of stage 3 into verdicts, with counts of those that the cluster did not decide."""
+"""Conversion of the outcomes of stage 3 into verdicts."""
 
 from __future__ import annotations
 
@@ -10,17 +10,14 @@ from functools import lru_cache
 from typing import Final
 
 from raftcluster.codec import Value
-from raftcluster.errors import RaftclusterError
 from raftcluster.mail.greylist.machine import check
-from raftcluster.mail.greylist.machine.check import ACCESS_LINE, FLAGS_AT, KEY_AT, RESULT, CheckOutcome, Mail
+from raftcluster.mail.greylist.machine.check import ACCESS_LINE, FLAGS_AT, RESULT, CheckOutcome, Mail
 from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action, normal_recipient
 from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision
 from raftcluster.mail.greylist.reply import to_reply
 from raftcluster.mail.greylist.stages.batch import MailBatch
-from raftcluster.mail.greylist.verdict import WITHOUT_SETTINGS, Verdict, undecided
+from raftcluster.mail.greylist.verdict import Verdict, undecided
 
-DEGRADED_KEPT: Final = 10_000
-"""Maximum number of triplets whose degraded verdicts are counted individually, so that `explain` can show them."""
 INSTANCES_KEPT: Final = 10_000
 """Size of the cache that records which recipient of each SMTP transaction got the X-Greylist header."""
 VERDICTS_KEPT: Final = 4_096
@@ -40,16 +37,13 @@ _WITHOUT_WAIT: Final = {
 
 
 class Verdicts:
-    """Creates one node's verdicts, and counts those that the cluster did not decide. May be used from any thread."""
+    """Creates one node's verdicts, and counts those given while `replicate` is off. May be used from any thread."""
 
     def __init__(self, node_name: str) -> None:
         self._node_name = node_name
         self._lock = threading.RLock()  # Reentrant: a signal handler may make a nested call.
-        self._degraded_by_triplet: OrderedDict[bytes, int] = OrderedDict()
         # For each SMTP instance, the recipient that got the message's header.
         self._headers: OrderedDict[str, bytes] = OrderedDict()
-        self.degraded: dict[Action, int] = {PASS: 0, DEFER: 0}
-        """Number of degraded verdicts since startup, by action."""
         self.unshared: dict[Action, int] = {PASS: 0, DEFER: 0}
         """Number of verdicts since startup that this node gave because `replicate` is off, by action."""
 
@@ -75,28 +69,15 @@ class Verdicts:
         """Return the verdict for a check that this node decided itself. It is degraded unless `replicate` is off."""
         verdict = self._of_outcome(current, mail, command, outcome)
         if current.replicate:
-            return self._count_degraded(command, replace(verdict, degraded=True))
+            return replace(verdict, degraded=True)
         with self._lock:
             self.unshared[verdict.action] += 1
         return verdict
 
-    def undecided(
-        self, settings: Settings, action: Action, mail: Mail, command: bytes, error: RaftclusterError
-    ) -> Verdict:
-        """Return the degraded verdict for a check that could not be decided because of `error`."""
-        verdict = undecided(action, error.code, settings.delay, settings.text, _recipient_of(mail))
-        return self._count_degraded(command, verdict)
-
-    def without_settings(self) -> Verdict:
-        """Return the degraded verdict for a check on a node that does not know the settings."""
-        with self._lock:
-            self.degraded[WITHOUT_SETTINGS.action] += 1
-        return WITHOUT_SETTINGS
-
-    def degraded_of(self, key: bytes) -> int:
-        """Return how many degraded verdicts this node has given for a triplet, as far as it remembers."""
-        with self._lock:
-            return self._degraded_by_triplet.get(key, 0)
+    def undecided(self, settings: Settings, action: Action, mail: Mail, reason: str) -> Verdict:
+        """Return the degraded verdict for a check that could not be decided. `reason` is the code of the error."""
+        recipient = _recipient_of(mail) if "%r" in settings.text else b""
+        return undecided(action, reason, settings.delay, settings.text, recipient)
 
     def _of_outcome(self, current: SettingsRevision, mail: Mail, command: bytes, outcome: tuple[int, ...]) -> Verdict:
         """Return the verdict for the fields of a `CheckOutcome`."""
@@ -113,15 +94,6 @@ class Verdicts:
         reason = "new" if left == waits.delay else "early"
         recipient = _recipient_of(mail) if "%r" in settings.text else b""
         return _deferral(reason, -(-left // 1000), settings.training, settings.text, recipient)
-
-    def _count_degraded(self, command: bytes, verdict: Verdict) -> Verdict:
-        key = command[KEY_AT]
-        with self._lock:
-            self.degraded[verdict.action] += 1
-            self._degraded_by_triplet[key] = self._degraded_by_triplet.pop(key, 0) + 1
-            if len(self._degraded_by_triplet) > DEGRADED_KEPT:
-                self._degraded_by_triplet.popitem(last=False)
-        return verdict
 
     def _has_header(self, settings: Settings, mail: Mail) -> bool:
         """Return True if a first pass gets the X-Greylist header.

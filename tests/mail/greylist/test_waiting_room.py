@@ -1,0 +1,169 @@
+"""Under overload, checks wait for room, and those that find none are degraded once and never submitted."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pytest
+
+from raftcluster import Mail, OutcomeUnknown, Rejected, Unavailable, Worker, WorkerServer
+from tests.support.helpers import eventually
+from tests.support.local_node import LocalNode
+
+pytestmark = pytest.mark.slow
+
+IN_FLIGHT = 4_096
+LONG = IN_FLIGHT + 1_100
+PATIENT = 600
+MAIL = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
+
+
+class HeldNode(LocalNode):
+    """A node whose cluster answers no check until `resume`."""
+
+    def __init__(self):
+        super().__init__()
+        self.greylist.configure({"on_unavailable": "defer", "text": "%r"})
+        self.greylist.preload()
+        self.greylist._watch.start()
+        self.logged = []
+        self.greylist.decided = lambda mail, verdict, source: self.logged.append(verdict)
+        self.commands = []
+        self._is_held = True
+        self._lock = threading.Lock()
+        self.host.submit = self._hold
+
+    def _hold(self, *arguments, **options):
+        with self._lock:
+            self.commands.append((arguments, options))
+            if self._is_held:
+                return
+        self.submit(*arguments, **options)
+
+    def resume(self):
+        with self._lock:
+            self._is_held = False
+            held = self.commands.copy()
+        for arguments, options in held:
+            self.submit(*arguments, **options)
+
+
+@pytest.fixture
+def node(monkeypatch):
+    monkeypatch.setattr("raftcluster.mail.greylist.stages.overdue.GRACE_SECONDS", 0.0)
+    node = HeldNode()
+    with closing(node.greylist):
+        yield node
+
+
+@pytest.fixture
+def worker(node, tmp_path):
+    with closing(WorkerServer(node, tmp_path / "workers.sock")) as server:
+        server.start()
+        with Worker(server.path) as worker:
+            worker.about()
+            yield worker
+
+
+@pytest.fixture(params=["node", "worker"])
+def greylist(request):
+    return request.getfixturevalue(request.param).greylist
+
+
+@pytest.fixture(params=["threads", "asyncio"])
+def check_many(request, greylist):
+    if request.param == "threads":
+        return greylist.check_many
+    return lambda mails, deadline: asyncio.run(greylist.acheck_many(mails, deadline=deadline))
+
+
+def mails(count):
+    return [Mail(**{**MAIL, "recipient": f"b@d{number}.example"}) for number in range(count)]
+
+
+def fill(node, greylist):
+    greylist.submit_many(lambda *_: None, mails(IN_FLIGHT), deadline=PATIENT)
+    eventually(lambda: len(node.commands) == IN_FLIGHT)
+
+
+def test_checks_wait_for_room_and_expired_ones_are_never_submitted(node, greylist):
+    async def check():
+        patient = asyncio.gather(*(greylist.acheck(**MAIL, deadline=PATIENT) for _ in range(10)))
+        assert (await greylist.acheck(**MAIL, deadline=0.01)).degraded
+        node.resume()
+        return await patient
+
+    fill(node, greylist)
+    assert [each.degraded for each in asyncio.run(check())] == [False] * 10
+    assert len(node.commands) == IN_FLIGHT + 10
+
+
+def test_full_worker_refuses_submit_and_answers_waiting_checks_when_closed(node, worker):
+    async def check_and_close():
+        waiting = asyncio.create_task(worker.greylist.acheck(**MAIL, deadline=PATIENT))
+        await asyncio.sleep(0)
+        worker.close()
+        return await waiting
+
+    fill(node, worker.greylist)
+    with pytest.raises(Unavailable, match="are pending"):
+        worker.greylist.submit(lambda *_: None, **MAIL)
+    assert asyncio.run(check_and_close()).degraded
+
+
+def test_long_list_is_decided_in_slices_and_in_order(node, check_many):
+    with ThreadPoolExecutor() as pool:
+        result = pool.submit(check_many, mails(LONG), deadline=PATIENT)
+        eventually(lambda: len(node.commands) >= IN_FLIGHT // 2 or result.done())
+        submitted = len(node.commands)
+        node.resume()
+    assert submitted <= IN_FLIGHT
+    assert [(each.reason, each.text) for each in result.result()] == [("new", f"d{n}.example") for n in range(LONG)]
+    assert len(node.logged) == LONG
+
+
+def test_rest_of_a_long_list_is_degraded_unless_exempt(node, check_many):
+    *verdicts, last = check_many([*mails(LONG), Mail(**MAIL, authenticated=True)], deadline=0.1)
+    assert [(each.degraded, each.text) for each in verdicts] == [(True, f"d{n}.example") for n in range(LONG)]
+    assert last.reason == "authenticated"
+    assert len(node.commands) <= IN_FLIGHT
+
+
+@pytest.mark.parametrize("count", [1, LONG])
+def test_late_timeout_does_not_count_a_check_again(node, count):
+    node.greylist.check(**MAIL, deadline=0.01)
+    node.greylist.check_many(mails(count), deadline=0.1)
+    node.host.failure = OutcomeUnknown("too late")
+    node.resume()
+    assert node.greylist.stats()["degraded"] == {"pass": 0, "defer": count + 1}
+    assert len(node.logged) == count + 1
+
+
+def test_invalid_mail_in_the_last_slice_rejects_the_whole_list(node, check_many):
+    with pytest.raises(Rejected, match=rf"^mails\[{LONG}\]: client"):
+        check_many([*mails(LONG), Mail(**{**MAIL, "client": "none"})], deadline=PATIENT)
+    assert node.commands == []
+
+
+def test_canceled_list_logs_its_started_slices_and_starts_no_more(node):
+    async def cancel():
+        task = asyncio.create_task(node.greylist.acheck_many(mails(LONG), deadline=PATIENT))
+        await asyncio.to_thread(eventually, lambda: len(node.commands) >= IN_FLIGHT)
+        task.cancel()
+        await asyncio.wait([task])
+
+    asyncio.run(cancel())
+    node.resume()
+    assert len(node.commands) == IN_FLIGHT
+    assert len(node.logged) == IN_FLIGHT
+
+
+def test_submit_many_answers_each_place_of_a_long_list_once(node):
+    answers = []
+    node.greylist.submit_many(lambda *part: answers.extend(zip(*part, strict=True)), mails(LONG), deadline=PATIENT)
+    node.resume()
+    eventually(lambda: len(answers) >= LONG)
+    assert sorted((place, each.text) for place, each in answers) == [(n, f"d{n}.example") for n in range(LONG)]
