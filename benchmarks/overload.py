@@ -7,6 +7,9 @@
 
 All load goes to the first node, with the mail log and without DNS. Every mail is a new triplet. This process is the
 worker and Postfix. The exit code is 1 if a target is missed.
+
+Callers share the interpreter with their node or worker, so they may be unable to make calls at three times the peak.
+They then call as fast as they can, and the row shows the rate that they reached.
 """
 
 from __future__ import annotations
@@ -47,7 +50,7 @@ BURST_SECONDS: Final = 5.0
 RECOVERY_SECONDS: Final = 2.0
 STEP_SECONDS: Final = 0.002
 """Pause between two turns of the load generator."""
-CATCH_UP_SECONDS: Final = 0.05
+CATCH_UP_SECONDS: Final = 0.1
 """A generator that has fallen behind makes the arrivals of at most this time in one turn."""
 BACKLOG_SECONDS: Final = 1.0
 """How long an arrival waits for a free thread or connection before it counts as failed."""

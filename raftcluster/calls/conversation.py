@@ -229,9 +229,11 @@ class Conversation:
         if self._minor is not None:
             self.out.append(packed_request(number, method, arguments, None))
 
-    def fail_unsent(self, pending: PendingCall, text: str) -> None:
-        """Fail a call that was never added, with `text` as the reason unless the node is unreachable."""
-        pending.deliver(ERROR, self._error(pending, text))
+    def unsent_error(self, text: str) -> RaftclusterError:
+        """Return the error for a call that was never sent, with `text` as the reason unless the node is unreachable."""
+        if self._min_down_timeout < math.inf and not self._node.is_closed:
+            return self._node.unreachable_error()
+        return Unavailable(text, subject=self._node.path, remedy="try again")
 
     def fail_all(self, text: str) -> None:
         """Fail all pending calls, with `text` as the reason.
@@ -392,9 +394,9 @@ class Conversation:
         """Return the error for a call that received no answer."""
         node = self._node
         call = pending.outgoing.call
-        if not pending.is_sent and self._min_down_timeout < math.inf and not node.is_closed:
-            return node.unreachable_error()
+        if not pending.is_sent:
+            return self.unsent_error(f"{call.name}: {text}")
         is_read = pending.items is not None or (call.is_read_only and not call.is_stream)
-        if not pending.is_sent or (is_read and node.is_worker):
+        if is_read and node.is_worker:
             return Unavailable(f"{call.name}: {text}", subject=node.path, remedy="try again")
         return Disconnected(f"{call.name}: {text}", subject=node.path, remedy=_CHECK_BEFORE_RETRY)

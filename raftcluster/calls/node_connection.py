@@ -24,7 +24,7 @@ from raftcluster.calls.conversation import GREETING_SECONDS, Answer, FirstAttemp
 from raftcluster.calls.known_node import MINOR_0_5, KnownNode
 from raftcluster.calls.protocol import ERROR
 from raftcluster.calls.releases import MINOR
-from raftcluster.calls.shared_socket import SharedSocket
+from raftcluster.calls.shared_socket import CallGroup, SharedSocket
 from raftcluster.calls.socket_pool import FIRST_RETRY_SECONDS, SocketPool, retry_pauses
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, OutcomeUnknown, Rejected, Unavailable
@@ -187,6 +187,14 @@ class NodeConnection:
                 raise pending.for_all_attempts(error) from error
             raise
         return number
+
+    def send_group(self, group: CallGroup) -> None:
+        """Start the calls of a group once there is room. Raises `Unavailable`."""
+        self._shared.put(group)
+
+    def call_of_group(self, outgoing: OutgoingCall, on_answer: OnAnswer) -> PendingCall:
+        """Return a call for `CallGroup.make`. Raises `FrameError`."""
+        return PendingCall(next(self._numbers), outgoing, time.monotonic(), self._attempts, on_answer)
 
     async def await_(self, outgoing: OutgoingCall) -> Answer:
         """The asyncio version of `wait`."""

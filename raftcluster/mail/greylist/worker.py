@@ -14,15 +14,15 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from itertools import count
-from typing import Final
+from typing import Final, TypeVar
 
 from raftcluster.calls.call import OnResult
-from raftcluster.calls.conversation import OutgoingCall
+from raftcluster.calls.conversation import OnAnswer, OutgoingCall
 from raftcluster.calls.node_client import WorkerBacklog
 from raftcluster.calls.node_connection import GRACE_SECONDS, NodeConnection
 from raftcluster.calls.protocol import VALUE
 from raftcluster.calls.remote_stream import StreamClient
+from raftcluster.calls.shared_socket import CallGroup
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, MissingPrivilege, OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits
@@ -46,6 +46,8 @@ from raftcluster.mail.greylist.stages.answer_sheet import (
 from raftcluster.mail.greylist.stages.sliced_list import LIST_IN_FLIGHT, SLICE_MAILS, Release, SlicedList, SliceSteps
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict, undecided
 from raftcluster.mail.text import cut
+
+T = TypeVar("T")
 
 _UNSENT: Final = (Unavailable, FrameError)
 """Errors that prevent a check from being sent: its thread cannot run, or the check is larger than a frame."""
@@ -210,7 +212,7 @@ class WorkerGreylist(RemoteGreylist):
                 loop.call_soon_threadsafe(done.set)
 
         sheet = AnswerSheet(mails, on_done)
-        self._send_all(self._client.connection(), sheet.put, mails, deadline)
+        self._send_group(self._client.connection(), sheet.put, mails, deadline)
         await done.wait()
         return sheet.verdicts()
 
@@ -233,21 +235,24 @@ class WorkerGreylist(RemoteGreylist):
         _check_limits(mails, deadline)
         connection = self._client.connection()
         connection.check_room(len(mails))
-        self._send_all(connection, callback, mails, deadline)
+        self._make_calls(connection.send, connection, callback, mails, deadline)
 
     def _sliced(self, connection: NodeConnection, mails: list[Mail], deadline: float) -> SlicedList:
         """Prepare the check of a list that is too long to be sent at once."""
         end = time.monotonic() + deadline
 
         def start(sheet: AnswerSheet, release: Release) -> None:
-            answered = count(1)
+            unreleased = 0
 
-            def on_answer(places: Sequence[int], answers: Sequence[Answer]) -> None:
-                if next(answered) % _RELEASE_MAILS == 0:  # Only the last slice has a remainder, and nothing follows it.
-                    release(_RELEASE_MAILS)
+            def on_answers(places: Sequence[int], answers: Sequence[Answer]) -> None:
+                nonlocal unreleased
+                unreleased += len(places)
+                if unreleased >= _RELEASE_MAILS:  # Only the last slice has a remainder, and nothing follows it.
+                    release(unreleased)
+                    unreleased = 0
                 sheet.put(places, answers)
 
-            self._send_all(connection, on_answer, sheet.mails, end - time.monotonic())
+            self._send_group(connection, on_answers, sheet.mails, end - time.monotonic())
 
         def finish(sheet: AnswerSheet) -> list[Verdict]:
             # An answer is missing only while the connection's thread is blocked, which counts the check later.
@@ -262,18 +267,41 @@ class WorkerGreylist(RemoteGreylist):
         steps = SliceSteps(_validate, start, finish, skip)
         return SlicedList(mails, steps, decide_by=end, answer_by=end + GRACE_SECONDS, window=_LIST_WINDOW)
 
-    def _send_all(self, connection: NodeConnection, callback: OnAnswers, mails: list[Mail], deadline: float) -> None:
-        """Start a check for each mail. The checks wait for room if necessary, and are answered one by one."""
+    def _send_group(self, connection: NodeConnection, callback: OnAnswers, mails: list[Mail], deadline: float) -> None:
+        """Check valid mails once there is room for them."""
+
+        def fail(error: RaftclusterError) -> None:
+            answers = [error] * len(mails) if _lacks_greylist(connection) else self._undecided(connection, mails, error)
+            callback(range(len(mails)), answers)
+
+        make = partial(self._make_calls, connection.call_of_group, connection, callback, mails)
+        try:
+            if mails:
+                connection.send_group(CallGroup(len(mails), time.monotonic(), deadline, make, fail))
+        except Unavailable as error:
+            fail(error)
+
+    def _make_calls(
+        self,
+        make: Callable[[OutgoingCall, OnAnswer], T],
+        connection: NodeConnection,
+        callback: OnAnswers,
+        mails: list[Mail],
+        deadline: float,
+    ) -> list[T]:
+        """Pass each mail's call to `make`, and return the results. A mail for which that fails is answered now."""
+        made = []
         for place, mail in enumerate(mails):
             try:
                 check_types(mail)
                 fields = _to_fields(mail)
                 on_answer = partial(self._call_back, partial(answer_one, callback, place), connection, fields)
-                connection.send(self._outgoing(fields, deadline), on_answer)
+                made.append(make(self._outgoing(fields, deadline), on_answer))
             except _UNSENT as error:
                 callback((place,), self._undecided(connection, [mail], error))
             except RaftclusterError as error:
                 callback((place,), (error,))
+        return made
 
     def _outgoing(self, fields: list[Value], deadline: float) -> OutgoingCall:
         """Return the call for a check.
@@ -319,9 +347,8 @@ class WorkerGreylist(RemoteGreylist):
 
         Raises `error` if the cluster has no greylist, and `Rejected` if the mail is invalid.
         """
-        about = connection.about
-        if about is not None and "without" not in about and "without" not in connection.last_facts:
-            raise error  # The cluster has no greylist.
+        if _lacks_greylist(connection):
+            raise error
         check_valid(mail)
         (verdict,) = self._decide_alone(connection, [mail], error)
         WorkerBacklog.of(connection).count(COUNT_UNDECIDED, verdict.action, verdict.reason, verdict.degraded)
@@ -354,6 +381,11 @@ class WorkerGreylist(RemoteGreylist):
             _AUTHENTICATED if mail.authenticated else undecided(action, error.code, delay, text, mail.recipient)
             for mail in mails
         ]
+
+
+def _lacks_greylist(connection: NodeConnection) -> bool:
+    about = connection.about
+    return about is not None and "without" not in about and "without" not in connection.last_facts
 
 
 def _validate(mails: list[Mail], offset: int = 0) -> None:

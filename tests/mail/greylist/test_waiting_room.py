@@ -93,6 +93,7 @@ def test_checks_wait_for_room_and_expired_ones_are_never_submitted(node, greylis
     async def check():
         patient = asyncio.gather(*(greylist.acheck(**MAIL, deadline=PATIENT) for _ in range(10)))
         assert (await greylist.acheck(**MAIL, deadline=0.01)).degraded
+        assert [each.degraded for each in await greylist.acheck_many(mails(2), deadline=0.01)] == [True, True]
         node.resume()
         return await patient
 
