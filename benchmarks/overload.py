@@ -79,7 +79,7 @@ def count_decided(verdicts: Sequence[Verdict]) -> int:
 
 def gather(greylist: Any) -> list[Figure]:
     async def check_all() -> list[Verdict]:
-        return await asyncio.gather(*(greylist.acheck(**arguments(), deadline=30) for _ in range(10_000)))
+        return list(await asyncio.gather(*(greylist.acheck(**arguments(), deadline=30) for _ in range(10_000))))
 
     unchecked = sum(each.degraded for each in asyncio.run(check_all()))
     return [(f"{unchecked:,} unchecked", "none", not unchecked)]
