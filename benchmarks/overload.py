@@ -8,7 +8,7 @@
 All load goes to the first node, with the mail log and without DNS. Every mail is a new triplet. This process is the
 worker and Postfix. The exit code is 1 if a target is missed.
 
-Callers share the interpreter with their node or worker, so they may be unable to make calls at three times the peak.
+Callers share the interpreter with their node or worker, and a node slows them down, so they may not reach that rate.
 They then call as fast as they can, and the row shows the rate that they reached.
 """
 

@@ -116,6 +116,7 @@ UNDOCUMENTED = """
     raftcluster.extension.Call.takes_deadline raftcluster.extension.FeatureTable.needed_for
     raftcluster.extension.MemberLinks.links().line_round_trip raftcluster.extension.TickHost.wait_for_lines
     raftcluster.extension.TickHost.has_data client.outgoing().max_seconds worker.outgoing().max_seconds
+    client.outgoing().with_timeout worker.outgoing().with_timeout
     raftcluster.extension.NodeContext.__init__ raftcluster.extension.Stream.__init__
     raftcluster.extension.Stream.greeting raftcluster.extension.Stream.peer_certificate
     raftcluster.extension.Stream.certificate raftcluster.extension.Stream.member raftcluster.extension.Stream.ends

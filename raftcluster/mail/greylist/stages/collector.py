@@ -87,6 +87,7 @@ class Collector:
             current = current or self._catch_up()
             batch, sorted_out = self._pipeline.prepare(current, (mail,))
             if not sorted_out:
+                self._room.give_way(1)
                 group = (current, source, (began + deadline) // STEP_SECONDS)
                 self._collected.append((group, batch, callback, began, deadline))
                 self._bell.ring()

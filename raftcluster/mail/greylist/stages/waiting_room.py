@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Final
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.system import forks
@@ -20,17 +21,32 @@ from raftcluster.mail.greylist.stages.batch import MailBatch, OnDecided, Outcome
 from raftcluster.mail.greylist.stages.overdue import OverdueWatch
 from raftcluster.mail.greylist.stages.stage3_decide import Decider
 
+PAUSE_SECONDS: Final = 20e-6
+"""How long a caller pauses for each check that it adds while others wait: about the processor time of a decision."""
+MIN_PAUSE_SECONDS: Final = 0.0005
+"""Shorter pauses are saved up until they reach this length."""
+MAX_PAUSE_SECONDS: Final = 0.005
+"""Maximum pause of one call. An event loop may wait as long for the GIL anyway."""
+
 _Work = tuple[MailBatch, OnDecided]
 
 
 class WaitingRoom:
     """The entrance to stage 3 for the checks of the library and of workers. May be used from any thread."""
 
-    def __init__(self, decider: Decider, watch: OverdueWatch, call_soon: Callable[[Callable[[], None]], None]) -> None:
+    def __init__(
+        self,
+        decider: Decider,
+        watch: OverdueWatch,
+        call_soon: Callable[[Callable[[], None]], None],
+        is_tick_thread: Callable[[], bool],
+    ) -> None:
         """Create an empty room. `call_soon` runs work on the tick thread."""
         self._decider = decider
         self._watch = watch
         self._call_soon = call_soon
+        self._is_tick_thread = is_tick_thread
+        self._pause_owed = 0.0
         self._is_closed = False
         self._reset()
         forks.on_fork(self, WaitingRoom._reset)
@@ -40,6 +56,18 @@ class WaitingRoom:
         self._queue: DeadlineQueue[_Work] = DeadlineQueue()
         # One call admits at a time. That keeps the order, and batches that fail immediately cause no recursion.
         self._is_admitting = False
+
+    def give_way(self, count: int) -> None:
+        """Pause a caller that is about to add `count` checks, if others are waiting already.
+
+        The tick thread has to regain the GIL after each system call. Callers that never pause would starve it, and
+        the node would accept ever more checks while it decides ever fewer.
+        """
+        if self._queue.waiting and not self._is_tick_thread():
+            self._pause_owed += count * PAUSE_SECONDS
+            if (seconds := self._pause_owed) >= MIN_PAUSE_SECONDS:
+                self._pause_owed = 0.0
+                time.sleep(min(seconds, MAX_PAUSE_SECONDS))
 
     def decide(self, batch: MailBatch, on_decided: OnDecided) -> None:
         """Decide a batch as `Decider.decide` does, once there is room. Degrade it if there is none in time."""
