@@ -92,6 +92,7 @@ def fill(node, greylist):
 def test_checks_wait_for_room_and_expired_ones_are_never_submitted(node, greylist):
     async def check():
         patient = asyncio.gather(*(greylist.acheck(**MAIL, deadline=PATIENT) for _ in range(10)))
+        await asyncio.sleep(0)  # The tasks make their calls while there is no room.
         assert (await greylist.acheck(**MAIL, deadline=0.01)).degraded
         assert [each.degraded for each in await greylist.acheck_many(mails(2), deadline=0.01)] == [True, True]
         node.resume()
