@@ -207,7 +207,10 @@ class View:
         def rows_of(name: str) -> Iterator[Row]:
             rows = runs.rows_from(self.transaction, self.handles[name], start, behind=behind)
             rows = metered(self.env.read_ahead.along(rows, self.transaction, name))
-            return rows if stop is None else takewhile(lambda row: row[0] < stop, rows)
+            if stop is None:
+                return rows
+            end = stop  # Pyright does not narrow `stop` inside the lambda.
+            return takewhile(lambda row: row[0] < end, rows)
 
         oldest_first = [run for generation in self._state.generations.get(table, ()) for run in generation.runs]
         return runs.table_rows(rows_of(table), [rows_of(run) for run in reversed(oldest_first)])
