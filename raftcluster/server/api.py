@@ -165,7 +165,7 @@ def _metrics(node: Any) -> Value:
     return read_metrics(node, node.status())
 
 
-METRICS: Final = CALLS.add(Call("status.metrics", api=_metrics, run=_metrics, right="read"))
+METRICS: Final = CALLS.add(Call("status.metrics", api=_metrics, run=_metrics, right="read", is_brief=True))
 CALLS.add(Call(CHANGES, run=_changes, run_in_loop=_changes, is_stream=True))
 CALLS.add(Call("leaders.watch", api=Leaders.watch, run_in_loop=lambda node: node.leaders.awatch(), is_stream=True))
 CALLS.add(Call("propose", api=_propose, run=_propose))

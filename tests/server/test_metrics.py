@@ -121,18 +121,22 @@ def test_collector_reports_each_metric_and_node_once(cluster: Cluster) -> None:
         registry.register(MetricsCollector(cluster[0]))
 
 
+OWN_NAMES = ("apply_duration_seconds", "greylist_check_duration_seconds")
+
+
 class OwnMetric(Extension):
     name = "own"
 
     def metrics(self) -> list[Metric]:
-        return [Metric("apply_duration_seconds", "The application's own metric.", 7)]
+        return [Metric(name, "The application's own metric.", 7) for name in OWN_NAMES]
 
 
-def test_extension_keeps_a_metric_that_has_the_name_of_a_core_histogram() -> None:
-    with Cluster(1, mail=False, replay=False, extensions=[OwnMetric]) as single:
+def test_extension_keeps_a_metric_that_has_the_name_of_a_built_in_histogram() -> None:
+    with Cluster(1, replay=False, extensions=[OwnMetric]) as single:
         registry = registry_of(single[0])
-        assert value(registry, "apply_duration_seconds") == 7
-        assert b"apply_duration_seconds_bucket" not in generate_latest(registry)
+        for name in OWN_NAMES:
+            assert value(registry, name) == 7
+            assert f"{name}_bucket" not in generate_latest(registry).decode()
 
 
 def test_scrape_works_before_during_and_after_a_service_without_mail(tmp_path: Path) -> None:
