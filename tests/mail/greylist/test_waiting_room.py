@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
 from raftcluster import Mail, OutcomeUnknown, Rejected, Unavailable, Worker, WorkerServer
+from raftcluster.mail.greylist.stages import overdue, waiting_room
+from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
 from tests.support.local_node import LocalNode
 
@@ -169,3 +173,46 @@ def test_submit_many_answers_each_place_of_a_long_list_once(node):
     node.resume()
     eventually(lambda: len(answers) >= LONG)
     assert sorted((place, each.text) for place, each in answers) == [(n, f"d{n}.example") for n in range(LONG)]
+
+
+@pytest.mark.usefixtures("real_nodes")
+@pytest.mark.parametrize("settings", [{"on_unavailable": "local"}, {"replicate": False}], ids=["local", "unreplicated"])
+def test_own_table_decides_checks_that_found_no_room(settings, monkeypatch):
+    monkeypatch.setattr(overdue, "GRACE_SECONDS", PATIENT)
+    monkeypatch.setattr(overdue, "PROMISED_SECONDS", PATIENT)
+    monkeypatch.setattr("raftcluster.internal.throttling.deadline_queue.MAX_IN_FLIGHT", 0)
+    with Cluster(1, replay=False) as cluster:
+        greylist = cluster[0].greylist
+        greylist.configure(settings)
+        assert greylist.check(**MAIL, deadline=0.001).reason == "new"
+        assert {each.reason for each in greylist.check_many(mails(LONG), deadline=0.001)} == {"new"}
+
+
+@pytest.mark.parametrize(
+    ("thread", "has_outage", "expected"),
+    [("application", False, 1), ("application", True, 0), ("raftcluster-workers", False, 0)],
+)
+def test_only_application_threads_pause_and_not_during_an_outage(node, monkeypatch, thread, has_outage, expected):
+    pauses = []
+    fill(node, node.greylist)
+    node.greylist.submit(lambda *_: None, **MAIL, deadline=PATIENT)
+    monkeypatch.setattr(waiting_room, "time", SimpleNamespace(monotonic=time.monotonic, sleep=pauses.append))
+    if has_outage:
+        outage = SimpleNamespace(can_elect=True, since=time.monotonic())
+        monkeypatch.setattr(node.greylist._decider, "_outage", lambda: outage)
+    with ThreadPoolExecutor(thread_name_prefix=thread) as pool:
+        pool.submit(node.greylist.submit_many, lambda *_: None, mails(100), deadline=PATIENT).result()
+    assert len(pauses) == expected
+
+
+def test_list_that_fits_is_submitted_even_without_time_left(node):
+    node.greylist.check_many(mails(IN_FLIGHT), deadline=0)
+    assert len(node.commands) == IN_FLIGHT
+
+
+def test_submit_many_keeps_a_list_whole_for_local_decisions_during_an_outage(node, monkeypatch):
+    node.greylist.configure({"on_unavailable": "local"})
+    outage = SimpleNamespace(can_elect=True, since=time.monotonic())
+    monkeypatch.setattr(node.greylist._decider, "_outage", lambda: outage)
+    node.greylist.submit_many(lambda *_: None, mails(LONG), deadline=PATIENT)
+    assert len(node.commands) == LONG

@@ -41,6 +41,8 @@ class SliceSteps(NamedTuple):
     """Returns the verdicts of a started slice, which are degraded where the answer is missing."""
     skip: Callable[[list[Mail]], list[Verdict]]
     """Returns the verdicts of a slice that was never started."""
+    can_decide_locally: Callable[[], bool] = lambda: False
+    """Returns whether `start` can still get a slice decided when it is too late for the cluster."""
 
 
 def slices(mails: list[Mail], first: int = 0) -> Iterator[tuple[int, list[Mail]]]:
@@ -55,7 +57,7 @@ class SlicedList:
     def __init__(
         self, mails: list[Mail], steps: SliceSteps, *, decide_by: float, answer_by: float, window: int = LIST_IN_FLIGHT
     ) -> None:
-        """Prepare the call. No slice starts after the monotonic time `decide_by`, or is awaited after `answer_by`."""
+        """Prepare the call. The cluster has until the monotonic time `decide_by`, and the node until `answer_by`."""
         self._mails = mails
         self._steps = steps
         self._window = window
@@ -136,6 +138,8 @@ class SlicedList:
             return False
         if self._open and self._open[0][0].is_complete:  # Finish it first, so that the mail log gets a steady flow.
             return False
+        if self._steps.can_decide_locally():
+            return time.monotonic() < self._answer_by
         return is_worth_starting(self._decide_by - time.monotonic(), self._latency)
 
     def _start_slice(self, wake: Callable[[], None]) -> None:

@@ -52,6 +52,8 @@ LOCAL_SHARE: Final = 0.2
 OUTAGE_SHARE: Final = 1 / 3
 """Fraction of a check's deadline that an outage must have lasted before the check may skip waiting for the cluster."""
 
+_Decide = Callable[[MailBatch, OnDecided], None]
+
 
 class Decider:
     """Stage 3, which decides batches using the cluster's records or this node's own. May be used from any thread."""
@@ -79,19 +81,28 @@ class Decider:
 
     def decide(self, batch: MailBatch, on_decided: OnDecided) -> None:
         """Decide a packed batch without blocking. `on_decided` receives each mail once, on any thread."""
+        self._adopt_or(self._decide_by_records, batch, on_decided)
+
+    @property
+    def has_outage(self) -> bool:
+        """Whether the cluster is known to be unavailable."""
+        return self._outage() is not None
+
+    def _adopt_or(self, decide: _Decide, batch: MailBatch, on_decided: OnDecided) -> None:
+        """Pass the mails that have an inherited record, and hand the others to `decide`."""
         if any(batch.inherited_keys):
             make_request = partial(self._packer.request_at, batch)
-            on_adopted = partial(self._on_adopted, batch, on_decided)
+            on_adopted = partial(self._on_adopted, decide, batch, on_decided)
             self._inherited.adopt(batch.commands, batch.inherited_keys, make_request, on_adopted)
         else:
-            self._decide_by_records(batch, on_decided)
+            decide(batch, on_decided)
 
-    def _on_adopted(self, batch: MailBatch, on_decided: OnDecided, adopted: Sequence[int]) -> None:
+    def _on_adopted(self, decide: _Decide, batch: MailBatch, on_decided: OnDecided, adopted: Sequence[int]) -> None:
         if adopted:
             on_decided(batch.part(adopted), [INHERITED] * len(adopted))
             batch = batch.without(adopted)
         if batch.mails:
-            self._decide_by_records(batch, on_decided)
+            decide(batch, on_decided)
 
     def _decide_by_records(self, batch: MailBatch, on_decided: OnDecided) -> None:
         local = self._local
@@ -195,12 +206,12 @@ class Decider:
         self._decide_locally(batch, on_decided, errors, has_cluster_failed=True)
 
     def shed(self, batch: MailBatch, on_decided: OnDecided) -> None:
-        """Apply `on_unavailable` to a batch that found no room in time. This may wait for the tick thread."""
-        if batch.current.replicate:
-            error = Unavailable("the node is overloaded", subject=self._host.name)
-            self._without_cluster(batch, on_decided, [error] * len(batch.mails))
-        else:
-            on_decided(batch, [self.overdue(mail, Unavailable.code) for mail in batch.mails])
+        """Decide a batch that found no room in time, without the cluster. This may wait for the tick thread."""
+        self._adopt_or(self._without_room, batch, on_decided)
+
+    def _without_room(self, batch: MailBatch, on_decided: OnDecided) -> None:
+        error = Unavailable("the node is overloaded", subject=self._host.name)
+        self._without_cluster(batch, on_decided, [error] * len(batch.mails))
 
     def overdue(self, mail: Mail, reason: str = OutcomeUnknown.code) -> Verdict:
         """Immediately return the degraded verdict for a check that the node cannot decide in time.

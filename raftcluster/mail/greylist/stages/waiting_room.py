@@ -39,13 +39,11 @@ class WaitingRoom:
         decider: Decider,
         watch: OverdueWatch,
         call_soon: Callable[[Callable[[], None]], None],
-        is_tick_thread: Callable[[], bool],
     ) -> None:
         """Create an empty room. `call_soon` runs work on the tick thread."""
         self._decider = decider
         self._watch = watch
         self._call_soon = call_soon
-        self._is_tick_thread = is_tick_thread
         self._pause_owed = 0.0
         self._is_closed = False
         self._reset()
@@ -61,9 +59,10 @@ class WaitingRoom:
         """Pause a caller that is about to add `count` checks, if others are waiting already.
 
         The tick thread has to regain the GIL after each system call. Callers that never pause would starve it, and
-        the node would accept ever more checks while it decides ever fewer.
+        the node would accept ever more checks while it decides ever fewer. A pause gains nothing during an
+        outage, and on one of the library's threads it would delay the answers to others.
         """
-        if self._queue.waiting and not self._is_tick_thread():
+        if self._queue.waiting and not _is_library_thread() and not self._decider.has_outage:
             self._pause_owed += count * PAUSE_SECONDS
             if (seconds := self._pause_owed) >= MIN_PAUSE_SECONDS:
                 self._pause_owed = 0.0
@@ -78,14 +77,15 @@ class WaitingRoom:
         if has_room:
             self._start(ticket)
             return
-        ticket.end = now + self._decider.seconds_to_wait(batch.current, batch.end - now)
+        if batch.current.replicate:
+            ticket.end = now + self._decider.seconds_to_wait(batch.current, batch.end - now)
         with self._lock:
             is_queued = not self._is_closed and self._queue.enqueue(ticket, now)
         if is_queued:
             self._watch.add(self._poll, 0.0)
             self._admit()
         else:
-            self._shed(ticket)
+            self.shed(batch, on_decided)
 
     def close(self) -> None:
         """Degrade the waiting checks, and let no further ones wait."""
@@ -133,11 +133,16 @@ class WaitingRoom:
         with self._lock:
             tickets = self._queue.expire(now)
         for ticket in tickets:
-            self._shed(ticket)
+            self.shed(*ticket.work)
 
-    def _shed(self, ticket: Ticket[_Work]) -> None:
-        shed = partial(self._decider.shed, *ticket.work)
+    def shed(self, batch: MailBatch, on_decided: OnDecided) -> None:
+        """Decide a batch without the cluster, and without blocking."""
+        shed = partial(self._decider.shed, batch, on_decided)
         try:
             self._call_soon(shed)
         except RaftclusterError:  # The node has stopped, so nothing waits for its tick thread.
             shed()
+
+
+def _is_library_thread() -> bool:
+    return threading.current_thread().name.startswith("raftcluster-")
