@@ -42,7 +42,7 @@ from raftcluster.mail.quarantine.room import StoreRoom
 from raftcluster.mail.quarantine.search.index import SearchIndex
 from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
 from raftcluster.mail.quarantine.settings import read_settings
-from raftcluster.mail.quarantine.store import MessageStore
+from raftcluster.mail.quarantine.store import MessageStore, is_file_name
 from raftcluster.mail.quarantine.unacknowledged import Unacknowledged
 from raftcluster.status import OptionalStatus
 from raftcluster.storage.local import LocalStore
@@ -127,6 +127,14 @@ class HeldMail:
         """Stop receiving, and give the members a moment to fetch the messages that only this host has."""
         self.receiver.close()
         self._only_copies.hand_over()
+
+    def owns_reference(self, reference: object) -> bool:
+        """Return whether a record that this node seals with `reference` would be released from the nodes' stores.
+
+        It does not matter whether such a message is held now: another member may still have a discarded one's file.
+        """
+        is_attached = self._quarantine.delivery_for is not None  # A program's own `attach` resets it.
+        return is_attached and is_file_name(reference)
 
     def hold(self, envelope: Envelope, message: bytes | bytearray) -> str:
         """Hold a message and return its id. Idempotent: the same message is held only once.

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns
 from raftcluster.calls.preparation import Preparation
 from raftcluster.codec import Value
+from raftcluster.errors import MissingPrivilege
 from raftcluster.internal.limits import CALL_SECONDS, KIB
 from raftcluster.mail.quarantine.api import Quarantine
 from raftcluster.mail.quarantine.envelope import Envelope
@@ -32,7 +33,26 @@ _BLOCK_BYTES: Final = 64 * KIB
 """Block size for sending an exported message, which may be larger than a frame."""
 
 
+class _UntrustedReference(NamedTuple):
+    """The `reference` in a capture by a user other than root and the node's user."""
+
+    value: Value
+
+
+def _restrict_capture(arguments: dict[str, Value], author: object) -> dict[str, Value]:
+    return {**arguments, "reference": _UntrustedReference(arguments.get("reference"))}
+
+
 def _captured(extension: Any, *, envelope: Value, **about: Any) -> Value:
+    if isinstance(reference := about.get("reference"), _UntrustedReference):
+        about["reference"] = reference.value
+        # A second envelope would let the caller release someone else's message to any address.
+        if extension.held_mail is not None and extension.held_mail.owns_reference(reference.value):
+            raise MissingPrivilege(
+                "only root and the node's user may capture a message that the node stores",
+                subject="reference",
+                remedy="hand the message to the LMTP port of --quarantine instead",
+            )
     return extension.quarantine.capture(Envelope.of(envelope), **about)
 
 
@@ -112,7 +132,9 @@ class RemoteQuarantine(ApiPart):
     configure, aconfigure = CALLS.call("quarantine.configure", Quarantine.configure, right="change")
     usage, ausage = CALLS.call("quarantine.usage", Quarantine.usage, returns=Returns[QuarantineUsageDict], right="read")
     new_id, anew_id = CALLS.call("quarantine.new_id", Quarantine.new_id, is_brief=True)
-    capture, acapture = CALLS.call("quarantine.capture", Quarantine.capture, _captured, prepare=_to_capture)
+    capture, acapture = CALLS.call(
+        "quarantine.capture", Quarantine.capture, _captured, prepare=_to_capture, restrict=_restrict_capture
+    )
 
     @CALLS.declared("quarantine.census", _census)
     def census(self, after: str = "") -> CensusPageDict:

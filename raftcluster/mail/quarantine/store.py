@@ -222,13 +222,18 @@ class MessageStore:
                 self._files.add(ident, size)
 
     def _path(self, ident: str) -> Path:
-        if not _ID.fullmatch(ident):
+        if not is_file_name(ident):
             raise Rejected(
                 f"the message is kept by an embedding program, as {ident!a:.80}",
                 subject="reference",
                 remedy="use a node of that program",
             )
         return self.folder / ident
+
+
+def is_file_name(reference: object) -> bool:
+    """Return whether a store could have a message under this reference."""
+    return isinstance(reference, str) and _ID.fullmatch(reference) is not None
 
 
 def has_disk_room(folder: Path, size: int) -> bool:

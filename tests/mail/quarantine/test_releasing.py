@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import base64
+import hashlib
+import io
 import json
 import os
 import pty
@@ -12,11 +14,14 @@ from pathlib import Path
 
 import pytest
 
+from raftcluster import Worker
 from raftcluster.assembly.client import Client
-from raftcluster.errors import Rejected, Unavailable
+from raftcluster.errors import MissingPrivilege, Rejected, Unavailable
 from raftcluster.internal import limits
+from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import DeliveryFailed, UnknownMessage
 from raftcluster.mail.quarantine.remote import CALLS
+from raftcluster.transport import sockets
 from tests.mail.quarantine.test_holding import MESSAGE, Host, failing, host
 from tests.support.commands import run
 
@@ -103,3 +108,37 @@ def test_an_export_that_is_cut_short_fails_plainly(host, tmp_path, monkeypatch, 
         done = subprocess.run(["prlimit", "--fsize=65536", *command], stdout=file, stderr=subprocess.PIPE, text=True)
     assert done.returncode == 4
     assert done.stderr.startswith("error: only 65536 of ")
+
+
+@pytest.mark.slow
+def test_a_worker_of_another_user_cannot_readdress_held_mail(host, tmp_path, monkeypatch):
+    host.start(workers=tmp_path / "workers.sock")
+    held = host.hold()
+    envelope = Envelope("a@example.net")
+    envelope.rcpt("eve@elsewhere.example")
+    about = {"digest": hashlib.sha256(MESSAGE).digest(), "size": len(MESSAGE)}
+    with Worker(tmp_path / "workers.sock") as of_same_user:
+        of_same_user.quarantine.discard(of_same_user.quarantine.capture(envelope, reference=held, **about))
+
+    monkeypatch.setattr(sockets, "peer_credentials", lambda transport: (os.getpid(), 61_002, 61_002))
+    with Worker(tmp_path / "workers.sock") as worker:
+        quarantine = worker.quarantine
+        with pytest.raises(MissingPrivilege, match="that the node stores"):
+            quarantine.capture(envelope, reference=held, **about)
+        for spelling in (held.upper(), f"./{held}", f" {held}"):
+            second = quarantine.capture(envelope, reference=spelling, **about)
+            with pytest.raises(Rejected, match="kept by an embedding program"):
+                quarantine.release(second, 1)
+        assert host.server.taken == []
+        assert quarantine.release(held, 1)["state"] == "delivered"
+
+        # The file of a discarded message outlives its record.
+        quarantine.discard(held)
+        with pytest.raises(MissingPrivilege, match="that the node stores"):
+            quarantine.capture(envelope, reference=held, id=held, **about)
+
+        # A program with a store of its own may use ids as references.
+        host.node.quarantine.attach(b"k" * 32, lambda reference: io.BytesIO(MESSAGE), lambda *_: "250 taken")
+        own = quarantine.new_id()
+        quarantine.capture(envelope, reference=own, id=own, **about)
+        assert quarantine.release(own, 1)["state"] == "delivered"
