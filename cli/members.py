@@ -151,6 +151,8 @@ def remove(name: str, force: bool, reason: str) -> None:
 
     NAME may also be a node id. If the member is the leader, it transfers leadership first. The command fails if the
     other running members would have no quorum, or if the member is running and has the only copies of held messages.
+
+    On a recovered host, NAME may be a host that `recover` gave up. The node then ignores that host.
     """
     removed: Mapping[str, Any]
     try:
@@ -160,7 +162,12 @@ def remove(name: str, force: bool, reason: str) -> None:
             raise
         removed = own
     name = removed["name"]
-    done = f"{name} has already been removed" if removed["role"] == "removed" else f"removed {name}"
+    if removed["role"] != "removed":
+        done = f"removed {name}"
+    elif removed.get("joined_at") == 0:
+        done = f"{name} was given up by `recover`, and this node now ignores it"
+    else:
+        done = f"{name} has already been removed"
     output.result(removed, f"{done}\n{_how_to_clear(name)}")
 
 

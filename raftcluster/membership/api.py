@@ -101,6 +101,7 @@ class Members:
         on_clock_confirmed: Callable[[str], None] = lambda today: None,
         locate: Callable[[Member], Address] = recorded_address,
         _stored_chain: Callable[[], Sequence[ManifestLink]] = tuple,
+        _forget_given_up: Callable[[str], Member | None] = lambda name: None,
     ) -> None:
         """Connect the API to its node.
 
@@ -113,6 +114,7 @@ class Members:
             on_clock_confirmed: Implements `confirm_clock`.
             locate: Returns where this node knows a member to be, even if the tables have another address.
             _stored_chain: Returns the manifest chain on this node's disk, which is still readable after its removal.
+            _forget_given_up: Makes this node ignore a host that its recovery gave up. Returns None for any other name.
         """
         self._host = host
         self._resolve = resolve
@@ -124,6 +126,7 @@ class Members:
         self._on_clock_confirmed = on_clock_confirmed
         self._locate = locate
         self._stored_chain = _stored_chain
+        self._forget_given_up = _forget_given_up
 
     def facts(self) -> ClusterFacts:
         """Return the cluster's id, name, product and trust realm.
@@ -560,6 +563,10 @@ class Members:
         it has joined again. When the call returns, the cluster survives the loss of any minority of its voters. If that
         takes new certificates, as when four voters become three, the call waits up to 40 s more for them.
 
+        On a recovered node, `name` may also be a host that the recovery gave up. The node then ignores that host, which
+        could otherwise keep it from accepting changes. This needs no quorum, and is not in the audit trail. The result
+        has the `role` "removed" and a `joined_at` of 0.
+
         Args:
             name: The member to remove.
             wait_s: How long to wait for the removal, in seconds. Beforehand, the call waits up to the same time for the
@@ -579,6 +586,13 @@ class Members:
                 time, or this node was removed before it saw them. The removal is already committed, and the leader
                 continues with it.
         """
+        check_note(author, reason)
+        view = read(self._host)
+        plain = plain_name(name)
+        if view.named(plain) is None:
+            forgotten = self._forget_given_up(plain)
+            if forgotten is not None and _last_removed(view, plain) is None:
+                return forgotten
         return self._remove(name, wait_s, force, author, reason, awaits_renewal=True)
 
     aremove = twin(remove)

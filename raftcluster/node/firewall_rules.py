@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from raftcluster.errors import Unavailable
@@ -17,7 +17,6 @@ from raftcluster.membership.state.records import Invitation, Member
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
 from raftcluster.membership.teardown.tombstone import archives
 from raftcluster.membership.trust.keystore import Keystore
-from raftcluster.membership.trust.recovery_statement import given_up_members
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address, Links
@@ -38,11 +37,13 @@ def firewall_reconciler(
     recorder: Recorder,
     nft: Nft | None,
     address: Callable[[Member], Address],
+    given_up: Callable[[ClusterView], Mapping[str, Address]],
     roster: Roster | None = None,
 ) -> FirewallReconciler | None:
     """Create this node's nftables table and return its reconciler, or None for a node without a firewall.
 
-    `address` returns a member's current address, which may be newer than the one in its record.
+    `address` returns a member's current address, which may be newer than the one in its record. `given_up` returns the
+    addresses of the former members for which a recovered node still looks.
     """
     if not facts.get("firewall"):
         return None
@@ -60,7 +61,7 @@ def firewall_reconciler(
             members={each.node_id: each.host for each in others},
             links={peer: host_of(link.address) for peer, link in links.links().items()},
             invited=_invited_hosts(view, invitations),
-            former=_former_hosts(directory) | {given_up for given_up, _ in given_up_members(facts, view).values()},
+            former=_former_hosts(directory) | {former for former, _ in given_up(view).values()},
             moved=frozenset(current_hosts - recorded_hosts),
             listed=frozenset(listed for listed, _ in roster.hosts.values()) if roster else frozenset(),
             joined_from=_joined_from(others, invitations),

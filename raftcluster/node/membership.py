@@ -98,6 +98,7 @@ class NodeMembership:
             voters.confirm_clock,
             self._locate,
             keystore.readable_chain,
+            self._forget_given_up,
         )
         self.tokens = Tokens(host)
         self.destruction = ClusterDestruction(
@@ -138,11 +139,20 @@ class NodeMembership:
             prepare_report=prepare_report,
             sign=sign,
         )
-        self._firewall = firewall_reconciler(
-            host, mesh, directory, facts, keystore, storage.recorder, nft, self.reconciler.address, roster
-        )
         self._inquiry = RecoveryInquiry(
             host, mesh, directory, voters.quorum, replication.replica.suspend, roster.hosts if roster else {}
+        )
+        self._firewall = firewall_reconciler(
+            host,
+            mesh,
+            directory,
+            facts,
+            keystore,
+            storage.recorder,
+            nft,
+            self.reconciler.address,
+            self._inquiry.given_up,
+            roster,
         )
 
     def threads(self) -> list[Background]:
@@ -263,6 +273,12 @@ class NodeMembership:
         self.reconciler.on_moved(node_id, address)
         if self._firewall is not None:
             self._firewall.wake()
+
+    def _forget_given_up(self, name: str) -> Member | None:
+        forgotten = self._inquiry.forget(name)
+        if forgotten is not None and self._firewall is not None:
+            self._firewall.wake()
+        return forgotten
 
     def _on_renaming(self, old: str, new: str, author: str) -> None:
         """Copy a member's config overrides to its new name.

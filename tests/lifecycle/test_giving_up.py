@@ -15,6 +15,8 @@ import raftcluster
 from raftcluster import Node, Rejected, Unavailable, backup
 from raftcluster.mail.quarantine.copies import census
 from raftcluster.mail.quarantine.copies.copies import Copies
+from raftcluster.membership.state.tables import ClusterView
+from raftcluster.membership.trust import recovery_statement
 from raftcluster.membership.trust.recovery_statement import RecoveryInquiry
 from tests.mail.quarantine.test_backup import HOLDING, file_of, hold, message
 from tests.support.clusters import Cluster
@@ -188,3 +190,42 @@ def test_a_lone_voter_remembers_the_recovery_and_its_own_data_can_be_kept_instea
     assert "ssh mx1 raftcluster invite mx0" in eventually(lambda: earlier.status()["next_step"])["command"]
     assert "mx0 should be a member" in eventually(lambda: kept.status()["alarms"].get("other-cluster"))
     assert move(split, 0, kept).quarantine.headers(held.name) == [("Subject", "late")]
+
+
+@pytest.mark.parametrize("is_recovered", [True, False], ids=["recovered later", "runs the original"])
+def test_a_removed_given_up_host_cannot_suspend_the_survivor(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_recovered: bool
+) -> None:
+    monkeypatch.setattr("raftcluster.node.membership.RecoveryInquiry", partial(RecoveryInquiry, look_s=0.1))
+    monkeypatch.setattr(recovery_statement, "RETRY_INTERVAL", 0.5)
+    monkeypatch.setattr(recovery_statement, "GIVE_WAY_DELAY", 0)
+    monkeypatch.setattr(RecoveryInquiry, "_ask", lambda *_: "")  # The stolen host does not yield by itself.
+    with Cluster(tmp_path, 2) as cluster:
+        stolen_id = cluster.nodes[1].id
+        assert cluster.nodes[0].give_up_vote()
+        cluster.stop(0)
+        cluster.stop(1)
+        backup.recover(cluster.path(0), confirm="test")
+        if is_recovered:
+            first_recovery = int(time.time())
+            eventually(lambda: int(time.time()) > first_recovery)
+            backup.recover(cluster.path(1), confirm="test")
+        cluster.start(1)
+
+        with raftcluster.Service(cluster.path(0), policy=None, nameservers="none") as service:
+            survivor = service.node
+            eventually(lambda: f"members remove {stolen_id}" in survivor.status()["alarms"].get("other-cluster", ""))
+            with pytest.raises(Rejected, match="mx2"):
+                survivor.members.remove("mx2")
+            with pytest.raises(Unavailable, match="accepts no changes"):
+                survivor.config.set("a", 1)
+
+            for name in (stolen_id, "mx1"):
+                assert "this node now ignores it" in run(cluster.path(0), "members", "remove", name).stdout
+                survivor.config.set("a", name)
+            eventually(lambda: "other-cluster" not in survivor.status()["alarms"])
+
+        # After a restart, neither the inquiry nor the firewall has the address, and old members must still yield.
+        survivor = cluster.start(0)
+        assert recovery_statement.given_up_members(survivor.facts, survivor.query("cluster", ClusterView.read)) == {}
+        assert recovery_statement.public_statement(cluster.path(0), survivor.facts)["given_up"] is True

@@ -17,10 +17,14 @@ A restored cluster has no old key with which to prove anything, and a host that 
 know the key with which a recovered member signed. In those cases the new cluster yields for as long as the original
 cluster claims to accept changes. That claim is trusted only from a host that is on the roster or has a former member's
 key.
+
+A host that was given up still has its old key, and so does its thief. `members remove` therefore makes the recovered
+node forget such a host: the node no longer yields to it, looks for it or admits it through the firewall.
 """
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
@@ -66,6 +70,11 @@ has a field of the same name that says whether there are any such members.
 """
 FORMER_KEYS: Final = "former_keys"
 """Field of `recovered_from` in node.json: the id and hexadecimal pins of every other member, by name."""
+FORGOTTEN: Final = "forgotten"
+"""Field of `recovered_from` in node.json: the names of the given-up members that the operator has removed since.
+
+They stay in `GIVEN_UP`, because an empty `GIVEN_UP` would tell the old cluster that it may go on.
+"""
 GIVEN_UP_DAYS: Final = 90
 """Days after a recovery during which an abandoned member may reappear. No certificate is valid for longer."""
 ACCEPTS_CHANGES: Final = "accepts_changes"
@@ -146,14 +155,19 @@ def public_statement(path: Path, node: Mapping[str, Any]) -> dict[str, Value]:
 def given_up_members(node: Mapping[str, Any], view: ClusterView) -> dict[str, Address]:
     """Return the addresses, by name, of the former members that this node's recovery left behind.
 
-    Those that have joined since are omitted. The result is empty once `GIVEN_UP_DAYS` have passed.
+    Those that have joined or been forgotten since are omitted. The result is empty once `GIVEN_UP_DAYS` have passed.
     """
     recovery = node.get("recovered_from", {})
     if time.time() > recovery.get("decided_at", 0) + GIVEN_UP_DAYS * 86_400:
         return {}
     joined = {(member.host, member.port) for member in view.members.values()}
     addresses = {name: (host, port) for name, (host, port) in recovery.get(GIVEN_UP, {}).items()}
-    return {name: address for name, address in addresses.items() if address not in joined}
+    forgotten = _forgotten(node)
+    return {name: address for name, address in addresses.items() if address not in joined and name not in forgotten}
+
+
+def _forgotten(node: Mapping[str, Any]) -> set[str]:
+    return set(node.get("recovered_from", {}).get(FORGOTTEN, ()))
 
 
 def standing_of(greeting: Mapping[str, Value] | None, cluster_id: str, node_id: str) -> MemberStanding:
@@ -227,6 +241,8 @@ class RecoveryInquiry(Background):
         self._node = directory.read_node()
         self._quorum = quorum
         self._suspend = suspend
+        # Orders `forget` and this thread's findings, so that a late answer cannot suspend the node again.
+        self._lock = threading.RLock()
         self._listed = listed
         self._poll_interval_s = look_s
         # Monotonic time of the next query, keyed by a member's id or another host's name.
@@ -279,6 +295,29 @@ class RecoveryInquiry(Background):
         """Return the hosts that should be members but run another cluster. May be called from any thread."""
         return [outsider for name, outsider in self._outsiders.copy().items() if self._other_clusters.get(name)]
 
+    def given_up(self, view: ClusterView) -> dict[str, Address]:
+        """Return this node's `given_up_members`. May be called from any thread."""
+        return given_up_members(self._node, view)
+
+    def forget(self, name_or_id: str) -> Member | None:
+        """Permanently ignore a host that this node's recovery gave up. May be called from any thread.
+
+        Returns what is still known of that member, or None if there is no such host. Nothing is committed, because the
+        host may already have suspended this node.
+        """
+        with self._lock:
+            recovery = self._node.get("recovered_from", {})
+            for name, (host, port) in recovery.get(GIVEN_UP, {}).items():
+                node_id, _ = recovery.get(FORMER_KEYS, {}).get(name, ("", []))
+                if name_or_id in (name, node_id):
+                    recovery = {**recovery, FORGOTTEN: sorted({*_forgotten(self._node), name})}
+                    self._directory.update_node(recovered_from=recovery)
+                    self._node = {**self._node, "recovered_from": recovery}
+                    self._yield_to(self.prevailing)
+                    log.warning("%s was given up by a recovery, and is ignored from now on", name)
+                    return Member(node_id, name, host, port, "removed", pins=(), generation=0, product="", joined_at=0)
+        return None
+
     def _recovered_alarm(self) -> str:
         recovered = sorted(self._recovered.values())
         if not recovered:
@@ -320,7 +359,7 @@ class RecoveryInquiry(Background):
         linked = {*self._links.links(), self._host.id}
         missing = {node_id: member for node_id, member in view.live().items() if node_id not in linked}
         outside = {name: address for name, address in self._listed.items() if view.named(name) is None}
-        outside |= given_up_members(self._node, view)
+        outside |= self.given_up(view)
 
         # Findings about a host are valid only while that host is still missing or outside.
         self._store_recovered({node_id: member for node_id, member in self._recovered.items() if node_id in missing})
@@ -352,8 +391,9 @@ class RecoveryInquiry(Background):
     def _store_recovered(self, recovered: dict[str, _RecoveredMember]) -> None:
         """Store which members belong to another cluster, and suspend or resume this node accordingly."""
         if recovered != self._recovered:
-            self._recovered = recovered
-            self._suspend(self._reason_to_suspend())
+            with self._lock:
+                self._recovered = recovered
+                self._suspend(self._reason_to_suspend())
             if recovered:
                 log.warning("%s", self._recovered_alarm())
             self._directory.update_node(**{RECOVERED_MEMBERS: recovered})
@@ -388,19 +428,24 @@ class RecoveryInquiry(Background):
         """
         greeting = self._greeting(address)
         others = {other: host for other, host in self.prevailing.items() if other != name}
-        if greeting is not None and self._is_later_recovery(name, greeting):
+        may_prevail = name not in _forgotten(self._node)
+        if greeting is not None and may_prevail and self._is_later_recovery(name, greeting):
             self._yield_to({**others, name: PrevailingHost(MemberStanding.RECOVERED, address)})
             return (
                 f"{name} was recovered after {self._host.name}, which accepts no changes while {name} runs. "
                 f"{_move_advice(self._host.name, name)}. To keep this cluster instead, stop {name}, and let it rejoin"
+                f"{self._theft_advice(name)}"
             )
         # The timer runs only while the host makes the claim in every answer, and restarts after an interruption.
         since = self._original_since.pop(name, time.monotonic())
-        if greeting is not None and self._is_working_original(name, greeting):
+        if greeting is not None and may_prevail and self._is_working_original(name, greeting):
             self._original_since[name] = since
         if name in self._original_since and time.monotonic() - since >= GIVE_WAY_DELAY:
             self._yield_to({**others, name: PrevailingHost(MemberStanding.ORIGINAL, address)})
-            return f"{self._reason_to_suspend()}. Stop the side whose data you give up, and let it rejoin"
+            return (
+                f"{self._reason_to_suspend()}. Stop the side whose data you give up, and let it rejoin"
+                f"{self._theft_advice(name)}"
+            )
         self._yield_to(others)
         if greeting is None or greeting["cluster"] in (cluster_id, NO_CLUSTER):
             return ""
@@ -418,6 +463,14 @@ class RecoveryInquiry(Background):
             "Choose the cluster whose data you keep, invite the other hosts there, and run "
             "raftcluster rejoin --invited ADDRESS on each"
         )
+
+    def _theft_advice(self, name: str) -> str:
+        """Return a further sentence for the alarm about host `name`, or "" if no recovery gave that host up."""
+        former = self._node.get("recovered_from", {}).get(FORMER_KEYS, {})
+        if name not in former:
+            return ""
+        node_id, _ = former[name]  # The name may belong to a new member by now.
+        return f". If {name} is stolen, run raftcluster members remove {node_id} on {self._host.name}"
 
     def _is_later_recovery(self, name: str, greeting: Mapping[str, Value]) -> bool:
         """Return True if host `name` proves that it was recovered from the same cluster as this node, but later."""
@@ -444,9 +497,11 @@ class RecoveryInquiry(Background):
         return greeting.get(ACCEPTS_CHANGES) is True and (name in self._listed or greeting[_PIN] in pins)
 
     def _yield_to(self, prevailing: dict[str, PrevailingHost]) -> None:
-        if prevailing != self.prevailing:
-            self.prevailing = prevailing
-            self._suspend(self._reason_to_suspend())
+        with self._lock:
+            prevailing = {name: host for name, host in prevailing.items() if name not in _forgotten(self._node)}
+            if prevailing != self.prevailing:
+                self.prevailing = prevailing
+                self._suspend(self._reason_to_suspend())
 
     def _greeting(self, address: Address) -> dict[str, Value] | None:
         """Return the greeting at an address, or None if nothing answers."""
