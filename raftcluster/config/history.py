@@ -20,6 +20,8 @@ ACCESS_LINKS: Final = "help-desk/links/"
 
 A rollback without a prefix leaves them unchanged.
 """
+SHARED_FILE_NAME: Final = r"[^/.]*\.[^/]*$"
+"""Pattern of the names below `files/` that are reserved for shared files. The other keys there are an application's."""
 ROWS: Final = 100  # rows verified per step
 
 

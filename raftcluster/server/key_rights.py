@@ -21,7 +21,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.config.api import Config, roll_back
-from raftcluster.config.history import ACCESS_LINKS, Difference, list_changes
+from raftcluster.config.history import ACCESS_LINKS, SHARED_FILE_NAME, Difference, list_changes
 from raftcluster.config.machine import ConfigVersion
 from raftcluster.config.prefix_copy import CopyPosition, Update
 from raftcluster.config.rules import shared_key
@@ -53,7 +53,7 @@ class ProductKeys(NamedTuple):
 
 
 PRODUCT_KEYS: Final = (
-    ProductKeys("files/", "files.get", "files.put", "files.remove", needs_mail=True, rest=r"[^/.]*\.[^/]*$"),
+    ProductKeys("files/", "files.get", "files.put", "files.remove", needs_mail=True, rest=SHARED_FILE_NAME),
     ProductKeys(ACCESS_LINKS, "web.links", "web.token", "web.withdraw", needs_mail=True),
     ProductKeys("local/raftcluster/", "backups.status", "backups.schedule", "backups.cancel"),
     ProductKeys("local/maillog/", "config.local.get", None, None),

@@ -15,7 +15,7 @@ from typing import Final, Literal, NamedTuple
 
 from raftcluster import codec
 from raftcluster.config.api import Config
-from raftcluster.config.history import reversal
+from raftcluster.config.history import list_changes, reversal
 from raftcluster.config.machine import ConfigVersion
 from raftcluster.config.rules import NODES, RevisionMismatch, override, shared_key
 from raftcluster.errors import Refusal, Rejected
@@ -24,7 +24,7 @@ from raftcluster.internal.arguments import to_count
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.mail.files import limits, postfix
-from raftcluster.mail.files.content import PREFIX, inflate, is_name, pack, to_key, unpack
+from raftcluster.mail.files.content import PREFIX, inflate, is_file_key, is_name, pack, to_key, unpack
 from raftcluster.mail.files.source import check_change, prepare
 from raftcluster.mail.files.usage import Use, check_usable, find_uses
 from raftcluster.mail.files.writer import Writer
@@ -236,7 +236,12 @@ class SharedFiles:
             limit: The maximum number of changes to return.
         """
         limit = to_count(limit, "limit")
-        found = [_row(each) for prefix in self._prefixes(name) for each in self._config.log(prefix, limit=limit)]
+        host = self._config._host  # noqa: SLF001
+        found = [
+            _row(each)
+            for prefix in self._prefixes(name)
+            for each in list_changes(host, prefix, limit, is_visible=is_file_key)
+        ]
         return sorted(found, key=lambda each: -each.revision)[:limit]
 
     @draws_one_id
@@ -254,7 +259,8 @@ class SharedFiles:
         Raises:
             Rejected: There is no such file, or the history does not reach back to `revision`.
         """
-        found = [each for prefix in self._prefixes(name) for each in self._config.diff(revision, None, prefix)]
+        changed = [each for prefix in self._prefixes(name) for each in self._config.diff(revision, None, prefix)]
+        found = [each for each in changed if is_file_key(each.key)]
         made = self._first_revision()
         if not found and not made:
             if name and all(each.name != name for each in self.stored()):
@@ -326,7 +332,7 @@ class SharedFiles:
 
     def _entries(self) -> list[ConfigVersion]:
         keys = [*self._config.keys(PREFIX), *self._config.keys(f"{NODES}/")]
-        return [entry for key in keys if shared_key(key).startswith(PREFIX) and (entry := self._config.entry(key))]
+        return [entry for key in keys if is_file_key(key) and (entry := self._config.entry(key))]
 
     def _read_postfix(self) -> tuple[Configuration | None, list[Use]]:
         """Return the configuration of this host's Postfix, and the places where it refers to the shared files.
@@ -350,7 +356,7 @@ class SharedFiles:
         raise Rejected(fault, subject=name, remedy=remedy)
 
     def _check_room(self, key: str, size: int) -> None:
-        # Other keys do not count toward the limits, because users without permission for files can create them.
+        # Keys with invalid names are never written, so they do not count toward the limits.
         files = [each for each in self._entries() if is_name(shared_key(each.key).removeprefix(PREFIX))]
         others = [len(codec.pack(each.value)) for each in files if each.key != key]
         if len(others) >= limits.FILES or sum(others) + size > FILES_BYTES:

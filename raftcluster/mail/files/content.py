@@ -9,6 +9,8 @@ from typing import Final
 
 from raftcluster.codec import Value
 from raftcluster.config import limits as config_limits
+from raftcluster.config.history import SHARED_FILE_NAME
+from raftcluster.config.rules import shared_key
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits as core_limits
 from raftcluster.internal.arguments import to_text
@@ -30,6 +32,11 @@ def is_name(name: str) -> bool:
     Paths are invalid, and so are the names of index files, whose content Postfix would trust.
     """
     return bool(_NAME.fullmatch(name))
+
+
+def is_file_key(key: str) -> bool:
+    """Return whether a key or an override is reserved for a shared file. The file's name may still be invalid."""
+    return re.match(PREFIX + SHARED_FILE_NAME, shared_key(key)) is not None
 
 
 def to_key(name: str) -> str:

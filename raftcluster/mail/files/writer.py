@@ -29,7 +29,7 @@ from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import exists, is_dir
 from raftcluster.mail.files import limits, postfix
-from raftcluster.mail.files.content import PATTERNS, PREFIX, is_name, to_key, unpack
+from raftcluster.mail.files.content import PATTERNS, PREFIX, is_file_key, is_name, to_key, unpack
 from raftcluster.mail.files.usage import CHANGED, FileFinding, Use, check_tables, check_usable, find_uses
 from raftcluster.mail.postconf import Configuration, read_configuration
 from raftcluster.status import FilesStatus
@@ -90,7 +90,7 @@ class Writer:
             self._apply(values, revision)
 
     def _apply(self, values: Mapping[str, Value], revision: int) -> None:
-        wanted = {key.removeprefix(PREFIX): value for key, value in values.items()}
+        wanted = {key.removeprefix(PREFIX): value for key, value in values.items() if is_file_key(key)}
         problems: dict[str, str] = {}
         configuration = None
         with self._reporting_failure(problems, *wanted):
@@ -133,7 +133,7 @@ class Writer:
         read_once = {use.name for use in uses if use.is_read_once}
         self._prepare_folder()
 
-        # If there are too many files, those that this host already has keep their place. Other keys come last.
+        # If there are too many files, those that this host already has keep their place. Invalid names come last.
         names = sorted(wanted, key=lambda name: (not is_name(name), name not in self._written))
         problems = dict.fromkeys(names[limits.FILES :], f"there are more than {limits.FILES} files (remove some)")
         for name in names[: limits.FILES]:

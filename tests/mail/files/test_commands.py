@@ -324,3 +324,12 @@ def test_a_deleted_folder_comes_back_without_a_change(tmp_path: Path, monkeypatc
         assert [each.result for each in files.results("r.txt", files.put("r.txt", ANN).revision)] == ["written"]
         shutil.move(tmp_path / "mx0", tmp_path / "gone")
         eventually((tmp_path / "mx0" / "r.txt").exists)
+
+
+def test_ordinary_keys_are_not_listed_logged_or_rolled_back(site: SharingNodes) -> None:
+    first = str(site.put(ANN)["revision"])
+    site.out("config", "set", "files/max_size", "10")
+    assert "max_size" not in site.out("files", "list")
+    assert "r.table" in site.out("files", "log", "--limit", "1")
+    assert site.out("files", "rollback", first) == "nothing has changed since\n"
+    assert site.out("config", "get", "files/max_size") == "10\n"

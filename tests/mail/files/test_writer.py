@@ -103,7 +103,13 @@ def test_a_bad_file_replaces_nothing_and_others_are_written(folder: Path, name: 
     assert (folder / name).read_text() == TABLE
 
 
-@pytest.mark.parametrize("name", ["a.table.db", "a.db", "changed", "../a.txt", "b/a.txt", ".txt", "-a.table", "a"])
+@pytest.mark.parametrize("name", ["max_size", "changed", "../a.txt", "b/a.txt"])
+def test_ordinary_keys_are_neither_written_nor_reported(folder: Path, name: str) -> None:
+    assert problems(Writer(folder), {name: TABLE}) == {}
+    assert list(inodes(folder.parent)) == ["bin"]
+
+
+@pytest.mark.parametrize("name", ["a.table.db", "a.db", ".txt", "-a.table"])
 def test_other_names_are_not_written(folder: Path, name: str) -> None:
     assert "is not a valid name for a shared file" in problems(Writer(folder), {name: TABLE})[name]
     assert not inodes(folder)
@@ -184,4 +190,4 @@ def test_files_beyond_the_limit_do_not_displace_others(folder: Path, monkeypatch
     problems(writer, {"b.txt": TABLE})
     assert list(problems(writer, {"a.txt": TABLE, "b.txt": OTHER})) == ["a.txt"]
     assert (folder / "b.txt").read_text() == OTHER
-    assert list(problems(Writer(folder), {"a_key": 5, "b.txt": TABLE})) == ["a_key"]
+    assert list(problems(Writer(folder), {"a.key": 5, "b.txt": TABLE})) == ["a.key"]
