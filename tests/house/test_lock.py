@@ -58,3 +58,11 @@ def test_a_disagreement_is_found(requirement: str) -> None:
 
 def test_the_file_names_no_index_address_or_path() -> None:
     assert [line for line in LINES if not PIN.fullmatch(line)] == []
+
+
+@pytest.mark.parametrize(("name", "later"), [("aiosmtpd", "1.5"), ("spftrace", "0.3.1")])
+def test_libraries_whose_internals_we_use_are_capped(name: str, later: str) -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    wanted = map(Requirement, chain(project["dependencies"], *project["optional-dependencies"].values()))
+    (requirement,) = (each for each in wanted if each.name == name)
+    assert later not in requirement.specifier

@@ -13,7 +13,7 @@ from typing import Final
 
 PROMETHEUS_CLIENT: Final = "prometheus-client>=0.20"
 EXTRA_REQUIREMENTS: Final = {
-    "quarantine": ("aiosmtpd>=1.4.6",),
+    "quarantine": ("aiosmtpd>=1.4.6,<1.5",),
     "web": (PROMETHEUS_CLIENT, "tornado>=6.5"),
 }
 """The requirements of these extras in pyproject.toml. A vendored copy has no metadata to read them from."""

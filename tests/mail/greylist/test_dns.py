@@ -448,6 +448,22 @@ def test_a_long_sender_keeps_the_benefit_of_spf(server: NameServer, greylist: Gr
     assert reason(greylist, sender=f"{LONG}@shop.example") == "spf"
 
 
+def test_spf_passes_where_deprecation_warnings_are_errors(
+    server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    split = re.split
+
+    def split_of_python_3_13(pattern: str, text: str, *positional: int, **options: int) -> list[str]:
+        if positional:
+            raise DeprecationWarning("'maxsplit' is passed as positional argument")
+        return split(pattern, text, **options)
+
+    monkeypatch.setattr(re, "split", split_of_python_3_13)
+    greylist.configure({"spf": "exempt"})
+    server.spf("strict.example", "exists:%{l}.strict.example ip4:192.0.2.7 -all")
+    assert reason(greylist, sender="a@strict.example") == "spf"
+
+
 @pytest.mark.parametrize("macro", ["%{l}", "%{S}", "%{h}"])
 @pytest.mark.parametrize("name", [LONG, LONG[:63], LONG[:253]], ids=len)
 def test_macros_expand_to_a_bounded_length(

@@ -12,9 +12,11 @@ import re
 import socket
 from contextlib import suppress
 from ipaddress import ip_network
+from types import SimpleNamespace
 from typing import Any, Final, NamedTuple, Protocol
 
 import spftrace
+import spftrace.parser
 
 from raftcluster.errors import Unavailable
 from raftcluster.internal import limits as core_limits
@@ -49,6 +51,15 @@ _LABELS: Final = re.compile(r"(?:[!-\-/-~]{1,63}(?:\.|\Z))*")
 _MACRO_OF_CLIENT: Final = re.compile(r"%\{[hls]", re.IGNORECASE)
 _UNKNOWN: Final = "unknown"
 _NETWORK: Final = re.compile(r"([-+~?]?)ip([46]):([0-9a-f.:]{2,45})(?:/(0|[1-9][0-9]{0,2}))?")
+
+
+def _split(pattern: str, text: str, maxsplit: int = 0) -> list[str]:
+    return re.split(pattern, text, maxsplit=maxsplit)
+
+
+# spftrace's parser passes `maxsplit` by position, which is deprecated since Python 3.13. Where warnings are errors, no
+# record could be parsed. A warnings filter would not do, because the application can override it at any time.
+vars(spftrace.parser)["re"] = SimpleNamespace(**{**vars(re), "split": _split})
 
 
 class Resolver(Protocol):
