@@ -15,6 +15,7 @@ from raftcluster.errors import RaftclusterError
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.transport.connect import dial_any_cluster
+from raftcluster.transport.handshake import printable
 from raftcluster.transport.ports import Address, Peer
 
 log = get_logger("raftcluster.cluster")
@@ -92,7 +93,7 @@ class TombstoneSearch(Background):
         try:
             self._on_found(data, source)
         except RaftclusterError as error:
-            log.warning("no valid tombstone for this cluster from %s: %s", source, error)
+            log.warning("no valid tombstone for this cluster from %s: %s", source, printable(str(error)))
             return False
         return True
 

@@ -46,6 +46,7 @@ from raftcluster.transport.certificates import (
     verify_key,
     verify_token_signature,
 )
+from raftcluster.transport.handshake import printable
 from raftcluster.transport.ports import Address
 from raftcluster.transport.stream import Stream
 
@@ -137,7 +138,7 @@ class Admission:
         except Rejected as error:
             self._refuse(stream, error)
         except Unavailable as error:  # The connection was lost, or the cluster did not decide in time.
-            log.info("the join request from %s failed: %s", stream.address, error)
+            log.info("the join request from %s failed: %s", stream.address, printable(str(error)))
             stream.close_with({"refused": Unavailable.code, "text": error.message, "remedy": "try again"})
 
     def bundle(
@@ -539,8 +540,9 @@ class Admission:
             self._changed.notify_all()
 
     def _refuse(self, stream: Stream, error: Rejected) -> None:
-        log.warning("refused %s: %s: %s", stream.address, error.code, error.message)
-        self._on_refused(error.code, peer_host(stream), error.message)
+        text = printable(error.message)  # It may quote the request, which anyone can send.
+        log.warning("refused %s: %s: %s", stream.address, error.code, text)
+        self._on_refused(error.code, peer_host(stream), text)
         stream.close_with({"refused": error.code, "text": error.message, "remedy": error.remedy})
 
 

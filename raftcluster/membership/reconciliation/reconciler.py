@@ -46,6 +46,7 @@ from raftcluster.membership.trust import endorsement
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage.directory import REMOVED, DataDirectory, knows_removal
 from raftcluster.transport.certificates import fingerprint, validity
+from raftcluster.transport.handshake import printable
 from raftcluster.transport.mint import Signer, mint
 from raftcluster.transport.ports import Address, Links, Peer
 
@@ -601,7 +602,7 @@ class Reconciler(Background):
         try:
             statement = self._destruction_recorder.accept(tombstone, source)
         except RaftclusterError as error:
-            log.warning("no valid tombstone for this cluster from %s: %s", source, error)
+            log.warning("no valid tombstone for this cluster from %s: %s", source, printable(str(error)))
             self._tombstone = None
             return
         self._tear_down(statement.event_id, statement.keep_software)
