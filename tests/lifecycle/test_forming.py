@@ -21,6 +21,7 @@ import pytest
 
 import raftcluster
 from raftcluster import Refusal, Rejected, Roster, Service, Unavailable
+from raftcluster.codec import Value
 from raftcluster.internal import limits
 from raftcluster.lifecycle.forming import empty_host, inviter, protocol
 from raftcluster.membership.joining import join
@@ -28,6 +29,7 @@ from raftcluster.membership.trust import recovery_statement
 from raftcluster.server.web.readiness import obstacle
 from raftcluster.transport.connect import dial_any_cluster
 from raftcluster.transport.handshake import ROSTER
+from raftcluster.transport.stream import Stream
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
 
@@ -704,3 +706,32 @@ def test_a_listed_host_that_was_stopped_before_it_joined_is_advised_to_start(hos
     assert step["command"] == "systemctl start raftcluster"
     hosts.start(1, 2, 3)
     hosts.formed()
+
+
+@pytest.mark.slow
+def test_a_proof_works_on_one_connection_and_the_secret_is_not_disclosed(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("DEBUG", "raftcluster")
+    sent = []
+    send = Stream.send
+
+    def record(stream: Stream, value: Value, *arguments: float) -> None:
+        sent.append(value)
+        send(stream, value, *arguments)
+
+    monkeypatch.setattr(Stream, "send", record)
+    roster = hosts.roster(1)
+    address = roster.hosts["mx1"]
+    raftcluster.init(hosts.folder / "mx1", cluster="mail", node="mx1", listen=address)
+    with raftcluster.Node.open(hosts.folder / "mx1", nameservers="none", roster=roster) as node:
+        protocol.ask(roster, address, "", protocol.Question("mail", "", "mx2", True))
+        question = next(each for each in sent if isinstance(each, dict) and "form" in each)
+        with closing(dial_any_cluster(address, "")) as stream:
+            stream.receive()
+            stream.send(question)
+            assert stream.receive()["refused"] == protocol.OTHER_SECRET
+        node.backup(hosts.folder / "backup")
+    assert SECRET not in repr(sent)
+    assert SECRET not in caplog.text
+    assert SECRET.encode() not in (hosts.folder / "backup").read_bytes()
