@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import socket
 import subprocess
 import sys
 import time
@@ -539,6 +540,33 @@ def test_a_block_list_that_does_not_work_is_an_alarm_until_it_does(
     eventually(lambda: not greylist.troubles())
 
 
+@pytest.mark.parametrize("fault", ["dead", "dead with a cached test entry", "lists everyone"])
+def test_a_broken_block_list_is_skipped_until_it_recovers(server: NameServer, greylist: Greylist, fault: str) -> None:
+    for name in ("2.0.0.127.good", "9.2.0.192.good", "2.0.0.127.bad", "1.0.0.127.bad", "7.2.0.192.bad"):
+        server.add(f"{name}.example", "A", "127.0.0.2")
+    if fault != "lists everyone":
+        server.codes["bad.example" if fault == "dead" else "1.0.0.127.bad.example"] = dns.rcode.SERVFAIL
+    greylist.configure({"clients": "suspicious", "dnsbl": "bad.example, good.example"})
+    eventually(lambda: "bad.example" in greylist.troubles().get("dnsbl", ""))
+    assert reason(greylist) == "unsuspicious"
+    assert reason(greylist, client="192.0.2.9", sender="c@c.example") == "new"
+    assert not [name for name in server.asked if name.endswith("2.0.192.bad.example")]
+
+    server.add("1.0.0.127.bad.example", "A", "127.0.0.1")
+    server.codes.clear()
+    eventually(lambda: greylist.check(**MAIL, deadline=60).action == "defer")
+    assert greylist.troubles() == {}
+
+
+@pytest.mark.usefixtures("resolv_conf")
+def test_a_local_block_list_is_used_even_without_a_test_entry(server: NameServer, host: LocalHost) -> None:
+    server.add("4.3.2.1.rbl.internal", "A", "127.0.0.2")
+    with closing(Greylist(host, nameservers=Nameservers.of("system"))) as greylist:
+        greylist.configure({"clients": "suspicious", "dnsbl": "rbl.internal"})
+        assert "lacks the test entry" in eventually(lambda: greylist.troubles().get("dnsbl"))
+        assert reason(greylist, client="1.2.3.4") == "new"
+
+
 @pytest.mark.parametrize("zones", ["zen", "a.example*2", "a.example=127.0.0.2", 5, "a.example " * 9])
 def test_invalid_zones_are_rejected(greylist: Greylist, zones: Any) -> None:
     with pytest.raises(Rejected, match="dnsbl takes up to 8 domain names"):
@@ -905,13 +933,48 @@ def test_settings_that_need_a_name_server_are_an_alarm_without_one(host: LocalHo
     assert next(iter(changes)) in greylist.troubles()["dns"]
 
 
+def test_a_lost_query_is_resent_while_the_check_still_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    waits = []
+
+    async def time_out(descriptor: int, seconds: float) -> bool:
+        waits.append(seconds)
+        return False
+
+    monkeypatch.setattr(dns_resolver, "_is_readable", time_out)
+    question = wire.to_question(b"id", "shop.example", "TXT")
+    with socket.socket(type=socket.SOCK_DGRAM) as silent:
+        silent.bind(("127.0.0.1", 0))
+        silent.settimeout(60)
+        asyncio.run(dns_resolver.exchange(silent.getsockname(), question, dns_resolver.DNS_QUERY_SECONDS))
+        assert [silent.recv(512) for _ in waits] == [question] * len(waits)
+    assert waits[0] < greylist_limits.DNS_WAIT_SECONDS / 2
+    assert sum(waits) == pytest.approx(dns_resolver.DNS_QUERY_SECONDS)
+
+
+@pytest.mark.parametrize("text", [None, "", "search example.org\nnameserver what\n"])
+def test_without_a_nameserver_line_the_local_server_is_asked(
+    server: NameServer, host: LocalHost, resolv_conf: Path, text: str | None
+) -> None:
+    if text is None:
+        resolv_conf.unlink()
+    else:
+        resolv_conf.write_text(text)
+    server.spf("shop.com", "-all")
+    with closing(Greylist(host, nameservers=Nameservers.of("system"))) as greylist:
+        assert greylist.explain("1.2.3.4", "a@shop.com", "b@example.org")["spf"] == "fail"
+
+
 def test_a_change_of_resolv_conf_is_followed(server: NameServer, host: LocalHost, resolv_conf: Path) -> None:
     text = resolv_conf.read_text()
-    resolv_conf.write_text("")
+    resolv_conf.write_text("nameserver 127.0.0.9\n")
     server.spf("two.shop.com", "-all")
-    with closing(Greylist(host, nameservers=Nameservers.of("system"))) as greylist:
+    with (
+        NameServer(system.DNS_PORT, "127.0.0.9") as broken,
+        closing(Greylist(host, nameservers=Nameservers.of("system"))) as greylist,
+    ):
+        broken.codes[""] = dns.rcode.SERVFAIL
         assert greylist.explain("1.2.3.4", "a@one.shop.com", "b@example.org")["spf"] == "temperror"
-        assert "lists no name server" in eventually(lambda: greylist.troubles().get("dns"))
+        assert "127.0.0.9 port" in eventually(lambda: greylist.troubles().get("dns"))
         resolv_conf.write_text(text)
         eventually(lambda: not greylist.troubles())
         assert greylist.explain("1.2.3.4", "a@two.shop.com", "b@example.org")["spf"] == "fail"

@@ -52,17 +52,21 @@ class Nameservers(NamedTuple):
         return cls(() if keyword == "system" else tuple(_address(word, subject) for word in words))
 
     def servers(self) -> tuple[Server, ...]:
-        """Return the configured addresses, or else those currently in /etc/resolv.conf."""
+        """Return the configured addresses, or else those currently in /etc/resolv.conf.
+
+        If that file is missing or names no server, this host's own is used, as resolv.conf(5) specifies.
+        """
         if self.addresses:
             return self.addresses
         try:
             found = os.stat(RESOLV_CONF)
-            return _servers_in(RESOLV_CONF, (found.st_ino, found.st_size, found.st_ctime_ns))
+            servers = _servers_in(RESOLV_CONF, (found.st_ino, found.st_size, found.st_ctime_ns))
         except OSError:
-            return ()
+            servers = ()
+        return servers or (("127.0.0.1", DNS_PORT),)
 
     def may_ask_for(self, name: str) -> bool:
-        """Return whether DNS may be queried for this name.
+        """Return whether DNS may be queried for a name that a sender or its SPF record has supplied.
 
         A reserved name is looked up only if the operator has chosen the servers.
         """

@@ -15,19 +15,21 @@ from typing import Final
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.mail.greylist import limits
 from raftcluster.mail.greylist.dns import blocklists
-from raftcluster.mail.greylist.dns.nameservers import RESOLV_CONF, Nameservers, Server
+from raftcluster.mail.greylist.dns.nameservers import Nameservers, Server
 from raftcluster.mail.greylist.dns.resolver import CachingResolver, exchange
 from raftcluster.mail.greylist.dns.wire import to_question
 
 DNS_PROBES: Final = 3
 """Number of consecutive failed probes after which a name server or blocklist counts as broken."""
 DNS_PROBE_SECONDS: Final = 5.0
-"""Minimum interval between tests of the name servers."""
+"""Minimum interval between tests of the name servers, and between the extra tests of a skipped blocklist."""
 
 
 log = get_logger("raftcluster.greylist")
 
 _REFUSED: Final = "refuses this node's queries with {} (use your own resolver, and stay within the list's quota)"
+_SILENT: Final = "does not answer (check the setting dnsbl, and that the list serves this node's resolver)"
+_LISTS_ALL: Final = "lists every address, even 127.0.0.1 (remove it from the setting dnsbl)"
 
 
 class Probes:
@@ -41,6 +43,7 @@ class Probes:
         self._testing: asyncio.Task[None] | None = None
         # The problem that each zone's last test found, or an empty string.
         self._zones: dict[str, str] = {}
+        self._retests: dict[str, asyncio.Task[None]] = {}
         # For each zone, when its last refusal expires, and the message for that refusal.
         self._refusals: dict[str, tuple[float, str]] = {}
 
@@ -59,7 +62,7 @@ class Probes:
     def test_servers(self) -> None:
         """Schedule a test of the name servers.
 
-        The test is repeated for as long as the first server is failing, or no server is configured.
+        The test is repeated for as long as the first server is failing.
         """
         self._needs_test = True
         if self._testing is None or self._testing.done():
@@ -76,7 +79,7 @@ class Probes:
             if failing and failing != self.resolver.failing:
                 log.warning("%s", problem)
             self.resolver.failing = failing
-            self.silence = "" if any(works) else problem if servers else f"{RESOLV_CONF} lists no name server"
+            self.silence = "" if any(works) else problem
             await asyncio.sleep(DNS_PROBE_SECONDS)
 
     def _is_first_failing(self) -> bool:
@@ -90,14 +93,41 @@ class Probes:
         if code := blocklists.refusal(addresses):
             self._refusals[zone] = (time.monotonic() + limits.DNSBL_TEST_SECONDS, _REFUSED.format(code))
 
-    async def test_zones(self, zones: Sequence[str]) -> None:
-        """Query each blocklist for its test entries."""
-        self._zones = dict(zip(zones, await asyncio.gather(*map(self._test_zone, zones)), strict=True))
+    def usable_zones(self, zones: Sequence[str]) -> list[str]:
+        """Return the blocklists that a check should query, and schedule another test of the others.
 
-    async def _test_zone(self, zone: str) -> str:
+        A silent list would tie up the lookups that the working ones need, and one that lists everyone would make every
+        client suspicious. A list that refuses some queries, or lacks the test entry, may still give useful answers.
+        """
+        usable = []
+        for zone in zones:
+            if self._zones.get(zone) not in (_SILENT, _LISTS_ALL):
+                usable.append(zone)
+            elif zone not in self._retests:
+                self._retests[zone] = asyncio.create_task(self._retest_zone(zone))
+        return usable
+
+    async def test_zones(self, zones: Sequence[str]) -> None:
+        """Query each blocklist for its test entries. Each result takes effect without waiting for the others."""
+        self._zones = {zone: self._zones.get(zone, "") for zone in zones}
+        await asyncio.gather(*map(self._test_zone, zones))
+
+    async def _retest_zone(self, zone: str) -> None:
+        try:
+            await self._test_zone(zone)
+            await asyncio.sleep(DNS_PROBE_SECONDS)
+        finally:
+            del self._retests[zone]
+
+    async def _test_zone(self, zone: str) -> None:
+        problem = await self._find_problem(zone)
+        if zone in self._zones:  # It may have been removed from the setting meanwhile.
+            self._zones[zone] = problem
+
+    async def _find_problem(self, zone: str) -> str:
         listed = await self._addresses(f"{blocklists.ALWAYS_LISTED}.{zone}")
         if listed is None:
-            return "does not answer (check the setting dnsbl, and that the list serves this node's resolver)"
+            return _SILENT
         if code := blocklists.refusal(listed):
             return _REFUSED.format(code)
         if not blocklists.is_listing(listed):
@@ -105,9 +135,10 @@ class Probes:
                 "lacks the test entry 127.0.0.2: it is misspelled, shut down, or filtered by the resolver "
                 "(check the setting dnsbl)"
             )
-        if blocklists.is_listing(await self._addresses(f"{blocklists.NEVER_LISTED}.{zone}") or ()):
-            return "lists every address, even 127.0.0.1 (remove it from the setting dnsbl)"
-        return ""
+        unlisted = await self._addresses(f"{blocklists.NEVER_LISTED}.{zone}")
+        if unlisted is None:  # The first answer may have come from the resolver's cache.
+            return _SILENT
+        return _LISTS_ALL if blocklists.is_listing(unlisted) else ""
 
     async def _addresses(self, name: str) -> list[str] | None:
         for _ in range(DNS_PROBES):

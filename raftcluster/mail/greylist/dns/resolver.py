@@ -14,6 +14,7 @@ import socket
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 from raftcluster.internal.limits import KIB
@@ -117,15 +118,18 @@ class CachingResolver:
     async def ask(self, name: str, kind: str) -> DnsAnswer | None:
         """Return the first answer from any server, or None if none answers. Bypasses the cache.
 
-        If a server fails or is slow, the next one is tried.
+        If a server fails or is slow, the next one is tried. A name that may not be looked up gets an empty answer.
         """
+        if not self.nameservers.may_ask_for(name):
+            return DnsAnswer([], limits.DNS_ABSENT_SECONDS)
         return (await self._ask_servers(name, kind, DNS_NEXT_SERVER_SECONDS))[1]
 
     async def ask_block_list(self, name: str) -> DnsAnswer | None:
         """Return a blocklist's answer, bypassing the cache. The next server is tried only after one has failed.
 
         The list may refuse queries from any server but the first, or tell such a server that no client is listed. An
-        answer from a fallback server is therefore cached only briefly.
+        answer from a fallback server is therefore cached only briefly. The operator has chosen the list, so its name
+        may be a reserved one, such as `rbl.internal`.
         """
         server, answer = await self._ask_servers(name, "A", None)
         if answer is not None and server in self.nameservers.servers()[1:]:
@@ -136,13 +140,11 @@ class CachingResolver:
         """Query the servers in order until one answers.
 
         The next server is queried when the previous one fails, or after `hedge_delay` seconds unless that is None. A
-        name that is invalid or may not be looked up gets an empty answer without any query.
+        name that is invalid gets an empty answer without any query.
         """
         try:
             question = to_question(os.urandom(2), name, kind)
         except ValueError:
-            question = b""
-        if not question or not self.nameservers.may_ask_for(name):
             return None, DnsAnswer([], limits.DNS_ABSENT_SECONDS)
         servers = sorted(self.nameservers.servers(), key=lambda each: each in self.failing)
         if len(servers) == 1:
@@ -181,12 +183,16 @@ async def exchange(server: Server, question: bytes, deadline: float) -> DnsAnswe
     Each query is sent from its own port, which makes answers harder to spoof.
     """
     end = time.monotonic() + deadline
+    # The first resend is early enough for the waiting check. A later one can still fill the cache.
+    send_times = sorted({0.0, min(deadline, limits.DNS_WAIT_SECONDS) / 3, deadline / 3})
+    message = b""
     family = socket.AF_INET6 if ":" in server[0] else socket.AF_INET
     try:
         with socket.socket(family, _UDP_WITHOUT_BLOCKING) as udp:
             udp.connect(_socket_address(server))
-            message = await _exchange_by_udp(udp, question, deadline / 3)
-            message = message or await _exchange_by_udp(udp, question, deadline * 2 / 3)
+            for start, stop in pairwise([*send_times, deadline]):
+                if message := await _exchange_by_udp(udp, question, stop - start):
+                    break
         if is_truncated(message):
             async with asyncio.timeout(end - time.monotonic()):
                 message = await _exchange_by_tcp(server, question)
