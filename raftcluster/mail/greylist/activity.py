@@ -35,6 +35,8 @@ ACTIVITY_WAIT_SECONDS: Final = 4 * 3_600
 
 NO_VERDICT: Final = "none"
 """The action label for requests that received no verdict."""
+_NOT_FAILURES: Final = (Rejected.code, "unended")
+"""Reasons for a missing verdict that say nothing about the node: an invalid argument, and an unfinished request."""
 _BY_RECORD = ("new", "early", "waited", "known")
 """Verdict reasons that come from a record, and therefore show that the cluster is working."""
 
@@ -107,10 +109,10 @@ class Activity:
     def add_unanswered(self, reason: str, count: int) -> None:
         """Count requests that received no verdict at all, regardless of how they arrived.
 
-        They count as degraded, except for calls that were rejected for an invalid argument.
+        They count as degraded, unless the reason is one of `_NOT_FAILURES`.
         """
         with self._lock:
-            self._counts[NO_VERDICT, reason, reason != Rejected.code] += count
+            self._counts[NO_VERDICT, reason, reason not in _NOT_FAILURES] += count
 
     def _add_to_second(self, second: int, checks: int, deferrals: int) -> None:
         if not self._seconds or (last := self._seconds[-1])[0] != second:

@@ -11,7 +11,7 @@ repeated request gets the same verdict and counts once.
    expects of a server that has a problem. The latter happens after malformed input, an incomplete request or an
    internal error, when the client does not read its answers, and when there are too many connections. It also happens
    while the node does not know the cluster's settings, so that Postfix takes its default action. The greylist
-   counts such a request as a failed check, so the alarms see it.
+   counts such a request as a failed check, so the alarms see it, unless the client left it unfinished.
 2. All checks have the same timeout from their arrival, so the oldest batch is the next to become overdue. A verdict
    that arrives after its deadline is dropped. A request that waited `QUEUED_SECONDS` or more behind another on its
    connection is a batch of its own.

@@ -19,6 +19,7 @@ import pytest
 
 from raftcluster.errors import AddressInUse, MissingPrivilege, Rejected, Unavailable
 from raftcluster.internal.host import Completion
+from raftcluster.mail.greylist.activity import Activity
 from raftcluster.mail.greylist.api import Greylist
 from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
@@ -412,6 +413,17 @@ def test_each_request_without_an_answer_is_counted_and_no_port_scan(
             assert counted == [(reason, 1)] * bool(reason), data
         assert bool(server.warnings()) == is_full
         assert served.ask() == FIRST
+
+
+@pytest.mark.parametrize(("reason", "failed"), [("unended", 0), ("malformed", 6)])
+def test_only_finished_requests_count_as_failed_checks(host: LocalHost, serve: Serve, reason: str, failed: int) -> None:
+    activity = Activity()
+    server = serve(host, unanswered=activity.add_unanswered)
+    for _ in range(6):
+        with PolicyClient(server.address) as client:
+            client.send(BROKEN_REQUESTS[reason][0])
+    eventually(lambda: sum(activity.counts().values()) == 6)
+    assert activity.decided() == (0, failed)
 
 
 def test_a_client_that_resets_without_reading_its_answer_is_no_failed_check(slow: SlowHost, serve: Serve) -> None:
