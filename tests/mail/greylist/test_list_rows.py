@@ -125,3 +125,18 @@ def test_cells_that_read_as_one_address_get_a_warning(line):
 def test_a_comma_within_a_pattern_or_before_an_action_starts_no_comment():
     assert named_and_taken("a.example, check_greylist")[1] == {"a.example": "greylist"}
     assert named_and_taken("/a/,b/")[1] == {"/a/,b/": "allow"}
+
+
+@pytest.mark.parametrize("answer", ["yes", "no", '"No"', " TRUE", "off", "0", "1"])
+@pytest.mark.parametrize("separator", ",;")
+@pytest.mark.parametrize("cells", [["anna@a.example"], ["sales@"], ["a.example", "Orders"]])
+def test_a_row_with_yes_or_no_instead_of_an_action_is_reported(cells, separator, answer):
+    warnings = []
+    entries, skipped = parse(separator.join([*cells, answer]), "recipient", "opt-out", warnings.append)
+    assert [each.line for each in warnings + skipped] == [1]
+    assert bool(entries) == (separator == ";" or answer.isdigit())
+
+
+@pytest.mark.parametrize("line", ["a.example,OK,yes", "a.example,no retries", "a.example\tOK\t1", "a.example # no"])
+def test_yes_or_no_beside_an_action_or_in_a_comment_is_accepted(line):
+    assert named_and_taken(line) == ([], {"a.example": "allow"})
