@@ -59,9 +59,10 @@ def unpacked() -> Path:
 
 
 @contextmanager
-def exim(hosts: Hosts, log: Path) -> Iterator[Path]:
+def exim(hosts: Hosts, log: Path, fallback: str = "action=DUNNO") -> Iterator[Path]:
     """Run it on the first host, which alone knows its user. Yields the folder of its queue."""
     (recipe,) = re.findall(r"(?s)\n## Add the recipe\n.*?```\n(.*?)```", PAGE)
+    recipe = recipe.replace("action=DUNNO", fallback)
     for name, rest in ("passwd", f"{USER}::/:/bin/false"), ("group", ""):
         entries = f"Debian-exim:x:{USER}:{rest}\n{Path('/etc', name).read_text()}"
         Path("/etc/netns", hosts.namespace(1), name).write_text(entries)
@@ -123,3 +124,28 @@ def test_the_recipe_greylists(hosts: Hosts, names: NameServer, tmp_path: Path, m
         assert len(re.findall(r"X-Greylist: waited \d+ s\n", headers)) == 1
         logged = node.said("logs", "--json")
         assert len(set(re.findall(r'"instance": ?"([0-9.]+)"', logged))) > 5, "each message has its own"
+
+
+@pytest.mark.usefixtures("names")
+def test_the_choice_of_the_site_applies_at_a_node_without_data(hosts: Hosts, tmp_path: Path) -> None:
+    (deferral,) = re.findall(r"`(action=DEFER .*?)`", PAGE)
+    founder, node = RaftNode(hosts, 2, tmp_path), RaftNode(hosts, 1, tmp_path, deadline="1s")
+    with ExitStack() as stack:
+        founder.init()
+        stack.callback(founder.stop)
+        founder.serve()
+        node.join(founder)
+        founder.stop()
+        stack.callback(node.stop)
+        node.launch()
+        eventually(lambda: hosts.listens(1, 10023, at="127.0.0.1"), 60, "the policy server listens")
+        for fallback, code in (deferral, 451), ("action=DUNNO", 250):
+            with (
+                exim(hosts, tmp_path / "exim.log", fallback),
+                hosts.inside(1),
+                smtplib.SMTP("127.0.0.1", 25, "mx.far.test", 60, ("127.0.1.1", 0)) as smtp,
+            ):
+                smtp.ehlo()
+                smtp.mail("a@far.test")
+                assert smtp.rcpt(BOX)[0] == code
+        eventually(lambda: "does not know the settings" in node.tail(), what="the node has closed the connection")
