@@ -21,6 +21,11 @@ SYSTEM_PATH = "/usr/sbin:/usr/local/sbin"
 POSTCONF_SECONDS: Final = 10.0
 """Timeout for one run of `postconf` or `postmap`."""
 
+REQUEUE: Final = "run `postfix reload`, and then `postsuper -r ALL deferred` to deliver the marked mail that is queued"
+"""The advice that follows a change of a FILTER rule.
+
+Postfix stores the rule's destination in each queue file. Without `deferred`, the command would empty the hold queue.
+"""
 MAPPINGS: Final = (
     "virtual_alias_maps",
     "canonical_maps",

@@ -200,3 +200,58 @@ def test_the_largest_mail_that_postfix_accepts_is_released(host: MailHost) -> No
         most = next(filter(is_accepted, range(too_many, 0, -1)))
         host.release("largest")
         eventually(lambda: postfix.mailbox().count(line.strip()) == most, what="all its lines are in the mailbox")
+
+
+@pytest.mark.long
+def test_alarms_and_their_advice_when_the_rule_or_the_quarantine_is_lost(system_log: SystemLog, tmp_path: Path) -> None:
+    def run(script: str) -> None:
+        done = hosts.run(1, *postfix.inside(), *node.wrapper, "sh", "-ec", script)
+        assert done.returncode == 0, done.stderr
+
+    def wait_for_alarm(words: str) -> str:
+        return eventually(lambda: words in (text := alarm()) and text, READY_SECONDS, f"an alarm says {words!r}")
+
+    def alarm() -> str:
+        return str(node.status()["alarms"].get("postfix", ""))
+
+    def send_marked(subject: str) -> None:
+        MailHost(hosts, system_log, node).send(f"{MARK}Subject: {subject}\r\n\r\nText\r\n", ANN)
+
+    with Hosts(2) as hosts, ExitStack() as stack:
+        master = STOCK_SERVICES + "pickup unix n - n 1 1 pickup\n"
+        postfix = Postfix(hosts, 1, system_log, "permit", main=STOCK_MAIN, master=master)
+        stack.callback(postfix.close)
+        postfix.start()
+        node = RaftNode(hosts, 1, tmp_path)
+        node.init()
+        node.wrapper = ("env", f"MAIL_CONFIG={postfix.configuration}")
+        stack.callback(node.stop)
+        node.serve("--quarantine", "127.0.0.1:9779")
+        run(node.said("postfix", "lines", "--policy", "none"))
+
+        # A new value of header_checks drops the generated rule.
+        other_checks = "header_checks = regexp:{ {/^User-Agent:/ IGNORE} }"
+        postfix.change(other_checks)
+        send_marked("not held")
+        postfix.delivered("not held")
+        assert "postfix lines" in wait_for_alarm("nothing uses it")
+
+        # The site's own rule is as good as the generated one.
+        postfix.change(MARKED_BY_SENDER.splitlines()[0])
+        send_marked("own rule")
+        eventually(lambda: "held as" in postfix.log(), what="the mail is held")
+        eventually(lambda: not alarm(), READY_SECONDS, "the alarm has ended")
+
+        # The advice restores the generated rule, but now the node runs without its quarantine.
+        run(f"postconf -e '{other_checks}'")
+        run(node.said("postfix", "lines", "--policy", "none"))
+        postfix.reload()
+        node.stop()
+        node.serve()
+        send_marked("stranded")
+        deferred = postfix.configuration.parent / "spool/deferred"
+        eventually(lambda: any(each.is_file() for each in deferred.rglob("*")), what="the mail is deferred")
+        advice = wait_for_alarm("runs no quarantine")
+        (parameter,) = re.findall(r"empty (\w+) in main.cf", advice)
+        run("\n".join([f"postconf -e {parameter}=", *re.findall(r"`(post.*?)`", advice)]))
+        postfix.delivered("stranded")

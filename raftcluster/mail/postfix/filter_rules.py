@@ -24,6 +24,8 @@ MARK: Final = "/^X-Spam(-Flag)?:[[:space:]]*Yes/"
 
 rspamd writes `X-Spam: Yes`, while amavis and SpamAssassin write `X-Spam-Flag: YES`. Postfix ignores case.
 """
+RULE: Final = "raftcluster_hold_marked"
+"""The main.cf parameter that holds the table with the rule of `postfix lines`."""
 TRANSPORT: Final = "quarantine"
 CONTENT_CHECKS: Final = ("header_checks", "mime_header_checks", "nested_header_checks", "body_checks")
 """The parameters that the option `no_header_body_checks` disables."""

@@ -52,18 +52,10 @@ def move_lines(predecessor: str, port: str, restriction: str) -> MoveLines:
             notes += edits.remarks
     except Refusal as error:
         return MoveLines([], [*notes, f"There is no line for main.cf: {error}"])
-    return MoveLines(_main_cf_lines(edits, configuration, restriction), notes)
-
-
-def _main_cf_lines(edits: Edits, configuration: Configuration, restriction: str) -> list[str]:
-    """Return the main.cf lines of the parameters that the edits set, and of those that already have `restriction`."""
-    names = []
-    for name in configuration.parameters:
-        with_single_spaces = " ".join(edits.written(name).split())
-        if restriction in with_single_spaces:
-            names.append(name)
-    names += [name for name in edits.main_cf if name not in names]
-    return [f"{name} = {_without_indents(edits.written(name))}" for name in names]
+    lines = [f"{name} = {_without_indents(text)}" for name, text in edits.main_cf.items()]
+    if not lines and not notes:
+        notes.append("Postfix already asks this node, so main.cf needs no change.")
+    return MoveLines(lines, notes)
 
 
 def _without_indents(text: str) -> str:

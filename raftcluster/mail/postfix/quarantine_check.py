@@ -7,12 +7,14 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final, Literal
 
-from raftcluster.mail.postconf import Configuration, Finding, MasterService, split_list
+from raftcluster.mail.files.usage import CHANGED
+from raftcluster.mail.postconf import REQUEUE, Configuration, Finding, MasterService, split_list
 from raftcluster.mail.postfix import filter_rules, paths
-from raftcluster.mail.postfix.filter_rules import Hold, MailRoute, Rule
+from raftcluster.mail.postfix.filter_rules import RULE, Hold, MailRoute, Rule
 from raftcluster.mail.postfix.instances import other_listener
 from raftcluster.mail.postfix.restrictions import LISTS, Restriction, restrictions
 from raftcluster.mail.postfix.syntax import entry_mistakes
+from raftcluster.mail.postfix.table_text import read_entries
 from raftcluster.mail.postfix.use import RUN_LINES, Endpoint, Marker, to_endpoint
 
 USUAL_NODE: Final = Endpoint("127.0.0.1", 9779)
@@ -63,13 +65,14 @@ def check_without_quarantine(configuration: Configuration) -> Iterator[Finding]:
     """
     for rule in filter_rules.all_rules(configuration, USUAL_NODE):
         if USUAL_NODE.accepts(to_endpoint(rule.next_hop)):
-            yield no_quarantine_at(USUAL_NODE, rule)
+            yield no_quarantine_at(configuration, USUAL_NODE, rule)
 
 
-def no_quarantine_at(target: Endpoint, rule: Rule) -> Finding:
+def no_quarantine_at(configuration: Configuration, target: Endpoint, rule: Rule) -> Finding:
     """Return the finding about a rule that leads to an address at which the node runs no quarantine."""
     problem = f"Marked mail goes to {target}, where the node runs no quarantine, so it waits and bounces."
-    remedy = f"Give the node --quarantine {target}, or remove the FILTER rule."
+    removal = f"empty {RULE} in main.cf" if rule.table == configuration.value(RULE) else "remove the FILTER rule"
+    remedy = f"Give the node --quarantine {target}. Or {removal}, {REQUEUE}."
     return _finding("error", rule.setting, problem, remedy)
 
 
@@ -117,7 +120,7 @@ def _check_rule(configuration: Configuration, rule: Rule, node: Endpoint) -> Ite
     right_action = f"FILTER {filter_rules.transport_name(configuration)}:inet:{node}"
     is_inline = "{" in rule.table
     place = "the rule" if is_inline else rule.table
-    remedy = f"Write `{right_action}` in {place}. {RUN_LINES}"
+    remedy = f"Write `{right_action}` in {place}. {RUN_LINES} Finally, {REQUEUE}."
     transport = configuration.services.get(f"{rule.transport}/unix")
     if not node.accepts(to_endpoint(rule.next_hop)):
         problem = f"`{action}` does not lead to the node at {node}, so marked mail waits and then bounces."
@@ -170,8 +173,11 @@ def _why_nothing_is_held(configuration: Configuration, route: MailRoute, rules: 
     marker = route.marker
     outcome = f"so marked mail from {route.entrance.key} is delivered"
     if not rules:
-        problem = f"No FILTER rule in a readable table leads to the node, {outcome}."
         parameter = "milter_header_checks" if marker == "milter" else "header_checks"
+        if configuration.value(RULE) and not _may_have_unreadable_rule(configuration, route, parameter):
+            problem = f"The quarantine's rule is defined in {RULE}, but nothing uses it, {outcome}."
+            return _finding("error", parameter, problem, f"{RUN_LINES} If you do not want that rule, empty {RULE}.")
+        problem = f"No FILTER rule in a readable table leads to the node, {outcome}."
         return _finding("warning", parameter, problem)
     if marker == "content-filter":
         for service in route.returns:
@@ -181,6 +187,16 @@ def _why_nothing_is_held(configuration: Configuration, route: MailRoute, rules: 
     problem = f"The FILTER rule does not see the header that the {marker.replace('-', ' ')} adds, {outcome}."
     remedy = f"{RUN_LINES} If something else marks mail, use --marked-by."
     return _finding("warning", rules[0].setting, problem, remedy)
+
+
+def _may_have_unreadable_rule(configuration: Configuration, route: MailRoute, parameter: str) -> bool:
+    """Return True if `parameter` names a table on `route` that cannot be read, and so may have the site's own rule."""
+    for service in (route.entrance, *route.returns):
+        for table in split_list(configuration.value(parameter, paths.cleanup(configuration, service))):
+            is_always_empty = table.endswith(f"/{CHANGED}")
+            if not is_always_empty and read_entries(table) is None:
+                return True
+    return False
 
 
 def _check_refusals(configuration: Configuration, port: MasterService) -> Iterator[Finding]:

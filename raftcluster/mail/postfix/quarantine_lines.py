@@ -17,7 +17,7 @@ from raftcluster.errors import Refusal
 from raftcluster.mail.postconf import MAPPINGS, Configuration, MasterService, split_list
 from raftcluster.mail.postfix import filter_rules, paths
 from raftcluster.mail.postfix.edits import Edits
-from raftcluster.mail.postfix.filter_rules import CONTENT_CHECKS, MARK, Hold, MailRoute, Rule
+from raftcluster.mail.postfix.filter_rules import CONTENT_CHECKS, MARK, RULE, Hold, MailRoute, Rule
 from raftcluster.mail.postfix.instances import other_listener
 from raftcluster.mail.postfix.syntax import mistakes
 from raftcluster.mail.postfix.table_text import read_entries
@@ -27,8 +27,6 @@ RECIPIENT_LIMIT: Final = 1000
 """Maximum number of recipients that are held as one message. It is also the number that smtpd accepts by default."""
 INLINE_RULES_SINCE: Final = (3, 7)
 """The first Postfix version in which the rules of a regexp table can be written inline in main.cf, without a file."""
-RULE: Final = "raftcluster_hold_marked"
-"""The main.cf parameter that holds the table with the rule."""
 
 _TRANSPORT_OVERRIDES: Final = {"lmtp_line_length_limit": "0", "lmtp_tls_security_level": "none"}
 """Overrides for the transport: wrapping long lines would break signatures, and the node speaks no TLS on this port."""

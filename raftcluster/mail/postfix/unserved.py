@@ -29,7 +29,7 @@ def check_quarantine(configuration: Configuration) -> Iterator[Finding]:
     for rule in filter_rules.all_rules(configuration, USUAL_NODE):
         target = to_endpoint(rule.next_hop)
         if _is_unserved(target):
-            yield no_quarantine_at(target, rule)
+            yield no_quarantine_at(configuration, target, rule)
 
 
 def check_policy(configuration: Configuration, policy: str | None) -> Iterator[Finding]:

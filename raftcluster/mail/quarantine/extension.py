@@ -12,6 +12,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.timing.time_jumps import Perishable
 from raftcluster.machine import ReadTables
 from raftcluster.mail.maillog.extension import MailLogExtension
+from raftcluster.mail.postconf import REQUEUE
 from raftcluster.mail.quarantine import audit
 from raftcluster.mail.quarantine.alone import AloneReleases
 from raftcluster.mail.quarantine.api import Quarantine
@@ -179,7 +180,7 @@ class QuarantineExtension(Extension, Perishable):
     def destroy_notes(self) -> Sequence[str]:
         if self.held_mail is None:
             return ()
-        return ["for you to do: remove the quarantine's FILTER rule from Postfix, or marked mail waits and bounces"]
+        return [f"for you to do: remove the quarantine's FILTER rule from Postfix, {REQUEUE}; otherwise it bounces"]
 
     def streams(self) -> Mapping[str, StreamService]:
         if self.held_mail is None:

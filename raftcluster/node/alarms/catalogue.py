@@ -720,7 +720,8 @@ _GREYLISTING_AND_POSTFIX: Final = (
             A setting of this host's Postfix loses or stalls mail on its way to the policy server or the quarantine. Or
             Postfix relies on something that the node does not do, usually because the node was started without one of
             its options: Postfix reads shared tables that the node does not write, or no program listens at its policy
-            server or its quarantine.
+            server or its quarantine. Or marked mail is delivered, because a new value of `header_checks` or
+            `milter_header_checks` has dropped the quarantine's rule.
             """,
         remedy="""
             The text has the remedy for the first fault. [`raftcluster postfix check`](../mail/postfix.md) on that host

@@ -110,6 +110,15 @@ def test_the_pages_and_commands_recommend_one_line(tmp_path, monkeypatch):
         assert recommended in " ".join((ROOT / page).read_text().split()), page
 
 
+@pytest.mark.parametrize("port", ["60000", "10023"])
+def test_a_second_move_asks_for_no_line(tmp_path, monkeypatch, port):
+    site = PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, check_policy_service inet:127.0.0.1:{port}")
+    monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
+    (line,) = move_lines("postgrey", port, ASK).main_cf
+    site.run(f"postconf -c . '{line}'")
+    assert move_lines("postgrey", port, ASK) == ([], ["Postfix already asks this node, so main.cf needs no change."])
+
+
 def test_moving_in_keeps_a_pattern_and_drops_the_indents(tmp_path, monkeypatch):
     PostfixDirectory(tmp_path, f"{RECIPIENTS} =\n\tcheck_helo_access {SPACED},\n\tcheck_policy_service inet:60000")
     monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))

@@ -181,6 +181,7 @@ def test_a_rule_is_an_error_at_a_node_without_a_quarantine(tmp_path: Path) -> No
     (finding,) = check_postfix(PostfixUse.from_status({}), site.folder) or ()
     assert finding.level == "error"
     assert "--quarantine 127.0.0.1:9779" in finding.remedy
+    assert "FILTER rule, run `postfix reload`, and then `postsuper -r ALL deferred`" in finding.remedy
     assert check_postfix(PostfixUse(), site.folder) == []
 
 
@@ -384,7 +385,7 @@ ONLY_PORT_25 = "submission inet n - y - - smtpd -o smtpd_relay_restrictions=reje
             [f"{RECIPIENTS} = {LISTED_ASK}"],
             "",
         ),
-        (f"{RECIPIENTS} = {OWN_CLIENTS}, {ASK}", "", [f"{RECIPIENTS} = {OWN_CLIENTS}, {ASK}"], ""),
+        (f"{RECIPIENTS} = {OWN_CLIENTS}, {ASK}", "", [], "needs no change"),
         (
             "",
             f"2525 inet n - n - - smtpd -o {{ {RECIPIENTS} = {POSTGREY} }}",
@@ -425,6 +426,20 @@ def test_the_quarantine_takes_nothing_over_that_has_another_use(main, master, op
     done = PostfixDirectory(tmp_path, main, master).command("lines", *QUARANTINE, *options)
     assert (done.returncode, done.stdout) == (4, "")
     assert words in done.stderr
+
+
+@pytest.mark.parametrize(("main", "parameter"), [("", "header_checks"), (RSPAMD, "milter_header_checks")])
+def test_an_unused_rule_is_an_error_unless_the_site_may_have_its_own(main, parameter, tmp_path):
+    def errors_with(tables):
+        site.run(f"postconf -c . '{parameter} = {tables}'")
+        return [setting for level, setting in site.findings(*QUARANTINE) if level == "error"]
+
+    site = PostfixDirectory(tmp_path, main)
+    site.set_up(*QUARANTINE)
+    assert errors_with(f"static:WARN, hash:{tmp_path}/changed") == [parameter]
+    assert errors_with("tcp:127.0.0.1:2000") == [], "the rules of this table cannot be read"
+    site.run("postconf -c . raftcluster_hold_marked=")
+    assert errors_with("static:WARN") == []
 
 
 def test_the_rule_moves_behind_a_filter_that_is_added_later(tmp_path):
