@@ -7,6 +7,7 @@ correctly. It also fails to decode a character that is split across two encoded 
 from __future__ import annotations
 
 import binascii
+import codecs
 import re
 from collections.abc import Iterator
 from contextlib import suppress
@@ -55,6 +56,9 @@ _SUPERSETS: Final = {
     "iso2022_jp": "iso2022_jp_ext",
 }
 """Charsets that senders declare, mapped to the supersets that they really use and that mail clients decode with."""
+_WINDOWS_JIS: Final = "raftcluster.windows-jis"
+_ERROR_HANDLERS: Final = {"iso2022_jp_ext": _WINDOWS_JIS, "euc_jp": _WINDOWS_JIS}
+"""Error handlers for the codecs whose supersets Python lacks."""
 
 
 def read_headers(message: bytes, *names: str) -> list[tuple[str, str]]:
@@ -97,8 +101,24 @@ def _decoded(words: str) -> Iterator[str]:
         data = b"".join(_bytes(word[2], word[3]) for word in run)
         text = _decode_strict(data, codec or "utf_8")
         if text is None:
-            text = data.decode(codec or _WESTERN, "replace")
+            text = data.decode(codec or _WESTERN, _ERROR_HANDLERS.get(codec or "", "replace"))
         yield text
+
+
+def _decode_windows_jis(error: UnicodeError) -> tuple[str, int]:
+    """Decode a character that Windows has added to JIS X 0208, such as ①. Python has these only in cp932."""
+    assert isinstance(error, UnicodeDecodeError)
+    first = 0xA1 if error.encoding == "euc_jp" else 0x21
+    place = [byte - first for byte in error.object[error.start : error.start + 2]]
+    if len(place) < 2 or not all(0 <= each < 94 for each in place):
+        return "\ufffd", error.end
+    # Shift JIS has two rows of 94 characters for each lead byte, and a gap in the range of either byte.
+    lead, trail = divmod(94 * place[0] + place[1], 2 * 94)
+    shifted = bytes([lead + (0x81 if lead < 0x1F else 0xC1), trail + (0x40 if trail < 0x3F else 0x41)])
+    return _decode_strict(shifted, "cp932") or "\ufffd", error.start + 2
+
+
+codecs.register_error(_WINDOWS_JIS, _decode_windows_jis)
 
 
 def _bytes(encoding: str, text: str) -> bytes:

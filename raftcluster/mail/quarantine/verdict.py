@@ -22,7 +22,7 @@ class FilterVerdict(NamedTuple):
     """The filters' verdict on a message."""
 
     why: str
-    """The most severe filter field, with its name. Empty if no known field flags the message."""
+    """The most severe filter field, with its name and any score. Empty if no known field flags the message."""
     malware: bool
     """True if any field flags the message as malware."""
 
@@ -34,6 +34,8 @@ class _Indicator(NamedTuple):
     value: bytes
     """Pattern to search for in the unfolded value."""
     is_malware: bool = False
+    lacks_score: bool = False
+    """Whether the field only says that the mail is spam, so that the score is added from another field."""
 
 
 _SYMBOL: Final = (
@@ -53,13 +55,13 @@ _INDICATORS: Final = (
     _Indicator(rb"X-Amavis-Alert", rb"^banned"),
     _Indicator(rb"X-Spam-Status", rb"^yes"),  # SpamAssassin, amavis and rspamd
     _Indicator(rb"X-Spamd-Result", rb"^\w+: true"),
-    _Indicator(rb"X-Rspamd-Action", rb"^(?:add header|rewrite subject|reject|quarantine)"),
-    _Indicator(rb"X-Spam|X-Spam-Flag", rb"^(?:yes|true)"),
+    _Indicator(rb"X-Rspamd-Action", rb"^(?:add header|rewrite subject|reject|quarantine)", lacks_score=True),
+    _Indicator(rb"X-Spam|X-Spam-Flag", rb"^(?:yes|true)", lacks_score=True),
     _Indicator(rb"X-Bogosity|X-DSPAM-Result", rb"^(?:spam|yes)"),
     _Indicator(rb"X-Amavis-Alert", rb"^bad header"),
     _Indicator(rb"X-Spamd-Result|X-Spam-Score|X-Rspamd-Score", rb"\d"),  # The site may hold mail by its score alone.
 )
-"""The fields that flag a message, most severe first."""
+"""The fields that flag a message, most severe first. The last one is the score."""
 
 _FIELD: Final = re.compile(
     rb"^(%b)[ \t]*:" % b"|".join(indicator.name for indicator in _INDICATORS), re.IGNORECASE | re.MULTILINE
@@ -73,17 +75,18 @@ _PATTERNS: Final = [
 def read_verdict(message: bytes) -> FilterVerdict:
     """Return the filters' verdict. The whole header is read, so that no amount of padding hides a field."""
     end = header_end(message)
-    verdict = FilterVerdict("", malware=False)
-    best_rank = len(_INDICATORS)
+    by_rank: dict[int, bytes] = {}
     for field in _FIELD.finditer(message, 0, end):
         last = min(end, field.end() + _VALUE_BYTES)
         value_end = _FIELD_END.search(message, field.end(), last)
         value = b" ".join(message[field.end() : value_end.start() if value_end else last].split())
-        for rank, (name, pattern) in enumerate(_PATTERNS[:best_rank]):
-            if name.fullmatch(field[1]) and (found := pattern.search(value)):
-                evidence = found[0] if _INDICATORS[rank].value is _SYMBOL else value
-                why = (field[1] + b": " + evidence).decode("utf-8", "replace")
-                verdict = FilterVerdict(why[:WHY_CHARACTERS], _INDICATORS[rank].is_malware)
-                best_rank = rank
+        for rank, (name, pattern) in enumerate(_PATTERNS):
+            if rank not in by_rank and name.fullmatch(field[1]) and (found := pattern.search(value)):
+                by_rank[rank] = field[1] + b": " + (found[0] if _INDICATORS[rank].value is _SYMBOL else value)
                 break
-    return verdict
+    if not by_rank:
+        return FilterVerdict("", malware=False)
+    rank, why = min(by_rank.items())
+    if _INDICATORS[rank].lacks_score and (score := by_rank.get(len(_INDICATORS) - 1)):
+        why += b"; " + score.partition(b";")[0]
+    return FilterVerdict(why.decode("utf-8", "replace")[:WHY_CHARACTERS], _INDICATORS[rank].is_malware)

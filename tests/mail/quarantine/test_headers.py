@@ -50,6 +50,13 @@ def test_encoded_words_are_read_as_careless_senders_write_them() -> None:
     assert subject(b"=?utf-8?B?R3LDvA?==?latin1?q?=DFe an_alle?= !") == "Grüße an alle !"
 
 
+def test_japanese_subject_may_have_the_characters_of_windows() -> None:
+    jis = b"\x2d\x62\x2d\x21\x7c\x62\x2f\x21\x3d\x71"  # The fourth character is unassigned.
+    assert subject(word("ISO-2022-JP", b"\x1b$B" + jis + b"\x1b(B-b")) == "№①髙\ufffd書-b"
+    assert subject(word("EUC-JP", bytes(byte | 0x80 for byte in jis) + b"-b")) == "№①髙\ufffd書-b"
+    assert subject(word("ISO-2022-JP", b"\xffab\x1b$B\x2d")) == "\ufffdab\ufffd"
+
+
 def test_raw_bytes_are_utf_8_or_else_in_the_character_set_of_the_body_or_else_western() -> None:
     russian = b'Content-Type: text/plain;\r\n charset="koi8-r"'
     assert subject("Счёт".encode(), russian) == "Счёт"
@@ -81,6 +88,13 @@ def test_what_controls_a_terminal_or_reorders_text_is_escaped() -> None:
 )
 def test_a_filters_field_says_why_a_message_is_held(field: str, malware: bool) -> None:
     assert read_verdict(f"Subject: Hello\r\n{field}\r\n\r\nX-Virus: only in the body".encode()) == (field, malware)
+
+
+@pytest.mark.parametrize("flag", ["X-Spam: Yes", "X-Spam-Flag: YES", "X-Rspamd-Action: add header"])
+@pytest.mark.parametrize("score", ["X-Spamd-Result: default: False [7.27 / 15.00]", "X-Spam-Score: 7.27"])
+def test_score_is_shown_beside_a_flag_that_has_none(flag: str, score: str) -> None:
+    for fields in permutations([flag, f"{score};\r\n\tARC_NA(0.00)[]"]):
+        assert read_verdict("\r\n".join(fields).encode()) == (f"{flag}; {score}", False)
 
 
 def test_a_scanners_symbol_is_picked_from_a_long_report() -> None:
