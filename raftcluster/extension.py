@@ -279,7 +279,7 @@ class PagePart(NamedTuple):
 
     * `showOverview(overview)` is called with `Node.overview` every two seconds, or every 30 in a hidden tab.
     * `clear()` is called when the user signs out, and removes any secret data.
-    * `memberFacts(member)` returns pairs of a name and a string, for the card of a member that responds.
+    * `memberFacts(member, overview)` returns pairs of a name and a string, for the card of a member that responds.
     * `outageNote(member)` returns a sentence about the page's own member, shown while there is no leader.
     """
 

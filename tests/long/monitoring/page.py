@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING
@@ -59,6 +60,17 @@ def test_with_a_keyboard_and_markup_in_mail(page: Page, web: WebClient, cluster:
     assert "example.net" not in page.content()
     page.reload()
     expect(page.get_by_label("Link or token")).to_be_focused()
+
+
+def test_busy_and_idle_hosts_have_the_same_unit(page: Page, web: WebClient) -> None:
+    """The counts are edited, because real checks would stay in the figures of the other tests for five minutes."""
+    overview = json.loads(web.get("/overview", web.token)[1])
+    rates = next(member["rates"] for member in overview["members"] if member.get("rates"))
+    rates["checks"] = [5] * len(rates["checks"])
+    page.route("**/overview", lambda route: route.fulfill(json=overview))
+    page.goto(f"{web.url}#token={web.token}")
+    expect(page.locator("#members")).to_contain_text("Checks a second")
+    expect(page.locator("#members")).not_to_contain_text("Checks in 5 minutes")
 
 
 def test_the_page_is_small(page: Page, web: WebClient) -> None:

@@ -13,10 +13,14 @@ const sum = (values) => values.reduce((a, b) => a + b, 0);
 const mean = (counts, end = counts.length) => sum(counts.slice(end - MEAN_SECONDS, end)) / MEAN_SECONDS;
 const total = (counts) => sum(counts.slice(MEAN_SECONDS));
 // With less than a check a second, the present rate is mostly zero. The count of five minutes says more then.
-const isQuiet = (checks) => total(checks) < checks.length - MEAN_SECONDS;
+// The whole cluster decides, so that all figures on the page have the same unit.
+function isQuiet(members) {
+  const checks = members.filter((each) => each.rates).map((each) => each.rates.checks);
+  return sum(checks.map(total)) < checks[0].length - MEAN_SECONDS;
+}
 
-function checksFact(checks) {
-  return isQuiet(checks) ? ["Checks in 5 minutes", number(total(checks))] : ["Checks a second", number(mean(checks))];
+function checksFact(checks, members) {
+  return isQuiet(members) ? ["Checks in 5 minutes", number(total(checks))] : ["Checks a second", number(mean(checks))];
 }
 
 function showPlot(members) {
@@ -56,7 +60,7 @@ function showPlot(members) {
       ...times,
     ),
   );
-  const showsTotals = isQuiet(series[0].counts);
+  const showsTotals = isQuiet(members);
   byId("plot-unit").hidden = !showsTotals;
   const figures = series.map(({ name, counts, values }) => {
     const [figure, unit] = showsTotals ? [total(counts), "in 5 minutes"] : [values.at(-1), "a second"];
@@ -121,7 +125,7 @@ addPart({
     showPlot(overview.members);
     showWaiting();
   },
-  memberFacts: ({ rates }) => (rates ? [checksFact(rates.checks)] : []),
+  memberFacts: ({ rates }, { members }) => (rates ? [checksFact(rates.checks, members)] : []),
   outageNote: (own) => `The setting on_unavailable decides whether mail passes at ${own.name}.`,
   clear() {
     overview = null;

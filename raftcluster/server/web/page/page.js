@@ -90,7 +90,7 @@ function memberDetails(member, leader) {
       return [`Link to ${name}`, state, linked ? "" : "critical"];
     });
   const own = facts([
-    ...callParts("memberFacts", member).flat(),
+    ...callParts("memberFacts", member, overview).flat(),
     ["Entries behind", lag == null ? "unknown" : number(lag)],
     ["Storage", status.storage, status.storage === "ok" ? "" : "critical"],
     [
