@@ -34,7 +34,7 @@ def write_logs(hosts: list[RentedHost], population: Population) -> None:
     def decision(age: int, number: int) -> Decision:
         mail = population.mail(number)
         mail = mail._replace(helo=str(mail.client_name), instance=f"{random.getrandbits(80):x}")
-        return now - 60 * age, "policy", mail, KNOWN if number in population.passed else NEW
+        return now - 60 * age, "policy", mail, KNOWN if number in population.passed else NEW, ""
 
     for host in hosts:
         with closing(Appender(host.path / FOLDER, MailLogSettings())) as log:

@@ -31,6 +31,7 @@ Empty fields are left out.
 | field | meaning |
 |---|---|
 {fields}
+| `spf` | The SPF result of a deferred mail, such as `pass` or `fail`, if the node had one. It is not exported. |
 
 ## Actions
 

@@ -50,9 +50,10 @@ class AddressSearch(Selection):
     def is_logged_match(self, sender: str, triplet: Triplet) -> bool:
         """Return whether a mail from the log matches the search.
 
-        The triplet may lack part of a rewritten sender address, so the logged `sender` is searched as well.
+        The triplet lacks the sender's numbers and tags, so the logged `sender` is searched as well.
         """
-        return self._matches_addresses(normal_sender(original_of(sender)), triplet.sender, triplet.recipient)
+        original = normal_sender(original_of(sender))
+        return self._matches_addresses(to_bytes(sender), original, triplet.sender, triplet.recipient)
 
     def _matches_addresses(self, *addresses: bytes) -> bool:
         """Return whether every search word occurs in at least one of `addresses`."""

@@ -13,7 +13,7 @@ from raftcluster.mail.greylist.machine.rules import Triplet, key_of
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.maillog.api import MailLog
 from raftcluster.mail.maillog.backwards import END, LogPosition, blocks_before
-from raftcluster.mail.maillog.entry import GREYLISTING, MailLogEntry, parse, sequence_of, time_of
+from raftcluster.mail.maillog.entry import GREYLISTING, MailLogEntry, make_entry, parse, sequence_of, time_of
 
 DESK_LOG_SECONDS: Final = 0.4
 """How long a member searches its mail log before it answers."""
@@ -74,7 +74,7 @@ class LogSearch:
                         if size >= DESK_LOG_BYTES:
                             behind_line = LogPosition(begin.file, begin.offset + offset + len(line) + 1)
                             return LogStep(entries, sorted(keys), entries[-1].time, behind_line)
-                        entries.append(entry._replace(instance=""))
+                        entries.append(make_entry(entry._replace(instance=""), entry.spf))
                         keys.add(key)
                         size += len(line)
             since = time_of(block) or since or time.time()

@@ -7,6 +7,7 @@ from typing import Final, Literal
 from raftcluster.mail.desk.answers import Row
 from raftcluster.mail.desk.evidence import Attempt
 from raftcluster.mail.desk.history import DeferredMail
+from raftcluster.mail.greylist.dns.rules import SPF_FAILURES
 from raftcluster.mail.greylist.envelope.client_names import pool_of
 from raftcluster.mail.greylist.machine.rules import Triplet
 from raftcluster.mail.greylist.records.wait_states import count_deferrals
@@ -30,14 +31,16 @@ def deferred_row(mail: DeferredMail, triplet: Triplet, key: bytes, state: str, n
     """Return the row for a mail. If `state` is empty, the page shows the button that lets the mail through."""
     deferrals = mail.deferrals
     last = deferrals[-1].entry.time
-    kind = _client_kind(mail)
+    logged = [each.entry for each in deferrals if each.host]
+    spf = _spf_result([entry.spf for entry in logged if entry.spf])
+    kind = _client_kind(mail, spf)
     if mail.passed:
         outcome = PASSED
         advice = f"{_UNLOGGED_PASS} {_MAY_BE_REFUSED}" if mail.attempts[-1].is_deferral else _MAY_BE_REFUSED
     elif is_retry_overdue(last, now):
         # No log proves that a mail never came back: Postfix accepts mail while its node is stopped.
         outcome = "No retry is known"
-        click = "let it through, and then " if kind == "server" and not state else ""
+        click = "let it through, and then " if kind == "server" and spf not in SPF_FAILURES and not state else ""
         advice = f"{NO_RETRY} If the mail has not arrived, {click}have it sent again."
     else:
         outcome = "Waiting"
@@ -46,6 +49,8 @@ def deferred_row(mail: DeferredMail, triplet: Triplet, key: bytes, state: str, n
     recorded = count_deferrals(mail.waiting.record) if mail.waiting and not deferrals[-1].host else 0
     return {
         **{name: printable(part) for name, part in triplet._asdict().items()},
+        "logged_sender": printable(logged[-1].sender) if logged else "",
+        "spf": printable(spf),
         "time": int(1000 * (mail.passed or last)),
         "key": key.hex(),
         "attempts": max(len(deferrals), recorded),
@@ -61,9 +66,16 @@ def deferred_row(mail: DeferredMail, triplet: Triplet, key: bytes, state: str, n
     }
 
 
-def _client_kind(mail: DeferredMail) -> Literal["server", "bot", "unknown"]:
+def _spf_result(results: list[str]) -> str:
+    """Return the SPF result for a whole row. No attempt hides another's failure, and no timeout hides a pass."""
+    return next((result for result in (*SPF_FAILURES, "pass", *results[-1:]) if result in results), "")
+
+
+def _client_kind(mail: DeferredMail, spf: str) -> Literal["server", "bot", "unknown"]:
     if mail.is_from_server:
         return "server"
+    if spf == "pass":  # The sender is not forged, but a spam domain can list its bots, too.
+        return "unknown"
     # Postfix logs the name `unknown` for a client that has none. An empty name means that nobody has recorded it.
     return "bot" if mail.attempts[0].entry.client_name else "unknown"
 
@@ -80,5 +92,7 @@ def _attempt_row(attempt: Attempt) -> Row:
         "host": attempt.host,
         "client": printable(entry.client),
         "client_name": printable(entry.client_name),
+        "sender": printable(entry.sender) if attempt.host and attempt.is_deferral else "",
+        "spf": printable(entry.spf),
         "answer": "Deferred" if attempt.is_deferral else "Passed",
     }

@@ -64,10 +64,12 @@ Any other reason counts as `unavailable`, because each distinct reason creates a
 
 
 class DecisionLog(Protocol):
-    """Receives each verdict that the node logs, with its mail and the source of the check. It must not block."""
+    """Receives each verdict that the node logs, with its mail, source and SPF result. It must not block."""
 
-    def decided(self, asked: Mail, verdict: Verdict, source: str) -> None: ...
-    def decided_many(self, mails: Sequence[Mail], verdicts: Sequence[Verdict], source: str) -> None: ...
+    def decided(self, asked: Mail, verdict: Verdict, source: str, spf: str) -> None: ...
+    def decided_many(
+        self, mails: Sequence[Mail], verdicts: Sequence[Verdict], source: str, spf: Sequence[str]
+    ) -> None: ...
 
 
 class GreylistExtension(Extension, Rewindable):
@@ -152,12 +154,16 @@ class GreylistExtension(Extension, Rewindable):
     def _on_decided(self, mail: Mail, verdict: Verdict, source: str) -> None:
         self.activity.add(mail, verdict)
         self._wait_endings.add(mail, verdict)
-        self._log.decided(mail, verdict, source)
+        self._log.decided(mail, verdict, source, self._spf_results((mail,), (verdict,))[0])
 
     def _on_decided_many(self, mails: Sequence[Mail], verdicts: Sequence[Verdict], source: str) -> None:
         self.activity.add_many(mails, verdicts)
         self._wait_endings.add_many(mails, verdicts)
-        self._log.decided_many(mails, verdicts, source)
+        self._log.decided_many(mails, verdicts, source, self._spf_results(mails, verdicts))
+
+    def _spf_results(self, mails: Sequence[Mail], verdicts: Sequence[Verdict]) -> list[str]:
+        dns = self.greylist._dns  # noqa: SLF001 - It is no part of the public API.
+        return [""] * len(mails) if dns is None else dns.spf_of_deferrals(mails, verdicts)
 
     def knows_settings(self) -> bool:
         """Return True once this node has read the cluster's settings."""

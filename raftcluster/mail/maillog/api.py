@@ -70,15 +70,17 @@ class MailLog:
         local.guard(PREFIX, MailLogSettings.of, self._configure)
         self._configure()
 
-    def decided(self, asked: Mail, verdict: Verdict, source: str) -> None:
+    def decided(self, asked: Mail, verdict: Verdict, source: str, spf: str = "") -> None:
         """Log the greylist's verdict on one mail without blocking. `source` names the caller, such as `policy`."""
         if (writer := self._writer) is not None:
-            writer.put((time.time(), source, asked, verdict))
+            writer.put((time.time(), source, asked, verdict, spf))
 
-    def decided_many(self, mails: Sequence[Mail], verdicts: Sequence[Verdict], source: str) -> None:
-        """Log the greylist's verdicts on a batch of mails without blocking."""
+    def decided_many(
+        self, mails: Sequence[Mail], verdicts: Sequence[Verdict], source: str, spf: Sequence[str] = ()
+    ) -> None:
+        """Log the greylist's verdicts on a batch of mails without blocking. `spf` has their SPF results."""
         if (writer := self._writer) is not None:
-            writer.put(*zip(repeat(time.time()), repeat(source), mails, verdicts))
+            writer.put(*zip(repeat(time.time()), repeat(source), mails, verdicts, spf or repeat("")))
 
     def write(
         self,

@@ -76,12 +76,20 @@ class MailLogEntry(NamedTuple):
     delayed_seconds: int = 0
     """In an entry with the reason `waited`, the seconds since the first attempt."""
 
+    @property
+    def spf(self) -> str:
+        """The SPF result of a deferred mail, such as `pass` or `fail`, if the node had one. Not part of the tuple."""
+        return ""
+
     def record(self) -> dict[str, Any]:
         """Return the entry as a JSON object, without its empty fields."""
-        return {
+        record = {
             "sequence": self.sequence,
             **{name: value for name, value in zip(self._fields, self, strict=True) if value},
         }
+        if spf := self.spf:
+            record["spf"] = spf
+        return record
 
     def line(self, sequence: int) -> bytes:
         """Serialize the entry as a line of the log file, with the number `sequence`."""
@@ -90,11 +98,32 @@ class MailLogEntry(NamedTuple):
             for name, value in zip(_NAMES, self._replace(sequence=0), strict=True)
             if value
         ]
+        if self.spf:
+            pairs.append(f',"spf":{_quoted(self.spf)}')
         return f'{{"sequence":{sequence}{"".join(pairs)}}}\n'.encode("ascii")
 
 
-Decision = tuple[float, str, Mail, Verdict]
-"""A raw greylist decision: (time, source, mail, verdict).
+class _EntryWithSpf(MailLogEntry):
+    """An entry with an SPF result. Programs unpack entries and store them as rows, so the tuple must not grow."""
+
+    result = ""
+
+    @property
+    def spf(self) -> str:
+        return self.result
+
+
+def make_entry(values: Iterable[Any], spf: object) -> MailLogEntry:
+    """Return the entry with these values of all fields, and with the SPF result `spf` if that is a string."""
+    if not spf or type(spf) is not str:
+        return MailLogEntry._make(values)
+    entry = _EntryWithSpf._make(values)
+    entry.result = spf
+    return entry
+
+
+Decision = tuple[float, str, Mail, Verdict, str]
+"""A raw greylist decision: (time, source, mail, verdict, SPF result).
 
 There are thousands per second, so turning them into entries is left to the writer.
 """
@@ -122,21 +151,21 @@ def to_lines(entries: Iterable[MailLogEntry | Decision], first: int) -> bytes:
         if type(entry) is not tuple:
             lines.append(cast(MailLogEntry, entry).line(sequence).decode("ascii"))
             continue
-        time, source, mail, verdict = cast(Decision, entry)
+        time, source, mail, verdict, spf = cast(Decision, entry)
         if time is not last_time:  # A batch shares one time, which costs as much to format as the rest of a line.
             last_time, stamp = time, repr(time)
         try:
-            line = _decision_line(sequence, stamp, source, mail, verdict, _quoted)
+            line = _decision_line(sequence, stamp, source, mail, verdict, spf, _quoted)
         except TypeError:  # A value is not a string.
             line = ""
         if not 0 < len(line) <= MAILLOG_TEXT:
-            line = _decision_line(sequence, stamp, source, mail, verdict, _cut)
+            line = _decision_line(sequence, stamp, source, mail, verdict, spf, _cut)
         lines.append(line)
     return "".join(lines).encode("ascii")
 
 
 def _decision_line(
-    sequence: int, time: str, source: str, mail: Mail, verdict: Verdict, quote: Callable[[Any], str]
+    sequence: int, time: str, source: str, mail: Mail, verdict: Verdict, spf: str, quote: Callable[[Any], str]
 ) -> str:
     sender = f',"sender":{quote(mail.sender)}' if mail.sender else ""
     helo = f',"helo":{quote(mail.helo)}' if mail.helo else ""
@@ -145,10 +174,11 @@ def _decision_line(
     left = f',"seconds_left":{verdict.seconds_left}' if verdict.seconds_left else ""
     delayed = f',"delayed_seconds":{verdict.delayed_seconds}' if verdict.delayed_seconds else ""
     degraded = ',"degraded":true' if verdict.degraded else ""
+    result = f',"spf":"{spf}"' if spf else ""
     return (
         f'{{"sequence":{sequence},"time":{time},"action":"{action_of(verdict)}","client":{quote(mail.client)},'
         f'"recipient":{quote(mail.recipient)},"reason":{quote(verdict.reason)},"category":"{GREYLISTING}",'
-        f'"source":{quote(source)}{sender}{helo}{name}{instance}{left}{delayed}{degraded}}}\n'
+        f'"source":{quote(source)}{sender}{helo}{name}{instance}{left}{delayed}{degraded}{result}}}\n'
     )
 
 
@@ -190,5 +220,5 @@ def parse(line: bytes) -> MailLogEntry | None:
     values = _in_order(_DEFAULTS | record)
     if tuple(map(type, values)) not in _VALID_TYPES:
         return None
-    entry = MailLogEntry._make(values)
+    entry = make_entry(values, record.get("spf"))
     return entry if 0 <= entry.time < _END and entry.sequence >= 0 else None

@@ -23,6 +23,7 @@ from raftcluster.mail.maillog.settings import MailLogSettings
 from tests.long.monitoring import chromium
 from tests.long.monitoring.chromium import MARKUP, assert_accessible, expect
 from tests.support.helpers import eventually, free_ports
+from tests.support.name_server import NameServer
 from tests.support.policy_client import PolicyClient
 from tests.support.served import Served, ServedCluster
 from tests.support.smtp_server import SmtpServer
@@ -37,10 +38,12 @@ page = chromium.page
 
 class MailHost(WebServed):
     lmtp = release = 0
+    name_server = "none"
 
     def command(self) -> list[str]:
         self.lmtp = self.lmtp or free_ports(1)[0]
-        return [*super().command(), "--quarantine", f"127.0.0.1:{self.lmtp}", "--release", f"127.0.0.1:{self.release}"]
+        quarantine = ["--quarantine", f"127.0.0.1:{self.lmtp}", "--release", f"127.0.0.1:{self.release}"]
+        return [*super().command(), *quarantine, "--nameserver", self.name_server]
 
 
 @pytest.fixture(scope="module")
@@ -51,7 +54,16 @@ def smtp() -> Iterator[SmtpServer]:
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory, smtp: SmtpServer) -> Iterator[ServedCluster]:
+def names() -> Iterator[NameServer]:
+    with NameServer() as server:
+        MailHost.name_server = server.address
+        for domain in ("dentist.example", "railway.example", "savings.example"):
+            server.spf(domain, "ip4:198.51.100.0/24 -all")
+        yield server
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory, smtp: SmtpServer, names: NameServer) -> Iterator[ServedCluster]:
     with ServedCluster(tmp_path_factory.mktemp("desk"), 3, MailHost) as cluster:
         log_old_deferral(cluster.nodes[0], sender="office@notary.example", recipient="ann@example.org")
         cluster.grow()
@@ -177,6 +189,7 @@ def test_picture(page: Page, web: WebClient, cluster: ServedCluster, tmp_path: P
     held.last.get_by_role("button").click()
     expect(held.last).to_contain_text("Released by helpdesk")
     held.first.get_by_role("checkbox").check()
+    page.get_by_text("1 mail from likely spam bots").click()
     picture = Path(os.environ.get("PICTURE", tmp_path / "help-desk.png"))
     from PIL import Image  # It is of the extra `browser`, too.
 
@@ -210,6 +223,18 @@ def test_the_page_opens_on_the_newest_and_releases_many(
     before = len(smtp.taken)
     page.locator("#held-card").get_by_label("All shown").check()
     page.get_by_role("button", name="Release 3 selected").click()
+    question = page.locator("#held-question")
+    expect(question).to_contain_text("Release 3 mails to 2 different recipients?")
+    assert_accessible(page)
+    page.keyboard.press("Enter")
+    expect(question).to_be_empty()
+    page.get_by_role("button", name="Release 3 selected").dblclick()
+    held.first.get_by_role("checkbox").uncheck()
+    expect(question).to_be_empty()
+    assert len(smtp.taken) == before
+    held.first.get_by_role("checkbox").check()
+    page.get_by_role("button", name="Release 3 selected").click()
+    page.get_by_role("button", name="Release 3 mails").click()
     expect(page.locator("#held-outcome")).to_have_text("2 of 3 released. 1 failed: see below.")
     expect(held).to_contain_text(["Handed to the mail server for mo@", "for pia@", "no longer held", "Only the admin"])
     recipients = [line for each in smtp.taken[before:] for line in each.commands if line.startswith(b"RCPT")]
@@ -232,6 +257,7 @@ def test_releasing_many_can_be_stopped(page: Page, web: WebClient, cluster: Serv
     smtp.before["DATA"] = lambda: stopped.wait(60)
     page.locator("#held-card").get_by_label("All shown").check()
     page.get_by_role("button", name="Release 3 selected").click()
+    page.get_by_role("button", name="Release 3 mails").click()
     page.get_by_role("button", name="Stop").click()
     stopped.set()
     expect(page.locator("#held-outcome")).to_have_text("1 of 3 released. 2 not tried.")
@@ -316,10 +342,13 @@ def test_bots_come_last_are_not_selected_and_need_a_second_click(
     expect(page.locator("#waiting-searched")).to_contain_text(f"{first.name} back to")
     page.get_by_label("All from mail servers").check()
     page.get_by_role("button", name="Let through 2 selected").click()
+    page.get_by_role("button", name="Let through 2 mails").click()
     expect(page.locator("#waiting-outcome")).to_have_text("2 of 2 let through.")
 
     _, bot = search(page, web, "wes@ bank", 0, 1)
     expect(page.get_by_text("No deferred mail from a mail server")).to_be_visible()
+    expect(bot).to_be_hidden()
+    page.get_by_text("1 mail from likely spam bots").click()
     bot.get_by_role("button").click()
     expect(bot).to_contain_text("every computer in 198.18.9.0/24 send as c@bank.example")
     assert_accessible(page)
@@ -329,6 +358,30 @@ def test_bots_come_last_are_not_selected_and_need_a_second_click(
     bot.get_by_role("button").click()
     bot.get_by_role("button", name="Let through anyway").click()
     expect(bot).to_contain_text("Sender is let through")
+
+
+def test_rows_show_the_real_sender_and_spf_and_a_failure_asks_first(
+    page: Page, web: WebClient, cluster: ServedCluster
+) -> None:
+    for client, name, sender in [
+        ("198.51.100.9", "dd41236.hoster.example", "kim_1984@dentist.example"),
+        ("203.0.113.66", "mail.promo.example", "billing@savings.example"),
+        ("198.18.70.3", "unknown", "prize@lottery.example"),
+    ]:
+        ask(cluster.nodes[1], client_address=client, client_name=name, sender=sender, recipient="zoe@example.org")
+    sign_in(page, web, "ann")
+    _, waiting = search(page, web, "zoe@", 0, 3)
+    forged, real, _ = waiting.all()
+    expect(real).to_contain_text("kim_1984@dentist.example")
+    expect(real).to_contain_text("SPF pass")
+    expect(real).not_to_contain_text("Likely bot")
+    expect(forged).to_contain_text("May be forged")
+    expect(forged.get_by_role("checkbox")).to_have_count(0)
+    forged.get_by_role("button").click()
+    expect(forged).to_contain_text("does not allow this computer to send its mail (SPF fail)")
+    assert_accessible(page)
+    forged.get_by_role("button", name="Let through anyway").click()
+    expect(forged).to_contain_text("Sender is let through")
 
 
 def test_a_row_with_unrelated_servers_says_which_one_a_click_allows(

@@ -95,7 +95,8 @@ def test_another_hosts_log_gives_the_row_that_the_table_gives(
         [row] = hosts.from_table(text)
         assert row["recipient"] == recipient
         [logged] = hosts.from_logs(text)
-        assert logged == row | {"time": pytest.approx(row["time"], abs=60_000), "history": logged["history"]}
+        only_logged = {"history": logged["history"], "logged_sender": sender}
+        assert logged == row | only_logged | {"time": pytest.approx(row["time"], abs=60_000)}
         attempts = [(each["host"], each["client"], each["answer"]) for each in logged["history"]]
         assert attempts == [(hosts.far.name, "192.0.2.1", "Deferred")]
         assert hosts.from_logs(f"{text} absent") == []

@@ -16,6 +16,7 @@ from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.maillog import files
 from raftcluster.mail.maillog.entry import MailLogEntry, cut, parse, sequence_of, to_lines
 from raftcluster.mail.maillog.files import Appender
+from raftcluster.mail.maillog.merge import Batch, Logged, to_batch
 from raftcluster.mail.maillog.settings import MailLogSettings
 
 SMALL = MailLogSettings(file_bytes=64 * 1024, keep_bytes=256 * 1024)
@@ -51,7 +52,7 @@ def fill(appender: Appender, count: int) -> None:
     ],
 )
 def test_a_verdict_has_the_columns_of_the_greylist_log(verdict: Verdict, action: str) -> None:
-    decided = (1_790_000_000.5, "policy", MAIL, verdict)
+    decided = (1_790_000_000.5, "policy", MAIL, verdict, "")
     made = parse(to_lines([decided], 17))
     assert made is not None and made.sequence == 17
     assert made[:7] == (
@@ -70,7 +71,7 @@ def test_a_verdict_has_the_columns_of_the_greylist_log(verdict: Verdict, action:
 @pytest.mark.parametrize("text", ["", 'a\nb"\\', "\ud800", "x" * 3_000, b"\xff\n", None])
 def test_a_decision_is_one_line_whatever_its_values(text: Any) -> None:
     mail = Mail("192.0.2.7", text, text or "", text or b"r", text, False, False, text or "")
-    decided = (1.5, "policy", mail, Verdict(action="pass", reason="known"))
+    decided = (1.5, "policy", mail, Verdict(action="pass", reason="known"), "")
     assert parse(to_lines([decided], 17)) == MailLogEntry(
         1.5,
         "Verified",
@@ -405,3 +406,13 @@ def test_settings_by_their_keys() -> None:
         "enabled": False,
         "keep_days": 7,
     }
+
+
+def test_spf_result_reaches_members_and_clients_without_changing_the_tuple() -> None:
+    deferral = (1.5, "policy", MAIL, Verdict(action="defer", reason="new"))
+    logged = parse(to_lines([(*deferral, "fail")], 17))
+    assert logged is not None
+    assert logged == parse(to_lines([(*deferral, "")], 17))
+    assert json.loads(logged.line(17))["spf"] == "fail"
+    [received] = to_batch(Batch([Logged("mx1", logged)], []).to_value()).entries
+    assert (received.entry, received.entry.spf) == (logged, "fail")

@@ -387,7 +387,9 @@ def test_only_durable_entries_are_exported_while_the_log_is_disabled(
 
 def test_a_batch_is_queued_as_far_as_there_is_room(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer, "MAILLOG_QUEUE", 3)
-    disk.writer.put(*[(1.5 + number // 2, "policy", MAIL._replace(helo=str(number)), VERDICT) for number in range(5)])
+    disk.writer.put(
+        *[(1.5 + number // 2, "policy", MAIL._replace(helo=str(number)), VERDICT, "") for number in range(5)]
+    )
     assert disk.writer.flush() and disk.writer.dropped == 2
     assert [(each.time, each.helo) for each in disk.entries() if each.helo] == [(1.5, "0"), (1.5, "1"), (2.5, "2")]
 

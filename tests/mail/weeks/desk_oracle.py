@@ -37,7 +37,10 @@ def judge_rows(
         expect(shown == true, "a row lists the attempts of its mail, and no others")
         times = zip(row["history"], listed, strict=False)
         expect(all(abs(one["time"] - other.time) < MARGIN_MS for one, other in times), "an attempt has its true time")
-        expect(row["client_kind"] == ("server" if has_server_name else "bot"), "bots are marked, and servers are not")
+        results = [_true_spf(row["sender"], each) for each in listed]
+        expect([each["spf"] for each in row["history"]] == results, "a deferral has its true SPF result")
+        kind = "server" if has_server_name else "unknown" if set(results) - {""} == {"pass"} else "bot"
+        expect(row["client_kind"] == kind, "bots are marked, and servers and clients that pass SPF are not")
         last = sessions[-1]
         if last.told == "pass":
             expect(abs(row["passed"] - last.time) < MARGIN_MS, "mail that has waited is shown as passed, at its time")
@@ -46,7 +49,15 @@ def judge_rows(
             outcome = "Waiting" if now < last.time + NO_RETRY_MS else "No retry is known"
             expect(row["outcome"] == outcome, "mail that has not passed is shown as such")
         expect(row["state"] != row["outcome"], "mail that has not passed has a button, or the reason for none")
-        expect(has_server_name or not row["advice"], "nobody is advised to help a bot")
+        expect(kind != "bot" or not row["advice"], "nobody is advised to help a bot")
+
+
+def _true_spf(sender: str, session: Session) -> str:
+    """Return what the sender's domain says about a deferred client. See `SPF_TERMS`."""
+    if session.told == "pass":
+        return ""
+    result = sender.rpartition("@spf-")[2].removesuffix(".example")
+    return "fail" if result == "pass" and not session.client.startswith("198.18.") else result
 
 
 def judge_deferrals(rows: list[Any], waits: list[TrueWait], expect: Callable[[object, str], None]) -> None:

@@ -13,7 +13,16 @@ from raftcluster.mail.desk.log_reference import LogReference
 from raftcluster.mail.greylist.machine.rules import Triplet, key_of
 from raftcluster.mail.maillog import api as maillog_api
 from raftcluster.testing import Cluster
-from tests.mail.weeks.desk_site import DAY, HOUR, MEMBER, Attempt, DeskSite, open_site, pretend_member_address
+from tests.mail.weeks.desk_site import (
+    DAY,
+    HOUR,
+    MEMBER,
+    SPF_RESULTS,
+    Attempt,
+    DeskSite,
+    open_site,
+    pretend_member_address,
+)
 from tests.support.helpers import eventually
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -332,6 +341,48 @@ def test_a_forger_is_marked_and_reveals_nothing_of_the_real_mail(site: DeskSite,
     [row] = site.search("boss@")
     assert (row["passed"], row["advice"], row["client_kind"]) == (0, "", "bot")
     assert [(each["client"], each["client_name"]) for each in row["history"]] == [(BOT["client"], name)]
+
+
+@pytest.mark.parametrize("result", SPF_RESULTS)
+def test_spf_result_is_logged_and_shown(site: DeskSite, result: str) -> None:
+    mail = MAIL._replace(name="unknown", sender=f"boss@spf-{result}.example")
+    for at in (0, 1, 0):
+        assert site.send(mail, at) == "defer"
+    site.advance(HOUR)
+    assert site.send(mail) == "pass"
+    [row] = site.search("boss@")
+    assert row["client_kind"] == ("unknown" if result == "pass" else "bot")
+    assert row["spf"] == result
+    assert [each["spf"] for each in row["history"]] == [result, result, result, ""]
+    *_, entry = site.cluster[1].maillog.read()
+    assert entry.record()["spf"] == result
+    assert len(entry) == 18, "released programs unpack entries"
+
+
+def test_spf_failure_stays_on_a_row_whose_last_attempt_has_no_result(site: DeskSite) -> None:
+    mail = MAIL._replace(sender="boss@spf-fail.example")
+    site.send(mail)
+    site.greylist.configure({"spf": "off"})
+    site.send(mail)
+    site.advance(5 * HOUR)
+    [row] = site.search("boss@")
+    assert [each["spf"] for each in row["history"]] == ["fail", ""]
+    assert row["spf"] == "fail"
+    assert "let it through" not in row["advice"]
+
+
+def test_spf_result_is_logged_for_a_mail_that_cannot_be_hashed(site: DeskSite) -> None:
+    mail = {"client": MAIL.client, "sender": "boss@spf-fail.example", "recipient": MAIL.recipient}
+    assert site.greylist.check(**mail, helo=bytearray(b"mail.one.com")).reason == "new"
+    assert [row["spf"] for row in site.search("boss@")] == ["fail"]
+
+
+def test_sender_is_found_and_shown_with_its_numbers(site: DeskSite) -> None:
+    for user, typed in [("Kim_1984", "kim_1984"), ("order-48299", "48299"), ("li+shop7", "+shop7")]:
+        sender = f"{user}@spf-none.example"
+        site.send(MAIL._replace(sender=sender), 1)
+        assert [row["logged_sender"] for row in site.search(typed)] == [sender]
+    assert site.search("kim_1985") == []
 
 
 def test_passed_mail_is_shown_with_its_attempts_while_the_logs_have_it(site: DeskSite) -> None:

@@ -9,14 +9,17 @@ const CLIENT_KINDS = ["server", "unknown", "bot"];
 const NAME_CHARACTERS = 60; // A longer name in a From header is cut, so that it cannot push the address out of sight.
 const NO_ANSWER = "The server does not answer. Search again in a minute to see where the mail is.";
 const LISTS = {
-  held: { makeRow: heldRow, label: "Release", done: "released" },
-  waiting: { makeRow: waitingRow, label: "Let through", done: "let through" },
+  held: { makeRow: heldRow, label: "Release", done: "released", warning: "Released spam cannot be recalled." },
+  waiting: { makeRow: waitingRow, label: "Let through", done: "let through", warning: "Each sender passes for a day." },
 };
 
 // This maps the checkbox of a row to a function that does what its button does, and resolves to true if that worked.
 const actions = new WeakMap();
 // While the selected mails of a list are worked off, this maps the list to the controller that stops it.
 const runs = new Map();
+// This maps a list to the number of mails that its last question was about.
+const askedAbout = new Map();
+const recipientOf = new WeakMap();
 
 let onRefused;
 let search = new AbortController();
@@ -25,6 +28,7 @@ const moment = (ms) => new Date(ms).toLocaleString([], { dateStyle: "medium", ti
 const exactMoment = (ms) => new Date(ms).toLocaleString([], { dateStyle: "medium", timeStyle: "medium" });
 const clientKind = (mail) => mail.client_kind ?? "unknown"; // A node of an older release does not say.
 const isBot = (mail) => mail.client_kind === "bot";
+const failsSpf = ({ spf }) => spf === "fail" || spf === "softfail";
 const isBroken = (error) => error instanceof TypeError || error instanceof SyntaxError;
 
 async function call(name, values, signal) {
@@ -62,7 +66,7 @@ function row(list, mail, { heading = "", addresses, facts, request, caution, mor
 
 function addControls(list, mail, [name, values], caution, { choice, action, outcome }) {
   const { label } = LISTS[list];
-  const which = `from ${mail.from_header || mail.sender} to ${mail.recipient}`;
+  const which = `from ${mail.from_header || envelopeSender(mail)} to ${mail.recipient}`;
   const box = html("input", { type: "checkbox", "aria-label": `Select: ${which}` });
   const button = html("button", { "aria-label": `${label}: ${which}` }, caution ? `${label}…` : label);
   const act = async () => {
@@ -88,9 +92,11 @@ function addControls(list, mail, [name, values], caution, { choice, action, outc
   };
   let attempt;
   actions.set(box, () => (attempt = button.ariaDisabled === "true" ? attempt : act()));
+  recipientOf.set(box, mail.recipient.toLowerCase());
   action.append(button);
   if (caution) {
-    button.onclick = () => button.ariaDisabled === "true" || askFirst(caution, button, outcome, act);
+    button.className = "guarded";
+    button.onclick = () => button.ariaDisabled === "true" || askFirst(caution, `${label} anyway`, button, outcome, act);
     return;
   }
   button.onclick = actions.get(box);
@@ -98,24 +104,31 @@ function addControls(list, mail, [name, values], caution, { choice, action, outc
   choice.append(html("label", {}, box));
 }
 
-function askFirst(caution, button, outcome, act) {
+function withdrawQuestion(area) {
+  area.replaceChildren();
+  area.className = "";
+}
+
+// Shows `question` in `area`, and calls `act` after a click on `consent`. The focus then returns to `button`.
+function askFirst(question, consent, button, area, act) {
   const cancel = html("button", { class: "primary" }, "Cancel");
-  const proceed = html("button", {}, "Let through anyway");
+  const proceed = html("button", {}, consent);
   cancel.onclick = () => {
-    outcome.replaceChildren();
-    outcome.className = "";
+    withdrawQuestion(area);
     button.focus();
   };
   proceed.onclick = () => {
+    withdrawQuestion(area);
     button.focus();
     act();
   };
-  outcome.className = "caution";
-  outcome.replaceChildren(html("span", {}, caution), cancel, proceed);
+  area.className = "caution";
+  area.replaceChildren(html("span", {}, question), cancel, proceed);
   cancel.focus();
 }
 
-const envelopeSender = (mail) => mail.sender || "no address (a bounce)";
+// The `sender` of deferred mail is the greylist's form of the address, without its numbers and tags.
+const envelopeSender = (mail) => mail.logged_sender || mail.sender || "no address (a bounce)";
 
 function heldRow(mail) {
   const [, name, address] = mail.from_header.match(/^(.*?)\s*<([^<>]*)>$/s) ?? [];
@@ -160,16 +173,19 @@ function waitingRow(mail) {
   // Green would suggest that passed mail has arrived, and greylisting does not know that.
   const shown = { ...mail, is_done: mail.is_done && !mail.passed, state: mail.state === outcome ? "" : mail.state };
   const mark = isBot(mail) ? html("strong", { class: "bot" }, "Likely bot") : "";
+  const forged = failsSpf(mail) ? html("strong", { class: "forged" }, "May be forged") : "";
+  const similar = mail.sender.includes("#") ? " (or with other numbers in that address)" : "";
   const caution =
+    (failsSpf(mail) ? `The sender’s domain does not allow this computer to send its mail (SPF ${mail.spf}). ` : "") +
     (mail.has_unrelated_clients ? "These computers have unrelated names, so one of them may be a forger. " : "") +
-    `This lets every computer in ${mail.network} send as ${envelopeSender(mail)} to all your users without a wait, ` +
-    "even if that address is forged. Greylisting then remembers them. For a day, other forgers may pass, too. " +
-    "Do this only if the sender confirms that the computer is theirs.";
+    `This lets every computer in ${mail.network} send as ${envelopeSender(mail)}${similar} to all your users ` +
+    "without a wait, even if that address is forged. Greylisting then remembers them. " +
+    "For a day, other forgers may pass, too. Do this only if the sender confirms that the computer is theirs.";
   return row("waiting", shown, {
-    heading: html("h3", { class: isOverdue ? "warning" : "" }, mark, outcome),
+    heading: html("h3", { class: isOverdue ? "warning" : "" }, mark, forged, outcome),
     addresses,
     facts: [attemptTable(mail)],
-    caution: clientKind(mail) === "server" && !mail.has_unrelated_clients ? "" : caution,
+    caution: clientKind(mail) === "server" && !mail.has_unrelated_clients && !failsSpf(mail) ? "" : caution,
     request: mail.state ? null : ["let-through", { key: mail.key }],
     more: mail.advice ? html("p", { class: "advice" }, mail.advice) : "",
   });
@@ -178,14 +194,17 @@ function waitingRow(mail) {
 function attemptTable(mail) {
   // A node of an older release gives only the time of the last attempt.
   const history = mail.history ?? [{ time: mail.time, answer: mail.passed ? "Passed" : "Deferred" }];
-  const rows = history.map(({ time, host, client, client_name: name, answer }) => {
+  const rows = history.map(({ time, host, client, client_name: name, sender, spf, answer }) => {
     const shownName = name === "unknown" ? "no name" : name || "name not known";
     const address = host ? client : `network ${client ?? mail.network}`;
+    const origin = [html("bdi", {}, shownName), " ", html("span", {}, address)];
+    if (spf) origin.push(" ", html("b", { class: failsSpf({ spf }) ? "critical" : "" }, `SPF\u00a0${spf}`));
+    if (sender && sender !== mail.logged_sender) origin.push(html("small", {}, "as ", html("bdi", {}, sender)));
     return html(
       "tr",
       {},
       html("td", {}, exactMoment(time)),
-      html("td", {}, html("bdi", {}, shownName), " ", html("span", {}, address)),
+      html("td", {}, ...origin),
       html("td", {}, html("b", {}, answer), host ? ` at ${host}` : ""),
     );
   });
@@ -202,6 +221,7 @@ const selected = (list) => boxes(list).filter((box) => box.checked);
 function showSelection(list) {
   const all = boxes(list).length;
   const chosen = selected(list).length;
+  if (askedAbout.get(list) !== chosen) withdrawQuestion(byId(`${list}-question`));
   byId(`${list}-selection`).hidden = all < 2 && !chosen && !byId(`${list}-outcome`).textContent;
   byId(`${list}-all`).checked = chosen > 0 && chosen === all;
   byId(`${list}-all`).indeterminate = chosen > 0 && chosen < all;
@@ -209,11 +229,21 @@ function showSelection(list) {
   show(`${list}-act`, runs.has(list) ? "Stop" : `${LISTS[list].label} ${chosen ? `${chosen} ` : ""}selected`);
 }
 
-// The mails are taken one by one, so each row shows its own outcome. Those that fail stay selected.
-async function actOnSelected(list) {
+function askAboutSelected(list) {
   if (runs.has(list)) return runs.get(list).abort();
   const chosen = selected(list);
   if (!chosen.length) return;
+  const { label, warning } = LISTS[list];
+  const recipients = [...new Set(chosen.map((box) => recipientOf.get(box)))];
+  const whom = recipients.length > 1 ? `${recipients.length} different recipients` : recipients[0];
+  const what = `${label} ${count(chosen.length, "mail")}`;
+  const act = () => actOn(list, chosen);
+  askedAbout.set(list, chosen.length);
+  askFirst(`${what} to ${whom}? ${warning}`, what, byId(`${list}-act`), byId(`${list}-question`), act);
+}
+
+// The mails are taken one by one, so each row shows its own outcome. Those that fail stay selected.
+async function actOn(list, chosen) {
   const run = new AbortController();
   const { signal: searchSignal } = search;
   const say = (level, text) => searchSignal.aborted || show(`${list}-outcome`, html("span", { class: level }, text));
@@ -250,6 +280,7 @@ function showMails(list, mails) {
   if (list === "held") return place(byId("held-mails"), rows(mails));
   for (const kind of CLIENT_KINDS)
     place(byId(`waiting-${kind}`), rows(mails.filter((each) => clientKind(each) === kind)));
+  show("waiting-bot-count", `${count(mails.filter(isBot).length, "mail")} from likely spam bots`);
 }
 
 // `searched` has the time back to which each host's log was read, or 0 for a whole log.
@@ -340,6 +371,7 @@ function reset() {
   search.abort();
   search = new AbortController();
   showCoverage();
+  byId("waiting-bots").open = false;
   byId("waiting-none").hidden = true;
   for (const list of Object.keys(LISTS)) {
     showMails(list, []);
@@ -389,7 +421,7 @@ byId("search").onsubmit = (event) => {
   startSearch();
 };
 for (const list of Object.keys(LISTS)) {
-  byId(`${list}-act`).onclick = () => actOnSelected(list);
+  byId(`${list}-act`).onclick = () => askAboutSelected(list);
   byId(`${list}-all`).onchange = ({ target }) => {
     for (const box of boxes(list)) box.checked = target.checked;
     showSelection(list);

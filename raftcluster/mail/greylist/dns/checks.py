@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import lru_cache, partial
 from queue import SimpleQueue
 from typing import Final
@@ -14,8 +15,10 @@ from raftcluster.mail.greylist.dns.rules import is_exempt, may_be_correspondent,
 from raftcluster.mail.greylist.dns.service import Lookups
 from raftcluster.mail.greylist.envelope.idn import to_ascii_domain
 from raftcluster.mail.greylist.machine.check import Mail
+from raftcluster.mail.greylist.machine.rules import DEFER
 from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision
 from raftcluster.mail.greylist.request import NO_FINDINGS, Findings
+from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.text import cut
 
 SPF_REPEATED: Final = 10_000
@@ -26,6 +29,7 @@ That is enough, because a transaction lasts only seconds.
 
 _CLIENTS_KEPT: Final = 16_384
 _POOLS_KEPT: Final = 4_096
+_RESULTS_KEPT: Final = 4_096
 _SPF_OPEN: Final = Findings(is_spf_open=True)
 
 
@@ -39,6 +43,10 @@ class DnsChecks:
         # Hashes of the SMTP instances that needed a second command, in two generations, newer first. If such an
         # instance is checked again, its first request id still maps to the deferral, so it has to take the same steps.
         self._repeated = (set[int](), set[int]())
+        # The SPF results of recent checks, for the mail log, likewise in two generations. Verdicts are shared between
+        # mails, and cannot carry them. The key is the hash of the client, the sender and the HELO name.
+        self._results = (dict[int, str](), dict[int, str]())
+        self._is_spf_off = False
 
     def findings(self, current: SettingsRevision, mails: Sequence[Mail]) -> list[Findings]:
         """Return the findings for each mail, using only SPF records that are already compiled. Never blocks.
@@ -46,6 +54,7 @@ class DnsChecks:
         The findings name the mail's SPF pool, or have `is_spf_open` set if DNS must be consulted after a deferral. They
         are empty if SPF makes no difference to the mail.
         """
+        self._is_spf_off = current.settings.spf == "off"
         if current.settings.spf == "off":
             return [NO_FINDINGS] * len(mails)
         cached = self._after_pass
@@ -54,6 +63,10 @@ class DnsChecks:
             cached = self._after_pass = (current, lru_cache(maxsize=_CLIENTS_KEPT)(after_pass))
         known_spf = self.lookups.known_spf
         (newer, older) = self._repeated
+        results = self._results[0]
+        if len(results) >= _RESULTS_KEPT:
+            self._results = ({}, results)
+            results = self._results[0]
         found = []
         for mail in mails:
             findings = NO_FINDINGS
@@ -61,8 +74,10 @@ class DnsChecks:
                 if domain := spf_sender(mail)[1]:
                     spf = known_spf(domain, packed_address(mail.client))
                     if spf is None:
-                        findings = _SPF_OPEN
-                    elif spf.result == "pass":
+                        found.append(_SPF_OPEN)
+                        continue
+                    results[hash((mail.client, mail.sender, mail.helo))] = spf.result
+                    if spf.result == "pass":
                         instance = hash(mail.instance)
                         is_open = mail.spf_pass or instance in newer or instance in older
                         findings = _SPF_OPEN if is_open else cached[1](mail.client, mail.client_name, spf)
@@ -71,6 +86,36 @@ class DnsChecks:
                 findings = _SPF_OPEN
             found.append(findings)
         return found
+
+    def note_spf(self, mail: Mail, spf: SpfResult) -> None:
+        """Remember the result of a check's SPF lookup until its verdict is logged."""
+        with suppress(TypeError):  # Checks accept some values that cannot be hashed, such as a bytearray.
+            self._results[0][hash((mail.client, mail.sender, mail.helo))] = spf.result
+
+    def spf_of_deferrals(self, mails: Sequence[Mail], verdicts: Sequence[Verdict]) -> list[str]:
+        """Return the SPF result of each mail that was just checked, or "" if it passed or has none. Never blocks."""
+        if self._is_spf_off:
+            return [""] * len(mails)
+        newer, older = self._results
+        results = []
+        for mail, verdict in zip(mails, verdicts, strict=False):
+            if verdict.action != DEFER:
+                results.append("")
+                continue
+            try:
+                key = hash((mail.client, mail.sender, mail.helo))
+            except TypeError:  # As in `note_spf`.
+                key = 0
+            results.append(newer.get(key) or older.get(key) or self._compiled_result(mail))
+        return results
+
+    def _compiled_result(self, mail: Mail) -> str:
+        """Return the SPF result of a mail that is no longer remembered, as in a long list of `check_many`."""
+        try:
+            spf = self.lookups.known_spf(spf_sender(mail)[1], packed_address(mail.client))
+        except (OSError, ValueError, TypeError, AttributeError):  # As in `findings`.
+            return ""
+        return "" if spf is None else spf.result
 
     def note_repetition(self, mail: Mail) -> None:
         """Record that a deferred mail is being rechecked with a second command."""

@@ -5,18 +5,23 @@ An SPF pass does not exempt mail by default, because spam domains publish SPF re
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftcluster.mail.greylist.dns.facts import DnsFacts
 from raftcluster.mail.greylist.envelope.client_names import is_access_line, is_rented_host
 from raftcluster.mail.greylist.exempt.built_in import is_provider_record, suspicion
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import Settings
 
+SPF_FAILURES: Final = ("fail", "softfail")
+"""The results with which a domain disowns a client, the stronger one first."""
+
 
 def objection(facts: DnsFacts) -> str:
     """Return why DNS makes a mail suspect (a blocklist entry or an SPF failure), or an empty string."""
     if facts.listed_by:
         return f"{facts.listed_by} lists the client"
-    if facts.spf.result in ("fail", "softfail"):
+    if facts.spf.result in SPF_FAILURES:
         return f"the sender may be forged (SPF {facts.spf.result})"
     return ""
 

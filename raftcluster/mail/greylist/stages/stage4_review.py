@@ -233,6 +233,8 @@ class _DnsReview:
 
     def _ask(self, waiting: _Waiting, question: DnsQuestion, on_facts: OnFacts, on_late: OnFacts | None = None) -> None:
         def report_and_continue(facts: DnsFacts) -> None:
+            if question.sender:
+                self._dns.note_spf(waiting.mail, facts.spf)
             self._on_facts(facts)
             on_facts(facts)
 

@@ -253,6 +253,7 @@ class ComparedSite(DeskSite):
             assert node.maillog.flush(PATIENCE_SECONDS)
             for entry in node.maillog.read():
                 fields = {name: value for name, value in entry.record().items() if name not in ("time", "sequence")}
+                fields.pop("spf", None)  # The release does not log it.
                 by_step[bisect_right(self._step_times, entry.time) - 1].append(f"{node.name} {fields!a}")
         return [sorted(entries) for entries in by_step]
 
