@@ -31,6 +31,7 @@ from raftcluster.internal.arguments import (
     with_iso_date,
 )
 from raftcluster.internal.limits import KIB
+from raftcluster.internal.system.directory_owner import refuse_foreign_links
 from raftcluster.internal.system.variables import read_variable
 from raftcluster.internal.throttling.progress import occasionally
 
@@ -86,6 +87,7 @@ def full_control(timeout: float | None = None) -> Client:
 
 def _client(kind: type[C], timeout: float | None) -> C:
     path = data_directory() / "control.sock"
+    refuse_foreign_links(data_directory(), [path])  # The call is made as root, because the node records who calls.
     return kind(path) if timeout is None else kind(path, timeout=timeout)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 
@@ -11,6 +12,7 @@ import click
 import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.common import Command, Since, data_directory, full_control, progress
+from raftcluster.internal.system.directory_owner import as_owner
 
 PERIOD_SECONDS = 7 * 86_400
 
@@ -45,7 +47,8 @@ def report(
     if since >= end:
         raise click.UsageError(f"--since must be before {output.moment(end * 1000)}")
     logs = partial(raftcluster.read_logs, data_directory()) if local else full_control().logs
-    found = raftcluster.greylist_report(logs, since=since, until=until, limit=limit)
+    with as_owner() if local else nullcontext():
+        found = raftcluster.greylist_report(logs, since=since, until=until, limit=limit)
     if html is None:
         output.result(found, _print)
     elif html == "-":

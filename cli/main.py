@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 from typing import Any, Final
 
@@ -11,6 +12,7 @@ import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.command_table import SECTIONS, LazyCommands
 from raftcluster.cli.common import DIRECTORY, Commands, VariableOption
+from raftcluster.internal.system.directory_owner import command_on
 
 _EVERYDAY_HELP: Final = f"""\
 Usage: {{program}} [-C DIR] COMMAND [ARGS]...
@@ -55,6 +57,9 @@ _SUGGESTIONS: Final = {
 }
 """Advice for words that users are likely to try as commands."""
 
+_OWNS_PROCESS: Final = "raftcluster.owns-process"
+"""The key in click's `meta` for whether the process was started for this command."""
+
 
 class _Main(Commands):
     """The top-level command group. It imports commands lazily, and its --help lists only the everyday commands."""
@@ -62,6 +67,11 @@ class _Main(Commands):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.commands = LazyCommands({name: module for each in SECTIONS.values() for name, module in each.items()})
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse `args`, and note whether they are the process's own, or come from an application."""
+        ctx.meta[_OWNS_PROCESS] = args == sys.argv[1:]
+        return super().parse_args(ctx, args)
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the names of all commands, in the order of --help-all."""
@@ -154,3 +164,7 @@ def main(ctx: click.Context, directory: Path) -> None:
     `raftcluster COMMAND --help` describes a command and its options.
     """
     ctx.obj = directory.absolute()
+    is_built_in = any(ctx.invoked_subcommand in names for names in SECTIONS.values())
+    # A node keeps the user who starts it: its sockets, its ports and its application may need root.
+    if is_built_in and ctx.invoked_subcommand != "serve" and ctx.meta.get(_OWNS_PROCESS):
+        ctx.with_resource(command_on(ctx.obj))

@@ -20,6 +20,7 @@ from raftcluster.cli.app import app_option, load_app
 from raftcluster.cli.common import Address, Duration, Size, VariableOption, data_directory
 from raftcluster.cli.log_writer import logging_to_stderr
 from raftcluster.errors import Rejected
+from raftcluster.internal.system.directory_owner import other_owner, refuse_foreign_links
 from raftcluster.internal.system.variables import without_comment
 
 WEB = "127.0.0.1:9778"
@@ -243,6 +244,13 @@ def serve(
         logging.getLogger("tornado.general").setLevel(logging.ERROR)
     logging.getLogger("mail.log").setLevel(logging.WARNING)  # aiosmtpd logs each line of each message.
     log = logging.getLogger("raftcluster.service")
+    if other_owner(data_directory()):
+        refuse_foreign_links(data_directory())
+        log.warning(
+            "the node runs as root, but %s belongs to another user, who can make it write to any file; "
+            "run the node as that user, or give the directory to root",
+            data_directory(),
+        )
     if app is not None:  # Unlike other commands, `serve` does not fall back to the service's settings file.
         settings |= load_app(app)
     _report_mistaken_variables(settings, log)

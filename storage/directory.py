@@ -42,6 +42,7 @@ from typing import Any, BinaryIO, Final
 from raftcluster.errors import DataVersion, MissingPrivilege, StorageFailed, StorageFull, StorageRefusal
 from raftcluster.internal import failpoints
 from raftcluster.internal.system import forks
+from raftcluster.internal.system.directory_owner import as_caller, caller_identity, may_read
 from raftcluster.internal.system.file_status import exists, is_dir, is_file
 from raftcluster.internal.system.launcher import reuse_command
 from raftcluster.internal.system.volumes import SYSTEM_NAMES, own_names
@@ -60,6 +61,8 @@ TEARDOWN_MARKER: Final = "DESTROYED"
 """Name of the file that exists from the start of a node's teardown to its end."""
 
 _FOLDERS: Final = ("log", "tables", "local", "certificates")
+CORE_FOLDERS: Final = (*_FOLDERS, DESTROYED, "former", "web")
+"""All folders that a node may have, apart from those of its extensions and of an unfinished rejoin."""
 _LEFTOVER_NAMES: Final = {
     *_FOLDERS,
     "LOCK",
@@ -130,7 +133,8 @@ class DataDirectory:
                     directory.write(BEFORE, json.dumps(before).encode())
                 directory.write("VERSION", f"{VERSION}\n".encode())
                 for folder_made in (root, *map(Path, directory.read_before().get("made", []))):
-                    sync_directory(folder_made.parent)
+                    with as_caller():  # The owner may not be allowed to list the folders above.
+                        sync_directory(folder_made.parent)
             except BaseException:
                 directory.close()
                 raise
@@ -371,9 +375,12 @@ def open_file(file: str | os.PathLike[str]) -> BinaryIO:
     """
     descriptor = os.open(file, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     opened = open(descriptor, "rb")  # noqa: SIM115 - The caller closes it.
-    if stat.S_ISREG(os.fstat(opened.fileno()).st_mode):
+    found = os.fstat(opened.fileno())
+    if stat.S_ISREG(found.st_mode) and may_read(found):
         return opened
     opened.close()
+    if stat.S_ISREG(found.st_mode):
+        raise OSError(errno.EACCES, os.strerror(errno.EACCES), os.fspath(file))
     raise OSError(errno.EINVAL, "not a regular file", os.fspath(file))
 
 
@@ -452,8 +459,16 @@ def archive(path: str | os.PathLike[str]) -> Path:
     root = Path(path).absolute()
     beside = root.with_name(f"{root.name}-{DESTROYED}")
     inside = root / DESTROYED
-    usable = _is_ours(beside) if exists(beside) else os.access(root.parent, os.W_OK)
+    usable = (
+        _is_private(beside, os.geteuid()) if exists(beside) else os.access(root.parent, os.W_OK, effective_ids=True)
+    )
     return beside if usable and not is_dir(inside) else inside
+
+
+def archive_of_root(path: str | os.PathLike[str]) -> Path | None:
+    """If root is working as the directory's owner, return the `archive` that root has kept next to it, if any."""
+    beside = Path(f"{Path(path).absolute()}-{DESTROYED}")
+    return beside if caller_identity() and _is_private(beside, 0) else None
 
 
 def neighbours(path: str | os.PathLike[str]) -> list[Path]:
@@ -466,15 +481,15 @@ def neighbours(path: str | os.PathLike[str]) -> list[Path]:
         found = [*root.parent.glob(f"*-{DESTROYED}"), *root.parent.glob(f"*/{DESTROYED}")]
     except OSError:
         return []
-    return sorted(each for each in found if each != archive(root) and _is_ours(each))
+    return sorted(each for each in found if each != archive(root) and _is_private(each, os.geteuid()))
 
 
-def _is_ours(folder: Path) -> bool:
+def _is_private(folder: Path, user: int) -> bool:
     try:
         found = folder.lstat()
     except OSError:
         return False
-    return stat.S_ISDIR(found.st_mode) and found.st_uid == os.geteuid() and not found.st_mode & 0o022
+    return stat.S_ISDIR(found.st_mode) and found.st_uid == user and not found.st_mode & 0o022
 
 
 def _take_lock(root: Path) -> int:
@@ -515,9 +530,11 @@ def refusals(path: Path) -> Iterator[None]:
     except OSError as error:
         reason = f"{path}: {error.strerror}"
         if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS):
-            remedy = (
-                "make it writable" if error.errno == errno.EROFS else "run it with sudo, as the owner of the directory"
-            )
+            remedy = "run it with sudo, as the owner of the directory"
+            if error.errno == errno.EROFS:
+                remedy = "make it writable"
+            elif caller_identity():
+                remedy = "root works here as the directory's owner: check for links and files that this user cannot use"
             raise MissingPrivilege(reason, subject=str(path), remedy=remedy) from error
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             raise StorageFull(reason, subject=str(path), remedy="free disk space") from error

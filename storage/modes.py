@@ -10,9 +10,9 @@ from typing import Final
 
 from raftcluster.errors import MissingPrivilege
 from raftcluster.internal.system.file_status import exists, tree_without_links
-from raftcluster.storage.directory import EVENTS
+from raftcluster.storage.directory import CORE_FOLDERS, EVENTS
 
-_PRIVATE: Final = ("certificates", "log", "tables", "local", "former", "rejoin-*")
+_PRIVATE: Final = (*CORE_FOLDERS, "rejoin-*", "snapshot.part")
 _FOR_GROUP: Final = (f"{EVENTS}*", "*.json", "genesis", "LOCK", "STARTED", "VERSION")
 """Files that the operator may make group-readable, for example for a log collector."""
 
@@ -40,6 +40,11 @@ def restrict(root: Path, folders: Iterable[str] = ()) -> list[Path]:
                     remedy=f"sudo chmod -R o= {shlex.quote(str(root))}",
                 ) from error
     return changed
+
+
+def is_web_secret(root: Path, path: Path) -> bool:
+    """Return True if `path` is the status page's private key, or the key that signs its tokens."""
+    return path in (root / "web" / "key.pem", root / "web" / "secret")
 
 
 def _forbidden_bits(root: Path, folders: Iterable[str]) -> Iterator[tuple[Path, int]]:

@@ -93,10 +93,12 @@ def _run_child(program: str, job: bytes, seconds: float) -> bytes | None:
 
     Return None if the child takes longer than `seconds`. In that case it is killed, and its root key is gone.
     """
-    import subprocess  # The child imports this module, too, and starts faster without this import.
+    import subprocess  # The child imports this module, too, and starts faster without these imports.
+
+    from raftcluster.internal.system import directory_owner
 
     try:
-        child = subprocess.run(
+        child: subprocess.CompletedProcess[bytes] = subprocess.run(
             interpreter.command(program),
             input=job,
             capture_output=True,
@@ -105,6 +107,7 @@ def _run_child(program: str, job: bytes, seconds: float) -> bytes | None:
             cwd="/",
             timeout=seconds,
             check=False,
+            **directory_owner.caller_identity(),
         )
     except subprocess.TimeoutExpired:
         return None

@@ -19,8 +19,9 @@ from typing import Any, Final
 
 from raftcluster.errors import StorageRefusal
 from raftcluster.internal.limits import MIB
+from raftcluster.internal.system.directory_owner import as_caller
 from raftcluster.internal.system.file_status import exists, is_dir
-from raftcluster.storage.directory import EVENTS, archive, refusals, sync_directory
+from raftcluster.storage.directory import EVENTS, archive, archive_of_root, refusals, sync_directory
 
 EVENT_LOG_BYTES: Final = 1 * MIB
 """Size at which the event file is rotated. A node writes a few dozen events a day."""
@@ -146,14 +147,22 @@ def read_events(path: str | os.PathLike[str]) -> Iterator[dict[str, Any]]:
     """
     with refusals(Path(path)):
         kept = archive(path)
-        logs = sorted(kept.glob(f"*.{EVENTS}"), key=lambda file: file.stat().st_mtime) if is_dir(kept) else []
-        found = [each for each in (*logs, Path(path) / EVENTS) if files(each)]
-        if not found:
+        with as_caller():
+            earlier = [record for each in _archived_logs(archive_of_root(path)) for record in read(each)]
+        yield from earlier
+        found = [each for each in (*_archived_logs(kept), Path(path) / EVENTS) if files(each)]
+        if not found and not earlier:
             raise StorageRefusal(
                 f"no node has recorded anything in {path}", subject=str(path), remedy="specify a node's data directory"
             )
         for each in found:
             yield from read(each)
+
+
+def _archived_logs(folder: Path | None) -> list[Path]:
+    if folder is None or not is_dir(folder):
+        return []
+    return sorted(folder.glob(f"*.{EVENTS}"), key=lambda file: file.stat().st_mtime)
 
 
 def last_sequence(path: Path) -> int:

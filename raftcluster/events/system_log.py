@@ -26,6 +26,7 @@ from typing import Final
 
 from raftcluster.events.catalogue import SEVERITIES, Event, Field
 from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.system.directory_owner import caller_identity
 from raftcluster.transport.memory_file import memory_file
 
 log = get_logger("raftcluster.events")
@@ -93,7 +94,9 @@ class SystemLog:
         if self.journal is None or command is None or not os.path.exists(self.journal):
             return False
         try:
-            done = subprocess.run([command, "--sync"], capture_output=True, timeout=SYNC_SECONDS, check=False)
+            done = subprocess.run(
+                [command, "--sync"], capture_output=True, timeout=SYNC_SECONDS, check=False, **caller_identity()
+            )
         except (OSError, subprocess.TimeoutExpired) as error:
             log.info("journalctl --sync: %s", error)
             return False

@@ -31,6 +31,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.host import Host
 from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir, is_file, tree_without_links
 from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.internal.system.volumes import SYSTEM_NAMES
@@ -381,7 +382,7 @@ def cancel_uninstall(path: Path) -> None:
 @contextmanager
 def _locked_marker(path: Path) -> Iterator[cleanup.TeardownMarker | None]:
     """Yield the directory's teardown marker, if any, while no other process works on the teardown."""
-    with ExitStack() as locked:
+    with as_owner(), ExitStack() as locked:
         # The node and any number of commands may get here together. The file LOCK is among those to be removed, so
         # they take turns by locking the directory itself.
         with refusals(path), suppress(FileNotFoundError):
@@ -469,10 +470,12 @@ def bury(
         StorageRefusal: The directory is in use by a process, or is not a data directory.
         Refusal: The firewall table or a file cannot be removed, or the disk failed. Fix that, and call again.
     """
-    if marked := cleanup.find_marker(path):
+    with as_owner():
+        marked = cleanup.find_marker(path)
+    if marked:
         event_id = marked.event_id
     else:
-        with DataDirectory.open(path) as directory:
+        with as_owner(), DataDirectory.open(path) as directory:
             node = directory.read_node()
             with closing(Recorder(EventLog(directory.events), node, outlet)) as recorder:
                 keystore = Keystore(directory, node["cluster_id"], node["node_id"])

@@ -30,6 +30,7 @@ from raftcluster.errors import (
 from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.internal.system import volumes
+from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import Launcher, lock_holder, this_host_command
 from raftcluster.lifecycle import destruction, teardown_watch
@@ -66,6 +67,7 @@ class LocalNode(NamedTuple):
     is_teardown_begun: bool
 
 
+@as_owner()
 def describe(path: Path) -> LocalNode | None:
     """Describe the node in `path`, or return None if nothing of a node is left.
 
@@ -85,6 +87,7 @@ def describe(path: Path) -> LocalNode | None:
     )
 
 
+@as_owner()
 def check_removal_complete(path: Path, warn: Callable[[str], None]) -> None:
     """Raise `InProgress` if the members have not completed the removal of the node in `path`."""
     try:
@@ -95,6 +98,7 @@ def check_removal_complete(path: Path, warn: Callable[[str], None]) -> None:
         warn(f"warning: cannot ask the members whether the removal is complete: {error.message}")
 
 
+@as_owner()
 def plan(path: Path, *, keep_software: bool) -> list[str]:
     """Return the steps of `tear_down`, without changing anything."""
     node = find_node(path)
@@ -125,7 +129,9 @@ def tear_down(
     if event_id:
         _finish(path, was_running=True)
         return event_id
-    if marked := cleanup.find_marker(path):
+    with as_owner():
+        marked = cleanup.find_marker(path)
+    if marked:
         if keep_software:
             destruction.cancel_uninstall(path)
         _finish(path, was_running=lock_holder(path) is not None)
@@ -137,10 +143,20 @@ def _finish(path: Path, *, was_running: bool) -> None:
     """Finish the teardown of a marked directory."""
     _wait_until_stopped(path)
     if was_running:
-        destruction.finish(path)  # The node does this too, but its process may die, and its errors go only to its log.
+        if not _awaits_uninstall(path):
+            # The node does this too, but its process may die, and its errors go only to its log.
+            destruction.finish(path)
         teardown_watch.wait_until_removed(path)  # Its supervisor removes the software.
     else:
         destruction.finish_stopped(path)
+
+
+def _awaits_uninstall(path: Path) -> bool:
+    """Return True if only the supervisor has work left. It takes the directory from its owner at any moment."""
+    with refusals(path), suppress(FileNotFoundError):
+        marked = cleanup.find_marker(path) if cleanup.is_wiped(path) else None
+        return bool(marked and marked.software)
+    return False
 
 
 class PastDestruction(NamedTuple):
@@ -168,7 +184,8 @@ def finish_destruction(path: Path, confirm: str | None) -> PastDestruction | Non
         return None
     elif os.path.exists(path / "node.json"):  # The node crashed after it had archived the tombstone.
         destruction.bury(path, data)
-    return PastDestruction(statement.event_id, Archive(archive(path)).tombstone(statement.cluster_id))
+    with as_owner():
+        return PastDestruction(statement.event_id, Archive(archive(path)).tombstone(statement.cluster_id))
 
 
 def applied_event(path: Path, tombstone: bytes) -> str:
@@ -180,6 +197,7 @@ def applied_event(path: Path, tombstone: bytes) -> str:
     return event_id if Tombstone.unpack(tombstone).content().event_id == event_id else ""
 
 
+@as_owner()
 def _own_tombstone(path: Path) -> bytes | None:
     """Return the archived tombstone of the node's cluster, or None if there is none or it cannot be read.
 
@@ -213,6 +231,7 @@ def _has_tables(path: Path) -> bool:
     return os.path.exists(path / "tables" / "data.mdb")
 
 
+@as_owner()
 def archive_note(path: Path) -> str:
     """Return a note that says what stays after `tear_down`, and whether it may be deleted."""
     folder = archive(path)
@@ -255,6 +274,7 @@ def _stop_first(path: Path) -> str:
     return f"{Launcher.find(path).how_to('stop')}, and run this command again"
 
 
+@as_owner()
 def find_node(path: Path) -> Mapping[str, Any] | None:
     """Return the node.json of the node that `path` holds or held, or None if nothing of a node is left.
 
@@ -309,7 +329,7 @@ def _tear_down_stopped(path: Path, confirm: str, keep_software: bool, reason: st
         with refusals(path):
             Mark.of_node(path, node).remove()
         return ""
-    with DataDirectory.open(path) as directory:
+    with as_owner(), DataDirectory.open(path) as directory:
         _check_not_forming(directory)
         node = find_node(path) or node  # Only now is it certain that no other command replaces the node.
         with closing(Recorder(EventLog(directory.events), node)) as recorder:

@@ -11,6 +11,7 @@ from raftcluster.events.catalogue import CATALOGUE, SEVERITIES
 from raftcluster.extension import AuditTrail, Call, EventKind, Extension, GatedMachine, RecordedFiles
 from raftcluster.internal.arguments import check_not_async, invalid
 from raftcluster.migration import Migration
+from raftcluster.storage.directory import CORE_FOLDERS
 
 LoadMail = Callable[[], Sequence[Extension]]
 """A factory for the mail extensions. The library does not import them, so `raftcluster.assembly` injects this."""
@@ -19,7 +20,7 @@ GivenExtensions = Sequence[Extension | Callable[[], Extension]]
 """An application's own extensions. Each is an instance, or a class or function that creates one."""
 
 _FOLDER: Final = re.compile(r"[a-z][a-z0-9_-]*")
-_CORE_FOLDERS: Final = ("certificates", "destroyed", "former", "genesis", "local", "log", "tables", "web")
+_RESERVED_NAMES: Final = tuple(sorted([*CORE_FOLDERS, "genesis"]))
 _CORE_TRAILS: Final = ("cluster", "config")
 _LISTS: Final[dict[str, type]] = {
     "machines": object,
@@ -40,7 +41,7 @@ def choose_extensions(load_mail: LoadMail, has_mail: bool, given: GivenExtension
         raise invalid("extensions", given, "give a list of extensions")
     extensions = [*(load_mail() if has_mail else ()), *map(_instance, given)]
     _check_unique("name", [each.name for each in extensions])
-    _check_unique("folder", [*_CORE_FOLDERS, *(folder for each in extensions for folder in each.folders)])
+    _check_unique("folder", [*_RESERVED_NAMES, *(folder for each in extensions for folder in each.folders)])
     _check_unique("audit trail", [*_CORE_TRAILS, *(trail.name for each in extensions for trail in each.audit_trails)])
     _check_unique("recorded files", [kind.name for each in extensions for kind in each.recorded_files])
     _check_unique("event", [*CATALOGUE, *(kind.name for each in extensions for kind in each.event_kinds)])

@@ -33,6 +33,7 @@ from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.internal import failpoints
 from raftcluster.internal.arguments import plain_name, to_address
 from raftcluster.internal.reporting.steps import Step
+from raftcluster.internal.system.directory_owner import as_owner, hand_over
 from raftcluster.internal.system.file_status import exists, is_symlink
 from raftcluster.internal.system.volumes import SYSTEM_NAMES
 from raftcluster.lifecycle.backup.offline import REJOIN, StoppedNode, check_finished
@@ -108,6 +109,7 @@ class Rejoined:
     """The folder with the old data."""
 
 
+@as_owner()
 def rejoin(
     load_mail: LoadMail,
     path: str | os.PathLike[str],
@@ -349,8 +351,7 @@ def _exchange(directory: DataDirectory, staying: Collection[str]) -> Rejoined:
         if old.get("firewall"):  # The table is named after the old id, and would keep dropping later members' packets.
             Nft().remove_table(old["node_id"], old["listen"][1], old["before"])
         directory.write(f"{aside.relative_to(root)}/VERSION", f"{VERSION}\n".encode())
-        for folder in (stage, aside.parent):
-            _chown_to_owner(folder, root)
+        hand_over(root)  # An application that runs as root has created these files as root.
         _move([each for each in _member_data(root, staying) if each != stage], aside)
         directory.write(REJOIN, json.dumps({**decision, "aside": True}).encode())
     if exists(stage / "new"):
@@ -406,15 +407,3 @@ def _move(entries: Sequence[Path], folder: Path) -> None:
         sync_directory(folder)
         sync_directory(entry.parent)
         failpoints.reach("rejoin.move")
-
-
-def _chown_to_owner(folder: Path, root: Path) -> None:
-    """If running as root, give everything in `folder` to the user that owns the data directory `root`.
-
-    Symlinks are not followed, since that user can create them.
-    """
-    owner = root.stat()
-    if os.geteuid() == 0 and owner.st_uid != 0:
-        for _, _, files, descriptor in os.fwalk(folder):
-            for name in (".", *files):
-                os.chown(name, owner.st_uid, owner.st_gid, dir_fd=descriptor, follow_symlinks=False)

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.hosts.installation import paths
+from raftcluster.internal.system.directory_owner import as_caller
 from raftcluster.internal.system.launcher import is_installed_for
 from raftcluster.internal.system.variables import without_comment
 
@@ -24,6 +25,7 @@ _ASSIGNMENT: Final = re.compile(
 """Matches a variable assignment as systemd parses it, or as the shell does on a host without systemd."""
 
 
+@as_caller()
 def service_setting(directory: Path, name: str) -> str:
     """Return the value that the service's environment file sets for an option of `serve`, such as "app".
 

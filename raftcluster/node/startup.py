@@ -49,6 +49,11 @@ def protect_files(directory: DataDirectory, folders: Sequence[str]) -> None:
     if exposed := modes.restrict(directory.path, folders):
         has_key = any(each.suffix == ".key" for each in exposed)
         advice = "; if the private key may have been read: raftcluster certs rotate" if has_key else ""
+        if any(modes.is_web_secret(directory.path, each) for each in exposed):
+            advice += (
+                "; if the status page's keys may have been read: raftcluster web revoke, "
+                "then delete web/key.pem and web/certificate.pem, and restart the node"
+            )
         log.warning("other users had access to files in %s; the permissions have been fixed%s", directory.path, advice)
 
 

@@ -137,6 +137,9 @@ def test_a_wildcard_is_not_advertised(data: Path) -> None:
 
 def test_modes_are_put_right(data: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
     Node.open(data).close()
+    for name in ("web/secret", "web/key.pem", "destroyed/former.events.log"):
+        (data / name).parent.mkdir(exist_ok=True)
+        (data / name).touch()
     own, foreign = list(data.rglob("*")), data / "notes"
     foreign.touch()
     (data / "local" / "link").symlink_to(foreign)
@@ -153,4 +156,6 @@ def test_modes_are_put_right(data: Path, caplog: pytest.LogCaptureFixture, monke
     Node.open(data).close()
     assert [each for each in own if each.exists() and each.stat().st_mode & 0o007] == []
     assert {each.stat().st_mode & 0o777 for each in data.rglob("*.key")} == {0o600}
-    assert foreign.stat().st_mode & 0o777 == 0o755 and "certs rotate" in caplog.text
+    assert foreign.stat().st_mode & 0o777 == 0o755
+    assert "certs rotate" in caplog.text
+    assert "web revoke" in caplog.text

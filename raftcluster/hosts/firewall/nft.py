@@ -15,6 +15,7 @@ from raftcluster.errors import MissingPrivilege, Refusal
 from raftcluster.hosts.firewall import iptables
 from raftcluster.hosts.firewall.foreign_rules import obstacles
 from raftcluster.hosts.firewall.table import NodeTable, is_node_table, lasting_rules, table_name
+from raftcluster.internal.system.directory_owner import as_caller, caller_identity
 
 SECONDS: Final = 20.0
 PATH: Final = "/usr/sbin:/sbin:/usr/bin:/bin"
@@ -111,7 +112,8 @@ class Nft:
         return [each for each in listing if "metainfo" not in each]
 
     def _run(self, arguments: Sequence[str], stdin: str = "") -> str:
-        command = self._command or shutil.which("nft", path=f"{os.environ.get('PATH', '')}:{PATH}")
+        with as_caller():
+            command = self._command or shutil.which("nft", path=f"{os.environ.get('PATH', '')}:{PATH}")
         if command is None:
             raise Refusal(
                 "nft is not installed: the cluster's port cannot be closed to other hosts",
@@ -144,4 +146,5 @@ def _execute(words: Sequence[str], stdin: str = "") -> subprocess.CompletedProce
         timeout=SECONDS,
         check=False,
         env={"PATH": PATH, "LC_ALL": "C"},
+        **caller_identity(),
     )

@@ -15,6 +15,7 @@ from raftcluster.errors import Refusal
 from raftcluster.hosts.installation.artefact import installed_from
 from raftcluster.hosts.installation.paths import COMMAND, LOG, OPTIONS, PACKAGE_UNIT, UNIT, USER
 from raftcluster.hosts.remote.shell import run
+from raftcluster.internal.system.directory_owner import as_caller
 from raftcluster.internal.system.file_status import is_file
 
 PACKAGE_FILES: Final = Path("/var/lib/dpkg/info/raftcluster.list")
@@ -41,6 +42,7 @@ class Software:
         return self.prefix is not None and os.path.realpath(self.directory) == os.path.realpath(directory)
 
 
+@as_caller()
 def here() -> Software:
     """Return how the running raftcluster was installed."""
     release = installed_from()

@@ -53,6 +53,6 @@ ARRANGE: Final = read_script(
 CONFIGURE: Final = read_script("configure.sh", OPTIONS=OPTIONS)
 SWITCH: Final = read_script("switch.sh")
 ENTER: Final = read_script("enter.sh")
-START: Final = read_script("start.sh", LOG=LOG)
+START: Final = read_script("start.sh", LOG=LOG, USER=USER)
 STATUS: Final = read_script("status.sh")
 RUN_COMMAND: Final = read_script("command.sh")

@@ -48,7 +48,7 @@ stat -f -c %T "$place" 2>/dev/null | tell filesystem
 awk -v place="$place" '{ n = length($2); m = ($2 == "/") ? "/" : $2 "/"
     if (index(place "/", m) == 1 && n >= best) { best = n; found = $4 } } END { print found }' \
     /proc/mounts 2>/dev/null | tell mount
-$as_root cat "$DIR/node.json" 2>/dev/null | tell node
+$as_root dd if="$DIR/node.json" iflag=nofollow,nonblock bs=64k count=16 2>/dev/null | tell node
 if $as_root test -e "$DIR/VERSION" 2>/dev/null; then echo yes
 elif [ -e "$DIR" ] && [ "$(id -u)" != 0 ] && [ -z "$as_root" ]; then echo unknown; fi | tell directory
 for each in /opt/raftcluster/bin/raftcluster "$(command -v raftcluster)"; do

@@ -59,9 +59,12 @@ load_unit() { # The earliest build of 0.1 reports no readiness, and is active be
     fi
     [ ! -d /run/systemd/system ] || systemctl daemon-reload
 }
+# The node's user can put a link or a pipe in the place of any file in the directory.
+node_file() { dd if="$directory/$1" iflag=nofollow,nonblock bs=64k count=16 2>/dev/null; }
 running() { # prints the interpreter of the node that runs in the directory
-    pid=$(cat "$directory/LOCK" 2>/dev/null) || return 1
-    [ -n "$pid" ] && [ -r "/proc/$pid/cmdline" ] || return 1
+    pid=$(node_file LOCK) || return 1
+    case $pid in '' | *[!0-9]*) return 1 ;; esac
+    [ -r "/proc/$pid/cmdline" ] || return 1
     tr '\0' '\n' <"/proc/$pid/cmdline" | grep -qx serve || return 1
     tr '\0' '\n' <"/proc/$pid/cmdline" | head -n 1
 }

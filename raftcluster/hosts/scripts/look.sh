@@ -13,7 +13,7 @@ tell() { echo "$1=$2"; }
 if [ ! -f "$directory/node.json" ] && [ -f "$directory/join.json" ] && [ -f "$lock_file" ]; then
     exec 9<"$lock_file"
     # While another step holds the lock, the join may still succeed.
-    ! flock -n 9 || tell joining "$(sed 's/.*"node_id": "//; s/".*//' "$directory/join.json")"
+    ! flock -n 9 || tell joining "$(node_file join.json | sed 's/.*"node_id": "//; s/".*//')"
 fi
 if found=$(running); then tell running "$found"; fi
 [ ! -d /run/systemd/system ] || tell systemd yes

@@ -14,7 +14,13 @@ if [ -d /run/systemd/system ]; then
     exit 0
 fi
 if running >/dev/null; then
-    kill -TERM "$(cat "$directory/LOCK")"
+    # The node's user can write any pid into LOCK, so root signals only the process that holds the lock.
+    if grep -Eqs "FLOCK +ADVISORY +WRITE +$pid +[^ ]+:$(stat -c %i "$directory/LOCK") " /proc/locks; then
+        kill -TERM "$pid"
+    else
+        setpriv --reuid=@USER@ --regid=@USER@ --clear-groups sh -c "kill -TERM $pid" ||
+            fail "process $pid is not the node: delete $directory/LOCK, and try again"
+    fi
     left=600
     while running >/dev/null; do
         left=$((left - 1))

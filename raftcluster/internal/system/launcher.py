@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.internal.reporting.steps import HostCommand
+from raftcluster.internal.system.directory_owner import as_caller, as_owner
 from raftcluster.internal.system.file_status import exists
 from raftcluster.status import StepAction
 
@@ -135,7 +136,7 @@ def lock_holder(directory: Path) -> int | None:
     lock = directory / "LOCK"
     try:
         inode = lock.stat().st_ino
-        with lock.open("rb") as file:
+        with as_owner(), lock.open("rb") as file:
             last_holder = int(file.read(20))
         locks = Path("/proc/locks").read_text()
     except (OSError, ValueError):
@@ -159,6 +160,7 @@ def _app_option(app: str) -> list[str]:
     return ["--app", app] if app else []
 
 
+@as_caller()
 def _has_service(directory: str) -> bool:
     """Return True if systemd is running and its unit starts the node in this directory."""
     if not os.path.isdir(BOOTED_WITH_SYSTEMD):
@@ -177,6 +179,7 @@ def _has_service(directory: str) -> bool:
     return _is_same(option[1] if option else DIRECTORY, directory)
 
 
+@as_caller()
 def _supervise_script(directory: str) -> str:
     """Return the shell-quoted path of the script that `raftcluster push` installed to run this node, or "" if none."""
     script = _push_prefix() / "supervise"

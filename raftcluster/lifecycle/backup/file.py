@@ -42,6 +42,7 @@ from raftcluster.errors import (
 )
 from raftcluster.internal import limits
 from raftcluster.internal.closing import Closing
+from raftcluster.internal.system.directory_owner import as_caller
 from raftcluster.membership.state.records import SCHEMA, Member
 from raftcluster.migration import schemas_after
 from raftcluster.storage import disk
@@ -359,7 +360,8 @@ class BackupReader(Closing):
         self.sum = b""
         """The checksum of the last block read."""
         try:
-            self._file = open_file(path)
+            with as_caller():
+                self._file = open_file(path)
             self.bytes = os.fstat(self._file.fileno()).st_size
         except OSError as error:
             raise _refusal(Path(path), error) from error

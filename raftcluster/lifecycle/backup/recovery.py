@@ -38,6 +38,7 @@ from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import Extension
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.lifecycle.backup.offline import RECOVER, StoppedNode, check_finished
@@ -190,6 +191,7 @@ class Recovered:
     """The names among `removed` that were observers. Invite them as observers, or they will vote."""
 
 
+@as_owner()
 def preview(
     load_mail: LoadMail,
     path: str | os.PathLike[str],
@@ -254,6 +256,7 @@ def preview(
             )
 
 
+@as_owner()
 def recover(
     load_mail: LoadMail,
     path: str | os.PathLike[str],

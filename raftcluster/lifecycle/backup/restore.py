@@ -31,6 +31,7 @@ from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import RecordedFiles
 from raftcluster.internal.arguments import plain_name
 from raftcluster.internal.host import PRODUCT
+from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir, path_within
 from raftcluster.internal.system.launcher import Launcher, lock_holder, reuse_command
 from raftcluster.internal.system.volumes import mount_points
@@ -159,7 +160,7 @@ def restore(
         )
     node_id = str(uuid.uuid4())
     cluster_id = str(uuid.uuid4())
-    with _begin_directory(Path(path), Path(file)) as directory:
+    with as_owner(), _begin_directory(Path(path), Path(file)) as directory:
         # A note may advise deleting the restored node, so it must not appear while the directory holds another one.
         for note in name_notes:
             progress(note)

@@ -17,6 +17,7 @@ from typing import Any, Final
 from raftcluster.errors import RaftclusterError
 from raftcluster.extension import Extension
 from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.system.directory_owner import as_caller
 from raftcluster.internal.system.volumes import mount_points
 from raftcluster.storage.directory import DataDirectory, read_object, refusals, replace_file, sync_directory
 
@@ -112,8 +113,9 @@ class Mark:
 
     def remove(self) -> None:
         """Delete the mark if there is one. Raises `OSError`."""
-        if os.path.lexists(self.file):
-            self.file.unlink(missing_ok=True)
+        with as_caller():  # Whichever folder node.json names, only this directory's mark has this name.
+            if os.path.lexists(self.file):
+                self.file.unlink(missing_ok=True)
 
     def cluster(self) -> str:
         """Return the name of the cluster in the mark, or "" if there is none."""

@@ -11,6 +11,7 @@ from typing import Any
 
 from raftcluster.codec import Value, pack, unpack
 from raftcluster.internal.host import PRODUCT
+from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists
 from raftcluster.membership.joining.node_record import TWO_HOSTS, cluster_fields, own_fields
 from raftcluster.membership.reconciliation.reconciler import GENESIS
@@ -28,6 +29,7 @@ from raftcluster.transport.ports import Address
 FIRST_GENERATION = 1
 
 
+@as_owner()
 def init(
     path: str | os.PathLike[str],
     name: str,

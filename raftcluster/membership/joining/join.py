@@ -39,6 +39,7 @@ from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, Rejected, StorageRefusal, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
+from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir
 from raftcluster.membership.joining import address_trial
 from raftcluster.membership.joining.join_protocol import (
@@ -150,6 +151,7 @@ class FormerMember:
             raise
 
 
+@as_owner()
 def join(
     path: str | os.PathLike[str],
     address: Address,
@@ -458,7 +460,7 @@ def write_request(
     """
     check_name(name)
     check_address(*advertise)
-    with _begin_directory(path) as directory:
+    with as_owner(), _begin_directory(path) as directory:
         node_id = _begin_attempt(directory, BY_FILE)
         keystore = Keystore(directory, "", node_id)
         pem = keystore.request(UNNUMBERED)
@@ -470,9 +472,9 @@ def write_request(
         if key is None:
             raise damaged(directory.certificates(UNNUMBERED), "there is no key for the request")
         about = asdict(request)
-        with refusals(Path(file)):
-            signature = sign(key, pack([REQUEST_CONTEXT, about]))
-            Path(file).write_bytes(pack([REQUEST_CONTEXT, about, public_key(key), signature]))
+    with refusals(Path(file)):
+        signature = sign(key, pack([REQUEST_CONTEXT, about]))
+        Path(file).write_bytes(pack([REQUEST_CONTEXT, about, public_key(key), signature]))
     return request
 
 
@@ -535,7 +537,7 @@ def import_bundle(path: str | os.PathLike[str], folder: str | os.PathLike[str]) 
     except FrameError as error:
         text = f"{file} is not a bundle: {error}"
         raise StorageRefusal(text, subject=str(file), remedy="export it again") from error
-    with DataDirectory.open(path) as directory:
+    with as_owner(), DataDirectory.open(path) as directory:
         node = read_object(directory.path / "request.json")
         attempt = read_object(directory.path / "join.json")
         if node is None or attempt is None:

@@ -1,0 +1,226 @@
+"""Commands that root runs on another user's data directory have only that user's rights there.
+
+`./run e2e` runs this file. With ALL_COMMANDS=1, each link is tried with every command, not only with those that write.
+"""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import click
+import pytest
+
+import raftcluster
+from raftcluster.cli.command_table import SECTIONS
+from raftcluster.cli.main import main
+from tests.cli.audited_command import USED_AS_ROOT
+from tests.support.commands import run
+from tests.support.fork_server import ForkedChild
+from tests.support.helpers import eventually, free_ports
+
+pytestmark = [pytest.mark.root, pytest.mark.usefixtures("real_nodes")]
+
+OWNER = 61_001
+SECRET = b"a file of root\n"
+NEW_NODE = "--node mx1 --listen 127.0.0.1:9777 --no-firewall"
+DESTROY = "destroy --this-host --confirm mail"
+WRITERS = ["verify --offline", "recover --confirm mail", DESTROY]
+LEFT_OUT = {*SECTIONS["Installation over SSH"], "postfix", "move-in", "import", "serve"}
+"""Commands that work on other hosts or on this host's mail system, and `serve`, which has its own test."""
+
+
+def command_lines(group: click.Group = main, above: str = "") -> Iterator[str]:
+    """Yield each command that needs no argument, also with each flag that makes it work without a running node."""
+    for name, command in group.commands.items():
+        if name in LEFT_OUT:
+            continue
+        if isinstance(command, click.Group):
+            yield from command_lines(command, f"{above}{name} ")
+        elif not any(each.required for each in command.params):
+            yield f"{above}{name}"
+            flags = {flag for each in command.params for flag in each.opts} & {"--offline", "--local", "--dry-run"}
+            yield from (f"{above}{name} {flag}" for flag in sorted(flags))
+
+
+COMMANDS = sorted({*command_lines(), *WRITERS, "destroy --this-host --dry-run"})
+
+
+class Host:
+    """A stopped node that belongs to `OWNER`, beside a folder that only root may enter."""
+
+    def __init__(self, top: Path, model: Path) -> None:
+        self.top = top
+        self.model = model
+        self.data = top / "node"
+        self.closed = top / "closed"
+        self.closed.mkdir(mode=0o700)
+        (self.closed / "file").write_bytes(SECRET)
+        self.reset()
+
+    def reset(self) -> None:
+        shutil.rmtree(self.data, ignore_errors=True)
+        subprocess.run(["cp", "-a", self.model, self.data], check=True)
+        subprocess.run(["chown", "-R", f"{OWNER}:{OWNER}", self.data], check=True)
+
+    def link(self, name: str | Path) -> None:
+        """Replace an entry of the data directory with the owner's link to root's file or folder."""
+        entry = self.data / name
+        if entry.is_dir():
+            shutil.rmtree(entry)
+            entry.symlink_to(self.closed)
+        else:
+            entry.unlink(missing_ok=True)
+            entry.symlink_to(self.closed / "file")
+        os.lchown(entry, OWNER, OWNER)
+
+    def run(self, line: str) -> tuple[int, str]:
+        """Run a command as root in a process of its own, and return its exit code and output."""
+        log = self.top / "command.log"
+        log.unlink(missing_ok=True)
+        child = ForkedChild(line, ["tests.cli.audited_command", "-C", str(self.data), *line.split()], log)
+        try:
+            return child.process.wait(30), log.read_text()
+        finally:
+            child.stop()
+
+    def succeed(self, line: str) -> str:
+        code, said = self.run(line)
+        assert code == 0, said
+        assert USED_AS_ROOT not in said
+        assert {each.lstat().st_uid for each in self.data.rglob("*")} == {OWNER}
+        return said
+
+    def assert_root_is_unharmed(self, case: object) -> None:
+        found = {each.name: (each.read_bytes(), each.stat().st_uid) for each in self.closed.iterdir()}
+        assert found == {"file": (SECRET, 0)}, case
+        for copy in self.data.glob("destroyed/*"):
+            assert SECRET not in copy.read_bytes(), case
+
+
+@pytest.fixture(scope="module")
+def model(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the directory of a node that has run. Its backup is next to it."""
+    path = tmp_path_factory.mktemp("model") / "node"
+    raftcluster.init(path, cluster="mail", node="mx1", listen=("127.0.0.1", free_ports(1)[0]), realm="standalone")
+    with raftcluster.Service(path, policy=None):
+        eventually(lambda: run(path, "config", "set", "up", "1").returncode == 0)
+        run(path, "backup", str(path.with_name("backup"))).check_returncode()
+    return path
+
+
+@pytest.fixture
+def host(model: Path) -> Iterator[Host]:
+    with tempfile.TemporaryDirectory(dir="/tmp") as top:  # Only root may enter the folders of pytest.
+        os.chmod(top, 0o711)
+        yield Host(Path(top), model)
+
+
+def test_no_command_uses_a_file_in_the_directory_as_root(host: Host) -> None:
+    for line in COMMANDS:
+        host.reset()
+        _, said = host.run(line)
+        assert USED_AS_ROOT not in said, line
+        assert "Traceback" not in said, line
+
+
+@pytest.mark.parametrize("line", COMMANDS if os.environ.get("ALL_COMMANDS") else WRITERS)
+def test_command_follows_no_link_to_files_of_root(host: Host, line: str) -> None:
+    for entry in sorted(host.model.rglob("*")):
+        host.reset()
+        host.link(entry.relative_to(host.model))
+        _, said = host.run(line)
+        host.assert_root_is_unharmed(entry)
+        assert SECRET.decode().strip() not in said, entry
+        assert "Traceback" not in said, f"{entry}: {said}"
+
+
+@pytest.mark.parametrize(("name", "line"), [("events.log.1", DESTROY), ("tables/lock.mdb", "verify --offline")])
+def test_links_are_not_followed_below_a_folder_of_root(host: Host, name: str, line: str) -> None:
+    host.top.chmod(0o700)
+    host.link(name)
+    host.run(line)
+    host.assert_root_is_unharmed(name)
+
+
+def test_forged_cluster_id_creates_no_file_of_root(host: Host) -> None:
+    file = host.data / "node.json"
+    file.write_text(json.dumps({**json.loads(file.read_text()), "cluster_id": f"{host.closed}/new"}))
+    host.run(DESTROY)
+    host.assert_root_is_unharmed("cluster_id")
+
+
+def test_hard_link_is_not_given_to_the_owner(host: Host) -> None:
+    os.link(host.closed / "file", host.data / "other")
+    host.run("verify --offline")
+    host.assert_root_is_unharmed("hard link")
+
+
+@pytest.mark.parametrize(
+    ("name", "line"), [("tables/lock.mdb", "serve --policy none"), ("control.sock", "members list")]
+)
+def test_work_that_needs_root_refuses_a_link(host: Host, name: str, line: str) -> None:
+    host.link(name)
+    code, said = host.run(line)
+    assert code == raftcluster.StorageRefusal.exit_code
+    assert "root does not follow it" in said
+
+
+@pytest.mark.parametrize("layout", ["plain", "linked", "enclosed", "files of root"])
+def test_root_can_repair_destroy_and_recreate_a_node(host: Host, layout: str) -> None:
+    if layout == "linked":
+        host.data.symlink_to(host.data.rename(host.top / "volume"))
+    elif layout == "enclosed":
+        host.top.chmod(0o700)
+    elif layout == "files of root":
+        for each in host.data.rglob("*"):
+            os.chown(each, 0, 0)
+    for line in ("logs", f"greylist report --local --html {host.closed}/report", "verify --offline"):
+        host.succeed(line)
+    (host.data / "certificates/1/node.key").unlink()  # An only voter can be recovered only if it cannot start.
+    host.succeed("recover --confirm mail")
+    host.succeed(DESTROY)
+    assert "teardown-finished" in host.succeed("events")
+    for line in (f"restore {host.model.with_name('backup')}", "init --name mail", f"certs request {host.closed}/new"):
+        host.succeed(f"{line} {NEW_NODE}")
+        host.succeed(DESTROY)
+    assert {each.name: each.stat().st_uid for each in host.closed.iterdir()} == {"file": 0, "report": 0, "new": 0}
+
+
+def test_root_can_join_by_files_and_rejoin(host: Host) -> None:
+    member = shutil.copytree(host.model, host.top / "member")
+    request, bundle = host.closed / "request", host.closed / "bundle"
+    host.succeed(DESTROY)
+    with raftcluster.Service(member, policy=None):
+        eventually(lambda: run(member, "config", "set", "up", "2").returncode == 0)
+        host.succeed(f"certs request {request} --node mx2 --listen 127.0.0.1:{free_ports(1)[0]} --realm standalone")
+        run(member, "certs", "export", "--request", str(request), str(bundle)).check_returncode()
+        host.succeed(f"certs import {bundle}")
+        host.succeed("rejoin")
+
+
+def test_installation_that_only_root_can_read_works(host: Host) -> None:
+    shutil.copytree(Path(raftcluster.__file__).parent, host.closed / "raftcluster")
+    command = [sys.executable, "-m", "raftcluster.cli", "-C", str(host.data), "verify", "--offline"]
+    done = subprocess.run(command, cwd=host.closed, capture_output=True, text=True, timeout=120)
+    assert done.returncode == 0, done.stderr
+
+
+def test_events_include_an_archive_that_root_has_kept(host: Host) -> None:
+    expected = host.succeed("events")
+    archive = host.top / "node-destroyed"
+    archive.mkdir(mode=0o700)
+    (host.data / "events.log").rename(archive / "former.events.log")
+    assert host.succeed("events") == expected
+
+
+def test_application_keeps_its_user(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+    changes: list[int] = []
+    monkeypatch.setattr(os, "seteuid", changes.append)
+    raftcluster.scrub(host.data)
+    run(host.data, "verify", "--offline").check_returncode()
+    assert changes == []
