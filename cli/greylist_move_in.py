@@ -60,6 +60,8 @@ def move_in(predecessor: str, sources: tuple[str, ...], **options: Any) -> None:
 
 
 def _show(found: dict[str, Any], *, has_policy_server: bool) -> None:
+    from raftcluster.mail.postfix.moving_in import ALREADY_IN_MAIN_CF
+
     output.echo(f"Read {output.text(found['sources'])}.\n")
     counts = [[title, found[name]] for name, title in _COUNTS.items() if found[name]]
     counts += [[f"entries of {each['file']}", each["entries"]] for each in found["lists"]]
@@ -73,7 +75,8 @@ def _show(found: dict[str, Any], *, has_policy_server: bool) -> None:
         skipped.append(f"and {more} more; --json shows them")
     _section("Not imported:", skipped)
     _section("Note:", found["notes"])
-    if found["main_cf"]:  # No indentation: in main.cf, it would continue the previous line.
+    if found["main_cf"] and ALREADY_IN_MAIN_CF not in found["notes"]:
+        # No indentation: in main.cf, it would continue the previous line.
         output.echo("\n".join(["\nPut this into main.cf, and run `postfix reload`:", *found["main_cf"]]))
         progress("Then run `raftcluster postfix check`.")
     elif not has_policy_server:

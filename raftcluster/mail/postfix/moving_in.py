@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftcluster.errors import Refusal
 from raftcluster.mail.postconf import Configuration, item_spans, read_configuration
@@ -12,6 +12,9 @@ from raftcluster.mail.postfix.edits import Edits
 from raftcluster.mail.postfix.greylisting_lines import REJECT_UNLISTED, should_refuse_unlisted
 from raftcluster.mail.postfix.policy_services import ASK, address
 from raftcluster.mail.postfix.restrictions import RECIPIENTS, all_restrictions, lists_at_rcpt, restrictions
+
+ALREADY_IN_MAIN_CF: Final = "Postfix already asks this node, so main.cf needs no change."
+"""The note for lines that main.cf already has. They are still returned, because scripts apply them on every run."""
 
 _Position = tuple[str, tuple[int, int] | None]
 """The setting that contains a restriction, and the restriction's span in its text."""
@@ -52,10 +55,21 @@ def move_lines(predecessor: str, port: str, restriction: str) -> MoveLines:
             notes += edits.remarks
     except Refusal as error:
         return MoveLines([], [*notes, f"There is no line for main.cf: {error}"])
-    lines = [f"{name} = {_without_indents(text)}" for name, text in edits.main_cf.items()]
-    if not lines and not notes:
-        notes.append("Postfix already asks this node, so main.cf needs no change.")
+    lines = _main_cf_lines(edits, configuration, restriction)
+    if not edits.main_cf and not notes:
+        notes.append(ALREADY_IN_MAIN_CF)
     return MoveLines(lines, notes)
+
+
+def _main_cf_lines(edits: Edits, configuration: Configuration, restriction: str) -> list[str]:
+    """Return the main.cf lines of the parameters that the edits set, and of those that already have `restriction`."""
+    names = []
+    for name in configuration.parameters:
+        with_single_spaces = " ".join(edits.written(name).split())
+        if restriction in with_single_spaces:
+            names.append(name)
+    names += [name for name in edits.main_cf if name not in names]
+    return [f"{name} = {_without_indents(edits.written(name))}" for name in names]
 
 
 def _without_indents(text: str) -> str:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from raftcluster.mail.postfix.moving_in import move_lines
+from raftcluster.mail.postfix.moving_in import ALREADY_IN_MAIN_CF, move_lines
 from tests.e2e.quarantine_lines import MAIN_LINES
 from tests.mail.postfix.site import (
     AMAVIS,
@@ -111,12 +111,12 @@ def test_the_pages_and_commands_recommend_one_line(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("port", ["60000", "10023"])
-def test_a_second_move_asks_for_no_line(tmp_path, monkeypatch, port):
+def test_a_second_move_returns_the_same_line_with_a_note(tmp_path, monkeypatch, port):
     site = PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, check_policy_service inet:127.0.0.1:{port}")
     monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
     (line,) = move_lines("postgrey", port, ASK).main_cf
     site.run(f"postconf -c . '{line}'")
-    assert move_lines("postgrey", port, ASK) == ([], ["Postfix already asks this node, so main.cf needs no change."])
+    assert move_lines("postgrey", port, ASK) == ([line], [ALREADY_IN_MAIN_CF])
 
 
 def test_moving_in_keeps_a_pattern_and_drops_the_indents(tmp_path, monkeypatch):

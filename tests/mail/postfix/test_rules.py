@@ -385,7 +385,7 @@ ONLY_PORT_25 = "submission inet n - y - - smtpd -o smtpd_relay_restrictions=reje
             [f"{RECIPIENTS} = {LISTED_ASK}"],
             "",
         ),
-        (f"{RECIPIENTS} = {OWN_CLIENTS}, {ASK}", "", [], "needs no change"),
+        (f"{RECIPIENTS} = {OWN_CLIENTS}, {ASK}", "", [f"{RECIPIENTS} = {OWN_CLIENTS}, {ASK}"], "needs no change"),
         (
             "",
             f"2525 inet n - n - - smtpd -o {{ {RECIPIENTS} = {POSTGREY} }}",
