@@ -130,11 +130,12 @@ def test_a_comma_within_a_pattern_or_before_an_action_starts_no_comment():
 @pytest.mark.parametrize("answer", ["yes", "no", '"No"', " TRUE", "off", "0", "1"])
 @pytest.mark.parametrize("separator", ",;")
 @pytest.mark.parametrize("cells", [["anna@a.example"], ["sales@"], ["a.example", "Orders"]])
-def test_a_row_with_yes_or_no_instead_of_an_action_is_reported(cells, separator, answer):
+def test_a_row_with_yes_or_no_instead_of_an_action_is_loaded_with_a_warning(cells, separator, answer):
     warnings = []
     entries, skipped = parse(separator.join([*cells, answer]), "recipient", "opt-out", warnings.append)
-    assert [each.line for each in warnings + skipped] == [1]
-    assert bool(entries) == (separator == ";" or answer.isdigit())
+    assert [each.line for each in warnings] == [1]
+    assert skipped == []
+    assert len(entries) == 1
 
 
 @pytest.mark.parametrize("line", ["a.example,OK,yes", "a.example,no retries", "a.example\tOK\t1", "a.example # no"])

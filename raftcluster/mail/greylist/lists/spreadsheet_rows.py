@@ -28,7 +28,7 @@ _AGAINST_ALLOWING: Final = re.compile(
     rf"(?:{_GREYLISTING_WORDS}|check_\w+|postgrey|sqlgrey|{_REFUSAL})\b", re.IGNORECASE
 )
 _AGAINST_GREYLISTING: Final = re.compile(rf"(?:(?:{_ALLOWING_WORDS})(?:t?ed)?|{_REFUSAL})\b", re.IGNORECASE)
-_YES_OR_NO: Final = re.compile("yes|no|y|n|true|false|on|off|enabled|disabled|ja|nein|wahr|falsch", re.IGNORECASE)
+_YES_OR_NO: Final = re.compile("yes|no|y|n|0|1|true|false|on|off|enabled|disabled|ja|nein|wahr|falsch", re.IGNORECASE)
 """Matches a cell whose meaning depends on its column's title, which could be "greylist" as well as "exempt"."""
 _LIKE_A_PATTERN: Final = re.compile(r"\S+[.:]\S+")
 _WHOLE_PATTERN: Final = re.compile(
@@ -61,7 +61,7 @@ class Row(NamedTuple):
                 return _comment_warning(cell)
         if self.action_column is None and self.separator != "\t":
             for cell in self.cells:
-                if _YES_OR_NO.fullmatch(cell) or cell in ("0", "1"):
+                if _YES_OR_NO.fullmatch(re.split("[#;]", cell)[0].strip()):
                     return _comment_warning(cell)
         if self.is_cut:
             return "a cell continues on the next line, where an action would be missed; remove the line break"
@@ -82,7 +82,7 @@ class Row(NamedTuple):
         contradiction = _AGAINST_ALLOWING if is_allowed else _AGAINST_GREYLISTING
         for cell in filter(None, self.cells):
             words = re.split(r"[\s;]+", cell)
-            if _YES_OR_NO.fullmatch(re.split("[#;]", cell)[0].strip()) or any(map(contradiction.match, words)):
+            if any(map(contradiction.match, words)):
                 return f"{cell!r:.40} after the comma may be an action"
             if _WHOLE_PATTERN.fullmatch(words[0]):
                 return f"{cell!r:.40} after the comma may be another pattern"
