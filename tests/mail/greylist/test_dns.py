@@ -35,6 +35,7 @@ from raftcluster.mail.greylist.dns import spf as dns_spf
 from raftcluster.mail.greylist.dns.checks import DnsChecks
 from raftcluster.mail.greylist.dns.facts import DnsQuestion, SpfResult
 from raftcluster.mail.greylist.dns.nameservers import VARIABLE, Nameservers
+from raftcluster.mail.greylist.dns.probes import Probes
 from raftcluster.mail.greylist.dns.resolver import CachingResolver
 from raftcluster.mail.greylist.dns.service import Lookups
 from raftcluster.mail.greylist.exempt import built_in as exemptions
@@ -514,7 +515,8 @@ KEY = "k3y" * 8
         ({"2.0.0.127": "127.0.0.2", "7.2.0.192": "127.0.0.255"}, "refuses .* 127.0.0.255"),
         ({}, "lacks the test entry"),
         ({"2.0.0.127": "203.0.113.1"}, "lacks the test entry"),
-        ({"2.0.0.127": "127.0.0.2", "1.0.0.127": "127.0.0.2"}, "lists every address"),
+        ({"2.0.0.127": "127.0.0.2", "1.0.0.127": "127.0.0.2"}, "lists 127.0.0.1"),
+        ({"2.0.0.127": "127.0.0.2", "1.0.0.127": "127.0.0.2", "4.0.41.198": "127.0.0.2"}, "lists every address"),
         (None, "does not answer"),
     ],
 )
@@ -540,12 +542,13 @@ def test_a_block_list_that_does_not_work_is_an_alarm_until_it_does(
     eventually(lambda: not greylist.troubles())
 
 
-@pytest.mark.parametrize("fault", ["dead", "dead with a cached test entry", "lists everyone"])
+@pytest.mark.parametrize("fault", ["dead", "lists everyone"])
 def test_a_broken_block_list_is_skipped_until_it_recovers(server: NameServer, greylist: Greylist, fault: str) -> None:
     for name in ("2.0.0.127.good", "9.2.0.192.good", "2.0.0.127.bad", "1.0.0.127.bad", "7.2.0.192.bad"):
         server.add(f"{name}.example", "A", "127.0.0.2")
-    if fault != "lists everyone":
-        server.codes["bad.example" if fault == "dead" else "1.0.0.127.bad.example"] = dns.rcode.SERVFAIL
+    server.add("4.0.41.198.bad.example", "A", "127.0.0.2")
+    if fault == "dead":
+        server.codes["bad.example"] = dns.rcode.SERVFAIL
     greylist.configure({"clients": "suspicious", "dnsbl": "bad.example, good.example"})
     eventually(lambda: "bad.example" in greylist.troubles().get("dnsbl", ""))
     assert reason(greylist) == "unsuspicious"
@@ -556,6 +559,21 @@ def test_a_broken_block_list_is_skipped_until_it_recovers(server: NameServer, gr
     server.codes.clear()
     eventually(lambda: greylist.check(**MAIL, deadline=60).action == "defer")
     assert greylist.troubles() == {}
+
+
+@pytest.mark.parametrize("flaw", ["lists it", "refuses to answer"])
+def test_a_block_list_that_is_wrong_only_about_loopback_is_used(server: NameServer, flaw: str) -> None:
+    for entry in ("2.0.0.127", "1.0.0.127"):
+        server.add(f"{entry}.own.example", "A", "127.0.0.2")
+    if flaw == "refuses to answer":
+        server.codes["1.0.0.127.own.example"] = dns.rcode.REFUSED
+
+    async def usable_after_test() -> list[str]:
+        tester = Probes(Nameservers.of(server.address))
+        await tester.test_zones(["own.example"])
+        return tester.usable_zones(["own.example"])
+
+    assert asyncio.run(usable_after_test()) == ["own.example"]
 
 
 @pytest.mark.usefixtures("resolv_conf")

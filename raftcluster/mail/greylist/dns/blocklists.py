@@ -11,6 +11,8 @@ from raftcluster.mail.greylist.dns.facts import ClientAddress
 ALWAYS_LISTED: Final = "2.0.0.127"
 NEVER_LISTED: Final = "1.0.0.127"
 """Reversed test address that no blocklist may list. Its counterpart, `ALWAYS_LISTED`, must be on every blocklist."""
+ORDINARY: Final = "4.0.41.198"
+"""Reversed address of a.root-servers.net, which is public and sends no mail."""
 
 _REFUSAL: Final = re.compile(r"127\.255\.255\.[0-9]+|127\.0\.0\.(?:1|255)")
 _KEY: Final = re.compile(r"(?<![\w-])(?=[a-z]*[0-9])[a-z0-9]{20,}(?=\.)|(?<![\w-])[a-z]{26}(?=\.)", re.IGNORECASE)

@@ -30,6 +30,7 @@ log = get_logger("raftcluster.greylist")
 _REFUSED: Final = "refuses this node's queries with {} (use your own resolver, and stay within the list's quota)"
 _SILENT: Final = "does not answer (check the setting dnsbl, and that the list serves this node's resolver)"
 _LISTS_ALL: Final = "lists every address, even 127.0.0.1 (remove it from the setting dnsbl)"
+_LISTS_LOOPBACK: Final = "lists 127.0.0.1, which no list may (correct it, or remove it from the setting dnsbl)"
 
 
 class Probes:
@@ -135,10 +136,14 @@ class Probes:
                 "lacks the test entry 127.0.0.2: it is misspelled, shut down, or filtered by the resolver "
                 "(check the setting dnsbl)"
             )
-        unlisted = await self._addresses(f"{blocklists.NEVER_LISTED}.{zone}")
-        if unlisted is None:  # The first answer may have come from the resolver's cache.
-            return _SILENT
-        return _LISTS_ALL if blocklists.is_listing(unlisted) else ""
+        loopback = await self._addresses(f"{blocklists.NEVER_LISTED}.{zone}")
+        if loopback is None:  # A home-made list may answer only for the addresses that it lists.
+            return _LISTS_ALL if self._zones.get(zone) == _LISTS_ALL else ""
+        if not blocklists.is_listing(loopback):
+            return ""
+        # A list of unroutable networks has all of 127.0.0.0/8, and is still right about real clients.
+        ordinary = await self._addresses(f"{blocklists.ORDINARY}.{zone}")
+        return _LISTS_ALL if ordinary is None or blocklists.is_listing(ordinary) else _LISTS_LOOPBACK
 
     async def _addresses(self, name: str) -> list[str] | None:
         for _ in range(DNS_PROBES):
