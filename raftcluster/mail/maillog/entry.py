@@ -11,6 +11,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable
+from functools import wraps
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, cast
 
@@ -112,6 +113,9 @@ class _EntryWithSpf(MailLogEntry):
     def spf(self) -> str:
         return self.result
 
+    def __repr__(self) -> str:
+        return repr(MailLogEntry._make(self))
+
 
 def make_entry(values: Iterable[Any], spf: object) -> MailLogEntry:
     """Return the entry with these values of all fields, and with the SPF result `spf` if that is a string."""
@@ -121,6 +125,18 @@ def make_entry(values: Iterable[Any], spf: object) -> MailLogEntry:
     entry.result = spf
     return entry
 
+
+_new_without_spf: Final = MailLogEntry.__new__
+
+
+@wraps(_new_without_spf)
+def _new_entry(cls: type[MailLogEntry], *values: Any, spf: object = "", **fields: Any) -> MailLogEntry:
+    entry = _new_without_spf(cls, *values, **fields)
+    return make_entry(entry, spf) if spf else entry
+
+
+# Programs read a line of the log with `MailLogEntry(**record)`. A named tuple cannot define `__new__` in its body.
+cast(Any, MailLogEntry).__new__ = staticmethod(_new_entry)
 
 Decision = tuple[float, str, Mail, Verdict, str]
 """A raw greylist decision: (time, source, mail, verdict, SPF result).

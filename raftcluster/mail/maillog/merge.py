@@ -27,7 +27,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError, Unavailable
 from raftcluster.internal import limits as core_limits
 from raftcluster.mail.maillog import limits
-from raftcluster.mail.maillog.entry import GREYLISTING, MailLogEntry, make_entry, parse, time_of
+from raftcluster.mail.maillog.entry import GREYLISTING, MailLogEntry, parse, time_of
 from raftcluster.mail.maillog.files import LogPage
 from raftcluster.transport.ports import MessageStream
 
@@ -119,14 +119,10 @@ def to_batch(given: Batch | Mapping[str, Value]) -> Batch:
 
 
 def _to_entry(record: Mapping[str, Value]) -> MailLogEntry:
-    if "spf" in record:
-        fields = dict(record)
-        spf = fields.pop("spf")
-        return make_entry(_to_entry(fields), spf)
     try:
         return MailLogEntry(**record)
     except TypeError:  # Unknown fields are rare, and filtering takes longer than creating the entry.
-        return MailLogEntry(**{name: record[name] for name in MailLogEntry._fields if name in record})
+        return MailLogEntry(**{name: record[name] for name in (*MailLogEntry._fields, "spf") if name in record})
 
 
 class MergedLog:

@@ -12,6 +12,7 @@ from raftcluster.errors import Rejected
 from raftcluster.mail.desk.log_reference import LogReference
 from raftcluster.mail.greylist.machine.rules import Triplet, key_of
 from raftcluster.mail.maillog import api as maillog_api
+from raftcluster.mail.maillog.entry import MailLogEntry
 from raftcluster.testing import Cluster
 from tests.mail.weeks.desk_site import (
     DAY,
@@ -356,6 +357,8 @@ def test_spf_result_is_logged_and_shown(site: DeskSite, result: str) -> None:
     assert [each["spf"] for each in row["history"]] == [result, result, result, ""]
     *_, entry = site.cluster[1].maillog.read()
     assert entry.record()["spf"] == result
+    assert MailLogEntry(**entry.record()).spf == result
+    assert repr(entry).startswith("MailLogEntry(")
     assert len(entry) == 18, "released programs unpack entries"
 
 
