@@ -589,10 +589,10 @@ class Members:
         check_note(author, reason)
         view = read(self._host)
         plain = plain_name(name)
-        if view.named(plain) is None:
-            forgotten = self._forget_given_up(plain)
-            if forgotten is not None and _last_removed(view, plain) is None:
-                return forgotten
+        # Repeating a member's removal must not end the watch for a given-up host of the same name.
+        is_known = view.named(plain) or _last_removed(view, plain)
+        if not is_known and (forgotten := self._forget_given_up(plain)):
+            return forgotten
         return self._remove(name, wait_s, force, author, reason, awaits_renewal=True)
 
     aremove = twin(remove)

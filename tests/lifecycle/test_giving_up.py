@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import random
 import time
@@ -190,6 +191,13 @@ def test_a_lone_voter_remembers_the_recovery_and_its_own_data_can_be_kept_instea
     assert "ssh mx1 raftcluster invite mx0" in eventually(lambda: earlier.status()["next_step"])["command"]
     assert "mx0 should be a member" in eventually(lambda: kept.status()["alarms"].get("other-cluster"))
     assert move(split, 0, kept).quarantine.headers(held.name) == [("Subject", "late")]
+
+    # The name now means the new member, also when its removal is repeated.
+    for _ in range(2):
+        kept.members.remove("mx0", force=True)
+    recovery = json.loads((split.path(1) / "node.json").read_text())["recovered_from"]
+    assert "mx0" in recovery[recovery_statement.GIVEN_UP]
+    assert recovery_statement.FORGOTTEN not in recovery
 
 
 @pytest.mark.parametrize("is_recovered", [True, False], ids=["recovered later", "runs the original"])
