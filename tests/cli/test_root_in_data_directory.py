@@ -160,6 +160,39 @@ def test_hard_link_is_not_given_to_the_owner(host: Host) -> None:
     host.assert_root_is_unharmed("hard link")
 
 
+def test_mounted_folder_of_root_is_not_given_to_the_owner(host: Host) -> None:
+    (host.data / "backups").mkdir()
+    script = 'mount --bind "$1" "$2/backups" && "$0" -m raftcluster.cli -C "$2" events'
+    subprocess.run(["unshare", "--mount", "sh", "-c", script, sys.executable, host.closed, host.data], check=True)
+    host.assert_root_is_unharmed("mount")
+
+
+def test_mistyped_directory_is_not_given_to_its_owner(host: Host) -> None:
+    host.data = host.closed
+    os.chown(host.data, OWNER, OWNER)
+    for name in ("VERSION", "LOCK"):
+        (host.data / name).touch()
+    host.run("events")
+    assert {each.stat().st_uid for each in host.data.iterdir()} == {0}
+
+
+def test_node_of_root_stays_with_root(host: Host) -> None:
+    for each in host.data.rglob("*"):
+        os.chown(each, 0, 0)
+    tables = host.data / "tables"
+    tables.symlink_to(tables.rename(host.closed / "tables"))
+    for line in ("events", "verify --offline", DESTROY):
+        code, said = host.run(line)
+        assert code == 0, said
+        assert OWNER not in {each.lstat().st_uid for each in host.data.rglob("*")}
+
+
+def test_renamed_folder_of_root_does_not_make_the_node_roots(host: Host) -> None:
+    shutil.rmtree(host.data / "certificates")
+    (host.data / "certificates").mkdir(mode=0o700)
+    host.succeed("events")
+
+
 @pytest.mark.parametrize(
     ("name", "line"), [("tables/lock.mdb", "serve --policy none"), ("control.sock", "members list")]
 )
@@ -177,7 +210,7 @@ def test_root_can_repair_destroy_and_recreate_a_node(host: Host, layout: str) ->
     elif layout == "enclosed":
         host.top.chmod(0o700)
     elif layout == "files of root":
-        for each in host.data.rglob("*"):
+        for each in set(host.data.rglob("*")) - {host.data / "certificates"}:
             os.chown(each, 0, 0)
     for line in ("logs", f"greylist report --local --html {host.closed}/report", "verify --offline"):
         host.succeed(line)

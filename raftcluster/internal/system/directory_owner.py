@@ -23,18 +23,17 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftcluster.errors import StorageRefusal
-from raftcluster.internal.system.volumes import SYSTEM_NAMES
+from raftcluster.internal.system.volumes import SYSTEM_NAMES, mount_points
 
 _NO_GROUP: Final = 65_534
 _CAPABILITY_VERSION_3: Final = 0x20080522
 _CAP_DAC_READ_SEARCH: Final = 1 << 2
-_NODE_NAMES: Final = frozenset(["VERSION", "LOCK", "DESTROYED", "destroyed"])
-"""Names of which a directory has at least one if a node has used it."""
 
 
 @dataclass(slots=True)
 class _Command:
     directory: Path | None = None
+    is_node_of_root: bool = False
     is_owner: bool = False
     # Whether root's right to read is kept, because the owner cannot reach the directory or the installation.
     reads_as_root: bool = False
@@ -52,6 +51,7 @@ _thread: Final = _Thread()
 def command_on(directory: Path) -> Iterator[None]:
     """Declare that this process does nothing but run a command on `directory`, which enables `as_owner`."""
     _command.directory = directory
+    _command.is_node_of_root = _has_keys_of_root(directory)  # Decided once, because a command may delete the keys.
     try:
         yield
     finally:
@@ -67,6 +67,10 @@ def as_owner() -> Iterator[None]:
     """
     directory = _command.directory
     if directory is None or (owner := other_owner(directory)) is None:
+        yield
+        return
+    if _command.is_node_of_root:  # The directory's owner cannot use this node's files, and must not get its keys.
+        refuse_foreign_links(directory)
         yield
         return
     hand_over(directory)
@@ -117,18 +121,22 @@ def other_owner(directory: Path) -> os.stat_result | None:
 
 def hand_over(directory: Path) -> None:
     """Give the files that root has left in another user's data directory to that user, as the service's start does."""
-    if other_owner(directory) is None:
+    if other_owner(directory) is None or (_command.directory and _command.is_node_of_root):
         return
     with suppress(OSError), _opened(directory, os.O_DIRECTORY) as top:
         owner = os.fstat(top)
-        if _NODE_NAMES.isdisjoint(os.listdir(top)):
+        if not _is_data_directory(set(os.listdir(top)).difference(SYSTEM_NAMES)):
             return
+        mounts = mount_points()
         for _, folders, files, parent in os.fwalk(dir_fd=top):
             folders[:] = set(folders).difference(SYSTEM_NAMES)
             for name in {*folders, *files}.difference(SYSTEM_NAMES):
                 # The descriptor pins the file, whose name the owner can give to another one at any time.
                 with suppress(OSError), _opened(name, os.O_PATH | os.O_NOFOLLOW, parent) as entry:
                     found = os.fstat(entry)
+                    if found.st_uid != owner.st_uid and os.readlink(f"/proc/self/fd/{entry}") in mounts:
+                        folders[:] = [each for each in folders if each != name]
+                        continue
                     has_one_name = stat.S_ISREG(found.st_mode) and found.st_nlink == 1
                     if found.st_uid == 0 and (has_one_name or stat.S_ISDIR(found.st_mode)):
                         os.chown(f"/proc/self/fd/{entry}", owner.st_uid, owner.st_gid)
@@ -153,6 +161,31 @@ def refuse_foreign_links(directory: Path, paths: Iterable[Path] | None = None) -
                     subject=str(path),
                     remedy=f"remove the link, or run the command as the owner of {directory}",
                 )
+
+
+def _is_data_directory(names: set[str]) -> bool:
+    """Return True for the entries of a node or its remains. Other programs have a VERSION or a LOCK, too."""
+    if "DESTROYED" in names or names <= {"destroyed", "LOCK"}:
+        return True
+    return len(names & {"LOCK", "node.json", "before.json", "certificates", "tables"}) >= 3
+
+
+def _has_keys_of_root(directory: Path) -> bool:
+    """Return True if the node in another user's `directory` is root's.
+
+    The owner can rename any folder of root there, such as lost+found, but cannot put a certificate into it.
+    """
+    if other_owner(directory) is None:
+        return False
+    with (
+        suppress(OSError),
+        _opened(directory, os.O_DIRECTORY) as top,
+        _opened("certificates", os.O_DIRECTORY | os.O_NOFOLLOW, top) as folder,
+    ):
+        found = os.fstat(folder)
+        if found.st_uid == 0 and not found.st_mode & 0o022:
+            return any(each.lstat().st_uid == 0 for each in Path(f"/proc/self/fd/{folder}").glob("[0-9]*/node.*"))
+    return False
 
 
 @contextmanager
