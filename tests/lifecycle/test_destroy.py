@@ -262,7 +262,7 @@ def test_a_node_that_may_not_write_beside_its_directory_keeps_the_archive_inside
     path = tmp_path / "mx0"
     where = ("127.0.0.1", free_ports(1)[0])
     raftcluster.init(path, cluster="one", node="mx0", listen=where)
-    monkeypatch.setattr("raftcluster.storage.directory.os.access", lambda *_: False)
+    monkeypatch.setattr("raftcluster.storage.directory.os.access", lambda *_, **__: False)
     with Node.open(path, ready_seconds=SECONDS) as node:
         node.destroy("one")
         eventually(lambda: [each.name for each in path.iterdir()] == ["destroyed"], SECONDS)
