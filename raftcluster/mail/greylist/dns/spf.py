@@ -13,7 +13,7 @@ import socket
 from contextlib import suppress
 from ipaddress import ip_network
 from types import SimpleNamespace
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol, cast
 
 import spftrace
 import spftrace.parser
@@ -59,7 +59,7 @@ def _split(pattern: str, text: str, maxsplit: int = 0) -> list[str]:
 
 # spftrace's parser passes `maxsplit` by position, which is deprecated since Python 3.13. Where warnings are errors, no
 # record could be parsed. A warnings filter would not do, because the application can override it at any time.
-vars(spftrace.parser)["re"] = SimpleNamespace(**{**vars(re), "split": _split})
+cast(Any, spftrace.parser).re = SimpleNamespace(**{**vars(re), "split": _split})
 
 
 class Resolver(Protocol):
