@@ -13,6 +13,7 @@ import pytest
 
 from raftcluster import Migration
 from raftcluster.migration import PINS_FEATURE
+from raftcluster.objects.snapshots import SNAPSHOT_ITERATION
 from raftcluster.testing import Cluster
 from tests.released import migrating_member
 from tests.released.migrating_member import Sizes, Sizes2
@@ -47,13 +48,18 @@ def write(child: Child, key: str) -> str:
 
 
 @pytest.fixture
-def cluster() -> Iterator[Cluster]:
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
     """A cluster whose node 2 is stopped, and is the last one without the migration."""
+    # Node 2 stands in for a host that was never upgraded, so it must not announce a rule that release 0.4 lacks.
+    signatures = Sizes._definition.signatures
+    as_released = {name: text for name, text in signatures.items() if name != SNAPSHOT_ITERATION}
+    monkeypatch.setattr(Sizes._definition, "signatures", as_released)
     with Cluster(3, Sizes, mail=False, replay=False) as cluster:
         for number in (0, 1):
             cluster.stop(number)
             cluster.start(number, MIGRATION)
         cluster.stop(2)
+        monkeypatch.setattr(Sizes._definition, "signatures", signatures)
         yield cluster
 
 
