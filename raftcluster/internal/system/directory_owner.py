@@ -113,7 +113,7 @@ def may_read(file: os.stat_result) -> bool:
 
 def other_owner(directory: Path) -> os.stat_result | None:
     """Return the status of `directory` if this process is root and the directory is another user's."""
-    with suppress(OSError):  # Whoever uses the directory reports what is wrong with it.
+    with suppress(OSError):  # The caller reports the error when it opens the directory.
         if os.geteuid() == 0 and (found := directory.stat()).st_uid != 0:
             return found
     return None
