@@ -30,7 +30,8 @@ class Dated(Served):
 
     def command(self) -> list[str]:
         found = importlib.util.find_spec("libfaketime")
-        assert found is not None and found.origin is not None, "libfaketime is installed"
+        assert found is not None, "libfaketime is installed"
+        assert found.origin is not None, "libfaketime is installed"
         library = Path(found.origin).parent / "vendor/libfaketime/src/libfaketime.so.1"
         variables = [f"LD_PRELOAD={library}", f"FAKETIME=+{self.day}d"]
         variables += ["FAKETIME_DONT_FAKE_MONOTONIC=1", "FAKETIME_DISABLE_SHM=1", "NO_FAKE_STAT=1"]

@@ -28,7 +28,8 @@ STATE_SECONDS = 30.0
 def clock_variables(clock: Path) -> dict[str, str]:
     """Return the environment of a process whose wall clock is off by what the file `clock` says."""
     found = importlib.util.find_spec("libfaketime")
-    assert found is not None and found.origin is not None, "libfaketime is installed"
+    assert found is not None, "libfaketime is installed"
+    assert found.origin is not None, "libfaketime is installed"
     library = Path(found.origin).parent / "vendor" / "libfaketime" / "src" / "libfaketime.so.1"
     assert library.exists(), library
     return {
@@ -107,7 +108,8 @@ class NodeProcess:
         Raise `Refused` if the driver answers with an error, `Silent` if it does not answer in time, and AssertionError
         if it has ended.
         """
-        assert self._child is not None and self.running, f"{self.name} does not run"
+        assert self._child is not None, f"{self.name} does not run"
+        assert self.running, f"{self.name} does not run"
         number = next(self._numbers)
         self._child.tell(json.dumps([number, command, *arguments]))
         while True:

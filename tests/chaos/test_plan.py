@@ -55,4 +55,5 @@ def test_a_run_that_proves_enough_has_no_shortcomings() -> None:
 )
 def test_a_run_that_proves_too_little_says_why(verdict: Verdict, faults: dict[str, int], words: str) -> None:
     found = shortcomings(verdict, faults)
-    assert len(found) == 1 and words in found[0]
+    assert len(found) == 1
+    assert words in found[0]

@@ -138,7 +138,8 @@ def test_a_good_history_passes_and_every_checker_has_seen_some_of_it(tmp_path: P
     unseen = {name for name, count in verdict.checks.items() if not count}
     assert unseen == {"equal tables after equal entries"}, "one node alone has nobody to be compared with"
     assert verdict.leader_changes == 0
-    assert verdict.gap is not None and verdict.gap.seconds < 1
+    assert verdict.gap is not None
+    assert verdict.gap.seconds < 1
     assert verdict.verdicts == {"pass": 1, "defer": 2, "degraded": 1}
     assert any("1 passed and 2 deferred by the cluster; 1 degraded" in line for line in told(verdict, {"kill -9": 1}))
 
@@ -189,4 +190,5 @@ def test_what_is_planted_is_found(checker: str, tmp_path: Path) -> None:
 )
 def test_what_is_wrong_in_the_end_is_found(final: Final, words: str, tmp_path: Path) -> None:
     found = judged(tmp_path, good(), final).violations
-    assert len(found) == 1 and words in found[0], found
+    assert len(found) == 1, found
+    assert words in found[0], found

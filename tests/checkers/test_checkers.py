@@ -19,7 +19,8 @@ RULES = Rules(delay=4)
 
 
 def one(found: list[str], words: str) -> None:
-    assert len(found) == 1 and words in found[0], found
+    assert len(found) == 1, found
+    assert words in found[0], found
 
 
 def test_numbers_follow_real_time() -> None:
@@ -147,7 +148,10 @@ def test_the_longest_time_without_writes_after_a_loss() -> None:
     ticks = count()
     writes = [(float(at), at + 0.1) for at in (next(ticks), next(ticks), 7, 8)]
     found = gaps.worst([Loss(0.5, "killed"), Loss(1.5, "cut off")], writes)
-    assert found is not None and found.loss.what == "cut off" and found.seconds == pytest.approx(5.6)
+    assert found is not None
+    assert found.loss.what == "cut off"
+    assert found.seconds == pytest.approx(5.6)
     assert gaps.worst([], writes) is None
     never = gaps.worst([Loss(9, "killed")], writes)
-    assert never is not None and never.seconds == float("inf")
+    assert never is not None
+    assert never.seconds == float("inf")

@@ -85,7 +85,8 @@ CASES = {
 def test_a_planted_result_is_found(kind, before, last, right, wrong):
     assert violations(sequence(kind, *before, (*last, right))) == []
     (found,) = violations(sequence(kind, *before, (*last, wrong)))
-    assert found.startswith(f"{kind}: ") and "none of these can follow" in found
+    assert found.startswith(f"{kind}: ")
+    assert "none of these can follow" in found
 
 
 def test_the_tries_of_a_request_id_are_one_step_with_one_result():

@@ -22,7 +22,8 @@ BELIEFS = [
 
 
 def one(found: list[str], words: str) -> None:
-    assert len(found) == 1 and words in found[0], found
+    assert len(found) == 1, found
+    assert words in found[0], found
 
 
 def test_leases_as_they_should_be() -> None:

@@ -81,12 +81,15 @@ def test_only_a_domain_gets_into_the_reply(recipient: bytes) -> None:
 
 def test_a_short_wait_and_durations(service: Service) -> None:
     short = run(service, "greylist", "settings", "delay=30")
-    assert short.exit_code == 0 and "below a minute" in short.stderr
+    assert short.exit_code == 0
+    assert "below a minute" in short.stderr
     usual = run(service, "greylist", "settings", "delay=5m", "window=1d 12h", "life=5 Weeks", "training=No")
     assert (usual.exit_code, usual.stderr) == (0, "")
     assert service.node.greylist.settings().waits() == (300_000, 129_600_000, 3_024_000_000)
     wrong = run(service, "greylist", "settings", "delay=soon")
-    assert wrong.exit_code == 4 and "delay='soon'" in wrong.stderr and "5m" in wrong.stderr
+    assert wrong.exit_code == 4
+    assert "delay='soon'" in wrong.stderr
+    assert "5m" in wrong.stderr
 
 
 @pytest.mark.parametrize("text", ["", "m", "5ms", "1h30", "-5", "1,5h", "2 months", "nan", "9" * 400])
@@ -120,7 +123,9 @@ def test_logs_since_a_local_time(service: Service) -> None:
     with zone("JST-9"):
         assert run(service, "logs", "--since", typed).stdout.split()[1].endswith("+09:00")
         in_utc = run(service, "logs", "--since", typed + "Z")
-    assert not in_utc.stdout and "in the future" in in_utc.stderr and "JST" in in_utc.stderr
+    assert not in_utc.stdout
+    assert "in the future" in in_utc.stderr
+    assert "JST" in in_utc.stderr
 
 
 @pytest.mark.parametrize("name", [BERLIN, "UTC0", "<-03>3", "<+0545>-5:45"])
@@ -140,7 +145,8 @@ def test_a_value_is_read_by_the_type_of_its_setting(service: Service) -> None:
     wanted = {"spf=off": "off", "spf=null": "pool", 'spf="off"': "off", "text=450": "450", "header=yes": "yes"}
     wanted |= {"pools=OFF": False, "pools=1": True, "auto_allow=0": 0, "delay=90.5": 90.5}
     assert {change: stored(change) for change in wanted} == wanted
-    assert "not 'no'" in str(stored("spf=no")) and "not 'off'" in str(stored("auto_allow=off"))
+    assert "not 'no'" in str(stored("spf=no"))
+    assert "not 'off'" in str(stored("auto_allow=off"))
     assert "training=on" in str(stored("enabled=false"))
 
 
@@ -197,7 +203,8 @@ def test_what_one_command_prints_the_next_takes(service: Service) -> None:
         assert json.loads(explained.stdout)["rule"] == "early"
         assert len(clients("--client", network, "--sender", sender, "--recipient", recipient)) == 1
     assert clients("--sender", "@example.net") == clients("--client", "unknown[192.0.2.7]") == ["192.0.2.7"]
-    assert clients("--sender", "anna@", "--client", "192.0.2.7") == [] and len(clients("--recipient", "box@")) == 3
+    assert clients("--sender", "anna@", "--client", "192.0.2.7") == []
+    assert len(clients("--recipient", "box@")) == 3
     assert run(service, "logs", "--client", "192.0.2.300").exit_code == 4
     assert run(service, "greylist", "forget", "--sender", "from=<>,").stdout.startswith("1 ")
 

@@ -44,14 +44,20 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 def test_a_backup_over_the_control_socket_is_the_callers_file(served: Path, tmp_path: Path) -> None:
     file = tmp_path / "monday"
     written = run(served, "backup", str(file))
-    assert written.exit_code == 0 and "written at" in written.stdout and "mail" in written.stdout
-    assert stat.S_IMODE(file.stat().st_mode) == 0o600 and file.stat().st_uid == os.getuid()
+    assert written.exit_code == 0
+    assert "written at" in written.stdout
+    assert "mail" in written.stdout
+    assert stat.S_IMODE(file.stat().st_mode) == 0o600
+    assert file.stat().st_uid == os.getuid()
     found = value(run(tmp_path, "backup", "verify", str(file), "--json"))
-    assert found["members"] == ["mx1"] and found["rows"]["config.values"] == 1 and len(found["sha256"]) == 64
+    assert found["members"] == ["mx1"]
+    assert found["rows"]["config.values"] == 1
+    assert len(found["sha256"]) == 64
     local = value(run(served, "backup", "--local", "--json", str(tmp_path / "tuesday")))
     assert local["index"] >= found["index"]
     again = run(served, "backup", str(file))
-    assert again.exit_code == 4 and "already exists" in again.stderr
+    assert again.exit_code == 4
+    assert "already exists" in again.stderr
     assert run(tmp_path, "backup", str(tmp_path / "x")).exit_code == 7, "no node serves there"
     assert not (tmp_path / "x").exists()
 
@@ -70,37 +76,47 @@ def test_a_new_cluster_from_a_backup(served: Path, tmp_path: Path) -> None:
     done = value(
         run(tmp_path / "new", "restore", str(file), "--node", "mx7", "--listen", listen, "--name", "phoenix", "--json")
     )
-    assert done["cluster"] == "phoenix" and done["backup"]["cluster"] == "mail"
+    assert done["cluster"] == "phoenix"
+    assert done["backup"]["cluster"] == "mail"
     twice = run(tmp_path / "new", "restore", str(file), "--node", "mx7", "--listen", listen)
-    assert twice.exit_code == 8 and "is already a data directory" in twice.stderr
+    assert twice.exit_code == 8
+    assert "is already a data directory" in twice.stderr
     with Service(tmp_path / "new", policy=None) as service:
         service.node.wait_ready(30)
         assert run(tmp_path / "new", "config", "get", "antispam/threshold").stdout == "5\n"
     file.write_bytes(file.read_bytes()[:-1])
     for arguments in (["backup", "verify", str(file)], ["restore", str(file), "--node", "mx7", "--listen", listen]):
         damaged = run(tmp_path / "other", *arguments)
-        assert damaged.exit_code == 12 and "truncated" in damaged.stderr and "use another backup" in damaged.stderr
+        assert damaged.exit_code == 12
+        assert "truncated" in damaged.stderr
+        assert "use another backup" in damaged.stderr
     assert run(tmp_path / "other", "backup", "verify").exit_code == 2
 
 
 def test_recovering_shows_asks_and_refuses(served: Path, tmp_path: Path) -> None:
     held = run(served, "recover", "--preview")
-    assert held.exit_code == 8 and "is already used by process" in held.stderr
+    assert held.exit_code == 8
+    assert "is already used by process" in held.stderr
     file, listen = tmp_path / "file", f"127.0.0.1:{free_ports(1)[0]}"
     run(served, "backup", str(file))
     run(tmp_path / "new", "restore", str(file), "--node", "mx7", "--listen", listen)
     shown = value(run(tmp_path / "new", "recover", "--preview", "--json"))
-    assert shown["voters"] == ["mx7"] and shown["quorum"] == 1 and shown["members"][0]["here"]
+    assert shown["voters"] == ["mx7"]
+    assert shown["quorum"] == 1
+    assert shown["members"][0]["here"]
     preview = run(tmp_path / "new", "recover", "--preview").stdout
     assert "uncertain" in preview
     assert "none is known, but a member that does not answer may have later changes" in preview
     wrong = run(tmp_path / "new", "recover", given="other\n")
-    assert wrong.exit_code == 4 and "cannot be undone" in wrong.stderr and "last index" in wrong.stdout
+    assert wrong.exit_code == 4
+    assert "cannot be undone" in wrong.stderr
+    assert "last index" in wrong.stdout
     as_json = run(tmp_path / "new", "recover", "--json", given="other\n")
     assert as_json.stderr.startswith(preview)
     assert "last index" not in as_json.stdout
     needless = run(tmp_path / "new", "recover", "--confirm", "mail")
-    assert needless.exit_code == 4 and "needs no other member" in needless.stderr
+    assert needless.exit_code == 4
+    assert "needs no other member" in needless.stderr
 
 
 def test_a_backup_through_a_pipe_into_a_fresh_volume(served: Path, tmp_path: Path) -> None:
@@ -113,4 +129,5 @@ def test_a_backup_through_a_pipe_into_a_fresh_volume(served: Path, tmp_path: Pat
     restore = ["restore", "-", "--node", "mx2", "--listen", f"127.0.0.1:{free_ports(1)[0]}", "--no-firewall"]
     assert "truncated" in piped(tmp_path, content[:-1], *restore).stderr
     restored = piped(tmp_path, content, *restore)
-    assert restored.exit_code == 0 and "backup schedule" in restored.stderr
+    assert restored.exit_code == 0
+    assert "backup schedule" in restored.stderr

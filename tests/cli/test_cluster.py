@@ -186,7 +186,8 @@ def test_who_has_changed_what_is_one_log_on_every_node_and_in_each_event_record(
         joins = [row for row in cli_json(directory, "audit") if row["action"] == "join"]
         assert sorted((row["author"], row["origin"]) for row in joins) == [("mx2", "127.0.0.1"), ("mx3", "127.0.0.1")]
         shown = cli(directory, "audit", "--limit", "1").stdout.splitlines()
-        assert len(shown) == 2 and "audited" in shown[1]
+        assert len(shown) == 2
+        assert "audited" in shown[1]
 
     def recorded(directory: Path) -> list[str]:
         lines = cli(directory, "events", "--json", "--event", "cluster-changed").stdout.splitlines()
@@ -202,9 +203,11 @@ def test_destroying_at_a_follower_ends_every_node(cluster: CommandLineCluster) -
     refused = CliRunner().invoke(main, ["-C", str(cluster.follower()), "destroy", "--confirm", "mail"])
     assert refused.exit_code == 4  # there are others, and nobody said that they are meant
     plan = cli_json(cluster.follower(), "destroy", "--dry-run")
-    assert [row["node"] for row in plan] == list(NAMES) and all(row["reached"] for row in plan)
+    assert [row["node"] for row in plan] == list(NAMES)
+    assert all(row["reached"] for row in plan)
     shown = cli(cluster.leader(), "destroy", "--dry-run").stdout
-    assert shown.count("cluster-destroyed") == 3 and shown.count("stop the node") == 3
+    assert shown.count("cluster-destroyed") == 3
+    assert shown.count("stop the node") == 3
     event = cli_json(cluster.follower(), "destroy", "--confirm", "mail", "--every-node", "--reason", "test over")
     with ThreadPoolExecutor() as pool:
         for waiting in [pool.submit(service.wait) for service in cluster.services]:

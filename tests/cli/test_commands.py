@@ -70,7 +70,9 @@ def value(result: Result) -> Any:
 def test_status_shows_facts_and_a_row_per_member(run: Run) -> None:
     assert "below a minute" in run("greylist", "settings", "delay=5").stderr
     shown = run("status").stdout
-    assert "alarms clock" in shown and "below a minute" in shown and "1.2 ms" in shown
+    assert "alarms clock" in shown
+    assert "below a minute" in shown
+    assert "1.2 ms" in shown
     assert "inet:127.0.0.1:1" in shown
     assert [line.split()[:2] for line in shown.splitlines() if line.startswith("mx")] == [
         ["mx1", "leader"],
@@ -95,7 +97,8 @@ def test_configuration_as_it_was(run: Run, node: LocalNode) -> None:
         assert {key: e["value"] for key, e in value(run("config", "at", moment, "--json")).items()} == {"mail/limit": 5}
     assert value(run("config", "at", "2000-01-01", "--json")) == {}
     shown = run("config", "diff", "1").stdout
-    assert "mail/limit  5        7" in shown and "mail/text   (unset)" in shown
+    assert "mail/limit  5        7" in shown
+    assert "mail/text   (unset)" in shown
     assert run("config", "rollback", then, "--reason", "too much").stdout == "rolled back, revision 4\n"
     assert run("config", "get", "mail/limit").stdout == "5\n"
     assert "nothing has changed" in run("config", "rollback", "1").stdout
@@ -111,7 +114,8 @@ def test_configuration_of_one_node(run: Run) -> None:
     assert run("config", "delete", "mail/limit", "--node", "mx2").exit_code == 0
     assert run("config", "get", "mail/limit", "--node", "mx2").stdout == "5\n"
     refused = run("config", "set", "local/ui/theme", "dark")
-    assert refused.exit_code == 4 and "belongs to one node" in refused.stderr
+    assert refused.exit_code == 4
+    assert "belongs to one node" in refused.stderr
     assert run("config", "set", "local/ui/theme", "dark", "--local").exit_code == 0
     assert run("config", "get", "local/ui/theme").stdout == "dark\n"
     assert run("config", "keys", "local/").stdout == "local/ui/theme\n"
@@ -149,7 +153,9 @@ def test_greylist_settings_are_shown_changed_and_checked_together(run: Run) -> N
     assert value(run("greylist", "settings", "--json"))["delay"] == 180
     assert "240" in run("greylist", "settings", "delay=240", "text=Wait %s s", "--reason", "slow").stdout
     refused = run("greylist", "settings", "window=100")
-    assert refused.exit_code == 4 and "240" in refused.stderr and "100" in refused.stderr
+    assert refused.exit_code == 4
+    assert "240" in refused.stderr
+    assert "100" in refused.stderr
     assert run("greylist", "settings", "delay").exit_code == 2
     for word, shared in (("off", False), ("on", True)):
         assert value(run("greylist", "settings", f"replicate={word}", "--json"))["replicate"] is shared
@@ -160,7 +166,9 @@ def test_greylist_exemptions_say_which_are_off(run: Run, off: tuple[str, ...]) -
     before = value(run("greylist", "exemptions", "show", "--json"))
     assert run("greylist", "settings", *(f"{name}=off" for name in off)).exit_code == 0
     shown = run("greylist", "exemptions", "show")
-    assert shown.exit_code == 0 and "postmaster" in shown.stdout and "amazonses.com" in shown.stdout
+    assert shown.exit_code == 0
+    assert "postmaster" in shown.stdout
+    assert "amazonses.com" in shown.stdout
     assert tuple(re.findall(r"not exempt, because the setting (\w+) is off", shown.stderr)) == off
     assert value(run("greylist", "exemptions", "show", "--json")) == before
 
@@ -215,9 +223,11 @@ def test_greylist_records_are_listed_exported_forgotten_and_imported(run: Run, n
     cut = tmp_path / "cut"
     cut.write_text("".join((tmp_path / "csv").read_text().splitlines(keepends=True)[:-1]))
     taken = run("greylist", "import", str(cut))
-    assert taken.exit_code == 0 and "warning: line 6: the last line is missing" in taken.stderr
+    assert taken.exit_code == 0
+    assert "warning: line 6: the last line is missing" in taken.stderr
     refused = run("greylist", "import", "--strict", str(cut))
-    assert refused.exit_code == 4 and "line 6: the last line is missing" in refused.stderr
+    assert refused.exit_code == 4
+    assert "line 6: the last line is missing" in refused.stderr
     assert run("greylist", "forget").exit_code == 4
     assert run("greylist", "export", str(cut)).exit_code != 0, "no file is overwritten"
 
@@ -236,10 +246,13 @@ def test_a_failed_export_of_the_greylist_removes_nothing_that_was_there(
 
     monkeypatch.setattr(os, "open", refuse)
     refused = run("greylist", "export", str(mine))
-    assert refused.exit_code == 4 and "Too many open files" in refused.stderr and mine.read_text() == "dear"
+    assert refused.exit_code == 4
+    assert "Too many open files" in refused.stderr
+    assert mine.read_text() == "dear"
     monkeypatch.undo()
     refused = run("greylist", "export", str(tmp_path / "absent" / "file"))
-    assert refused.exit_code == 4 and "No such file" in refused.stderr
+    assert refused.exit_code == 4
+    assert "No such file" in refused.stderr
 
 
 def test_leases_are_listed(run: Run, node: LocalNode) -> None:
@@ -269,12 +282,14 @@ def test_the_quarantine_is_listed_shown_released_and_discarded(run: Run, node: L
     assert (row["id"], row["first"], row["recipients"]) == (ident, "box@example.test", 2)
     assert "0 of 2" in run("quarantine", "list").stdout
     shown = value(run("quarantine", "show", ident, "--json"))
-    assert shown["digest"] == digest.hex() and shown["recipients"][1]["address"] == "latin\\xe9@example.test"
+    assert shown["digest"] == digest.hex()
+    assert shown["recipients"][1]["address"] == "latin\\xe9@example.test"
     assert re.search("^intact +yes$", run("quarantine", "show", ident).stdout, re.MULTILINE)
     assert run("quarantine", "release", ident, "1").stdout == "handed to Postfix for box@example.test: 250 taken\n"
     assert value(run("quarantine", "release", ident, "2", "--json"))["state"] == "delivered"
     again = run("quarantine", "release", ident, "1", "--json")
-    assert again.exit_code == 4 and json.loads(again.stdout)["error"]["code"] == "quarantine-delivered"
+    assert again.exit_code == 4
+    assert json.loads(again.stdout)["error"]["code"] == "quarantine-delivered"
     assert (
         json.loads(run("quarantine", "release", ident, "3", "--json").stdout)["error"]["code"] == "quarantine-recipient"
     )
@@ -282,7 +297,8 @@ def test_the_quarantine_is_listed_shown_released_and_discarded(run: Run, node: L
     assert run("quarantine", "discard", ident).stdout == "discarded\n"
     assert value(run("quarantine", "discard", ident, "--json")) == {"id": ident, "was_there": False}
     unknown = run("quarantine", "show", ident)
-    assert unknown.exit_code == 4 and "it may have expired" in unknown.stderr
+    assert unknown.exit_code == 4
+    assert "it may have expired" in unknown.stderr
     assert run("quarantine", "show", "17").exit_code == 4
 
 
@@ -294,13 +310,18 @@ def test_greylist_lists_are_changed_shown_and_tested(run: Run) -> None:
     for number in range(25):
         run("greylist", "lists", "add", "allow", "recipient", f"r{number}@example.org")
     shown = value(run("greylist", "lists", "show", "--json"))
-    assert len(shown) == 27 and {each["comment"] for each in shown} == {"", "ours"}
+    assert len(shown) == 27
+    assert {each["comment"] for each in shown} == {"", "ours"}
     assert "ours" in run("greylist", "lists", "show").stdout
     mail = ("192.0.2.7", "a@mail.example.net", "b@example.org")
     told = value(run("greylist", "lists", "test", *mail, "--json"))
-    assert told["rule"] == "listed" and told["entries"][0]["decides"] is True and len(told["entries"]) == 27
+    assert told["rule"] == "listed"
+    assert told["entries"][0]["decides"] is True
+    assert len(told["entries"]) == 27
     text = run("greylist", "lists", "test", *mail).stdout
-    assert "whatever else" in text and "takes precedence over allow entries" in text and "and 5 more" in text
+    assert "whatever else" in text
+    assert "takes precedence over allow entries" in text
+    assert "and 5 more" in text
     assert "more that do not match" not in run("greylist", "lists", "test", *mail, "--all").stdout
     assert run("greylist", "lists", "remove", "greylist", "sender-domain", "example.net").exit_code == 0
     assert "allowed" in run("greylist", "lists", "test", *mail).stdout
@@ -308,9 +329,11 @@ def test_greylist_lists_are_changed_shown_and_tested(run: Run) -> None:
     assert "SPF" not in run("greylist", "lists", "test", *mail).stdout, "the client is allowed, too"
     assert "SPF" in run("greylist", "lists", "test", "198.51.100.7", *mail[1:]).stdout
     twice = run("greylist", "lists", "add", "greylist", "client", "192.0.2.7", "--json")
-    assert twice.exit_code == 4 and json.loads(twice.stdout)["error"]["code"] == "entry-exists"
+    assert twice.exit_code == 4
+    assert json.loads(twice.stdout)["error"]["code"] == "entry-exists"
     wrong = run("greylist", "lists", "add", "allow", "client", "192.0.2.7/24")
-    assert wrong.exit_code == 4 and "did you mean 192.0.2.0/24?" in wrong.stderr
+    assert wrong.exit_code == 4
+    assert "did you mean 192.0.2.0/24?" in wrong.stderr
 
 
 def test_notifications_from_publishing_to_acknowledging(run: Run) -> None:
@@ -333,24 +356,30 @@ def test_members_are_listed_and_removed(run: Run, founded: LocalNode) -> None:
     assert "127.0.0.1:9777" in run("members").stdout
     assert value(run("members", "--json"))[0]["name"] == "mx1"
     moved = run("members", "move", "mx1", "[2001:db8::1]:9777")
-    assert moved.exit_code == 0 and "[2001:db8::1]:9777" in run("members").stdout
+    assert moved.exit_code == 0
+    assert "[2001:db8::1]:9777" in run("members").stdout
     refused = run("members", "remove", "mx9")
-    assert refused.exit_code == 4 and "mx9" in refused.stderr
+    assert refused.exit_code == 4
+    assert "mx9" in refused.stderr
     last = run("members", "remove", "mx1", "--force")
-    assert last.exit_code == 4 and "is the only voter" in last.stderr
+    assert last.exit_code == 4
+    assert "is the only voter" in last.stderr
     itself = run("members", "replace", "mx1", "mx2", "--force", "--address", "192.0.2.2")
-    assert itself.exit_code == 4 and "cannot replace itself" in itself.stderr
+    assert itself.exit_code == 4
+    assert "cannot replace itself" in itself.stderr
 
 
 def test_an_invitation_is_a_token_alone_on_standard_output(run: Run, founded: LocalNode) -> None:
     invited = run("invite", "mx2", "--ttl", "30m")
     assert invited.exit_code == 0
-    assert invited.stdout.startswith("rc1.") and invited.stdout.count("\n") == 1
+    assert invited.stdout.startswith("rc1.")
+    assert invited.stdout.count("\n") == 1
     assert "raftcluster join 127.0.0.1:9777 --node mx2" in invited.stderr
     secret = invited.stdout.strip().split(".")
     listed = run("tokens", "--json")
     (token,) = value(listed)
-    assert token["token_id"] == secret[1] and secret[2] not in listed.stdout
+    assert token["token_id"] == secret[1]
+    assert secret[2] not in listed.stdout
     assert run("tokens", "revoke", secret[1]).exit_code == 0
     assert value(run("tokens", "--json"))[0]["revoked"] is True
     assert "yes" in run("tokens").stdout
@@ -387,14 +416,18 @@ def test_the_audit_log_is_one_for_configuration_settings_and_members(run: Run, f
     assert [each.exit_code for each in done] == [0] * 6, [each.output for each in done]
     rows = value(run("audit", "--json"))
     told = {each["reason"]: (each["log"], each["action"], each["subject"].split(" ")[0]) for each in rows}
-    assert told["first"] == ("config", "set", "a/b") and told["fourth"] == ("config", "delete", "a/b")
-    assert told["second"] == ("greylist", "configure", "delay") and told["third"] == ("cluster", "invite", "mx2")
-    assert told["fifth"] == ("lists", "added", "allow") and told["sixth"] == ("records", "forgotten", "client")
+    assert told["first"] == ("config", "set", "a/b")
+    assert told["fourth"] == ("config", "delete", "a/b")
+    assert told["second"] == ("greylist", "configure", "delay")
+    assert told["third"] == ("cluster", "invite", "mx2")
+    assert told["fifth"] == ("lists", "added", "allow")
+    assert told["sixth"] == ("records", "forgotten", "client")
     assert {each["author"] for each in rows if each["reason"]} == {getpass.getuser()}
     assert len(value(run("audit", "--limit", "2", "--json"))) == 2
     assert run("audit", "--limit", "0").exit_code == 2
     long = run("invite", "mx3", "--reason", "x" * 1025)
-    assert long.exit_code == 4 and "at most 1024 bytes" in long.stderr
+    assert long.exit_code == 4
+    assert "at most 1024 bytes" in long.stderr
     assert len(value(run("tokens", "--json"))) == 1, "nothing was half done"
 
 
@@ -410,10 +443,12 @@ class EndOfInput(io.BytesIO):
 
 def test_destroying_is_confirmed_by_the_clusters_name(run: Run, founded: LocalNode) -> None:
     wrong = run("destroy", given="other\n")
-    assert wrong.exit_code == 4 and "cannot be undone" in wrong.stderr
+    assert wrong.exit_code == 4
+    assert "cannot be undone" in wrong.stderr
     assert wrong.stderr.startswith(run("destroy", "--dry-run").stdout)
     unanswered = run("destroy", given=EndOfInput())
-    assert unanswered.exit_code == 1 and "--confirm NAME" in unanswered.stderr
+    assert unanswered.exit_code == 1
+    assert "--confirm NAME" in unanswered.stderr
     assert run("destroy", "--dry-run").stdout == "mx1:\n  1. record the event\n  2. stop\n"
     assert value(run("destroy", "--dry-run", "--json"))[0]["reached"] is True
     assert founded.host.query("cluster", ClusterView.read).destruction is None
@@ -439,4 +474,6 @@ def test_a_script_can_tell_the_errors_apart(run: Run, node: LocalNode, error: Ex
 def test_a_bug_in_the_node_is_one_line_and_exit_code_1(run: Run, node: LocalNode) -> None:
     node.broken = True
     result = run("status")
-    assert result.exit_code == 1 and result.stderr.startswith("error: ") and result.stderr.count("\n") == 1
+    assert result.exit_code == 1
+    assert result.stderr.startswith("error: ")
+    assert result.stderr.count("\n") == 1

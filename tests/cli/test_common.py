@@ -98,7 +98,8 @@ def test_the_real_command_exits_7_without_a_node(tmp_path: Path) -> None:
     )
     assert done.returncode == 7
     assert json.loads(done.stdout)["error"]["code"] == "not-running"
-    assert done.stderr.startswith("error: no node answers at ") and done.stderr.count("\n") == 1
+    assert done.stderr.startswith("error: no node answers at ")
+    assert done.stderr.count("\n") == 1
 
 
 def test_a_secret_is_never_an_option_or_an_argument() -> None:

@@ -228,7 +228,8 @@ def test_a_repeated_destroy_says_that_it_is_done(tmp_path: Path, running: ExitSt
     assert succeeds(path, "destroy", "--tombstone", again["tombstone"]) == {"event_id": first["event_id"]}
     assert run(path, "destroy", "--confirm", "other").returncode == 7
     status = run(path, "status")
-    assert status.returncode == 7 and "cluster test was destroyed" in status.stdout
+    assert status.returncode == 7
+    assert "cluster test was destroyed" in status.stdout
     assert "restore" in status.stdout, "a later node in this directory may have been lost"
 
     # The tombstone says nothing about a later cluster of the same name, even if that cluster's node is lost.
@@ -257,7 +258,8 @@ def test_a_replaced_host_is_named_as_one_to_clear(tmp_path: Path, running: ExitS
         path = cluster.path(0)
         service = running.enter_context(Service(path, policy=None, ready_seconds=SECONDS))
         replaced = run(path, "members", "replace", "mx1", "mx2", "--address", "127.0.0.1")
-        assert replaced.stdout.startswith("rc1.") and replaced.stdout.count("\n") == 1
+        assert replaced.stdout.startswith("rc1.")
+        assert replaced.stdout.count("\n") == 1
         assert replaced.stderr.startswith("mx1 has been removed\n")
         assert "run on mx1: raftcluster destroy --this-host\n" in replaced.stderr
         reused = run(path, "members", "replace", "mx1", "mx1", "--address", "127.0.0.1")

@@ -23,7 +23,8 @@ def run(*words: str, given: str = "") -> Result:
 @pytest.mark.parametrize("verb", ["add", "preflight"])
 def test_a_command_without_hosts_is_a_usage_error(verb: str) -> None:
     said = run(verb)
-    assert said.exit_code == 2 and "--autodetect" in said.stderr
+    assert said.exit_code == 2
+    assert "--autodetect" in said.stderr
 
 
 @pytest.mark.parametrize("verb", ["add", "preflight"])
@@ -47,13 +48,16 @@ def test_this_host_is_left_out() -> None:
 @pytest.mark.slow
 def test_an_unresolved_name_is_an_error_of_add_and_a_row_of_preflight() -> None:
     said = run("add", NOWHERE)
-    assert said.exit_code == 4 and f"no address is known for {NOWHERE}" in said.stderr
+    assert said.exit_code == 4
+    assert f"no address is known for {NOWHERE}" in said.stderr
     said = run("preflight", NOWHERE, "--json")
     told = json.loads(said.stdout)
     assert (said.exit_code, told["error"]["code"]) == (16, "checks-failed")
     assert [each["check"] for each in told["rows"] if each["outcome"] == "failed"] == ["name resolves"]
     said = run("preflight", NOWHERE)
-    assert said.exit_code == 16 and "/etc/hosts" in said.stdout and "error: 1 of 13 checks failed" in said.stderr
+    assert said.exit_code == 16
+    assert "/etc/hosts" in said.stdout
+    assert "error: 1 of 13 checks failed" in said.stderr
 
 
 def test_known_hosts_complete_arguments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -69,5 +73,9 @@ def test_known_hosts_complete_arguments(tmp_path: Path, monkeypatch: pytest.Monk
 
 
 def test_addresses_of_this_host() -> None:
-    assert sockets.is_local("127.0.0.1") and sockets.is_local("127.0.1.1") and sockets.is_local("::1")
-    assert not sockets.is_local("192.0.2.1") and not sockets.is_local("") and not sockets.is_local("mx1")
+    assert sockets.is_local("127.0.0.1")
+    assert sockets.is_local("127.0.1.1")
+    assert sockets.is_local("::1")
+    assert not sockets.is_local("192.0.2.1")
+    assert not sockets.is_local("")
+    assert not sockets.is_local("mx1")

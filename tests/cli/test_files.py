@@ -70,7 +70,9 @@ def test_a_value_in_any_encoding(directory: Path, encoding: str, text: str, valu
 )
 def test_a_mistake_in_json_is_named_by_line(directory: Path, text: str, line: int) -> None:
     stored, error = set_value(directory, text.encode())
-    assert stored is None and f"line {line}," in error and "--text" in error
+    assert stored is None
+    assert f"line {line}," in error
+    assert "--text" in error
     assert set_value(directory, text.encode(), "--text") == (text, "")
 
 
@@ -115,7 +117,8 @@ def test_a_text_comes_back_as_it_was(directory: Path, text: str) -> None:
 @pytest.mark.parametrize("size", [config_limits.CONFIG_VALUE_BYTES + 1, limits.CARRIED_BYTES, limits.CARRIED_BYTES + 1])
 def test_a_large_value_is_refused_with_the_limit_of_values(directory: Path, size: int) -> None:
     done = CliRunner().invoke(main, ["-C", str(directory), "config", "set", "a/b", "--file", "-"], input=b"x" * size)
-    assert done.exit_code == 4 and str(config_limits.CONFIG_VALUE_BYTES) in done.stderr
+    assert done.exit_code == 4
+    assert str(config_limits.CONFIG_VALUE_BYTES) in done.stderr
 
 
 READERS = {
@@ -153,5 +156,6 @@ def test_every_reader_refuses_beyond_its_limit_within_a_gigabyte(directory: Path
         command = [sys.executable, "-c", EACH, str(directory), *READERS]
         done = subprocess.run(command, stdin=zeros, cwd=tmp_path, capture_output=True, text=True, timeout=120)
     errors = done.stderr.splitlines()
-    assert len(errors) == len(READERS) and "0" not in done.stdout.split(), done.stderr
+    assert len(errors) == len(READERS), done.stderr
+    assert "0" not in done.stdout.split(), done.stderr
     assert [error for error, wanted in zip(errors, READERS.values(), strict=True) if wanted not in error] == []

@@ -129,13 +129,16 @@ def test_from_the_first_init_to_the_next_one(tmp_path: Path) -> None:
             f"(meanwhile {len(load.answers)} checks, {len(load.errors)} errors, "
             f"{len(load.degraded())} without the cluster)"
         )
-        assert load.answers and load.errors == [] and load.degraded() == [], "the mail has noticed nothing"
+        assert load.answers, "the mail has noticed nothing"
+        assert load.errors == [], "the mail has noticed nothing"
+        assert load.degraded() == [], "the mail has noticed nothing"
 
         mx1.output("transfer", "mx3")
         eventually(lambda: mx1.leader() == "mx3", SECONDS, "mx3 leads")
         mx1.output("members", "remove", "mx3")
         mx1.votes(3)
-        assert mx3.ended() == 13 and mx1.leader() in ("mx1", "mx2", "mx4"), "it has handed over, was told, and stops"
+        assert mx3.ended() == 13, "it has handed over, was told, and stops"
+        assert mx1.leader() in ("mx1", "mx2", "mx4"), "it has handed over, was told, and stops"
 
         eventually(lambda: mx1.asked("certs").get("generation") == first + 3, SECONDS, "a generation without mx3")
         mx4.kill()
@@ -182,8 +185,11 @@ def test_from_the_first_init_to_the_next_one(tmp_path: Path) -> None:
         assert [row["reached"] for row in mx1.asked("destroy", "--dry-run")] == [True, True, False]
         mx2.output("destroy", "--confirm", "mail", "--every-node", "--reason", "the end of the story")
         assert [mx1.ended(), mx2.ended()] == [0, 0]
-        assert not mx1.directory.exists() and not mx2.directory.exists() and mx4.directory.exists()
-        assert "cluster-destroyed" in mx1.events() and "cluster-destroyed" in mx2.events()
+        assert not mx1.directory.exists()
+        assert not mx2.directory.exists()
+        assert mx4.directory.exists()
+        assert "cluster-destroyed" in mx1.events()
+        assert "cluster-destroyed" in mx2.events()
 
         mx1.output("init", "--name", "next", "--node", "mx1", "--listen", mx1.address)
         mx1.serve()

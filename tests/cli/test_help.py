@@ -27,13 +27,15 @@ def assert_exists(usage: str) -> None:
         if word.startswith("--"):
             assert any(word in each.opts for each in command.get_params(click.Context(command))), usage
         elif word.islower():
-            assert isinstance(command, click.Group) and word in command.commands, usage
+            assert isinstance(command, click.Group), usage
+            assert word in command.commands, usage
             command = command.commands[word]
 
 
 def test_the_help_and_the_next_prompt_fit_one_screen() -> None:
     lines = invoke("--help").stdout.splitlines()
-    assert len(lines) <= 23 and max(map(len, lines)) <= 80
+    assert len(lines) <= 23
+    assert max(map(len, lines)) <= 80
 
 
 def test_the_help_shows_the_everyday_commands_as_they_are() -> None:
@@ -49,7 +51,8 @@ def test_the_help_shows_the_everyday_commands_as_they_are() -> None:
 def test_the_full_help_lists_every_command_and_option() -> None:
     text = invoke("--help-all").stdout
     assert re.findall(r"^  ([a-z]+)  +[A-Z]", text, re.MULTILINE) == NAMES
-    assert "--dir" in text and "--version" in text
+    assert "--dir" in text
+    assert "--version" in text
 
 
 def test_each_name_leads_to_its_command() -> None:
@@ -72,7 +75,8 @@ def test_each_name_leads_to_its_command() -> None:
 )
 def test_a_wrong_guess_gets_the_right_command(guess: str, advice: str) -> None:
     done = invoke(guess, "mx3")
-    assert done.exit_code == 2 and f"`raftcluster {advice}" in done.output
+    assert done.exit_code == 2
+    assert f"`raftcluster {advice}" in done.output
     for usage in re.findall(r"`raftcluster (.*?)`", done.output):
         assert_exists(usage)
 

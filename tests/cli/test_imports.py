@@ -61,7 +61,8 @@ def test_a_command_imports_only_what_it_uses(directory: Path, command: str, own_
     words = [sys.executable, "-c", LIST_MODULES, "-C", str(directory), *command.split()]
     done = subprocess.run(words, capture_output=True, text=True, timeout=60, check=True)
     code, *modules = done.stderr.split()
-    assert code in ("0", "1") and done.stdout, done.stderr  # `health` may warn about the test's host.
+    assert code in ("0", "1"), done.stderr
+    assert done.stdout, done.stderr  # `health` may warn about the test's host.
     assert [package for package in unused.split() if package in modules] == []
     prefix = "raftcluster.cli."
     assert {each.removeprefix(prefix) for each in modules if each.startswith(prefix)} == {*SHARED, *own_modules.split()}

@@ -355,7 +355,8 @@ def test_the_only_voter_that_went_back_and_is_excluded_is_recovered_if_its_obser
 
     hosts.start("mx2")
     refused = run(hosts.folder / "mx1", "recover", given="test\n")
-    assert refused.returncode and "stop mx2 and run raftcluster recover there" in refused.stderr
+    assert refused.returncode
+    assert "stop mx2 and run raftcluster recover there" in refused.stderr
 
     hosts.stop("mx2")
     step = hosts.step("mx1")["if_gone"]

@@ -107,7 +107,8 @@ def test_a_repeated_command_finishes_or_is_already_done(form: Any, tmp_path: Pat
     assert json.loads(first.stdout) == json.loads(again.stdout)
     assert members.get("web2").role == "observer"
     done = run(here, "members", "replace", "web1", "web2")
-    assert (done.returncode, done.stdout) == (0, "") and "already been replaced" in done.stderr
+    assert (done.returncode, done.stdout) == (0, "")
+    assert "already been replaced" in done.stderr
     output(here, "members replace web1 mx0", Rejected.exit_code)
 
     # A new token is a new request, which the old directory does not fulfill.

@@ -30,7 +30,8 @@ def test_mail_that_is_deferred_at_one_host_and_passes_at_another(tmp_path: Path)
         first.greylist.check(**MAIL, deadline=SECONDS)
         first.greylist.check(client="203.0.113.9", sender="", recipient="b@example.org", deadline=SECONDS)
         eventually(lambda: second.greylist.check(**MAIL, deadline=SECONDS).action == "pass", SECONDS)
-        assert first.maillog.flush() and second.maillog.flush()
+        assert first.maillog.flush()
+        assert second.maillog.flush()
         control = ControlServer(first, cluster.path(0) / "control.sock")
         control.start()
         try:
@@ -38,12 +39,15 @@ def test_mail_that_is_deferred_at_one_host_and_passes_at_another(tmp_path: Path)
             assert (total["mails"], total["delayed"], total["waiting"]) == (2, 1, 1)
             assert raftcluster.greylist_report(second.logs)["total"] == total
             for shown in (run().stdout, run("--html").stdout, (tmp_path / "page").read_text()):
-                assert "Cost: 1 (50.0 %) delayed" in shown and "a@example.net" in shown
+                assert "Cost: 1 (50.0 %) delayed" in shown
+                assert "a@example.net" in shown
             assert "cannot write" in run("--html", str(tmp_path / "no" / "page")).stderr
             assert "--since must be before" in run("--since", "1h", "--until", "2h").stderr
             cluster.stop(1)
             partial = run()
-            assert partial.exit_code == 5 and "log of mx1 is missing" in partial.stderr and "Mails: 2" in partial.stdout
+            assert partial.exit_code == 5
+            assert "log of mx1 is missing" in partial.stderr
+            assert "Mails: 2" in partial.stdout
         finally:
             control.close()
     assert "Mails: 2" in run("--local").stdout

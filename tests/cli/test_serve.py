@@ -79,8 +79,10 @@ def test_a_signal_ends_it_cleanly_and_what_it_knew_is_there_again(
     seen = first_seen(directory)
     node.process.send_signal(number)
     assert node.process.wait(60) == 0
-    assert not (directory / "control.sock").exists() and not (tmp_path / "policy").exists()
-    assert "Traceback" not in node.tail() and "check_policy_service { unix:" in node.tail()
+    assert not (directory / "control.sock").exists()
+    assert not (tmp_path / "policy").exists()
+    assert "Traceback" not in node.tail()
+    assert "check_policy_service { unix:" in node.tail()
     assert "choose a socket below Postfix's queue directory" in node.tail()
     again = serve(directory, tmp_path)
     assert asked(tmp_path, "2").startswith("DEFER_IF_PERMIT 4.2.0 Greylisted, retry in 1")
@@ -108,7 +110,8 @@ def test_options_are_read_from_variables(directory: Path, tmp_path: Path) -> Non
     ]
     command = ["env", *variables, *program(), "-C", str(directory), "serve"]
     refused = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
-    assert refused.returncode == 2 and "--log-level" in refused.stderr
+    assert refused.returncode == 2
+    assert "--log-level" in refused.stderr
     with ExitStack() as stack:
         child = Child("mx1", [*command, "--log-level", "info"], tmp_path / "log")
         stack.callback(child.kill)
@@ -125,7 +128,8 @@ def test_options_are_read_from_variables(directory: Path, tmp_path: Path) -> Non
 def test_a_second_node_in_the_same_directory_is_refused_in_one_line(node: Child, directory: Path) -> None:
     refused = run(directory, "serve", "--policy", "none")
     assert refused.returncode == 8
-    assert refused.stderr.startswith("error: ") and refused.stderr.count("\n") == 1
+    assert refused.stderr.startswith("error: ")
+    assert refused.stderr.count("\n") == 1
     assert str(directory) in refused.stderr
     assert node.alive()
 
@@ -135,7 +139,8 @@ def test_a_policy_address_that_is_taken_is_exit_code_9_and_leaves_nothing_runnin
         address = f"inet:127.0.0.1:{held.getsockname()[1]}"
         refused = run(directory, "serve", "--policy", address)
     assert refused.returncode == 9
-    assert f"error: cannot listen at {address}" in refused.stderr and "Traceback" not in refused.stderr
+    assert f"error: cannot listen at {address}" in refused.stderr
+    assert "Traceback" not in refused.stderr
     assert not (directory / "control.sock").exists()
 
 
@@ -150,7 +155,8 @@ def test_what_is_watched_is_printed_until_interrupted(
     assert sign in watching.line(60)
     watching.process.send_signal(signal.SIGINT)
     assert watching.process.wait(60) == 0
-    assert watching.stop() == 0 and watching.tail() == ""
+    assert watching.stop() == 0
+    assert watching.tail() == ""
 
 
 @pytest.mark.parametrize(
@@ -221,7 +227,9 @@ def test_destroy_deletes_held_mail_and_leaves_the_tables(directory: Path, tmp_pa
         with smtplib.LMTP("127.0.0.1", port, "localhost", timeout=60) as postfix:
             postfix.sendmail("a@example.net", ["b@example.org"], "Subject: held\n\ntext\n")
         plan = commands.run(directory, "destroy", "--dry-run").stdout
-        assert f"remove {directory}/quarantine" in plan and f"leave the tables in {tables}" in plan and "FILTER" in plan
+        assert f"remove {directory}/quarantine" in plan
+        assert f"leave the tables in {tables}" in plan
+        assert "FILTER" in plan
         assert commands.run(directory, "destroy", "--confirm", "mail").returncode == 0
         eventually(lambda: not directory.exists())  # The server removes the empty directory last.
     assert (tables / "a.txt").read_text() == "ann\n"

@@ -32,15 +32,18 @@ def test_without_a_host_it_asks(tmp_path: Path) -> None:
     eventually(lambda: says(b"empty: discover them"), what="it asks for hosts")
     os.write(ours, b"no|host\n")
     eventually(lambda: says(b"error: "), what="it looks at what was typed")
-    assert process.wait(60) == 4 and b"no|host" in heard
+    assert process.wait(60) == 4
+    assert b"no|host" in heard
     os.close(ours)
 
 
 def test_without_a_terminal_it_does_not() -> None:
     done = subprocess.run([*COMMAND, "setup"], stdin=subprocess.DEVNULL, capture_output=True, text=True)
-    assert done.returncode == 2 and "name a HOST" in done.stderr
+    assert done.returncode == 2
+    assert "name a HOST" in done.stderr
 
 
 def test_push_does_not_uninstall_when_it_is_asked_only_to_check(tmp_path: Path) -> None:
     done = run(tmp_path, "push", "--remove", "--check", "127.0.0.1:1")
-    assert done.returncode == 2 and "--check cannot preview --remove" in done.stderr
+    assert done.returncode == 2
+    assert "--check cannot preview --remove" in done.stderr

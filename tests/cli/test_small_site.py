@@ -42,7 +42,8 @@ def test_two_mail_servers_and_an_arbiter(tmp_path: Path, monkeypatch: pytest.Mon
         assert not check(first, 0).degraded
         cluster.stop(0)
         second = cluster.start(1)  # Only the arbiter has the check, so it is elected.
-        assert check(second, 0).seconds_left and second.greylist.stats()["records"] == 1
+        assert check(second, 0).seconds_left
+        assert second.greylist.stats()["records"] == 1
         eventually(lambda: second.status()["role"] == "leader", what="the arbiter passes leadership on")
 
         cluster.stop(2)
@@ -69,7 +70,8 @@ def test_a_member_is_renamed_and_rejoins_with_data_from_before(tmp_path: Path) -
         assert ("rename", "mx2 to mail2", "ann") in [(c.action, c.subject, c.author) for c in first.members.log()]
         eventually(lambda: "member-renamed" in first.directory.events.read_text())
         eventually(lambda: before.directory.read_node()["name"] == "mail2")
-        assert "renamed to mail2" in str(before.status()["warnings"]) and before.config.get("smtp/banner") == "two"
+        assert "renamed to mail2" in str(before.status()["warnings"])
+        assert before.config.get("smtp/banner") == "two"
         cluster.stop(2)
         after = cluster.start(2)
         assert (after.name, after.config.get("smtp/banner")) == ("mail2", "two")
@@ -126,7 +128,8 @@ def test_a_refused_address_is_not_kept(data: Path, monkeypatch: pytest.MonkeyPat
     with socket.create_server(("127.0.0.1", 0)) as busy:
         for address in ("198.51.100.7:22060", f"127.0.0.1:{busy.getsockname()[1]}"):
             result = CliRunner().invoke(main, ["-C", str(data), "serve", "--policy", "none", "--listen", address])
-            assert result.exit_code == AddressInUse.exit_code and address in result.stderr
+            assert result.exit_code == AddressInUse.exit_code
+            assert address in result.stderr
             assert (data / "node.json").read_text() == before
 
 

@@ -84,7 +84,8 @@ def test_a_pipe_gets_the_exact_text(node):
     assert piped("config get a/text --raw") == f"{HOSTILE}\r\tend\n"
     assert piped("files get a.txt") == "a\x9b2J\u202eb\n"
     row = list(node.greylist.records.export("csv"))[2]
-    assert "\x9b" in row and row in piped("greylist export --format csv -")
+    assert "\x9b" in row
+    assert row in piped("greylist export --format csv -")
 
 
 @pytest.mark.parametrize("helo", ["x  192.0.2.1  boss@example.org", " x ", "one space"])

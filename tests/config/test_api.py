@@ -113,7 +113,10 @@ def test_an_override_applies_on_its_node_only(host: LocalHost, config: Config) -
         config.effective("antispam/threshold", node="mx7"),
         config.effective("antispam/threshold", node="mx8"),
     )
-    assert entry and here and there and other
+    assert entry
+    assert here
+    assert there
+    assert other
     assert (entry.value, here.value, there.value, other.value) == (5, 9, 7, 5)
     assert here.key == f"nodes/{host.name}/antispam/threshold"
     config.delete("antispam/threshold", node=host.name)
@@ -236,7 +239,8 @@ def test_log_at_diff_and_rollback(host: LocalHost, config: Config) -> None:
     ]
     assert [key for key, *_ in config.diff(1, 2)] == ["a"]
     assert config.rollback(1, "b/", reason="it was right") == 5
-    assert config.get("b/x") is True and config.get("a") == 2
+    assert config.get("b/x") is True
+    assert config.get("a") == 2
     assert config.rollback(1) == 6
     assert {key: entry.value for key, entry in config.at(6).items()} == {"a": 1, "b/x": True}
     assert config.rollback(1) == 0

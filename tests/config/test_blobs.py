@@ -95,7 +95,8 @@ def config(host: Host) -> Iterator[Config]:
 
 def test_a_large_value_is_read_by_every_method(host: Host, config: Config) -> None:
     first, second = {"text": text(1), "n": [1, None]}, text(2, config_limits.CONFIG_VALUE_BYTES - 6) + "x"
-    assert len(codec.pack(first)) > limits.ENTRY_BYTES and len(codec.pack(second)) == config_limits.CONFIG_VALUE_BYTES
+    assert len(codec.pack(first)) > limits.ENTRY_BYTES
+    assert len(codec.pack(second)) == config_limits.CONFIG_VALUE_BYTES
     with config.watch("a", since=0) as watch:
         assert config.set("a", first, reason="why") == 1
         assert config.set("a", 5) == 2
@@ -106,14 +107,19 @@ def test_a_large_value_is_read_by_every_method(host: Host, config: Config) -> No
     assert changes[0][3:6] == ("", "why", host.name)
     assert [each.value for each in config.history("a")] == [None, second, 5, first]
     assert [each.value for each in config.log()] == [None, second, 5, first]
-    assert config.at(1)["a"].value == first and config.at(3)["a"].value == second
+    assert config.at(1)["a"].value == first
+    assert config.at(3)["a"].value == second
     ((_, before, after),) = config.diff(1, 3)
-    assert before and after and (before.value, after.value) == (first, second)
+    assert before
+    assert after
+    assert (before.value, after.value) == (first, second)
     host.sent.clear()
-    assert config.rollback(1) == 5 and config.get("a") == first
+    assert config.rollback(1) == 5
+    assert config.get("a") == first
     assert host.sent == ["transact"], "the cluster has that value: nothing is uploaded again"
     assert config.verify().bad is None
-    assert host.rows(UPLOADS) == host.claimed() == 0 and host.rows(BLOBS) == 2
+    assert host.rows(UPLOADS) == host.claimed() == 0
+    assert host.rows(BLOBS) == 2
 
 
 def test_a_large_value_in_a_condition(host: Host, config: Config) -> None:
@@ -165,7 +171,8 @@ def test_a_value_may_move_from_one_keys_history_to_another_key(
     config.set("a", text(1))
     config.set("a", text(2))
     assert config.transact([], [("set", "a", text(3)), ("set", "b", text(1))], deadline=1.0) == 3
-    assert (config.get("a"), config.get("b")) == (text(3), text(1)) and config.verify().bad is None
+    assert (config.get("a"), config.get("b")) == (text(3), text(1))
+    assert config.verify().bad is None
     config.set("b", 1)
     config.set("b", 2)
     assert len(host.tables["config"].rows[BLOBS]) == 2, "then it goes"
@@ -199,10 +206,12 @@ def test_an_abandoned_upload_is_removed(host: Host, config: Config) -> None:
         with pytest.raises(Unavailable):
             config.set("a", text(1))
         assert (config.get("a"), config.revision()) == (1, 1)
-        assert len(config.history("a")) == 1 and config.verify().bad is None
+        assert len(config.history("a")) == 1
+        assert config.verify().bad is None
         assert host.claimed() == (len(codec.pack(text(1))) if sent else 0)
         host.expire()
-        assert host.leftovers() == (0, 0, 0) and host.claimed() == 0
+        assert host.leftovers() == (0, 0, 0)
+        assert host.claimed() == 0
 
 
 def test_parts_with_an_unknown_outcome_are_sent_again(host: Host, config: Config) -> None:

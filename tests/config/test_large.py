@@ -119,7 +119,9 @@ def test_a_large_value_is_complete_or_absent(tmp_path: Path) -> None:
         assert back.config.verify().bad is None
         for digest in given_up:
             blob = back.query("config", lambda tables, _, d=digest: read_blob(tables, d))  # type: ignore[misc]
-            assert blob is not None and blob.items == 0 and blob.references == 0
+            assert blob is not None
+            assert blob.items == 0
+            assert blob.references == 0
         assert back.verify(deadline=60.0).verdict == "sound"
 
         file = tmp_path / "backup"
@@ -129,7 +131,8 @@ def test_a_large_value_is_complete_or_absent(tmp_path: Path) -> None:
     with Node.open(tmp_path / "restored") as node:
         assert node.config.get("rules/all") == document(ROUNDS - 1)
         assert node.config.at(1)["rules/all"].value == document(0)
-        assert node.config.rollback(1) > ROUNDS and node.config.get("rules/all") == document(0)
+        assert node.config.rollback(1) > ROUNDS
+        assert node.config.get("rules/all") == document(0)
         assert node.config.verify().bad is None
 
 
@@ -156,10 +159,12 @@ def test_a_client_reads_and_sets_large_values_over_the_control_socket(tmp_path: 
             assert CliRunner().invoke(main, [*run, "set", "rules/all", "--file", str(file)]).exit_code == 0
             assert client.config.get("rules/all") == document(9)
             given = CliRunner().invoke(main, [*run, "set", "rules/all", "--file", "-"], input=json.dumps(document(1)))
-            assert given.exit_code == 0 and client.config.get("rules/all") == document(1)
+            assert given.exit_code == 0
+            assert client.config.get("rules/all") == document(1)
             large = json.dumps(["x" * config_limits.CONFIG_VALUE_BYTES])
             refused = CliRunner().invoke(main, [*run, "set", "rules/all", "--file", "-", "--json"], input=large)
-            assert refused.exit_code == 4 and json.loads(refused.stdout)["error"]["code"] == "value-too-large"
+            assert refused.exit_code == 4
+            assert json.loads(refused.stdout)["error"]["code"] == "value-too-large"
             file.write_bytes(b"\xff\xfe")
             for wrong, code in ((["--file", str(file)], 4), ([], 2), (["x", "--file", str(file)], 2)):
                 assert CliRunner().invoke(main, [*run, "set", "rules/all", *wrong]).exit_code == code
@@ -197,7 +202,8 @@ def test_a_flipped_byte_in_lmdb_is_named_by_its_revision(tmp_path: Path, table: 
     assert (proof.last, proof.bad, proof.digest) == (6, None, digest)
     run = ["-C", str(path)]
     sound = CliRunner().invoke(main, [*run, "config", "verify", "--offline", "--json"])
-    assert sound.exit_code == 0 and json.loads(sound.stdout)["digest"] == digest
+    assert sound.exit_code == 0
+    assert json.loads(sound.stdout)["digest"] == digest
     env = lmdb.open(str(path / "tables"), max_dbs=64)
     with env.begin() as transaction:
         rows = dict(transaction.cursor(env.open_db(f"config.{table}".encode(), txn=transaction)))
@@ -214,9 +220,11 @@ def test_a_flipped_byte_in_lmdb_is_named_by_its_revision(tmp_path: Path, table: 
     proof = raftcluster.verify_config(path)
     assert proof.bad == expected, proof.reason
     named = CliRunner().invoke(main, [*run, "config", "verify", "--offline"])
-    assert named.exit_code == 14 and f"revision {expected}: " in named.stderr
+    assert named.exit_code == 14
+    assert f"revision {expected}: " in named.stderr
     whole = CliRunner().invoke(main, [*run, "verify", "--offline"])
-    assert whole.exit_code == 14 and f"revision {expected}: " in whole.stdout
+    assert whole.exit_code == 14
+    assert f"revision {expected}: " in whole.stdout
     tampered(path, table, key, at)
     assert raftcluster.verify_config(path).bad is None
     with pytest.raises(RaftclusterError):

@@ -57,7 +57,8 @@ def test_effective_values_are_applied_and_reported(host: LocalHost, config: Conf
     config.set("mail/limit", 9, node="mx9")
     config.set("elsewhere", 1)
     eventually(lambda: reported(config) == [(4, "")])
-    assert world.seen[0] == ({"mail/limit": 5}, 1) and world.seen[-1][0] == {"mail/limit": 7}
+    assert world.seen[0] == ({"mail/limit": 5}, 1)
+    assert world.seen[-1][0] == {"mail/limit": 7}
     assert [each for each, _ in world.seen].count({"mail/limit": 7}) == 1, "what has not changed is not applied again"
 
 

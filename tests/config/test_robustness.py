@@ -149,7 +149,8 @@ def test_the_longest_key_can_be_overridden_on_the_node_of_the_longest_name(host:
     assert (config.get(key), config.entry(key).value) == (2, 1)  # type: ignore[union-attr]
     assert [each.value for each in config.history(f"nodes/{node}/{key}")] == [2]
     assert list(config.at(2)) == [key, f"nodes/{node}/{key}"]
-    assert config.rollback(1) == 3 and config.get(key) == 1
+    assert config.rollback(1) == 3
+    assert config.get(key) == 1
     assert config.verify().bad is None
     for wrong in (key + "k", f"nodes/{node}/{key}k", f"nodes/{node}n/k"):
         with pytest.raises(Rejected):
@@ -166,7 +167,8 @@ def test_keys_have_one_spelling(text: str) -> None:
         assert not host.tables["config"].rows[VALUES]
     else:
         assert list(host.tables["config"].rows[VALUES]) == [text.encode()]
-        assert text == text.lower() and text.isascii()
+        assert text == text.lower()
+        assert text.isascii()
 
 
 # --- values
@@ -207,7 +209,8 @@ def test_values_are_returned_unchanged(value: Any) -> None:
     config.set("a", value)
     assert codec.pack(config.get("a")) == codec.pack(value)
     assert config.transact([("a", "value", value)], [("set", "a", value)]) == 2
-    assert config.diff(1) == [] and config.verify().bad is None
+    assert config.diff(1) == []
+    assert config.verify().bad is None
     host.machines["config"].inspect(VALUES, b"a", host.tables["config"].rows[VALUES][b"a"])  # type: ignore[attr-defined]
 
 
@@ -245,7 +248,8 @@ def test_a_watch_on_a_trailing_node_waits_for_a_quorum(host: LocalHost, config: 
     thread = threading.Thread(target=lambda: seen.extend(each.revision for each in watch))
     thread.start()
     assert asked.wait(60)
-    assert thread.is_alive() and seen == []
+    assert thread.is_alive()
+    assert seen == []
     host.entry("config", [["set", "a", number, "", "", "mx1", None] for number in range(4)])  # it catches up
     host.failure = None
     eventually(lambda: seen == [3, 4], what="what comes after revision 2")
@@ -362,9 +366,12 @@ def test_a_rollback_restores_deleted_keys_and_removes_new_ones(config: Config) -
     config.set("a", 1)
     config.delete("a")
     config.set("b", 1)
-    assert config.rollback(2) == 4 and config.keys() == []
-    assert config.rollback(1) == 5 and config.keys() == ["a"]
-    assert config.rollback(0) == 6 and config.keys() == []
+    assert config.rollback(2) == 4
+    assert config.keys() == []
+    assert config.rollback(1) == 5
+    assert config.keys() == ["a"]
+    assert config.rollback(0) == 6
+    assert config.keys() == []
     assert [each.deleted for each in config.history("a")] == [True, False, True, False]
     with pytest.raises(Rejected, match="not set"):
         config.delete("a")
@@ -388,7 +395,8 @@ def test_pages_of_the_log_end_between_revisions(config: Config) -> None:
         found += page
         before = page[-1].revision
     assert [(each.revision, each.key) for each in found] == [(n, key) for n in (5, 4, 3, 2, 1) for key in "abc"]
-    assert config.history("a", 0) == [] and [each.value for each in config.history("a", 2)] == [4, 3]
+    assert config.history("a", 0) == []
+    assert [each.value for each in config.history("a", 2)] == [4, 3]
 
 
 def test_times_before_the_oldest_listed_change_raise_forgotten(

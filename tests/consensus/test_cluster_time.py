@@ -65,7 +65,8 @@ def test_a_successor_is_at_most_one_message_delay_behind() -> None:
     stamp, stamped_at = n3.clock.stamp(3, 0.0, VOTERS, "n3"), true[0]
     true[0] += 212.0
     delay = true[0] - sent_at
-    assert sent is not None and stamp is not None
+    assert sent is not None
+    assert stamp is not None
     n1.clock.follow(3, sent)
     true[0] += 995.0
     after = n1.clock.stamp(4, stamp, VOTERS, "n1")

@@ -102,7 +102,10 @@ def test_a_batch_stays_pending_for_a_caller_of_one_of_its_commands() -> None:
         raise AssertionError("it has given up")
 
     outbox.add(Operation("text", A + B, 0, [b"x", b"y"]), whole)
-    assert outbox.has_any([C, B]) and outbox.join(B, lambda found, _: answers.append(found))
+    assert outbox.has_any([C, B])
+    assert outbox.join(B, lambda found, _: answers.append(found))
     assert not outbox.give_up(A + B, whole), "it may still be applied"
     outbox.answer(A + B, [[DONE, 1], [DONE, 2]])
-    assert answers == [[[DONE, 2]]] and not outbox.has_any([A, B]) and len(outbox) == outbox.commands == 0
+    assert answers == [[[DONE, 2]]]
+    assert not outbox.has_any([A, B])
+    assert len(outbox) == outbox.commands == 0

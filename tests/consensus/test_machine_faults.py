@@ -131,7 +131,9 @@ def test_a_tick_is_undone_if_it_returns_what_cannot_be_packed(value: Any, is_kep
 def test_items_of_any_depth_are_passed_over_and_damage_is_not() -> None:
     for depth in range(1020, 1030):
         items = unpack_items(b"\x93\x01" + b"\x91" * depth + b"\x00\x02", None)
-        assert len(items) == 3 and items[0] == 1 and (items[1] is None) == (depth >= 1024)
+        assert len(items) == 3
+        assert items[0] == 1
+        assert (items[1] is None) == (depth >= 1024)
     whole = pack([1, ONE_WAY["tuple key"]])
     for damaged in (b"", whole[:-1], whole + b"\0", b"\x91\xc1", b"\xdd\xff\xff\xff\xff"):
         with pytest.raises(FrameError):

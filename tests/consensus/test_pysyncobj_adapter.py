@@ -51,8 +51,11 @@ def test_another_version_is_refused_unless_it_is_allowed(tmp_path):
     child = run(NODE, tmp_path)
     assert child.returncode == 0, child.stderr
     refusal, allowed = child.stdout.splitlines()
-    assert "pysyncobj 0.4.0 is installed" in refusal and "pip install pysyncobj==0.3.17" in refusal
-    assert allowed.startswith("1 ") and "engine" in allowed and "0.4.0" in allowed
+    assert "pysyncobj 0.4.0 is installed" in refusal
+    assert "pip install pysyncobj==0.3.17" in refusal
+    assert allowed.startswith("1 ")
+    assert "engine" in allowed
+    assert "0.4.0" in allowed
 
 
 @pytest.mark.slow

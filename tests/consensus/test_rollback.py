@@ -59,7 +59,8 @@ def is_named(cluster, by, *numbers):
 
 def stops(cluster, number, *, may_refer=False):
     failure = eventually(lambda: cluster.nodes[number].failure, SECONDS, f"mx{number} stops")
-    assert isinstance(failure, Excluded) and f"mx{number} was rolled back" in str(failure)
+    assert isinstance(failure, Excluded)
+    assert f"mx{number} was rolled back" in str(failure)
     cluster.stop(number)
     with pytest.raises(Excluded) as refused:
         cluster.start(number)
@@ -85,7 +86,8 @@ def test_a_rolled_back_member_stops_and_is_named_until_it_is_removed(tmp_path, p
         if parts:
             rollback_detector._stop_at -= SECONDS
         stops(cluster, 2)
-        assert is_named(cluster, 0, 2) and is_named(cluster, 1, 2)
+        assert is_named(cluster, 0, 2)
+        assert is_named(cluster, 1, 2)
         eventually(lambda: "member-excluded" in (cluster.path(1) / "events.log").read_text(), SECONDS, "an event")
         cluster.nodes[0].members.remove("mx2")
         assert "rolled-back" not in cluster.nodes[0].status()["alarms"]

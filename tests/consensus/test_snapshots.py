@@ -118,7 +118,8 @@ def test_whatever_comes_the_fetch_ends_and_nothing_has_changed(
     done: list[bool] = []
     snapshots.fetch(pipe, tmp_path / "spool", target, done.append)
     eventually(lambda: done == [False])
-    assert hashes(target) == before and target.health == "ok"
+    assert hashes(target) == before
+    assert target.health == "ok"
     assert not (tmp_path / "spool").exists()
 
 
@@ -157,7 +158,8 @@ def refused(
     """What is said of a fetch that would never end."""
     done: list[bool] = []
     snapshots.fetch(Endless(piece), directory / "spool", target, done.append)
-    assert done == [False] and not (directory / "spool").exists()
+    assert done == [False]
+    assert not (directory / "spool").exists()
     return log.messages[-1]
 
 
@@ -280,7 +282,8 @@ def test_blocks_that_hold_no_rows_change_nothing(stores: list[LmdbTableStore], t
     before, done = hashes(target), list[bool]()
     snapshots.fetch(whole(BLOCKS[name]), tmp_path / "spool", target, done.append)
     eventually(lambda: done == [False])
-    assert hashes(target) == before and target.health == "ok"
+    assert hashes(target) == before
+    assert target.health == "ok"
 
 
 def test_what_a_block_claims_to_be_costs_no_memory() -> None:

@@ -38,7 +38,8 @@ def damage(cluster, number):
 
 def assert_excluded(cluster, number):
     failure = eventually(lambda: cluster.nodes[number].failure, SECONDS, f"mx{number} stops")
-    assert isinstance(failure, Excluded) and f"mx{number} has tables that differ" in str(failure)
+    assert isinstance(failure, Excluded)
+    assert f"mx{number} has tables that differ" in str(failure)
     cluster.stop(number)
     with pytest.raises(Excluded, match=r"raftcluster -C \S+ rejoin"):
         cluster.start(number)

@@ -130,7 +130,8 @@ class Machine:
         self.pull()
 
     def _booted(self) -> int:
-        assert self._plug is not None and self._plug.alive()
+        assert self._plug is not None
+        assert self._plug.alive()
         for child in psutil.Process(self._plug.process.pid).children():
             if child.name() == self._init_name:
                 return child.pid

@@ -127,7 +127,8 @@ class RaftNode:
 
     def forget(self) -> None:
         """Its process has ended by itself."""
-        assert self._child is not None and self._child.process.poll() is not None
+        assert self._child is not None
+        assert self._child.process.poll() is not None
         self._child.stop()
         self._child = None
 

@@ -85,7 +85,8 @@ class SshSite:
         words = self.admin.command(["sh", "-c", script, "sh", *self.words(verb, *arguments)])
         with (self.folder / "killed.log").open("ab") as log:
             process = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=log, stderr=subprocess.PIPE, text=True)
-            assert process.stdin is not None and process.stderr is not None
+            assert process.stdin is not None
+            assert process.stderr is not None
             process.stdin.write(given)
             process.stdin.close()
             found = False

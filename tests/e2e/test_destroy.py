@@ -74,10 +74,12 @@ def test_an_archive_of_another_user_neither_stops_a_destruction_nor_is_touched(h
     finally:
         serving.stop()
     kept = sorted(each.name.partition(".")[2] for each in (node.directory / "destroyed").iterdir())
-    assert kept == ["events.log", "tombstone"] and [each.name for each in node.directory.iterdir()] == ["destroyed"]
+    assert kept == ["events.log", "tombstone"]
+    assert [each.name for each in node.directory.iterdir()] == ["destroyed"]
     assert [each.name for each in theirs.iterdir()] == ["0.tombstone"]
     names = [each["event"] for each in told(node)]
-    assert "cluster-destroyed" in names and names[-1] == "teardown-finished"
+    assert "cluster-destroyed" in names
+    assert names[-1] == "teardown-finished"
 
 
 @pytest.mark.timeout(400)

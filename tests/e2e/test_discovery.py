@@ -197,4 +197,5 @@ def test_mx_and_srv_records_of_a_real_name_server(machines: dict[int, Machine]) 
     assert "mx: MX of example.test, preference 20" in found["candidates"][1]["provenance"]
 
     empty = discovered(first, "--provider", "mx", "--domain", "nowhere.test", "--nameserver", "10.77.0.2:53")
-    assert empty["candidates"] == [] and "no MX record" in empty["remarks"]["mx"][0]
+    assert empty["candidates"] == []
+    assert "no MX record" in empty["remarks"]["mx"][0]

@@ -64,7 +64,8 @@ def test_debian_12_and_13_and_the_layouts_of_ubuntu_and_red_hat(tmp_path: Path, 
         red_hat.said("mv", "/root/python3.11-wheels", "/usr/share")
 
         code, result, errors = site.command(*words, *site.names, given=PASSWORD)
-        assert code == 0 and len(result["members"]) == 4, errors
+        assert code == 0, errors
+        assert len(result["members"]) == 4, errors
         for machine, version in zip(site.machines, ("3.11", "3.13", "3.12", "3.11"), strict=True):
             assert machine.said("ls", f"{PREFIX}/current/venv/lib") == f"python{version}\n"
             assert unit_property(machine, "Type") == "notify"

@@ -68,7 +68,8 @@ def test_spf_and_dnswl(hosts: Hosts, names: NameServer, system_log: SystemLog, t
         node.said("greylist", "settings", "delay=1")
         retry = ("greylist", "explain", "198.51.100.7", "a@pool.test", BOX, "--name", "mail.other.test")
         told = eventually(lambda: re.search("(?s).*waited.*", node.said(*retry)), 60, "the pool's wait is over")[0]
-        assert re.search(r"^first seen +\d", told, re.MULTILINE) and re.search("^pool +pool.test", told, re.MULTILINE)
+        assert re.search(r"^first seen +\d", told, re.MULTILINE)
+        assert re.search("^pool +pool.test", told, re.MULTILINE)
         assert [answer(client, "a@pool.test") for client in ("198.51.100.7", "203.0.113.7")] == [250, 450]
 
 

@@ -72,7 +72,8 @@ def test_only_members_pass_and_foreign_rules_stay(four: Hosts, tmp_path: Path) -
     before = lasting_rules(ruleset(four, 1))
     place = ("--node", first.name, "--listen", first.address, "--advertise", first.address)
     begun = first.command("init", "--name", "e2e", "--lab", *place)
-    assert begun.returncode == 0 and MEND in begun.stderr, begun.stderr
+    assert begun.returncode == 0, begun.stderr
+    assert MEND in begun.stderr, begun.stderr
     assert lasting_rules(ruleset(four, 1)) == before
     first.serve()
     assert MEND in eventually(lambda: first.status()["alarms"].get("firewall-foreign", ""))
@@ -83,7 +84,8 @@ def test_only_members_pass_and_foreign_rules_stay(four: Hosts, tmp_path: Path) -
     before = lasting_rules(ruleset(four, 1), table)
 
     # Nobody is invited: a stranger's packets are dropped and counted.
-    assert not connects(four, UNINVITED, 1) and not connects(four, 2, 1)
+    assert not connects(four, UNINVITED, 1)
+    assert not connects(four, 2, 1)
     eventually(lambda: dropped(first) > 0)
     assert first.command("invite", "mx2.nowhere.test").returncode == 4, "a name that leads nowhere needs --address"
 
@@ -93,7 +95,8 @@ def test_only_members_pass_and_foreign_rules_stay(four: Hosts, tmp_path: Path) -
     settle([first.directory, second.directory])
     assert members(second) == ["mx1", "mx2"]
     eventually(lambda: connects(four, 2, 1) and connects(four, 1, 2))
-    assert not connects(four, UNINVITED, 1) and not connects(four, UNINVITED, 2)
+    assert not connects(four, UNINVITED, 1)
+    assert not connects(four, UNINVITED, 2)
     token = first.said("invite", newcomer.name, "--address", four.address(NEWCOMER))
     eventually(lambda: connects(four, NEWCOMER, 1) and connects(four, NEWCOMER, 2), what="both let the invited one in")
     first.said("tokens", "revoke", token.split(".")[1])
@@ -111,7 +114,8 @@ def test_only_members_pass_and_foreign_rules_stay(four: Hosts, tmp_path: Path) -
     assert ours == before, "foreign tables are as they were, counts aside"
     assert obstacles(ruleset(four, 1), PORT, table) == []
     names = [json.loads(line)["event"] for line in first.said("events", "--json").splitlines()]
-    assert names.count("firewall-created") == 1 and "firewall-changed" in names
+    assert names.count("firewall-created") == 1
+    assert "firewall-changed" in names
     assert second.said("events").count("firewall-created") == 2
     for node in (first, second):
         node.stop()
@@ -205,7 +209,8 @@ def test_the_remedy_for_iptables_outlasts_a_restore_and_opens_no_other_port(four
             line for line in root(f"{iptables}-save").splitlines() if "ACCEPT" in line and line.startswith("-A")
         ]
         assert [f"--dport {PORT} " in line or "-i lo " in line for line in accepted] == [True, True], accepted
-    assert four.reaches(2, 1, PORT) and not four.reaches(2, 1, PORT + 1)
+    assert four.reaches(2, 1, PORT)
+    assert not four.reaches(2, 1, PORT + 1)
     assert obstacles(ruleset(four, 1), PORT) == []
 
 
@@ -261,6 +266,7 @@ def test_without_privilege_joining_says_what_to_do(four: Hosts, tmp_path: Path) 
     command = node.words("init", "--name", "e2e", "--listen", node.address, "--node", "mx1")
     refused = four.run(1, *command)
     assert refused.returncode == 10, refused.stderr
-    assert "CAP_NET_ADMIN" in refused.stderr and "--no-firewall" in refused.stderr
+    assert "CAP_NET_ADMIN" in refused.stderr
+    assert "--no-firewall" in refused.stderr
     assert not node.directory.exists(), "nothing was begun"
     assert four.run(1, *command, "--no-firewall").returncode == 0

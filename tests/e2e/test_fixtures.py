@@ -35,13 +35,16 @@ def answer(hosts: Hosts, started: list[Child], tmp_path: Path, action: str) -> N
 
 
 def test_hosts_reach_each_other_until_cut_and_again_when_healed(hosts: Hosts) -> None:
-    assert hosts.reaches(1, 2) and hosts.reaches(3, 1)
+    assert hosts.reaches(1, 2)
+    assert hosts.reaches(3, 1)
     hosts.cut(1)
-    assert not hosts.reaches(1, 2) and not hosts.reaches(3, 1)
+    assert not hosts.reaches(1, 2)
+    assert not hosts.reaches(3, 1)
     assert hosts.reaches(2, 3), "the others are not cut"
     hosts.cut(1)  # twice is as good as once
     hosts.heal(1)
-    assert hosts.reaches(1, 2) and hosts.reaches(3, 1)
+    assert hosts.reaches(1, 2)
+    assert hosts.reaches(3, 1)
 
 
 def test_hosts_leave_nothing_behind(tmp_path: Path) -> None:
@@ -65,7 +68,8 @@ def test_postfix_defers_when_the_policy_says_so(
         postfix.start()
         dialogue = postfix.send("192.0.2.77", "sender@example.org", f"box@{DOMAIN}")
         assert dialogue.recipient.code == 450, dialogue.transcript
-        assert "4.2.0" in dialogue.recipient.text and "Come back later" in dialogue.recipient.text
+        assert "4.2.0" in dialogue.recipient.text
+        assert "Come back later" in dialogue.recipient.text
         assert dialogue.message is None
     finally:
         postfix.close()
@@ -80,7 +84,8 @@ def test_postfix_delivers_with_the_header_that_the_policy_prepends(
         postfix.start()
         dialogue = postfix.send("192.0.2.77", "sender@example.org", f"box@{DOMAIN}", subject="prepended")
         assert dialogue.recipient.code == 250, dialogue.transcript
-        assert dialogue.message is not None and dialogue.message.code == 250, dialogue.transcript
+        assert dialogue.message is not None, dialogue.transcript
+        assert dialogue.message.code == 250, dialogue.transcript
         message = postfix.delivered("prepended")
         assert "\nX-Stand-In: yes\n" in message
         assert "[192.0.2.77]" in message, "XCLIENT made it the client"

@@ -110,6 +110,7 @@ def test_the_elements_of_foreign_sets_are_not_listed(two: Hosts) -> None:
     administer(two, "nft flush ruleset; nft 'table ip t { set banned { type ipv4_addr; elements = { 192.0.2.9 }; }; }'")
     with two.inside(1):
         nft = Nft()
-        assert "banned" in str(nft.ruleset()) and "192.0.2.9" not in str(nft.ruleset())
+        assert "banned" in str(nft.ruleset())
+        assert "192.0.2.9" not in str(nft.ruleset())
         for before in (nft.prepare(PORT, print), {"ruleset": nft.digest(is_terse=False)}):
             assert nft.remove_table("1", PORT, before) == ("raftcluster_1", True)

@@ -112,10 +112,12 @@ def test_a_triplet_first_seen_at_one_host_passes_at_another_while_the_leader_is_
 
     late = mail.postfix[3].send(*triplet, subject="after the delay")
     assert late.recipient.code == 250, "a third host, after the delay: " + late.transcript
-    assert late.message is not None and late.message.code == 250, late.transcript
+    assert late.message is not None, late.transcript
+    assert late.message.code == 250, late.transcript
     message = mail.postfix[3].delivered("after the delay")
     header = re.search(r"^X-Greylist: delayed (\d+) seconds", message, re.MULTILINE)
-    assert header and int(header[1]) >= DELAY_SECONDS, message
+    assert header, message
+    assert int(header[1]) >= DELAY_SECONDS, message
 
     mail.hosts.heal(1)
     known = eventually(

@@ -81,7 +81,8 @@ def test_the_mail_log_is_in_the_journal_when_it_is_exported_there(journal: Journ
             for number in range(50):
                 client.ask(recipient=f"b{number}@example.org", instance=str(number), helo_name="mx.example.net")
         export = eventually(lambda: (found := node.export())["position"] == 50 and found)
-        assert export["state"] == "connected" and export["lost"] == 0
+        assert export["state"] == "connected"
+        assert export["lost"] == 0
     finally:
         node.child.stop()
     journal.sync()
@@ -90,7 +91,8 @@ def test_the_mail_log_is_in_the_journal_when_it_is_exported_there(journal: Journ
     assert [int(each["RAFTCLUSTER_SEQUENCE"]) for each in found] == list(range(1, 51))
     kind = KINDS["greylisting", "Rejected"].event
     assert {each["MESSAGE_ID"] for each in found} == {kind.id.replace("-", "")}
-    assert {each["_TRANSPORT"] for each in found} == {"journal"} and {each["PRIORITY"] for each in found} == {"5"}
+    assert {each["_TRANSPORT"] for each in found} == {"journal"}
+    assert {each["PRIORITY"] for each in found} == {"5"}
 
 
 def text(value: Any) -> str:
@@ -124,7 +126,8 @@ def test_what_a_node_records_is_in_the_journal_field_by_field(journal: Journal, 
     for each in recorded:
         row = found[each["sequence"]]
         assert row["_TRANSPORT"] == "journal", "over the native socket"
-        assert row["MESSAGE"] == each["message"] and row["RAFTCLUSTER_EVENT"] == each["event"]
+        assert row["MESSAGE"] == each["message"]
+        assert row["RAFTCLUSTER_EVENT"] == each["event"]
         assert row["MESSAGE_ID"] == each["id"].replace("-", "")
         assert row["PRIORITY"] == str(SEVERITIES[each["severity"]])
         for name, value in each["fields"].items():
@@ -145,7 +148,8 @@ def test_what_hostile_values_hold_is_no_field_and_a_large_event_comes_whole(jour
     journal.sync()
     lines, large, several = journal.records("SYSLOG_IDENTIFIER=raftcluster")
     assert lines["RAFTCLUSTER_FIELD_REASON"] == "first line\nPRIORITY=0\nMESSAGE=forged\n\nend"
-    assert lines["PRIORITY"] == str(SEVERITIES["critical"]) and lines["MESSAGE"].count("\n") == 0
+    assert lines["PRIORITY"] == str(SEVERITIES["critical"])
+    assert lines["MESSAGE"].count("\n") == 0
     assert large["RAFTCLUSTER_FIELD_REASON"] == "large " + "x" * 1_000_000
     assert several["RAFTCLUSTER_FIELD_KEYS"] == ["a/b", "c/d"], "a list is a field that comes more than once"
 

@@ -55,12 +55,14 @@ def test_a_ticket_lets_in_where_nothing_else_does(tmp_path: Path, artefact: Path
 
         push = ["--no-join", "--user", USER, "--artefact", str(artefact), "mx1.test"]
         refused = admin.run(*site.words("push", *push))
-        assert refused.returncode == 16 and "Permission denied (gssapi" in refused.stderr, refused.stderr
+        assert refused.returncode == 16, refused.stderr
+        assert "Permission denied (gssapi" in refused.stderr, refused.stderr
         eventually(
             lambda: kdc.alive() and admin.run("kinit", USER, stdin=f"{TICKET_PASSWORD}\n").returncode == 0,
             what="a ticket",
         )
         code, told, said = site.command("push", *push)
-        assert code == 0 and told["hosts"][0]["error"] is None, said
+        assert code == 0, said
+        assert told["hosts"][0]["error"] is None, said
         assert told["artefact"] in one.said(f"{PREFIX}/bin/raftcluster", "version")
         assert f"host/mx1.test@{REALM}" in admin.said("klist")

@@ -167,7 +167,8 @@ def use(nodes: list[Process], features: list[str]) -> None:
         if any(node.version != ROOT for node in nodes):
             for machine, command in premature(features):
                 first, *others = [node.ask("call", "propose", machine, command) for node in nodes]
-                assert "error" in first and others == [first, first]
+                assert "error" in first
+                assert others == [first, first]
         leader.do("verify")
         eventually(partial(has_all_mail_logs, leader), SECONDS, "the mail logs of all")
 
@@ -260,7 +261,8 @@ def test_a_released_cluster_is_upgraded_node_by_node(
     if held_by_the_release:
         release_mail(mx3, held_by_the_release, "before the upgrade")
     verdicts = [each for node in nodes for each in node.verdicts + node.do("end_mail")]
-    assert set(verdicts) == {"defer"} and [node.do("counted") for node in nodes] == [len(verdicts)] * 3
+    assert set(verdicts) == {"defer"}
+    assert [node.do("counted") for node in nodes] == [len(verdicts)] * 3
     mx1.do("call", "greylist.configure", {"delay": 5})
     mx2.do("verify")
 
@@ -311,7 +313,8 @@ def test_a_released_node_is_dialled_by_a_smaller_id_without_noise_and_links_once
     monkeypatch.setattr(NoReverseLink, "__init__", lambda _: declined.append(None))
     with Node.open(mx2.path, ready_seconds=0, nameservers="none") as hidden:
         eventually(lambda: len(declined) >= 3, SECONDS, "it has dialled")
-        assert not hidden.mesh.links() and not hidden.mesh.refusals
+        assert not hidden.mesh.links()
+        assert not hidden.mesh.refusals
         assert not re.findall("(?:WARNING|ERROR):raftcluster.(?:transport|cluster).*", mx1.children[-1].log.read_text())
         mx1.stop()
         mx1.launch(ROOT)

@@ -103,6 +103,7 @@ def test_a_redis_server_gives_the_same_as_its_file(tmp_path: Path, monkeypatch: 
         (key, value, expires), lasting = sorted(redis_db.from_file(io.BytesIO((tmp_path / "dump.rdb").read_bytes())))
         assert (key, value, lasting) == (b"rgma", b"1790000000", (b"rgmb", b"5", None))
         first, second = redis_db.from_server(socket, "rgm*")
-        assert (first[:2], second) == ((key, value), lasting) and first[2] == pytest.approx(expires, abs=60)
+        assert (first[:2], second) == ((key, value), lasting)
+        assert first[2] == pytest.approx(expires, abs=60)
     finally:
         server.kill()

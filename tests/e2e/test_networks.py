@@ -76,7 +76,8 @@ def test_second_addresses_nat_and_the_table_of_a_former_node(hosts: Hosts, tmp_p
         second.init()
         second.serve()
         again = second.command("init", "--name", "e2e", "--listen", second.address)
-        assert again.returncode == 8 and "nft" not in again.stderr, "nobody is advised to open the live table"
+        assert again.returncode == 8, "nobody is advised to open the live table"
+        assert "nft" not in again.stderr, "nobody is advised to open the live table"
         second.stop()
         shutil.rmtree(second.directory)
         assert "members replace" in second.command("init", "--name", "e2e", "--listen", second.address).stderr

@@ -107,7 +107,8 @@ def test_a_change_on_a_full_disk_names_the_cause(folder):
             )
         )
         said = run("config", "set", "a/b", "1")
-        assert "the disk of mx1 is full" in said and "request id" not in said
+        assert "the disk of mx1 is full" in said
+        assert "request id" not in said
         eventually(lambda: "the storage of mx1 is full" in run("health") and "0 MiB left" in run("health"))
         (node.inside / "filler").unlink()
         eventually(lambda: "RAFTCLUSTER OK" in run("health"))

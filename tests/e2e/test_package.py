@@ -100,9 +100,11 @@ def test_from_installation_to_purge(suite: str, package: Path, tmp_path: Path) -
         # An upgrade restarts the node, unless policy-rc.d forbids it.
         first = unit_property(machine, "MainPID")
         machine.write("/usr/sbin/policy-rc.d", "#!/bin/sh\nexit 101\n", "755")
-        assert install() == ("enabled", "active") and unit_property(machine, "MainPID") == first
+        assert install() == ("enabled", "active")
+        assert unit_property(machine, "MainPID") == first
         run("rm /usr/sbin/policy-rc.d")
-        assert install() == ("enabled", "active") and unit_property(machine, "MainPID") != first
+        assert install() == ("enabled", "active")
+        assert unit_property(machine, "MainPID") != first
 
         # The administrator's choice stays, also after the first package, of which deb-systemd-helper has no record.
         run("systemctl disable --now raftcluster")

@@ -54,7 +54,8 @@ def test_postfix_accepts_every_documented_restriction(hosts: Hosts, system_log: 
         print(f"{path}: {restriction}")
         reply = reply_without_server(hosts, system_log, restriction)
         expected = (450, "4.3.0") if "DEFER_IF_PERMIT" in restriction else (250, "")
-        assert reply.code == expected[0] and expected[1] in reply.text, reply
+        assert reply.code == expected[0], reply
+        assert expected[1] in reply.text, reply
 
 
 @pytest.mark.parametrize(("on_unavailable", "code", "words"), [("defer", 450, "4.3.0"), ("pass", 250, "")])
@@ -62,7 +63,8 @@ def test_without_the_server_postfix_does_what_the_administrator_chose(
     hosts: Hosts, system_log: SystemLog, on_unavailable: Action, code: int, words: str
 ) -> None:
     reply = reply_without_server(hosts, system_log, postfix_line(UNANSWERED, 2.0, on_unavailable))
-    assert reply.code == code and words in reply.text, reply
+    assert reply.code == code, reply
+    assert words in reply.text, reply
 
 
 @pytest.mark.parametrize("chroot", ["y", "n"])

@@ -70,7 +70,8 @@ def test_the_lines_are_those_of_postgrey(directory: Path, tmp_path: Path) -> Non
         for n, mail in [*enumerate(FIRST), *enumerate(AFTER_THE_DELAY, 1_000)]:
             client.ask(**mail, instance=str(n), policy_test_time=str(int(time.time()) + n))
     theirs = decisions((tmp_path / "log").read_text())
-    assert decisions(logs(directory, "postgrey")) == theirs and len(theirs) == 8
+    assert decisions(logs(directory, "postgrey")) == theirs
+    assert len(theirs) == 8
 
 
 def test_postgreyreport_lists_the_mail_that_never_passed(directory: Path, tmp_path: Path) -> None:

@@ -84,7 +84,8 @@ def show(found: dict[tuple[str, str], dict[str, str]]) -> None:
 
 def faketime() -> Path:
     found = importlib.util.find_spec("libfaketime")
-    assert found is not None and found.origin is not None
+    assert found is not None
+    assert found.origin is not None
     return Path(found.origin).parent / "vendor" / "libfaketime" / "src" / "libfaketime.so.1"
 
 
@@ -93,7 +94,8 @@ def test_hosts_are_checked_and_mended_by_what_is_printed(site: PreflightMachines
     hosts = ("mx2.test", "mx3.test", "mx4.test")
     code, report, said = site.command("preflight", *hosts)
     assert failed(report) == {}, said
-    assert code == 0 and {each["outcome"] for each in report["rows"]} == {"passed"}
+    assert code == 0
+    assert {each["outcome"] for each in report["rows"]} == {"passed"}
     assert len(report["rows"]) == 3 * 13
 
     # Something is wrong with each of them.
@@ -182,11 +184,13 @@ def test_typed_and_detected_hosts_become_one_list(site: PreflightMachines) -> No
         "mx2.test": (["10.77.0.2"], 9777, "", "standalone"),
     }
     sources = {each["name"]: each["provenance"] for each in listed["hosts"]}
-    assert len(sources["mx2.test"]) == 3 and any("corosync.conf" in each for each in sources["mx2.test"])
+    assert len(sources["mx2.test"]) == 3
+    assert any("corosync.conf" in each for each in sources["mx2.test"])
 
     # Nothing is taken unasked.
     code, listed, said = site.command("add", "--autodetect")
-    assert (code, listed["hosts"]) == (0, []) and "to use mx2.test, mx3.test, add --yes" in said
+    assert (code, listed["hosts"]) == (0, [])
+    assert "to use mx2.test, mx3.test, add --yes" in said
 
     # A machine under a second name is recognised as the same. A host whose key is unknown is shown, but not logged in
     # to.

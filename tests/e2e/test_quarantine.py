@@ -165,9 +165,11 @@ def test_held_at_one_host_released_at_another_to_the_recipient_of_the_envelope_o
     message = mail.postfix[2].delivered("held")
     assert told_to(message) == [RECIPIENT]
     assert "\n.a line with a dot\n..two\nlast\n" in message, "byte for byte"
-    assert "\nTo: boss@example.com\n" in message and "\nResent-To: trudy@" in message, "the header is as it was"
+    assert "\nTo: boss@example.com\n" in message, "the header is as it was"
+    assert "\nResent-To: trudy@" in message, "the header is as it was"
     again = mail.release(3, shown["id"])
-    assert again.returncode == 4 and json.loads(again.stdout)["error"]["code"] == "quarantine-delivered"
+    assert again.returncode == 4
+    assert json.loads(again.stdout)["error"]["code"] == "quarantine-delivered"
     assert mail.release(3, shown["id"], 3).returncode == 4, "there is no third recipient, whatever the header says"
     assert mail.release(3, shown["id"], 2).returncode == 0
     assert told_to(mail.postfix[3].delivered("held")) == [f"second@{DOMAIN}"]
@@ -191,7 +193,8 @@ def test_released_at_two_hosts_at_once_it_is_delivered_once(mail: Mail) -> None:
         (row,) = mail.nodes[2].asked("quarantine", "show", ident)["recipients"]
         assert (row["state"], row["claims"], row["deliveries"]) == ("delivered", 1, 1)
     raced = [each for attempt in range(3) for each in mail.found(f"raced {attempt}")]
-    assert len(raced) == 3 and all(told_to(each) == [RECIPIENT] for each in raced)
+    assert len(raced) == 3
+    assert all(told_to(each) == [RECIPIENT] for each in raced)
     delivered = len(raced) + len(mail.found("held"))
     eventually(lambda: len(mail.sent()) >= delivered, what="the log has come so far")
     assert len(mail.sent()) == delivered
@@ -200,6 +203,7 @@ def test_released_at_two_hosts_at_once_it_is_delivered_once(mail: Mail) -> None:
 def test_what_is_not_suspicious_is_delivered_at_once(mail: Mail) -> None:
     before = mail.ids()
     done = mail.postfix[2].send("192.0.2.77", SENDER, RECIPIENT, subject="harmless")
-    assert done.message is not None and done.message.code == 250, done.transcript
+    assert done.message is not None, done.transcript
+    assert done.message.code == 250, done.transcript
     assert told_to(mail.postfix[2].delivered("harmless")) == [RECIPIENT]
     assert mail.ids() == before

@@ -167,7 +167,8 @@ def test_quickstart(named: Hosts, system_log: SystemLog, tmp_path: Path) -> None
         page = PAGE.read_text()
         connecting = page[page.index("## 3.") : page.index("## 4.")].replace("mx1#", "mx2#")
         found = steps(page.replace("Then run the commands of step 3 on mx2", connecting))
-        assert len(found) >= 18 and {each.prompt for each in found} == set(ON)
+        assert len(found) >= 18
+        assert {each.prompt for each in found} == set(ON)
         assert sum(len(each.shown) for each in found) >= 10
         files = [Path(postfix.configuration, "main.cf") for postfix in postfixes.values()]
         settings = [file.read_text() for file in files]

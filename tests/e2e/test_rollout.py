@@ -57,7 +57,8 @@ def test_ended_at_every_step_and_asked_again(tmp_path: Path, artefact: Path) -> 
             assert site.until(line, "setup", *asked, given=PASSWORD), line
         code, told, said = site.command("setup", *asked, given=PASSWORD)
         assert code == 0, (told, said)
-        assert {each["role"] for each in told["hosts"]} == {"leader", "voter"} and len(told["members"]) == 3
+        assert {each["role"] for each in told["hosts"]} == {"leader", "voter"}
+        assert len(told["members"]) == 3
         assert {each["artefact"] for each in told["hosts"]} == {told["artefact"]}
 
 
@@ -70,16 +71,19 @@ def test_a_host_dies_when_it_was_let_in_and_has_written_nothing_of_it(tmp_path: 
         two.write("/root/.ssh/environment", f"RAFTCLUSTER_FAILPOINT=file.rename.before:{FILES_OF_A_JOINER + 1}\n")
         code, told, said = site.command("setup", *asked)
         print(said)
-        assert code == 17 and [bool(each["error"]) for each in told["hosts"]] == [False, True], said
+        assert code == 17, said
+        assert [bool(each["error"]) for each in told["hosts"]] == [False, True], said
         half = {each["name"]: each["node_id"] for each in members(site)}
         assert set(half) == set(site.names), "the cluster has let it in"
         left = two.said("ls", "/var/lib/raftcluster").split()
-        assert "join.json" in left and "node.json" not in left
+        assert "join.json" in left
+        assert "node.json" not in left
         two.said("rm", "/root/.ssh/environment")
 
         code, told, said = site.command("setup", *asked)
         assert code == 0, (told, said)
-        assert {each["role"] for each in told["hosts"]} == {"leader", "voter"} and len(told["members"]) == 2
+        assert {each["role"] for each in told["hosts"]} == {"leader", "voter"}
+        assert len(told["members"]) == 2
         after = {each["name"]: each["node_id"] for each in members(site)}
         assert [after[name] == half[name] for name in site.names] == [True, False]
 
@@ -171,12 +175,11 @@ def test_the_next_release_node_by_node(tmp_path: Path, artefact: Path) -> None:
         assert two.run("sh", "-c", there).stdout == bare_host
         code, told, said = site.command("push", *keyed(artefact, "--no-join", "mx2.test"))
         assert (code, told["hosts"][0]["done"]) == (0, steps), said
-        assert (
-            told["artefact"] in two.said(f"{PREFIX}/bin/raftcluster", "version")
-            and two.run("sh", "-c", there).stdout != bare_host
-        )
+        assert told["artefact"] in two.said(f"{PREFIX}/bin/raftcluster", "version")
+        assert two.run("sh", "-c", there).stdout != bare_host
         code, told, said = site.command("push", *keyed(artefact, "--remove", "mx2.test"))
-        assert code == 0 and two.run("sh", "-c", there).stdout == bare_host, said
+        assert code == 0, said
+        assert two.run("sh", "-c", there).stdout == bare_host, said
 
         code, told, said = site.command("setup", *keyed(artefact, "--name", "mail", "--lab", "mx1.test"))
         assert code == 0, (told, said)
@@ -184,9 +187,11 @@ def test_the_next_release_node_by_node(tmp_path: Path, artefact: Path) -> None:
         for name in ("id", "known_hosts"):
             site.machines[0].write(f"{KEYS}/{name}", site.admin.said("cat", f"{KEYS}/{name}"), "600")
         code, told, said = site.at(site.machines[0], "push", *keyed(artefact, "mx2.test"))
-        assert code == 0 and [each["role"] for each in told["members"]] == ["leader", "voter"], (told, said)
+        assert code == 0, (told, said)
+        assert [each["role"] for each in told["members"]] == ["leader", "voter"], (told, said)
         code, told, said = site.command("push", *keyed(artefact, "--remove", "mx2.test"))
-        assert code == 17 and "a node is in" in told["hosts"][0]["error"], "what runs is not taken away"
+        assert code == 17, "what runs is not taken away"
+        assert "a node is in" in told["hosts"][0]["error"], "what runs is not taken away"
 
         # A release that does not start stops the roll at the first node, which gets the former one again.
         broken = changed(
@@ -194,7 +199,8 @@ def test_the_next_release_node_by_node(tmp_path: Path, artefact: Path) -> None:
         )
         code, told, said = site.command("push", *keyed(broken, "--upgrade", *site.names))
         wrong = [each for each in told["hosts"] if each["error"]]
-        assert code == 17 and [each["undone"] for each in wrong] == [True], (told, said)
+        assert code == 17, (told, said)
+        assert [each["undone"] for each in wrong] == [True], (told, said)
         assert [each["done"] for each in told["hosts"] if not each["error"]] == [["copy", "install"]]
         assert [running(site, number) for number in (0, 1)] == [before, before]
 
@@ -204,17 +210,20 @@ def test_the_next_release_node_by_node(tmp_path: Path, artefact: Path) -> None:
         code, told, said = site.command("push", *keyed(newer, "--upgrade", *site.names))
         assert code == 0, (told, said)
         order = [line.split()[0] for line in said.splitlines() if line.endswith("  verify")]
-        assert len(order) == 2 and order[-1] == leader, (order, leader)
+        assert len(order) == 2, (order, leader)
+        assert order[-1] == leader, (order, leader)
         assert [each["product"] for each in site.status()["members"]] == [NEWER] * 2
         code, told, said = site.command("push", *keyed(newer, "--upgrade", *site.names))
-        assert code == 0 and [each["done"] for each in told["hosts"]] == [[], []], said
+        assert code == 0, said
+        assert [each["done"] for each in told["hosts"]] == [[], []], said
 
         # The cluster ends and the program stays; then another one is begun with what is there, and ends with all of it.
         destroy = [f"{PREFIX}/bin/raftcluster", "destroy", "--every-node", "--confirm"]
         site.machines[0].said(*destroy, "mail", "--keep-software", timeout=120)
         eventually(lambda: two.run("test", "-e", "/var/lib/raftcluster/VERSION").returncode != 0, what="mx2 has ended")
         there_still = two.said(f"{PREFIX}/bin/raftcluster", "version")
-        assert told["artefact"] in there_still and two.run("id", "raftcluster").returncode == 0
+        assert told["artefact"] in there_still
+        assert two.run("id", "raftcluster").returncode == 0
         code, told, said = site.command("setup", *keyed(newer, "--name", "next", "--lab", *site.names))
         assert code == 0, (told, said)
         assert {str(each["done"]) for each in told["hosts"]} == {"['join', 'start', 'verify']"}
@@ -299,9 +308,12 @@ def test_three_nodes_are_upgraded_while_mail_comes_in(tmp_path: Path, artefact: 
         leader = site.leader()
         said, answers, wrong, moved = upgrade_under_traffic(site, newer)
         order = [line.split()[0] for line in said.splitlines() if line.endswith("  verify")]
-        assert len(order) == 3 and order[-1] == leader, (order, leader)
+        assert len(order) == 3, (order, leader)
+        assert order[-1] == leader, (order, leader)
         assert [each["product"] for each in site.status()["members"]] == [NEWER] * 3
-        assert wrong == [] and answers["passed"] > 0 and moved >= 3, (answers, wrong, moved)
+        assert wrong == [], (answers, wrong, moved)
+        assert answers["passed"] > 0, (answers, wrong, moved)
+        assert moved >= 3, (answers, wrong, moved)
 
         # The cluster ends while one is down, and goes there as well when it is shown the tombstone.
         one, _, three = site.machines

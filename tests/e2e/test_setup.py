@@ -41,7 +41,8 @@ def test_bare_hosts_become_a_cluster(tmp_path: Path, artefact: Path, system_log:
 
         # A host whose key is not known is not spoken to: the key is shown, and nothing is done anywhere.
         code, told, said = site.command("setup", *asked, given=PASSWORD)
-        assert code == 16 and told["hosts"] == [], said
+        assert code == 16, said
+        assert told["hosts"] == [], said
         assert site.machines[0].run("test", "-e", PREFIX).returncode != 0
 
         code, told, _ = site.command("push", "--remove", "mx3.test")
@@ -82,8 +83,10 @@ def test_bare_hosts_become_a_cluster(tmp_path: Path, artefact: Path, system_log:
         # Again: there is nothing to do.
         code, told, said = site.command("setup", *asked, "--name", "other", given=PASSWORD)
         assert "a member of the cluster mail, so the name other is not used" in said
-        assert code == 0 and {str(each["done"]) for each in told["hosts"]} == {"['verify']"}, said
-        assert watch.seen == set() and watch.looked > 20
+        assert code == 0, said
+        assert {str(each["done"]) for each in told["hosts"]} == {"['verify']"}, said
+        assert watch.seen == set()
+        assert watch.looked > 20
         for machine in [*site.machines, site.admin]:
             assert secrets.files(machine, PASSWORD, secrets.TOKEN, since=MARK) == []
 

@@ -94,17 +94,25 @@ def test_rsyslog_understands_each_decision_and_what_it_has_missed(mail: Mail, tm
         record = receiver.records()[16]
         keys = extension(record["msg"])
         own = mail.node.client.status()
-        assert record["host"] == "mx1" and record["app"] == "raftcluster" and record["procid"] == str(mail.node.pid)
+        assert record["host"] == "mx1"
+        assert record["app"] == "raftcluster"
+        assert record["procid"] == str(mail.node.pid)
         assert (record["msgid"], record["pri"], record["version"]) == ("greylist-rejected", "21", "1")
         assert record["input"] == kind
         assert record["sd"] == (
             f'[meta sequenceId="17"][raftcluster@32473 sequence="17" node="{own["id"]}" cluster="{own["cluster_id"]}"]'
         )
         logged = json.loads(mail.run("logs", "--json").splitlines()[16])
-        assert keys["rt"] == str(round(logged["time"] * 1000)) and record["time"].endswith("Z")
-        assert keys["shost"] == HELO and keys["src"] == "192.0.2.7" and keys["suser"] == "a@example.net"
-        assert keys["duser"] == logged["recipient"] and keys["act"] == "Rejected" and keys["cat"] == "greylisting"
-        assert keys["cn1"] == str(logged["seconds_left"]) and keys["externalId"] == "17"
+        assert keys["rt"] == str(round(logged["time"] * 1000))
+        assert record["time"].endswith("Z")
+        assert keys["shost"] == HELO
+        assert keys["src"] == "192.0.2.7"
+        assert keys["suser"] == "a@example.net"
+        assert keys["duser"] == logged["recipient"]
+        assert keys["act"] == "Rejected"
+        assert keys["cat"] == "greylisting"
+        assert keys["cn1"] == str(logged["seconds_left"])
+        assert keys["externalId"] == "17"
         assert (keys["dhost"], keys["deviceExternalId"]) == ("mx1", own["id"])
 
         receiver.stop()
@@ -128,7 +136,8 @@ def test_rsyslog_understands_each_decision_and_what_it_has_missed(mail: Mail, tm
         (told,) = {each["msg"].partition(" cn2=")[2] for each in receiver.records() if each["msgid"] == "log-dropped"}
         missing = int(told.split()[0])
         seen = sorted(set(receiver.sequences()))
-        assert first > 601 and seen == list(range(first - 1, 1_601)), "a gap, and behind it nothing is missing"
+        assert first > 601, "a gap, and behind it nothing is missing"
+        assert seen == list(range(first - 1, 1_601)), "a gap, and behind it nothing is missing"
         assert missing >= first - 601, "which is told"
         assert mail.log()["export"]["lost"] >= first - 601
 
@@ -142,4 +151,5 @@ def test_a_node_without_a_certificate_is_refused_and_says_so(mail: Mail, tmp_pat
         mail.set(export_certificate=str(receiver.node_pem))
         eventually(lambda: receiver.sequences()[-1:] == [50], SECONDS)
         shown = [line.split() for line in mail.run("status").splitlines()]
-        assert ["export", "to", receiver.target("tls")] in shown and ["export", "state", "connected"] in shown
+        assert ["export", "to", receiver.target("tls")] in shown
+        assert ["export", "state", "connected"] in shown

@@ -41,7 +41,8 @@ def test_the_catalogue_is_consistent() -> None:
     assert len({each.id for each in EVENT_KINDS.values()}) == len(EVENT_KINDS) > 20
     for each in EVENT_KINDS.values():
         assert str(uuid.UUID(each.id)) == each.id, each.name
-        assert each.severity in SEVERITIES and each.meaning, each.name
+        assert each.severity in SEVERITIES, each.name
+        assert each.meaning, each.name
         assert len(set(each.fields)) == len(each.fields), each.name
         assert all(re.fullmatch(r"[a-z][a-z_]{0,40}", name) for name in each.fields), each.name
 
@@ -51,7 +52,8 @@ def test_every_event_that_the_library_records_is_in_the_catalogue() -> None:
     recorded = set(re.findall(r'(?:recorder|auditor)\.(?:note|write|post)\(\s*"([a-z-]+)"', library))
     recorded |= set(re.findall(r'yield "([a-z-]+)", ', library)) | {"token-used", "token-revoked"}
     names = EVENT_KINDS.keys()
-    assert len(recorded) > 20 and recorded <= names
+    assert len(recorded) > 20
+    assert recorded <= names
     assert {name for name in names if library.count(f'"{name}"') < 2} - {"token-used", "token-revoked"} == set(), (
         "unused"
     )
@@ -88,7 +90,8 @@ def test_hostile_values_stay_on_one_line(tmp_path: Path) -> None:
     Recorder(EventLog(tmp_path / "e"), NODE, NOWHERE).write("node-failed", reason="a\nb\x1b[31m\udcff")
     (line,) = (tmp_path / "e").read_bytes().splitlines()
     record = log.decode(line)
-    assert record is not None and record["message"].endswith(": a?b?[31m?")
+    assert record is not None
+    assert record["message"].endswith(": a?b?[31m?")
 
 
 def test_only_a_torn_line_is_lost(tmp_path: Path) -> None:
@@ -135,7 +138,8 @@ def test_files_are_rotated_and_numbering_continues(tmp_path: Path) -> None:
         if number % 50 == 0:
             writer.close()
     sizes = [file.stat().st_size for file in log.files(path)]
-    assert len(sizes) == log.EVENT_LOGS + 1 and max(sizes) <= 1000
+    assert len(sizes) == log.EVENT_LOGS + 1
+    assert max(sizes) <= 1000
     numbers = [each["sequence"] for each in log.read(path)]
     assert numbers == list(range(numbers[0], 201)), "the newest, without a gap"
     assert log.last_sequence(path) == 200
@@ -262,4 +266,5 @@ def test_a_line_is_one_json_document(tmp_path: Path) -> None:
     path = tmp_path / "events.log"
     EventLog(path).append({"text": "é\u2028", "sequence": 0})
     checksum, _, body = path.read_bytes().rstrip(b"\n").partition(b" ")
-    assert len(checksum) == 8 and json.loads(body) == {"text": "é\u2028", "sequence": 1}
+    assert len(checksum) == 8
+    assert json.loads(body) == {"text": "é\u2028", "sequence": 1}

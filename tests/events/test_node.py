@@ -48,7 +48,8 @@ def test_a_nodes_life_is_in_its_file(tmp_path: Path) -> None:
     with Node.open(path, product="mta/1.0"):
         pass
     found = names(path)
-    assert found[0] == "node-started" and found[-1] == "node-stopped"
+    assert found[0] == "node-started"
+    assert found[-1] == "node-stopped"
     assert found.count("node-started") == found.count("node-stopped") == 2
     assert found.count("token-created") == found.count("join-refused") == 1
     for secret in (str(token), token.secret.hex(), str(token).split(".")[2]):
@@ -56,9 +57,11 @@ def test_a_nodes_life_is_in_its_file(tmp_path: Path) -> None:
     assert oct((path / "events.log").stat().st_mode)[-3:] == "600"
     run = CliRunner().invoke(main, ["-C", str(path), "events", "--json"])
     records = [json.loads(line) for line in run.stdout.splitlines()]
-    assert [each["event"] for each in records] == found and records == list(log.read(path / "events.log"))
+    assert [each["event"] for each in records] == found
+    assert records == list(log.read(path / "events.log"))
     shown = CliRunner().invoke(main, ["-C", str(path), "events", "--event", "join-refused"]).stdout
-    assert shown.count("\n") == 1 and "was refused: token-name" in shown
+    assert shown.count("\n") == 1
+    assert "was refused: token-name" in shown
     assert CliRunner().invoke(main, ["-C", str(tmp_path / "none"), "events"]).exit_code == 8
 
 
@@ -112,7 +115,8 @@ def test_the_first_changes_of_a_new_cluster_are_recorded_however_late_the_audito
     assert "member-joined" not in names(path)
     if origin == "init":
         creation, invitation = messages(path, "cluster-changed")
-        assert "init mail" in creation and "invite mx1" in invitation
+        assert "init mail" in creation
+        assert "invite mx1" in invitation
 
 
 @pytest.mark.parametrize("failures", [1, 100])

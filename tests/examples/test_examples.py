@@ -105,7 +105,8 @@ def test_smtpd_has_the_client_come_back_and_follows_the_configuration(gateway: G
         ):
             smtp.sendmail("a@example.net", ["box@example.test"], message)
         code, text = caught.value.recipients["box@example.test"]
-        assert code == 450 and text.startswith(b"4.2.0 Greylisted")
+        assert code == 450
+        assert text.startswith(b"4.2.0 Greylisted")
         eventually(sent, SECONDS, "after the delay it is taken")
         (kept,) = Maildir(tmp_path / "mail")
         assert kept["Subject"] == "hello"

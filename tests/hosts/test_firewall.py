@@ -86,12 +86,16 @@ def test_a_created_table_is_read_back() -> None:
     kernel = Kernel()
     kernel.apply(TABLE.creation())
     read = found(kernel)
-    assert read.members == TABLE.members and read.invited == TABLE.invited and read.has_elements_of(TABLE)
-    assert KernelTable.read([], NAME) is None and KernelTable.read(kernel.ruleset(), "raftcluster_other") is None
+    assert read.members == TABLE.members
+    assert read.invited == TABLE.invited
+    assert read.has_elements_of(TABLE)
+    assert KernelTable.read([], NAME) is None
+    assert KernelTable.read(kernel.ruleset(), "raftcluster_other") is None
     moved = replace(TABLE, members=frozenset({"192.0.2.2"}), invited={})
     assert not read.has_elements_of(moved)
     kernel.apply(moved.update())
-    assert found(kernel).has_elements_of(moved) and found(kernel).members == moved.members
+    assert found(kernel).has_elements_of(moved)
+    assert found(kernel).members == moved.members
     kernel.apply(TABLE.removal())
     assert kernel.objects == []
     kernel.apply(TABLE.removal())
@@ -107,8 +111,10 @@ def test_a_running_timeout_is_equal_and_a_changed_one_differs() -> None:
 
 def test_all_rules_are_for_the_port_and_the_last_one_drops() -> None:
     rules = TABLE.rules()
-    assert rules[-1][-1] == {"drop": None} and str(9777) in str(rules[-1])
-    assert all("9777" in str(rule) for rule in rules[1:]) and "lo" in str(rules[0])
+    assert rules[-1][-1] == {"drop": None}
+    assert str(9777) in str(rules[-1])
+    assert all("9777" in str(rule) for rule in rules[1:])
+    assert "lo" in str(rules[0])
     chain = next(each["add"]["chain"] for each in TABLE.creation() if "chain" in each.get("add", {}))
     assert chain["policy"] == "accept", "packets to other ports are not filtered"
 
@@ -277,7 +283,8 @@ def test_addresses_of_members_are_stored() -> None:
     )
     assert memory.addresses() == {"192.0.2.2", "2001:db8::3", "192.0.2.4"}
     assert memory.update(members, {"n2": "198.51.100.7", "n9": "203.0.113.1"}, lambda name: ())
-    assert "198.51.100.7" in memory.addresses() and "203.0.113.1" not in memory.addresses()
+    assert "198.51.100.7" in memory.addresses()
+    assert "203.0.113.1" not in memory.addresses()
     for last in range(20):
         memory.update(members, {"n2": f"198.51.100.{last}"}, lambda name: ())
     assert len(memory.seen["n2"]) == 4
@@ -296,7 +303,8 @@ def test_names_are_looked_up_once_per_interval() -> None:
     names = AddressCache(resolve, lambda: now[0])
     assert addresses_of("mx2", names) == addresses_of("mx2", names) == ["192.0.2.1"]
     now[0] = NAMES_SECONDS
-    assert addresses_of("mx2", names) == ["192.0.2.2"] and asked == ["mx2", "mx2"]
+    assert addresses_of("mx2", names) == ["192.0.2.2"]
+    assert asked == ["mx2", "mx2"]
 
 
 class ReconcilerFixture:
@@ -342,7 +350,8 @@ def test_a_former_table_is_removed_unless_another_node_may_listen(fixture: Recon
         with socket.create_server(("127.0.0.2", port)):
             fixture.reconciler.step()
         said = fixture.reconciler.troubles()["firewall-foreign"]
-        assert "a port of its own" in said and "nft insert" not in said
+        assert "a port of its own" in said
+        assert "nft insert" not in said
         fixture.reconciler.step()
     assert fixture.reconciler.troubles() == {}
     assert [each["table"]["name"] for each in fixture.kernel.objects if "table" in each] == [elsewhere, NAME]
@@ -353,7 +362,8 @@ def test_the_table_follows_the_membership(fixture: ReconcilerFixture) -> None:
     assert fixture.new_events() == ["firewall-created"]
     applied = fixture.kernel.applied
     fixture.reconciler.step()
-    assert fixture.kernel.applied == applied and fixture.new_events() == []
+    assert fixture.kernel.applied == applied
+    assert fixture.new_events() == []
     fixture.names["mx3"] = ["192.0.2.3"]
     fixture.wanted = WantedRules({"n2": "192.0.2.2"}, {"n2": "198.51.100.7"}, {"mx3": 60, "nowhere": 60})
     fixture.reconciler.step()
@@ -373,7 +383,9 @@ def test_the_table_follows_the_membership(fixture: ReconcilerFixture) -> None:
     fixture.reconciler.step()
     assert found(fixture.kernel).members == {"192.0.2.3", "203.0.113.1"}, "the member is expected at its new address"
     shown = fixture.reconciler.state()
-    assert shown["table"] == NAME and shown["members"] == ["192.0.2.3", "203.0.113.1"] and shown["dropped"] == 0
+    assert shown["table"] == NAME
+    assert shown["members"] == ["192.0.2.3", "203.0.113.1"]
+    assert shown["dropped"] == 0
 
 
 def test_changes_by_other_programs_are_reverted(fixture: ReconcilerFixture) -> None:
@@ -388,7 +400,8 @@ def test_changes_by_other_programs_are_reverted(fixture: ReconcilerFixture) -> N
     for harm in harms:
         harm()
         fixture.reconciler.step()
-        assert fixture.new_events() == ["firewall-created"] and found(fixture.kernel).members == {"192.0.2.2"}
+        assert fixture.new_events() == ["firewall-created"]
+        assert found(fixture.kernel).members == {"192.0.2.2"}
 
 
 @pytest.mark.parametrize(
@@ -405,17 +418,20 @@ def test_sets_added_by_other_programs_are_removed(fixture: ReconcilerFixture, th
     fixture.new_events()
     fixture.kernel.objects.append({"set": {"family": "inet", "table": NAME, "name": "blocked", **theirs}})
     fixture.reconciler.step()
-    assert fixture.new_events() == ["firewall-created"] and found(fixture.kernel).members == {"192.0.2.2"}
+    assert fixture.new_events() == ["firewall-created"]
+    assert found(fixture.kernel).members == {"192.0.2.2"}
     ours = next(each["set"] for each in fixture.kernel.objects if each.get("set", {}).get("name") == "members4")
     ours.update(flags=["interval"], elem=[*ours["elem"], *theirs["elem"]])
     fixture.reconciler.step()
-    assert fixture.new_events() == ["firewall-created"] and found(fixture.kernel).members == {"192.0.2.2"}
+    assert fixture.new_events() == ["firewall-created"]
+    assert found(fixture.kernel).members == {"192.0.2.2"}
 
 
 def test_a_closed_reconciler_creates_no_table(fixture: ReconcilerFixture) -> None:
     fixture.reconciler.close()
     fixture.reconciler.step()
-    assert fixture.kernel.applied == 0 and fixture.new_events() == []
+    assert fixture.kernel.applied == 0
+    assert fixture.new_events() == []
 
 
 def test_foreign_tables_raise_an_alarm_and_are_not_changed(fixture: ReconcilerFixture) -> None:
@@ -447,10 +463,12 @@ def test_a_failing_firewall_is_reported_once_and_recovers(fixture: ReconcilerFix
     fixture.reconciler.prepare({"n2": "192.0.2.2"})
     fixture.reconciler.step()
     fixture.reconciler.step()
-    assert fixture.new_events() == ["firewall-failed"] and "not permitted" in fixture.reconciler.troubles()["firewall"]
+    assert fixture.new_events() == ["firewall-failed"]
+    assert "not permitted" in fixture.reconciler.troubles()["firewall"]
     fixture.kernel.failure = None
     fixture.reconciler.step()
-    assert fixture.new_events() == ["firewall-created"] and fixture.reconciler.troubles() == {}
+    assert fixture.new_events() == ["firewall-created"]
+    assert fixture.reconciler.troubles() == {}
 
 
 def test_the_table_is_created_from_stored_addresses(fixture: ReconcilerFixture) -> None:
@@ -552,7 +570,8 @@ def test_only_a_certain_obstacle_for_the_members_ip_version_is_an_alarm(fixture:
     ]
     fixture.reconciler.step()
     (uncertain,) = fixture.reconciler.state()["uncertain"]
-    assert "cannot determine" in uncertain and fixture.reconciler.troubles() == {}
+    assert "cannot determine" in uncertain
+    assert fixture.reconciler.troubles() == {}
     fixture.wanted = WantedRules({"n2": "2001:db8::2"})
     fixture.reconciler.step()
     assert "ip6tables -I" in fixture.reconciler.troubles()["firewall-foreign"]

@@ -181,7 +181,8 @@ def test_a_suitable_host_passes_every_check() -> None:
 def test_every_failed_check_has_a_remedy(wanted: Check, values: dict[str, str], said: str, mends: str) -> None:
     found = row(examined(fit(**values)), wanted)
     assert found.outcome is Outcome.FAILED
-    assert said in found.said and mends in found.remedy
+    assert said in found.said
+    assert mends in found.remedy
 
 
 @pytest.mark.parametrize(
@@ -202,7 +203,8 @@ def test_an_unreachable_host_fails_one_check_and_the_others_are_unknown(
     assert mends in row(report, wanted).remedy
     after = list(Check)[list(Check).index(wanted) + 1 :]
     assert {row(report, each).outcome for each in after} == {Outcome.UNKNOWN}
-    assert report.error is not None and (report.error.code, report.error.exit_code) == ("checks-failed", 16)
+    assert report.error is not None
+    assert (report.error.code, report.error.exit_code) == ("checks-failed", 16)
 
 
 def test_a_name_without_an_address_fails_without_a_query() -> None:
@@ -225,7 +227,9 @@ def test_checks_that_need_root_are_unknown() -> None:
 def test_a_report_is_json() -> None:
     told = json.loads(json.dumps(examined(fit(filesystem="tmpfs")).as_dict()))
     (failed,) = [each for each in told["rows"] if each["outcome"] == "failed" and each["check"] == "disk"]
-    assert failed["host"] == "mx1" and failed["remedy"] and told["error"]["code"] == "checks-failed"
+    assert failed["host"] == "mx1"
+    assert failed["remedy"]
+    assert told["error"]["code"] == "checks-failed"
 
 
 def test_the_required_space_is_at_least_a_gibibyte() -> None:
@@ -261,9 +265,11 @@ def test_all_hosts_connect_to_all_and_no_listener_is_left(foreign: int) -> None:
     ways = met(found)
     assert ways["a->b"] is ways["b->a"] is ways["d->a"] is Reach.OPEN
     assert ways["a->c"] is Reach.OPEN, "another program accepts the connection"
-    assert ways["a->d"] is Reach.UNTRIED and found.closed == {"d": "on purpose"}
+    assert ways["a->d"] is Reach.UNTRIED
+    assert found.closed == {"d": "on purpose"}
     assert ways["a->e"] is Reach.UNRESOLVED
-    assert found.errors == {} and found.taken == {"c"}
+    assert found.errors == {}
+    assert found.taken == {"c"}
     for port in (one, two, nowhere):
         with pytest.raises(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port), 1):
             pass
@@ -274,7 +280,8 @@ def test_an_invalid_name_is_unresolved(name: str) -> None:
     """Python raises `UnicodeError` for such names."""
     one, two = free_ports(2)
     found = connect_all([party("a", one, "b"), party("b", two, "a", at=name)])
-    assert met(found) == {"a->b": Reach.UNRESOLVED, "b->a": Reach.OPEN} and found.errors == {}
+    assert met(found) == {"a->b": Reach.UNRESOLVED, "b->a": Reach.OPEN}
+    assert found.errors == {}
 
 
 class Elsewhere(LocalShell):
@@ -298,7 +305,8 @@ def test_a_port_used_by_another_program_fails(foreign: int) -> None:
     checked = check([candidate("mx1", port=foreign)], lambda each: shell, None, directory="/d", product="p")
     report = examine(checked, lambda each: shell, None, login=Login(), directory="/d")
     found = row(report, Check.INWARD)
-    assert found.outcome is Outcome.FAILED and f"already listening on TCP port {foreign}" in found.said
+    assert found.outcome is Outcome.FAILED
+    assert f"already listening on TCP port {foreign}" in found.said
     assert f"ss -ltnp 'sport = :{foreign}'" in found.remedy
 
 

@@ -33,7 +33,8 @@ def test_ssh_runs_without_prompts_and_refuses_unknown_hosts() -> None:
     options = {each for before, each in pairwise(words) if before == "-o"}
     assert {"BatchMode=yes", "StrictHostKeyChecking=yes", "GlobalKnownHostsFile=/dev/null"} <= options
     assert {'UserKnownHostsFile="/a folder/known"', "IdentityFile=/keys/id", "IdentitiesOnly=yes"} <= options
-    assert words[words.index("-l") + 1] == "admin" and words[words.index("-p") + 1] == "2222"
+    assert words[words.index("-l") + 1] == "admin"
+    assert words[words.index("-p") + 1] == "2222"
     assert words[-3:-1] == ["--", "mx2"], "a host's name is never an option"
 
 
@@ -82,7 +83,8 @@ def test_a_closed_port_is_unreachable() -> None:
     (port,) = free_ports(1)
     with pytest.raises(Unavailable) as failed:
         Ssh("127.0.0.1", Login(port=port)).run(["true"])
-    assert failed.value.code == "ssh" and "Connection refused" in failed.value.message
+    assert failed.value.code == "ssh"
+    assert "Connection refused" in failed.value.message
 
 
 def test_fingerprints_and_known_hosts_lines_equal_those_of_ssh(tmp_path: Path) -> None:
@@ -97,7 +99,8 @@ def test_fingerprints_and_known_hosts_lines_equal_those_of_ssh(tmp_path: Path) -
     hostkeys.pin(known, hostkeys.known_as("mx3", 2222), [key])
     for name in ("mx2", "[mx3]:2222"):
         found = subprocess.run(["ssh-keygen", "-F", name, "-f", str(known)], capture_output=True, text=True)
-        assert found.returncode == 0 and key.key in found.stdout
+        assert found.returncode == 0
+        assert key.key in found.stdout
     assert known.stat().st_mode & 0o777 == 0o600
 
 
@@ -140,7 +143,9 @@ def test_a_command_has_a_time_limit() -> None:
 def test_input_and_output_are_complete_and_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     text = "one line of many\n" * 40_000
     done = LocalShell().run(["sh", "-c", "tee /dev/stderr"], text)
-    assert done.out == text and done.err == text and done.status == 0
+    assert done.out == text
+    assert done.err == text
+    assert done.status == 0
     assert LocalShell().run(["true"], text).status == 0, "the command reads no input"
     assert LocalShell().run(["sh", "-c", "exit 7"]).status == 7
     monkeypatch.setattr("raftcluster.hosts.remote.shell.OUTPUT_BYTES", 1000)
@@ -165,18 +170,22 @@ def test_facts_of_this_host(tmp_path: Path) -> None:
     directory = tmp_path / "it's" / "node"
     before = time.time()
     facts = query(LocalShell(), str(directory))
-    assert facts.place == str(tmp_path) and facts.free_bytes and facts.filesystem
+    assert facts.place == str(tmp_path)
+    assert facts.free_bytes
+    assert facts.filesystem
     assert facts.root == (os.geteuid() == 0 or facts.sudo == "free")
     known = Path("/etc/machine-id")
     assert facts.machine == (known.read_text().strip() if known.exists() else "")
-    assert facts.clock_off is not None and facts.clock_off[0] <= 0 <= facts.clock_off[1] < time.time() - before + 1
+    assert facts.clock_off is not None
+    assert facts.clock_off[0] <= 0 <= facts.clock_off[1] < time.time() - before + 1
     assert any(each.version[:2] >= (3, 11) for each in facts.pythons)
     assert (facts.node, facts.directory, facts.realm) == (None, "", "standalone")
     directory.mkdir(parents=True)
     (directory / "node.json").write_text('{"cluster_id": "c1",\n "name": "mx1"}\n')
     (directory / "VERSION").write_text("1")
     facts = query(LocalShell(), str(directory))
-    assert facts.node == {"cluster_id": "c1", "name": "mx1"} and facts.directory == "yes"
+    assert facts.node == {"cluster_id": "c1", "name": "mx1"}
+    assert facts.directory == "yes"
 
 
 def test_the_facts_script_writes_nothing() -> None:
@@ -228,7 +237,8 @@ def test_the_realm_in_which_realmd_has_enrolled_a_host(listing: str, realm: str 
 )
 def test_the_realm_of_a_host_with_realmd_or_a_keytab(values: str, realm: str | None) -> None:
     facts = parse(f"= hello\n\traftcluster-probe 1\n{values}\n= end\n", 0, 1)
-    assert facts is not None and facts.realm == realm
+    assert facts is not None
+    assert facts.realm == realm
 
 
 def test_the_realm_can_be_queried_alone() -> None:
@@ -273,7 +283,8 @@ def test_any_output_of_a_host_has_a_finding_and_a_remedy(values: dict[str, str])
         [host.candidate], lambda each: Scripted("mx1", values), facts, directory="/d", product="p", strict=False
     )
     for _, (outcome, text, command) in host_findings(host, "/d", checked):
-        assert text and (command or outcome is not Outcome.FAILED)
+        assert text
+        assert command or outcome is not Outcome.FAILED
 
 
 @pytest.mark.parametrize("repeats", [1, 100, 10_000])

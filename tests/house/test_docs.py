@@ -61,7 +61,8 @@ def test_the_reference_names_the_commands_without_json() -> None:
 def test_every_field_of_the_mail_log_says_what_it_is() -> None:
     for kind in (MailLogEntry, MailLogSettings):
         meanings = settings_page.meanings(kind)
-        assert list(meanings) == list(inspect.get_annotations(kind)) and all(meanings.values())
+        assert list(meanings) == list(inspect.get_annotations(kind))
+        assert all(meanings.values())
 
 
 @pytest.mark.slow

@@ -77,7 +77,8 @@ def test_without_a_usable_interpreter_the_remedy_is_named(tmp_path: Path, python
     prepare(tmp_path, 0, 0)
     done = run(tmp_path, PYTHON=python)
     assert done.returncode == 3
-    assert "3.11 or later" in done.stderr and f"PYTHON={python}" in done.stderr
+    assert "3.11 or later" in done.stderr
+    assert f"PYTHON={python}" in done.stderr
 
 
 def test_a_real_interpreter_names_itself_outside_its_venv() -> None:

@@ -48,5 +48,6 @@ def test_an_installation_is_silent(tools: Path) -> None:
 def test_a_failed_installation_shows_everything(tools: Path, step: str) -> None:
     done = need(tools, step)
     assert (done.returncode, done.stdout) == (100, "")
-    assert f"{step}" in done.stderr and "a warning" in done.stderr
+    assert f"{step}" in done.stderr
+    assert "a warning" in done.stderr
     assert done.stderr.endswith("./run: the installation has failed, see above\n")

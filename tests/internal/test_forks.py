@@ -56,7 +56,8 @@ def test_a_forked_worker_outlives_the_node_and_is_not_in_its_way(tmp_path: Path)
         [sys.executable, "-c", OWNER, path, policy], cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     )
     worker = 0
-    assert owner.stdin is not None and owner.stdout is not None
+    assert owner.stdin is not None
+    assert owner.stdout is not None
     try:
         with socket.socket() as postfix, socket.socket(socket.AF_UNIX) as command:
             eventually(lambda: postfix.connect_ex(("127.0.0.1", port)) == 0, what="the policy server listens")

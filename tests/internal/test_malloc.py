@@ -65,7 +65,8 @@ def test_cyclic_garbage_is_collected_less_often() -> None:
     before = gc.get_threshold()
     gone: list[bool] = []
     with malloc.rare_collections():
-        assert gc.get_threshold()[0] == malloc.COLLECT and gc.get_freeze_count() > 0
+        assert gc.get_threshold()[0] == malloc.COLLECT
+        assert gc.get_freeze_count() > 0
         weakref.finalize(Node(), gone.append, True)
         for _ in range(700):
             Node()
@@ -73,7 +74,8 @@ def test_cyclic_garbage_is_collected_less_often() -> None:
         for _ in range(malloc.COLLECT):
             Node()
         assert gone
-    assert gc.get_threshold() == before and gc.get_freeze_count() == 0
+    assert gc.get_threshold() == before
+    assert gc.get_freeze_count() == 0
 
 
 ARENAS = """

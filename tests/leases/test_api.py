@@ -61,13 +61,17 @@ def timed(host: LocalHost, clock: Clock, told: list[str], term: float = 10.0) ->
 
 def test_a_with_block_holds_the_lease(leases: Leases) -> None:
     with leases("job") as lease:
-        assert lease.held and lease.token == 1 and lease.seconds_left > 5
+        assert lease.held
+        assert lease.token == 1
+        assert lease.seconds_left > 5
         assert [(each.name, each.token, each.released) for each in leases.list()] == [("job", 1, False)]
         with pytest.raises(LeaseHeld, match="already held by this thread"), leases("job"):
             raise AssertionError("two have it")
         with pytest.raises(Rejected, match="already held by this lease"):
             lease.acquire()
-    assert not holds(lease) and lease.wait_lost(0) and leases.list() == []
+    assert not holds(lease)
+    assert lease.wait_lost(0)
+    assert leases.list() == []
     with pytest.raises(LeaseLost, match="it was released"):
         lease.check()
     with lease:
@@ -104,9 +108,11 @@ def test_a_waiting_holder_acquires_a_released_lease(leases: Leases) -> None:
     thread.start()
     first.release()
     thread.join(60)
-    assert got == [True] and second.token == 2
+    assert got == [True]
+    assert second.token == 2
     leases.close()
-    assert told == ["the node was closed"] and not second.held
+    assert told == ["the node was closed"]
+    assert not second.held
     assert [each.released for each in leases.list()] == [False], "its job may be at work yet"
 
 
@@ -118,7 +124,9 @@ def test_a_lease_is_renewed_at_a_third_of_its_term(host: LocalHost) -> None:
         clock.advance(4.0)
         lease.signal()
         eventually(lambda: lease.seconds_left == pytest.approx(9.0), what="it is renewed")
-    assert lease.held and lease.token == 1 and told == []
+    assert lease.held
+    assert lease.token == 1
+    assert told == []
     assert lease.release()
 
 
@@ -142,7 +150,8 @@ def test_a_loss_is_notified_before_another_node_can_hold_the_lease(host: LocalHo
     assert not Lease(host, "job", 10.0, 0.0, 0.0, None).acquire(), "for half a tenth of the term at least"
     clock.advance(0.5)
     other = Lease(host, "job", 10.0, 0.0, 0.0, None)
-    assert other.acquire() and other.token == 2
+    assert other.acquire()
+    assert other.token == 2
     other.release()
 
 
@@ -160,7 +169,8 @@ def test_a_term_is_counted_from_before_the_request(host: LocalHost) -> None:
 
     host.propose = slow  # type: ignore[method-assign]
     lease = timed(host, clock, told)
-    assert lease.acquire() and lease.seconds_left == pytest.approx(2.0)
+    assert lease.acquire()
+    assert lease.seconds_left == pytest.approx(2.0)
     lease.close()
     assert told == ["the node was closed"]
 
@@ -176,7 +186,8 @@ def test_an_answer_after_the_term_grants_no_lease(host: LocalHost) -> None:
 
     host.propose = slow  # type: ignore[method-assign]
     lease = timed(host, clock, [])
-    assert not lease.acquire() and not lease.held
+    assert not lease.acquire()
+    assert not lease.held
     assert Leases(host).list() == [], "the next one need not wait for the term"
 
 
@@ -188,7 +199,8 @@ def test_a_lease_ends_when_its_node_applies_a_successor(host: LocalHost) -> None
     host.now += 200_000
     assert leases("job").acquire()
     eventually(lambda: told == ["the cluster has ended it"], what="the holder is told")
-    assert not lease.held and not lease.release()
+    assert not lease.held
+    assert not lease.release()
     leases.close()
 
 
@@ -219,8 +231,11 @@ def test_a_lease_that_no_thread_can_renew_is_released(leases: Leases) -> None:
     lease = leases("job")
     with no_more_threads(), pytest.raises(Unavailable, match="new thread"):
         lease.acquire()
-    assert not lease.held and lease.wait_lost(0) and leases.list() == []
-    assert lease.acquire() and lease.release()
+    assert not lease.held
+    assert lease.wait_lost(0)
+    assert leases.list() == []
+    assert lease.acquire()
+    assert lease.release()
 
 
 def test_a_failing_callback_does_not_prevent_others(leases: Leases) -> None:
@@ -234,7 +249,8 @@ def test_a_failing_callback_does_not_prevent_others(leases: Leases) -> None:
     held = [leases(name, on_lost=lost) for name in ("one", "two")]
     assert all(lease.acquire() for lease in held)
     leases.close()
-    assert told == ["the node was closed"] * 2 and not any(lease.held for lease in held)
+    assert told == ["the node was closed"] * 2
+    assert not any(lease.held for lease in held)
 
 
 def test_invalid_names_and_times(leases: Leases, host: LocalHost) -> None:
@@ -364,7 +380,8 @@ def test_a_thread_may_wait_for_a_lease_that_it_has_handed_on(leases: Leases, cap
 def test_an_async_with_block_holds_the_lease(leases: Leases) -> None:
     async def work() -> None:
         async with leases("job") as lease:
-            assert lease.held and lease.token == 1
+            assert lease.held
+            assert lease.token == 1
             assert [each.name for each in await leases.alist()] == ["job"]
             with pytest.raises(LeaseHeld):
                 async with leases("job"):
@@ -375,7 +392,9 @@ def test_an_async_with_block_holds_the_lease(leases: Leases) -> None:
             async with lease:
                 raise ZeroDivisionError
         assert await leases.alist() == []
-        assert await lease.aacquire() and await lease.arelease() and not await lease.arelease()
+        assert await lease.aacquire()
+        assert await lease.arelease()
+        assert not await lease.arelease()
 
     asyncio.run(work())
 

@@ -108,7 +108,8 @@ def test_a_scheduled_job_runs_on_one_of_three_nodes_through_changes_of_leader(cl
             thread.join(SECONDS)
     assert resource.overlaps == []
     tokens = [token for _, token in resource.runs]
-    assert tokens == sorted(set(tokens)) and len(tokens) >= RUNS
+    assert tokens == sorted(set(tokens))
+    assert len(tokens) >= RUNS
 
 
 def test_an_isolated_holder_loses_the_lease_before_another_node_gets_it(cluster: Cluster, cut: Cut) -> None:
@@ -144,9 +145,11 @@ def test_another_node_takes_over_when_the_holding_leader_ends(cluster: Cluster) 
     lease = cluster.nodes[leader].lease("scan", seconds=2, on_lost=told.append)
     assert lease.acquire()
     cluster.stop(leader)
-    assert told == ["the node was closed"] and not lease.held
+    assert told == ["the node was closed"]
+    assert not lease.held
     successor = cluster.nodes[other].lease("scan", seconds=SECONDS, wait=SECONDS)
-    assert successor.acquire() and successor.held
+    assert successor.acquire()
+    assert successor.held
     cluster.start(leader)
     seen = eventually(lambda: _row(cluster.nodes[leader]), SECONDS, "the node that is back sees it")
     assert seen.token == successor.token

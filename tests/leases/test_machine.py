@@ -62,7 +62,8 @@ def test_a_lease_has_one_holder_until_it_ends_or_is_released(cluster: LeaseHost)
             cluster.renew(token, name)
         assert caught.value.code == "lease-lost"
     assert not cluster.release(first)
-    assert cluster.release(second) and not cluster.release(second)
+    assert cluster.release(second)
+    assert not cluster.release(second)
     assert cluster.acquire(node="c") > second
 
 
@@ -89,7 +90,8 @@ def test_tokens_grow_after_rows_are_removed(cluster: LeaseHost) -> None:
         tokens.append(cluster.acquire(name))
         cluster.now += 10_000
         cluster.entry("lease", [])
-        assert not cluster.rows.rows[LEASES] and not cluster.rows.rows[EXPIRIES]
+        assert not cluster.rows.rows[LEASES]
+        assert not cluster.rows.rows[EXPIRIES]
     assert tokens == sorted(set(tokens))
 
 

@@ -41,7 +41,8 @@ def test_what_is_malformed_is_not_repeated_in_the_error(data: bytes) -> None:
     """Errors of what others have sent go to logs."""
     with pytest.raises(FrameError) as caught:
         unpack(data)
-    assert "secret" not in str(caught.value) and len(str(caught.value)) < 200
+    assert "secret" not in str(caught.value)
+    assert len(str(caught.value)) < 200
 
 
 def test_a_value_that_cannot_be_packed_leaves_nothing_in_the_next() -> None:

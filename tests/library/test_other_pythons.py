@@ -66,4 +66,5 @@ def test_a_key_stays_in_sealed_memory_without_them() -> None:
 @pytest.mark.parametrize("statement", ["from raftcluster import Node", "from raftcluster import backup"])
 def test_an_import_that_fails_names_its_cause(statement: str) -> None:
     last = run(f"import asyncio, queue, time; del time.monotonic; {statement}").stderr.splitlines()[-1]
-    assert last.startswith("ImportError: raftcluster.") and "cannot be imported: module 'time' has no attribute" in last
+    assert last.startswith("ImportError: raftcluster.")
+    assert "cannot be imported: module 'time' has no attribute" in last

@@ -74,4 +74,5 @@ def test_a_refusal_quotes_in_the_same_words_with_every_python(machine: str, comm
     host.propose("config", ["schema", "p", 1, SCHEMA])
     with pytest.raises(Rejected) as caught:
         host.propose(machine, command)
-    assert "\\xfc" in caught.value.message and caught.value.message.isascii()
+    assert "\\xfc" in caught.value.message
+    assert caught.value.message.isascii()

@@ -111,8 +111,10 @@ def test_a_backup_has_all_acknowledged_entries_up_to_one_index(tmp_path: Path) -
                 with BackupReader(tmp_path / f"file{number}") as reader:
                     values = tables(reader.chunks())["config.values"]
                 pair = [unpack(values[key])[2] for key in (b"pair/a", b"pair/b")]
-                assert pair[1] >= before and pair[0] - pair[1] in (0, 1), (pair, before)
-                assert found.members == ["mx0", "mx1", "mx2"] and found.node == f"mx{number % 3}"
+                assert pair[1] >= before, (pair, before)
+                assert pair[0] - pair[1] in (0, 1), (pair, before)
+                assert found.members == ["mx0", "mx1", "mx2"]
+                assert found.node == f"mx{number % 3}"
         finally:
             stop.set()
             writing.join()
@@ -137,26 +139,34 @@ def test_a_restored_cluster_has_the_former_tables_only(tmp_path: Path, file: Pat
     (told,) = raftcluster.read_events(tmp_path / "new")
     assert (told["event"], told["fields"]["checksum"]) == ("cluster-restored", old.sha256)
     assert any(each["event"] == "backup-taken" for each in raftcluster.read_events(tmp_path / "old"))
-    assert done.cluster == "mail" and done.cluster_id != old.cluster_id and done.index == old.index + 1
+    assert done.cluster == "mail"
+    assert done.cluster_id != old.cluster_id
+    assert done.index == old.index + 1
     before, after = in_file(file), on_disk(tmp_path / "new")
     assert after.pop("lease.state").keys() == {b"token"}, "the fencing tokens have jumped ahead"
     for table in set(before) | set(after):
         if not table.startswith("cluster."):
             assert before.get(table) == after.get(table), table
-    assert list(after["cluster.members"]) == [done.node_id.encode()] and "cluster.tokens" not in after
+    assert list(after["cluster.members"]) == [done.node_id.encode()]
+    assert "cluster.tokens" not in after
     with Node.open(tmp_path / "new") as node:
-        assert node.cluster_id == done.cluster_id and node.id == done.node_id
-        assert node.config.get("antispam/threshold") == 5 and node.config.history("antispam/threshold")
+        assert node.cluster_id == done.cluster_id
+        assert node.id == done.node_id
+        assert node.config.get("antispam/threshold") == 5
+        assert node.config.history("antispam/threshold")
         assert node.greylist.stats()["records"] == 200
         eventually(lambda: node.status()["alarms"] == {}, what="all is well")
         assert [each.name for each in node.members.list()] == ["mx9"]
-        assert node.status()["term"] > old.term and node.status()["cluster_time_ms"] >= old.cluster_time_ms
+        assert node.status()["term"] > old.term
+        assert node.status()["cluster_time_ms"] >= old.cluster_time_ms
         assert node.config.set("antispam/threshold", 6) == 2, "revisions continue"
         newest = node.members.log(1)[0]
         assert (newest.action, newest.subject) == ("restore", f"cluster {old.cluster_id} at entry {old.index}")
-        assert newest.origin == "mx9" and newest.number > 1, "so does the audit trail"
+        assert newest.origin == "mx9", "so does the audit trail"
+        assert newest.number > 1, "so does the audit trail"
         again = node.backup(tmp_path / "second")
-        assert again.index > old.index and again.cluster_id == done.cluster_id
+        assert again.index > old.index
+        assert again.cluster_id == done.cluster_id
     with Node.open(tmp_path / "new") as node:
         assert node.config.get("antispam/threshold") == 6
 
@@ -170,7 +180,8 @@ def test_a_restored_cluster_grows(tmp_path: Path, file: Path) -> None:
         joined = raftcluster.join(
             tmp_path / "second", address=("127.0.0.1", port), token=token, node="mx1", listen=("127.0.0.1", other)
         )
-        assert joined.cluster == "phoenix" and joined.generation == generation + 1
+        assert joined.cluster == "phoenix"
+        assert joined.generation == generation + 1
         with Node.open(tmp_path / "second", ready_seconds=60) as second:
             eventually(lambda: len(first.status()["voters"]) == 2)
             assert second.config.get("antispam/threshold", consistency="linearizable") == 5
@@ -192,7 +203,8 @@ def test_members_of_the_former_cluster_are_refused(tmp_path: Path) -> None:
             with pytest.raises(LinkRefused) as refused:
                 cluster.nodes[1].mesh.open_stream(former, "snapshot")
             assert refused.value.reason == "cluster"  # type: ignore[attr-defined]
-            assert node.mesh.links() == {} and [each.name for each in node.members.list()] == ["mx0"]
+            assert node.mesh.links() == {}
+            assert [each.name for each in node.members.list()] == ["mx0"]
             assert cluster.nodes[1].mesh.links() == {}
             with pytest.raises(Rejected) as caught:
                 raftcluster.join(
@@ -210,7 +222,8 @@ def test_without_a_quorum_only_a_local_backup_is_possible(tmp_path: Path) -> Non
             cluster.nodes[0].backup(tmp_path / "file", deadline=0.5)
         assert not (tmp_path / "file").exists()
         found = cluster.nodes[0].backup(tmp_path / "file", consistency="local")
-        assert b"x" in in_file(tmp_path / "file")["config.values"] and len(found.members) == 2
+        assert b"x" in in_file(tmp_path / "file")["config.values"]
+        assert len(found.members) == 2
 
 
 def test_a_backup_of_another_product_or_of_other_tables_is_refused(tmp_path: Path, file: Path) -> None:
@@ -284,7 +297,8 @@ def test_an_interrupted_restore_can_be_repeated(tmp_path: Path, file: Path, monk
         restored(new, file)
         with Node.open(new) as node:
             assert node.config.get("antispam/threshold") == 5
-    assert steps >= 7 and not (new / "restore.json").exists()
+    assert steps >= 7
+    assert not (new / "restore.json").exists()
 
 
 def test_a_full_disk_interrupts_a_restore(tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -58,19 +58,22 @@ def refused(path: Path) -> Refusal:
     with pytest.raises(Refusal) as caught:
         verify(path)
     assert isinstance(caught.value, BackupDamaged | BackupForeign)
-    assert str(path) in caught.value.message and caught.value.remedy
+    assert str(path) in caught.value.message
+    assert caught.value.remedy
     return caught.value
 
 
 def test_a_backup_is_read_back(file: Path) -> None:
     found: Summary = verify(file)
     assert (found.cluster, found.node, found.index, found.term, found.cluster_time_ms) == ("mail", "mx1", 7, 3, 1_000)
-    assert found.rows == {"config.values": 2, "greylist.records": 9} and found.bytes == file.stat().st_size
+    assert found.rows == {"config.values": 2, "greylist.records": 9}
+    assert found.bytes == file.stat().st_size
     with BackupReader(file) as reader:
         read: dict[str, list[tuple[bytes, bytes]]] = {}
         for table, rows in reader.chunks():
             read.setdefault(table, []).extend(rows)
-        assert read == ROWS and reader.sum.hex() == found.sha256
+        assert read == ROWS
+        assert reader.sum.hex() == found.sha256
     assert verify(file) == found
 
 
@@ -122,7 +125,8 @@ def test_other_files_are_refused(file: Path, tmp_path: Path) -> None:
     assert "it is empty" in refused(changed(file, b"")).message
     refused(changed(file, b"SQLite format 3\0" * 100))
     newer = refused(changed(file, MAGIC.replace(b"1", b"3") + file.read_bytes()[len(MAGIC) :]))
-    assert isinstance(newer, BackupForeign) and "format 3, but this program reads only up to 2" in newer.message
+    assert isinstance(newer, BackupForeign)
+    assert "format 3, but this program reads only up to 2" in newer.message
     with pytest.raises(Refusal, match="No such file"):
         verify(tmp_path / "absent")
     with pytest.raises(Refusal):
@@ -148,7 +152,8 @@ def test_an_existing_file_is_not_overwritten(file: Path) -> None:
     before = file.read_bytes()
     with pytest.raises(Refusal, match="already exists") as caught:
         save(file, [b"other"])
-    assert caught.value.exit_code == 4 and file.read_bytes() == before
+    assert caught.value.exit_code == 4
+    assert file.read_bytes() == before
     link = file.with_name("link")
     link.symlink_to(file.with_name("target"))
     with pytest.raises(Refusal):
@@ -184,7 +189,8 @@ def test_a_missing_or_foreign_folder_is_refused(tmp_path: Path) -> None:
 def test_the_file_of_a_killed_attempt_is_replaced(tmp_path: Path) -> None:
     (tmp_path / ".backup.part").write_bytes(b"half")
     save(tmp_path / "backup", [content()])
-    assert os.listdir(tmp_path) == ["backup"] and verify(tmp_path / "backup").index == 7
+    assert os.listdir(tmp_path) == ["backup"]
+    assert verify(tmp_path / "backup").index == 7
 
 
 def test_a_malformed_header_is_refused(file: Path) -> None:

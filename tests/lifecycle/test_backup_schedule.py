@@ -116,5 +116,7 @@ def test_the_command(data: Path) -> None:
         eventually(lambda: "Z.backup" in run())
         assert "6 h" in run("--keep", 3)
         found = service.node.backups.status()
-        assert found["keep"] == 3 and found["next"] > time.time() + 5 * 3600
-        assert "no backup schedule" in run("--off") and len(list(folder.iterdir())) == 1
+        assert found["keep"] == 3
+        assert found["next"] > time.time() + 5 * 3600
+        assert "no backup schedule" in run("--off")
+        assert len(list(folder.iterdir())) == 1

@@ -68,7 +68,8 @@ def test_a_copy_without_keys_is_verified(omitted: str, templates: Templates, tmp
     assert report.verdict == "sound"
     assert report.tables == raftcluster.scrub(original).tables
     (warning,) = caplog.messages
-    assert "no private key" in warning and "recover" not in warning
+    assert "no private key" in warning
+    assert "recover" not in warning
     shutil.rmtree(copy / "log")
     with pytest.raises(StorageFailed, match="log"):
         raftcluster.scrub(copy)

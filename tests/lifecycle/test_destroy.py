@@ -57,10 +57,12 @@ def test_every_node_records_the_same_event_before_anything_is_removed(three: Clu
         node.destroy("mail", every_node=True)
     assert node.teardown.progress() == {"event_id": None}
     plan = node.teardown.plan()
-    assert [row["node"] for row in plan] == ["mx0", "mx1", "mx2"] and all(row["reached"] for row in plan)
+    assert [row["node"] for row in plan] == ["mx0", "mx1", "mx2"]
+    assert all(row["reached"] for row in plan)
     for number, row in enumerate(plan):
         text = "\n".join(row["steps"])
-        assert str(three.path(number) / "certificates") in text and str(archive(three.path(number))) in text
+        assert str(three.path(number) / "certificates") in text
+        assert str(archive(three.path(number))) in text
     cluster_id = node.cluster_id
     event_id = node.destroy("test", every_node=True, reason="moved")
     gone(three, 0, 1, 2)
@@ -68,7 +70,8 @@ def test_every_node_records_the_same_event_before_anything_is_removed(three: Clu
         told = events(three.path(number))
         names = [each["event"] for each in told]
         (decided,) = [each for each in told if each["event"] == "cluster-destroyed"]
-        assert decided["fields"]["event_id"] == event_id and decided["fields"]["reason"] == "moved"
+        assert decided["fields"]["event_id"] == event_id
+        assert decided["fields"]["reason"] == "moved"
         assert len(decided["fields"]["signed_by"]) >= 2
         assert names.index("cluster-destroyed") < names.index("teardown-step") < names.index("teardown-finished")
         assert len({each["sequence"] for each in told}) == len(told)
@@ -112,7 +115,8 @@ def test_a_node_that_was_down_is_shown_the_tombstone_by_another_clusters_node(th
     cluster_id = three.nodes[2].cluster_id
     three.stop(2)
     plan = three.nodes[0].teardown.plan()
-    assert [row["reached"] for row in plan] == [True, True, False] and "returns" in plan[2]["steps"][0]
+    assert [row["reached"] for row in plan] == [True, True, False]
+    assert "returns" in plan[2]["steps"][0]
     event_id = three.nodes[0].destroy("test", every_node=True)
     gone(three, 0, 1)
     assert away.exists()
@@ -293,12 +297,14 @@ def test_a_marked_directory_is_finished_by_the_next_start(tmp_path: Path, monkey
             eventually(lambda: "raftcluster-wipe" not in [each.name for each in threading.enumerate()], SECONDS)
         with pytest.raises(RaftclusterError):
             Node.open(path)
-    assert (path / "DESTROYED").exists() and not (path / "certificates").exists()
+    assert (path / "DESTROYED").exists()
+    assert not (path / "certificates").exists()
     with pytest.raises(Refusal, match="was destroyed"):
         Node.open(path)
     assert not path.exists()
     told = [each["event"] for each in events(path)]
-    assert told.count("cluster-destroyed") == 1 and told[-1] == "teardown-finished"
+    assert told.count("cluster-destroyed") == 1
+    assert told[-1] == "teardown-finished"
     assert {each["fields"].get("event_id") for each in events(path) if each["event"].startswith("teardown")} == {
         event_id
     }

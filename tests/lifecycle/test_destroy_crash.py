@@ -77,5 +77,6 @@ def test_killed_at_a_step_it_finishes(tmp_path: Path, step: str) -> None:
     assert not path.exists() or not list(path.iterdir())
     told = event_names(path)
     assert told.count("cluster-destroyed") in (1, 2), "once, or again when the kill came before it was kept"
-    assert told.index("cluster-destroyed") < told.index("teardown-step") and "teardown-finished" in told
+    assert told.index("cluster-destroyed") < told.index("teardown-step")
+    assert "teardown-finished" in told
     raftcluster.init(path, cluster="two", node="mx0", listen=where)

@@ -122,14 +122,16 @@ def test_an_emptied_first_host_replaces_itself(hosts: Hosts, monkeypatch: pytest
     hosts.start(1)
     hosts.logged("the former mx1 will be replaced once it has been unreachable for 60 s")
     member = hosts.services[2].node
-    assert not hosts.has_node(1) and member.members.get("mx1").node_id == former
+    assert not hosts.has_node(1)
+    assert member.members.get("mx1").node_id == former
     assert member._membership._inquiry._ask(member.members.get("mx1"), cluster) == "", (
         "an empty host is no other cluster"
     )
     monkeypatch.setattr(inviter, "REPLACE_SECONDS", 0)
     assert hosts.formed() == cluster
     node = hosts.services[1].node
-    assert node.id != former and node.config.get("kept", consistency="linearizable") == b"yes"
+    assert node.id != former
+    assert node.config.get("kept", consistency="linearizable") == b"yes"
 
     hosts.empty(1)
     hosts.stop(3)
@@ -142,7 +144,8 @@ def test_an_emptied_first_host_replaces_itself(hosts: Hosts, monkeypatch: pytest
     assert hosts.formed() != cluster
     assert hosts.services[1].node.config.get("kept", consistency="linearizable") == b"yes"
     stored = b"".join(each.read_bytes() for each in hosts.folder.glob("mx*/**/*") if each.is_file())
-    assert SECRET.encode() not in stored and SECRET not in hosts.log.text + repr(hosts.roster(1))
+    assert SECRET.encode() not in stored
+    assert SECRET not in hosts.log.text + repr(hosts.roster(1))
 
 
 @pytest.mark.slow
@@ -302,7 +305,8 @@ def test_reasons_to_wait_are_logged_and_reported(hosts: Hosts, monkeypatch: pyte
         hosts.start(2, **changed)
         hosts.logged(f"waiting for mx2: {reason}")
         hosts.stop(2)
-        assert not hosts.has_node(1) and not hosts.has_node(2)
+        assert not hosts.has_node(1)
+        assert not hosts.has_node(2)
 
 
 @pytest.mark.slow
@@ -350,7 +354,8 @@ def test_a_member_with_former_settings_is_an_alarm_and_admits_no_removed_host(ho
     hosts.logged("for mx2: mx2 has different peers or a different secret than mx1")
     assert not hosts.has_node(3)
     with closing(dial_any_cluster(hosts.roster(2).hosts["mx2"], "")) as stream:
-        assert stream.greeting["name"] == "mx2" and ROSTER not in stream.greeting
+        assert stream.greeting["name"] == "mx2"
+        assert ROSTER not in stream.greeting
 
     hosts.stop(2, 3)
     hosts.start(2, **new)
@@ -659,7 +664,8 @@ def test_no_cluster_is_founded_with_a_secret_that_is_easy_to_guess(hosts: Hosts,
 
 def test_serve_needs_all_three_settings(tmp_path: Path) -> None:
     done = run(tmp_path, "serve", "--peers", "mx1")
-    assert done.returncode == 2 and "--name (RAFTCLUSTER_NAME) and --secret-file" in done.stderr
+    assert done.returncode == 2
+    assert "--name (RAFTCLUSTER_NAME) and --secret-file" in done.stderr
 
 
 def test_a_host_must_fit_one_entry(hosts: Hosts) -> None:

@@ -102,7 +102,8 @@ def test_serve_refuses_a_missing_state_machine(path: Path) -> None:
     command = [*program(), "-C", str(path), "serve", "--policy", policy]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=SECONDS, check=False)
     assert done.returncode == DataVersion.exit_code, done.stderr
-    assert "'counter'" in done.stderr and "Traceback" not in done.stderr
+    assert "'counter'" in done.stderr
+    assert "Traceback" not in done.stderr
     with Node.open(path, machines=[Counter()]) as node:
         assert node.propose("counter", "a") == COUNT + 1
 

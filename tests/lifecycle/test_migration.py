@@ -124,7 +124,8 @@ def test_a_cluster_in_use_migrates_node_by_node(tmp_path: Path) -> None:
         eventually(
             lambda: [each.missing for each in first.members.features() if ".machine." in each.name] == [["mx2"]] * 3
         )
-        assert totals[-1] == len(totals) and removed_rows(first) > FEW_ROWS
+        assert totals[-1] == len(totals)
+        assert removed_rows(first) > FEW_ROWS
         with pytest.raises(Rejected, match="no state machine is called 'added'"):
             first.propose("added", "a", deadline=SECONDS)
 
@@ -318,10 +319,12 @@ def test_the_command_line_names_what_it_cannot_inspect(stored: Path, monkeypatch
     command = ["-C", str(stored / "node0"), "verify", "--offline"]
     assert json.loads(CliRunner().invoke(main, [*command, "--json"]).stdout)["uninspected"] == ["added", "counter"]
     shown = CliRunner().invoke(main, command)
-    assert shown.exit_code == 0 and "not inspected without the embedding program: added, counter" in shown.stdout
+    assert shown.exit_code == 0
+    assert "not inspected without the embedding program: added, counter" in shown.stdout
     monkeypatch.delitem(CORE_FEATURES.additions, "raftcluster.migrations")
     shown = CliRunner().invoke(main, command)
-    assert shown.exit_code == DataVersion.exit_code and "raftcluster.migrations" in shown.output
+    assert shown.exit_code == DataVersion.exit_code
+    assert "raftcluster.migrations" in shown.output
 
 
 @pytest.mark.parametrize(

@@ -95,25 +95,36 @@ def test_the_preview_changes_nothing(template: Lost, copy: Path) -> None:
     shown = backup.preview(copy, machines=[Counter()])
     assert files(copy) == before
     assert (shown.cluster, shown.cluster_id, shown.node) == ("test", template.former, template.name)
-    assert shown.voters == ["mx0", "mx1", "mx2"] and shown.quorum == 2 and shown.voter and not shown.unfinished
-    assert [each.name for each in shown.members if each.here] == [template.name] and len(shown.members) == 3
+    assert shown.voters == ["mx0", "mx1", "mx2"]
+    assert shown.quorum == 2
+    assert shown.voter
+    assert not shown.unfinished
+    assert [each.name for each in shown.members if each.here] == [template.name]
+    assert len(shown.members) == 3
     assert shown.last_index - shown.commit_index == shown.uncertain >= 0
-    assert shown.applied_index <= shown.last_index and shown.last_term <= shown.term
-    assert shown.config_revision == 1 and shown.generation == 2
+    assert shown.applied_index <= shown.last_index
+    assert shown.last_term <= shown.term
+    assert shown.config_revision == 1
+    assert shown.generation == 2
     assert backup.preview(copy, machines=[Counter()]) == shown
 
 
 def test_a_survivor_becomes_a_new_cluster_with_its_state(template: Lost, copy: Path) -> None:
     shown = backup.preview(copy, machines=[Counter()])
     done = template.recover(copy)
-    assert done.former_id == template.former != done.cluster_id and done.generation == 3
-    assert done.node == template.name and len(done.removed) == 2 and done.index == shown.last_index + 1
+    assert done.former_id == template.former != done.cluster_id
+    assert done.generation == 3
+    assert done.node == template.name
+    assert len(done.removed) == 2
+    assert done.index == shown.last_index + 1
     with Node.open(copy, machines=[Counter()]) as node:
         assert (node.cluster_id, node.name) == (done.cluster_id, template.name)
-        assert node.config.get("antispam/threshold") == 5 and node.greylist.stats()["records"] == 1
+        assert node.config.get("antispam/threshold") == 5
+        assert node.greylist.stats()["records"] == 1
         assert node.propose("counter", "a") == 21
         status = node.status()
-        assert status["voters"] == [node.id] and status["term"] > shown.term
+        assert status["voters"] == [node.id]
+        assert status["term"] > shown.term
         eventually(lambda: node.status()["alarms"] == {}, what="all is well")
         assert node.certs.show().generation == 3
         newest, *older = node.members.log()
@@ -125,7 +136,8 @@ def test_a_survivor_becomes_a_new_cluster_with_its_state(template: Lost, copy: P
         decided = eventually(lambda: recoveries(copy), what="the event is recorded")
         assert [each["number"] for each in decided] == [newest.number]
     (told,) = (each for each in raftcluster.read_events(copy) if each["event"] == "cluster-recovered")
-    assert told["fields"]["removed"] == done.removed and told["fields"]["reason"] == "two are on fire"
+    assert told["fields"]["removed"] == done.removed
+    assert told["fields"]["reason"] == "two are on fire"
     assert told["cluster_id"] == done.cluster_id
     assert [each.name for each in (copy / "certificates").iterdir() if each.is_dir()] == ["3"], "old keys are gone"
     with Node.open(copy, machines=[Counter()]) as node:
@@ -161,8 +173,11 @@ def test_former_members_report_that_the_survivor_was_recovered(template: Lost, t
     with Node.open(paths[template.survivor], machines=[Counter()]) as recovered:
         with Node.open(paths[template.others[0]], machines=[Counter()], ready_seconds=0) as old:
             alarm = eventually(lambda: old.status()["alarms"].get("recovered"))
-            assert template.name in alarm and done.cluster_id in alarm and "rejoin --invited" in alarm
-            assert old.mesh.links() == {} and recovered.mesh.links() == {}
+            assert template.name in alarm
+            assert done.cluster_id in alarm
+            assert "rejoin --invited" in alarm
+            assert old.mesh.links() == {}
+            assert recovered.mesh.links() == {}
             with Node.open(paths[template.others[1]], machines=[Counter()], ready_seconds=60.0) as third:
                 eventually(lambda: f"members remove {template.name}" in third.status()["alarms"].get("recovered", ""))
                 for node in (old, third):
@@ -171,7 +186,8 @@ def test_former_members_report_that_the_survivor_was_recovered(template: Lost, t
                 third.members.remove(template.name)
                 eventually(lambda: not third._replica._suspension, what="the operator has chosen the former cluster")
                 assert third.propose("counter", "a") == 21
-                assert len(third.mesh.links()) == 1 and recovered.mesh.links() == {}
+                assert len(third.mesh.links()) == 1
+                assert recovered.mesh.links() == {}
         token = str(recovered.members.invite(f"mx{template.others[0]}"))
         raftcluster.join(
             tmp_path / "anew",
@@ -196,7 +212,8 @@ def test_recovery_is_refused_while_a_majority_answers(template: Lost, tmp_path: 
         assert [each.name for each in shown.members if each.answers] == [one.name]
         with pytest.raises(Rejected, match=f"{one.name} answer: with this node they are a majority") as caught:
             template.recover(here)
-        assert caught.value.code == "quorum-alive" and "start this node instead" in caught.value.remedy
+        assert caught.value.code == "quorum-alive"
+        assert "start this node instead" in caught.value.remedy
         assert files(here) == before, "nothing has changed"
         with Node.open(paths[second], machines=[Counter()], ready_seconds=60.0):
             assert one.propose("counter", "a") == 21
@@ -292,12 +309,14 @@ def test_a_recovery_interrupted_at_any_step_can_be_repeated(
             done = template.recover(path)
             assert done.cluster_id.encode() in plan
             with Node.open(path, machines=[Counter()]) as node:
-                assert node.cluster_id == done.cluster_id and node.propose("counter", "a") == 21
+                assert node.cluster_id == done.cluster_id
+                assert node.propose("counter", "a") == 21
             assert (path / "statement").exists()
         else:
             assert files(path) == files(copy), "before the decision nothing has changed"
         shutil.rmtree(path)
-    assert steps >= 10 and decided == steps - 1
+    assert steps >= 10
+    assert decided == steps - 1
 
 
 @pytest.mark.parametrize("content", [b"", b"[]", b"{}", b"\xff", b"[" * 100_000])
@@ -380,7 +399,9 @@ def test_a_recovery_statement_needs_the_signature_of_its_node(template: Lost, co
     data = (copy / "statement").read_bytes()
     pins = [fingerprint(identity.certificate)]
     said = RecoveryStatement.checked(data, template.former, me, pins)
-    assert said is not None and said.cluster_id == done.cluster_id and said.cluster == "test"
+    assert said is not None
+    assert said.cluster_id == done.cluster_id
+    assert said.cluster == "test"
     assert RecoveryStatement.checked(data, "another", me, pins) is None
     assert RecoveryStatement.checked(data, template.former, "another", pins) is None
     assert RecoveryStatement.checked(data, template.former, me, [b"\0" * 32]) is None

@@ -188,11 +188,13 @@ def test_interruptions_and_refusals(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         shutil.copytree(path, removed)
 
         error = refusal(outdated)
-        assert error.code == "pin" and "members replace mx2 mx2" in error.remedy
+        assert error.code == "pin"
+        assert "members replace mx2 mx2" in error.remedy
         with monkeypatch.context() as released:
             released.delitem(join_protocol.JOIN_OPTIONAL, "former")
             error = refusal(path)
-        assert error.code == "older-version" and "members replace mx2 mx2" in error.remedy
+        assert error.code == "older-version"
+        assert "members replace mx2 mx2" in error.remedy
 
         owner = os.geteuid() or 4711
         for each in (path, *path.rglob("*")):
@@ -210,7 +212,8 @@ def test_interruptions_and_refusals(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         assert len(members.list(removed=True)) == 4
 
         error = refusal(removed)
-        assert error.code == "removed" and "invite mx2" in error.remedy
+        assert error.code == "removed"
+        assert "invite mx2" in error.remedy
 
         cluster.stop(2)
         answer = command(outdated, "--invited", stdin=str(members.replace("mx2", "mx2")))
@@ -220,7 +223,8 @@ def test_interruptions_and_refusals(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         cluster.stop(1)
         monkeypatch.setattr(join_protocol, "PROGRESS_INTERVAL", 2.0)
         error = refusal(cluster.path(1))
-        assert error.code == "no-quorum" and "raftcluster recover" in error.remedy
+        assert error.code == "no-quorum"
+        assert "raftcluster recover" in error.remedy
         cluster.stop(0)
         with pytest.raises(Unavailable, match="raftcluster recover"):
             raftcluster.rejoin(cluster.path(1))

@@ -79,7 +79,8 @@ def test_three_nodes_go_from_one_version_to_the_next_while_mail_comes_in(tmp_pat
             eventually(lambda: all(enabled(each) for each in members), SECONDS, "the last one enables it")
             load.end()
         assert load.degraded() == []
-        assert {each.triplet for each in load.answers} and load.errors, "each node was away for a moment"
+        assert {each.triplet for each in load.answers}, "each node was away for a moment"
+        assert load.errors, "each node was away for a moment"
         assert not any(retried(lambda: load.wrong(members), "the counts").values())
         told = [
             (row["action"], row["subject"]) for row in members[0].client.audit(limit=10) if row["action"] == "upgrade"
@@ -94,9 +95,9 @@ def _refused_to_start(node: Served) -> None:
     node.stop()
     done = subprocess.run(Served.command(node), capture_output=True, text=True, timeout=SECONDS, check=False)
     assert done.returncode == DataVersion.exit_code
-    assert (
-        f"enabled {FEATURE}" in done.stderr and "install the version" in done.stderr and "Traceback" not in done.stderr
-    )
+    assert f"enabled {FEATURE}" in done.stderr
+    assert "install the version" in done.stderr
+    assert "Traceback" not in done.stderr
     node.start()
 
 
@@ -104,4 +105,5 @@ def _refused_to_join(cluster: ServedCluster) -> None:
     """Tests join with this process's version, the older one."""
     with pytest.raises(Rejected, match=f"enabled {FEATURE}") as caught:
         cluster.grow()
-    assert caught.value.code == "incompatible" and "install the version" in caught.value.remedy
+    assert caught.value.code == "incompatible"
+    assert "install the version" in caught.value.remedy

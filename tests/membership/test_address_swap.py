@@ -34,7 +34,8 @@ def test_a_member_that_has_not_moved_keeps_its_address() -> None:
     taken = recorded_address(before["n2"])
     with pytest.raises(Rejected) as caught:
         record_address("n1", taken, lambda: log.view, lambda words: log.apply(*words), recorded_address)
-    assert caught.value.code == "address-taken" and "if mx2 has moved too" in caught.value.remedy
+    assert caught.value.code == "address-taken"
+    assert "if mx2 has moved too" in caught.value.remedy
     assert log.view.members == before
 
 

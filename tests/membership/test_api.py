@@ -50,7 +50,8 @@ def test_before_genesis_everything_says_so() -> None:
     for call in calls:
         with pytest.raises(Unavailable, match="no genesis yet"):
             call()
-    assert Members(empty).list() == [] and Tokens(empty).list() == []
+    assert Members(empty).list() == []
+    assert Tokens(empty).list() == []
 
 
 def test_an_invitation_names_from_where_its_host_will_come(host: LocalHost) -> None:
@@ -74,7 +75,9 @@ def test_the_founder_is_a_voter(host: LocalHost) -> None:
     (founder,) = Members(host).list()
     assert (founder.name, founder.host, founder.port, founder.role) == ("mx1.example.org", "192.0.2.1", 9777, "voter")
     facts = Members(host).facts()
-    assert facts.name == "mail" and facts.lab and facts.founder == founder.node_id
+    assert facts.name == "mail"
+    assert facts.lab
+    assert facts.founder == founder.node_id
     assert Members(host).get(founder.node_id) == Members(host).get("MX1.example.org.") == founder
 
 
@@ -102,19 +105,23 @@ def test_invite_while_the_root_is_being_replaced(host: LocalHost) -> None:
     token = Members(host).invite("mx2.example.org")
     assert token.root_hash == bytes.fromhex(Certs(host).show().root_hash)
     pending = Certs(host).show().pending
-    assert pending is not None and pending.phase == "collect"
+    assert pending is not None
+    assert pending.phase == "collect"
 
 
 def test_certificates_of_the_generation_in_force(host: LocalHost) -> None:
     shown = Certs(host).show()
-    assert shown.generation == 1 and shown.pending is None
+    assert shown.generation == 1
+    assert shown.pending is None
     (row,) = shown.certificates
-    assert row.name == "mx1.example.org" and bytes.fromhex(row.pin) == Members(host).list()[0].pins[0]
+    assert row.name == "mx1.example.org"
+    assert bytes.fromhex(row.pin) == Members(host).list()[0].pins[0]
     assert 89 < (row.not_after - row.not_before) / 86_400 < 91
     Certs(host).rotate()
     with pytest.raises(Rejected) as caught:
         Certs(host).rotate()
-    assert code(caught) == "generation-under-way" and caught.type is TryAgain
+    assert code(caught) == "generation-under-way"
+    assert caught.type is TryAgain
 
 
 def test_moving_and_removing(host: LocalHost) -> None:

@@ -98,7 +98,8 @@ def test_commands_of_earlier_versions_and_steps_of_a_generation_leave_no_row() -
     log.apply(*genesis(FACTS, FOUNDER))
     log.apply("invite", "t2", b"k" * 32, "mx2", 60, [])
     log.apply("begin", "x", JOINER)
-    assert log.told() == [] and len(log.view.members) == 2
+    assert log.told() == []
+    assert len(log.view.members) == 2
     log.by("csr", 2, "n1", b"csr-n1")
     assert log.told() == [], "a step is nobody's decision"
 
@@ -157,7 +158,8 @@ def test_an_envelope_that_is_none_is_refused_without_a_trace(note: Any) -> None:
     ):
         with pytest.raises(Rejected) as caught:
             machine.apply(command, rows, log.time)
-        assert caught.value.code == "malformed" and rows.rows == before
+        assert caught.value.code == "malformed"
+        assert rows.rows == before
 
 
 def test_an_envelope_in_an_envelope_is_no_command() -> None:

@@ -128,7 +128,8 @@ def test_a_node_that_was_down_too_long_learns_that_it_must_join_again(cluster: M
     cluster.engine.now += MAX_ASLEEP_MS + 1
     node = wake(cluster, path)
     eventually(lambda: "slept-too-long" in node.reconciler.troubles(), SECONDS, "it says so")
-    assert "invite it again" in node.reconciler.troubles()["slept-too-long"] and node.mesh.links() == {}
+    assert "invite it again" in node.reconciler.troubles()["slept-too-long"]
+    assert node.mesh.links() == {}
 
 
 @pytest.mark.usefixtures("impatient")
@@ -166,7 +167,9 @@ def test_a_node_that_was_down_during_a_generation_asks_though_no_member_takes_it
 
     node.host.propose = propose  # type: ignore[method-assign]
     view = node.host.query("cluster", ClusterView.read)
-    assert view.pending is not None and view.pending.phase == "collect" and node.id in view.pending.members
+    assert view.pending is not None
+    assert view.pending.phase == "collect"
+    assert node.id in view.pending.members
     cluster.certs.abort()
     newest = rotated(cluster, exclude=["mx3.example.org"])
     cluster.nodes.append(node)
@@ -209,7 +212,8 @@ def test_a_member_that_says_removed_is_believed_once_the_chain_bears_it_out(
     for _ in range(2):
         caplog.clear()
         eventually(lambda: "removed: mx3.example.org was removed" in caplog.text, SECONDS, "it is told")
-        assert not node.removed.is_set() and node.reconciler.troubles() == {}
+        assert not node.removed.is_set()
+        assert node.reconciler.troubles() == {}
     cluster.add(second).start()
     assert node.removed.wait(SECONDS), "and believes it now"
 
@@ -233,7 +237,8 @@ def test_a_removal_notice_without_a_certificate_of_the_chain_is_ignored(cluster:
     try:
         node.start()
         eventually(lambda: len(asked) >= 2, SECONDS, "it is told so twice")
-        assert not node.removed.is_set() and "removed" not in node.reconciler.troubles()
+        assert not node.removed.is_set()
+        assert "removed" not in node.reconciler.troubles()
     finally:
         node.stop()
         claimer.close()
@@ -271,9 +276,11 @@ def test_a_member_that_is_down_makes_a_rotation_end_and_say_who(cluster: Members
     cluster.engine.now += RETIRE_TIMEOUT_MS
     with pytest.raises(Rejected, match=r"mx3\.example\.org did not answer") as caught:
         cluster.certs.wait(number, seconds=SECONDS)
-    assert caught.value.code == "aborted" and "--exclude" in caught.value.remedy
+    assert caught.value.code == "aborted"
+    assert "--exclude" in caught.value.remedy
     (step,) = [each for each in cluster.certs.show().generations if each.generation == number]
-    assert step.phase == "aborted" and "mx3" in step.reason
+    assert step.phase == "aborted"
+    assert "mx3" in step.reason
     wake(cluster, path)
     eventually(settled(cluster, 2), SECONDS, "nothing has changed")
 
@@ -284,7 +291,8 @@ def test_abort_on_demand(cluster: MembershipCluster) -> None:
     assert cluster.certs.abort() == number
     with pytest.raises(Rejected) as caught:
         cluster.certs.abort()
-    assert caught.value.code == "not-under-way" and cluster.certs.show().generation == 2
+    assert caught.value.code == "not-under-way"
+    assert cluster.certs.show().generation == 2
 
 
 def test_a_token_outlives_the_generations_that_come_after_it(cluster: MembershipCluster) -> None:
@@ -293,7 +301,8 @@ def test_a_token_outlives_the_generations_that_come_after_it(cluster: Membership
         rotated(cluster)
     said: list[str] = []
     joined = ask(cluster, token, 4, progress=said.append)
-    assert joined.generation == 5 and "manifests to generation 4" in said[0]
+    assert joined.generation == 5
+    assert "manifests to generation 4" in said[0]
     cluster.add(cluster.folder / "mx4").start()
     eventually(settled(cluster, 5), SECONDS, "four voters")
 
@@ -314,13 +323,15 @@ def test_a_disk_that_is_full_between_key_and_certificate_holds_up_only_its_node(
     monkeypatch.setattr(node.directory, "write", limited)
     number = cluster.certs.rotate()
     eventually(lambda: StorageFull.code in node.reconciler.troubles(), SECONDS, "it says so")
-    assert number in node.keystore.requests() and number not in node.keystore.stored(), "the key is there, and is kept"
+    assert number in node.keystore.requests(), "the key is there, and is kept"
+    assert number not in node.keystore.stored(), "the key is there, and is kept"
     eventually(lambda: len(cluster.view().pending.endorsements) >= 2, SECONDS, "the others trust it")  # type: ignore[union-attr]
     assert node.mesh.links(), "it works on with the old one"
     full.clear()
     cluster.certs.wait(number, seconds=SECONDS)
     eventually(settled(cluster, number), SECONDS, "and is in the new one, as there is space again")
-    assert node.reconciler.troubles() == {} and verify(node.path).problems == []
+    assert node.reconciler.troubles() == {}
+    assert verify(node.path).problems == []
 
 
 def test_a_minority_never_mints(cluster: MembershipCluster) -> None:
@@ -329,7 +340,8 @@ def test_a_minority_never_mints(cluster: MembershipCluster) -> None:
         with pytest.raises(Unavailable):
             call()
     assert "minted" not in [command[0] for command in cluster.engine.commands[-2:]]
-    assert cluster.view().pending is None and cluster.view().newest == 2
+    assert cluster.view().pending is None
+    assert cluster.view().newest == 2
 
 
 def test_a_join_through_files(cluster: MembershipCluster, tmp_path: Path) -> None:
@@ -341,7 +353,8 @@ def test_a_join_through_files(cluster: MembershipCluster, tmp_path: Path) -> Non
     again = write_request(
         path, file, name="mx4.example.org", listen=where, advertise=where, product=PRODUCT, machines=SCHEMA
     )
-    assert again.node_id == made.node_id and again.request == made.request, "the same key"
+    assert again.node_id == made.node_id, "the same key"
+    assert again.request == made.request, "the same key"
     bundle = cluster.certs.export(file.read_bytes())
     assert cluster.certs.export(file.read_bytes())["generation"] == bundle["generation"], "asked again, answered again"
     write_bundle(folder, bundle)
@@ -355,7 +368,8 @@ def test_a_join_through_files(cluster: MembershipCluster, tmp_path: Path) -> Non
     for each in (file, folder / "bundle", folder / "root.pem"):
         assert b"PRIVATE KEY" not in each.read_bytes()
     joined = import_bundle(path, folder)
-    assert joined.node_id == made.node_id and joined.generation == 3
+    assert joined.node_id == made.node_id
+    assert joined.generation == 3
     cluster.add(path).start()
     eventually(settled(cluster, 3), SECONDS, "four voters")
     assert verify(path).problems == []
@@ -373,7 +387,8 @@ def test_a_request_file_that_is_none(cluster: MembershipCluster, tmp_path: Path)
     for broken in (b"", b"text", content[:-3], content.replace(b"mx4.example.org", b"mx9.example.org"), 7):
         with pytest.raises(Rejected):
             cluster.certs.export(broken)
-    assert cluster.view().pending is None and len(cluster.tokens.list()) == 2, "no invitation either"
+    assert cluster.view().pending is None, "no invitation either"
+    assert len(cluster.tokens.list()) == 2, "no invitation either"
 
 
 def test_verify_finds_what_is_wrong(cluster: MembershipCluster) -> None:
@@ -381,7 +396,10 @@ def test_verify_finds_what_is_wrong(cluster: MembershipCluster) -> None:
     eventually(lambda: cluster.settled(number), SECONDS, "each has done its part")
     node.reconciler.close()  # else it may keep the chain again, that is damaged below
     report = cluster.certs.verify()
-    assert report.problems == [] and report.manifests >= 3 and report.last_generation == 3 and len(report.voters) == 3
+    assert report.problems == []
+    assert report.manifests >= 3
+    assert report.last_generation == 3
+    assert len(report.voters) == 3
     root_key = ec.generate_private_key(ec.SECP256R1())
     pem = root_key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()

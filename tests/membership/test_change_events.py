@@ -82,7 +82,9 @@ class Told:
                 self.apply("csr", number, node, b"csr")
         issued = {node: [b"csr", made.minted.certificates[node], made.pin(node)] for node in nodes}
         view = self.view()
-        assert view.facts is not None and view.head is not None and view.pending is not None
+        assert view.facts is not None
+        assert view.head is not None
+        assert view.pending is not None
         pins = {node: made.pin(node) for node in nodes}
         manifest = expected_manifest(view.facts, view.head, view.live().values(), view.pending, pins)
         self.apply("minted", number, made.root, manifest.pack(), b"signature", issued)
@@ -129,10 +131,13 @@ def test_a_life_step_by_step(told: Told) -> None:
     assert told.news() == [("member-promoted", {"member": "mx2", "member_id": "n2"})]
     told.apply("address", "n2", "2001:db8::2", 9777)
     ((name, fields),) = told.news()
-    assert name == "member-moved" and fields["before"] == "192.0.2.2:9777" and fields["after"] == "[2001:db8::2]:9777"
+    assert name == "member-moved"
+    assert fields["before"] == "192.0.2.2:9777"
+    assert fields["after"] == "[2001:db8::2]:9777"
     told.apply("invite", "t3", b"k" * 32, "mx3", 60, [])
     ((name, fields),) = told.news()
-    assert name == "token-created" and set(fields) == {"token", "member", "expires"}
+    assert name == "token-created"
+    assert set(fields) == {"token", "member", "expires"}
     told.apply("revoke", "t3")
     assert told.news() == [("token-revoked", {"token": "t3", "member": "mx3"})]
     told.apply("removed", "n2")
@@ -445,4 +450,5 @@ def test_two_unauthenticated_peers_at_once_both_receive_their_refusal(told: Told
     auditor._refused = Contended({("rate", str(number)): float("inf") for number in range(REFUSED_HOSTS)})
     auditor.on_refused("rate", "192.0.2.8", "too many")
     others[0].join(60)
-    assert len(auditor._refused) == REFUSED_HOSTS and audited.stop().count("join-refused") == 2
+    assert len(auditor._refused) == REFUSED_HOSTS
+    assert audited.stop().count("join-refused") == 2

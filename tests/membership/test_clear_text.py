@@ -108,7 +108,8 @@ def test_no_secret_passes_in_clear_text(tmp_path: Path, monkeypatch: pytest.Monk
             secrets |= {f"key {count}: {form}": value for form, value in spelled(key).items()}
         secrets |= {f"any key: {form}": value for form, value in generic().items()}
         flows = [flow for tap in taps for flow in tap.flows()]
-        assert sum(map(len, flows)) > 10_000 and taps[0].flows(), "the join and the links have passed"
+        assert sum(map(len, flows)) > 10_000, "the join and the links have passed"
+        assert taps[0].flows(), "the join and the links have passed"
         assert seen(secrets, flows) == []
 
         # The same search finds each of them when it does pass in clear text: sent the same way, to the same listener.

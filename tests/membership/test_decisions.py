@@ -249,7 +249,9 @@ def test_deadlines_of_the_leader() -> None:
     assert decide(log.view, local) == []
     log.time += TRUST_TIMEOUT_MS
     (alarm,) = decide(log.view, local)
-    assert isinstance(alarm, Alarm) and alarm.code == "endorsements" and "mx2, mx3" in alarm.text
+    assert isinstance(alarm, Alarm)
+    assert alarm.code == "endorsements"
+    assert "mx2, mx3" in alarm.text
     log.trust("n2")
     assert decide(log.view, local) == [Propose(["switch", number])], "a majority, without n3"
 
@@ -290,9 +292,8 @@ def test_an_isolated_node_requests_readmission() -> None:
     assert decide(view, replace(lonely, revision=view.revision + 1)) == [RequestReadmission()], (
         "also before it has any newer table"
     )
-    assert RequestReadmission() in decide(view, lonely) and RequestReadmission() not in decide(
-        view, replace(lonely, isolated_s=0.1)
-    )
+    assert RequestReadmission() in decide(view, lonely)
+    assert RequestReadmission() not in decide(view, replace(lonely, isolated_s=0.1))
     log = three()
     number = log.apply("rotate", "x", ["n3"], True)
     for node in ("n1", "n2"):
@@ -311,7 +312,8 @@ def test_an_isolated_node_requests_readmission() -> None:
 def test_an_expired_certificate_raises_an_alarm_with_a_remedy() -> None:
     view = minted().view
     found = decide(view, replace(ALONE, leader=False, revision=view.revision + 1, expired=True))
-    assert [type(each) for each in found] == [Alarm] and "start them" in str(found)
+    assert [type(each) for each in found] == [Alarm]
+    assert "start them" in str(found)
 
 
 def test_a_leader_whose_clock_is_ahead_does_not_mint() -> None:
@@ -339,7 +341,8 @@ def test_a_joiner_presents_the_only_certificate_it_has() -> None:
 def test_a_lost_key_raises_an_alarm() -> None:
     view = minted().view
     found = decide(view, replace(ALONE, leader=False))
-    assert [type(each) for each in found] == [Alarm] and "generation 2" in str(found)
+    assert [type(each) for each in found] == [Alarm]
+    assert "generation 2" in str(found)
 
 
 def test_removal() -> None:
@@ -422,7 +425,8 @@ def test_an_excluded_member_loses_its_vote() -> None:
     leader = NodeState(
         "n1", True, 0, {}, both, both, number - 1, tuple(sorted(both)), {}, voters={"n1", "n2", "n3"}, rooted=both
     )
-    assert RemoveVoter("n3") in decide(log.view, leader) and Propose(["promoted", "n3"]) not in decide(log.view, leader)
+    assert RemoveVoter("n3") in decide(log.view, leader)
+    assert Propose(["promoted", "n3"]) not in decide(log.view, leader)
     assert RemoveVoter("n3") not in decide(log.view, replace(leader, voters={"n1", "n2"}))
 
 

@@ -187,13 +187,15 @@ def test_what_is_damaged_in_an_archive_is_not_there(one: One, tmp_path: Path, ca
     for damaged in (b"", good[:-1], b"\xc1", pack(None)):
         archive.keep(cluster_id, damaged)
         caplog.clear()
-        assert archive.find(cluster_id) is None and list(archive.statements(60)) == []
+        assert archive.find(cluster_id) is None
+        assert list(archive.statements(60)) == []
         assert str(archive.tombstone(cluster_id)) in caplog.text
     archive.keep("0" * 36, good)
     assert archive.find("0" * 36) is None, "it is another cluster's"
     archive.tombstone(cluster_id).unlink()
     archive.tombstone(cluster_id).mkdir()  # it cannot be read, whoever asks
-    assert archive.find(cluster_id) is None and len(list(archive.statements(60))) == 1
+    assert archive.find(cluster_id) is None
+    assert len(list(archive.statements(60))) == 1
     (tmp_path / "file").write_bytes(b"")
     assert list(Archive(tmp_path / "file").statements(60)) == []
 
@@ -214,9 +216,11 @@ def test_who_looks_for_a_tombstone_goes_on_until_one_proves_something(monkeypatc
     monkeypatch.setattr(tombstone_search, "ask", ask)
     peers = [Peer(f"n{port}", ("192.0.2.1", port), frozenset()) for port in answers]
     TombstoneSearch("c1", lambda: peers, lambda: True, found, lambda: b"damaged").look()
-    assert asked == [1, 2, 3] and believed == ["192.0.2.1:3"]
+    assert asked == [1, 2, 3]
+    assert believed == ["192.0.2.1:3"]
     TombstoneSearch("c1", lambda: peers, lambda: True, found, lambda: b"good").look()
-    assert asked == [1, 2, 3] and believed[1:] == ["this host's archive"]
+    assert asked == [1, 2, 3]
+    assert believed[1:] == ["this host's archive"]
 
 
 def test_who_looks_for_a_tombstone_goes_on_when_its_own_disk_does_not_answer(
@@ -273,7 +277,8 @@ def test_a_teardown_whose_archive_takes_nothing_says_so_and_goes_on_later(
 def test_the_archive_answers_about_clusters_only(one: One, tmp_path: Path) -> None:
     archive = Archive(tmp_path / "kept")
     cluster_id = one.node["cluster_id"]
-    assert archive.find(cluster_id) is None and list(archive.statements(60)) == []
+    assert archive.find(cluster_id) is None
+    assert list(archive.statements(60)) == []
     archive.keep(cluster_id, one.tombstone().pack())
     assert not archive.holds(cluster_id, "e1"), "the event is not recorded yet"
     recorder = Recorder(EventLog(one.directory.events), one.node, SystemLog(None, None))
@@ -282,10 +287,12 @@ def test_the_archive_answers_about_clusters_only(one: One, tmp_path: Path) -> No
     assert not archive.holds(cluster_id, "e1"), "that was another event"
     recorder.write("cluster-destroyed", event_id="e1", reason="moved", decided="then", signed_by=["mx1"])
     archive.copy_events(cluster_id, one.directory.path)
-    assert archive.holds(cluster_id, "e1") and not archive.holds(cluster_id, "e2")
+    assert archive.holds(cluster_id, "e1")
+    assert not archive.holds(cluster_id, "e2")
     assert archive.events(cluster_id).read_bytes() == one.directory.events.read_bytes()
     assert oct(archive.tombstone(cluster_id).stat().st_mode)[-3:] == "600"
-    assert [each.event_id for each in archive.statements(60)] == ["e1"] and list(archive.statements(-60)) == []
+    assert [each.event_id for each in archive.statements(60)] == ["e1"]
+    assert list(archive.statements(-60)) == []
     (tmp_path / "secret.tombstone").write_bytes(b"x")
     for name in ("../secret", "", "x" * 36, f"{cluster_id}/..", cluster_id.upper()):
         assert archive.find(name) is None

@@ -40,7 +40,8 @@ def rotating() -> Log:
 def test_a_generation_is_endorsed_although_a_member_is_removed_meanwhile() -> None:
     """The manifest still names the removed member; that must not count as a contradiction."""
     log = rotating()
-    assert log.apply("removed", "n3") is None and log.pending().phase == "trust"
+    assert log.apply("removed", "n3") is None
+    assert log.pending().phase == "trust"
     for node in ("n1", "n2"):
         assert endorsement.endorse_generation(log.view, node, cast(Keystore, Signing())) == [b"key", b"signature"]
         log.apply("trusted", log.pending().number, node, [stand_in(log.head().generation, node), b"signature"])

@@ -73,7 +73,8 @@ def test_a_removal_enables_the_features_of_the_others() -> None:
     assert log.view.enabled == []
     if (number := log.apply("removed", "n3")) is not None:
         generation(log, number)
-    assert log.view.enabled == ["b"] and "n3" not in log.view.reported
+    assert log.view.enabled == ["b"]
+    assert "n3" not in log.view.reported
 
 
 def test_a_new_version_is_stored_and_in_the_audit_trail() -> None:

@@ -44,7 +44,8 @@ def test_a_node_stops_when_what_it_does_not_understand_is_enabled(tmp_path: Path
     with Node.open(path, product="mta/1.0") as node:
         node.submit("cluster", ["report", node.facts["node_id"], "mta/1.1", [FEATURE]], lambda *_: None)
         failure = eventually(lambda: node.failure, what="it stops")
-        assert isinstance(failure, DataVersion) and FEATURE in str(failure)
+        assert isinstance(failure, DataVersion)
+        assert FEATURE in str(failure)
         with pytest.raises(DataVersion):
             node.config.set("mail.hostname", "after")
     with Node.open(path, product="mta/1.1", features=[FEATURE]) as node:

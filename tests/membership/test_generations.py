@@ -28,7 +28,8 @@ def test_growing_and_renewing_with_crashes_anywhere(seed: int) -> None:
     world.log.apply("rotate", "renew", [], True)
     world.run(crash)
     view = world.log.view
-    assert view.active is not None and view.active.number == 4
+    assert view.active is not None
+    assert view.active.number == 4
     assert {member.role for member in view.live().values()} == {"voter"}
     assert all(len(member.pins) == 1 and member.generation == 4 for member in view.live().values())
 
@@ -49,7 +50,8 @@ def test_a_node_that_dies_in_a_phase_and_comes_back_in_time(phase: str, victim: 
         world.round(0.0)
     world.start(node)
     world.run(0.1)
-    assert world.log.view.active is not None and world.log.view.active.number == 4 == world.log.view.newest
+    assert world.log.view.active is not None
+    assert world.log.view.active.number == 4 == world.log.view.newest
 
 
 @pytest.mark.parametrize("phase", PHASES)
@@ -85,8 +87,11 @@ def test_a_patient_generation_is_aborted_when_a_member_is_down(seed: int) -> Non
     number = world.log.apply("rotate", "x", [], True)
     world.until("active")
     view = world.log.view
-    assert view.active is not None and view.active.number == number - 1 and view.newest == number
-    assert view.aborted >= COLLECT_TIMEOUT_MS and not any(member.asleep_since for member in view.live().values())
+    assert view.active is not None
+    assert view.active.number == number - 1
+    assert view.newest == number
+    assert view.aborted >= COLLECT_TIMEOUT_MS
+    assert not any(member.asleep_since for member in view.live().values())
     for node in ("n2", "n3"):
         world.start(node)
     world.run(0.1)
@@ -106,7 +111,8 @@ def test_removing_three_of_five_one_by_one(seed: int) -> None:
         world.time = True  # who is removed is cut off at once
         world.cut()
         world.run(0.05)
-        assert victim not in world.log.view.live() and len(world.log.view.live()) == left
+        assert victim not in world.log.view.live()
+        assert len(world.log.view.live()) == left
 
 
 @pytest.mark.parametrize("seed", SEEDS)

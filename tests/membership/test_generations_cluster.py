@@ -59,7 +59,9 @@ def test_generations_follow_each_other_while_leadership_goes_round(three: Cluste
     eventually(three.settled, SECONDS, "all is well")
     for node in nodes:
         shown = node.certs.show()
-        assert shown.generation == first + 3 and shown.asleep == [] and node.certs.verify().problems == []
+        assert shown.generation == first + 3
+        assert shown.asleep == []
+        assert node.certs.verify().problems == []
         assert {link.generation for link in node.mesh.links().values()} == {first + 3}
 
 
@@ -81,7 +83,9 @@ def test_a_minority_invites_and_mints_nothing(three: Cluster, soon_told: None) -
             call()
         assert caught.value.code in (Unavailable.code, OutcomeUnknown.code, "no-quorum"), caught.value
     shown = alone.certs.show()
-    assert shown.generation == before and shown.pending is None and alone.tokens.list()[-1].name != "mx9"
+    assert shown.generation == before
+    assert shown.pending is None
+    assert alone.tokens.list()[-1].name != "mx9"
     three.start(1)
     assert three.nodes[1].certs.show().generation == before
 
@@ -126,7 +130,8 @@ def test_two_joins_and_a_rotation_while_the_leader_is_killed(tmp_path: Path) -> 
             again = host.directory.with_name(f"{host.name}-thief")
             words = ["join", others[0].address, "--node", host.name, "--listen", host.address]
             replay = commands.run(again, *words, given=tokens[host.name])
-            assert replay.returncode == 4 and "was used already" in replay.stderr, "the token is worth nothing any more"
+            assert replay.returncode == 4, "the token is worth nothing any more"
+            assert "was used already" in replay.stderr, "the token is worth nothing any more"
 
 
 def reached(host: Host, phase: str) -> str:

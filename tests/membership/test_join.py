@@ -62,7 +62,8 @@ def refused(cluster: MembershipCluster, token: Token, **other: Any) -> Rejected:
     with pytest.raises(Rejected) as caught:
         ask(cluster, token, **other)
     view = cluster.view()
-    assert len(view.members) == 1 and view.pending is None, "nothing has changed"
+    assert len(view.members) == 1, "nothing has changed"
+    assert view.pending is None, "nothing has changed"
     assert not (cluster.folder / "mx2" / "node.json").exists()
     return caught.value
 
@@ -80,7 +81,9 @@ def test_growing_to_three_then_renewing_while_the_links_stay(cluster: Membership
         said: list[str] = []
         token = cluster.members.invite(f"mx{number}.example.org")
         joined = ask(cluster, token, number, progress=said.append)
-        assert joined.generation == number and joined.cluster == "mail" and len(joined.members) == number
+        assert joined.generation == number
+        assert joined.cluster == "mail"
+        assert len(joined.members) == number
         assert said[0] == "the root matches the token"
         cluster.add(cluster.folder / f"mx{number}").start()
         eventually(partial(cluster.settled, number), what=f"generation {number}")
@@ -95,7 +98,9 @@ def test_growing_to_three_then_renewing_while_the_links_stay(cluster: Membership
         eventually(partial(only_replaced, *pair), what="links are replaced, never missed")
     assert all(node.reconciler.troubles() == {} for node in cluster.nodes)
     shown = cluster.certs.show()
-    assert shown.generation == 4 and len(shown.certificates) == 3 and shown.pending is None
+    assert shown.generation == 4
+    assert len(shown.certificates) == 3
+    assert shown.pending is None
     for node in cluster.nodes:
         assert node.keystore.root_keys() == [], "no file matches a root"
 
@@ -119,7 +124,8 @@ def test_no_secret_is_replicated_or_written_elsewhere(
             assert not file.is_file() or spelled not in file.read_bytes(), file
     assert b"PRIVATE KEY" not in everything
     keys = list(cluster.folder.rglob("node.key"))
-    assert len(keys) == 2 and all(oct(key.stat().st_mode)[-3:] == "600" for key in keys)
+    assert len(keys) == 2
+    assert all(oct(key.stat().st_mode)[-3:] == "600" for key in keys)
 
 
 def test_a_token_for_another_root_stops_before_anything_is_sent(cluster: MembershipCluster) -> None:
@@ -127,7 +133,8 @@ def test_a_token_for_another_root_stops_before_anything_is_sent(cluster: Members
     other = Token(token.id, token.secret, secrets.token_bytes(32))
     error = refused(cluster, other)
     assert error.code == "fingerprint"
-    assert other.root_hash.hex() in str(error) and token.root_hash.hex() in str(error), "both are shown"
+    assert other.root_hash.hex() in str(error), "both are shown"
+    assert token.root_hash.hex() in str(error), "both are shown"
 
 
 def test_a_token_of_another_cluster_stops_before_anything_is_sent(cluster: MembershipCluster) -> None:
@@ -137,7 +144,8 @@ def test_a_token_of_another_cluster_stops_before_anything_is_sent(cluster: Membe
         token = other.members.invite("mx2.example.org")
         before = [commands(each) for each in (cluster, other)]
         error = refused(cluster, token)
-        assert error.code == "fingerprint" and token.root_hash.hex() in str(error)
+        assert error.code == "fingerprint"
+        assert token.root_hash.hex() in str(error)
         assert [commands(each) for each in (cluster, other)] == before
         assert [each.used_by for each in (*cluster.tokens.list(), *other.tokens.list())] == [None, None]
     finally:
@@ -202,8 +210,10 @@ def test_a_request_is_worth_nothing_on_another_connection_or_changed(
     assert asker.ask(node=founder.id)[1]["refused"] == "node-known"
     assert asker.ask(host=cluster.address[0], port=cluster.address[1])[1]["refused"] == "address-taken"
     assert asker.ask(time=0)[1]["refused"] == "clock"
-    assert asker.ask(extra=1)[1]["refused"] == "malformed" and asker.ask(reason="")[1]["refused"] == "malformed"
-    assert len(cluster.view().members) == 1 and cluster.tokens.list()[0].used_by is None
+    assert asker.ask(extra=1)[1]["refused"] == "malformed"
+    assert asker.ask(reason="")[1]["refused"] == "malformed"
+    assert len(cluster.view().members) == 1
+    assert cluster.tokens.list()[0].used_by is None
     said, answer = asker.ask(reason="a new host")
     assert answer["bundle"]["generation"] == 2, "the honest one is let in"
     newest = cluster.members.log(1)[0]
@@ -225,7 +235,8 @@ def test_a_joiner_that_dies_after_minting_blocks_no_member_and_can_be_removed(cl
     with pytest.raises(Rejected, match=r"mx2\.example\.org did not answer"):
         cluster.certs.wait(number, seconds=60.0)
     (given_up,) = [each for each in cluster.members.log() if each.action == "abort"]
-    assert given_up.author == ITSELF and "mx2.example.org did not answer" in given_up.subject
+    assert given_up.author == ITSELF
+    assert "mx2.example.org did not answer" in given_up.subject
     cluster.members.remove("mx2.example.org")
     cluster.engine.now += RENEWAL_PAUSE_MS
     eventually(lambda: cluster.certs.show().generation == number + 1, what="a generation without it")
@@ -261,7 +272,8 @@ def test_a_used_token_is_a_replay_but_the_same_request_may_be_repeated(cluster: 
     with pytest.raises(Rejected) as caught:
         ask(cluster, token, 4, name="mx2.example.org")
     assert caught.value.code == "token-replayed", "the root that it names is gone, the chain leads to its successor"
-    assert first.node_id in cluster.view().live() and len(cluster.view().live()) == 2
+    assert first.node_id in cluster.view().live()
+    assert len(cluster.view().live()) == 2
 
 
 def test_a_joiner_that_was_interrupted_asks_again(cluster: MembershipCluster) -> None:
@@ -322,14 +334,16 @@ def test_another_product_or_other_tables(
 ) -> None:
     token = cluster.members.invite("mx2.example.org")
     error = refused(cluster, token, **other)
-    assert isinstance(error, LinkRefused) and error.exit_code == 11, reason
+    assert isinstance(error, LinkRefused), reason
+    assert error.exit_code == 11, reason
     assert all(text in str(error) for text in texts)
 
 
 def test_another_trust_realm(cluster: MembershipCluster) -> None:
     error = refused(cluster, cluster.members.invite("mx2.example.org"), realm="dns:example.org")
     assert error.code == "incompatible"
-    assert "dns:example.org" in str(error) and "standalone" in str(error)
+    assert "dns:example.org" in str(error)
+    assert "standalone" in str(error)
 
 
 def test_a_clock_that_is_off(cluster: MembershipCluster) -> None:
@@ -337,7 +351,9 @@ def test_a_clock_that_is_off(cluster: MembershipCluster) -> None:
     for skew_s in (-6.0, 6.0):
         error = refused(cluster, token, clock=lambda skew_s=skew_s: time.time() + skew_s)
         said = re.search(r"([+-][0-9.]+) s off", str(error))
-        assert error.code == "clock" and said is not None and float(said[1]) * skew_s > 0
+        assert error.code == "clock"
+        assert said is not None
+        assert float(said[1]) * skew_s > 0
     assert ask(cluster, token, clock=lambda: time.time() + 3.0).generation == 2
 
 
@@ -360,7 +376,8 @@ def test_garbage_is_refused_in_words(cluster: MembershipCluster) -> None:
         stream.send(garbage)
         answer = stream.receive()
         stream.close()
-        assert answer["refused"] == "malformed" and answer["text"], garbage
+        assert answer["refused"] == "malformed", garbage
+        assert answer["text"], garbage
     assert len(cluster.view().members) == 1
 
 
@@ -372,7 +389,8 @@ def test_a_request_that_is_no_request_never_reaches_the_log(
     monkeypatch.setattr("raftcluster.membership.joining.join_protocol.request_hash", lambda request: b"h" * 32)
     before = commands(cluster)
     error = refused(cluster, token)
-    assert "request" in str(error) and commands(cluster) == before
+    assert "request" in str(error)
+    assert commands(cluster) == before
 
 
 def test_two_invited_hosts_at_once(cluster: MembershipCluster) -> None:
@@ -406,7 +424,8 @@ def test_a_removed_member_is_shut_out_and_a_generation_without_it_follows(cluste
     cluster.members.remove("mx2.example.org")
     eventually(lambda: not founder.mesh.links(), what="its link is closed")
     eventually(lambda: cluster.certs.show().generation == 3, what="generation 3")
-    assert list(cluster.view().live()) == [founder.id] and cluster.engine.seats == {founder.id}
+    assert list(cluster.view().live()) == [founder.id]
+    assert cluster.engine.seats == {founder.id}
     assert second.removed.wait(60), "it knows"
 
 

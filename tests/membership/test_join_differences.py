@@ -106,7 +106,8 @@ def test_what_differs_and_what_is_allowed_is_said_and_nothing_happens(
         assert error.exit_code == 11
     else:
         assert (error.exit_code, error.code) == (4, "incompatible")
-    assert standing(cluster) == before and not (path / "node.json").exists()
+    assert standing(cluster) == before
+    assert not (path / "node.json").exists()
     cluster.nodes[0].client.tokens.revoke(token.split(".")[1])
 
 
@@ -133,7 +134,8 @@ def test_through_files_as_well(cluster: ServedCluster, tmp_path: Path, other: di
     with pytest.raises(Rejected) as caught:
         cluster.nodes[0].client.certs.export(file.read_bytes())
     assert [each for each in said if each not in str(caught.value)] == [], str(caught.value)
-    assert caught.value.code == "incompatible" and standing(cluster) == before
+    assert caught.value.code == "incompatible"
+    assert standing(cluster) == before
     assert cluster.nodes[0].client.tokens.list() == tokens, "no invitation is left either"
 
 

@@ -50,11 +50,14 @@ def test_a_generation_from_key_to_certificate(directory: DataDirectory) -> None:
     keys = Keystore(directory, "c1", "n1")
     request = keys.request(1)
     assert keys.request(1) == request, "the same key, however often it is asked for"
-    assert keys.requests() == {1: request} and keys.stored() == set() and keys.on_disk() == {1}
+    assert keys.requests() == {1: request}
+    assert keys.stored() == set()
+    assert keys.on_disk() == {1}
     minted = issue("c1", 1, {"n1": request})
     keys.store(1, minted.root_pem, minted.certificates["n1"])
     keys.store(1, minted.root_pem, minted.certificates["n1"])
-    assert keys.requests() == {} and keys.stored() == {1}
+    assert keys.requests() == {}
+    assert keys.stored() == {1}
     Credentials(keys.identity(1), keys.roots([1]))
     assert [oct(file.stat().st_mode & 0o777) for file in directory.certificates(1).iterdir()] == ["0o600"] * 3
     keys.forget([1, 7])
@@ -96,7 +99,8 @@ def test_certificates_that_are_not_ours_are_refused(directory: DataDirectory) ->
     directory.write("certificates/2/node.key", new_key())
     with pytest.raises(Rejected) as caught:
         keys.store(2, good.root_pem, good.certificates["n1"])
-    assert caught.value.code == "key-lost" and keys.stored() == set()
+    assert caught.value.code == "key-lost"
+    assert keys.stored() == set()
 
 
 def test_a_joiners_key_is_kept_until_it_is_a_node(directory: DataDirectory) -> None:
@@ -105,7 +109,8 @@ def test_a_joiners_key_is_kept_until_it_is_a_node(directory: DataDirectory) -> N
     assert keys.on_disk() == set(), "not of a generation yet"
     minted = issue("c1", 5, {"n1": request})
     keys.store(5, minted.root_pem, minted.certificates["n1"])
-    assert keys.stored() == {5} and keys.request(UNNUMBERED) == request
+    assert keys.stored() == {5}
+    assert keys.request(UNNUMBERED) == request
     keys.forget([UNNUMBERED])
     assert keys.stored() == {5}
 
@@ -148,7 +153,9 @@ def test_init_makes_a_complete_node(tmp_path: Path) -> None:
     cluster_id = init(path, cluster="mail", realm="dns:example.org")
     with DataDirectory.open(path) as directory:
         node = directory.read_node()
-        assert node["cluster_id"] == cluster_id and node["founder"] == node["node_id"] and node["cluster"] == "mail"
+        assert node["cluster_id"] == cluster_id
+        assert node["founder"] == node["node_id"]
+        assert node["cluster"] == "mail"
         keys = Keystore(directory, cluster_id, node["node_id"])
         identity, trust = keys.identity(1), keys.trust()
         assert trust == StoredTrust(0, 1, (1,), {})
@@ -156,14 +163,13 @@ def test_init_makes_a_complete_node(tmp_path: Path) -> None:
         assert subject == subject_of(identity.certificate)
         assert (subject.cluster_id, subject.generation, subject.node_id) == (cluster_id, 1, node["node_id"])
         wrapped, _, (verb, facts, founder, first) = unpack((path / GENESIS).read_bytes())
-        assert (
-            wrapped == ATTRIBUTED
-            and verb == "genesis"
-            and ClusterFacts.of(facts).realm == "dns:example.org"
-            and founder[1] == "mx1.example.org"
-        )
+        assert wrapped == ATTRIBUTED
+        assert verb == "genesis"
+        assert ClusterFacts.of(facts).realm == "dns:example.org"
+        assert founder[1] == "mx1.example.org"
         assert [link.content().generation for link in keys.chain()] == [1]
-        assert b"PRIVATE" not in (path / GENESIS).read_bytes() and first[0] == 1
+        assert b"PRIVATE" not in (path / GENESIS).read_bytes()
+        assert first[0] == 1
         assert keys.root_keys() == []
     with pytest.raises(StorageRefusal):
         init(path)
@@ -235,7 +241,8 @@ def test_events_of_an_interrupted_teardown_are_kept(tmp_path: Path, monkeypatch:
     finish(path, outlet=SystemLog(None, None))
     told = list(raftcluster.read_events(path))
     steps = [each["fields"]["step"] for each in told if each["event"] == "teardown-step"]
-    assert steps[0] == f"{path}/certificates removed" and len(steps) == len(set(steps))
+    assert steps[0] == f"{path}/certificates removed"
+    assert len(steps) == len(set(steps))
     assert [each["event"] for each in told if each["event"] != "teardown-step"] == ["node-started", "teardown-finished"]
     assert [each["sequence"] for each in told] == list(range(1, len(told) + 1))
 
@@ -303,7 +310,8 @@ def test_unreadable_files_are_named(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     for ask in (verify, cleanup.is_marked, lambda where: list(raftcluster.read_events(where)), raftcluster.read_logs):
         with pytest.raises(Refusal) as caught:
             ask(path)
-        assert str(path) in caught.value.message and caught.value.remedy
+        assert str(path) in caught.value.message
+        assert caught.value.remedy
 
 
 def test_a_folder_that_cannot_be_listed_hides_no_roots_key(

@@ -97,14 +97,16 @@ def test_genesis_makes_a_cluster_of_one_and_is_idempotent() -> None:
     log = founded()
     assert log.apply(*GENESIS) == "c1"
     view = log.view
-    assert view.facts is not None and view.facts.name == "mail" and view.facts.founder == "n1"
-    assert (
-        list(view.members) == ["n1"]
-        and view.members["n1"].role == "voter"
-        and view.members["n1"].pins == [pin(1, "n1")]
-    )
-    assert view.active is not None and (view.active.number, view.active.phase) == (1, "active")
-    assert view.pending is None and view.revision == 2
+    assert view.facts is not None
+    assert view.facts.name == "mail"
+    assert view.facts.founder == "n1"
+    assert list(view.members) == ["n1"]
+    assert view.members["n1"].role == "voter"
+    assert view.members["n1"].pins == [pin(1, "n1")]
+    assert view.active is not None
+    assert (view.active.number, view.active.phase) == (1, "active")
+    assert view.pending is None
+    assert view.revision == 2
     assert log.refused(*genesis(["c2", *FACTS[1:]], FOUNDER)) == "has-genesis"
     _, facts, founder, first = GENESIS
     assert Log().refused("genesis", facts, founder, [*first[:4], b"another manifest", b"sig"]) == "other-manifest"
@@ -113,22 +115,29 @@ def test_genesis_makes_a_cluster_of_one_and_is_idempotent() -> None:
 def test_a_join_from_invitation_to_voter() -> None:
     log = invited()
     assert log.apply("begin", "x", joiner()) == 2
-    assert log.view.members["n2"].joined_at == log.time and log.view.members["n2"].pins == []
+    assert log.view.members["n2"].joined_at == log.time
+    assert log.view.members["n2"].pins == []
     log.apply("csr", 2, "n1", b"csr-n1")
     log.mint("n1", "n2")
     generation = log.pending()
-    assert generation.phase == "trust" and generation.root == b"root-2" and generation.endorsements == {}
-    assert generation.trusted == ["n2"] and generation.switched == ["n2"], "a joiner has no other generation"
+    assert generation.phase == "trust"
+    assert generation.root == b"root-2"
+    assert generation.endorsements == {}
+    assert generation.trusted == ["n2"], "a joiner has no other generation"
+    assert generation.switched == ["n2"], "a joiner has no other generation"
     assert [len(member.pins) for member in log.view.live().values()] == [2, 1]
     log.trust("n1")
     assert log.pending().phase == "switch"
     log.apply("switched", 2, "n1")
     log.apply("retire", 2)
     view = log.view
-    assert view.pending is None and view.active is not None and (view.active.number, view.active.phase) == (2, "active")
+    assert view.pending is None
+    assert view.active is not None
+    assert (view.active.number, view.active.phase) == (2, "active")
     assert view.members["n1"].pins == [pin(2, "n1")], "only the new pin"
     before = ClusterTables(log.rows).generation(1)
-    assert before is not None and (before.phase, before.root, before.certificates) == ("retired", b"root-1", {})
+    assert before is not None
+    assert (before.phase, before.root, before.certificates) == ("retired", b"root-1", {})
     log.apply("promoted", "n2")
     assert log.view.members["n2"].role == "voter"
 
@@ -141,9 +150,8 @@ def test_a_token_is_consumed_once_by_one_request() -> None:
     log = grown()
     log.time += 3_600_000
     assert log.apply("begin", "y", joiner()) == 2, "also when all is over and the token has expired"
-    assert log.apply("begin", "y", joiner(port=9999)) == 2 and log.view.members["n2"].port == 9999, (
-        "it has moved meanwhile"
-    )
+    assert log.apply("begin", "y", joiner(port=9999)) == 2, "it has moved meanwhile"
+    assert log.view.members["n2"].port == 9999, "it has moved meanwhile"
     assert log.refused("begin", "y", joiner(host="192.0.2.1")) == "address-taken"
     assert log.refused("begin", "y", joiner("n1", "t2", name="mx2.example.org")) == "no-member", "not another's address"
 
@@ -220,22 +228,24 @@ def test_a_voter_that_the_coming_manifest_names_is_not_shut_out_before_it_has_en
     for node in ("n1", "n2"):
         log.apply("csr", 3, node, b"csr-3-" + node.encode())
     log.mint()
-    assert list(log.pending().members) == ["n1", "n2"] and log.pending().phase == "trust"
-    assert log.view.head is not None and list(log.view.head.content().voters) == ["n1"], (
-        "the chain does not name it yet"
-    )
+    assert list(log.pending().members) == ["n1", "n2"]
+    assert log.pending().phase == "trust"
+    assert log.view.head is not None, "the chain does not name it yet"
+    assert list(log.view.head.content().voters) == ["n1"], "the chain does not name it yet"
     assert log.refused("removed", "n2") == "generation-under-way"
     log.trust("n1", "n2")
     log.switch("n1", "n2")
     log.apply("retire", 3)
-    assert log.apply("removed", "n2") == 4 and log.pending().leaving == ["n2"]
+    assert log.apply("removed", "n2") == 4
+    assert log.pending().leaving == ["n2"]
     log.apply("csr", 4, "n1", b"csr-4-n1")
     log.mint()
     log.trust("n2", "n1")
     log.apply("switch", 4)
     log.switch("n1")
     log.apply("retire", 4)
-    assert list(log.view.live()) == ["n1"] and list(log.view.head.content().voters) == ["n1"]
+    assert list(log.view.live()) == ["n1"]
+    assert list(log.view.head.content().voters) == ["n1"]
 
 
 def test_one_generation_at_a_time() -> None:
@@ -247,7 +257,8 @@ def test_one_generation_at_a_time() -> None:
     assert log.refused("begin", "y", joiner("n3", "t3")) == "generation-under-way"
     assert log.refused("rotate", "y", [], True) == "generation-under-way"
     found = ClusterTables(log.rows).invitation("t3")
-    assert found is not None and found.used_by is None, "its token is as good as before"
+    assert found is not None, "its token is as good as before"
+    assert found.used_by is None, "its token is as good as before"
 
 
 def test_a_node_that_asks_while_requests_are_collected_enters_the_same_generation() -> None:
@@ -261,7 +272,8 @@ def test_a_node_that_asks_while_requests_are_collected_enters_the_same_generatio
     log.trust("n1")
     log.switch("n1")
     log.apply("retire", 2)
-    assert {each.generation for each in log.view.live().values()} == {2} and len(log.view.live()) == 3
+    assert {each.generation for each in log.view.live().values()} == {2}
+    assert len(log.view.live()) == 3
 
 
 def test_minted_is_accepted_once_and_only_for_all_collected_requests() -> None:
@@ -320,7 +332,8 @@ def test_removal_shuts_out_at_once() -> None:
     log = three()
     log.apply("removed", "n3")
     log.apply("removed", "n3")
-    assert log.view.members["n3"].pins == [] and list(log.view.live()) == ["n1", "n2"]
+    assert log.view.members["n3"].pins == []
+    assert list(log.view.live()) == ["n1", "n2"]
     assert log.refused("promoted", "n3") == "no-member"
     assert log.refused("address", "n3", "192.0.2.9", 1) == "no-member"
     assert log.refused("removed", "n7") == "no-member"
@@ -332,8 +345,10 @@ def test_who_is_needed_to_endorse_the_generation_without_it_is_removed_by_that_g
     log = grown()
     log.apply("promoted", "n2")
     log.amend()
-    assert log.apply("removed", "n1") == 3 and log.apply("removed", "n1") == 3
-    assert log.pending().leaving == ["n1"] and log.pending().members == ["n2"]
+    assert log.apply("removed", "n1") == 3
+    assert log.apply("removed", "n1") == 3
+    assert log.pending().leaving == ["n1"]
+    assert log.pending().members == ["n2"]
     assert log.view.members["n1"].pins, "not yet"
     log.apply("csr", 3, "n2", b"csr-n2")
     assert log.refused("csr", 3, "n1", b"csr-n1") == "no-part"
@@ -343,7 +358,8 @@ def test_who_is_needed_to_endorse_the_generation_without_it_is_removed_by_that_g
     log.trust("n1")
     assert log.pending().phase == "trust", "who leaves must not lead then: a leader says when"
     log.apply("switch", 3)
-    assert list(log.view.live()) == ["n2"] and log.view.members["n1"].pins == []
+    assert list(log.view.live()) == ["n2"]
+    assert log.view.members["n1"].pins == []
     log.switch("n2")
     log.apply("retire", 3)
     assert list(log.head().voters) == ["n2"]
@@ -361,17 +377,20 @@ def test_a_removal_that_needs_a_generation_does_not_wait_for_a_learner_that_is_l
     log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])
     generation(log, log.apply("begin", "x", joiner("n3", "t3", csr=b"csr-n3")))
     log.apply("leaving", "n2")
-    assert log.apply("removed", "n2") == 4 and log.refused("leaving", "n3") == "change-under-way"
+    assert log.apply("removed", "n2") == 4
+    assert log.refused("leaving", "n3") == "change-under-way"
     log.apply("csr", 4, "n1", b"csr-4-n1")
     log.time += COLLECT_TIMEOUT_MS
-    assert log.apply("overdue", 4) is True and log.pending().excluded == ["n3"]
+    assert log.apply("overdue", 4) is True
+    assert log.pending().excluded == ["n3"]
     log.mint()
     log.trust("n1", "n2")
     log.apply("switch", 4)
     log.switch("n1")
     log.apply("retire", 4)
     log.apply("leaving", "n3")
-    assert log.apply("removed", "n3") is None and list(log.view.live()) == ["n1"]
+    assert log.apply("removed", "n3") is None
+    assert list(log.view.live()) == ["n1"]
 
 
 def test_who_is_left_out_of_a_generation_cannot_endorse_it_in_place_of_who_is_removed() -> None:
@@ -393,7 +412,8 @@ def test_who_is_left_out_of_a_generation_cannot_endorse_it_in_place_of_who_is_re
     log.trust("n1", "n2")
     log.switch("n1", "n2")
     log.apply("retire", 4)
-    assert log.apply("removed", "n2") == 5 and log.pending().leaving == ["n2"], "of two it endorses, then goes"
+    assert log.apply("removed", "n2") == 5, "of two it endorses, then goes"
+    assert log.pending().leaving == ["n2"], "of two it endorses, then goes"
 
 
 def test_removing_who_is_waited_for_lets_the_generation_go_on() -> None:
@@ -427,8 +447,11 @@ def test_the_chains_voters_follow_the_clusters() -> None:
     assert log.refused("amended", 3, "n1", [key(1, "n1"), b"s"]) == "pin"
     log.apply("amended", 3, "n1", [key(2, "n1"), b"s"])
     head = log.view.head
-    assert head is not None and head.root == b"" and list(log.head().voters) == ["n1", "n2"]
-    assert log.view.amendment is None and log.apply("amend", "x", "") is None
+    assert head is not None
+    assert head.root == b""
+    assert list(log.head().voters) == ["n1", "n2"]
+    assert log.view.amendment is None
+    assert log.apply("amend", "x", "") is None
     log.apply("rotate", "x", [], True)
     assert log.pending().sequence == 4, "numbers of manifests are never used again"
     assert log.refused("amend", "x", "") == "generation-under-way"
@@ -447,7 +470,8 @@ def test_from_two_voters_to_three_the_chain_is_first() -> None:
     log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])
     generation(log, log.apply("begin", "x", joiner("n3", "t3", csr=b"csr-n3")))
     log.amend("n3")
-    assert list(log.head().voters) == ["n1", "n2", "n3"] and log.view.members["n3"].role == "learner"
+    assert list(log.head().voters) == ["n1", "n2", "n3"]
+    assert log.view.members["n3"].role == "learner"
 
 
 def test_an_obsolete_amendment_is_dropped() -> None:
@@ -485,18 +509,24 @@ def test_a_member_that_is_down_is_excluded_or_the_generation_given_up() -> None:
     assert log.refused("overdue", 4) == "out-of-order", "it is early"
     log.time += COLLECT_TIMEOUT_MS
     assert log.apply("overdue", 4) is False
-    assert log.view.pending is None and log.view.aborted == log.time
+    assert log.view.pending is None
+    assert log.view.aborted == log.time
     given_up = ClusterTables(log.rows).generation(4)
-    assert given_up is not None and given_up.phase == "aborted" and "mx3.example.org" in given_up.reason
+    assert given_up is not None
+    assert given_up.phase == "aborted"
+    assert "mx3.example.org" in given_up.reason
     assert log.apply("rotate", "x", [], False) == 5, "the number is not used again"
     for node in ("n1", "n2"):
         log.apply("csr", 5, node, b"b" + node.encode())
     log.time += COLLECT_TIMEOUT_MS
     assert log.apply("overdue", 5) is True
-    assert log.pending().excluded == ["n3"] and log.refused("csr", 5, "n3", b"late") == "no-part"
+    assert log.pending().excluded == ["n3"]
+    assert log.refused("csr", 5, "n3", b"late") == "no-part"
     generation(log, 5)
     asleep = log.view.members["n3"]
-    assert asleep.role == "learner" and asleep.asleep_since == log.time and asleep.pins == [pin(3, "n3")]
+    assert asleep.role == "learner"
+    assert asleep.asleep_since == log.time
+    assert asleep.pins == [pin(3, "n3")]
     assert list(log.head().voters) == ["n1", "n2"], "then it is no voter either"
 
 
@@ -519,7 +549,8 @@ def test_a_required_endorser_that_is_down_is_waited_for_before_anything_begins()
     log.time += RETIRE_TIMEOUT_MS
     log.apply("promoted", "n3")
     log.apply("retire", number)
-    assert log.view.members["n2"].asleep_since and set(log.head().voters) == {"n1", "n2"}
+    assert log.view.members["n2"].asleep_since
+    assert set(log.head().voters) == {"n1", "n2"}
     log.apply("leaving", "n2")
     assert log.refused("removed", "n2") == "endorsement-needed"
     assert log.refused("rotate", "x", [], True) == "endorsement-needed"
@@ -551,7 +582,8 @@ def test_two_nodes_with_one_down_no_rekey_and_no_exclusion() -> None:
     log.time += COLLECT_TIMEOUT_MS
     assert log.apply("overdue", 3) is False
     given_up = ClusterTables(log.rows).generation(3)
-    assert given_up is not None and "1 of 2 voters" in given_up.reason
+    assert given_up is not None
+    assert "1 of 2 voters" in given_up.reason
 
 
 def test_the_way_back_of_a_member_that_slept() -> None:
@@ -568,10 +600,13 @@ def test_the_way_back_of_a_member_that_slept() -> None:
     assert log.apply("return", "x", "n3", pin(3, "n3"), b"csr-again") == 7, (
         "it may ask with another key until it is minted"
     )
-    assert log.pending().requests["n3"] == b"csr-again" and log.pending().joiners == {"n3": ""}
+    assert log.pending().requests["n3"] == b"csr-again"
+    assert log.pending().joiners == {"n3": ""}
     generation(log, 7)
     back = log.view.members["n3"]
-    assert back.asleep_since == 0 and back.pins == [pin(7, "n3")] and back.generation == 7
+    assert back.asleep_since == 0
+    assert back.pins == [pin(7, "n3")]
+    assert back.generation == 7
     assert back.role == "learner", "it votes again when its log has caught up"
 
 
@@ -595,15 +630,19 @@ def test_who_was_down_when_others_switched_is_not_waited_for_and_keeps_its_certi
     assert log.refused("switch", 4) == "out-of-order"
     log.trust("n2")
     log.apply("switch", 4)
-    assert log.pending().phase == "switch" and sorted(log.view.head.endorsements) == ["n1", "n2"]  # type: ignore[union-attr]
+    assert log.pending().phase == "switch"
+    assert sorted(log.view.head.endorsements) == ["n1", "n2"]
     log.switch("n1", "n2")
     assert log.refused("retire", 4) == "not-switched", "it has a while"
     log.time += RETIRE_TIMEOUT_MS
     log.apply("retire", 4)
     late = log.view.members["n3"]
-    assert late.asleep_since == log.time and late.role == "voter" and late.pins == [pin(3, "n3"), pin(4, "n3")]
+    assert late.asleep_since == log.time
+    assert late.role == "voter"
+    assert late.pins == [pin(3, "n3"), pin(4, "n3")]
     log.apply("awake", "n3")
-    assert log.view.members["n3"].asleep_since == 0 and log.view.members["n3"].pins == [pin(4, "n3")]
+    assert log.view.members["n3"].asleep_since == 0
+    assert log.view.members["n3"].pins == [pin(4, "n3")]
     log.apply("rotate", "x", ["n3"], True)
     generation(log, 5)
     assert log.refused("awake", "n3") == "no-certificate"
@@ -614,9 +653,11 @@ def test_abort_gives_the_tokens_back_until_it_is_minted() -> None:
     log.apply("begin", "x", joiner())
     assert log.refused("abort", 3, "") == "not-under-way"
     log.apply("abort", 2, "asked for")
-    assert list(log.view.members) == ["n1"] and log.view.pending is None
+    assert list(log.view.members) == ["n1"]
+    assert log.view.pending is None
     token = ClusterTables(log.rows).invitation("t2")
-    assert token is not None and token.used_by is None
+    assert token is not None
+    assert token.used_by is None
     assert log.apply("begin", "x", joiner()) == 3, "with the same token, under a new number"
     log.apply("csr", 3, "n1", b"csr-n1")
     log.mint()
@@ -629,7 +670,8 @@ def test_records_of_generations_are_bounded_and_the_chain_longer() -> None:
         log.apply("rotate", "x", [], True)
         generation(log, number)
     kept = ClusterTables(log.rows).generations()
-    assert len(kept) <= MAX_OLD_GENERATIONS + 1 and kept[-1].number == 2 * MAX_OLD_GENERATIONS + 1
+    assert len(kept) <= MAX_OLD_GENERATIONS + 1
+    assert kept[-1].number == 2 * MAX_OLD_GENERATIONS + 1
     assert len(ClusterTables(log.rows).links()) == 2 * MAX_OLD_GENERATIONS + 1, "a node that slept follows the chain"
 
 
@@ -640,7 +682,8 @@ def test_a_joiner_that_is_removed_before_it_got_its_certificate() -> None:
     log.apply("removed", "n2")
     log.apply("csr", 2, "n1", b"a")
     log.mint("n1")
-    assert not log.pending().joiners and log.pending().switched == []
+    assert not log.pending().joiners
+    assert log.pending().switched == []
 
 
 def test_a_promotion_waits_while_a_manifest_that_does_not_name_it_is_endorsed() -> None:
@@ -653,7 +696,9 @@ def test_a_promotion_waits_while_a_manifest_that_does_not_name_it_is_endorsed() 
     log.mint()
     pins = {each: pin(3, each) for each in ("n1", "n2", "n3")}
     known, coming, head = log.view.facts, log.pending(), log.view.head
-    assert coming.phase == "trust" and known is not None and head is not None
+    assert coming.phase == "trust"
+    assert known is not None
+    assert head is not None
     assert log.refused("promoted", "n2") == "generation-under-way"
     assert expected_manifest(known, head, log.view.live().values(), coming, pins).pack() == coming.manifest
     log.trust("n1", "n2")
@@ -706,7 +751,8 @@ def test_destroy_is_confirmed_and_final() -> None:
     log.apply("recorded", "n2")
     log.apply("recorded", "n2")
     decided = log.view.destruction
-    assert decided is not None and (decided.event_id, decided.recorded) == ("e1", ["n2"])
+    assert decided is not None
+    assert (decided.event_id, decided.recorded) == ("e1", ["n2"])
     assert decided.signatures == {each: [b"key", b"signature"] for each in ("n1", "n2")}
     assert founded().apply("destroy", "e1", "mail", False, "", False) == "e1", "alone it needs no more than the name"
 
@@ -729,7 +775,9 @@ def test_garbage_is_refused_without_a_trace(command: Any) -> None:
 def test_nothing_can_be_done_before_genesis() -> None:
     log = Log()
     assert log.refused("invite", "t2", b"k" * 32, "mx2.example.org", 60, []) == "no-cluster"
-    assert log.view.facts is None and log.view.active is None and log.view.revision == 0
+    assert log.view.facts is None
+    assert log.view.active is None
+    assert log.view.revision == 0
 
 
 def test_members_leave_one_at_a_time_and_the_last_voter_stays() -> None:
@@ -741,11 +789,14 @@ def test_members_leave_one_at_a_time_and_the_last_voter_stays() -> None:
     log = three()
     log.apply("leaving", "n1")
     log.apply("leaving", "n1")
-    assert log.view.removing == "n1" and log.view.members["n1"].role == "voter" and log.view.members["n1"].pins
+    assert log.view.removing == "n1"
+    assert log.view.members["n1"].role == "voter"
+    assert log.view.members["n1"].pins
     assert log.refused("leaving", "n2") in ("change-under-way", "last-voter")
     assert log.refused("leaving", "n3") == "change-under-way"
     log.apply("removed", "n1")
-    assert log.view.removing == "" and log.view.members["n1"].pins == []
+    assert log.view.removing == ""
+    assert log.view.members["n1"].pins == []
     log.apply("leaving", "n1")
     assert log.view.removing == "", "that is done"
     log.apply("leaving", "n3")

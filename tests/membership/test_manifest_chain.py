@@ -79,7 +79,8 @@ def refused(links: Sequence[ManifestLink]) -> str:
 
 def test_a_majority() -> None:
     assert [majority(count) for count in (1, 2, 3, 4, 5)] == [1, 2, 2, 3, 3]
-    assert is_endorsed(["a", "b", "c"], ["a", "c", "z"]) and not is_endorsed(["a", "b"], ["a", "z"])
+    assert is_endorsed(["a", "b", "c"], ["a", "c", "z"])
+    assert not is_endorsed(["a", "b"], ["a", "z"])
 
 
 def test_a_good_chain_is_followed_from_a_root_or_a_link_that_is_known(good: list[ManifestLink]) -> None:
@@ -89,7 +90,8 @@ def test_a_good_chain_is_followed_from_a_root_or_a_link_that_is_known(good: list
     assert manifest_chain.after(good, good[2]) == good[2:]
     assert manifest_chain.endorsers(good[-1], good[-2].content()) == ["n1", "n3"]
     sent = [ManifestLink.read(link.pack()) for link in good]
-    assert sent == good and [link.digest for link in sent] == [link.digest for link in good]
+    assert sent == good
+    assert [link.digest for link in sent] == [link.digest for link in good]
 
 
 def test_a_chain_without_the_known_link_is_refused(good: list[ManifestLink]) -> None:
@@ -99,7 +101,8 @@ def test_a_chain_without_the_known_link_is_refused(good: list[ManifestLink]) -> 
     ):
         with pytest.raises(Rejected) as caught:
             find()
-        assert caught.value.code == "chain-unknown" and "token" in caught.value.remedy
+        assert caught.value.code == "chain-unknown"
+        assert "token" in caught.value.remedy
     with pytest.raises(Rejected) as caught:
         manifest_chain.after(good[3:], good[1])
     assert caught.value.code == "chain-unknown"
@@ -140,11 +143,13 @@ def test_a_link_that_does_not_follow_is_refused(good: list[ManifestLink], change
 
 def test_a_member_that_endorses_two_manifests_for_one_number_is_named(good: list[ManifestLink]) -> None:
     fork = made(5, ["n1", "n3"], good[3], ["n1", "n3"])
-    assert fork.content().sequence == good[4].content().sequence and fork.digest != good[4].digest
+    assert fork.content().sequence == good[4].content().sequence
+    assert fork.digest != good[4].digest
     assert manifest_chain.verify([*good[:4], fork]).generation == 5, "each of the two is endorsed"
     with pytest.raises(Rejected) as caught:
         manifest_chain.after([*good[:4], fork], good[4])
-    assert caught.value.code == "chain-forked" and "n1, n3" in caught.value.message
+    assert caught.value.code == "chain-forked"
+    assert "n1, n3" in caught.value.message
 
 
 def test_malformed_links_and_manifests_are_refused(good: list[ManifestLink]) -> None:

@@ -102,7 +102,8 @@ def test_the_leader_is_removed_under_load_and_nothing_is_lost(tmp_path: Path) ->
             f"removal {took:.2f} s, acknowledged {total}, counted {counted!r}, unknown {unknown}, refused {refused}, "
             f"longest call {max(load.longest for load in loads):.2f} s"
         )
-        assert counted is not None and total <= int(counted) <= total + unknown
+        assert counted is not None
+        assert total <= int(counted) <= total + unknown
         assert refused == 0
         for node in (first, second):
             assert sorted(node.status()["voters"]) == sorted([first.id, second.id])
@@ -118,7 +119,8 @@ def test_the_leader_is_removed_under_load_and_nothing_is_lost(tmp_path: Path) ->
             gone.close()
         with pytest.raises(Removed) as caught:
             Node.open(cluster.path(leader), machines=[Counter()], ready_seconds=0)
-        assert caught.value.exit_code == 13 and "rejoin --invited" in str(caught.value)
+        assert caught.value.exit_code == 13
+        assert "rejoin --invited" in str(caught.value)
         assert isinstance(revive(describe(caught.value)), Removed), "over the control socket too"
         told = [each["event"] for each in raftcluster.read_events(cluster.path(leader))]
         assert told.count("node-removed") == 1
@@ -138,15 +140,18 @@ def test_a_dead_member_is_removed_and_one_that_is_needed_is_not(tmp_path: Path) 
         for needed in (leader, other):
             with pytest.raises(Rejected) as caught:
                 node.members.remove(f"mx{needed}")
-            assert caught.value.code == "would-lose-quorum" and f"down: mx{dead}" in caught.value.message
+            assert caught.value.code == "would-lose-quorum"
+            assert f"down: mx{dead}" in caught.value.message
         node.members.remove(f"mx{dead}")
-        assert len(node.status()["voters"]) == 2 and node.propose("counter", "a") == 1
+        assert len(node.status()["voters"]) == 2
+        assert node.propose("counter", "a") == 1
         eventually(lambda: node.certs.show().generation == 3, SECONDS, "a generation without it")
         cluster.stop(other)
         eventually(lambda: not node.mesh.links(), SECONDS)
         with pytest.raises(Rejected) as caught:
             node.members.remove(f"mx{other}")
-        assert caught.value.code == "no-quorum" and "raftcluster recover" in caught.value.remedy
+        assert caught.value.code == "no-quorum"
+        assert "raftcluster recover" in caught.value.remedy
         assert [each.name for each in node.members.list()] == sorted([f"mx{leader}", f"mx{other}"])
 
 
@@ -221,7 +226,8 @@ def test_a_node_that_starts_elsewhere_tells_the_others_and_stays_who_it_is(tmp_p
             raftcluster.readdress(cluster.path(number), listen=where)
             node = cluster.start(number)
             other = cluster.nodes[1 - number]
-            assert node.id == who and node.mesh.address == where
+            assert node.id == who
+            assert node.mesh.address == where
             eventually(lambda n=other, w=who, at=where: _address(n, w) == at, SECONDS)  # type: ignore[misc]
             eventually(lambda n=node: not n.directory.read_node()["announce"], SECONDS)  # type: ignore[misc]
             assert node.propose("counter", "a") == number + 1

@@ -80,7 +80,8 @@ def test_certificates_from_clocks_that_were_ahead_are_an_alarm_and_are_renewed(
             cluster.stop(number)
         clock.days = 0
         first = cluster.start(0, ready_seconds=0)
-        assert "Check the clocks" in alarm(first, "certificate-not-yet-valid") and first.certs.show().due
+        assert "Check the clocks" in alarm(first, "certificate-not-yet-valid")
+        assert first.certs.show().due
         for number in (1, 2):
             cluster.start(number, ready_seconds=0)
         eventually(is_renewed, SECONDS, "certificates of today")
@@ -99,9 +100,11 @@ def test_a_copy_stops_and_its_original_goes_on(tmp_path: Path) -> None:
         readdress(tmp_path / "copy", listen=("127.0.0.4", free_ports(1)[0]))
         with Node.open(tmp_path / "copy", ready_seconds=0) as copy:
             failure = eventually(lambda: copy.failure, SECONDS, "the copy stops")
-        assert isinstance(failure, Excluded) and "a copy of its data directory at 127.0.0.4" in failure.message
+        assert isinstance(failure, Excluded)
+        assert "a copy of its data directory at 127.0.0.4" in failure.message
         original.config.set("after", "its end")
-        assert original.failure is None and original.members.get(original.name).host == HERE
+        assert original.failure is None
+        assert original.members.get(original.name).host == HERE
 
 
 def test_a_host_that_has_joined_and_does_not_run_blocks_nobody(

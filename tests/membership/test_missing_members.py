@@ -41,7 +41,8 @@ def test_refusals_name_the_voter_that_is_down(tmp_path: Path, monkeypatch: pytes
         eventually(lambda: [dead] in [feature.missing for feature in node.members.features()], SECONDS)
         with pytest.raises(TryAgain, match=f"before its first use; down: {dead}") as caught:
             node.members.rename(node.name, "other")
-        assert caught.value.code == "feature-missing" and "upgrade" not in str(caught.value)
+        assert caught.value.code == "feature-missing"
+        assert "upgrade" not in str(caught.value)
 
         # A linked member with the same product is probably just slow to confirm.
         everyone = frozenset(each.node_id for each in node.members.list())
@@ -54,7 +55,8 @@ def test_refusals_name_the_voter_that_is_down(tmp_path: Path, monkeypatch: pytes
         with closing(ControlServer(node, node.directory.path / "control.sock")) as server:
             server.start()
             invited = CliRunner().invoke(main, ["-C", str(node.directory.path), "invite", "mx3"])
-        assert invited.exit_code == 0 and f"first start or remove {dead}" in invited.stderr
+        assert invited.exit_code == 0
+        assert f"first start or remove {dead}" in invited.stderr
         assert invited.output.endswith(invited.stdout), "the token is the last line of the merged output"
         token, spare = invited.stdout.strip(), node.members.invite("mx3")
         node.members.invite("mx4")
@@ -64,7 +66,8 @@ def test_refusals_name_the_voter_that_is_down(tmp_path: Path, monkeypatch: pytes
                 patch.setattr(module, "COLLECT_TIMEOUT_MS", 1_000)
             with pytest.raises(Rejected, match=f"has no link to {dead}") as refused:
                 raftcluster.join(tmp_path / "new", token=token, **how)
-        assert refused.value.code == "aborted" and "members remove" in refused.value.remedy
+        assert refused.value.code == "aborted"
+        assert "members remove" in refused.value.remedy
 
         # The remedy works with the same token, and the second token for the name does not outlast the member.
         node.members.remove(dead, wait_s=SECONDS)

@@ -34,7 +34,8 @@ def test_no_member_is_removed_without_a_quorum() -> None:
     for gone in ("n0", "n1"):
         with pytest.raises(Rejected) as caught:
             standing(2, "0").check_removal(gone, NAMES)
-        assert caught.value.code == "no-quorum" and "recover" in caught.value.remedy
+        assert caught.value.code == "no-quorum"
+        assert "recover" in caught.value.remedy
 
 
 def test_a_learner_can_be_removed_whenever_there_is_a_quorum() -> None:
@@ -51,7 +52,8 @@ def test_every_allowed_removal_leaves_a_quorum() -> None:
                         found.check_removal(gone, NAMES)
                     except Rejected:
                         continue
-                    assert Quorum(found.voters - {gone}, found.up - {gone}).has_quorum() and found.has_quorum()
+                    assert Quorum(found.voters - {gone}, found.up - {gone}).has_quorum()
+                    assert found.has_quorum()
     assert [majority(number) for number in (1, 2, 3, 4, 5)] == [1, 2, 2, 3, 3]
 
 

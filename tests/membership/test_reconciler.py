@@ -174,7 +174,8 @@ def test_a_change_of_certificates_that_failed_is_repeated(
         if view.pending is not None:
             assert len(kept.trusted) == 2 or founder.host.id not in view.pending.trusted
             assert kept.presented == 2 or founder.host.id not in view.pending.switched
-    assert founder.view().pending is None and founder.keystore.on_disk() == {2}
+    assert founder.view().pending is None
+    assert founder.keystore.on_disk() == {2}
     assert (founder.links.generation, founder.links.trusted) == (2, 1)
 
 

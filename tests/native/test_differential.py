@@ -56,5 +56,7 @@ def test_checks_have_equal_commands_verdicts_and_tables():
         kinds[line.split()[0].strip("0123456789")] += 1
         reasons.add(line.partition("reason='")[2].partition("'")[0])
     print(kinds)
-    assert kinds["applied"] > 20_000 * SCALE and kinds["raised"] and kinds["row"]
+    assert kinds["applied"] > 20_000 * SCALE
+    assert kinds["raised"]
+    assert kinds["row"]
     assert reasons >= {"new", "early", "waited", "known", "client", "sender", "correspondent", "allowed", "role"}

@@ -65,7 +65,8 @@ def test_requests_are_read_as_the_parser_reads_them():
                 parser = Parser()
                 parser.feed(data)
                 attributes = parser.next()
-                assert parser.next() is None and not parser.is_unfinished
+                assert parser.next() is None
+                assert not parser.is_unfinished
                 assert found == (to_mail(attributes) or {k: v for k, v in attributes.items() if k in GRAMMAR.names})
     assert min(kinds[Mail], kinds[dict], kinds[type(None)]) > 500
 

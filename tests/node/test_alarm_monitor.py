@@ -36,7 +36,8 @@ def test_a_dead_member_is_announced_once_and_by_name(tmp_path, caplog, monkeypat
 
         eventually(notices, SECONDS, "a notification")
         assert f"{name} is down" in eventually(lambda: node.status()["alarms"].get("member-down"))
-        assert f"cannot dial {name} at 127.0.0.1:" in caplog.text and f"link to {name} is down" in caplog.text
+        assert f"cannot dial {name} at 127.0.0.1:" in caplog.text
+        assert f"link to {name} is down" in caplog.text
         assert f"to {node_id}" not in caplog.text
         eventually(lambda: node._monitor._sampler.sample().unresolved, SECONDS, "a look-up")
         monkeypatch.undo()

@@ -163,7 +163,8 @@ def test_a_full_disk_is_announced_by_another_node_and_lasts_while_its_node_is_do
     world.up.remove("b")
     world.run(10)
     world.faults["a"] = FULL
-    assert world.run(10) == ["+no-quorum", "+storage mx1"] and world.by == {"c"}
+    assert world.run(10) == ["+no-quorum", "+storage mx1"]
+    assert world.by == {"c"}
     assert "mx2 is down or unreachable, the disk of mx1 is full" in world.text("c")
     world.up.remove("a")
     assert world.run(30) == ["+member-down mx1"]
@@ -172,7 +173,8 @@ def test_a_full_disk_is_announced_by_another_node_and_lasts_while_its_node_is_do
 def test_the_only_node_with_a_command_announces_also_beside_an_older_version():
     world = World(commands="c", older="a")
     world.up.remove("a")
-    assert world.run(10) == ["+member-down mx1"] and world.by == {"c"}
+    assert world.run(10) == ["+member-down mx1"]
+    assert world.by == {"c"}
     world.up.add("a")
     assert world.run(10) == ["-member-down mx1"]
 
@@ -200,7 +202,8 @@ def test_a_disk_that_hangs_is_announced_by_another_node_and_a_slow_one_is_not():
     world.faults["a"] = {"disk_wait": 3.0}
     assert world.run(60) == []
     world.faults["a"] = {"disk_wait": limits.DISK_HANG_SECONDS}
-    assert world.run(2) == ["+storage mx1"] and world.by == {"b"}
+    assert world.run(2) == ["+storage mx1"]
+    assert world.by == {"b"}
     assert all("the disk of mx1 is not responding" in world.text(node) for node in NAMES)
 
 
@@ -259,7 +262,8 @@ def test_a_member_behind_a_slow_line_is_called_so_and_calls_nobody_down(rate, wo
         world.faults["a"] = {"commit_index": 1000, "indexes": {"a": 1000, "b": 1000, "c": rate * step}}
         world.faults["c"] = {"leader": "a" if step % 8 == 0 else None}
         found += world.run(0.5)
-    assert found == ["+catching-up mx3"] and all(words in world.text(node) for node in NAMES)
+    assert found == ["+catching-up mx3"]
+    assert all(words in world.text(node) for node in NAMES)
     world.faults.clear()
     assert world.run(10) == ["-catching-up mx3"]
 
@@ -297,7 +301,8 @@ def test_links_that_keep_ending_and_carry_nothing_are_no_lost_quorum():
         world.run(8)
         world.cut = {"ac", "bc"}
         world.run(1)
-        assert "mx3 is not receiving from" in world.text("c") and "quorum" not in world.text("c")
+        assert "mx3 is not receiving from" in world.text("c")
+        assert "quorum" not in world.text("c")
 
 
 def test_a_member_that_trails_a_little_under_load_is_no_alarm():
@@ -364,7 +369,8 @@ def test_a_link_that_flaps_is_one_alarm():
     for _ in range(40):
         world.cut ^= {"bc"}
         found += world.run(2)
-    assert found == ["+link-unstable mx2 and mx3"] and world.run(160) == ["-link-unstable mx2 and mx3"]
+    assert found == ["+link-unstable mx2 and mx3"]
+    assert world.run(160) == ["-link-unstable mx2 and mx3"]
 
 
 @pytest.mark.slow
@@ -420,7 +426,8 @@ def test_ledgers_converge_within_their_limit(seed):
     first.merge(second.changes.values())
     second.merge(first.changes.values())
     first.merge(second.changes.values())
-    assert first.digest == second.digest and len(first.changes) == limits.ALARMS
+    assert first.digest == second.digest
+    assert len(first.changes) == limits.ALARMS
 
 
 @pytest.mark.parametrize("row", [None, [], [1, True, True, ["x", "", "a\nb", ""]], [-1, True, True, ["x", "", "", ""]]])
@@ -453,5 +460,6 @@ def test_health_is_the_line_of_a_plugin():
 
 def test_health_without_a_node_is_critical_and_a_wrong_option_unknown(tmp_path):
     done = CliRunner().invoke(main, ["-C", str(tmp_path), "health"])
-    assert done.exit_code == 2 and done.stdout.startswith("RAFTCLUSTER CRITICAL - no node answers")
+    assert done.exit_code == 2
+    assert done.stdout.startswith("RAFTCLUSTER CRITICAL - no node answers")
     assert CliRunner().invoke(main, ["health", "--timeout", "soon"]).exit_code == 3

@@ -80,7 +80,8 @@ CALLS: dict[str, Callable[[Node], Any]] = {
 def test_what_a_caller_hands_in_is_refused_and_stops_nothing(node: Node, name: str) -> None:
     with pytest.raises(Rejected):
         CALLS[name](node)
-    assert node.propose("counter", "a") == 1 and node.failure is None
+    assert node.propose("counter", "a") == 1
+    assert node.failure is None
 
 
 def test_a_listener_that_fails_stops_nothing(node: Node) -> None:
@@ -120,7 +121,8 @@ def test_closing_on_the_tick_thread_is_refused(node: Node) -> None:
         done.set()
 
     node.submit("counter", "a", callback)
-    assert done.wait(60) and len(told) == 1
+    assert done.wait(60)
+    assert len(told) == 1
     assert node.propose("counter", "a") == 2
 
 
@@ -130,7 +132,8 @@ def test_a_node_that_stops_does_not_call_what_it_took_rejected(node: Node) -> No
     node.submit("counter", "a", lambda value, error: told.append(error), deadline=30.0)
     eventually(lambda: node._runtime.call(lambda replica: len(replica._queue)))
     stop(node)
-    assert len(told) == 1 and isinstance(told[0], OutcomeUnknown)
+    assert len(told) == 1
+    assert isinstance(told[0], OutcomeUnknown)
 
 
 def test_what_may_have_been_applied_never_becomes_unavailable(node: Node) -> None:

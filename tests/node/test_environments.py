@@ -66,7 +66,10 @@ def test_an_interpreter_that_fails_is_an_alarm_from_the_start(tmp_path: Path, ca
         script.write_text(f"#!/bin/sh\n{body}\n")
         with Node.open(tmp_path / "node", ready_seconds=0) as node:
             alarm = node.status()["alarms"]["interpreter"]
-        assert problem in alarm and str(script) in alarm and "set_interpreter" in alarm and alarm in caplog.text
+        assert problem in alarm
+        assert str(script) in alarm
+        assert "set_interpreter" in alarm
+        assert alarm in caplog.text
     script.write_text(f'#!/bin/sh\nexec "{sys.executable}" "$@"\n')
     with Node.open(tmp_path / "node", ready_seconds=0) as node:
         assert "interpreter" not in node.status()["alarms"]

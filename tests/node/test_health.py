@@ -89,8 +89,10 @@ def test_a_function_that_cannot_apply_the_configuration_is_an_alarm(node):
 
 
 def test_a_tick_is_optional_and_a_failing_one_is_one_alarm_and_one_line(node, machine, caplog):
-    assert node.propose("mine", 1) == 1 and Migration(new=machine).name == "mine"
-    assert "machine" not in node.status()["alarms"] and "state machine" not in caplog.text
+    assert node.propose("mine", 1) == 1
+    assert Migration(new=machine).name == "mine"
+    assert "machine" not in node.status()["alarms"]
+    assert "state machine" not in caplog.text
 
     machine.tick = lambda tables, time: tables.put("rows", b"key", b"value") or 1 / 0
     assert [node.propose("mine", number) for number in range(3)] == [0, 1, 2]

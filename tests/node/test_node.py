@@ -141,7 +141,8 @@ def test_status_names_roles(cluster: Cluster) -> None:
         status = node.status()
         assert status["role"] == ("leader" if number == leader else "voter")
         assert [row["role"] for row in status["members"]].count("leader") == 1
-        assert status["storage"] == "ok" and status["failure"] is None
+        assert status["storage"] == "ok"
+        assert status["failure"] is None
 
 
 def test_configuration_and_its_watch_survive_the_leader(cluster: Cluster) -> None:
@@ -208,7 +209,8 @@ def test_after_a_stop_plain_lmdb_reads_everything(tmp_path: Path) -> None:
         records = env.open_db(b"greylist.records", create=False)
         with env.begin() as txn:
             row = txn.get(b"antispam/threshold", db=values)
-            assert row is not None and 5 in unpack(row)
+            assert row is not None
+            assert 5 in unpack(row)
             assert txn.stat(records)["entries"] == 50
 
 

@@ -41,7 +41,8 @@ def test_publish_list_acknowledge(api: Notifications, host: LocalHost) -> None:
         ("the update failed", 1, {"code": 7}),
         ("done", 0, None),
     ]
-    assert api.acknowledge(1, author="anna") and not api.acknowledge(1, author="bob")
+    assert api.acknowledge(1, author="anna")
+    assert not api.acknowledge(1, author="bob")
     assert [each.position for each in api.list()] == [2]
     assert [each.acknowledged and each.acknowledged[0] for each in api.list(acknowledged=True)] == ["anna", None]
     host.now += 60_000
@@ -60,7 +61,8 @@ def test_a_consumer_resumes_at_its_position(api: Notifications) -> None:
     assert [each.text for each in islice(api.subscribe(since=3), 2)] == ["3", "4"]
     api.seek("pager", 1)
     assert next(api.subscribe("pager")).text == "1"
-    assert api.forget("pager") and not api.forget("pager")
+    assert api.forget("pager")
+    assert not api.forget("pager")
     assert next(api.subscribe("pager")).text == "0"
 
 
@@ -167,7 +169,8 @@ def test_asynchronous_publishing_and_reading(api: Notifications) -> None:
             await publishing
         async for _ in subscription:
             raise AssertionError("a closed subscription yields nothing")
-        assert await api.aacknowledge(1, author="anna") and not await api.aacknowledge(1)
+        assert await api.aacknowledge(1, author="anna")
+        assert not await api.aacknowledge(1)
         assert [each.position for each in await api.alist(after=28)] == [29, 30]
         return got
 
@@ -248,7 +251,8 @@ def test_a_subscription_on_a_trailing_node_waits_for_a_quorum(api: Notifications
     thread = threading.Thread(target=lambda: got.extend(each.text for each in api.subscribe(since=2)))
     thread.start()
     assert asked.wait(60)
-    assert thread.is_alive() and got == []
+    assert thread.is_alive()
+    assert got == []
     host.entry("notifications", [["publish", "info", str(n), "", None, 60_000, "mx1"] for n in range(4)])
     host.failure = None
     eventually(lambda: got == ["2", "3"], what="what comes after the position")

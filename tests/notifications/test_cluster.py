@@ -132,7 +132,8 @@ def test_a_consumer_at_the_command_line_goes_on_where_it_was(tmp_path: Path) -> 
         assert again == [str(number) for number in range(int(again[0]), 21)]
         assert int(again[0]) in (int(printed[-1]), int(printed[-1]) + 1), "nothing is lost, and one at most comes again"
         told = CliRunner().invoke(main, ["-C", str(cluster.path(0)), "notifications", "seek", "pager", "3"])
-        assert told.stdout == "pager continues after 3\n" and notifications.cursor("pager") == 3
+        assert told.stdout == "pager continues after 3\n"
+        assert notifications.cursor("pager") == 3
         for known in (True, False):
             told = CliRunner().invoke(main, ["-C", str(cluster.path(1)), "notifications", "forget", "pager", "--json"])
             assert json.loads(told.stdout) == {"consumer": "pager", "known": known}

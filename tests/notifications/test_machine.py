@@ -68,7 +68,8 @@ def test_an_open_key_is_not_published_twice(cluster: NotificationsHost) -> None:
     assert cluster.publish("disk full again", "disk") == [3, True]
     cluster.now += 10_000
     assert cluster.publish("a week later", "disk") == [4, True]
-    assert cluster.texts() == ["a week later"] and len(cluster.rows.rows[KEYS]) == 1
+    assert cluster.texts() == ["a week later"]
+    assert len(cluster.rows.rows[KEYS]) == 1
 
 
 def test_later_acknowledgements_return_the_first(cluster: NotificationsHost) -> None:
@@ -91,7 +92,8 @@ def test_expired_notifications_are_removed_with_all_rows(cluster: NotificationsH
     for _ in range(3):
         cluster.entry("notifications", [])
     assert [len(cluster.rows.rows[table]) for table in (ITEMS, KEYS, EXPIRIES)] == [0, 0, 0]
-    assert read_dropped(cluster.rows) == 0 and cluster.publish() == [251, True]
+    assert read_dropped(cluster.rows) == 0
+    assert cluster.publish() == [251, True]
 
 
 def test_the_oldest_notification_is_dropped_beyond_the_limit(
@@ -100,7 +102,8 @@ def test_the_oldest_notification_is_dropped_beyond_the_limit(
     monkeypatch.setattr(notifications_machine, "NOTIFICATIONS", 3)
     for number in range(1, 6):
         cluster.publish(str(number), str(number))
-    assert read_dropped(cluster.rows) == 2 and cluster.texts(2) == ["3", "4", "5"]
+    assert read_dropped(cluster.rows) == 2
+    assert cluster.texts(2) == ["3", "4", "5"]
     assert read_page(cluster.rows, cluster.now, 1, 10) is None
     assert len(cluster.rows.rows[KEYS]) == len(cluster.rows.rows[EXPIRIES]) == 3
 

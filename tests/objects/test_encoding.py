@@ -99,7 +99,8 @@ VALUES = [
 def test_a_value_comes_back_as_it_was(annotation, value):
     encoding = encoding_of(annotation, Scope())
     back = encoding.decode(unpack(pack(encoding.encode(value))))
-    assert back == value and type(back) is type(value)
+    assert back == value
+    assert type(back) is type(value)
     if isinstance(value, list):
         assert list(map(type, back)) == list(map(type, value))
 

@@ -163,7 +163,8 @@ def test_random_numbers_and_time_depend_on_the_log_alone():
     (first, host), (second, _) = handle(Bank), handle(Bank)
     draws = [first.draw() for _ in range(3)]
     assert draws == [second.draw() for _ in range(3)]
-    assert len({each[0] for each in draws}) == 3 and all(0 <= each[0] < 1 for each in draws)
+    assert len({each[0] for each in draws}) == 3
+    assert all(0 <= each[0] < 1 for each in draws)
     assert draws[0][3] == first.now == host.now / 1000
 
 

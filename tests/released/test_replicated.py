@@ -106,7 +106,8 @@ def test_every_change_is_declared() -> None:
 
 
 def test_every_declaration_names_something() -> None:
-    assert checked(FEATURES) == sorted(ADDITIONS) and all(name.startswith(ON_REQUEST) for name in ADDITIONS)
+    assert checked(FEATURES) == sorted(ADDITIONS)
+    assert all(name.startswith(ON_REQUEST) for name in ADDITIONS)
     assert sum(map(len, ADDITIONS.values())) == len(FEATURE_OF), "an addition has one feature"
     declared = {*FEATURE_OF, *(f"message {kind}" for kind in messages.ADDED)}
     assert {name for name in declared if " rule " not in name} - replicated.names().keys() == set()
@@ -193,7 +194,8 @@ def test_an_addition_is_like_an_unknown_word_until_it_is_enabled(
     unknown = pack(last_result((machine, unpack(pack(USES[addition]).replace(word, nonsense)))))
     assert word not in unknown, "a rejection does not list it"
     hidden = last_result((machine, USES[addition]))
-    assert hidden[0] == operations.REJECTED and hidden == unpack(unknown.replace(nonsense, word))
+    assert hidden[0] == operations.REJECTED
+    assert hidden == unpack(unknown.replace(nonsense, word))
     report = ("cluster", ["report", "id-1", "mta/1", ["raftcluster.next"]])
     assert last_result(report, (machine, USES[addition]))[0] == operations.DONE
 

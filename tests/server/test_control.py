@@ -86,7 +86,8 @@ def test_calls_reach_the_node_and_results_come_back(client: Client) -> None:
     assert client.config.get("mail/limit") == [1, "two"]
     assert client.config.get("mail/nothing", default=7) == 7
     entry = client.config.entry("mail/limit")
-    assert entry is not None and (entry["reason"], entry["author"], entry["revision"]) == ("a test", "me", 1)
+    assert entry is not None
+    assert (entry["reason"], entry["author"], entry["revision"]) == ("a test", "me", 1)
     assert client.config.keys() == ["mail/limit"]
     assert client.config.delete("mail/limit") == 2
     assert [each["revision"] for each in client.config.history("mail/limit")] == [2, 1]
@@ -127,7 +128,9 @@ def test_a_refusal_keeps_its_own_code(client: Client) -> None:
 @pytest.mark.parametrize("error", protocol.ERRORS.values())
 def test_every_error_of_the_library_survives_the_wire(error: type[RaftclusterError]) -> None:
     revived = protocol.revive(unpack(pack(protocol.describe(error("what", subject="it", remedy="mend")))))
-    assert type(revived) is error and str(revived) == "what (mend)" and revived.subject == "it"
+    assert type(revived) is error
+    assert str(revived) == "what (mend)"
+    assert revived.subject == "it"
     assert revived.exit_code == error.exit_code
 
 
@@ -222,7 +225,8 @@ def test_closing_ends_streams_and_removes_the_socket(node: LocalNode, tmp_path: 
     eventually(lambda: server._tasks)
     server.close()
     follower.join(60)
-    assert len(ended) == 1 and isinstance(ended[0], OutcomeUnknown)
+    assert len(ended) == 1
+    assert isinstance(ended[0], OutcomeUnknown)
     with pytest.raises(NotRunning, match=r"control\.sock"):
         Client(server.path).status()
     eventually(lambda: set(threading.enumerate()) <= before)
@@ -246,7 +250,8 @@ def test_a_client_that_does_not_read_is_disconnected(
 def test_a_missing_node_is_reported_with_path_and_remedy(tmp_path: Path) -> None:
     with pytest.raises(NotRunning) as raised:
         Client(tmp_path / "no" / "control.sock").status()
-    assert str(tmp_path) in str(raised.value) and f"raftcluster -C {tmp_path}/no serve" in str(raised.value)
+    assert str(tmp_path) in str(raised.value)
+    assert f"raftcluster -C {tmp_path}/no serve" in str(raised.value)
 
 
 def test_only_the_socket_of_a_dead_process_is_replaced(server: ControlServer, node: LocalNode) -> None:

@@ -113,7 +113,8 @@ def test_invalid_arguments_fail_only_their_call(server: WorkerServer, method: st
     with Raw(server.path) as raw:
         raw.say([1, method, arguments, None])
         number, kind, value = raw.hear()
-        assert (number, kind) == (1, protocol.ERROR) and value["message"]
+        assert (number, kind) == (1, protocol.ERROR)
+        assert value["message"]
         raw.say([2, "config.keys", {}, None])
         assert raw.hear() == [2, protocol.VALUE, []]
 
@@ -211,7 +212,8 @@ def test_without_a_thread_a_stream_is_refused(server: WorkerServer) -> None:
     with Raw(server.path) as raw, no_more_threads():
         raw.say([1, "config.log", {}, None])
         number, kind, value = raw.hear()
-        assert (number, kind, value["code"]) == (1, protocol.ERROR, "unavailable") and "new thread" in value["message"]
+        assert (number, kind, value["code"]) == (1, protocol.ERROR, "unavailable")
+        assert "new thread" in value["message"]
         assert server._queues.streams.running == 0
     served(server)
 

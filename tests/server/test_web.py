@@ -73,7 +73,8 @@ def test_only_probes_and_constant_files_are_public(web: WebClient) -> None:
 
 def test_the_page_leaves_the_authorization_header_to_a_proxy(web: WebClient) -> None:
     script = web.get("/elements.js")[1]
-    assert TOKEN_HEADER in script and "Authorization" not in script
+    assert TOKEN_HEADER in script
+    assert "Authorization" not in script
     for token, status in ((web.token, 200), (web.token[:-1], 401)):
         with closing(web.connect()) as connection:
             connection.request("GET", "/overview", headers={"Authorization": "Basic YTpi", TOKEN_HEADER: token})
@@ -139,7 +140,8 @@ def test_metrics_count_checks(web: WebClient) -> None:
 def test_rules_dashboard_and_manual_have_the_metrics_that_exist(web: WebClient) -> None:
     served = set(re.findall(r"# TYPE raftcluster_(\w+)", web.get("/metrics", web.token)[1]))
     rules, dashboard = (CliRunner().invoke(main, ["web", name]).stdout for name in ("rules", "dashboard"))
-    assert json.loads(dashboard)["panels"] and "- alert:" in rules
+    assert json.loads(dashboard)["panels"]
+    assert "- alert:" in rules
     assert set(re.findall(r"raftcluster_(\w+?)(?:_bucket)?\b", rules + dashboard)) <= served
     assert served <= set(re.findall(r"`(\w+)`", (ROOT / "docs/reference/metrics.md").read_text()))
 
@@ -168,10 +170,12 @@ def test_the_report_is_made_once_and_holds_up_nothing(service: Service, web: Web
     with ThreadPoolExecutor() as pool:
         requests = [pool.submit(web.get, "/report/1d", web.token) for _ in range(3)]
         eventually(lambda: calls)
-        assert ask(web, "meanwhile@example.net").upper().startswith("DEFER") and web.get("/ready")[0] == 200
+        assert ask(web, "meanwhile@example.net").upper().startswith("DEFER")
+        assert web.get("/ready")[0] == 200
         go.set()
     [(status, text)] = {web.get("/report/1d", web.token), *(each.result() for each in requests)}
-    assert (status, len(calls)) == (200, 1) and "&lt;b&gt;bold" in text
+    assert (status, len(calls)) == (200, 1)
+    assert "&lt;b&gt;bold" in text
 
 
 def test_idle_clients_do_not_lock_out_a_probe(web: WebClient) -> None:

@@ -109,7 +109,8 @@ def test_the_author_is_the_user_id_from_the_kernel(node: LocalNode, tmp_path: Pa
     with Worker(server.path) as worker:
         worker.config.set("a", 1)
         entry = worker.config.entry("a")
-        assert entry is not None and entry["author"] == f"uid {os.getuid()}"
+        assert entry is not None
+        assert entry["author"] == f"uid {os.getuid()}"
     server.close()
 
 
@@ -119,7 +120,8 @@ def test_a_check_returns_the_nodes_verdict(node: LocalNode, worker: Worker) -> N
     node.host.now += 200_000
     first = worker.greylist.check(**MAIL, instance="1")
     again = worker.greylist.check(**MAIL, instance="1")
-    assert first.reason == again.reason == "waited" and first.header
+    assert first.reason == again.reason == "waited"
+    assert first.header
     assert worker.greylist.stats()["records"] == 2
     for wrong in ({"client": "no address"}, {"recipient": ""}):
         with pytest.raises(Rejected):
@@ -153,7 +155,8 @@ def test_a_list_of_mails_gets_its_verdicts_in_order(worker: Worker, server: Work
         lambda places, answers: parts.put((places[0], answers[0])), [bad, mails[0]], deadline=60
     )
     answers = dict(parts.get(timeout=60) for _ in range(2))
-    assert isinstance(answers[0], Rejected) and answers[1] == verdicts[0]
+    assert isinstance(answers[0], Rejected)
+    assert answers[1] == verdicts[0]
 
 
 def test_submitted_checks_call_back_once(worker: Worker) -> None:
@@ -185,7 +188,8 @@ def test_configuration_notifications_and_errors_are_those_of_the_node(node: Loca
 
 def test_a_lease_is_held_in_the_workers_process(node: LocalNode, worker: Worker) -> None:
     with worker.lease("job", seconds=5) as lease:
-        assert lease.held and lease.token == 1
+        assert lease.held
+        assert lease.token == 1
         assert [(each.name, each.node) for each in worker.lease.list()] == [("job", node.name)]
         with pytest.raises(LeaseHeld), node.lease("job"):
             raise AssertionError("two have it")
@@ -273,10 +277,12 @@ def test_a_call_with_a_lost_answer_is_repeated_and_takes_effect_once(
 
     node.host.propose = losing  # type: ignore[method-assign]
     assert worker.config.set("a", 1) == 1
-    assert len(calls) == 3 and len(worker.config.history("a")) == 1
+    assert len(calls) == 3
+    assert len(worker.config.history("a")) == 1
     calls.clear()
     assert worker.notifications.publish("error", "no key") == 1
-    assert len(calls) == 3 and len(worker.notifications.list()) == 1
+    assert len(calls) == 3
+    assert len(worker.notifications.list()) == 1
 
 
 def test_calls_without_a_request_id_are_not_repeated(node: LocalNode, server: WorkerServer, worker: Worker) -> None:
@@ -386,7 +392,8 @@ def test_a_node_that_does_not_answer_costs_the_deadline(node: LocalNode, worker:
     worker.about()
     node.greylist.submit = lambda *_, **__: None  # type: ignore[method-assign]
     verdict = worker.greylist.check(**MAIL, deadline=0.2)
-    assert verdict.degraded and verdict.reason == "outcome-unknown"
+    assert verdict.degraded
+    assert verdict.reason == "outcome-unknown"
 
 
 def test_a_call_during_close_fails(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -429,7 +436,8 @@ def test_a_callback_must_not_wait_for_its_own_thread(worker: Worker, what: str) 
 
     worker.greylist.submit(waiting, **MAIL)
     eventually(lambda: not told.empty(), what="it is refused")
-    assert isinstance(refused := told.get(), Rejected) and refused.subject == "thread"
+    assert isinstance(refused := told.get(), Rejected)
+    assert refused.subject == "thread"
     assert worker.call("config.revision") == 0, "and nothing else has come of it"
 
 
@@ -487,7 +495,8 @@ def test_closing_leaves_nothing_behind(node: LocalNode, tmp_path: Path) -> None:
     worker.close()
     thread.join(60)
     server.close()
-    assert not thread.is_alive() and not Path(server.path).exists()
+    assert not thread.is_alive()
+    assert not Path(server.path).exists()
     eventually(lambda: not _threads() - before, what="all its threads end")
 
 

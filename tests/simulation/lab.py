@@ -199,7 +199,8 @@ class StockJournal:
 def _stock_copy() -> Any:
     """The published engine, loaded once more so that its clock and journal can be replaced."""
     spec = importlib.util.find_spec("pysyncobj.syncobj")
-    assert spec is not None and spec.loader is not None
+    assert spec is not None
+    assert spec.loader is not None
     module: Any = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(module)
     module.Node = StockPeer

@@ -18,4 +18,5 @@ def test_the_mutation_score_is_all_of_all() -> None:
     print(ran.stdout)
     lines = ran.stdout.splitlines()
     assert [line.split()[0] for line in lines[:-1]] == list(GUARDS)
-    assert lines[-1] == f"killed {len(GUARDS)} of {len(GUARDS)}" and ran.returncode == 0
+    assert lines[-1] == f"killed {len(GUARDS)} of {len(GUARDS)}"
+    assert ran.returncode == 0

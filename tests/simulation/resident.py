@@ -256,7 +256,8 @@ class Resident:
                 self._endorse(view.pending.sequence, link_digest(view.pending.manifest, view.pending.root))
                 self._propose(vouch(view, self.name))
             case EndorseAmendment(sequence):
-                assert view.amendment is not None and view.head is not None
+                assert view.amendment is not None
+                assert view.head is not None
                 self._endorse(sequence, link_digest(view.amendment.manifest, b""))
                 given = [key(view.head.content().generation, self.name), b"signature"]
                 self._propose(["amended", sequence, self.name, given])

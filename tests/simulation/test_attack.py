@@ -72,7 +72,8 @@ def test_nonsense_of_a_member_stops_no_node(name: str, victim: str) -> None:
     leader = next(node for node in NODES if lab.is_leader(node))
     number = lab.command(leader)
     lab.flow(NODES)
-    assert lab.errors == [] and lab.acknowledged[number]
+    assert lab.errors == []
+    assert lab.acknowledged[number]
     assert len({tuple(lab.history(node)) for node in NODES}) == 1
 
 
@@ -169,7 +170,8 @@ def test_what_a_member_floods_the_leader_with_is_bounded_in_bytes() -> None:
     assert sum(map(len, leader._queue)) == leader._queue_bytes < 11_004
     for _ in range(100):
         lab.tick("n1")
-    assert not leader._queue and leader._queue_bytes == 0
+    assert not leader._queue
+    assert leader._queue_bytes == 0
     number = lab.command("n1")
     lab.flow(NODES)
     assert lab.acknowledged[number]
@@ -182,7 +184,8 @@ def test_what_callers_hand_in_is_bounded_in_bytes() -> None:
     for number in range(20):
         operation = Operation("history", number.to_bytes(16, "big"), 0, [[number, "x" * 1_000]])
         node.submit(operation, lambda result, error: answers.append(error))
-    assert 9 < len(answers) < 12 and len(node.outbox) + len(answers) == 20
+    assert 9 < len(answers) < 12
+    assert len(node.outbox) + len(answers) == 20
 
 
 def test_nothing_is_kept_of_calls_that_were_given_up_without_a_leader() -> None:
@@ -195,7 +198,8 @@ def test_nothing_is_kept_of_calls_that_were_given_up_without_a_leader() -> None:
         node.submit(Operation("history", number.to_bytes(16, "big"), 0, [[number, ""]]), answer)
         lab.tick("n1")
         assert node.outbox.give_up(number.to_bytes(16, "big"), answer)
-    assert not node.outbox and len(node.outbox) == node.outbox.bytes == node.outbox.commands == 0
+    assert not node.outbox
+    assert len(node.outbox) == node.outbox.bytes == node.outbox.commands == 0
 
 
 def test_a_successor_that_is_not_linked_is_not_waited_for() -> None:
@@ -226,10 +230,12 @@ def test_a_node_is_well_when_both_its_log_and_its_tables_are() -> None:
     for health in ("full", "ok"):
         node.store.on_health(health, "")
     lab.settle("n2")
-    assert node.health == "full" and node.guard.is_disk_full
+    assert node.health == "full"
+    assert node.guard.is_disk_full
     lab.logs["n2"].on_health("ok", "")
     lab.settle("n2")
-    assert node.health == "ok" and not node.guard.is_disk_full
+    assert node.health == "ok"
+    assert not node.guard.is_disk_full
 
 
 def test_what_operations_answer_is_kept_within_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -248,7 +254,8 @@ def test_what_operations_answer_is_kept_within_bounds(monkeypatch: pytest.Monkey
         assert max(map(len, kept)) < sum(machine_parts.TEXT_BYTES) + 100
     number = lab.command("n1")
     lab.flow(NODES)
-    assert lab.acknowledged[number] and lab.errors == []
+    assert lab.acknowledged[number]
+    assert lab.errors == []
 
 
 class Answering(History):
@@ -268,9 +275,11 @@ def test_an_answer_that_is_too_long_undoes_its_operation() -> None:
         for n in range(2)
     ]
     results, _ = applier.apply((b"\x00" + operations.encode_entry(1, packed[1:]), 2, 1))
-    assert results[0][1][0][0] == operations.REJECTED and applier.tables("history").scan("rows") == []
+    assert results[0][1][0][0] == operations.REJECTED
+    assert applier.tables("history").scan("rows") == []
     results, _ = applier.apply((b"\x00" + operations.encode_entry(1, packed[:1]), 3, 1))
-    assert results[0][1][0][0] == operations.DONE and applier.tables("history").scan("rows") != []
+    assert results[0][1][0][0] == operations.DONE
+    assert applier.tables("history").scan("rows") != []
 
 
 def test_what_one_entry_answers_is_bounded_too(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -300,7 +309,8 @@ def test_an_operation_of_more_commands_than_travel_together_is_none() -> None:
 
 def test_a_refusal_that_cannot_be_packed_stops_no_node() -> None:
     error = Rejected("\udcff", subject=7, remedy="x" * 5_000)  # type: ignore[arg-type]
-    assert pack(operations.rejection(error)) and operations.rejection(error)[3] == "7"
+    assert pack(operations.rejection(error))
+    assert operations.rejection(error)[3] == "7"
 
 
 def test_the_greylist_outlives_the_end_of_time() -> None:
@@ -309,7 +319,8 @@ def test_the_greylist_outlives_the_end_of_time() -> None:
     asked = check.command(0, bytes(16), bytes(8), False, b"")
     packed = operations.encode_operation(Operation("greylist", bytes(16), 0, [asked]))
     results, _ = applier.apply((b"\x00" + (2**64 - 1).to_bytes(8, "big") + pack([packed]), 2, 1))
-    assert results[0][1][0][0] == operations.DONE and applier.stamp == limits.TIME_MS
+    assert results[0][1][0][0] == operations.DONE
+    assert applier.stamp == limits.TIME_MS
     assert applier.tables("greylist").scan("expiry") != []
 
 

@@ -23,7 +23,8 @@ class Caller:
         self.results: list[Result] = []
 
     def __call__(self, results: list[Result] | None, error: RaftclusterError | None) -> None:
-        assert error is None and results is not None
+        assert error is None
+        assert results is not None
         self.results += results
 
 
@@ -85,7 +86,8 @@ def test_a_caller_who_waited_alone_learns_that_nothing_was_sent() -> None:
     assert replica.outbox.give_up(operation(1).id, caller) is True
     lab.elect("n1", [])
     lab.flow(["n1"])
-    assert caller.results == [] and lab.executed == {}
+    assert caller.results == []
+    assert lab.executed == {}
 
 
 def test_an_answer_to_the_read_of_a_process_before_is_none_to_this_one() -> None:
@@ -126,7 +128,8 @@ def test_a_learner_that_hears_no_peer_has_no_leader() -> None:
     lab.elect("n1", ["n2"])
     lab.flow(FOUR)
     learner = lab.nodes["n4"]
-    assert (learner.engine.leader, learner.has_leader) == ("n1", True) and "n4" not in learner.journal.voters()
+    assert (learner.engine.leader, learner.has_leader) == ("n1", True)
+    assert "n4" not in learner.journal.voters()
     for peer in THREE:
         lab.unlink("n4", peer)
     lab.flow(["n4"], rounds=30)
@@ -160,13 +163,15 @@ def test_a_leader_that_is_cut_off_does_not_call_its_state_current() -> None:
     lab = GuardedLab(THREE)
     lab.elect("n1", ["n2"])
     lab.flow(THREE)
-    assert lab.nodes["n1"].queries.staleness() < 1.0 and lab.nodes["n2"].queries.staleness() < 1.0
+    assert lab.nodes["n1"].queries.staleness() < 1.0
+    assert lab.nodes["n2"].queries.staleness() < 1.0
     lab.unlink("n1", "n2")
     lab.unlink("n1", "n3")
     lab.elect("n2", ["n3"])
     command = lab.command("n2")
     lab.flow(["n2", "n3"])
-    assert lab.acknowledged[command] and lab.is_leader("n1")
+    assert lab.acknowledged[command]
+    assert lab.is_leader("n1")
     answers: list[str] = []
     lab.nodes["n1"].queries.ask(lambda: answers.append("read"), lambda error: answers.append("refused"), within=1.0)
     assert answers == ["refused"]

@@ -671,7 +671,8 @@ def test_no_entry_is_sent_in_parts(kind: str, lab: Callable[..., Any_Lab]) -> No
         twice += parts["finish"] == 2
         x.flow(["n1", "n2"], rounds=4)
         if kind == "ours":
-            assert not parts and x.acknowledged.get(1) is True
+            assert not parts
+            assert x.acknowledged.get(1) is True
     expect(kind, twice > 0)
 
 

@@ -116,8 +116,12 @@ def test_no_crash_leaves_half_a_value_or_a_part_for_ever(profile: str, monkeypat
                 assert {key[:32] for key, _ in tables.scan(PARTS)} == set(references)
                 for digest, count in references.items():
                     blob = read_blob(tables, digest)
-                    assert blob is not None and blob.references == count and blob.items > 0
+                    assert blob is not None
+                    assert blob.references == count
+                    assert blob.items > 0
                 assert tables.scan(UPLOADS) == []
                 found.append(references)
-        assert len(found) > 1 and all(each == found[0] for each in found)
-    assert "done" in states and "died" in states, states
+        assert len(found) > 1
+        assert all(each == found[0] for each in found)
+    assert "done" in states, states
+    assert "died" in states, states

@@ -24,14 +24,16 @@ def test_a_seed_fails_without_the_check(check):
 
 def test_the_table_comparer_finds_the_entry_that_a_node_keeps_because_a_term_was_used_twice():
     outcome = simulate("rollback_recent", 891682055)
-    assert outcome.violations == [] and outcome.counts["diverged"] == outcome.counts["stopped"] == 1
+    assert outcome.violations == []
+    assert outcome.counts["diverged"] == outcome.counts["stopped"] == 1
     uncompared = simulate("rollback_recent", 891682055, ["slices", "samples"])
     assert uncompared.violations[0].startswith("silent difference")
 
 
 def test_a_node_that_follows_the_second_history_stays_apart_from_one_that_has_committed_the_first():
     outcome = simulate("rollback_recent", 891681953)
-    assert outcome.violations == [] and outcome.counts["forks of intact nodes"] == 1
+    assert outcome.violations == []
+    assert outcome.counts["forks of intact nodes"] == 1
 
 
 def test_intact_nodes_with_one_history_must_not_stay_apart(monkeypatch):
@@ -55,6 +57,7 @@ def test_a_clone_stops_the_others_unless_it_is_shown_its_receipts():
 @pytest.mark.slow
 def test_a_fork_through_a_clone_is_named_by_digests_or_receipts():
     outcome = simulate("clone_recent", 30)
-    assert outcome.violations == [] and outcome.counts["forks"] == 1
+    assert outcome.violations == []
+    assert outcome.counts["forks"] == 1
     unnamed = simulate("clone_recent", 30, ["digests", "two_lives"])
     assert any(each.startswith("lost") for each in unnamed.violations)

@@ -70,7 +70,8 @@ def test_what_was_done_of_a_long_run_is_not_done_again(tmp_path: Path) -> None:
         subprocess.run(command, cwd=checkout.ROOT, check=True, capture_output=True, text=True).stdout for _ in range(2)
     )
     assert done.read_text() == "single 0:2\n"
-    assert "2 seeds" in first and "2 seeds" not in second
+    assert "2 seeds" in first
+    assert "2 seeds" not in second
 
 
 def test_batches_are_sent_and_repeat_earlier_ids() -> None:

@@ -12,7 +12,8 @@ from tests.simulation.world import World
 def test_a_replica_is_counted_object_by_object_and_no_further() -> None:
     rows: list[object] = [[], {}, "a", b"b" * 1000]
     count, size = reachable(rows)
-    assert count == 5 and size > 1000
+    assert count == 5
+    assert size > 1000
     rows += [[number] for number in range(300)]
     assert reachable(rows)[0] - count >= 300
     assert reachable([World("any"), machines, rows])[0] == reachable(rows)[0] + 1
@@ -23,10 +24,13 @@ def test_it_runs_and_samples_every_replica() -> None:
     soak = VirtualSoak(1)
     told: list[str] = []
     soak.run(0.05, told.append, every=60.0)
-    assert len(told) == 3 and soak.events["decided"] > 30 and soak.events["undecided"] == 0
+    assert len(told) == 3
+    assert soak.events["decided"] > 30
+    assert soak.events["undecided"] == 0
     for rows in soak.samples.values():
         assert len(rows) == 3
-        assert rows[0]["objects"] > 200 and rows[2]["rows"] > rows[0]["rows"], "checks of new triplets come in"
+        assert rows[0]["objects"] > 200, "checks of new triplets come in"
+        assert rows[2]["rows"] > rows[0]["rows"], "checks of new triplets come in"
 
 
 def test_growth_is_the_last_quarter_above_the_second() -> None:
@@ -35,4 +39,5 @@ def test_growth_is_the_last_quarter_above_the_second() -> None:
     assert list(grew({"n1": rising})) == []
     for name in level:
         leaking = [{**level, name: level[name] + n * level[name] // 50} for n in range(48)]
-        assert len(found := list(grew({"n1": rising, "n2": leaking}))) == 1 and f"{name} of n2 grew" in found[0]
+        assert len(found := list(grew({"n1": rising, "n2": leaking}))) == 1
+        assert f"{name} of n2 grew" in found[0]

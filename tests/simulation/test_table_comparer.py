@@ -42,7 +42,9 @@ def test_a_difference_between_two_is_decided_when_the_third_returns():
     away, victim = cluster.followers
     away.crash()
     victim.damage()
-    assert cluster.work(lambda: cluster.has_alarm(victim)) and cluster.compare(5) and not cluster.excluded
+    assert cluster.work(lambda: cluster.has_alarm(victim))
+    assert cluster.compare(5)
+    assert not cluster.excluded
     away.start()
     assert cluster.work(lambda: cluster.has_stopped([victim]))
     assert cluster.work(lambda: not any(node.table_comparer.undecided for node in cluster.running))
@@ -56,13 +58,12 @@ def test_an_alarm_outlasts_the_absence_of_its_node_and_ends_when_the_rows_agree(
     assert cluster.work(lambda: cluster.has_alarm(victim))
     victim.crash()
     away.start()
-    assert cluster.compare(5) and cluster.has_alarm(victim)
+    assert cluster.compare(5)
+    assert cluster.has_alarm(victim)
     victim.image.tables[TABLE][cluster.old[3]] = b"old"
     victim.start()
-    assert (
-        cluster.work(lambda: not any(node.table_comparer.undecided for node in cluster.running))
-        and not cluster.excluded
-    )
+    assert cluster.work(lambda: not any(node.table_comparer.undecided for node in cluster.running))
+    assert not cluster.excluded
 
 
 def test_exclusions_never_take_the_quorum():
@@ -71,8 +72,10 @@ def test_exclusions_never_take_the_quorum():
     first.damage()
     assert cluster.work(lambda: cluster.has_stopped([first]))
     second.damage()
-    assert cluster.work(lambda: cluster.has_alarm(second)) and cluster.compare(5)
-    assert cluster.excluded == {first.name} and cluster.write(PATIENCE)
+    assert cluster.work(lambda: cluster.has_alarm(second))
+    assert cluster.compare(5)
+    assert cluster.excluded == {first.name}
+    assert cluster.write(PATIENCE)
 
 
 def test_copied_damage_gains_no_majority_by_restarts_in_turn():
@@ -81,7 +84,8 @@ def test_copied_damage_gains_no_majority_by_restarts_in_turn():
     for node in cluster.running:
         node.crash()
         node.start()
-        assert cluster.compare(10) and not cluster.excluded
+        assert cluster.compare(10)
+        assert not cluster.excluded
 
 
 def test_a_leader_that_has_lost_a_whole_table_is_excluded():
@@ -97,7 +101,9 @@ def test_different_results_alone_raise_an_alarm_and_exclude_no_node():
     ledger = odd.replica.applier._machines["ledger"][0]
     ledger.apply = lambda *arguments, apply=ledger.apply: str(apply(*arguments))
     cluster.write(PATIENCE)
-    assert cluster.work(lambda: cluster.has_alarm(odd)) and cluster.compare(5) and not cluster.excluded
+    assert cluster.work(lambda: cluster.has_alarm(odd))
+    assert cluster.compare(5)
+    assert not cluster.excluded
     assert [each.span.table for each in cluster.reports] == ["engine.ring"] * 3
 
 
@@ -106,7 +112,8 @@ def test_small_tables_that_nearly_fill_a_slice_do_not_hold_up_a_large_one():
     for _ in range(19):  # With the ledger's state, the ring then leaves room for one row.
         cluster.write(PATIENCE)
     before = cluster.old.index(cluster.leader.table_comparer._cursors[TABLE][:-1])
-    assert cluster.compare(10) and cluster.leader.table_comparer._cursors[TABLE] > cluster.old[before + 4 * 24]
+    assert cluster.compare(10)
+    assert cluster.leader.table_comparer._cursors[TABLE] > cluster.old[before + 4 * 24]
 
 
 def test_slices_that_end_early_at_removed_rows_still_find_damage(monkeypatch):
@@ -126,14 +133,16 @@ def test_a_new_leader_continues_the_pass():
     cluster.compare(10)
     reached = cluster.leader.table_comparer._cursors[TABLE]
     cluster.leader.crash()
-    assert cluster.compare(2) and cluster.leader.table_comparer._cursors[TABLE] > reached > cluster.old[50]
+    assert cluster.compare(2)
+    assert cluster.leader.table_comparer._cursors[TABLE] > reached > cluster.old[50]
 
 
 def test_a_peer_that_does_not_announce_the_messages_gets_none(monkeypatch):
     monkeypatch.setattr(WatchedNode, "link_up", lambda node, peer: node.run(lambda: node.dispatcher.link_up(peer, ())))
     cluster = WatchedCluster(World(1), 3)
     cluster.wait(2.0)
-    assert cluster.write(PATIENCE) and not any(node.table_comparer.rounds for node in cluster.running)
+    assert cluster.write(PATIENCE)
+    assert not any(node.table_comparer.rounds for node in cluster.running)
 
 
 @pytest.mark.parametrize(
@@ -183,7 +192,8 @@ def test_a_round_reads_a_bounded_slice_and_costs_two_messages_per_follower_and_n
         assert 0 < len(seen) <= rounds * limits.COMPARE_ROWS
         assert size_of(seen) <= rounds * (limits.COMPARE_BYTES + value_bytes)
         assert node.replica.applier.overlay._layers[TABLE].active_keys is None, "writes have to keep keys sorted"
-    assert sent["compare"] + sent["digests"] <= 4 * rounds and leader.replica.journal.last[1] == index
+    assert sent["compare"] + sent["digests"] <= 4 * rounds
+    assert leader.replica.journal.last[1] == index
 
 
 @pytest.mark.slow

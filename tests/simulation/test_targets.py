@@ -26,7 +26,8 @@ def test_half_an_hour_of_virtual_time_leaves_nothing_larger() -> None:
     soak = Soak(0.5, 1, waits=(10, 60, 120))
     assert soak.carry_out() == []
     print(soak.figures())
-    assert soak.run.world.counts["acknowledged"] > 500 and soak.run.world.counts["faults"] > 5
+    assert soak.run.world.counts["acknowledged"] > 500
+    assert soak.run.world.counts["faults"] > 5
 
 
 def test_a_container_that_grows_is_seen() -> None:

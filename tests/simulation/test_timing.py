@@ -56,7 +56,8 @@ class Check:
 
     def _answer(self, results: list[Any] | None, error: object) -> None:
         if results is not None and self.deferred is None:
-            assert results[0][0] == 0 and type(results[0][1]) is bytes, results
+            assert results[0][0] == 0, results
+            assert type(results[0][1]) is bytes, results
             self.deferred = CheckOutcome.unpack(results[0][1]).passes == DEFERRED
             self.answered = self._run.world.time
 
@@ -150,7 +151,8 @@ def matrix(happening: str, moment: str, delay: int, seed: int = 1) -> None:
     in_time = 0
     for (one, other), begin, before, after in zip(pairs, first, early, late, strict=True):
         pair = f"{one.name} -> {other.name}"
-        assert before.deferred is not None and after.deferred is not None, f"{pair}: not answered"
+        assert before.deferred is not None, f"{pair}: not answered"
+        assert after.deferred is not None, f"{pair}: not answered"
         if before.answered < begin.called + DELAY - 0.1:
             in_time += 1
             assert before.deferred, f"{pair}: passed {before.answered - begin.called:.3f} s after its first attempt"

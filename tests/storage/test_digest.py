@@ -23,7 +23,8 @@ def ranges_of(rows: dict[bytes, bytes], pieces: int = 1) -> list[Range]:
 
 def test_ranges_follow_each_other_and_hold_all_rows() -> None:
     ranges = ranges_of(ROWS)
-    assert sum(each.rows for each in ranges) == len(ROWS) and ranges[-1].last is None
+    assert sum(each.rows for each in ranges) == len(ROWS)
+    assert ranges[-1].last is None
     assert all(one.last < other.last for one, other in pairwise(ranges[:-1]) if one.last and other.last)
     assert 10 < len(ranges) < 40, "one in 256 keys ends a range"
 

@@ -44,7 +44,8 @@ def test_a_created_directory_opens_again(tmp_path: Path) -> None:
         assert directory.generations() == [3, 12]
         assert (directory.certificates(3) / "node.key").read_bytes() == b"secret"
         assert all(folder.is_dir() for folder in (directory.log, directory.tables, directory.local))
-        assert directory.control_socket == root / "control.sock" and directory.events == root / "events.log"
+        assert directory.control_socket == root / "control.sock"
+        assert directory.events == root / "events.log"
     assert (root / "VERSION").read_text() == f"{VERSION}\n"
 
 
@@ -67,7 +68,9 @@ def test_another_version_is_named_with_the_remedy(tmp_path: Path) -> None:
     (tmp_path / "data" / "VERSION").write_text("raftcluster-data 99\n")
     with pytest.raises(DataVersion) as caught:
         DataDirectory.open(tmp_path / "data")
-    assert "'raftcluster-data 2'" in str(caught.value) and f"'{VERSION}'" in str(caught.value) and caught.value.remedy
+    assert "'raftcluster-data 2'" in str(caught.value)
+    assert f"'{VERSION}'" in str(caught.value)
+    assert caught.value.remedy
     (tmp_path / "data" / "VERSION").write_bytes(b"\xff" * 1000)
     with pytest.raises(DataVersion):
         DataDirectory.open(tmp_path / "data")
@@ -137,7 +140,8 @@ def test_a_second_user_is_refused_by_the_number_of_the_first(tmp_path: Path) -> 
     with subprocess.Popen(
         [sys.executable, "-c", HOLDER, str(root)], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     ) as holder:
-        assert holder.stdout is not None and holder.stdout.readline() == b"open\n"
+        assert holder.stdout is not None
+        assert holder.stdout.readline() == b"open\n"
         with pytest.raises(Refusal, match=f"already used by process {holder.pid}"):
             DataDirectory.open(root)
         holder.kill()
@@ -218,7 +222,8 @@ def test_a_write_that_fails_leaves_the_old_file_and_nothing_else(tmp_path: Path)
                 directory.write("node.json", b"x" * 10_000)
         finally:
             resource.setrlimit(resource.RLIMIT_FSIZE, limit)
-        assert directory.read_node() == NODE and set(directory.path.iterdir()) == present
+        assert directory.read_node() == NODE
+        assert set(directory.path.iterdir()) == present
 
 
 def test_a_node_file_that_is_damaged_is_not_believed(tmp_path: Path) -> None:
@@ -252,7 +257,8 @@ def test_system_errors_in_an_open_directory_are_reported_in_words(tmp_path: Path
     for number, kind in ((errno.EACCES, MissingPrivilege), (errno.ENOSPC, StorageFull), (errno.EIO, StorageFailed)):
         with pytest.raises(kind) as caught, DataDirectory.open(root):
             raise OSError(number, os.strerror(number), str(root / "certificates"))
-        assert caught.value.subject == str(root / "certificates") and caught.value.remedy
+        assert caught.value.subject == str(root / "certificates")
+        assert caught.value.remedy
     for other in (
         BrokenPipeError(errno.EPIPE, "Broken pipe"),
         InterruptedError("enough"),

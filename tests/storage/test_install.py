@@ -103,14 +103,16 @@ def test_a_snapshot_reader_gets_an_error_when_another_snapshot_is_installed(tmp_
         installed(store, 1, 10_000)
         begun = store.snapshot()
         untouched = store.snapshot()
-        assert begun is not None and untouched is not None
+        assert begun is not None
+        assert untouched is not None
         next(begun.chunks)
         installed(store, 2, 10_000, b"other")
         for snapshot in (begun, untouched):
             with pytest.raises(Unavailable, match="a snapshot has replaced the tables"):
                 list(snapshot.chunks)
         after = store.snapshot()
-        assert after is not None and after.index == 2
+        assert after is not None
+        assert after.index == 2
         assert {value for _, rows in after.chunks for _, value in rows} == {b"other"}
 
 
@@ -144,7 +146,8 @@ def test_a_writer_goes_on_with_the_handles_of_the_new_environment(tmp_path: Path
                 store.refresh()
             eventually(lambda answers=answers: answers == [True] * 3, what="the units")  # type: ignore[misc]
             store.refresh()
-            assert store.get("a.one", b"3 2999") == b"x" and store.get("a.one", bytes(16)) == bytes(ROW_BYTES)
+            assert store.get("a.one", b"3 2999") == b"x"
+            assert store.get("a.one", bytes(16)) == bytes(ROW_BYTES)
         ending.set()
         for reader in readers:
             reader.join()

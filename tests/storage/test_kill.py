@@ -61,7 +61,8 @@ def check_tables(path: Path, seed: int, durable: int, bounds: RunBounds) -> None
     found, anchor = content(store), store.anchor()
     store.close()
     at_rest = LmdbTableStore(path)
-    assert content(at_rest) == found and at_rest.anchor() == anchor
+    assert content(at_rest) == found
+    assert at_rest.anchor() == anchor
     at_rest.close()
     tables: Tables = {"a.one": {}, "a.two": {}, "b.one": {}}
     number = 0
@@ -73,4 +74,5 @@ def check_tables(path: Path, seed: int, durable: int, bounds: RunBounds) -> None
         change(tables, unit)
         reached = (unit.index, unit.anchor)
     assert durable <= number <= durable + 2 * OUTSTANDING
-    assert found == tables and anchor == reached
+    assert found == tables
+    assert anchor == reached

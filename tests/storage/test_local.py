@@ -20,14 +20,16 @@ def test_rows_are_durable_and_ordered(tmp_path: Path) -> None:
     store = LocalStore(tmp_path / "local")
     for key in (b"b", b"a/2", b"a/1"):
         store.put(key, key)
-    assert store.get(b"a/1") == b"a/1" and store.get(b"c") is None
+    assert store.get(b"a/1") == b"a/1"
+    assert store.get(b"c") is None
     assert store.keys(b"a/") == [b"a/1", b"a/2"]
     store.close()
     store.close()
     with pytest.raises(Unavailable, match="closed"):
         store.get(b"a/1")
     again = LocalStore(tmp_path / "local")
-    assert again.delete(b"a/1") and not again.delete(b"a/1")
+    assert again.delete(b"a/1")
+    assert not again.delete(b"a/1")
     assert again.keys(b"") == [b"a/2", b"b"]
     again.close()
 
@@ -44,7 +46,9 @@ def test_many_rows_are_written_and_removed_in_one_transaction(tmp_path: Path) ->
     store.write({b"a": None, b"b": b"4", b"never": None})
     store.close()
     again = LocalStore(tmp_path / "local")
-    assert again.begun and again.keys(b"") == [b"b", b"c"] and again.get(b"b") == b"4"
+    assert again.begun
+    assert again.keys(b"") == [b"b", b"c"]
+    assert again.get(b"b") == b"4"
     again.close()
 
 

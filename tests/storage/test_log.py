@@ -61,7 +61,9 @@ def frames(data: bytes) -> list[tuple[int, int, list[Any]]]:
     while any(data[at : at + 21]):
         begin, length, checksum, number, check = struct.unpack_from(">BIIQI", data, at)
         payload, end = data[at + 21 : at + 21 + length], data[at + 21 + length]
-        assert checksum == crc32(payload) and check == crc32(data[at : at + 17]) and begin == end == 255
+        assert checksum == crc32(payload)
+        assert check == crc32(data[at : at + 17])
+        assert begin == end == 255
         found.append((number, 22 + length, msgpack.unpackb(payload)))
         at += 22 + length
     assert not any(data[at:])
@@ -71,7 +73,8 @@ def frames(data: bytes) -> list[tuple[int, int, list[Any]]]:
 def test_the_files_are_as_documented(tmp_path: Path) -> None:
     written(tmp_path / "log", [*appends(258, 259), ("vote", 9, "mx1"), ("commit", 258)], [("cut", 259)])
     (file,) = files(tmp_path / "log")
-    assert file.name == "0000000000000001.segment" and file.stat().st_size == limits.FIRST_SEGMENT_BYTES
+    assert file.name == "0000000000000001.segment"
+    assert file.stat().st_size == limits.FIRST_SEGMENT_BYTES
     assert file.stat().st_mode & 0o777 == 0o600
     assert [(number, records) for number, _, records in frames(file.read_bytes())] == [
         (1, [["segment", 0, 0, 0, None, 0]]),
@@ -159,7 +162,8 @@ def test_segments_go_when_none_of_their_entries_is_left(tmp_path: Path, monkeypa
     log.submit([("cut", 29)])
     log.block()
     left = {file.name for file in files(tmp_path)} - {NEXT}
-    assert len(before) == 5 and left == {max(before)}
+    assert len(before) == 5
+    assert left == {max(before)}
     assert log.load() == image(29, 30, 900)
     log.submit([("reset",), *appends(5, 6)])
     log.close()
@@ -191,7 +195,8 @@ def test_a_missing_segment_is_detected(tmp_path: Path, monkeypatch: pytest.Monke
     files(tmp_path)[number].unlink()
     with pytest.raises(StorageFailed, match="the segment that holds entry 1 is missing") as caught:
         LogStore(tmp_path)
-    assert str(tmp_path) in str(caught.value) and "rejoin it" in caught.value.remedy
+    assert str(tmp_path) in str(caught.value)
+    assert "rejoin it" in caught.value.remedy
 
 
 def test_what_was_being_filled_when_the_node_ended_is_nothing(tmp_path: Path) -> None:
@@ -297,7 +302,8 @@ def test_whatever_else_is_changed_is_damage(tmp_path: Path) -> None:
             file.write_bytes(changed)
             with pytest.raises(StorageFailed, match=r"is corrupt: frame .* fails its (header )?checksum") as caught:
                 LogStore(tmp_path)
-            assert str(tmp_path) in str(caught.value) and "rejoin it" in caught.value.remedy
+            assert str(tmp_path) in str(caught.value)
+            assert "rejoin it" in caught.value.remedy
             assert file.read_bytes() == changed
 
 
@@ -414,7 +420,9 @@ def test_a_log_as_long_as_it_may_be_waits_for_a_cut_and_loses_nothing(
         index += 1
         log.submit([*appends(index, index, size=9000), ("commit", index)])
         eventually(lambda: health or len(tickets) == index, what="durable or full")  # noqa: B023 -- called at once
-    assert health == ["full"] and tickets[-1] == index - 1 and 5 < index < 12
+    assert health == ["full"]
+    assert tickets[-1] == index - 1
+    assert 5 < index < 12
     with pytest.raises(StorageFull, match="100000 bytes"):
         log.block()
     log.submit(appends(index + 1, index + 20, size=9000))
@@ -480,5 +488,6 @@ def test_a_missing_end_of_the_log_is_detected(tmp_path: Path) -> None:
     read_log(tmp_path).check(2)
     with pytest.raises(StorageFailed, match="its end is missing: it has 2 frames, but had 3") as caught:
         read_log(tmp_path).check(3)
-    assert str(tmp_path) in str(caught.value) and "rejoin it" in caught.value.remedy
+    assert str(tmp_path) in str(caught.value)
+    assert "rejoin it" in caught.value.remedy
     log.close()

@@ -173,7 +173,8 @@ def test_full_keeps_all_in_order_and_goes_on_when_there_is_space(bench: Bench) -
     bench.well()
     heard.durable(300)
     eventually(lambda: heard.health == ["full", "ok"], what="health")
-    assert log.health == "ok" and log.block() == 300
+    assert log.health == "ok"
+    assert log.block() == 300
     log.close()
     assert reloaded(bench) == LogImage(entries(*range(1, 301)), 0, None, 299)
 
@@ -208,7 +209,8 @@ def test_a_failed_write_is_latched(bench: Bench) -> None:
         log.block()
     assert log.health == "failed"
     log.close()
-    assert heard.tickets == [1] and heard.health == ["failed"]
+    assert heard.tickets == [1]
+    assert heard.health == ["failed"]
     assert reloaded(bench) == LogImage(entries(1), 0, None, 0)
 
 

@@ -207,4 +207,5 @@ def test_nothing_that_was_durable_is_missing_however_the_process_ends() -> None:
     start = SEED * LIVES
     ends, opened = lives(range(start, start + LIVES), (512, 4096))
     print(f"{ends} processes ended in the middle of a call, {opened} logs were opened")
-    assert ends > LIVES and opened > LIVES
+    assert ends > LIVES
+    assert opened > LIVES

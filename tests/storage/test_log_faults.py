@@ -72,11 +72,14 @@ def test_a_segment_that_cannot_be_removed_stays_until_the_next_cut(
     with monkeypatch.context() as patch:
         patch.setattr(os, "unlink", refuse)
         log.submit([("cut", 29)])
-        assert log.block() == 31 and log.health == "ok"
-    assert first.exists() and log.load() == image(29, 30, 900)
+        assert log.block() == 31
+        assert log.health == "ok"
+    assert first.exists()
+    assert log.load() == image(29, 30, 900)
     log.submit([("cut", 30)])
     log.block()
-    assert not first.exists() and log.load() == image(30, 30, 900)
+    assert not first.exists()
+    assert log.load() == image(30, 30, 900)
     log.close()
 
 
@@ -131,7 +134,8 @@ def test_a_log_whose_folder_is_made_is_durable_there(tmp_path: Path, monkeypatch
     synced: list[Path] = []
     monkeypatch.setattr(log_module, "sync_directory", synced.append)
     written(tmp_path / "log", appends(1, 1))
-    assert synced[0] == tmp_path and tmp_path / "log" in synced
+    assert synced[0] == tmp_path
+    assert tmp_path / "log" in synced
 
 
 @contextmanager

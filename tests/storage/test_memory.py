@@ -29,14 +29,16 @@ def test_a_crash_keeps_a_prefix_of_the_records(seed: int, tickets: int, durable:
     log.complete(durable)
     known = sum(end <= certain for end in ends)  # a ticket without records is durable once those before it are
     assert reported == ([known] if known else [])
-    assert log.records == len(submitted) - certain and log.outstanding == tickets - known
+    assert log.records == len(submitted) - certain
+    assert log.outstanding == tickets - known
     disk.crash(records=torn)
     model = LogModel()
     model.apply(submitted[: certain + torn])
     assert MemoryLog(disk).load() == model.image()
     log.submit([("vote", 99, "dead")])
     log.complete()
-    assert len(reported) <= 1 and MemoryLog(disk).load() == model.image(), "the old process is cut off"
+    assert len(reported) <= 1, "the old process is cut off"
+    assert MemoryLog(disk).load() == model.image(), "the old process is cut off"
 
 
 def test_durable_and_reported_are_two_things() -> None:
@@ -47,11 +49,16 @@ def test_durable_and_reported_are_two_things() -> None:
     log.submit([("append", b"1", 1, 1), ("commit", 1)])
     log.submit([("append", b"2", 2, 1)])
     log.write(1)
-    assert log.durable == 0 and disk.entries == [(b"1", 1, 1)] and disk.commit == 0
+    assert log.durable == 0
+    assert disk.entries == [(b"1", 1, 1)]
+    assert disk.commit == 0
     log.write(1)
-    assert log.durable == 1 and disk.commit == 1 and reported == []
+    assert log.durable == 1
+    assert disk.commit == 1
+    assert reported == []
     log.write()
-    assert log.durable == 2 and reported == []
+    assert log.durable == 2
+    assert reported == []
     log.notify()
     log.notify()
     assert reported == [2]
@@ -59,7 +66,8 @@ def test_durable_and_reported_are_two_things() -> None:
     log.write()
     disk.crash()
     log.notify()
-    assert reported == [2] and len(MemoryLog(disk).load().entries) == 3
+    assert reported == [2]
+    assert len(MemoryLog(disk).load().entries) == 3
 
 
 def test_a_full_log_takes_nothing_and_a_failed_one_never_again() -> None:
@@ -69,7 +77,8 @@ def test_a_full_log_takes_nothing_and_a_failed_one_never_again() -> None:
     log.submit([("append", b"1", 1, 1)])
     log.fill()
     log.complete()
-    assert log.records == 1 and log.durable == 0
+    assert log.records == 1
+    assert log.durable == 0
     log.empty()
     log.complete()
     assert log.durable == 1
@@ -77,7 +86,9 @@ def test_a_full_log_takes_nothing_and_a_failed_one_never_again() -> None:
     log.empty()
     log.submit([("append", b"2", 2, 1)])
     log.complete()
-    assert heard == ["full", "ok", "failed"] and log.durable == 1 and log.health == "failed"
+    assert heard == ["full", "ok", "failed"]
+    assert log.durable == 1
+    assert log.health == "failed"
 
 
 @given(seed=st.integers(0, 2**32), units=st.integers(0, 12), torn=st.integers(0, 12), refresh=st.integers(0, 12))
@@ -100,7 +111,8 @@ def test_a_crash_keeps_whole_units_in_order(seed: int, units: int, torn: int, re
     store = MemoryTables(disk)
     assert content(store) == tables
     assert store.anchor() == ((kept[-1].index, kept[-1].anchor) if kept else None)
-    assert len(answers) == reached and all(answers), "the old process is told nothing any more"
+    assert len(answers) == reached, "the old process is told nothing any more"
+    assert all(answers), "the old process is told nothing any more"
 
 
 def test_a_view_and_a_snapshot_stay_as_they_were() -> None:
@@ -109,10 +121,14 @@ def test_a_view_and_a_snapshot_stay_as_they_were() -> None:
     store.checkpoint(Unit(1, {"a.one": {b"b": b"1", b"a": b"1"}}, b""), answers.append)
     assert store.units == store.outstanding == 1
     store.write()
-    assert store.units == 0 and store.outstanding == 1 and answers == [] and store.anchor() is None
+    assert store.units == 0
+    assert store.outstanding == 1
+    assert answers == []
+    assert store.anchor() is None
     store.notify()
     store.refresh()
-    assert answers == [True] and store.scan("a.one") == [(b"a", b"1"), (b"b", b"1")]
+    assert answers == [True]
+    assert store.scan("a.one") == [(b"a", b"1"), (b"b", b"1")]
     snapshot = store.snapshot()
     store.checkpoint(Unit(2, {"a.one": {b"a": None, b"c": b"2", b"b": b"2"}}, b""), answers.append)
     store.complete()

@@ -187,10 +187,13 @@ def test_a_frozen_generation_is_visible_until_and_after_its_release() -> None:
     view.put("t", b"a", b"2")
     view.delete("t", b"b")
     overlay.commit()
-    assert overlay.keys == 4 and view.scan("t") == [(b"a", b"2")]
+    assert overlay.keys == 4
+    assert view.scan("t") == [(b"a", b"2")]
     store.checkpoint(unit, lambda result: None)
     overlay.release()
-    assert overlay.keys == 2 and view.scan("t") == [(b"a", b"2")] and view.get("t", b"b") is None
+    assert overlay.keys == 2
+    assert view.scan("t") == [(b"a", b"2")]
+    assert view.get("t", b"b") is None
     assert store.scan("m.t") == [(b"a", b"1"), (b"b", b"1")]
 
 
@@ -226,7 +229,8 @@ def test_the_longest_key_is_accepted() -> None:
     key = b"k" * limits.KEY_BYTES
     view.put("t", key, b"v")
     overlay.commit()
-    assert view.get("t", key) == b"v" and view.scan("t", key, key + b"\0") == [(key, b"v")]
+    assert view.get("t", key) == b"v"
+    assert view.scan("t", key, key + b"\0") == [(key, b"v")]
 
 
 def test_only_bytes_are_values_and_only_declared_tables_exist() -> None:
@@ -250,7 +254,8 @@ def test_a_reader_sees_what_the_view_wrote() -> None:
     _, overlay, view = fresh()
     reader = overlay.reader("m", ["t"])
     view.put("t", b"k", b"v")
-    assert reader.get("t", b"k") == b"v" and reader.scan("t") == [(b"k", b"v")]
+    assert reader.get("t", b"k") == b"v"
+    assert reader.scan("t") == [(b"k", b"v")]
     assert not hasattr(reader, "put")
 
 
@@ -320,7 +325,8 @@ def test_what_was_removed_is_forgotten_with_an_install() -> None:
     assert view.scan("t") == rows[2 * GAP_ROWS :] == view.scan("t")
     store.install(1, b"", [("m.t", rows)], lambda result: None)
     overlay.replace()
-    assert view.scan("t") == rows and overlay.keys == 0
+    assert view.scan("t") == rows
+    assert overlay.keys == 0
 
 
 def test_rows_removed_from_the_end_are_passed_over_once(monkeypatch: pytest.MonkeyPatch) -> None:

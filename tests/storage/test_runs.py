@@ -162,7 +162,8 @@ def test_all_readers_see_rows_in_runs(written: Written) -> None:
         written.burst(150)
         seen.add(len(written.runs))
         written.check()
-    assert max(seen) >= SMALL.runs and len(seen) > 2, "runs came and went"
+    assert max(seen) >= SMALL.runs, "runs came and went"
+    assert len(seen) > 2, "runs came and went"
 
 
 def test_runs_of_unequal_length_are_swept_before_the_next_generation_is_full(written: Written) -> None:
@@ -249,7 +250,8 @@ def test_a_store_can_be_opened_with_smaller_bounds(tmp_path: Path, monkeypatch: 
         store.checkpoint(Unit(index, {"a.one": {b"%d" % index: b"v"}}, b"anchor"), answers.append)
         eventually(lambda index=index: len(answers) == index, what="the unit")  # type: ignore[misc]
     store.refresh()
-    assert dict(store.scan("a.one")) == rows and store.health == "ok"
+    assert dict(store.scan("a.one")) == rows
+    assert store.health == "ok"
     store.close()
 
 
@@ -350,7 +352,8 @@ def test_a_view_finds_new_keys_before_their_state_is_published(
     written.filter().left = 0
     monkeypatch.setattr(tables.failpoints, "reach", read)
     store.checkpoint(Unit(2, {"a.one": rows}, b"anchor"), answers.append)
-    assert eventually(lambda: answers) == [True] and seen == [rows]
+    assert eventually(lambda: answers) == [True]
+    assert seen == [rows]
 
 
 def test_runs_survive_a_killed_process(written: Written, tmp_path: Path) -> None:
@@ -468,7 +471,8 @@ def test_runs_that_are_partly_drained_survive_a_killed_process(written: Written,
     for _ in range(3):
         written.burst(150)
     rows = sum(written.lengths())
-    assert written.store._sweep("a.one", 64) and written.store._sweep("a.one", 64, drain=True)
+    assert written.store._sweep("a.one", 64)
+    assert written.store._sweep("a.one", 64, drain=True)
     assert sum(written.lengths()) < rows
     (tmp_path / "copy").mkdir()
     shutil.copy(tmp_path / "data.mdb", tmp_path / "copy")
@@ -513,7 +517,8 @@ def test_a_view_is_stable_while_its_runs_are_swept_and_used_again(written: Writt
     eventually(lambda: written.store._queue.empty(), what="all units")
     assert written.store.scan("a.one", limit=10**6) == before
     assert [written.store.get("a.one", key) for key in keys] == [value for _, value in before]
-    assert snapshot is not None and [row for _, rows in snapshot.chunks for row in rows] == before
+    assert snapshot is not None
+    assert [row for _, rows in snapshot.chunks for row in rows] == before
     written.burst(1)
     written.check()
 
@@ -574,7 +579,8 @@ def test_a_view_never_uses_the_filters_of_earlier_runs_with_the_same_names(
 
     monkeypatch.setattr(written.store._env, "read", late)
     written.store.refresh()
-    assert written.store._state.row == before.row and written.store._state.generations is not before.generations
+    assert written.store._state.row == before.row
+    assert written.store._state.generations is not before.generations
     written.check()
 
 

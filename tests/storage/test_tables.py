@@ -90,7 +90,8 @@ def test_a_view_that_sees_a_new_table_has_its_handle(tmp_path: Path) -> None:
     finished.set()
     looking.join()
     store.close()
-    assert len(seen) > 5 and all(index == tables for index, tables in seen)
+    assert len(seen) > 5
+    assert all(index == tables for index, tables in seen)
 
 
 def test_a_closed_or_finished_snapshot_holds_no_reader(tmp_path: Path) -> None:
@@ -119,14 +120,16 @@ def test_a_full_map_keeps_the_unit_and_refuses_the_install(tmp_path: Path) -> No
     answers: list[bool] = []
     store.install(9, b"", [("a.one", [(b"%03d" % number, b"v" * 5000) for number in range(300)])], answers.append)
     eventually(lambda: health == ["full", "ok"], what="health")
-    assert answers == [False] and digest_of(store) == before
+    assert answers == [False]
+    assert digest_of(store) == before
     store.install(9, b"", [("a.one", [(b"k", b"v")])], answers.append)
     eventually(lambda: answers == [False, True], what="the install that fits")
     store.checkpoint(Unit(10, {"a.one": {b"%03d" % number: b"v" * 5000 for number in range(300)}}, b""), answers.append)
     store.checkpoint(Unit(11, {"a.one": {b"small": b""}}, b""), answers.append)
     eventually(lambda: health == ["full", "ok", "full"], what="health")
     store.refresh()
-    assert store.scan("a.one") == [(b"k", b"v")] and store.anchor() == (9, b"")
+    assert store.scan("a.one") == [(b"k", b"v")]
+    assert store.anchor() == (9, b"")
     store.close()
     assert answers == [False, True]
     store = LmdbTableStore(tmp_path, map_bytes=8 * limits.MIB)
@@ -158,7 +161,9 @@ def test_a_callback_that_raises_stops_the_thread_and_says_so(tmp_path: Path, cap
 
     store.checkpoint(Unit(1, {}, b""), raising)
     eventually(lambda: health, what="health")
-    assert "ZeroDivisionError" in health[0] and store.health == "failed" and "checkpoint thread stopped" in caplog.text
+    assert "ZeroDivisionError" in health[0]
+    assert store.health == "failed"
+    assert "checkpoint thread stopped" in caplog.text
     store.close()
 
 
@@ -208,7 +213,8 @@ def test_the_tables_know_how_much_of_the_log_was_durable_before(tmp_path: Path) 
     store.install(9, b"", [("a.one", [(b"k", b"x")])], answers.append)
     eventually(lambda: answers == [True], what="the snapshot")
     store.refresh()
-    assert store.get("a.one", b"k") == b"x" and store.log() == 258
+    assert store.get("a.one", b"k") == b"x"
+    assert store.log() == 258
     store.close()
 
 

@@ -67,7 +67,8 @@ def rows_of(snapshot: Snapshot | None) -> Tables:
     tables: Tables = {}
     with closing(snapshot.chunks) as chunks:
         for table, rows in chunks:
-            assert rows and rows == sorted(rows)
+            assert rows
+            assert rows == sorted(rows)
             tables.setdefault(table, {}).update(rows)
     return tables
 
@@ -80,24 +81,32 @@ def digest_of(store: TableStore) -> tuple[int, bytes, dict[str, str]]:
 
 def test_nothing_was_written_yet(store: TableStore) -> None:
     assert store.anchor() is None is store.snapshot()
-    assert store.get("a.one", b"k") is None and store.scan("a.one") == []
+    assert store.get("a.one", b"k") is None
+    assert store.scan("a.one") == []
     store.refresh()
-    assert store.anchor() is None and store.scan("a.one") == []
+    assert store.anchor() is None
+    assert store.scan("a.one") == []
 
 
 def test_reads_see_a_unit_from_the_refresh_on(store: TableStore) -> None:
     answers = Answers(store)
     answers.checkpoint(5, {"a.one": {b"k": b"v", b"gone": None}})
     eventually(lambda: answers.given == [(5, True)], what="done")
-    assert store.get("a.one", b"k") is None and store.anchor() is None
+    assert store.get("a.one", b"k") is None
+    assert store.anchor() is None
     store.refresh()
-    assert store.get("a.one", b"k") == b"v" and store.anchor() == (5, b"anchor of 5")
+    assert store.get("a.one", b"k") == b"v"
+    assert store.anchor() == (5, b"anchor of 5")
     answers.checkpoint(6, {"a.one": {b"k": None, b"l": b""}, "b.one": {b"k": b"w"}})
     eventually(lambda: len(answers.given) == 2, what="done")
-    assert store.get("a.one", b"k") == b"v" and store.get("b.one", b"k") is None
-    assert store.scan("a.one") == [(b"k", b"v")] and store.scan("b.one") == []
+    assert store.get("a.one", b"k") == b"v"
+    assert store.get("b.one", b"k") is None
+    assert store.scan("a.one") == [(b"k", b"v")]
+    assert store.scan("b.one") == []
     store.refresh()
-    assert store.get("a.one", b"k") is None and store.get("a.one", b"l") == b"" and store.get("b.one", b"k") == b"w"
+    assert store.get("a.one", b"k") is None
+    assert store.get("a.one", b"l") == b""
+    assert store.get("b.one", b"k") == b"w"
 
 
 def test_a_backward_scan_has_the_rows_of_its_range_from_the_last(store: TableStore) -> None:
@@ -128,7 +137,8 @@ def test_the_index_never_decreases_and_a_refused_unit_changes_nothing(bench: Ben
     answers = Answers(store)
     answers.checkpoint(4, {"a.one": {b"index": b"other"}})
     assert answers.all() == [(4, False)]
-    assert store.scan("a.one") == expected and store.anchor() == (4, b"anchor of 4")
+    assert store.scan("a.one") == expected
+    assert store.anchor() == (4, b"anchor of 4")
     store.close()
 
 
@@ -136,7 +146,8 @@ def test_a_unit_without_changes_moves_the_index(store: TableStore) -> None:
     answers = Answers(store)
     answers.checkpoint(1, {})
     assert answers.all() == [(1, True)]
-    assert store.anchor() == (1, b"anchor of 1") and rows_of(store.snapshot()) == {}
+    assert store.anchor() == (1, b"anchor of 1")
+    assert rows_of(store.snapshot()) == {}
 
 
 def test_scans_are_bounded_on_both_sides_and_in_number(store: TableStore) -> None:
@@ -173,7 +184,8 @@ def test_any_history_is_read_back(kind: str, seed: int, units: list[int]) -> Non
     with tempfile.TemporaryDirectory(dir=memory()) as folder, bench_of(kind, Path(folder)) as bench:
         for count in (*units, 0):
             store = bench.open_tables()
-            assert content(store) == tables and store.anchor() == reached
+            assert content(store) == tables
+            assert store.anchor() == reached
             for unit in islice(history, count):
                 store.checkpoint(unit, lambda result: None)
                 change(tables, unit)
@@ -187,7 +199,8 @@ def test_a_snapshot_is_one_unit_whatever_is_written_meanwhile(store: TableStore)
     answers.checkpoint(1, {"a.one": first, "b.one": {b"k": b"1"}})
     answers.all()
     snapshot = store.snapshot()
-    assert snapshot is not None and (snapshot.index, snapshot.anchor) == (1, b"anchor of 1")
+    assert snapshot is not None
+    assert (snapshot.index, snapshot.anchor) == (1, b"anchor of 1")
     with closing(snapshot.chunks) as chunks:
         read = [next(chunks)]
         for index in range(2, 30):
@@ -202,11 +215,14 @@ def test_a_snapshot_is_one_unit_whatever_is_written_meanwhile(store: TableStore)
             answers.all()
         read += chunks
     sizes = [sum(len(key) + len(value) for key, value in rows) for _, rows in read]
-    assert len(read) == 5 and max(sizes) < 1.2 * limits.SNAPSHOT_CHUNK_BYTES
+    assert len(read) == 5
+    assert max(sizes) < 1.2 * limits.SNAPSHOT_CHUNK_BYTES
     assert [row for table, rows in read if table == "a.one" for row in rows] == sorted(first.items())
     assert read[-1] == ("b.one", [(b"k", b"1")])
     newer = rows_of(store.snapshot())
-    assert newer["b.one"] == {b"k": b"29"} and len(newer["a.one"]) == 4000 - 28 + 1 and newer["c.one"] == {b"k": b""}
+    assert newer["b.one"] == {b"k": b"29"}
+    assert len(newer["a.one"]) == 4000 - 28 + 1
+    assert newer["c.one"] == {b"k": b""}
 
 
 def test_a_snapshot_tells_how_many_rows_there_are(
@@ -219,7 +235,8 @@ def test_a_snapshot_tells_how_many_rows_there_are(
     answers.all()
     snapshot = store.snapshot()
     at_rest = {} if "runs" in request.node.name else {"a.one": 300, "b.one": 0}
-    assert snapshot is not None and snapshot.counts == at_rest
+    assert snapshot is not None
+    assert snapshot.counts == at_rest
     assert {table: len(rows) for table, rows in rows_of(snapshot).items()} == {"a.one": 300}
 
 
@@ -236,7 +253,8 @@ def test_digests_tell_equal_tables_from_others(bench: Bench, tmp_path: Path) -> 
         others = Answers(other)
         others.checkpoint(2, {"a.one": {b"k": b"v"}, "b.one": {b"a": b"bc"}})
         others.all()
-        assert digest_of(other)[2]["a.one"] == found[2]["a.one"] and digest_of(other)[2]["b.one"] != found[2]["b.one"]
+        assert digest_of(other)[2]["a.one"] == found[2]["a.one"]
+        assert digest_of(other)[2]["b.one"] != found[2]["b.one"]
     store.close()
 
 
@@ -257,9 +275,12 @@ def test_an_install_replaces_everything(bench: Bench, store: TableStore, tmp_pat
         assert digest_of(store) == digest_of(source)
         source.close()
     assert store.anchor() == (9, b"anchor of 9")
-    assert store.scan("old.one") == [] and store.get("a.one", b"old") is None and store.get("new.one", b"k") == b"v"
+    assert store.scan("old.one") == []
+    assert store.get("a.one", b"old") is None
+    assert store.get("new.one", b"k") == b"v"
     answers.checkpoint(10, {"old.one": {b"k": b"again"}})
-    assert answers.all()[-1] == (10, True) and store.scan("old.one") == [(b"k", b"again")]
+    assert answers.all()[-1] == (10, True)
+    assert store.scan("old.one") == [(b"k", b"again")]
 
 
 class Torn:
@@ -296,14 +317,17 @@ def test_an_install_is_all_or_nothing(bench: Bench, store: TableStore, index: in
     before = digest_of(store)
     answers.install(index, chunks)
     assert answers.all() == [(5, True), (index, False)]
-    assert digest_of(store) == before and content(store) == {
+    assert digest_of(store) == before
+    assert content(store) == {
         "a.one": {b"old": b"1"},
         "a.two": {},
         "b.one": {b"old": b"2"},
     }
-    assert store.health == "ok" and answers.health == []
+    assert store.health == "ok"
+    assert answers.health == []
     answers.checkpoint(6, {"new.one": {b"k": b"v"}})
-    assert answers.all()[-1] == (6, True) and store.get("new.one", b"k") == b"v"
+    assert answers.all()[-1] == (6, True)
+    assert store.get("new.one", b"k") == b"v"
 
 
 def test_an_older_unit_queued_behind_an_install_is_dropped(store: TableStore) -> None:
@@ -313,7 +337,8 @@ def test_an_older_unit_queued_behind_an_install_is_dropped(store: TableStore) ->
     answers.checkpoint(8, {"a.one": {b"k": b"8", b"l": b"8"}})
     answers.install(9, [("a.one", [(b"k", b"9")])])
     assert answers.all() == [(1, True), (9, True), (8, False), (9, True)]
-    assert store.scan("a.one") == [(b"k", b"9")] and store.anchor() == (9, b"anchor of 9")
+    assert store.scan("a.one") == [(b"k", b"9")]
+    assert store.anchor() == (9, b"anchor of 9")
 
 
 def test_full_keeps_the_unit_and_its_place_and_reads_go_on(bench: Bench, store: TableStore) -> None:
@@ -325,11 +350,13 @@ def test_full_keeps_the_unit_and_its_place_and_reads_go_on(bench: Bench, store: 
         answers.checkpoint(index, {"a.one": {b"k": b"%d" % index, b"%d" % index: b""}})
     eventually(lambda: answers.health == ["full"], what="health")
     store.refresh()
-    assert store.get("a.one", b"k") == b"1" and rows_of(store.snapshot()) == {"a.one": {b"k": b"1"}}
+    assert store.get("a.one", b"k") == b"1"
+    assert rows_of(store.snapshot()) == {"a.one": {b"k": b"1"}}
     assert answers.given == [(1, True)]
     bench.well()
     assert answers.all() == [(index, True) for index in range(1, 6)]
-    assert answers.health == ["full", "ok"] and store.health == "ok"
+    assert answers.health == ["full", "ok"]
+    assert store.health == "ok"
     assert store.scan("a.one") == [(b"2", b""), (b"3", b""), (b"4", b""), (b"5", b""), (b"k", b"5")]
 
 
@@ -346,7 +373,8 @@ def test_closing_while_full_leaves_out_everything_from_the_unit_that_did_not_fit
     bench.well()
     assert answers.given == [(1, True)]
     store = bench.open_tables()
-    assert store.anchor() == (1, b"anchor of 1") and store.get("a.one", b"k") == b"1"
+    assert store.anchor() == (1, b"anchor of 1")
+    assert store.get("a.one", b"k") == b"1"
     store.close()
 
 
@@ -361,11 +389,13 @@ def test_a_failed_write_is_latched_and_reads_go_on(bench: Bench) -> None:
     bench.well()
     answers.checkpoint(3, {"a.one": {b"k": b"3"}})
     answers.install(4, [("a.one", [(b"k", b"4")])])
-    assert store.health == "failed" and store.get("a.one", b"k") == b"1"
+    assert store.health == "failed"
+    assert store.get("a.one", b"k") == b"1"
     store.close()
     assert answers.given == [(1, True)]
     store = bench.open_tables()
-    assert store.anchor() == (1, b"anchor of 1") and store.get("a.one", b"k") == b"1"
+    assert store.anchor() == (1, b"anchor of 1")
+    assert store.get("a.one", b"k") == b"1"
     store.close()
 
 
@@ -376,7 +406,8 @@ def test_close_finishes_what_is_queued_and_ends_snapshots(bench: Bench) -> None:
     answers.all()
     snapshot = store.snapshot()
     unread = store.snapshot()
-    assert snapshot is not None and unread is not None
+    assert snapshot is not None
+    assert unread is not None
     assert next(snapshot.chunks) == ("a.one", [(b"k", b"1")])
     for index in range(2, 20):
         answers.checkpoint(index, {"a.one": {b"k": b"%d" % index}})
@@ -387,5 +418,6 @@ def test_close_finishes_what_is_queued_and_ends_snapshots(bench: Bench) -> None:
         next(snapshot.chunks)
     unread.chunks.close()
     store = bench.open_tables()
-    assert store.anchor() == (19, b"anchor of 19") and store.get("a.one", b"k") == b"19"
+    assert store.anchor() == (19, b"anchor of 19")
+    assert store.get("a.one", b"k") == b"19"
     store.close()

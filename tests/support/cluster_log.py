@@ -40,7 +40,9 @@ def minting(view: ClusterView, *nodes: str, number: int | None = None) -> list[A
     The hierarchy is for `nodes` or, if none are given, for all nodes that are to get a certificate.
     """
     coming = view.pending
-    assert coming is not None and view.facts is not None and view.head is not None
+    assert coming is not None
+    assert view.facts is not None
+    assert view.head is not None
     whom = nodes or coming.holders()
     issued = {
         node: [coming.requests.get(node, b"?"), f"cert-{coming.number}-{node}".encode(), pin(coming.number, node)]
@@ -53,7 +55,9 @@ def minting(view: ClusterView, *nodes: str, number: int | None = None) -> list[A
 
 def vouch(view: ClusterView, node: str) -> list[Any]:
     """The command with which a node says that it trusts the generation under way; a voter endorses it."""
-    assert view.pending is not None and view.head is not None and view.active is not None
+    assert view.pending is not None
+    assert view.head is not None
+    assert view.active is not None
     voters = view.head.content().voters if view.pending.phase == "trust" else {}
     given = [key(view.head.content().generation, node), b"signature"] if node in voters else []
     return ["trusted", view.pending.number, node, given]
@@ -89,7 +93,8 @@ class Rows:
         return [row for row in found if stop is None or row[0] < stop][:limit]
 
     def put(self, table: str, key: bytes, value: bytes) -> None:
-        assert table in ClusterMachine.tables and len(key) <= 511
+        assert table in ClusterMachine.tables
+        assert len(key) <= 511
         self.rows[table, key] = value
 
     def delete(self, table: str, key: bytes) -> None:
@@ -121,7 +126,8 @@ class Log:
         first, second = outcomes
         assert self.replicas[0][1].rows == self.replicas[1][1].rows, "equal commands, equal tables"
         if isinstance(first, Rejected):
-            assert isinstance(second, Rejected) and (first.code, str(first)) == (second.code, str(second))
+            assert isinstance(second, Rejected)
+            assert (first.code, str(first)) == (second.code, str(second))
             raise first
         check_nesting(first)
         assert first == second

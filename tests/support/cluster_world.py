@@ -203,14 +203,16 @@ class Node:
                 yield
                 self.propose(*vouch(view, self.id))
             case EndorseAmendment(sequence):
-                assert view.amendment is not None and view.head is not None
+                assert view.amendment is not None
+                assert view.head is not None
                 self.endorse(sequence, link_digest(view.amendment.manifest, b""))
                 yield
                 self.propose("amended", sequence, self.id, [key(view.head.content().generation, self.id), b"sig"])
             case ProposeAmendment(candidate):
                 self.propose("amend", "x", candidate)
             case UseGenerations(present, trust):
-                assert present in self.stored and set(trust) <= self.rooted
+                assert present in self.stored
+                assert set(trust) <= self.rooted
                 self.presented, self.trusted, self.revision = present, trust, view.revision
                 self.world.cut()
             case Relink(peers):
@@ -223,7 +225,8 @@ class Node:
             case Renew():
                 self.propose("rotate", "x", [], False)
             case DeleteGenerations(numbers):
-                assert self.presented not in numbers and not set(numbers) & set(self.trusted)
+                assert self.presented not in numbers
+                assert not set(numbers) & set(self.trusted)
                 for number in numbers:
                     self.requests.pop(number, None)
                 self.stored -= set(numbers)
@@ -368,7 +371,8 @@ class World:
         chain = ClusterTables(self.log.rows).links()[-3:]  # older links were checked when they were new
         for before, link in pairwise(chain):
             known, current = before.content(), link.content()
-            assert current.previous == before.digest and current.sequence > known.sequence
+            assert current.previous == before.digest
+            assert current.sequence > known.sequence
             signed = [each for each in link.endorsements if each in known.voters]
             assert len(signed) > len(known.voters) / 2, (current, signed)
 

@@ -18,7 +18,9 @@ from raftcluster.transport.ports import Address, Identity, Peer
 @lru_cache(maxsize=256)
 def key(cluster_id: str, node_id: str, generation: int) -> bytes:
     """A node's private key."""
-    assert cluster_id and node_id and generation
+    assert cluster_id
+    assert node_id
+    assert generation
     return certificates.new_key()
 
 

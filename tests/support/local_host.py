@@ -41,7 +41,9 @@ class LocalTables:
         return [(key, rows[key]) for key in keys[:limit]]
 
     def put(self, table: str, key: bytes, value: bytes) -> None:
-        assert type(key) is bytes and type(value) is bytes and 0 < len(key) <= 511
+        assert type(key) is bytes
+        assert type(value) is bytes
+        assert 0 < len(key) <= 511
         self._set(table, key, value)
 
     def delete(self, table: str, key: bytes) -> None:
@@ -145,7 +147,8 @@ class LocalHost:
 
     def propose(self, machine: str, command: Value, *, id: bytes | None = None, deadline: float = 2.0) -> Value:
         named = request_id(id)
-        assert deadline > 0 and (named is None or len(named) == 16)
+        assert deadline > 0
+        assert named is None or len(named) == 16
         with self._lock:
             self.proposals += 1
             if self.failure is not None:

@@ -115,7 +115,8 @@ class Served:
         eventually(self._serves, SECONDS, f"{self.name} serves")
 
     def _serves(self) -> bool:
-        assert self._child is not None and self._child.alive()
+        assert self._child is not None
+        assert self._child.alive()
         with suppress(RaftclusterError):
             return bool(self.client.status()["policy"])
         return False

@@ -83,10 +83,12 @@ def test_the_majority_goes_on_after_each_fault_of_the_leader() -> None:
         for fault, last_event in ((cluster.kill, False), (cluster.stop, True)):
             fault(leader := cluster.leader())
             assert (list(read_events(cluster.path(leader)))[-1]["event"] == "node-stopped") == last_event
-            assert len(cluster) == 3 and len(list(cluster)) == 2
+            assert len(cluster) == 3
+            assert len(list(cluster)) == 2
             Notes(cluster[(leader + 1) % 3]).write("fault", fault.__name__)
             assert Notes(cluster.start(leader), consistency="local").texts.get("fault") == fault.__name__
-        assert worker.name == f"mx{first}" and Notes(worker).texts.get("fault") == "stop"
+        assert worker.name == f"mx{first}"
+        assert Notes(worker).texts.get("fault") == "stop"
 
         cluster.partition([leader := cluster.leader()])
         assert cluster.leader() != leader

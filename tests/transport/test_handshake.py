@@ -109,7 +109,8 @@ def test_a_refusal_keeps_its_reason_on_the_wire() -> None:
 def test_the_text_of_a_peers_refusal_is_truncated_and_printable() -> None:
     error = refused({"refused": "no such reason", "text": "a\n\x1b[31m" + "x" * 10_000, "remedy": 7})
     assert error.reason == "hello"
-    assert "\n" not in str(error) and "\x1b" not in str(error)
+    assert "\n" not in str(error)
+    assert "\x1b" not in str(error)
     assert len(str(error)) < 600
 
 
@@ -118,7 +119,8 @@ def test_names_in_a_peers_hello_are_truncated_and_printable(field: str) -> None:
     """They go into the log, where they must not begin lines of their own."""
     error = refused({**OURS, field: "a\n\x1b[31m" + "x" * 10_000})
     assert error.reason == field
-    assert "\n" not in str(error) and "\x1b" not in str(error)
+    assert "\n" not in str(error)
+    assert "\x1b" not in str(error)
     assert len(error.message) < 600
 
 

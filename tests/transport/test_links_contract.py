@@ -185,7 +185,8 @@ def test_what_may_not_form_one_cluster_is_refused(bench: Bench, hello: dict[str,
     for node in "ab":
         bench.nodes[node].configure(bench.members("ab"))
     bench.until(lambda: bench.nodes["b"].refusals.get(reason), "the refusal")
-    assert not bench.nodes["a"].links() and not bench.nodes["b"].links()
+    assert not bench.nodes["a"].links()
+    assert not bench.nodes["b"].links()
 
 
 def test_another_version_of_the_product_is_welcome(bench: Bench) -> None:

@@ -61,6 +61,7 @@ def test_accepting_continues_after_the_process_had_no_descriptors_left(
     try:
         with socket.create_connection(sockets.bound(socket_)):
             eventually(lambda: not met.empty(), what="the connection is let in")
-            assert met.get() == "127.0.0.1" and not failures
+            assert met.get() == "127.0.0.1"
+            assert not failures
     finally:
         listener.close(60)

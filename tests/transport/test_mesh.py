@@ -222,7 +222,8 @@ def both_dial(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def carry_messages(a: Turned, b: Turned) -> None:
     marker = {"marker": len(a.seen)}
-    assert a.mesh.send("b", marker) and b.mesh.send("a", marker)
+    assert a.mesh.send("b", marker)
+    assert b.mesh.send("a", marker)
     until(lambda: Message("b", marker) in a.seen and Message("a", marker) in b.seen, "arrival", a, b)
 
 
@@ -253,7 +254,8 @@ def test_ends_that_dial_at_once_settle_on_one_link(nodes: Nodes, both_dial: None
     nodes.linked()
     carry_messages(a, b)
     assert (a.mesh.links()["b"].dialled, b.mesh.links()["a"].dialled) == (False, True)
-    assert not a.mesh.refusals and not b.mesh.refusals
+    assert not a.mesh.refusals
+    assert not b.mesh.refusals
 
 
 def test_a_version_without_reverse_links_refuses_nothing(
@@ -267,7 +269,8 @@ def test_a_version_without_reverse_links_refuses_nothing(
     assert a.seen == b.seen == []
     nodes.introduce()
     nodes.linked()
-    assert not a.mesh.refusals and not b.mesh.refusals
+    assert not a.mesh.refusals
+    assert not b.mesh.refusals
     assert [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING] == []
 
 
@@ -340,7 +343,8 @@ def test_an_idle_link_stays_up_and_knows_its_round_trip(nodes: Nodes, monkeypatc
     for turned, peer in ((a, "b"), (b, "a")):
         assert turned.seen == [Up(peer)]
         info = turned.mesh.links()[peer]
-        assert info.round_trip is not None and 0 <= info.round_trip < limits.LINK_IDLE_SECONDS
+        assert info.round_trip is not None
+        assert 0 <= info.round_trip < limits.LINK_IDLE_SECONDS
         assert info.age > 2
         assert info.queued == 0
 

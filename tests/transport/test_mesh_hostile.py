@@ -495,7 +495,8 @@ def test_one_turn_takes_a_bounded_number_of_messages_and_loses_none(
             turns.append(
                 [each.value["n"] for each in siege.a.mesh.poll(10) if isinstance(each, Message) and each.peer == "m"]
             )
-        assert max(map(len, turns)) <= 50 and [n for turn in turns for n in turn] == list(range(400))
+        assert max(map(len, turns)) <= 50
+        assert [n for turn in turns for n in turn] == list(range(400))
         assert siege.a.mesh.links()["m"].peer == "m"
     siege.all_is_well()
 

@@ -122,7 +122,8 @@ class Held:
 def dialled_in_all(dials: Dials) -> int:
     """The number of connections, once the reconnector is idle."""
     with dials.reconnector._condition:
-        assert not dials.reconnector._wanted and not dials.reconnector._dialling
+        assert not dials.reconnector._wanted
+        assert not dials.reconnector._dialling
     return len(dials.delivered)
 
 

@@ -107,7 +107,8 @@ def test_equal_nodes_are_equal_at_each_of_them_while_checks_go_on(cluster: Clust
             eventually(lambda before=before: len(answered) > before, what="checks go on")  # type: ignore[misc]
     for report in reports:
         report.check()
-        assert report.verdict == "sound" and [each.name for each in report.nodes] == ["mx0", "mx1", "mx2"]
+        assert report.verdict == "sound"
+        assert [each.name for each in report.nodes] == ["mx0", "mx1", "mx2"]
         assert {state for each in report.tables for state in each.nodes.values()} == {EQUAL}
         assert all(each.log_entries and each.rows and each.index == report.index for each in report.nodes)
     assert [each.index for each in reports] == sorted({each.index for each in reports})
@@ -157,7 +158,8 @@ def test_what_was_planted_in_one_nodes_store_is_found_and_named(cluster: Cluster
     cluster.start(2)
     for node in cluster.nodes.values():
         report = node.verify()
-        assert report.verdict == "damaged" and report.more_ranges == 0
+        assert report.verdict == "damaged"
+        assert report.more_ranges == 0
         for table in (RECORDS, "greylist.expiry", "config.values"):
             assert states(report, table) == {"mx0": EQUAL, "mx1": EQUAL, "mx2": DIFFERENT}
         assert [(each.table, each.key, list(each.odd)) for each in report.rows] == [
@@ -165,7 +167,8 @@ def test_what_was_planted_in_one_nodes_store_is_found_and_named(cluster: Cluster
             ("greylist.expiry", cut, ["mx2"]),
             (RECORDS, changed, ["mx2"]),
         ]
-        assert report.rows[0].nodes["mx2"] is None and report.rows[0].nodes["mx0"] == report.rows[0].nodes["mx1"]
+        assert report.rows[0].nodes["mx2"] is None
+        assert report.rows[0].nodes["mx0"] == report.rows[0].nodes["mx1"]
         assert [(each.name, trouble.where, trouble.key) for each in report.nodes for trouble in each.troubles] == [
             ("mx2", "greylist.expiry", cut)
         ]
@@ -178,14 +181,18 @@ def test_what_was_planted_in_one_nodes_store_is_found_and_named(cluster: Cluster
     try:
         shown = CliRunner().invoke(main, ["-C", str(tmp_path), "verify"])
         assert shown.exit_code == 14, shown.output
-        assert "mx2: greylist.expiry" in shown.stdout and "key/" in shown.stdout and "absent" in shown.stdout
+        assert "mx2: greylist.expiry" in shown.stdout
+        assert "key/" in shown.stdout
+        assert "absent" in shown.stdout
         lines = {line.split()[0]: line.split()[2:] for line in shown.stdout.splitlines() if " equal" in line}
-        assert lines[RECORDS] == [EQUAL, EQUAL, DIFFERENT] and lines["config.history"] == [EQUAL] * 3
+        assert lines[RECORDS] == [EQUAL, EQUAL, DIFFERENT]
+        assert lines["config.history"] == [EQUAL] * 3
         assert shown.stderr.splitlines()[-1].startswith(
             "error: config.values, greylist.expiry, greylist.records of mx2"
         )
         told = json.loads(CliRunner().invoke(main, ["-C", str(tmp_path), "verify", "--json"]).stdout)
-        assert told["verdict"] == "damaged" and told["error"]["code"] == "damaged"
+        assert told["verdict"] == "damaged"
+        assert told["error"]["code"] == "damaged"
         assert {"table": RECORDS, "key": changed.hex(), "odd": ["mx2"]}.items() <= told["rows"][2].items()
     finally:
         server.close()
@@ -204,7 +211,8 @@ def test_a_member_that_is_down_is_named_and_without_a_quorum_there_is_no_answer(
     server.start()
     try:
         sound = CliRunner().invoke(main, ["-C", str(tmp_path), "verify", "--json"])
-        assert sound.exit_code == 0 and json.loads(sound.stdout)["verdict"] == "sound", sound.output
+        assert sound.exit_code == 0, sound.output
+        assert json.loads(sound.stdout)["verdict"] == "sound", sound.output
         cluster.stop(down)
         cluster.leader()
         shown = CliRunner().invoke(main, ["-C", str(tmp_path), "verify"])
@@ -219,7 +227,8 @@ def test_a_member_that_is_down_is_named_and_without_a_quorum_there_is_no_answer(
         cluster.stop(last)
         monkeypatch.setattr(verifier, "PROPOSE_SECONDS", 2.0)
         alone = CliRunner().invoke(main, ["-C", str(tmp_path), "verify", "--json"])
-        assert alone.exit_code == 5 and json.loads(alone.stdout)["error"]["code"] == "unavailable", alone.output
+        assert alone.exit_code == 5, alone.output
+        assert json.loads(alone.stdout)["error"]["code"] == "unavailable", alone.output
     finally:
         server.close()
 
@@ -273,8 +282,10 @@ def test_a_log_that_decays_under_a_running_node_is_found(cluster: Cluster) -> No
     report = cluster.nodes[2].verify()
     assert {state for each in report.tables for state in each.nodes.values()} == {EQUAL}
     (trouble,) = report.nodes[1].troubles
-    assert trouble.where == "log" and "fails its checksum" in trouble.text
-    assert report.verdict == "damaged" and report.nodes[0].troubles == report.nodes[2].troubles == []
+    assert trouble.where == "log"
+    assert "fails its checksum" in trouble.text
+    assert report.verdict == "damaged"
+    assert report.nodes[0].troubles == report.nodes[2].troubles == []
 
 
 def test_a_directory_is_read_through_while_no_node_runs_there(tmp_path: Path) -> None:
@@ -288,7 +299,8 @@ def test_a_directory_is_read_through_while_no_node_runs_there(tmp_path: Path) ->
     sound = CliRunner().invoke(main, ["-C", str(path), "verify", "--offline", "--json"])
     assert sound.exit_code == 0, sound.output
     told = json.loads(sound.stdout)
-    assert told["nodes"][0]["name"] == "mx0" and told["nodes"][0]["log_entries"] > 0
+    assert told["nodes"][0]["name"] == "mx0"
+    assert told["nodes"][0]["log_entries"] > 0
     before = {each.table: each.digests["mx0"] for each in online.tables}
     after = {each["table"]: each["digests"]["mx0"] for each in told["tables"]}
     assert before[RECORDS] == after[RECORDS]

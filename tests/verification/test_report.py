@@ -53,7 +53,9 @@ def report(answers: dict[str, Answer], silent: dict[str, str] | None = None) -> 
 def test_equal_answers_are_equal() -> None:
     answers = {name: answer(t=ROWS) for name in ("mx1", "mx2", "mx3")}
     (table,) = compare_tables(answers, [])
-    assert table.rows == 3_000 and set(table.nodes.values()) == {EQUAL} and len(set(table.digests.values())) == 1
+    assert table.rows == 3_000
+    assert set(table.nodes.values()) == {EQUAL}
+    assert len(set(table.digests.values())) == 1
     assert differing(list(answers.values())) == []
     assert report(answers).verdict == "sound"
     report(answers).check()
@@ -73,7 +75,8 @@ def test_the_minority_of_three_is_named(change: Rows | None, odd: bytes) -> None
         "m.t": {"mx1": EQUAL, "mx2": DIFFERENT, "mx3": EQUAL, "mx4": SILENT},
     }
     (wanted,) = differing(list(answers.values()))
-    assert wanted.table == "m.t" and wanted.holds(odd)
+    assert wanted.table == "m.t"
+    assert wanted.holds(odd)
     assert sum(wanted.holds(key) for key in ROWS) < 2_000, "not the whole table"
     (row,) = compare_rows([wanted], {name: rows_in(rows, [wanted]) for name, rows in tables.items()}, 4_096)
     assert (row.table, row.key, row.odd) == ("m.t", odd, ["mx2"])
@@ -138,9 +141,11 @@ def test_values_are_plain_and_complete() -> None:
     answers = {"mx1": answer(t=ROWS), "mx2": answer(t={})}
     answers["mx2"].add({"entries": 7, "troubles": [["log", None, "entry 3 fails its checksum"]], "more": 2})
     told: Any = report(answers).values()
-    assert told["verdict"] == "damaged" and told["error"]["code"] == "damaged"
+    assert told["verdict"] == "damaged"
+    assert told["error"]["code"] == "damaged"
     assert told["nodes"][1]["troubles"] == [{"where": "log", "key": None, "text": "entry 3 fails its checksum"}]
-    assert told["nodes"][1]["more_troubles"] == 2 and told["nodes"][1]["log_entries"] == 7
+    assert told["nodes"][1]["more_troubles"] == 2
+    assert told["nodes"][1]["log_entries"] == 7
 
 
 RANGE = [b"key", 1, bytes(32)]

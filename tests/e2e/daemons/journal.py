@@ -56,7 +56,8 @@ class Journal:
         self._child.stop()
 
     def _listens(self) -> bool:
-        assert self._child is not None and self._child.alive()
+        assert self._child is not None
+        assert self._child.alive()
         return self.run("test", "-S", "/run/systemd/journal/socket").returncode == 0
 
     def command(self, arguments: Sequence[str]) -> list[str]:

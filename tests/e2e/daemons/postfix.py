@@ -262,7 +262,8 @@ class Postfix:
             MACHINE_MAIN_CF.touch()
 
     def _greets(self) -> bool:
-        assert self._child is not None and self._child.alive()
+        assert self._child is not None
+        assert self._child.alive()
         address = (self._hosts.address(self._number), PORT)
         with suppress(OSError), self._hosts.inside(self._number), socket.create_connection(address, 2) as probe:
             return probe.recv(3) == b"220"
@@ -280,7 +281,8 @@ class Postfix:
         self, client: str, sender: str, recipient: str, *, subject: str = "test", name: str = f"client.{DOMAIN}"
     ) -> Dialogue:
         """One attempt to send a message, as if from the address `client` (XCLIENT)."""
-        assert self._child is not None and self._child.alive()
+        assert self._child is not None
+        assert self._child.alive()
         done = self._hosts.run(
             self._number,
             *("swaks", "--server", self._hosts.address(self._number), "--port", str(PORT)),

@@ -67,7 +67,8 @@ class Rsyslog:
         eventually(self._listens, SECONDS, f"rsyslogd listens: {self._child.tail()}")
 
     def _listens(self) -> bool:
-        assert self._child is not None and self._child.alive(), self.folder.joinpath("rsyslogd.log").read_text()
+        assert self._child is not None, self.folder.joinpath("rsyslogd.log").read_text()
+        assert self._child.alive(), self.folder.joinpath("rsyslogd.log").read_text()
         for kind in ("tcp", "tls"):
             try:
                 socket.create_connection(("127.0.0.1", self.ports[kind]), 1).close()

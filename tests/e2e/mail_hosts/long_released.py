@@ -64,7 +64,8 @@ def test_a_released_leader_orders_tables_and_held_mail(release, hosts, system_lo
         assert old.command("quarantine", "release", row["id"], "1").returncode != 0
         third.said("quarantine", "release", row["id"], "1")
         site.postfix[3].delivered("held")
-        assert second.leader() == "mx1" and second.asked("status")["cluster_alarms"] == []
+        assert second.leader() == "mx1"
+        assert second.asked("status")["cluster_alarms"] == []
 
         old.stop()
         old.installed = ""

@@ -18,7 +18,8 @@ def test_three_hosts_form_one_cluster_behind_their_firewalls(tmp_path: Path) -> 
         hosts = site.hosts
         site.start(3)
         site.wait_for("waiting for mx1: cannot reach 10.77.0.1:9777")
-        assert hosts.listens(3, PORT, origin=1) and not hosts.reaches(UNLISTED, 3, PORT)
+        assert hosts.listens(3, PORT, origin=1)
+        assert not hosts.reaches(UNLISTED, 3, PORT)
         assert site.children.pop(3).stop() == 0
         assert hosts.run(3, "nft", "list", "tables").stdout == ""
 
@@ -35,7 +36,8 @@ def test_three_hosts_form_one_cluster_behind_their_firewalls(tmp_path: Path) -> 
         eventually(lambda: all(hosts.run(each, "nft", "list", "tables").stdout.count("\n") == 1 for each in LISTED))
         assert not hosts.reaches(UNLISTED, 2, PORT)
         refused = hosts.run(UNLISTED, *site.command(UNLISTED))
-        assert refused.returncode == 4 and "is not on the list of peers mx1=10.77.0.1," in refused.stderr
+        assert refused.returncode == 4
+        assert "is not on the list of peers mx1=10.77.0.1," in refused.stderr
 
         # The data of mx3 moves to a volume, and then the host starts without that.
         directory = tmp_path / "mx3"

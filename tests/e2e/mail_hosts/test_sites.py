@@ -135,7 +135,9 @@ def test_put_refuses_a_network_at_which_postfix_defers_mail(world):
     assert world.talk(25, "outsider", "any", [ANN])[0] >= 400
     world.primary.configure(SiteSettings({"mynetworks": f"{world.shared}/nets.txt"}, SMTP))
     done = world.nodes[1].command("files", "put", "nets.txt", "-", "--force", stdin=text)
-    assert done.returncode == 4 and "line 2" in done.stderr and "198.19.5.0" in done.stderr
+    assert done.returncode == 4
+    assert "line 2" in done.stderr
+    assert "198.19.5.0" in done.stderr
 
 
 def test_put_finds_fault_with_exactly_the_access_lines_at_which_postfix_does(world):

@@ -50,7 +50,8 @@ def test_a_host_on_the_command_line(
 def test_a_malformed_host_is_refused(text: str) -> None:
     with pytest.raises(BadHost) as refused:
         host(text)
-    assert refused.value.code == "bad-host" and refused.value.exit_code == 4
+    assert refused.value.code == "bad-host"
+    assert refused.value.exit_code == 4
 
 
 def test_hosts_in_a_file() -> None:
@@ -122,7 +123,8 @@ def test_a_realm_is_declared_only_where_none_is_detected() -> None:
     with pytest.raises(MixedRealms):
         look(Scripted("mx1", {"realmd": AD}), Scripted("mx2"), realm="standalone")
     (host,) = look(Scripted("mx1", {"keytab": "unreadable"})).hosts
-    assert host.realm is None and "--realm" in host.problems[0]
+    assert host.realm is None
+    assert "--realm" in host.problems[0]
     assert look(Scripted("mx1", {"keytab": "unreadable"}), realm="standalone").problems == ()
 
 
@@ -130,7 +132,8 @@ def test_a_host_that_cannot_be_queried_stays_in_the_list() -> None:
     lost = SshFailed("ssh to mx2: Permission denied", Failure.ACCOUNT, subject="mx2", remedy="ssh-copy-id mx2")
     checked = look(Scripted("mx1"), Scripted("mx2", error=lost))
     assert checked.problems == (("mx2", "ssh to mx2: Permission denied (ssh-copy-id mx2)"),)
-    assert checked.error is not None and checked.error.subject == "mx2"
+    assert checked.error is not None
+    assert checked.error.subject == "mx2"
     assert json.loads(json.dumps(checked.as_dict()))["error"]["code"] == "checks-failed"
 
 

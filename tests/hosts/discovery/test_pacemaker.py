@@ -77,7 +77,8 @@ def test_without_running_cluster_software_the_file_is_read(tmp_path: Path) -> No
     conf.write_text(CONF)
     said = found(tmp_path, "stopped")
     assert told(said) == [("mx1", ("10.77.0.1",), State.LISTED)]
-    assert len(said.remarks) == 4 and "CS_ERR_LIBRARY" in said.remarks[3]
+    assert len(said.remarks) == 4
+    assert "CS_ERR_LIBRARY" in said.remarks[3]
 
 
 def test_without_a_nodelist_an_absent_node_is_down() -> None:

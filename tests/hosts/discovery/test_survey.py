@@ -68,7 +68,9 @@ def test_a_provider_of_another_package_is_queried(inventory: int) -> None:
     found = raftcluster.discover(providers=["test-inventory"], ssh_port=inventory)
     (host,) = found.candidates
     assert (host.name, host.port, host.provenance) == ("localhost", inventory, ("inventory: rack 7",))
-    assert host.here and not host.wanted and host.ssh is Reach.UNTRIED, "no connection to this host is tried"
+    assert host.here, "no connection to this host is tried"
+    assert not host.wanted, "no connection to this host is tried"
+    assert host.ssh is Reach.UNTRIED, "no connection to this host is tried"
     assert found.remarks["test-inventory"][0] == "as of today"
     assert found.remarks["test-inventory"][1:] == (
         "returned an invalid host: ('mx;reboot',)",

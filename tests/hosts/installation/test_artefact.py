@@ -29,7 +29,9 @@ def wheelhouse(folder: Path, *names: str) -> Path:
 def test_one_hash_identifies_the_artefact(tmp_path: Path) -> None:
     one = seal(wheelhouse(tmp_path / "one", OURS, NATIVE, SPELT))
     other = seal(wheelhouse(tmp_path / "other", SPELT, OURS, NATIVE))
-    assert one.hash == other.hash and one.id == one.hash[:16] and len(one.hash) == 64
+    assert one.hash == other.hash
+    assert one.id == one.hash[:16]
+    assert len(one.hash) == 64
     assert (one.version, [each.project for each in one.wheels]) == ("0.1.0", ["cffi", "markdown-it-py", "raftcluster"])
     assert one.size == sum(len(f"content of {each.name}") for each in one.wheels)
     (tmp_path / "other" / "wheels" / NATIVE).write_text("another build")

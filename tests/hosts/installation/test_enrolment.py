@@ -88,7 +88,8 @@ def test_only_the_member_of_an_interrupted_join_is_replaced(joining: str, verb: 
     asked = [each for each in seat.asked if each != ["members"]]
     assert asked == [[*verb, *INVITED], ["invite", "mx3", *INVITED]]
     assert bool(works[0].error) is (verb[0] == "invite"), "the name belongs to another member, which is an error"
-    assert works[1].done == [InstallStep.ENTER] and works[1].error is None
+    assert works[1].done == [InstallStep.ENTER]
+    assert works[1].error is None
 
 
 @pytest.mark.parametrize(

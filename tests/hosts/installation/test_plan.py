@@ -123,7 +123,8 @@ def test_the_scripts_are_posix_shell(tmp_path: Path) -> None:
     for name in ("supervise", "uninstall"):
         subprocess.run(["sh", "-n", str(tmp_path / name)], check=True)
     unit = PLACE.files()["unit"]
-    assert "AmbientCapabilities=CAP_NET_ADMIN\n" in unit and "User=raftcluster\n" in unit
+    assert "AmbientCapabilities=CAP_NET_ADMIN\n" in unit
+    assert "User=raftcluster\n" in unit
     assert HostPaths(prefix="/srv/x").digest != PLACE.digest
 
 
@@ -198,7 +199,8 @@ ASKED = ["sudo", "-k", "-S", "-p", "", "--"]
 def test_an_unneeded_password_is_not_sent(kind: str, before: list[str]) -> None:
     shell = Recorded(kind=kind)
     Sudo(shell, "secret-word").run(["id"], "given")
-    assert shell.ran[-1] == ([*before, "id"], "given") and "secret-word" not in str(shell.ran)
+    assert shell.ran[-1] == ([*before, "id"], "given")
+    assert "secret-word" not in str(shell.ran)
 
 
 def test_a_password_is_sent_before_the_input_only() -> None:
@@ -247,10 +249,12 @@ def test_a_first_push_that_fails_is_undone() -> None:
     assert work.left == ALL[:4]
     work.left.remove(InstallStep.COPY)  # nothing lies at /nowhere
     rollout.prepare([work])
-    assert work.undone and said[-2:] == ["failed: mx1: it broke", "restored to its previous state"]
+    assert work.undone
+    assert said[-2:] == ["failed: mx1: it broke", "restored to its previous state"]
     assert PLACE.files()["uninstall"] in shell.ran[-1][0]
     error = failed([work])
-    assert error is not None and error.subject == "mx1"
+    assert error is not None
+    assert error.subject == "mx1"
 
 
 # --- the gate of an upgrade

@@ -50,7 +50,8 @@ def test_the_program_is_removed_after_the_end_of_its_node(place: HostPaths) -> N
             mark(place, asked)
         if left:
             (directory / left).write_text("still there")
-        assert end(place, "destroyed").returncode == 0 and (prefix / RELEASE).is_dir(), (asked, left)
+        assert end(place, "destroyed").returncode == 0, (asked, left)
+        assert (prefix / RELEASE).is_dir(), (asked, left)
     (directory / "tables").unlink()
     assert end(place, "destroyed").returncode == 0
     assert [each.name for each in prefix.iterdir()] == ["theirs"]
@@ -59,7 +60,8 @@ def test_the_program_is_removed_after_the_end_of_its_node(place: HostPaths) -> N
 
 def test_the_program_of_a_node_is_not_removed(place: HostPaths) -> None:
     (Path(place.directory) / "node.json").write_text("{}")
-    assert end(place).returncode == 4 and (Path(place.prefix) / RELEASE).is_dir()
+    assert end(place).returncode == 4
+    assert (Path(place.prefix) / RELEASE).is_dir()
 
 
 def test_the_origin_of_the_program(place: HostPaths, tmp_path: Path) -> None:
@@ -67,16 +69,16 @@ def test_the_origin_of_the_program(place: HostPaths, tmp_path: Path) -> None:
     pushed = installed_software.found(release, packages)
     assert (str(pushed.prefix), pushed.directory) == (place.prefix, place.directory)
     (told, left) = installed_software.steps(pushed, place.directory, keep=False)
-    assert told == f"remove what a push installed here: {place.prefix}" and "the user raftcluster" in left
+    assert told == f"remove what a push installed here: {place.prefix}"
+    assert "the user raftcluster" in left
     assert installed_software.steps(pushed, place.directory, keep=True) == [
         f"leave the program in {place.prefix}, as asked"
     ]
     assert "not installed by a push" in installed_software.steps(pushed, tmp_path / "another-node", keep=False)[0]
     packages.write_text(f"/.\n{release}\n")
     packed = installed_software.found(release, packages)
-    assert (
-        packed == Software(package=True) and "dpkg" in installed_software.steps(packed, place.directory, keep=False)[0]
-    )
+    assert packed == Software(package=True)
+    assert "dpkg" in installed_software.steps(packed, place.directory, keep=False)[0]
     (Path(place.prefix) / "before").unlink()
     packages.unlink()
     assert installed_software.found(release, packages) == Software()

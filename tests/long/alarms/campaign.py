@@ -117,9 +117,8 @@ class Campaign:
                         assert time.time() < frozen + SECONDS, f"{each.name} does not decide"
             command = [*program(), "-C", str(node.directory), "health"]
             line = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS).stdout
-            assert line.startswith("RAFTCLUSTER CRITICAL") and f"the disk of {node.name} is not responding" in line, (
-                line
-            )
+            assert line.startswith("RAFTCLUSTER CRITICAL"), line
+            assert f"the disk of {node.name} is not responding" in line, line
             with PolicyClient(node.policy) as client:
                 self.is_decided(node, client)  # It answers, one way or the other.
             decided = max([frozen, *(at for each in others for at in self.undecided[each])]) - frozen

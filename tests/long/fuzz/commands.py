@@ -94,7 +94,8 @@ def agree(data: bytes, make: Make, machine: str, first: Sequence[Any], command: 
             made, stamp = entry(source, index, machine, partial(command, source, steady.applier.tables(machine)), stamp)
         results, touched = steady.applier.apply(made)
         again, touched_again = restarted.applier.apply(made)
-        assert pack(results) == pack(again) and touched == touched_again
+        assert pack(results) == pack(again)
+        assert touched == touched_again
         total.update(pack(results))
         for _, told in results:
             for result in told:

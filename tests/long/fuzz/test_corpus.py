@@ -65,7 +65,8 @@ def test_machines_do_not_depend_on_the_order_of_hashes() -> None:
         subprocess.run(command, check=True, capture_output=True, env={**os.environ, "PYTHONHASHSEED": seed}).stdout
         for seed in ("1", "2")
     ]
-    assert told[0] == told[1] and len(told[0].splitlines()) > 50
+    assert told[0] == told[1]
+    assert len(told[0].splitlines()) > 50
 
 
 def endless(data: bytes) -> None:

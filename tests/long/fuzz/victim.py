@@ -165,9 +165,8 @@ class Victim:
                 "a committed entry changed"
             )
         term, vote = journal.getCurrentTerm(), journal.getVotedForNodeId()
-        assert term >= self._vote[0] and (term > self._vote[0] or self._vote[1] in (None, vote)), (
-            "a second vote in a term"
-        )
+        assert term >= self._vote[0], "a second vote in a term"
+        assert term > self._vote[0] or self._vote[1] in (None, vote), "a second vote in a term"
         self._vote = (term, vote)
         for _, message in self.sent:
             messages.check(unpack(pack(message)), max(0, engine.term))

@@ -22,6 +22,8 @@ def test_no_check_notices_that_all_certificates_are_replaced(tmp_path: Path) -> 
     life = live(tmp_path, per_second=PER_SECOND, quiet_s=0.5, kind=Patient)
     for each in life.stretches:
         print(each)
-    assert life.errors == [] and life.degraded == [] and not any(life.wrong.values())
+    assert life.errors == []
+    assert life.degraded == []
+    assert not any(life.wrong.values())
     assert all(each.checks for each in life.stretches)
     assert life.generation == 6, "three to grow, one each to join, to remove and on demand"

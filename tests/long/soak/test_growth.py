@@ -108,7 +108,8 @@ def test_the_kernel_tells_of_a_process(tmp_path: Path) -> None:
     assert after["anonymous"] - before["anonymous"] > 0.9 * len(held)
     assert after["private"] - before["private"] > 0.9 * len(held)
     assert after["descriptors"] == before["descriptors"] + 1
-    assert before["threads"] >= 1 and before["log files"] == 8192
+    assert before["threads"] >= 1
+    assert before["log files"] == 8192
     assert before["tables content"] == content(tmp_path / "tables") == len(b"key")
 
 
@@ -121,9 +122,11 @@ def test_the_pages_of_a_mapped_store_are_not_private_memory(tmp_path: Path, monk
         before = measured(os.getpid(), tmp_path)
         with env.begin(buffers=True) as transaction:
             value = transaction.get(b"key")
-            assert value is not None and not any(value[:: os.sysconf("SC_PAGESIZE")])
+            assert value is not None
+            assert not any(value[:: os.sysconf("SC_PAGESIZE")])
             after = measured(os.getpid(), tmp_path)
-    assert after["tables map"] == 64 * MIB and after["private"] - before["private"] < 4 * MIB
+    assert after["tables map"] == 64 * MIB
+    assert after["private"] - before["private"] < 4 * MIB
 
 
 def test_a_file_that_is_deleted_after_it_was_listed_is_left_out(tmp_path):

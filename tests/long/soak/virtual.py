@@ -146,7 +146,8 @@ class VirtualSoak:
     def _sample(self) -> None:
         self.events["snapshots"] = self.world.counts["snapshots"]
         for name, process in self.processes.items():
-            assert process.replica is not None and process.incarnation == 1, f"{name} has stopped"
+            assert process.replica is not None, f"{name} has stopped"
+            assert process.incarnation == 1, f"{name} has stopped"
             objects, size = reachable(process.replica)
             rows = sum(map(len, process.image.tables.values()))
             self.events["terms"] = max(self.events["terms"], process.replica.engine.term)

@@ -154,7 +154,8 @@ def test_a_rule_of_the_administrator_stays(service: Service, web: WebClient) -> 
     service.node.greylist.lists.add("greylist", "sender", "news@bulk.example")
     check(service.node, "news@bulk.example", "cy@example.org")
     [row] = found(web, "waiting", "bulk.example")
-    assert "Must wait" in row["state"] and "A rule makes" in web.desk("let-through", key=row["key"])
+    assert "Must wait" in row["state"]
+    assert "A rule makes" in web.desk("let-through", key=row["key"])
 
 
 def test_a_held_mail_is_found_and_released_once(web: WebClient, smtp: SmtpServer, lmtp: int) -> None:
@@ -164,7 +165,8 @@ def test_a_held_mail_is_found_and_released_once(web: WebClient, smtp: SmtpServer
     assert (row["recipient"], row["state"]) == ("fay@example.org", "")
     assert row["subject"] == r"<b>Invoice</b> \u202efdp.exe"
     headers = web.desk("headers", id=row["id"])["text"]
-    assert headers.endswith("\nX-Spam: Yes") and "the body" not in headers
+    assert headers.endswith("\nX-Spam: Yes")
+    assert "the body" not in headers
     smtp.answers["RCPT"] = "451 later"
     assert "still held. Try again in a few minutes" in web.desk("release", id=row["id"], number=2)
     smtp.answers["RCPT"] = "530 Must issue a STARTTLS command first"
@@ -298,7 +300,8 @@ def test_searches_take_turns_and_hold_up_no_check(
     with ThreadPoolExecutor() as pool:
         searches = [pool.submit(web.desk, "waiting", address="abc") for _ in range(3)]
         [refused] = eventually(lambda: reads and [each.result() for each in searches if each.done()])
-        assert refused.startswith("503 The help desk is busy") and len(reads) == 1
+        assert refused.startswith("503 The help desk is busy")
+        assert len(reads) == 1
         assert check(service.node, "meanwhile@example.net", "gus@example.org") == "defer"
         go.set()
     assert sum(isinstance(each.result(), dict) for each in searches) == 2

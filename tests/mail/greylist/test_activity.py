@@ -49,7 +49,8 @@ def test_any_sender_can_be_sent_and_read() -> None:
     for sender in (b"\xff@x", "\udcfe@x", "\u202emoc@x", "a" * 9000, ""):
         activity.add(mail(sender), NEW)
     rows = waiting_senders({"mx1": codec.unpack(codec.pack(activity.latest()))})
-    assert len(rows) == 5 and all(row["sender"].isprintable() and len(row["sender"]) < 2000 for row in rows)
+    assert len(rows) == 5
+    assert all(row["sender"].isprintable() and len(row["sender"]) < 2000 for row in rows)
 
 
 def test_a_list_that_is_cut_says_how_far_back_it_is_complete() -> None:

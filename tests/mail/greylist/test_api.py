@@ -319,7 +319,8 @@ def test_a_short_delay_needs_a_feature_once_the_greylist_is_used(
             greylist.configure(changes)
     assert not requested, "an invalid change enables no feature"
     greylist.configure({"delay": 5})
-    assert requested == [ANY_DELAY] and greylist.settings().delay == 5
+    assert requested == [ANY_DELAY]
+    assert greylist.settings().delay == 5
 
 
 def test_a_setting_of_a_later_version_needs_its_own_feature(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -330,7 +331,8 @@ def test_a_setting_of_a_later_version_needs_its_own_feature(host: LocalHost, mon
         greylist.configure({"training": 1})
     assert not requested, "an invalid change enables no feature"
     greylist.configure({"training": True, "delay": 100})
-    assert requested == ["raftcluster.greylist-training"] and greylist.settings().training
+    assert requested == ["raftcluster.greylist-training"]
+    assert greylist.settings().training
 
 
 def test_privacy_keeps_addresses_out_of_the_cluster(host: LocalHost, greylist: Greylist) -> None:

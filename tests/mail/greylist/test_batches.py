@@ -141,7 +141,8 @@ def test_a_bad_mail_is_named_and_none_is_checked(greylist: Greylist, check: Chec
     with pytest.raises(Rejected, match=r"^mails\[2\]: ") as raised:
         check(greylist, [mail("a"), mail("b", authenticated=True), bad])
     assert raised.value.subject == subject
-    assert counted(greylist) == 0 and not greylist.stats()["exempt"]
+    assert counted(greylist) == 0
+    assert not greylist.stats()["exempt"]
 
 
 @pytest.mark.parametrize("bad", [each for each, _ in BAD] + [mail("x", client=None), mail("x", client_name=5)])
@@ -200,7 +201,8 @@ def test_a_node_that_hangs_leaves_no_mail_without_a_verdict(
     monkeypatch.setattr("raftcluster.mail.greylist.stages.overdue.GRACE_SECONDS", 0.0)
     host.hangs = True
     verdicts = check(greylist, [mail("a"), mail("b", authenticated=True)], deadline=0.01)
-    assert reasons(verdicts) == ["outcome-unknown", "authenticated"] and verdicts[0].degraded
+    assert reasons(verdicts) == ["outcome-unknown", "authenticated"]
+    assert verdicts[0].degraded
 
 
 def test_settings_that_change_within_a_batch_decide_about_the_rest(host: BatchHost, greylist: Greylist) -> None:
@@ -227,7 +229,8 @@ def test_single_checks_of_one_turn_share_a_batch(host: BatchHost, monkeypatch: p
         greylist.submit(on_verdict, client="no address", sender="", recipient="b@example.org")
     (flush,) = soon
     flush()
-    assert host.sizes == [3] and answers == ["new"] * 3
+    assert host.sizes == [3]
+    assert answers == ["new"] * 3
 
 
 def test_a_callback_can_submit_the_next_of_two_hundred_exempt_mails(greylist: Greylist) -> None:

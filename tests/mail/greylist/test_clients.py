@@ -70,7 +70,8 @@ def test_one_pass_an_hour_counts(host: LocalHost, greylist: Greylist) -> None:
     earn(greylist, host, 9, apart=HOUR // 2)  # at 0, 1, 2, 3 and 4 hours
     assert greylist.check(**mail(100)).reason == "client"
     other = read_client(host.tables["greylist"], NETWORK)
-    assert other is not None and other.passes == 5
+    assert other is not None
+    assert other.passes == 5
 
 
 def test_later_passes_of_a_triplet_do_not_count(host: LocalHost, greylist: Greylist) -> None:
@@ -100,7 +101,9 @@ def test_expired_clients_are_deleted_from_all_tables(host: LocalHost, greylist: 
     host.now += LIFE + 2 * HOUR
     host.entry("greylist", [])
     rows = host.tables["greylist"].rows
-    assert not rows[CLIENTS] and not rows[ALLOWED] and not rows[EXPIRY]
+    assert not rows[CLIENTS]
+    assert not rows[ALLOWED]
+    assert not rows[EXPIRY]
     stats = greylist.stats()
     assert (stats["records"], stats["clients"], stats["allowed_clients"]) == (0, 0, 0)
 

@@ -532,7 +532,8 @@ def test_a_block_list_that_does_not_work_is_an_alarm_until_it_does(
     greylist.configure({"clients": "suspicious", "dnsbl": f"good.example, {zone}"})
     assert reason(greylist) == "unsuspicious"
     text = eventually(lambda: greylist.troubles().get("dnsbl"))
-    assert re.match(rf"the block list \*\*\*.bl.example {words}", text) and "good" not in text
+    assert re.match(rf"the block list \*\*\*.bl.example {words}", text)
+    assert "good" not in text
     assert text in greylist.explain(**MAIL)["text"]
     server.codes.clear()
     for entry, answer in ("2.0.0.127", "127.0.0.2"), ("1.0.0.127", "127.0.0.1"):

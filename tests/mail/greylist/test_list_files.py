@@ -101,12 +101,14 @@ def test_a_line_is_taken(about: str, line: str, entry: str) -> None:
 def test_a_line_is_named_and_the_others_are_taken(about: str, line: str, why: str) -> None:
     entries, skipped = parse(f"# first\n\n{line}\nnext.example", about, "allow")
     assert [pattern for _, _, pattern in entries] == ["next.example"]
-    assert skipped[0].line == 3 and why in skipped[0].why
+    assert skipped[0].line == 3
+    assert why in skipped[0].why
 
 
 def test_of_two_lines_that_contradict_each_other_the_first_counts() -> None:
     entries, (skipped,) = parse("a.example greylist\na.example\nb.example # ours\nb.example", "client", "allow")
-    assert list(entries.values()) == [("greylist", ""), ("allow", "ours")] and skipped.line == 2
+    assert list(entries.values()) == [("greylist", ""), ("allow", "ours")]
+    assert skipped.line == 2
 
 
 PIECES = st.sampled_from([*"/.:@*#;![]<>\\ \t+ü", "192", "0", "db8", "Example", "OK", "::", "/24"])
@@ -178,7 +180,9 @@ def test_imported_entries_are_shown_explained_and_overridden(lists: GreylistList
     shown = first["entries"] + lists.show(first["next"])["entries"]
     assert [(each["pattern"][0], each["file"]) for each in shown] == [("a", ""), ("a", file.name), ("b", file.name)]
     own, imported = lists.test("192.0.2.7", "", "r@d", client_name="a.example")["entries"]
-    assert allowed(lists) == "b" and own["decides"] and "takes its place" in imported["why"]
+    assert allowed(lists) == "b"
+    assert own["decides"]
+    assert "takes its place" in imported["why"]
 
 
 def test_a_files_name_says_what_it_is_about(lists: GreylistLists, tmp_path: Path) -> None:
@@ -206,7 +210,8 @@ def test_100000_entries_take_effect_at_one_moment(host: LocalHost, lists: Greyli
     host.on_apply("lists", lambda _: seen.append(allowed(other)))
     file.write_text("\n".join(["c.example", *(f"host{n}.example" for n in range(99_998)), "d.example"]))
     assert lists.load(file, sync=True)["added"] == 100_000
-    assert 2 < len(seen) < 20 and seen == (len(seen) - 1) * ["ab"] + ["cd"]
+    assert 2 < len(seen) < 20
+    assert seen == (len(seen) - 1) * ["ab"] + ["cd"]
     assert max(map(len, host.tables["lists"].rows["parts"].values())) < limits.OPERATION_BYTES
 
 

@@ -35,18 +35,22 @@ def test_a_file_reaches_the_other_node_is_followed_and_survives_a_restart(tmp_pa
         server.start()
         try:
             report = run("import", str(file))
-            assert "12001 added" in report and "line 1: spam.example REJECT" in report
+            assert "12001 added" in report
+            assert "line 1: spam.example REJECT" in report
             eventually(lambda: passes("mx7.example"), SECONDS, "the import")
             command = [*program(), *lists, "import", "--watch", str(file)]
             with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as watcher:
                 try:
-                    assert watcher.stdout is not None and "0 added" in watcher.stdout.readline()
+                    assert watcher.stdout is not None
+                    assert "0 added" in watcher.stdout.readline()
                     file.write_text("new.example\n")
                     eventually(lambda: passes("new.example"), SECONDS, "the edit")
                 finally:
                     watcher.kill()
             eventually(cluster.settled, SECONDS, "both have the edit")
-            assert not passes("mx7.example") and "partners" in run("files") and "new.example" in run("show")
+            assert not passes("mx7.example")
+            assert "partners" in run("files")
+            assert "new.example" in run("show")
             cluster.nodes[0].verify().check()
             cluster.stop(1)
             cluster.start(1)

@@ -92,7 +92,8 @@ def test_a_second_pattern_in_a_row_is_named():
 def test_a_comma_starts_a_comment_as_a_semicolon_does(about, pattern, rest):
     warnings = []
     entries, skipped = parse(f"{pattern},{rest}", about, "allow", warnings.append)
-    assert not skipped and not warnings
+    assert not skipped
+    assert not warnings
     assert entries.keys() == parse(pattern, about, "allow")[0].keys()
     assert [(effect, "Orders" in comment) for effect, comment in entries.values()] == [("allow", "Orders" in rest)]
 

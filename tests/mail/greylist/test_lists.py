@@ -468,4 +468,5 @@ def test_the_index_and_the_explanation_agree(
     elif ruling.rule == "opted-out":
         assert ruling.entry in opts
     else:
-        assert opted_in_only and not opts
+        assert opted_in_only
+        assert not opts

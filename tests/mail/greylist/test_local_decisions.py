@@ -70,7 +70,8 @@ def test_local_decisions_follow_the_same_rules_and_are_marked_degraded(node: Nod
     assert told(node.check()) == ("defer", "early", True)
     node.host.now += 1
     waited = node.check()
-    assert told(waited) == ("pass", "waited", True) and waited.header is not None
+    assert told(waited) == ("pass", "waited", True)
+    assert waited.header is not None
     assert told(node.check()) == ("pass", "known", True)
     assert node.greylist.stats()["degraded"] == {"pass": 2, "defer": 2}
     explained = node.greylist.explain(**MAIL)
@@ -79,7 +80,8 @@ def test_local_decisions_follow_the_same_rules_and_are_marked_degraded(node: Nod
     node.healed()
     assert told(node.check()) == ("pass", "known", False)
     record = node.record()
-    assert record is not None and (record.first, record.passed) == (began, True)
+    assert record is not None
+    assert (record.first, record.passed) == (began, True)
     assert record.counters == ((b"node-1\0\0", 0, 1), (b"node-1*\0", 2, 2)), "counted apart, and not lost"
 
 
@@ -113,7 +115,8 @@ def test_records_of_the_cluster_count_in_local_decisions(node: Node) -> None:
     assert told(node.check()) == ("pass", "waited", True)
     node.healed()
     record = node.record()
-    assert record is not None and record.first == began, "no wait begins anew"
+    assert record is not None, "no wait begins anew"
+    assert record.first == began, "no wait begins anew"
     assert record.counters == ((b"node-1\0\0", 1, 0), (b"node-1*\0", 0, 1))
 
 
@@ -205,7 +208,8 @@ def test_a_record_that_changes_during_its_merge_is_merged_again(node: Node, monk
     held[0]()
     node.healed()
     record = node.record()
-    assert record is not None and record.counters == ((b"node-1*\0", 2, 0),)
+    assert record is not None
+    assert record.counters == ((b"node-1*\0", 2, 0),)
 
 
 @pytest.mark.parametrize("how", ["acheck", "submit"])
@@ -218,7 +222,9 @@ def test_acheck_and_submit_decide_locally(node: Node, how: str) -> None:
     node.greylist.submit(lambda v, e: answers.append((v, e, threading.current_thread().name)), **MAIL)
     eventually(lambda: len(answers) == 1)
     ((verdict, error, thread),) = answers
-    assert verdict is not None and error is None and told(verdict) == ("defer", "new", True)
+    assert verdict is not None
+    assert error is None
+    assert told(verdict) == ("defer", "new", True)
     assert thread == "raftcluster-greylist", "no disk is waited for on the tick thread"
 
 
@@ -242,7 +248,8 @@ def test_local_decisions_share_writes(node: Node, monkeypatch: pytest.MonkeyPatc
         assert entered.wait(60)
     leave.set()
     eventually(lambda: len(answers) == 50)
-    assert writes[0] < 50 and len(writes) <= 3
+    assert writes[0] < 50
+    assert len(writes) <= 3
 
 
 def test_a_full_disk_defers(node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
@@ -368,7 +375,8 @@ def test_without_free_threads_checks_are_answered_and_the_worker_starts_later(no
     answers: list[Verdict | None] = []
     node.greylist.submit(lambda verdict, _: answers.append(verdict), **MAIL)
     eventually(lambda: answers, what="it is decided")
-    assert answers[0] is not None and told(answers[0]) == ("defer", "new", True)
+    assert answers[0] is not None
+    assert told(answers[0]) == ("defer", "new", True)
 
 
 def test_a_damaged_row_of_the_cluster_does_not_block_local_decisions(node: Node) -> None:
@@ -381,4 +389,5 @@ def test_a_damaged_row_of_the_cluster_does_not_block_local_decisions(node: Node)
         answers: list[Verdict | None] = []
         node.greylist.submit(lambda verdict, _: answers.append(verdict), **{**MAIL, "sender": sender})  # noqa: B023
         eventually(lambda: answers, what="it is answered")  # noqa: B023
-        assert answers[0] is not None and told(answers[0]) == ("defer", reason, True)
+        assert answers[0] is not None
+        assert told(answers[0]) == ("defer", reason, True)

@@ -47,7 +47,8 @@ def test_a_node_without_a_quorum_decides_and_the_cluster_takes_over_what_it_saw(
         told = eventually(lambda: [v for v in [check(first, OTHER)] if v.degraded], SECONDS, "the node decides alone")[
             0
         ]
-        assert told.action == "defer" and told.reason in ("new", "early")
+        assert told.action == "defer"
+        assert told.reason in ("new", "early")
 
         def waited(mail: dict[str, Any]) -> bool:
             verdict = check(first, mail)
@@ -57,7 +58,8 @@ def test_a_node_without_a_quorum_decides_and_the_cluster_takes_over_what_it_saw(
         eventually(lambda: waited(MAIL), SECONDS, "what the cluster saw first has waited")
         eventually(lambda: waited(OTHER), SECONDS, "what only this node saw has waited")
         explained = first.greylist.explain(**OTHER)
-        assert explained["degraded_here"] >= 2 and explained["alone_first_seen_ms"] is not None
+        assert explained["degraded_here"] >= 2
+        assert explained["alone_first_seen_ms"] is not None
         kept = first.greylist.stats()["alone"]
         assert kept == 2
         cluster.stop(0)
@@ -72,7 +74,8 @@ def test_a_node_without_a_quorum_decides_and_the_cluster_takes_over_what_it_saw(
             eventually(partial(knows, node), SECONDS, f"{node.name} knows what was seen alone")
         seen = {each["node"]: each for each in cluster.nodes[1].greylist.explain(**OTHER)["seen_by"]}
         alone = seen[cluster.nodes[0].id[:7] + "*"]
-        assert alone["deferred"] >= 1 and alone["passed"] == 1, "counted apart"
+        assert alone["deferred"] >= 1, "counted apart"
+        assert alone["passed"] == 1, "counted apart"
         cluster.nodes[1].verify(deadline=SECONDS).check()
 
 

@@ -118,7 +118,8 @@ def test_triplets_move_in_while_a_member_has_the_released_version(site: Successo
 
     site.greylist = Greylist(site.host, enable_feature=enable_feature)
     (skipped,) = site.move("postgrey.txt", keep_settings=True)["skipped"]
-    assert "mx2 lacks" in skipped["why"] and site.reason(*ANNA) == "known"
+    assert "mx2 lacks" in skipped["why"]
+    assert site.reason(*ANNA) == "known"
 
 
 def test_a_large_move_is_one_act(site: Successor) -> None:
@@ -286,7 +287,8 @@ def test_a_wrong_source_is_named_and_changes_nothing(site: Successor, predecesso
             move_in(
                 site.greylist, predecessor, source, config=None if predecessor == "csv" else site.file("config", "")
             )
-        assert str(source) in caught.value.message and caught.value.remedy
+        assert str(source) in caught.value.message
+        assert caught.value.remedy
     assert site.host.proposals == 0
 
 
@@ -294,7 +296,8 @@ def test_a_wrong_source_is_named_and_changes_nothing(site: Successor, predecesso
 def test_a_cut_or_damaged_database_gives_what_is_whole(site: Successor, name: str) -> None:
     whole = (RECORDED / name).read_bytes()
     found = site.move(name, source=site.file("cut", whole[: max(whole.rfind(b"brien"), whole.rfind(b"rgm"))]))
-    assert found["passed"] + found["inherited"] > 0 and "truncated" in found["skipped"][-1]["why"]
+    assert found["passed"] + found["inherited"] > 0
+    assert "truncated" in found["skipped"][-1]["why"]
 
     @settings(max_examples=30)
     @given(st.integers(0, len(whole)), st.binary(max_size=4))
@@ -334,7 +337,8 @@ def test_csv_with_a_status_a_spreadsheets_dates_and_unknown_columns(site: Succes
     ]
     found = move_in(site.greylist, "csv", site.file("known.csv", "\n".join(rows)))
     assert (found["passed"], found["waiting"], found["expired"]) == (1, 1, 0)
-    assert "purple" in found["skipped"][0]["why"] and "ignored: score" in found["notes"][0]
+    assert "purple" in found["skipped"][0]["why"]
+    assert "ignored: score" in found["notes"][0]
     (anna,) = site.greylist.records.show(sender="anna@example.net")["records"]
     assert time.localtime(anna["last_ms"] / 1000)[:5] == (*time.gmtime(NOW - 5 * DAY)[:3], 18, 0)
     site.host.now += 1000
@@ -452,7 +456,8 @@ def test_a_pipe_is_read_and_wrong_rows_beyond_a_limit_are_counted(
     os.close(writing)
     with os.fdopen(reading):
         found = move_in(site.greylist, "csv", f"/proc/self/fd/{reading}")
-    assert (found["passed"], len(found["skipped"])) == (1, 3) and "7 more rows" in found["notes"][0]
+    assert (found["passed"], len(found["skipped"])) == (1, 3)
+    assert "7 more rows" in found["notes"][0]
 
 
 def test_a_full_temporary_folder_is_named_and_loses_no_row(site: Successor, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -463,7 +468,8 @@ def test_a_full_temporary_folder_is_named_and_loses_no_row(site: Successor, monk
     monkeypatch.setattr(spool, "TemporaryFile", full)
     with pytest.raises(Rejected, match="No space") as caught:
         site.move("postgrey.txt")
-    assert (caught.value.subject, site.host.proposals) == (tempfile.gettempdir(), 0) and "TMPDIR" in caught.value.remedy
+    assert (caught.value.subject, site.host.proposals) == (tempfile.gettempdir(), 0)
+    assert "TMPDIR" in caught.value.remedy
 
 
 def test_the_advised_import_keeps_the_whitelist_of_another_host(site: Successor) -> None:

@@ -128,17 +128,20 @@ def test_explain_gives_the_answer_of_a_check_and_names_the_outage(site: OutageHo
         assert f"no quorum, so on_unavailable={setting} applies" in said["text"]
     site.decides, site.outage = True, None
     said = explain(site, 0)
-    assert said["rule"] == "known" and "quorum" not in said["text"]
+    assert said["rule"] == "known"
+    assert "quorum" not in said["text"]
 
 
 def test_explain_ignores_an_outage_that_does_not_affect_the_mail(site: OutageHost) -> None:
     site.greylist.configure({"on_unavailable": "defer"})
     site.outage = Outage(time.monotonic() - 20, False)
     exempt = site.greylist.explain("192.0.2.7", "a@example.net", "postmaster@example.org")
-    assert exempt["rule"] == "role" and "quorum" not in exempt["text"]
+    assert exempt["rule"] == "role"
+    assert "quorum" not in exempt["text"]
     site.greylist.configure({"replicate": False})
     unshared = explain(site, 0)
-    assert unshared["rule"] == "new" and "quorum" not in unshared["text"]
+    assert unshared["rule"] == "new"
+    assert "quorum" not in unshared["text"]
 
 
 @pytest.mark.parametrize(("looks", "rule"), [(3, "new"), (1_000, "unavailable")])
@@ -203,7 +206,8 @@ def test_an_outage_follows_the_leader_and_the_links() -> None:
         return watch.current
 
     assert at(10 + limits.ELECTION_MAX_SECONDS) is None
-    assert at(11) == (10, True) and at(12) is at(13)
+    assert at(11) == (10, True)
+    assert at(12) is at(13)
     watch.heard.add("learner")
     assert at(13) == (10, True)
     watch.heard.add("b")
@@ -217,6 +221,7 @@ def test_an_outage_follows_the_leader_and_the_links() -> None:
     replica.engine.is_leader = True
     assert at(99) is None
     replica.journal.last = (b"", 7, 1)
-    assert at(99.5) is None and at(100) == (99, True), "the leader commits nothing"
+    assert at(99.5) is None, "the leader commits nothing"
+    assert at(100) == (99, True), "the leader commits nothing"
     replica.engine.commit_index = 6
     assert at(101) is None

@@ -156,7 +156,8 @@ def test_every_record_stays_in_the_index_once(host: LocalHost, greylist: Greylis
     assert sum(len(row) for row in index.values()) == 16
     host.now += WINDOW + 2 * HOUR
     host.entry("greylist", [])
-    assert not index and not host.tables["greylist"].rows[RECORDS]
+    assert not index
+    assert not host.tables["greylist"].rows[RECORDS]
     assert read_record_count(host.tables["greylist"]) == 0
 
 
@@ -171,7 +172,8 @@ def test_a_forgotten_client_is_not_allowed(host: LocalHost, greylist: Greylist) 
     assert greylist.explain(**mail(1, client="192.0.2.9"))["rule"] == "new"
     assert greylist.check(**mail(1, client="192.0.2.9")).reason == "new"
     client = read_client(host.tables["greylist"], b"192.0.2.0/24")
-    assert client is not None and not client.network
+    assert client is not None
+    assert not client.network
     host.now += LIFE + 2 * HOUR
     host.entry("greylist", [])
     assert not host.tables["greylist"].rows[CLIENTS]
@@ -238,7 +240,8 @@ def test_rows_of_a_faulty_member_stop_neither_sweep_nor_list(
     assert greylist.records.load(written(tmp_path, greylist, "jsonl"))["records"] == 1
     host.now += WINDOW + 2 * HOUR
     host.entry("greylist", [])
-    assert left["key"] == key_of(packed).hex() and not image(host)
+    assert left["key"] == key_of(packed).hex()
+    assert not image(host)
 
 
 def test_tombstones_are_bounded_and_ended_ones_are_deleted(
@@ -429,7 +432,8 @@ def test_many_records_come_in_bounded_commands(
 
     monkeypatch.setattr(there, "propose", counted)
     assert Greylist(there).records.load(path)["joined"] == 700
-    assert len(sizes) > 3 and max(sizes) < record_file.BATCH_BYTES + 2_000
+    assert len(sizes) > 3
+    assert max(sizes) < record_file.BATCH_BYTES + 2_000
     assert image(there) == image(host)
 
 
@@ -490,7 +494,8 @@ def test_future_times_count_as_now(host: LocalHost) -> None:
     row = Record(far, far, far + LIFE, True, ((node_label("n"), 1, 1),), triplet.pack()).pack()
     host.propose("greylist", ["import", [[key_of(triplet.pack()), 0, row]], None])
     found = read_record(host.tables["greylist"], key_of(triplet.pack()))
-    assert found is not None and (found.first, found.last, found.expires) == (host.now, host.now, host.now + LIFE)
+    assert found is not None
+    assert (found.first, found.last, found.expires) == (host.now, host.now, host.now + LIFE)
 
 
 @pytest.mark.parametrize(
@@ -662,7 +667,8 @@ def test_nothing_forgotten_or_expired_comes_back_no_wait_restarts_and_no_count_i
             assert record.first <= before[key].first, "a wait began anew"
             counts = {node: (d, p) for node, d, p in record.counters}
             for node, deferred, passed in before[key].counters:
-                assert counts[node][0] >= deferred and counts[node][1] >= passed, "a count was lost"
+                assert counts[node][0] >= deferred, "a count was lost"
+                assert counts[node][1] >= passed, "a count was lost"
         assert record.expires > NOW
     assert set(before) <= set(after)
 

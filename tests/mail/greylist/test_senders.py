@@ -123,7 +123,8 @@ def test_a_pool_that_retries_after_the_window_or_is_turned_off_waits_again(site:
 def test_an_access_line_waits_longer_and_only_once(site: ExplainedGreylist) -> None:
     assert site.ask(name=LINE) == "new"
     told = site.greylist.explain("192.0.2.7", ANNA, BOX, client_name=LINE)
-    assert told["seconds_left"] == told["delay_seconds"] == 1500 and "access_line_delay" in told["text"]
+    assert told["seconds_left"] == told["delay_seconds"] == 1500
+    assert "access_line_delay" in told["text"]
     site.host.now += LONG - 1
     assert site.ask(name=LINE) == "early"
     site.host.now += 1

@@ -33,7 +33,8 @@ def test_a_short_delay_waits_for_the_older_member(tmp_path: Path, monkeypatch: p
         monkeypatch.setitem(Members.enable_feature.__kwdefaults__, "deadline", FEATURE_TIMEOUT)
         with pytest.raises(Rejected, match=f"{ANY_DELAY} is not supported by all members yet; missing: mx1") as caught:
             first.greylist.configure({"delay": 5})
-        assert caught.value.code == "feature-missing" and "upgrade" in caught.value.remedy
+        assert caught.value.code == "feature-missing"
+        assert "upgrade" in caught.value.remedy
         eventually(cluster.settled, SECONDS, "both have applied all")
         assert [node.greylist.settings().delay for node in cluster.nodes.values()] == [180, 180]
         first.verify().check()

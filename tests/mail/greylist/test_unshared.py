@@ -79,7 +79,8 @@ def ask(greylist: Greylist, how: str, mail: dict[str, Any]) -> Verdict:
     greylist.submit(lambda verdict, error: answers.append((verdict, error)), **mail)
     eventually(lambda: len(answers) == 1)
     ((verdict, error),) = answers
-    assert verdict is not None and error is None
+    assert verdict is not None
+    assert error is None
     return verdict
 
 
@@ -137,7 +138,8 @@ def test_sharing_again_keeps_the_earliest_attempt_and_all_counts(pair: Pair) -> 
     pair.host.now += 1
     assert pair.check(1).reason == "waited"
     record = pair.record()
-    assert record is not None and record.first == began
+    assert record is not None
+    assert record.first == began
     assert record.counters == ((b"node-1*\0", 1, 0), (b"node-2\0\0", 1, 1), (b"node-2*\0", 1, 0))
 
 
@@ -185,8 +187,10 @@ def test_a_check_under_way_during_the_switch_is_decided_once(pair: Pair) -> None
     pair.switch(False)
     held[0]()
     eventually(lambda: len(answers) == 1)
-    assert answers[0] is not None and answers[0].reason == "new"
-    assert pair.record() is None and pair.nodes[0].stats()["alone"] == 1
+    assert answers[0] is not None
+    assert answers[0].reason == "new"
+    assert pair.record() is None
+    assert pair.nodes[0].stats()["alone"] == 1
 
 
 def test_a_repetition_in_a_transaction_gets_the_same_verdict_and_counts_once(pair: Pair) -> None:
@@ -200,7 +204,8 @@ def test_a_repetition_in_a_transaction_gets_the_same_verdict_and_counts_once(pai
     pair.switch(True)
     pair.merged()
     record = pair.record()
-    assert record is not None and record.counters == ((b"node-1*\0", 2, 1),)
+    assert record is not None
+    assert record.counters == ((b"node-1*\0", 2, 1),)
 
 
 @pytest.mark.parametrize("shared", [True, False])
@@ -211,12 +216,14 @@ def test_a_repetition_after_a_change_of_settings_counts_once(pair: Pair, shared:
     pair.host.now += DELAY
     pair.nodes[1].configure(change)
     first = pair.check(instance="i1")
-    assert first.reason == "waited" and first.header is not None
+    assert first.reason == "waited"
+    assert first.header is not None
     assert pair.check(instance="i1") == first
     pair.switch(True)
     pair.merged()
     record = pair.record()
-    assert record is not None and sum(deferred + passed for _, deferred, passed in record.counters) == 2
+    assert record is not None
+    assert sum(deferred + passed for _, deferred, passed in record.counters) == 2
 
 
 @pytest.mark.parametrize("named", [MAIL, {"sender_domain": "example.net"}])
@@ -379,7 +386,8 @@ def test_only_the_damaged_client_row_is_dropped(
     told: list[Verdict | None] = []
     pair.nodes[0].submit(lambda verdict, _: told.append(verdict), **{**MAIL, "sender": "stranger@example.net"})
     eventually(lambda: told, what="it is decided")
-    assert told[0] is not None and told[0].reason == "new", "what it had earned is lost"
+    assert told[0] is not None, "what it had earned is lost"
+    assert told[0].reason == "new", "what it had earned is lost"
     eventually(lambda: name not in pair.stores[0].rows, what="it is removed")
     assert caplog.text.count("is damaged; dropping it") == 1
     if shared:
@@ -535,7 +543,8 @@ def test_random_switches_give_no_wrong_verdict_and_decide_each_check_once(steps:
                 waits = [at for (_, t), (at, _) in firsts.items() if t == triplet]
                 own, passed = firsts.get((which, triplet), (None, False))
                 if verdict.action == "pass":
-                    assert waits and now - min(waits) >= DELAY, "it passed before anybody has waited"
+                    assert waits, "it passed before anybody has waited"
+                    assert now - min(waits) >= DELAY, "it passed before anybody has waited"
                 elif own is not None:
                     alive = now - own < (LIFE if passed else WINDOW)
                     assert not (alive and now - own >= DELAY), "it waited here, and waits again"

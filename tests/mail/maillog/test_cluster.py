@@ -50,11 +50,14 @@ def test_each_node_has_its_own_and_one_of_them_shows_all(cluster: Cluster) -> No
     assert [(each["node"], each["sender"]) for each in rows(own)][-1:] == [("mx2", "first2@example.net")]
     assert {each["node"] for each in rows(own)} == {"mx2"}
     everything = run(cluster, 0, "--all-nodes", "--json")
-    assert everything.exit_code == 0 and everything.stderr == ""
+    assert everything.exit_code == 0
+    assert everything.stderr == ""
     assert [each["node"] for each in rows(everything)][-3:] == ["mx0", "mx2", "mx1"], "in the order of time"
     assert {each["helo"] for each in rows(everything)} == {"mx.example.net"}
     shown = run(cluster, 0, "--all-nodes").stdout.splitlines()[-3:]
-    assert len(shown) == 3 and "first2@example.net  b@example.org  Rejected" in shown[1] and "  mx2  " in shown[1]
+    assert len(shown) == 3
+    assert "first2@example.net  b@example.org  Rejected" in shown[1]
+    assert "  mx2  " in shown[1]
     assert rows(run(cluster, 0, "--all-nodes", "--json", "--since", "2999-01-01")) == []
     assert rows(run(cluster, 0, "--all-nodes", "--json", "--since", "1h")) == rows(everything)
     assert run(cluster, 0, "--since", "soon").exit_code == 2
@@ -81,7 +84,8 @@ def test_what_comes_is_followed_over_a_node_that_is_away(cluster: Cluster) -> No
     cluster.stop(2)
     eventually(lambda: ("mx2", True) in notices)
     result = run(cluster, 0, "--all-nodes", "--json")
-    assert result.exit_code == 5 and "mx2 is not responding: " in result.stderr
+    assert result.exit_code == 5
+    assert "mx2 is not responding: " in result.stderr
     assert {each["node"] for each in rows(result)} == {"mx0", "mx1"}
     assert {each["node"] for each in rows(run(cluster, 2, "--json"))} == {"mx2"}, "its own need no node"
     check(cluster, 1, "third@example.net")

@@ -123,7 +123,8 @@ def test_every_entry_arrives_once_and_in_order(sender: Sender, transport: Receiv
     sender.decide(2_000)
     eventually(lambda: len(transport.messages) >= 2_000 and sender.state()["sent"] >= 2_000)
     assert transport.sequences() == list(range(1, 2_001))
-    assert b"mx1.example.org raftcluster " in transport.messages[0] and b"|greylist-rejected|" in transport.messages[0]
+    assert b"mx1.example.org raftcluster " in transport.messages[0]
+    assert b"|greylist-rejected|" in transport.messages[0]
     state = sender.state()
     assert (state["state"], state["sent"], state["behind"], state["lost"]) == ("connected", 2_000, 0, 0)
 
@@ -153,7 +154,8 @@ def test_a_backlog_of_datagrams_comes_in_bursts_that_fit_a_receivers_buffer(
 def test_a_receiver_gets_the_entries_of_its_outage(sender: Sender, transport: Receiver) -> None:
     sender.decide(500)
     state = eventually(lambda: found if (found := sender.state())["state"] == "waiting" else {})
-    assert "efused" in state["error"] and state["behind"] == 500
+    assert "efused" in state["error"]
+    assert state["behind"] == 500
     transport.start()
     eventually(lambda: set(transport.sequences()) == set(range(1, 501)))
     transport.stop()
@@ -181,13 +183,16 @@ def test_deleted_entries_are_a_visible_gap(sender: Sender, transport: Receiver) 
     for _ in range(20):
         sender.decide(250)
     first = sender.log.status()["first"]
-    assert isinstance(first, int) and first > 1_000, "the oldest are gone"
+    assert isinstance(first, int), "the oldest are gone"
+    assert first > 1_000, "the oldest are gone"
     transport.start()
     eventually(lambda: 5_000 in transport.sequences())
     assert transport.sequences() == list(range(first - 1, 5_001)), "what is kept, and who tells of the rest"
     told = transport.messages[0].decode()
-    assert "|log-dropped|" in told and f"cn2={first - 1} cn2Label=Entries lost" in told
-    assert f'sequence="{first - 1}"' in told and sender.state()["lost"] == first - 1
+    assert "|log-dropped|" in told
+    assert f"cn2={first - 1} cn2Label=Entries lost" in told
+    assert f'sequence="{first - 1}"' in told
+    assert sender.state()["lost"] == first - 1
 
 
 def test_unconfirmed_entries_are_repeated_after_a_crash(sender: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -216,7 +221,8 @@ def test_a_blocked_receiver_is_shown_and_waited_for(sender: Sender, transport: S
                 sender.log.write("antispam", "Marked", subject="x" * 1_000, helo="y" * 1_000, reason="z" * 1_000)
             assert sender.log.flush()
             assert time.monotonic() < began + 60
-        assert sender.state()["behind"] > 0 and sender.log.troubles() == {}
+        assert sender.state()["behind"] > 0
+        assert sender.log.troubles() == {}
         receiver.reading.set()
         last = sender.log.status()["last"]
         eventually(lambda: receiver.sequences()[-1:] == [last])
@@ -422,7 +428,8 @@ def test_to_the_journal(sender: Sender, tmp_path: Path, monkeypatch: pytest.Monk
         sender.decide(500)  # more than its queue holds
         for number in range(1, 501):
             data = heard()
-            assert f"RAFTCLUSTER_SEQUENCE={number}\n".encode() in data and b"RAFTCLUSTER_EVENT=mail-rejected\n" in data
+            assert f"RAFTCLUSTER_SEQUENCE={number}\n".encode() in data
+            assert b"RAFTCLUSTER_EVENT=mail-rejected\n" in data
         eventually(lambda: sender.state()["position"] == 500)
 
 
@@ -432,7 +439,9 @@ def test_to_syslog_where_there_is_no_journal(sender: Sender, tmp_path: Path, mon
         sender.decide(3)
         for number in range(1, 4):
             data = heard().decode()
-            assert data.startswith("<21>") and f'sequence="{number}"' in data and 'event="mail-rejected"' in data
+            assert data.startswith("<21>")
+            assert f'sequence="{number}"' in data
+            assert 'event="mail-rejected"' in data
 
 
 POSTGREY = (

@@ -70,7 +70,8 @@ def test_the_sequence_id_wraps_at_the_limit_of_the_standard() -> None:
     most = formats.SEQUENCE_MAX
     for number, told in ((most, most), (most + 1, 1), (2 * most + 5, 5)):
         message = formats.syslog_message(ENTRY._replace(sequence=number), DEVICE, 1).decode()
-        assert f'[meta sequenceId="{told}"]' in message and f'sequence="{number}"' in message
+        assert f'[meta sequenceId="{told}"]' in message
+        assert f'sequence="{number}"' in message
 
 
 @pytest.mark.parametrize(
@@ -91,7 +92,8 @@ def test_the_sequence_id_wraps_at_the_limit_of_the_standard() -> None:
 )
 def test_values_are_escaped(value: str, escaped: str) -> None:
     line = formats.cef_line(ENTRY._replace(subject=value), DEVICE)
-    assert f" msg={escaped} dhost=" in line and line.count("\n") == 0
+    assert f" msg={escaped} dhost=" in line
+    assert line.count("\n") == 0
     assert unescaped(line)["act"] == "Rejected"
     if "?" not in escaped:
         assert unescaped(line)["msg"] == value
@@ -116,12 +118,17 @@ def test_the_header_is_escaped(name: str, escaped: str) -> None:
 )
 def test_each_kind_has_its_signature(entry: MailLogEntry, id: str, priority: int) -> None:
     message = formats.syslog_message(entry, DEVICE, 1).decode()
-    assert message.startswith(f"<{priority}>1 ") and f" {id} [meta" in message and f"|{id}|" in message
+    assert message.startswith(f"<{priority}>1 ")
+    assert f" {id} [meta" in message
+    assert f"|{id}|" in message
 
 
 def test_empty_values_are_omitted_except_the_null_sender() -> None:
     keys = unescaped(formats.cef_line(ENTRY._replace(sender="", helo="", seconds_left=0), DEVICE))
-    assert keys["suser"] == "<>" and "shost" not in keys and "cn1" not in keys and "cn1Label" not in keys
+    assert keys["suser"] == "<>"
+    assert "shost" not in keys
+    assert "cn1" not in keys
+    assert "cn1Label" not in keys
     assert "suser" not in unescaped(formats.cef_line(ENTRY._replace(sender="", category="antispam"), DEVICE))
 
 
@@ -180,10 +187,12 @@ def test_an_entry_in_the_journal_has_its_kinds_id_and_fields() -> None:
     assert event.message == ("Rejected: 192.0.2.7 (mx.example.net) from <a@example.net> to <b@example.org>, new")
     datagram = journal_datagram(event)
     kind = formats.KINDS["greylisting", "Rejected"].event.id.replace("-", "")
-    assert f"MESSAGE_ID={kind}\n".encode() in datagram and b"RAFTCLUSTER_SEQUENCE=17\n" in datagram
+    assert f"MESSAGE_ID={kind}\n".encode() in datagram
+    assert b"RAFTCLUSTER_SEQUENCE=17\n" in datagram
     assert b"RAFTCLUSTER_FIELD_RECIPIENT=b@example.org\n" in datagram
     lost = formats.event(MailLogEntry(1.0, "Dropped", category="log", lost=9, reason="disk"), DEVICE)
-    assert lost.message == "9 entries of the mail log are missing: disk" and lost.kind.severity == "warning"
+    assert lost.message == "9 entries of the mail log are missing: disk"
+    assert lost.kind.severity == "warning"
     assert formats.event(ENTRY._replace(category="antispam"), DEVICE).message.startswith("antispam: Rejected: ")
 
 

@@ -54,7 +54,8 @@ def fill(appender: Appender, count: int) -> None:
 def test_a_verdict_has_the_columns_of_the_greylist_log(verdict: Verdict, action: str) -> None:
     decided = (1_790_000_000.5, "policy", MAIL, verdict, "")
     made = parse(to_lines([decided], 17))
-    assert made is not None and made.sequence == 17
+    assert made is not None
+    assert made.sequence == 17
     assert made[:7] == (
         1_790_000_000.5,
         action,
@@ -91,7 +92,9 @@ def test_a_decision_is_one_line_whatever_its_values(text: Any) -> None:
 def test_a_line_is_json_and_comes_back_as_it_was() -> None:
     made = MailLogEntry(1.5, "Rejected", "192.0.2.7", sender="a@example.net", seconds_left=300, degraded=True)
     line = made.line(17)
-    assert line.endswith(b"\n") and line.count(b"\n") == 1 and sequence_of(line) == 17
+    assert line.endswith(b"\n")
+    assert line.count(b"\n") == 1
+    assert sequence_of(line) == 17
     assert parse(line) == made._replace(sequence=17)
     assert json.loads(line) == made._replace(sequence=17).record()
     assert "subject" not in json.loads(line), "what says nothing is left out"
@@ -100,9 +103,11 @@ def test_a_line_is_json_and_comes_back_as_it_was() -> None:
 @pytest.mark.parametrize("text", ["a\nb\r\0", "\ud800", "\u2028", '"}', "\U0001f600" * 3_000, b"\xff\xfe", None, 5])
 def test_hostile_values_stay_one_line(text: Any) -> None:
     line = MailLogEntry(1.0, "Rejected", cut(text), subject=cut(text)).line(1)
-    assert line.count(b"\n") == 1 and len(line) < 128 * 1024
+    assert line.count(b"\n") == 1
+    assert len(line) < 128 * 1024
     found = parse(line)
-    assert found is not None and found.client == cut(text)
+    assert found is not None
+    assert found.client == cut(text)
 
 
 @pytest.mark.parametrize(
@@ -127,19 +132,22 @@ def test_malformed_lines_are_ignored(line: bytes) -> None:
 
 def test_unknown_fields_of_a_later_version_are_ignored() -> None:
     found = parse(b'{"sequence":1,"time":2,"action":"x","colour":"red"}\n')
-    assert found is not None and (found.sequence, found.time) == (1, 2)
+    assert found is not None
+    assert (found.sequence, found.time) == (1, 2)
 
 
 def test_entries_are_numbered_across_files_and_restarts(tmp_path: Path) -> None:
     appender = Appender(tmp_path / "log", SMALL)
-    assert files.files(tmp_path / "log") == [] and numbers(tmp_path / "log") == []
+    assert files.files(tmp_path / "log") == []
+    assert numbers(tmp_path / "log") == []
     fill(appender, 1_000)
     appender.close()
     again = Appender(tmp_path / "log", SMALL)
     fill(again, 1_000)
     assert numbers(tmp_path / "log") == list(range(1, 2_001))
     names = [each.first for each in files.files(tmp_path / "log")]
-    assert len(names) > 2 and names[0] == 1, "a file is named by its first entry"
+    assert len(names) > 2, "a file is named by its first entry"
+    assert names[0] == 1, "a file is named by its first entry"
     again.close()
 
 
@@ -188,8 +196,10 @@ def test_a_file_is_written_only_after_its_name_is_durable(tmp_path: Path, monkey
                 appender.sync()
     monkeypatch.setattr(files, "sync_directory", synced.append)
     appender.append([entry(2)])
-    assert appender.sync() and synced == [tmp_path]
-    assert numbers(tmp_path) == [1, 2] and [each.first for each in files.files(tmp_path)] == [1, 2]
+    assert appender.sync()
+    assert synced == [tmp_path]
+    assert numbers(tmp_path) == [1, 2]
+    assert [each.first for each in files.files(tmp_path)] == [1, 2]
     appender.close()
 
 
@@ -211,7 +221,8 @@ def test_no_entry_follows_a_partial_line(tmp_path: Path, monkeypatch: pytest.Mon
         appender.append([entry(2)])
     monkeypatch.undo()
     appender.append([entry(3)], missing=1)
-    assert appender.sync() and numbers(tmp_path) == [*range(1, before + 1), before + 2]
+    assert appender.sync()
+    assert numbers(tmp_path) == [*range(1, before + 1), before + 2]
     assert appender.unsure == before, "what was written there and is not on the disk may stay so"
     appender.close()
 
@@ -268,7 +279,8 @@ def test_entries_of_a_killed_process_are_synced_before_they_count_as_durable(
     appender.close()
     synced: list[str] = []
     monkeypatch.setattr(os, "fdatasync", lambda descriptor: synced.append(os.readlink(f"/proc/self/fd/{descriptor}")))
-    assert Appender(tmp_path, SMALL).last == 1 and synced == [str(files.files(tmp_path)[0].path)]
+    assert Appender(tmp_path, SMALL).last == 1
+    assert synced == [str(files.files(tmp_path)[0].path)]
 
 
 def test_a_position_is_found_by_binary_search(tmp_path: Path) -> None:
@@ -278,7 +290,9 @@ def test_a_position_is_found_by_binary_search(tmp_path: Path) -> None:
     assert path.stat().st_size > 1024**2
     for after in (0, 1, 777, 9_999, 19_998):
         page = files.page(tmp_path, after, limit_bytes=1)
-        assert [sequence_of(line) for line in page.lines] == [after + 1] and page.last == after + 1 and not page.end
+        assert [sequence_of(line) for line in page.lines] == [after + 1]
+        assert page.last == after + 1
+        assert not page.end
     assert files.page(tmp_path, 20_000) == files.LogPage([], 20_000, True, 1)
     with path.open("rb") as file:
         assert files._locate(file.fileno(), 19_000) > path.stat().st_size // 2
@@ -307,7 +321,8 @@ def test_pages_follow_each_other(tmp_path: Path) -> None:
         pages += 1
         if end:
             break
-    assert seen == list(range(1, 2_001)) and pages > 20
+    assert seen == list(range(1, 2_001))
+    assert pages > 20
     appender.close()
 
 
@@ -327,7 +342,9 @@ def test_a_page_ends_after_a_bounded_number_of_old_entries(tmp_path: Path, monke
     appender = Appender(tmp_path, SMALL)
     appender.append([entry(number, 1_000.0 + number) for number in range(100)])
     page = files.page(tmp_path, 0, since=1_099.0)
-    assert page.lines == [] and not page.end and 0 < page.last < 20
+    assert page.lines == []
+    assert not page.end
+    assert 0 < page.last < 20
     assert numbers(tmp_path, since=1_099.0) == [100]
     appender.close()
 
@@ -338,7 +355,9 @@ def test_the_oldest_files_are_deleted_beyond_the_size_limit(tmp_path: Path) -> N
     total = sum(each.path.stat().st_size for each in files.files(tmp_path))
     assert total <= SMALL.keep_bytes + SMALL.file_bytes + 8_192
     kept = numbers(tmp_path)
-    assert kept[-1] == 10_000 and kept == list(range(kept[0], 10_001)) and kept[0] > 1
+    assert kept[-1] == 10_000
+    assert kept == list(range(kept[0], 10_001))
+    assert kept[0] > 1
     page = files.page(tmp_path, 0)
     assert page.oldest == kept[0], "a reader sees what it has lost"
     appender.close()
@@ -350,7 +369,8 @@ def test_old_files_are_deleted_and_numbering_continues(tmp_path: Path) -> None:
     old = time.time() - 31 * 86_400
     os.utime(files.files(tmp_path)[0].path, (old, old))
     appender.retain()
-    assert numbers(tmp_path) == [] and [each.first for each in files.files(tmp_path)] == [3]
+    assert numbers(tmp_path) == []
+    assert [each.first for each in files.files(tmp_path)] == [3]
     appender.close()
     again = Appender(tmp_path, SMALL)
     again.append([entry(3)])
@@ -369,7 +389,8 @@ def test_an_old_file_with_only_a_torn_line_can_be_continued(tmp_path: Path) -> N
     again = Appender(tmp_path, SMALL)
     again.retain()
     again.append([entry(3)])
-    assert numbers(tmp_path) == [3] and [each.first for each in files.files(tmp_path)] == [3]
+    assert numbers(tmp_path) == [3]
+    assert [each.first for each in files.files(tmp_path)] == [3]
     again.close()
 
 

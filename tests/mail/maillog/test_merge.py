@@ -88,7 +88,8 @@ def test_entries_of_all_nodes_come_in_the_order_of_their_times(
         log.write(*(3.0 * each + number for each in range(1, 301)))
     reading = read(logs)
     reading.thread.join(60)
-    assert reading.times() == [float(each) for each in range(3, 903)] and reading.notices() == []
+    assert reading.times() == [float(each) for each in range(3, 903)]
+    assert reading.notices() == []
     first = reading.batches[0].entries[0]
     assert (first.node, first.entry.subject, first.entry.sequence) == ("mx1", "mx1 3.0", 1)
 
@@ -107,7 +108,8 @@ def test_a_silent_node_is_reported_and_the_others_are_read(logs: dict[str, Log],
     logs["mx2"].silent = "connection refused"
     reading = read(logs)
     reading.thread.join(60)
-    assert reading.notices() == [Notice("mx2", "connection refused")] and reading.times() == [1.0, 1.0]
+    assert reading.notices() == [Notice("mx2", "connection refused")]
+    assert reading.times() == [1.0, 1.0]
 
 
 def test_new_entries_are_followed_across_an_outage_of_a_node(
@@ -220,13 +222,15 @@ def test_a_member_is_read_over_one_connection_as_long_as_it_lasts(logs: dict[str
 
     member = MemberSource(dial)
     page = member(0, 0.0, 0.0)
-    assert member(page.last, 0.0, 0.0).last == 2 and len(wires) == 1
+    assert member(page.last, 0.0, 0.0).last == 2
+    assert len(wires) == 1
     log.silent = "disk"
     with pytest.raises(Unavailable, match="disk"):
         member(2, 0.0, 0.0)
     assert wires[0].closed
     log.silent = ""
-    assert member(2, 0.0, 0.0) == LogPage([], 2, True, 1) and len(wires) == 2
+    assert member(2, 0.0, 0.0) == LogPage([], 2, True, 1)
+    assert len(wires) == 2
 
 
 @pytest.mark.parametrize(

@@ -77,7 +77,8 @@ def test_each_decision_is_logged_for_every_kind_of_caller(service: raftcluster.S
         ("worker", "Deleted", "", ""),
         ("product", "Deleted", "", ""),
     ]
-    assert found[0].client_name == "mail.example.net" and found[0].instance == "1"
+    assert found[0].client_name == "mail.example.net"
+    assert found[0].instance == "1"
     assert 0 < found[1].seconds_left <= found[0].seconds_left
     assert [each.sequence for each in found] == [1, 2, 3, 4, 5, 6, 7, 8]
     assert node.status()["maillog"]["last"] == 8
@@ -107,7 +108,8 @@ def test_a_client_parses_the_merged_log_itself(
     for module in (entry, files, merge):
         monkeypatch.setattr(module, "parse", parse)
     assert [each for batch in client.logs(1.0) for each in batch["entries"]] == asyncio.run(asynchronously()) == wanted
-    assert len(wanted) == 300 and threads == {threading.current_thread()}
+    assert len(wanted) == 300
+    assert threads == {threading.current_thread()}
     assert [each for batch in client.stream("logs") for each in batch["entries"]] == wanted, "an older client"
     monkeypatch.setattr(
         MailLogExtension, "calls", [call for call in MailLogExtension.calls if call.name != "logs.lines"]
@@ -128,7 +130,8 @@ def test_no_byte_of_the_log_is_in_what_is_replicated(service: raftcluster.Servic
         node.maillog.write("antispam", "Deleted", helo=MARK, subject=f"{MARK} {number}")
     assert node.maillog.flush()
     after = node.status()
-    assert after["maillog"]["last"] == 3_000 and after["maillog"]["bytes"] > 3_000 * len(MARK)
+    assert after["maillog"]["last"] == 3_000
+    assert after["maillog"]["bytes"] > 3_000 * len(MARK)
     assert (after["last_index"], after["log_bytes"]) == (before["last_index"], before["log_bytes"]), "no entry for it"
     node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org", helo=MARK)
     assert node.maillog.flush()

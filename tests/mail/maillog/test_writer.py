@@ -79,7 +79,8 @@ def test_entries_come_in_order_and_are_durable_after_a_flush(disk: Disk) -> None
         disk.put(number)
     assert disk.writer.flush()
     assert [(each.sequence, each.subject) for each in disk.entries()] == [(n + 1, str(n)) for n in range(500)]
-    assert disk.writer.durable == disk.writer.last == 500 and disk.writer.dropped == 0
+    assert disk.writer.durable == disk.writer.last == 500
+    assert disk.writer.dropped == 0
 
 
 def test_entries_become_durable_without_a_flush(disk: Disk) -> None:
@@ -101,7 +102,8 @@ def test_a_blocked_disk_does_not_delay_checks_and_dropped_entries_are_counted(
     assert disk.writer.flush()
     found = disk.entries()
     told = [each for each in found if each.action == "Dropped"]
-    assert sum(each.lost for each in told) == 51 and {each.category for each in told} == {"log"}
+    assert sum(each.lost for each in told) == 51
+    assert {each.category for each in told} == {"log"}
     sequences = [each.sequence for each in found]
     assert sequences[-1] - len(sequences) == 51, "and so many numbers are left out"
     assert [each.subject for each in found if each.subject] == [str(number) for number in range(100)]
@@ -113,14 +115,17 @@ def test_a_full_disk_is_spared_and_the_gap_is_reported(disk: Disk, monkeypatch: 
     for number in range(10):
         disk.put(number)
     eventually(lambda: disk.writer.dropped == 10)
-    assert "free" in disk.writer.trouble and disk.entries() == []
+    assert "free" in disk.writer.trouble
+    assert disk.entries() == []
     disk.space = writer.MAILLOG_RESERVE_BYTES
     assert disk.writer.flush(), "it has noticed the space"
     disk.put(10)
     assert disk.writer.flush()
     told, last = disk.entries()
-    assert (told.action, told.lost, told.sequence) == ("Dropped", 10, 11) and "free" in told.reason
-    assert (last.subject, last.sequence) == ("10", 12) and disk.writer.trouble == ""
+    assert (told.action, told.lost, told.sequence) == ("Dropped", 10, 11)
+    assert "free" in told.reason
+    assert (last.subject, last.sequence) == ("10", 12)
+    assert disk.writer.trouble == ""
 
 
 def test_a_failing_disk_only_drops_entries(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -161,11 +166,14 @@ def test_entries_of_a_failed_sync_stay_unsure(disk: Disk, monkeypatch: pytest.Mo
     eventually(lambda: disk.writer.unsure == 2)
     monkeypatch.setattr(os, "fdatasync", count)
     disk.put(4)
-    assert disk.writer.flush() and disk.writer.durable == disk.writer.last == 4
+    assert disk.writer.flush()
+    assert disk.writer.durable == disk.writer.last == 4
     assert [each.sequence for each in disk.entries()] == [1, 2, 3, 4]
     *before, newest = [each.path.name for each in files.files(disk.folder)]
-    assert before and set(synced) == {newest}, "nothing is written behind what may be lost"
-    assert disk.writer.unsure == 2 and disk.writer.dropped == 0
+    assert before, "nothing is written behind what may be lost"
+    assert set(synced) == {newest}, "nothing is written behind what may be lost"
+    assert disk.writer.unsure == 2
+    assert disk.writer.dropped == 0
     assert disk.writer.trouble == "2 entries may be lost: the disk failed: [Errno 5] Input/output error"
 
 
@@ -224,9 +232,14 @@ def test_decisions_of_the_greylist_and_of_the_product_are_in_one_log(world: Worl
     first, second = world.log.read()
     assert (first.category, first.action, first.helo, first.source) == ("greylisting", "Rejected", "mx", "policy")
     assert (second.category, second.sender, second.subject) == ("antispam", "a@x", "caf\u00e9")
-    assert second.source == "product" and second.message_id == "<1@x>" and second.sequence == 2
+    assert second.source == "product"
+    assert second.message_id == "<1@x>"
+    assert second.sequence == 2
     status = world.log.status()
-    assert status["last"] == 2 and status["bytes"] > 0 and status["dropped"] == 0 and status["enabled"] is True
+    assert status["last"] == 2
+    assert status["bytes"] > 0
+    assert status["dropped"] == 0
+    assert status["enabled"] is True
     assert list(world.log.read(since=second.time)) == [second]
 
 
@@ -249,7 +262,8 @@ def test_numbering_continues_after_the_log_was_disabled(world: World) -> None:
     world.decided(3)
     world.local.set("local/maillog/enabled", False)
     world.decided(5)
-    assert len(list(world.log.read())) == 3 and world.log.status()["enabled"] is False
+    assert len(list(world.log.read())) == 3
+    assert world.log.status()["enabled"] is False
     assert world.log.status()["last"] == 3
     world.local.delete("local/maillog/enabled")
     world.decided(2)
@@ -284,7 +298,8 @@ def test_settings_of_another_version_are_ignored(tmp_path: Path) -> None:
     LocalConfig(rows).set("local/maillog/of_tomorrow", 1)
     log = MailLog(tmp_path / "maillog", LocalConfig(rows), FACTS)
     log.decided(MAIL, VERDICT, "policy")
-    assert log.flush() and log.settings == MailLogSettings()
+    assert log.flush()
+    assert log.settings == MailLogSettings()
     log.close()
 
 
@@ -355,10 +370,12 @@ def test_other_nodes_read_only_durable_entries(world: World, monkeypatch: pytest
     world.decided()
     try:
         eventually(lambda: list(world.log.read()))
-        assert logs._page(0, 0.0, 0.0).lines == [] and logs._page(FROM_THE_END, 0.0, 0.0).last == 0
+        assert logs._page(0, 0.0, 0.0).lines == []
+        assert logs._page(FROM_THE_END, 0.0, 0.0).last == 0
     finally:
         power.set()
-    assert world.log.flush() and len(logs._page(0, 0.0, 0.0).lines) == 1
+    assert world.log.flush()
+    assert len(logs._page(0, 0.0, 0.0).lines) == 1
 
 
 def test_only_durable_entries_are_exported_while_the_log_is_disabled(
@@ -390,7 +407,8 @@ def test_a_batch_is_queued_as_far_as_there_is_room(disk: Disk, monkeypatch: pyte
     disk.writer.put(
         *[(1.5 + number // 2, "policy", MAIL._replace(helo=str(number)), VERDICT, "") for number in range(5)]
     )
-    assert disk.writer.flush() and disk.writer.dropped == 2
+    assert disk.writer.flush()
+    assert disk.writer.dropped == 2
     assert [(each.time, each.helo) for each in disk.entries() if each.helo] == [(1.5, "0"), (1.5, "1"), (2.5, "2")]
 
 
@@ -405,7 +423,9 @@ def test_the_queue_may_grow_while_it_is_written(disk: Disk) -> None:
     disk.writer._queue = Shared()
     for number in range(500):
         disk.put(number)
-    assert disk.writer.flush() and disk.writer.last == 500 and disk.writer.trouble == ""
+    assert disk.writer.flush()
+    assert disk.writer.last == 500
+    assert disk.writer.trouble == ""
 
 
 def test_a_defect_costs_only_the_entries_that_met_it(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -428,7 +448,8 @@ def test_entries_wait_until_a_thread_can_start(disk: Disk) -> None:
         disk.put(2)
         assert not disk.writer.flush(0.1)
     disk.put(3)
-    assert disk.writer.flush() and [each.subject for each in disk.entries()] == ["1", "2", "3"]
+    assert disk.writer.flush()
+    assert [each.subject for each in disk.entries()] == ["1", "2", "3"]
     assert disk.writer.trouble == ""
 
 

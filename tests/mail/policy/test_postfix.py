@@ -47,7 +47,8 @@ def test_a_socket_elsewhere_is_kept_with_a_warning_that_names_the_remedy(
     with caplog.at_level(logging.WARNING, "raftcluster.policy"):
         assert to_smtpd_address(address) == address
     (record,) = caplog.records
-    assert address in record.getMessage() and f"--policy unix:{queue}/private/raftcluster" in record.getMessage()
+    assert address in record.getMessage()
+    assert f"--policy unix:{queue}/private/raftcluster" in record.getMessage()
 
 
 def test_an_internet_address_is_kept(queue: Path) -> None:

@@ -50,7 +50,9 @@ def cut(data: bytes, places: list[int]) -> list[bytes]:
 def test_a_request_of_postfix() -> None:
     (request,), trouble = parse([POSTFIX])
     assert trouble is None
-    assert request["sender"] == "" and request["recipient"] == "b@example.org" and request["protocol_state"] == "RCPT"
+    assert request["sender"] == ""
+    assert request["recipient"] == "b@example.org"
+    assert request["protocol_state"] == "RCPT"
     assert len(request) == 13
 
 
@@ -111,7 +113,8 @@ def test_invalid_utf8_is_escaped() -> None:
 def test_malformed_input_ends_the_connection_after_earlier_requests(data: bytes, words: str) -> None:
     requests, trouble = parse([POSTFIX + data])
     assert len(requests) == 1
-    assert trouble is not None and words in trouble
+    assert trouble is not None
+    assert words in trouble
     assert parse(cut(POSTFIX + data, list(range(0, 5000, 7)))) == (requests, trouble)
 
 
@@ -148,7 +151,8 @@ def test_values_at_the_limits_are_accepted() -> None:
     longest = b"a=" + b"x" * (protocol.POLICY_LINE_BYTES - 2) + b"\n"
     many = b"".join(b"n%d=\n" % n for n in range(protocol.POLICY_ATTRIBUTES))
     requests, trouble = parse([longest + b"\n" + many + b"\n"])
-    assert trouble is None and [len(request) for request in requests] == [1, protocol.POLICY_ATTRIBUTES]
+    assert trouble is None
+    assert [len(request) for request in requests] == [1, protocol.POLICY_ATTRIBUTES]
 
 
 def test_a_response_is_one_line_and_an_empty_one() -> None:
@@ -165,4 +169,5 @@ def test_a_response_that_would_break_the_protocol_is_refused(action: str) -> Non
 def test_an_empty_client_name_means_none_and_a_missing_one_nothing(given_name: dict[str, str], name: str) -> None:
     request = {"request": "smtpd_access_policy", "protocol_state": "RCPT", "client_address": "::1", "recipient": "a@b"}
     mail = to_mail(request | given_name)
-    assert mail is not None and mail.client_name == name
+    assert mail is not None
+    assert mail.client_name == name

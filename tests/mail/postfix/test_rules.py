@@ -266,7 +266,8 @@ def test_a_declined_feature_leaves_the_commands_of_the_others(tmp_path):
     site = PostfixDirectory(tmp_path, f"{RELAYING} = permit_auth_destination, {PARTNERS}, reject")
     done = site.command("lines", *POLICY, *QUARANTINE)
     assert done.returncode == 4
-    assert PARTNERS in done.stderr and f"add `{OWN_CLIENTS}, {PARTNERS}, {ASK}` by hand" in done.stderr
+    assert PARTNERS in done.stderr
+    assert f"add `{OWN_CLIENTS}, {PARTNERS}, {ASK}` by hand" in done.stderr
     site.run(done.stdout)
     assert site.findings(*POLICY, *QUARANTINE) == [("warning", RECIPIENTS)]
 
@@ -300,8 +301,10 @@ def test_the_check_says_what_it_has_seen_and_what_it_has_not(tmp_path):
         tmp_path, f"smtpd_peername_lookup = no\n{RECIPIENTS} = {OWN_CLIENTS}, check_client_access {table}, {ASK}"
     )
     seen, unjudged = site.command("check", *POLICY).stdout.split("Not judged:")
-    assert f"smtp/inet asks the policy server in {RECIPIENTS}" in seen and "large providers are delayed" in seen
-    assert f"{table} was not read" in unjudged and "Postfix is not running" in unjudged
+    assert f"smtp/inet asks the policy server in {RECIPIENTS}" in seen
+    assert "large providers are delayed" in seen
+    assert f"{table} was not read" in unjudged
+    assert "Postfix is not running" in unjudged
 
 
 def test_the_harm_of_the_lines_of_0_3_is_found(tmp_path):
@@ -346,7 +349,8 @@ def test_a_comment_of_the_lines_has_no_control_character_of_a_table(tmp_path):
         .command("lines", *QUARANTINE, "--json")
         .stdout
     )
-    assert all(each.isprintable() for each in json.loads(lines)["lines"]) and "x1b[8m" in lines
+    assert all(each.isprintable() for each in json.loads(lines)["lines"])
+    assert "x1b[8m" in lines
 
 
 def test_the_proxy_learns_of_the_table_changed(tmp_path):

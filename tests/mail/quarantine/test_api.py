@@ -103,11 +103,13 @@ def test_a_message_is_released_on_another_node(host: LocalHost, product: Product
         "root",
         "250 taken",
     )
-    assert other.delivered == [(b"box@example.test", MESSAGE)] and product.delivered == []
+    assert other.delivered == [(b"box@example.test", MESSAGE)]
+    assert product.delivered == []
     with pytest.raises(AlreadyDelivered, match="released by root"):
         product.quarantine.release(ident, 1)
     details = product.quarantine.show(ident)
-    assert [each.state for each in details.recipients] == ["delivered", "held"] and details.intact
+    assert [each.state for each in details.recipients] == ["delivered", "held"]
+    assert details.intact
     assert details.recipients[0].orcpt == "rfc822;alias@example.test"
     assert product.delivered == []
 
@@ -235,7 +237,8 @@ def test_a_release_gives_up_when_the_store_has_hung(product: Product, monkeypatc
     with pytest.raises(Unavailable, match="nothing was delivered: reading"):
         product.quarantine.release(ident, 1)
     monkeypatch.undo()
-    assert product.delivered == [] and product.quarantine.show(ident).recipients[0].state == "held"
+    assert product.delivered == []
+    assert product.quarantine.show(ident).recipients[0].state == "held"
     assert product.quarantine.release(ident, 1).state == "delivered"
 
 
@@ -265,7 +268,8 @@ def test_the_key_is_never_stored_or_logged(host: LocalHost, product: Product, ca
     with caplog.at_level(logging.DEBUG):
         product.quarantine.release(product.capture(), 1)
     assert len(commands) == 3
-    assert KEY not in codec.pack(commands) and KEY not in host.tables["quarantine"].image()
+    assert KEY not in codec.pack(commands)
+    assert KEY not in host.tables["quarantine"].image()
     assert KEY.decode() not in caplog.text
 
 
@@ -325,7 +329,8 @@ def test_a_repeated_capture_is_kept_once_and_a_full_quarantine_rejects(
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_MESSAGES", 1)
     with pytest.raises(QuarantineFull):
         product.capture()
-    assert product.quarantine.discard(ident) and not product.quarantine.discard(ident)
+    assert product.quarantine.discard(ident)
+    assert not product.quarantine.discard(ident)
     assert product.capture()
 
 
@@ -427,4 +432,5 @@ def test_a_list_continues_after_its_last_id(product: Product) -> None:
         found += [each.id for each in page.messages]
         if not (after := page.next):
             break
-    assert sorted(found) == sorted(ids) and len(found) == 7
+    assert sorted(found) == sorted(ids)
+    assert len(found) == 7

@@ -208,7 +208,8 @@ def test_another_node_delivers_after_the_claim_of_a_killed_node_has_ended(
     ident, other, until = release_and_kill(gateways, server, "DATA")
     done = release_when_the_claim_has_ended(other, ident, until)
     assert (done["claims"], done["deliveries"]) == (2, 1)
-    assert len(server.taken) == 1 and len(server.sessions) == 2, "nobody had taken it from the dead one"
+    assert len(server.taken) == 1, "nobody had taken it from the dead one"
+    assert len(server.sessions) == 2, "nobody had taken it from the dead one"
     gateways.nodes[1].start()
     with pytest.raises(Rejected) as caught:
         gateways.nodes[1].client.quarantine.release(ident, 1)

@@ -192,7 +192,8 @@ def test_a_round_reads_only_new_records_and_none_of_an_embedding_program(
     monkeypatch.setattr(MessageStore, "__contains__", lambda self, ident: asked.add(ident) or contains(self, ident))  # type: ignore[func-returns-value]
     ids.append(hold(cluster[2], "last"))
     wait_for_copies(cluster, *ids)
-    assert ids[-1] in asked and not asked & {*ids[:5]}
+    assert ids[-1] in asked
+    assert not asked & {*ids[:5]}
 
 
 def capture(node: Node, ident: str, lifetime: float) -> str:

@@ -132,7 +132,8 @@ def test_any_message_is_transmitted_unchanged(lines: list[bytes]) -> None:
 @pytest.mark.parametrize("command", ["MAIL", "RCPT", "."])
 def test_the_first_digit_of_a_reply_decides(server: SmtpServer, command: str) -> None:
     server.answers[command] = "252 fine"
-    assert deliver(server, envelope(), 1).startswith("2") and len(server.taken) == 1
+    assert deliver(server, envelope(), 1).startswith("2")
+    assert len(server.taken) == 1
 
 
 def test_a_garbled_answer_after_the_last_line_is_outcome_unknown(server: SmtpServer) -> None:
@@ -145,7 +146,8 @@ def test_the_last_answer_is_awaited_for_ten_minutes(server: SmtpServer) -> None:
     smtp, made = server.connect(), envelope()
     connection = smtp.sock
     SmtpDelivery(lambda: smtp)(made, made.recipients[0], MESSAGE, lambda: LONG)
-    assert connection is not None and connection.gettimeout() == 600
+    assert connection is not None
+    assert connection.gettimeout() == 600
 
 
 def test_smtputf8_is_asked_for_only_if_an_address_or_the_header_needs_it() -> None:

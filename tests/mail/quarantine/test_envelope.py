@@ -47,8 +47,10 @@ BAD = [
 @pytest.mark.parametrize("address", GOOD)
 def test_valid_addresses_are_kept_verbatim(address: bytes) -> None:
     envelope = Envelope(address)
-    assert envelope.rcpt(address) == 1 and envelope.rcpt(address.decode("utf-8", "surrogateescape")) == 2
-    assert [each.address for each in envelope.recipients] == [address, address] and envelope.sender == address
+    assert envelope.rcpt(address) == 1
+    assert envelope.rcpt(address.decode("utf-8", "surrogateescape")) == 2
+    assert [each.address for each in envelope.recipients] == [address, address]
+    assert envelope.sender == address
     again = Envelope.of(unpack(pack(envelope.values())))
     assert again.values() == envelope.values()
 
@@ -58,8 +60,10 @@ def test_invalid_addresses_are_rejected_and_leave_no_trace(address: Any) -> None
     envelope = Envelope("")
     with pytest.raises(Rejected) as caught:
         envelope.rcpt(address)
-    assert caught.value.subject == "recipient" and len(str(caught.value)) < 400
-    assert envelope.recipients == () and envelope.sender == b""
+    assert caught.value.subject == "recipient"
+    assert len(str(caught.value)) < 400
+    assert envelope.recipients == ()
+    assert envelope.sender == b""
     if address != b"":
         with pytest.raises(Rejected):
             Envelope(address)
@@ -91,7 +95,8 @@ def test_parameters_of_rcpt(parameters: dict[str, str], good: bool) -> None:
     if good:
         envelope.rcpt("b@example.org", **parameters)
         (kept,) = envelope.recipients
-        assert kept.orcpt == parameters.get("orcpt", "") and kept.notify == parameters.get("notify", "").upper()
+        assert kept.orcpt == parameters.get("orcpt", "")
+        assert kept.notify == parameters.get("notify", "").upper()
     else:
         with pytest.raises(Rejected):
             envelope.rcpt("b@example.org", **parameters)

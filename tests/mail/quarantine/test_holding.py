@@ -107,7 +107,9 @@ def test_a_message_is_held_released_to_its_envelope_discarded_and_audited(host: 
     odd = '<"b> c"@example.org> NOTIFY=NEVER ORCPT=rfc822;Sales+2B1@example.org'
     ident = host.hold(MESSAGE, "<> RET=HDRS ENVID=Ab1 BODY=8BITMIME SIZE=9", ANN, odd)
     shown = run(host.path, "quarantine", "show", ident, "--headers").stdout
-    assert "Subject: Grüße\n" in shown and "[192.0.2.7]) by mx1" in shown and "secret" not in shown
+    assert "Subject: Grüße\n" in shown
+    assert "[192.0.2.7]) by mx1" in shown
+    assert "secret" not in shown
     assert run(host.path, "quarantine", "release", ident, "2").returncode == 0
     (session,) = host.server.taken
     assert session.commands[1:4] == [
@@ -154,7 +156,8 @@ def test_a_retry_is_held_once(host: Host, monkeypatch: pytest.MonkeyPatch) -> No
     host.start()
     assert host.hold(MESSAGE, "<a@example.net>", BOB, ANN) == ident
     assert host.hold(MESSAGE, "<a@example.net>", ANN) != ident
-    assert host.listed() == sorted(each.name for each in host.keeper.store.folder.iterdir()) and len(host.listed()) == 5
+    assert host.listed() == sorted(each.name for each in host.keeper.store.folder.iterdir())
+    assert len(host.listed()) == 5
 
 
 def test_only_what_can_never_be_held_is_refused_for_good(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -166,7 +169,8 @@ def test_only_what_can_never_be_held_is_refused_for_good(host: Host, monkeypatch
         assert client.docmd("MAIL FROM:<a@example.net>")[0] == 250
         assert client.docmd("RCPT TO:<a\x1bb@example.org>")[0] == 553
         codes = [client.docmd(f"RCPT TO:<{number:01000}@example.org>")[0] for number in range(130)]
-        assert codes == [250] * (taken := codes.count(250)) + [452] * (130 - taken) and 100 < taken < 130
+        assert codes == [250] * (taken := codes.count(250)) + [452] * (130 - taken)
+        assert 100 < taken < 130
         assert client.data(MESSAGE)[0] == 250
         assert {client.getreply()[0] for _ in range(taken - 1)} == {250}
     odd = b"Subject: a\rb\r\n\r\n" + b"x" * 100_000 + b"\nend\r\n"
@@ -185,7 +189,8 @@ def test_only_what_can_never_be_held_is_refused_for_good(host: Host, monkeypatch
 def test_a_full_quarantine_defers_with_an_alarm(host: Host) -> None:
     host.start(quarantine_size=len(MESSAGE) * 3 // 2)
     ident = host.hold()
-    assert host.keeper.troubles() == {} and host.hold() == ident, "a retry needs no room"
+    assert host.keeper.troubles() == {}, "a retry needs no room"
+    assert host.hold() == ident, "a retry needs no room"
     with host.lmtp() as client:
         assert send(client, MESSAGE, "<b@example.net>") == ["451 4.3.0 temporary failure, try again later"] * 2
     eventually(lambda: "--quarantine-size" in host.node.status()["alarms"].get("quarantine-full", ""), what="the alarm")
@@ -220,7 +225,9 @@ def test_search_and_what_reaches_the_terminal(host: Host) -> None:
     ):
         assert host.node.maillog.flush()
         printed = run(host.path, *command).stdout
-        assert printed and printed.replace("\n", "").isprintable() and "\nforged" not in printed
+        assert printed
+        assert printed.replace("\n", "").isprintable()
+        assert "\nforged" not in printed
 
 
 def test_failed_releases_say_what_to_do(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -232,7 +239,8 @@ def test_failed_releases_say_what_to_do(host: Host, monkeypatch: pytest.MonkeyPa
     host.keeper.store.put(ident, MESSAGE)
     host.server.answers["."] = ""
     done = run(host.path, "quarantine", "release", ident, "1")
-    assert done.returncode == OutcomeUnknown.exit_code and "its log" in done.stderr
+    assert done.returncode == OutcomeUnknown.exit_code
+    assert "its log" in done.stderr
     monkeypatch.setattr("raftcluster.server.client.Client.call", failing(OutcomeUnknown("late", remedy="see status")))
     assert f"quarantine show {ident}" in run(host.path, "quarantine", "release", ident, "2").stderr
 
@@ -244,7 +252,8 @@ def test_a_released_message_that_comes_back_raises_an_alarm(host: Host) -> None:
     ident = host.hold(received % b"127.0.0.1" + MESSAGE)
     assert ident in host.keeper.troubles()["quarantine-loop"]
     host.node.quarantine.release(ident, 1)
-    assert host.keeper.troubles() == {} and host.server.taken[0].commands[0] == f"ehlo {HELO}".encode()
+    assert host.keeper.troubles() == {}
+    assert host.server.taken[0].commands[0] == f"ehlo {HELO}".encode()
 
 
 def test_bad_options_are_refused_and_a_stop_closes_connections(host: Host) -> None:
@@ -301,4 +310,5 @@ _PIECES = [b"=?", b"?=", b"?b?", b"?q?", b"utf-7", b"utf-8", b"hex", b"+2AA-", b
 @given(st.lists(st.sampled_from([*_PIECES, b"=?utf-7?q?", b"=?idna?b?", b"=?\0?q?", b"A"])))
 def test_any_header_is_text(pieces: list[bytes]) -> None:
     name, value = read_headers(b"Subject: " + b"".join(pieces))[0]
-    assert name == "Subject" and value.encode().decode() == value
+    assert name == "Subject"
+    assert value.encode().decode() == value

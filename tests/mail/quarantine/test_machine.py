@@ -87,12 +87,14 @@ def test_a_second_claim_is_rejected_with_holder_and_end(cluster: QuarantineHost)
         cluster.claim(ident, node="n2")
     assert caught.value.code == "quarantine-claimed"
     assert cluster.claim(ident, 2, "n2") == token + 1, "each recipient by himself"
-    assert cluster.finish(ident, token) and cluster.finish(ident, token), "said twice is said once"
+    assert cluster.finish(ident, token), "said twice is said once"
+    assert cluster.finish(ident, token), "said twice is said once"
     with pytest.raises(Rejected, match=r"recipient 1 has it: released by admin at n1\.test") as caught:
         cluster.claim(ident, node="n2")
     assert caught.value.code == "quarantine-delivered"
     message = read_message(cluster.rows, cluster.now, ident)
-    assert message.delivered == 1 and read_release(cluster.rows, message, 1).deliveries == 1
+    assert message.delivered == 1
+    assert read_release(cluster.rows, message, 1).deliveries == 1
 
 
 def test_a_failed_release_can_be_claimed_again(cluster: QuarantineHost) -> None:
@@ -316,7 +318,8 @@ class Model(RuleBasedStateMachine):
         assert isinstance(answer, Rejected) != free
         if not free:
             return ident, number, 0
-        assert row is not None and answer[0] > self.last, "tokens only grow"
+        assert row is not None, "tokens only grow"
+        assert answer[0] > self.last, "tokens only grow"
         self.last = answer[0]
         row[:3] = ["claimed", answer[0], self.one.now + ms]
         self.expires[ident] = max(self.expires[ident], row[2])

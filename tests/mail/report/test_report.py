@@ -207,7 +207,9 @@ def test_the_page_says_what_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(report_waits, "REPORT_WAITS", 1)
     entries = [*(at(n, "new", recipient=f"{n}@x") for n in range(4)), at(5, "", category=LOG, action=DROPPED, lost=7)]
     page = report_html(greylist_report(lambda _: [Batch(entries, [Notice("mx3", "refused")])]))
-    assert "mx3 is missing" in page and "7 entries" in page and "approximate" in page
+    assert "mx3 is missing" in page
+    assert "7 entries" in page
+    assert "approximate" in page
     assert "no incoming mail" in report_html(report())
 
 
@@ -242,7 +244,8 @@ def test_no_value_becomes_markup(fragment: bool) -> None:
     page = report_html(report(*written(text + "\u202e\udcff\x1b")), fragment=fragment)
     assert Markup(page).tags == Markup(report_html(report(*written("x" * 60)), fragment=fragment)).tags
     assert text + r"\u202e\udcff\x1b" in Markup(page).text
-    assert page.isascii() and not any(each in page for each in ("<script", "src=", "href=", "url("))
+    assert page.isascii()
+    assert not any(each in page for each in ("<script", "src=", "href=", "url("))
     assert page.startswith("<article" if fragment else "<!DOCTYPE")
 
 
@@ -278,7 +281,8 @@ def test_a_late_client_with_much_mail_is_ranked_beyond_the_limit(monkeypatch: py
     monkeypatch.setattr(figures, "REPORT_CLIENTS", 4)
     clients = [*(f"10.0.{number}.7" for number in range(9)), *["10.1.0.7"] * 3, "10.2.0.7", "10.3.0.7"]
     found = report(*(at(n, "new", client=each, client_name="", sender=f"s{n}x@a") for n, each in enumerate(clients)))
-    assert found["approximate"] and (found["stopped_others"][0]["client"], found["total"]["stopped"]) == (
+    assert found["approximate"]
+    assert (found["stopped_others"][0]["client"], found["total"]["stopped"]) == (
         "10.1.0.7",
         14,
     )

@@ -335,7 +335,8 @@ class CrashingCluster:
                     problems.add(f"{names[0]} has voted twice in term {term}")
                 elif event == "leader" and leaders.setdefault(term, names[0]) != names[0]:
                     problems.add(f"term {term} has two leaders")
-        assert votes and leaders, "nothing was noted"
+        assert votes, "nothing was noted"
+        assert leaders, "nothing was noted"
         return sorted(problems)
 
     def votes_seen(self) -> int:

@@ -210,7 +210,8 @@ class Trial:
             takes_incoming_way = mail.caller.port in self.changed_ports or any(
                 "scanner" in each.passed for each in former
             )
-            assert mail.is_marked and takes_incoming_way, f"rule 1: {mail} is held"
+            assert mail.is_marked, f"rule 1: {mail} is held"
+            assert takes_incoming_way, f"rule 1: {mail} is held"
             assert after.arrivals[mail] == [], f"rule 1: {mail} is held and delivered"
             number = self.random.choice([1, 2])
             self.world.release(held[subject], number)

@@ -44,7 +44,8 @@ def run(data: bytes) -> None:
         body = source.rest() if source.data[:1] and source.data[0] & 1 else pack(_request(source))
         kind, value = _answer(body)
         number, again, said = protocol.answer(unpack(protocol.packed_answer(1, kind, value)))
-        assert number == 1 and again in (kind, protocol.ERROR)
+        assert number == 1
+        assert again in (kind, protocol.ERROR)
         if again == protocol.ERROR:
             assert str(protocol.revive(said))
         assert control_protocol_0_1.is_answer(

@@ -76,5 +76,6 @@ def greylisted(settings: dict, client: bytes, name: bytes, sender: bytes, recipi
     values = client, name, sender, recipient if recipient.strip(b"\r") else b"a", helo
     bounds.counted(answer, b"request=smtpd_access_policy\nprotocol_state=RCPT\n" + lines % values, bounds.MAIL_CALLS)
     (verdict,) = verdicts
-    assert verdict is not None and verdict.reason == "new"
+    assert verdict is not None
+    assert verdict.reason == "new"
     assert response(to_action(verdict)).startswith(b"action=DEFER_IF_PERMIT 4.2.0 ")

@@ -44,7 +44,8 @@ def run(data: bytes) -> None:
     body = source.rest()
     whole, refused = _decode(authorised, [body[at : at + 16_384] for at in range(0, len(body), 16_384)])
     cut, refused_cut = _decode(authorised, [body[at : at + step] for at in range(0, len(body), step)])
-    assert codec.pack(whole) == codec.pack(cut) and refused == refused_cut
+    assert codec.pack(whole) == codec.pack(cut)
+    assert refused == refused_cut
     for value in whole:
         again = codec.unpack(frames.encode(value)[frames.HEADER_BYTES :])
         assert codec.pack(again) == codec.pack(value)

@@ -207,7 +207,8 @@ def _request(source: Source) -> None:
     talk = _Talk([])
     talk.answers = iter(_asked(source, talk))
     Admission(host, clock=lambda: NOW_MS / 1000).join(cast("Stream", talk))
-    assert "nonce" in talk.heard[0] and len(talk.heard) <= 3
+    assert "nonce" in talk.heard[0]
+    assert len(talk.heard) <= 3
     assert all(set(answer) & {"nonce", "refused", "progress", "bundle", "chain"} for answer in talk.heard)
 
 

@@ -63,7 +63,9 @@ def _values(source: Source) -> None:
         *(subject, degraded, lost),
     )
     line = entry.line(5)
-    assert line.count(b"\n") == 1 and sequence_of(line) == 5 and parse(line) == entry._replace(sequence=5)
+    assert line.count(b"\n") == 1
+    assert sequence_of(line) == 5
+    assert parse(line) == entry._replace(sequence=5)
     _leaves(entry._replace(sequence=5))
 
 
@@ -72,7 +74,8 @@ def _leaves(entry: MailLogEntry) -> None:
     assert (b"\n" not in message and len(message) < 16_384 and message.isascii()) or message.decode()
     assert HEADER.match(message.decode()), message
     line = formats.cef_line(entry, DEVICE)
-    assert "\n" not in line and "\r" not in line
+    assert "\n" not in line
+    assert "\r" not in line
     assert re.findall(r"(?<!\\)(?:\\\\)*=", line), "keys"
     assert journal_datagram(formats.event(entry, DEVICE)).startswith(b"MESSAGE=")
 

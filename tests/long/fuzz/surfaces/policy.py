@@ -76,9 +76,11 @@ def _answer(greylist: Greylist, attributes: Attributes) -> None:
     except Rejected:
         return
     ((verdict, error),) = answers
-    assert verdict is not None and error is None
+    assert verdict is not None
+    assert error is None
     line = response(to_action(verdict))
-    assert line.endswith(b"\n\n") and line.count(b"\n") == 2
+    assert line.endswith(b"\n\n")
+    assert line.count(b"\n") == 2
 
 
 def _parse(pieces: Iterable[bytes]) -> tuple[list[Attributes], str]:
@@ -87,7 +89,9 @@ def _parse(pieces: Iterable[bytes]) -> tuple[list[Attributes], str]:
         for piece in pieces:
             parser.feed(piece)
             while (attributes := parser.next()) is not None:
-                assert attributes and "" not in attributes and len(attributes) <= protocol.POLICY_ATTRIBUTES
+                assert attributes
+                assert "" not in attributes
+                assert len(attributes) <= protocol.POLICY_ATTRIBUTES
                 found.append(attributes)
             assert len(parser._buffer) <= REQUEST_BYTES
     except FrameError as error:

@@ -41,12 +41,15 @@ def run(data: bytes) -> None:
     spool, done = Path(_FOLDER.name) / "spool", list[bool]()
     sent = _Sent(source)
     fetch(sent, spool, store, done.append)
-    assert len(done) == 1 and not spool.exists() and store.health == "ok"
+    assert len(done) == 1
+    assert not spool.exists()
+    assert store.health == "ok"
     if done == [True]:
         assert {name: rows for name, rows in disk.tables.items() if rows} == sent.tables()
         assert unpack(disk.anchor or b"")[0] == disk.index >= 3
     else:
-        assert disk.index == 3 and disk.tables == before
+        assert disk.index == 3
+        assert disk.tables == before
     store.refresh()
     Applier([], store, 8, 0)
 

@@ -35,7 +35,8 @@ def run(data: bytes) -> None:
     body = source.rest()
     whole, refused = _read([body])
     cut, refused_cut = _read([body[at : at + step] for at in range(0, len(body), step)])
-    assert repr(whole) == repr(cut) and refused == refused_cut
+    assert repr(whole) == repr(cut)
+    assert refused == refused_cut
     for message in whole:
         _as_said(message)
 
@@ -56,7 +57,8 @@ def _as_said(message: Any) -> None:
     """Whatever it is, it is a request or an answer, or refused as none."""
     with suppress(FrameError):
         asked = protocol.request(message)
-        assert asked.number > 0 and type(asked.method) is str
+        assert asked.number > 0
+        assert type(asked.method) is str
     with suppress(FrameError):
         _, kind, value = protocol.answer(message)
         if kind == protocol.ERROR:
