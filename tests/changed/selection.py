@@ -21,13 +21,13 @@ class Rule(NamedTuple):
     tests: str
 
 
-HOUSE = Path("tests/house")
+CONVENTIONS = Path("tests/conventions")
 CALLED_FOR = {
     "contracts": Rule(
         places=" ".join(LIBRARY),
         tests="""
-            tests/house/test_docs.py tests/house/test_failpoints.py
-            tests/house/test_imports.py tests/house/test_rules.py tests/house/test_threads.py
+            tests/conventions/test_docs.py tests/conventions/test_failpoints.py
+            tests/conventions/test_imports.py tests/conventions/test_rules.py tests/conventions/test_threads.py
             tests/library/test_public_names.py tests/library/test_signatures.py tests/node/test_status_keys.py
             tests/server/test_call_tables.py tests/server/test_rights.py tests/server/test_worker_surface.py
             tests/released/test_replicated.py tests/released/test_surface.py
@@ -83,7 +83,7 @@ def _nearest(file: Path, tests: Mapping[Path, str]) -> set[Path]:
         return _of_source(file, tests)
     if file.suffix == ".py":
         return _importers(file, tests) | _readers(file, tests)
-    return {HOUSE / "test_docs.py"} | _readers(file, tests)
+    return {CONVENTIONS / "test_docs.py"} | _readers(file, tests)
 
 
 def _of_source(file: Path, tests: Mapping[Path, str]) -> set[Path]:

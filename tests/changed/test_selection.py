@@ -12,7 +12,7 @@ TESTS = {
     "tests/storage/test_crashes.py": "from raftcluster.storage import (\n    disk,\n    log,\n)",
     "tests/node/test_start.py": "from raftcluster.storage.log import Log\nfrom raftcluster.codec import encode",
     "tests/mail/test_lists.py": 'from tests.support.dns import Server\nROOT / "docs/mail/lists.md"',
-    "tests/house/test_docs.py": "",
+    "tests/conventions/test_docs.py": "",
 }
 OF_THE_CHECKOUT = {file.relative_to(ROOT): "" for file in ROOT.glob("tests/**/test_*.py")}
 """Their texts are left out, so that none is chosen for what it imports."""

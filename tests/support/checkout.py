@@ -1,4 +1,4 @@
-"""The files of this checkout, for the house tests."""
+"""The files of this checkout, for the tests of conventions."""
 
 from __future__ import annotations
 

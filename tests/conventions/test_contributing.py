@@ -15,10 +15,10 @@ from tests.support import checkout
 
 GUIDE = (checkout.ROOT / "docs/contributing/compatibility.md").read_text()
 UNAFFECTED = (
-    "tests/house/test_failpoints.py",
-    "tests/house/test_imports.py",
-    "tests/house/test_rules.py",
-    "tests/house/test_threads.py",
+    "tests/conventions/test_failpoints.py",
+    "tests/conventions/test_imports.py",
+    "tests/conventions/test_rules.py",
+    "tests/conventions/test_threads.py",
     "tests/released/test_replicated.py::test_released_logs_of_objects",
     "tests/released/test_replicated.py::test_the_logs_have_every_released_command",
 )
