@@ -8,15 +8,14 @@ import os
 import re
 import ssl
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 import raftcluster.testing
 from raftcluster.cli.status_screen import status_lines
-from raftcluster.errors import RaftclusterError
 from raftcluster.hosts.installation import paths
+from tests.cli.no_mail_nodes import ABOUT_MAIL, Plain, plain, said
 from tests.support.children import Child
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
@@ -24,7 +23,6 @@ from tests.support.served import Served, ServedCluster, program, retried, starte
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
-ABOUT_MAIL = re.compile(r"mail|greylist|postfix|quarantine|policy|on_unavailable", re.IGNORECASE)
 TRIPLET = "192.0.2.7 a@example.net b@example.org"
 MAIL_COMMANDS = [
     f"greylist explain {TRIPLET}",
@@ -49,39 +47,6 @@ MAIL_COMMANDS = [
     "logs --all-nodes",
     "web token --desk Ann",
 ]
-
-
-class Plain(Served):
-    """A node that is started without any option."""
-
-    def command(self) -> list[str]:
-        return [*program(), "-C", str(self.directory), "serve"]
-
-    def _serves(self) -> bool:
-        assert self.child.alive(), self.log()
-        with suppress(RaftclusterError):
-            return bool(self.client.status())
-        return False
-
-    def options(self) -> list[str]:
-        """Return the options that make a new node this one."""
-        return ["--node", self.name, "--listen", f"127.0.0.1:{self.place[1]}"]
-
-    def wait_until_it_leads(self) -> None:
-        eventually(lambda: self.client.status()["role"] == "leader", what=f"{self.name} leads")
-
-
-def plain(folder: Path, name: str) -> Plain:
-    return Plain(name, folder, *free_ports(2))
-
-
-def said(node: Served, *words: str, code: int = 0, given: str = "") -> str:
-    """Run a command, check its exit code and that it says nothing about mail, and return its output."""
-    done = run(node.directory, *words, given=given)
-    assert done.returncode == code, done.stdout + done.stderr
-    text = (done.stdout + done.stderr).replace(str(node.directory.parent), "")
-    assert not ABOUT_MAIL.search(text), text
-    return done.stdout
 
 
 def refusal(node: Served, *options: str, code: int) -> str:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.test_no_mail import Plain, plain, said
+from tests.cli.no_mail_nodes import Plain, plain, said
 from tests.released.releases import environment
 from tests.support.served import ServedCluster
 

@@ -11,21 +11,13 @@ import pytest
 
 import raftcluster
 from raftcluster import Node, NotRunning, Rejected, Unavailable, Worker
-from raftcluster.objects import Replicated, Table
 from raftcluster.testing import Cluster
 from raftcluster.testing.cluster import SETTINGS
+from tests.library.versioned_rows import Rows, Rows2
 from tests.support import commands
 from tests.support.helpers import eventually
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
-
-
-class Rows(Replicated, name="rows"):
-    rows = Table(int)
-
-
-class Rows2(Replicated, name="rows", version=2):
-    rows = Table(int)
 
 
 @pytest.fixture(scope="module")

@@ -12,7 +12,7 @@ import pytest
 
 from raftcluster.assembly.client import Client
 from raftcluster.errors import OutcomeUnknown, RaftclusterError, Unavailable
-from tests.cli.test_full_life import Host
+from tests.cli.command_host import Host
 from tests.support import commands
 from tests.support.children import Child
 from tests.support.clusters import SECONDS, Cluster

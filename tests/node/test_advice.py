@@ -26,8 +26,9 @@ from raftcluster.node.alarms.first_cause import first_step
 from raftcluster.node.alarms.obstacles import LostAddress
 from raftcluster.status import AlternativeRow, NextStep
 from raftcluster.testing import Cluster
+from raftcluster.testing.cluster import SETTINGS
 from tests.chaos.stories.screen import missing_on_screen
-from tests.library.test_first_mistakes import SETTINGS, Rows, Rows2
+from tests.library.versioned_rows import Rows, Rows2
 from tests.support.helpers import eventually
 
 START = "systemctl start raftcluster"

@@ -29,7 +29,7 @@ from raftcluster.server.control_server import GroupServer
 from raftcluster.server.web.desk_links import PREFIX as LINKS
 from raftcluster.testing import Cluster
 from raftcluster.transport import sockets
-from tests.server.test_rights import OTHER_USER, RIGHTS
+from tests.server.expected_rights import OTHER_USER, RIGHTS
 from tests.support.checkout import ROOT
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]

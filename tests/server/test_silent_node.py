@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import threading
 import time
 from contextlib import contextmanager
 
@@ -17,6 +16,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.maillog import worker as maillog
 from raftcluster.testing import Cluster
+from tests.server.paused_server import paused
 from tests.support.helpers import eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -48,22 +48,6 @@ def worker(server):
     with Worker(server.path, patience=60) as worker:
         worker.config.register("scores", Scores)
         yield worker
-
-
-@contextmanager
-def paused(server):
-    meeting = threading.Barrier(2)
-
-    def stand_still():
-        meeting.wait()
-        meeting.wait()
-
-    server._thread.loop.call_soon_threadsafe(stand_still)
-    meeting.wait()
-    try:
-        yield
-    finally:
-        meeting.wait()
 
 
 @contextmanager

@@ -17,7 +17,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.system import forks
 from raftcluster.mail.greylist.extension import GreylistExtension
 from raftcluster.testing import Cluster
-from tests.server.test_silent_node import paused
+from tests.server.paused_server import paused
 from tests.support.helpers import eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")

@@ -1,0 +1,91 @@
+"""A host that a test operates through the command line, printing a transcript of the commands."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from pathlib import Path
+from typing import Any
+
+from tests.support import commands
+from tests.support.children import Child
+from tests.support.helpers import eventually
+from tests.support.served import program, started
+
+SECONDS = 90.0
+
+
+class Host:
+    """One host of the transcript: its directory, its port, and the process of `serve` if one runs."""
+
+    def __init__(self, name: str, folder: Path, port: int, policy: int) -> None:
+        self.name, self.directory = name, folder / name
+        self.address, self.policy = f"127.0.0.1:{port}", f"inet:127.0.0.1:{policy}"
+        self.serving: Child | None = None
+
+    def run(self, *arguments: str, given: str = "") -> subprocess.CompletedProcess[str]:
+        return commands.run(self.directory, *arguments, given=given)
+
+    def output(self, *arguments: str, given: str = "") -> str:
+        """What a command prints that succeeds."""
+        done = self.run(*arguments, given=given)
+        print(f"{self.name}# raftcluster {' '.join(arguments)}\n{done.stdout}{done.stderr}", end="")
+        assert done.returncode == 0, f"{self.name}: {arguments}: {done.stderr}"
+        return done.stdout
+
+    def asked(self, *arguments: str) -> Any:
+        done = self.run(*arguments, "--json")
+        return json.loads(done.stdout) if done.returncode == 0 else {}
+
+    def serve(self) -> None:
+        """Returns when it knows a leader."""
+        self.launch()
+        eventually(lambda: self.asked("status").get("leader"), SECONDS, f"{self.name} has a leader")
+
+    def launch(self) -> None:
+        print(f"{self.name}# raftcluster serve")
+        words = [*program(), "-C", str(self.directory), "serve", "--policy", self.policy, "--deadline", "30s"]
+        self.serving = started(self.name, words, self.directory.with_suffix(".log"))
+
+    def kill(self) -> None:
+        assert self.serving is not None
+        print(f"({self.name} is switched off)")
+        self.serving.kill()
+        self.serving = None
+
+    def end(self) -> None:
+        if self.serving is not None:
+            self.serving.kill()
+
+    def ended(self) -> int:
+        """Its process has ended by itself, or does so soon: the exit code."""
+        assert self.serving is not None
+        process, self.serving = self.serving.process, None
+        status = process.wait(SECONDS)
+        print(f"({self.name}: `raftcluster serve` has ended by itself, exit code {status})")
+        return status
+
+    def join(self, member: Host, token: str) -> None:
+        self.output("join", member.address, "--node", self.name, "--listen", self.address, given=token)
+        self.serve()
+
+    def stop(self) -> int:
+        """As `systemctl stop` does; its exit status."""
+        assert self.serving is not None
+        child, self.serving = self.serving, None
+        return child.stop(SECONDS)
+
+    def leader(self) -> str:
+        """The leader's name, as this node knows it; "" while it knows of none."""
+        state = self.asked("status")
+        return next((str(row["name"]) for row in state.get("members", ()) if row["id"] == state["leader"]), "")
+
+    def votes(self, count: int) -> None:
+        eventually(lambda: len(self.asked("status").get("voters", ())) == count, SECONDS, f"{count} voters")
+        eventually(lambda: self.asked("certs").get("pending", 0) is None, SECONDS, "their certificates are in force")
+
+    def events(self) -> list[str]:
+        """What is in its event record, each once."""
+        names = [json.loads(line)["event"] for line in self.run("events", "--json").stdout.splitlines()]
+        print(f"{self.name}# raftcluster events\n({', '.join(dict.fromkeys(names))})")
+        return names
