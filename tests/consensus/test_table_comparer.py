@@ -5,8 +5,7 @@ import pytest
 import raftcluster
 from raftcluster.consensus.ports import Timing
 from raftcluster.errors import Excluded
-from tests.lifecycle.test_rejoin import wait_until_all_vote
-from tests.support.clusters import SECONDS, Cluster
+from tests.support.clusters import SECONDS, Cluster, wait_until_all_vote
 from tests.support.helpers import eventually
 from tests.verification.test_cluster import RECORDS, Own, check, flipped, load, rewrite
 

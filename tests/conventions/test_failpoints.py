@@ -8,9 +8,8 @@ from collections import Counter
 import pytest
 
 from raftcluster.internal import failpoints
-from tests.lifecycle.test_destroy_failpoints import CRASHED_AT
-from tests.lifecycle.test_rejoin import MOVE
-from tests.node.test_crashes import CASES
+from tests.lifecycle.crash_points import CRASHED_AT, MOVE
+from tests.node.crash_cases import CASES
 from tests.support import checkout
 
 

@@ -14,9 +14,9 @@ from tests.e2e import forked
 from tests.e2e.capture import Capture
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import settle, wait_for_leader
-from tests.membership.test_clear_text import generic, seen, spelled, spelled_token
 from tests.support.children import Child
 from tests.support.helpers import SEED, eventually
+from tests.support.secret_search import generic, seen, spelled, spelled_token
 
 PORTS = {"mx1": 9771, "mx2": 9772, "mx3": 9773}
 OPEN_PORT = 9799

@@ -15,6 +15,7 @@ import pytest
 import raftcluster
 from raftcluster.internal import failpoints
 from raftcluster.membership.teardown.cleanup import MARKER
+from tests.lifecycle.crash_points import CRASHED_AT, STEPS, WIPING
 from tests.support.crashes import deaths
 from tests.support.crashes.cluster import CrashingCluster, places
 from tests.support.helpers import SEED, eventually
@@ -24,14 +25,6 @@ pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 NODES = 3
 GONE_SECONDS = 100.0
 """A node that waits for one that does not come back gives up before."""
-STEPS = ("destroy.record.before", "destroy.record.after", "destroy.mark.before", "destroy.mark.after")
-WIPING = (
-    *(f"destroy.wipe:{count}" for count in range(1, 9)),
-    "destroy.wipe.marker",
-    "destroy.wipe.directory",
-    "destroy.wipe.after",
-)
-CRASHED_AT = {*STEPS, *(each.partition(":")[0] for each in WIPING)}
 
 
 class Founded:

@@ -30,14 +30,14 @@ from raftcluster.membership.state.records import Generation
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust import generations
 from raftcluster.storage.directory import files_below
-from tests.support.clusters import SECONDS, Cluster
+from tests.lifecycle.crash_points import MOVE
+from tests.support.clusters import SECONDS, Cluster, wait_until_all_vote
 from tests.support.counter import Counter
 from tests.support.helpers import UNREACHABLE, eventually
 from tests.support.served import program, started
 
 pytestmark = [pytest.mark.usefixtures("real_nodes", "impatient"), pytest.mark.slow]
 
-MOVE = "rejoin.move"
 DRAWS = itertools.count()
 
 
@@ -71,11 +71,6 @@ def command(path: Path, *arguments: str, stdin: str = "") -> subprocess.Complete
 def die_in_rejoin(path: Path, failpoint: str) -> None:
     child = started("rejoin", command_line(path), path.with_name("rejoin.log"), **{failpoints.VARIABLE: failpoint})
     assert child.process.wait() == -signal.SIGKILL, child.tail()
-
-
-def wait_until_all_vote(cluster: Cluster) -> None:
-    ids = {node.id for node in cluster.nodes.values()}
-    eventually(lambda: cluster.nodes[1].position().voters == ids and cluster.settled(), SECONDS, "all vote")
 
 
 def refusal(path: Path) -> Rejected:

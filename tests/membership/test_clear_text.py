@@ -2,64 +2,26 @@
 
 from __future__ import annotations
 
-import base64
 import socket
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 
 import raftcluster
 from raftcluster import Node
 from raftcluster.errors import RaftclusterError
 from raftcluster.membership.trust import keystore
 from raftcluster.transport import certificates
-from raftcluster.transport.certificates import Token
 from tests.support.clusters import SECONDS
 from tests.support.helpers import eventually, free_ports
+from tests.support.secret_search import generic, seen, spelled, spelled_token
 from tests.support.tap import Tap
 
 pytestmark = [pytest.mark.usefixtures("real_nodes", "signs_in_child"), pytest.mark.slow]
 
 MARKER = b"this passes in clear text"
-
-
-def generic() -> dict[str, bytes]:
-    """Return the bytes with which every private key of the kind in use begins, in each encoding.
-
-    They also reveal the root's key, which no test can see.
-    """
-    whole = ec.generate_private_key(ec.SECP256R1())
-    found = {"PEM": b"PRIVATE KEY-----"}
-    forms = {"PKCS 8": serialization.PrivateFormat.PKCS8, "SEC 1": serialization.PrivateFormat.TraditionalOpenSSL}
-    for name, form in forms.items():
-        der = whole.private_bytes(serialization.Encoding.DER, form, serialization.NoEncryption())
-        head = der[: der.index(whole.private_numbers().private_value.to_bytes(32, "big"))]
-        found[f"{name} DER"] = head
-        found[f"{name} base64"] = base64.b64encode(head[: len(head) // 3 * 3])
-    return found
-
-
-def spelled(key_pem: bytes) -> dict[str, bytes]:
-    """One private key in every form in which it might leave its host."""
-    key = serialization.load_pem_private_key(key_pem, None)
-    assert isinstance(key, ec.EllipticCurvePrivateKey)
-    number = key.private_numbers().private_value.to_bytes(32, "big")
-    der = key.private_bytes(serialization.Encoding.DER, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    return {"PEM": key_pem, "DER": der, "number": number, "hex": number.hex().encode()}
-
-
-def spelled_token(token: str) -> dict[str, bytes]:
-    secret = Token.parse(token).secret
-    return {"token": token.encode(), "part": token.split(".")[2].encode(), "raw": secret, "hex": secret.hex().encode()}
-
-
-def seen(secrets: dict[str, bytes], flows: list[bytes]) -> list[str]:
-    """Names of those that are in what has passed."""
-    return sorted(name for name, secret in secrets.items() if any(secret in flow for flow in flows))
 
 
 def retried(act: Callable[[], object]) -> Callable[[], object]:

@@ -41,10 +41,9 @@ from raftcluster.membership.trust.generations import (
     SWITCH_TIMEOUT_MS,
     TRUST_TIMEOUT_MS,
 )
+from tests.membership.cluster_states import ALONE
 from tests.support.cluster_log import Log
 from tests.support.cluster_world import GENESIS, join, three
-
-ALONE = NodeState("n1", True, 0, {}, {1}, {1}, 1, (1,), {}, voters={"n1"}, rooted={1})
 
 
 def begun(number: int = 2) -> Log:

@@ -20,8 +20,7 @@ from raftcluster.membership.state.features import (
     listed,
     reportable,
 )
-from tests.membership.test_decisions import ALONE
-from tests.membership.test_machine import generation, grown, joiner, three
+from tests.membership.cluster_states import ALONE, generation, grown, joiner, three
 from tests.support.cluster_log import Log
 
 

@@ -16,81 +16,18 @@ from raftcluster.membership.trust.generations import (
     RETIRE_TIMEOUT_MS,
     expected_manifest,
 )
+from tests.membership.cluster_states import (
+    FACTS,
+    FOUNDER,
+    GENESIS,
+    founded,
+    generation,
+    grown,
+    invited,
+    joiner,
+    three,
+)
 from tests.support.cluster_log import Log, genesis, key, minting, pin, vouch
-
-FACTS = ["c1", "mail", False, "mta/1.0", SCHEMA, "standalone", "n1"]
-FOUNDER = ["n1", "mx1.example.org", "192.0.2.1", 9777, "mta/1.0"]
-GENESIS = genesis(FACTS, FOUNDER)
-
-
-def joiner(node: str = "n2", token: str = "t2", csr: bytes = b"csr-n2", **other: Any) -> list[Any]:
-    number = int(node[1:])
-    row: dict[str, Any] = {
-        "node": node,
-        "name": f"mx{number}.example.org",
-        "host": f"192.0.2.{number}",
-        "port": 9777,
-        "product": "mta/1.1",
-        "schema": SCHEMA,
-        "realm": "standalone",
-        "token": token,
-        "hash": csr.ljust(32, b"."),
-        "csr": csr,
-    }
-    assert set(other) <= set(row)
-    return list((row | other).values())
-
-
-def founded() -> Log:
-    log = Log()
-    log.apply(*GENESIS)
-    return log
-
-
-def invited(node: str = "n2", life_s: int = 60) -> Log:
-    log = founded()
-    log.apply("invite", f"t{node[1:]}", b"k" * 32, f"mx{node[1:]}.example.org", life_s, [])
-    return log
-
-
-def minted() -> Log:
-    log = invited()
-    log.apply("begin", "x", joiner())
-    log.apply("csr", 2, "n1", b"csr-n1")
-    log.mint("n1", "n2")
-    return log
-
-
-def grown() -> Log:
-    log = minted()
-    log.trust("n1")
-    log.apply("switched", 2, "n1")
-    log.apply("retire", 2)
-    return log
-
-
-def generation(log: Log, number: int) -> None:
-    """From begun to in force, by all who take part."""
-    coming = log.pending()
-    assert coming.number == number
-    for node in coming.members:
-        log.apply("csr", number, node, f"csr-{number}-{node}".encode())
-    log.mint()
-    log.trust(*coming.members)
-    log.switch(*coming.members)
-    log.apply("retire", number)
-
-
-def three() -> Log:
-    """Three voters, in generation 3."""
-    log = grown()
-    log.apply("promoted", "n2")
-    log.amend()
-    log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])
-    generation(log, log.apply("begin", "x", joiner("n3", "t3", csr=b"csr-n3")))
-    log.apply("promoted", "n3")
-    log.amend()
-    return log
 
 
 def test_genesis_makes_a_cluster_of_one_and_is_idempotent() -> None:

@@ -7,8 +7,7 @@ from dataclasses import replace
 from raftcluster.membership.reconciliation.actions import Alarm, Propose
 from raftcluster.membership.reconciliation.decisions import decide
 from raftcluster.membership.state.audit_trail import attributed, read_newest
-from tests.membership.test_decisions import ALONE
-from tests.membership.test_machine import three
+from tests.membership.cluster_states import ALONE, three
 from tests.support.cluster_log import Log
 
 

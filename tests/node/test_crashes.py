@@ -7,166 +7,23 @@ Three processes write all the time; the log is cut all the time, so that a short
 
 from __future__ import annotations
 
-import shutil
-import signal
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, nullcontext
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
+from tests.node.crash_cases import CASES, NODES, Case
 from tests.support.crashes import deaths
-from tests.support.crashes.cluster import ANSWER_SECONDS, SMALL, CrashingCluster, Refused, places
+from tests.support.crashes.cluster import ANSWER_SECONDS, SMALL, CrashingCluster, places
 from tests.support.helpers import SEED, eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
-NODES = 3
 BEFORE = 20
 """Acknowledgements of each node before the crash."""
 AFTER = 5
 """And of each survivor after it."""
-
-
-class Case(NamedTuple):
-    """One crash: where, at what work, and who dies."""
-
-    name: str
-    work: Callable[[CrashingCluster, int, str], int | None]
-    """Has the victim die: (cluster, victim, failpoint); who still owes an answer."""
-    leads: bool
-    """Whether the victim is the leader."""
-
-
-def rotate(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
-    """A new certificate hierarchy, which is complete in the end."""
-    generation = cluster.ask(victim, "generation")
-    owing = deaths.rotate(cluster, victim, failpoint)
-    assert owing is not None
-    cluster.forgive(owing)
-    cluster.stop()
-    cluster.start([victim])
-    rotated(cluster, generation)
-
-
-def rotated(cluster: CrashingCluster, generation: int) -> None:
-    eventually(
-        lambda: cluster.settled() and cluster.ask(0, "generation") > generation, ANSWER_SECONDS, "a new generation"
-    )
-    assert [cluster.ask(number, "root_keys") for number in cluster.nodes] == [[]] * NODES
-
-
-def mint(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
-    """The victim's minting child dies, again and again; the victim does not."""
-    generation = cluster.ask(victim, "generation")
-    assert cluster.ask(victim, "arm", failpoint, 1) == "armed"
-    cluster.insist(victim, "rotate")
-    eventually(
-        lambda: f"exited with status {-signal.SIGKILL}" in str(cluster.ask(victim, "status")["alarms"]),
-        ANSWER_SECONDS,
-        "the minting child dies",
-    )
-    assert cluster.ask(victim, "arm", None, 1) == "armed"
-    cluster.stop()
-    rotated(cluster, generation)
-
-
-def remove(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
-    """A member is removed; afterwards its host joins as a new one."""
-    cluster.stop()
-    leader = cluster.leader()
-    gone = next(number for number in range(1, NODES) if number not in (victim, leader))
-    asked = next(number for number in cluster.nodes if number not in (victim, gone))
-    cluster.arm(victim, failpoint)
-    cluster.tell(asked, "remove", cluster.ids[gone])
-    deaths.dies(cluster, victim)
-    cluster.start([victim])
-    cluster.forgive(asked)
-    out(cluster, gone, asked)
-    cluster.admit(gone)
-    eventually(lambda: cluster.voters() == NODES, ANSWER_SECONDS, "the new member votes")
-
-
-def out(cluster: CrashingCluster, gone: int, asked: int) -> None:
-    """It is removed, if it is not yet, and its directory is empty."""
-
-    def removed() -> bool:
-        try:
-            cluster.ask(asked, "remove", cluster.ids[gone])
-        except Refused as refused:
-            return refused.code == "no-member"
-        return True
-
-    eventually(removed, ANSWER_SECONDS, "the member is removed")
-    cluster.crash([gone])
-    eventually(lambda: cluster.voters() == NODES - 1, ANSWER_SECONDS, "the member votes no more")
-    eventually(cluster.settled, ANSWER_SECONDS, "a generation without it")
-    shutil.rmtree(cluster.path(gone))
-
-
-def make_room(cluster: CrashingCluster, victim: int) -> int:
-    """Another one than the victim is removed, so that its host can join as a new one; its number."""
-    cluster.stop()
-    leader = cluster.leader()
-    gone = next(number for number in range(1, NODES) if number not in (victim, leader))
-    out(cluster, gone, leader)
-    return gone
-
-
-def join(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
-    """A host joins."""
-    new = make_room(cluster, victim)
-    cluster.arm(victim, failpoint)
-    joined = cluster.ask_to_join(new, deaths.other(cluster, victim))
-    deaths.dies(cluster, victim)
-    cluster.start([victim])
-    joined()
-    cluster.start([new])
-    eventually(lambda: cluster.voters() == NODES, ANSWER_SECONDS, "the new member votes")
-
-
-def promote(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
-    """A new member becomes a voter."""
-    new = make_room(cluster, victim)
-    cluster.ask_to_join(new, victim)()
-    cluster.arm(victim, failpoint)
-    cluster.launch(new)
-    deaths.dies(cluster, victim)
-    cluster.start([victim])
-    assert cluster.hear(new) == "open"
-    cluster.know(new)
-    eventually(lambda: cluster.voters() == NODES, ANSWER_SECONDS, "the new member votes")
-
-
-CASES = [
-    *(Case(f"log.append.{when}", deaths.write, leads) for when in ("before", "after") for leads in (True, False)),
-    *(Case(f"log.commit.{when}", deaths.write, leads) for when in ("before", "after") for leads in (True, False)),
-    *(Case("log.durable", deaths.write, leads) for leads in (True, False)),
-    *(Case(f"log.segment.{when}", deaths.write, leads) for when, leads in (("before", True), ("after", False))),
-    Case("log.cut", deaths.write, True),
-    *(Case(f"append_entries.send.{when}", deaths.write, True) for when in ("before", "after")),
-    *(Case(f"entry.apply.{when}", deaths.write, leads) for when in ("before", "after") for leads in (True, False)),
-    *(Case(f"tables.commit.{when}", deaths.write, False) for when in ("before", "after")),
-    *(
-        Case(f"vote.persist.{when}", work, False)
-        for when in ("before", "after")
-        for work in (deaths.campaign, deaths.vote)
-    ),
-    *(
-        Case(f"snapshot.{when}", deaths.receive, False)
-        for when in ("write", "received", "install.before", "install.after")
-    ),
-    Case("log.reset", deaths.receive, False),
-    Case("snapshot.send", deaths.send, True),
-    *(Case(f"file.rename.{when}", rotate, leads) for when, leads in (("before", False), ("after", True))),
-    *(Case(f"mint.{when}", rotate, True) for when in ("before", "after")),
-    *(Case(f"mint.{when}", mint, True) for when in ("key", "signed", "answered")),
-    Case("membership.append", remove, True),
-    Case("membership.apply.before", remove, False),
-    Case("membership.apply.after", promote, True),
-    Case("members.keep", join, False),
-]
 
 
 class Clusters:

@@ -88,3 +88,8 @@ class Cluster(testing.Cluster):
 
     def check(self) -> None:
         pass
+
+
+def wait_until_all_vote(cluster: Cluster) -> None:
+    ids = {node.id for node in cluster.nodes.values()}
+    eventually(lambda: cluster.nodes[1].position().voters == ids and cluster.settled(), SECONDS, "all vote")

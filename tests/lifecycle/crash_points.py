@@ -1,0 +1,14 @@
+"""The failpoints at which the tests of `destroy` and `rejoin` kill a process."""
+
+from __future__ import annotations
+
+STEPS = ("destroy.record.before", "destroy.record.after", "destroy.mark.before", "destroy.mark.after")
+WIPING = (
+    *(f"destroy.wipe:{count}" for count in range(1, 9)),
+    "destroy.wipe.marker",
+    "destroy.wipe.directory",
+    "destroy.wipe.after",
+)
+CRASHED_AT = {*STEPS, *(each.partition(":")[0] for each in WIPING)}
+
+MOVE = "rejoin.move"
