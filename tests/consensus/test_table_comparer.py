@@ -7,7 +7,7 @@ from raftcluster.consensus.ports import Timing
 from raftcluster.errors import Excluded
 from tests.support.clusters import SECONDS, Cluster, wait_until_all_vote
 from tests.support.helpers import eventually
-from tests.verification.test_cluster import RECORDS, Own, check, flipped, load, rewrite
+from tests.verification.divergence import RECORDS, Own, check, flipped, load, rewrite
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 

@@ -16,17 +16,15 @@ from raftcluster.errors import Unavailable
 from raftcluster.internal.system import malloc
 from raftcluster.storage.ports import Row, Unit
 from raftcluster.storage.tables import LmdbTableStore
+from tests.storage.snapshot_chunks import ROW_BYTES, chunks
 from tests.support.helpers import eventually
-
-ROW_BYTES = 120
-CHUNK_ROWS = 1_000
 
 MEMORY = """
 import queue, re, sys
 from pathlib import Path
 from raftcluster.internal.system import malloc
 from raftcluster.storage.tables import LmdbTableStore
-from tests.storage.test_install import chunks
+from tests.storage.snapshot_chunks import chunks
 def held():
     return int(re.search(r"^Anonymous: +([0-9]+) kB$", open("/proc/self/smaps_rollup").read(), re.MULTILINE)[1])
 malloc.lean()
@@ -44,11 +42,6 @@ for index in (1, 2):
     print(held() - before)
 store.close()
 """
-
-
-def chunks(rows: int, value: bytes = bytes(ROW_BYTES)) -> Iterator[tuple[str, list[Row]]]:
-    for start in range(0, rows, CHUNK_ROWS):
-        yield "a.one", [(number.to_bytes(16, "big"), value) for number in range(start, start + CHUNK_ROWS)]
 
 
 def installed(store: LmdbTableStore, index: int, rows: int, value: bytes = bytes(ROW_BYTES)) -> None:

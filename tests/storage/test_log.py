@@ -19,40 +19,12 @@ from raftcluster.errors import MissingPrivilege, StorageFailed, StorageFull
 from raftcluster.internal import limits
 from raftcluster.storage import segment
 from raftcluster.storage.log import NEXT, LogStore, read_log
-from raftcluster.storage.ports import LogImage, Record
+from raftcluster.storage.ports import Record
 from raftcluster.storage.runs import DEFAULT
 from raftcluster.storage.segment import Replay, SegmentPosition
+from tests.storage.log_files import appends, appends_of, files, image, read, small, written
 from tests.storage.stores import FileBench
 from tests.support.helpers import SEED, eventually, no_more_threads
-
-
-def appends(first: int, last: int, size: int = 0) -> list[Record]:
-    return [("append", b"command %d" % index + b"x" * size, index, 7) for index in range(first, last + 1)]
-
-
-def image(first: int, last: int, size: int = 0, *, term: int = 0, vote: str | None = None, commit: int = 0) -> LogImage:
-    return LogImage([(r[1], r[2], r[3]) for r in appends(first, last, size)], term, vote, commit)  # type: ignore[misc]
-
-
-def written(path: Path, *tickets: list[Record]) -> None:
-    """Each ticket in a frame of its own."""
-    log = LogStore(path)
-    for records in tickets:
-        log.submit(records)
-        log.block()
-    log.close()
-
-
-def read(path: Path) -> LogImage:
-    log = LogStore(path)
-    try:
-        return log.load()
-    finally:
-        log.close()
-
-
-def files(path: Path) -> list[Path]:
-    return sorted(path.iterdir())
 
 
 def frames(data: bytes) -> list[tuple[int, int, list[Any]]]:
@@ -123,11 +95,6 @@ def test_a_ticket_is_reported_before_block_can_return_it(tmp_path: Path) -> None
 # --- segments
 
 
-def small(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "FIRST_SEGMENT_BYTES", 2_048)
-    monkeypatch.setattr(limits, "SEGMENT_BYTES", 8_192)
-
-
 def test_segments_become_longer_and_say_what_holds_before_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     small(monkeypatch)
     written(tmp_path, [("vote", 9, "mx1"), ("commit", 3)], *(appends(index, index, 900) for index in range(1, 31)))
@@ -146,10 +113,6 @@ def test_a_frame_longer_than_any_segment_has_one_of_its_own(tmp_path: Path, monk
     small(monkeypatch)
     written(tmp_path, appends(1, 1), appends(2, 2, 50_000), appends(3, 3))
     assert read(tmp_path).entries == appends_of((1, 0), (2, 50_000), (3, 0))
-
-
-def appends_of(*pairs: tuple[int, int]) -> list[tuple[bytes, int, int]]:
-    return [entry for index, size in pairs for entry in image(index, index, size).entries]
 
 
 def test_segments_go_when_none_of_their_entries_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

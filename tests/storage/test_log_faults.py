@@ -15,7 +15,7 @@ from raftcluster.errors import MissingPrivilege, StorageFailed, StorageFull
 from raftcluster.internal import limits
 from raftcluster.storage import log as log_module
 from raftcluster.storage.log import NEXT, LogStore
-from tests.storage.test_log import appends, appends_of, files, image, read, small, written
+from tests.storage.log_files import appends, appends_of, files, image, read, small, written
 from tests.support.helpers import eventually
 
 

@@ -3,91 +3,31 @@
 from __future__ import annotations
 
 import json
-import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
 from pathlib import Path
-from random import Random
 
-import lmdb
 import pytest
 from click.testing import CliRunner
 
 import raftcluster
-from raftcluster import Damaged, Node, Unavailable
+from raftcluster import Damaged, Unavailable
 from raftcluster.cli.main import main
-from raftcluster.codec import Value
 from raftcluster.errors import StorageRefusal
 from raftcluster.internal import limits
-from raftcluster.machine import Tables
 from raftcluster.mail.greylist.machine.record import HEAD, NODE_BYTES
 from raftcluster.server.control_server import ControlServer
 from raftcluster.verification import table_checker, verifier
 from raftcluster.verification.report import DIFFERENT, EQUAL, SILENT, VerificationReport
 from tests.support.clusters import NO_TABLE_COMPARISON, Cluster
 from tests.support.helpers import SEED, eventually
+from tests.verification.divergence import RECORDS, Own, check, flipped, load, rewrite
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
-
-RECORDS = "greylist.records"
-CHECKS_PER_SECOND = 500
-WORKERS = 40
-
-
-def check(node: Node, number: int) -> None:
-    node.greylist.check(client=f"192.0.{number % 200}.7", sender=f"s{number}@example.net", recipient="r@example.org")
 
 
 def states(report: VerificationReport, table: str) -> dict[str, str]:
     return next(dict(each.nodes) for each in report.tables if each.table == table)
-
-
-def rewrite(path: Path, table: str, change: Callable[[bytes, bytes], bytes | None]) -> bytes:
-    """Plant another value for a row of a node that does not run, None for no row; the row's key."""
-    env = lmdb.open(str(path / "tables"), max_dbs=64)
-    try:
-        with env.begin(write=True) as transaction:
-            database = env.open_db(table.encode(), txn=transaction)
-            cursor = transaction.cursor(database)
-            assert cursor.first()
-            key, value = cursor.item()
-            new = change(key, value)
-            if new is None:
-                transaction.delete(key, db=database)
-            else:
-                transaction.put(key, new, db=database)
-            return key
-    finally:
-        env.close()
-
-
-@contextmanager
-def load(nodes: list[Node], seed: int) -> Iterator[list[int]]:
-    """Make about `CHECKS_PER_SECOND` checks a second, half of them of known triplets, and change the configuration.
-
-    Yield a list that grows by one item for each check that is answered.
-    """
-    answered: list[int] = []
-    stop = threading.Event()
-
-    def work(worker: int) -> None:
-        choice = Random(seed + worker)
-        while not stop.wait(WORKERS / CHECKS_PER_SECOND):
-            check(choice.choice(nodes), choice.randrange(len(answered) + 100))
-            answered.append(worker)
-            if choice.random() < 0.01:
-                choice.choice(nodes).config.set(f"load/{choice.randrange(50)}", len(answered), deadline=60.0)
-
-    workers = [threading.Thread(target=work, args=(number,)) for number in range(WORKERS)]
-    for worker in workers:
-        worker.start()
-    try:
-        yield answered
-    finally:
-        stop.set()
-        for worker in workers:
-            worker.join()
 
 
 @pytest.fixture
@@ -198,10 +138,6 @@ def test_what_was_planted_in_one_nodes_store_is_found_and_named(cluster: Cluster
         server.close()
 
 
-def flipped(value: bytes, at: int) -> bytes:
-    return value[:at] + bytes([value[at] ^ 1]) + value[at + 1 :]
-
-
 def test_a_member_that_is_down_is_named_and_without_a_quorum_there_is_no_answer(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -231,21 +167,6 @@ def test_a_member_that_is_down_is_named_and_without_a_quorum_there_is_no_answer(
         assert json.loads(alone.stdout)["error"]["code"] == "unavailable", alone.output
     finally:
         server.close()
-
-
-class Own:
-    """A state machine that breaks its first duty: what it writes depends on who runs it."""
-
-    name, schema, tables = "own", 1, ("rows",)
-
-    def __init__(self) -> None:
-        self.odd = False
-
-    def apply(self, command: Value, tables: Tables, time: int) -> Value:
-        tables.put("rows", command.encode(), b"odd" if self.odd else b"common")
-        return None
-
-    def tick(self, tables: Tables, time: int) -> None: ...
 
 
 def test_a_machine_that_is_not_deterministic_is_found_and_its_row_named(tmp_path: Path) -> None:
