@@ -12,14 +12,21 @@ import os
 import time
 from collections.abc import Generator, Iterator
 from functools import partialmethod
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 from hypothesis import HealthCheck, settings
 
 from raftcluster.consensus import pysyncobj_adapter
-from tests.support import jitter
-from tests.support.helpers import SEED
+
+# By itself, pytest shows the values of a failed assertion only in test files. This must precede all imports of helpers.
+pytest.register_assert_rewrite(
+    *(f"tests.{folder.name}" for folder in Path(__file__).parent.iterdir() if folder.is_dir())
+)
+
+from tests.support import jitter  # noqa: E402
+from tests.support.helpers import SEED  # noqa: E402
 
 pytest_plugins = [
     "tests.support.alarm_codes",

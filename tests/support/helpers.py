@@ -36,19 +36,40 @@ UNREACHABLE = "/" + "x" * 256
 
 
 def eventually(condition: Callable[[], T], deadline_s: float = 60.0, what: str = "the condition") -> T:
-    """The first true value of `condition`; AssertionError when `deadline_s` seconds pass without one."""
+    """Poll `condition`, and return its first true value.
+
+    Raises:
+        AssertionError: `deadline_s` seconds have passed. The message has the values that the last attempt saw, and each
+            node's role, term and indexes.
+    """
     asked_at = time.monotonic()
     end = asked_at + deadline_s
     pause = 0.001
     while not (value := condition()):
         now = time.monotonic()
-        assert now < end, f"{what} did not come true within {deadline_s} s"
+        if now >= end:
+            return _last_attempt(condition, f"timed out after {deadline_s:g} s waiting for: {what}")
         # A costly condition is asked less often, because it takes processor time from the work that it waits for.
         rest = min(2 * (now - asked_at), 0.2)
         time.sleep(max(pause, rest))  # noqa: TID251 - This is the one place where a test sleeps.
         pause = min(pause * 1.5, 0.05)
         asked_at = time.monotonic()
     return value
+
+
+def _last_attempt(condition: Callable[[], T], headline: str) -> T:
+    # Many short-lived processes import this module, and only a failure needs these.
+    from tests.support.node_states import describe_nodes
+    from tests.support.observed_call import call_and_observe
+
+    __tracebackhide__ = True
+    value, observations = call_and_observe(condition)
+    if value:
+        return value
+    lines = [headline, f"last value: {value!r}", *(f"  {line}" for line in observations)]
+    if nodes := describe_nodes():
+        lines += ["nodes:", *(f"  {line}" for line in nodes)]
+    raise AssertionError("\n".join(lines))
 
 
 def cpu_seconds(work: Callable[[], object]) -> float:
