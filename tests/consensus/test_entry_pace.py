@@ -9,7 +9,7 @@ import pytest
 from raftcluster.consensus import entry_pace
 from raftcluster.consensus.entry_pace import GATHER_SECONDS, SLOW_ENTRY_SECONDS
 from raftcluster.consensus.ports import Bounds
-from tests.consensus.test_follower_pace import STEP_SECONDS, Network
+from tests.consensus.stepped_cluster import STEP_SECONDS, Network
 
 CALLERS = 24
 

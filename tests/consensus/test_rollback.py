@@ -12,7 +12,7 @@ from raftcluster.consensus.election import Election
 from raftcluster.consensus.ports import Timing
 from raftcluster.errors import Excluded, StorageFailed
 from raftcluster.internal import limits
-from tests.consensus.test_table_comparer import assert_excluded
+from tests.consensus.exclusion import assert_excluded
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 

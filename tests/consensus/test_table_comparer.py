@@ -4,7 +4,7 @@ import pytest
 
 import raftcluster
 from raftcluster.consensus.ports import Timing
-from raftcluster.errors import Excluded
+from tests.consensus.exclusion import alarm, assert_excluded
 from tests.support.clusters import SECONDS, Cluster, wait_until_all_vote
 from tests.support.helpers import eventually
 from tests.verification.divergence import RECORDS, Own, check, flipped, load, rewrite
@@ -12,10 +12,6 @@ from tests.verification.divergence import RECORDS, Own, check, flipped, load, re
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 OFTEN = Timing(compare=0.05)
-
-
-def alarm(node, name):
-    return node.status()["alarms"].get(name, "")
 
 
 def events(cluster, *numbers):
@@ -33,20 +29,6 @@ def damage(cluster, number):
     cluster.stop(number)
     rewrite(cluster.path(number), RECORDS, lambda _, value: flipped(value, len(value) - 1))
     cluster.start(number, ready_seconds=0)
-
-
-def assert_excluded(cluster, number):
-    failure = eventually(lambda: cluster.nodes[number].failure, SECONDS, f"mx{number} stops")
-    assert isinstance(failure, Excluded)
-    assert f"mx{number} has tables that differ" in str(failure)
-    cluster.stop(number)
-    with pytest.raises(Excluded, match=r"raftcluster -C \S+ rejoin"):
-        cluster.start(number)
-    others = cluster.nodes.values()
-    advice = f"on mx{number}: stop the node, then raftcluster rejoin"
-    eventually(lambda: all(advice in alarm(node, "diverged") for node in others), SECONDS, "alarms")
-    for node in others:
-        node.config.set("still/working", node.name, deadline=SECONDS)
 
 
 def test_a_node_with_an_altered_row_is_excluded_from_an_idle_cluster_and_rejoins(tmp_path):
