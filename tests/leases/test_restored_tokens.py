@@ -8,9 +8,9 @@ import pytest
 
 import raftcluster
 from raftcluster import Node
-from tests.mail.quarantine.test_wrong_clock import add_voter
 from tests.support.commands import run
 from tests.support.helpers import free_ports
+from tests.support.quarantine_nodes import add_voter
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 

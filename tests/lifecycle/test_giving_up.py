@@ -19,10 +19,10 @@ from raftcluster.mail.quarantine.copies.copies import Copies
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust import recovery_statement
 from raftcluster.membership.trust.recovery_statement import RecoveryInquiry
-from tests.mail.quarantine.test_backup import HOLDING, file_of, hold, message
 from tests.support.clusters import Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually
+from tests.support.quarantine_nodes import HOLDING, file_of, hold, message
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 

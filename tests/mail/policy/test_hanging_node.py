@@ -15,6 +15,7 @@ from raftcluster.mail.greylist.stages.stage2_pack import Packer
 from raftcluster.mail.policy.server import PolicyServer
 from raftcluster.storage.log import LogStore
 from raftcluster.testing import Cluster
+from tests.mail.policy.hangs import UNDECIDED, hanging_tick_thread
 from tests.support.helpers import eventually
 from tests.support.policy_client import PolicyClient, request
 
@@ -23,7 +24,6 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 PROMISED_SECONDS: Final = 2.0
 DEADLINE: Final = 0.3
 """The server's deadline is shorter than the promise, so that the test also passes on a loaded machine."""
-UNDECIDED: Final = "DEFER_IF_PERMIT 4.3.0"
 MAILS: Final = (
     ({"recipient": "postmaster@example.org"}, "DUNNO"),
     ({"sasl_username": "user"}, "DUNNO"),
@@ -31,23 +31,6 @@ MAILS: Final = (
     ({"recipient": "c@example.org"}, UNDECIDED),
 )
 """These are the attributes of requests and their answers. The first two are exempt, and so need fresh settings."""
-
-
-@contextmanager
-def hanging_tick_thread(node: Node) -> Iterator[None]:
-    hangs = threading.Event()
-    goes_on = threading.Event()
-
-    def hang() -> None:
-        hangs.set()
-        goes_on.wait()
-
-    node._runtime.post(hang)
-    try:
-        assert hangs.wait(60)
-        yield
-    finally:
-        goes_on.set()
 
 
 @contextmanager

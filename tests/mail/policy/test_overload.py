@@ -14,7 +14,7 @@ from raftcluster.mail.greylist.stages import overdue
 from raftcluster.mail.policy.admission import LEAST_CHECKS, CheckAdmission
 from raftcluster.mail.policy.server import PolicyServer
 from raftcluster.testing import Cluster
-from tests.mail.policy.test_hanging_node import UNDECIDED, hanging_tick_thread
+from tests.mail.policy.hangs import UNDECIDED, hanging_tick_thread
 from tests.support.helpers import PATIENCE_SECONDS, eventually
 from tests.support.policy_client import PolicyClient, request
 

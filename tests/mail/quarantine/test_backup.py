@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import stat
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
 
 import pytest
 from click.testing import CliRunner
@@ -18,44 +16,15 @@ import raftcluster
 from raftcluster import BackupDamaged, BackupIncomplete, Node, Service
 from raftcluster.cli.main import main
 from raftcluster.mail.quarantine.copies import former_mail
-from raftcluster.mail.quarantine.envelope import Envelope
 from tests.support.clusters import Cluster
 from tests.support.commands import run
-from tests.support.helpers import eventually, free_ports
+from tests.support.helpers import eventually
+from tests.support.quarantine_nodes import HOLDING, address, file_of, hold, message, restore
 from tests.support.smtp_server import SmtpServer
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
-HOLDING: dict[str, Any] = {"quarantine": ("127.0.0.1", 0), "nameservers": "none"}
 WITHOUT_MAIL = "held mail is not in the backup, only its envelopes (messages: 1)"
-
-
-def address() -> tuple[str, int]:
-    return ("127.0.0.1", *free_ports(1))
-
-
-def message(subject: str, lines: int = 1) -> bytes:
-    body = b"".join(b"\xe4 %s\r\n" % os.urandom(30).hex().encode() for _ in range(lines))
-    return f"Subject: {subject}\r\n\r\n".encode() + body
-
-
-def hold(node: Node, content: bytes) -> str:
-    envelope = Envelope("a@example.net")
-    envelope.rcpt("b@example.org")
-    assert node.keeper is not None
-    return node.keeper.hold(envelope, content)
-
-
-def file_of(node: Node, ident: str) -> Path:
-    return node.directory.path / "quarantine" / ident
-
-
-def restore(directory: Path, file: Path) -> str:
-    """Restore with the command, and return its warnings."""
-    listen = f"127.0.0.1:{free_ports(1)[0]}"
-    done = run(directory, "restore", str(file), "--node", "new", "--listen", listen, "--no-firewall")
-    assert done.returncode == 0, done.stderr
-    return done.stderr
 
 
 @pytest.fixture

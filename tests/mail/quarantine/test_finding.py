@@ -11,13 +11,12 @@ import pytest
 
 from raftcluster import Service
 from raftcluster.mail.quarantine.search.search import INDEX_FOLDER
-from tests.mail.quarantine.test_holding import Host, host, send
+from tests.mail.quarantine.single_host import Host, send
 from tests.support.clusters import Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
-__all__ = ["host"]
 
 INVOICE = (
     "From: Supplier <billing@supplier.example>\r\nSubject: Facture\u00a0: 1\u202f200\x1b[2J\r\n"

@@ -2,103 +2,30 @@
 
 from __future__ import annotations
 
-import json
-import re
 import smtplib
 import time
-from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 import raftcluster
-from raftcluster import Service
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.mail.quarantine import held_mail
 from raftcluster.mail.quarantine import limits as quarantine_limits
 from raftcluster.mail.quarantine import store as quarantine_store
 from raftcluster.mail.quarantine.headers import read_headers
-from raftcluster.mail.quarantine.held_mail import HELO, HeldMail
+from raftcluster.mail.quarantine.held_mail import HELO
 from raftcluster.mail.quarantine.machine import QuarantineFull
 from raftcluster.mail.quarantine.store import MessageStore
+from tests.mail.quarantine.single_host import ANN, BOB, MESSAGE, Host, failing, send
 from tests.support.clusters import Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
-from tests.support.smtp_server import SmtpServer
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
-
-MESSAGE = (
-    b"Received: from helo.example (mx.example.net [192.0.2.7])\r\n\tby mx1 (Postfix) with ESMTP id 4F2\r\n"
-    b"Message-ID: <1@example.net>\r\n"
-    b"To: eve@example.com\r\nSubject: =?utf-8?q?Gr=C3=BC?=\r\n =?utf-8?q?=C3=9Fe?=\r\n\r\n.dot\r\nsecret body\r\n"
-)
-ANN, BOB = "<ann@example.org>", "<bob@example.org>"
-
-
-class Host:
-    """A node with a quarantine, and the mail server that gets released mail."""
-
-    def __init__(self, path: Path, server: SmtpServer) -> None:
-        self.path, self.server, self.running = path, server, ExitStack()
-        raftcluster.init(path, cluster="test", node="mx1", listen=("127.0.0.1", *free_ports(1)), lab=True)
-
-    def start(self, **settings: Any) -> None:
-        self.running.close()
-        settings |= {"quarantine": ("127.0.0.1", 0), "release": ("127.0.0.1", self.server.port), "nameservers": "none"}
-        self.node = self.running.enter_context(Service(self.path, policy=None, ready_seconds=60, **settings)).node
-        assert self.node.keeper is not None
-        self.keeper: HeldMail = self.node.keeper
-
-    @contextmanager
-    def lmtp(self) -> Iterator[smtplib.LMTP]:
-        with smtplib.LMTP(*self.keeper.receiver.address, local_hostname="mx1", timeout=60) as client:
-            client.command_encoding = "utf-8"
-            client.ehlo()
-            yield client
-
-    def hold(self, message: bytes = MESSAGE, sender: str = "<a@example.net>", *recipients: str) -> str:
-        with self.lmtp() as client:
-            (reply,) = set(send(client, message, sender, *recipients))
-        assert reply.startswith("250 2.0.0 held as "), reply
-        return reply.split()[-1]
-
-    def listed(self, *options: str) -> list[str]:
-        return [each["id"] for each in json.loads(run(self.path, "quarantine", "list", "--json", *options).stdout)]
-
-
-def send(
-    client: smtplib.LMTP, message: bytes = MESSAGE, sender: str = "<a@example.net>", *recipients: str
-) -> list[str]:
-    """One transaction; the replies to the message."""
-    recipients = recipients or (ANN, BOB)
-    for command in (f"MAIL FROM:{sender}", *(f"RCPT TO:{each}" for each in recipients)):
-        assert client.docmd(command)[0] == 250, command
-    assert client.docmd("DATA")[0] == 354
-    client.send(re.sub(rb"(?m)^\.", b"..", message) + b".\r\n")
-    return [f"{code} {text.decode()}" for code, text in (client.getreply() for _ in recipients)]
-
-
-def failing(error: Exception, before: Callable[..., object] = lambda *_, **__: None) -> Callable[..., None]:
-    def fail(*arguments: Any, **more: Any) -> None:
-        before(*arguments, **more)
-        raise error
-
-    return fail
-
-
-@pytest.fixture
-def host(tmp_path: Path) -> Iterator[Host]:
-    with SmtpServer() as server:
-        host = Host(tmp_path / "mx1", server)
-        with host.running:
-            host.start()
-            yield host
 
 
 def test_a_message_is_held_released_to_its_envelope_discarded_and_audited(host: Host) -> None:

@@ -22,10 +22,9 @@ from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import DeliveryFailed, UnknownMessage
 from raftcluster.mail.quarantine.remote import CALLS
 from raftcluster.transport import sockets
-from tests.mail.quarantine.test_holding import MESSAGE, Host, failing, host
+from tests.mail.quarantine.single_host import MESSAGE, Host, failing
 from tests.support.commands import run
 
-__all__ = ["host"]
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 

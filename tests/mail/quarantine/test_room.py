@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftcluster.errors import Rejected
-from tests.mail.quarantine.test_holding import ANN, BOB, MESSAGE, Host, send
+from tests.mail.quarantine.single_host import ANN, BOB, MESSAGE, Host, send
 from tests.support.commands import run
 from tests.support.helpers import eventually
 from tests.support.smtp_server import SmtpServer

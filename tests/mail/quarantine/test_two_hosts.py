@@ -15,7 +15,7 @@ from raftcluster.mail.greylist.extension import NEW_SENDERS_PASS
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import AlreadyDelivered, Claimed, DeliveryFailed, NoSuchRecipient
 from raftcluster.mail.quarantine.remote import CALLS
-from tests.mail.quarantine.test_replacing import Hosts
+from tests.mail.quarantine.roster_hosts import Hosts
 from tests.support.commands import run
 from tests.support.helpers import eventually
 from tests.support.smtp_server import SmtpServer

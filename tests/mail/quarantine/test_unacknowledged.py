@@ -20,10 +20,10 @@ from raftcluster.mail.quarantine.copies import former_mail
 from raftcluster.mail.quarantine.copies.sweeper import Sweeper
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.mail.quarantine.unacknowledged import UNACKNOWLEDGED_FOLDER, Unacknowledged
-from tests.mail.quarantine.test_backup import HOLDING, address, hold, message, restore
 from tests.support.clusters import Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually
+from tests.support.quarantine_nodes import HOLDING, address, hold, message, restore
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 

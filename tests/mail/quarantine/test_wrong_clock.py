@@ -14,10 +14,9 @@ import raftcluster
 from raftcluster import Node, Rejected, Service
 from raftcluster.cli.main import main
 from raftcluster.objects import Dict, Queue
-from tests.mail.quarantine.test_backup import HOLDING, address, hold, message
-from tests.support.clusters import joined
 from tests.support.commands import run
 from tests.support.helpers import eventually
+from tests.support.quarantine_nodes import HOLDING, add_voter, address, hold, message
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -66,18 +65,6 @@ def alarm(node: Node) -> str:
 
 def check(node: Node) -> str:
     return node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org").action
-
-
-def add_voter(host: Path) -> None:
-    partner = host.with_name("mx2")
-    with Node.open(host, **HOLDING) as node:
-        own = node.members.get(node.id)
-        joined(
-            partner, address=(own.host, own.port), token=str(node.members.invite("mx2")), node="mx2", listen=address()
-        )
-        with Node.open(partner):
-            eventually(lambda: node.members.get("mx2").role == "voter")
-            node.close()
 
 
 def restore(file: Path, *options: str) -> str:

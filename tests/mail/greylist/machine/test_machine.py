@@ -15,74 +15,34 @@ from raftcluster.internal import limits
 from raftcluster.internal.machines.feature_gate import FeatureGate
 from raftcluster.internal.machines.machine_parts import STATE
 from raftcluster.machine import StateMachine
-from raftcluster.mail.greylist.machine.check import CHECK_BYTES, HASHED, HEAD, NULL_SENDER, CheckOutcome, command
-from raftcluster.mail.greylist.machine.clients import CLIENTS
+from raftcluster.mail.greylist.machine.check import CHECK_BYTES, HASHED, HEAD, NULL_SENDER
 from raftcluster.mail.greylist.machine.expiry import EXPIRY, RECORDS, ROW_KEYS
 from raftcluster.mail.greylist.machine.machine import (
     SETTINGS,
     TICK_KEYS,
     GreylistMachine,
-    read_record,
     read_record_count,
     read_settings,
     read_settings_history,
     read_totals,
 )
 from raftcluster.mail.greylist.machine.record import COUNT_MAX, NODES_MAX, Record, node_label
-from raftcluster.mail.greylist.machine.settings import Settings
-from tests.support.local_host import LocalTables, MachineHost
+from tests.mail.greylist.machine.greylist_host import (
+    DAY,
+    DELAY,
+    HOUR,
+    LIFE,
+    NODE,
+    WINDOW,
+    GreylistHost,
+    change,
+    check,
+    key,
+    spoken,
+)
+from tests.support.local_host import LocalTables
 
-DELAY, WINDOW, LIFE = Settings().waits()
-HOUR = 3_600_000
-DAY = 24 * HOUR
-NODE = node_label("node-1")
 OTHER = node_label("node-0")
-
-
-def key(number: int) -> bytes:
-    return number.to_bytes(16, "big")
-
-
-def check(number: int, *, node: bytes = NODE, flags: int = 0, triplet: bytes = b"triplet", revision: int = 0) -> Any:
-    return command(revision, key(number), node, flags == NULL_SENDER, triplet)
-
-
-def spoken(result: Any) -> Any:
-    """The result of a check in words."""
-    if type(result) is not bytes:
-        return result
-    passes, *rest = CheckOutcome.unpack(result)
-    return ["pass" if passes else "defer", *(rest[1], rest[0], *rest[2:])]
-
-
-def change(changes: Any, expected: Any = None, author: Any = "me", reason: Any = "why") -> Any:
-    return ["settings", changes, author, reason, expected, "mx1"]
-
-
-class GreylistHost(MachineHost):
-    """One greylist, and what the tests look at."""
-
-    def __init__(self) -> None:
-        super().__init__(GreylistMachine())
-
-    def check(self, number: int, **arguments: Any) -> Any:
-        return spoken(self.propose("greylist", check(number, **arguments)))
-
-    def record(self, number: int) -> Record:
-        record = read_record(self.rows, key(number))
-        assert record is not None
-        return record
-
-    def idle(self) -> None:
-        """An entry of other machines' operations."""
-        self.entry("greylist", [])
-
-    def indexed(self) -> list[bytes]:
-        """The records' keys in the expiry index; every client's is in it once, too."""
-        found = [row[at : at + 16] for row in self.rows.rows[EXPIRY].values() for at in range(0, len(row), 16)]
-        clients = [key for key in found if key in self.rows.rows[CLIENTS]]
-        assert sorted(clients) == sorted(self.rows.rows[CLIENTS])
-        return [key for key in found if key not in clients]
 
 
 @pytest.fixture

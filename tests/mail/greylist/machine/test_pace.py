@@ -15,7 +15,7 @@ from raftcluster.mail.greylist.machine import expiry, pace, tombstones
 from raftcluster.mail.greylist.machine.record import RECORDS
 from raftcluster.mail.greylist.records.idle_expiry import IdleExpiry
 from raftcluster.mail.greylist.records.rewind import rewind_greylist
-from tests.mail.greylist.machine.test_machine import DAY, HOUR, WINDOW, GreylistHost, change, check, key
+from tests.mail.greylist.machine.greylist_host import DAY, HOUR, WINDOW, GreylistHost, change, check, key
 
 
 class ExpiringHost(GreylistHost):

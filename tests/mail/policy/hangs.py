@@ -1,0 +1,29 @@
+"""Blocks a node's tick thread, so that the policy server gets no verdict from it."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from raftcluster import Node
+
+UNDECIDED: Final = "DEFER_IF_PERMIT 4.3.0"
+
+
+@contextmanager
+def hanging_tick_thread(node: Node) -> Iterator[None]:
+    hangs = threading.Event()
+    goes_on = threading.Event()
+
+    def hang() -> None:
+        hangs.set()
+        goes_on.wait()
+
+    node._runtime.post(hang)
+    try:
+        assert hangs.wait(60)
+        yield
+    finally:
+        goes_on.set()
