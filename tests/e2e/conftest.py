@@ -17,10 +17,11 @@ from raftcluster.hosts.installation import own_wheel
 from tests.chaos.network import Network
 from tests.e2e.daemons.postfix import SystemLog
 from tests.e2e.hosts import Hosts
+from tests.e2e.member_process import Process
 from tests.e2e.providers import Providers
 from tests.released.releases import install
 from tests.support import checkout
-from tests.support.helpers import SEED
+from tests.support.helpers import SEED, free_ports
 from tests.support.made_once import MakeOnce
 from tests.support.name_server import NameServer
 
@@ -109,3 +110,12 @@ def artefact(make_once: MakeOnce) -> Path:
 def installed(make_once: MakeOnce) -> Callable[[str], Path]:
     """Give the folder of a release, which all workers share and no test may change. It is thus compiled only once."""
     return lambda release: make_once(f"release-{release}", partial(install, release))
+
+
+@pytest.fixture
+def nodes(tmp_path: Path) -> Iterator[list[Process]]:
+    three = [Process(tmp_path / f"mx{n}", port) for n, port in enumerate(free_ports(3), 1)]
+    yield three
+    for node in three:
+        for child in node.children:
+            child.kill()

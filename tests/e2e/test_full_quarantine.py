@@ -11,7 +11,7 @@ import pytest
 from tests.e2e.daemons.postfix import DOMAIN, SystemLog
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import READY_SECONDS, RaftNode
-from tests.e2e.test_quarantine_lines import ANN, MARK, SENDER, MailHost
+from tests.e2e.quarantine_host import ANN, MARK, SENDER, MailHost
 from tests.support.helpers import eventually
 
 FORGED = f"forged@{DOMAIN}"

@@ -6,33 +6,15 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from tests.e2e.test_mixed_versions import Process, nodes  # noqa: F401 - It is a fixture.
+from tests.e2e.member_process import Process, launch, socket_of, upgrade
 from tests.released.member import SECONDS
-from tests.support.checkout import ROOT
-from tests.support.helpers import eventually, free_ports
+from tests.support.helpers import eventually
 
 NEW_COMMANDS = [("visits", "set", 7), ("blocked", "update", ["b", "c"]), ("blocked", "remove", "b"), ("blocked", "pop")]
 
 
-def launch(node: Process, version: Path) -> None:
-    node.launch(version)
-    node.do("equip", free_ports(1)[0], node.release)
-    node.do("add_own_names")
-
-
-def upgrade(node: Process) -> None:
-    node.stop()
-    launch(node, ROOT)
-    node.do("hold_back_greylist_features")
-    node.do("open")
-
-
-def socket_of(node: Process) -> str:
-    return str(node.path.with_suffix(".sock"))
-
-
 def test_new_commands_wait_for_the_last_member_and_old_programs_go_on(
-    nodes: list[Process],  # noqa: F811 - It is the fixture.
+    nodes: list[Process],
     tmp_path: Path,
     installed: Callable[[str], Path],
 ) -> None:

@@ -2,7 +2,6 @@
 
 from itertools import count
 
-from tests.e2e.test_mixed_versions import nodes  # noqa: F401 - It is a fixture.
 from tests.support.checkout import ROOT
 from tests.support.helpers import free_ports
 
@@ -13,7 +12,7 @@ def launch(node, version):
     node.do("add_moving_rows")
 
 
-def test_members_agree_on_writes_during_an_iteration_at_each_step_of_an_upgrade(nodes, installed):  # noqa: F811
+def test_members_agree_on_writes_during_an_iteration_at_each_step_of_an_upgrade(nodes, installed):
     mx1, mx2, _ = nodes
     groups = map(str, count())
 

@@ -16,8 +16,7 @@ import pytest
 from raftcluster import DataVersion, Rejected, Worker
 from raftcluster.objects import Delivery
 from raftcluster.server.api import RemoteProposer
-from tests.e2e.test_mixed_containers import launch, socket_of, upgrade
-from tests.e2e.test_mixed_versions import Process, nodes  # noqa: F401 - It is a fixture.
+from tests.e2e.member_process import Process, launch, socket_of, upgrade
 from tests.released.member import SECONDS
 from tests.released.objects import YEAR, Jobs
 from tests.released.own_names import Chores
@@ -68,7 +67,7 @@ def assert_only_the_released_commands_work(node: Process) -> None:
 
 
 def test_a_stored_queue_gains_dead_letters_with_the_last_member_and_old_programs_go_on(
-    nodes: list[Process],  # noqa: F811 - It is the fixture.
+    nodes: list[Process],
     tmp_path: Path,
     installed: Callable[[str], Path],
 ) -> None:

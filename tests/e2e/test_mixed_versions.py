@@ -6,12 +6,9 @@ test with its oldest release and with the newest release. The others are marked 
 
 from __future__ import annotations
 
-import json
 import re
-import sys
 from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -25,17 +22,16 @@ from raftcluster.mail.greylist.machine.settings import ANY_DELAY
 from raftcluster.membership.changes.address_change import readdress
 from raftcluster.membership.joining import join
 from raftcluster.transport.connect import NoReverseLink
-from tests.released import held_mail, member, replicated
+from tests.e2e.member_process import MARKS, Process
+from tests.released import held_mail, replicated
 from tests.released.member import SECONDS
-from tests.released.releases import BEFORE_0_2, NEWEST, RELEASES, SINCE_0_2, environment
+from tests.released.releases import BEFORE_0_2, NEWEST, RELEASES, SINCE_0_2
 from tests.support.checkout import ROOT
-from tests.support.children import Child
 from tests.support.clusters import joined
-from tests.support.helpers import eventually, free_ports
+from tests.support.helpers import eventually
 from tests.support.program import BY_DEFAULT, FEATURE_OF
 from tests.support.smtp_server import SmtpServer
 
-MARKS = (f"mark{n}" for n in count())
 PREMATURE = {
     "lists rule wide-patterns": ["add", [["opt-out", "recipient", "postmaster@", "", None]], "", "mx", "", False],
     "lists command upload": ["upload", 32 * "a", 0, ["allow", "client", ["*"], [""]]],
@@ -50,81 +46,6 @@ def with_each(releases: tuple[str, ...]) -> pytest.MarkDecorator:
     in_ci = (releases[0], NEWEST)
     cases = [pytest.param(each, marks=[] if each in in_ci else [pytest.mark.long]) for each in releases]
     return pytest.mark.parametrize("release", cases)
-
-
-class Process:
-    """One member, as `tests.released.member` runs it."""
-
-    def __init__(self, path: Path, port: int) -> None:
-        self.path, self.name, self.port = path, path.name, port
-        self.postfix: SmtpServer | None = None
-        """The receiver of released mail. With one, the member also has objects, shared tables and a quarantine."""
-        self.release = "0.2.0"
-        """Its objects are those of a program for this release."""
-        self.verdicts: list[str] = []
-        self.children: list[Child] = []
-        self.versions: dict[Child, Path] = {}
-
-    def launch(self, version: Path) -> None:
-        self.version = version
-        command = [sys.executable, "-P", member.__file__, str(self.path), str(self.port)]
-        log = self.path.with_suffix(f".{len(self.children)}.log")
-        self.children.append(Child(self.name, command, log, env=environment(version), pipes=True))
-        self.versions[self.children[-1]] = version
-        assert self.do("source") == str(version)
-        if self.postfix:
-            self.do("equip", self.postfix.port, self.release)
-
-    def ask(self, *call: Any) -> Any:
-        """The answer; the call is repeated while the cluster does not decide in time."""
-
-        def decided() -> Any:
-            self.children[-1].tell(json.dumps(call))
-            answer = json.loads(self.children[-1].line(2 * SECONDS))
-            return None if answer.get("repeat") else answer
-
-        return eventually(decided, SECONDS, f"{self.name} answers {call}")
-
-    def do(self, *call: Any) -> Any:
-        answer = self.ask(*call)
-        assert "value" in answer, f"{self.name}: {call}: {answer}"
-        return answer["value"]
-
-    def stop(self) -> None:
-        self.verdicts += self.do("end_mail")
-        self.do("close")
-        self.children[-1].stop()
-
-    def wait_for_voters(self, voters: int) -> None:
-        eventually(lambda: self.do("has_voters", voters), SECONDS, f"{self.name} knows {voters} voters")
-
-    def join(self, other: Process, version: Path, voters: int) -> None:
-        self.launch(version)
-        self.do("join", other.port, other.do("call", "members.invite", self.name))
-        self.do("open")
-        self.wait_for_voters(voters)
-
-    def restart(self, version: Path, leader: Process) -> None:
-        """Change the version, and catch up with a snapshot from `leader`."""
-        leader.do("call", "transfer", leader.name)
-        self.stop()
-        for _ in range(8):
-            leader.do("use", next(MARKS))
-        self.launch(version)
-        self.do("open")
-
-    def snapshot_senders(self) -> set[Path]:
-        """The versions as which it has sent a snapshot."""
-        return {version for child, version in self.versions.items() if "rows as of entry" in child.log.read_text()}
-
-
-@pytest.fixture
-def nodes(tmp_path: Path) -> Iterator[list[Process]]:
-    three = [Process(tmp_path / f"mx{n}", port) for n, port in enumerate(free_ports(3), 1)]
-    yield three
-    for node in three:
-        for child in node.children:
-            child.kill()
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from click.testing import CliRunner
 import raftcluster
 from raftcluster.assembly.client import Client
 from raftcluster.cli.main import main
-from tests.e2e.test_postgrey import Row, postgrey
+from tests.e2e.postgrey_scenario import Row, postgrey
 from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
 

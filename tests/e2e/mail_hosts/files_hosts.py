@@ -5,16 +5,19 @@ from __future__ import annotations
 import re
 import shutil
 import smtplib
+import string
 import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from random import Random
 
 from tests.e2e.daemons.postfix import DOMAIN, PORT, Postfix, SystemLog
 from tests.e2e.hosts import Hosts
 from tests.e2e.node import RaftNode, settle
 from tests.support import checkout
+from tests.support.helpers import SEED
 
 USER = "daemon"
 IS_PUBLIC = all(each.stat().st_mode & 0o001 for each in (checkout.ROOT, *checkout.ROOT.parents))
@@ -83,3 +86,8 @@ def sharing(count: int, log: SystemLog, recipients: str) -> Iterator[list[FilesH
         for each in everyone:
             each.postfix.wait()
         yield everyone
+
+
+def recipients(count: int) -> list[str]:
+    random = Random(SEED)
+    return sorted({"".join(random.choices(string.ascii_lowercase, k=10)) for _ in range(count)})

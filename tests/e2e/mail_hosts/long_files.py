@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import statistics
-import string
 import time
 from collections import Counter
 from collections.abc import Iterator
@@ -20,7 +19,7 @@ import pytest
 
 from raftcluster.assembly.client import Client
 from tests.e2e.daemons.postfix import DOMAIN, SystemLog
-from tests.e2e.mail_hosts.files_hosts import FilesHost, sharing, table
+from tests.e2e.mail_hosts.files_hosts import FilesHost, recipients, sharing, table
 from tests.support.helpers import SEED, eventually
 
 RECIPIENTS = int(os.environ.get("RECIPIENTS", "100000"))
@@ -45,11 +44,6 @@ def traffic(hosts: list[FilesHost], users: list[str]) -> Iterator[Counter[int]]:
         finally:
             end.set()
         codes.update(code for each in clients for code in each.result())
-
-
-def recipients(count: int) -> list[str]:
-    random = Random(SEED)
-    return sorted({"".join(random.choices(string.ascii_lowercase, k=10)) for _ in range(count)})
 
 
 @pytest.mark.timeout(900)

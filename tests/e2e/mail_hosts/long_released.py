@@ -7,8 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.e2e.daemons.postfix import DOMAIN, Postfix
-from tests.e2e.mail_hosts.files_hosts import table
-from tests.e2e.mail_hosts.long_files import recipients
+from tests.e2e.mail_hosts.files_hosts import recipients, table
 from tests.e2e.mail_hosts.quarantine_hosts import MAIN_CF, MASTER_CF, RECEIVER, QuarantineHosts
 from tests.e2e.node import RaftNode
 from tests.e2e.quarantine_lines import MARKED_BY_SENDER

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -11,16 +9,7 @@ from hypothesis import strategies as st
 from raftcluster.hosts.addresses import canonical
 from raftcluster.hosts.discovery.candidate import PORT, Candidate, Sighting, State, Survey
 from raftcluster.hosts.discovery.merge import NameLookup, candidates
-
-
-def names(known: Mapping[str, list[str]], here: str = "192.0.2.99") -> NameLookup:
-    def name_of(address: str) -> str:
-        return next((name for name, addresses in known.items() if address in addresses), "")
-
-    return NameLookup(lambda name: known.get(name, []), name_of, lambda address: address == here)
-
-
-MX = names({"mx1.example.org": ["192.0.2.1"], "mx2.example.org": ["192.0.2.2", "2001:db8::2"], "mx2": ["127.0.1.1"]})
+from tests.hosts.discovery.fake_lookup import MX, names
 
 
 def merged(*sightings: Sighting, known: NameLookup = MX) -> list[Candidate]:

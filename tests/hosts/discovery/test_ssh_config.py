@@ -16,7 +16,7 @@ from raftcluster.hosts.discovery.merge import candidates
 from raftcluster.hosts.discovery.ssh_config import configured, ssh_to
 from raftcluster.hosts.remote.hostkeys import pin
 from raftcluster.hosts.remote.ssh import Failure, Login, Ssh
-from tests.hosts.discovery.test_merge import MX
+from tests.hosts.discovery.fake_lookup import MX
 
 Configure = Callable[[str], None]
 

@@ -1,4 +1,4 @@
-"""Building the artefact. tests/conventions/test_wheel.py compares raftcluster's own wheel with that of a normal build."""
+"""Building the artefact. tests/conventions/test_wheel.py compares its raftcluster wheel with a normally built one."""
 
 import shutil
 import sys

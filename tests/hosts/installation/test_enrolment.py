@@ -16,7 +16,7 @@ from raftcluster.hosts.installation.paths import HostPaths
 from raftcluster.hosts.installation.rollout import InstallStep, Rollout, Work
 from raftcluster.hosts.installation.target import InstalledState, TargetHost
 from raftcluster.hosts.remote.shell import CommandResult, RunningCommand
-from tests.hosts.installation.test_plan import ARTEFACT, FACTS
+from tests.hosts.installation.samples import ARTEFACT, FACTS
 
 MEMBERS = [{"name": "mx1", "node_id": "n1"}, {"name": "mx2", "node_id": "n2"}]
 WHERE = {name: Candidate(name, ("192.0.2.2",), name) for name in ("mx2", "mx3")}

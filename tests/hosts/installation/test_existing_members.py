@@ -15,7 +15,7 @@ from raftcluster.hosts.installation.clones import find_clones
 from raftcluster.hosts.installation.enrolment import MemberCommand
 from raftcluster.hosts.installation.quarantine_options import quarantine_options
 from raftcluster.hosts.remote.ssh import Failure, SshFailed
-from tests.hosts.installation.test_plan import FACTS
+from tests.hosts.installation.samples import FACTS
 
 QUARANTINE = {"address": "127.0.0.1:9779", "release": "[::1]:9780", "limit": 100}
 

@@ -20,12 +20,11 @@ from raftcluster.hosts.installation.rollout import InstallStep, Rollout, Work, f
 from raftcluster.hosts.installation.scripts import READINESS
 from raftcluster.hosts.installation.target import InstalledState, TargetHost, packed
 from raftcluster.hosts.installation.upgrade import unready
-from raftcluster.hosts.remote.facts import HostFacts, Python
 from raftcluster.hosts.remote.passwords import Askpass, Sudo
 from raftcluster.hosts.remote.shell import CommandResult, LocalShell, RunningCommand
+from tests.hosts.installation.samples import ARTEFACT, FACTS
 from tests.support.checkout import ROOT
 
-ARTEFACT = Artefact(Path("/nowhere"), (Wheel("raftcluster-0.1.0-py3-none-any.whl", "0" * 64, 1),))
 PLACE = HostPaths()
 RUNNING = f"/opt/raftcluster/releases/{ARTEFACT.id}/venv/bin/python"
 DONE = InstalledState(True, ARTEFACT.hash, True, PLACE.digest, ARTEFACT.id, True, RUNNING)
@@ -141,32 +140,6 @@ def test_an_artefact_is_sent_as_one_tar_file(tmp_path: Path) -> None:
 
 
 # --- a host that says what was asked of it
-
-
-FACTS = HostFacts(
-    greeting="",
-    host="mx1",
-    user="keeper",
-    root=False,
-    sudo="password",
-    machine="m",
-    boot="b",
-    clock_off=None,
-    system={},
-    systemd=False,
-    commands=frozenset(),
-    pythons=(Python("/usr/bin/python3", (3, 11, 2), ()),),
-    place="/",
-    free_bytes=None,
-    filesystem="",
-    read_only=False,
-    node=None,
-    directory="",
-    version="",
-    realm=None,
-    unread="",
-    ruleset=None,
-)
 
 
 @dataclass

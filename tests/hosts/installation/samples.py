@@ -1,0 +1,34 @@
+"""A sample artefact, and the facts of a sample host."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from raftcluster.hosts.installation.artefact import Artefact, Wheel
+from raftcluster.hosts.remote.facts import HostFacts, Python
+
+ARTEFACT = Artefact(Path("/nowhere"), (Wheel("raftcluster-0.1.0-py3-none-any.whl", "0" * 64, 1),))
+FACTS = HostFacts(
+    greeting="",
+    host="mx1",
+    user="keeper",
+    root=False,
+    sudo="password",
+    machine="m",
+    boot="b",
+    clock_off=None,
+    system={},
+    systemd=False,
+    commands=frozenset(),
+    pythons=(Python("/usr/bin/python3", (3, 11, 2), ()),),
+    place="/",
+    free_bytes=None,
+    filesystem="",
+    read_only=False,
+    node=None,
+    directory="",
+    version="",
+    realm=None,
+    unread="",
+    ruleset=None,
+)
