@@ -11,7 +11,7 @@ import pytest
 
 from raftcluster.internal import limits
 from tests.support.clusters import Cluster
-from tests.support.counted_work import Sent, count
+from tests.support.counted_work import TrafficCounter, count
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -32,7 +32,7 @@ above what `./run bench --counted` shows, and higher for the counts that depend 
 
 
 def test_a_thousand_checks_cost_no_more_than_what_is_recorded(tmp_path: Path) -> None:
-    sent = Sent()
+    sent = TrafficCounter()
     with sent.counting(), Cluster(tmp_path, 3, list) as cluster:
         found = count(cluster, sent, CHECKS, IN_FLIGHT)
     print({name: round(value, 1) for name, value in found.items()})

@@ -115,7 +115,7 @@ class Plant:
             places = [volume.path for volume in self.volumes]
             made = CrashingCluster(self._directory, self._seed, places=places, options=SMALL, histories=True)
             self.cluster = starting.enter_context(made)
-            self.cluster.found()
+            self.cluster.bootstrap()
             self._stack = starting.pop_all()
         return self
 
@@ -131,22 +131,22 @@ class Plant:
     def round(self, numbers: tuple[int, ...], moment: Moment, manner: str | int) -> list[str]:
         """One round; what is wrong after it."""
         cluster = self.cluster
-        cluster.write()
+        cluster.start_writing()
         for number in range(NODES):
-            cluster.acknowledged(number, self.random.randint(*BEFORE))
+            cluster.wait_for_acks(number, self.random.randint(*BEFORE))
         owing: int | None = None
         if moment.work is not None:
             victim, failpoint = self.random.choice(numbers), self.random.choice(moment.failpoints)
             owing = moment.work(cluster, victim, failpoint, self.random.randint(1, moment.times))
         self.cut(numbers, manner)
         if owing is not None and owing in cluster.nodes:
-            cluster.forgive(owing)
+            cluster.discard_answer(owing)
         if 2 * len(cluster.nodes) > NODES:
             for number in sorted(cluster.writing):
-                cluster.acknowledged(number, AFTER)
-            cluster.stop()  # such a short log is cut faster than a snapshot comes as long as they write
+                cluster.wait_for_acks(number, AFTER)
+            cluster.stop_writing()  # such a short log is cut faster than a snapshot comes as long as they write
         cluster.start(set(range(NODES)) - set(cluster.nodes))
-        cluster.stop()
+        cluster.stop_writing()
         eventually(cluster.settled, ANSWER_SECONDS, "all agree")
         return cluster.check()
 
@@ -191,7 +191,7 @@ def run(directory: Path, seed: int, seconds: float, tell: Callable[[str], None] 
             names = " and ".join(f"node{number}" for number in numbers)
             tell(f"  {names} at {moment.name}, losing {manner}: {time.monotonic() - began:.1f} s")
             outcome.problems += [f"cut {outcome.rounds}, {names} at {moment.name}: {text}" for text in found]
-        outcome.problems += plant.cluster.votes()
+        outcome.problems += plant.cluster.check_votes()
         outcome.votes = plant.cluster.votes_seen()
         outcome.acknowledged = plant.cluster.account.total
         outcome.lost = plant.lost()
@@ -202,7 +202,7 @@ def lying(directory: Path, seed: int) -> list[str]:
     """What the checks find when all disks lie from some moment on and then lose their power: they must find a loss."""
     with Plant(directory, seed) as plant:
         cluster = plant.cluster
-        cluster.write()
+        cluster.start_writing()
         for child in cluster.nodes.values():  # All from one moment: else the nodes themselves notice a rollback.
             child.process.send_signal(signal.SIGSTOP)
         for volume in plant.volumes:
@@ -210,13 +210,13 @@ def lying(directory: Path, seed: int) -> list[str]:
         for child in cluster.nodes.values():
             child.process.send_signal(signal.SIGCONT)
         for number in range(NODES):
-            cluster.acknowledged(number, BEFORE[1])
+            cluster.wait_for_acks(number, BEFORE[1])
         plant.cut(tuple(range(NODES)), "all")
         for volume in plant.volumes:
             volume.command()
         cluster.start(range(NODES))
         read = partial(cluster.read, plant.random.randrange(NODES))
-        return cluster.account.compare(read()) + cluster.votes()
+        return cluster.account.compare(read()) + cluster.check_votes()
 
 
 def power(directory: Path, seed: int, seconds: float) -> bool:

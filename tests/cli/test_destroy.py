@@ -28,7 +28,7 @@ from tests.support.clusters import SECONDS, Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")
+pytestmark = pytest.mark.usefixtures("real_nodes", "short_recovery_delays")
 
 CLEAR = ("destroy", "--this-host", "--confirm", "test")
 

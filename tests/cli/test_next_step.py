@@ -20,11 +20,11 @@ from raftcluster.lifecycle.forming.mark import Mark
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust import recovery_statement
 from raftcluster.status import AlternativeRow, NextStep
-from tests.support.clusters import joined
+from tests.support.clusters import join_with_retries
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = [pytest.mark.usefixtures("real_nodes", "impatient"), pytest.mark.slow]
+pytestmark = [pytest.mark.usefixtures("real_nodes", "short_recovery_delays"), pytest.mark.slow]
 
 START = "systemctl start raftcluster"
 STOP = "systemctl stop raftcluster"
@@ -52,7 +52,9 @@ class Hosts:
 
     def add(self, name: str, *, observer: bool = False) -> None:
         token = str(self["mx1"].members.invite(name, observer=observer))
-        joined(self.folder / name, address=self.addresses["mx1"], token=token, node=name, listen=self.addresses[name])
+        join_with_retries(
+            self.folder / name, address=self.addresses["mx1"], token=token, node=name, listen=self.addresses[name]
+        )
         self.start(name)
         self.wait_for_ok()
 

@@ -16,7 +16,7 @@ from raftcluster import Node
 from raftcluster.cli.main import main
 from raftcluster.errors import AddressInUse, MissingPrivilege, Rejected
 from raftcluster.mail.greylist.verdict import Verdict
-from tests.support.clusters import Cluster, joined
+from tests.support.clusters import Cluster, join_with_retries
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -33,7 +33,7 @@ def test_two_mail_servers_and_an_arbiter(tmp_path: Path, monkeypatch: pytest.Mon
     with Cluster(tmp_path, 2) as cluster:
         first = cluster.nodes[0]
         how = {"address": first.mesh.address, "token": first.members.invite("vote"), "node": "vote"}
-        joined(cluster.path(2), **how, listen=("127.0.0.1", *free_ports(1)), arbiter=True)
+        join_with_retries(cluster.path(2), **how, listen=("127.0.0.1", *free_ports(1)), arbiter=True)
         cluster.start(2)
         eventually(lambda: len(first.status()["voters"]) == 3 and cluster.settled())
         eventually(lambda: first.status()["arbiters"] == ["vote"])

@@ -23,11 +23,11 @@ ACKNOWLEDGED_MAX = 400  # per node and round, when it is killed
 @pytest.mark.slow
 def test_no_acknowledged_check_is_lost_and_none_is_applied_twice(tmp_path: Path) -> None:
     with CrashingCluster(tmp_path, SEED, places=places(tmp_path, NODES)) as cluster:
-        cluster.found()
+        cluster.bootstrap()
         for _ in range(ROUNDS):
-            cluster.write()
+            cluster.start_writing()
             for number in range(NODES):
-                cluster.acknowledged(number, cluster.random.randint(1, ACKNOWLEDGED_MAX))
+                cluster.wait_for_acks(number, cluster.random.randint(1, ACKNOWLEDGED_MAX))
             cluster.crash(range(NODES))
             cluster.start(range(NODES))
             assert cluster.check() == []

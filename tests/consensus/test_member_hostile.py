@@ -78,8 +78,8 @@ class Siege:
         """The enemy, linked to this node."""
         with client(node.mesh.address, context(self.folder, self.identity)) as enemy:
             enemy.sock.settimeout(20)
-            enemy.say(node.mesh._trust.hello("raft") | {"messages": []})  # so it needs no evidence to be heard
-            assert "refused" not in enemy.hear()
+            enemy.send(node.mesh._trust.hello("raft") | {"messages": []})  # so it needs no evidence to be heard
+            assert "refused" not in enemy.receive()
             eventually(lambda: self.enemy in node.mesh.links(), what="the enemy is linked")
             yield enemy
 
@@ -117,7 +117,7 @@ def ended(enemy: Client) -> bool:
     """Whether the other side has closed, once all it had said is heard."""
     try:
         while True:
-            enemy.hear()
+            enemy.receive()
     except (EOFError, ConnectionError):
         return True
 
@@ -170,7 +170,7 @@ def test_nonsense_ends_its_link_and_changes_nothing(siege: Siege, name: str, cap
     for node in siege.nodes:
         last = applied_index(node)
         with siege.linked(node) as enemy:
-            enemy.say(NONSENSE[name](term, last))
+            enemy.send(NONSENSE[name](term, last))
             assert ended(enemy)
         line = rf"link to {node.mesh.label(siege.enemy)} is down: (unknown message|\w+: |term \d|entry \d)"
         eventually(lambda: re.search(line, caplog.text), what="the log names the peer and the reason")  # noqa: B023
@@ -210,7 +210,7 @@ def test_what_only_others_may_say_has_no_effect(siege: Siege, name: str) -> None
     for node in siege.nodes:
         with siege.linked(node) as enemy:
             for _ in range(50):
-                enemy.say(HARMLESS[name](term, applied_index(node)))
+                enemy.send(HARMLESS[name](term, applied_index(node)))
             siege.well()
     assert siege.term() == term, "nobody was deposed"
 
@@ -220,13 +220,13 @@ def test_replays_of_the_leaders_own_messages_change_nothing(siege: Siege) -> Non
     heard: list[dict[str, Any]] = []
     with siege.linked(leader) as enemy:
         while len(heard) < 20:
-            value = enemy.hear()
+            value = enemy.receive()
             if isinstance(value, dict):
                 heard.append(value)
     for message in heard:
         with siege.linked(follower) as enemy, contextlib.suppress(OSError):
             for _ in range(3):
-                enemy.say(message)
+                enemy.send(message)
     siege.well()
     assert siege.term() == term
 
@@ -234,7 +234,7 @@ def test_replays_of_the_leaders_own_messages_change_nothing(siege: Siege) -> Non
 def test_a_term_that_is_claimed_is_believed_and_the_cluster_goes_on(siege: Siege) -> None:
     term = siege.term()
     with siege.linked(siege.leader) as enemy:
-        enemy.say({"type": "term", "term": term + TERM_LEAP})
+        enemy.send({"type": "term", "term": term + TERM_LEAP})
         eventually(lambda: siege.term() > term, what="the term is raised")
     siege.well()
 

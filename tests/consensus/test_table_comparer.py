@@ -7,7 +7,7 @@ from raftcluster.consensus.ports import Timing
 from tests.consensus.exclusion import alarm, assert_excluded
 from tests.support.clusters import SECONDS, Cluster, wait_until_all_vote
 from tests.support.helpers import eventually
-from tests.verification.divergence import RECORDS, Own, check, flipped, load, rewrite
+from tests.verification.divergence import RECORDS, NondeterministicMachine, check, flip_bit, load, rewrite_first_row
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -27,7 +27,7 @@ def compare(cluster, rounds):
 def damage(cluster, number):
     check(cluster.nodes[number], 0)
     cluster.stop(number)
-    rewrite(cluster.path(number), RECORDS, lambda _, value: flipped(value, len(value) - 1))
+    rewrite_first_row(cluster.path(number), RECORDS, lambda _, value: flip_bit(value, len(value) - 1))
     cluster.start(number, ready_seconds=0)
 
 
@@ -45,7 +45,7 @@ def test_a_node_with_an_altered_row_is_excluded_from_an_idle_cluster_and_rejoins
 
 
 def test_under_load_equal_nodes_stay_and_a_leader_that_applies_differently_is_excluded(tmp_path):
-    with Cluster(tmp_path, 3, lambda: [Own()], timing=OFTEN) as cluster:
+    with Cluster(tmp_path, 3, lambda: [NondeterministicMachine()], timing=OFTEN) as cluster:
         with load(list(cluster.nodes.values()), seed=1):
             compare(cluster, 15)
         assert "differ" not in events(cluster, 0, 1, 2)

@@ -107,7 +107,7 @@ def test_a_single_node_works_in_its_free_pages_and_gets_the_space_back(volume: P
 def test_a_member_gets_the_space_back_by_rejoining(volume: Path) -> None:
     with ServedCluster(volume.parent, 3) as cluster:
         cluster.grow()
-        node = cluster.coming()
+        node = cluster.next_node()
         node.directory = volume / node.name
         node.client.path = str(node.directory / "control.sock")
         cluster.grow()

@@ -27,7 +27,7 @@ from tests.released import held_mail, replicated
 from tests.released.member import SECONDS
 from tests.released.releases import BEFORE_0_2, NEWEST, RELEASES, SINCE_0_2
 from tests.support.checkout import ROOT
-from tests.support.clusters import joined
+from tests.support.clusters import join_with_retries
 from tests.support.helpers import eventually
 from tests.support.program import BY_DEFAULT, FEATURE_OF
 from tests.support.smtp_server import SmtpServer
@@ -227,7 +227,7 @@ def test_a_released_node_is_dialled_by_a_smaller_id_without_noise_and_links_once
     mx1.do("open")
     monkeypatch.setattr(join, "uuid", SimpleNamespace(uuid4=lambda: UUID(int=1)))
     token, place = mx1.do("call", "members.invite", mx2.name), ("127.0.0.1", mx2.port)
-    joined(mx2.path, address=("127.0.0.1", mx1.port), token=token, node=mx2.name, listen=place)
+    join_with_retries(mx2.path, address=("127.0.0.1", mx1.port), token=token, node=mx2.name, listen=place)
     eventually(lambda: mx1.do("is_renewed"), SECONDS, "the joiner's certificate is in force")
     readdress(mx2.path, listen=("127.0.0.1", elsewhere.port), advertise=place)  # Nobody can dial it.
     declined: list[None] = []

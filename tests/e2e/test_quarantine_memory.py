@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.helpers import eventually
 from tests.support.policy_client import PolicyClient
-from tests.support.served import Patient, Served, ServedCluster
+from tests.support.served import LongDeadlineServed, Served, ServedCluster
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -21,7 +21,7 @@ MOST_BYTES = 250_000_000
 LINES = (b"\r\n", b"x" * 76 + b"\r\n", b"x" * 998 + b"\r\n", b"x")
 
 
-class Holding(Patient):
+class Holding(LongDeadlineServed):
     """A node that runs the quarantine."""
 
     def command(self) -> list[str]:

@@ -16,7 +16,7 @@ from tests.e2e.daemons.rsyslog import Rsyslog
 from tests.e2e.node import COMMAND
 from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient, request
-from tests.support.served import Patient
+from tests.support.served import LongDeadlineServed
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -29,7 +29,7 @@ class Mail:
     """A node that runs, and clients that ask it about mail."""
 
     def __init__(self, folder: Path) -> None:
-        self.node = Patient("mx1", folder, *free_ports(2))
+        self.node = LongDeadlineServed("mx1", folder, *free_ports(2))
         self.node.init(lab=True, firewall=False)
         self.node.start()
         self._clients = [PolicyClient(self.node.policy) for _ in range(CONNECTIONS)]

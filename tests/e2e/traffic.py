@@ -18,7 +18,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Final
 
-from tests.support.children import ask_until_told
+from tests.support.children import run_until_input
 from tests.support.policy_client import PolicyClient
 
 ASKERS: Final = 6
@@ -132,7 +132,7 @@ def main() -> None:
     """It asks until standard input says so, or ends; then one line of JSON."""
     servers, delay, per_second, seed = json.loads(sys.argv[1])
     askers = [Asker(f"a{n}", servers, delay, per_second / ASKERS, seed + n) for n in range(ASKERS)]
-    ask_until_told(askers)
+    run_until_input(askers)
     answers = sum((asker.seen.answers for asker in askers), Counter[str]())
     wrong = [each for asker in askers for each in asker.seen.wrong]
     print(json.dumps([answers, wrong, sum(asker.seen.moved for asker in askers)]), flush=True)

@@ -20,7 +20,7 @@ from raftcluster.hosts.remote.shell import CommandResult, LocalShell, RunningCom
 from raftcluster.hosts.remote.ssh import Failure, Login, Ssh, SshFailed
 from raftcluster.internal import limits
 from tests.support.helpers import free_ports
-from tests.support.shells import Scripted
+from tests.support.shells import ScriptedShell
 
 FIT = {
     "user": "root",
@@ -44,7 +44,7 @@ def candidate(name: str, address: str = "127.0.0.1", **more: object) -> Candidat
     return Candidate(name, (address,) if address else (), target=name, **more)  # type: ignore[arg-type]
 
 
-def examined(*shells: Scripted, addresses: bool = True) -> Report:
+def examined(*shells: ScriptedShell, addresses: bool = True) -> Report:
     """The report of scripted hosts. Without Python on them there are no port tests."""
     by_name = {each.host: each for each in shells}
     found = [candidate(each.host, "127.0.0.1" if addresses else "") for each in shells]
@@ -52,12 +52,12 @@ def examined(*shells: Scripted, addresses: bool = True) -> Report:
     return examine(checked, lambda each: by_name[each.name], None, login=Login("admin"), directory="/d")
 
 
-def looked(found: list[Candidate], by_name: dict[str, Scripted]) -> Checked:
+def looked(found: list[Candidate], by_name: dict[str, ScriptedShell]) -> Checked:
     return check(found, lambda each: by_name[each.name], None, directory="/d", product="p", strict=False)
 
 
-def fit(name: str = "mx1", **values: str) -> Scripted:
-    return Scripted(name, FIT | {"now": f"{time.time():.9f}"} | values)
+def fit(name: str = "mx1", **values: str) -> ScriptedShell:
+    return ScriptedShell(name, FIT | {"now": f"{time.time():.9f}"} | values)
 
 
 def row(report: Report, wanted: Check, host: str = "mx1") -> CheckResult:
@@ -116,7 +116,7 @@ def test_a_new_host_gets_a_warning_if_a_member_cannot_connect_to_it() -> None:
 
 
 def test_remedies_name_ask_pass_where_a_password_helps() -> None:
-    assert "--ask-pass" in row(examined(Scripted("mx1", error=lost(Failure.ACCOUNT))), Check.ACCOUNT).remedy
+    assert "--ask-pass" in row(examined(ScriptedShell("mx1", error=lost(Failure.ACCOUNT))), Check.ACCOUNT).remedy
     assert "--ask-pass" in row(examined(fit(uid="1000", sudo="password")), Check.PRIVILEGE).remedy
     assert "--ask-pass" not in row(examined(fit(uid="1000")), Check.PRIVILEGE).remedy
 
@@ -198,7 +198,7 @@ def test_every_failed_check_has_a_remedy(wanted: Check, values: dict[str, str], 
 def test_an_unreachable_host_fails_one_check_and_the_others_are_unknown(
     failure: Failure, wanted: Check, mends: str
 ) -> None:
-    report = examined(Scripted("mx1", error=lost(failure)))
+    report = examined(ScriptedShell("mx1", error=lost(failure)))
     assert [each.check for each in report.failed] == [wanted]
     assert mends in row(report, wanted).remedy
     after = list(Check)[list(Check).index(wanted) + 1 :]
@@ -310,7 +310,7 @@ def test_a_port_used_by_another_program_fails(foreign: int) -> None:
     assert f"ss -ltnp 'sport = :{foreign}'" in found.remedy
 
 
-class LocalPorts(Scripted):
+class LocalPorts(ScriptedShell):
     """A scripted host that runs the port tests on this host."""
 
     def run(self, words: Sequence[str], given: str = "", seconds: float = 30) -> CommandResult:

@@ -23,7 +23,7 @@ from raftcluster.hosts.remote.hostkeys import HostKey
 from raftcluster.hosts.remote.shell import CommandResult, LocalShell, RunningCommand
 from raftcluster.hosts.remote.ssh import Failure, Login, Ssh, failure_of
 from tests.support.helpers import free_ports
-from tests.support.shells import Scripted
+from tests.support.shells import ScriptedShell
 
 KEY = "AAAAC3NzaC1lZDI1NTE5AAAAIBkK1x2Hh0p0aWqPTnVYx0tE2kWc6mVnB6u0A1sQyJ1b"
 
@@ -243,9 +243,9 @@ def test_the_realm_of_a_host_with_realmd_or_a_keytab(values: str, realm: str | N
 
 def test_the_realm_can_be_queried_alone() -> None:
     assert realm_of(LocalShell()) == "standalone"
-    assert realm_of(Scripted("mx1", {"realmd": ENROLLED})) == "EXAMPLE.ORG"
+    assert realm_of(ScriptedShell("mx1", {"realmd": ENROLLED})) == "EXAMPLE.ORG"
     with pytest.raises(MissingPrivilege, match="--realm"):
-        realm_of(Scripted("mx1", {"keytab": "unreadable"}))
+        realm_of(ScriptedShell("mx1", {"keytab": "unreadable"}))
 
 
 def test_python_interpreters_and_their_missing_modules() -> None:
@@ -277,10 +277,10 @@ def test_the_names_in_the_facts_script_are_found() -> None:
 @pytest.mark.slow
 @given(st.dictionaries(st.sampled_from([name.split(";")[0].strip() for name in NAMES]), VALUES))
 def test_any_output_of_a_host_has_a_finding_and_a_remedy(values: dict[str, str]) -> None:
-    facts = query(Scripted("mx1", values), "/d")
+    facts = query(ScriptedShell("mx1", values), "/d")
     host = CheckedHost(Candidate("mx1", ("192.0.2.1",)), facts, realm=facts.realm)
     checked = check(
-        [host.candidate], lambda each: Scripted("mx1", values), facts, directory="/d", product="p", strict=False
+        [host.candidate], lambda each: ScriptedShell("mx1", values), facts, directory="/d", product="p", strict=False
     )
     for _, (outcome, text, command) in host_findings(host, "/d", checked):
         assert text

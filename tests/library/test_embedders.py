@@ -19,7 +19,7 @@ from raftcluster import Migration, Node, Refusal, Rejected, Service, Worker
 from raftcluster.internal.system import malloc
 from raftcluster.membership.changes import promotion
 from raftcluster.node import node as node_node
-from tests.support.clusters import SECONDS, Cluster, joined
+from tests.support.clusters import SECONDS, Cluster, join_with_retries
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -165,7 +165,9 @@ def test_green_threads_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 def join(cluster: Cluster, number: int) -> Node:
     first, name = cluster.nodes[0], f"mx{number}"
     listen = ("127.0.0.1", free_ports(1)[0])
-    joined(cluster.path(number), address=first.mesh.address, token=first.members.invite(name), node=name, listen=listen)
+    join_with_retries(
+        cluster.path(number), address=first.mesh.address, token=first.members.invite(name), node=name, listen=listen
+    )
     return cluster.start(number)
 
 

@@ -37,7 +37,9 @@ def test_a_forgotten_migration_is_named_and_the_quorum_is_blamed_only_when_it_is
 ) -> None:
     with Cluster(3, Rows, mail=False) as cluster:
         cluster.stop(2)
-        request.getfixturevalue("soon_told")  # A node without a leader closes only after the deadline of a call.
+        request.getfixturevalue(
+            "default_call_deadlines"
+        )  # A node without a leader closes only after the deadline of a call.
         with Node.open(cluster.path(2), machines=[Rows2()], ready_seconds=0, **SETTINGS) as node:
             eventually(lambda: "no link to mx0 and mx1" in error_of_waiting(node))
             text = error_of_waiting(node)

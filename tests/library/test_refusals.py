@@ -14,7 +14,7 @@ from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import QuarantineMachine
 from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.notifications.machine import NotificationsMachine
-from tests.support.cluster_world import GENESIS
+from tests.support.certificate_simulator import GENESIS
 from tests.support.local_host import LocalHost
 
 SIGN = "\u00fc"

@@ -29,7 +29,7 @@ from raftcluster.server.call_server import offered_calls
 from tests.library import start_cases as cases
 from tests.library.generated_calls import BODY, Jobs, Notes, Runs
 from tests.library.start_cases import arguments_of, method_of
-from tests.support.clusters import SECONDS, joined
+from tests.support.clusters import SECONDS, join_with_retries
 from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
 from tests.support.real_nodes import with_the_usual_deadline
@@ -70,7 +70,7 @@ def stopped_cluster(real_nodes: None, tmp_path_factory: pytest.TempPathFactory) 
 
         def join(name: str) -> Path:
             token = str(node.members.invite(name, addresses=["127.0.0.1"], observer=name == "observer"))
-            joined(folder / name, address=first, token=token, node=name, listen=others.pop(), **program())
+            join_with_retries(folder / name, address=first, token=token, node=name, listen=others.pop(), **program())
             return folder / name
 
         node.config.set("a/b", "stored")

@@ -17,7 +17,7 @@ from raftcluster.storage.directory import DataDirectory
 from tests.lifecycle.damage import ALL, FULL, Case, Trial, build
 from tests.support.helpers import SEED
 
-pytestmark = pytest.mark.usefixtures("real_nodes", "impatient")
+pytestmark = pytest.mark.usefixtures("real_nodes", "short_recovery_delays")
 
 Templates = Callable[[int], Path]
 

@@ -23,7 +23,7 @@ from tests.support.clusters import SECONDS, Cluster
 from tests.support.counter import Counter
 from tests.support.helpers import UNREACHABLE, eventually, free_ports
 
-pytestmark = [pytest.mark.usefixtures("real_nodes", "impatient"), pytest.mark.slow]
+pytestmark = [pytest.mark.usefixtures("real_nodes", "short_recovery_delays"), pytest.mark.slow]
 
 
 @pytest.fixture
@@ -233,7 +233,7 @@ def test_a_node_that_was_down_is_handed_the_tombstone(three: Cluster, running: b
     assert [each["fields"]["source"] for each in events(away) if each["event"] == "tombstone-accepted"] == ["a file"]
 
 
-def test_without_a_majority_nothing_is_destroyed(three: Cluster, soon_told: None) -> None:
+def test_without_a_majority_nothing_is_destroyed(three: Cluster, default_call_deadlines: None) -> None:
     three.stop(1)
     three.stop(2)
     with pytest.raises(RaftclusterError):

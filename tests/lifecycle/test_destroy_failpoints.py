@@ -33,7 +33,7 @@ class Founded:
     def __init__(self, directory: Path) -> None:
         self._places = places(directory, NODES)
         with CrashingCluster(directory, SEED, places=self._places) as cluster:
-            cluster.found()
+            cluster.bootstrap()
             self.addresses, self._ids = cluster.addresses, cluster.ids
             cluster.crash(range(NODES))
 
@@ -54,8 +54,8 @@ def destroy(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
     """The cluster is destroyed, and the victim dies at the failpoint meanwhile."""
     cluster.start(range(NODES))
     cluster.arm(victim, failpoint)
-    cluster.tell(deaths.other(cluster, victim), "destroy", "crashes")
-    deaths.dies(cluster, victim)
+    cluster.send(deaths.other_node(cluster, victim), "destroy", "crashes")
+    deaths.expect_crash(cluster, victim)
 
 
 def recorded(cluster: CrashingCluster, number: int) -> list[str]:
@@ -95,13 +95,13 @@ def test_wiping_goes_on_where_it_ended(marked: Path, tmp_path: Path, failpoint: 
     shutil.copytree(marked, data)
     with CrashingCluster(tmp_path, 0, places=[place], addresses=[("127.0.0.1", 1)]) as cluster:
         cluster.launch(0, failpoint)
-        assert cluster.bury(0) == -signal.SIGKILL
+        assert cluster.reap(0) == -signal.SIGKILL
         keys = sorted(data.rglob("node.key"))
         assert keys == [] or failpoint == "destroy.wipe:1", "what gives access goes first"
         if data.exists() and any(data.iterdir()):
             assert (data / MARKER).exists(), "what is left is still marked"
             cluster.launch(0)
-            assert cluster.bury(0) == 1
+            assert cluster.reap(0) == 1
             assert not data.exists()
         else:
             assert failpoint in ("destroy.wipe.directory", "destroy.wipe.after")

@@ -23,7 +23,7 @@ from raftcluster.errors import BackupForeign, DataVersion, LinkRefused, Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.machines.feature_gate import CORE_FEATURES
 from raftcluster.storage.log import NEXT
-from tests.support.clusters import SECONDS, Cluster, joined
+from tests.support.clusters import SECONDS, Cluster, join_with_retries
 from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
 
@@ -93,7 +93,9 @@ def removed_rows(node: Node) -> int:
 def join(cluster: Cluster, number: int, machines: Program, **more: Any) -> None:
     name, listen = f"mx{number}", ("127.0.0.1", free_ports(1)[0])
     token, address = cluster.nodes[0].members.invite(name), ("127.0.0.1", cluster.ports[0])
-    joined(cluster.path(number), address=address, token=token, node=name, listen=listen, machines=machines, **more)
+    join_with_retries(
+        cluster.path(number), address=address, token=token, node=name, listen=listen, machines=machines, **more
+    )
 
 
 def test_a_cluster_in_use_migrates_node_by_node(tmp_path: Path) -> None:

@@ -31,7 +31,7 @@ from tests.support.clusters import Cluster
 from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = [pytest.mark.usefixtures("real_nodes", "impatient"), pytest.mark.slow]
+pytestmark = [pytest.mark.usefixtures("real_nodes", "short_recovery_delays"), pytest.mark.slow]
 
 
 @pytest.fixture(autouse=True)

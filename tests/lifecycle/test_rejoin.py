@@ -36,7 +36,7 @@ from tests.support.counter import Counter
 from tests.support.helpers import UNREACHABLE, eventually
 from tests.support.served import program, started
 
-pytestmark = [pytest.mark.usefixtures("real_nodes", "impatient"), pytest.mark.slow]
+pytestmark = [pytest.mark.usefixtures("real_nodes", "short_recovery_delays"), pytest.mark.slow]
 
 DRAWS = itertools.count()
 

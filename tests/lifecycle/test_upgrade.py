@@ -18,7 +18,7 @@ from raftcluster.internal.version import VERSION
 from tests.long.rollover.load import Load
 from tests.support.checkout import ROOT
 from tests.support.helpers import eventually
-from tests.support.served import SECONDS, Patient, Served, ServedCluster, retried
+from tests.support.served import SECONDS, LongDeadlineServed, Served, ServedCluster, retried
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -66,7 +66,7 @@ def enabled(node: Served) -> bool:
 
 @pytest.mark.slow
 def test_three_nodes_go_from_one_version_to_the_next_while_mail_comes_in(tmp_path: Path, newer: Path) -> None:
-    with ServedCluster(tmp_path, 4, Patient) as cluster:
+    with ServedCluster(tmp_path, 4, LongDeadlineServed) as cluster:
         for _ in range(2):
             cluster.grow()
         members = list(cluster.nodes)

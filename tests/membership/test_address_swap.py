@@ -12,7 +12,7 @@ import raftcluster
 from raftcluster.errors import OutcomeUnknown, Rejected, Unavailable
 from raftcluster.membership.changes.address_swap import record_address, recorded_address
 from raftcluster.transport.ports import Address
-from tests.support.cluster_world import joined_by
+from tests.support.certificate_simulator import joined_by
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 

@@ -16,7 +16,7 @@ from raftcluster.membership.joining.creation import init
 from raftcluster.membership.reconciliation.reconciler import GENESIS
 from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.transport.certificates import Token, certificate_hash
-from tests.support.cluster_world import joined_by
+from tests.support.certificate_simulator import joined_by
 from tests.support.local_host import LocalHost
 
 

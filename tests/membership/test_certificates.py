@@ -30,9 +30,9 @@ from raftcluster.transport.certificates import Token
 from raftcluster.transport.handshake import JOIN
 from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.stream import Stream
-from tests.support.cluster_nodes import PRODUCT, SCHEMA, MembershipCluster, Running, port
+from tests.support.cluster_nodes import PRODUCT, SCHEMA, MembershipCluster, MembershipNode, port
 from tests.support.helpers import eventually
-from tests.support.hierarchy import Forge
+from tests.support.hierarchy import CertificateForger
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -88,9 +88,9 @@ def sleep(cluster: MembershipCluster) -> Path:
     return node.path
 
 
-def wake(cluster: MembershipCluster, path: Path) -> Running:
+def wake(cluster: MembershipCluster, path: Path) -> MembershipNode:
     """It is up again: with the tables of before, until somebody links with it."""
-    node = Running(path, cluster.engine)
+    node = MembershipNode(path, cluster.engine)
     node.host.freeze(lambda: bool(node.mesh.links()))
     cluster.nodes.append(node)
     return node.start()
@@ -103,11 +103,11 @@ def rotated(cluster: MembershipCluster, *, exclude: list[str] | None = None) -> 
     return number
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_recovery_delays")
 def test_asleep_during_three_generations_and_back_without_a_token(cluster: MembershipCluster) -> None:
     frozen = cluster.view()
     path = sleep(cluster)
-    node = Running(path, cluster.engine)
+    node = MembershipNode(path, cluster.engine)
     node.host.freeze(lambda: bool(node.mesh.links()))  # its tables, as they are now
     for exclude in (["mx3.example.org"], [], []):
         rotated(cluster, exclude=exclude)
@@ -132,10 +132,10 @@ def test_a_node_that_was_down_too_long_learns_that_it_must_join_again(cluster: M
     assert node.mesh.links() == {}
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_recovery_delays")
 def test_a_node_removed_while_down_learns_of_its_removal(cluster: MembershipCluster) -> None:
     path = sleep(cluster)
-    node = Running(path, cluster.engine)
+    node = MembershipNode(path, cluster.engine)
     node.host.freeze(lambda: False)
     cluster.members.remove("mx3.example.org")
     eventually(lambda: cluster.certs.show().generation == 3 and cluster.view().pending is None, SECONDS)
@@ -144,7 +144,7 @@ def test_a_node_removed_while_down_learns_of_its_removal(cluster: MembershipClus
     assert node.removed.wait(SECONDS), "it knows, and stops"
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_recovery_delays")
 def test_a_node_that_was_down_during_a_generation_asks_though_no_member_takes_its_request(
     cluster: MembershipCluster,
 ) -> None:
@@ -155,7 +155,7 @@ def test_a_node_that_was_down_during_a_generation_asks_though_no_member_takes_it
     """
     path = sleep(cluster)
     cluster.certs.rotate()
-    node = Running(path, cluster.engine)
+    node = MembershipNode(path, cluster.engine)
     node.host.freeze(lambda: bool(node.mesh.links()))
     proposed, refused = node.host.propose, list[str]()
 
@@ -178,7 +178,7 @@ def test_a_node_that_was_down_during_a_generation_asks_though_no_member_takes_it
     assert "csr" in refused
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_recovery_delays")
 def test_two_nodes_removed_while_down_learn_of_it_though_they_link_with_each_other(cluster: MembershipCluster) -> None:
     for number in (4, 5):
         ask(cluster, cluster.members.invite(f"mx{number}.example.org"), number)
@@ -186,7 +186,7 @@ def test_two_nodes_removed_while_down_learn_of_it_though_they_link_with_each_oth
         eventually(settled(cluster, number - 1), SECONDS, f"{number} voters")
     sleepers = []
     for _ in range(2):
-        sleepers.append(Running(sleep(cluster), cluster.engine))
+        sleepers.append(MembershipNode(sleep(cluster), cluster.engine))
         sleepers[-1].host.freeze(lambda: False)
     for number in (4, 5):
         cluster.members.remove(f"mx{number}.example.org")
@@ -199,11 +199,11 @@ def test_two_nodes_removed_while_down_learn_of_it_though_they_link_with_each_oth
         assert node.removed.wait(SECONDS), "it knows, and stops"
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_recovery_delays")
 def test_a_member_that_says_removed_is_believed_once_the_chain_bears_it_out(
     cluster: MembershipCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    node = Running(sleep(cluster), cluster.engine)
+    node = MembershipNode(sleep(cluster), cluster.engine)
     node.host.freeze(lambda: False)
     second = sleep(cluster)  # without it there is no majority for another manifest
     cluster.members.remove("mx3.example.org")
@@ -218,9 +218,9 @@ def test_a_member_that_says_removed_is_believed_once_the_chain_bears_it_out(
     assert node.removed.wait(SECONDS), "and believes it now"
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_recovery_delays")
 def test_a_removal_notice_without_a_certificate_of_the_chain_is_ignored(cluster: MembershipCluster) -> None:
-    node = Running(sleep(cluster), cluster.engine)
+    node = MembershipNode(sleep(cluster), cluster.engine)
     for _ in range(2):  # all are down, and somebody has the address of one of them
         sleep(cluster)
     asked: list[object] = []
@@ -231,7 +231,7 @@ def test_a_removal_notice_without_a_certificate_of_the_chain_is_ignored(cluster:
         stream.close_with({"refused": "removed", "text": "you were removed", "remedy": ""})
 
     other = cluster.members.get("mx2.example.org")
-    forged = Forge(cluster_id=node.cluster_id, generation=9)
+    forged = CertificateForger(cluster_id=node.cluster_id, generation=9)
     claimer = Mesh(forged.identity(other.node_id), [forged.root], (other.host, other.port), node.about)
     claimer.start({JOIN: claim})
     try:
@@ -244,7 +244,7 @@ def test_a_removal_notice_without_a_certificate_of_the_chain_is_ignored(cluster:
         claimer.close()
 
 
-@pytest.mark.usefixtures("impatient")
+@pytest.mark.usefixtures("short_recovery_delays")
 def test_down_between_trust_and_retire_it_comes_back_without_anything_being_decided(cluster: MembershipCluster) -> None:
     third = cluster.nodes[2]
     third.reconciler.close()
@@ -252,7 +252,7 @@ def test_down_between_trust_and_retire_it_comes_back_without_anything_being_deci
     cluster.engine.propose("cluster", ["csr", number, third.id, third.keystore.request(number)])
     eventually(lambda: len(cluster.view().pending.endorsements) == 2, SECONDS, "the others trust it")  # type: ignore[union-attr]
     path = sleep(cluster)
-    node = Running(path, cluster.engine)
+    node = MembershipNode(path, cluster.engine)
     node.host.freeze(lambda: bool(node.mesh.links()))
     cluster.engine.now += TRUST_TIMEOUT_MS
     eventually(lambda: cluster.view().pending.phase == "switch", SECONDS, "a majority is enough")  # type: ignore[union-attr]

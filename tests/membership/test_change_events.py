@@ -106,7 +106,7 @@ class Told:
 
 
 @pytest.fixture(autouse=True)
-def looks_often(monkeypatch: pytest.MonkeyPatch) -> None:
+def frequent_reconciliation(monkeypatch: pytest.MonkeyPatch) -> None:
     """There is no load here that an auditor would have to spare."""
     monkeypatch.setattr(auditor, "INTERVAL_SECONDS", 0.05)
     monkeypatch.setattr(auditor, "LEADERLESS_SECONDS", 0.2)

@@ -42,8 +42,8 @@ from raftcluster.membership.trust.generations import (
     TRUST_TIMEOUT_MS,
 )
 from tests.membership.cluster_states import ALONE
+from tests.support.certificate_simulator import GENESIS, join, three_voters
 from tests.support.cluster_log import Log
-from tests.support.cluster_world import GENESIS, join, three
 
 
 def begun(number: int = 2) -> Log:
@@ -107,7 +107,7 @@ def test_invited_hosts_share_one_generation() -> None:
 
 def test_links_to_excluded_members_are_not_replaced() -> None:
     """An excluded member may hang: its link stays up for a while, and cannot be replaced."""
-    log = three()
+    log = three_voters()
     before = log.view.active.number  # type: ignore[union-attr]
     log.apply("rotate", "x", ["n3"], False)
     number = before + 1
@@ -162,7 +162,7 @@ def test_trust_switch_retire() -> None:
 
 
 def test_the_third_voter_is_named_by_the_chain_before_it_votes() -> None:
-    log = three()
+    log = three_voters()
     log.apply("removed", "n3")
     number = log.apply("rotate", "x", [], False)
     for node in ("n1", "n2"):
@@ -199,7 +199,7 @@ def test_the_third_voter_is_named_by_the_chain_before_it_votes() -> None:
 
 
 def test_the_leader_switches_last_or_at_a_deadline() -> None:
-    log = three()
+    log = three_voters()
     log.apply("rotate", "x", [], True)
     number = log.pending().number
     for node in ("n1", "n2", "n3"):
@@ -227,7 +227,7 @@ def test_the_leader_switches_last_or_at_a_deadline() -> None:
 
 
 def test_deadlines_of_the_leader() -> None:
-    log = three()
+    log = three_voters()
     log.apply("rotate", "x", [], True)
     number = log.pending().number
     before = number - 1
@@ -256,7 +256,7 @@ def test_deadlines_of_the_leader() -> None:
 
 
 def test_a_member_being_removed_endorses_and_does_not_lead() -> None:
-    log = three()
+    log = three_voters()
     log.apply("removed", "n3")
     number = log.apply("rotate", "x", [], False)
     for node in ("n1", "n2"):
@@ -293,7 +293,7 @@ def test_an_isolated_node_requests_readmission() -> None:
     )
     assert RequestReadmission() in decide(view, lonely)
     assert RequestReadmission() not in decide(view, replace(lonely, isolated_s=0.1))
-    log = three()
+    log = three_voters()
     number = log.apply("rotate", "x", ["n3"], True)
     for node in ("n1", "n2"):
         log.apply("csr", number, node, node.encode())
@@ -345,7 +345,7 @@ def test_a_lost_key_raises_an_alarm() -> None:
 
 
 def test_removal() -> None:
-    log = three()
+    log = three_voters()
     number = log.view.active.number  # type: ignore[union-attr]
     view = applied(log, ["removed", "n3"])
     leader = NodeState(
@@ -357,7 +357,7 @@ def test_removal() -> None:
 
 
 def test_a_member_loses_its_vote_before_its_links() -> None:
-    log = three()
+    log = three_voters()
     number = log.view.active.number  # type: ignore[union-attr]
     view = applied(log, ["leaving", "n3"])
     leader = NodeState(
@@ -373,7 +373,7 @@ def test_a_member_loses_its_vote_before_its_links() -> None:
 
 def test_a_learner_being_removed_is_not_promoted() -> None:
     """Promotion and removal in one pass would leave a voter that is no member."""
-    log = three()
+    log = three_voters()
     join(log, "n4")
     number = log.pending().number
     for each in log.pending().members:
@@ -393,7 +393,7 @@ def test_a_learner_being_removed_is_not_promoted() -> None:
 
 def test_an_uncommitted_change_of_voters_is_waited_for() -> None:
     """The entry that removes the vote may be lost with the leader, while the one that removes the member is not."""
-    log = three()
+    log = three_voters()
     number = log.view.active.number  # type: ignore[union-attr]
     view = applied(log, ["leaving", "n3"])
     leader = NodeState(
@@ -415,7 +415,7 @@ def test_an_uncommitted_change_of_voters_is_waited_for() -> None:
 
 
 def test_an_excluded_member_loses_its_vote() -> None:
-    log = three()
+    log = three_voters()
     number = log.apply("rotate", "x", ["n3"], True)
     for node in ("n1", "n2"):
         log.apply("csr", number, node, node.encode())
@@ -446,7 +446,7 @@ def test_renewal_at_two_thirds_of_the_certificates_life() -> None:
 
 def test_a_generation_that_could_not_be_endorsed_is_aborted_instead_of_minted() -> None:
     """n3 was down and is excluded. It is back now, so the cluster has a quorum although n2 has gone."""
-    log = three()
+    log = three_voters()
     log.apply("rotate", "x", ["n3"], False)
     number = log.pending().number
     before = number - 1

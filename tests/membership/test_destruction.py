@@ -37,8 +37,8 @@ from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.storage.directory import DataDirectory, read_file
 from raftcluster.transport.certificates import new_key
 from raftcluster.transport.ports import Address, Peer
+from tests.support.certificate_simulator import three_voters
 from tests.support.cluster_log import Log
-from tests.support.cluster_world import three
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost
 
@@ -47,7 +47,7 @@ HERE = NodeState("n1", True, 0, {}, {3}, {3}, 3, (3,), LINKED, voters={"n1", "n2
 
 
 def destroying() -> Log:
-    log = three()
+    log = three_voters()
     log.apply("destroy", "e1", "mail", True, "moved", False)
     return log
 

@@ -7,9 +7,9 @@ from typing import cast
 from raftcluster.membership.trust import endorsement
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.transport.certificates import fingerprint, issue, make_request
+from tests.support.certificate_simulator import three_voters
 from tests.support.cluster_log import Log
 from tests.support.cluster_log import key as stand_in
-from tests.support.cluster_world import three
 from tests.support.hierarchy import key
 
 
@@ -22,7 +22,7 @@ class Signing:
 
 def rotating() -> Log:
     """Three voters, and a generation in the phase `trust`."""
-    log = three()
+    log = three_voters()
     number = log.apply("rotate", "x", [], True)
     for node in log.pending().members:
         log.apply("csr", number, node, make_request(key("c1", node, number), node))

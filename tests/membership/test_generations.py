@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from raftcluster.membership.trust.generations import COLLECT_TIMEOUT_MS
-from tests.support.cluster_world import ROUND_MS, World
+from tests.support.certificate_simulator import ROUND_MS, CertificateSimulator
 
 pytestmark = pytest.mark.slow
 
@@ -13,9 +13,9 @@ PHASES = ("collect", "trust", "switch")
 SEEDS = range(10)
 
 
-def grown(seed: int, size: int, *, crash: float = 0.0) -> World:
+def grown(seed: int, size: int, *, crash: float = 0.0) -> CertificateSimulator:
     print(f"seed {seed}")
-    world = World(seed)
+    world = CertificateSimulator(seed)
     for number in range(2, size + 1):
         world.admit(f"n{number}", crash)
     return world
@@ -41,7 +41,7 @@ def test_a_node_that_dies_in_a_phase_and_comes_back_in_time(phase: str, victim: 
     """Time stands still: nobody is left out, the generation waits."""
     world = grown(seed, 3)
     world.log.apply("rotate", "x", [], True)
-    world.until(phase)
+    world.run_until_phase(phase)
     node = (
         world.leader if victim == "the leader" else next(each for each in sorted(world.voters) if each != world.leader)
     )
@@ -62,16 +62,16 @@ def test_a_node_that_is_down_in_a_phase_does_not_hold_up_the_others(phase: str, 
     world = grown(seed, 3)
     world.time = True
     world.log.apply("rotate", "x", [], False)
-    world.until(phase)
+    world.run_until_phase(phase)
     node = (
         world.leader if victim == "the leader" else next(each for each in sorted(world.voters) if each != world.leader)
     )
     world.stop(node)
-    world.until("active")
+    world.run_until_phase("active")
     number = world.log.view.active.number  # type: ignore[union-attr]
     for _ in range(3):
         world.log.apply("rotate", "x", [], False)
-        world.until("active")
+        world.run_until_phase("active")
     assert world.log.view.active.number == number + 3  # type: ignore[union-attr]
     world.start(node)
     world.run(0.05)
@@ -85,7 +85,7 @@ def test_a_patient_generation_is_aborted_when_a_member_is_down(seed: int) -> Non
     world.time = True
     world.stop("n3") if world.leader != "n3" else world.stop("n2")
     number = world.log.apply("rotate", "x", [], True)
-    world.until("active")
+    world.run_until_phase("active")
     view = world.log.view
     assert view.active is not None
     assert view.active.number == number - 1
@@ -106,10 +106,10 @@ def test_removing_three_of_five_one_by_one(seed: int) -> None:
         view = world.log.view
         victim = world.random.choice(sorted(view.live()))
         if victim == world.leader:
-            world.lead()
+            world.elect()
         world.log.apply("removed", victim)
         world.time = True  # who is removed is cut off at once
-        world.cut()
+        world.drop_invalid_links()
         world.run(0.05)
         assert victim not in world.log.view.live()
         assert len(world.log.view.live()) == left
@@ -136,7 +136,7 @@ def test_an_adversary_with_everything(seed: int) -> None:
     world.run(0.02)
 
 
-def with_observers(seed: int, voters: int, observers: int) -> World:
+def with_observers(seed: int, voters: int, observers: int) -> CertificateSimulator:
     world = grown(seed, voters)
     for number in range(voters + 1, voters + observers + 1):
         world.admit(f"n{number}", 0.0, observer=True)
@@ -148,13 +148,13 @@ def test_observers_that_stop_in_a_phase_hold_up_nothing_and_return_without_a_gen
     """Time stands still, so no deadline helps. The observers are the majority of the members."""
     world = with_observers(PHASES.index(phase), 2, 3)
     world.log.apply("rotate", "x", [], True)
-    world.until(phase)
+    world.run_until_phase(phase)
     for node in ("n3", "n4", "n5"):
         world.stop(node)
-    world.until("active", 0.05)
+    world.run_until_phase("active", 0.05)
     for _ in range(2):
         number = world.log.apply("rotate", "x", [], True)
-        world.until("active", 0.05)
+        world.run_until_phase("active", 0.05)
     assert {each.node_id for each in world.log.view.live().values() if each.asleep_since} == {"n3", "n4", "n5"}
     for node in ("n3", "n4", "n5"):
         world.start(node)

@@ -26,7 +26,7 @@ from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.connect import dial_rooted
-from tests.support.cluster_nodes import PRODUCT, SCHEMA, MembershipCluster, Running, port
+from tests.support.cluster_nodes import PRODUCT, SCHEMA, MembershipCluster, MembershipNode, port
 from tests.support.helpers import eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -68,7 +68,7 @@ def refused(cluster: MembershipCluster, token: Token, **other: Any) -> Rejected:
     return caught.value
 
 
-def only_replaced(one: Running, other: Running) -> bool:
+def only_replaced(one: MembershipNode, other: MembershipNode) -> bool:
     """True if links between these nodes have ended, each because one of its ends had the next one already."""
     here = [each.reason for each in one.downs if each.peer == other.id]
     there = [each.reason for each in other.downs if each.peer == one.id]

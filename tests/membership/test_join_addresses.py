@@ -15,7 +15,7 @@ from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 from raftcluster.membership.joining import address_trial
 from raftcluster.transport import sockets
-from tests.support.clusters import joined
+from tests.support.clusters import join_with_retries
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -57,7 +57,7 @@ def hosts(node: Node) -> dict[str, str]:
 @pytest.mark.slow
 def test_hosts_without_dns_get_the_addresses_at_which_they_were_reached(first: Node, tmp_path: Path) -> None:
     said: list[str] = []
-    joined(tmp_path / "q", **invited(first, "q"), progress=said.append)
+    join_with_retries(tmp_path / "q", **invited(first, "q"), progress=said.append)
     assert hosts(first) == {"p": HERE, "q": HERE}
     assert all(f"{name} gets the address {HERE}" in str(said) for name in "pq")
     with Node.open(tmp_path / "q"):
@@ -66,10 +66,10 @@ def test_hosts_without_dns_get_the_addresses_at_which_they_were_reached(first: N
 
 def test_a_name_that_other_members_use_is_not_replaced(first: Node, tmp_path: Path, names: dict[str, str]) -> None:
     names |= {"p.invalid": HERE, "q.invalid": HERE}
-    joined(tmp_path / "q", **invited(first, "q"))
+    join_with_retries(tmp_path / "q", **invited(first, "q"))
     del names["p.invalid"]
     with pytest.raises(Rejected, match=r"r cannot look up p\.invalid.*/etc/hosts.*--advertise"):
-        joined(tmp_path / "r", **invited(first, "r"))
+        join_with_retries(tmp_path / "r", **invited(first, "r"))
     assert hosts(first) == {"p": "p.invalid", "q": "q.invalid"}
 
 
@@ -80,17 +80,17 @@ def test_a_host_that_cannot_be_reached_keeps_its_token(
     how, said = invited(first, "q"), list[str]()
     how["listen"] = ("127.0.0.2", how["listen"][1])  # It connects from another address, as behind NAT.
     with pytest.raises(Rejected, match=r"cannot look up q\.invalid.*/etc/hosts.*--advertise"):
-        joined(tmp_path / "q", **how)
+        join_with_retries(tmp_path / "q", **how)
     assert hosts(first) == {"p": "p.invalid"}
     names["q.invalid"] = "127.0.0.3"
-    joined(tmp_path / "q", **how, progress=said.append)
+    join_with_retries(tmp_path / "q", **how, progress=said.append)
     assert "warning: q does not answer at q.invalid" in str(said), "its port may be opened later"
 
 
 def test_a_host_joins_from_the_address_that_it_listens_at(first: Node, tmp_path: Path) -> None:
     how = invited(first, "q")
     how["listen"] = ("127.0.0.2", how["listen"][1])
-    joined(tmp_path / "q", **how)
+    join_with_retries(tmp_path / "q", **how)
     assert hosts(first)["q"] == "127.0.0.2"
 
 

@@ -27,7 +27,7 @@ from tests.membership.cluster_states import (
     joiner,
     three,
 )
-from tests.support.cluster_log import Log, genesis, key, minting, pin, vouch
+from tests.support.cluster_log import Log, genesis, key, mint_command, pin, trust_command
 
 
 def test_genesis_makes_a_cluster_of_one_and_is_idempotent() -> None:
@@ -204,7 +204,7 @@ def test_a_node_that_asks_while_requests_are_collected_enters_the_same_generatio
     log.apply("begin", "x", joiner())
     assert log.apply("begin", "y", joiner("n3", "t3", csr=b"csr-n3")) == 2
     log.apply("csr", 2, "n1", b"csr-n1")
-    assert log.refused(*minting(log.view, "n1", "n2")) == "incomplete", "minted before the second one came"
+    assert log.refused(*mint_command(log.view, "n1", "n2")) == "incomplete", "minted before the second one came"
     log.mint()
     log.trust("n1")
     log.switch("n1")
@@ -216,17 +216,17 @@ def test_a_node_that_asks_while_requests_are_collected_enters_the_same_generatio
 def test_minted_is_accepted_once_and_only_for_all_collected_requests() -> None:
     log = invited()
     log.apply("begin", "x", joiner())
-    assert log.refused(*minting(log.view, "n2")) == "incomplete"
-    assert log.refused(*minting(log.view)) == "other-request", "n1 has sent none"
+    assert log.refused(*mint_command(log.view, "n2")) == "incomplete"
+    assert log.refused(*mint_command(log.view)) == "other-request", "n1 has sent none"
     log.apply("csr", 2, "n1", b"csr-n1")
-    early = minting(log.view)
+    early = mint_command(log.view)
     log.apply("csr", 2, "n1", b"csr-n1-again")
     assert log.refused(*early) == "other-request"
-    assert log.refused(*minting(log.view, "n1", "n2", "n3")) == "incomplete"
-    assert log.refused(*minting(log.view, number=3)) == "not-under-way"
+    assert log.refused(*mint_command(log.view, "n1", "n2", "n3")) == "incomplete"
+    assert log.refused(*mint_command(log.view, number=3)) == "not-under-way"
     assert log.refused("csr", 2, "n2", b"another") == "joiner-bound"
     assert log.refused("csr", 2, "n9", b"another") == "no-member"
-    verb, number, root, _, signature, issued = minting(log.view)
+    verb, number, root, _, signature, issued = mint_command(log.view)
     assert log.refused(verb, number, root, b"another", signature, issued) == "other-manifest"
     assert log.refused(verb, number, b"", early[3], signature, issued) == "malformed"
     log.mint()
@@ -247,7 +247,7 @@ def test_reports_out_of_order_are_refused_and_doubled_ones_change_nothing() -> N
     assert log.refused("switch", 2) == "out-of-order", "no majority has endorsed it"
     assert log.refused("trusted", 2, "n1", []) == "malformed", "a voter must endorse"
     assert log.refused("trusted", 2, "n1", [key(2, "n1"), b"s"]) == "pin", "with the key that the manifest before names"
-    first = vouch(log.view, "n1")
+    first = trust_command(log.view, "n1")
     log.apply(*first)
     log.apply(*first)
     assert log.refused("trusted", 2, "n9", []) == "no-member"

@@ -16,7 +16,7 @@ from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, Remov
 from raftcluster.internal import limits
 from raftcluster.membership.reconciliation.reconciler import Reconciler
 from raftcluster.membership.state.tables import ClusterView
-from tests.support.clusters import SECONDS, Cluster, joined
+from tests.support.clusters import SECONDS, Cluster, join_with_retries
 from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
 
@@ -66,7 +66,7 @@ def cluster_of(folder: Path, size: int) -> Cluster:
 def join_anew(cluster: Cluster, number: int, token: str, path: Path, node: str) -> Node:
     """A new node, with an empty directory."""
     via = next(iter(cluster.nodes.values())).facts["listen"]
-    joined(
+    join_with_retries(
         path,
         address=(via[0], via[1]),
         token=token,

@@ -26,7 +26,7 @@ from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust import recovery_statement
 from raftcluster.transport import certificates
-from tests.support.clusters import SECONDS, Cluster, joined
+from tests.support.clusters import SECONDS, Cluster, join_with_retries
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -55,7 +55,9 @@ def one(tmp_path: Path) -> Iterator[Cluster]:
 def join(cluster: Cluster, number: int, token: Any = None, name: str = "") -> None:
     first, name = cluster.nodes[0], name or f"mx{number}"
     place = {"node": name, "listen": (HERE, free_ports(1)[0])}
-    joined(cluster.path(number), address=first.mesh.address, token=token or first.members.invite(name), **place)
+    join_with_retries(
+        cluster.path(number), address=first.mesh.address, token=token or first.members.invite(name), **place
+    )
 
 
 def alarm(node: Node, code: str) -> str:
@@ -108,7 +110,7 @@ def test_a_copy_stops_and_its_original_goes_on(tmp_path: Path) -> None:
 
 
 def test_a_host_that_has_joined_and_does_not_run_blocks_nobody(
-    one: Cluster, impatient: None, monkeypatch: pytest.MonkeyPatch
+    one: Cluster, short_recovery_delays: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(admission, "COLLECT_TIMEOUT_MS", 0)
     join(one, 1)
@@ -167,7 +169,7 @@ def test_each_refusal_of_a_host_has_its_remedy(tmp_path: Path, monkeypatch: pyte
         assert remedy in alarm(first, "other-cluster")
 
 
-def test_a_move_without_a_quorum_says_what_took_effect(tmp_path: Path, soon_told: None) -> None:
+def test_a_move_without_a_quorum_says_what_took_effect(tmp_path: Path, default_call_deadlines: None) -> None:
     with Cluster(tmp_path, 2) as cluster:
         cluster.stop(1)
         (port,) = free_ports(1)

@@ -13,7 +13,7 @@ from raftcluster.membership import api
 from raftcluster.membership.api import read
 from raftcluster.membership.reconciliation.reconciler import Reconciler
 from raftcluster.transport.certificates import request_fingerprint
-from tests.support.clusters import SECONDS, Cluster, joined
+from tests.support.clusters import SECONDS, Cluster, join_with_retries
 from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
 
@@ -26,7 +26,7 @@ def add_observer(cluster: Cluster, folder: Path, name: str) -> Node:
     token = first.members.invite(name, observer=True, author="anna")
     listen = ("127.0.0.1", free_ports(1)[0])
     address = tuple(first.facts["listen"])
-    joined(folder / name, address=address, token=str(token), node=name, listen=listen, machines=[Counter()])
+    join_with_retries(folder / name, address=address, token=str(token), node=name, listen=listen, machines=[Counter()])
     return Node.open(folder / name, machines=[Counter()], ready_seconds=SECONDS, nameservers="none")
 
 

@@ -12,7 +12,7 @@ from raftcluster import Node
 from raftcluster.errors import Unavailable
 from raftcluster.internal.host import PRODUCT
 from raftcluster.membership.state.product import FEATURE
-from tests.support.clusters import SECONDS, Cluster, joined
+from tests.support.clusters import SECONDS, Cluster, join_with_retries
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -29,7 +29,7 @@ def test_the_first_program_that_opens_a_cluster_names_its_product(tmp_path: Path
         assert node.members.facts().product == FORMER
         token = node.members.invite("mx1")
         where = {"address": ("127.0.0.1", first), "listen": ("127.0.0.1", second)}
-        joined(tmp_path / "mx1", token=token, node="mx1", product=FORMER, **where)
+        join_with_retries(tmp_path / "mx1", token=token, node="mx1", product=FORMER, **where)
         with Node.open(tmp_path / "mx1", product=FORMER, ready_seconds=SECONDS) as other:
             eventually(lambda: len(other.status()["voters"]) == 2, SECONDS)
             eventually(lambda: not node.status()["alarms"], SECONDS)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from raftcluster.membership.joining.admission import generation_progress
-from tests.support.cluster_world import three
+from tests.support.certificate_simulator import three_voters
 
 
 def test_progress_names_the_members_that_are_waited_for() -> None:
-    log = three()
+    log = three_voters()
     names = {each.node_id: each.name for each in log.view.live().values()}
     number = log.view.newest + 1
     assert generation_progress(log.view, number) == f"generation {number}: not under way"

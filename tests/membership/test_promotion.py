@@ -8,8 +8,8 @@ from raftcluster.membership.changes import promotion
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.reconciliation.actions import AddVoter, NodeState, ProposeAmendment, RemoveVoter, Renew
 from raftcluster.membership.trust.generations import COLLECT_TIMEOUT_MS
+from tests.support.certificate_simulator import join, joined_by, three_voters
 from tests.support.cluster_log import Log
-from tests.support.cluster_world import join, joined_by, three
 
 
 def complete(log: Log, *silent: str) -> None:
@@ -86,7 +86,7 @@ def test_the_named_learner_waits_for_a_generation_that_will_not_name_it() -> Non
 
 
 def test_a_learner_waits_until_the_chain_has_lost_a_removed_voter() -> None:
-    log = join(three(), "n4")
+    log = join(three_voters(), "n4")
     complete(log)
     log.apply("removed", "n3")
     assert decisions.decide(log.view, leader(log, {"n1", "n2"}, {"n4"})) == [Renew()]

@@ -24,7 +24,7 @@ from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.certificates import make_request, new_key, request_hash
 from raftcluster.transport.ports import Identity, LinkInfo, Links, Peer
-from tests.support.cluster_nodes import PRODUCT, Access, Engine
+from tests.support.cluster_nodes import PRODUCT, FakeRaft, FakeRaftHost
 from tests.support.helpers import no_more_threads
 
 ABOUT = {"product": PRODUCT, "schema": {"cluster": 1}}
@@ -69,8 +69,8 @@ class Founder:
         init(path, "mx1.example.org", where, where, PRODUCT, cluster="mail")
         self.directory = DataDirectory.open(path)
         node = self.directory.read_node()
-        self.engine = Engine()
-        self.host = Access(self.engine, node["node_id"])
+        self.engine = FakeRaft()
+        self.host = FakeRaftHost(self.engine, node["node_id"])
         self.engine.leading, self.engine.seats = self.host.id, {self.host.id}
         self.keystore = Keystore(self.directory, node["cluster_id"], self.host.id)
         recorder = Recorder(EventLog(self.directory.events), node, SystemLog(None, None))

@@ -14,7 +14,7 @@ from raftcluster.membership.changes.removal import RENEWAL_TIMEOUT, removal_stag
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust.manifests import is_endorsed, majority
-from tests.support.cluster_world import World, joined_by
+from tests.support.certificate_simulator import CertificateSimulator, joined_by
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually
@@ -64,7 +64,7 @@ def test_the_chain_has_dropped_the_fourth_voter_when_the_call_returns(
 @pytest.mark.parametrize("by_itself", [False, True])
 @pytest.mark.parametrize("victim", ["n1", "n2"])
 def test_a_leaving_member_endorses_in_place_of_a_voter_that_dies(victim: str, by_itself: bool) -> None:
-    world = World(1)
+    world = CertificateSimulator(1)
     for node_id in ("n2", "n3", "n4"):
         world.admit(node_id, 0.0)
     world.link(1.0)

@@ -11,8 +11,8 @@ from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.membership.trust.generations import MAX_ASLEEP_MS
+from tests.support.certificate_simulator import join, joined_by, three_voters
 from tests.support.cluster_log import Log, pin
-from tests.support.cluster_world import join, joined_by, three
 
 
 def complete(log: Log) -> None:
@@ -35,7 +35,7 @@ def renew(log: Log) -> int:
 
 def observed() -> Log:
     """Return three voters with the observer n4."""
-    log = join(three(), "n4", observer=True)
+    log = join(three_voters(), "n4", observer=True)
     complete(log)
     return log
 

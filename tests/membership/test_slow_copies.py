@@ -16,10 +16,10 @@ from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust import generations
 from raftcluster.node.replication import Replication
 from raftcluster.transport.stream import Stream
-from tests.support.clusters import joined
+from tests.support.clusters import join_with_retries
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = [pytest.mark.usefixtures("real_nodes", "impatient"), pytest.mark.slow]
+pytestmark = [pytest.mark.usefixtures("real_nodes", "short_recovery_delays"), pytest.mark.slow]
 
 
 def test_hosts_that_catch_up_do_not_cut_each_other_off(
@@ -54,7 +54,9 @@ def test_hosts_that_catch_up_do_not_cut_each_other_off(
         for number in (2, 3):
             name = f"mx{number}"
             token = str(first.members.invite(name))
-            joined(tmp_path / name, address=addresses[0], token=token, node=name, listen=addresses[number - 1])
+            join_with_retries(
+                tmp_path / name, address=addresses[0], token=token, node=name, listen=addresses[number - 1]
+            )
             eventually(lambda number=number: generation() >= number)
         third = running.enter_context(raftcluster.Node.open(tmp_path / "mx3", ready_seconds=0))
         eventually(lambda: third.status()["leader"])

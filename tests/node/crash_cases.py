@@ -29,8 +29,8 @@ def rotate(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
     generation = cluster.ask(victim, "generation")
     owing = deaths.rotate(cluster, victim, failpoint)
     assert owing is not None
-    cluster.forgive(owing)
-    cluster.stop()
+    cluster.discard_answer(owing)
+    cluster.stop_writing()
     cluster.start([victim])
     rotated(cluster, generation)
 
@@ -46,28 +46,28 @@ def mint(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
     """The victim's minting child dies, again and again; the victim does not."""
     generation = cluster.ask(victim, "generation")
     assert cluster.ask(victim, "arm", failpoint, 1) == "armed"
-    cluster.insist(victim, "rotate")
+    cluster.ask_with_retries(victim, "rotate")
     eventually(
         lambda: f"exited with status {-signal.SIGKILL}" in str(cluster.ask(victim, "status")["alarms"]),
         ANSWER_SECONDS,
         "the minting child dies",
     )
     assert cluster.ask(victim, "arm", None, 1) == "armed"
-    cluster.stop()
+    cluster.stop_writing()
     rotated(cluster, generation)
 
 
 def remove(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
     """A member is removed; afterwards its host joins as a new one."""
-    cluster.stop()
+    cluster.stop_writing()
     leader = cluster.leader()
     gone = next(number for number in range(1, NODES) if number not in (victim, leader))
     asked = next(number for number in cluster.nodes if number not in (victim, gone))
     cluster.arm(victim, failpoint)
-    cluster.tell(asked, "remove", cluster.ids[gone])
-    deaths.dies(cluster, victim)
+    cluster.send(asked, "remove", cluster.ids[gone])
+    deaths.expect_crash(cluster, victim)
     cluster.start([victim])
-    cluster.forgive(asked)
+    cluster.discard_answer(asked)
     out(cluster, gone, asked)
     cluster.admit(gone)
     eventually(lambda: cluster.voters() == NODES, ANSWER_SECONDS, "the new member votes")
@@ -92,7 +92,7 @@ def out(cluster: CrashingCluster, gone: int, asked: int) -> None:
 
 def make_room(cluster: CrashingCluster, victim: int) -> int:
     """Another one than the victim is removed, so that its host can join as a new one; its number."""
-    cluster.stop()
+    cluster.stop_writing()
     leader = cluster.leader()
     gone = next(number for number in range(1, NODES) if number not in (victim, leader))
     out(cluster, gone, leader)
@@ -103,8 +103,8 @@ def join(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
     """A host joins."""
     new = make_room(cluster, victim)
     cluster.arm(victim, failpoint)
-    joined = cluster.ask_to_join(new, deaths.other(cluster, victim))
-    deaths.dies(cluster, victim)
+    joined = cluster.start_join(new, deaths.other_node(cluster, victim))
+    deaths.expect_crash(cluster, victim)
     cluster.start([victim])
     joined()
     cluster.start([new])
@@ -114,13 +114,13 @@ def join(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
 def promote(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
     """A new member becomes a voter."""
     new = make_room(cluster, victim)
-    cluster.ask_to_join(new, victim)()
+    cluster.start_join(new, victim)()
     cluster.arm(victim, failpoint)
     cluster.launch(new)
-    deaths.dies(cluster, victim)
+    deaths.expect_crash(cluster, victim)
     cluster.start([victim])
-    assert cluster.hear(new) == "open"
-    cluster.know(new)
+    assert cluster.receive(new) == "open"
+    cluster.fetch_id(new)
     eventually(lambda: cluster.voters() == NODES, ANSWER_SECONDS, "the new member votes")
 
 

@@ -10,7 +10,7 @@ from raftcluster.membership.joining.node_record import REJOINED
 from raftcluster.node.alarms import monitor, sampler
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import sockets
-from tests.support.clusters import SECONDS, Cluster, joined
+from tests.support.clusters import SECONDS, Cluster, join_with_retries
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -73,7 +73,7 @@ def test_a_joining_member_that_has_had_a_link_is_down_without_delay(tmp_path, mo
         node = cluster.nodes[0]
         token = str(node.members.invite("new"))
         listen = ("127.0.0.1", *free_ports(1))
-        joined(tmp_path / "new", address=node.mesh.address, token=token, node="new", listen=listen)
+        join_with_retries(tmp_path / "new", address=node.mesh.address, token=token, node="new", listen=listen)
         with DataDirectory.open(tmp_path / "new") as directory:  # It waits for a copy of the tables, which never comes.
             directory.update_node(**{REJOINED: True})
         with Node.open(tmp_path / "new", ready_seconds=0, nameservers="none"):
@@ -88,7 +88,9 @@ def test_a_joining_member_is_down_only_once_it_is_overdue(tmp_path, monkeypatch,
     with Cluster(tmp_path, 1, alarm_command='[ "$ALARM_CODE" != member-down ]') as cluster:
         node, path = cluster.nodes[0], cluster.path(0)
         token, listen = str(node.members.invite("new")), ("127.0.0.1", *free_ports(1))
-        joined(tmp_path / "new", address=("127.0.0.1", cluster.ports[0]), token=token, node="new", listen=listen)
+        join_with_retries(
+            tmp_path / "new", address=("127.0.0.1", cluster.ports[0]), token=token, node="new", listen=listen
+        )
         assert events(path, "member-down") == []
         monkeypatch.setattr(sampler, "JOINING_SECONDS", 0.0)
         eventually(lambda: caplog.text.count("failed for member-down new: exit status 1") == 3, SECONDS, "3 attempts")

@@ -41,7 +41,7 @@ class Clusters:
             directory = self._directories()
             made = CrashingCluster(directory, SEED, places=places(directory, NODES), options=SMALL)
             made = self._running.enter_context(made)
-            made.found()
+            made.bootstrap()
             return made
         taken, self._free = self._free, None
         return taken
@@ -67,15 +67,15 @@ def test_a_crash_anywhere_costs_nothing_that_was_acknowledged(clusters: Clusters
     leader = cluster.leader()
     victim = leader if case.leads else next(number for number in range(NODES) if number != leader)
     with nullcontext() if case.work in (deaths.campaign, deaths.vote) else cluster.led_by(leader):
-        cluster.write()
+        cluster.start_writing()
         for number in range(NODES):
-            cluster.acknowledged(number, BEFORE)
+            cluster.wait_for_acks(number, BEFORE)
         owing = case.work(cluster, victim, case.name)
         if owing is not None:
-            cluster.forgive(owing)
+            cluster.discard_answer(owing)
     for number in sorted(cluster.writing):
-        cluster.acknowledged(number, AFTER)
-    cluster.stop()
+        cluster.wait_for_acks(number, AFTER)
+    cluster.stop_writing()
     cluster.start(set(range(NODES)) - set(cluster.nodes))
     eventually(cluster.settled, ANSWER_SECONDS, "all agree")
     assert cluster.check(reader=victim) == []

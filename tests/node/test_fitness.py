@@ -15,7 +15,7 @@ from raftcluster.internal import limits
 from raftcluster.node.alarms import fitness, monitor, progress
 from raftcluster.server.web.metrics import scrape
 from raftcluster.server.web.readiness import obstacle
-from tests.support.clusters import Cluster, joined
+from tests.support.clusters import Cluster, join_with_retries
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -74,7 +74,9 @@ def test_a_joining_host_without_tables_is_not_ok_and_its_leader_says_so(tmp_path
         leader = cluster.nodes[0]
         token = str(leader.members.invite("new"))
         listen = ("127.0.0.1", *free_ports(1))
-        joined(tmp_path / "new", address=("127.0.0.1", cluster.ports[0]), token=token, node="new", listen=listen)
+        join_with_retries(
+            tmp_path / "new", address=("127.0.0.1", cluster.ports[0]), token=token, node="new", listen=listen
+        )
         monkeypatch.setattr(limits, "DOWN_SECONDS", 1.5)
         with open_behind(tmp_path / "new") as new:
             assert_unfit(new)

@@ -16,7 +16,7 @@ from raftcluster.consensus.runtime import Runtime
 from raftcluster.extension import Extension
 from raftcluster.objects import Dict
 from raftcluster.server.worker_server import WorkerServer
-from tests.support.clusters import SECONDS, joined
+from tests.support.clusters import SECONDS, join_with_retries
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -54,7 +54,7 @@ class JoinedPair:
             node.notifications.publish("info", "hello")
             Routes(node).set("example.org", "inner")
             token = str(node.members.invite("mx2", addresses=["127.0.0.1"]))
-            joined(folder / "mx2", address=first, token=token, node="mx2", listen=second, **self._program())
+            join_with_retries(folder / "mx2", address=first, token=token, node="mx2", listen=second, **self._program())
             node.config.set("gateway/later", True)
 
     def _program(self):

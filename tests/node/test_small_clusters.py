@@ -196,7 +196,7 @@ def test_of_two_nodes_none_may_be_down_and_nothing_is_lost(
             load.add(node)
         load.goes_on()
         retried(lambda: cluster.nodes[0].client.greylist.configure({"on_unavailable": on_unavailable}), "the setting")
-        eventually(cluster.alike, SECONDS, "both know the setting")
+        eventually(cluster.settings_agree, SECONDS, "both know the setting")
         leader = cluster.leader()
         gone = leader if leads else next(node for node in cluster.nodes if node is not leader)
         survivor = next(node for node in cluster.nodes if node is not gone)

@@ -26,7 +26,7 @@ from raftcluster.storage.directory import DataDirectory
 from raftcluster.testing import Cluster
 from tests.support import checkout
 from tests.support.checkout import module_name
-from tests.support.clusters import joined
+from tests.support.clusters import join_with_retries
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -114,7 +114,9 @@ def test_every_part_reports_a_defect_and_recovers(
         raftcluster.init(tmp_path / "mx1", cluster="test", node="mx1", listen=("127.0.0.1", ports[0]))
         other = running.enter_context(raftcluster.Node.open(tmp_path / "mx1", nameservers="none"))
         token = str(other.members.invite("mx2"))
-        joined(tmp_path / "mx2", address=other.mesh.address, token=token, node="mx2", listen=("127.0.0.1", ports[1]))
+        join_with_retries(
+            tmp_path / "mx2", address=other.mesh.address, token=token, node="mx2", listen=("127.0.0.1", ports[1])
+        )
         with monkeypatch.context() as defects:
             defects.setattr(Background, "__init__", construct_broken)
             node = open_with_all_parts(tmp_path, ports, running)

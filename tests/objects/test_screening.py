@@ -139,7 +139,7 @@ def test_a_command_from_before_the_quorum_is_refused_if_the_others_lack_it():
         assert [len(Less(node, deadline=PATIENT).rows) for node in cluster] == [0, 0, 0]
 
 
-def test_held_commands_end_with_their_node_or_are_applied_in_order(soon_told):
+def test_held_commands_end_with_their_node_or_are_applied_in_order(default_call_deadlines):
     with stopped_cluster() as cluster:
         outcome = submitted(More(cluster.start(0, More), deadline=PATIENT).put, 1)
         cluster.stop(0)

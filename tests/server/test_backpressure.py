@@ -15,7 +15,7 @@ from raftcluster.internal import limits
 from raftcluster.server.call_server import WORKER_LOOP_STREAMS
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
-from tests.support.raw_client import Raw
+from tests.support.raw_client import RawClient
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -78,10 +78,10 @@ def test_all_allowed_watches_get_a_large_value_in_bounded_memory(node, server, w
 
 @pytest.mark.parametrize("minor", [protocol.MINOR_0_6, MINOR])
 def test_a_stalled_process_holds_up_neither_watches_nor_checks(server, worker, minor):
-    with Raw(server.path) as raw, bounded_memory():
+    with RawClient(server.path) as raw, bounded_memory():
         (stalled,) = server._connections
-        raw.say([1, protocol.HELLO, minor, None])
-        raw.say(*([number, "config.watch", {"prefix": "large", "since": 0}, None] for number in range(1, 101)))
+        raw.send([1, protocol.HELLO, minor, None])
+        raw.send(*([number, "config.watch", {"prefix": "large", "since": 0}, None] for number in range(1, 101)))
         eventually(lambda: stalled.unsent)
         with worker.config.watch("large", since=0) as watch:
             assert [next(watch)["value"][0] for _ in range(VERSIONS)] == list(range(VERSIONS))
@@ -91,14 +91,14 @@ def test_a_stalled_process_holds_up_neither_watches_nor_checks(server, worker, m
 
 
 def test_a_listing_pauses_at_a_mebibyte_of_unread_items(server):
-    with Raw(server.path) as raw:
-        raw.say([1, protocol.HELLO, MINOR, None], [1, "config.history", {"key": "large"}, None])
+    with RawClient(server.path) as raw:
+        raw.send([1, protocol.HELLO, MINOR, None], [1, "config.history", {"key": "large"}, None])
         for number, reply in ((2, [1, protocol.MORE, 2, None]), (3, [1, protocol.CANCEL, None, None])):
-            assert [raw.hear()[1] for _ in range(2)] == [protocol.ITEM] * 2
-            raw.say([number, "config.keys", {}, None])
-            assert raw.hear()[0] == number
-            raw.say(reply)
-        assert raw.hear() == [1, protocol.END, None]
+            assert [raw.receive()[1] for _ in range(2)] == [protocol.ITEM] * 2
+            raw.send([number, "config.keys", {}, None])
+            assert raw.receive()[0] == number
+            raw.send(reply)
+        assert raw.receive() == [1, protocol.END, None]
 
 
 @pytest.mark.parametrize("values", [[1] * 2 * limits.WORKER_WINDOW, [LARGE] * 2], ids=["items", "bytes"])

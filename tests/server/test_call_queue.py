@@ -17,7 +17,7 @@ from raftcluster.server.call_server import OfferedCall
 from raftcluster.server.worker_server import WorkerServer
 from tests.support.helpers import eventually
 from tests.support.local_node import LocalNode
-from tests.support.raw_client import Raw
+from tests.support.raw_client import RawClient
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -61,71 +61,71 @@ def flood(method: str, count: int, **arguments: Any) -> list[Any]:
 
 @pytest.mark.parametrize(("method", "kind"), [("work", VALUE), ("listing", END)])
 def test_hundreds_of_calls_on_one_connection_wait_in_order(server: NarrowServer, method: str, kind: int) -> None:
-    with Raw(server.path) as raw:
-        raw.say(*flood(method, 200))
+    with RawClient(server.path) as raw:
+        raw.send(*flood(method, 200))
         server.gate.set()
-        assert [raw.hear()[:2] for _ in range(200)] == [[number, kind] for number in range(1, 201)]
+        assert [raw.receive()[:2] for _ in range(200)] == [[number, kind] for number in range(1, 201)]
 
 
 def test_the_wait_counts_against_the_deadline(server: NarrowServer) -> None:
-    with Raw(server.path) as raw:
-        raw.say(
+    with RawClient(server.path) as raw:
+        raw.send(
             [1, "work", {"name": "first"}, None],
             [2, "work", {"name": "patient", "deadline": 50.0}, None],
             [3, "work", {"name": "hasty", "deadline": 0.2}, None],
         )
-        number, _, error = raw.hear()
+        number, _, error = raw.receive()
         assert (number, error["code"]) == (3, "unavailable")
         server.gate.set()
-        raw.say([4, "work", {"name": "last"}, None])
-        assert [raw.hear()[1] for _ in range(3)] == [VALUE] * 3
+        raw.send([4, "work", {"name": "last"}, None])
+        assert [raw.receive()[1] for _ in range(3)] == [VALUE] * 3
     deadlines = dict(server.begun)
     assert list(deadlines) == ["first", "patient", "last"]
     assert deadlines["patient"] < 49.9
 
 
 def test_connections_take_turns(server: NarrowServer) -> None:
-    with Raw(server.path) as busy, Raw(server.path) as modest:
-        busy.say(*flood("work", 100))
-        modest.say([1, "work", {"name": "modest"}, None])
+    with RawClient(server.path) as busy, RawClient(server.path) as modest:
+        busy.send(*flood("work", 100))
+        modest.send([1, "work", {"name": "modest"}, None])
         eventually(lambda: server.stats().get("calls") == 101)
         server.gate.set()
-        assert modest.hear()[1] == VALUE
+        assert modest.receive()[1] == VALUE
     assert "modest" in dict(server.begun[:3])
 
 
 def test_answers_do_not_pile_up_for_a_client_that_does_not_read(server: NarrowServer) -> None:
     server.gate.set()
-    with Raw(server.path) as slow, Raw(server.path) as other:
-        slow.say(*flood("work", 40, name="slow", size=1_000_000))
+    with RawClient(server.path) as slow, RawClient(server.path) as other:
+        slow.send(*flood("work", 40, name="slow", size=1_000_000))
         for message in flood("work", 40):
-            other.say(message)
-            other.hear()
+            other.send(message)
+            other.receive()
         assert [name for name, _ in server.begun].count("slow") < 20
-        assert [slow.hear()[1] for _ in range(40)] == [VALUE] * 40
+        assert [slow.receive()[1] for _ in range(40)] == [VALUE] * 40
 
 
 def test_the_size_of_waiting_calls_is_bounded(server: NarrowServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(call_queue, "QUEUE_BYTES", 250_000)
-    with Raw(server.path) as raw:
+    with RawClient(server.path) as raw:
         for _ in range(2):
             server.gate.clear()
-            raw.say(*flood("work", 4, name="x" * 100_000))
-            assert raw.hear()[:2] == [4, ERROR]
+            raw.send(*flood("work", 4, name="x" * 100_000))
+            assert raw.receive()[:2] == [4, ERROR]
             server.gate.set()
-            assert [raw.hear()[1] for _ in range(3)] == [VALUE] * 3
+            assert [raw.receive()[1] for _ in range(3)] == [VALUE] * 3
 
 
 def test_a_listing_that_is_cancelled_while_it_waits_never_begins(server: NarrowServer) -> None:
-    with Raw(server.path) as raw:
-        raw.say(*flood("listing", 3), [2, "cancel", None, None])
-        assert raw.hear() == [2, END, None]
+    with RawClient(server.path) as raw:
+        raw.send(*flood("listing", 3), [2, "cancel", None, None])
+        assert raw.receive() == [2, END, None]
         server.gate.set()
-        assert [raw.hear()[0] for _ in range(2)] == [1, 3]
+        assert [raw.receive()[0] for _ in range(2)] == [1, 3]
     assert len(server.begun) == 2
 
 
 def test_a_call_that_exits_passes_its_place_on(server: NarrowServer) -> None:
-    with Raw(server.path) as raw:
-        raw.say(*flood("exit", 2))
-        assert all("SystemExit" in raw.hear()[2]["message"] for _ in range(2))
+    with RawClient(server.path) as raw:
+        raw.send(*flood("exit", 2))
+        assert all("SystemExit" in raw.receive()[2]["message"] for _ in range(2))

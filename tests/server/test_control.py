@@ -33,7 +33,7 @@ from raftcluster.server.call_server import REFUSED_CONNECTIONS
 from raftcluster.server.control_server import ControlServer
 from tests.support.helpers import eventually
 from tests.support.local_node import LocalNode
-from tests.support.raw_client import Raw
+from tests.support.raw_client import RawClient
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -199,10 +199,10 @@ def test_connections_are_bounded_even_if_they_say_nothing(
     monkeypatch.setattr(limits, "HANDSHAKE_SECONDS", 3_600)
     most = ControlServer.connections + REFUSED_CONNECTIONS
     with ExitStack() as stack:
-        silent = [Raw(server.path) for _ in range(most + 5)]
+        silent = [RawClient(server.path) for _ in range(most + 5)]
         for each in silent:
             stack.callback(each.socket.close)
-        assert "more than 64 connections" in silent[-1].hear()[2]["message"]
+        assert "more than 64 connections" in silent[-1].receive()[2]["message"]
         eventually(lambda: server.stats()["connections"] == most)
     eventually(lambda: _succeeds(client.status))
 

@@ -23,7 +23,7 @@ from raftcluster.server.client_connection import ClientConnection
 from raftcluster.server.worker_server import WorkerServer
 from tests.support.helpers import eventually, no_more_threads
 from tests.support.local_node import LocalNode
-from tests.support.raw_client import Raw
+from tests.support.raw_client import RawClient
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -64,7 +64,7 @@ def served(server: WorkerServer) -> None:
     ids=range(8),
 )
 def test_malformed_data_ends_only_its_connection(server: WorkerServer, data: bytes) -> None:
-    with Raw(server.path) as raw:
+    with RawClient(server.path) as raw:
         raw.socket.sendall(data)
         assert raw.is_hung_up()
     assert server.stats()["malformed"] == 1
@@ -84,8 +84,8 @@ def test_malformed_data_ends_only_its_connection(server: WorkerServer, data: byt
     ],
 )
 def test_malformed_messages_end_the_connection(server: WorkerServer, message: Any) -> None:
-    with Raw(server.path) as raw:
-        raw.say(message)
+    with RawClient(server.path) as raw:
+        raw.send(message)
         assert raw.is_hung_up()
     served(server)
 
@@ -110,25 +110,25 @@ def test_malformed_messages_end_the_connection(server: WorkerServer, message: An
     ],
 )
 def test_invalid_arguments_fail_only_their_call(server: WorkerServer, method: str, arguments: Any) -> None:
-    with Raw(server.path) as raw:
-        raw.say([1, method, arguments, None])
-        number, kind, value = raw.hear()
+    with RawClient(server.path) as raw:
+        raw.send([1, method, arguments, None])
+        number, kind, value = raw.receive()
         assert (number, kind) == (1, protocol.ERROR)
         assert value["message"]
-        raw.say([2, "config.keys", {}, None])
-        assert raw.hear() == [2, protocol.VALUE, []]
+        raw.send([2, "config.keys", {}, None])
+        assert raw.receive() == [2, protocol.VALUE, []]
 
 
 def test_a_number_used_twice_ends_the_connection(node: LocalNode, server: WorkerServer) -> None:
-    with Raw(server.path) as raw:
-        raw.say([1, "config.watch", {"since": 0}, None], [1, "config.keys", {}, None])
+    with RawClient(server.path) as raw:
+        raw.send([1, "config.watch", {"since": 0}, None], [1, "config.keys", {}, None])
         assert raw.is_hung_up()
     eventually(lambda: not server._tasks, what="its stream ends")
 
 
 def test_an_incomplete_frame_ends_the_connection(server: WorkerServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "FRAME_SECONDS", 0.1)
-    with Raw(server.path) as raw:
+    with RawClient(server.path) as raw:
         raw.socket.sendall(struct.pack(">I", 100) + b"\x91")
         assert raw.is_hung_up()
     assert server.stats()["overdue"] == 1
@@ -136,11 +136,11 @@ def test_an_incomplete_frame_ends_the_connection(server: WorkerServer, monkeypat
 
 def test_a_worker_that_does_not_read_is_disconnected(server: WorkerServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client_connection, "WORKER_ANSWER_SECONDS", 0.1)
-    with Raw(server.path) as raw:
+    with RawClient(server.path) as raw:
         number = 0
         with pytest.raises(ConnectionError):  # noqa: PT012 - until it is hung up on
             while True:
-                raw.say(
+                raw.send(
                     *([number + n + 1, "config.get", {"key": "a", "default": "x" * 1_000}, None] for n in range(32))
                 )
                 number += 32
@@ -161,15 +161,15 @@ def test_a_flood_of_calls_is_answered_with_bounded_memory(
         most = max(most, len(connection._pending))
 
     monkeypatch.setattr(ClientConnection, "_on_request", counted)
-    with Raw(server.path) as raw:
+    with RawClient(server.path) as raw:
 
         def flood() -> None:
             for begin in range(1, 4_001, 50):
-                raw.say(*([number, "check", FIELDS, None] for number in range(begin, begin + 50)))
+                raw.send(*([number, "check", FIELDS, None] for number in range(begin, begin + 50)))
 
         sender = threading.Thread(target=flood)
         sender.start()
-        answered = sorted(raw.hear()[0] for _ in range(4_000))
+        answered = sorted(raw.receive()[0] for _ in range(4_000))
         sender.join(60)
     assert answered == list(range(1, 4_001))
     assert most <= 64 + 50, "a frame more than the bound, at most"
@@ -178,19 +178,19 @@ def test_a_flood_of_calls_is_answered_with_bounded_memory(
 def test_a_stream_is_not_ahead_of_its_reader(node: LocalNode, server: WorkerServer) -> None:
     for number in range(3 * limits.WORKER_WINDOW):
         node.notifications.publish("info", str(number))
-    with Raw(server.path) as raw:
-        raw.say([1, "notifications.follow", {}, None])
+    with RawClient(server.path) as raw:
+        raw.send([1, "notifications.follow", {}, None])
         for _ in range(limits.WORKER_WINDOW):
-            assert raw.hear()[1] == protocol.ITEM
-        raw.say([2, "config.keys", {}, None])
-        assert raw.hear()[0] == 2, "nothing more comes unasked"
-        raw.say([1, "more", 10**9, None])
+            assert raw.receive()[1] == protocol.ITEM
+        raw.send([2, "config.keys", {}, None])
+        assert raw.receive()[0] == 2, "nothing more comes unasked"
+        raw.send([1, "more", 10**9, None])
         for _ in range(limits.WORKER_WINDOW):
-            assert raw.hear()[1] == protocol.ITEM
-        raw.say([3, "config.keys", {}, None], [99, "more", 1, None], [99, "cancel", None, None])
-        assert raw.hear()[0] == 3, "who says that he has taken more than there was is not believed"
-        raw.say([1, "cancel", None, None])
-        assert raw.hear() == [1, protocol.END, None]
+            assert raw.receive()[1] == protocol.ITEM
+        raw.send([3, "config.keys", {}, None], [99, "more", 1, None], [99, "cancel", None, None])
+        assert raw.receive()[0] == 3, "who says that he has taken more than there was is not believed"
+        raw.send([1, "cancel", None, None])
+        assert raw.receive() == [1, protocol.END, None]
     eventually(lambda: not server._tasks)
 
 
@@ -198,20 +198,20 @@ def test_a_stream_is_not_ahead_of_its_reader(node: LocalNode, server: WorkerServ
 def test_an_unread_list_ends(node: LocalNode, server: WorkerServer, how: str) -> None:
     for number in range(3 * limits.WORKER_WINDOW):
         node.config.set("key", number)
-    with Raw(server.path) as raw:
-        raw.say([1, "config.history", {"key": "key"}, None])
+    with RawClient(server.path) as raw:
+        raw.send([1, "config.history", {"key": "key"}, None])
         for _ in range(limits.WORKER_WINDOW):
-            assert raw.hear()[1] == protocol.ITEM
+            assert raw.receive()[1] == protocol.ITEM
         if how == "cancelled":
-            raw.say([1, "cancel", None, None])
+            raw.send([1, "cancel", None, None])
             eventually(lambda: server._queues.streams.running == 0)
     eventually(lambda: server._queues.streams.running == 0)
 
 
 def test_without_a_thread_a_stream_is_refused(server: WorkerServer) -> None:
-    with Raw(server.path) as raw, no_more_threads():
-        raw.say([1, "config.log", {}, None])
-        number, kind, value = raw.hear()
+    with RawClient(server.path) as raw, no_more_threads():
+        raw.send([1, "config.log", {}, None])
+        number, kind, value = raw.receive()
         assert (number, kind, value["code"]) == (1, protocol.ERROR, "unavailable")
         assert "new thread" in value["message"]
         assert server._queues.streams.running == 0
@@ -219,22 +219,22 @@ def test_without_a_thread_a_stream_is_refused(server: WorkerServer) -> None:
 
 
 def test_without_any_thread_a_call_is_told_so_and_the_connection_stays(server: WorkerServer) -> None:
-    with Raw(server.path) as raw:
+    with RawClient(server.path) as raw:
         with no_more_threads():
-            raw.say([1, "config.keys", {}, None], [2, "check", FIELDS, None])
-            assert "new thread" in raw.hear()[2]["message"]
-            assert raw.hear()[0] == 2
-        raw.say([3, "config.keys", {}, None])
-        assert raw.hear() == [3, protocol.VALUE, []]
+            raw.send([1, "config.keys", {}, None], [2, "check", FIELDS, None])
+            assert "new thread" in raw.receive()[2]["message"]
+            assert raw.receive()[0] == 2
+        raw.send([3, "config.keys", {}, None])
+        assert raw.receive() == [3, protocol.VALUE, []]
 
 
 def test_without_a_further_thread_calls_wait_for_the_existing_one(server: WorkerServer) -> None:
-    with Raw(server.path) as raw:
-        raw.say([1, "config.keys", {}, None])
-        raw.hear()
+    with RawClient(server.path) as raw:
+        raw.send([1, "config.keys", {}, None])
+        raw.receive()
         with no_more_threads():
-            raw.say(*([number, "config.keys", {}, None] for number in range(2, 50)))
-            assert [raw.hear()[1] for _ in range(2, 50)] == [protocol.VALUE] * 48
+            raw.send(*([number, "config.keys", {}, None] for number in range(2, 50)))
+            assert [raw.receive()[1] for _ in range(2, 50)] == [protocol.VALUE] * 48
 
 
 def test_the_server_keeps_sweeping_without_new_threads(
@@ -264,8 +264,8 @@ def test_the_server_keeps_sweeping_without_new_threads(
 
 def test_connections_are_bounded(server: WorkerServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "connections", 1)
-    with Raw(server.path):
-        more = Raw(server.path)
+    with RawClient(server.path):
+        more = RawClient(server.path)
         assert more.is_hung_up()
         more.socket.close()
     eventually(lambda: server.stats()["connections"] == 0)
@@ -277,7 +277,7 @@ def test_a_client_that_arrives_as_the_server_closes_leaves_no_socket_open(node: 
     for _ in range(50):
         with closing(WorkerServer(node, tmp_path / "brief.sock")) as server:
             server.start()
-            raw = Raw(server.path)
+            raw = RawClient(server.path)
         with raw.socket:
             assert raw.is_hung_up()
     gc.collect()  # A socket that was not closed warns here.
@@ -286,31 +286,31 @@ def test_a_client_that_arrives_as_the_server_closes_leaves_no_socket_open(node: 
 def test_a_user_without_access_learns_no_facts(node: LocalNode, tmp_path: Path) -> None:
     with closing(WorkerServer(node, tmp_path / "few.sock", users=())) as server:
         server.start()
-        raw = Raw(server.path)
+        raw = RawClient(server.path)
         with raw.socket:
-            raw.say([1, "config.set", {"key": "a", "value": 1}, None])
-            assert "facts" not in raw.hear()[2]
-            assert raw.hear() is None
+            raw.send([1, "config.set", {"key": "a", "value": 1}, None])
+            assert "facts" not in raw.receive()[2]
+            assert raw.receive() is None
     assert node.config.keys() == []
 
 
 def test_the_largest_transaction_fits_a_frame(server: WorkerServer) -> None:
     value = "x" * (config_limits.CONFIG_VALUE_BYTES - 5)
-    with Raw(server.path) as raw:
+    with RawClient(server.path) as raw:
         changes = [["set", key, value] for key in "abcd"]
         for number, conditions in enumerate(([], [[key, "value", value] for key in "abcd"]), 1):
-            raw.say([number, "config.transact", {"conditions": conditions, "changes": changes}, None])
-            assert raw.hear() == [number, protocol.VALUE, number]
+            raw.send([number, "config.transact", {"conditions": conditions, "changes": changes}, None])
+            assert raw.receive() == [number, protocol.VALUE, number]
 
 
 def test_only_a_client_that_has_said_hello_gets_large_answers(server: WorkerServer) -> None:
     large = "x" * limits.WORKER_FRAME_BYTES
-    with Raw(server.path) as raw:
-        raw.say([2, "config.get", {"key": "a", "default": large}, None])
-        assert "a frame has at most" in raw.hear()[2]["message"]
+    with RawClient(server.path) as raw:
+        raw.send([2, "config.get", {"key": "a", "default": large}, None])
+        assert "a frame has at most" in raw.receive()[2]["message"]
         raw.reader = protocol.FrameReader(limits.FRAME_BYTES)
-        raw.say([1, protocol.HELLO, 4, None], [1, "config.get", {"key": "a", "default": large}, None])
-        assert raw.hear() == [1, protocol.VALUE, large]
+        raw.send([1, protocol.HELLO, 4, None], [1, "config.get", {"key": "a", "default": large}, None])
+        assert raw.receive() == [1, protocol.VALUE, large]
 
 
 @pytest.mark.parametrize("how", ["ended", "gone"])
@@ -319,7 +319,7 @@ def test_large_frames_wait_for_room_and_small_ones_do_not(
 ) -> None:
     monkeypatch.setattr(client_connection, "ARRIVING_BYTES", 1)
     frame = protocol.framed(codec.pack([[1, "config.get", {"key": "a", "default": "x" * 50_000}, None]]))
-    with Raw(server.path) as first, Raw(server.path) as second:
+    with RawClient(server.path) as first, RawClient(server.path) as second:
         first.socket.sendall(frame[:-1])
         eventually(lambda: server._traffic._large_frames)
         second.socket.sendall(frame)
@@ -329,7 +329,7 @@ def test_large_frames_wait_for_room_and_small_ones_do_not(
             first.socket.sendall(frame[-1:])
         else:
             first.socket.close()
-        assert second.hear()[1] == protocol.VALUE
+        assert second.receive()[1] == protocol.VALUE
 
 
 def test_unread_answers_that_fill_memory_are_dropped_early(
@@ -338,6 +338,6 @@ def test_unread_answers_that_fill_memory_are_dropped_early(
     monkeypatch.setattr(client_connection, "WORKER_ANSWER_SECONDS", 1_000)
     monkeypatch.setattr("raftcluster.server.call_server.UNSENT_BYTES", 1_000)
     monkeypatch.setattr(limits, "PRESSED_SECONDS", 0.0)
-    with Raw(server.path) as raw:
-        raw.say([1, "config.get", {"key": "a", "default": "x" * 2_000_000}, None])
+    with RawClient(server.path) as raw:
+        raw.send([1, "config.get", {"key": "a", "default": "x" * 2_000_000}, None])
         eventually(lambda: server.stats().get("overdue"))

@@ -23,7 +23,7 @@ from raftcluster.server.worker_server import WorkerServer
 from tests.support.helpers import PATIENCE_SECONDS, eventually
 from tests.support.local_host import LocalTables
 from tests.support.local_node import LocalNode
-from tests.support.raw_client import Raw
+from tests.support.raw_client import RawClient
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -58,21 +58,21 @@ def test_a_call_with_too_many_containers_is_refused_alone(server: WorkerServer, 
     arguments = with_value(EMPTY_DICTS if how == "dicts" else EMPTY_LISTS)
     if how == "with surrogates":
         arguments = codec.pack(arguments)
-    with Raw(server.path) as raw:
+    with RawClient(server.path) as raw:
         raw.socket.sendall(protocol.frame_of_one(call("config.set", arguments)))
-        number, kind, error = raw.hear()
+        number, kind, error = raw.receive()
         assert (number, kind, error["code"]) == (1, protocol.ERROR, "value-too-large")
         assert f"more than {FRAME_CONTAINERS} lists and dicts" in error["message"]
-        raw.say([2, "config.get", {"key": "a", "default": 7}, None])
-        assert raw.hear() == [2, protocol.VALUE, 7]
+        raw.send([2, "config.get", {"key": "a", "default": 7}, None])
+        assert raw.receive() == [2, protocol.VALUE, 7]
 
 
 @pytest.mark.parametrize("how", ["no messages", "two messages"])
 def test_any_other_frame_with_too_many_containers_ends_its_connection(server: WorkerServer, how: str) -> None:
     messages = [call("config.transact", b"\x80"), call("config.set", with_value(EMPTY_LISTS))]
-    with Raw(server.path) as raw:
+    with RawClient(server.path) as raw:
         raw.socket.sendall(protocol.framed(EMPTY_LISTS if how == "no messages" else codec.join(messages)))
-        assert f"more than {FRAME_CONTAINERS} lists and dicts" in raw.hear()[2]["message"]
+        assert f"more than {FRAME_CONTAINERS} lists and dicts" in raw.receive()[2]["message"]
         assert raw.is_hung_up()
 
 
@@ -83,9 +83,9 @@ def test_a_call_of_a_programs_extension_takes_any_arguments(server: WorkerServer
     counting = Call("counter.count", run=lambda _, *, key, value: [key, len(value)])
     server._calls = {**server._calls, counting.name: OfferedCall(counting, Counting())}
     arguments = codec.pack_with_surrogates({"key": "\udcff", "value": [[]] * (FRAME_CONTAINERS + 1)})
-    with Raw(server.path) as raw:
-        raw.say([1, counting.name, arguments, None])
-        assert protocol.answer(raw.hear()) == (1, protocol.VALUE, ["\udcff", FRAME_CONTAINERS + 1])
+    with RawClient(server.path) as raw:
+        raw.send([1, counting.name, arguments, None])
+        assert protocol.answer(raw.receive()) == (1, protocol.VALUE, ["\udcff", FRAME_CONTAINERS + 1])
 
 
 def test_checks_go_on_during_the_decoding_and_its_connection_keeps_its_order(
@@ -100,14 +100,14 @@ def test_checks_go_on_during_the_decoding_and_its_connection_keeps_its_order(
         return decode(*arguments)
 
     monkeypatch.setattr(large_frames, "decode", hang)
-    with Raw(server.path) as raw, Worker(server.path) as worker:
-        raw.say([1, "unknown", {"text": "x" * LARGE_FRAME_BYTES}, None])
-        raw.say([2, "unknown", {}, None])
+    with RawClient(server.path) as raw, Worker(server.path) as worker:
+        raw.send([1, "unknown", {"text": "x" * LARGE_FRAME_BYTES}, None])
+        raw.send([2, "unknown", {}, None])
         assert hangs.wait(PATIENCE_SECONDS)
         verdict = worker.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
         assert verdict.reason == "new"
         goes_on.set()
-        assert [raw.hear()[0], raw.hear()[0]] == [1, 2]
+        assert [raw.receive()[0], raw.receive()[0]] == [1, 2]
 
 
 def test_a_query_stops_reading_when_its_answer_cannot_be_sent(
@@ -117,11 +117,11 @@ def test_a_query_stops_reading_when_its_answer_cannot_be_sent(
     scans: list[Any] = []
     scan = LocalTables.scan
     monkeypatch.setattr(LocalTables, "scan", lambda *arguments: scans.append(arguments) or scan(*arguments))
-    with Raw(server.path) as raw:
+    with RawClient(server.path) as raw:
 
         def query(number: int, reads: list[Any]) -> Any:
-            raw.say([number, "query", {"machine": "lease", "reads": reads}, None])
-            return raw.hear()[2]
+            raw.send([number, "query", {"machine": "lease", "reads": reads}, None])
+            return raw.receive()[2]
 
         assert "a frame is limited to" in query(1, [["leases", b"", None, 1_000]] * 50)["message"]
         assert len(scans) == 4
@@ -144,13 +144,13 @@ def test_a_flood_of_queries_reaches_the_node_in_small_doses(
 
     monkeypatch.setattr(node, "aquery", aquery)
     scan = {"machine": "lease", "reads": [["leases", b"", None, 1_000]], "consistency": "linearizable"}
-    with Raw(server.path) as raw:
-        raw.say(*([number, "query", scan, None] for number in range(1, 101)))
+    with RawClient(server.path) as raw:
+        raw.send(*([number, "query", scan, None] for number in range(1, 101)))
         eventually(lambda: len(begun) >= 100 + begun.count("local"))
         reached = Counter(begun)
         goes_on.set()
-        assert {raw.hear()[1] for _ in range(100)} == {protocol.VALUE}
+        assert {raw.receive()[1] for _ in range(100)} == {protocol.VALUE}
         assert reached == {"linearizable": 4, "barrier": 96, "local": 1}
-        raw.say([101, "query", scan, None])
-        assert raw.hear()[1] == protocol.VALUE
+        raw.send([101, "query", scan, None])
+        assert raw.receive()[1] == protocol.VALUE
         assert begun[-1] == "linearizable"

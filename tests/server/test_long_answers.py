@@ -17,7 +17,7 @@ from raftcluster.internal import limits
 from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
-from tests.support.raw_client import Raw
+from tests.support.raw_client import RawClient
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -118,13 +118,13 @@ def test_progress_extends_the_default_timeout_only_up_to_a_limit(worker, slow_di
 
 
 def test_a_check_overtakes_a_long_answer(server):
-    with Raw(server.path) as raw:
-        raw.say([1, protocol.HELLO, MINOR, None], [1, "config.keys", {}, None])
-        while not raw.hear()[2]:
+    with RawClient(server.path) as raw:
+        raw.send([1, protocol.HELLO, MINOR, None], [1, "config.keys", {}, None])
+        while not raw.receive()[2]:
             pass
-        raw.say([2, "check", CHECK, None])
+        raw.send([2, "check", CHECK, None])
         while not server.stats().get("checks"):
-            assert raw.hear()[1] != protocol.LAST_PART
+            assert raw.receive()[1] != protocol.LAST_PART
         (connection,) = server._connections
         eventually(lambda: not connection._pending)
         assert connection._long_answers.size
@@ -146,8 +146,8 @@ def test_a_listing_starts_over_if_its_connection_is_lost_halfway(server, worker,
 
 
 def test_a_client_of_release_0_6_is_told_to_upgrade(server):
-    with Raw(server.path) as raw:
-        raw.say([1, protocol.HELLO, protocol.MINOR_0_6, None], [1, "config.keys", {}, None])
-        _, kind, error = raw.hear()
+    with RawClient(server.path) as raw:
+        raw.send([1, protocol.HELLO, protocol.MINOR_0_6, None], [1, "config.keys", {}, None])
+        _, kind, error = raw.receive()
     assert (kind, error["code"]) == (protocol.ERROR, "frame")
     assert "upgrade this client" in error["remedy"]

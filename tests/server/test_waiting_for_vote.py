@@ -9,7 +9,7 @@ from raftcluster import Service
 from raftcluster.assembly.client import Client
 from raftcluster.membership.changes import promotion
 from raftcluster.server import service as core_service
-from tests.support.clusters import SECONDS, Cluster, joined
+from tests.support.clusters import SECONDS, Cluster, join_with_retries
 from tests.support.helpers import free_ports
 from tests.support.served import retried
 
@@ -38,7 +38,7 @@ def join(cluster, number, **role):
     name = f"mx{number}"
     token = first.members.invite(name, **role)
     listen = ("127.0.0.1", free_ports(1)[0])
-    joined(cluster.path(number), address=first.mesh.address, token=token, node=name, listen=listen)
+    join_with_retries(cluster.path(number), address=first.mesh.address, token=token, node=name, listen=listen)
     return service_of(cluster, number)
 
 

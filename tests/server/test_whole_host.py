@@ -17,7 +17,7 @@ from raftcluster import Client, Worker
 from raftcluster.calls.protocol import END, ERROR, ITEM, VALUE
 from raftcluster.server.open_files import raise_file_limit
 from tests.support.helpers import eventually, free_ports
-from tests.support.raw_client import Raw
+from tests.support.raw_client import RawClient
 from tests.support.served import started
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -64,9 +64,9 @@ def test_a_service_goes_on_after_the_main_thread_has_returned(tmp_path: Path) ->
         worker.config.set("a", 1)
         assert worker.config.get("a") == 1
         assert Client(tmp_path / "data" / "control.sock").status()["name"] == "mx1"
-        with Raw(worker.path) as raw:
+        with RawClient(worker.path) as raw:
             worker.greylist.configure({"delay": 240})
-            assert raw.hear()[2]["without"][1] == 240
+            assert raw.receive()[2]["without"][1] == 240
         assert process.rlimit(resource.RLIMIT_NOFILE)[0] == 1_024, "a few workers leave the program's limit alone"
 
 
@@ -76,7 +76,7 @@ def test_a_thousand_workers_are_served(tmp_path: Path) -> None:
         with Worker(path) as worker:
             worker.config.set("a/b", 1)
         before = process.memory_info().rss
-        workers = [connected.enter_context(Raw(path)) for _ in range(1_000)]
+        workers = [connected.enter_context(RawClient(path)) for _ in range(1_000)]
         idle = process.memory_info().rss
         calls = [
             ("leaders.watch", {}, [ITEM]),
@@ -88,9 +88,9 @@ def test_a_thousand_workers_are_served(tmp_path: Path) -> None:
         ]
         for number, (method, arguments, kinds) in enumerate(calls, 1):
             for raw in workers:
-                raw.say([number, method, arguments, None])
+                raw.send([number, method, arguments, None])
             for raw in workers:
-                assert [raw.hear()[1] for _ in kinds] == kinds, method
+                assert [raw.receive()[1] for _ in kinds] == kinds, method
         used = process.memory_info().rss
         print(f"MB without workers: {before / 1e6:.0f}, idle: {idle / 1e6:.0f}, after the calls: {used / 1e6:.0f}")
         assert idle - before < 16e6
@@ -106,10 +106,10 @@ def test_beyond_its_files_the_node_refuses_with_an_alarm_and_goes_on(
 ) -> None:
     with program(tmp_path, hard_limit=1_024, own_files=own_files), ExitStack() as connected:
         path = str(tmp_path / "workers.sock")
-        workers = [Raw(path) for _ in range(1_100)]
+        workers = [RawClient(path) for _ in range(1_100)]
         for raw in workers:
             connected.callback(raw.socket.close)
-        greetings = [raw.hear() for raw in workers]
+        greetings = [raw.receive() for raw in workers]
         assert [kind for _, kind, _ in greetings] == [ITEM] * admitted + [ERROR] * (1_100 - admitted)
         refusal = greetings[-1][2]
         assert f"more than {admitted} worker connections" in refusal["message"]
@@ -119,8 +119,8 @@ def test_beyond_its_files_the_node_refuses_with_an_alarm_and_goes_on(
         control = Client(tmp_path / "data" / "control.sock")
         eventually(lambda: "workers-refused" in [each["code"] for each in control.status()["cluster_alarms"]])
         control.config.set("a", 1)
-        workers[0].say([1, "config.get", {"key": "a"}, None])
-        assert workers[0].hear() == [1, VALUE, 1]
+        workers[0].send([1, "config.get", {"key": "a"}, None])
+        assert workers[0].receive() == [1, VALUE, 1]
 
         workers[0].socket.close()
         with Worker(path) as worker:

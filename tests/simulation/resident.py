@@ -48,7 +48,7 @@ from raftcluster.membership.trust.manifests import is_endorsed, link_digest
 from raftcluster.node.voters import EngineVoters
 from raftcluster.transport.certificates import BACKDATED, LEAF_DAYS
 from tests.simulation.process import EPOCH_MS, Process
-from tests.support.cluster_log import key, minting, pin, vouch
+from tests.support.cluster_log import key, mint_command, pin, trust_command
 
 if TYPE_CHECKING:
     from tests.simulation.residents import Residents
@@ -254,7 +254,7 @@ class Resident:
             case TrustGeneration():
                 assert view.pending is not None
                 self._endorse(view.pending.sequence, link_digest(view.pending.manifest, view.pending.root))
-                self._propose(vouch(view, self.name))
+                self._propose(trust_command(view, self.name))
             case EndorseAmendment(sequence):
                 assert view.amendment is not None
                 assert view.head is not None
@@ -307,7 +307,7 @@ class Resident:
                 raise AssertionError(action)
 
     def _mint(self, view: ClusterView) -> None:
-        command = minting(view)
+        command = mint_command(view)
         if self.process.options.dated:
             self._all.on_mint(self.process)
             command[2] += b"@%d" % self.process.wall()

@@ -8,7 +8,7 @@ from raftcluster.node.alarms.catalogue import KINDS
 from raftcluster.node.node import CoreNode
 
 
-def noting(function, codes):
+def recording_codes(function, codes):
     """Return a function that does the same, and adds the keys of each result to `codes`."""
 
     def call(*arguments):
@@ -25,9 +25,9 @@ def reported_codes():
     reported = set()
     free = set()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(CoreNode, "_troubles", noting(CoreNode._troubles, reported))
-        patch.setattr(Reconciler, "troubles", noting(Reconciler.troubles, free))
-        patch.setattr(hook_answers, "alarms", noting(hook_answers.alarms, free))
+        patch.setattr(CoreNode, "_troubles", recording_codes(CoreNode._troubles, reported))
+        patch.setattr(Reconciler, "troubles", recording_codes(Reconciler.troubles, free))
+        patch.setattr(hook_answers, "alarms", recording_codes(hook_answers.alarms, free))
         yield reported, free
 
 

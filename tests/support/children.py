@@ -122,7 +122,7 @@ class Child:
         return int(self.process.returncode)
 
 
-class Asks(Protocol):
+class LoadGenerator(Protocol):
     """Asks on a thread of its own."""
 
     def start(self) -> None: ...
@@ -131,12 +131,12 @@ class Asks(Protocol):
         """Have it end, and wait until it has."""
 
 
-def ask_until_told(askers: Iterable[Asks]) -> None:
+def run_until_input(generators: Iterable[LoadGenerator]) -> None:
     """What a child does: all ask until standard input says something, or ends. "begun" is said before."""
-    askers = list(askers)
-    for asker in askers:
-        asker.start()
+    generators = list(generators)
+    for generator in generators:
+        generator.start()
     print("begun", flush=True)
     sys.stdin.readline()
-    for asker in askers:
-        asker.end()
+    for generator in generators:
+        generator.end()

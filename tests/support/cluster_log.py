@@ -34,7 +34,7 @@ def genesis(facts: list[Any], founder: list[Any]) -> list[Any]:
     return ["genesis", facts, founder, [1, b"root-1", f"cert-1-{node}".encode(), pin(1, node), manifest, b"sig-1"]]
 
 
-def minting(view: ClusterView, *nodes: str, number: int | None = None) -> list[Any]:
+def mint_command(view: ClusterView, *nodes: str, number: int | None = None) -> list[Any]:
     """Return the command with which a leader that has this view proposes a hierarchy.
 
     The hierarchy is for `nodes` or, if none are given, for all nodes that are to get a certificate.
@@ -53,7 +53,7 @@ def minting(view: ClusterView, *nodes: str, number: int | None = None) -> list[A
     return ["minted", number or coming.number, f"root-{coming.number}".encode(), manifest, b"sig", issued]
 
 
-def vouch(view: ClusterView, node: str) -> list[Any]:
+def trust_command(view: ClusterView, node: str) -> list[Any]:
     """The command with which a node says that it trusts the generation under way; a voter endorses it."""
     assert view.pending is not None
     assert view.head is not None
@@ -143,12 +143,12 @@ class Log:
 
     def mint(self, *nodes: str) -> None:
         """The leader's hierarchy is accepted."""
-        self.apply(*minting(self.view, *nodes))
+        self.apply(*mint_command(self.view, *nodes))
 
     def trust(self, *nodes: str) -> None:
         """These nodes trust it, and endorse it when they are voters."""
         for node in nodes:
-            self.apply(*vouch(self.view, node))
+            self.apply(*trust_command(self.view, node))
 
     def switch(self, *nodes: str) -> None:
         """These nodes present it."""

@@ -1,6 +1,6 @@
 """Nodes of a cluster as far as the cluster room reaches: real directories, certificates, TLS and links, one shared log.
 
-`Engine` stands in for Raft: what is proposed anywhere is applied at once, and everybody reads the same tables.
+`FakeRaft` stands in for Raft: what is proposed anywhere is applied at once, and everybody reads the same tables.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ SCHEMA = {"cluster": 1}
 PRODUCT = "mta/1.0"
 
 
-class Engine(LocalHost):
+class FakeRaft(LocalHost):
     """The log, and who leads and votes."""
 
     def __init__(self) -> None:
@@ -50,10 +50,10 @@ class Engine(LocalHost):
         return super().propose(machine, command, **options)
 
 
-class Access(LocalHost):
+class FakeRaftHost(LocalHost):
     """One node's access to the engine."""
 
-    def __init__(self, engine: Engine, node_id: str) -> None:
+    def __init__(self, engine: FakeRaft, node_id: str) -> None:
         self.engine = engine
         self.id = node_id
         self.lagging = False
@@ -97,16 +97,16 @@ class Access(LocalHost):
         self.engine.leading = next(each for each in sorted(self.engine.seats) if each != self.id)
 
 
-class Running:
+class MembershipNode:
     """A started node, polled by a thread of its own."""
 
-    def __init__(self, path: Path, engine: Engine, clock_skew_s: float = 0.0) -> None:
+    def __init__(self, path: Path, engine: FakeRaft, clock_skew_s: float = 0.0) -> None:
         self.path, self.engine = path, engine
         self.directory = DataDirectory.open(path)
         node = self.directory.read_node()
         self.id, self.cluster_id = node["node_id"], node["cluster_id"]
         self.keystore = Keystore(self.directory, self.cluster_id, self.id)
-        self.host = Access(engine, self.id)
+        self.host = FakeRaftHost(engine, self.id)
         trust = self.keystore.trust()
         identity, roots = self.keystore.identity(trust.presented), self.keystore.roots(trust.trusted)
         self.admission = Admission(self.host, clock=lambda: time.time() + clock_skew_s)
@@ -122,7 +122,7 @@ class Running:
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._poll, daemon=True)
 
-    def start(self) -> Running:
+    def start(self) -> MembershipNode:
         self.mesh.start({JOIN: self.admission.join})
         self._thread.start()
         self.reconciler.start()
@@ -170,8 +170,8 @@ class MembershipCluster:
         self, folder: Path, clock_skew_s: float = 0.0, *, address: Address | None = None, **options: Any
     ) -> None:
         self.folder = folder
-        self.engine = Engine()
-        self.nodes: list[Running] = []
+        self.engine = FakeRaft()
+        self.nodes: list[MembershipNode] = []
         self.address: Address = address or ("127.0.0.1", port())
         path = folder / "mx1"
         init(path, "mx1.example.org", self.address, self.address, PRODUCT, cluster="mail", **options)
@@ -187,8 +187,8 @@ class MembershipCluster:
             self.close()
             raise
 
-    def add(self, path: Path, clock_skew_s: float = 0.0) -> Running:
-        self.nodes.append(Running(path, self.engine, clock_skew_s))
+    def add(self, path: Path, clock_skew_s: float = 0.0) -> MembershipNode:
+        self.nodes.append(MembershipNode(path, self.engine, clock_skew_s))
         return self.nodes[-1]
 
     def view(self) -> ClusterView:

@@ -21,7 +21,7 @@ NO_TABLE_COMPARISON = Timing(compare=float("inf"))
 """For tests in which a node with damaged tables must keep running."""
 
 
-def joined(path: Path, **how: Any) -> None:
+def join_with_retries(path: Path, **how: Any) -> None:
     """Have a node join, with the same token and directory as often as the cluster does not answer in time."""
 
     def attempt() -> bool:

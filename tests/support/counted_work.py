@@ -30,7 +30,7 @@ IN_FLIGHT: Final = {1: 200, 8: 800, 64: 3_000, 256: 6_000, 1024: 20_000}
 """In flight -> checks that are counted."""
 
 
-class Sent:
+class TrafficCounter:
     """The traffic that the links of this process have sent."""
 
     def __init__(self) -> None:
@@ -53,15 +53,15 @@ class Sent:
             Link.send = send  # type: ignore[method-assign]
 
 
-def count(cluster: Cluster, sent: Sent, checks: int, in_flight: int) -> dict[str, float]:
+def count(cluster: Cluster, sent: TrafficCounter, checks: int, in_flight: int) -> dict[str, float]:
     """Per 1,000 checks, after some to warm up. AssertionError when the leader changes in each of `ATTEMPTS` runs."""
     nodes = list(cluster.nodes.values())
     for attempt in ascii_lowercase[:ATTEMPTS]:
         warm = run(cluster, checks // 10, in_flight, f"warm{attempt}")
-        before, sent_before, term = standing(cluster), sent.counts.copy(), nodes[0].status()["term"]
+        before, sent_before, term = read_totals(cluster), sent.counts.copy(), nodes[0].status()["term"]
         began = time.monotonic()
         decided = run(cluster, checks, in_flight, f"counted{attempt}")
-        after = standing(cluster)
+        after = read_totals(cluster)
         if warm and decided and nodes[0].status()["term"] == term:
             break
     else:
@@ -86,7 +86,7 @@ def run(cluster: Cluster, checks: int, in_flight: int, name: str) -> bool:
     step = max(in_flight // len(nodes) * len(nodes), in_flight)
 
     def ask(number: int) -> None:
-        callback = partial(tell, number)
+        callback = partial(on_answer, number)
         nodes[number % len(nodes)].greylist.submit(
             callback,
             client="192.0.2.7",
@@ -95,18 +95,18 @@ def run(cluster: Cluster, checks: int, in_flight: int, name: str) -> bool:
             deadline=10.0,
         )
 
-    def tell(number: int, verdict: Verdict | None, error: RaftclusterError | None) -> None:
+    def on_answer(number: int, verdict: Verdict | None, error: RaftclusterError | None) -> None:
         answered.put((number, verdict, error))
         if (following := number + step) < checks:
             ask(following)
 
     for number in range(min(step, checks)):
         ask(number)
-    told = [answered.get(timeout=60) for _ in range(checks)]
-    return all(verdict is not None and verdict.reason == "new" for _, verdict, _ in told)
+    answers = [answered.get(timeout=60) for _ in range(checks)]
+    return all(verdict is not None and verdict.reason == "new" for _, verdict, _ in answers)
 
 
-def standing(cluster: Cluster) -> dict[str, int]:
+def read_totals(cluster: Cluster) -> dict[str, int]:
     """Entries, and durable transactions of all nodes so far, when all have applied the same."""
 
     def settled() -> bool:
@@ -126,7 +126,7 @@ def show(directory: Path) -> None:
         f"{'per 1,000 checks':>16}{'in flight':>10}{'entries':>9}{'fsyncs a node':>15}{'messages':>10}{'kB sent':>9}"
         f"{'kB in log':>10}"
     )
-    sent = Sent()
+    sent = TrafficCounter()
     with sent.counting():
         for size in SIZES:
             with TemporaryDirectory(dir=directory) as folder, Cluster(Path(folder), size, list) as cluster:

@@ -14,7 +14,7 @@ from raftcluster.mail.quarantine.search.search import SearchPage
 from tests.support.local_host import LocalHost
 
 
-class Shelf:
+class MemoryQuarantine:
     """An embedding program that holds a message each second, and counts how often one is opened."""
 
     def __init__(self) -> None:

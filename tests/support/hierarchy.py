@@ -55,7 +55,7 @@ class Hierarchy:
         return Peer(node, address, frozenset([self.pin(node)]))
 
 
-class Forge:
+class CertificateForger:
     """A hierarchy whose root key is kept, so that it can issue what no minting child would."""
 
     def __init__(self, *, cluster_id: str = "mail", generation: int = 1) -> None:

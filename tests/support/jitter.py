@@ -24,7 +24,7 @@ def install(seed: int) -> None:
         if random.random() < chance:
             select.select([], [], [], random.uniform(0, longest))
 
-    def late(function: Callable[..., Any], chance: float, longest: float) -> Callable[..., Any]:
+    def pause_before(function: Callable[..., Any], chance: float, longest: float) -> Callable[..., Any]:
         @wraps(function)
         def call(*arguments: Any, **keywords: Any) -> Any:
             pause(chance, longest)
@@ -32,7 +32,7 @@ def install(seed: int) -> None:
 
         return call
 
-    def slow(function: Callable[..., Any], chance: float, longest: float) -> Callable[..., Any]:
+    def pause_after(function: Callable[..., Any], chance: float, longest: float) -> Callable[..., Any]:
         @wraps(function)
         def call(*arguments: Any, **keywords: Any) -> Any:
             result = function(*arguments, **keywords)
@@ -42,7 +42,7 @@ def install(seed: int) -> None:
 
         return call
 
-    threading.Thread.run = late(threading.Thread.run, 0.2, 0.05)
-    threading.Event.wait = slow(threading.Event.wait, 0.2, 0.05)
-    Mesh.poll = slow(Mesh.poll, 0.1, 0.03)
-    Mesh._on_link = late(Mesh._on_link, 0.4, 0.4)
+    threading.Thread.run = pause_before(threading.Thread.run, 0.2, 0.05)
+    threading.Event.wait = pause_after(threading.Event.wait, 0.2, 0.05)
+    Mesh.poll = pause_after(Mesh.poll, 0.1, 0.03)
+    Mesh._on_link = pause_before(Mesh._on_link, 0.4, 0.4)

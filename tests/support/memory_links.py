@@ -151,14 +151,14 @@ class MemoryMesh:
     def configure(self, peers: Mapping[str, Peer]) -> None:
         """Set who may link and is dialled."""
         self._peers = {node_id: peer for node_id, peer in peers.items() if node_id != self.node_id}
-        self._judge()
+        self._drop_unauthorized()
 
     def use(self, identity: Identity, roots: Sequence[bytes]) -> None:
         """Show and trust these from now on. Raises `Rejected`, then nothing has changed."""
         if (identity.cluster_id, identity.node_id) != (self.identity.cluster_id, self.node_id):
             raise Rejected(f"{identity} is not of {self.node_id}", subject=identity.node_id)
         self._generations, self.identity = _generations(identity, roots), identity
-        self._judge()
+        self._drop_unauthorized()
 
     def describe(self, about: Mapping[str, object]) -> None: ...
 
@@ -298,7 +298,7 @@ class MemoryMesh:
             raise Refused("untrusted", f"generation {identity.generation} is not trusted", subject=identity.node_id)
         handshake.admit(subject, pin_of(identity), self.identity.cluster_id, self._peers)
 
-    def _judge(self) -> None:
+    def _drop_unauthorized(self) -> None:
         for peer, end in list(self.ends.items()):
             try:
                 self.admit(end.peer)

@@ -29,7 +29,7 @@ what a test tells it to stays silent for a long time.
 """
 
 
-class Turned:
+class PolledMesh:
     """A started mesh; the test is its tick thread."""
 
     def __init__(self, mesh: Mesh, handlers: Handlers = MappingProxyType({})) -> None:
@@ -37,17 +37,17 @@ class Turned:
         self.seen: list[Event] = []
         mesh.start(handlers)
 
-    def turn(self) -> None:
+    def poll(self) -> None:
         """One poll."""
         self.seen += self.mesh.poll(0.002)
 
 
-def until(condition: Callable[[], object], what: str, *turned: Turned, deadline_s: float = 60.0) -> None:
+def poll_until(condition: Callable[[], object], what: str, *meshes: PolledMesh, deadline_s: float = 60.0) -> None:
     """Turn these meshes until it is so."""
 
     def attempt() -> bool:
-        for one in turned:
-            one.turn()
+        for one in meshes:
+            one.poll()
         return bool(condition())
 
     eventually(attempt, deadline_s, what)
@@ -74,12 +74,12 @@ class Client:
     def __init__(self, sock: ssl.SSLSocket) -> None:
         self.sock = sock
 
-    def say(self, value: Any) -> None:
+    def send(self, value: Any) -> None:
         """Send a well-formed frame, whatever is in it."""
         body = codec.pack(value)
         self.sock.sendall(struct.pack(">I", len(body)) + body)
 
-    def hear(self) -> Any:
+    def receive(self) -> Any:
         """The next value. Raises `EOFError` or `OSError` at the end."""
         return codec.unpack(self._exactly(struct.unpack(">I", self._exactly(4))[0]))
 
@@ -89,7 +89,7 @@ class Client:
         That is "alert" if TLS refuses it, and "end" or "reset" if the connection is closed or reset without a reason.
         """
         try:
-            value = self.hear()
+            value = self.receive()
         except EOFError:
             return "end"
         except ssl.SSLError:
@@ -100,7 +100,7 @@ class Client:
 
     def hello(self, cluster_id: str = "mail", kind: str = handshake.RAFT, **other: Any) -> None:
         """Say hello, by default a proper one."""
-        self.say({**handshake.hello(cluster_id, kind, ABOUT), **other})
+        self.send({**handshake.hello(cluster_id, kind, ABOUT), **other})
 
     def _exactly(self, count: int) -> bytes:
         data = b""

@@ -1,4 +1,4 @@
-"""The command `raftcluster` for the fork server, with the deadlines of `real_nodes.waits_long`.
+"""The command `raftcluster` for the fork server, with the deadlines of `real_nodes.long_call_deadlines`.
 
 Importing this module changes the deadlines for the whole process.
 """

@@ -38,7 +38,7 @@ class PolicyClient:
         else:
             host, _, port = rest.rpartition(":")
             self._socket = socket.create_connection((host.strip("[]"), int(port)), PATIENCE_SECONDS)
-        self._heard = b""
+        self._received = b""
 
     def __enter__(self) -> Self:
         return self
@@ -64,11 +64,11 @@ class PolicyClient:
 
     def answer(self) -> str:
         """The next action. Raises `EOFError` when the server hung up instead."""
-        while b"\n\n" not in self._heard:
+        while b"\n\n" not in self._received:
             if not (data := self._socket.recv(65_536)):
                 raise EOFError("hung up")
-            self._heard += data
-        answer, _, self._heard = self._heard.partition(b"\n\n")
+            self._received += data
+        answer, _, self._received = self._received.partition(b"\n\n")
         assert answer.startswith(b"action="), answer
         return answer.removeprefix(b"action=").decode()
 

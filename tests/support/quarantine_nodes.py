@@ -8,7 +8,7 @@ from typing import Any
 
 from raftcluster import Node
 from raftcluster.mail.quarantine.envelope import Envelope
-from tests.support.clusters import joined
+from tests.support.clusters import join_with_retries
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
 
@@ -47,7 +47,7 @@ def add_voter(host: Path) -> None:
     partner = host.with_name("mx2")
     with Node.open(host, **HOLDING) as node:
         own = node.members.get(node.id)
-        joined(
+        join_with_retries(
             partner, address=(own.host, own.port), token=str(node.members.invite("mx2")), node="mx2", listen=address()
         )
         with Node.open(partner):

@@ -10,7 +10,7 @@ from raftcluster import codec
 from raftcluster.calls import protocol
 
 
-class Raw:
+class RawClient:
     """A client that sends any data."""
 
     def __init__(self, path: str) -> None:
@@ -20,11 +20,11 @@ class Raw:
         self.reader = protocol.FrameReader()
         self.messages: list[Any] = []
 
-    def say(self, *messages: Any) -> None:
+    def send(self, *messages: Any) -> None:
         body = codec.pack(list(messages))
         self.socket.sendall(struct.pack(">I", len(body)) + body)
 
-    def hear(self) -> Any:
+    def receive(self) -> Any:
         """The next message; None if the node has disconnected."""
         while not self.messages:
             data = self.socket.recv(65_536)
@@ -37,14 +37,14 @@ class Raw:
 
     def is_hung_up(self) -> bool:
         try:
-            while self.hear() is not None:
+            while self.receive() is not None:
                 pass
         except ConnectionError:
             pass
         return True
 
-    def __enter__(self) -> Raw:
-        assert self.hear()[0] == 0
+    def __enter__(self) -> RawClient:
+        assert self.receive()[0] == 0
         return self
 
     def __exit__(self, *_: object) -> None:

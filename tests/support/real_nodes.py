@@ -29,7 +29,7 @@ from tests.support.helpers import PATIENCE_SECONDS
 
 
 @pytest.fixture(scope="module")
-def looks_often() -> Iterator[None]:
+def frequent_reconciliation() -> Iterator[None]:
     """Have the reconcilers of this process look at the cluster's record every fifth of a second.
 
     Nothing wakes a reconciler for the last step of a generation, so that step waits for the next look, and making any
@@ -82,7 +82,7 @@ def with_the_usual_deadline() -> set[Callable[..., Any]]:
 
 
 @pytest.fixture(scope="module")
-def waits_long() -> Iterator[None]:
+def long_call_deadlines() -> Iterator[None]:
     """Let a call without a deadline wait for half a minute.
 
     On a busy machine a change of leader may take longer than `CALL_SECONDS`, which is no fault. Tests of deadlines name
@@ -166,10 +166,10 @@ def no_full_collections() -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def real_nodes(
-    looks_often: None,
+    frequent_reconciliation: None,
     polls_less_often: None,
     enough_disk_space: None,
-    waits_long: None,
+    long_call_deadlines: None,
     signs_in_process: None,
     reads_postfix_once: None,
     no_full_collections: None,
@@ -178,7 +178,7 @@ def real_nodes(
 
 
 @pytest.fixture
-def soon_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def default_call_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
     """For those that are about calls which nobody answers: from now on they wait as in the product, or shorter."""
     for call in with_the_usual_deadline():
         monkeypatch.setitem(call.__kwdefaults__, "deadline", USUAL_SECONDS)  # type: ignore[arg-type]
@@ -188,7 +188,7 @@ def soon_told(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_recovery_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the waits of nodes, for tests in one process about nodes that were away.
 
     No network between these nodes could be slow. They wait less for each other, and when they are cut off they ask

@@ -21,7 +21,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.host import PRODUCT
 from tests.support.checkout import ROOT
 from tests.support.children import Child
-from tests.support.clusters import joined
+from tests.support.clusters import join_with_retries
 from tests.support.fork_server import ForkedChild
 from tests.support.helpers import PATIENCE_SECONDS, eventually, free_ports
 from tests.support.leaders import agreed_leader
@@ -40,7 +40,7 @@ PREPARED = (
 def program(script: Path | None = None, **other_limits: float) -> list[str]:
     """The first four words of a command line that runs `script`, or `raftcluster`.
 
-    Calls without a deadline wait as long there as in this process: see `real_nodes.waits_long`. `other_limits`
+    Calls without a deadline wait as long there as in this process: see `real_nodes.long_call_deadlines`. `other_limits`
     replace further values in `raftcluster.internal.limits`.
     """
     run = f"run_path({str(script)!r}" if script else "run_module('raftcluster.cli'"
@@ -86,7 +86,7 @@ class Served:
         """Have `member` let it in; it does not run yet."""
         token = retried(lambda: str(member.client.members.invite(self.name)["token"]), "an invitation")
         how = {"address": member.place, "token": token, "node": self.name, "listen": self.place, "product": PRODUCT}
-        joined(self.directory, **how)
+        join_with_retries(self.directory, **how)
 
     def command(self) -> list[str]:
         """What is launched."""
@@ -154,7 +154,7 @@ class Served:
         return self.directory.with_suffix(".log").read_text()
 
 
-class Patient(Served):
+class LongDeadlineServed(Served):
     """A node whose deadline outlasts any election.
 
     A slow machine therefore does not make it answer a check without the cluster.
@@ -184,18 +184,18 @@ class ServedCluster:
     def __init__(self, folder: Path, size: int, kind: type[Served] = Served, **options: Any) -> None:
         """A cluster of one with room for `size`; see `grow`. `options` are those of `raftcluster.init`."""
         ports = free_ports(2 * size)
-        self._rooms = [kind(f"mx{n + 1}", folder, ports[2 * n], ports[2 * n + 1]) for n in range(size)]
-        self.nodes = [self._rooms[0]]
+        self._planned_nodes = [kind(f"mx{n + 1}", folder, ports[2 * n], ports[2 * n + 1]) for n in range(size)]
+        self.nodes = [self._planned_nodes[0]]
         self.nodes[0].init(**options)
         self.nodes[0].start()
 
-    def coming(self) -> Served:
+    def next_node(self) -> Served:
         """The one that `admit` takes next."""
-        return self._rooms[len(self.nodes)]
+        return self._planned_nodes[len(self.nodes)]
 
     def admit(self) -> Served:
         """One more node joins and starts."""
-        node = self.coming()
+        node = self.next_node()
         node.join(self.nodes[0])
         self.nodes.append(node)
         node.start()
@@ -205,7 +205,7 @@ class ServedCluster:
         """It is no member any more: end it, and use neither it nor its directory again."""
         node.kill()
         self.nodes.remove(node)
-        self._rooms.remove(node)
+        self._planned_nodes.remove(node)
 
     def grow(self) -> Served:
         """One more node joins and starts; returns when it votes."""
@@ -229,7 +229,7 @@ class ServedCluster:
 
         return self.nodes[agreed_leader(statuses, SECONDS)]
 
-    def alike(self) -> bool:
+    def settings_agree(self) -> bool:
         """All nodes have the same greylist settings."""
         with suppress(RaftclusterError):
             found = [node.client.greylist.settings() for node in self.nodes]

@@ -1,4 +1,4 @@
-"""`Scripted`: a host in unit tests, whose facts are given. Tests of `LocalShell` and ssh run the real script."""
+"""`ScriptedShell`: a host in unit tests, whose facts are given. Tests of `LocalShell` and ssh run the real script."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from raftcluster.hosts.remote.shell import SECONDS, CommandResult, RunningComman
 
 
 @dataclass
-class Scripted:
+class ScriptedShell:
     """Prints `values` as the script of `remote.facts` does, or raises `error`."""
 
     host: str

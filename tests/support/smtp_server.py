@@ -57,22 +57,22 @@ class SmtpServer:
                 verb = line.split()[0].decode().upper()
                 await asyncio.to_thread(self.before.get(verb, _nothing))
                 if verb == "EHLO":
-                    said = "\r\n".join(f"250-{each}" for each in ("test", *self.extensions)) + "\r\n250 HELP"
+                    reply = "\r\n".join(f"250-{each}" for each in ("test", *self.extensions)) + "\r\n250 HELP"
                 elif verb == "DATA":
-                    said = self.answers.get(verb, "354 go on")
-                    if said.startswith("354"):
-                        writer.write(said.encode() + b"\r\n")
+                    reply = self.answers.get(verb, "354 go on")
+                    if reply.startswith("354"):
+                        writer.write(reply.encode() + b"\r\n")
                         while not session.data.endswith(b"\r\n.\r\n") and (line := await reader.readline()):
                             session.data += line
                         if not line:
                             return
                         await asyncio.to_thread(self.before.get(".", _nothing))
-                        said = self.answers.get(".", "250 2.0.0 taken")
+                        reply = self.answers.get(".", "250 2.0.0 taken")
                 else:
-                    said = self.answers.get(verb, "250 fine" if verb != "QUIT" else "221 bye")
-                if not said:
+                    reply = self.answers.get(verb, "250 fine" if verb != "QUIT" else "221 bye")
+                if not reply:
                     return
-                writer.write(said.encode() + b"\r\n")
+                writer.write(reply.encode() + b"\r\n")
                 await writer.drain()
         except OSError:
             return

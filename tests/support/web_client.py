@@ -17,7 +17,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from raftcluster.assembly.client import Client
 from tests.support.helpers import free_ports
-from tests.support.served import Patient
+from tests.support.served import LongDeadlineServed
 
 
 class WebClient:
@@ -69,7 +69,7 @@ def hold(
         assert lmtp.data(message.encode())[0] == 250
 
 
-class WebServed(Patient):
+class WebServed(LongDeadlineServed):
     """Keeps its web port when it is restarted."""
 
     web_port = 0

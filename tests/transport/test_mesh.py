@@ -27,7 +27,7 @@ from raftcluster.transport.sockets import RoundTrips
 from raftcluster.transport.stream import Stream
 from tests.support.helpers import eventually, free_ports, no_more_threads
 from tests.support.hierarchy import Hierarchy
-from tests.support.meshes import ABOUT, LOOPBACK, PATIENCE_SECONDS, Turned, descriptors, until
+from tests.support.meshes import ABOUT, LOOPBACK, PATIENCE_SECONDS, PolledMesh, descriptors, poll_until
 from tests.support.tap import Tap
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -39,13 +39,13 @@ class Nodes:
     """Started meshes by name; closes what it has started."""
 
     def __init__(self) -> None:
-        self.turned: dict[str, Turned] = {}
+        self.turned: dict[str, PolledMesh] = {}
 
     def start(
         self, node: str, handlers: Handlers = MappingProxyType({}), listen: Address = LOOPBACK, about: Any = ABOUT
-    ) -> Turned:
+    ) -> PolledMesh:
         mesh = Mesh(HIERARCHY.identity(node), [HIERARCHY.root], listen, about, seed=ord(node))
-        self.turned[node] = Turned(mesh, handlers)
+        self.turned[node] = PolledMesh(mesh, handlers)
         return self.turned[node]
 
     def introduce(self, **addresses: Address) -> dict[str, Peer]:
@@ -60,7 +60,7 @@ class Nodes:
     def linked(self) -> None:
         """Wait until all are linked with all."""
         everyone = list(self.turned.values())
-        until(lambda: all(len(one.mesh.links()) == len(everyone) - 1 for one in everyone), "all linked", *everyone)
+        poll_until(lambda: all(len(one.mesh.links()) == len(everyone) - 1 for one in everyone), "all linked", *everyone)
 
 
 @pytest.fixture
@@ -125,7 +125,7 @@ def test_a_member_that_there_was_no_thread_to_dial_is_dialled_when_there_is_one(
     with no_more_threads(), pytest.raises(Unavailable, match=r"cannot dial a: .*new thread"):
         b.mesh.configure(members)
     b.mesh.configure(members)
-    until(lambda: b.mesh.links() and a.mesh.links(), "linked", a, b)
+    poll_until(lambda: b.mesh.links() and a.mesh.links(), "linked", a, b)
 
 
 def test_without_a_thread_that_accepts_the_port_is_closed(nodes: Nodes) -> None:
@@ -156,8 +156,8 @@ def test_the_advertised_address_need_not_be_the_one_that_is_listened_at(nodes: N
         nodes.linked()
         assert b.mesh.links()["a"].address == sockets.text(forwarder.address)
         assert b.mesh.send("a", {"n": 1})
-        until(lambda: Message("b", {"n": 1}) in a.seen, "arrival", a, b)
-    until(lambda: not a.mesh.links() and not b.mesh.links(), "the cut is seen", a, b)
+        poll_until(lambda: Message("b", {"n": 1}) in a.seen, "arrival", a, b)
+    poll_until(lambda: not a.mesh.links() and not b.mesh.links(), "the cut is seen", a, b)
 
 
 def test_a_member_that_has_moved_is_dialled_at_its_new_address_at_once(
@@ -169,7 +169,7 @@ def test_a_member_that_has_moved_is_dialled_at_its_new_address_at_once(
     free = ("127.0.0.1", free_ports(1)[0])
     caplog.set_level(logging.INFO, "raftcluster.transport")
     nodes.introduce(a=free)
-    until(lambda: any("cannot dial a" in text for text in caplog.messages), "a dial fails", a, b)
+    poll_until(lambda: any("cannot dial a" in text for text in caplog.messages), "a dial fails", a, b)
     nodes.introduce()
     nodes.linked()
 
@@ -220,11 +220,11 @@ def both_dial(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REVERSE_DIAL_SECONDS", 1e-6)
 
 
-def carry_messages(a: Turned, b: Turned) -> None:
+def carry_messages(a: PolledMesh, b: PolledMesh) -> None:
     marker = {"marker": len(a.seen)}
     assert a.mesh.send("b", marker)
     assert b.mesh.send("a", marker)
-    until(lambda: Message("b", marker) in a.seen and Message("a", marker) in b.seen, "arrival", a, b)
+    poll_until(lambda: Message("b", marker) in a.seen and Message("a", marker) in b.seen, "arrival", a, b)
 
 
 @pytest.mark.parametrize("hidden", "ab")
@@ -238,7 +238,7 @@ def test_a_member_that_cannot_be_dialled_is_linked_whatever_its_id(nodes: Nodes,
         a.seen.clear()
         b.seen.clear()
         renew()
-        until(lambda: Up("b") in a.seen and Up("a") in b.seen, "a new link", a, b)
+        poll_until(lambda: Up("b") in a.seen and Up("a") in b.seen, "a new link", a, b)
     carry_messages(a, b)
 
 
@@ -265,7 +265,7 @@ def test_a_version_without_reverse_links_refuses_nothing(
     asked: list[Stream] = []
     a, b = nodes.start("a"), nodes.start("b", {handshake.JOIN: asked.append})
     nodes.introduce(a=("127.0.0.1", free_ports(1)[0]))
-    until(lambda: len(asked) >= 2, "it tries again, as the peer may be upgraded", a, b)
+    poll_until(lambda: len(asked) >= 2, "it tries again, as the peer may be upgraded", a, b)
     assert a.seen == b.seen == []
     nodes.introduce()
     nodes.linked()
@@ -283,10 +283,12 @@ def test_a_copy_is_refused_and_the_original_stays_linked(
     members = nodes.introduce()
     nodes.linked()
     monkeypatch.setattr(limits, "REVERSE_DIAL_SECONDS", 1e-6)
-    copy = nodes.turned["copy"] = Turned(Mesh(HIERARCHY.identity(copied), [HIERARCHY.root], ("127.0.0.4", 0), ABOUT))
+    copy = nodes.turned["copy"] = PolledMesh(
+        Mesh(HIERARCHY.identity(copied), [HIERARCHY.root], ("127.0.0.4", 0), ABOUT)
+    )
     copy.mesh.configure(members)
     with pytest.raises(Excluded, match=rf"{copied} is already running at 127\.0\.0\.1, and a copy .* at 127\.0\.0\.4"):
-        until(lambda: False, "the copy stops", a, b, copy)
+        poll_until(lambda: False, "the copy stops", a, b, copy)
     assert (a.seen, b.seen, copy.seen) == ([Up("b")], [Up("a")], [])
 
 
@@ -294,10 +296,10 @@ def test_a_restart_beside_a_dead_link_is_no_copy(nodes: Nodes, monkeypatch: pyte
     a, _ = nodes.start("a"), nodes.start("b")
     members = nodes.introduce()
     nodes.linked()
-    again = nodes.turned["again"] = Turned(Mesh(HIERARCHY.identity("b"), [HIERARCHY.root], LOOPBACK, ABOUT))
+    again = nodes.turned["again"] = PolledMesh(Mesh(HIERARCHY.identity("b"), [HIERARCHY.root], LOOPBACK, ABOUT))
     again.mesh.configure(members)
     monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", 0.6)
-    until(again.mesh.links, "the new process is linked", a, again)
+    poll_until(again.mesh.links, "the new process is linked", a, again)
     assert "clone" not in a.mesh.refusals
 
 
@@ -312,7 +314,7 @@ def test_a_restarted_peer_is_linked_again_whichever_side_dials(nodes: Nodes) -> 
         address = nodes.turned[node].mesh.address
         nodes.turned[node].mesh.close()
         other = nodes.turned["b" if node == "a" else "a"]
-        until(lambda other=other: not other.mesh.links(), "the end is seen", other)  # type: ignore[misc]
+        poll_until(lambda other=other: not other.mesh.links(), "the end is seen", other)  # type: ignore[misc]
         nodes.start(node, listen=address)
         nodes.introduce()
         nodes.linked()
@@ -327,7 +329,7 @@ def test_a_peer_that_is_killed_without_a_word_is_noticed(nodes: Nodes, monkeypat
     nodes.introduce()
     nodes.linked()
     monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", 0.6)
-    until(lambda: any(isinstance(event, Down) and "silent" in event.reason for event in a.seen), "silence", a)
+    poll_until(lambda: any(isinstance(event, Down) and "silent" in event.reason for event in a.seen), "silence", a)
     assert b.seen == [Up("a")]
 
 
@@ -339,7 +341,7 @@ def test_an_idle_link_stays_up_and_knows_its_round_trip(nodes: Nodes, monkeypatc
     nodes.introduce()
     nodes.linked()
     begin = time.monotonic()
-    until(lambda: time.monotonic() - begin > 1.25 * limits.LINK_IDLE_SECONDS, "time passes", a, b)
+    poll_until(lambda: time.monotonic() - begin > 1.25 * limits.LINK_IDLE_SECONDS, "time passes", a, b)
     for turned, peer in ((a, "b"), (b, "a")):
         assert turned.seen == [Up(peer)]
         info = turned.mesh.links()[peer]
@@ -357,7 +359,7 @@ def test_a_ping_shows_when_the_peer_has_read_what_was_sent(nodes: Nodes) -> None
     a.mesh.send("b", {"type": "first"})
     sent_until = time.monotonic()
     assert not a.mesh.has_received("b", sent_until)
-    until(lambda: a.mesh.has_received("b", sent_until), "the answer to the ping", a, b)
+    poll_until(lambda: a.mesh.has_received("b", sent_until), "the answer to the ping", a, b)
     assert b.seen[-1].value == {"type": "first"}
     assert a.mesh.line_round_trip("b") > 0
 
@@ -497,8 +499,8 @@ def test_a_link_that_outlives_its_key_ends_without_a_refusal(nodes: Nodes) -> No
     members = nodes.introduce()
     nodes.linked()
     a.mesh.configure({**members, "b": replace(members["b"], pins=frozenset([bytes(32)]))})
-    until(lambda: Down("b", "its key has been replaced") in a.seen, "the link is down", a)
-    until(lambda: "pin" in a.mesh.refusals, "the former key opens no new link", a, b)
+    poll_until(lambda: Down("b", "its key has been replaced") in a.seen, "the link is down", a)
+    poll_until(lambda: "pin" in a.mesh.refusals, "the former key opens no new link", a, b)
 
 
 def test_a_removed_members_streams_end_at_both_ends(nodes: Nodes) -> None:
@@ -699,7 +701,7 @@ def test_configuring_from_many_threads_while_links_come_and_go(nodes: Nodes) -> 
         return seen[0] >= 20
 
     try:
-        until(enough, "links come and go", *everyone)
+        poll_until(enough, "links come and go", *everyone)
     finally:
         stop.set()
         for thread in churning:

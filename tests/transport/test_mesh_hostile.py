@@ -29,17 +29,17 @@ from raftcluster.transport.mesh import Mesh
 from raftcluster.transport.ports import Down, Identity, Message, Peer, Up
 from raftcluster.transport.stream import Stream
 from tests.support.helpers import eventually
-from tests.support.hierarchy import Forge, member
+from tests.support.hierarchy import CertificateForger, member
 from tests.support.meshes import (
     ABOUT,
     LOOPBACK,
     PATIENCE_SECONDS,
     Client,
-    Turned,
+    PolledMesh,
     client,
     context,
     descriptors,
-    until,
+    poll_until,
 )
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -73,10 +73,10 @@ class Siege:
     def __init__(self, directory: Path, log: pytest.LogCaptureFixture) -> None:
         self.directory = directory
         self.log = log
-        self.forge = Forge()
+        self.forge = CertificateForger()
         self.identities = {node: self.forge.identity(node) for node in "abm"}
-        self.a = Turned(Mesh(self.identities["a"], [self.forge.root], LOOPBACK, ABOUT, seed=1), HANDLERS)
-        self.b = Turned(Mesh(self.identities["b"], [self.forge.root], LOOPBACK, ABOUT, seed=2))
+        self.a = PolledMesh(Mesh(self.identities["a"], [self.forge.root], LOOPBACK, ABOUT, seed=1), HANDLERS)
+        self.b = PolledMesh(Mesh(self.identities["b"], [self.forge.root], LOOPBACK, ABOUT, seed=2))
         self.members = {
             "a": member(self.identities["a"], self.a.mesh.address),
             "b": member(self.identities["b"], self.b.mesh.address),
@@ -93,9 +93,11 @@ class Siege:
 
     def refused(self, reason: str, *who: str) -> None:
         """Wait until `a` has refused somebody for this reason, and said so."""
-        until(lambda: self.a.mesh.refusals.get(reason), f"refusal {reason}, not only {self.a.mesh.refusals}", self.a)
+        poll_until(
+            lambda: self.a.mesh.refusals.get(reason), f"refusal {reason}, not only {self.a.mesh.refusals}", self.a
+        )
         assert reason in refusals.REASONS
-        until(lambda: any(f"refused [{reason}]" in text for text in self.log.messages), "a log line", self.a)
+        poll_until(lambda: any(f"refused [{reason}]" in text for text in self.log.messages), "a log line", self.a)
         line = next(text for text in self.log.messages if f"refused [{reason}]" in text)
         for text in who or ("127.0.0.1",):
             assert text in line
@@ -107,10 +109,10 @@ class Siege:
         def linked() -> bool:
             return "b" in self.a.mesh.links() and "a" in self.b.mesh.links()
 
-        until(linked, "a and b are linked", self.a, self.b, deadline_s=deadline_s)
+        poll_until(linked, "a and b are linked", self.a, self.b, deadline_s=deadline_s)
         marker = {"marker": random.random()}
         assert self.b.mesh.send("a", marker)
-        until(lambda: Message("b", marker) in self.a.seen, "the message of b", self.a, self.b)
+        poll_until(lambda: Message("b", marker) in self.a.seen, "the message of b", self.a, self.b)
 
 
 @pytest.fixture
@@ -131,7 +133,7 @@ def siege(tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.
 def test_without_a_certificate_there_is_no_link(siege: Siege) -> None:
     for kind in handshake.MEMBERS:
         with siege.attack(None) as attacker:
-            assert attacker.hear()["root"] == siege.forge.root, "the root is public"
+            assert attacker.receive()["root"] == siege.forge.root, "the root is public"
             attacker.hello(kind=kind)
             assert attacker.refusal() == "certificate-required"
     siege.refused("certificate-required")
@@ -139,14 +141,14 @@ def test_without_a_certificate_there_is_no_link(siege: Siege) -> None:
 
 
 def test_a_certificate_of_another_cluster_with_the_same_name(siege: Siege) -> None:
-    with siege.attack(Forge().identity("m")) as attacker:
+    with siege.attack(CertificateForger().identity("m")) as attacker:
         assert attacker.refusal() == "alert"
     siege.refused("untrusted")
     siege.all_is_well()
 
 
 def test_a_certificate_of_a_retired_generation(siege: Siege) -> None:
-    with siege.attack(Forge(generation=2).identity("m")) as attacker:
+    with siege.attack(CertificateForger(generation=2).identity("m")) as attacker:
         assert attacker.refusal() == "alert"
     siege.refused("untrusted")
     siege.all_is_well()
@@ -212,7 +214,7 @@ def test_a_certificate_with_other_names_than_one_uri(siege: Siege, names: list[x
 
 def test_a_name_of_one_generation_signed_by_the_root_of_another(siege: Siege) -> None:
     """Both roots are trusted while a generation changes; each vouches for its own names only."""
-    siege.a.mesh.use(siege.identities["a"], [siege.forge.root, Forge(generation=2).root])
+    siege.a.mesh.use(siege.identities["a"], [siege.forge.root, CertificateForger(generation=2).root])
     crossed = siege.forge.identity("m", uri="raftcluster://mail/2/m")
     siege.a.mesh.configure({**siege.members, "m": member(crossed)})
     with siege.attack(crossed) as attacker:
@@ -224,7 +226,7 @@ def test_a_refusal_reaches_who_has_sent_more_than_we_read(siege: Siege) -> None:
     """Closing with unread bytes would reset the connection; a slow network might then lose the refusal."""
     with siege.attack(siege.forge.identity("m")) as attacker:
         attacker.hello()
-        attacker.say({"body": bytes(40_000)})
+        attacker.send({"body": bytes(40_000)})
         assert attacker.refusal() == "pin"
         assert attacker.refusal() == "end", "a proper end, no reset"
 
@@ -232,9 +234,9 @@ def test_a_refusal_reaches_who_has_sent_more_than_we_read(siege: Siege) -> None:
 def test_what_a_peer_says_of_itself_is_not_who_it_is(siege: Siege) -> None:
     with siege.member() as attacker:
         attacker.hello(node="b", node_id="b", peer="b")
-        attacker.hear()
-        attacker.say({"n": 1})
-        until(lambda: Message("m", {"n": 1}) in siege.a.seen, "it is m who speaks", siege.a)
+        attacker.receive()
+        attacker.send({"n": 1})
+        poll_until(lambda: Message("m", {"n": 1}) in siege.a.seen, "it is m who speaks", siege.a)
         assert set(siege.a.mesh.links()) == {"m"}
 
 
@@ -250,7 +252,7 @@ def test_bytes_that_are_no_tls(siege: Siege, data: bytes) -> None:
         with contextlib.suppress(ConnectionError):
             while plain.recv(1000):
                 pass
-    until(lambda: siege.a.mesh.refusals, "refusal", siege.a)
+    poll_until(lambda: siege.a.mesh.refusals, "refusal", siege.a)
     assert set(siege.a.mesh.refusals) <= {"not-tls", "tls", "tls-version"}
     siege.refused(next(iter(siege.a.mesh.refusals)))
     siege.all_is_well()
@@ -380,7 +382,7 @@ def test_a_members_first_frame_is_nonsense(siege: Siege, data: bytes) -> None:
 @pytest.mark.parametrize("data", HOSTILE_BODIES.values(), ids=HOSTILE_BODIES)
 def test_a_malformed_frame_of_an_unauthenticated_peer_is_refused(siege: Siege, data: bytes) -> None:
     with siege.attack(None) as attacker:
-        attacker.hear()
+        attacker.receive()
         attacker.sock.sendall(data)
         assert attacker.refusal() == "frame"
     siege.refused("frame")
@@ -390,7 +392,7 @@ def test_a_malformed_frame_of_an_unauthenticated_peer_is_refused(siege: Siege, d
 @pytest.mark.parametrize("value", [None, 1, "hello", [], {}, {"refused": 7}, {"protocol": 1}])
 def test_a_first_frame_that_is_no_hello(siege: Siege, value: Any) -> None:
     with siege.member() as attacker:
-        attacker.say(value)
+        attacker.send(value)
         attacker.refusal()
     siege.refused("hello", "m from 127.0.0.1")
     siege.all_is_well()
@@ -431,8 +433,8 @@ def linked(siege: Siege) -> Iterator[Client]:
     """The attacker as member m, linked."""
     with siege.member() as attacker:
         attacker.hello()
-        attacker.hear()
-        until(lambda: "m" in siege.a.mesh.links(), "m is linked", siege.a)
+        attacker.receive()
+        poll_until(lambda: "m" in siege.a.mesh.links(), "m is linked", siege.a)
         yield attacker
 
 
@@ -440,9 +442,9 @@ def linked(siege: Siege) -> Iterator[Client]:
 def test_a_linked_members_frame_is_nonsense(siege: Siege, data: bytes) -> None:
     siege.all_is_well()
     with linked(siege) as attacker:
-        attacker.say({"n": 1})
+        attacker.send({"n": 1})
         attacker.sock.sendall(data)
-        until(lambda: "m" not in siege.a.mesh.links(), "its link is closed", siege.a)
+        poll_until(lambda: "m" not in siege.a.mesh.links(), "its link is closed", siege.a)
     events = [event for event in siege.a.seen if event.peer == "m"]
     assert [type(event) for event in events] == [Up, Message, Down], "what came before is delivered"
     assert [event for event in siege.a.seen if event.peer == "b" and isinstance(event, Down)] == []
@@ -453,8 +455,8 @@ def test_a_linked_members_frame_is_nonsense(siege: Siege, data: bytes) -> None:
 @pytest.mark.parametrize("value", [None, 7, "text", [], [9], [0], [0, "x"], [1, None], [2, 2], [True, 1.0, 2]])
 def test_a_linked_members_value_is_no_message(siege: Siege, value: Any) -> None:
     with linked(siege) as attacker:
-        attacker.say(value)
-        until(lambda: "m" not in siege.a.mesh.links(), "its link is closed", siege.a)
+        attacker.send(value)
+        poll_until(lambda: "m" not in siege.a.mesh.links(), "its link is closed", siege.a)
     siege.all_is_well()
 
 
@@ -463,8 +465,8 @@ def test_a_message_right_behind_the_hello_is_not_lost(siege: Siege) -> None:
         values = [handshake.hello("mail", handshake.RAFT, ABOUT), {"n": 1}, {"n": 2}]
         bodies = [codec.pack(value) for value in values]
         attacker.sock.sendall(b"".join(struct.pack(">I", len(body)) + body for body in bodies))
-        attacker.hear()
-        until(lambda: len(siege.a.seen) >= 3, "arrival", siege.a)
+        attacker.receive()
+        poll_until(lambda: len(siege.a.seen) >= 3, "arrival", siege.a)
     assert siege.a.seen[:3] == [Up("m"), Message("m", {"n": 1}), Message("m", {"n": 2})]
 
 
@@ -473,7 +475,7 @@ def test_one_turn_reads_a_bounded_part_of_what_has_come(siege: Siege, monkeypatc
         monkeypatch.setattr(limits, "LINK_BURST_BYTES", 8_000)
         monkeypatch.setattr(siege.a.mesh, "_scratch", memoryview(bytearray(4_000)))
         for number in range(60):
-            attacker.say({"n": number, "body": bytes(1_000)})
+            attacker.send({"n": number, "body": bytes(1_000)})
         turns: list[int] = []
         while sum(turns) < 60:
             turns.append(len(siege.a.mesh.poll(1)))
@@ -508,8 +510,8 @@ def test_a_member_that_asks_for_all_tables_at_once_leaves_the_others_theirs(sieg
         for _ in range(limits.STREAMS + 2):
             taken.append(stack.enter_context(siege.member()))
             taken[-1].hello(kind=handshake.SNAPSHOT)
-            assert taken[-1].hear()["kind"] == handshake.SNAPSHOT
-            assert taken[-1].hear() == {"tables of": "m"}
+            assert taken[-1].receive()["kind"] == handshake.SNAPSHOT
+            assert taken[-1].receive() == {"tables of": "m"}
         assert taken[0].refusal() in ("end", "reset"), "a newer one has ended it"
         siege.b.mesh.configure({node: siege.members[node] for node in "ab"})
         stream = siege.b.mesh.open_stream("a", handshake.SNAPSHOT)
@@ -540,12 +542,12 @@ def test_bits_that_flip_on_the_way(siege: Siege) -> None:
         body = codec.pack(handshake.hello("mail", handshake.RAFT, ABOUT))
         exchange(lambda: inside.write(struct.pack(">I", len(body)) + body))
         exchange(lambda: inside.read(1))
-        until(lambda: "m" in siege.a.mesh.links(), "m is linked", siege.a)
+        poll_until(lambda: "m" in siege.a.mesh.links(), "m is linked", siege.a)
         inside.write(struct.pack(">I", 4) + codec.pack({"n": 1}))
         record = bytearray(outgoing.read())
         record[-3] ^= 0x10
         sock.sendall(record)
-        until(lambda: "m" not in siege.a.mesh.links(), "its link is closed", siege.a)
+        poll_until(lambda: "m" not in siege.a.mesh.links(), "its link is closed", siege.a)
     assert not any(isinstance(event, Message) for event in siege.a.seen)
     siege.all_is_well()
 
@@ -554,7 +556,7 @@ def test_a_frame_that_never_ends(siege: Siege, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(limits, "FRAME_SECONDS", 0.5)
     with linked(siege) as attacker:
         attacker.sock.sendall(struct.pack(">I", 1000) + b"x")
-        until(lambda: "m" not in siege.a.mesh.links(), "its link is closed", siege.a)
+        poll_until(lambda: "m" not in siege.a.mesh.links(), "its link is closed", siege.a)
     assert any("was not complete" in event.reason for event in siege.a.seen if isinstance(event, Down))
 
 
@@ -564,19 +566,19 @@ def test_each_frame_on_a_saturated_line_has_its_own_time(siege: Siege, monkeypat
     with linked(siege) as member:
         link = mesh._links["m"]
         member.sock.sendall(frame[:500])
-        until(mesh.is_receiving, "the first frame has begun", siege.a)
+        poll_until(mesh.is_receiving, "the first frame has begun", siege.a)
         first = link._begun
         member.sock.sendall(frame[500:] + frame[:500])
-        until(lambda: link._begun != first, "the second frame has begun", siege.a)
+        poll_until(lambda: link._begun != first, "the second frame has begun", siege.a)
         assert mesh._links["m"] is link
         member.sock.sendall(frame[500:])
-        until(lambda: not mesh.is_receiving(), "both have arrived", siege.a)
+        poll_until(lambda: not mesh.is_receiving(), "both have arrived", siege.a)
 
 
 def test_a_member_that_falls_silent(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", 0.5)
     with linked(siege):
-        until(lambda: "m" not in siege.a.mesh.links(), "its link is closed", siege.a)
+        poll_until(lambda: "m" not in siege.a.mesh.links(), "its link is closed", siege.a)
     assert any("silent" in event.reason for event in siege.a.seen if isinstance(event, Down))
 
 
@@ -593,7 +595,7 @@ def test_a_member_that_reads_nothing_costs_one_queue(siege: Siege) -> None:
             if (
                 dropped % 20 == 0
             ):  # it must be over before the kernel gives up a peer that takes nothing for five seconds
-                siege.a.turn()
+                siege.a.poll()
         assert siege.a.mesh.links()["m"].queued <= limits.LINK_QUEUE_BYTES
         assert process.memory_info().rss - before < 4 * limits.LINK_QUEUE_BYTES
         siege.all_is_well()
@@ -616,25 +618,27 @@ def test_a_flood_of_messages_leaves_others_their_turn(siege: Siege) -> None:
         try:
             for number in range(20):
                 siege.b.mesh.send("a", {"n": number})
-                until(lambda n=number: Message("b", {"n": n}) in siege.a.seen, "b's turn", siege.b, siege.a)  # type: ignore[misc]
+                poll_until(lambda n=number: Message("b", {"n": n}) in siege.a.seen, "b's turn", siege.b, siege.a)  # type: ignore[misc]
                 siege.a.seen = [event for event in siege.a.seen if event.peer == "b"]
         finally:
             stop.set()
-            until(lambda: not flooding.is_alive(), "the flood ends", siege.a)
+            poll_until(lambda: not flooding.is_alive(), "the flood ends", siege.a)
 
 
 def test_a_second_connection_of_the_same_member_replaces_the_first(siege: Siege) -> None:
     with linked(siege) as first:
-        first.say({"n": 1})
-        until(lambda: Message("m", {"n": 1}) in siege.a.seen, "arrival", siege.a)
+        first.send({"n": 1})
+        poll_until(lambda: Message("m", {"n": 1}) in siege.a.seen, "arrival", siege.a)
         with siege.member() as second:
             second.hello()
-            second.hear()
-            until(lambda: siege.a.seen[-2:] == [Down("m", "replaced by a newer link"), Up("m")], "replaced", siege.a)
+            second.receive()
+            poll_until(
+                lambda: siege.a.seen[-2:] == [Down("m", "replaced by a newer link"), Up("m")], "replaced", siege.a
+            )
             with contextlib.suppress(OSError):
-                first.say({"n": 2})
-            second.say({"n": 3})
-            until(lambda: Message("m", {"n": 3}) in siege.a.seen, "arrival", siege.a)
+                first.send({"n": 2})
+            second.send({"n": 3})
+            poll_until(lambda: Message("m", {"n": 3}) in siege.a.seen, "arrival", siege.a)
             assert Message("m", {"n": 2}) not in siege.a.seen
 
 
@@ -658,13 +662,13 @@ def test_concurrent_public_clients_are_limited(siege: Siege) -> None:
         waiting = [stack.enter_context(siege.attack(None)) for _ in range(limits.JOIN_STREAMS + 1)]
         answers = []
         for attacker in waiting:
-            attacker.hear()
+            attacker.receive()
             attacker.hello(kind=handshake.JOIN)
-            answers.append(attacker.hear())
+            answers.append(attacker.receive())
         assert ["refused" in answer for answer in answers] == [False] * limits.JOIN_STREAMS + [True]
         siege.refused("busy")
-        waiting[0].say("x" * 10)
-        assert waiting[0].hear() == {"heard": "x" * 10}
+        waiting[0].send("x" * 10)
+        assert waiting[0].receive() == {"heard": "x" * 10}
     siege.all_is_well()
 
 
@@ -673,35 +677,35 @@ def test_public_clients_keep_no_member_out(siege: Siege) -> None:
     with contextlib.ExitStack() as stack:
         for _ in range(limits.JOIN_STREAMS):
             stranger = stack.enter_context(siege.attack(None))
-            stranger.hear()
+            stranger.receive()
             stranger.hello(kind=handshake.JOIN)
-            assert stranger.hear()["kind"] == handshake.JOIN
+            assert stranger.receive()["kind"] == handshake.JOIN
         mover = stack.enter_context(siege.member())
         mover.hello(kind=handshake.JOIN)
-        assert mover.hear()["kind"] == handshake.JOIN
-        mover.say("moved")
-        assert mover.hear() == {"heard": "moved"}
+        assert mover.receive()["kind"] == handshake.JOIN
+        mover.send("moved")
+        assert mover.receive() == {"heard": "moved"}
 
 
 def test_a_public_client_never_sees_the_digest_of_the_roster(siege: Siege) -> None:
     """With the digest, it could test guesses of the roster's secret offline."""
     siege.a.mesh.describe({handshake.ROSTER: b"digest"})
     with siege.attack(None) as client:
-        assert handshake.ROSTER not in client.hear()
+        assert handshake.ROSTER not in client.receive()
         client.hello(kind=handshake.JOIN)
-        assert handshake.ROSTER not in client.hear()
+        assert handshake.ROSTER not in client.receive()
     with siege.member() as member:
         member.hello(kind=handshake.JOIN)
-        assert member.hear()[handshake.ROSTER] == b"digest"
+        assert member.receive()[handshake.ROSTER] == b"digest"
 
 
 def test_a_public_client_may_not_send_long_frames(siege: Siege) -> None:
     with siege.attack(None) as attacker:
-        attacker.hear()
+        attacker.receive()
         attacker.hello(kind=handshake.JOIN)
-        attacker.hear()
+        attacker.receive()
         attacker.sock.sendall(struct.pack(">I", limits.HELLO_BYTES + 1))
-        assert attacker.hear() == {"heard": "nonsense"}
+        assert attacker.receive() == {"heard": "nonsense"}
 
 
 # --- impostors that are dialled
@@ -723,14 +727,14 @@ class Impostor:
         def said() -> bool:
             return any(f"refused [{reason}] a at 127." in text for text in siege.log.messages)
 
-        until(said, f"refusal, not {siege.b.mesh.refusals}", siege.b)
+        poll_until(said, f"refusal, not {siege.b.mesh.refusals}", siege.b)
         self.mesh.close()
         assert siege.b.mesh.refusals[reason] >= 1
         assert [event for event in siege.b.seen if event.peer == "a"] == []
 
 
 def test_an_impostor_of_another_cluster(siege: Siege) -> None:
-    other = Forge()
+    other = CertificateForger()
     Impostor(siege, other.identity("a"), [other.root]).refused(siege, "untrusted")
 
 
@@ -757,7 +761,7 @@ def test_an_impostor_whose_certificate_has_expired(siege: Siege) -> None:
 
 def test_a_joiner_talks_only_to_who_has_a_certificate_of_the_root_in_its_token(siege: Siege) -> None:
     with pytest.raises(LinkRefused) as caught:
-        connect.dial_rooted(siege.a.mesh.address, Forge().root, ABOUT)
+        connect.dial_rooted(siege.a.mesh.address, CertificateForger().root, ABOUT)
     assert isinstance(caught.value, refusals.Refused)
     assert caught.value.reason == "untrusted"
 
@@ -765,7 +769,7 @@ def test_a_joiner_talks_only_to_who_has_a_certificate_of_the_root_in_its_token(s
 @pytest.mark.parametrize("greeting", [{}, {"root": b"x"}, {"root": 7, "cluster": "mail"}, {"root": b"x", "cluster": 7}])
 def test_a_malformed_greeting_to_a_public_request_counts_as_a_refusal(tmp_path: Path, greeting: dict[str, Any]) -> None:
     """Whoever asks is prepared for a refusal: anything else ended the thread on which a node looks for its way back."""
-    identity = Forge().identity("a")
+    identity = CertificateForger().identity("a")
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     (tmp_path / "identity.pem").write_bytes(identity.certificate + identity.key)
     tls.load_cert_chain(tmp_path / "identity.pem")
@@ -775,8 +779,8 @@ def test_a_malformed_greeting_to_a_public_request_counts_as_a_refusal(tmp_path: 
             sock, _ = server.accept()
             with tls.wrap_socket(sock, server_side=True) as secured, contextlib.suppress(OSError, EOFError):
                 stranger = Client(secured)
-                stranger.say(greeting)
-                stranger.hear()
+                stranger.send(greeting)
+                stranger.receive()
 
         talker = threading.Thread(target=greet)
         talker.start()

@@ -23,7 +23,7 @@ def check(node: Node, number: int) -> None:
     node.greylist.check(client=f"192.0.{number % 200}.7", sender=f"s{number}@example.net", recipient="r@example.org")
 
 
-def rewrite(path: Path, table: str, change: Callable[[bytes, bytes], bytes | None]) -> bytes:
+def rewrite_first_row(path: Path, table: str, change: Callable[[bytes, bytes], bytes | None]) -> bytes:
     """Plant another value for a row of a node that does not run, None for no row; the row's key."""
     env = lmdb.open(str(path / "tables"), max_dbs=64)
     try:
@@ -70,11 +70,11 @@ def load(nodes: list[Node], seed: int) -> Iterator[list[int]]:
             worker.join()
 
 
-def flipped(value: bytes, at: int) -> bytes:
+def flip_bit(value: bytes, at: int) -> bytes:
     return value[:at] + bytes([value[at] ^ 1]) + value[at + 1 :]
 
 
-class Own:
+class NondeterministicMachine:
     """A state machine that breaks its first duty: what it writes depends on who runs it."""
 
     name, schema, tables = "own", 1, ("rows",)

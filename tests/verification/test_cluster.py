@@ -21,7 +21,7 @@ from raftcluster.verification import table_checker, verifier
 from raftcluster.verification.report import DIFFERENT, EQUAL, SILENT, VerificationReport
 from tests.support.clusters import NO_TABLE_COMPARISON, Cluster
 from tests.support.helpers import SEED, eventually
-from tests.verification.divergence import RECORDS, Own, check, flipped, load, rewrite
+from tests.verification.divergence import RECORDS, NondeterministicMachine, check, flip_bit, load, rewrite_first_row
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -92,9 +92,9 @@ def test_what_was_planted_in_one_nodes_store_is_found_and_named(cluster: Cluster
     eventually(cluster.settled, what="no entry is left to write over what is planted")
     cluster.stop(2)
     counter = HEAD.size + NODE_BYTES + 3
-    changed = rewrite(cluster.path(2), RECORDS, lambda _, value: flipped(value, counter))
-    cut = rewrite(cluster.path(2), "greylist.expiry", lambda _, value: value[:-1])
-    gone = rewrite(cluster.path(2), "config.values", lambda _, value: None)
+    changed = rewrite_first_row(cluster.path(2), RECORDS, lambda _, value: flip_bit(value, counter))
+    cut = rewrite_first_row(cluster.path(2), "greylist.expiry", lambda _, value: value[:-1])
+    gone = rewrite_first_row(cluster.path(2), "config.values", lambda _, value: None)
     cluster.start(2)
     for node in cluster.nodes.values():
         report = node.verify()
@@ -170,7 +170,7 @@ def test_a_member_that_is_down_is_named_and_without_a_quorum_there_is_no_answer(
 
 
 def test_a_machine_that_is_not_deterministic_is_found_and_its_row_named(tmp_path: Path) -> None:
-    machines: list[Own] = []
+    machines: list[NondeterministicMachine] = []
     with Cluster(tmp_path, 3, machines=lambda: [made(machines)], timing=NO_TABLE_COMPARISON) as cluster:
         for number in range(1000):
             cluster.nodes[0].submit("own", f"row {number}", lambda value, error: None)
@@ -183,8 +183,8 @@ def test_a_machine_that_is_not_deterministic_is_found_and_its_row_named(tmp_path
         assert {each.table for each in report.tables if DIFFERENT in each.nodes.values()} == {"own.rows"}
 
 
-def made(machines: list[Own]) -> Own:
-    machines.append(Own())
+def made(machines: list[NondeterministicMachine]) -> NondeterministicMachine:
+    machines.append(NondeterministicMachine())
     return machines[-1]
 
 
@@ -225,7 +225,7 @@ def test_a_directory_is_read_through_while_no_node_runs_there(tmp_path: Path) ->
     before = {each.table: each.digests["mx0"] for each in online.tables}
     after = {each["table"]: each["digests"]["mx0"] for each in told["tables"]}
     assert before[RECORDS] == after[RECORDS]
-    planted = rewrite(path, RECORDS, lambda _, value: flipped(value, len(value) - 1))
+    planted = rewrite_first_row(path, RECORDS, lambda _, value: flip_bit(value, len(value) - 1))
     report = raftcluster.scrub(path)
     assert [(each.where, each.key) for each in report.nodes[0].troubles] == [(RECORDS, planted)]
     assert CliRunner().invoke(main, ["-C", str(path), "verify", "--offline"]).exit_code == 14

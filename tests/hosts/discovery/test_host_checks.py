@@ -13,7 +13,7 @@ from raftcluster.hosts.discovery.host_checks import Checked, check
 from raftcluster.hosts.discovery.named_hosts import HOSTS, BadHost, host, hosts, hosts_in_file
 from raftcluster.hosts.remote.facts import HostFacts, parse, query
 from raftcluster.hosts.remote.ssh import Failure, SshFailed
-from tests.support.shells import Scripted
+from tests.support.shells import ScriptedShell
 
 AD = (
     "example.org\n  type: kerberos\n  realm-name: EXAMPLE.ORG\n  domain-name: example.org\n"
@@ -70,25 +70,25 @@ def candidate(name: str, address: str = "192.0.2.1", **more: object) -> Candidat
     return Candidate(name, (address,), target=name, **more)  # type: ignore[arg-type]
 
 
-def look(*shells: Scripted, here: HostFacts | None = None, realm: str | None = None, **more: object) -> Checked:
+def look(*shells: ScriptedShell, here: HostFacts | None = None, realm: str | None = None, **more: object) -> Checked:
     by_name = {each.host: each for each in shells}
     found = [candidate(each.host, f"192.0.2.{number}", **more) for number, each in enumerate(shells, 1)]
     return check(found, lambda each: by_name[each.name], here, directory="/d", product="raftcluster/0.1", realm=realm)
 
 
 def facts(**values: str) -> HostFacts:
-    return query(Scripted("here", values), "/d")
+    return query(ScriptedShell("here", values), "/d")
 
 
 def test_suitable_hosts_have_no_problems() -> None:
-    checked = look(Scripted("mx1", {"machine": "a"}), Scripted("mx2", {"machine": "b"}))
+    checked = look(ScriptedShell("mx1", {"machine": "a"}), ScriptedShell("mx2", {"machine": "b"}))
     assert ([each.name for each in checked.hosts], checked.realm, checked.error) == (["mx1", "mx2"], "standalone", None)
 
 
 def test_one_machine_under_two_names_is_listed_once() -> None:
     shells = {
-        "mx1": Scripted("mx1", {"machine": "a", "boot": "1"}),
-        "backup": Scripted("mx1", {"machine": "a", "boot": "1"}),
+        "mx1": ScriptedShell("mx1", {"machine": "a", "boot": "1"}),
+        "backup": ScriptedShell("mx1", {"machine": "a", "boot": "1"}),
     }
     found = [candidate("mx1", "192.0.2.1", provenance=("mx",)), candidate("backup", "10.0.0.1", provenance=("typed",))]
     checked = check(found, lambda each: shells[each.name], None, directory="/d", product="p")
@@ -99,13 +99,18 @@ def test_one_machine_under_two_names_is_listed_once() -> None:
 
 
 def test_a_clone_is_another_machine() -> None:
-    one, other = Scripted("mx1", {"machine": "a", "boot": "1"}), Scripted("mx2", {"machine": "a", "boot": "2"})
+    one, other = (
+        ScriptedShell("mx1", {"machine": "a", "boot": "1"}),
+        ScriptedShell("mx2", {"machine": "a", "boot": "2"}),
+    )
     assert len(look(one, other).hosts) == 2
 
 
 def test_hosts_of_different_realms_are_refused_by_name() -> None:
     with pytest.raises(MixedRealms) as refused:
-        look(Scripted("mx1", {"realmd": AD}), Scripted("mx2"), Scripted("mx3", {"keytab": "EXAMPLE.ORG"}))
+        look(
+            ScriptedShell("mx1", {"realmd": AD}), ScriptedShell("mx2"), ScriptedShell("mx3", {"keytab": "EXAMPLE.ORG"})
+        )
     assert "mx1, mx3: EXAMPLE.ORG; mx2: standalone" in str(refused.value)
     assert refused.value.exit_code == 16
 
@@ -113,24 +118,24 @@ def test_hosts_of_different_realms_are_refused_by_name() -> None:
 def test_hosts_of_another_realm_than_the_clusters_are_refused_by_name() -> None:
     here = facts(node=json.dumps({**NODE, "realm": "EXAMPLE.ORG"}))
     with pytest.raises(MixedRealms) as refused:
-        look(Scripted("mx1", {"realmd": AD}), Scripted("mx2"), here=here)
+        look(ScriptedShell("mx1", {"realmd": AD}), ScriptedShell("mx2"), here=here)
     assert refused.value.subject == "mx2"
     assert "the cluster belongs to the realm EXAMPLE.ORG" in str(refused.value)
 
 
 def test_a_realm_is_declared_only_where_none_is_detected() -> None:
-    assert look(Scripted("mx1"), realm="EXAMPLE.ORG").realm == "EXAMPLE.ORG"
+    assert look(ScriptedShell("mx1"), realm="EXAMPLE.ORG").realm == "EXAMPLE.ORG"
     with pytest.raises(MixedRealms):
-        look(Scripted("mx1", {"realmd": AD}), Scripted("mx2"), realm="standalone")
-    (host,) = look(Scripted("mx1", {"keytab": "unreadable"})).hosts
+        look(ScriptedShell("mx1", {"realmd": AD}), ScriptedShell("mx2"), realm="standalone")
+    (host,) = look(ScriptedShell("mx1", {"keytab": "unreadable"})).hosts
     assert host.realm is None
     assert "--realm" in host.problems[0]
-    assert look(Scripted("mx1", {"keytab": "unreadable"}), realm="standalone").problems == ()
+    assert look(ScriptedShell("mx1", {"keytab": "unreadable"}), realm="standalone").problems == ()
 
 
 def test_a_host_that_cannot_be_queried_stays_in_the_list() -> None:
     lost = SshFailed("ssh to mx2: Permission denied", Failure.ACCOUNT, subject="mx2", remedy="ssh-copy-id mx2")
-    checked = look(Scripted("mx1"), Scripted("mx2", error=lost))
+    checked = look(ScriptedShell("mx1"), ScriptedShell("mx2", error=lost))
     assert checked.problems == (("mx2", "ssh to mx2: Permission denied (ssh-copy-id mx2)"),)
     assert checked.error is not None
     assert checked.error.subject == "mx2"
@@ -139,8 +144,8 @@ def test_a_host_that_cannot_be_queried_stays_in_the_list() -> None:
 
 def test_members_are_left_out_and_nodes_of_other_clusters_have_problems() -> None:
     here = facts(node=json.dumps(NODE))
-    member = Scripted("mx1", {"node": json.dumps(NODE)})
-    foreign = Scripted(
+    member = ScriptedShell("mx1", {"node": json.dumps(NODE)})
+    foreign = ScriptedShell(
         "mx2", {"node": json.dumps({**NODE, "cluster_id": "c2", "cluster": "lab", "product": "other/1"})}
     )
     checked = look(member, foreign, here=here)
@@ -153,20 +158,20 @@ def test_members_are_left_out_and_nodes_of_other_clusters_have_problems() -> Non
 
 
 def test_a_port_in_use_is_a_problem() -> None:
-    assert "already listening on its port 9777" in look(Scripted("mx1"), cluster=Reach.OPEN).problems[0][1]
+    assert "already listening on its port 9777" in look(ScriptedShell("mx1"), cluster=Reach.OPEN).problems[0][1]
 
 
 def test_a_clock_that_is_off_the_median_is_a_problem() -> None:
     now = time.time()
     checked = look(
-        *(Scripted(f"mx{number}", {"now": f"{now + off:.9f}"}) for number, off in enumerate((-60, -60, -61, 0), 1))
+        *(ScriptedShell(f"mx{number}", {"now": f"{now + off:.9f}"}) for number, off in enumerate((-60, -60, -61, 0), 1))
     )
     assert [host for host, _ in checked.problems] == ["mx4"], "three others agree, this host's own clock is outvoted"
     assert "its clock is +" in checked.problems[0][1]
 
 
 def test_an_unresolved_name_is_refused_before_any_query() -> None:
-    shell = Scripted("mx1")
+    shell = ScriptedShell("mx1")
     with pytest.raises(BadHost, match="no address is known for mx2"):
         check([candidate("mx1"), Candidate("mx2", ())], lambda each: shell, None, directory="/d", product="p")
     assert shell.given == []

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from raftcluster import NodeHealth, read_events
 from raftcluster.internal.host import PRODUCT
-from tests.support.clusters import joined
+from tests.support.clusters import join_with_retries
 from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
 from tests.support.served import SECONDS, Served, retried
@@ -119,7 +119,9 @@ class Site:
     def _join(self, host: Host, role: str) -> None:
         members = self.mx1.client.members
         token = retried(lambda: str(members.invite(host.name, observer=role == "observer")["token"]), "an invitation")
-        joined(host.directory, address=self.mx1.place, token=token, node=host.name, listen=host.place, product=PRODUCT)
+        join_with_retries(
+            host.directory, address=self.mx1.place, token=token, node=host.name, listen=host.place, product=PRODUCT
+        )
         self._launch(host)
 
     def _launch(self, host: Host) -> None:

@@ -60,7 +60,7 @@ def main() -> None:
         routes.WEB_STATUS_SECONDS = routes.WEB_OVERVIEW_SECONDS = report_extension.WEB_REPORT_SECONDS = 0
     with tempfile.TemporaryDirectory(dir=memory()) as folder, ServedCluster(Path(folder), 3) as cluster:
         cluster.grow()
-        third = cluster.coming()
+        third = cluster.next_node()
         third.join(cluster.nodes[0])
         service = Service(third.directory, policy=third.policy, web="127.0.0.1:0", ready_seconds=60, dedicated=True)
         with service, PolicyClient(third.policy) as postfix, ThreadPoolExecutor() as pool:

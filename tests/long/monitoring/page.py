@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from raftcluster.internal.host import PRODUCT
 from tests.long.monitoring import chromium
 from tests.long.monitoring.chromium import MARKUP, assert_accessible, expect
-from tests.support.clusters import joined
+from tests.support.clusters import join_with_retries
 from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
 from tests.support.served import Served, ServedCluster
@@ -95,7 +95,9 @@ def test_observers_share_a_card_and_are_no_threat(
     first = cluster.nodes[0]
     observer = Served("web1", tmp_path, *free_ports(2))
     token = str(first.client.members.invite("web1", observer=True)["token"])
-    joined(observer.directory, address=first.place, token=token, node="web1", listen=observer.place, product=PRODUCT)
+    join_with_retries(
+        observer.directory, address=first.place, token=token, node="web1", listen=observer.place, product=PRODUCT
+    )
     observer.start()
     try:
         page.goto(f"{web.url}#token={web.token}")

@@ -91,7 +91,7 @@ def live(
             for _ in range(rounds):
                 for name in ["join", *["join, its program starts here"] * cold]:
                     if name == "join":
-                        cluster.coming().prepare()
+                        cluster.next_node().prepare()
                     do(name, lambda: _join(cluster))
                     do("remove", lambda: _remove(cluster, members))
                 do("rotate", lambda: _rotate(members[0]))

@@ -17,7 +17,7 @@ from dataclasses import astuple, dataclass
 from pathlib import Path
 from typing import Protocol
 
-from tests.support.children import Child, ask_until_told
+from tests.support.children import Child, run_until_input
 from tests.support.policy_client import PATIENCE_SECONDS, PolicyClient
 from tests.support.served import Served
 
@@ -177,7 +177,7 @@ def _counted(node: Served, triplet: int) -> int:
 def main() -> None:
     """The askers' process: it asks until standard input says so, or ends."""
     askers = [Asker(*each) for each in json.loads(sys.argv[1])]
-    ask_until_told(askers)
+    run_until_input(askers)
     answers = [astuple(answer) for asker in askers for answer in asker.answers]
     errors = [error for asker in askers for error in asker.errors]
     unanswered = [asker.unanswered for asker in askers if asker.unanswered is not None]

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.long.rollover.life import live
-from tests.support.served import Patient
+from tests.support.served import LongDeadlineServed
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -19,7 +19,7 @@ PER_SECOND = 200.0
 
 @pytest.mark.slow
 def test_no_check_notices_that_all_certificates_are_replaced(tmp_path: Path) -> None:
-    life = live(tmp_path, per_second=PER_SECOND, quiet_s=0.5, kind=Patient)
+    life = live(tmp_path, per_second=PER_SECOND, quiet_s=0.5, kind=LongDeadlineServed)
     for each in life.stretches:
         print(each)
     assert life.errors == []

@@ -12,10 +12,10 @@ from raftcluster.mail.quarantine import store
 from raftcluster.mail.quarantine.ids import id_at
 from raftcluster.mail.quarantine.search import index, reading, search
 from raftcluster.mail.quarantine.search.index import SearchIndex
-from tests.support.held_messages import Shelf
+from tests.support.held_messages import MemoryQuarantine
 
 
-class IndexedShelf(Shelf):
+class IndexedShelf(MemoryQuarantine):
     """A shelf with an index whose thread does not run, so that the test says when it keeps up."""
 
     def __init__(self, folder: Path) -> None:

@@ -7,12 +7,12 @@ import pytest
 from raftcluster.errors import Rejected
 from raftcluster.mail.quarantine.machine import Tampered
 from raftcluster.mail.quarantine.search import search
-from tests.support.held_messages import Shelf
+from tests.support.held_messages import MemoryQuarantine
 
 
 @pytest.fixture
-def shelf() -> Shelf:
-    return Shelf()
+def shelf() -> MemoryQuarantine:
+    return MemoryQuarantine()
 
 
 @pytest.mark.parametrize(
@@ -29,7 +29,7 @@ def shelf() -> Shelf:
     ],
 )
 @pytest.mark.parametrize("exact", [False, True])
-def test_an_address_is_found_as_people_know_it(shelf: Shelf, held: str, term: str, exact: bool) -> None:
+def test_an_address_is_found_as_people_know_it(shelf: MemoryQuarantine, held: str, term: str, exact: bool) -> None:
     sent = shelf.hold(sender=held)
     received = shelf.hold(recipients=["other@example.org", held])
     written = shelf.hold(f"From: Somebody <{held}>")
@@ -39,7 +39,7 @@ def test_an_address_is_found_as_people_know_it(shelf: Shelf, held: str, term: st
     assert shelf.found(address=term, exact=exact) == [written, received, sent]
 
 
-def test_an_exact_search_finds_no_other_address(shelf: Shelf) -> None:
+def test_an_exact_search_finds_no_other_address(shelf: MemoryQuarantine) -> None:
     ident = shelf.hold(recipients=["joann@example.org", "ann@example.org", "ann@example.org.test", "a@faß.example"])
     assert shelf.quarantine.search(recipient="ann@example.org").messages[0].numbers == [1, 2, 3]
     assert shelf.quarantine.search(recipient="ann@example.org", exact=True).messages[0].numbers == [2]
@@ -47,7 +47,7 @@ def test_an_exact_search_finds_no_other_address(shelf: Shelf) -> None:
     assert shelf.found(recipient="a@fass.example", exact=True) == []
 
 
-def test_a_message_is_found_and_described_by_its_header(shelf: Shelf) -> None:
+def test_a_message_is_found_and_described_by_its_header(shelf: MemoryQuarantine) -> None:
     ident = shelf.hold(
         "From: =?utf-8?q?M=C3=BCller?= <billing@supplier.example>",
         "Subject: Fac\u200bture\u00a0: 1\u202f200",
@@ -62,7 +62,7 @@ def test_a_message_is_found_and_described_by_its_header(shelf: Shelf) -> None:
 
 
 def test_pages_go_from_the_newest_to_the_oldest_and_show_progress(
-    shelf: Shelf, monkeypatch: pytest.MonkeyPatch
+    shelf: MemoryQuarantine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ids = [shelf.hold(f"Subject: number {number}") for number in range(5)]
     assert shelf.found(limit=2) == ids[::-1]
@@ -74,7 +74,7 @@ def test_pages_go_from_the_newest_to_the_oldest_and_show_progress(
     assert [page.progress for page in pages] == pytest.approx([0, 0.25, 0.5, 0.75, 1], abs=0.01)
 
 
-def test_a_search_counts_the_messages_that_it_could_not_read(shelf: Shelf) -> None:
+def test_a_search_counts_the_messages_that_it_could_not_read(shelf: MemoryQuarantine) -> None:
     ident = shelf.hold("From: billing@supplier.example")
     shelf.files.clear()
     assert shelf.quarantine.search(sender="billing@").unread == 1
@@ -83,7 +83,7 @@ def test_a_search_counts_the_messages_that_it_could_not_read(shelf: Shelf) -> No
     assert (found.id, found.malware) == (ident, None)
 
 
-def test_malware_is_told_from_the_whole_header_of_the_verified_message(shelf: Shelf) -> None:
+def test_malware_is_told_from_the_whole_header_of_the_verified_message(shelf: MemoryQuarantine) -> None:
     padding = ["X-Padding: " + "x" * 900] * 100
     ident = shelf.hold("X-Virus-Status: Clean", *padding, "X-Virus-Status: Infected (Test.Sample)")
     assert shelf.quarantine.search().messages[0].malware is None
@@ -95,7 +95,7 @@ def test_malware_is_told_from_the_whole_header_of_the_verified_message(shelf: Sh
 
 
 @pytest.mark.parametrize(("name", "value"), [("sender", " "), ("subject", 7), ("since", "7d"), ("before", [])])
-def test_an_invalid_term_is_named(shelf: Shelf, name: str, value: object) -> None:
+def test_an_invalid_term_is_named(shelf: MemoryQuarantine, name: str, value: object) -> None:
     with pytest.raises(Rejected) as raised:
         shelf.found(**{name: value})
     assert raised.value.subject == name

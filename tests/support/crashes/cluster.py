@@ -26,7 +26,7 @@ from tests.support.leaders import agreed_leader
 
 ANSWER_SECONDS = 60.0
 CRASH_SECONDS = 60.0
-PASSING = ("unavailable", "outcome-unknown", "generation-under-way")
+TRANSIENT_ERRORS = ("unavailable", "outcome-unknown", "generation-under-way")
 """Errors that say: ask again."""
 REPEATED = 20
 """Checks of a node and a round that are asked again although they were acknowledged."""
@@ -90,7 +90,7 @@ class CrashingCluster:
 
     # ---- processes
 
-    def found(self) -> None:
+    def bootstrap(self) -> None:
         """A new cluster of all nodes."""
         raftcluster.init(self.path(0), cluster="crashes", node=self._names[0], listen=self.addresses[0])
         self.start([0])
@@ -100,13 +100,13 @@ class CrashingCluster:
 
     def admit(self, number: int) -> None:
         """Have it join, in an empty place, and start it."""
-        self.ask_to_join(number, next(each for each in sorted(self.nodes) if each != number))()
+        self.start_join(number, next(each for each in sorted(self.nodes) if each != number))()
         self.start([number])
 
-    def ask_to_join(self, number: int, member: int) -> Callable[[], None]:
+    def start_join(self, number: int, member: int) -> Callable[[], None]:
         """Have it ask a member, on a thread of its own; what is returned waits until its directory is complete."""
         self._replaced.add(number)
-        token = self.insist(member, "invite", self._names[number])
+        token = self.ask_with_retries(member, "invite", self._names[number])
         failures: list[RaftclusterError] = []
 
         def join() -> None:
@@ -152,10 +152,10 @@ class CrashingCluster:
         for number in numbers:
             self.launch(number)
         for number in numbers:
-            assert self.hear(number) == "open"
-            self.know(number)
+            assert self.receive(number) == "open"
+            self.fetch_id(number)
 
-    def know(self, number: int) -> None:
+    def fetch_id(self, number: int) -> None:
         """Ask for its id: it is open."""
         self.ids[number] = self.ask(number, "status")["id"]
 
@@ -166,9 +166,9 @@ class CrashingCluster:
         for number in numbers:
             self.nodes[number].process.kill()
         for number in numbers:
-            self.bury(number)
+            self.reap(number)
 
-    def bury(self, number: int) -> int:
+    def reap(self, number: int) -> int:
         """A process that has been killed or kills itself: count what it still said. Its exit status."""
         child = self.nodes[number]
         self.writing.discard(number)
@@ -176,28 +176,28 @@ class CrashingCluster:
         status = child.kill()
         del self.nodes[number]
         for line in child.rest():
-            said = json.loads(line)
-            if type(said) is int:
-                self.account.acknowledge(number, said)
+            message = json.loads(line)
+            if type(message) is int:
+                self.account.acknowledge(number, message)
         return status
 
     # ---- questions
 
-    def hear(self, number: int) -> Any:
+    def receive(self, number: int) -> Any:
         """Its next answer. Raises `Refused`."""
-        while type(said := json.loads(self.nodes[number].line(ANSWER_SECONDS))) is int:
-            self.account.acknowledge(number, said)
-        if "error" in said:
-            raise Refused(said["error"], said["text"])
-        return said["answer"]
+        while type(message := json.loads(self.nodes[number].line(ANSWER_SECONDS))) is int:
+            self.account.acknowledge(number, message)
+        if "error" in message:
+            raise Refused(message["error"], message["text"])
+        return message["answer"]
 
-    def tell(self, number: int, *request: object) -> None:
+    def send(self, number: int, *request: object) -> None:
         self.nodes[number].tell(json.dumps(request))
 
     def ask(self, number: int, *request: object) -> Any:
         """The answer to a command. Raises `Refused`."""
-        self.tell(number, *request)
-        return self.hear(number)
+        self.send(number, *request)
+        return self.receive(number)
 
     def arm(self, number: int, failpoint: str, count: int = 1) -> None:
         """Return once the failpoint is armed, or the node has died there before it could say so."""
@@ -209,17 +209,17 @@ class CrashingCluster:
         """This node leads until it dies or hands over, however slow the machine is."""
         for number in self.nodes.keys() - {leader}:
             self.ask(number, "defer_to", self.nodes[leader].process.pid)
-        self.insist(leader, "transfer", self.ids[leader])
+        self.ask_with_retries(leader, "transfer", self.ids[leader])
         yield
         for number in self.nodes:
             self.ask(number, "defer_to", None)
 
-    def forgive(self, number: int) -> None:
+    def discard_answer(self, number: int) -> None:
         """It owes an answer, and may say whatever it wants."""
         with suppress(Refused):
-            self.hear(number)
+            self.receive(number)
 
-    def insist(self, number: int, *request: object, seconds: float = ANSWER_SECONDS) -> Any:
+    def ask_with_retries(self, number: int, *request: object, seconds: float = ANSWER_SECONDS) -> Any:
         """What an administrator does: when it cannot be done now, ask again."""
         found: list[Any] = []
 
@@ -227,7 +227,7 @@ class CrashingCluster:
             try:
                 found.append(self.ask(number, *request))
             except Refused as refused:
-                if refused.code not in PASSING:
+                if refused.code not in TRANSIENT_ERRORS:
                     raise
             return bool(found)
 
@@ -254,7 +254,7 @@ class CrashingCluster:
 
     # ---- rounds of writing
 
-    def write(self, numbers: Iterable[int] | None = None) -> None:
+    def start_writing(self, numbers: Iterable[int] | None = None) -> None:
         """A new round: these nodes (all that run) write."""
         round_ = self.account.begin()
         self._replaced.clear()
@@ -265,27 +265,27 @@ class CrashingCluster:
             assert self.ask(number, "write", self.account.seed, round_, number) == "writing"
         self.writing = set(numbers)
 
-    def acknowledged(self, number: int, count: int) -> None:
+    def wait_for_acks(self, number: int, count: int) -> None:
         """Wait until this node has so many more acknowledgements."""
         end = time.monotonic() + ANSWER_SECONDS
         while count > 0:
-            said = json.loads(self.nodes[number].line(max(0.0, end - time.monotonic())))
-            assert type(said) is int, said
-            self.account.acknowledge(number, said)
+            message = json.loads(self.nodes[number].line(max(0.0, end - time.monotonic())))
+            assert type(message) is int, message
+            self.account.acknowledge(number, message)
             count -= 1
 
-    def stop(self) -> None:
+    def stop_writing(self) -> None:
         """Those that run stop writing, and have answers to all that they asked."""
         for number in self.writing:
-            self.tell(number, "stop")
+            self.send(number, "stop")
         for number in self.writing:
-            assert self.hear(number) == "stopped"
+            assert self.receive(number) == "stopped"
             self.account.stopped(number)
         self.writing = set()
 
     def read(self, number: int) -> list[int]:
         """Return the number of checks that this node has counted for each triplet, including all acknowledged ones."""
-        counts: list[int] = self.insist(number, "read", list(range(TRIPLETS)))
+        counts: list[int] = self.ask_with_retries(number, "read", list(range(TRIPLETS)))
         return counts
 
     def check(self, reader: int | None = None) -> list[str]:
@@ -299,9 +299,9 @@ class CrashingCluster:
         for number in self.nodes:
             kept = [] if number in self._replaced else account.acknowledged(number)
             again = self.random.sample(kept, min(REPEATED, len(kept)))
-            self.tell(number, "repeat", account.seed, account.round, number, [*account.unknown(number), *again])
+            self.send(number, "repeat", account.seed, account.round, number, [*account.unknown(number), *again])
         for number in self.nodes:
-            assert self.hear(number) == "repeated"
+            assert self.receive(number) == "repeated"
             account.stopped(number)
         account.settle()
         problems += [f"after repetition: {text}" for text in account.compare(self.read(reader))]
@@ -323,7 +323,7 @@ class CrashingCluster:
             if hashes != found[first]
         ]
 
-    def votes(self) -> list[str]:
+    def check_votes(self) -> list[str]:
         """What is wrong with the votes and leaders that were noted."""
         votes: dict[tuple[int, str], str] = {}
         leaders: dict[int, str] = {}

@@ -15,11 +15,11 @@ from tests.support.crashes.cluster import ANSWER_SECONDS, CrashingCluster
 from tests.support.helpers import eventually
 
 
-def dies(cluster: CrashingCluster, victim: int) -> None:
-    assert cluster.bury(victim) == -signal.SIGKILL, cluster.log(victim).read_text()[-4000:]
+def expect_crash(cluster: CrashingCluster, victim: int) -> None:
+    assert cluster.reap(victim) == -signal.SIGKILL, cluster.log(victim).read_text()[-4000:]
 
 
-def other(cluster: CrashingCluster, victim: int) -> int:
+def other_node(cluster: CrashingCluster, victim: int) -> int:
     """Another one that runs."""
     return next(number for number in sorted(cluster.nodes) if number != victim)
 
@@ -27,14 +27,14 @@ def other(cluster: CrashingCluster, victim: int) -> int:
 def write(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) -> int | None:
     """Nothing but writing."""
     cluster.arm(victim, failpoint, count)
-    dies(cluster, victim)
+    expect_crash(cluster, victim)
     return None
 
 
 def campaign(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) -> int | None:
     """Leadership is handed to the victim."""
-    asked = other(cluster, victim)
-    cluster.insist(asked, "transfer", cluster.ids[asked])
+    asked = other_node(cluster, victim)
+    cluster.ask_with_retries(asked, "transfer", cluster.ids[asked])
     process = cluster.nodes[victim].process
     cluster.arm(victim, failpoint, count)
 
@@ -45,7 +45,7 @@ def campaign(cluster: CrashingCluster, victim: int, failpoint: str, count: int =
         return process.poll() is not None
 
     eventually(campaigned, ANSWER_SECONDS, "the victim campaigns")
-    dies(cluster, victim)
+    expect_crash(cluster, victim)
     return None
 
 
@@ -61,11 +61,11 @@ def vote(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) 
 
     def voted() -> bool:
         for leader, candidate in ((one, another), (another, one)):
-            cluster.insist(leader, "transfer", cluster.ids[candidate])
+            cluster.ask_with_retries(leader, "transfer", cluster.ids[candidate])
         return process.poll() is not None
 
     eventually(voted, ANSWER_SECONDS, "the victim votes")
-    dies(cluster, victim)
+    expect_crash(cluster, victim)
     return None
 
 
@@ -86,26 +86,26 @@ def receive(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 
     """The victim gets a snapshot."""
     fall_behind(cluster, victim)
     cluster.launch(victim, f"{failpoint}:{count}")
-    dies(cluster, victim)
+    expect_crash(cluster, victim)
     return None
 
 
 def send(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) -> int | None:
     """Another node gets a snapshot from the victim."""
-    behind = other(cluster, victim)
+    behind = other_node(cluster, victim)
     fall_behind(cluster, behind)
     cluster.arm(victim, failpoint, count)
     cluster.launch(behind)
-    dies(cluster, victim)
-    assert cluster.hear(behind) == "open"
-    cluster.know(behind)
+    expect_crash(cluster, victim)
+    assert cluster.receive(behind) == "open"
+    cluster.fetch_id(behind)
     return None
 
 
 def rotate(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) -> int | None:
     """A new certificate hierarchy."""
-    asked = other(cluster, victim)
+    asked = other_node(cluster, victim)
     cluster.arm(victim, failpoint, count)
-    cluster.tell(asked, "rotate")
-    dies(cluster, victim)
+    cluster.send(asked, "rotate")
+    expect_crash(cluster, victim)
     return asked

@@ -57,7 +57,7 @@ from tests.support.digests import digest
 IN_FLIGHT = 32
 TRIPLETS = 150  # few, so that records are counted up again and again, by all nodes
 DEADLINE_SECONDS = 15.0
-_telling = threading.Lock()
+_print_lock = threading.Lock()
 RECIPIENT = "box@example.test"
 CLIENT = "192.0.2.7"
 
@@ -71,9 +71,9 @@ def sender_of(triplet: int) -> str:
     return f"sender@t{triplet}.example"
 
 
-def say(value: object) -> None:
+def print_json(value: object) -> None:
     """One line. Thread: any."""
-    with _telling:
+    with _print_lock:
         print(json.dumps(value, default=str), flush=True)
 
 
@@ -96,19 +96,19 @@ class Writer:
         self._ending.set()
         self._thread.join()
 
-    def all_of(self, numbers: list[int]) -> None:
+    def repeat(self, numbers: list[int]) -> None:
         """These checks, once more."""
         for number in numbers:
             self._submit(number)
         for _ in numbers:
-            say(self._next())
+            print_json(self._next())
 
     def _write(self) -> None:
         for number in range(IN_FLIGHT):
             self._submit(number)
         following, waiting = IN_FLIGHT, IN_FLIGHT
         while waiting:
-            say(self._next())
+            print_json(self._next())
             waiting -= 1
             if not self._ending.is_set():
                 self._submit(following)
@@ -143,7 +143,7 @@ class Driver:
         self._node = node
         self._writer: Writer | None = None
 
-    def carry_out(self, request: Any) -> Any:
+    def execute(self, request: Any) -> Any:
         """The answer to one command. Raises `RaftclusterError`."""
         node = self._node
         match request:
@@ -164,7 +164,7 @@ class Driver:
                 self._writer.stop()
                 return "stopped"
             case ["repeat", seed, number_of_round, number_of_node, numbers]:
-                Writer(node, seed, number_of_round, number_of_node).all_of(numbers)
+                Writer(node, seed, number_of_round, number_of_node).repeat(numbers)
                 return "repeated"
             case ["read", triplets]:
                 # The first read waits for all that was acknowledged anywhere; then this node's own state is new enough.
@@ -218,7 +218,7 @@ class Driver:
         return sum(int(row["deferred"]) + int(row["passed"]) for row in explained["seen_by"])
 
 
-def note_votes(history: Path) -> None:
+def record_votes(history: Path) -> None:
     """Have every vote and every leader that a node of this process hears of written to the file at once.
 
     Each is one JSON line, ["vote", term, voter, candidate] or ["leader", term, node]. A request for votes counts as the
@@ -227,7 +227,7 @@ def note_votes(history: Path) -> None:
     file = os.open(history, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     deliver, known = Replica.deliver, set[tuple[Any, ...]]()
 
-    def noting(replica: Replica, peer: str, message: Message) -> None:
+    def record_and_deliver(replica: Replica, peer: str, message: Message) -> None:
         kind, term = message.get("type"), message.get("term")
         event: tuple[Any, ...] | None = None
         if kind == "response_vote":
@@ -241,7 +241,7 @@ def note_votes(history: Path) -> None:
             os.write(file, json.dumps(event).encode() + b"\n")
         deliver(replica, peer, message)
 
-    Replica.deliver = noting  # type: ignore[method-assign, assignment]
+    Replica.deliver = record_and_deliver  # type: ignore[method-assign, assignment]
 
 
 def main() -> None:
@@ -252,14 +252,14 @@ def main() -> None:
     for call in (Runtime.call, Runtime.propose):  # They outlast a stall of the host and a slow election.
         call.__kwdefaults__["deadline"] = DEADLINE_SECONDS
     if "history" in options:
-        note_votes(Path(options["history"]))
+        record_votes(Path(options["history"]))
     bounds, timing = Bounds(**options.get("bounds", {})), Timing(**options.get("timing", {}))
     ready_seconds = options.get("ready_seconds", READY_SECONDS)
     with Node.open(sys.argv[1], bounds=bounds, timing=timing, ready_seconds=ready_seconds) as node:
-        say({"answer": "open"})
+        print_json({"answer": "open"})
         driver = Driver(node)
         for line in sys.stdin:
             try:
-                say({"answer": driver.carry_out(json.loads(line))})
+                print_json({"answer": driver.execute(json.loads(line))})
             except RaftclusterError as error:
-                say({"error": error.code, "text": str(error)})
+                print_json({"error": error.code, "text": str(error)})

@@ -13,7 +13,7 @@ from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.membership.state.tables import ClusterView
 from tests.long.fuzz.commands import agree
 from tests.long.fuzz.source import Source
-from tests.support.cluster_log import genesis, key, minting, vouch
+from tests.support.cluster_log import genesis, key, mint_command, trust_command
 
 IDS = ("id-1", "id-2", "id-3", "id-4", "", "i" * 65, "\u00e9" * 500)
 NAMES = ("mx1.example.org", "mx2.example.org", "mx3.example.org", "MX", "", "-")
@@ -100,6 +100,6 @@ def _next(source: Source, view: ClusterView) -> list[list[Any]]:
         ["mark"],
     ]
     if view.pending is not None and view.facts is not None and view.head is not None and view.active is not None:
-        coming = [minting(view), vouch(view, node), ["csr", number, node, request]]
+        coming = [mint_command(view), trust_command(view, node), ["csr", number, node, request]]
         return coming if source.flag() else commands + coming
     return commands

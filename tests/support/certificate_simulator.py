@@ -2,7 +2,7 @@
 
 Raft is replaced by one shared log, which each node applies at its own pace. Disks, links, keys and crashes are modeled
 too: a certificate is just a generation number. A seeded random generator chooses which node runs next, which one leads,
-and when a node crashes. Tests take nodes down with `World.stop`.
+and when a node crashes. Tests take nodes down with `CertificateSimulator.stop`.
 """
 
 from __future__ import annotations
@@ -42,11 +42,11 @@ from raftcluster.membership.state.machine import ClusterMachine
 from raftcluster.membership.state.records import SCHEMA
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
 from raftcluster.membership.trust.manifests import link_digest
-from tests.support.cluster_log import Log, Rows, genesis, key, minting, pin, vouch
+from tests.support.cluster_log import Log, Rows, genesis, key, mint_command, pin, trust_command
 
 GENESIS = genesis(["c1", "mail", False, "mta/1", SCHEMA, "standalone", "n1"], ["n1", "mx1", "192.0.2.1", 9777, "mta/1"])
 ROUND_MS = 40
-"""How far cluster time advances per round, in a `World` created with `time=True`."""
+"""How far cluster time advances per round, in a `CertificateSimulator` created with `time=True`."""
 
 
 def join(log: Log, node: str, *, observer: bool = False) -> Log:
@@ -59,7 +59,7 @@ def join(log: Log, node: str, *, observer: bool = False) -> Log:
     return log
 
 
-def three() -> Log:
+def three_voters() -> Log:
     """Return the log of a cluster with three voters and no change in progress."""
     return joined_by("n2", "n3")
 
@@ -92,8 +92,8 @@ class Node:
     peer to the generation that this node presented to it.
     """
 
-    def __init__(self, world: World, node: str) -> None:
-        self.world, self.id = world, node
+    def __init__(self, simulator: CertificateSimulator, node: str) -> None:
+        self.simulator, self.id = simulator, node
         self.up = True
         self.requests: dict[int, bytes] = {}
         self.stored: set[int] = set()
@@ -114,7 +114,7 @@ class Node:
         """Simulate a restart: drop the volatile state, and roll the tables back to a random recent checkpoint."""
         self.links: dict[str, int] = {}
         self.awaiting = 0
-        self.applied = self.world.random.randint(max(0, self.applied - 6), self.applied)
+        self.applied = self.simulator.random.randint(max(0, self.applied - 6), self.applied)
         del self._checkpoints[self.applied + 1 :]
         self.rows.rows = dict(self._checkpoints[-1])
 
@@ -122,7 +122,7 @@ class Node:
         machine = ClusterMachine()
         while self.applied < upto:
             try:
-                log = self.world.log
+                log = self.simulator.log
                 machine.apply(unpack(log.commands[self.applied]), self.rows, log.times[self.applied])
             except Rejected:
                 self.rows.rows = dict(self._checkpoints[-1])
@@ -131,7 +131,7 @@ class Node:
 
     def can_link(self, other: Node) -> bool:
         """Return whether a TLS handshake between this node and `other` would succeed now."""
-        live = self.world.log.view.live()
+        live = self.simulator.log.view.live()
         return (
             self.up
             and other.up
@@ -141,33 +141,34 @@ class Node:
         )
 
     @property
-    def heard(self) -> bool:
+    def reaches_leader(self) -> bool:
         """Whether this node is the leader or is linked to it, and so can receive entries and propose commands."""
-        return self.world.leader == self.id or self.world.leader in self.links
+        return self.simulator.leader == self.id or self.simulator.leader in self.links
 
     def step(self) -> Iterator[None]:
         """Run one round of the reconciler. Each `yield` is a point at which the caller may crash the node."""
         if not self.up:
             return
-        if self.heard:
-            self.apply(self.world.random.randint(self.applied, len(self.world.log.commands)))
-        leader = self.world.leader == self.id
-        view = self.rows.view(self.world.log.time)
-        unheard = False
+        if self.reaches_leader:
+            self.apply(self.simulator.random.randint(self.applied, len(self.simulator.log.commands)))
+        leader = self.simulator.leader == self.id
+        view = self.rows.view(self.simulator.log.time)
+        is_cut_off = False
         for action in decide(view, self.local(leader)):
-            if unheard and not isinstance(action, RequestReadmission):
+            if is_cut_off and not isinstance(action, RequestReadmission):
                 continue
             yield
             try:
                 yield from self.perform(action, view)
             except Unavailable:
-                unheard = True
+                is_cut_off = True
 
     def local(self, leader: bool) -> NodeState:
-        voters = self.world.voters if leader else ()
-        observers = self.world.log.view.observers()
+        voters = self.simulator.voters if leader else ()
+        observers = self.simulator.log.view.observers()
         alone = (
-            len({each.id for each in self.world.nodes} - observers - {self.id}) > 0 and self.links.keys() <= observers
+            len({each.id for each in self.simulator.nodes} - observers - {self.id}) > 0
+            and self.links.keys() <= observers
         )
         return NodeState(
             self.id, leader, self.revision, self.requests, self.stored, self.on_disk, self.presented, self.trusted,
@@ -189,7 +190,7 @@ class Node:
                 self.propose("standing", self.id, view.newest, self.spare)
             case Mint():
                 yield
-                self.propose(*minting(view))
+                self.propose(*mint_command(view))
             case StoreGeneration(number, _, certificate):
                 self.rooted.add(number)
                 self.on_disk.add(number)
@@ -201,7 +202,7 @@ class Node:
                 assert view.pending is not None
                 self.endorse(view.pending.sequence, link_digest(view.pending.manifest, view.pending.root))
                 yield
-                self.propose(*vouch(view, self.id))
+                self.propose(*trust_command(view, self.id))
             case EndorseAmendment(sequence):
                 assert view.amendment is not None
                 assert view.head is not None
@@ -214,10 +215,10 @@ class Node:
                 assert present in self.stored
                 assert set(trust) <= self.rooted
                 self.presented, self.trusted, self.revision = present, trust, view.revision
-                self.world.cut()
+                self.simulator.drop_invalid_links()
             case Relink(peers):
                 self.links = {
-                    each: self.presented if each in peers and self.can_link(self.world.node(each)) else shown
+                    each: self.presented if each in peers and self.can_link(self.simulator.node(each)) else shown
                     for each, shown in self.links.items()
                 }
             case Propose(command):
@@ -235,13 +236,13 @@ class Node:
             case RequestReadmission():
                 yield from self.catch_up()
             case TransferLeadership():
-                self.world.lead()
+                self.simulator.elect()
             case AddVoter(node):
-                self.world.voters.add(node)
+                self.simulator.voters.add(node)
             case RemoveVoter(node):
-                self.world.voters.discard(node)
+                self.simulator.voters.discard(node)
             case Alarm():
-                self.world.alarms.add(action.code)
+                self.simulator.alarms.add(action.code)
             case _:
                 raise AssertionError(action)
 
@@ -258,8 +259,8 @@ class Node:
         certificate for a key that the node holds, the node installs it. Otherwise it requests a new generation, and
         waits for that.
         """
-        asked = [each for each in self.world.nodes if each.up and each is not self]
-        view = self.world.log.view
+        asked = [each for each in self.simulator.nodes if each.up and each is not self]
+        view = self.simulator.log.view
         me = view.live().get(self.id)
         if not asked or me is None or view.head is None or view.active is None:
             return
@@ -272,12 +273,12 @@ class Node:
         found = [each for each in held if self.id in each.certificates and each.number in has]
         if found:
             yield
-            self.take(found[-1].number, [each.number for each in held], view)
+            self.install_generation(found[-1].number, [each.number for each in held], view)
         elif self.awaiting == 0:
             shown = next((number for number in sorted(has, reverse=True) if pin(number, self.id) in me.pins), 0)
             if shown:
                 try:
-                    self.awaiting = self.world.log.apply("return", "x", self.id, pin(shown, self.id), b"back")
+                    self.awaiting = self.simulator.log.apply("return", "x", self.id, pin(shown, self.id), b"back")
                     self.asked.add(self.awaiting)
                 except Rejected as error:
                     if error.code not in ("generation-under-way", "not-asleep"):
@@ -285,7 +286,7 @@ class Node:
         elif view.newest > self.awaiting or (view.pending is None and view.active.number < self.awaiting):
             self.awaiting = 0  # the awaited generation was abandoned, so ask again
 
-    def take(self, number: int, roots: list[int], view: ClusterView) -> None:
+    def install_generation(self, number: int, roots: list[int], view: ClusterView) -> None:
         self.requests.pop(number, None)
         self.stored.add(number)
         self.rooted |= set(roots)
@@ -293,21 +294,21 @@ class Node:
         self.presented, self.trusted, self.revision = number, tuple(roots), view.revision
         self.awaiting = 0
         self.asked.clear()
-        self.world.cut()
-        self.world.returns += 1
+        self.simulator.drop_invalid_links()
+        self.simulator.returns += 1
 
     def propose(self, *command: Any) -> None:
-        if not self.heard or not self.world.has_quorum():
+        if not self.reaches_leader or not self.simulator.has_quorum():
             raise Unavailable("nobody who leads hears it")
         try:
-            self.world.log.apply(*command)
+            self.simulator.log.apply(*command)
         except Rejected as error:
             if error.code not in OVERTAKEN:
                 raise
-        self.world.cut()
+        self.simulator.drop_invalid_links()
 
 
-class World:
+class CertificateSimulator:
     """A simulated cluster of `Node`s that share one log.
 
     If `time` is true, cluster time advances each round, so deadlines expire and slow nodes can be left behind.
@@ -382,7 +383,7 @@ class World:
         reached = {each for each in self.voters if each == leader.id or each in leader.links}
         return leader.up and len(reached) > len(self.voters) / 2
 
-    def lead(self) -> None:
+    def elect(self) -> None:
         """Elect a random running voter, possibly the current leader, and bring its replica up to date."""
         able = [each for each in self.nodes if each.up and each.id in self.voters and each.id in self.log.view.live()]
         if able:
@@ -390,7 +391,7 @@ class World:
             chosen.apply(len(self.log.commands))
             self.leader = chosen.id
 
-    def cut(self) -> None:
+    def drop_invalid_links(self) -> None:
         """Drop each link on which either end is down, was removed, or presented a generation no longer trusted."""
         live = self.log.view.live()
         for one in self.nodes:
@@ -423,7 +424,7 @@ class World:
         self.check()
         self.link()
         if self.random.random() < 0.05 or not self.has_quorum():
-            self.lead()
+            self.elect()
 
     def settled(self) -> bool:
         """Return whether the cluster has converged: all members are up and current, and no change is in progress."""
@@ -449,7 +450,7 @@ class World:
         states = [(each.id, each.up, each.presented, each.trusted, each.links, each.awaiting) for each in self.nodes]
         raise AssertionError(f"not settled: leader {self.leader}, voters {self.voters}, {states}, {self.log.view}")
 
-    def until(self, phase: str, crash: float = 0.0) -> None:
+    def run_until_phase(self, phase: str, crash: float = 0.0) -> None:
         """Run rounds until the pending generation is in `phase`. Pass "active" to wait until none is pending."""
         for _ in range(20_000):
             pending = self.log.view.pending
@@ -463,9 +464,9 @@ class World:
         found = self.node(node)
         found.up = False
         found.restart()
-        self.cut()
+        self.drop_invalid_links()
         if self.leader == node:
-            self.lead()
+            self.elect()
 
     def start(self, node: str) -> None:
         """Bring `node` back up, with only its durable state."""
@@ -485,11 +486,11 @@ class World:
         joiner = Node(self, node)
         joiner.stored, joiner.on_disk, joiner.rooted = {number}, {number, active.number}, {number, active.number}
         joiner.presented, joiner.trusted, joiner.revision = number, (active.number, number), self.log.view.revision
-        self.finish(number)
+        self.run_until_trusted(number)
         self.nodes.append(joiner)
         self.run(crash)
 
-    def finish(self, number: int) -> None:
+    def run_until_trusted(self, number: int) -> None:
         """Step all nodes until every running voter trusts generation `number`, so that a joiner can link with them."""
         while not all(number in each.trusted for each in self.nodes if each.up and each.id in self.voters):
             for each in self.nodes:
