@@ -29,68 +29,40 @@ from raftcluster.errors import FrameError
 from raftcluster.internal import failpoints, limits
 from raftcluster.storage.ports import Entry
 
-GUARDS = {
-    # Guards that fix bugs in the engine.
-    "ack_term": (
-        "The engine's acknowledgments carry no term (1071-1083). The guard adds the term, and ignores acknowledgments "
-        "from other terms."
-    ),
-    "trim": (
-        "A late acknowledgment moves nextIndex back, and the resent entries then truncate entries that were already "
-        "counted (991-1004, 1079-1082). The guard skips entries that the log already holds."
-    ),
-    "barrier": (
-        "Resets of nextIndex overwrite each other, so a follower with a long divergent tail never catches up "
-        "(986-990, 1077). The guard counts only one reset per round trip."
-    ),
-    "reset_hint": (
-        "Addresses the same bug as `barrier`. A reset asks for no later entry than the one after the commit index, so "
-        "that a divergent tail is not searched entry by entry."
-    ),
-    "snapshot_clamp": (
-        "The engine's snapshot message commits a divergent tail, is acknowledged even if it failed to load, and "
-        "discards acknowledged entries (1023-1032, 1489-1510). The snapshot offer that replaces it does none of this."
-    ),
-    "vote_check": "The engine counts votes from any sender (1063). The guard counts only voters, once each.",
-    "tell_term": "The engine ignores messages from old terms (945). The guard replies with the current term.",
-    "sticky": "Any candidate could depose a healthy leader. A node therefore grants no vote while it hears a leader.",
-    "pre_vote": "Addresses the same bug as `sticky`. Only a node that would win an election increments the term.",
-    "only_voters": "Only a voter campaigns.",
-    "one_change": (
-        "The engine's check for concurrent membership changes is dead code (1361-1367). The guard allows only one "
-        "change at a time."
-    ),
-    "no_op_first": "A leader makes no membership change before an entry of its own term is committed.",
-    "caught_up": "A voter is added only once its log has caught up.",
-    "applied": "The engine's applied index restarts at 1 (177). The guard starts it at the checkpoint's index.",
-    # Guards that uphold the durability guarantees.
-    "withhold": (
-        "A node receives the entry that removes it only once that entry is committed, because until then the other "
-        "voters may need its vote."
-    ),
-    "self_clamp": "Acknowledgments count only up to the leader's own durable index.",
-    "late_ack": "Acknowledgments beyond the leader's durable index count as soon as that index has advanced.",
-    "ack_gate": "A follower holds back an acknowledgment until the acknowledged entries are durable.",
-    "ack_copy": (
-        "While an acknowledgment waits for the disk, a copy clamped to the durable index is sent immediately, unless "
-        "one was sent within the last heartbeat interval."
-    ),
-    "vote_request_gate": "A vote request is sent only once the term is durable.",
-    "vote_grant_gate": "A vote is sent only once it is durable.",
-    "disk_latency": "Election timeouts grow with disk latency.",
-    "single": "A single-node cluster waits for its own disk.",
-    "recover": "After a restart, the tables take precedence over the log.",
-    # Guards for liveness.
-    "stalled_write": "A leader resigns if it takes too long to write an entry that a majority already has.",
-    "stalled_apply": "A leader resigns if it makes no progress in applying committed entries for too long.",
-    "slow_leader": "A leader whose majority keeps answering late is replaced, if a faster majority exists.",
-    "tie_break": "When several voters request pre-votes simultaneously, only one of them campaigns.",
-    "bridge": "A voter that can reach all other voters replaces a leader that cannot.",
-    # Guards that keep cluster time monotonic.
-    "late_time": "Within a term, a follower's cluster time advances at least at the slowest possible rate.",
-    "time_floor": "A stamp is never lower than the last one in the log.",
-}
-"""A description of every guard, by name."""
+GUARDS = (
+    "ack_term",
+    "trim",
+    "barrier",
+    "reset_hint",
+    "snapshot_clamp",
+    "vote_check",
+    "tell_term",
+    "sticky",
+    "pre_vote",
+    "only_voters",
+    "one_change",
+    "no_op_first",
+    "caught_up",
+    "applied",
+    "withhold",
+    "self_clamp",
+    "late_ack",
+    "ack_gate",
+    "ack_copy",
+    "vote_request_gate",
+    "vote_grant_gate",
+    "disk_latency",
+    "single",
+    "recover",
+    "stalled_write",
+    "stalled_apply",
+    "slow_leader",
+    "tie_break",
+    "bridge",
+    "late_time",
+    "time_floor",
+)
+"""The names of the guards. "What the guards add" in `DESIGN.md` has the rule of each, and what fails without it."""
 
 
 @dataclass(slots=True)
@@ -117,7 +89,7 @@ class Guard:
         disabled: frozenset[str],
     ) -> None:
         """Attach to `engine`. Tests pass names from `GUARDS` in `disabled` to turn those guards off."""
-        assert disabled <= GUARDS.keys(), f"no such guard: {disabled - GUARDS.keys()}"
+        assert disabled.issubset(GUARDS), f"no such guard: {disabled.difference(GUARDS)}"
         self._engine = engine
         self._send = ports.send
         self._now = ports.now
