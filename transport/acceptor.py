@@ -15,7 +15,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import host_of
 from raftcluster.transport import handshake
 from raftcluster.transport.handshake import JOIN, MEMBERS, RAFT, SNAPSHOT, STATUS, VERIFY
-from raftcluster.transport.refusals import LOGGER, RefusalLog, Refused
+from raftcluster.transport.refusals import LOGGER, RefusalCounter, Refused
 from raftcluster.transport.sockets import Socket
 from raftcluster.transport.stream import Stream
 from raftcluster.transport.tls import Credentials, PeerCertificate
@@ -47,7 +47,7 @@ class Acceptor:
     def __init__(
         self,
         trust: Trust,
-        log: RefusalLog,
+        refusals: RefusalCounter,
         on_link: Callable[[PeerConnection], None],
         check_instance: Callable[[PeerConnection, float], None],
     ) -> None:
@@ -59,7 +59,7 @@ class Acceptor:
         self.handlers: Handlers = {}
         """Handlers by kind. Must be set before the first connection. A kind without a handler is refused."""
         self._trust = trust
-        self._log = log
+        self._refusals = refusals
         self._on_link = on_link
         self._free_slots = {
             SNAPSHOT: limits.STREAMS,
@@ -213,7 +213,7 @@ class Acceptor:
     def _log_refusal(self, stream: Stream, refused: Refused) -> None:
         name = self._trust.label(stream.peer or refused.subject)
         host = host_of(stream.address) or "?"  # Omit the port, which differs for each connection.
-        self._log.note(f"{name} from {host}" if name else host, refused)
+        self._refusals.note(f"{name} from {host}" if name else host, refused)
 
 
 class RateLimiter:

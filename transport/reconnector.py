@@ -24,7 +24,7 @@ from raftcluster.internal.concurrency.background import Background
 from raftcluster.transport import sockets
 from raftcluster.transport.connect import NoReverseLink
 from raftcluster.transport.dial_turns import DialTurns
-from raftcluster.transport.refusals import LOGGER, RefusalLog, Refused
+from raftcluster.transport.refusals import LOGGER, RefusalCounter, Refused
 from raftcluster.transport.sockets import Socket
 from raftcluster.transport.trust import PeerConnection
 
@@ -43,7 +43,7 @@ class Reconnector(Background):
         node_id: str,
         dial: Callable[[Callable[[Socket], None]], PeerConnection],
         on_link: Callable[[PeerConnection], None],
-        log: RefusalLog,
+        refusals: RefusalCounter,
         seed: int,
         label: Callable[[], str] | None = None,
         *,
@@ -66,7 +66,7 @@ class Reconnector(Background):
         self.node_id = node_id
         self._dial = dial
         self._on_link = on_link
-        self._log = log
+        self._refusals = refusals
         self._random = random.Random(seed)
         self._condition = threading.Condition()
         self._wanted = True
@@ -170,7 +170,7 @@ class Reconnector(Background):
         try:
             connection = self._dial(self._on_socket)
         except Refused as refused:
-            self._log.note(self._label(), refused)
+            self._refusals.note(self._label(), refused)
             longest = limits.REFUSED_SECONDS
         except NoReverseLink:
             longest = limits.REFUSED_SECONDS

@@ -1,4 +1,4 @@
-"""Refused connections: the reasons, the error class, and rate-limited logging."""
+"""Refused connections: the reasons, the error class, and their counts."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import LinkRefused, OtherCluster
 from raftcluster.internal import limits
 from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.throttling.quiet_log import QuietLog
 
 LOGGER: Final = get_logger("raftcluster.transport")
 
@@ -44,9 +45,6 @@ REASONS: Final = {
 }
 """Maps each reason to its meaning, for documentation and logs. The reasons are part of the wire protocol."""
 
-_MAX_TRACKED: Final = 1_024
-"""Maximum number of (reason, peer) pairs that `RefusalLog` tracks. Unauthenticated peers could create any number."""
-
 
 class Refused(LinkRefused):
     """This node or its peer refused a connection, for one of the `REASONS`."""
@@ -76,35 +74,23 @@ class HungUp(Refused):
         super().__init__("tls", "the peer closed the connection during the handshake", by_peer=True)
 
 
-class RefusalLog:
-    """Counts and logs refusals. Thread-safe."""
+class RefusalCounter:
+    """Counts refusals, and reports them to a `QuietLog`. Thread-safe."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._clock = clock
         self.counts: Counter[str] = Counter()
         """Number of refusals for each reason since startup, including those that were not logged."""
         self._lock = threading.Lock()
-        self._last: dict[tuple[str, str], tuple[float, int]] = {}
+        self._log = QuietLog(
+            LOGGER, clock, seconds=limits.REFUSAL_LOG_SECONDS, suffix="; {} more like this since the last line"
+        )
 
     def note(self, peer: str, refused: Refused) -> None:
         """Count a refusal, and log it unless the same reason and peer were logged within `REFUSAL_LOG_SECONDS`."""
-        now = self._clock()
-        # A hang-up has its own key, so that it does not suppress the warning about a real TLS error.
-        key = ("" if isinstance(refused, HungUp) else refused.reason, peer)
         with self._lock:
             self.counts[refused.reason] += 1
-            logged, omitted = self._last.pop(key, (float("-inf"), 0))
-            quiet = now - logged < limits.REFUSAL_LOG_SECONDS
-            if len(self._last) >= _MAX_TRACKED:
-                del self._last[next(iter(self._last))]
-            self._last[key] = (logged, omitted + 1) if quiet else (now, 0)
-        if not quiet:
-            LOGGER.log(
-                logging.INFO if isinstance(refused, HungUp) else logging.WARNING,
-                "refused [%s] %s: %s%s%s",
-                refused.reason,
-                peer,
-                refused.message,
-                f" ({refused.remedy})" if refused.remedy else "",
-                f"; {omitted} more like this since the last line" if omitted else "",
-            )
+        level = logging.INFO if isinstance(refused, HungUp) else logging.WARNING
+        remedy = f" ({refused.remedy})" if refused.remedy else ""
+        # The level is part of the kind, so that a hang-up does not suppress the warning about a real TLS error.
+        kind = (level, refused.reason, peer)
+        self._log.log(level, f"refused [{refused.reason}] {peer}: {refused.message}{remedy}", kind)

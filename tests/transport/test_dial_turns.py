@@ -7,7 +7,7 @@ import pytest
 from raftcluster.transport import dial_turns
 from raftcluster.transport.dial_turns import TURN_SECONDS, DialTurns
 from raftcluster.transport.reconnector import Reconnector
-from raftcluster.transport.refusals import RefusalLog
+from raftcluster.transport.refusals import RefusalCounter
 from tests.support.helpers import eventually
 
 
@@ -32,7 +32,7 @@ def test_a_voter_is_dialled_again_and_again_while_observers_wait(monkeypatch: py
             dialled.append(peer)
             raise ConnectionRefusedError("nobody there")
 
-        reconnector = Reconnector(peer, dial, pytest.fail, RefusalLog(), seed=1, turns=turns)
+        reconnector = Reconnector(peer, dial, pytest.fail, RefusalCounter(), seed=1, turns=turns)
         reconnector.start()
         return reconnector
 

@@ -15,7 +15,7 @@ from raftcluster.transport import acceptor, handshake
 from raftcluster.transport.acceptor import RateLimiter
 from raftcluster.transport.handshake import JOIN, KINDS, RAFT, SNAPSHOT
 from raftcluster.transport.ports import Identity, Peer, SubjectId
-from raftcluster.transport.refusals import REASONS, HungUp, RefusalLog, Refused
+from raftcluster.transport.refusals import REASONS, HungUp, RefusalCounter, Refused
 
 ABOUT = {"product": "gateway/4.2", "schema": {"greylist": 1, "config": 2}}
 OURS = handshake.hello("mail", RAFT, ABOUT)
@@ -167,7 +167,7 @@ def test_identities_hide_their_key() -> None:
 
 
 def test_a_peer_that_hangs_up_is_no_warning_and_hides_none(caplog: pytest.LogCaptureFixture) -> None:
-    log = RefusalLog()
+    log = RefusalCounter()
     with caplog.at_level(logging.INFO, "raftcluster.transport"):
         log.note("b", HungUp())
         log.note("b", Refused("tls", "bad record"))
@@ -176,7 +176,7 @@ def test_a_peer_that_hangs_up_is_no_warning_and_hides_none(caplog: pytest.LogCap
 
 def test_the_refusal_log_is_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     clock = [100.0]
-    log = RefusalLog(lambda: clock[0])
+    log = RefusalCounter(lambda: clock[0])
     with caplog.at_level(logging.INFO, "raftcluster.transport"):
         for _ in range(1000):
             log.note("b from 192.0.2.7", Refused("pin", "wrong key", remedy="join again"))
@@ -194,7 +194,7 @@ def test_the_refusal_log_is_rate_limited(caplog: pytest.LogCaptureFixture) -> No
     assert caplog.messages == ["refused [pin] b from 192.0.2.7: wrong key; 999 more like this since the last line"]
     for number in range(5000):
         log.note(f"2001:db8::{number:x}", Refused("rate", "many"))
-    assert len(log._last) <= 1_024
+    assert len(log._log._logged_at) <= 1_024
 
 
 def test_the_rate_limit_is_per_key() -> None:

@@ -13,7 +13,7 @@ import pytest
 from raftcluster.internal import limits
 from raftcluster.transport.ports import SubjectId
 from raftcluster.transport.reconnector import Reconnector
-from raftcluster.transport.refusals import RefusalLog
+from raftcluster.transport.refusals import RefusalCounter
 from raftcluster.transport.stream import Stream
 from raftcluster.transport.tls import PeerCertificate
 from raftcluster.transport.trust import PeerConnection
@@ -34,7 +34,7 @@ class Dials:
         self.generation = 1
         self.delivered: list[PeerConnection] = []
         self.dialled: list[float] = []
-        self.reconnector = Reconnector("a", self._connect, self.delivered.append, RefusalLog(), seed)
+        self.reconnector = Reconnector("a", self._connect, self.delivered.append, RefusalCounter(), seed)
         self.reconnector.start()
 
     def _connect(self, opened: Callable[[Any], None]) -> PeerConnection:

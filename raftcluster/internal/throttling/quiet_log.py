@@ -6,33 +6,53 @@ import logging
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from typing import Final
 
 QUIET_SECONDS: Final = 60.0
-"""Minimum interval between log lines about the same kind of problem."""
+"""Default for the minimum interval between log lines about the same kind of problem."""
+_MAX_KINDS: Final = 1_024
+"""Maximum number of kinds that a log tracks. If kinds name peers, unauthenticated ones could create any number."""
 
 
 class QuietLog:
-    """Logs each kind of problem at most once per `QUIET_SECONDS`, and counts the suppressed lines. Thread-safe."""
+    """Logs each kind of problem at most once per interval, and counts the suppressed lines. Thread-safe."""
 
-    def __init__(self, log: logging.Logger, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self,
+        log: logging.Logger,
+        clock: Callable[[], float] = time.monotonic,
+        *,
+        seconds: float = QUIET_SECONDS,
+        suffix: str = " ({} more like this)",
+    ) -> None:
+        """`seconds` is the interval. A line that follows suppressed ones ends with `suffix`, which has their count."""
         self._log = log
         self._clock = clock
+        self._seconds = seconds
+        self._suffix = suffix
         self._lock = threading.RLock()  # Reentrant, because a signal handler may log too.
-        self._logged_at: dict[str, float] = {}
-        self._suppressed: Counter[str] = Counter()
+        # Ordered by the last occurrence of each kind, logged or not, so that the least recent one is forgotten first.
+        self._logged_at: dict[Hashable, float] = {}
+        self._suppressed: Counter[Hashable] = Counter()
 
-    def warning(self, text: str, kind: str = "") -> None:
-        """Log `text` with the count of lines suppressed before it, unless the same `kind` was logged too recently.
+    def warning(self, text: str, kind: Hashable = "") -> None:
+        """Call `log` with the level WARNING."""
+        self.log(logging.WARNING, text, kind)
 
-        Each `kind` is remembered forever, so it must come from a fixed set.
-        """
+    def log(self, level: int, text: str, kind: Hashable) -> None:
+        """Log `text` with the count of lines suppressed before it, unless the same `kind` was logged too recently."""
         with self._lock:
             now = self._clock()
-            if kind in self._logged_at and now - self._logged_at[kind] < QUIET_SECONDS:
+            logged_at = self._logged_at.pop(kind, None)
+            if logged_at is not None and now - logged_at < self._seconds:
+                self._logged_at[kind] = logged_at
                 self._suppressed[kind] += 1
                 return
             self._logged_at[kind] = now
             suppressed = self._suppressed.pop(kind, 0)
-        self._log.warning("%s", f"{text} ({suppressed} more like this)" if suppressed else text)
+            if len(self._logged_at) > _MAX_KINDS:
+                least_recent = next(iter(self._logged_at))
+                del self._logged_at[least_recent]
+                del self._suppressed[least_recent]
+        self._log.log(level, "%s", text + self._suffix.format(suppressed) if suppressed else text)
