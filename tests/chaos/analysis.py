@@ -32,16 +32,16 @@ from tests.checkers import (
 )
 from tests.checkers.entries import Change
 from tests.checkers.gaps import Gap, Loss
-from tests.checkers.greylisting import Check, Look, Rules
+from tests.checkers.greylisting import Check, RecordRead, Rules
 from tests.checkers.leadership import Sample
 from tests.checkers.leases import Belief, Grant
 from tests.checkers.linearizability import Undecided
-from tests.checkers.notices import Handed, Publication, Seen
+from tests.checkers.notices import Acknowledgement, Publication, Received
 from tests.checkers.once import Attempt
-from tests.checkers.order import Numbered
+from tests.checkers.order import NumberedChange
 from tests.checkers.register import Step
-from tests.checkers.releases import Delivery, Refusal, Standing
-from tests.checkers.sessions import Sight
+from tests.checkers.releases import Delivery, FinalState, Refusal
+from tests.checkers.sessions import SeenRevision
 from tests.checkers.tables import Digest
 
 Event = dict[str, Any]
@@ -199,7 +199,7 @@ def _step(operation: Operation) -> Step | None:
 
 def _revisions(verdict: Verdict, history: History, _final: Final, _rules: Rules) -> None:
     written = [
-        Numbered(o.call, o.ret, o.result, f"{o.asked['key']} = {o.asked['value']}")
+        NumberedChange(o.call, o.ret, o.result, f"{o.asked['key']} = {o.asked['value']}")
         for o in history.of("set", "cas", outcome="ok")
     ]
     found = order.violations(written)
@@ -219,10 +219,10 @@ def _ledger(verdict: Verdict, history: History, final: Final, _rules: Rules) -> 
     counts = {name: count for name, count, _ in final.ledger}
     places = {name: place for name, _, place in final.ledger}
     verdict.note("exactly once, nothing lost, no phantom", len(attempts), once.violations(attempts, counts, places))
-    earliest: dict[str, Numbered] = {}
+    earliest: dict[str, NumberedChange] = {}
     for operation in operations:
         if operation.outcome == "ok":
-            change = Numbered(operation.call, operation.ret, operation.result, operation.asked["name"])
+            change = NumberedChange(operation.call, operation.ret, operation.result, operation.asked["name"])
             known = earliest.get(change.what)
             earliest[change.what] = change if known is None or change.ret < known.ret else known
     # The place was given before the first answer, and after the first call of anybody who asked for it.
@@ -238,16 +238,20 @@ def _sessions(verdict: Verdict, history: History, _final: Final, _rules: Rules) 
     for o in history.of("read", "local", "revision", "set", "cas", outcome="ok"):
         kind = o.asked["op"]
         if kind == "revision":
-            sights.append(Sight(o.session, "the revision", o.result, "read", o.ret))
+            sights.append(SeenRevision(o.session, "the revision", o.result, "read", o.ret))
         elif kind in ("set", "cas"):
-            sights.append(Sight(o.session, o.asked["key"], o.result, "write", o.ret))
-            sights.append(Sight(o.session, "the revision", o.result, "write", o.ret))
+            sights.append(SeenRevision(o.session, o.asked["key"], o.result, "write", o.ret))
+            sights.append(SeenRevision(o.session, "the revision", o.result, "write", o.ret))
         else:
-            sights.append(Sight(o.session, o.asked["key"], o.result[0] if o.result else 0, "read", o.ret))
+            sights.append(SeenRevision(o.session, o.asked["key"], o.result[0] if o.result else 0, "read", o.ret))
     for event in history.events:
         if event["e"] == "status":
-            sights.append(Sight(event["process"], "the applied entry", event["applied_index"], "read", event["t"]))
-            sights.append(Sight(event["process"], "the cluster's time", event["cluster_time_ms"], "read", event["t"]))
+            sights.append(
+                SeenRevision(event["process"], "the applied entry", event["applied_index"], "read", event["t"])
+            )
+            sights.append(
+                SeenRevision(event["process"], "the cluster's time", event["cluster_time_ms"], "read", event["t"])
+            )
     verdict.note("monotonic sessions", len(sights), sessions.violations(sights))
 
 
@@ -270,7 +274,7 @@ def _tables(verdict: Verdict, history: History, final: Final, _rules: Rules) -> 
 def _greylist(verdict: Verdict, history: History, final: Final, rules: Rules) -> None:
     asked = history.of("check")
     checks = [_check(operation) for operation in asked]
-    looks = [Look(str(o.asked["triplet"]), o.call, o.ret, o.result) for o in history.of("look", outcome="ok")]
+    looks = [RecordRead(str(o.asked["triplet"]), o.call, o.ret, o.result) for o in history.of("look", outcome="ok")]
     verdict.note("greylist", len(checks) + len(looks), greylisting.violations(checks, looks, rules))
     requests: dict[str, bool] = {}
     for number, operation in enumerate(asked):
@@ -288,12 +292,12 @@ def _greylist(verdict: Verdict, history: History, final: Final, rules: Rules) ->
 
 def _health(verdict: Verdict, history: History, _final: Final, _rules: Rules) -> None:
     said = [
-        health.Sign(event["t"], event["process"], "ok" if event.get("level") == "ok" else "not ok")
+        health.HealthSample(event["t"], event["process"], "ok" if event.get("level") == "ok" else "not ok")
         for event in history.events
         if event["e"] in ("health", "down")
     ]
     answers = [
-        health.Sign(check.ret, check.asked["process"], "decided" if check.decided else "degraded")
+        health.HealthSample(check.ret, check.asked["process"], "decided" if check.decided else "degraded")
         for check in history.of("check", outcome="ok")
     ]
     verdict.note("health", sum(each.kind == "ok" for each in said), health.violations(said + answers))
@@ -315,9 +319,11 @@ NAMES: Mapping[str, Any] = {"ok": "done", "never": "never", "unknown": "unknown"
 
 def _notices(verdict: Verdict, history: History, final: Final, _rules: Rules) -> None:
     published = [Publication(o.asked["text"], NAMES[o.outcome], o.result) for o in history.of("publish")]
-    seen = [Seen(o.asked["position"], NAMES[o.outcome], bool(o.result)) for o in history.of("acknowledge")]
+    seen = [Acknowledgement(o.asked["position"], NAMES[o.outcome], bool(o.result)) for o in history.of("acknowledge")]
     handed = [
-        Handed(e["consumer"], e["subscription"], e["position"], e["text"]) for e in history.events if e["e"] == "handed"
+        Received(e["consumer"], e["subscription"], e["position"], e["text"])
+        for e in history.events
+        if e["e"] == "handed"
     ]
     verdict.note("notifications", len(published) + len(seen), notices.violations(published, seen, final.notices))
     verdict.note("notifications handed on", len(handed), notices.stream_violations(handed, final.notices, HANDED_AGAIN))
@@ -342,7 +348,7 @@ def _releases(verdict: Verdict, history: History, final: Final, _rules: Rules) -
             told = mine.ret if mine.outcome == "ok" else math.inf
             delivered.append(Delivery(event["message"], event["t"], mine.call, told, event["session"]))
     refused = [Refusal(o.asked["message"], o.answered) for o in asked if o.asked["code"] == AlreadyDelivered.code]
-    standings = {message: Standing(*row) for message, row in final.held.items()}
+    standings = {message: FinalState(*row) for message, row in final.held.items()}
     found = releases.violations(delivered, refused, standings, CLAIM_SECONDS)
     verdict.note("releases of held messages", len(delivered), found)
 

@@ -16,15 +16,15 @@ class Positions(NamedTuple):
     applied: Mapping[str, int]
 
 
-def violations(looks: Iterable[Positions], seconds: float) -> list[str]:
+def violations(samples: Iterable[Positions], seconds: float) -> list[str]:
     """Take looks until all members have caught up. Return a text for each member that has not within `seconds`."""
     taken: list[Positions] = []
-    for look in looks:
-        taken.append(look)
-        earlier = next((each for each in reversed(taken) if look.at - each.at >= TRAILING_SECONDS), taken[0])
+    for sample in samples:
+        taken.append(sample)
+        earlier = next((each for each in reversed(taken) if sample.at - each.at >= TRAILING_SECONDS), taken[0])
         expected = max(earlier.applied.values(), default=0)
-        behind = {member: index for member, index in look.applied.items() if index < expected}
-        if not behind or look.at - taken[0].at >= seconds:
+        behind = {member: index for member, index in sample.applied.items() if index < expected}
+        if not behind or sample.at - taken[0].at >= seconds:
             return [
                 f"{member} has applied {index} of {expected} entries after {seconds:.0f} s of steady load"
                 for member, index in sorted(behind.items())

@@ -28,7 +28,7 @@ class Check(NamedTuple):
     """
 
 
-class Look(NamedTuple):
+class RecordRead(NamedTuple):
     """A linearizable look at a triplet's record; `first_ms` is None when there was none."""
 
     triplet: str
@@ -45,15 +45,20 @@ class Rules(NamedTuple):
     slew: float = 0.05
 
 
-def violations(checks: Iterable[Check], looks: Iterable[Look], rules: Rules) -> list[str]:
-    by_triplet: dict[str, tuple[list[Check], list[Look]]] = {}
+def violations(checks: Iterable[Check], reads: Iterable[RecordRead], rules: Rules) -> list[str]:
+    by_triplet: dict[str, tuple[list[Check], list[RecordRead]]] = {}
     for check in _since_first_call(checks):
         by_triplet.setdefault(check.triplet, ([], []))[0].append(check)
-    for look in looks:
-        by_triplet.setdefault(look.triplet, ([], []))[1].append(look)
+    for read in reads:
+        by_triplet.setdefault(read.triplet, ([], []))[1].append(read)
     found: list[str] = []
-    for triplet, (asked, looked) in by_triplet.items():
-        for text in (*_waits(asked, rules), *_accepted(asked), *_same_request(asked), *_first_seen(asked, looked)):
+    for triplet, (asked, triplet_reads) in by_triplet.items():
+        for text in (
+            *_waits(asked, rules),
+            *_accepted(asked),
+            *_same_request(asked),
+            *_first_seen(asked, triplet_reads),
+        ):
             found.append(f"{triplet}: {text}")
     return found
 
@@ -108,23 +113,23 @@ def _same_request(checks: list[Check]) -> Iterable[str]:
                 )
 
 
-def _first_seen(checks: list[Check], looks: list[Look]) -> Iterable[str]:
+def _first_seen(checks: list[Check], reads: list[RecordRead]) -> Iterable[str]:
     """The earliest time seen so far holds for all who ask later; what was acknowledged is remembered."""
     settled = min((check.ret for check in checks if check.action is not None), default=None)
-    answered = sorted(looks, key=lambda look: look.ret)
+    answered = sorted(reads, key=lambda read: read.ret)
     least: int | None = None
     at = 0
-    for look in sorted(looks, key=lambda look: look.call):
-        while at < len(answered) and answered[at].ret < look.call:
+    for read in sorted(reads, key=lambda read: read.call):
+        while at < len(answered) and answered[at].ret < read.call:
             first = answered[at].first_ms
             if first is not None:
                 least = first if least is None else min(least, first)
             at += 1
-        if look.first_ms is None:
-            if least is not None or (settled is not None and look.call > settled):
-                yield f"forgotten: there was no record at {look.call:.3f}"
-        elif least is not None and look.first_ms > least:
-            yield f"first seen moved from {least} to {look.first_ms} ms"
+        if read.first_ms is None:
+            if least is not None or (settled is not None and read.call > settled):
+                yield f"forgotten: there was no record at {read.call:.3f}"
+        elif least is not None and read.first_ms > least:
+            yield f"first seen moved from {least} to {read.first_ms} ms"
 
 
 def count_violations(decided: int, undecided: int, counted: int) -> list[str]:

@@ -10,7 +10,7 @@ GAP_SECONDS: Final = 5.0
 """Two answers that are further apart say nothing about the time between them."""
 
 
-class Sign(NamedTuple):
+class HealthSample(NamedTuple):
     """What a process has shown at one time: an answer with or without the cluster, or its judgement of its health."""
 
     at: float
@@ -18,7 +18,7 @@ class Sign(NamedTuple):
     kind: Literal["decided", "degraded", "ok", "not ok"]
 
 
-def violations(signs: Iterable[Sign]) -> list[str]:
+def violations(signs: Iterable[HealthSample]) -> list[str]:
     """Return a text for each process that has broken the rule."""
     saying_ok: set[str] = set()
     series: dict[str, list[float]] = {}

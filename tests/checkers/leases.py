@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from tests.checkers import order
-from tests.checkers.order import Numbered
+from tests.checkers.order import NumberedChange
 
 
 class Grant(NamedTuple):
@@ -32,7 +32,9 @@ class Belief(NamedTuple):
 def violations(grants: Iterable[Grant], beliefs: Iterable[Belief]) -> list[str]:
     """Tokens of all names rise with real time. Who believes must not do so after a successor has got its answer."""
     rows = list(grants)
-    found = order.violations(Numbered(g.call, g.ret, g.token, f"{g.who}'s {g.name} of {g.call:.3f}") for g in rows)
+    found = order.violations(
+        NumberedChange(g.call, g.ret, g.token, f"{g.who}'s {g.name} of {g.call:.3f}") for g in rows
+    )
     by_name: dict[str, list[Grant]] = defaultdict(list)
     tokens = {(grant.name, grant.token, grant.who) for grant in rows}
     for grant in rows:

@@ -18,7 +18,7 @@ class Publication(NamedTuple):
     position: int | None = None
 
 
-class Handed(NamedTuple):
+class Received(NamedTuple):
     """A subscription of `consumer` was handed this one. In the order of time."""
 
     consumer: str
@@ -27,7 +27,7 @@ class Handed(NamedTuple):
     text: str
 
 
-class Seen(NamedTuple):
+class Acknowledgement(NamedTuple):
     """An acknowledgement of the notification at `position`, and whether it was the first."""
 
     position: int
@@ -35,20 +35,22 @@ class Seen(NamedTuple):
     first: bool = False
 
 
-def violations(publications: Iterable[Publication], seen: Iterable[Seen], final: Mapping[int, str]) -> list[str]:
+def violations(
+    publications: Iterable[Publication], seen: Iterable[Acknowledgement], final: Mapping[int, str]
+) -> list[str]:
     """`final`: position -> text, of all that is there in the end, when nothing has expired and nothing was dropped."""
     found: list[str] = []
     places: dict[str, list[int]] = defaultdict(list)
     for position, text in final.items():
         places[text].append(position)
     asked = {text for text in places if text.startswith("alarm/")}  # The cluster itself publishes these.
-    for text, outcome, told in publications:
+    for text, outcome, returned in publications:
         asked.add(text)
         held = places.get(text, [])
         if len(held) > 1:
             found.append(f"{text} is there {len(held)} times")
-        if outcome == "done" and held != [told]:
-            found.append(f"{text} was acknowledged at {told} and is at {held}")
+        if outcome == "done" and held != [returned]:
+            found.append(f"{text} was acknowledged at {returned} and is at {held}")
         if outcome == "never" and held:
             found.append(f"{text} is at {held} though its publisher was told that it never will be")
     found += [f"{text} is there and nobody has published it" for text in places if text not in asked]
@@ -61,14 +63,14 @@ def violations(publications: Iterable[Publication], seen: Iterable[Seen], final:
     return found
 
 
-def stream_violations(handed: Iterable[Handed], final: Mapping[int, str], batch: int) -> list[str]:
+def stream_violations(handed: Iterable[Received], final: Mapping[int, str], batch: int) -> list[str]:
     """Return the violations of the rules for what consumers are handed.
 
     Each subscription goes forward, and begins where the one before it left off or at most `batch` earlier. Together
     they are handed every notification up to the position that they have reached.
     """
     found: list[str] = []
-    by_consumer: dict[str, dict[str, list[Handed]]] = defaultdict(lambda: defaultdict(list))
+    by_consumer: dict[str, dict[str, list[Received]]] = defaultdict(lambda: defaultdict(list))
     for each in handed:
         by_consumer[each.consumer][each.subscription].append(each)
         if final.get(each.position) != each.text:

@@ -23,15 +23,15 @@ class Attempt(NamedTuple):
 def violations(attempts: Iterable[Attempt], counts: Mapping[str, int], positions: Mapping[str, int]) -> list[str]:
     """`counts` and `positions` are the final state: how often each was carried out, and in which place first."""
     found: list[str] = []
-    told: dict[str, list[Attempt]] = {}
+    by_name: dict[str, list[Attempt]] = {}
     for attempt in attempts:
-        told.setdefault(attempt.name, []).append(attempt)
+        by_name.setdefault(attempt.name, []).append(attempt)
     for name, count in counts.items():
         if count != 1:
             found.append(f"{name} was carried out {count} times")
-        if name not in told:
+        if name not in by_name:
             found.append(f"{name} was carried out and nobody has asked for it")
-    for name, answers in told.items():
+    for name, answers in by_name.items():
         outcomes = {answer.outcome for answer in answers}
         if "done" in outcomes and name not in counts:
             found.append(f"{name} was acknowledged and is lost")

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 
-class Numbered(NamedTuple):
+class NumberedChange(NamedTuple):
     """One acknowledged change and the number that it was given. Times in seconds of one clock."""
 
     call: float
@@ -15,7 +15,7 @@ class Numbered(NamedTuple):
     what: str
 
 
-def violations(changes: Iterable[Numbered]) -> list[str]:
+def violations(changes: Iterable[NumberedChange]) -> list[str]:
     """Each number is given once, and a change that was called after another's answer has the greater number."""
     found: list[str] = []
     owners: dict[int, str] = {}
@@ -24,7 +24,7 @@ def violations(changes: Iterable[Numbered]) -> list[str]:
         if owners.setdefault(row.number, row.what) != row.what:
             found.append(f"number {row.number} was given to {owners[row.number]} and to {row.what}")
     answered = sorted(rows, key=lambda row: row.ret)
-    greatest: Numbered | None = None
+    greatest: NumberedChange | None = None
     at = 0
     for row in sorted(rows, key=lambda row: row.call):
         while at < len(answered) and answered[at].ret < row.call:

@@ -22,7 +22,7 @@ class Delivery(NamedTuple):
     at: float
     call: float
     """When its releaser asked."""
-    told: float = math.inf
+    confirmed_at: float = math.inf
     """When he was told that it is delivered; infinite when he never was."""
     who: str = ""
 
@@ -34,7 +34,7 @@ class Refusal(NamedTuple):
     at: float
 
 
-class Standing(NamedTuple):
+class FinalState(NamedTuple):
     """The final state that the cluster reports."""
 
     state: str
@@ -42,7 +42,10 @@ class Standing(NamedTuple):
 
 
 def violations(
-    deliveries: Iterable[Delivery], refusals: Iterable[Refusal], standings: Mapping[str, Standing], claim_seconds: float
+    deliveries: Iterable[Delivery],
+    refusals: Iterable[Refusal],
+    standings: Mapping[str, FinalState],
+    claim_seconds: float,
 ) -> list[str]:
     """`claim_seconds` is the term of all claims."""
     found: list[str] = []
@@ -55,11 +58,11 @@ def violations(
                     f"{delivery.message}: delivered by {delivery.who} {apart:.3f} s after {before.who} had "
                     "asked to, who did"
                 )
-            if delivery.call > before.told:
+            if delivery.call > before.confirmed_at:
                 found.append(
                     f"{delivery.message}: delivered by {delivery.who} at {delivery.at:.3f}, "
                     f"which {before.who} had done and "
-                    f"was told at {before.told:.3f}"
+                    f"was told at {before.confirmed_at:.3f}"
                 )
         by_message[delivery.message].append(delivery)
     for message, at in refusals:
@@ -67,14 +70,15 @@ def violations(
             found.append(f"{message}: said at {at:.3f} to be delivered, which nobody had done")
     for message, standing in standings.items():
         done = by_message[message]
-        told = sum(delivery.told < math.inf for delivery in done)
-        if not told <= standing.deliveries <= len(done):
+        confirmed = sum(delivery.confirmed_at < math.inf for delivery in done)
+        if not confirmed <= standing.deliveries <= len(done):
             found.append(
-                f"{message}: the cluster counts {standing.deliveries} deliveries of {len(done)}, {told} acknowledged"
+                f"{message}: the cluster counts {standing.deliveries} deliveries of {len(done)}, "
+                f"{confirmed} acknowledged"
             )
         if (standing.state == "delivered") != (standing.deliveries > 0):
             found.append(f"{message}: is {standing.state} after {standing.deliveries} deliveries")
     for message, done in by_message.items():
-        if message not in standings and any(delivery.told < math.inf for delivery in done):
+        if message not in standings and any(delivery.confirmed_at < math.inf for delivery in done):
             found.append(f"{message}: was delivered and is lost")
     return found

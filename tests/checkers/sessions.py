@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Literal, NamedTuple
 
 
-class Sight(NamedTuple):
+class SeenRevision(NamedTuple):
     """A revision that a session was shown, or was given for its own change. In the order of the session."""
 
     session: str
@@ -17,17 +17,17 @@ class Sight(NamedTuple):
     at: float = 0.0
 
 
-def violations(sights: Iterable[Sight]) -> list[str]:
+def violations(revisions: Iterable[SeenRevision]) -> list[str]:
     found: list[str] = []
-    latest: dict[tuple[str, str], Sight] = {}
-    for sight in sights:
-        place = (sight.session, sight.subject)
+    latest: dict[tuple[str, str], SeenRevision] = {}
+    for seen in revisions:
+        place = (seen.session, seen.subject)
         before = latest.get(place)
-        if before is not None and sight.revision < before.revision:
+        if before is not None and seen.revision < before.revision:
             found.append(
-                f"{sight.session} saw {sight.subject} at {sight.revision} ({sight.at:.3f}) after its own "
+                f"{seen.session} saw {seen.subject} at {seen.revision} ({seen.at:.3f}) after its own "
                 f"{before.kind} of {before.revision} ({before.at:.3f})"
             )
         else:
-            latest[place] = sight
+            latest[place] = seen
     return found

@@ -30,7 +30,7 @@ class Recording:
         self.now += TICK
         self.events.append({"t": self.now, "e": kind, **fields})
 
-    def did(self, op: str, outcome: str = "ok", result: Any = None, code: str = "", **asked: Any) -> None:
+    def operation(self, op: str, outcome: str = "ok", result: Any = None, code: str = "", **asked: Any) -> None:
         name = f"mx1.1:{len(self.events)}"
         self.event("call", id=name, session="mx1.1.client", op=op, **asked)
         if outcome == "ok":
@@ -38,7 +38,7 @@ class Recording:
         elif outcome != "lost":
             self.event(outcome, id=name, code=code)
 
-    def waited(self, seconds: float) -> None:
+    def advance(self, seconds: float) -> None:
         self.now += seconds
 
     def status(self, term: int, leader: str, applied: int = 1) -> None:
@@ -48,61 +48,63 @@ class Recording:
         self.event("health", level="ok")
 
     def check(self, action: str, reason: str, delayed: int = 0, request: str = "", degraded: bool = False) -> None:
-        self.did("check", result=[action, reason, delayed, degraded], triplet=7, request=request)
+        self.operation("check", result=[action, reason, delayed, degraded], triplet=7, request=request)
 
-    def used(
+    def object_call(
         self, kind: str, method: str, arguments: list[Any], result: Any, outcome: str = "ok", request: str = ""
     ) -> None:
         request = request or str(len(self.events))
-        self.did(kind, outcome, result, "unavailable", part="", method=method, arguments=arguments, request=request)
+        self.operation(
+            kind, outcome, result, "unavailable", part="", method=method, arguments=arguments, request=request
+        )
 
 
-def good() -> Recording:
+def valid_recording() -> Recording:
     r = Recording()
-    r.did("read", key="k", result=None)
-    r.did("set", key="k", value=1, result=1)
-    r.did("cas", key="k", value=2, expected=1, result=2)
-    r.did("cas", "never", key="k", value=3, expected=1, code="revision-mismatch")
-    r.did("set", "never", key="k", value=4, code="unavailable")
-    r.did("set", "unknown", key="k", value=5)
-    r.did("set", "lost", key="k", value=6)
-    r.did("read", key="k", result=[2, 2])
-    r.did("local", key="k", result=[2, 2])
-    r.did("revision", result=2)
-    r.did("add", name="one", result=1)
-    r.did("add", "unknown", name="two")
-    r.did("add", name="two", result=2)
-    r.did("add", "never", name="three")
+    r.operation("read", key="k", result=None)
+    r.operation("set", key="k", value=1, result=1)
+    r.operation("cas", key="k", value=2, expected=1, result=2)
+    r.operation("cas", "never", key="k", value=3, expected=1, code="revision-mismatch")
+    r.operation("set", "never", key="k", value=4, code="unavailable")
+    r.operation("set", "unknown", key="k", value=5)
+    r.operation("set", "lost", key="k", value=6)
+    r.operation("read", key="k", result=[2, 2])
+    r.operation("local", key="k", result=[2, 2])
+    r.operation("revision", result=2)
+    r.operation("add", name="one", result=1)
+    r.operation("add", "unknown", name="two")
+    r.operation("add", name="two", result=2)
+    r.operation("add", "never", name="three")
     r.status(1, "b", 1)
     r.status(2, "a", 2)
     r.event("tables", index=50, hash="x")
     r.check("defer", "new", request="i1")
     r.check("defer", "new", request="i1")
-    r.did("look", triplet=7, result=1000)
+    r.operation("look", triplet=7, result=1000)
     r.check("pass", "unavailable", degraded=True)
-    r.waited(4)
+    r.advance(4)
     r.check("pass", "waited", 4)
-    r.did("look", triplet=7, result=1000)
-    r.did("acquire", name="nightly", result=1)
+    r.operation("look", triplet=7, result=1000)
+    r.operation("acquire", name="nightly", result=1)
     r.event("believes", session="mx1.1.client", name="nightly", token=1, since=r.now)
-    r.did("acquire", name="nightly", result=0)
-    r.did("publish", text="a", result=1)
-    r.did("publish", "unknown", text="b")
-    r.did("acknowledge", position=1, result=True)
-    r.did("acknowledge", position=1, result=False)
+    r.operation("acquire", name="nightly", result=0)
+    r.operation("publish", text="a", result=1)
+    r.operation("publish", "unknown", text="b")
+    r.operation("acknowledge", position=1, result=True)
+    r.operation("acknowledge", position=1, result=False)
     r.event("handed", consumer="mx1", subscription="1", position=1, text="a")
-    r.did("list", name="e1", result=1)
-    r.did("list", name="e2", result=2)
-    r.did("unlist", name="e1", result=3)
+    r.operation("list", name="e1", result=1)
+    r.operation("list", name="e2", result=2)
+    r.operation("unlist", name="e1", result=3)
     r.event("call", id="held", session="mx1.1.releaser", op="release", message="m")
     r.event("delivered", session="mx1.1.releaser", message="m")
     r.event("ok", id="held", result=1)
-    r.did("release", "never", message="m", code="quarantine-delivered")
-    r.used("dict", "set", ["a", 1], None)
-    r.used("dict", "set", ["a", 2], None, "never")
-    r.used("counter", "add", [5, ""], None, "unknown", request="twice")
-    r.used("counter", "add", [5, ""], 5, request="twice")
-    r.used("queue", "put", ["x", 0, 9], 1)
+    r.operation("release", "never", message="m", code="quarantine-delivered")
+    r.object_call("dict", "set", ["a", 1], None)
+    r.object_call("dict", "set", ["a", 2], None, "never")
+    r.object_call("counter", "add", [5, ""], None, "unknown", request="twice")
+    r.object_call("counter", "add", [5, ""], 5, request="twice")
+    r.object_call("queue", "put", ["x", 0, 9], 1)
     return r
 
 
@@ -114,26 +116,26 @@ FINAL = Final(
     {"mx1": ["e2"]},
     {"m": ["delivered", 1]},
 )
-"""Of the checks in `good` the cluster has counted two: one was asked twice, one degraded."""
+"""Of the checks in `valid_recording` the cluster has counted two: one was asked twice, one degraded."""
 
 
-def judged(directory: Path, recording: Recording, final: Final = FINAL) -> Verdict:
+def analyze(directory: Path, recording: Recording, final: Final = FINAL) -> Verdict:
     path = directory / "mx1-001.history"
     path.write_text("".join(json.dumps(event) + "\n" for event in recording.events) + '{"t": 5, "e": "ok", "i')
     return judge(History([path]), final, Rules(4), [Loss(100, "SIGKILL of mx9")])
 
 
 def test_a_node_that_says_ok_while_it_answers_without_the_cluster_is_found(tmp_path: Path) -> None:
-    recording = good()
+    recording = valid_recording()
     for _ in range(16):
         recording.check("pass", "unavailable", degraded=True)
-        recording.waited(1.0)
-    (violation,) = judged(tmp_path, recording).violations
+        recording.advance(1.0)
+    (violation,) = analyze(tmp_path, recording).violations
     assert violation.startswith("health: mx1.001 said OK")
 
 
 def test_a_good_history_passes_and_every_checker_has_seen_some_of_it(tmp_path: Path) -> None:
-    verdict = judged(tmp_path, good())
+    verdict = analyze(tmp_path, valid_recording())
     assert verdict.violations == []
     unseen = {name for name, count in verdict.checks.items() if not count}
     assert unseen == {"equal tables after equal entries"}, "one node alone has nobody to be compared with"
@@ -144,35 +146,35 @@ def test_a_good_history_passes_and_every_checker_has_seen_some_of_it(tmp_path: P
     assert any("1 passed and 2 deferred by the cluster; 1 degraded" in line for line in told(verdict, {"kill -9": 1}))
 
 
-PLANTED: dict[str, Callable[[Recording], None]] = {
-    "linearizable registers": lambda r: r.did("read", key="k", result=[1, 1]),
-    "configuration revisions": lambda r: r.did("set", key="other", value=9, result=2),
-    "exactly once, nothing lost, no phantom": lambda r: r.did("add", name="lost", result=3),
-    "places follow real time": lambda r: r.did("add", name="late", result=1),
-    "monotonic sessions": lambda r: r.did("revision", result=1),
+INJECTIONS: dict[str, Callable[[Recording], None]] = {
+    "linearizable registers": lambda r: r.operation("read", key="k", result=[1, 1]),
+    "configuration revisions": lambda r: r.operation("set", key="other", value=9, result=2),
+    "exactly once, nothing lost, no phantom": lambda r: r.operation("add", name="lost", result=3),
+    "places follow real time": lambda r: r.operation("add", name="late", result=1),
+    "monotonic sessions": lambda r: r.operation("revision", result=1),
     "one leader per term": lambda r: r.status(1, "a", 9),
     "equal tables after equal entries": lambda r: r.event("tables", index=50, hash="z"),
     "greylist": lambda r: r.check("defer", "early"),
     "greylist counts": lambda r: r.check("pass", "known"),
-    "leases": lambda r: r.did("acquire", name="report", result=1),
-    "notifications": lambda r: r.did("publish", text="lost", result=2),
+    "leases": lambda r: r.operation("acquire", name="report", result=1),
+    "notifications": lambda r: r.operation("publish", text="lost", result=2),
     "notifications handed on": lambda r: r.event(
         "handed", consumer="mx1", subscription="1", position=2, text="phantom"
     ),
-    "entries of lists": lambda r: r.did("list", name="lost", result=4),
+    "entries of lists": lambda r: r.operation("list", name="lost", result=4),
     "releases of held messages": lambda r: r.event("delivered", session="mx1.1.releaser", message="m"),
-    "linearizable dict": lambda r: r.used("dict", "get", ["a"], 2),
-    "linearizable counter": lambda r: r.used("counter", "get", [""], 10),
-    "linearizable queue": lambda r: r.used("queue", "len", [], 0),
+    "linearizable dict": lambda r: r.object_call("dict", "get", ["a"], 2),
+    "linearizable counter": lambda r: r.object_call("counter", "get", [""], 10),
+    "linearizable queue": lambda r: r.object_call("queue", "len", [], 0),
     "clients": lambda r: r.event("broken", session="mx1.1.client", error="KeyError()"),
 }
 
 
-@pytest.mark.parametrize("checker", PLANTED)
+@pytest.mark.parametrize("checker", INJECTIONS)
 def test_what_is_planted_is_found(checker: str, tmp_path: Path) -> None:
-    recording = good()
-    PLANTED[checker](recording)
-    found = judged(tmp_path, recording).violations
+    recording = valid_recording()
+    INJECTIONS[checker](recording)
+    found = analyze(tmp_path, recording).violations
     assert any(text.startswith(f"{checker}: ") for text in found), found
 
 
@@ -189,6 +191,6 @@ def test_what_is_planted_is_found(checker: str, tmp_path: Path) -> None:
     ],
 )
 def test_what_is_wrong_in_the_end_is_found(final: Final, words: str, tmp_path: Path) -> None:
-    found = judged(tmp_path, good(), final).violations
+    found = analyze(tmp_path, valid_recording(), final).violations
     assert len(found) == 1, found
     assert words in found[0], found

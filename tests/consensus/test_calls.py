@@ -25,21 +25,21 @@ class Callers:
     """Callers of one operation, and what each has received."""
 
     def __init__(self, count: int) -> None:
-        self.told: list[list[tuple[Any, RaftclusterError | None]]] = [[] for _ in range(count)]
-        self.calls = calls_of([self._callback(told) for told in self.told])
+        self.received: list[list[tuple[Any, RaftclusterError | None]]] = [[] for _ in range(count)]
+        self.calls = calls_of([self._callback(received) for received in self.received])
 
     @staticmethod
-    def _callback(told: list[tuple[Any, RaftclusterError | None]]) -> Any:
-        return lambda value, error: told.append((value, error))
+    def _callback(received: list[tuple[Any, RaftclusterError | None]]) -> Any:
+        return lambda value, error: received.append((value, error))
 
 
 def test_each_caller_gets_the_result_of_its_own_command() -> None:
     callers = Callers(4)
     refused = [REJECTED, "too-bad", "no", "it", "never"]
     callers.calls.answer([[DONE, 1], refused, [FAILED, "KeyError"], [UNKNOWN]], None)
-    assert [len(told) for told in callers.told] == [1, 1, 1, 1]
-    assert callers.told[0] == [(1, None)]
-    kinds = [(type(error), error and error.code) for ((_, error),) in callers.told]
+    assert [len(received) for received in callers.received] == [1, 1, 1, 1]
+    assert callers.received[0] == [(1, None)]
+    kinds = [(type(error), error and error.code) for ((_, error),) in callers.received]
     assert kinds == [
         (type(None), None),
         (Rejected, "too-bad"),
@@ -52,7 +52,7 @@ def test_each_caller_gets_a_copy_of_a_common_error() -> None:
     """They raise it in different threads, and each adds its own traceback."""
     callers = Callers(3)
     callers.calls.answer(None, Unavailable("nobody leads", subject="cluster", remedy="ask again"))
-    errors = [error for ((_, error),) in callers.told]
+    errors = [error for ((_, error),) in callers.received]
     assert len({id(error) for error in errors}) == 3
     assert {(type(e), str(e), getattr(e, "subject", "")) for e in errors} == {
         (Unavailable, "nobody leads (ask again)", "cluster")
@@ -63,32 +63,32 @@ def test_only_the_first_answer_counts() -> None:
     callers = Callers(2)
     callers.calls.answer([[DONE, b"a"], [DONE, b"b"]], None)
     callers.calls.answer(None, Unavailable("late"))
-    assert callers.told == [[(b"a", None)], [(b"b", None)]]
+    assert callers.received == [[(b"a", None)], [(b"b", None)]]
     assert callers.calls.submission is None
 
 
 def test_a_failing_callback_does_not_affect_the_others() -> None:
-    told: list[Any] = []
+    received: list[Any] = []
 
     def broken(value: Any, error: RaftclusterError | None) -> None:
         raise RuntimeError("the caller's own")
 
-    calls = calls_of([broken, lambda value, error: told.append(value)])
+    calls = calls_of([broken, lambda value, error: received.append(value)])
     calls.answer([[DONE, 1], [DONE, 2]], None)
-    assert told == [2]
+    assert received == [2]
 
 
 def test_an_id_of_other_commands_returns_no_wrong_result() -> None:
     callers = Callers(1)
     callers.calls.answer([[DONE, 1], [DONE, 2]], None)
-    assert isinstance(callers.told[0][0][1], OutcomeUnknown)
+    assert isinstance(callers.received[0][0][1], OutcomeUnknown)
 
 
 def test_an_unresolved_call_never_ends_in_unavailable() -> None:
     callers = Callers(1)
     callers.calls.is_unresolved = True
     callers.calls.answer(None, Unavailable("no leader took it"))
-    assert isinstance(callers.told[0][0][1], OutcomeUnknown)
+    assert isinstance(callers.received[0][0][1], OutcomeUnknown)
 
 
 def test_requests_share_a_batch_by_machine_and_deadline_and_those_with_an_id_keep_their_order() -> None:

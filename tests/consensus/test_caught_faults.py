@@ -18,7 +18,7 @@ from tests.long.fuzz.commands import Node
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
-class Careless:
+class ErrorSwallowingMachine:
     """Reads in the way that its command names, or else in its tick, and hides every error."""
 
     name = "careless"
@@ -63,7 +63,7 @@ def test_a_caught_fault_gives_no_result(way: str, fault: Exception, monkeypatch:
     def fail(*_: object) -> NoReturn:
         raise fault
 
-    node = Node(lambda: [Careless(reads_in_tick=way == "tick")])
+    node = Node(lambda: [ErrorSwallowingMachine(reads_in_tick=way == "tick")])
     monkeypatch.setattr(node.store, "get", fail)
     monkeypatch.setattr(node.store, "scan", fail)
     entry = REGULAR + encode_entry(1, [encode_operation(Operation("careless", bytes(16), 0, [way]))])

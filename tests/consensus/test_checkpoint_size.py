@@ -9,7 +9,7 @@ import pytest
 
 from raftcluster.internal import limits
 from raftcluster.machine import Tables
-from tests.simulation.lab import GuardedLab, History
+from tests.simulation.scripted_cluster import GuardedCluster, History
 
 
 def keys_before_checkpoint(monkeypatch: pytest.MonkeyPatch, entry_keys: int, overlay_keys: int) -> int:
@@ -20,17 +20,17 @@ def keys_before_checkpoint(monkeypatch: pytest.MonkeyPatch, entry_keys: int, ove
             tables.put("rows", b"%d %d" % (command[0], row), b"")
 
     monkeypatch.setattr(History, "apply", write_rows)
-    lab = GuardedLab(["n1"])
-    replica = lab.nodes["n1"]
-    lab.elect("n1", [])
+    cluster = GuardedCluster(["n1"])
+    replica = cluster.nodes["n1"]
+    cluster.elect("n1", [])
     replica.bounds = replace(replica.bounds, overlay_keys=overlay_keys)
     before = replica.journal.base_index
     for entries in range(1, 100):
-        lab.command("n1")
-        lab.flow(["n1"], seconds=0.0)
+        cluster.propose("n1")
+        cluster.run_rounds(["n1"], seconds=0.0)
         if replica.journal.base_index > before:
             return entries * entry_keys
-    raise AssertionError(f"no checkpoint was written: {lab.errors}")
+    raise AssertionError(f"no checkpoint was written: {cluster.errors}")
 
 
 def test_small_entries_get_small_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,69 +6,69 @@ import pytest
 
 from raftcluster.consensus.operations import Operation
 from raftcluster.internal import limits
-from tests.simulation.lab import GuardedLab
+from tests.simulation.scripted_cluster import GuardedCluster
 
 THREE = ["n1", "n2", "n3"]
 
 
-def exchange(lab: GuardedLab) -> None:
+def exchange(cluster: GuardedCluster) -> None:
     """Deliver all messages and what follows from them, while time stands still."""
-    lab.flow(THREE, rounds=5, seconds=0.0)
+    cluster.run_rounds(THREE, rounds=5, seconds=0.0)
 
 
-def commit(lab: GuardedLab, node: str) -> None:
+def commit(cluster: GuardedCluster, node: str) -> None:
     """Have one command of a caller at `node` answered."""
-    replica, answers = lab.nodes[node], []
-    index = lab.nodes["n1"].engine.applied
+    replica, answers = cluster.nodes[node], []
+    index = cluster.nodes["n1"].engine.applied
     operation = Operation("history", index.to_bytes(16, "little"), 1, [[index, ""]])
     replica.submit(operation, lambda results, error: answers.append(error))
-    exchange(lab)
+    exchange(cluster)
     assert answers == [None]
 
 
-def lagging(lab: GuardedLab) -> list[str]:
-    return [node for node in THREE if lab.nodes[node].engine.applied < lab.nodes["n1"].engine.applied]
+def lagging(cluster: GuardedCluster) -> list[str]:
+    return [node for node in THREE if cluster.nodes[node].engine.applied < cluster.nodes["n1"].engine.applied]
 
 
 @pytest.fixture
-def quiet() -> GuardedLab:
-    lab = GuardedLab(THREE)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE, rounds=8)
-    return lab
+def quiet() -> GuardedCluster:
+    cluster = GuardedCluster(THREE)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE, rounds=8)
+    return cluster
 
 
 @pytest.fixture
-def busy(quiet: GuardedLab) -> GuardedLab:
+def busy(quiet: GuardedCluster) -> GuardedCluster:
     for _ in range(2 * limits.NOTICE_BURST):
         commit(quiet, "n1")
     return quiet
 
 
-def commit_unnoticed(lab: GuardedLab, node: str) -> None:
+def commit_unnoticed(cluster: GuardedCluster, node: str) -> None:
     """As `commit`. The lab's clock moves a little with each reading, so one commit may still get its notices."""
-    commit(lab, node)
-    if not lagging(lab):
-        commit(lab, node)
+    commit(cluster, node)
+    if not lagging(cluster):
+        commit(cluster, node)
 
 
-def test_in_a_quiet_cluster_all_nodes_apply_at_once(quiet: GuardedLab) -> None:
+def test_in_a_quiet_cluster_all_nodes_apply_at_once(quiet: GuardedCluster) -> None:
     for _ in range(limits.NOTICE_BURST):
         commit(quiet, "n1")
         assert lagging(quiet) == []
 
 
 @pytest.mark.parametrize(("asked", "spared"), [("n1", ["n2", "n3"]), ("n2", ["n3"])])
-def test_a_follower_without_callers_applies_a_moment_later(busy: GuardedLab, asked: str, spared: list[str]) -> None:
+def test_a_follower_without_callers_applies_a_moment_later(busy: GuardedCluster, asked: str, spared: list[str]) -> None:
     commit_unnoticed(busy, asked)
     assert lagging(busy) == spared
     assert busy.nodes["n1"].pause() <= limits.NOTICE_SECONDS
-    busy.beat("n1", seconds=limits.NOTICE_SECONDS)
+    busy.heartbeat("n1", seconds=limits.NOTICE_SECONDS)
     exchange(busy)
     assert lagging(busy) == []
 
 
-def test_a_linearizable_read_does_not_wait_for_a_deferred_notice(busy: GuardedLab) -> None:
+def test_a_linearizable_read_does_not_wait_for_a_deferred_notice(busy: GuardedCluster) -> None:
     commit_unnoticed(busy, "n1")
     follower, seen = busy.nodes["n3"], []
     assert "n3" in lagging(busy)
@@ -77,17 +77,17 @@ def test_a_linearizable_read_does_not_wait_for_a_deferred_notice(busy: GuardedLa
     assert seen == [busy.nodes["n1"].engine.applied]
 
 
-def test_a_follower_stays_fresh_when_every_append_brings_a_commit(busy: GuardedLab) -> None:
+def test_a_follower_stays_fresh_when_every_append_brings_a_commit(busy: GuardedCluster) -> None:
     leader = busy.nodes["n1"]
     for _ in range(10):
         busy.clock.now += 0.09
-        busy.command("n1")
+        busy.propose("n1")
         busy.tick("n1")
-        appends = [each for each in busy.take("n1", "n3") if each["type"] == "append_entries"]
+        appends = [each for each in busy.take_queued("n1", "n3") if each["type"] == "append_entries"]
         for append in appends:
             if append["entries"]:
                 busy.deliver("n1", "n3", append)
         busy.tick("n3")
-        busy.flow(["n1", "n2"], seconds=0.0)
+        busy.run_rounds(["n1", "n2"], seconds=0.0)
     assert busy.nodes["n3"].engine.applied == leader.engine.applied - 1
     assert busy.nodes["n3"].queries.staleness() < 0.3

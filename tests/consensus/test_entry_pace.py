@@ -9,48 +9,48 @@ import pytest
 from raftcluster.consensus import entry_pace
 from raftcluster.consensus.entry_pace import GATHER_SECONDS, SLOW_ENTRY_SECONDS
 from raftcluster.consensus.ports import Bounds
-from tests.consensus.stepped_cluster import STEP_SECONDS, Network
+from tests.consensus.delayed_network import STEP_SECONDS, DelayedNetwork
 
 CALLERS = 24
 
 
-def with_delay(steps: int) -> Network:
+def with_delay(steps: int) -> DelayedNetwork:
     """Return a cluster whose followers answer after this many steps, and whose entries have the usual bounds."""
-    network = Network()
+    network = DelayedNetwork()
     network.leader.bounds = Bounds()
     network.delays = dict.fromkeys(network.delays, steps)
     return network
 
 
-def keep_busy(network: Network, steps: int) -> float:
+def keep_busy(network: DelayedNetwork, steps: int) -> float:
     """Let callers at all nodes ask again as soon as they have an answer. Return the operations per entry."""
-    lab = network.lab
+    cluster = network.cluster
     first_index = network.leader.journal.last_index
-    first_count = len(lab.acknowledged)
+    first_count = len(cluster.acknowledged)
     waiting: dict[int, int] = {}
     for step in range(steps):
         for caller in range(min(step, CALLERS)):
-            if caller not in waiting or waiting[caller] in lab.acknowledged:
-                waiting[caller] = lab.command(network.ids[caller % len(network.ids)])
+            if caller not in waiting or waiting[caller] in cluster.acknowledged:
+                waiting[caller] = cluster.propose(network.ids[caller % len(network.ids)])
         network.step()
-    return (len(lab.acknowledged) - first_count) / (network.leader.journal.last_index - first_index)
+    return (len(cluster.acknowledged) - first_count) / (network.leader.journal.last_index - first_index)
 
 
-def make_busy(network: Network) -> None:
+def make_busy(network: DelayedNetwork) -> None:
     """Make many calls at once, several times. The last of them have just been answered when this returns."""
     for _ in range(16):
-        numbers = [network.lab.command("n1") for _ in range(CALLERS)]
+        numbers = [network.cluster.propose("n1") for _ in range(CALLERS)]
         for _ in range(1000):
-            if numbers[-1] in network.lab.acknowledged:
+            if numbers[-1] in network.cluster.acknowledged:
                 break
             network.step()
-    assert all(network.lab.acknowledged.values())
+    assert all(network.cluster.acknowledged.values())
 
 
-def steps_until_appended(network: Network, operations: int = 1, padding: str = "") -> int:
+def steps_until_appended(network: DelayedNetwork, operations: int = 1, padding: str = "") -> int:
     last_index = network.leader.journal.last_index
     for _ in range(operations):
-        network.lab.command("n1", padding)
+        network.cluster.propose("n1", padding)
     for steps in range(1, 100):
         network.step()
         if network.leader.journal.last_index > last_index:
@@ -75,7 +75,7 @@ def test_a_busy_leader_waits_a_moment_and_asks_to_be_woken_after_it() -> None:
     network = with_delay(40)
     make_busy(network)
     last_index = network.leader.journal.last_index
-    network.lab.command("n1")
+    network.cluster.propose("n1")
     network.step()
     assert network.leader.journal.last_index == last_index
     assert 0 < network.leader.pause() < GATHER_SECONDS
@@ -107,7 +107,7 @@ def test_a_leader_that_cannot_commit_does_not_spin() -> None:
     make_busy(network)
     network.delays = dict.fromkeys(network.delays, 10**9)
     steps_until_appended(network, CALLERS)
-    network.lab.command("n1")
+    network.cluster.propose("n1")
     pauses = []
     for _ in range(20):
         network.step()

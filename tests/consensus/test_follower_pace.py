@@ -6,19 +6,19 @@ import pytest
 
 from raftcluster.consensus.follower_pace import CYCLE_ENTRIES, PATIENCE, PAUSE_SECONDS, RACE_ENTRIES, SPARED_ENTRIES
 from raftcluster.internal import limits
-from tests.consensus.stepped_cluster import STEP_SECONDS, USUAL_STEPS, Network
+from tests.consensus.delayed_network import STEP_SECONDS, USUAL_STEPS, DelayedNetwork
 
 FROZEN = 10**9
 
 
 @pytest.fixture
-def network() -> Network:
-    return Network()
+def network() -> DelayedNetwork:
+    return DelayedNetwork()
 
 
 @pytest.mark.parametrize("size", [2, 3, 4, 5])
 def test_a_busy_leader_sends_each_entry_to_a_majority_and_many_at_once_to_the_others(size: int) -> None:
-    network = Network(size)
+    network = DelayedNetwork(size)
     network.call(4 * RACE_ENTRIES)
     network.appends.clear()
     assert len(set(network.call(60))) == 1
@@ -27,27 +27,27 @@ def test_a_busy_leader_sends_each_entry_to_a_majority_and_many_at_once_to_the_ot
     assert all(60 // (SPARED_ENTRIES + 1) <= count <= 12 for count in counts[size // 2 :])
 
 
-def test_a_leader_with_pauses_spares_no_follower_an_entry(network: Network) -> None:
+def test_a_leader_with_pauses_spares_no_follower_an_entry(network: DelayedNetwork) -> None:
     for _ in range(5 * RACE_ENTRIES):
         network.call(1)
         assert network.behind() == []
         network.wait(2 * PAUSE_SECONDS)
 
 
-def test_a_cluster_with_slow_commits_spares_no_follower_an_entry(network: Network) -> None:
+def test_a_cluster_with_slow_commits_spares_no_follower_an_entry(network: DelayedNetwork) -> None:
     network.delays = {"n2": 30, "n3": 30}
     network.call(3 * RACE_ENTRIES)
     assert network.appends == {"n2": 3 * RACE_ENTRIES, "n3": 3 * RACE_ENTRIES}
 
 
-def test_a_spared_follower_has_applied_everything_a_moment_later(network: Network) -> None:
+def test_a_spared_follower_has_applied_everything_a_moment_later(network: DelayedNetwork) -> None:
     network.call_until_one_is_spared()
     assert network.leader.pause() <= limits.NOTICE_SECONDS
     network.wait(limits.NOTICE_SECONDS + STEP_SECONDS)
-    assert network.lab.history("n3") == network.lab.history("n1")
+    assert network.cluster.history("n3") == network.cluster.history("n1")
 
 
-def test_a_spared_follower_gets_one_append_in_each_interval(network: Network) -> None:
+def test_a_spared_follower_gets_one_append_in_each_interval(network: DelayedNetwork) -> None:
     network.call(8 * RACE_ENTRIES)
     network.appends.clear()
     seconds = sum(network.call(150)) * STEP_SECONDS
@@ -55,14 +55,16 @@ def test_a_spared_follower_gets_one_append_in_each_interval(network: Network) ->
 
 
 @pytest.mark.parametrize("slow", ["n2", "n3"])
-def test_the_quicker_follower_is_served_first(network: Network, slow: str) -> None:
+def test_the_quicker_follower_is_served_first(network: DelayedNetwork, slow: str) -> None:
     [usual] = network.call(1)
     network.delays[slow] = USUAL_STEPS + 1
     assert set(network.call(5 * RACE_ENTRIES)) == {usual}
 
 
 @pytest.mark.parametrize("delay", [4 * USUAL_STEPS, FROZEN])
-def test_a_follower_that_becomes_slow_or_freezes_delays_one_commit_a_little(network: Network, delay: int) -> None:
+def test_a_follower_that_becomes_slow_or_freezes_delays_one_commit_a_little(
+    network: DelayedNetwork, delay: int
+) -> None:
     [usual] = network.call(1)
     network.call_until_one_is_spared()
     network.delays["n2"] = delay
@@ -71,15 +73,15 @@ def test_a_follower_that_becomes_slow_or_freezes_delays_one_commit_a_little(netw
     assert set(taken) == {usual}
 
 
-def test_the_leader_wakes_up_for_an_overdue_commit(network: Network) -> None:
+def test_the_leader_wakes_up_for_an_overdue_commit(network: DelayedNetwork) -> None:
     [usual] = network.call(1)
     network.call_until_one_is_spared()
-    network.lab.command("n1")
+    network.cluster.propose("n1")
     network.step()
     assert network.leader.pause() <= PATIENCE * usual * STEP_SECONDS
 
 
-def test_a_follower_that_becomes_a_little_slower_is_replaced_at_the_next_race(network: Network) -> None:
+def test_a_follower_that_becomes_a_little_slower_is_replaced_at_the_next_race(network: DelayedNetwork) -> None:
     [usual] = network.call(1)
     network.call_until_one_is_spared()
     network.delays["n2"] = USUAL_STEPS + 2
@@ -87,48 +89,48 @@ def test_a_follower_that_becomes_a_little_slower_is_replaced_at_the_next_race(ne
     assert set(network.call(2 * RACE_ENTRIES)) == {usual}
 
 
-def test_a_follower_without_a_link_delays_no_commit(network: Network) -> None:
+def test_a_follower_without_a_link_delays_no_commit(network: DelayedNetwork) -> None:
     [usual] = network.call(1)
     network.call_until_one_is_spared()
-    network.lab.unlink("n1", "n2")
+    network.cluster.disconnect("n1", "n2")
     assert set(network.call(3 * RACE_ENTRIES)) == {usual}
 
 
-def test_a_follower_with_callers_is_not_spared_and_stands_in_for_another(network: Network) -> None:
+def test_a_follower_with_callers_is_not_spared_and_stands_in_for_another(network: DelayedNetwork) -> None:
     [usual] = network.call(1, "n3")
     assert set(network.call(60, "n3")) == {usual}
     assert network.appends["n3"] == 61
     assert network.appends["n2"] < 40
 
 
-def test_a_slow_follower_with_callers_does_not_stand_in_for_a_quick_one(network: Network) -> None:
+def test_a_slow_follower_with_callers_does_not_stand_in_for_a_quick_one(network: DelayedNetwork) -> None:
     network.delays["n3"] = USUAL_STEPS + 2
-    network.lab.nodes["n1"].engine.expedite("n3", 10**6)
+    network.cluster.nodes["n1"].engine.expedite("n3", 10**6)
     network.call(40)
     assert network.appends == {"n2": 40, "n3": 40}
 
 
-def test_a_linearizable_read_at_a_spared_follower_waits_for_no_timer(network: Network) -> None:
+def test_a_linearizable_read_at_a_spared_follower_waits_for_no_timer(network: DelayedNetwork) -> None:
     network.call_until_one_is_spared()
-    follower = network.lab.nodes["n3"]
+    follower = network.cluster.nodes["n3"]
     seen: list[int] = []
     follower.queries.ask(lambda: seen.append(follower.engine.applied), pytest.fail, within=None)
-    network.lab.flow(network.ids, rounds=5, seconds=0.0)
+    network.cluster.run_rounds(network.ids, rounds=5, seconds=0.0)
     assert seen == [network.leader.engine.applied]
 
 
-def test_a_transfer_to_a_spared_follower_waits_for_no_timer(network: Network) -> None:
+def test_a_transfer_to_a_spared_follower_waits_for_no_timer(network: DelayedNetwork) -> None:
     network.call_until_one_is_spared()
     assert network.leader.leadership.transfer("n3")
-    network.lab.flow(network.ids, rounds=8, seconds=1e-6)
-    assert network.lab.is_leader("n3")
+    network.cluster.run_rounds(network.ids, rounds=8, seconds=1e-6)
+    assert network.cluster.is_leader("n3")
 
 
-def test_what_a_spared_follower_lacks_outlives_the_leader(network: Network) -> None:
+def test_what_a_spared_follower_lacks_outlives_the_leader(network: DelayedNetwork) -> None:
     network.call_until_one_is_spared()
-    lab = network.lab
-    answered = lab.history("n1")
-    lab.crash("n1")
-    lab.flow(["n2", "n3"], rounds=40)
-    assert lab.is_leader("n2")
-    assert lab.history("n3") == answered
+    cluster = network.cluster
+    answered = cluster.history("n1")
+    cluster.crash("n1")
+    cluster.run_rounds(["n2", "n3"], rounds=40)
+    assert cluster.is_leader("n2")
+    assert cluster.history("n3") == answered

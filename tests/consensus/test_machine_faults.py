@@ -46,7 +46,11 @@ def nested(depth: int) -> Value:
     return value
 
 
-ONE_WAY = {"tuple key": {("anna", "example.org"): 1}, "dict key": [{Key(): 1}], "extension": msgpack.ExtType(5, b"x")}
+UNREADABLE_VALUES = {
+    "tuple key": {("anna", "example.org"): 1},
+    "dict key": [{Key(): 1}],
+    "extension": msgpack.ExtType(5, b"x"),
+}
 ERRORS = {
     each.__name__: each for each in (OSError, SystemExit, KeyboardInterrupt, asyncio.CancelledError, TextlessError)
 }
@@ -61,7 +65,7 @@ class Faulty:
         tables.put("seen", command.encode(), b"")
         if command in ERRORS:
             raise ERRORS[command]
-        return ONE_WAY.get(command, command)
+        return UNREADABLE_VALUES.get(command, command)
 
     def tick(self, tables: Tables, time: int) -> None:
         for name, error in ERRORS.items():
@@ -75,7 +79,7 @@ def seen(node: Node) -> set[str]:
     return {key.decode() for key, _ in rows}
 
 
-def founded(path: Path) -> Path:
+def init_directory(path: Path) -> Path:
     raftcluster.init(path, cluster="test", node="mx1", listen=("127.0.0.1", free_ports(1)[0]))
     return path
 
@@ -88,7 +92,7 @@ def assert_unreadable(caller: Node | Worker, command: str) -> None:
 
 @pytest.fixture(scope="module")
 def callers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Node, Worker]]:
-    path = founded(tmp_path_factory.mktemp("faults") / "n")
+    path = init_directory(tmp_path_factory.mktemp("faults") / "n")
     with (
         Service(path, policy=None, workers=path / "w", machines=[Faulty()], ready_seconds=SECONDS) as service,
         Worker(path / "w") as worker,
@@ -96,23 +100,23 @@ def callers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Node, Wo
         yield service.node, worker
 
 
-@pytest.mark.parametrize("command", ONE_WAY)
+@pytest.mark.parametrize("command", UNREADABLE_VALUES)
 def test_the_caller_learns_of_an_unreadable_result(callers: tuple[Node, Worker], command: str) -> None:
     for caller in callers:  # The second one is a retry.
         assert_unreadable(caller, command)
     assert command in seen(callers[0])
 
 
-@pytest.mark.parametrize("command", ONE_WAY)
+@pytest.mark.parametrize("command", UNREADABLE_VALUES)
 def test_an_unreadable_result_is_stored_as_released_nodes_do_and_spares_its_neighbours(command: str) -> None:
     node, ident = commands.Node(lambda: [Faulty()]), bytes(16)
     entry = (b"\0" + encode_entry(1, [encode_operation(Operation("faulty", ident, 0, ["a", command, "b"]))]), 2, 1)
-    told = [[DONE, "a"], [UNREADABLE], [DONE, "b"]]
-    assert node.applier.apply(entry)[0] == [(ident, told)]
+    expected = [[DONE, "a"], [UNREADABLE], [DONE, "b"]]
+    assert node.applier.apply(entry)[0] == [(ident, expected)]
     node.checkpoint(entry)
     node.open()
-    assert node.applier.results(ident) == told
-    released = pack([[ident, 3, pack([[DONE, "a"], [DONE, ONE_WAY[command]], [DONE, "b"]])]])
+    assert node.applier.results(ident) == expected
+    released = pack([[ident, 3, pack([[DONE, "a"], [DONE, UNREADABLE_VALUES[command]], [DONE, "b"]])]])
     assert node.store.scan("engine.ring", b"", None, 9) == [((2).to_bytes(8), released)]
 
 
@@ -134,13 +138,13 @@ def test_items_of_any_depth_are_passed_over_and_damage_is_not() -> None:
         assert len(items) == 3
         assert items[0] == 1
         assert (items[1] is None) == (depth >= 1024)
-    whole = pack([1, ONE_WAY["tuple key"]])
+    whole = pack([1, UNREADABLE_VALUES["tuple key"]])
     for damaged in (b"", whole[:-1], whole + b"\0", b"\x91\xc1", b"\xdd\xff\xff\xff\xff"):
         with pytest.raises(FrameError):
             unpack_items(damaged, None)
 
 
-@pytest.mark.parametrize("command", [*ONE_WAY.values(), nested(510)], ids=[*ONE_WAY, "deep"])
+@pytest.mark.parametrize("command", [*UNREADABLE_VALUES.values(), nested(510)], ids=[*UNREADABLE_VALUES, "deep"])
 def test_an_unreadable_command_is_rejected_alone(callers: tuple[Node, Worker], command: Value) -> None:
     async def together(caller: Node | Worker) -> list[Any]:
         calls = [caller.apropose("faulty", each, deadline=SECONDS) for each in ("a", command, "b")]
@@ -154,7 +158,7 @@ def test_an_unreadable_command_is_rejected_alone(callers: tuple[Node, Worker], c
 
 @pytest.mark.parametrize("error", ERRORS)
 def test_an_exception_fails_its_call_alone(tmp_path: Path, error: str) -> None:
-    with Node.open(founded(tmp_path / "n"), machines=[Faulty()]) as node:
+    with Node.open(init_directory(tmp_path / "n"), machines=[Faulty()]) as node:
         with pytest.raises(Rejected, match=f"the state machine failed: {error}"):
             node.propose("faulty", error, deadline=SECONDS)
         node.propose("faulty", f"tick {error}", deadline=SECONDS)
@@ -187,7 +191,7 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> Path:
     top = tmp_path_factory.mktemp("stored")
     with Cluster(top, 2, machines=lambda: [Faulty()], timing=Timing(checkpoint=3600.0)) as cluster:
         node = cluster.nodes[0]
-        for command in ONE_WAY:
+        for command in UNREADABLE_VALUES:
             assert_unreadable(node, command)
         for command in ERRORS:
             with pytest.raises(Rejected):
@@ -210,7 +214,7 @@ def test_what_holds_such_results_is_recovered_restored_and_opened(stored: Path, 
         shutil.copytree(stored / source, path)
         backup.recover(path, confirm="test", force=True, machines=[Faulty()])
     with Node.open(path, machines=[Faulty()]) as node:
-        assert seen(node) == set(ONE_WAY)
+        assert seen(node) == set(UNREADABLE_VALUES)
         assert_unreadable(node, "tuple key")
 
 
@@ -236,7 +240,7 @@ def test_a_fault_of_the_host_stops_the_node_by_name_and_loses_nothing(tmp_path: 
         def apply(self, command: Value, tables: Tables, time: int) -> Value:
             raise error
 
-    with Node.open(founded(tmp_path / "n"), machines=[Stopping()]) as node:
+    with Node.open(init_directory(tmp_path / "n"), machines=[Stopping()]) as node:
         with pytest.raises(OutcomeUnknown):
             node.propose("faulty", "a", deadline=SECONDS)
         assert isinstance(node.failure, StorageFailed)

@@ -39,18 +39,18 @@ PATIENT = Timing(election_min=4.0, election_max=6.0, check_quorum=6.0)
 """Time-outs so long that load on the machine deposes no leader: only the hostile member can."""
 
 
-class Siege:
+class AttackedCluster:
     """Two nodes that go on, and the certificate of the third, whose id is the greatest: it dials both."""
 
     def __init__(self, folder: Path, cluster: Cluster) -> None:
         self.folder, self.cluster = folder, cluster
         self.count = 0
         number = max(cluster.nodes, key=lambda each: cluster.nodes[each].id)
-        self.enemy = cluster.nodes[number].id
+        self.attacker = cluster.nodes[number].id
         cluster.stop(number)
         self.nodes: list[Node] = list(cluster.nodes.values())
         self.identity = self._identity(cluster.path(number))
-        self.well()
+        self.assert_healthy()
 
     def _identity(self, path: Path) -> Identity:
         with DataDirectory.open(path) as directory:
@@ -76,14 +76,14 @@ class Siege:
     @contextlib.contextmanager
     def linked(self, node: Node) -> Iterator[Client]:
         """The enemy, linked to this node."""
-        with client(node.mesh.address, context(self.folder, self.identity)) as enemy:
-            enemy.sock.settimeout(20)
-            enemy.send(node.mesh._trust.hello("raft") | {"messages": []})  # so it needs no evidence to be heard
-            assert "refused" not in enemy.receive()
-            eventually(lambda: self.enemy in node.mesh.links(), what="the enemy is linked")
-            yield enemy
+        with client(node.mesh.address, context(self.folder, self.identity)) as attacker:
+            attacker.sock.settimeout(20)
+            attacker.send(node.mesh._trust.hello("raft") | {"messages": []})  # so it needs no evidence to be heard
+            assert "refused" not in attacker.receive()
+            eventually(lambda: self.attacker in node.mesh.links(), what="the enemy is linked")
+            yield attacker
 
-    def well(self) -> None:
+    def assert_healthy(self) -> None:
         """Both take a change, both hold it, none has stopped."""
         self.count += 1
         for node in self.nodes:
@@ -106,18 +106,18 @@ class Siege:
 
 
 @pytest.fixture(scope="module")
-def siege(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Siege]:
+def attacked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AttackedCluster]:
     folder = tmp_path_factory.mktemp("siege")
     with pytest.MonkeyPatch.context() as patch, Cluster(folder, 3, timing=PATIENT) as cluster:
         patch.setattr(limits, "LINK_IDLE_SECONDS", PATIENCE_SECONDS)
-        yield Siege(folder, cluster)
+        yield AttackedCluster(folder, cluster)
 
 
-def ended(enemy: Client) -> bool:
+def wait_until_closed(attacker: Client) -> bool:
     """Whether the other side has closed, once all it had said is heard."""
     try:
         while True:
-            enemy.receive()
+            attacker.receive()
     except (EOFError, ConnectionError):
         return True
 
@@ -134,7 +134,7 @@ def append(**fields: Any) -> dict[str, Any]:
 Forgery = Callable[[int, int], dict[str, Any]]
 """A message, made of the term and the last index."""
 
-NONSENSE: dict[str, Forgery] = {
+INVALID: dict[str, Forgery] = {
     "a type that there is not": lambda term, last: {"type": "shutdown"},
     "no type": lambda term, last: {"term": term},
     "a second hello": lambda term, last: {"protocol": 1, "oldest": 1, "cluster": "c", "product": "p", "kind": "raft"},
@@ -163,20 +163,22 @@ NONSENSE: dict[str, Forgery] = {
 }
 
 
-@pytest.mark.parametrize("name", NONSENSE)
-def test_nonsense_ends_its_link_and_changes_nothing(siege: Siege, name: str, caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize("name", INVALID)
+def test_nonsense_ends_its_link_and_changes_nothing(
+    attacked: AttackedCluster, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
     caplog.set_level(logging.INFO, "raftcluster")
-    term = siege.term()
-    for node in siege.nodes:
+    term = attacked.term()
+    for node in attacked.nodes:
         last = applied_index(node)
-        with siege.linked(node) as enemy:
-            enemy.send(NONSENSE[name](term, last))
-            assert ended(enemy)
-        line = rf"link to {node.mesh.label(siege.enemy)} is down: (unknown message|\w+: |term \d|entry \d)"
+        with attacked.linked(node) as attacker:
+            attacker.send(INVALID[name](term, last))
+            assert wait_until_closed(attacker)
+        line = rf"link to {node.mesh.label(attacked.attacker)} is down: (unknown message|\w+: |term \d|entry \d)"
         eventually(lambda: re.search(line, caplog.text), what="the log names the peer and the reason")  # noqa: B023
         caplog.clear()
-    assert siege.term() == term
-    siege.well()
+    assert attacked.term() == term
+    attacked.assert_healthy()
 
 
 HARMLESS: dict[str, Forgery] = {
@@ -205,38 +207,38 @@ HARMLESS: dict[str, Forgery] = {
 
 
 @pytest.mark.parametrize("name", HARMLESS)
-def test_what_only_others_may_say_has_no_effect(siege: Siege, name: str) -> None:
-    term = siege.term()
-    for node in siege.nodes:
-        with siege.linked(node) as enemy:
+def test_what_only_others_may_say_has_no_effect(attacked: AttackedCluster, name: str) -> None:
+    term = attacked.term()
+    for node in attacked.nodes:
+        with attacked.linked(node) as attacker:
             for _ in range(50):
-                enemy.send(HARMLESS[name](term, applied_index(node)))
-            siege.well()
-    assert siege.term() == term, "nobody was deposed"
+                attacker.send(HARMLESS[name](term, applied_index(node)))
+            attacked.assert_healthy()
+    assert attacked.term() == term, "nobody was deposed"
 
 
-def test_replays_of_the_leaders_own_messages_change_nothing(siege: Siege) -> None:
-    term, leader, follower = siege.term(), siege.leader, siege.follower
+def test_replays_of_the_leaders_own_messages_change_nothing(attacked: AttackedCluster) -> None:
+    term, leader, follower = attacked.term(), attacked.leader, attacked.follower
     heard: list[dict[str, Any]] = []
-    with siege.linked(leader) as enemy:
+    with attacked.linked(leader) as attacker:
         while len(heard) < 20:
-            value = enemy.receive()
+            value = attacker.receive()
             if isinstance(value, dict):
                 heard.append(value)
     for message in heard:
-        with siege.linked(follower) as enemy, contextlib.suppress(OSError):
+        with attacked.linked(follower) as attacker, contextlib.suppress(OSError):
             for _ in range(3):
-                enemy.send(message)
-    siege.well()
-    assert siege.term() == term
+                attacker.send(message)
+    attacked.assert_healthy()
+    assert attacked.term() == term
 
 
-def test_a_term_that_is_claimed_is_believed_and_the_cluster_goes_on(siege: Siege) -> None:
-    term = siege.term()
-    with siege.linked(siege.leader) as enemy:
-        enemy.send({"type": "term", "term": term + TERM_LEAP})
-        eventually(lambda: siege.term() > term, what="the term is raised")
-    siege.well()
+def test_a_term_that_is_claimed_is_believed_and_the_cluster_goes_on(attacked: AttackedCluster) -> None:
+    term = attacked.term()
+    with attacked.linked(attacked.leader) as attacker:
+        attacker.send({"type": "term", "term": term + TERM_LEAP})
+        eventually(lambda: attacked.term() > term, what="the term is raised")
+    attacked.assert_healthy()
 
 
 # --- floods
@@ -253,20 +255,20 @@ FLOODS: dict[str, bytes] = {
 
 
 @pytest.mark.parametrize("name", FLOODS)
-def test_a_flood_leaves_others_their_turn_and_memory_flat(siege: Siege, name: str) -> None:
+def test_a_flood_leaves_others_their_turn_and_memory_flat(attacked: AttackedCluster, name: str) -> None:
     """While the enemy sends as fast as it can, changes are taken at both nodes, and nobody is deposed. Without a bound
     for messages a turn took in 200,000 of them: seconds in which the node did nothing else, and 80 MB."""
-    term, process = siege.term(), psutil.Process()
+    term, process = attacked.term(), psutil.Process()
     frame = struct.pack(">I", len(FLOODS[name])) + FLOODS[name]
     burst = frame * (200_000 // len(frame) + 1)
     stop, sent = threading.Event(), 0
-    with siege.linked(siege.leader) as enemy:
+    with attacked.linked(attacked.leader) as attacker:
 
         def flood() -> None:
             nonlocal sent
             with contextlib.suppress(OSError):
                 while not stop.is_set():
-                    enemy.sock.sendall(burst)
+                    attacker.sock.sendall(burst)
                     sent += len(burst)
 
         before = process.memory_info().rss
@@ -275,11 +277,11 @@ def test_a_flood_leaves_others_their_turn_and_memory_flat(siege: Siege, name: st
         try:
             eventually(lambda: sent > 2 * MIB, 60, "the flood has begun")
             for _ in range(3):
-                siege.well()
+                attacked.assert_healthy()
             assert process.memory_info().rss - before < 150 * MIB
         finally:
             stop.set()
             with contextlib.suppress(OSError):  # it may have been closed already
-                enemy.sock.shutdown(socket.SHUT_RDWR)
+                attacker.sock.shutdown(socket.SHUT_RDWR)
             flooding.join(60)
-    assert siege.term() == term
+    assert attacked.term() == term

@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 LASTING_LEADER = Timing(check_quorum=3600.0, compare=0.05)
 
 
-def copy(cluster, *numbers):
+def copy_directories(cluster, *numbers):
     """Copy while all of them are stopped, so that no copy has a receipt that is later than another copy."""
     for number in numbers:
         cluster.stop(number)
@@ -31,7 +31,7 @@ def copy(cluster, *numbers):
     eventually(cluster.settled, SECONDS)
 
 
-def put_back(cluster, number, *parts):
+def roll_back(cluster, number, *parts):
     for part in parts or [""]:
         shutil.rmtree(cluster.path(number) / part)
         shutil.copytree(cluster.path(number).with_suffix(".copy") / part, cluster.path(number) / part)
@@ -52,12 +52,12 @@ def change(cluster, value, times):
     eventually(lambda: all(has_receipts(*each) for each in cluster.nodes.items()), SECONDS, "receipts")
 
 
-def is_named(cluster, by, *numbers):
+def alarm_names(cluster, by, *numbers):
     alarm = cluster.nodes[by].status()["alarms"].get("rolled-back", "")
     return all(f"mx{number} was rolled back" in alarm for number in numbers)
 
 
-def stops(cluster, number, *, may_refer=False):
+def assert_stops(cluster, number, *, may_refer=False):
     failure = eventually(lambda: cluster.nodes[number].failure, SECONDS, f"mx{number} stops")
     assert isinstance(failure, Excluded)
     assert f"mx{number} was rolled back" in str(failure)
@@ -75,19 +75,19 @@ def stops(cluster, number, *, may_refer=False):
 @pytest.mark.parametrize("parts", [(), ("log", "tables")], ids=["directory", "stores"])
 def test_a_rolled_back_member_stops_and_is_named_until_it_is_removed(tmp_path, parts, monkeypatch):
     with Cluster(tmp_path, 3) as cluster:
-        copy(cluster, 2)
+        copy_directories(cluster, 2)
         change(cluster, 1, 3)
         cluster.stop(2)
-        put_back(cluster, 2, *parts)
+        roll_back(cluster, 2, *parts)
         if parts:  # It knows at its start, and has only this time to link with the others and tell them.
             monkeypatch.setattr(limits, "ROLL_CALL_SECONDS", SECONDS)
         rollback_detector = cluster.start(2, ready_seconds=0)._exclusions.rollback_detector
-        eventually(lambda: is_named(cluster, 0, 2) and is_named(cluster, 1, 2), SECONDS, "alarms")
+        eventually(lambda: alarm_names(cluster, 0, 2) and alarm_names(cluster, 1, 2), SECONDS, "alarms")
         if parts:
             rollback_detector._stop_at -= SECONDS
-        stops(cluster, 2)
-        assert is_named(cluster, 0, 2)
-        assert is_named(cluster, 1, 2)
+        assert_stops(cluster, 2)
+        assert alarm_names(cluster, 0, 2)
+        assert alarm_names(cluster, 1, 2)
         eventually(lambda: "member-excluded" in (cluster.path(1) / "events.log").read_text(), SECONDS, "an event")
         cluster.nodes[0].members.remove("mx2")
         assert "rolled-back" not in cluster.nodes[0].status()["alarms"]
@@ -96,18 +96,18 @@ def test_a_rolled_back_member_stops_and_is_named_until_it_is_removed(tmp_path, p
 @pytest.mark.parametrize(("lost", "since"), [(5, 1), (1, 8)])
 def test_a_rolled_back_majority_stops_when_the_third_returns_and_both_histories_can_be_recovered(tmp_path, lost, since):
     with Cluster(tmp_path, 3) as cluster:
-        copy(cluster, 1, 2)
+        copy_directories(cluster, 1, 2)
         change(cluster, "before", lost)
         for number in range(3):
             cluster.stop(number)
         for number in (1, 2):
-            put_back(cluster, number)
+            roll_back(cluster, number)
             cluster.start(number, ready_seconds=0)
         change(cluster, "after", since)
         cluster.start(0, ready_seconds=0)
-        stops(cluster, 1, may_refer=True)
-        stops(cluster, 2, may_refer=True)
-        eventually(lambda: is_named(cluster, 0, 1, 2), SECONDS, "the alarm")
+        assert_stops(cluster, 1, may_refer=True)
+        assert_stops(cluster, 2, may_refer=True)
+        eventually(lambda: alarm_names(cluster, 0, 1, 2), SECONDS, "the alarm")
     for number, value in ((0, "before"), (1, "after")):
         recover(cluster.path(number), confirm="test")
         with Node.open(cluster.path(number)) as node:
@@ -159,8 +159,8 @@ def test_the_table_comparer_stops_a_node_that_keeps_a_change_which_a_rolled_back
         for number in (third, follower, leader):
             cluster.stop(number)
 
-        put_back(cluster, leader)
-        put_back(cluster, follower)
+        roll_back(cluster, leader)
+        roll_back(cluster, follower)
         start_without_leader(cluster, leader, follower)
         elect(cluster.nodes[leader])
         while cluster.nodes[leader].status()["applied_index"] < journal.last_index + limits.EVIDENCE_DIGESTS:

@@ -136,7 +136,7 @@ def test_without_threads_no_snapshot_is_fetched_and_the_failure_is_reported(
     assert done == [False]
 
 
-class Endless(Pipe):
+class EndlessPipe(Pipe):
     """A head, and the same piece for ever."""
 
     def __init__(self, piece: bytes) -> None:
@@ -149,7 +149,7 @@ class Endless(Pipe):
         return self.piece if begun else HEAD
 
 
-def refused(
+def endless_fetch_error(
     piece: bytes,
     directory: Path,
     target: LmdbTableStore,
@@ -157,7 +157,7 @@ def refused(
 ) -> str:
     """What is said of a fetch that would never end."""
     done: list[bool] = []
-    snapshots.fetch(Endless(piece), directory / "spool", target, done.append)
+    snapshots.fetch(EndlessPipe(piece), directory / "spool", target, done.append)
     assert done == [False]
     assert not (directory / "spool").exists()
     return log.messages[-1]
@@ -167,7 +167,7 @@ def test_a_member_that_feeds_bytes_for_ever_meets_a_bound(
     stores: list[LmdbTableStore], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(limits, "SNAPSHOT_BYTES", 3 * limits.MIB)
-    assert "has not ended" in refused(bytes(limits.SNAPSHOT_CHUNK_BYTES), tmp_path, stores[1], caplog)
+    assert "has not ended" in endless_fetch_error(bytes(limits.SNAPSHOT_CHUNK_BYTES), tmp_path, stores[1], caplog)
 
 
 class SlowPipe(Pipe):
@@ -226,7 +226,7 @@ def test_a_snapshot_never_takes_the_last_of_the_disk(
     stores: list[LmdbTableStore], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(limits, "DISK_RESERVE_BYTES", 2**60)
-    assert "StorageFull" in refused(b"x", tmp_path, stores[1], caplog)
+    assert "StorageFull" in endless_fetch_error(b"x", tmp_path, stores[1], caplog)
 
 
 def test_the_receiver_learns_why_the_senders_store_has_ended_the_read(
@@ -251,7 +251,7 @@ def test_the_receiver_learns_why_the_senders_store_has_ended_the_read(
     assert "free space on that disk" in str(errors[0])
 
 
-def whole(*blocks: bytes) -> Pipe:
+def pipe_with_blocks(*blocks: bytes) -> Pipe:
     """A snapshot of these blocks, with a right sum."""
     pipe, body = Pipe(), b"".join(len(block).to_bytes(4, "big") + block for block in blocks)
     pipe.send(HEAD)
@@ -280,7 +280,7 @@ def test_blocks_that_hold_no_rows_change_nothing(stores: list[LmdbTableStore], t
     target = stores[1]
     fill(target, 3, {b"key": b"value"})
     before, done = hashes(target), list[bool]()
-    snapshots.fetch(whole(BLOCKS[name]), tmp_path / "spool", target, done.append)
+    snapshots.fetch(pipe_with_blocks(BLOCKS[name]), tmp_path / "spool", target, done.append)
     eventually(lambda: done == [False])
     assert hashes(target) == before
     assert target.health == "ok"

@@ -14,7 +14,7 @@ ERRORS = st.sampled_from([-20_000, -40, -4, 0, 4, 40, 365])
 ABSENCES = st.sampled_from([0, 1, 4, 40, 1_500])
 
 
-class Restarted:
+class RestartedCluster:
     """A cluster whose hosts have all restarted. Host 0 leads, and the hosts after the voters do not vote."""
 
     def __init__(self, voters: int, days_off: int) -> None:
@@ -51,7 +51,7 @@ class Restarted:
 def test_one_wrong_clock_never_takes_the_time_ahead(
     voters: int, days_off: int, wrong_host: int, steps: list[tuple[int, int, bool]]
 ) -> None:
-    cluster = Restarted(voters, days_off)
+    cluster = RestartedCluster(voters, days_off)
     for error, running, restarts in steps:
         cluster.errors[wrong_host] = error
         if restarts:
@@ -62,7 +62,7 @@ def test_one_wrong_clock_never_takes_the_time_ahead(
 
 @given(days_off=ABSENCES, error=st.sampled_from([0, 4, 365]), is_set_right=st.booleans())
 def test_a_second_host_makes_up_for_the_absence(days_off: int, error: int, is_set_right: bool) -> None:
-    cluster = Restarted(1, days_off)
+    cluster = RestartedCluster(1, days_off)
     cluster.errors[0] = error
     first = cluster.stamp(running=1)
     assert cluster.stamp(running=1) == first + 10_000, "waits have their length meanwhile"
@@ -72,7 +72,7 @@ def test_a_second_host_makes_up_for_the_absence(days_off: int, error: int, is_se
 
 
 def test_a_running_cluster_does_not_jump_even_with_all_clocks() -> None:
-    cluster = Restarted(2, days_off=40)
+    cluster = RestartedCluster(2, days_off=40)
     cluster.stamp(running=2)
     cluster.errors = {0: 40, 1: 40}
     assert cluster.stamp(running=2) == cluster.true

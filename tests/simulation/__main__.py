@@ -45,13 +45,13 @@ from tests.simulation import counting, observers, soak, targets
 from tests.simulation.faults import KINDS
 from tests.simulation.mutation import killed_by
 from tests.simulation.profiles import PROFILES
-from tests.simulation.resident import DATE_CHECKS
+from tests.simulation.reconciler import DATE_CHECKS
 from tests.simulation.simulation import LIGHT, Outcome, simulate
 
 CI_SEEDS: Final = 1_000
-GARBAGE: Final = 20_000  # objects made and not freed between two looks for cycles
-PORTION: Final = 10  # seeds that a worker takes at once
-LONG_PORTION: Final = 100  # seeds per line of the list of those done
+GC_THRESHOLD: Final = 20_000  # objects made and not freed between two looks for cycles
+BATCH_SEEDS: Final = 10  # seeds that a worker takes at once
+LONG_BATCH_SEEDS: Final = 100  # seeds per line of the list of those done
 SHOWN: Final = (
     "elections",
     "acknowledged",
@@ -72,39 +72,43 @@ SHOWN_OF_OBJECTS: Final = (
     *("partitions", "crashes", "power cuts", "snapshots"),
 )
 
-Portion = tuple[str, int, int]
+SeedBatch = tuple[str, int, int]
 """(profile, first seed, end)"""
 
 
-def portions(profiles: Iterable[str], first: int, end: int, size: int) -> list[Portion]:
+def seed_batches(profiles: Iterable[str], first: int, end: int, size: int) -> list[SeedBatch]:
     """The same seeds of each profile, in portions; the profiles take turns."""
     return [(p, at, min(at + size, end)) for at in range(first, end, size) for p in profiles]
 
 
-def carry_out(portion: Portion, disabled: Collection[str] = ()) -> list[Outcome]:
+def run_batch(batch: SeedBatch, disabled: Collection[str] = ()) -> list[Outcome]:
     """The runs of a portion, in a worker."""
-    profile, first, end = portion
+    profile, first, end = batch
     return [simulate(profile, seed, disabled) for seed in range(first, end)]
 
 
-def collect_less() -> None:
+def reduce_garbage_collection() -> None:
     """Make the garbage collector run less often, since looking for cycles took an eighth of the time.
 
     The objects that exist by now are exempt from collection, and a run's garbage waits until there is much of it.
     """
     gc.freeze()
-    gc.set_threshold(GARBAGE)
+    gc.set_threshold(GC_THRESHOLD)
 
 
-def all_of(work: list[Portion], workers: int, disabled: Collection[str]) -> Iterator[tuple[Portion, list[Outcome]]]:
+def run_batches(
+    work: list[SeedBatch], workers: int, disabled: Collection[str]
+) -> Iterator[tuple[SeedBatch, list[Outcome]]]:
     """Carry out all portions."""
     if workers == 1:
-        collect_less()
-        yield from ((portion, carry_out(portion, disabled)) for portion in work)
+        reduce_garbage_collection()
+        yield from ((batch, run_batch(batch, disabled)) for batch in work)
         return
     # Only a fork finds the functions of a package's `__main__`, and from Python 3.14 on that is not the default.
-    with ProcessPoolExecutor(workers, multiprocessing.get_context("fork"), initializer=collect_less) as pool:
-        yield from zip(work, pool.map(carry_out, work, [disabled] * len(work)), strict=True)
+    with ProcessPoolExecutor(
+        workers, multiprocessing.get_context("fork"), initializer=reduce_garbage_collection
+    ) as pool:
+        yield from zip(work, pool.map(run_batch, work, [disabled] * len(work)), strict=True)
 
 
 class Summary:
@@ -147,7 +151,7 @@ class Summary:
         return [kind for kind in KINDS if not total[kind]]
 
 
-def span(text: str) -> tuple[int, int]:
+def parse_range(text: str) -> tuple[int, int]:
     """`A:B`"""
     first, _, end = text.partition(":")
     return int(first), int(end)
@@ -162,7 +166,7 @@ def arguments() -> argparse.Namespace:
         "--long", type=Path, metavar="DONE", help="skip the portions that this file lists, add those done"
     )
     parser.add_argument("--profile", choices=sorted([*PROFILES, *LIGHT]), help="only this one")
-    parser.add_argument("--seeds", type=span, metavar="A:B", help="from A to below B, of each profile")
+    parser.add_argument("--seeds", type=parse_range, metavar="A:B", help="from A to below B, of each profile")
     parser.add_argument("--seed", type=int)
     parser.add_argument("--story", action="store_true", help="tell what happens")
     parser.add_argument(
@@ -204,49 +208,52 @@ def mutate(guards: Collection[str]) -> int:
 
 
 def main() -> int:
-    given = arguments()
-    if given.mutation:
-        return mutate(observers.MECHANISMS if given.profile == "observers" else GUARDS)
-    if given.targets:
+    args = arguments()
+    if args.mutation:
+        return mutate(observers.MECHANISMS if args.profile == "observers" else GUARDS)
+    if args.targets:
         return targets.report()
-    if given.kills:
-        return counting.report(given.kills, given.seed or 1)
-    if given.soak is not None:
-        return soak.report(given.soak, given.seed or 0)
-    profiles = [given.profile] if given.profile else [*PROFILES, *LIGHT]
-    summary = Summary(given.without)
+    if args.kills:
+        return counting.report(args.kills, args.seed or 1)
+    if args.soak is not None:
+        return soak.report(args.soak, args.seed or 0)
+    profiles = [args.profile] if args.profile else [*PROFILES, *LIGHT]
+    summary = Summary(args.without)
     began = time.monotonic()
-    if given.seed is not None:
+    if args.seed is not None:
         for profile in profiles:
-            summary.add(simulate(profile, given.seed, given.without, print if given.story else None))
+            summary.add(simulate(profile, args.seed, args.without, print if args.story else None))
     else:
-        if given.ci:
+        if args.ci:
             groups = [[p for p in profiles if p in kind] for kind in (PROFILES, LIGHT)]
             work = [
-                each for group in groups if group for each in portions(group, 0, -(-CI_SEEDS // len(group)), PORTION)
+                each
+                for group in groups
+                if group
+                for each in seed_batches(group, 0, -(-CI_SEEDS // len(group)), BATCH_SEEDS)
             ]
         else:
-            first, end = given.seeds or (0, 20)
-            work = portions(profiles, first, end, LONG_PORTION if given.long else PORTION)
-        if given.long and given.long.exists():
-            done = set(given.long.read_text().splitlines())
-            work = [portion for portion in work if _line(portion) not in done]
-        for portion, outcomes in all_of(work, given.workers, given.without):
+            first, end = args.seeds or (0, 20)
+            work = seed_batches(profiles, first, end, LONG_BATCH_SEEDS if args.long else BATCH_SEEDS)
+        if args.long and args.long.exists():
+            done = set(args.long.read_text().splitlines())
+            work = [batch for batch in work if _line(batch) not in done]
+        for batch, outcomes in run_batches(work, args.workers, args.without):
             for outcome in outcomes:
                 summary.add(outcome)
-            if given.long and not any(outcome.violations for outcome in outcomes):
-                with given.long.open("a") as file:
-                    file.write(_line(portion) + "\n")
+            if args.long and not any(outcome.violations for outcome in outcomes):
+                with args.long.open("a") as file:
+                    file.write(_line(batch) + "\n")
     summary.show()
-    lacking = summary.show_faults() if given.ci else []
+    lacking = summary.show_faults() if args.ci else []
     if lacking:
         print(f"never came about: {', '.join(lacking)}")
     print(f"{summary.bad} bad, {time.monotonic() - began:.1f} s")
     return 1 if summary.bad or lacking else 0
 
 
-def _line(portion: Portion) -> str:
-    profile, first, end = portion
+def _line(batch: SeedBatch) -> str:
+    profile, first, end = batch
     return f"{profile} {first}:{end}"
 
 

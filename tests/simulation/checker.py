@@ -1,8 +1,8 @@
 """Raft's promises, watched from outside: through records, messages, hooks and public state.
 
 The checker shares no code with the replica. It learns about a process from the records that the process submits to its
-log (`submitted`), from what it sends (`sends`), from its hooks (`applied`, `role`), from its disk, and from a look at
-its public state after everything it does (`after`).
+log (`on_log_submit`), from what it sends (`on_send`), from its hooks (`on_apply`, `on_role_change`),
+from its disk, and from its public state after everything it does (`check_step`).
 
 The names are those of the Raft paper: *election safety*, *leader append-only*, *log matching*, *leader completeness*,
 *state machine safety*. What is durable, and when, is added here.
@@ -19,17 +19,17 @@ from raftcluster.machine import ReadTables, StateMachine
 from raftcluster.notifications import machine as notifications_machine
 from raftcluster.storage.ports import Entry, Record
 from tests.simulation.reference import Reference, digest, membership_change
-from tests.simulation.services.greylisting import Greylisting
-from tests.simulation.services.leasing import Leasing
-from tests.simulation.services.listing import Listing
-from tests.simulation.services.notifying import Notifying
-from tests.simulation.services.releasing import Releasing
-from tests.simulation.timekeeping import Note, Timekeeping
-from tests.simulation.world import World
+from tests.simulation.scheduler import Scheduler
+from tests.simulation.services.greylisting import GreylistChecker
+from tests.simulation.services.leases import LeaseChecker
+from tests.simulation.services.lists import ListChecker
+from tests.simulation.services.notifications import NotificationChecker
+from tests.simulation.services.quarantine import QuarantineChecker
+from tests.simulation.timekeeping import ClusterTimeChecker, TimeMetadata
 from tests.support.memory_storage import MemoryDisk
 
 
-class Subject(Protocol):
+class ObservedProcess(Protocol):
     """A process, as the checker sees it."""
 
     name: str
@@ -60,7 +60,7 @@ class _Log:
         return removed
 
 
-def _held(entries: Sequence[Entry], index: int) -> Entry | None:
+def _entry_at(entries: Sequence[Entry], index: int) -> Entry | None:
     position = index - entries[0][1] if entries else -1
     return entries[position] if 0 <= position < len(entries) else None
 
@@ -70,8 +70,8 @@ class Checker:
 
     def __init__(
         self,
-        world: World,
-        subjects: Mapping[str, Subject],
+        scheduler: Scheduler,
+        processes: Mapping[str, ObservedProcess],
         founders: Iterable[str],
         machines: Iterable[StateMachine],
         ring: int,
@@ -80,16 +80,16 @@ class Checker:
     ) -> None:
         """`compare_seconds`: how long to wait between two comparisons of all that a process's disk holds; 0 for none.
         `notifications`: how many are kept."""
-        self._world, self._subjects = world, subjects
+        self._scheduler, self._processes = scheduler, processes
         self.violations: list[str] = []
-        self.reference = Reference(machines, founders, ring, self._carried_out)
-        self.time = Timekeeping(self.violate)
-        self.greylist = Greylisting(self.violate)
-        self.leases = Leasing(self.violate, lambda: world.time, self.time.course)
-        self.notifications = Notifying(self.violate, notifications)
-        self.lists = Listing(self.violate)
-        claims = Leasing(self.violate, lambda: world.time, self.time.course)
-        self.quarantine = Releasing(self.violate, claims)
+        self.reference = Reference(machines, founders, ring, self._on_command)
+        self.time = ClusterTimeChecker(self.violate)
+        self.greylist = GreylistChecker(self.violate)
+        self.leases = LeaseChecker(self.violate, lambda: scheduler.time, self.time.timeline_position)
+        self.notifications = NotificationChecker(self.violate, notifications)
+        self.lists = ListChecker(self.violate)
+        claims = LeaseChecker(self.violate, lambda: scheduler.time, self.time.timeline_position)
+        self.quarantine = QuarantineChecker(self.violate, claims)
         self._stamped = 0
         """The last term of which a stamped entry is committed."""
         self._applying = 0
@@ -113,73 +113,73 @@ class Checker:
         """What the ledger was told, each once."""
         self._not_applied: dict[int, str] = {}
         self.revision = 0
-        self.record: Callable[[ReadTables, frozenset[str]], None] | None = None
+        self.on_cluster_command: Callable[[ReadTables, frozenset[str]], None] | None = None
         """Wants to see the cluster's tables, and who votes, after each command to them."""
 
     def violate(self, kind: str, detail: str) -> None:
         """Something that must never happen did."""
-        self._world.tell("!!!!", f"{kind}: {detail}")
+        self._scheduler.trace("!!!!", f"{kind}: {detail}")
         self.violations.append(f"{kind}: {detail}")
 
     # ---- a process's log
 
-    def started(self, subject: Subject) -> None:
-        self._logs[subject.name] = _Log(subject.image)
-        self.time.restarted(subject.name)
+    def on_start(self, process: ObservedProcess) -> None:
+        self._logs[process.name] = _Log(process.image)
+        self.time.on_restart(process.name)
 
-    def crashed(self, subject: Subject) -> None:
-        if subject.image.term < self._terms.get(subject.name, 0):
-            self.violate("durability", f"{subject.name} forgets term {self._terms[subject.name]}")
+    def on_crash(self, process: ObservedProcess) -> None:
+        if process.image.term < self._terms.get(process.name, 0):
+            self.violate("durability", f"{process.name} forgets term {self._terms[process.name]}")
 
-    def submitted(self, subject: Subject, records: Sequence[Record]) -> None:
+    def on_log_submit(self, process: ObservedProcess, records: Sequence[Record]) -> None:
         """A process hands records to its log."""
-        log = self._logs[subject.name]
+        log = self._logs[process.name]
         for record in records:
             if record[0] == "append":
-                self._append(subject, log, (record[1], record[2], record[3]))
+                self._append(process, log, (record[1], record[2], record[3]))
             elif record[0] == "truncate":
                 position = max(0, record[1] - log.entries[0][1]) if log.entries else 0
                 removed = log.cut(position, len(log.entries))
-                self._world.counts["truncations"] += bool(removed)
-                self._removed(subject, removed)
-                if subject.replica is not None and subject.replica.engine.is_leader and removed:
-                    self.violate("leader append-only", f"{subject.name} removes from {record[1]} on")
+                self._scheduler.counts["truncations"] += bool(removed)
+                self._check_removed(process, removed)
+                if process.replica is not None and process.replica.engine.is_leader and removed:
+                    self.violate("leader append-only", f"{process.name} removes from {record[1]} on")
             elif record[0] == "reset":
-                self._removed(subject, log.cut(0, len(log.entries)))
+                self._check_removed(process, log.cut(0, len(log.entries)))
             elif record[0] == "cut" and log.entries:
-                if record[1] > subject.image.index:
-                    self.violate("cut", f"{subject.name} cuts at {record[1]}, its tables are at {subject.image.index}")
+                if record[1] > process.image.index:
+                    self.violate("cut", f"{process.name} cuts at {record[1]}, its tables are at {process.image.index}")
                 log.cut(0, record[1] - log.entries[0][1])
 
-    def _append(self, subject: Subject, log: _Log, entry: Entry) -> None:
+    def _append(self, process: ObservedProcess, log: _Log, entry: Entry) -> None:
         command, index, term = entry
         if not log.entries:
             log.entries.append(entry)  # the beginning of a log: a stand-in, or the first of all entries
             return
         before = log.entries[-1]
         if index != before[1] + 1 or term < before[2]:
-            self.violate("log", f"{subject.name} writes {index} of term {term} after {before[1]} of term {before[2]}")
+            self.violate("log", f"{process.name} writes {index} of term {term} after {before[1]} of term {before[2]}")
         known = self._written.setdefault((index, term), (command, before[2]))
         if known != (command, before[2]):
-            self.violate("log matching", f"{subject.name} writes another {index} of term {term}")
+            self.violate("log matching", f"{process.name} writes another {index} of term {term}")
         log.entries.append(entry)
-        replica = subject.replica
+        replica = process.replica
         leads = replica is not None and replica.engine.is_leader and replica.engine.term == term
         if (change := membership_change(command)) is not None:
             if leads and replica is not None:
                 open_changes = [i for i, _ in log.changes if i > replica.engine.commit_index]
                 if open_changes:
-                    self.violate("one change at a time", f"{subject.name} at {index}, {open_changes[0]} is open")
+                    self.violate("one change at a time", f"{process.name} at {index}, {open_changes[0]} is open")
             log.changes.append((index, change))
         if leads and command[:1] == b"\x00":
-            self._leads(subject)
+            self._track_leader_time(process)
             stamp = int.from_bytes(command[1:9], "big")
-            self.time.stamped(subject.name, index, term, stamp, subject.began, self._world.time)
+            self.time.on_stamp(process.name, index, term, stamp, process.began, self._scheduler.time)
 
-    def _removed(self, subject: Subject, removed: Iterable[Entry]) -> None:
+    def _check_removed(self, process: ObservedProcess, removed: Iterable[Entry]) -> None:
         for command, index, term in removed:
-            if index > subject.image.index and self.committed.get(index) == (command, term):
-                self.violate("durability", f"{subject.name} removes the committed entry {index} of term {term}")
+            if index > process.image.index and self.committed.get(index) == (command, term):
+                self.violate("durability", f"{process.name} removes the committed entry {index} of term {term}")
                 return
 
     def _voters(self, replica: Replica) -> frozenset[str]:
@@ -200,95 +200,95 @@ class Checker:
 
     # ---- messages
 
-    def sends(self, subject: Subject, peer: str, message: Mapping[str, Any]) -> object:
-        """What shall travel with the message, for `receives`."""
+    def on_send(self, process: ObservedProcess, peer: str, message: Mapping[str, Any]) -> object:
+        """What shall travel with the message, for `on_receive`."""
         kind = message["type"]
         if kind == "response_vote":
-            self._voted(subject.name, message["term"], peer)
+            self._check_vote(process.name, message["term"], peer)
         elif kind == "request_vote":
-            self._voted(subject.name, message["term"], subject.name)
+            self._check_vote(process.name, message["term"], process.name)
         elif kind in ("append_entries", "next_node_idx") and message.get("time") is not None:
-            replica = subject.replica
+            replica = process.replica
             if kind == "append_entries" and replica is not None and replica.engine.is_leader:
-                self._leads(subject)
-            return self.time.note(subject.name, self._world.time)
+                self._track_leader_time(process)
+            return self.time.metadata(process.name, self._scheduler.time)
         return None
 
-    def _voted(self, voter: str, term: int, candidate: str) -> None:
+    def _check_vote(self, voter: str, term: int, candidate: str) -> None:
         if self._votes.setdefault((voter, term), candidate) != candidate:
             self.violate("one vote", f"{voter} votes for {candidate} in term {term} as well")
         self._terms[voter] = max(self._terms.get(voter, 0), term)
 
-    def receives(self, subject: Subject, peer: str, message: Mapping[str, Any], note: object) -> None:
-        replica = subject.replica
-        if not isinstance(note, Note) or replica is None or peer not in replica.guard.linked:
+    def on_receive(self, process: ObservedProcess, peer: str, message: Mapping[str, Any], note: object) -> None:
+        replica = process.replica
+        if not isinstance(note, TimeMetadata) or replica is None or peer not in replica.guard.linked:
             return
-        engine, term, now = replica.engine, message["term"], self._world.time
+        engine, term, now = replica.engine, message["term"], self._scheduler.time
         if message["type"] == "append_entries":
             if term >= engine.term and not (engine.is_leader and term == engine.term):
-                self.time.heard(subject.name, term, note, now)
+                self.time.on_append(process.name, term, note, now)
         elif engine.is_leader and term == engine.term:
-            self.time.answered(subject.name, peer, term, note, now)
+            self.time.on_time_reply(process.name, peer, term, note, now)
 
-    def _leads(self, subject: Subject) -> None:
-        replica, now = subject.replica, self._world.time
-        if replica is None or self.time.goes_on(subject.name, term := replica.engine.term, now):
+    def _track_leader_time(self, process: ObservedProcess) -> None:
+        replica, now = process.replica, self._scheduler.time
+        if replica is None or self.time.refresh_leader(process.name, term := replica.engine.term, now):
             return
         if replica.clock.now() is not None:
             # The leader's log may hold stamps of a later term than it has been told of. They will be committed together
             # with its own entries.
             own = (entry[2] for entry in replica.journal.entries if entry[0][:1] == b"\x00" and entry[2] < term)
-            self.time.begins(subject.name, term, now, self._voters(replica), max(self._stamped, *own, 0))
+            self.time.on_leader_start(process.name, term, now, self._voters(replica), max(self._stamped, *own, 0))
 
     # ---- hooks
 
-    def role(self, subject: Subject) -> None:
+    def on_role_change(self, process: ObservedProcess) -> None:
         """A process says that its role, or its leader, has changed."""
-        replica = subject.replica
+        replica = process.replica
         assert replica is not None
         term = replica.engine.term
         if not replica.engine.is_leader:
             return
-        who = (subject.name, subject.incarnation)
+        who = (process.name, process.incarnation)
         if self._leaders.get(term) == who:
             return
-        self._world.counts["elections"] += 1
-        self._world.counts["leadership transfers"] += replica.guard.election.transfer_term == term - 1
-        self._world.tell(subject.name, f"leads in term {term}")
+        self._scheduler.counts["elections"] += 1
+        self._scheduler.counts["leadership transfers"] += replica.guard.election.transfer_term == term - 1
+        self._scheduler.trace(process.name, f"leads in term {term}")
         if self._leaders.setdefault(term, who) != who:
-            self.violate("election safety", f"{subject.name} and {self._leaders[term][0]} lead in term {term}")
+            self.violate("election safety", f"{process.name} and {self._leaders[term][0]} lead in term {term}")
         journal = replica.journal
         for index, (command, committed) in self.committed.items():
-            if self._committed_in[index] >= term or index <= subject.image.index:
+            if self._committed_in[index] >= term or index <= process.image.index:
                 continue
             held = journal.get(index)
             if held is None or (held[0], held[2]) != (command, committed):
-                self.violate("leader completeness", f"{subject.name} leads in term {term} without entry {index}")
+                self.violate("leader completeness", f"{process.name} leads in term {term} without entry {index}")
                 return
 
-    def applied(self, subject: Subject, entry: Entry) -> None:
+    def on_apply(self, process: ObservedProcess, entry: Entry) -> None:
         """A process says that it has applied an entry, or installed a snapshot up to it."""
-        replica, log = subject.replica, self._logs[subject.name]
+        replica, log = process.replica, self._logs[process.name]
         assert replica is not None
         command, index, term = entry
         if replica.engine.applied == index:
             log.applied = index
             if not 1 <= index <= self.reference.head:
-                self.violate("state machine safety", f"{subject.name} installs {index}, which nobody has applied")
+                self.violate("state machine safety", f"{process.name} installs {index}, which nobody has applied")
             return
         if index != log.applied + 1:
-            self.violate("state machine safety", f"{subject.name} applies {index} after {log.applied}")
+            self.violate("state machine safety", f"{process.name} applies {index} after {log.applied}")
         log.applied = index
         if index == self.reference.head + 1:
             self._applying = term
             self.reference.apply(entry)
-            self.notifications.settle(self.reference.stamps[-1])
+            self.notifications.expire(self.reference.stamps[-1])
         elif index <= self.reference.head:
             known = self.reference.entries[index]
             if (known[0], known[2]) != (command, term):
-                self.violate("state machine safety", f"{subject.name} applies another entry {index}")
+                self.violate("state machine safety", f"{process.name} applies another entry {index}")
 
-    def _carried_out(
+    def _on_command(
         self, index: int, machine: str, ident: bytes, command: Value, result: list[Any], stamp: int
     ) -> None:
         if machine == "ledger" and result[0] == 0:
@@ -299,17 +299,17 @@ class Checker:
             if number in self._not_applied:
                 self.violate("exactly once", f"operation {number} is applied; {self._not_applied[number]} said never")
         elif machine == "greylist":
-            self.greylist.told(command, result, stamp)
+            self.greylist.on_commit(command, result, stamp)
         elif machine == "lease":
-            self.leases.told(command, result, stamp, (index, self._applying))
+            self.leases.on_commit(command, result, stamp, (index, self._applying))
         elif machine == "notifications":
-            self.notifications.told(command, result, stamp)
+            self.notifications.on_commit(command, result, stamp)
         elif machine == "lists":
-            self.lists.told(command, result, stamp)
+            self.lists.on_commit(command, result, stamp)
         elif machine == "quarantine":
-            self.quarantine.told(command, result, stamp, (index, self._applying))
-        elif machine == "cluster" and self.record is not None:
-            self.record(self.reference.view("cluster"), self.reference.voters[-1])
+            self.quarantine.on_commit(command, result, stamp, (index, self._applying))
+        elif machine == "cluster" and self.on_cluster_command is not None:
+            self.on_cluster_command(self.reference.view("cluster"), self.reference.voters[-1])
         elif machine == "config" and result[0] == 0 and type(result[1]) is int:  # a part of an upload makes no revision
             if result[1] != self.revision + 1:
                 self.violate("config", f"revision {result[1]} follows {self.revision}")
@@ -317,33 +317,33 @@ class Checker:
 
     # ---- after everything a process does
 
-    def after(self, subject: Subject) -> None:
+    def check_step(self, process: ObservedProcess) -> None:
         """Look at a process's public state."""
-        replica = subject.replica
+        replica = process.replica
         if replica is None:
             return
-        engine, journal, log = replica.engine, replica.journal, self._logs[subject.name]
+        engine, journal, log = replica.engine, replica.journal, self._logs[process.name]
         commit, durable = engine.commit_index, journal.durable_index
         if commit > log.commit:
-            self._commits(subject, replica, log, commit)
+            self._check_commits(process, replica, log, commit)
         if engine.applied > commit:
-            self.violate("state machine safety", f"{subject.name} has applied {engine.applied}, committed {commit}")
+            self.violate("state machine safety", f"{process.name} has applied {engine.applied}, committed {commit}")
         if engine.is_leader:
             if commit > durable:
-                self.violate("durability", f"leader {subject.name} commits {commit} and holds durably {durable}")
-            self._leads(subject)
-        if durable > subject.image.index:
-            held = _held(subject.image.entries, durable)
+                self.violate("durability", f"leader {process.name} commits {commit} and holds durably {durable}")
+            self._track_leader_time(process)
+        if durable > process.image.index:
+            held = _entry_at(process.image.entries, durable)
             if held is None or held != journal.get(durable):
-                self.violate("durability", f"{subject.name} believes that {durable} is durable")
+                self.violate("durability", f"{process.name} believes that {durable} is durable")
         if self._unverified:
             self._verify()
 
-    def _commits(self, subject: Subject, replica: Replica, log: _Log, commit: int) -> None:
+    def _check_commits(self, process: ObservedProcess, replica: Replica, log: _Log, commit: int) -> None:
         journal, term = replica.journal, replica.engine.term
         for index in range(log.commit + 1, commit + 1):
             entry = journal.get(index)
-            if entry is None or (index <= subject.image.index and index == journal.first_index):
+            if entry is None or (index <= process.image.index and index == journal.first_index):
                 continue  # came with a snapshot
             known = self.committed.get(index)
             if known is None:
@@ -355,90 +355,90 @@ class Checker:
                 if 2 * len(self._holders(index, entry[2], voters)) <= len(voters):
                     self.violate(
                         "durability",
-                        f"{subject.name} commits {index} of term {entry[2]}, durable on "
+                        f"{process.name} commits {index} of term {entry[2]}, durable on "
                         f"{self._holders(index, entry[2], voters)} of {sorted(voters)}",
                     )
             elif known != (entry[0], entry[2]):
-                self.violate("state machine safety", f"{subject.name} commits another entry {index}")
+                self.violate("state machine safety", f"{process.name} commits another entry {index}")
         log.commit = commit
 
-    def wiped(self, subject: Subject) -> None:
+    def on_wipe(self, process: ObservedProcess) -> None:
         """Note that a process has lost its stores.
 
         It must take no part any more, so nobody can win a vote in its place. What it held therefore still counts as
         held by it.
         """
-        self._lost[subject.name] = subject.image
+        self._lost[process.name] = process.image
 
     def _holders(self, index: int, term: int, voters: Collection[str]) -> list[str]:
         """Who of `voters` has that entry on the disk."""
         found = []
         for name in sorted(voters):
-            image = self._lost.get(name) or self._subjects[name].image
-            held = _held(image.entries, index)
+            image = self._lost.get(name) or self._processes[name].image
+            held = _entry_at(image.entries, index)
             if image.index >= index or (held is not None and held[2] == term):
                 found.append(name)
         return found
 
-    def unit(self, subject: Subject) -> None:
+    def on_checkpoint(self, process: ObservedProcess) -> None:
         """A process's tables have reached the disk: they are exactly what the log's prefix makes of nothing."""
-        image, reference = subject.image, self.reference
+        image, reference = process.image, self.reference
         index = image.index
-        if index == self._units.get(subject.name, 0):
+        if index == self._units.get(process.name, 0):
             return
-        if index < self._units.get(subject.name, 0):
-            self.violate("checkpoint", f"{subject.name}'s tables go back to {index}")
-        self._units[subject.name] = index
-        self._world.counts["checkpoints"] += 1
+        if index < self._units.get(process.name, 0):
+            self.violate("checkpoint", f"{process.name}'s tables go back to {index}")
+        self._units[process.name] = index
+        self._scheduler.counts["checkpoints"] += 1
         if index > reference.head or image.anchor is None:
-            self.violate("checkpoint", f"{subject.name}'s tables are at {index}, which nobody has applied")
+            self.violate("checkpoint", f"{process.name}'s tables are at {index}, which nobody has applied")
             return
-        if self._world.time >= self._compare_at.get(subject.name, 0.0):
-            self._compare_at[subject.name] = self._world.time + self._compare_seconds
+        if self._scheduler.time >= self._compare_at.get(process.name, 0.0):
+            self._compare_at[process.name] = self._scheduler.time + self._compare_seconds
             if digest(image.tables) != reference.digests[index]:
-                self.violate("checkpoint", f"{subject.name}'s tables at {index} are not those of the log's prefix")
+                self.violate("checkpoint", f"{process.name}'s tables at {index} are not those of the log's prefix")
         at, term, command, previous, voters, stamp = unpack(image.anchor)
         known = reference.entries[index]
         if (at, term, command) != (index, known[2], known[0]) or previous != reference.entries[index - 1][2]:
-            self.violate("checkpoint", f"{subject.name}'s anchor at {index} is not the log's entry")
+            self.violate("checkpoint", f"{process.name}'s anchor at {index} is not the log's entry")
         if frozenset(voters) != reference.voters[index]:
-            self.violate("configuration", f"{subject.name}'s checkpoint at {index} says {voters}")
+            self.violate("configuration", f"{process.name}'s checkpoint at {index} says {voters}")
         if stamp != reference.stamps[index]:
-            self.violate("checkpoint", f"{subject.name}'s anchor at {index} has the stamp {stamp}")
+            self.violate("checkpoint", f"{process.name}'s anchor at {index} has the stamp {stamp}")
 
     # ---- now and then, and at the end
 
-    def sweep(self) -> None:
+    def check_periodic(self) -> None:
         """What is too dear to look at after every step."""
-        random = self._world.random
+        random = self._scheduler.random
         places = sorted(self.committed)
         if places:
             for index in {places[-1], *random.choices(places, k=3)}:
                 term, voters = self.committed[index][1], self._quorums[index]
                 if 2 * len(self._holders(index, term, voters)) <= len(voters):
                     self.violate("durability", f"the committed entry {index} is durable on no majority any more")
-        for subject in self._subjects.values():
-            replica = subject.replica
+        for process in self._processes.values():
+            replica = process.replica
             if replica is not None:
                 voters = self._voters(replica)
-                if replica.engine.others != voters - {subject.name}:
+                if replica.engine.others != voters - {process.name}:
                     self.violate(
                         "configuration",
                         (
-                            f"{subject.name} counts {sorted(replica.engine.others)} besides itself, "
+                            f"{process.name} counts {sorted(replica.engine.others)} besides itself, "
                             f"its log {sorted(voters)}"
                         ),
                     )
 
-    def same_tables(self, subject: Subject) -> None:
+    def check_tables(self, process: ObservedProcess) -> None:
         """A process's tables in memory are those of the history at the index that it has applied."""
-        replica = subject.replica
+        replica = process.replica
         if replica is None:
             return
         index = replica.engine.applied
         tables = {name: _rows(replica, name) for name in self.reference.tables}
         if index > self.reference.head or digest(tables) != self.reference.digests[index]:
-            self.violate("state machine safety", f"{subject.name}'s state at {index} is not that of the log's prefix")
+            self.violate("state machine safety", f"{process.name}'s state at {index} is not that of the log's prefix")
 
     def finish(self) -> None:
         """The checks on the whole history."""
@@ -450,16 +450,16 @@ class Checker:
         releases = {(k[:-2], k[-2:]): unpack(row) for k, row in tables["quarantine.releases"].items()}
         held = {(k, int.from_bytes(n, "big")): (row[0], row[8]) for (k, n), row in releases.items()}
         self.quarantine.finish(held, set(tables["quarantine.states"]), stamp)
-        for subject in self._subjects.values():
-            self.same_tables(subject)
+        for process in self._processes.values():
+            self.check_tables(process)
 
     # ---- what clients are told
 
-    def answered(self, ident: bytes, result: list[Any]) -> None:
+    def on_client_result(self, ident: bytes, result: list[Any]) -> None:
         """A client got `result` for its operation; it must be in the history when the process has done its step."""
         self._unverified.append((ident, result))
 
-    def never_applied(self, number: int, who: str) -> None:
+    def on_not_applied(self, number: int, who: str) -> None:
         """A client was told that its operation was not applied, and never will be."""
         self._not_applied[number] = who
         if number in self._numbers:

@@ -21,16 +21,16 @@ from itertools import combinations
 
 from tests.simulation import progress
 from tests.simulation.light_cluster import LightCluster, LightNode
-from tests.simulation.rollbacks import PATIENCE, RECEIPT_SECONDS, are_alike, snapshot
-from tests.simulation.world import World
+from tests.simulation.rollbacks import PATIENCE, RECEIPT_SECONDS, are_prefix_consistent, copy_disk
+from tests.simulation.scheduler import Scheduler
 
 PROFILES = ("clone", "clone_recent")
 
 
-def run(profile: str, world: World, disabled) -> list[str]:
+def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
     """The violations of one run."""
-    random, is_recent = world.random, profile == "clone_recent"
-    cluster = LightCluster(world, random.choice((3, 3, 5)), random.choice((0, 2, 256)), disabled)
+    random, is_recent = scheduler.random, profile == "clone_recent"
+    cluster = LightCluster(scheduler, random.choice((3, 3, 5)), random.choice((0, 2, 256)), disabled)
     network, members = cluster.network, list(cluster.nodes.values())
     for node in members:
         node.start()
@@ -38,13 +38,13 @@ def run(profile: str, world: World, disabled) -> list[str]:
         return ["liveness: nothing is acknowledged before the copy"]
     cluster.wait(RECEIPT_SECONDS if is_recent else 0)
     leaders = [node for node in members if node.replica.engine.is_leader]
-    original = random.choice(leaders if leaders and world.chance(0.5) else members)
+    original = random.choice(leaders if leaders and scheduler.chance(0.5) else members)
     others = [node for node in members if node is not original]
     copy = cluster.nodes["copy"] = LightNode("copy", cluster, original.id)
-    copy.image, copy.evidence = snapshot(original)
+    copy.image, copy.evidence = copy_disk(original)
     found = []
 
-    def work(most):
+    def write_some(most):
         for _ in range(random.randint(1, most)):
             if not cluster.write(progress.SECONDS, others):
                 found.append(f"progress: a change has no result after {progress.SECONDS} s")
@@ -57,10 +57,10 @@ def run(profile: str, world: World, disabled) -> list[str]:
         return not network.is_connected(peer, rival)
 
     if not is_recent:
-        work(4)
+        write_some(4)
         cluster.wait(RECEIPT_SECONDS)
     network.admits = admits
-    world.counts["clones"] += 1
+    scheduler.counts["clones"] += 1
     copy.start()
     for peer in random.sample(others, random.randint(1, len(others))):
         network.block(peer.name, original.name)
@@ -68,9 +68,9 @@ def run(profile: str, world: World, disabled) -> list[str]:
         if is_recent:
             network.drop(peer.name, original.name)
     cluster.wait(2.0 if is_recent else 0)
-    end = world.time + 8.0
-    while world.time < end and not found:
-        work(2)
+    end = scheduler.time + 8.0
+    while scheduler.time < end and not found:
+        write_some(2)
         cluster.write(0.3, [original, copy])
         cluster.wait(random.uniform(0, 0.5))
     network.unblock()
@@ -83,7 +83,7 @@ def run(profile: str, world: World, disabled) -> list[str]:
     if not is_recent:
         cluster.wait(PATIENCE, lambda: not unnoticed())
         found += unnoticed()
-    work(1)
+    write_some(1)
     cluster.wait(PATIENCE, lambda: all({*cluster.acknowledged} <= {*node.ledger()} for node in others))
     forks = [
         (one, other) for one, other in combinations(others, 2) if other.id in one.rollback_detector.evidence.forked
@@ -91,10 +91,10 @@ def run(profile: str, world: World, disabled) -> list[str]:
     silent = [
         f"silent difference: {one.name} has {one.ledger()}, {other.name} {other.ledger()}"
         for one, other in combinations(others, 2)
-        if (one, other) not in forks and not are_alike(one.ledger(), other.ledger())
+        if (one, other) not in forks and not are_prefix_consistent(one.ledger(), other.ledger())
     ]
     if is_recent and forks:
-        world.counts["forks"] += 1
+        scheduler.counts["forks"] += 1
         return silent
     for node in others:
         if lost := {*cluster.acknowledged} - {*node.ledger()}:

@@ -11,7 +11,7 @@ from raftcluster.notifications import machine as notifications_machine
 
 
 @pytest.fixture(autouse=True)
-def process_as_it_was() -> Iterator[None]:
+def restore_global_state() -> Iterator[None]:
     """Limits are what they were, and logs are written again."""
     kept = notifications_machine.NOTIFICATIONS
     yield

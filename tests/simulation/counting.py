@@ -27,7 +27,7 @@ SETTLED_SECONDS: Final = 3.0
 PATIENCE_SECONDS: Final = 60.0
 
 
-class Figures(NamedTuple):
+class CountingResult(NamedTuple):
     """The figures of a run."""
 
     kills: int
@@ -42,26 +42,28 @@ class Figures(NamedTuple):
 class Event:
     """One check, and the client that waits for its answer."""
 
-    def __init__(self, run: Counting, number: int, triplet: int, at: Process) -> None:
+    def __init__(self, run: CountingRun, number: int, triplet: int, at: Process) -> None:
         self._run, self._at, self.triplet = run, at, triplet
         self._ident = b"event%011d" % number
         self._command = command(run.revision, triplet.to_bytes(16, "big"), node_label(at.name), False, b"")
         self.deferred: bool | None = None
-        self._told: bytes | None = None
+        self._first_result: bytes | None = None
         self.ask()
 
     def ask(self) -> None:
         """Ask, and if nothing comes, again."""
-        world, replica = self._run.world, self._at.replica
+        scheduler, replica = self._run.scheduler, self._at.replica
         if replica is not None:
             self._run.asked += 1
             operation = Operation(NAME, self._ident, replica.engine.applied, [self._command])
             self._at.run(lambda: replica.submit(operation, self._answer))
             self._at.wake()
         if self.deferred is None:
-            world.after(world.random.uniform(0.1, 0.6), lambda: None if self.deferred is not None else self.ask())
-        elif world.chance(0.05):
-            world.after(world.random.uniform(0.1, 3.0), self.ask)
+            scheduler.after(
+                scheduler.random.uniform(0.1, 0.6), lambda: None if self.deferred is not None else self.ask()
+            )
+        elif scheduler.chance(0.05):
+            scheduler.after(scheduler.random.uniform(0.1, 3.0), self.ask)
 
     def _answer(self, results: list[Any] | None, error: object) -> None:
         if results is None:
@@ -69,15 +71,15 @@ class Event:
         if results[0][0] != 0 or type(results[0][1]) is not bytes:
             self._run.wrong.append(f"{self._ident!r} was told {results}")
         elif self.deferred is None:
-            self._told = results[0][1]
+            self._first_result = results[0][1]
             self.deferred = CheckOutcome.unpack(results[0][1]).passes == DEFERRED
-            if self._run.world.chance(0.1):
-                self._run.world.after(self._run.world.random.uniform(0.1, 3.0), self.ask)
-        elif results[0][1] != self._told:
+            if self._run.scheduler.chance(0.1):
+                self._run.scheduler.after(self._run.scheduler.random.uniform(0.1, 3.0), self.ask)
+        elif results[0][1] != self._first_result:
             self._run.wrong.append(f"{self._ident!r} was told one thing, then another")
 
 
-class Counting:
+class CountingRun:
     """One run."""
 
     def __init__(self, kills: int, seed: int) -> None:
@@ -85,38 +87,38 @@ class Counting:
             voters=3, disks=("fast", "mixed"), operations_per_second=1.0, waits=(4, 10_000, 20_000), compare=5.0
         )
         self.simulation = run = Simulation("counting", seed, options=options)
-        self.world, self.kills, self.revision = run.world, kills, 1
+        self.scheduler, self.kills, self.revision = run.scheduler, kills, 1
         self.asked = 0
         self.wrong: list[str] = []
         self.events: list[Event] = []
         self._killed = 0
 
-    def carry_out(self) -> Figures:
+    def run(self) -> CountingResult:
         """Kill, count, heal, compare."""
-        run, world = self.simulation, self.world
+        run, scheduler = self.simulation, self.scheduler
         run.begin()
         run.workload.begin()
-        self._go(SETTLED_SECONDS)
+        self._advance(SETTLED_SECONDS)
         while run.workload.clients[0].results is None:  # the waits
-            self._go(SETTLED_SECONDS)
-        run.workload.patient = True  # its own checks would be counted, too
+            self._advance(SETTLED_SECONDS)
+        run.workload.is_healed = True  # its own checks would be counted, too
         while run.workload.open:  # those that are under way still are
-            self._go(1.0)
+            self._advance(1.0)
         before = self._totals()
         self._next()
         self._kill()
         while self._killed < self.kills:
-            self._go(1.0)
-        end = world.time + PATIENCE_SECONDS
-        while world.time < end and any(event.deferred is None for event in self.events):
-            self._go(1.0)
-        self._go(5.0)
+            self._advance(1.0)
+        end = scheduler.time + PATIENCE_SECONDS
+        while scheduler.time < end and any(event.deferred is None for event in self.events):
+            self._advance(1.0)
+        self._advance(5.0)
         counted = self._totals() - before
         self._compare(counted)
-        return Figures(self._killed, len(self.events), self.asked, counted.total(), self.wrong)
+        return CountingResult(self._killed, len(self.events), self.asked, counted.total(), self.wrong)
 
-    def _go(self, seconds: float) -> None:
-        self.world.run(self.world.time + seconds, lambda: bool(self.simulation.checker.violations))
+    def _advance(self, seconds: float) -> None:
+        self.scheduler.run(self.scheduler.time + seconds, lambda: bool(self.simulation.checker.violations))
         if self.simulation.checker.violations:
             raise AssertionError(f"counting/{self.simulation.seed}: {self.simulation.checker.violations[0]}")
 
@@ -125,9 +127,9 @@ class Counting:
             return
         up = [process for process in self.simulation.processes.values() if process.up]
         if up:
-            random = self.world.random
+            random = self.scheduler.random
             self.events.append(Event(self, len(self.events), 10_000 + random.randrange(TRIPLETS), random.choice(up)))
-        self.world.after(self.world.random.expovariate(EVENTS_PER_SECOND), self._next)
+        self.scheduler.after(self.scheduler.random.expovariate(EVENTS_PER_SECOND), self._next)
 
     def _kill(self) -> None:
         """The leader, in the middle of what it does; the next one when all are up and one of them leads."""
@@ -135,9 +137,9 @@ class Counting:
         leaders = [p for p in processes if p.replica is not None and p.replica.engine.is_leader]
         if leaders and all(p.up for p in processes):
             self._killed += 1
-            leaders[0].crash(self.world.random.uniform(0.1, 1.0))
+            leaders[0].crash(self.scheduler.random.uniform(0.1, 1.0))
         if self._killed < self.kills:
-            self.world.after(self.world.random.uniform(0.3, 2.0), self._kill)
+            self.scheduler.after(self.scheduler.random.uniform(0.3, 2.0), self._kill)
 
     def _tables(self) -> Any:
         (leader,) = (
@@ -154,14 +156,14 @@ class Counting:
         return totals
 
     def _compare(self, counted: Counter[str]) -> None:
-        told_of = Counter(
+        answered = Counter(
             "deferred" if event.deferred else "passed" for event in self.events if event.deferred is not None
         )
         unanswered = sum(event.deferred is None for event in self.events)
         if unanswered:
             self.wrong.append(f"{unanswered} events were never answered")
-        if counted != told_of:
-            self.wrong.append(f"the totals say {dict(counted)}, the events were told {dict(told_of)}")
+        if counted != answered:
+            self.wrong.append(f"the totals say {dict(counted)}, the events were told {dict(answered)}")
         by_triplet: dict[int, Counter[str]] = {}
         for event in self.events:
             by_triplet.setdefault(event.triplet, Counter())["deferred" if event.deferred else "passed"] += 1
@@ -177,7 +179,7 @@ class Counting:
 
 def report(kills: int, seed: int) -> int:
     """Carry it out and print; 1 when a counter is wrong."""
-    found = Counting(kills, seed).carry_out()
+    found = CountingRun(kills, seed).run()
     print(
         f"counting/{seed}: the leader was killed {found.kills} times; {found.events} distinct events, "
         f"asked {found.asked} times; "

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from tests.simulation.light_cluster import LightCluster, LightNode
 from tests.simulation.machines import LINES, count
-from tests.simulation.world import World
+from tests.simulation.scheduler import Scheduler
 
 PROFILES = ("damage",)
 TABLE = f"ledger.{LINES}"
@@ -18,15 +18,15 @@ ROUND_SECONDS = 0.2
 PATIENCE = 15.0
 
 
-class WatchedNode(LightNode):
+class DamageableNode(LightNode):
     """A node whose tables can be damaged."""
 
     def damage(self, how=None, key=None):
         """Restart with an old row altered, lost or added."""
         self.crash()
-        rows, random = self.image.tables[TABLE], self.world.random
+        rows, random = self.image.tables[TABLE], self.scheduler.random
         how, key = how or random.choice(("altered", "lost", "added")), key or random.choice(self.cluster.old)
-        self.world.tell(self.name, f"has a row {how}")
+        self.scheduler.trace(self.name, f"has a row {how}")
         if how == "lost":
             del rows[key]
         else:
@@ -46,11 +46,11 @@ class WatchedNode(LightNode):
         ledger.apply = own
 
 
-class WatchedCluster(LightCluster):
+class DamageableCluster(LightCluster):
     """Running, with `rows` old rows that come first in the ledger."""
 
-    def __init__(self, world, size, disabled=(), *, rows=12, value=b"old", compare_rows=24):
-        super().__init__(world, size, 256, disabled, WatchedNode)
+    def __init__(self, scheduler, size, disabled=(), *, rows=12, value=b"old", compare_rows=24):
+        super().__init__(scheduler, size, 256, disabled, DamageableNode)
         self.bounds = replace(self.bounds, compare_rows=compare_rows)
         self.old = [bytes(8) + number.to_bytes(3) for number in range(rows)]
         self.is_busy = False
@@ -74,10 +74,10 @@ class WatchedCluster(LightCluster):
     def excluded(self):
         return {name for node in self.nodes.values() for name in node.rollback_detector.evidence.excluded}
 
-    def work(self, until):
+    def run_until(self, until):
         """Wait, and write meanwhile if the cluster is busy. True if `until` came about in time."""
-        end = self.world.time + PATIENCE
-        while not until() and self.world.time < end:
+        end = self.scheduler.time + PATIENCE
+        while not until() and self.scheduler.time < end:
             if self.is_busy and not self.excluded:
                 self.write(0)
             self.wait(0.15)
@@ -85,7 +85,9 @@ class WatchedCluster(LightCluster):
 
     def compare(self, rounds):
         goals = {node: node.table_comparer.rounds + rounds for node in self.running}
-        return self.work(lambda: all(node.table_comparer.rounds >= goal or not node.up for node, goal in goals.items()))
+        return self.run_until(
+            lambda: all(node.table_comparer.rounds >= goal or not node.up for node, goal in goals.items())
+        )
 
     def return_by_snapshot(self, away):
         """Cut the logs of the running nodes behind that of `away`, and start it."""
@@ -93,12 +95,12 @@ class WatchedCluster(LightCluster):
             node.replica.bounds = replace(self.bounds, keep_entries=0)
         for _ in range(4):
             self.write(PATIENCE)
-        last, before = away.replica.journal.last[1], self.world.counts["snapshots"]
+        last, before = away.replica.journal.last[1], self.scheduler.counts["snapshots"]
         self.wait(PATIENCE, lambda: all(node.replica.journal.first_index > last + 1 for node in self.running))
         for node in self.running:
             node.replica.bounds = self.bounds
         away.start()
-        self.wait(PATIENCE, lambda: self.world.counts["snapshots"] > before)
+        self.wait(PATIENCE, lambda: self.scheduler.counts["snapshots"] > before)
         self.wait(0.02)
 
     def has_stopped(self, victims):
@@ -117,27 +119,27 @@ class WatchedCluster(LightCluster):
 
 def old_rows(cluster):
     """A minority has damaged rows: it is stopped."""
-    random = cluster.world.random
+    random = cluster.scheduler.random
     victims = random.sample(cluster.running, random.randint(1, (len(cluster.nodes) - 1) // 2))
     for victim in victims:
         victim.damage()
-    return victims, cluster.work(lambda: cluster.has_stopped(victims))
+    return victims, cluster.run_until(lambda: cluster.has_stopped(victims))
 
 
 def new_rows(cluster):
     """One node applies differently, in a table whose pass takes too long: it is stopped."""
-    victim = cluster.world.random.choice(cluster.running)
+    victim = cluster.scheduler.random.choice(cluster.running)
     victim.misapply()
     cluster.write(PATIENCE)
-    return [victim], cluster.work(lambda: cluster.has_stopped([victim]))
+    return [victim], cluster.run_until(lambda: cluster.has_stopped([victim]))
 
 
 def no_majority(cluster):
     """Half of the nodes or more have rows of their own: there is an alarm, and all stay."""
-    victims = cluster.world.random.sample(cluster.running, (len(cluster.nodes) + 1) // 2)
+    victims = cluster.scheduler.random.sample(cluster.running, (len(cluster.nodes) + 1) // 2)
     for victim in victims:
         victim.damage("altered", cluster.old[0])
-    return [], cluster.work(lambda: all(map(cluster.has_alarm, victims))) and cluster.compare(2)
+    return [], cluster.run_until(lambda: all(map(cluster.has_alarm, victims))) and cluster.compare(2)
 
 
 def copied(cluster):
@@ -147,20 +149,20 @@ def copied(cluster):
     leader.image.tables[TABLE][cluster.old[0]] = b"decayed"
     leader.disk.tables._view[TABLE].change({cluster.old[0]: b"decayed"})
     cluster.return_by_snapshot(away)
-    return [], cluster.work(lambda: cluster.has_alarm(sound) and cluster.has_alarm(away)) and cluster.compare(2)
+    return [], cluster.run_until(lambda: cluster.has_alarm(sound) and cluster.has_alarm(away)) and cluster.compare(2)
 
 
 CASES = {old_rows: (3, 3, 3, 3, 3, 3, 4, 5), new_rows: (3,), no_majority: (2, 2, 3, 3, 4), copied: (3,)}
 """With the sizes of their clusters. Each returns the nodes that may be excluded, and whether its outcome came about."""
 
 
-def run(profile: str, world: World, disabled) -> list[str]:
+def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
     """The violations of one run."""
-    random = world.random
+    random = scheduler.random
     case, fault = random.choice([*CASES, old_rows]), random.choice(("crash", "transfer", "snapshot", "lag", None))
-    cluster = WatchedCluster(world, random.choice(CASES[case]), disabled, rows=3000 if case is new_rows else 12)
+    cluster = DamageableCluster(scheduler, random.choice(CASES[case]), disabled, rows=3000 if case is new_rows else 12)
     cluster.is_busy = random.random() < 0.5
-    world.counts[case.__name__] += 1
+    scheduler.counts[case.__name__] += 1
     node = random.choice(cluster.followers if fault == "lag" else cluster.running)
     if fault == "transfer":
         node.run(node.replica.leadership.transfer)
@@ -173,7 +175,7 @@ def run(profile: str, world: World, disabled) -> list[str]:
     elif fault == "snapshot" and case is old_rows:
         node.crash()
         cluster.return_by_snapshot(node)
-        cluster.work(lambda: not node.table_comparer._copied)
+        cluster.run_until(lambda: not node.table_comparer._copied)
     elif fault:
         node.crash()
         node.start()
@@ -182,13 +184,13 @@ def run(profile: str, world: World, disabled) -> list[str]:
     if cluster.reports:
         return [f"false alarm: {cluster.reports[0]}"]
     victims, is_noticed = case(cluster)
-    world.counts["stopped"] += len(cluster.excluded)
+    scheduler.counts["stopped"] += len(cluster.excluded)
     if innocent := cluster.excluded - {victim.name for victim in victims}:
         return [f"false exclusion: {sorted(innocent)} in {case.__name__}"]
     if not is_noticed:
         return [f"unnoticed: {case.__name__}"]
     if not cluster.write(PATIENCE):
         return ["liveness: the cluster does not go on"]
-    if victims and not cluster.work(lambda: not any(node.table_comparer.undecided for node in cluster.running)):
+    if victims and not cluster.run_until(lambda: not any(node.table_comparer.undecided for node in cluster.running)):
         return ["false alarm: it stays after the exclusion"]
     return []

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from raftcluster.storage.ports import Record
-from tests.simulation.world import World
+from tests.simulation.scheduler import Scheduler
 from tests.support.memory_storage import MemoryDisk, MemoryLog, MemoryTables
 
 
@@ -39,13 +39,13 @@ class Disk:
 
     def __init__(
         self,
-        world: World,
+        scheduler: Scheduler,
         image: MemoryDisk,
         mode: str,
         watch: Callable[[Sequence[Record]], None],
         unit: Callable[[], None],
     ) -> None:
-        self._world, self._image, self._mode, self._unit = world, image, mode, unit
+        self._scheduler, self._image, self._mode, self._unit = scheduler, image, mode, unit
         self.log = WatchedLog(image, watch, self._block)
         self.tables = MemoryTables(image)
         self.healing = False
@@ -53,22 +53,22 @@ class Disk:
         self._saving = False
         self._hung: set[str] = set()
 
-    def kick(self) -> None:
+    def start_writes(self) -> None:
         """Begin to write what waits."""
         log, tables = self.log, self.tables
         if not self._logging and log.ticket > log.durable and log.health == "ok" and "log" not in self._hung:
             self._logging = True
             ticket = log.ticket
-            self._world.after(self._log_seconds(), lambda: self._logged(ticket))
+            self._scheduler.after(self._log_seconds(), lambda: self._logged(ticket))
         if not self._saving and tables.units and tables.health == "ok" and "tables" not in self._hung:
             self._saving = True
-            self._world.after(self._unit_seconds(), self._saved)
+            self._scheduler.after(self._unit_seconds(), self._saved)
 
     def _logged(self, ticket: int) -> None:
         self._logging = False
         if not self.log.closed and "log" not in self._hung:
             self.log.complete(ticket)
-            self.kick()
+            self.start_writes()
 
     def _saved(self) -> None:
         self._saving = False
@@ -76,33 +76,33 @@ class Disk:
             self.tables.write(1)
             self._unit()
             self.tables.notify()
-            self.kick()
+            self.start_writes()
 
     def _block(self) -> None:
         if self.log.health == "ok":
-            self._world.time += self._log_seconds()
+            self._scheduler.time += self._log_seconds()
 
     def crash(self) -> None:
         """Power loss, in the middle of whatever was being written."""
-        random = self._world.random
+        random = self._scheduler.random
         records, units = self.log.records, self.tables.units
         kept = random.choice((0, random.randint(0, records), records))
-        self._world.counts["lost tails"] += kept < records
-        self._world.counts["torn writes"] += 0 < kept < records
+        self._scheduler.counts["lost tails"] += kept < records
+        self._scheduler.counts["torn writes"] += 0 < kept < records
         self._image.crash(kept, random.choice((0, random.randint(0, units), units)))
 
     def fail(self) -> None:
         """A write of one of the stores fails, for good; what was in it may be there or not."""
-        if self._world.chance(0.3):
+        if self._scheduler.chance(0.3):
             self.tables.fail()
         else:
-            self.log.write(self._world.random.randint(0, self.log.records))
+            self.log.write(self._scheduler.random.randint(0, self.log.records))
             self.log.fail()
 
     def hang(self, *stores: str) -> None:
         """Writes of these stores (`log`, `tables`) neither end nor fail; those of the others go on."""
         self._hung = set(stores)
-        self.kick()
+        self.start_writes()
 
     def fill(self) -> None:
         self.log.fill()
@@ -111,15 +111,15 @@ class Disk:
     def empty(self) -> None:
         self.log.empty()
         self.tables.empty()
-        self.kick()
+        self.start_writes()
 
     def _log_seconds(self) -> float:
         seconds = self._seconds()
-        self._world.counts["slow writes"] += seconds > 0.5
+        self._scheduler.counts["slow writes"] += seconds > 0.5
         return seconds
 
     def _seconds(self) -> float:
-        random = self._world.random
+        random = self._scheduler.random
         if self.healing:
             return random.uniform(0.0001, 0.01)
         if self._mode == "fast":
@@ -133,7 +133,7 @@ class Disk:
         return float(10 ** random.uniform(-4, -0.7))
 
     def _unit_seconds(self) -> float:
-        random = self._world.random
+        random = self._scheduler.random
         if self.healing:
             return random.uniform(0.001, 0.05)
         return random.uniform(0.5, 2.0) if random.random() < 0.05 else float(10 ** random.uniform(-3, -0.3))

@@ -19,9 +19,9 @@ from raftcluster.node.alarms.sampler import StateAge
 from raftcluster.node.alarms.tracker import AlarmTracker
 from raftcluster.node.leader_view import match_indexes
 from raftcluster.status import NodeStatus
-from tests.checkers.health import Sign
+from tests.checkers.health import HealthSample
 from tests.simulation.process import Process
-from tests.simulation.world import World
+from tests.simulation.scheduler import Scheduler
 
 ROUND_TRIP_SECONDS: Final = 0.001
 
@@ -74,31 +74,31 @@ class _Monitor:
 class HealthWatch:
     """Collects the signs for `tests.checkers.health`. Every operation of a client stands for a check."""
 
-    def __init__(self, world: World, processes: Mapping[str, Process]) -> None:
-        self._world = world
+    def __init__(self, scheduler: Scheduler, processes: Mapping[str, Process]) -> None:
+        self._scheduler = scheduler
         self._processes = processes
         self._monitors: dict[str, _Monitor] = {}
-        self.signs: list[Sign] = []
+        self.signs: list[HealthSample] = []
 
     def begin(self) -> None:
-        self._world.after(STEP_SECONDS, self._look)
+        self._scheduler.after(STEP_SECONDS, self._poll)
 
     def on_answer(self, process: Process, is_decided: bool) -> None:
         """Note that a client of `process` has got its result, or has given up waiting for it."""
         if process.name in self._monitors:
-            sign = Sign(self._world.time, process.name, "decided" if is_decided else "degraded")
+            sign = HealthSample(self._scheduler.time, process.name, "decided" if is_decided else "degraded")
             self._monitors[process.name].answers[sign.kind] += 1
             self.signs.append(sign)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         for name, process in self._processes.items():
-            self.signs.append(Sign(self._world.time, name, "ok" if self._says_ok(process) else "not ok"))
-        self._world.after(STEP_SECONDS, self._look)
+            self.signs.append(HealthSample(self._scheduler.time, name, "ok" if self._reports_ok(process) else "not ok"))
+        self._scheduler.after(STEP_SECONDS, self._poll)
 
-    def _says_ok(self, process: Process) -> bool:
-        if process.replica is None or process.paused_until > self._world.time:
+    def _reports_ok(self, process: Process) -> bool:
+        if process.replica is None or process.paused_until > self._scheduler.time:
             return False
-        with process.watched():
+        with process.using_clock():
             monitor = self._monitors.get(process.name)
             if monitor is None or monitor.replica is not process.replica:
                 monitor = _Monitor(process.replica)

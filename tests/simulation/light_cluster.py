@@ -24,7 +24,7 @@ from tests.simulation.disk import Disk
 from tests.simulation.machines import LINES, Ledger
 from tests.simulation.network import NEVER, Network
 from tests.simulation.profiles import Options
-from tests.simulation.world import World
+from tests.simulation.scheduler import Scheduler
 from tests.support.memory_storage import MemoryDisk
 
 TIMING = Timing(
@@ -38,7 +38,7 @@ class LightNode:
     slow_until = 0.0
 
     def __init__(self, name, cluster, original=None):
-        self.name, self.cluster, self.world = name, cluster, cluster.world
+        self.name, self.cluster, self.scheduler = name, cluster, cluster.scheduler
         self.id, self._hosts = original or name, {}
         """Peer -> the host of its newest link."""
         self.image, self.evidence = MemoryDisk(), Evidence().to_value()
@@ -46,25 +46,25 @@ class LightNode:
 
     @property
     def awake_at(self):
-        return self.world.time
+        return self.scheduler.time
 
     def start(self):
         if self.up or self.id in self.evidence["excluded"]:
             return
-        world, cluster = self.world, self.cluster
-        world.tell(self.name, "starts")
+        scheduler, cluster = self.scheduler, self.cluster
+        scheduler.trace(self.name, "starts")
         self.up, self._step_at, self._posts = True, NEVER, deque()
         self.incarnation += 1
-        self.disk = Disk(world, self.image, "fast", lambda records: None, lambda: None)
+        self.disk = Disk(scheduler, self.image, "fast", lambda records: None, lambda: None)
         self.disk.healing = True
         ports = Ports(
             send=lambda peer, message: cluster.network.send(self.name, self._hosts.get(peer, peer), message, None),
             post=self._post,
             fetch=lambda peer: self.later(0.02, partial(self._fetch, peer)),
-            now=world.read,
-            boot=lambda: world.time * 1000,
-            wall=lambda: world.time * 1000,
-            random=Random(world.random.getrandbits(64)),
+            now=scheduler.monotonic,
+            boot=lambda: scheduler.time * 1000,
+            wall=lambda: scheduler.time * 1000,
+            random=Random(scheduler.random.getrandbits(64)),
         )
         stores = self.disk.log, self.disk.tables
         self.replica = Replica(
@@ -73,14 +73,14 @@ class LightNode:
         reports = RollbackDetectorPorts(
             self._save,
             self._stop,
-            lambda member, reason: world.tell(self.name, f"excludes {member}: {reason}"),
-            lambda peer: world.tell(self.name, f"stays apart from {peer}"),
+            lambda member, reason: scheduler.trace(self.name, f"excludes {member}: {reason}"),
+            lambda peer: scheduler.trace(self.name, f"stays apart from {peer}"),
         )
         self.rollback_detector = RollbackDetector(
             self.replica, Evidence.from_value(self.evidence), reports, cluster.disabled
         )
         self.dispatcher = Dispatcher(self.replica, self.rollback_detector)
-        cluster.network.started(self.name)
+        cluster.network.on_process_up(self.name)
         self._step_within(0.0)
         if cluster.round_seconds is not None:
             self.start_table_comparer()
@@ -92,11 +92,11 @@ class LightNode:
 
     def crash(self):
         if self.up:
-            self.world.tell(self.name, "stops")
-            self.world.counts["crashes"] += 1
+            self.scheduler.trace(self.name, "stops")
+            self.scheduler.counts["crashes"] += 1
             self.up = False
             self.disk.crash()
-            self.cluster.network.gone(self.name)
+            self.cluster.network.on_process_down(self.name)
 
     def ledger(self):
         """The numbers that it has applied, in order; also after it has stopped."""
@@ -105,7 +105,7 @@ class LightNode:
     def later(self, seconds, work):
         """Do `work` then, unless this process has ended."""
         incarnation = self.incarnation
-        self.world.after(seconds, lambda: self.up and self.incarnation == incarnation and work())
+        self.scheduler.after(seconds, lambda: self.up and self.incarnation == incarnation and work())
 
     def run(self, work):
         if self.up:
@@ -124,14 +124,14 @@ class LightNode:
         try:
             self.run(lambda: self.dispatcher.deliver(self.cluster.nodes[peer].id, message))
         except FrameError as error:
-            self.world.tell(self.name, f"drops {peer}: {error}")
+            self.scheduler.trace(self.name, f"drops {peer}: {error}")
             self.cluster.network.drop(self.name, peer)
 
     def _post(self, work):
         self.run(lambda: self._posts.append(work))
 
     def _step_within(self, seconds):
-        if (when := self.world.time + seconds) < self._step_at:
+        if (when := self.scheduler.time + seconds) < self._step_at:
             self._step_at = when
             self.later(seconds, lambda: self._step_at == when and self._step())
 
@@ -144,7 +144,7 @@ class LightNode:
         except Excluded:
             self.crash()
             return
-        self.disk.kick()
+        self.disk.start_writes()
         self._step_within(0.15)
 
     def _save(self, evidence, on_saved):
@@ -152,20 +152,20 @@ class LightNode:
             self.evidence = evidence
             self._post(partial(on_saved, True))
 
-        self.later(self.world.random.uniform(0.001, 0.1), save)
+        self.later(self.scheduler.random.uniform(0.001, 0.1), save)
 
     def _stop(self, reason):
         raise Excluded(reason)
 
     def _fetch(self, peer):
         def finish(installed):
-            self.world.counts["snapshots"] += installed
+            self.scheduler.counts["snapshots"] += installed
             self._post(partial(self.replica.on_snapshot_done, installed))
 
         other = self.cluster.nodes[self._hosts.get(peer, peer)]
         if other.up and (snapshot := other.disk.tables.snapshot()):
             self.disk.tables.install(snapshot.index, snapshot.anchor, list(snapshot.chunks), finish)
-            self.disk.kick()
+            self.disk.start_writes()
         else:
             finish(False)
 
@@ -173,13 +173,13 @@ class LightNode:
 class LightCluster:
     """Its nodes are not started yet. One at a time in a process: the engine has one clock."""
 
-    def __init__(self, world: World, size, keep_entries, disabled, kind=LightNode):
+    def __init__(self, scheduler: Scheduler, size, keep_entries, disabled, kind=LightNode):
         logging.getLogger("raftcluster").setLevel(logging.CRITICAL + 1)
-        pysyncobj_adapter.use_clock(world.read)
-        self.world, self.disabled, self.bounds = world, disabled, Bounds(keep_entries=keep_entries)
+        pysyncobj_adapter.use_clock(scheduler.monotonic)
+        self.scheduler, self.disabled, self.bounds = scheduler, disabled, Bounds(keep_entries=keep_entries)
         self.nodes = {f"n{number}": kind(f"n{number}", self) for number in range(1, size + 1)}
         self.voters = list(self.nodes)
-        self.network = Network(world, Options(voters=size), self.nodes)
+        self.network = Network(scheduler, Options(voters=size), self.nodes)
         self.acknowledged = []
         self.round_seconds = None
         """The interval at which the nodes compare their tables, or None while they do not."""
@@ -194,7 +194,7 @@ class LightCluster:
             node.start_table_comparer()
 
     def on_disagreement(self, found):
-        self.world.tell("", f"{found.span.table} differs between {found.groups}")
+        self.scheduler.trace("", f"{found.span.table} differs between {found.groups}")
         self.reports.append(found)
 
     @property
@@ -203,9 +203,9 @@ class LightCluster:
 
     def wait(self, seconds, until=lambda: False):
         """True if `until` came about in time."""
-        end = self.world.time + seconds
-        while not until() and self.world.time < end:
-            self.world.run(min(end, self.world.time + 0.02), bool)
+        end = self.scheduler.time + seconds
+        while not until() and self.scheduler.time < end:
+            self.scheduler.run(min(end, self.scheduler.time + 0.02), bool)
         return until()
 
     def write(self, seconds, among=None):
@@ -214,12 +214,12 @@ class LightCluster:
         if not running:
             return False
         self._number = number = self._number + 1
-        node = self.world.random.choice(running)
+        node = self.scheduler.random.choice(running)
 
         def on_answer(results, error):
             if results and results[0][0] == DONE:
-                self.world.tell(node.name, f"acknowledges {number}")
-                self.world.counts["acknowledged"] += 1
+                self.scheduler.trace(node.name, f"acknowledges {number}")
+                self.scheduler.counts["acknowledged"] += 1
                 self.acknowledged.append(number)
 
         operation = Operation("ledger", number.to_bytes(16), node.replica.engine.applied, [["add", number]])

@@ -15,7 +15,7 @@ from typing import Final
 from raftcluster.consensus.cluster_time import ClusterTime, Known
 from raftcluster.consensus.voter_set import VoterChange
 from tests.simulation import test_hazards
-from tests.simulation.lab import GuardedLab, Message
+from tests.simulation.scripted_cluster import GuardedCluster, Message
 from tests.simulation.simulation import simulate
 
 THREE: Final = ["n1", "n2", "n3"]
@@ -68,14 +68,14 @@ Schedule = Callable[[list[str]], bool]
 """Carries something out without these guards; whether it went wrong."""
 
 
-def hazard(test: Callable[[str, Callable[..., GuardedLab]], None]) -> Schedule:
+def from_hazard_test(test: Callable[[str, Callable[..., GuardedCluster]], None]) -> Schedule:
     """A schedule of `test_hazards` as one of ours."""
 
-    def showed(disabled: list[str]) -> bool:
-        def make(ids: list[str] = THREE, **options: object) -> GuardedLab:
+    def fails(disabled: list[str]) -> bool:
+        def make(ids: list[str] = THREE, **options: object) -> GuardedCluster:
             for stock in ("snapshot_bytes", "compact_entries", "membership"):
                 options.pop(stock, None)
-            return GuardedLab(ids, disabled=disabled, **options)  # type: ignore[arg-type]
+            return GuardedCluster(ids, disabled=disabled, **options)  # type: ignore[arg-type]
 
         try:
             test("ours", make)
@@ -83,186 +83,186 @@ def hazard(test: Callable[[str, Callable[..., GuardedLab]], None]) -> Schedule:
             return "it shows on ours" in str(error)
         return False
 
-    showed.__name__ = test.__name__
-    return showed
+    fails.__name__ = test.__name__
+    return fails
 
 
 def acknowledgement_of_an_old_term(disabled: list[str]) -> bool:
     """n2's acknowledgements of term 1 arrive when n1 leads again, in term 3, and has written as far once more."""
-    lab = GuardedLab(FIVE, disabled=disabled)
-    lab.elect("n1", ["n2", "n3"])
-    lab.flow(FIVE)
+    cluster = GuardedCluster(FIVE, disabled=disabled)
+    cluster.elect("n1", ["n2", "n3"])
+    cluster.run_rounds(FIVE)
     for _ in range(6):
-        lab.command("n1")
-        lab.tick("n1")
-    lab.beat("n1")
-    lab.give("n1", "n2")
-    stale = lab.take("n2", "n1")
+        cluster.propose("n1")
+        cluster.tick("n1")
+    cluster.heartbeat("n1")
+    cluster.deliver_queued("n1", "n2")
+    stale = cluster.take_queued("n2", "n1")
     for node in ("n3", "n4", "n5"):
-        lab.drop("n1", node)
-    lab.elect("n4", ["n3", "n5"])
-    lab.drop("n4", "n2")
+        cluster.drop_queued("n1", node)
+    cluster.elect("n4", ["n3", "n5"])
+    cluster.drop_queued("n4", "n2")
     for _ in range(4):
         for node in ("n1", "n3", "n5"):
-            lab.beat("n4")
-            lab.give("n4", node)
-            lab.give(node, "n4")
-            lab.drop("n4", "n2")
-    lab.sent.clear()
-    lab.elect("n1", ["n3", "n5"])
+            cluster.heartbeat("n4")
+            cluster.deliver_queued("n4", node)
+            cluster.deliver_queued(node, "n4")
+            cluster.drop_queued("n4", "n2")
+    cluster.queues.clear()
+    cluster.elect("n1", ["n3", "n5"])
     for _ in range(8):
-        lab.command("n1")
-        lab.tick("n1")
+        cluster.propose("n1")
+        cluster.tick("n1")
     for node in ("n2", "n4", "n5"):
-        lab.drop("n1", node)
-        lab.drop(node, "n1")
-    lab.sent["n2", "n1"].extend(stale)
-    lab.give("n2", "n1")
-    lab.give("n1", "n3")
-    lab.give("n3", "n1")
-    lab.tick("n1")
-    lab.tick("n1")
-    return any(lab.acknowledged.values())  # n1 and n3 hold them: two of five
+        cluster.drop_queued("n1", node)
+        cluster.drop_queued(node, "n1")
+    cluster.queues["n2", "n1"].extend(stale)
+    cluster.deliver_queued("n2", "n1")
+    cluster.deliver_queued("n1", "n3")
+    cluster.deliver_queued("n3", "n1")
+    cluster.tick("n1")
+    cluster.tick("n1")
+    return any(cluster.acknowledged.values())  # n1 and n3 hold them: two of five
 
 
 def leader_heard_by_all_but_one(disabled: list[str]) -> bool:
     """n3 has no link to the leader and one to n2, which hears it well: n3 must not depose it."""
-    lab = GuardedLab(THREE, disabled=[*disabled, "bridge"])
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
-    term = lab.term("n1")
-    lab.unlink("n1", "n3")
-    lab.flow(THREE, rounds=120, seconds=0.1)
-    return lab.term("n2") > term
+    cluster = GuardedCluster(THREE, disabled=[*disabled, "bridge"])
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    term = cluster.term("n1")
+    cluster.disconnect("n1", "n3")
+    cluster.run_rounds(THREE, rounds=120, seconds=0.1)
+    return cluster.term("n2") > term
 
 
 def followers_that_ask_at_once(disabled: list[str]) -> bool:
     """The leader is gone, and the pre-votes of n2 and n3 cross: one of them must win the next term."""
-    lab = GuardedLab(THREE, disabled=disabled)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
-    lab.crash("n1")
-    lab.beat("n2", "n3", seconds=20.0)
-    lab.flow(["n2", "n3"], rounds=3, seconds=0.001)
-    return not (lab.is_leader("n2") or lab.is_leader("n3"))
+    cluster = GuardedCluster(THREE, disabled=disabled)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    cluster.crash("n1")
+    cluster.heartbeat("n2", "n3", seconds=20.0)
+    cluster.run_rounds(["n2", "n3"], rounds=3, seconds=0.001)
+    return not (cluster.is_leader("n2") or cluster.is_leader("n3"))
 
 
 def node_that_was_isolated(disabled: list[str]) -> bool:
     """n3 hears nobody for ten seconds, and is back: the term must not have risen for that."""
-    lab = GuardedLab(THREE, disabled=disabled)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
-    term = lab.term("n1")
+    cluster = GuardedCluster(THREE, disabled=disabled)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    term = cluster.term("n1")
     for _ in range(100):
-        lab.beat(*THREE, seconds=0.1)
-        lab.give("n1", "n2")
-        lab.give("n2", "n1")
+        cluster.heartbeat(*THREE, seconds=0.1)
+        cluster.deliver_queued("n1", "n2")
+        cluster.deliver_queued("n2", "n1")
         for other in ("n1", "n2"):
-            lab.drop("n3", other)
-            lab.drop(other, "n3")
-    lab.flow(THREE, rounds=20, seconds=0.1)
-    return lab.term("n1") > term
+            cluster.drop_queued("n3", other)
+            cluster.drop_queued(other, "n3")
+    cluster.run_rounds(THREE, rounds=20, seconds=0.1)
+    return cluster.term("n1") > term
 
 
 def removal_before_an_entry_of_the_term(disabled: list[str]) -> bool:
     """n1 adds n5 and is cut off with it; n2, elected, removes n1 at once, committed by n3 alone; n2 dies. By its own
     configuration n1 wins with n4 and n5, and overwrites what was committed (Ongaro, raft-dev, July 2015)."""
-    lab = GuardedLab(FIVE, boot=FOUR, disabled=disabled)
-    lab.elect("n1", ["n2", "n3", "n4"])
-    lab.flow(FIVE)
+    cluster = GuardedCluster(FIVE, boot=FOUR, disabled=disabled)
+    cluster.elect("n1", ["n2", "n3", "n4"])
+    cluster.run_rounds(FIVE)
     for node in ("n2", "n3", "n4"):
-        lab.unlink("n1", node)
-        lab.unlink("n5", node)
-    lab.add("n1", "n5")
-    lab.flow(["n1", "n5"])
-    lab.clock.now += 1.5
-    lab.nodes["n2"].engine.campaign()
-    lab.tick("n2")
+        cluster.disconnect("n1", node)
+        cluster.disconnect("n5", node)
+    cluster.add_voter("n1", "n5")
+    cluster.run_rounds(["n1", "n5"])
+    cluster.clock.now += 1.5
+    cluster.nodes["n2"].engine.campaign()
+    cluster.tick("n2")
     for voter in ("n3", "n4"):
-        lab.give("n2", voter)
-        lab.give(voter, "n2")
-    assert lab.is_leader("n2")
-    lab.nodes["n2"].change_voters(VoterChange("rem", "n1"), lambda done: None)
-    lab.drop("n2", "n4")
-    lab.unlink("n2", "n4")
+        cluster.deliver_queued("n2", voter)
+        cluster.deliver_queued(voter, "n2")
+    assert cluster.is_leader("n2")
+    cluster.nodes["n2"].change_voters(VoterChange("rem", "n1"), lambda done: None)
+    cluster.drop_queued("n2", "n4")
+    cluster.disconnect("n2", "n4")
     for _ in range(3):
-        lab.beat("n2")
-        lab.give("n2", "n3")
-        lab.give("n3", "n2")
-    committed = lab.log("n2")[: lab.commit("n2")]
-    lab.crash("n2")
-    lab.link("n1", "n4")
-    lab.elect("n1", ["n4", "n5"])
-    lab.flow(["n1", "n4", "n5"])
-    return lab.log("n1")[: len(committed)] != committed
+        cluster.heartbeat("n2")
+        cluster.deliver_queued("n2", "n3")
+        cluster.deliver_queued("n3", "n2")
+    committed = cluster.log("n2")[: cluster.commit_index("n2")]
+    cluster.crash("n2")
+    cluster.connect("n1", "n4")
+    cluster.elect("n1", ["n4", "n5"])
+    cluster.run_rounds(["n1", "n4", "n5"])
+    return cluster.log("n1")[: len(committed)] != committed
 
 
 def voter_that_is_far_behind(disabled: list[str]) -> bool:
     """A new voter that has nothing yet counts for the majority at once."""
-    lab = GuardedLab(FOUR, boot=THREE, disabled=disabled)
-    lab.unlink("n1", "n4")
-    lab.elect("n1", ["n2"])
+    cluster = GuardedCluster(FOUR, boot=THREE, disabled=disabled)
+    cluster.disconnect("n1", "n4")
+    cluster.elect("n1", ["n2"])
     for _ in range(5):
-        lab.command("n1")
-        lab.flow(THREE, rounds=1)
-    lab.link("n1", "n4")
-    return lab.add("n1", "n4")
+        cluster.propose("n1")
+        cluster.run_rounds(THREE, rounds=1)
+    cluster.connect("n1", "n4")
+    return cluster.add_voter("n1", "n4")
 
 
 def removal_that_only_the_removed_one_holds(disabled: list[str]) -> bool:
     """n1 removes n2 and loses power before the entry is on its disk: the two need each other to go on."""
-    lab = GuardedLab(["n1", "n2"], disabled=disabled)
-    lab.elect("n1", ["n2"])
-    lab.flow(["n1", "n2"])
-    slow_disk(lab, "n1")
-    assert lab.nodes["n1"].change_voters(VoterChange("rem", "n2"), lambda done: None)
-    lab.beat("n1")
-    lab.give("n1", "n2")
-    lab.crash("n1")
-    lab.start("n1")
-    lab.flow(["n1", "n2"], rounds=200)
-    return not lab.is_leader("n1") and not lab.is_leader("n2")
+    cluster = GuardedCluster(["n1", "n2"], disabled=disabled)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(["n1", "n2"])
+    stall_log_writes(cluster, "n1")
+    assert cluster.nodes["n1"].change_voters(VoterChange("rem", "n2"), lambda done: None)
+    cluster.heartbeat("n1")
+    cluster.deliver_queued("n1", "n2")
+    cluster.crash("n1")
+    cluster.start("n1")
+    cluster.run_rounds(["n1", "n2"], rounds=200)
+    return not cluster.is_leader("n1") and not cluster.is_leader("n2")
 
 
-def slow_disk(lab: GuardedLab, node: str) -> None:
-    """From now on nothing reaches the node's disk before `lab.logs[node].complete()`."""
-    lab.logs[node]._auto = False
+def stall_log_writes(cluster: GuardedCluster, node: str) -> None:
+    """From now on nothing reaches the node's disk before `cluster.logs[node].complete()`."""
+    cluster.logs[node]._auto = False
 
 
 def acknowledged_before_it_was_durable_here(disabled: list[str]) -> bool:
     """The leader's disk is the slowest: all have acknowledged when its own ticket is done. It must not take one more
     round trip, and, should the links be gone, not for ever."""
-    lab = GuardedLab(THREE, disabled=disabled)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
-    slow_disk(lab, "n1")
-    command = lab.command("n1")
-    lab.beat("n1")
+    cluster = GuardedCluster(THREE, disabled=disabled)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    stall_log_writes(cluster, "n1")
+    command = cluster.propose("n1")
+    cluster.heartbeat("n1")
     for node in ("n2", "n3"):
-        lab.give("n1", node)
-        lab.give(node, "n1")
-        lab.unlink("n1", node)
-    lab.logs["n1"].complete()
-    lab.settle("n1")
-    lab.tick("n1")
-    return command not in lab.acknowledged
+        cluster.deliver_queued("n1", node)
+        cluster.deliver_queued(node, "n1")
+        cluster.disconnect("n1", node)
+    cluster.logs["n1"].complete()
+    cluster.run_callbacks("n1")
+    cluster.tick("n1")
+    return command not in cluster.acknowledged
 
 
 def slow_follower_says_nothing(disabled: list[str]) -> bool:
     """A follower whose disk is slow must still answer, or a healthy leader steps down for want of answers."""
-    lab = GuardedLab(THREE, disabled=disabled)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
-    slow_disk(lab, "n2")
-    lab.command("n1")
-    lab.beat("n1")
-    lab.give("n1", "n2")
-    lab.take("n2", "n1")
+    cluster = GuardedCluster(THREE, disabled=disabled)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    stall_log_writes(cluster, "n2")
+    cluster.propose("n1")
+    cluster.heartbeat("n1")
+    cluster.deliver_queued("n1", "n2")
+    cluster.take_queued("n2", "n1")
     answers = 0
     for _ in range(5):
-        lab.beat("n1")
-        lab.give("n1", "n2")
-        answers += len(lab.take("n2", "n1"))
+        cluster.heartbeat("n1")
+        cluster.deliver_queued("n1", "n2")
+        answers += len(cluster.take_queued("n2", "n1"))
     return answers == 0
 
 
@@ -282,33 +282,33 @@ def catch_up_over_a_slow_link(disabled: list[str]) -> tuple[int, int]:
     Return the number of rounds until its log equals the leader's (100 if it never does), and the number of entries that
     were sent meanwhile.
     """
-    lab = GuardedLab(THREE, batch_bytes=100, disabled=disabled)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
+    cluster = GuardedCluster(THREE, batch_bytes=100, disabled=disabled)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
     for _ in range(10):
-        lab.command("n1")
-        lab.tick("n1")
-    lab.sent.clear()
-    lab.elect("n2", ["n3"])
+        cluster.propose("n1")
+        cluster.tick("n1")
+    cluster.queues.clear()
+    cluster.elect("n2", ["n3"])
     for _ in range(10):
-        lab.command("n2")
-        lab.flow(["n2", "n3"], rounds=1)
-    lab.drop("n2", "n1")
-    there: deque[list[Message]] = deque([[] for _ in range(5)])
-    back: deque[list[Message]] = deque([[] for _ in range(5)])
+        cluster.propose("n2")
+        cluster.run_rounds(["n2", "n3"], rounds=1)
+    cluster.drop_queued("n2", "n1")
+    outbound: deque[list[Message]] = deque([[] for _ in range(5)])
+    inbound: deque[list[Message]] = deque([[] for _ in range(5)])
     sent = 0
     for rounds in range(100):
-        lab.beat(*THREE, seconds=0.05)
-        there.append(lab.take("n2", "n1"))
-        back.append(lab.take("n1", "n2"))
-        sent += sum(len(message.get("entries", ())) for message in there[-1])
-        for message in there.popleft():
-            lab.deliver("n2", "n1", message)
-        for message in back.popleft():
-            lab.deliver("n1", "n2", message)
-        lab.give("n2", "n3")
-        lab.give("n3", "n2")
-        if lab.log("n1") == lab.log("n2"):
+        cluster.heartbeat(*THREE, seconds=0.05)
+        outbound.append(cluster.take_queued("n2", "n1"))
+        inbound.append(cluster.take_queued("n1", "n2"))
+        sent += sum(len(message.get("entries", ())) for message in outbound[-1])
+        for message in outbound.popleft():
+            cluster.deliver("n2", "n1", message)
+        for message in inbound.popleft():
+            cluster.deliver("n1", "n2", message)
+        cluster.deliver_queued("n2", "n3")
+        cluster.deliver_queued("n3", "n2")
+        if cluster.log("n1") == cluster.log("n2"):
             return rounds, sent
     return 100, sent
 
@@ -327,13 +327,13 @@ SCHEDULES: Final[dict[str, Schedule]] = {
     "ack_term": acknowledgement_of_an_old_term,
     "barrier": everything_is_sent_again_and_again,
     "reset_hint": divergent_tail_is_found_one_by_one,
-    "snapshot_clamp": hazard(test_hazards.test_a_snapshot_that_did_not_arrive_is_not_acknowledged),
-    "vote_check": hazard(test_hazards.test_votes_count_once_and_only_of_voters),
-    "tell_term": hazard(test_hazards.test_a_deposed_leader_learns_the_new_term),
+    "snapshot_clamp": from_hazard_test(test_hazards.test_a_snapshot_that_did_not_arrive_is_not_acknowledged),
+    "vote_check": from_hazard_test(test_hazards.test_votes_count_once_and_only_of_voters),
+    "tell_term": from_hazard_test(test_hazards.test_a_deposed_leader_learns_the_new_term),
     "pre_vote": node_that_was_isolated,
     "sticky": leader_heard_by_all_but_one,
     "tie_break": followers_that_ask_at_once,
-    "one_change": hazard(test_hazards.test_one_change_of_the_voters_at_a_time),
+    "one_change": from_hazard_test(test_hazards.test_one_change_of_the_voters_at_a_time),
     "no_op_first": removal_before_an_entry_of_the_term,
     "caught_up": voter_that_is_far_behind,
     "withhold": removal_that_only_the_removed_one_holds,

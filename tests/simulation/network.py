@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from raftcluster.codec import pack, unpack
 from raftcluster.internal import limits
 from tests.simulation.profiles import Options
-from tests.simulation.world import World
+from tests.simulation.scheduler import Scheduler
 
 Message = dict[str, Any]
 NEVER: Final = float("inf")
@@ -47,7 +47,7 @@ class Endpoint(Protocol):
     def receive(self, peer: str, message: Message, note: object) -> None: ...
 
 
-class Flight(NamedTuple):
+class InFlightMessage(NamedTuple):
     """A message under way."""
 
     arrival: float
@@ -65,7 +65,7 @@ class Connection:
         self.ends = (dialler, acceptor)
         self.alive = True
         self.blocked_since: float | None = None
-        self.flights: dict[str, deque[Flight]] = {dialler: deque(), acceptor: deque()}
+        self.flights: dict[str, deque[InFlightMessage]] = {dialler: deque(), acceptor: deque()}
         self.bytes = {dialler: 0, acceptor: 0}
         self.last = {dialler: time, acceptor: time}
         self.stuck: set[str] = set()
@@ -81,8 +81,8 @@ class Connection:
 class Network:
     """All connections, and how long everything takes on them."""
 
-    def __init__(self, world: World, options: Options, endpoints: Mapping[str, Endpoint]) -> None:
-        self._world, self._options, self._endpoints = world, options, endpoints
+    def __init__(self, scheduler: Scheduler, options: Options, endpoints: Mapping[str, Endpoint]) -> None:
+        self._scheduler, self._options, self._endpoints = scheduler, options, endpoints
         self.delays = "lan"
         self.healing = False
         self.admits: Callable[[str, str], bool] = lambda one, other: True
@@ -113,19 +113,19 @@ class Network:
         payload = pack(message)
         if connection.bytes[target] + len(payload) > self._options.link_bytes:
             return False
-        world = self._world
+        scheduler = self._scheduler
         if (source, target) in self.narrow and len(payload) > NARROW_BYTES and target not in connection.stuck:
             connection.stuck.add(target)
-            world.after(limits.LINK_IDLE_SECONDS, partial(self._break, connection, 0.05))
+            scheduler.after(limits.LINK_IDLE_SECONDS, partial(self._break, connection, 0.05))
         if target in connection.stuck:
             return True
         lag = sum(self.lag[end]() for end in (source, target) if end in self.lag)
         if round_trip := self.round_trip(source, target):
             lag += round_trip / 2 + self._retransmissions(round_trip)
-        arrival = max(connection.last[target], world.time + self._delay(source, target) + lag)
+        arrival = max(connection.last[target], scheduler.time + self._delay(source, target) + lag)
         connection.last[target] = arrival
         connection.bytes[target] += len(payload)
-        connection.flights[target].append(Flight(arrival, payload, note))
+        connection.flights[target].append(InFlightMessage(arrival, payload, note))
         self._drain_at(connection, target, arrival)
         return True
 
@@ -138,18 +138,18 @@ class Network:
 
         TCP notices the first loss when later packets are acknowledged, and the loss of a copy by a timer that doubles.
         """
-        if self.healing or not self._world.chance(self.loss):
+        if self.healing or not self._scheduler.chance(self.loss):
             return 0.0
-        self._world.counts["lost packets"] += 1
-        seconds = round_trip * self._world.random.uniform(1.25, 2.0)
+        self._scheduler.counts["lost packets"] += 1
+        seconds = round_trip * self._scheduler.random.uniform(1.25, 2.0)
         timer = round_trip + LEAST_RTO_SECONDS
-        while self._world.chance(self.loss):
+        while self._scheduler.chance(self.loss):
             seconds += timer
             timer *= 2
         return seconds
 
     def _delay(self, source: str, target: str) -> float:
-        random, now = self._world.random, self._world.time
+        random, now = self._scheduler.random, self._scheduler.time
         if self.healing:
             return random.uniform(0.0005, 0.005)
         if self._endpoints[source].slow_until > now or self._endpoints[target].slow_until > now:
@@ -163,83 +163,83 @@ class Network:
     def _drain_at(self, connection: Connection, target: str, time: float) -> None:
         if time < connection.draining[target]:
             connection.draining[target] = time
-            self._world.at(time, lambda: self._drain(connection, target, time))
+            self._scheduler.at(time, lambda: self._drain(connection, target, time))
 
     def _drain(self, connection: Connection, target: str, planned: float) -> None:
         if connection.draining[target] != planned:
             return
         connection.draining[target] = NEVER
-        source, world = connection.other(target), self._world
+        source, scheduler = connection.other(target), self._scheduler
         end, flights = self._endpoints[target], connection.flights[target]
         if self._links.get((target, source)) is not connection or (source, target) in self._blocked:
             return  # drained again when the end knows of it, or the block is lifted
         while flights and connection.alive:
             due = max(flights[0].arrival, end.awake_at)
-            if due > world.time:
+            if due > scheduler.time:
                 self._drain_at(connection, target, due)
                 return
             flight = flights.popleft()
             connection.bytes[target] -= len(flight.payload)
             self._deliver(source, target, flight)
-            if self._options.duplicates and not self.healing and world.chance(self._options.duplicates):
-                self._again(source, target, flight, world.random.uniform(0.0, 2.0))
+            if self._options.duplicates and not self.healing and scheduler.chance(self._options.duplicates):
+                self._redeliver(source, target, flight, scheduler.random.uniform(0.0, 2.0))
             if self._links.get((target, source)) is not connection:
                 return
 
-    def _deliver(self, source: str, target: str, flight: Flight) -> None:
-        self._world.heard(flight.payload)
+    def _deliver(self, source: str, target: str, flight: InFlightMessage) -> None:
+        self._scheduler.record_delivery(flight.payload)
         self._endpoints[target].receive(source, unpack(flight.payload), flight.note)
 
-    def _again(self, source: str, target: str, flight: Flight, seconds: float) -> None:
+    def _redeliver(self, source: str, target: str, flight: InFlightMessage, seconds: float) -> None:
         """Deliver a message once more, out of order: worse than TCP ever is."""
         incarnation = self._endpoints[target].incarnation
 
         def arrive() -> None:
             end = self._endpoints[target]
             if end.up and end.incarnation == incarnation and not self.healing:
-                self._world.counts["stale messages"] += 1
+                self._scheduler.counts["stale messages"] += 1
                 self._deliver(source, target, flight)
 
-        self._world.after(seconds, arrive)
+        self._scheduler.after(seconds, arrive)
 
     # ---- connecting
 
-    def started(self, name: str) -> None:
+    def on_process_up(self, name: str) -> None:
         """A process is there: it dials, and is dialled by those who have noticed that it was gone."""
         for peer in self._endpoints:
             if peer != name:
-                self._dial_soon(max(name, peer), min(name, peer), self._world.random.uniform(0.0, 0.05))
+                self._dial_soon(max(name, peer), min(name, peer), self._scheduler.random.uniform(0.0, 0.05))
 
     def _dial_soon(self, dialler: str, acceptor: str, seconds: float) -> None:
         if (dialler, acceptor) not in self._dialling:
             self._dialling.add((dialler, acceptor))
-            self._world.after(seconds, lambda: self._dial(dialler, acceptor))
+            self._scheduler.after(seconds, lambda: self._dial(dialler, acceptor))
 
     def _dial(self, dialler: str, acceptor: str) -> None:
         self._dialling.discard((dialler, acceptor))
-        caller, callee, world = self._endpoints[dialler], self._endpoints[acceptor], self._world
+        caller, callee, scheduler = self._endpoints[dialler], self._endpoints[acceptor], self._scheduler
         if not caller.up or (dialler, acceptor) in self._links:
             return
-        if not callee.up or not self.reachable(dialler, acceptor) or caller.awake_at > world.time:
+        if not callee.up or not self.reachable(dialler, acceptor) or caller.awake_at > scheduler.time:
             self._dial_soon(
-                dialler, acceptor, world.random.uniform(0.02, 0.3 if self.healing else self._options.reconnect)
+                dialler, acceptor, scheduler.random.uniform(0.02, 0.3 if self.healing else self._options.reconnect)
             )
             return
         self._connect(dialler, acceptor)
 
-    def second(self) -> None:
+    def open_second_connection(self) -> None:
         """Two that are linked are linked once more: a dialler that knows nothing of a connection which is well."""
-        well = sorted(
+        healthy = sorted(
             {c.ends for (end, peer), c in self._links.items() if c.alive and self._links.get((peer, end)) is c}
         )
-        well = [ends for ends in well if self.reachable(*ends)]
-        if well:
-            self._connect(*self._world.random.choice(well))
+        healthy = [ends for ends in healthy if self.reachable(*ends)]
+        if healthy:
+            self._connect(*self._scheduler.random.choice(healthy))
 
     def _connect(self, dialler: str, acceptor: str) -> None:
-        caller, callee, world = self._endpoints[dialler], self._endpoints[acceptor], self._world
-        first = world.time + world.random.uniform(0.001, 0.02)
-        second = first + world.random.uniform(0.0, 0.02)
+        caller, callee, scheduler = self._endpoints[dialler], self._endpoints[acceptor], self._scheduler
+        first = scheduler.time + scheduler.random.uniform(0.001, 0.02)
+        second = first + scheduler.random.uniform(0.0, 0.02)
         connection = self._newest[frozenset((dialler, acceptor))] = Connection(dialler, acceptor, first)
         incarnations = (caller.incarnation, callee.incarnation)
 
@@ -250,14 +250,14 @@ class Network:
                 and callee.up
                 and connection.alive
             ):
-                self._known(connection, end)
+                self._establish_at(connection, end)
             elif connection.alive:
                 self._break(connection, 0.0)
 
-        world.at(second, lambda: come_up(dialler))  # a link is up at the dialler only after the acceptor's hello
-        world.at(first, lambda: come_up(acceptor))
+        scheduler.at(second, lambda: come_up(dialler))  # a link is up at the dialler only after the acceptor's hello
+        scheduler.at(first, lambda: come_up(acceptor))
 
-    def _known(self, connection: Connection, end: str) -> None:
+    def _establish_at(self, connection: Connection, end: str) -> None:
         peer = connection.other(end)
         old = self._links.get((end, peer))
         if old is not None:
@@ -267,7 +267,7 @@ class Network:
         self._links[end, peer] = connection
         self._endpoints[end].link_up(peer)
         if connection.flights[end]:
-            self._drain_at(connection, end, max(self._world.time, connection.flights[end][0].arrival))
+            self._drain_at(connection, end, max(self._scheduler.time, connection.flights[end][0].arrival))
 
     def _close(self, old: Connection, end: str) -> None:
         """Close the old connection at `end`, which has a newer one.
@@ -279,10 +279,10 @@ class Network:
         if old.closed is not None:  # both have gone over
             old.alive = False
             return
-        self._world.counts["second connections"] += 1
+        self._scheduler.counts["second connections"] += 1
         old.closed = end
         old.flights[end].clear()
-        self._notice(old, old.other(end), self._world.random.uniform(0.0, 1.0))
+        self._notice(old, old.other(end), self._scheduler.random.uniform(0.0, 1.0))
 
     # ---- breaking
 
@@ -290,31 +290,31 @@ class Network:
         """Some connection breaks."""
         alive = sorted({c.ends for c in self._links.values() if c.alive})
         if alive:
-            self._world.counts["resets"] += 1
-            ends = self._world.random.choice(alive)
+            self._scheduler.counts["resets"] += 1
+            ends = self._scheduler.random.choice(alive)
             for connection in {id(c): c for c in self._links.values() if c.alive and c.ends == ends}.values():
                 self._break(connection, 0.05 if quickly else 3.5)
 
-    def gone(self, name: str) -> None:
+    def on_process_down(self, name: str) -> None:
         """A process died: its ends are no more, the others notice at once or late."""
         mine = [c for (end, _), c in self._links.items() if end == name]
         for connection in mine:
             del self._links[name, connection.other(name)]
         for connection in {id(c): c for c in [*mine, *self._links.values()] if name in c.ends}.values():
-            self._break(connection, 0.05 if self._world.chance(0.7) else 3.5)
+            self._break(connection, 0.05 if self._scheduler.chance(0.7) else 3.5)
 
     def _break(self, connection: Connection, notice: float) -> None:
         if not connection.alive:
             return
         connection.alive = False
-        world, (dialler, acceptor) = self._world, connection.ends
-        if self._options.duplicates and connection.flights[acceptor] and world.chance(0.5):
-            late = world.random.uniform(0.01, 2.0)  # what the dialler's kernel had sent already
+        scheduler, (dialler, acceptor) = self._scheduler, connection.ends
+        if self._options.duplicates and connection.flights[acceptor] and scheduler.chance(0.5):
+            late = scheduler.random.uniform(0.01, 2.0)  # what the dialler's kernel had sent already
             for number, flight in enumerate(connection.flights[acceptor]):
-                self._again(dialler, acceptor, flight, late + number / 1000)
+                self._redeliver(dialler, acceptor, flight, late + number / 1000)
         for end in connection.ends:
             connection.flights[end].clear()
-            self._notice(connection, end, world.random.uniform(0.0, notice))
+            self._notice(connection, end, scheduler.random.uniform(0.0, notice))
 
     def _notice(self, connection: Connection, end: str, seconds: float) -> None:
         peer = connection.other(end)
@@ -324,19 +324,19 @@ class Network:
                 del self._links[end, peer]
                 self._endpoints[end].link_down(peer)
             if end == connection.ends[0]:
-                self._dial_soon(end, peer, self._world.random.uniform(0.02, self._options.reconnect))
+                self._dial_soon(end, peer, self._scheduler.random.uniform(0.02, self._options.reconnect))
 
-        self._world.after(seconds, notice)
+        self._scheduler.after(seconds, notice)
 
     # ---- partitions
 
-    def open(self, one: str, other: str) -> bool:
+    def is_unblocked(self, one: str, other: str) -> bool:
         """Whether a new connection can be made, be it a stranger's."""
         return (one, other) not in self._blocked and (other, one) not in self._blocked
 
     def reachable(self, one: str, other: str) -> bool:
         """Whether a new link can be made."""
-        return self.open(one, other) and self.admits(one, other)
+        return self.is_unblocked(one, other) and self.admits(one, other)
 
     def is_connected(self, end: str, peer: str) -> bool:
         """Whether `end` has a link to `peer`, or is about to."""
@@ -356,9 +356,9 @@ class Network:
         self._blocked.add((source, target))
         for connection in {id(c): c for c in self._links.values() if set(c.ends) == {source, target}}.values():
             if connection.blocked_since is None:
-                connection.blocked_since = self._world.time
-                give_up = partial(self._give_up, connection, self._world.time)
-                self._world.after(self._world.random.uniform(1.0, 4.0), give_up)
+                connection.blocked_since = self._scheduler.time
+                give_up = partial(self._give_up, connection, self._scheduler.time)
+                self._scheduler.after(self._scheduler.random.uniform(1.0, 4.0), give_up)
 
     def _give_up(self, connection: Connection, since: float) -> None:
         if connection.blocked_since == since:
@@ -372,4 +372,4 @@ class Network:
         for (end, _), connection in self._links.items():
             connection.blocked_since = None
             if connection.flights[end]:
-                self._drain_at(connection, end, max(self._world.time + 0.001, connection.flights[end][0].arrival))
+                self._drain_at(connection, end, max(self._scheduler.time + 0.001, connection.flights[end][0].arrival))

@@ -22,8 +22,8 @@ from tests.checkers.objects import READS, Call, Request
 from tests.simulation.checker import Checker
 from tests.simulation.process import WALL_OFFSET, Process
 from tests.simulation.profiles import Options
+from tests.simulation.scheduler import Scheduler
 from tests.simulation.workload import Client, Workload
-from tests.simulation.world import World
 from tests.support.object_requests import CLASSES, ObjectRequests, closing_requests, perform
 
 PART: Final = "all"
@@ -31,19 +31,19 @@ REPEATED: Final = 0.1
 """The share of commands that are sent once more after their result."""
 
 
-class _Asked(Exception):
+class _RequestCaptured(Exception):
     """Ends a handle's call at its request to the node, which is the argument."""
 
 
 class _Host:
-    """The node of one call. Without an `answer`, which is a result as the log keeps it, it raises `_Asked`."""
+    """The node of one call. Without an `answer`, a result as the log keeps it, it raises `_RequestCaptured`."""
 
     def __init__(self, answer: list[Any] | None = None) -> None:
         self.objects, self._answer = self, answer
 
     def propose(self, machine: str, command: Value, **_: Any) -> Value:
         if self._answer is None:
-            raise _Asked(unpack(pack(command)))
+            raise _RequestCaptured(unpack(pack(command)))
         if (error := error_of(self._answer)) is not None:
             raise error
         return self._answer[1]
@@ -59,7 +59,7 @@ class _Host:
 def _encoded(request: Request) -> Value:
     try:
         perform(request, cast(ObjectHost, _Host()))
-    except _Asked as asked:
+    except _RequestCaptured as asked:
         return asked.args[0]
     raise AssertionError(f"{request} asks nothing of its node")
 
@@ -67,21 +67,23 @@ def _encoded(request: Request) -> Value:
 class ObjectWorkload(Workload):
     """Commands are sent, repeated and given up as in any other run."""
 
-    def __init__(self, world: World, options: Options, processes: Mapping[str, Process], checker: Checker) -> None:
-        super().__init__(world, options, processes, checker)
-        self._choices = ObjectRequests(world.random, "job")
+    def __init__(
+        self, scheduler: Scheduler, options: Options, processes: Mapping[str, Process], checker: Checker
+    ) -> None:
+        super().__init__(scheduler, options, processes, checker)
+        self._choices = ObjectRequests(scheduler.random, "job")
         self._history: list[list[Call]] = []
         """The tries of each request. The first stands for the call, and has no result."""
         self._commands: dict[int, list[Call]] = {}
         """The same lists, by the number of their client."""
 
     def begin(self) -> None:
-        self._world.after(0.5, self._next)
+        self._scheduler.after(0.5, self._next)
 
     def _next(self) -> None:
         if self.has_new_clients:
             self._any()
-            self._world.after(self._world.random.expovariate(self._options.operations_per_second), self._next)
+            self._scheduler.after(self._scheduler.random.expovariate(self._options.operations_per_second), self._next)
 
     def operation(self) -> Client:
         while (request := self._choices.choose(PART)).method in READS:
@@ -90,26 +92,26 @@ class ObjectWorkload(Workload):
         return self.clients[-1]
 
     def burst(self, process: Process) -> None:
-        for _ in range(self._world.random.randint(2, 8)):
-            self._world.after(self._world.random.uniform(0, 1.5), partial(self._any, process))
+        for _ in range(self._scheduler.random.randint(2, 8)):
+            self._scheduler.after(self._scheduler.random.uniform(0, 1.5), partial(self._any, process))
 
     def finish(self) -> None:
         """Read everything, empty the queue, and check the history."""
-        world, requests, result = self._world, closing_requests([PART]), None
-        end = world.time + self._options.healed
+        scheduler, requests, result = self._scheduler, closing_requests([PART]), None
+        end = scheduler.time + self._options.healed
         with suppress(StopIteration):
-            while world.time < end:
+            while scheduler.time < end:
                 result = self._result(requests.send(result), end)
                 if result is None:
-                    world.run(world.time + 0.2, lambda: False)
+                    scheduler.run(scheduler.time + 0.2, lambda: False)
             self._checker.violate("history", f"the queue is not empty {self._options.healed} s after the healing")
         unapplied = [
             self._commands[c.number] for c in self.clients if c.abandoned and not c.maybe_sent and c.results is None
         ]
         history = [tries for tries in self._history if not any(tries is each for each in unapplied)]
         unknown = [tries for tries in history if len(tries) == 1 and tries[0].request.method not in READS]
-        world.counts["unknown outcomes"] += len(unknown)
-        world.counts["repetitions"] += sum(client.tries > 1 for client in self.clients)
+        scheduler.counts["unknown outcomes"] += len(unknown)
+        scheduler.counts["repetitions"] += sum(client.tries > 1 for client in self.clients)
         for text in objects.violations([[self._with_steps(call) for call in tries] for tries in history]):
             self._checker.violate("history", text)
 
@@ -128,10 +130,10 @@ class ObjectWorkload(Workload):
 
     def _result(self, request: Request, end: float) -> Any:
         """Make the request until it has a result, or until `end`."""
-        world = self._world
-        while world.time < end:
+        scheduler = self._scheduler
+        while scheduler.time < end:
             tries = self._call(request)
-            world.run(min(end, world.time + 3.0), partial(_has_result, tries))
+            scheduler.run(min(end, scheduler.time + 3.0), partial(_has_result, tries))
             if _has_result(tries):
                 return tries[1].result
         return None
@@ -141,7 +143,7 @@ class ObjectWorkload(Workload):
             self._call(self._choices.choose(PART), process)
 
     def _call(self, request: Request, process: Process | None = None) -> list[Call]:
-        tries = [Call(self._world.time, math.inf, request)]
+        tries = [Call(self._scheduler.time, math.inf, request)]
         self._history.append(tries)
         if request.method in READS:
             self._query(tries, process or self._pick())
@@ -155,12 +157,12 @@ class ObjectWorkload(Workload):
             return
         request = tries[0].request
 
-        def look() -> None:
-            self._world.counts["reads"] += 1
+        def on_readable() -> None:
+            self._scheduler.counts["reads"] += 1
             tables = replica.applier.tables(request.kind)
             self._record(tries, [0, CLASSES[request.kind]._definition.read(_encoded(request), tables, replica.time())])
 
-        process.run(lambda: replica.queries.ask(look, lambda error: None, within=None))
+        process.run(lambda: replica.queries.ask(on_readable, lambda error: None, within=None))
         process.wake()
 
     def _answered(self, client: Client, results: list[Any] | None, error: RaftclusterError | None) -> None:
@@ -168,8 +170,8 @@ class ObjectWorkload(Workload):
         super()._answered(client, results, error)
         if results is not None:
             self._record(self._commands[client.number], results[0])
-            if is_first and not self.patient and self._world.chance(REPEATED):
-                self._world.after(self._world.random.uniform(0, 1.0), partial(self._repeat, client))
+            if is_first and not self.is_healed and self._scheduler.chance(REPEATED):
+                self._scheduler.after(self._scheduler.random.uniform(0, 1.0), partial(self._repeat, client))
 
     def _repeat(self, client: Client) -> None:
         process = self._pick()
@@ -183,9 +185,9 @@ class ObjectWorkload(Workload):
         request = tries[0].request
         with suppress(OutcomeUnknown):
             result = perform(request, cast(ObjectHost, _Host(answer)))
-            tries.append(tries[0]._replace(ret=self._world.time, result=result))
+            tries.append(tries[0]._replace(ret=self._scheduler.time, result=result))
             self._choices.answered(request, result)
-            self._world.tell("", f"{request.kind}.{request.method}{tuple(request.arguments)} returns {result}")
+            self._scheduler.trace("", f"{request.kind}.{request.method}{tuple(request.arguments)} returns {result}")
 
 
 def _has_result(tries: list[Call]) -> bool:

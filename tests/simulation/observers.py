@@ -1,4 +1,4 @@
-"""What the profile `observers` adds to `residents`: rules about observers, a trial without them, and their mutations.
+"""What the profile `observers` adds to `membership`: rules about observers, a trial without them, and their mutations.
 
 * No observer is a voter of the engine or of the chain, or endorses anything.
 * While a voter is made an observer, a majority that can decide can also endorse.
@@ -21,10 +21,10 @@ from raftcluster.membership.reconciliation.actions import Action, NodeState
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
 from raftcluster.membership.trust import generations
 from raftcluster.membership.trust.manifests import majority
-from tests.simulation.world import World
+from tests.simulation.scheduler import Scheduler
 
 if TYPE_CHECKING:
-    from tests.simulation.residents import Residents
+    from tests.simulation.membership import Membership
 
 RENEWAL_SECONDS: Final = 30.0
 """A renewal is waited for this long, which is more than all its deadlines together."""
@@ -71,38 +71,38 @@ def violations(tables: ClusterTables, voters: frozenset[str]) -> Iterator[str]:
         yield f"without {demoted} a majority of {sorted(voters)} can decide, and cannot endorse"
 
 
-def renew_without_observers(world: World, residents: Residents, on_returned: Callable[[], None]) -> None:
+def renew_without_observers(scheduler: Scheduler, membership: Membership, on_returned: Callable[[], None]) -> None:
     """In a healthy cluster, stop all observers, renew the certificates, and let the observers return.
 
     `on_returned` runs the world until the cluster is healthy again.
     """
-    view = residents.view()
+    view = membership.view()
     assert view is not None
-    away = [residents.all[name].process for name in sorted(view.observers())]
+    away = [membership.reconcilers[name].process for name in sorted(view.observers())]
     if not away:
         return
     for process in away:
-        if world.chance(0.5):
+        if scheduler.chance(0.5):
             process.crash()
         else:
             process.paused_until = float("inf")
-    asked = residents.all[min(view.live().keys() - view.observers())]
-    for _ in range(world.random.choice((1, 1, 2))):
+    asked = membership.reconcilers[min(view.live().keys() - view.observers())]
+    for _ in range(scheduler.random.choice((1, 1, 2))):
         number = asked.view().newest + 1
-        residents.submit(asked.process, ["rotate", "x", [], True], lambda result: None, RENEWAL_SECONDS)
-        end = world.time + RENEWAL_SECONDS
-        while not _is_in_force(asked.view(), number) and world.time < end:
-            world.run(world.time + 0.25, lambda: False)
-        residents.check(_was_prompt(asked.view(), number), f"generation {number} waits for observers")
-    while asked.is_isolated and world.time < end:
-        world.run(world.time + 0.25, lambda: False)
-    residents.check(not asked.is_isolated, f"{asked.name} feels isolated without the observers")
-    world.counts["renewals without observers"] += 1
+        membership.submit(asked.process, ["rotate", "x", [], True], lambda result: None, RENEWAL_SECONDS)
+        end = scheduler.time + RENEWAL_SECONDS
+        while not _is_in_force(asked.view(), number) and scheduler.time < end:
+            scheduler.run(scheduler.time + 0.25, lambda: False)
+        membership.check(_was_prompt(asked.view(), number), f"generation {number} waits for observers")
+    while asked.is_isolated and scheduler.time < end:
+        scheduler.run(scheduler.time + 0.25, lambda: False)
+    membership.check(not asked.is_isolated, f"{asked.name} feels isolated without the observers")
+    scheduler.counts["renewals without observers"] += 1
     for process in away:
         process.start()
-        process.thaw()
+        process.resume()
     on_returned()
-    residents.check(asked.view().newest == number, "the return of observers has needed a generation")
+    membership.check(asked.view().newest == number, "the return of observers has needed a generation")
 
 
 def _was_prompt(view: ClusterView, number: int) -> bool:

@@ -21,7 +21,7 @@ from tests.simulation.disk import Disk
 from tests.simulation.machines import Ledger
 from tests.simulation.network import FETCH_FAILS, NEVER, Message, Network
 from tests.simulation.profiles import Options
-from tests.simulation.world import World
+from tests.simulation.scheduler import Scheduler
 from tests.support.memory_storage import MemoryDisk
 from tests.support.object_requests import object_machines
 from tests.support.program import all_machines
@@ -31,7 +31,12 @@ EPOCH_MS: Final = 1.7e12
 WALL_OFFSET: Final = 0.5
 """A wall clock that no fault has set is at most this many seconds off true time."""
 
-STRIKES: Final = {"request_vote": 0.1, "response_vote": 0.3, "next_node_idx": 0.01, "append_entries": 0.01}
+CRASH_CHANCE_AFTER_SEND: Final = {
+    "request_vote": 0.1,
+    "response_vote": 0.3,
+    "next_node_idx": 0.01,
+    "append_entries": 0.01,
+}
 """How often a process dies soon after it has sent such a message while its disk is behind."""
 
 
@@ -40,7 +45,7 @@ def machines(options: Options) -> list[StateMachine]:
     return [Ledger(), *all_machines(), *(object_machines() if options.objects else ())]
 
 
-class Resident(Protocol):
+class Reconciler(Protocol):
     """An observer of this process's starts and links."""
 
     def started(self) -> None: ...
@@ -55,19 +60,25 @@ class Process:
         self,
         name: str,
         founders: Sequence[str],
-        world: World,
+        scheduler: Scheduler,
         options: Options,
         checker: Checker,
         disabled: Collection[str],
     ) -> None:
-        self.name, self.founders, self.world, self.options, self.checker = name, founders, world, options, checker
+        self.name, self.founders, self.scheduler, self.options, self.checker = (
+            name,
+            founders,
+            scheduler,
+            options,
+            checker,
+        )
         self.network: Network
         self.peers: dict[str, Process] = {}
         self._disabled = disabled
         self.image = MemoryDisk()
-        self.mode = world.random.choice(options.disks)
-        self.rate = 1.0 + world.random.uniform(-2e-4, 2e-4)
-        self.wall_offset = world.random.uniform(-WALL_OFFSET, WALL_OFFSET)
+        self.mode = scheduler.random.choice(options.disks)
+        self.rate = 1.0 + scheduler.random.uniform(-2e-4, 2e-4)
+        self.wall_offset = scheduler.random.uniform(-WALL_OFFSET, WALL_OFFSET)
         self.replica: Replica | None = None
         self.disk: Disk | None = None
         self.incarnation = 0
@@ -80,12 +91,12 @@ class Process:
         self._step_at = NEVER
         self._post_at = 0.0
         self._posts: deque[tuple[float, Callable[[], None]]] = deque()
-        self._striking = False
+        self._is_crash_scheduled = False
         self.retired = False
         """It was replaced, or refused: it never comes back."""
         self._has_run = False
         self._wiped = False
-        self.resident: Resident | None = None
+        self.reconciler: Reconciler | None = None
         """Its part of the cluster's record, in runs that have one."""
         self.make_planned_stop: Callable[[Replica], PlannedStop] | None = None
         """This is set in runs with planned stops."""
@@ -99,40 +110,40 @@ class Process:
 
     @property
     def awake_at(self) -> float:
-        return max(self.world.time, self.paused_until)
+        return max(self.scheduler.time, self.paused_until)
 
     def start(self) -> None:
         if self.up or self.retired:
             return
-        world = self.world
+        scheduler = self.scheduler
         self.incarnation += 1
-        self._booted = world.time - world.random.uniform(0, 1000)
-        self._offset = world.random.uniform(0, 1000)
+        self._booted = scheduler.time - scheduler.random.uniform(0, 1000)
+        self._offset = scheduler.random.uniform(0, 1000)
         self._step_at = NEVER
         self._post_at = 0.0
         self._posts.clear()
-        self._striking = False
+        self._is_crash_scheduled = False
         disk = self.disk = Disk(
-            world,
+            scheduler,
             self.image,
             self.mode,
-            lambda records: self.checker.submitted(self, records),
-            lambda: self.checker.unit(self),
+            lambda records: self.checker.on_log_submit(self, records),
+            lambda: self.checker.on_checkpoint(self),
         )
         disk.healing = self.network.healing and self.options.disks_heal
         ports = Ports(
             send=self._send,
             post=partial(self._post, self.incarnation),
             fetch=partial(self._fetch, self.incarnation),
-            now=world.read,
-            boot=lambda: (world.time - self._booted) * self.rate * 1000,
+            now=scheduler.monotonic,
+            boot=lambda: (scheduler.time - self._booted) * self.rate * 1000,
             wall=self.wall,
-            random=Random(world.random.getrandbits(64)),
+            random=Random(scheduler.random.getrandbits(64)),
             round_trip=partial(self.network.round_trip, self.name),
         )
-        self.checker.started(self)
-        world.rate, world.offset = self.rate, self._offset
-        self.began = world.time
+        self.checker.on_start(self)
+        scheduler.rate, scheduler.offset = self.rate, self._offset
+        self.began = scheduler.time
         try:
             self.replica = Replica(
                 self.name,
@@ -153,49 +164,51 @@ class Process:
         except Exception as error:  # noqa: BLE001 - whatever else it is must not happen
             self.replica = None
             if self._wiped and isinstance(error, StorageFailed):
-                world.counts["empty disks refused"] += 1
-                world.tell(self.name, f"is refused: {error.message}")
+                scheduler.counts["empty disks refused"] += 1
+                scheduler.trace(self.name, f"is refused: {error.message}")
                 self.disk, self.retired = None, True
             else:
                 self.checker.violate("exception", f"{self.name} cannot start: {error!r}")
             return
-        self.replica.clock.can_jump = lambda: self.checker.time.allow_jump(self.name, world.time)
+        self.replica.clock.can_jump = lambda: self.checker.time.allow_jump(self.name, scheduler.time)
         if self._wiped:
             self.checker.violate("empty disk", f"{self.name} takes part again under its old id")
         if self.options.copy_seconds:  # Other runs keep the log for no member, so that they have many snapshots.
             self.replica.retention.set_members(self.founders)
             self.replica.retention.can_send = lambda peer, kind: True
-        if self.resident is not None:
-            self.resident.started()
+        if self.reconciler is not None:
+            self.reconciler.started()
         if self.make_planned_stop is not None:
             self.planned_stop = self.make_planned_stop(self.replica)
         engine = self.replica.engine
-        world.tell(self.name, f"starts: term {engine.term}, commit {engine.commit_index}, applied {engine.applied}")
-        disk.kick()
-        self.checker.after(self)
-        self.network.started(self.name)
+        scheduler.trace(
+            self.name, f"starts: term {engine.term}, commit {engine.commit_index}, applied {engine.applied}"
+        )
+        disk.start_writes()
+        self.checker.check_step(self)
+        self.network.on_process_up(self.name)
         self.wake()
 
     def crash(self, back_after: float | None = None) -> None:
         """Lose what is not durable. With `back_after`, start again so many seconds later."""
         if self.disk is None or not self.up:
             return
-        self.world.counts["crashes"] += 1
-        self.world.tell(self.name, "crashes")
+        self.scheduler.counts["crashes"] += 1
+        self.scheduler.trace(self.name, "crashes")
         self.replica = None
         self.disk.crash()
         self.disk = None
-        self.checker.unit(self)
-        self.checker.crashed(self)
-        self.network.gone(self.name)
+        self.checker.on_checkpoint(self)
+        self.checker.on_crash(self)
+        self.network.on_process_down(self.name)
         self.paused_until = 0.0
         if back_after is not None:
-            self.world.after(back_after, self.start)
+            self.scheduler.after(back_after, self.start)
 
-    def thaw(self) -> None:
+    def resume(self) -> None:
         """End a pause that has no end of its own, and take up what the storage threads have posted meanwhile."""
         self.paused_until = 0.0
-        self.world.after(0.0, partial(self._take_posts, self.incarnation))
+        self.scheduler.after(0.0, partial(self._take_posts, self.incarnation))
         self.wake()
 
     def retire(self) -> None:
@@ -206,23 +219,23 @@ class Process:
     def wipe(self, back_after: float) -> None:
         """Stop, lose both stores, and try to come back under the old id."""
         self.crash(back_after)
-        self.checker.wiped(self)
+        self.checker.on_wipe(self)
         self.image = MemoryDisk()
         self._wiped = True
 
-    def strike(self) -> None:
+    def crash_soon(self) -> None:
         """Crash within a moment, and be back at once: before the disk has caught up with what was said."""
-        if self._striking:
+        if self._is_crash_scheduled:
             return
-        random, incarnation = self.world.random, self.incarnation
-        self._striking = True
+        random, incarnation = self.scheduler.random, self.incarnation
+        self._is_crash_scheduled = True
 
-        def fall() -> None:
+        def crash_now() -> None:
             if self.up and self.incarnation == incarnation:
-                self.world.counts["strikes"] += 1
+                self.scheduler.counts["strikes"] += 1
                 self.crash(random.uniform(0.02, 0.1))
 
-        self.world.after(random.choice((0.001, 0.02, 0.1)) * random.random() + 1e-4, fall)
+        self.scheduler.after(random.choice((0.001, 0.02, 0.1)) * random.random() + 1e-4, crash_now)
 
     # ---- driving the replica
 
@@ -230,16 +243,16 @@ class Process:
         """Let the process do something, then look at what it did. Whatever it raises stops it (fail-stop)."""
         if self.replica is None or self.disk is None:
             return
-        world = self.world
-        world.rate, world.offset = self.rate, self._offset
-        self.began = world.time
+        scheduler = self.scheduler
+        scheduler.rate, scheduler.offset = self.rate, self._offset
+        self.began = scheduler.time
         try:
             work()
         except StorageFailed as error:
             if "failed" not in (self.disk.log.health, self.disk.tables.health):
                 self.checker.violate("exception", f"{self.name} stops: {error!r}, and its disk is well")
-            world.counts["stopped by their disk"] += 1
-            self.crash(world.random.uniform(0.5, 3.0))
+            scheduler.counts["stopped by their disk"] += 1
+            self.crash(scheduler.random.uniform(0.5, 3.0))
             return
         except Exception as error:  # noqa: BLE001 - whatever it is, it must not happen
             trace = error.__traceback__
@@ -249,61 +262,63 @@ class Process:
             self.checker.violate("exception", f"{self.name} stops: {error!r}{where}")
             self.crash(1.0)
             return
-        self.checker.after(self)
-        self.disk.kick()
+        self.checker.check_step(self)
+        self.disk.start_writes()
 
     @contextmanager
-    def watched(self) -> Iterator[None]:
+    def using_clock(self) -> Iterator[None]:
         """Let the block read this process's clock, without a trace in the run."""
-        world = self.world
-        before = (world.time, world.rate, world.offset)
-        world.rate = self.rate
-        world.offset = self._offset
+        scheduler = self.scheduler
+        before = (scheduler.time, scheduler.rate, scheduler.offset)
+        scheduler.rate = self.rate
+        scheduler.offset = self._offset
         yield
-        world.time, world.rate, world.offset = before
+        scheduler.time, scheduler.rate, scheduler.offset = before
 
     def wake(self) -> None:
         """Something happened: step soon."""
-        world = self.world
+        scheduler = self.scheduler
         self._step_within(
-            world.random.uniform(0.1, 1.0) if self.slow_until > world.time else world.random.uniform(0, 0.003)
+            scheduler.random.uniform(0.1, 1.0)
+            if self.slow_until > scheduler.time
+            else scheduler.random.uniform(0, 0.003)
         )
 
     def _step_within(self, seconds: float) -> None:
-        when = self.world.time + seconds
+        when = self.scheduler.time + seconds
         if when < self._step_at:
             self._step_at = when
-            self.world.at(when, partial(self._step, self.incarnation, when))
+            self.scheduler.at(when, partial(self._step, self.incarnation, when))
 
     def _step(self, incarnation: int, when: float) -> None:
         if incarnation != self.incarnation or self._step_at != when or self.replica is None:
             return
         self._step_at = NEVER
-        if self.paused_until > self.world.time:
-            self._step_within(self.paused_until - self.world.time)
+        if self.paused_until > self.scheduler.time:
+            self._step_within(self.paused_until - self.scheduler.time)
             return
         self.run(self.replica.step)
         if self.planned_stop is not None:
             self.run(self.planned_stop.step)
         if self.up:
-            random = self.world.random
-            slow = self.slow_until > self.world.time
+            random = self.scheduler.random
+            slow = self.slow_until > self.scheduler.time
             seconds = random.uniform(0.1, 1.0) if slow else random.uniform(0.02, 0.05)
             self._step_within(seconds * self.options.stretch)
 
     def _post(self, incarnation: int, work: Callable[[], None]) -> None:
         """From a storage thread: in order, and maybe a moment later."""
         if incarnation == self.incarnation:
-            random, now = self.world.random, self.world.time
+            random, now = self.scheduler.random, self.scheduler.time
             self._post_at = max(self._post_at, now + (0.0 if random.random() < 0.5 else random.uniform(0, 0.03)))
             self._posts.append((self._post_at, work))
-            self.world.at(self._post_at, partial(self._take_posts, incarnation))
+            self.scheduler.at(self._post_at, partial(self._take_posts, incarnation))
 
     def _take_posts(self, incarnation: int) -> None:
-        if self.paused_until > self.world.time:
-            self.world.at(self.paused_until, partial(self._take_posts, incarnation))
+        if self.paused_until > self.scheduler.time:
+            self.scheduler.at(self.paused_until, partial(self._take_posts, incarnation))
             return
-        while incarnation == self.incarnation and self.up and self._posts and self._posts[0][0] <= self.world.time:
+        while incarnation == self.incarnation and self.up and self._posts and self._posts[0][0] <= self.scheduler.time:
             self.run(self._posts.popleft()[1])
             self.wake()
 
@@ -311,15 +326,15 @@ class Process:
 
     def link_up(self, peer: str) -> None:
         if self.replica is not None:
-            if self.resident is not None:
-                self.resident.link_up(peer)
+            if self.reconciler is not None:
+                self.reconciler.link_up(peer)
             self.run(partial(self.replica.link_up, peer))
             self.wake()
 
     def link_down(self, peer: str) -> None:
         if self.replica is not None:
-            if self.resident is not None:
-                self.resident.link_down(peer)
+            if self.reconciler is not None:
+                self.reconciler.link_down(peer)
             if self.planned_stop is not None:
                 self.planned_stop.on_link_down(peer)
             self.run(partial(self.replica.link_down, peer))
@@ -327,7 +342,7 @@ class Process:
 
     def receive(self, peer: str, message: Message, note: object) -> None:
         if self.replica is not None:
-            self.checker.receives(self, peer, message, note)
+            self.checker.on_receive(self, peer, message, note)
             if self.planned_stop is not None and message["type"] == planned_stop.MESSAGE:
                 self.planned_stop.on_message(peer, message)
             else:
@@ -335,34 +350,34 @@ class Process:
             self.wake()
 
     def _send(self, peer: str, message: Message) -> bool:
-        sent = self.network.send(self.name, peer, message, self.checker.sends(self, peer, message))
+        sent = self.network.send(self.name, peer, message, self.checker.on_send(self, peer, message))
         if self.options.strikes and sent and self.replica is not None and not self.network.healing:
             journal = self.replica.journal
-            chance = STRIKES.get(message["type"])
-            if chance is not None and journal.ticket > journal.done and self.world.chance(chance):
-                self.strike()
+            chance = CRASH_CHANCE_AFTER_SEND.get(message["type"])
+            if chance is not None and journal.ticket > journal.done and self.scheduler.chance(chance):
+                self.crash_soon()
         return sent
 
     def _fetch(self, incarnation: int, peer: str) -> None:
         """A snapshot over a connection of its own: it may not come about, break, or arrive late."""
-        world, random = self.world, self.world.random
+        scheduler, random = self.scheduler, self.scheduler.random
 
-        def here() -> bool:
+        def is_same_incarnation() -> bool:
             return self.up and self.incarnation == incarnation
 
         def finish(installed: bool) -> None:
-            if here() and self.replica is not None:
-                world.counts["snapshots"] += installed
-                world.tell(self.name, f"snapshot of {peer}: {'installed' if installed else 'not installed'}")
+            if is_same_incarnation() and self.replica is not None:
+                scheduler.counts["snapshots"] += installed
+                scheduler.trace(self.name, f"snapshot of {peer}: {'installed' if installed else 'not installed'}")
                 self._post(incarnation, partial(self.replica.on_snapshot_done, installed))
-                if installed and self.options.strikes and world.chance(0.2):
-                    self.strike()
+                if installed and self.options.strikes and scheduler.chance(0.2):
+                    self.crash_soon()
 
         def begin() -> None:
             other = self.peers[peer]
-            if not here():
+            if not is_same_incarnation():
                 return
-            if other.disk is None or not self.network.reachable(self.name, peer) or world.chance(FETCH_FAILS):
+            if other.disk is None or not self.network.reachable(self.name, peer) or scheduler.chance(FETCH_FAILS):
                 finish(False)
                 return
             snapshot = other.disk.tables.snapshot()
@@ -370,45 +385,45 @@ class Process:
                 finish(False)
                 return
             chunks: list[Chunk] = list(snapshot.chunks)
-            broken = not self.network.healing and world.chance(0.1)
-            world.counts["broken snapshots"] += broken
+            broken = not self.network.healing and scheduler.chance(0.1)
+            scheduler.counts["broken snapshots"] += broken
 
             def arrive() -> None:
-                if here() and self.disk is not None:
+                if is_same_incarnation() and self.disk is not None:
                     self.disk.tables.install(snapshot.index, snapshot.anchor, _stream(chunks, broken), finish)
-                    self.disk.kick()
-                    if self.options.strikes and world.chance(0.2):
-                        self.strike()
+                    self.disk.start_writes()
+                    if self.options.strikes and scheduler.chance(0.2):
+                        self.crash_soon()
 
             seconds = random.uniform(0.005, 0.05 if self.network.healing else 1.0)
-            world.after(seconds + self.options.copy_seconds, arrive)
+            scheduler.after(seconds + self.options.copy_seconds, arrive)
 
-        world.after(random.uniform(0.005, 0.05 if self.network.healing else 0.5), begin)
+        scheduler.after(random.uniform(0.005, 0.05 if self.network.healing else 0.5), begin)
 
     # ---- what the replica tells
 
     def _applied(self, entry: Entry, touched: Collection[str]) -> None:
         if self.replica is not None:
-            self.checker.applied(self, entry)
+            self.checker.on_apply(self, entry)
 
     def _role(self) -> None:
         if self.replica is not None:
-            self.checker.role(self)
+            self.checker.on_role_change(self)
 
     def _health(self, health: str, detail: str) -> None:
-        self.world.tell(self.name, f"disk {health}: {detail}")
+        self.scheduler.trace(self.name, f"disk {health}: {detail}")
         if health == "failed":
-            self.world.after(0.0, partial(self._stop, self.incarnation))
+            self.scheduler.after(0.0, partial(self._stop, self.incarnation))
 
     def _stop(self, incarnation: int) -> None:
         if self.incarnation == incarnation:
-            self.crash(self.world.random.uniform(0.1, 1.0))
+            self.crash(self.scheduler.random.uniform(0.1, 1.0))
 
     # ---- clocks
 
     def wall(self) -> float:
         """This host's wall clock in milliseconds."""
-        return self.world.time * 1000 * self.rate + EPOCH_MS + self.wall_offset * 1000
+        return self.scheduler.time * 1000 * self.rate + EPOCH_MS + self.wall_offset * 1000
 
 
 def _stream(chunks: Sequence[Chunk], broken: bool) -> Iterator[Chunk]:

@@ -61,16 +61,16 @@ class Options:
     """Whether there is a single fault that lasts until the healing. The processes that it spares must make progress
     meanwhile.
     """
-    residents: bool = False
+    reconcilers: bool = False
     """Whether members, certificates and links follow the cluster's record, as under the product's reconciler."""
     dated: bool = False
-    """Whether certificates have dates, and all hosts are members before the trouble begins. Needs `residents`."""
+    """Whether certificates have dates, and all hosts are members before the trouble begins. Needs `reconcilers`."""
     observers: bool = False
-    """Whether some hosts join as observers, and members change their roles. Needs `residents`."""
+    """Whether some hosts join as observers, and members change their roles. Needs `reconcilers`."""
     destroyed: bool = False
     """Whether the cluster is dismantled in the end."""
     stops: bool = False
-    """Whether processes give up their votes at planned stops. Needs `residents`."""
+    """Whether processes give up their votes at planned stops. Needs `reconcilers`."""
     objects: bool = False
     """Whether the clients use a `Dict`, a `Counter` and a `Queue`, and nothing else."""
     batches: bool = False
@@ -273,7 +273,7 @@ def _members(random: Random) -> Options:
     bounds = replace(options.bounds, append_bytes=65_536, entry_bytes=2_000)  # a hierarchy does not fit into less
     return replace(
         options, voters=1, spares=6, faults=faults, faults_per_second=random.choice((0.7, 1.5)), bounds=bounds,
-        operations_per_second=8.0, residents=True, destroyed=random.random() < 0.3, seconds=30.0, healed=150.0,
+        operations_per_second=8.0, reconcilers=True, destroyed=random.random() < 0.3, seconds=30.0, healed=150.0,
         link_bytes=1 << 20, disks=("fast", "mixed"),
     )  # fmt: skip
 
@@ -301,7 +301,7 @@ def _renewal(random: Random) -> Options:
         faults = (*PARTITIONS, *CRASHES, "transfer", *("wrong dates",) * 8)
         options = replace(_members(random), faults=faults, destroyed=False)
     return replace(
-        options, voters=1, spares=random.choice((2, 2, 4)), residents=True, dated=True, operations_per_second=4.0,
+        options, voters=1, spares=random.choice((2, 2, 4)), reconcilers=True, dated=True, operations_per_second=4.0,
         seconds=16.0, sweep=2.0, healed=150.0,
     )  # fmt: skip
 

@@ -12,25 +12,25 @@ from typing import Final
 
 from tests.simulation.checker import Checker
 from tests.simulation.process import Process
+from tests.simulation.scheduler import Scheduler
 from tests.simulation.workload import Workload
-from tests.simulation.world import World
 
 SECONDS: Final = 5.0
 PROBE_SECONDS: Final = 0.4
 
 
 class Progress:
-    """Sends changes through the processes that are not `harmed`, which must be a majority, until the healing."""
+    """Sends changes through the processes that are not `faulty`, which must be a majority, until the healing."""
 
     def __init__(
         self,
-        world: World,
+        scheduler: Scheduler,
         processes: Mapping[str, Process],
-        harmed: Collection[str],
+        faulty: Collection[str],
         workload: Workload,
         checker: Checker,
     ) -> None:
-        self._world, self._processes, self._harmed = world, processes, harmed
+        self._scheduler, self._processes, self._faulty = scheduler, processes, faulty
         self._workload, self._checker = workload, checker
         self._newest = 0.0
         """When the newest change that has succeeded was sent."""
@@ -39,17 +39,20 @@ class Progress:
         self._open: set[tuple[str, float]] = set()
 
     def begin(self) -> None:
-        self._world.after(1.0, self._probe)
+        self._scheduler.after(1.0, self._probe)
 
     def _probe(self) -> None:
-        world = self._world
-        if not self._workload.patient:
-            probe = (world.random.choice([name for name in self._processes if name not in self._harmed]), world.time)
+        scheduler = self._scheduler
+        if not self._workload.is_healed:
+            probe = (
+                scheduler.random.choice([name for name in self._processes if name not in self._faulty]),
+                scheduler.time,
+            )
             self._open.add(probe)
             self._unheard |= {source for source, _ in self._processes[probe[0]].network.narrow}
             self._workload.probe(self._processes[probe[0]], partial(self._on_result, probe))
-            world.after(SECONDS, partial(self._judge, probe))
-            world.after(PROBE_SECONDS, self._probe)
+            scheduler.after(SECONDS, partial(self._judge, probe))
+            scheduler.after(PROBE_SECONDS, self._probe)
 
     def _on_result(self, probe: tuple[str, float]) -> None:
         self._open.discard(probe)
@@ -57,8 +60,8 @@ class Progress:
 
     def _judge(self, probe: tuple[str, float]) -> None:
         name, sent = probe
-        self._world.counts["probes"] += 1
-        if probe in self._open and name not in self._harmed and not (name in self._unheard and self._newest > sent):
+        self._scheduler.counts["probes"] += 1
+        if probe in self._open and name not in self._faulty and not (name in self._unheard and self._newest > sent):
             self._checker.violate(
                 "progress", f"a change at {name}, sent at {sent:.1f}, has no result after {SECONDS} s"
             )

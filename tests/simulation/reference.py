@@ -23,7 +23,7 @@ MASK: Final = (1 << 64) - 1
 RING: Final = "engine.ring"
 DONE, REJECTED, FAILED, UNKNOWN = 0, 1, 2, 3
 
-Told = Callable[[int, str, bytes, Value, list[Any], int], None]
+CommandCallback = Callable[[int, str, bytes, Value, list[Any], int], None]
 """(index, machine, id, command, result, stamp) of every command that was carried out."""
 
 
@@ -87,14 +87,16 @@ class _Rows:
 class Reference:
     """Fed with each committed entry once, in order. Everything by index; index 1 is the empty beginning."""
 
-    def __init__(self, machines: Iterable[StateMachine], founders: Iterable[str], ring: int, told: Told) -> None:
+    def __init__(
+        self, machines: Iterable[StateMachine], founders: Iterable[str], ring: int, on_command: CommandCallback
+    ) -> None:
         self._machines = {m.name: m for m in machines}
         self.tables: dict[str, dict[bytes, bytes]] = {
             f"{m.name}.{t}": {} for m in self._machines.values() for t in m.tables
         }
         self.tables[RING] = {}
         self._views = {name: _Rows(name, self.tables) for name in (*self._machines, "engine")}
-        self._capacity, self._told = ring, told
+        self._capacity, self._on_command = ring, on_command
         self._kept: list[tuple[int, list[bytes]]] = []
         self._recent: dict[bytes, list[list[Any]]] = {}
         """Id -> results, one a command."""
@@ -124,13 +126,13 @@ class Reference:
             voters = voters | {node} if action == "add" else voters - {node}
         elif command[:1] == b"\x00":
             stamp = max(stamp, int.from_bytes(command[1:9], "big"))
-            change = self._carry_out(index, unpack(command[9:]), stamp)
+            change = self._apply_operations(index, unpack(command[9:]), stamp)
         self.entries.append(entry)
         self.digests.append((self.digests[-1] + change) & MASK)
         self.stamps.append(stamp)
         self.voters.append(voters)
 
-    def _carry_out(self, index: int, operations: list[bytes], stamp: int) -> int:
+    def _apply_operations(self, index: int, operations: list[bytes], stamp: int) -> int:
         change, new = 0, []
         for machine, ident, submit_index, commands in self._with_one_id(operations):
             if ident in self._recent:
@@ -143,7 +145,7 @@ class Reference:
                 result, by = self._operation(machine, command, stamp)
                 change += by
                 results.append(result)
-                self._told(index, machine, ident, command, result, stamp)
+                self._on_command(index, machine, ident, command, result, stamp)
             if submit_index >= self._floor:
                 self.results[ident] = results
             self._recent[ident] = results

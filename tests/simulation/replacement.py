@@ -11,53 +11,55 @@ from functools import partial
 
 from raftcluster.consensus.voter_set import VoterChange
 from tests.simulation.process import Process
-from tests.simulation.world import World
+from tests.simulation.scheduler import Scheduler
 
-LOOK_SECONDS = 0.3
+POLL_SECONDS = 0.3
 
 
 class Replacement:
     """One such change. `done` once the voters are as wanted; the one that went does not come back."""
 
-    def __init__(self, world: World, going: Process, coming: Process, leader: Callable[[], Process | None]) -> None:
-        self.going, self.coming = going, coming
-        self._world, self._leader = world, leader
+    def __init__(
+        self, scheduler: Scheduler, outgoing: Process, incoming: Process, leader: Callable[[], Process | None]
+    ) -> None:
+        self.outgoing, self.incoming = outgoing, incoming
+        self._scheduler, self._leader = scheduler, leader
         self.done = False
-        coming.start()
-        self._look()
+        incoming.start()
+        self._poll()
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         leader = self._leader()
         if leader is not None and leader.replica is not None:
             self._step(leader)
         if not self.done:
-            self._world.after(LOOK_SECONDS, self._look)
+            self._scheduler.after(POLL_SECONDS, self._poll)
 
     def _step(self, leader: Process) -> None:
         replica = leader.replica
         assert replica is not None
-        voters, coming, going = replica.journal.voters(), self.coming.name, self.going.name
-        if coming not in voters:
-            if replica.has_caught_up(coming):
-                self._change(leader, VoterChange("add", coming))
-        elif leader is self.going:
+        voters, incoming, outgoing = replica.journal.voters(), self.incoming.name, self.outgoing.name
+        if incoming not in voters:
+            if replica.has_caught_up(incoming):
+                self._change(leader, VoterChange("add", incoming))
+        elif leader is self.outgoing:
             leader.run(partial(replica.leadership.transfer, None))
             leader.wake()
-        elif going in voters:
-            self._change(leader, VoterChange("rem", going))
+        elif outgoing in voters:
+            self._change(leader, VoterChange("rem", outgoing))
         elif not replica.journal.has_change_after(replica.engine.commit_index):
             self.done = True
-            self._world.counts["replacements"] += 1
-            self._world.tell(going, f"is replaced by {coming}")
-            self.going.retire()
+            self._scheduler.counts["replacements"] += 1
+            self._scheduler.trace(outgoing, f"is replaced by {incoming}")
+            self.outgoing.retire()
 
     def _change(self, leader: Process, change: VoterChange) -> None:
-        replica, counts = leader.replica, self._world.counts
+        replica, counts = leader.replica, self._scheduler.counts
         assert replica is not None
 
-        def told(committed: bool) -> None:
+        def on_result(committed: bool) -> None:
             if committed:
                 counts["voters added" if change.action == "add" else "voters removed"] += 1
 
-        leader.run(lambda: self._world.tell(leader.name, f"{change}: {replica.change_voters(change, told)}"))
+        leader.run(lambda: self._scheduler.trace(leader.name, f"{change}: {replica.change_voters(change, on_result)}"))
         leader.wake()

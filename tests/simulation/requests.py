@@ -9,7 +9,7 @@ from raftcluster.machine import ReadTables
 from raftcluster.notifications.machine import read_dropped, read_page
 from tests.simulation.checker import Checker
 from tests.simulation.process import Process
-from tests.simulation.world import World
+from tests.simulation.scheduler import Scheduler
 
 NAMES: Final = ("nightly", "report", "sync")
 TERMS_MS: Final = (1_000, 1_500, 3_000)
@@ -30,8 +30,8 @@ ENTRIES: Final = (
 class Requests:
     """The clients of these machines. They know what they were told, and no more."""
 
-    def __init__(self, world: World, checker: Checker) -> None:
-        self._world, self._checker = world, checker
+    def __init__(self, scheduler: Scheduler, checker: Checker) -> None:
+        self._scheduler, self._checker = scheduler, checker
         self._tokens: dict[str, int] = {}
         """Name -> the newest token that anybody was given."""
         self._captured = 0
@@ -44,7 +44,7 @@ class Requests:
 
     def lease(self) -> list[Any]:
         """Get one, keep one, or let one go."""
-        random = self._world.random
+        random = self._scheduler.random
         name = random.choice(NAMES)
         token, kind = self._tokens.get(name), random.random()
         if token is None or kind < 0.45:
@@ -56,14 +56,14 @@ class Requests:
             verb, other = random.choice(("renew", "release")), token + random.choice((-1, 1))
             if verb == "release":
                 # The next one may be somebody's when this comes: it is let go behind its holder's back.
-                self._checker.leases.given_up(name, other)
+                self._checker.leases.on_holder_gave_up(name, other)
             return [verb, name, other, 1_000][: 4 - (kind > 0.85)]
-        self._checker.leases.given_up(name, token)
+        self._checker.leases.on_holder_gave_up(name, token)
         return ["release", name, token]
 
     def notification(self) -> list[Any]:
         """Publish, mostly; see to one, move a cursor, forget a consumer."""
-        random = self._world.random
+        random = self._scheduler.random
         kind = random.random()
         if kind < 0.6 or not self._last:
             self._texts += 1
@@ -86,7 +86,7 @@ class Requests:
 
     def entry(self) -> list[Any]:
         """Add one or two to the lists, or take one out."""
-        random = self._world.random
+        random = self._scheduler.random
         effect, kind, pattern = random.choice(ENTRIES)
         if random.random() < 0.3:
             return ["remove", [["opt" if effect.startswith("opt-") else "rule", kind, pattern]], "admin", "n1", "gone"]
@@ -96,7 +96,7 @@ class Requests:
 
     def release(self) -> list[Any]:
         """Hold a message, claim a recipient's, say what became of it, discard one."""
-        random = self._world.random
+        random = self._scheduler.random
         kind = random.random()
         if kind < 0.2 or not self._captured:
             self._captured += 1
@@ -114,7 +114,7 @@ class Requests:
             ident, number, token = random.choice(self._claims[-4:])
             delivered = random.random() < 0.4
             if not delivered:
-                self._checker.quarantine.claims.given_up(f"{ident.hex()}/{number}", token)
+                self._checker.quarantine.claims.on_holder_gave_up(f"{ident.hex()}/{number}", token)
             return ["finish", ident, number, token, delivered, "250", "admin", "n1.test"]
         return ["discard", ident, "admin", "n1.test"]
 
@@ -125,28 +125,30 @@ class Requests:
         match machine, command:
             case "lease", ["acquire", name, _, _, term, _]:
                 self._tokens[name] = max(result[1][0], self._tokens.get(name, 0))
-                self._checker.leases.believed(name, result[1][0], asked, term / 1000)
+                self._checker.leases.on_holder_informed(name, result[1][0], asked, term / 1000)
             case "lease", ["renew", name, token, term]:
-                self._checker.leases.believed(name, token, asked, term / 1000)
+                self._checker.leases.on_holder_informed(name, token, asked, term / 1000)
             case "quarantine", ["claim", ident, number, _, _, _, term]:
                 self._claims.append((ident, number, result[1][0]))
-                self._checker.quarantine.claims.believed(f"{ident.hex()}/{number}", result[1][0], asked, term / 1000)
+                self._checker.quarantine.claims.on_holder_informed(
+                    f"{ident.hex()}/{number}", result[1][0], asked, term / 1000
+                )
             case "notifications", ["publish", *_]:
                 self._last = max(self._last, result[1][0])
 
     def read(self, process: Process) -> None:
         """A consumer reads on at this process, from what that holds itself."""
-        random, replica = self._world.random, process.replica
+        random, replica = self._scheduler.random, process.replica
         assert replica is not None
         consumer = random.choice(CONSUMERS)
         after = self._read[consumer] if random.random() < 0.8 else random.randint(0, self._last)
         tables: ReadTables = replica.applier.tables("notifications")
 
-        def look() -> None:
+        def on_readable() -> None:
             time = replica.time()
             page = read_page(tables, time, after, PAGE)
-            self._checker.notifications.page(process.name, after, page, time)
+            self._checker.notifications.check_page(process.name, after, page, time)
             reached = read_dropped(tables) if page is None else page.reached
             self._read[consumer] = max(self._read[consumer], reached)
 
-        process.run(partial(look))
+        process.run(partial(on_readable))

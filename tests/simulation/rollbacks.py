@@ -34,7 +34,7 @@ from raftcluster.consensus.operations import Ring
 from raftcluster.consensus.table_comparer import DIVERGED
 from raftcluster.internal import limits
 from tests.simulation.light_cluster import LightCluster
-from tests.simulation.world import World
+from tests.simulation.scheduler import Scheduler
 from tests.support.memory_storage import MemoryDisk
 
 PROFILES = ("rollback", "rollback_majority", "rollback_recent")
@@ -43,27 +43,27 @@ RECEIPT_SECONDS = 2 * limits.EVIDENCE_SECONDS + 0.5
 PATIENCE = 15.0
 
 
-def snapshot(node):
+def copy_disk(node):
     image = MemoryDisk()
     vars(image).update(deepcopy({**vars(node.image), "log": None, "store": None}))
     return image, node.evidence
 
 
-def run(profile: str, world: World, disabled) -> list[str]:
+def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
     """The violations of one run."""
-    random, is_recent = world.random, profile == "rollback_recent"
+    random, is_recent = scheduler.random, profile == "rollback_recent"
     size = random.choice((2, 3, 3, 3, 3, 5))
-    cluster = LightCluster(world, size, 256 if is_recent else random.choice((0, 2, 256)), disabled)
+    cluster = LightCluster(scheduler, size, 256 if is_recent else random.choice((0, 2, 256)), disabled)
     nodes, spare = list(cluster.nodes.values()), (size - 1) // 2
 
-    def work(most):
+    def write_some(most):
         return all(cluster.write(PATIENCE) for _ in range(random.randint(1, most)))
 
     for node in nodes:
         node.start()
-    work(3)
+    write_some(3)
     if random.random() < 0.3:  # A crash is no rollback.
-        world.after(0, lambda: cluster.network.second())
+        scheduler.after(0, lambda: cluster.network.open_second_connection())
         cluster.wait(random.uniform(0, 0.1))
         (node := random.choice(nodes)).crash()
         node.start()
@@ -77,14 +77,14 @@ def run(profile: str, world: World, disabled) -> list[str]:
     intact = [node for node in awake if node not in victims]
     snapshots = []
     for node in victims:
-        snapshots.append(snapshot(node))
-        world.tell(node.name, "is copied")
+        snapshots.append(copy_disk(node))
+        scheduler.trace(node.name, "is copied")
         if random.random() < 0.3:
-            work(2)
+            write_some(2)
     if random.random() < 0.4:  # The silent case: both histories will have a term of the same number.
         random.choice(awake).replica.leadership.transfer()
         cluster.wait(0.2)
-    if not work(6):
+    if not write_some(6):
         return ["liveness: nothing is acknowledged before the rollback"]
     cluster.wait(0 if is_recent else RECEIPT_SECONDS)
     held = {node: node.ledger() for node in intact}
@@ -100,25 +100,25 @@ def run(profile: str, world: World, disabled) -> list[str]:
             node.crash()
     for node, (image, evidence) in zip(victims, snapshots, strict=True):
         node.crash()
-        world.tell(node.name, "is put back")
-        world.counts["rollbacks"] += 1
+        scheduler.trace(node.name, "is put back")
+        scheduler.counts["rollbacks"] += 1
         node.image, node.evidence = image, evidence if is_recent or random.random() < 0.9 else node.evidence
     before = len(cluster.acknowledged)
     for node in victims + sleepers:
         node.start()
     if are_away:
         if all(cluster.write(2.5, victims + sleepers) for _ in range(random.randint(1, 12))):
-            world.counts["second histories"] += 1
+            scheduler.counts["second histories"] += 1
         cluster.wait(random.choice((0, RECEIPT_SECONDS)) if is_recent else RECEIPT_SECONDS)
         if sleepers and not is_recent and random.random() < 0.5:  # The misled meet the intact nodes first.
             for node in victims:
                 node.crash()
-                world.after(2.0, node.start)
+                scheduler.after(2.0, node.start)
     else:
         for one, other in product(intact, victims + sleepers):  # A host that is up again resets its old connections.
             if one.up:
                 cluster.network.drop(one.name, other.name)
-                cluster.network.started(one.name)
+                cluster.network.on_process_up(one.name)
         cluster.write(0.62, victims)
     misled = {node: node.ledger() for node in sleepers}
     unheard = [node for node in victims if are_away and node.name in node.rollback_detector.evidence.excluded]
@@ -136,7 +136,7 @@ def run(profile: str, world: World, disabled) -> list[str]:
             if node is victim or (victim not in unheard and victim.name not in node.rollback_detector.evidence.excluded)
         ]
 
-    cluster.wait(PATIENCE, lambda: has_met(nodes) and not unnoticed())
+    cluster.wait(PATIENCE, lambda: have_all_reconnected(nodes) and not unnoticed())
 
     def has_quorum():
         names = {node.name for node in cluster.running}
@@ -154,31 +154,33 @@ def run(profile: str, world: World, disabled) -> list[str]:
 
     def were_alike(one, other):
         """True if they were alike when they met. On each side of the rollback, all had begun with one history."""
-        return (one in intact) == (other in intact) or are_alike(before_meeting[one], before_meeting[other])
+        return (one in intact) == (other in intact) or are_prefix_consistent(before_meeting[one], before_meeting[other])
 
     def silent_differences():
         return [
             f"silent difference: {one.name} has {one.ledger()}, {other.name} {other.ledger()}"
             for one, other in combinations([node for node in nodes if node.up or node in diverged(nodes)], 2)
             if other.name not in one.rollback_detector.evidence.forked
-            and not are_alike(one.ledger(), other.ledger())
+            and not are_prefix_consistent(one.ledger(), other.ledger())
             and not (were_alike(one, other) and is_reported(one, other))
         ]
 
     # A fork that closes a link is told on the next one, and the table comparer needs some rounds.
-    cluster.wait(PATIENCE, lambda: has_met(nodes) and not silent_differences())
-    world.counts["diverged"] += bool(cluster.reports)
-    world.counts["untold"] += not intact and len(cluster.running) == size
-    world.counts["stopped"] += size - len(cluster.running)
+    cluster.wait(PATIENCE, lambda: have_all_reconnected(nodes) and not silent_differences())
+    scheduler.counts["diverged"] += bool(cluster.reports)
+    scheduler.counts["untold"] += not intact and len(cluster.running) == size
+    scheduler.counts["stopped"] += size - len(cluster.running)
 
     for node, numbers in (held | misled).items():
         # After a crash without a quorum, the last commands are in the log and wait to be applied again.
         now, journal = node.ledger(), node.replica.journal
-        if not are_alike(now, numbers) or (len(now) < len(numbers) and node.replica.engine.applied == journal.last[1]):
+        if not are_prefix_consistent(now, numbers) or (
+            len(now) < len(numbers) and node.replica.engine.applied == journal.last[1]
+        ):
             found.append(f"lost: {node.name} had {numbers} and has {now}")
     if intact and not are_away:
         for node in victims:
-            if set(node.ledger()) & set(cluster.acknowledged[before:]) and not are_alike(
+            if set(node.ledger()) & set(cluster.acknowledged[before:]) and not are_prefix_consistent(
                 node.ledger(), held[intact[0]]
             ):
                 found.append(f"too late: {node.name} has decided by old data")
@@ -189,9 +191,9 @@ def run(profile: str, world: World, disabled) -> list[str]:
             found.append(f"false alarm: {node.name} excludes {sorted(innocent)}")
     for one, other in combinations(cluster.running, 2):
         if other.name in one.rollback_detector.evidence.forked:
-            world.counts["forks"] += 1
+            scheduler.counts["forks"] += 1
             if intact and not (are_away and {one, other} & {*sleepers, *victims}):
-                world.counts["forks of intact nodes"] += 1
+                scheduler.counts["forks of intact nodes"] += 1
                 if not (is_recent and have_forked(one, other)):
                     found.append(f"false alarm: {one.name} stays apart from {other.name}")
     if cluster.reports and not any(have_forked(one, other) for one, other in combinations(nodes, 2)):
@@ -216,7 +218,7 @@ def is_reported(one, other):
 
 def have_forked(one, other):
     """True if their ledgers, or the committed entries that both logs still hold, show two histories."""
-    if not are_alike(one.ledger(), other.ledger()):
+    if not are_prefix_consistent(one.ledger(), other.ledger()):
         return True
     logs = one.replica.journal, other.replica.journal
     first = max(log.first_index for log in logs) + 1  # The first entry may be a placeholder.
@@ -224,7 +226,7 @@ def have_forked(one, other):
     return any(logs[0].get(index) != logs[1].get(index) for index in range(first, last + 1))
 
 
-def has_met(nodes):
+def have_all_reconnected(nodes):
     """True once each node is stopped for good, or has admitted or refused all others."""
     left = [node for node in nodes if node.up or node.name not in node.evidence["excluded"]]
     return all(
@@ -236,6 +238,6 @@ def has_met(nodes):
     )
 
 
-def are_alike(one, other):
+def are_prefix_consistent(one, other):
     """True if one ledger begins with the other."""
     return one[: len(other)] == other[: len(one)]

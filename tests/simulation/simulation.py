@@ -17,16 +17,16 @@ from tests.simulation import clones, damage, observers, rollbacks
 from tests.simulation.checker import Checker
 from tests.simulation.faults import Faults
 from tests.simulation.health import HealthWatch
+from tests.simulation.membership import Membership
 from tests.simulation.network import Network
 from tests.simulation.objects import ObjectWorkload
 from tests.simulation.process import Process, machines
 from tests.simulation.profiles import Options, options_of
 from tests.simulation.progress import Progress
-from tests.simulation.resident import DATE_CHECKS
-from tests.simulation.residents import Residents
+from tests.simulation.reconciler import DATE_CHECKS
+from tests.simulation.scheduler import Scheduler
 from tests.simulation.stops import Stops
 from tests.simulation.workload import BatchWorkload, Workload
-from tests.simulation.world import World
 
 LIGHT: Final = {profile: kind.run for kind in (rollbacks, clones, damage) for profile in kind.PROFILES}
 """Profiles with checks of their own, on the cluster of `light_cluster`."""
@@ -62,107 +62,111 @@ class Simulation:
     ) -> None:
         self.profile, self.seed = profile, seed
         self.options = options or options_of(profile, seed)
-        self.world = World(f"{profile}/{seed}", story)
+        self.scheduler = Scheduler(f"{profile}/{seed}", story)
         founders = [f"n{i}" for i in range(1, self.options.voters + 1)]
         names = founders + [f"s{i}" for i in range(1, self.options.spares + 1)]
         self.processes: dict[str, Process] = {}
         ring, compare = self.options.bounds.ring, self.options.compare
         self.checker = Checker(
-            self.world, self.processes, founders, machines(self.options), ring, compare, NOTIFICATIONS
+            self.scheduler, self.processes, founders, machines(self.options), ring, compare, NOTIFICATIONS
         )
         guards = [each for each in disabled if each not in {*DATE_CHECKS, *STOP_RULES, *observers.MECHANISMS}]
         for name in names:
-            self.processes[name] = Process(name, founders, self.world, self.options, self.checker, guards)
-        self.network = Network(self.world, self.options, self.processes)
+            self.processes[name] = Process(name, founders, self.scheduler, self.options, self.checker, guards)
+        self.network = Network(self.scheduler, self.options, self.processes)
         for process in self.processes.values():
             process.network, process.peers = self.network, self.processes
         kind = ObjectWorkload if self.options.objects else BatchWorkload if self.options.batches else Workload
-        self.workload = kind(self.world, self.options, self.processes, self.checker)
-        self.health = HealthWatch(self.world, self.processes)
+        self.workload = kind(self.scheduler, self.options, self.processes, self.checker)
+        self.health = HealthWatch(self.scheduler, self.processes)
         self.workload.on_answer = self.health.on_answer
-        self.residents: Residents | None = None
-        if self.options.residents:
-            self.residents = residents = Residents(self.world, self.processes, founders[0], self.checker, disabled)
-            self.network.admits, self.checker.record = residents.admits, residents.committed
+        self.membership: Membership | None = None
+        if self.options.reconcilers:
+            self.membership = membership = Membership(
+                self.scheduler, self.processes, founders[0], self.checker, disabled
+            )
+            self.network.admits, self.checker.on_cluster_command = membership.admits, membership.committed
         self.faults = Faults(
-            self.world, self.options, self.processes, self.network, self.workload.burst, self.residents
+            self.scheduler, self.options, self.processes, self.network, self.workload.burst, self.membership
         )
         if self.options.stops:
-            self.faults.stops = Stops(self.world, self.processes, self.checker, disabled)
+            self.faults.stops = Stops(self.scheduler, self.processes, self.checker, disabled)
         self._founders = founders
 
     def begin(self) -> None:
         """Take the engine's clock, let few notifications be kept, and start the founders."""
         logging.getLogger("raftcluster").setLevel(logging.CRITICAL + 1)
         logging.getLogger("raftcluster.consensus.pysyncobj").setLevel(logging.CRITICAL + 1)
-        pysyncobj_adapter.use_clock(self.world.read)
+        pysyncobj_adapter.use_clock(self.scheduler.monotonic)
         notifications_machine.NOTIFICATIONS = NOTIFICATIONS  # type: ignore[misc]
-        world = self.world
-        world.tell("", f"-- {self.profile}/{self.seed}: {self.options}")
+        scheduler = self.scheduler
+        scheduler.trace("", f"-- {self.profile}/{self.seed}: {self.options}")
         for name in self._founders:
-            world.after(world.random.uniform(0, 0.1), self.processes[name].start)
+            scheduler.after(scheduler.random.uniform(0, 0.1), self.processes[name].start)
         self._sweep()
 
     def run(self) -> Outcome:
         """Carry it out, up to the first violation."""
-        world = self.world
+        scheduler = self.scheduler
         self.begin()
-        if self.residents is not None:
-            self.residents.begin()
+        if self.membership is not None:
+            self.membership.begin()
             if self.options.dated:
                 for _ in range(self.options.spares):
-                    self.residents.admit()
+                    self.membership.admit()
                 self._until_healthy(list(self.processes))
             if self.options.observers:
-                for _ in range(self.options.spares - world.random.randint(0, 1)):
-                    self.residents.admit()
-                world.run(world.time + 3.0, self._failed)
+                for _ in range(self.options.spares - scheduler.random.randint(0, 1)):
+                    self.membership.admit()
+                scheduler.run(scheduler.time + 3.0, self._failed)
         self.health.begin()
         self.workload.begin()
         self.faults.begin()
         if self.options.lasting:
-            Progress(world, self.processes, self.faults.harmed, self.workload, self.checker).begin()
-        world.run(world.time + self.options.seconds, self._failed)
+            Progress(scheduler, self.processes, self.faults.faulty, self.workload, self.checker).begin()
+        scheduler.run(scheduler.time + self.options.seconds, self._failed)
         # Half of the runs heal without load, because new entries would hide a member that needs them to get going.
         healed = self.heal(under_load=self.options.heals_under_load or self.seed % 2 == 1)
         for text in health.violations(self.health.signs):
             self.checker.violate("health", text)
-        if self.residents is not None and self.options.observers and not self.options.destroyed and not self._failed():
-            observers.renew_without_observers(world, self.residents, lambda: self._until_healthy(list(self.processes)))
+        if self.membership is not None and self.options.observers and not self.options.destroyed and not self._failed():
+            observers.renew_without_observers(
+                scheduler, self.membership, lambda: self._until_healthy(list(self.processes))
+            )
         if not self._failed():
             self.workload.finish()
         if not self._failed():
-            self.checker.sweep()
+            self.checker.check_periodic()
             self.checker.finish()
-        counts = world.counts
+        counts = scheduler.counts
         counts["passed"] = self.checker.greylist.passed
         counts["timelines"] = self.checker.time.timelines
         counts["leases"] = self.checker.leases.granted
         counts["published"] = self.checker.notifications.published
         counts["released"] = self.checker.quarantine.delivered
-        return Outcome(self.profile, self.seed, self.checker.violations, counts, world.fingerprint, healed)
+        return Outcome(self.profile, self.seed, self.checker.violations, counts, scheduler.fingerprint, healed)
 
     def _failed(self) -> bool:
         return bool(self.checker.violations)
 
     def _sweep(self) -> None:
-        self.checker.sweep()
-        self.checker.same_tables(self.world.random.choice(list(self.processes.values())))
-        self.world.after(self.options.sweep, self._sweep)
+        self.checker.check_periodic()
+        self.checker.check_tables(self.scheduler.random.choice(list(self.processes.values())))
+        self.scheduler.after(self.options.sweep, self._sweep)
 
     def heal(self, *, under_load: bool = False) -> float:
         """Liveness: runs apart from the trouble, so that it may ask for more."""
-        began = self.world.time
-        self.workload.patient = True
-        if self.residents is not None:
-            self.residents.healed = True
+        began = self.scheduler.time
+        self.workload.is_healed = True
+        if self.membership is not None:
+            self.membership.healed = True
         if self.options.part:
-            self._until_healthy(self.faults.heal_in_part(self._founders))
+            self._until_healthy(self.faults.heal_majority(self._founders))
         self.faults.heal()
         if under_load and not self.options.part and not self.options.destroyed:
             self._catch_up_under_load()
         self._until_healthy(list(self.processes))
-        return self.world.time - began
+        return self.scheduler.time - began
 
     def _catch_up_under_load(self) -> None:
         self.workload.is_steady = True
@@ -175,41 +179,43 @@ class Simulation:
 
         This ends if there is no leader for too long, which `_until_healthy` then finds.
         """
-        world = self.world
-        led_at = world.time
-        while not self._failed() and world.time < led_at + self.options.healed:
-            world.run(world.time + 0.25, self._failed)
+        scheduler = self.scheduler
+        led_at = scheduler.time
+        while not self._failed() and scheduler.time < led_at + self.options.healed:
+            scheduler.run(scheduler.time + 0.25, self._failed)
             up = {name: each.replica for name, each in self.processes.items() if each.replica is not None}
             leaders = [each for each in up.values() if each.engine.is_leader]
             if leaders:
-                led_at = world.time
+                led_at = scheduler.time
                 leader = max(leaders, key=lambda each: each.engine.term)
                 members = up.keys() & {leader.me, *match_indexes(leader)}
-                yield catching_up.Positions(world.time, {name: up[name].engine.applied for name in members})
+                yield catching_up.Positions(scheduler.time, {name: up[name].engine.applied for name in members})
 
-    def _until_healthy(self, well: list[str]) -> None:
+    def _until_healthy(self, healthy: list[str]) -> None:
         """Until those have a leader, and all clients their answers."""
-        world = self.world
-        began = world.time
+        scheduler = self.scheduler
+        began = scheduler.time
         for _ in range(3):
             self.workload.operation()
         while not self._failed():
-            world.run(world.time + 0.5, self._failed)
-            wanting = self._wanting(well)
-            if not wanting:
-                world.run(world.time + 0.5, self._failed)
-                if not self._wanting(well):
+            scheduler.run(scheduler.time + 0.5, self._failed)
+            unmet_condition = self._unmet_condition(healthy)
+            if not unmet_condition:
+                scheduler.run(scheduler.time + 0.5, self._failed)
+                if not self._unmet_condition(healthy):
                     break
-            elif world.time > began + self.options.healed:
-                self.checker.violate("liveness", f"{wanting} {self.options.healed} s after the last fault")
+            elif scheduler.time > began + self.options.healed:
+                self.checker.violate("liveness", f"{unmet_condition} {self.options.healed} s after the last fault")
 
-    def _wanting(self, well: list[str]) -> str:
+    def _unmet_condition(self, healthy: list[str]) -> str:
         """What these are missing of a healthy cluster; empty when nothing is."""
         if self.faults.stops is not None and (unfinished := self.faults.stops.unfinished()):
             return f"{unfinished} have not stopped"
-        if self.residents is not None and (wanting := self.residents.wanting() or self.residents.destroying):
-            return "" if wanting is True else str(wanting)
-        up = [p.replica for p in self.processes.values() if p.replica is not None and p.name in well]
+        if self.membership is not None and (
+            unmet_condition := self.membership.unmet_condition() or self.membership.destroying
+        ):
+            return "" if unmet_condition is True else str(unmet_condition)
+        up = [p.replica for p in self.processes.values() if p.replica is not None and p.name in healthy]
         leaders = [r for r in up if r.engine.is_leader]
         if not leaders:
             return "no leader " + str([(r.me, r.engine.term, sorted(r.journal.voters())) for r in up])
@@ -227,7 +233,7 @@ class Simulation:
                     f"{replica.journal.last[1]}, follows {engine.leader}; the leader {leader.me} is at {last}"
                 )
         missing = leader.journal.voters() - {r.me for r in up}
-        if missing and len(well) == len(self.processes):
+        if missing and len(healthy) == len(self.processes):
             return f"{sorted(missing)} are not up"
         if self.faults.replacing:
             return f"{self.faults.replacing} are not replaced"
@@ -241,7 +247,9 @@ def simulate(
 ) -> Outcome:
     """The run of one seed."""
     if profile in LIGHT:
-        world = World(f"{profile}/{seed}", story)
-        return Outcome(profile, seed, LIGHT[profile](profile, world, disabled), world.counts, world.fingerprint)
+        scheduler = Scheduler(f"{profile}/{seed}", story)
+        return Outcome(
+            profile, seed, LIGHT[profile](profile, scheduler, disabled), scheduler.counts, scheduler.fingerprint
+        )
     with observers.without(disabled):
         return Simulation(profile, seed, disabled=disabled, story=story).run()

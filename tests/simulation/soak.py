@@ -47,7 +47,7 @@ OPTIONS: Final = Options(
     ),
 )  # fmt: skip
 OURS: Final = ("raftcluster.",)
-FILLS: Final = {
+HIGH_BOUNDS: Final = {
     "rows of config.history": 3 * limits.HISTORY_REVISIONS,
     "rows of config.changes": config_machine.CONFIG_CHANGES,
     "disk: bytes of tables, in hundreds": 10_000,
@@ -58,7 +58,7 @@ PEAK_SLACK: Final = 40
 """The last third of the hours may peak at so much more than the one before: what is bounded by chance is not exact."""
 
 
-def holdings(replica: Replica) -> dict[str, int]:
+def container_sizes(replica: Replica) -> dict[str, int]:
     """Attribute path -> how many items it holds, those of containers within it included."""
     found: Counter[str] = Counter()
     seen: set[int] = set()
@@ -105,7 +105,7 @@ def _items(container: Sized) -> int:
     return len(container) + sum(len(v) for v in inner)
 
 
-def on_disk(process: Process) -> dict[str, int]:
+def disk_usage(process: Process) -> dict[str, int]:
     """Rows and bytes that the in-memory stores hold, without the ledger's lines, which grow by design."""
     image, found = process.image, {}
     kept = {name: rows for name, rows in image.tables.items() if name != "ledger.lines"}
@@ -126,44 +126,44 @@ class Soak:
 
     def __init__(self, hours: float, seed: int, waits: tuple[int, int, int] = OPTIONS.waits) -> None:
         self.hours = hours
-        self.run = Simulation("soak", seed, options=replace(OPTIONS, waits=waits))
+        self.simulation = Simulation("soak", seed, options=replace(OPTIONS, waits=waits))
         self.peaks: dict[str, list[int]] = {}
         self._began = 0.0
         self._slots = max(3, round(hours))
 
-    def carry_out(self) -> list[str]:
+    def run(self) -> list[str]:
         """Violations of the checker, and what has grown."""
-        run = self.run
+        run = self.simulation
         run.begin()
         run.workload.begin()
         run.faults.begin()
-        self._began = run.world.time
+        self._began = run.scheduler.time
         self._sample()
         end = self._began + self.hours * 3600
-        run.world.run(end, lambda: bool(run.checker.violations))
+        run.scheduler.run(end, lambda: bool(run.checker.violations))
         run.heal()
         if not run.checker.violations:
-            run.checker.sweep()
+            run.checker.check_periodic()
             run.checker.finish()
-        return run.checker.violations or self.grown()
+        return run.checker.violations or self.growth_violations()
 
     def _sample(self) -> None:
-        world = self.run.world
-        slot = int((world.time - self._began) / (self.hours * 3600) * self._slots)
-        for process in self.run.processes.values():
+        scheduler = self.simulation.scheduler
+        slot = int((scheduler.time - self._began) / (self.hours * 3600) * self._slots)
+        for process in self.simulation.processes.values():
             if process.replica is not None and slot < self._slots:
-                for name, size in (holdings(process.replica) | on_disk(process)).items():
+                for name, size in (container_sizes(process.replica) | disk_usage(process)).items():
                     peaks = self.peaks.setdefault(name, [0] * self._slots)
                     peaks[slot] = max(peaks[slot], size)
-        world.after(SAMPLE_SECONDS, self._sample)
+        scheduler.after(SAMPLE_SECONDS, self._sample)
 
-    def grown(self) -> list[str]:
+    def growth_violations(self) -> list[str]:
         """What peaks higher in the last third of the time than the third before allows."""
         third = self._slots // 3
         found = []
         for name, peaks in sorted(self.peaks.items()):
             before, last = max(peaks[third:-third]), max(peaks[-third:])
-            if last > max(before * PEAK_SHARE + PEAK_SLACK, FILLS.get(name, 0)):
+            if last > max(before * PEAK_SHARE + PEAK_SLACK, HIGH_BOUNDS.get(name, 0)):
                 found.append(f"growth: {name} peaks at {last} in the last third, at {before} in the one before")
         return found
 
@@ -182,8 +182,8 @@ def report(hours: float, seed: int) -> int:
     """Run it, print the figures; 1 when anything was violated or has grown."""
     began = time.process_time()
     soak = Soak(hours, seed)
-    wrong = soak.carry_out()
-    counts = soak.run.world.counts
+    wrong = soak.run()
+    counts = soak.simulation.scheduler.counts
     print(soak.figures())
     print(
         f"{len(soak.peaks)} quantities, {hours:g} h of virtual time, seed {seed}, "

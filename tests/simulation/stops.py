@@ -18,9 +18,9 @@ from raftcluster.node.planned_stop import GIVE_UP_SECONDS, PlannedStop, StopOutc
 from tests.simulation.checker import Checker
 from tests.simulation.process import Process
 from tests.simulation.profiles import FROZEN_STOP, STOPS
-from tests.simulation.world import World
+from tests.simulation.scheduler import Scheduler
 
-LOOK_SECONDS: Final = 0.02
+POLL_SECONDS: Final = 0.02
 RETURN_SECONDS: Final = 3.0
 """A process that is to be stopped again at its return is waited for this long."""
 LATE_SECONDS: Final = 8.0
@@ -31,9 +31,9 @@ class Stops:
     """Gives each process its `PlannedStop`, begins stops, and checks them."""
 
     def __init__(
-        self, world: World, processes: Mapping[str, Process], checker: Checker, disabled: Collection[str]
+        self, scheduler: Scheduler, processes: Mapping[str, Process], checker: Checker, disabled: Collection[str]
     ) -> None:
-        self._world = world
+        self._scheduler = scheduler
         self._processes = processes
         self._checker = checker
         self._stopping: dict[str, tuple[int, float]] = {}
@@ -42,11 +42,11 @@ class Stops:
         """Maps each process that has stopped without its vote to its incarnation then."""
         for process in processes.values():
             process.make_planned_stop = lambda replica: PlannedStop(replica, lambda peer: True, disabled)
-        self._look()
+        self._poll()
 
     def begin(self, kind: str) -> None:
         """Carry out one of `STOPS`, or `FROZEN_STOP`."""
-        random = self._world.random
+        random = self._scheduler.random
         running = [each for each in self._processes.values() if each.up]
         random.shuffle(running)
         if not running or (kind == FROZEN_STOP and self._stopping):
@@ -56,13 +56,15 @@ class Stops:
         self._stop(first, back_after)
         if kind == FROZEN_STOP:
             for other in others:
-                other.paused_until = self._world.time + 2 * GIVE_UP_SECONDS
+                other.paused_until = self._scheduler.time + 2 * GIVE_UP_SECONDS
         elif kind == "stop at the return":
-            self._stop_at_return(first, first.incarnation, until=self._world.time + RETURN_SECONDS)
+            self._stop_at_return(first, first.incarnation, until=self._scheduler.time + RETURN_SECONDS)
         elif others and kind == "stop both":
-            self._world.after(random.choice((0.0, random.uniform(0, 0.3))), partial(self._stop, others[0], back_after))
+            self._scheduler.after(
+                random.choice((0.0, random.uniform(0, 0.3))), partial(self._stop, others[0], back_after)
+            )
         elif others and kind == "stop in turn":
-            self._world.after(back_after + random.uniform(0.1, 1.0), partial(self._stop, others[0], back_after))
+            self._scheduler.after(back_after + random.uniform(0.1, 1.0), partial(self._stop, others[0], back_after))
 
     def unfinished(self) -> list[str]:
         """Return the processes that were told to stop, and still run."""
@@ -75,8 +77,8 @@ class Stops:
     def _stop(self, process: Process, back_after: float) -> None:
         if process.replica is None or process.planned_stop is None or process.name in self.unfinished():
             return
-        self._world.tell(process.name, "is told to stop")
-        self._stopping[process.name] = (process.incarnation, self._world.time)
+        self._scheduler.trace(process.name, "is told to stop")
+        self._stopping[process.name] = (process.incarnation, self._scheduler.time)
         partners = {}
         for name in sorted(process.replica.guard.linked):
             peer = self._processes[name]
@@ -93,14 +95,14 @@ class Stops:
             if any(each.engine.is_leader and process.name in each.journal.voters() for each in replicas):
                 self._stop(process, back_after=1.0)
                 return
-        if self._world.time < until:
-            self._world.after(0.001, partial(self._stop_at_return, process, incarnation, until))
+        if self._scheduler.time < until:
+            self._scheduler.after(0.001, partial(self._stop_at_return, process, incarnation, until))
 
     def _on_done(self, process: Process, partners: Mapping[str, int], back_after: float, outcome: StopOutcome) -> None:
         """End the process a moment later, since the product closes its servers first."""
-        world = self._world
-        world.tell(process.name, f"may stop: {outcome}")
-        world.counts["votes given up" if outcome.is_given_up else "stops with a vote"] += 1
+        scheduler = self._scheduler
+        scheduler.trace(process.name, f"may stop: {outcome}")
+        scheduler.counts["votes given up" if outcome.is_given_up else "stops with a vote"] += 1
         incarnation = process.incarnation
         if outcome.is_given_up:
             self._away[process.name] = incarnation
@@ -115,16 +117,16 @@ class Stops:
             if self._runs(process.name, incarnation):
                 process.crash(back_after)
 
-        world.after(world.random.choice((0.001, world.random.uniform(0.001, 0.5))), end)
+        scheduler.after(scheduler.random.choice((0.001, scheduler.random.uniform(0.001, 0.5))), end)
 
     @staticmethod
     def _is_calm(process: Process) -> bool:
         return set(process.options.faults) <= set(STOPS)
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         for name in self.unfinished():
             _, since = self._stopping[name]
-            if self._world.time - since > GIVE_UP_SECONDS + LATE_SECONDS:
+            if self._scheduler.time - since > GIVE_UP_SECONDS + LATE_SECONDS:
                 self._checker.violate("stops", f"the stop of {name} hangs")
         self._away = {name: its for name, its in self._away.items() if self._processes[name].incarnation == its}
         for process in self._processes.values():
@@ -132,4 +134,4 @@ class Stops:
             if replica is not None and replica.engine.has_committed_in_term():
                 if counted := sorted(self._away.keys() & replica.journal.voters()):
                     self._checker.violate("stops", f"{process.name} needs {counted}, which has given up its vote")
-        self._world.after(LOOK_SECONDS, self._look)
+        self._scheduler.after(POLL_SECONDS, self._poll)

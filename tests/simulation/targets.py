@@ -24,7 +24,7 @@ SETTLED_SECONDS: Final = 3.0
 WITHIN_SECONDS: Final = 2 * limits.ELECTION_MAX_SECONDS
 
 
-class Deposed(AssertionError):
+class UnexpectedFailure(AssertionError):
     """A run in which something else went wrong than what is measured."""
 
 
@@ -34,21 +34,21 @@ def _cluster(kind: str, seed: int, disabled: Collection[str]) -> tuple[Simulatio
     run = Simulation(f"target: {kind}", seed, disabled=disabled, options=options)
     run.begin()
     run.workload.begin()
-    _pass(run, SETTLED_SECONDS)
+    _advance(run, SETTLED_SECONDS)
     (leader,) = [p for p in run.processes.values() if p.replica is not None and p.replica.engine.is_leader]
     return run, leader
 
 
-def _pass(run: Simulation, seconds: float, stop: Callable[[], bool] = lambda: False) -> None:
-    run.world.run(run.world.time + seconds, lambda: stop() or bool(run.checker.violations))
+def _advance(run: Simulation, seconds: float, stop: Callable[[], bool] = lambda: False) -> None:
+    run.scheduler.run(run.scheduler.time + seconds, lambda: stop() or bool(run.checker.violations))
     if run.checker.violations:
-        raise Deposed(f"{run.profile}/{run.seed}: {run.checker.violations[0]}")
+        raise UnexpectedFailure(f"{run.profile}/{run.seed}: {run.checker.violations[0]}")
 
 
-def deposes(seed: int, disabled: Collection[str] = ()) -> bool:
+def follower_deposes_leader(seed: int, disabled: Collection[str] = ()) -> bool:
     """Whether a follower deposes the leader: by being cut off and back again, several times, or by being removed."""
     run, leader = _cluster("deposed", seed, disabled)
-    random, network = run.world.random, run.network
+    random, network = run.scheduler.random, run.network
     assert leader.replica is not None
     term = leader.replica.engine.term
     others = [name for name in run.processes if name != leader.name]
@@ -62,23 +62,23 @@ def deposes(seed: int, disabled: Collection[str] = ()) -> bool:
                         network.block(other, victim)
                     if way != "hears nobody":
                         network.block(victim, other)
-            _pass(run, random.uniform(0.5, 6.0))
+            _advance(run, random.uniform(0.5, 6.0))
             network.unblock()
-            _pass(run, random.uniform(0.5, 4.0))
+            _advance(run, random.uniform(0.5, 4.0))
     else:
         answers: list[bool] = []
         leader.run(partial(leader.replica.change_voters, VoterChange("rem", victim), answers.append))
         leader.wake()
-        _pass(run, 15.0)
+        _advance(run, 15.0)
         if answers != [True]:
-            raise Deposed(f"{run.profile}/{run.seed}: {victim} was not removed")
+            raise UnexpectedFailure(f"{run.profile}/{run.seed}: {victim} was not removed")
     return not leader.replica.engine.is_leader or leader.replica.engine.term != term
 
 
-def steps_down(seed: int, disabled: Collection[str] = ()) -> float:
+def seconds_to_step_down(seed: int, disabled: Collection[str] = ()) -> float:
     """Seconds from the loss of its majority until a leader is none any more."""
     run, leader = _cluster("without a quorum", seed, disabled)
-    random, replica = run.world.random, leader.replica
+    random, replica = run.scheduler.random, leader.replica
     assert replica is not None
     others = [name for name in run.processes if name != leader.name]
     number = len(run.processes)
@@ -89,18 +89,18 @@ def steps_down(seed: int, disabled: Collection[str] = ()) -> float:
             run.network.block(other, leader.name)
         if deaf:
             run.network.block(leader.name, other)
-    began = run.world.time
-    _pass(run, 10 * WITHIN_SECONDS, lambda: not replica.engine.is_leader)
-    return run.world.time - began
+    began = run.scheduler.time
+    _advance(run, 10 * WITHIN_SECONDS, lambda: not replica.engine.is_leader)
+    return run.scheduler.time - began
 
 
 def report() -> int:
     """Measure and print both; 1 when one is missed."""
-    deposed = sum(deposes(seed) for seed in range(RUNS))
+    deposed = sum(follower_deposes_leader(seed) for seed in range(RUNS))
     print(f"a node that was cut off or removed deposed a healthy leader {deposed} times in {RUNS}")
-    unguarded = sum(deposes(seed, ["pre_vote", "sticky"]) for seed in range(RUNS // 10))
+    unguarded = sum(follower_deposes_leader(seed, ["pre_vote", "sticky"]) for seed in range(RUNS // 10))
     print(f"    (without pre-vote and stickiness {unguarded} times in {RUNS // 10})")
-    seconds = sorted(steps_down(seed) for seed in range(RUNS))
+    seconds = sorted(seconds_to_step_down(seed) for seed in range(RUNS))
     print(
         f"a leader without a quorum ceased to be one within {seconds[-1]:.3f} s (median {seconds[RUNS // 2]:.3f} s, "
         f"{RUNS} runs; two election time-outs are {WITHIN_SECONDS:.1f} s)"

@@ -8,55 +8,55 @@ import pytest
 
 from raftcluster.consensus.retention import ENTRY_OVERHEAD_BYTES, Retention
 from raftcluster.internal import limits
-from tests.simulation.lab import GuardedLab
+from tests.simulation.scripted_cluster import GuardedCluster
 from tests.simulation.simulation import simulate
 
 TWO = ["n1", "n2"]
 THREE = [*TWO, "n3"]
 
 
-def commit(lab, count, members=TWO):
+def commit(cluster, count, members=TWO):
     for _ in range(count):
-        lab.command("n1")
-        lab.flow(members, rounds=2)
+        cluster.propose("n1")
+        cluster.run_rounds(members, rounds=2)
         for member in members:
-            lab.compact(member)
+            cluster.compact(member)
 
 
 def without_n3(*, is_released=False, **bounds):
     """Return a cluster that n1 leads, and in which n3 has missed 30 entries. A released n3 tells no position."""
-    lab = GuardedLab(THREE, keep_entries=2)
-    for name, node in lab.nodes.items():
+    cluster = GuardedCluster(THREE, keep_entries=2)
+    for name, node in cluster.nodes.items():
         node.bounds = replace(node.bounds, **bounds)
         node.retention.set_members(THREE)
         node.retention.can_send = lambda peer, kind, me=name: not (is_released and "n3" in (me, peer))
-    lab.elect("n1", ["n2"])
-    commit(lab, 20, THREE)
-    assert all(len(node.journal) < 10 for node in lab.nodes.values())
+    cluster.elect("n1", ["n2"])
+    commit(cluster, 20, THREE)
+    assert all(len(node.journal) < 10 for node in cluster.nodes.values())
     for member in TWO:
-        lab.unlink(member, "n3")
-    commit(lab, 30)
-    return lab
+        cluster.disconnect(member, "n3")
+    commit(cluster, 30)
+    return cluster
 
 
 @pytest.mark.parametrize("is_released", [False, True])
 @pytest.mark.parametrize(("leader", "voter"), [TWO, TWO[::-1]])
 def test_whichever_voter_leads_has_what_a_returning_member_lacks(leader, voter, is_released):
-    lab = without_n3(is_released=is_released)
-    lab.nodes["n1"].leadership.transfer(leader)
-    lab.flow(TWO)
-    assert lab.is_leader(leader)
-    lab.link(leader, "n3")
-    lab.flow(THREE)
-    assert lab.fetches == []
-    assert lab.history("n3") == lab.history(voter)
+    cluster = without_n3(is_released=is_released)
+    cluster.nodes["n1"].leadership.transfer(leader)
+    cluster.run_rounds(TWO)
+    assert cluster.is_leader(leader)
+    cluster.connect(leader, "n3")
+    cluster.run_rounds(THREE)
+    assert cluster.fetches == []
+    assert cluster.history("n3") == cluster.history(voter)
 
 
 def test_the_log_stays_within_its_bound_and_is_given_up_when_it_is_of_no_use():
-    lab = without_n3(hold_bytes=4_000)
-    leader = lab.nodes["n1"]
+    cluster = without_n3(hold_bytes=4_000)
+    leader = cluster.nodes["n1"]
     assert 3_500 < leader.journal.bytes + ENTRY_OVERHEAD_BYTES * len(leader.journal) <= 4_000
-    lab.clock.now += limits.LOG_HOLD_SECONDS
+    cluster.clock.now += limits.LOG_HOLD_SECONDS
     leader.retention.cut(leader.bounds)
     assert len(leader.journal) < 10
     assert leader.retention.outrun_members() == []
@@ -64,13 +64,13 @@ def test_the_log_stays_within_its_bound_and_is_given_up_when_it_is_of_no_use():
 
 @pytest.mark.parametrize("cause", ["removed", "long gone", "this node is an observer"])
 def test_nothing_is_kept_that_no_member_will_ask_for(cause):
-    lab = without_n3()
-    node = lab.nodes["n2"]
+    cluster = without_n3()
+    node = cluster.nodes["n2"]
     assert len(node.journal) > 30
     if cause == "removed":
         node.retention.set_members(TWO)
     elif cause == "long gone":
-        lab.clock.now += limits.LOG_ABSENT_SECONDS
+        cluster.clock.now += limits.LOG_ABSENT_SECONDS
     else:
         node.journal.rebase(node.journal.base_index, ["n1", "n3"])
         node.engine.set_observers(["n2"])
@@ -80,57 +80,57 @@ def test_nothing_is_kept_that_no_member_will_ask_for(cause):
 
 @pytest.mark.parametrize("is_released", [False, True])
 def test_a_member_is_sent_no_entries_beside_its_copy_and_needs_no_second_one(is_released):
-    lab = without_n3(is_released=is_released, absent_seconds=0)
-    lab.link("n1", "n3")
-    lab.flow(THREE)
-    assert lab.fetches.pop() == ("n3", "n1")
-    copy = lab.nodes["n1"].store.snapshot()
+    cluster = without_n3(is_released=is_released, absent_seconds=0)
+    cluster.connect("n1", "n3")
+    cluster.run_rounds(THREE)
+    assert cluster.fetches.pop() == ("n3", "n1")
+    copy = cluster.nodes["n1"].store.snapshot()
     for _ in range(20):
-        commit(lab, 1)
-        for message in lab.take("n1", "n3"):
+        commit(cluster, 1)
+        for message in cluster.take_queued("n1", "n3"):
             assert not message.get("entries")
-            lab.deliver("n1", "n3", message)
-        lab.give("n3", "n1")
-    lab.nodes["n3"].store.install(copy.index, copy.anchor, copy.chunks, lab.nodes["n3"].on_snapshot_done)
-    lab.settle("n3")
-    lab.flow(THREE)
-    assert lab.fetches == []
-    assert lab.history("n3") == lab.history("n1")
+            cluster.deliver("n1", "n3", message)
+        cluster.deliver_queued("n3", "n1")
+    cluster.nodes["n3"].store.install(copy.index, copy.anchor, copy.chunks, cluster.nodes["n3"].on_snapshot_done)
+    cluster.run_callbacks("n3")
+    cluster.run_rounds(THREE)
+    assert cluster.fetches == []
+    assert cluster.history("n3") == cluster.history("n1")
 
 
 def test_a_returning_member_is_sent_the_log_only_as_it_acknowledges_it(monkeypatch):
     monkeypatch.setattr(limits, "APPEND_ENTRIES", 2)
     monkeypatch.setattr(limits, "CATCH_UP_ENTRIES", 8)
-    lab = without_n3()
-    lab.link("n1", "n3")
+    cluster = without_n3()
+    cluster.connect("n1", "n3")
     for _ in range(3):
-        lab.beat("n1")
-    assert sum(len(message.get("entries", ())) for message in lab.take("n1", "n3")) == 8
-    lab.flow(THREE, rounds=12)  # The messages that were taken are lost.
-    assert lab.history("n3") == lab.history("n1")
+        cluster.heartbeat("n1")
+    assert sum(len(message.get("entries", ())) for message in cluster.take_queued("n1", "n3")) == 8
+    cluster.run_rounds(THREE, rounds=12)  # The messages that were taken are lost.
+    assert cluster.history("n3") == cluster.history("n1")
 
 
 def test_a_returning_member_looks_at_its_links_while_it_applies_what_it_has_missed(monkeypatch):
-    lab = without_n3()
+    cluster = without_n3()
     monkeypatch.setattr(limits, "CATCH_UP_STEP_BYTES", 300)
-    returning = lab.nodes["n3"]
-    lab.link("n1", "n3")
-    lab.beat("n1")
-    lab.give("n1", "n3")
+    returning = cluster.nodes["n3"]
+    cluster.connect("n1", "n3")
+    cluster.heartbeat("n1")
+    cluster.deliver_queued("n1", "n3")
     before = returning.engine.applied
-    lab.tick("n3")
+    cluster.tick("n3")
     assert before < returning.engine.applied < returning.engine.commit_index
     while returning.pause() == 0:
-        lab.tick("n3")
-    assert lab.history("n3") == lab.history("n1")
+        cluster.tick("n3")
+    assert cluster.history("n3") == cluster.history("n1")
 
 
 def test_a_returning_member_looks_at_its_links_between_entries_that_wait_for_its_disk():
-    lab = without_n3()
-    returning = lab.nodes["n3"]
-    lab.link("n1", "n3")
-    lab.beat("n1")
-    lab.give("n1", "n3")
+    cluster = without_n3()
+    returning = cluster.nodes["n3"]
+    cluster.connect("n1", "n3")
+    cluster.heartbeat("n1")
+    cluster.deliver_queued("n1", "n3")
     now = returning.ports.now
     apply = returning.applier.apply
     waits = []
@@ -139,8 +139,8 @@ def test_a_returning_member_looks_at_its_links_between_entries_that_wait_for_its
     returning.step()
     assert len(waits) == 2
     while returning.pause() == 0:
-        lab.tick("n3")
-    assert lab.history("n3") == lab.history("n1")
+        cluster.tick("n3")
+    assert cluster.history("n3") == cluster.history("n1")
 
 
 @pytest.mark.slow

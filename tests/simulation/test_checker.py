@@ -14,7 +14,7 @@ from raftcluster.objects import Queue
 from tests.simulation.checker import Checker
 from tests.simulation.objects import ObjectWorkload
 from tests.simulation.profiles import options_of
-from tests.simulation.services.greylisting import Greylisting
+from tests.simulation.services.greylisting import GreylistChecker
 from tests.simulation.simulation import Simulation, simulate
 
 KEY = bytes(16)
@@ -85,26 +85,29 @@ def test_the_history_of_the_objects_alone_shows_a_defect(defect: str, monkeypatc
     assert words in Simulation("objects", seed, options=options).run().violations[0]
 
 
-def verdicts(*told: tuple[int, bool, int]) -> list[str]:
-    """Return the violations that `Greylisting`, with its wait of 180 s, finds in these checks of one triplet.
+def greylist_violations(*checks: tuple[int, bool, int]) -> list[str]:
+    """Return the violations that `GreylistChecker`, with its wait of 180 s, finds in these checks of one triplet.
 
     Each check is given as (stamp, passes, first seen).
     """
     violations: list[str] = []
-    greylist = Greylisting(lambda kind, detail: violations.append(f"{kind}: {detail}"))
-    for stamp, passes, first in told:
-        greylist.told(command(0, KEY, bytes(8), False, b""), [0, RESULT.pack(passes, False, first, 0, 0)], stamp)
+    greylist = GreylistChecker(lambda kind, detail: violations.append(f"{kind}: {detail}"))
+    for stamp, passes, first in checks:
+        greylist.on_commit(command(0, KEY, bytes(8), False, b""), [0, RESULT.pack(passes, False, first, 0, 0)], stamp)
     return violations
 
 
 def test_a_triplet_that_waits_and_passes_is_well() -> None:
     assert (
-        verdicts((1_000, False, 1_000), (100_000, False, 1_000), (181_000, True, 1_000), (182_000, True, 1_000)) == []
+        greylist_violations(
+            (1_000, False, 1_000), (100_000, False, 1_000), (181_000, True, 1_000), (182_000, True, 1_000)
+        )
+        == []
     )
 
 
 @pytest.mark.parametrize(
-    ("told", "expected"),
+    ("checks", "expected"),
     [
         ([(1_000, True, 1_000)], "passes without a committed first attempt"),
         ([(1_000, False, 1_000), (180_999, True, 1_000)], "passes 179999 ms after its first attempt"),
@@ -113,5 +116,5 @@ def test_a_triplet_that_waits_and_passes_is_well() -> None:
         ([(1_000, False, 1_000), (2_000, False, 2_000)], "the first attempt moves"),
     ],
 )
-def test_forbidden_verdicts_are_detected(told: list[tuple[int, bool, int]], expected: str) -> None:
-    assert expected in verdicts(*told)[0]
+def test_forbidden_verdicts_are_detected(checks: list[tuple[int, bool, int]], expected: str) -> None:
+    assert expected in greylist_violations(*checks)[0]

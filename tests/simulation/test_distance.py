@@ -56,9 +56,9 @@ class DistantRun(Simulation):
         leader.run(partial(leader.replica.leadership.transfer, target))
 
     def wait(self, seconds, until=lambda: False):
-        end = self.world.time + seconds
-        while self.world.time < end and not until():
-            self.world.run(self.world.time + 0.01, bool)
+        end = self.scheduler.time + seconds
+        while self.scheduler.time < end and not until():
+            self.scheduler.run(self.scheduler.time + 0.01, bool)
         assert not self.checker.violations
 
     def check(self, name):
@@ -66,11 +66,11 @@ class DistantRun(Simulation):
         key = next(self._keys).to_bytes(16)
         check = command(0, key, node_label(name), False, b"")
         operation = Operation("greylist", key, process.replica.engine.applied, [check])
-        began = self.world.time
+        began = self.scheduler.time
 
         def on_answer(results, error):
             assert error is None
-            self.seconds[name].append(self.world.time - began)
+            self.seconds[name].append(self.scheduler.time - began)
 
         process.run(partial(process.replica.submit, operation, on_answer))
         process.wake()
@@ -79,7 +79,7 @@ class DistantRun(Simulation):
         """Make `rate` checks a second at each of these processes, and wait for all answers."""
         for name in names:
             for _ in range(rate * seconds):
-                self.world.after(self.world.random.uniform(0, seconds), partial(self.check, name))
+                self.scheduler.after(self.scheduler.random.uniform(0, seconds), partial(self.check, name))
         self.wait(seconds + 10, lambda: all(len(self.seconds[name]) == rate * seconds for name in names))
         assert [len(self.seconds[name]) for name in names] == [rate * seconds] * len(names)
 
@@ -139,7 +139,7 @@ def test_a_far_voter_gets_few_appends_and_its_callers_wait_one_round_trip():
 
 def test_a_far_voter_stands_in_for_a_near_one_that_freezes():
     run = DistantRun(0, 0, FAR)
-    run.processes["n2"].paused_until = run.world.time + 100
+    run.processes["n2"].paused_until = run.scheduler.time + 100
     run.load(["n1", "n3"], rate=10, seconds=5)
     assert run.leader() == "n1"
     assert max(run.seconds["n1"] + run.seconds["n3"]) < limits.CALL_SECONDS
@@ -151,7 +151,7 @@ def test_a_far_learner_that_keeps_up_becomes_a_voter_while_the_near_ones_are_bus
     run.processes["s1"].start()
     run.wait(3)
     if is_frozen:
-        run.processes["s1"].paused_until = run.world.time + 100
+        run.processes["s1"].paused_until = run.scheduler.time + 100
     run.load(["n1"], rate=50, seconds=3)
     leader = run.processes["n1"]
     leader.run(partial(leader.replica.change_voters, VoterChange("add", "s1"), lambda is_applied: None))
@@ -162,9 +162,9 @@ def failover_seconds(distances, **options):
     run = DistantRun(*distances, **options)
     run.load(["n1"], rate=10, seconds=1)
     run.processes["n1"].crash()
-    began = run.world.time
+    began = run.scheduler.time
     run.wait(20, run.leader)
-    return run.world.time - began
+    return run.scheduler.time - began
 
 
 @pytest.mark.slow
@@ -184,7 +184,7 @@ def test_far_followers_replace_a_killed_leader_promptly_and_in_one_election(vote
     term = run.processes["n1"].replica.engine.term
     run.processes["n1"].crash()
     for follower in sorted(run.processes.keys() - {"n1"}):
-        run.world.after(FAR / 2, partial(run.network.drop, follower, "n1"))
+        run.scheduler.after(FAR / 2, partial(run.network.drop, follower, "n1"))
     # The close, a LAN's time-out, and a round trip each for the pre-vote, the vote and the term's first entry.
     run.wait(FAR / 2 + limits.ELECTION_MAX_SECONDS + 3 * FAR, run.leader)
     assert run.leader()
@@ -226,7 +226,7 @@ def test_a_leader_that_stops_hands_over_to_the_near_voter(distances, near):
 
 def test_a_leader_that_stops_hands_over_to_the_far_voter_if_the_near_one_is_behind():
     run = DistantRun(0, 0, FAR)
-    run.processes["n2"].paused_until = run.world.time + 100
+    run.processes["n2"].paused_until = run.scheduler.time + 100
     run.load(["n1"], rate=1, seconds=1)
     run.transfer(None)
     run.wait(2)
@@ -236,9 +236,9 @@ def test_a_leader_that_stops_hands_over_to_the_far_voter_if_the_near_one_is_behi
 def test_an_operation_that_is_still_on_a_slow_line_is_not_sent_again():
     run = DistantRun(0, 0, 0)
     messages = run.count_messages()
-    arrival = run.world.time + 3
+    arrival = run.scheduler.time + 3
     run.network._links["n3", "n1"].last["n1"] = arrival
-    run.set_ports(has_received=lambda peer, sent_until: run.world.time > arrival)
+    run.set_ports(has_received=lambda peer, sent_until: run.scheduler.time > arrival)
     run.load(["n3"], rate=1, seconds=1)
     assert messages["n1", "forward"] == 1
 

@@ -18,36 +18,38 @@ import pytest
 from raftcluster.consensus.operations import Operation
 from raftcluster.errors import Rejected
 from raftcluster.storage.log import LogStore
-from tests.simulation.lab import GuardedLab, Message, StockLab, StockPeer
+from tests.simulation.scripted_cluster import GuardedCluster, Message, StockCluster, StockPeer
 from tests.support.memory_storage import MemoryDisk, MemoryLog
 
 pytestmark = pytest.mark.filterwarnings("ignore:unclosed file:ResourceWarning")  # the stock class leaves dumps open
 
-Any_Lab = StockLab | GuardedLab
+AnyCluster = StockCluster | GuardedCluster
 THREE = ["n1", "n2", "n3"]
 
 
 @pytest.fixture(params=["stock", "ours"])
-def kind(request: pytest.FixtureRequest) -> str:
+def engine(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
 @pytest.fixture
-def lab(kind: str, tmp_path: Path) -> Iterator[Callable[..., Any_Lab]]:
+def make_cluster(engine: str, tmp_path: Path) -> Iterator[Callable[..., AnyCluster]]:
     """Makes a lab of the kind under test."""
-    stock: list[StockLab] = []
+    stock: list[StockCluster] = []
 
     def make(
         ids: list[str] = THREE, *, snapshot_bytes: int = 2**16, compact_entries: int = 10**6, **options: Any
-    ) -> Any_Lab:
-        if kind == "stock":
+    ) -> AnyCluster:
+        if engine == "stock":
             options.pop("keep_entries", None)
             stock.append(
-                StockLab(ids, str(tmp_path), snapshot_bytes=snapshot_bytes, compact_entries=compact_entries, **options)
+                StockCluster(
+                    ids, str(tmp_path), snapshot_bytes=snapshot_bytes, compact_entries=compact_entries, **options
+                )
             )
             return stock[-1]
         options.pop("membership", None)
-        return GuardedLab(ids, **options)
+        return GuardedCluster(ids, **options)
 
     yield make
     for each in stock:
@@ -57,565 +59,571 @@ def lab(kind: str, tmp_path: Path) -> Iterator[Callable[..., Any_Lab]]:
         gc.collect()
 
 
-def expect(kind: str, showed: bool) -> None:
-    assert showed == (kind == "stock"), (
-        "the hazard did not show on the stock class" if kind == "stock" else "it shows on ours"
+def assert_only_on_stock(engine: str, occurred: bool) -> None:
+    assert occurred == (engine == "stock"), (
+        "the hazard did not show on the stock class" if engine == "stock" else "it shows on ours"
     )
 
 
-def lost(lab: Any_Lab, node: str, commands: list[int]) -> list[int]:
+def lost_commands(cluster: AnyCluster, node: str, commands: list[int]) -> list[int]:
     """Commands whose caller was told of success and that `node`, the survivor, has not."""
-    history = lab.history(node)
-    return [c for c in commands if lab.acknowledged.get(c) and c not in history]
+    history = cluster.history(node)
+    return [c for c in commands if cluster.acknowledged.get(c) and c not in history]
 
 
-def give_snapshot(lab: Any_Lab, leader: str, node: str) -> None:
+def deliver_snapshot(cluster: AnyCluster, leader: str, node: str) -> None:
     """Deliver up to the last part of the snapshot (stock), or to the offer and what it leads to (ours)."""
-    queue = lab.sent[leader, node]
+    queue = cluster.queues[leader, node]
     while queue and not ((part := queue[0].get("serialized")) and part[2]) and "offer" not in queue[0]:
-        lab.give(leader, node, 1)
-    lab.give(leader, node, 1)
-    if isinstance(lab, GuardedLab):
-        lab.bring_snapshots()
+        cluster.deliver_queued(leader, node, 1)
+    cluster.deliver_queued(leader, node, 1)
+    if isinstance(cluster, GuardedCluster):
+        cluster.complete_snapshot_fetches()
 
 
 @pytest.mark.slow
-def test_an_offer_of_a_snapshot_commits_nothing(kind: str, lab: Callable[..., Any_Lab]) -> None:
+def test_an_offer_of_a_snapshot_commits_nothing(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """An isolated old leader holds a command; the majority went on and compacted; the first message of the snapshot
     carries the new commit index, and the old leader answers its caller: success."""
-    x = lab(snapshot_bytes=60, compact_entries=8, keep_entries=0)
-    x.elect("n1", ["n2"])
-    x.flow(THREE)
-    x.unlink("n1", "n2")
-    x.unlink("n1", "n3")
-    doomed = x.command("n1")
-    x.tick("n1")
-    x.elect("n2", ["n3"])
+    cluster = make_cluster(snapshot_bytes=60, compact_entries=8, keep_entries=0)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    cluster.disconnect("n1", "n2")
+    cluster.disconnect("n1", "n3")
+    uncommitted = cluster.propose("n1")
+    cluster.tick("n1")
+    cluster.elect("n2", ["n3"])
     for _ in range(30):
-        x.command("n2")
-        x.flow(["n2", "n3"], rounds=1)
-    x.compact("n2")
-    x.beat("n2")
-    x.link("n1", "n2")
+        cluster.propose("n2")
+        cluster.run_rounds(["n2", "n3"], rounds=1)
+    cluster.compact("n2")
+    cluster.heartbeat("n2")
+    cluster.connect("n1", "n2")
     for _ in range(12):
-        x.beat("n2")
-        queue = x.sent["n2", "n1"]
+        cluster.heartbeat("n2")
+        queue = cluster.queues["n2", "n1"]
         offered = bool(queue) and bool(queue[0].get("serialized") or queue[0].get("offer"))
-        x.give("n2", "n1", 1)
+        cluster.deliver_queued("n2", "n1", 1)
         if offered:
             break
-        x.give("n2", "n1")
-        x.give("n1", "n2")
-    x.tick("n1")
-    expect(kind, x.acknowledged.get(doomed) is True)
+        cluster.deliver_queued("n2", "n1")
+        cluster.deliver_queued("n1", "n2")
+    cluster.tick("n1")
+    assert_only_on_stock(engine, cluster.acknowledged.get(uncommitted) is True)
 
 
-def test_a_late_acknowledgement_truncates_nothing(kind: str, lab: Callable[..., Any_Lab]) -> None:
+def test_a_late_acknowledgement_truncates_nothing(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """Several batches are under way, the first acknowledgement moves nextIndex back, what is sent again truncates
     entries that the leader then counts; it acknowledges them to its callers, and dies."""
-    x = lab(batch_bytes=120)
-    x.elect("n1", ["n2"])
-    x.flow(THREE)
+    cluster = make_cluster(batch_bytes=120)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
     for _ in range(2):
-        x.command("n1", "x" * 20)
-    x.tick("n1")
-    x.beat("n1")
-    x.drop("n1", "n3")
+        cluster.propose("n1", "x" * 20)
+    cluster.tick("n1")
+    cluster.heartbeat("n1")
+    cluster.drop_queued("n1", "n3")
     commands = []
     for _ in range(8):
-        commands.append(x.command("n1", "x" * 20))
-        x.tick("n1")
-    x.beat("n1")
-    x.drop("n1", "n3")
-    x.give("n1", "n2")
-    x.give("n2", "n1", 1)
-    x.beat("n1")
-    x.drop("n1", "n3")
-    x.give("n1", "n2", 1)
-    x.give("n2", "n1")
-    x.tick("n1")
-    x.tick("n1")
-    x.drop("n1", "n2")
-    x.crash("n1")
-    x.elect("n2", ["n3"])
-    x.flow(["n2", "n3"])
-    expect(kind, bool(lost(x, "n2", commands)))
+        commands.append(cluster.propose("n1", "x" * 20))
+        cluster.tick("n1")
+    cluster.heartbeat("n1")
+    cluster.drop_queued("n1", "n3")
+    cluster.deliver_queued("n1", "n2")
+    cluster.deliver_queued("n2", "n1", 1)
+    cluster.heartbeat("n1")
+    cluster.drop_queued("n1", "n3")
+    cluster.deliver_queued("n1", "n2", 1)
+    cluster.deliver_queued("n2", "n1")
+    cluster.tick("n1")
+    cluster.tick("n1")
+    cluster.drop_queued("n1", "n2")
+    cluster.crash("n1")
+    cluster.elect("n2", ["n3"])
+    cluster.run_rounds(["n2", "n3"])
+    assert_only_on_stock(engine, bool(lost_commands(cluster, "n2", commands)))
 
 
-def test_an_acknowledgement_of_an_old_term_does_not_count(kind: str, lab: Callable[..., Any_Lab]) -> None:
+def test_an_acknowledgement_of_an_old_term_does_not_count(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """n2's acknowledgements of term 1 arrive when n1 leads again, in term 3, with another entry at that index."""
     five = ["n1", "n2", "n3", "n4", "n5"]
-    x = lab(five)
-    x.elect("n1", ["n2", "n3"])
-    x.flow(five)
+    cluster = make_cluster(five)
+    cluster.elect("n1", ["n2", "n3"])
+    cluster.run_rounds(five)
     for _ in range(6):
-        x.command("n1")
-        x.tick("n1")
-    x.beat("n1")
-    x.give("n1", "n2")
-    stale = x.take("n2", "n1")
+        cluster.propose("n1")
+        cluster.tick("n1")
+    cluster.heartbeat("n1")
+    cluster.deliver_queued("n1", "n2")
+    stale = cluster.take_queued("n2", "n1")
     for node in ("n3", "n4", "n5"):
-        x.drop("n1", node)
-    x.elect("n4", ["n3", "n5"])
-    x.drop("n4", "n2")
+        cluster.drop_queued("n1", node)
+    cluster.elect("n4", ["n3", "n5"])
+    cluster.drop_queued("n4", "n2")
     for node in ("n1", "n3", "n5"):
         for _ in range(4):
-            x.beat("n4")
-            x.give("n4", node)
-            x.give(node, "n4")
-            x.drop("n4", "n2")
-    for pair in list(x.sent):
-        x.sent[pair].clear()
-    x.elect("n1", ["n3", "n5"])
+            cluster.heartbeat("n4")
+            cluster.deliver_queued("n4", node)
+            cluster.deliver_queued(node, "n4")
+            cluster.drop_queued("n4", "n2")
+    for pair in list(cluster.queues):
+        cluster.queues[pair].clear()
+    cluster.elect("n1", ["n3", "n5"])
     for node in ("n2", "n4", "n5"):
-        x.drop("n1", node)
-        x.drop(node, "n1")
-    x.sent["n2", "n1"].extend(stale)
-    x.give("n2", "n1")
-    command = x.command("n1")
-    x.tick("n1")
-    x.beat("n1")
-    x.give("n1", "n3")
-    x.give("n3", "n1")
-    x.tick("n1")
-    x.tick("n1")
-    expect(kind, x.acknowledged.get(command) is True)  # n1 and n3 hold it: two of five
+        cluster.drop_queued("n1", node)
+        cluster.drop_queued(node, "n1")
+    cluster.queues["n2", "n1"].extend(stale)
+    cluster.deliver_queued("n2", "n1")
+    command = cluster.propose("n1")
+    cluster.tick("n1")
+    cluster.heartbeat("n1")
+    cluster.deliver_queued("n1", "n3")
+    cluster.deliver_queued("n3", "n1")
+    cluster.tick("n1")
+    cluster.tick("n1")
+    assert_only_on_stock(engine, cluster.acknowledged.get(command) is True)  # n1 and n3 hold it: two of five
 
 
-def test_a_snapshot_that_did_not_arrive_is_not_acknowledged(kind: str, lab: Callable[..., Any_Lab]) -> None:
+def test_a_snapshot_that_did_not_arrive_is_not_acknowledged(
+    engine: str, make_cluster: Callable[..., AnyCluster]
+) -> None:
     """n1 has a long divergent tail; one chunk of the snapshot is lost; the leader believes that n1 has it all."""
-    x = lab(snapshot_bytes=60, compact_entries=8, keep_entries=0)
-    x.elect("n1", ["n2"])
-    x.flow(THREE)
-    x.unlink("n1", "n2")
-    x.unlink("n1", "n3")
+    cluster = make_cluster(snapshot_bytes=60, compact_entries=8, keep_entries=0)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    cluster.disconnect("n1", "n2")
+    cluster.disconnect("n1", "n3")
     for _ in range(60):
-        x.command("n1")
-        x.tick("n1")
-    x.elect("n2", ["n3"])
+        cluster.propose("n1")
+        cluster.tick("n1")
+    cluster.elect("n2", ["n3"])
     for _ in range(30):
-        x.command("n2")
-        x.flow(["n2", "n3"], rounds=1)
-    whole = dict(x.log("n2"))
-    x.compact("n2")
-    x.flow(["n2", "n3"], rounds=3)
-    x.link("n1", "n2")
+        cluster.propose("n2")
+        cluster.run_rounds(["n2", "n3"], rounds=1)
+    leader_log = dict(cluster.log("n2"))
+    cluster.compact("n2")
+    cluster.run_rounds(["n2", "n3"], rounds=3)
+    cluster.connect("n1", "n2")
     removed = False
     for _ in range(80):
-        x.beat("n2")
-        if isinstance(x, StockLab):
-            middle = [m for m in x.sent["n2", "n1"] if (s := m.get("serialized")) and not s[1] and not s[2]]
+        cluster.heartbeat("n2")
+        if isinstance(cluster, StockCluster):
+            middle = [m for m in cluster.queues["n2", "n1"] if (s := m.get("serialized")) and not s[1] and not s[2]]
             if middle and not removed:
-                x.sent["n2", "n1"].remove(middle[0])
+                cluster.queues["n2", "n1"].remove(middle[0])
                 removed = True
         else:
-            x.fetches.clear()  # the second connection brings nothing
-        x.give("n2", "n1")
-        x.give("n1", "n2")
-        if _match(x, "n2", "n1"):
+            cluster.fetches.clear()  # the second connection brings nothing
+        cluster.deliver_queued("n2", "n1")
+        cluster.deliver_queued("n1", "n2")
+        if match_index(cluster, "n2", "n1"):
             break
-    match = _match(x, "n2", "n1")
-    whole |= dict(x.log("n2"))
-    expect(kind, bool(match) and dict(x.log("n1")).get(match) != whole.get(match))
+    match = match_index(cluster, "n2", "n1")
+    leader_log |= dict(cluster.log("n2"))
+    assert_only_on_stock(engine, bool(match) and dict(cluster.log("n1")).get(match) != leader_log.get(match))
 
 
-def _match(x: Any_Lab, leader: str, peer: str) -> int:
-    if isinstance(x, StockLab):
-        return int(x.private(leader, "raftMatchIndex").get(StockPeer(peer), 0))
-    return x.nodes[leader].engine.match_index(peer) or 0
+def match_index(cluster: AnyCluster, leader: str, peer: str) -> int:
+    if isinstance(cluster, StockCluster):
+        return int(cluster.engine_attribute(leader, "raftMatchIndex").get(StockPeer(peer), 0))
+    return cluster.nodes[leader].engine.match_index(peer) or 0
 
 
-def test_a_snapshot_discards_no_acknowledged_suffix(kind: str, lab: Callable[..., Any_Lab]) -> None:
+def test_a_snapshot_discards_no_acknowledged_suffix(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """A late reset makes the leader send its snapshot to a follower that has more, and has acknowledged it."""
-    x = lab(snapshot_bytes=10**6, keep_entries=0)
-    x.elect("n1", ["n2"])
-    x.flow(THREE)
+    cluster = make_cluster(snapshot_bytes=10**6, keep_entries=0)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
     for _ in range(10):
-        x.command("n1")
-        x.tick("n1")
-    x.beat("n1")
-    x.drop("n1", "n3")
-    x.give("n1", "n2")
-    x.give("n2", "n1")
-    x.tick("n1")
-    x.tick("n1")
-    x.compact("n1")
-    x.tick("n1")
-    x.tick("n1")
+        cluster.propose("n1")
+        cluster.tick("n1")
+    cluster.heartbeat("n1")
+    cluster.drop_queued("n1", "n3")
+    cluster.deliver_queued("n1", "n2")
+    cluster.deliver_queued("n2", "n1")
+    cluster.tick("n1")
+    cluster.tick("n1")
+    cluster.compact("n1")
+    cluster.tick("n1")
+    cluster.tick("n1")
     commands = []
     for _ in range(5):
-        commands.append(x.command("n1"))
-        x.tick("n1")
-    x.beat("n1")
-    x.drop("n1", "n3")
-    x.give("n1", "n2")
-    acknowledgements = x.take("n2", "n1")
+        commands.append(cluster.propose("n1"))
+        cluster.tick("n1")
+    cluster.heartbeat("n1")
+    cluster.drop_queued("n1", "n3")
+    cluster.deliver_queued("n1", "n2")
+    acknowledgements = cluster.take_queued("n2", "n1")
     reset: Message = {"type": "next_node_idx", "next_node_idx": 3, "reset": True, "success": False}
-    if kind == "ours":
-        reset |= {"term": x.term("n1"), "seq": 10**6}
-    x.deliver("n2", "n1", reset)
-    x.beat("n1")
-    x.drop("n1", "n3")
-    x.sent["n2", "n1"].extendleft(reversed(acknowledgements))
-    give_snapshot(x, "n1", "n2")
-    x.give("n2", "n1")
-    x.tick("n1")
-    x.tick("n1")
-    x.drop("n1", "n2")
-    x.crash("n1")
-    x.elect("n2", ["n3"])
-    x.flow(["n2", "n3"])
-    expect(kind, bool(lost(x, "n2", commands)))
+    if engine == "ours":
+        reset |= {"term": cluster.term("n1"), "seq": 10**6}
+    cluster.deliver("n2", "n1", reset)
+    cluster.heartbeat("n1")
+    cluster.drop_queued("n1", "n3")
+    cluster.queues["n2", "n1"].extendleft(reversed(acknowledgements))
+    deliver_snapshot(cluster, "n1", "n2")
+    cluster.deliver_queued("n2", "n1")
+    cluster.tick("n1")
+    cluster.tick("n1")
+    cluster.drop_queued("n1", "n2")
+    cluster.crash("n1")
+    cluster.elect("n2", ["n3"])
+    cluster.run_rounds(["n2", "n3"])
+    assert_only_on_stock(engine, bool(lost_commands(cluster, "n2", commands)))
 
 
-def test_no_cut_empties_the_log(kind: str, lab: Callable[..., Any_Lab]) -> None:
+def test_no_cut_empties_the_log(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """n3 compacts at 21; before it cuts, an older snapshot of the leader replaces its log by entries 11 and 12."""
-    x = lab(keep_entries=0)
-    x.elect("n1", ["n2"])
-    x.flow(THREE)
+    cluster = make_cluster(keep_entries=0)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
     for _ in range(10):
-        x.command("n1")
-        x.flow(THREE, rounds=1)
-    x.compact("n1")
-    x.tick("n1")
-    x.tick("n1")
+        cluster.propose("n1")
+        cluster.run_rounds(THREE, rounds=1)
+    cluster.compact("n1")
+    cluster.tick("n1")
+    cluster.tick("n1")
     for _ in range(10):
-        x.command("n1")
-        x.flow(THREE, rounds=1)
+        cluster.propose("n1")
+        cluster.run_rounds(THREE, rounds=1)
     reset: Message = {"type": "next_node_idx", "next_node_idx": 3, "reset": True, "success": False}
-    if kind == "ours":
-        reset |= {"term": x.term("n1"), "seq": 10**6}
-    x.deliver("n3", "n1", reset)
-    x.beat("n1")
-    x.compact("n3")
-    x.tick("n3")
-    give_snapshot(x, "n1", "n3")
-    x.drop("n1", "n3")
+    if engine == "ours":
+        reset |= {"term": cluster.term("n1"), "seq": 10**6}
+    cluster.deliver("n3", "n1", reset)
+    cluster.heartbeat("n1")
+    cluster.compact("n3")
+    cluster.tick("n3")
+    deliver_snapshot(cluster, "n1", "n3")
+    cluster.drop_queued("n1", "n3")
     for _ in range(5):
-        x.tick("n3")
-    expect(kind, len(x.log("n3")) == 0)
+        cluster.tick("n3")
+    assert_only_on_stock(engine, len(cluster.log("n3")) == 0)
 
 
-def test_a_crash_between_dump_and_cut_loses_nothing(kind: str, lab: Callable[..., Any_Lab]) -> None:
+def test_a_crash_between_dump_and_cut_loses_nothing(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """n2 holds five entries that it has acknowledged; it crashes when its dump is written and its log not yet cut."""
-    x = lab(keep_entries=0)
-    x.elect("n1", ["n2"])
+    cluster = make_cluster(keep_entries=0)
+    cluster.elect("n1", ["n2"])
     for _ in range(10):
-        x.command("n1")
-        x.tick("n1")
-    x.flow(THREE)
+        cluster.propose("n1")
+        cluster.tick("n1")
+    cluster.run_rounds(THREE)
     commands = []
     for _ in range(5):
-        commands.append(x.command("n1"))
-        x.tick("n1")
-    x.beat("n1")
-    x.drop("n1", "n3")
-    x.give("n1", "n2")
-    if isinstance(x, StockLab):
-        x.compact("n2")
-        x.tick("n2")
+        commands.append(cluster.propose("n1"))
+        cluster.tick("n1")
+    cluster.heartbeat("n1")
+    cluster.drop_queued("n1", "n3")
+    cluster.deliver_queued("n1", "n2")
+    if isinstance(cluster, StockCluster):
+        cluster.compact("n2")
+        cluster.tick("n2")
     else:
-        x.nodes["n2"].checkpoint_now()  # durable; what would cut the log waits in the posts, and dies with the crash
-    x.give("n2", "n1")
-    x.tick("n1")
-    x.tick("n1")
-    x.crash("n2")
-    x.start("n2")
-    x.tick("n2")
-    x.crash("n1")
-    x.elect("n2", ["n3"])
-    x.flow(["n2", "n3"])
-    expect(kind, bool(lost(x, "n2", commands)))
+        cluster.nodes[
+            "n2"
+        ].checkpoint_now()  # durable; what would cut the log waits in the posts, and dies with the crash
+    cluster.deliver_queued("n2", "n1")
+    cluster.tick("n1")
+    cluster.tick("n1")
+    cluster.crash("n2")
+    cluster.start("n2")
+    cluster.tick("n2")
+    cluster.crash("n1")
+    cluster.elect("n2", ["n3"])
+    cluster.run_rounds(["n2", "n3"])
+    assert_only_on_stock(engine, bool(lost_commands(cluster, "n2", commands)))
 
 
-def test_one_change_of_the_voters_at_a_time(kind: str, lab: Callable[..., Any_Lab]) -> None:
+def test_one_change_of_the_voters_at_a_time(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """Two nodes are added at once at a leader that is cut off: two disjoint majorities acknowledge."""
-    x = lab([*THREE, "s1", "s2"], boot=THREE, membership=True)
-    x.elect("n1", ["n2"])
-    x.flow(THREE)
-    if isinstance(x, GuardedLab):
-        x.flow([*THREE, "s1", "s2"])
+    cluster = make_cluster([*THREE, "s1", "s2"], boot=THREE, membership=True)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    if isinstance(cluster, GuardedCluster):
+        cluster.run_rounds([*THREE, "s1", "s2"])
     for node in ("s1", "s2"):
-        x.add("n1", node)
+        cluster.add_voter("n1", node)
     for node in ("n2", "n3"):
-        x.unlink("n1", node)
-    x.tick("n1")
+        cluster.disconnect("n1", node)
+    cluster.tick("n1")
     for node in ("s1", "s2"):
-        x.unlink("n1", node)
-        x.link("n1", node)
-    one = x.command("n1")
-    x.flow(["n1", "s1", "s2"], rounds=8)
-    x.elect("n2", ["n3"])
-    two = x.command("n2")
-    x.flow(["n2", "n3"], rounds=8)
-    expect(kind, x.acknowledged.get(one) is True and x.acknowledged.get(two) is True)
+        cluster.disconnect("n1", node)
+        cluster.connect("n1", node)
+    one = cluster.propose("n1")
+    cluster.run_rounds(["n1", "s1", "s2"], rounds=8)
+    cluster.elect("n2", ["n3"])
+    two = cluster.propose("n2")
+    cluster.run_rounds(["n2", "n3"], rounds=8)
+    assert_only_on_stock(engine, cluster.acknowledged.get(one) is True and cluster.acknowledged.get(two) is True)
 
 
-def test_a_restart_forgets_no_change_of_the_voters(kind: str, lab: Callable[..., Any_Lab]) -> None:
+def test_a_restart_forgets_no_change_of_the_voters(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """Two changes are committed; two old voters restart before they have applied them: they form the old majority."""
-    everybody = [*THREE, "s1", "s2"]
-    x = lab(everybody, boot=THREE, membership=True)
-    x.elect("n1", ["n2"])
-    x.flow(THREE, rounds=2)
-    if isinstance(x, GuardedLab):
-        x.flow(everybody)
+    all_nodes = [*THREE, "s1", "s2"]
+    cluster = make_cluster(all_nodes, boot=THREE, membership=True)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE, rounds=2)
+    if isinstance(cluster, GuardedCluster):
+        cluster.run_rounds(all_nodes)
     for node in ("s1", "s2"):
-        assert x.add("n1", node) is not False
-        x.flow(THREE, rounds=1, seconds=0.02)
+        assert cluster.add_voter("n1", node) is not False
+        cluster.run_rounds(THREE, rounds=1, seconds=0.02)
         for other in THREE:
-            x.unlink(other, node)
-            x.link(other, node)
-        x.flow(everybody if node == "s2" or kind == "ours" else everybody[:4], rounds=2)
+            cluster.disconnect(other, node)
+            cluster.connect(other, node)
+        cluster.run_rounds(all_nodes if node == "s2" or engine == "ours" else all_nodes[:4], rounds=2)
     for node in ("n2", "n3"):
-        x.crash(node)
-    if isinstance(x, StockLab):
+        cluster.crash(node)
+    if isinstance(cluster, StockCluster):
         for node in ("n2", "n3"):
-            x.disks[node].pop("commit", None)  # written once a second only
-            x.start(node, THREE)
+            cluster.disks[node].pop("commit", None)  # written once a second only
+            cluster.start(node, THREE)
     else:
         for node in ("n2", "n3"):
-            x.start(node)
-    x.tick("n2")
-    x.tick("n3")
-    expect(kind, "s1" not in x.members("n2") or "s2" not in x.members("n2"))
+            cluster.start(node)
+    cluster.tick("n2")
+    cluster.tick("n3")
+    assert_only_on_stock(engine, "s1" not in cluster.other_voters("n2") or "s2" not in cluster.other_voters("n2"))
 
 
-def test_a_snapshot_holds_no_uncommitted_voters(kind: str, lab: Callable[..., Any_Lab]) -> None:
+def test_a_snapshot_holds_no_uncommitted_voters(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """The leader adds a voter that is never committed, makes a snapshot, sends it to n3, and dies."""
-    x = lab([*THREE, "s1"], boot=THREE, membership=True, keep_entries=0)
-    x.elect("n1", ["n2"])
-    x.flow(THREE)
-    if isinstance(x, GuardedLab):
-        x.flow([*THREE, "s1"])
-    x.unlink("n1", "n3")
+    cluster = make_cluster([*THREE, "s1"], boot=THREE, membership=True, keep_entries=0)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    if isinstance(cluster, GuardedCluster):
+        cluster.run_rounds([*THREE, "s1"])
+    cluster.disconnect("n1", "n3")
     for _ in range(5):
-        x.command("n1")
-        x.flow(["n1", "n2"], rounds=1)
-    x.add("n1", "s1")
-    x.tick("n1")
-    x.compact("n1")
-    x.tick("n1")
-    x.tick("n1")
-    x.drop("n1", "n2")
-    x.link("n1", "n3")
+        cluster.propose("n1")
+        cluster.run_rounds(["n1", "n2"], rounds=1)
+    cluster.add_voter("n1", "s1")
+    cluster.tick("n1")
+    cluster.compact("n1")
+    cluster.tick("n1")
+    cluster.tick("n1")
+    cluster.drop_queued("n1", "n2")
+    cluster.connect("n1", "n3")
     for _ in range(4):
-        x.beat("n1")
-        x.drop("n1", "n2")
-        queue = x.sent["n1", "n3"]
+        cluster.heartbeat("n1")
+        cluster.drop_queued("n1", "n2")
+        queue = cluster.queues["n1", "n3"]
         while queue:
             if queue[0].get("entries"):
                 queue.clear()
                 break
-            x.give("n1", "n3", 1)
-            if isinstance(x, GuardedLab):
-                x.bring_snapshots()
-        x.give("n3", "n1")
-    x.crash("n1")
-    x.elect("n2", ["n3"])
-    x.flow(["n2", "n3"], rounds=8)
-    assert x.history("n3") == x.history("n2") != [], "the snapshot did not arrive"
-    expect(kind, "s1" in x.members("n3"))
+            cluster.deliver_queued("n1", "n3", 1)
+            if isinstance(cluster, GuardedCluster):
+                cluster.complete_snapshot_fetches()
+        cluster.deliver_queued("n3", "n1")
+    cluster.crash("n1")
+    cluster.elect("n2", ["n3"])
+    cluster.run_rounds(["n2", "n3"], rounds=8)
+    assert cluster.history("n3") == cluster.history("n2") != [], "the snapshot did not arrive"
+    assert_only_on_stock(engine, "s1" in cluster.other_voters("n3"))
 
 
-def test_a_late_answer_completes_no_other_call(kind: str, lab: Callable[..., Any_Lab]) -> None:
+def test_a_late_answer_completes_no_other_call(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """n2 forwards a command and restarts; the answer to it arrives when another command has the same request id."""
-    x = lab()
-    x.elect("n1", ["n2"])
-    x.flow(THREE)
-    first = x.command("n2")
-    x.tick("n2")
-    x.give("n2", "n1")
-    x.tick("n1")
-    late = [m for m in x.sent["n1", "n2"] if m["type"] == "apply_command_response"]
-    x.crash("n2")
-    x.start("n2")
+    cluster = make_cluster()
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    first = cluster.propose("n2")
+    cluster.tick("n2")
+    cluster.deliver_queued("n2", "n1")
+    cluster.tick("n1")
+    late = [m for m in cluster.queues["n1", "n2"] if m["type"] == "apply_command_response"]
+    cluster.crash("n2")
+    cluster.start("n2")
     heartbeat: Message = {
         "type": "append_entries",
-        "term": x.term("n1"),
+        "term": cluster.term("n1"),
         "commit_index": 1,
         "entries": [],
         "prevLogIdx": 1,
         "prevLogTerm": 0,
     }
-    x.deliver("n1", "n2", heartbeat if kind == "stock" else heartbeat | {"seq": 1})
-    second = x.command("n2")
-    x.tick("n2")
-    x.drop("n2", "n1")
+    cluster.deliver("n1", "n2", heartbeat if engine == "stock" else heartbeat | {"seq": 1})
+    second = cluster.propose("n2")
+    cluster.tick("n2")
+    cluster.drop_queued("n2", "n1")
     for message in late:
-        x.deliver("n1", "n2", message)
-    x.flow(THREE, rounds=4)
+        cluster.deliver("n1", "n2", message)
+    cluster.run_rounds(THREE, rounds=4)
     assert first != second
-    expect(kind, x.acknowledged.get(second) is True and second not in x.history("n1"))
+    assert_only_on_stock(engine, cluster.acknowledged.get(second) is True and second not in cluster.history("n1"))
 
 
-def test_a_failing_command_is_applied_once_and_stops_no_node(kind: str, lab: Callable[..., Any_Lab]) -> None:
-    x = lab()
-    x.elect("n1", ["n2"])
-    x.flow(THREE)
-    x.poison.add(1)
-    poison, healthy = x.command("n1"), x.command("n1")
-    x.flow(THREE, rounds=10)
-    times = Counter(x.executed["n1"])[poison]
-    expect(kind, times > 1 or x.acknowledged.get(healthy) is not True)
+def test_a_failing_command_is_applied_once_and_stops_no_node(
+    engine: str, make_cluster: Callable[..., AnyCluster]
+) -> None:
+    cluster = make_cluster()
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    cluster.failing_commands.add(1)
+    poison, healthy = cluster.propose("n1"), cluster.propose("n1")
+    cluster.run_rounds(THREE, rounds=10)
+    times = Counter(cluster.executed["n1"])[poison]
+    assert_only_on_stock(engine, times > 1 or cluster.acknowledged.get(healthy) is not True)
 
 
-def test_a_restart_applies_nothing_twice(kind: str, lab: Callable[..., Any_Lab]) -> None:
-    x = lab()
-    x.elect("n1", ["n2"])
-    x.command("n1")
-    x.flow(THREE)
-    if isinstance(x, GuardedLab):
-        x.compact("n2")
-    x.beat("n2", seconds=1.2)
-    before = len(x.executed["n2"])
-    x.crash("n2")
-    x.start("n2")
-    x.tick("n2")
-    x.flow(THREE)
+def test_a_restart_applies_nothing_twice(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+    cluster = make_cluster()
+    cluster.elect("n1", ["n2"])
+    cluster.propose("n1")
+    cluster.run_rounds(THREE)
+    if isinstance(cluster, GuardedCluster):
+        cluster.compact("n2")
+    cluster.heartbeat("n2", seconds=1.2)
+    before = len(cluster.executed["n2"])
+    cluster.crash("n2")
+    cluster.start("n2")
+    cluster.tick("n2")
+    cluster.run_rounds(THREE)
     assert before == 1
-    expect(kind, len(x.executed["n2"]) > before)
+    assert_only_on_stock(engine, len(cluster.executed["n2"]) > before)
 
 
-def test_a_commit_index_above_the_log_commits_nothing(kind: str, lab: Callable[..., Any_Lab]) -> None:
+def test_a_commit_index_above_the_log_commits_nothing(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """All lose power: the commit index survived, the log's end did not. The next leader applies at once what is new."""
-    x = lab()
-    x.elect("n1", ["n2"])
-    x.flow(THREE)
-    kept = {node: len(x.log(node)) for node in THREE}
+    cluster = make_cluster()
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    kept = {node: len(cluster.log(node)) for node in THREE}
     for _ in range(10):
-        x.command("n1")
-        x.flow(THREE, rounds=1)
-    x.beat(*THREE, seconds=1.1)
-    x.flow(THREE)
+        cluster.propose("n1")
+        cluster.run_rounds(THREE, rounds=1)
+    cluster.heartbeat(*THREE, seconds=1.1)
+    cluster.run_rounds(THREE)
     for node in THREE:
-        x.crash(node)
-        disk = x.disks[node]
+        cluster.crash(node)
+        disk = cluster.disks[node]
         if isinstance(disk, MemoryDisk):
             del disk.entries[kept[node] :]
         else:
             del disk["log"][kept[node] :]
     for node in THREE:
-        x.start(node)
-    x.elect("n1", ["n2"])
+        cluster.start(node)
+    cluster.elect("n1", ["n2"])
     for node in THREE[1:]:
-        x.drop("n1", node)
-    command = x.command("n1")
-    x.tick("n1")
-    x.tick("n1")
-    expect(kind, x.acknowledged.get(command) is True)
+        cluster.drop_queued("n1", node)
+    command = cluster.propose("n1")
+    cluster.tick("n1")
+    cluster.tick("n1")
+    assert_only_on_stock(engine, cluster.acknowledged.get(command) is True)
 
 
-def test_a_divergent_tail_of_several_batches_catches_up(kind: str, lab: Callable[..., Any_Lab]) -> None:
-    x = lab(batch_bytes=100)
-    x.elect("n1", ["n2"])
-    x.flow(THREE)
+def test_a_divergent_tail_of_several_batches_catches_up(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+    cluster = make_cluster(batch_bytes=100)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
     for _ in range(3):
-        x.command("n1")
-        x.tick("n1")
-    x.tick("n1")
-    x.sent.clear()
-    x.elect("n2", ["n3"])
-    x.drop("n2", "n1")
+        cluster.propose("n1")
+        cluster.tick("n1")
+    cluster.tick("n1")
+    cluster.queues.clear()
+    cluster.elect("n2", ["n3"])
+    cluster.drop_queued("n2", "n1")
     for _ in range(20):
-        x.command("n2")
-        x.tick("n2")
-        x.give("n2", "n3")
-        x.give("n3", "n2")
-        x.drop("n2", "n1")
+        cluster.propose("n2")
+        cluster.tick("n2")
+        cluster.deliver_queued("n2", "n3")
+        cluster.deliver_queued("n3", "n2")
+        cluster.drop_queued("n2", "n1")
     for _ in range(12):
-        x.beat("n2", "n3")
-        x.give("n2", "n3")
-        x.give("n3", "n2")
-        x.drop("n2", "n1")
+        cluster.heartbeat("n2", "n3")
+        cluster.deliver_queued("n2", "n3")
+        cluster.deliver_queued("n3", "n2")
+        cluster.drop_queued("n2", "n1")
     for _ in range(600):
-        x.beat("n2", "n1", "n3")
+        cluster.heartbeat("n2", "n1", "n3")
         for a, b in (("n2", "n1"), ("n1", "n2"), ("n2", "n3"), ("n3", "n2")):
-            x.give(a, b)
-    expect(kind, x.log("n1")[-1] != x.log("n2")[-1])
+            cluster.deliver_queued(a, b)
+    assert_only_on_stock(engine, cluster.log("n1")[-1] != cluster.log("n2")[-1])
 
 
 @pytest.mark.slow
-def test_a_leader_without_a_snapshot_does_not_spin(kind: str, lab: Callable[..., Any_Lab]) -> None:
-    x = lab(keep_entries=0)
-    x.elect("n1", ["n2"])
-    x.flow(THREE)
-    x.unlink("n1", "n3")
+def test_a_leader_without_a_snapshot_does_not_spin(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+    cluster = make_cluster(keep_entries=0)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    cluster.disconnect("n1", "n3")
     for _ in range(5):
-        x.command("n1")
-        x.flow(["n1", "n2"], rounds=1)
-    x.compact("n1")
-    x.tick("n1")
-    x.tick("n1")
+        cluster.propose("n1")
+        cluster.run_rounds(["n1", "n2"], rounds=1)
+    cluster.compact("n1")
+    cluster.tick("n1")
+    cluster.tick("n1")
     for _ in range(5):
-        x.command("n1")
-        x.flow(["n1", "n2"], rounds=1)
-    x.link("n1", "n3")
-    if isinstance(x, StockLab):
-        x.private("n1", "serializer").checkSerializing = lambda: (1, 5)  # a dump is being written
-        x.private("n1", "serializer").getTransmissionData = lambda node: None  # so there is none to send
-    x.flow(["n1", "n3"], rounds=2)
-    x.drop("n1", "n3")
-    x.beat("n1")
-    expect(kind, len(x.sent["n1", "n3"]) > 100)
+        cluster.propose("n1")
+        cluster.run_rounds(["n1", "n2"], rounds=1)
+    cluster.connect("n1", "n3")
+    if isinstance(cluster, StockCluster):
+        cluster.engine_attribute("n1", "serializer").checkSerializing = lambda: (1, 5)  # a dump is being written
+        cluster.engine_attribute("n1", "serializer").getTransmissionData = lambda node: None  # so there is none to send
+    cluster.run_rounds(["n1", "n3"], rounds=2)
+    cluster.drop_queued("n1", "n3")
+    cluster.heartbeat("n1")
+    assert_only_on_stock(engine, len(cluster.queues["n1", "n3"]) > 100)
 
 
-def test_an_isolated_node_deposes_no_healthy_leader(kind: str, lab: Callable[..., Any_Lab]) -> None:
+def test_an_isolated_node_deposes_no_healthy_leader(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """n3 hears nobody for a while; back again, its inflated term ends a leadership that nothing was wrong with."""
-    x = lab()
-    x.elect("n1", ["n2"])
-    x.flow(THREE)
-    term = x.term("n1")
+    cluster = make_cluster()
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    term = cluster.term("n1")
     for _ in range(40):
-        x.beat("n1", "n2", "n3", seconds=0.1)
+        cluster.heartbeat("n1", "n2", "n3", seconds=0.1)
         for a, b in (("n1", "n2"), ("n2", "n1")):
-            x.give(a, b)
+            cluster.deliver_queued(a, b)
         for other in ("n1", "n2"):
-            x.drop("n3", other)
-            x.drop(other, "n3")
-    x.flow(THREE, rounds=40, seconds=0.1)
-    expect(kind, x.term("n1") > term)
+            cluster.drop_queued("n3", other)
+            cluster.drop_queued(other, "n3")
+    cluster.run_rounds(THREE, rounds=40, seconds=0.1)
+    assert_only_on_stock(engine, cluster.term("n1") > term)
 
 
-def test_a_deposed_leader_learns_the_new_term(kind: str, lab: Callable[..., Any_Lab]) -> None:
+def test_a_deposed_leader_learns_the_new_term(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """An append of an old term is answered by silence: its sender believes that it leads until a time-out of 30 s."""
-    x = lab()
-    x.elect("n1", ["n2"])
-    x.flow(THREE)
-    x.unlink("n1", "n2")
-    x.unlink("n1", "n3")
-    x.elect("n2", ["n3"])
-    x.link("n1", "n3")
+    cluster = make_cluster()
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    cluster.disconnect("n1", "n2")
+    cluster.disconnect("n1", "n3")
+    cluster.elect("n2", ["n3"])
+    cluster.connect("n1", "n3")
     for _ in range(5):
-        x.beat("n1")
-        x.give("n1", "n3")
-        x.give("n3", "n1")
-        x.drop("n2", "n1")
-    expect(kind, x.is_leader("n1"))
+        cluster.heartbeat("n1")
+        cluster.deliver_queued("n1", "n3")
+        cluster.deliver_queued("n3", "n1")
+        cluster.drop_queued("n2", "n1")
+    assert_only_on_stock(engine, cluster.is_leader("n1"))
 
 
-def test_votes_count_once_and_only_of_voters(kind: str, lab: Callable[..., Any_Lab]) -> None:
+def test_votes_count_once_and_only_of_voters(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     five = ["n1", "n2", "n3", "n4", "n5"]
-    x = lab([*five, "evil"], boot=five)
-    if isinstance(x, StockLab):
-        x.nodes["n1"]._SyncObj__raftElectionDeadline = 0
-        x.tick("n1")
-        vote = {"type": "response_vote", "term": x.term("n1")}
+    cluster = make_cluster([*five, "evil"], boot=five)
+    if isinstance(cluster, StockCluster):
+        cluster.nodes["n1"]._SyncObj__raftElectionDeadline = 0
+        cluster.tick("n1")
+        vote = {"type": "response_vote", "term": cluster.term("n1")}
         for _ in range(2):
-            x.private("n1", "onMessageReceived")(StockPeer("evil"), vote)
+            cluster.engine_attribute("n1", "onMessageReceived")(StockPeer("evil"), vote)
     else:
-        x.clock.now += 5
-        x.nodes["n1"].engine.campaign()
-        x.tick("n1")
-        vote = {"type": "response_vote", "term": x.term("n1")}
+        cluster.clock.now += 5
+        cluster.nodes["n1"].engine.campaign()
+        cluster.tick("n1")
+        vote = {"type": "response_vote", "term": cluster.term("n1")}
         for _ in range(2):
-            x.deliver("evil", "n1", vote)
-            x.deliver("n2", "n1", vote)
-    expect(kind, x.is_leader("n1"))
+            cluster.deliver("evil", "n1", vote)
+            cluster.deliver("n2", "n1", vote)
+    assert_only_on_stock(engine, cluster.is_leader("n1"))
 
 
-def test_a_kill_while_the_log_is_cut_loses_no_entry(kind: str, tmp_path: Path) -> None:
+def test_a_kill_while_the_log_is_cut_loses_no_entry(engine: str, tmp_path: Path) -> None:
     """The stock journal rewrites itself entry by entry; ours cuts in the transaction that the crash undoes."""
-    if kind == "stock":
+    if engine == "stock":
         from pysyncobj.journal import FileJournal  # the class under test
 
         journal: Any = FileJournal(str(tmp_path / "journal"))
@@ -654,46 +662,46 @@ def test_a_kill_while_the_log_is_cut_loses_no_entry(kind: str, tmp_path: Path) -
         store = LogStore(tmp_path / "log")
         assert [e[1] for e in store.load().entries] == list(range(51, 101))
         store.close()
-    expect(kind, left < 50)
+    assert_only_on_stock(engine, left < 50)
 
 
-def test_no_entry_is_sent_in_parts(kind: str, lab: Callable[..., Any_Lab]) -> None:
+def test_no_entry_is_sent_in_parts(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """For more than a third of the sizes the stock class ends a transmission twice."""
     twice = 0
     for size in range(300, 420, 6):
-        x = lab(["n1", "n2"], batch_bytes=100 if kind == "stock" else 1000)
-        x.elect("n1", ["n2"])
-        x.flow(["n1", "n2"])
-        x.command("n1", "z" * size)
-        x.tick("n1")
-        x.beat("n1")
-        parts = Counter(m["transmission"] for m in x.sent["n1", "n2"] if "transmission" in m)
+        cluster = make_cluster(["n1", "n2"], batch_bytes=100 if engine == "stock" else 1000)
+        cluster.elect("n1", ["n2"])
+        cluster.run_rounds(["n1", "n2"])
+        cluster.propose("n1", "z" * size)
+        cluster.tick("n1")
+        cluster.heartbeat("n1")
+        parts = Counter(m["transmission"] for m in cluster.queues["n1", "n2"] if "transmission" in m)
         twice += parts["finish"] == 2
-        x.flow(["n1", "n2"], rounds=4)
-        if kind == "ours":
+        cluster.run_rounds(["n1", "n2"], rounds=4)
+        if engine == "ours":
             assert not parts
-            assert x.acknowledged.get(1) is True
-    expect(kind, twice > 0)
+            assert cluster.acknowledged.get(1) is True
+    assert_only_on_stock(engine, twice > 0)
 
 
 def test_too_large_an_operation_is_rejected() -> None:
-    x = GuardedLab(["n1"])
-    x.elect("n1", [])
+    cluster = GuardedCluster(["n1"])
+    cluster.elect("n1", [])
     operation = Operation("history", b"0123456789abcdef", 1, [[1, "x" * 2**19]])
     with pytest.raises(Rejected) as refused:
-        x.nodes["n1"].submit(operation, lambda results, error: None)
+        cluster.nodes["n1"].submit(operation, lambda results, error: None)
     assert refused.value.code == "too-large"
 
 
-def test_a_call_whose_leader_is_gone_is_not_forgotten(kind: str, lab: Callable[..., Any_Lab]) -> None:
+def test_a_call_whose_leader_is_gone_is_not_forgotten(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """n2's forwarded command is lost with its connection; the leader stays: nobody ever calls back."""
-    x = lab()
-    x.elect("n1", ["n2"])
-    x.flow(THREE)
-    command = x.command("n2")
-    x.tick("n2")
-    x.drop("n2", "n1")
-    x.unlink("n1", "n2")
-    x.link("n1", "n2")
-    x.flow(THREE, rounds=40)
-    expect(kind, command not in x.acknowledged)
+    cluster = make_cluster()
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    command = cluster.propose("n2")
+    cluster.tick("n2")
+    cluster.drop_queued("n2", "n1")
+    cluster.disconnect("n1", "n2")
+    cluster.connect("n1", "n2")
+    cluster.run_rounds(THREE, rounds=40)
+    assert_only_on_stock(engine, command not in cluster.acknowledged)

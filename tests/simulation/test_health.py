@@ -32,7 +32,7 @@ OPTIONS = Options(
 def broken_rules(monkeypatch: pytest.MonkeyPatch) -> str:
     monkeypatch.setattr(Process, "_fetch", lambda *_: None)
     run = Simulation("endless copy", 1, options=OPTIONS)
-    run.world.after(4.0, run.processes["s1"].start)
+    run.scheduler.after(4.0, run.processes["s1"].start)
     return "\n".join(run.run().violations)
 
 
@@ -56,7 +56,7 @@ def test_the_judgement_of_release_0_3_is_found_to_be_untrue(monkeypatch: pytest.
 
 def test_a_cluster_that_only_changes_its_leader_says_ok_throughout() -> None:
     run = Simulation("elections", 1, options=Options(voters=3, faults=("transfer",), disks=("fast",)))
-    started_at = run.world.time + 2.0
+    started_at = run.scheduler.time + 2.0
     assert run.run().violations == []
     assert max(each.replica.engine.term for each in run.processes.values() if each.replica) > 2
     kinds = {each.kind for each in run.health.signs if each.at > started_at}

@@ -49,10 +49,10 @@ class Uploader:
         self._client: Client | None = None
         self._at = 0
         self.state = "uploads"
-        simulation.world.after(simulation.world.random.uniform(0.5, 6.0), self._step)
+        simulation.scheduler.after(simulation.scheduler.random.uniform(0.5, 6.0), self._step)
 
     def _step(self) -> None:
-        client, world = self._client, self._simulation.world
+        client, scheduler = self._client, self._simulation.scheduler
         if client is not None and client.abandoned:
             self.state = "died"
             return
@@ -64,17 +64,17 @@ class Uploader:
                 self.state = "done"
                 return
             self._client = self._simulation.workload._submit("config", [self._commands[self._at]])
-        world.after(0.05, self._step)
+        scheduler.after(0.05, self._step)
 
 
-def proven(tables: ReadTables) -> ProofPosition:
+def verify_chain(tables: ReadTables) -> ProofPosition:
     place = ProofPosition()
     while not place.done:
         place = prove(tables, place, 7)
     return place
 
 
-def look(tables: ReadTables, known: set[bytes]) -> dict[bytes, int]:
+def check_values(tables: ReadTables, known: set[bytes]) -> dict[bytes, int]:
     """All versions are whole, and values that somebody has set; how many of them have which large value."""
     references: dict[bytes, int] = {}
     for name, row in tables.scan(HISTORY):
@@ -83,7 +83,7 @@ def look(tables: ReadTables, known: set[bytes]) -> dict[bytes, int]:
             assert pack(entry.value) in known
             digest = sha256(pack(entry.value)).digest()
             references[digest] = references.get(digest, 0) + 1
-    assert proven(tables).bad is None, proven(tables).reason
+    assert verify_chain(tables).bad is None, verify_chain(tables).reason
     return references
 
 
@@ -102,7 +102,7 @@ def test_no_crash_leaves_half_a_value_or_a_part_for_ever(profile: str, monkeypat
         outcome = simulation.run()
         assert outcome.violations == [], outcome
         for _ in range(3):  # cluster time is late at most by a clock's slew
-            simulation.world.run(simulation.world.time + 4.0, lambda: False)
+            simulation.scheduler.run(simulation.scheduler.time + 4.0, lambda: False)
             simulation.workload.operation()
         simulation.heal()
         assert simulation.checker.violations == []
@@ -111,7 +111,7 @@ def test_no_crash_leaves_half_a_value_or_a_part_for_ever(profile: str, monkeypat
         for process in simulation.processes.values():
             if process.replica is not None:
                 tables = process.replica.applier.tables("config")
-                references = look(tables, known)
+                references = check_values(tables, known)
                 assert {digest for digest, _ in tables.scan(BLOBS)} == set(references), "no more and no less is kept"
                 assert {key[:32] for key, _ in tables.scan(PARTS)} == set(references)
                 for digest, count in references.items():

@@ -11,7 +11,7 @@ from raftcluster.consensus.guard import GUARDS
 from raftcluster.node.planned_stop import STOP_RULES
 from tests.simulation.mutation import PROFILES, SCHEDULES, SEEDS, STOP_SEEDS
 from tests.simulation.profiles import options_of
-from tests.simulation.resident import DATE_CHECKS
+from tests.simulation.reconciler import DATE_CHECKS
 from tests.simulation.simulation import Simulation, simulate
 from tests.support.checkout import ROOT
 

@@ -10,7 +10,7 @@ import pytest
 from raftcluster.consensus import messages
 from raftcluster.consensus.placement import PASS_OVER_SECONDS, STEADY_SECONDS, Placement, PlacementPorts, Wishes
 from tests.simulation.light_cluster import LightCluster, LightNode
-from tests.simulation.world import World
+from tests.simulation.scheduler import Scheduler
 
 MOVE_SECONDS = 2 * STEADY_SECONDS + 6
 """A node that has just started gets the leadership within this time, if it gets it at all."""
@@ -45,11 +45,11 @@ class PlacedNode(LightNode):
         return {peer: min(seen) for peer, seen in self._round_trips.items()}
 
 
-class Sites(LightCluster):
+class TwoSiteCluster(LightCluster):
     """Begins with n1 as its leader. The nodes in `far` are at one site, and the others at a second one."""
 
     def __init__(self, size=3, *, far=(), gap=FAR, jitter=0.0, arbiters=(), released=()):
-        super().__init__(World("placement"), size, 1000, (), PlacedNode)
+        super().__init__(Scheduler("placement"), size, 1000, (), PlacedNode)
         self.far = far
         self.gap = gap
         self.jitter = jitter
@@ -68,7 +68,7 @@ class Sites(LightCluster):
 
     def delay(self, source, target):
         between = self.gap if (source in self.far) != (target in self.far) else 0.0
-        return 0.0002 + between + self.jitter * self.world.random.random() ** 2
+        return 0.0002 + between + self.jitter * self.scheduler.random.random() ** 2
 
     def leader(self):
         return next((node.name for node in self.running if node.replica.engine.is_leader), None)
@@ -90,10 +90,10 @@ class Sites(LightCluster):
     def prefer(self, *names):
         self.wishes = Wishes(names, named_at=self.wishes.named_at + 1)
 
-    def comes_to_lead(self, *names, seconds=MOVE_SECONDS):
+    def wait_for_leader(self, *names, seconds=MOVE_SECONDS):
         return self.wait(seconds, lambda: self.leader() in names)
 
-    def stays(self, seconds=MOVE_SECONDS):
+    def leader_is_stable(self, seconds=MOVE_SECONDS):
         """Return True if there is no election in this time, during which a command is committed every two seconds."""
         self.wait(1)
         term = self.term()
@@ -111,10 +111,10 @@ class Sites(LightCluster):
 @pytest.mark.slow
 @pytest.mark.parametrize(("size", "far"), [(3, ["n1"]), (5, ["n1", "n2"])])
 def test_the_leadership_goes_to_the_site_with_the_majority_once(size, far):
-    sites = Sites(size, far=far, jitter=0.02)
+    sites = TwoSiteCluster(size, far=far, jitter=0.02)
     term = sites.term()
-    assert sites.comes_to_lead(*(sites.nodes.keys() - set(far)))
-    assert sites.stays()
+    assert sites.wait_for_leader(*(sites.nodes.keys() - set(far)))
+    assert sites.leader_is_stable()
     assert sites.term() == term + 1
 
 
@@ -130,63 +130,63 @@ def test_the_leadership_goes_to_the_site_with_the_majority_once(size, far):
     ],
 )
 def test_the_leadership_stays_without_a_clearly_better_place(layout):
-    assert Sites(**layout).stays()
+    assert TwoSiteCluster(**layout).leader_is_stable()
 
 
 @pytest.mark.parametrize("busy", [["n1"], ["n2", "n3"]])
 def test_a_busy_host_is_not_a_far_one(busy):
-    sites = Sites()
+    sites = TwoSiteCluster()
     sites.busy = dict.fromkeys(busy, 0.1)
     for node in sites.nodes.values():
         node._round_trips.clear()
-    assert sites.stays()
+    assert sites.leader_is_stable()
 
 
 @pytest.mark.parametrize("other", ["arbiters", "released"])
 def test_an_arbiter_or_a_released_node_counts_for_the_majority_but_is_not_chosen(other):
-    sites = Sites(far=["n1"], **{other: ["n2"]})
+    sites = TwoSiteCluster(far=["n1"], **{other: ["n2"]})
     sites.prefer("n2")
-    assert sites.comes_to_lead("n2", "n3")
+    assert sites.wait_for_leader("n2", "n3")
     assert sites.leader() == "n3"
 
 
 def test_an_operators_transfer_is_respected_while_it_holds():
-    sites = Sites(far=["n1"])
+    sites = TwoSiteCluster(far=["n1"])
     sites.wishes = Wishes(["n2"], is_held=True)
-    assert sites.stays()
+    assert sites.leader_is_stable()
     sites.wishes = Wishes(["n2"])
-    assert sites.comes_to_lead("n2")
+    assert sites.wait_for_leader("n2")
 
 
 def test_a_preferred_host_leads_although_it_is_far_and_the_nearer_of_two_is_chosen():
-    sites = Sites(far=["n3"])
+    sites = TwoSiteCluster(far=["n3"])
     sites.prefer("n3")
-    assert sites.comes_to_lead("n3")
-    assert sites.stays()
+    assert sites.wait_for_leader("n3")
+    assert sites.leader_is_stable()
     sites.prefer("n2", "n3")
-    assert sites.comes_to_lead("n2")
+    assert sites.wait_for_leader("n2")
 
 
 def test_a_preferred_host_with_a_wrong_clock_is_not_chosen():
-    sites = Sites()
-    sites.nodes["n2"].replica.clock.wall = lambda: 1000 * (sites.world.time + 60)
+    sites = TwoSiteCluster()
+    sites.nodes["n2"].replica.clock.wall = lambda: 1000 * (sites.scheduler.time + 60)
     sites.prefer("n2")
-    assert sites.stays()
+    assert sites.leader_is_stable()
 
 
 def test_a_preferred_host_that_lacks_a_link_is_chosen_only_when_it_has_it_again():
-    sites = Sites()
+    sites = TwoSiteCluster()
     sites.network.block("n2", "n3")
     sites.network.block("n3", "n2")
     sites.prefer("n2")
-    assert sites.stays()
+    assert sites.leader_is_stable()
     sites.network.unblock()
-    assert sites.comes_to_lead("n2")
+    assert sites.wait_for_leader("n2")
 
 
 def test_a_preferred_host_whose_disk_has_stalled_is_not_offered_the_leadership():
-    sites = Sites()
-    sites.nodes["n2"].disk.kick = lambda: None
+    sites = TwoSiteCluster()
+    sites.nodes["n2"].disk.start_writes = lambda: None
     sites.prefer("n2")
     leadership = sites.nodes["n1"].replica.leadership
     for _ in range(int(MOVE_SECONDS)):
@@ -198,38 +198,38 @@ def test_a_preferred_host_whose_disk_has_stalled_is_not_offered_the_leadership()
 @pytest.mark.slow
 def test_a_preferred_host_that_keeps_crashing_waits_longer_each_time_until_it_is_named_again():
     first_wait, second_wait, *_ = PASS_OVER_SECONDS
-    sites = Sites()
+    sites = TwoSiteCluster()
     sites.prefer("n2")
-    assert sites.comes_to_lead("n2")
+    assert sites.wait_for_leader("n2")
     sites.wait(1)
     sites.restart("n2")
-    assert not sites.comes_to_lead("n2", seconds=first_wait)
-    assert sites.comes_to_lead("n2")
+    assert not sites.wait_for_leader("n2", seconds=first_wait)
+    assert sites.wait_for_leader("n2")
     sites.wait(1)
     sites.restart("n2")
-    assert not sites.comes_to_lead("n2", seconds=min(second_wait, first_wait + MOVE_SECONDS))
+    assert not sites.wait_for_leader("n2", seconds=min(second_wait, first_wait + MOVE_SECONDS))
     sites.prefer("n2")
-    assert sites.comes_to_lead("n2")
+    assert sites.wait_for_leader("n2")
 
 
 def test_a_planned_stop_is_no_loss_of_the_leadership():
-    sites = Sites()
+    sites = TwoSiteCluster()
     sites.prefer("n1")
     for _ in range(2):
         sites.wait(2)
         stopping = sites.nodes["n1"]
         stopping.run(stopping.replica.leadership.transfer)
-        assert sites.comes_to_lead("n2", "n3")
+        assert sites.wait_for_leader("n2", "n3")
         stopping.crash()
         sites.wait(5)
         stopping.start()
-        assert sites.comes_to_lead("n1")
+        assert sites.wait_for_leader("n1")
 
 
 def test_a_leader_that_gives_way_and_keeps_running_is_passed_over():
-    sites = Sites()
+    sites = TwoSiteCluster()
     sites.prefer("n1")
     sites.wait(2)
     sites.nodes["n1"].run(sites.nodes["n1"].replica.guard.resign)
-    assert sites.comes_to_lead("n2", "n3")
-    assert not sites.comes_to_lead("n1")
+    assert sites.wait_for_leader("n2", "n3")
+    assert not sites.wait_for_leader("n1")

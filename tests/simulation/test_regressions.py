@@ -10,7 +10,7 @@ from raftcluster.consensus.operations import Operation, Result, encode_operation
 from raftcluster.consensus.ports import Observer
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
-from tests.simulation.lab import GuardedLab
+from tests.simulation.scripted_cluster import GuardedCluster
 
 THREE = ["n1", "n2", "n3"]
 FOUR = [*THREE, "n4"]
@@ -34,23 +34,23 @@ def operation(number: int) -> Operation:
 
 def test_a_leader_with_a_full_queue_carries_out_all_that_its_own_callers_ask() -> None:
     """The leader marked what found no room in its queue as sent, and as its own leader never sent it again."""
-    lab = GuardedLab(["n1"])
-    replica = lab.nodes["n1"]
+    cluster = GuardedCluster(["n1"])
+    replica = cluster.nodes["n1"]
     replica.bounds = replace(replica.bounds, queue=2, in_flight=1)
-    lab.elect("n1", [])
+    cluster.elect("n1", [])
     callers = [Caller() for _ in range(10)]
     for number, caller in enumerate(callers):
         replica.submit(operation(number), caller)
-    lab.flow(["n1"], rounds=20)
+    cluster.run_rounds(["n1"], rounds=20)
     assert [caller.results for caller in callers] == [[[0, number]] for number in range(10)]
 
 
 def test_a_follower_whose_link_takes_no_frame_sends_it_later() -> None:
     """The operations of a frame that the link refused were neither unsent nor sent any more: nobody sent them again."""
-    lab = GuardedLab(THREE)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
-    follower, caller = lab.nodes["n2"], Caller()
+    cluster = GuardedCluster(THREE)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    follower, caller = cluster.nodes["n2"], Caller()
     refused: list[dict[str, object]] = []
     send = follower.ports.send
 
@@ -62,61 +62,63 @@ def test_a_follower_whose_link_takes_no_frame_sends_it_later() -> None:
 
     follower.ports = replace(follower.ports, send=full_once)
     follower.submit(operation(1), caller)
-    lab.flow(THREE, rounds=8)
+    cluster.run_rounds(THREE, rounds=8)
     assert len(refused) == 1
     assert caller.results == [[0, 1]]
 
 
 def test_giving_up_concludes_nothing_while_another_caller_waits_for_the_same_operation() -> None:
     """The first of two callers was told 'not applied' of what the second one's wait then had applied."""
-    lab = GuardedLab(["n1"])
-    replica, first, second = lab.nodes["n1"], Caller(), Caller()
+    cluster = GuardedCluster(["n1"])
+    replica, first, second = cluster.nodes["n1"], Caller(), Caller()
     replica.submit(operation(1), first)
     replica.submit(operation(1), second)
     assert replica.outbox.give_up(operation(1).id, first) is False
-    lab.elect("n1", [])
-    lab.flow(["n1"])
+    cluster.elect("n1", [])
+    cluster.run_rounds(["n1"])
     assert (first.results, second.results) == ([], [[0, 1]])
 
 
 def test_a_caller_who_waited_alone_learns_that_nothing_was_sent() -> None:
-    lab = GuardedLab(["n1"])
-    replica, caller = lab.nodes["n1"], Caller()
+    cluster = GuardedCluster(["n1"])
+    replica, caller = cluster.nodes["n1"], Caller()
     replica.submit(operation(1), caller)
     assert replica.outbox.give_up(operation(1).id, caller) is True
-    lab.elect("n1", [])
-    lab.flow(["n1"])
+    cluster.elect("n1", [])
+    cluster.run_rounds(["n1"])
     assert caller.results == []
-    assert lab.executed == {}
+    assert cluster.executed == {}
 
 
 def test_an_answer_to_the_read_of_a_process_before_is_none_to_this_one() -> None:
     """Read requests were numbered from 1 with each start. n2 asks, dies, is back and asks again; between the two a
     command is acknowledged. The leader's answer to the first request must not release the second read."""
-    lab = GuardedLab(THREE)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
+    cluster = GuardedCluster(THREE)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
 
     def ask() -> tuple[int, list[str]]:
-        told: list[str] = []
-        lab.nodes["n2"].queries.ask(lambda: told.append("read"), lambda error: told.append("failed"), within=None)
-        (number,) = [m["number"] for m in lab.take("n2", "n1") if m["type"] == "read_index"]
-        return number, told
+        outcomes: list[str] = []
+        cluster.nodes["n2"].queries.ask(
+            lambda: outcomes.append("read"), lambda error: outcomes.append("failed"), within=None
+        )
+        (number,) = [m["number"] for m in cluster.take_queued("n2", "n1") if m["type"] == "read_index"]
+        return number, outcomes
 
     first, _ = ask()
-    lab.crash("n2")
-    lab.start("n2")
-    lab.beat("n1")
-    lab.give("n1", "n2")  # now n2 knows the leader
-    lab.take("n2", "n1")
-    second, told = ask()
-    command = lab.command("n1")
-    lab.flow(["n1", "n3"], seconds=0.05)  # In all, less than n2's election time-out.
-    assert lab.acknowledged[command]
+    cluster.crash("n2")
+    cluster.start("n2")
+    cluster.heartbeat("n1")
+    cluster.deliver_queued("n1", "n2")  # now n2 knows the leader
+    cluster.take_queued("n2", "n1")
+    second, outcomes = ask()
+    command = cluster.propose("n1")
+    cluster.run_rounds(["n1", "n3"], seconds=0.05)  # In all, less than n2's election time-out.
+    assert cluster.acknowledged[command]
     for number, expected in ((first, []), (second, ["read"])):
-        lab.nodes["n2"].deliver("n1", {"type": "read_at", "number": number, "index": 1})
-        lab.tick("n2")
-        assert told == expected
+        cluster.nodes["n2"].deliver("n1", {"type": "read_at", "number": number, "index": 1})
+        cluster.tick("n2")
+        assert outcomes == expected
 
 
 def test_a_learner_that_hears_no_peer_has_no_leader() -> None:
@@ -124,82 +126,82 @@ def test_a_learner_that_hears_no_peer_has_no_leader() -> None:
 
     It then never looked for the tombstone of its cluster.
     """
-    lab = GuardedLab(FOUR, boot=THREE)
-    lab.elect("n1", ["n2"])
-    lab.flow(FOUR)
-    learner = lab.nodes["n4"]
+    cluster = GuardedCluster(FOUR, boot=THREE)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(FOUR)
+    learner = cluster.nodes["n4"]
     assert (learner.engine.leader, learner.has_leader) == ("n1", True)
     assert "n4" not in learner.journal.voters()
     for peer in THREE:
-        lab.unlink("n4", peer)
-    lab.flow(["n4"], rounds=30)
-    assert (learner.has_leader, lab.nodes["n1"].has_leader) == (False, True)
+        cluster.disconnect("n4", peer)
+    cluster.run_rounds(["n4"], rounds=30)
+    assert (learner.has_leader, cluster.nodes["n1"].has_leader) == (False, True)
 
 
 def test_after_an_install_the_hook_names_the_entry_at_the_snapshots_index() -> None:
     """It was given the last entry of the log, which may be one that is not even committed."""
-    lab = GuardedLab(THREE, keep_entries=0)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
-    lab.unlink("n1", "n3")
-    lab.unlink("n2", "n3")
+    cluster = GuardedCluster(THREE, keep_entries=0)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    cluster.disconnect("n1", "n3")
+    cluster.disconnect("n2", "n3")
     for _ in range(5):
-        lab.command("n1")
-        lab.flow(["n1", "n2"], rounds=2)
-    lab.compact("n1")
-    told: list[tuple[int, int]] = []
-    n3 = lab.nodes["n3"]
-    n3.observer = Observer(on_applied=lambda entry, machines: told.append((entry[1], n3.engine.applied)))
-    lab.link("n1", "n3")
-    while not lab.fetches:
-        lab.flow(["n1", "n3"], rounds=1)
-    lab.bring_snapshots()
-    index = lab.disks["n1"].index
-    assert told == [(index, index)]
+        cluster.propose("n1")
+        cluster.run_rounds(["n1", "n2"], rounds=2)
+    cluster.compact("n1")
+    outcomes: list[tuple[int, int]] = []
+    n3 = cluster.nodes["n3"]
+    n3.observer = Observer(on_applied=lambda entry, machines: outcomes.append((entry[1], n3.engine.applied)))
+    cluster.connect("n1", "n3")
+    while not cluster.fetches:
+        cluster.run_rounds(["n1", "n3"], rounds=1)
+    cluster.complete_snapshot_fetches()
+    index = cluster.disks["n1"].index
+    assert outcomes == [(index, index)]
 
 
 def test_a_leader_that_is_cut_off_does_not_call_its_state_current() -> None:
     """It said 'not stale at all' until it stepped down, while its successor acknowledged writes."""
-    lab = GuardedLab(THREE)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
-    assert lab.nodes["n1"].queries.staleness() < 1.0
-    assert lab.nodes["n2"].queries.staleness() < 1.0
-    lab.unlink("n1", "n2")
-    lab.unlink("n1", "n3")
-    lab.elect("n2", ["n3"])
-    command = lab.command("n2")
-    lab.flow(["n2", "n3"])
-    assert lab.acknowledged[command]
-    assert lab.is_leader("n1")
+    cluster = GuardedCluster(THREE)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    assert cluster.nodes["n1"].queries.staleness() < 1.0
+    assert cluster.nodes["n2"].queries.staleness() < 1.0
+    cluster.disconnect("n1", "n2")
+    cluster.disconnect("n1", "n3")
+    cluster.elect("n2", ["n3"])
+    command = cluster.propose("n2")
+    cluster.run_rounds(["n2", "n3"])
+    assert cluster.acknowledged[command]
+    assert cluster.is_leader("n1")
     answers: list[str] = []
-    lab.nodes["n1"].queries.ask(lambda: answers.append("read"), lambda error: answers.append("refused"), within=1.0)
+    cluster.nodes["n1"].queries.ask(lambda: answers.append("read"), lambda error: answers.append("refused"), within=1.0)
     assert answers == ["refused"]
 
 
 def test_followers_inherit_how_old_their_leaders_state_is() -> None:
     """n1 leads n2 and is cut off from the others; what it sends n2 is no newer than its own last majority."""
     five = ["n1", "n2", "n3", "n4", "n5"]
-    lab = GuardedLab(five)
-    lab.elect("n1", five[1:])
-    lab.flow(five)
+    cluster = GuardedCluster(five)
+    cluster.elect("n1", five[1:])
+    cluster.run_rounds(five)
     for node in ("n1", "n2"):
         for other in ("n3", "n4", "n5"):
-            lab.unlink(node, other)
-    lab.flow(["n1", "n2"], rounds=20)
-    assert lab.is_leader("n1")
-    assert lab.nodes["n2"].queries.staleness() > 2.0
+            cluster.disconnect(node, other)
+    cluster.run_rounds(["n1", "n2"], rounds=20)
+    assert cluster.is_leader("n1")
+    assert cluster.nodes["n2"].queries.staleness() > 2.0
 
 
 def test_a_leader_that_cannot_apply_appends_no_more() -> None:
     """With the overlay full behind a slow disk it went on appending, and with it all that was sent again meanwhile."""
-    lab = GuardedLab(["n1"])
-    replica = lab.nodes["n1"]
-    lab.elect("n1", [])
+    cluster = GuardedCluster(["n1"])
+    replica = cluster.nodes["n1"]
+    cluster.elect("n1", [])
     replica.bounds = replace(replica.bounds, overlay_keys=10, in_flight=2)
     for number in range(100):
         replica.submit(operation(number), Caller())
-    lab.flow(["n1"], rounds=60)
+    cluster.run_rounds(["n1"], rounds=60)
     assert replica.applier.overlay.keys >= 10
     assert replica.journal.last[1] == replica.engine.applied + 2
 
@@ -209,11 +211,11 @@ def test_under_load_the_second_entry_in_flight_is_no_smaller_than_the_first() ->
 
     That cost a third of the rate.
     """
-    lab = GuardedLab(THREE)
-    leader = lab.nodes["n1"]
+    cluster = GuardedCluster(THREE)
+    leader = cluster.nodes["n1"]
     leader.bounds = replace(leader.bounds, in_flight=2, entry_operations=100)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
     callers = [Caller() for _ in range(13)]
     before = leader.journal.last[1]
     assert before == leader.engine.applied
@@ -221,46 +223,46 @@ def test_under_load_the_second_entry_in_flight_is_no_smaller_than_the_first() ->
     for numbers in (range(4), range(4, 5), range(5, 9), range(9, 13)):
         for number in numbers:
             leader.submit(operation(number), callers[number])
-        lab.flow(["n1"], rounds=3)
+        cluster.run_rounds(["n1"], rounds=3)
         appended.append(leader.journal.last[1] - before)
     assert appended == [1, 1, 2, 2], "4 alone; 1 waits; 5 follow; the rest waits"
-    lab.flow(THREE, rounds=20)
+    cluster.run_rounds(THREE, rounds=20)
     assert [caller.results for caller in callers] == [[[0, number]] for number in range(13)]
 
 
 def test_a_log_of_large_entries_keeps_the_one_before_the_checkpoint() -> None:
     """Over its bound of bytes the log was cut at the checkpoint itself when there was nothing to cut; recovery, which
     looks for the entry before, then took the whole log for another one: committed entries were gone."""
-    lab = GuardedLab(["n1"])
-    replica = lab.nodes["n1"]
+    cluster = GuardedCluster(["n1"])
+    replica = cluster.nodes["n1"]
     replica.bounds = replace(replica.bounds, keep_entries=5, keep_bytes=10)
-    lab.elect("n1", [])
+    cluster.elect("n1", [])
     assert replica.engine.applied == 2
-    lab.compact("n1")
+    cluster.compact("n1")
     assert (replica.journal.base_index, replica.journal.first_index) == (2, 1)
     for _ in range(3):
-        lab.command("n1")
-        lab.flow(["n1"], rounds=2)
-    history = lab.history("n1")
-    lab.crash("n1")
-    lab.start("n1")
-    lab.elect("n1", [])
-    lab.flow(["n1"])
-    assert lab.history("n1") == history == [1, 2, 3]
+        cluster.propose("n1")
+        cluster.run_rounds(["n1"], rounds=2)
+    history = cluster.history("n1")
+    cluster.crash("n1")
+    cluster.start("n1")
+    cluster.elect("n1", [])
+    cluster.run_rounds(["n1"])
+    assert cluster.history("n1") == history == [1, 2, 3]
 
 
 def test_what_is_sent_again_while_it_waits_is_appended_once() -> None:
     """Behind a slow disk the leader's queue filled with copies of what its followers sent again, and grew for ever."""
-    lab = GuardedLab(THREE)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
+    cluster = GuardedCluster(THREE)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
     frame = {"type": "forward", "operations": [encode_operation(operation(n)) for n in range(3)]}
     for _ in range(5):
-        lab.nodes["n1"].deliver("n2", frame)
-    before = lab.nodes["n1"].journal.last[1]
-    lab.flow(THREE, rounds=8)
-    assert lab.nodes["n1"].journal.last[1] == before + 3
-    assert lab.history("n3") == [0, 1, 2]
+        cluster.nodes["n1"].deliver("n2", frame)
+    before = cluster.nodes["n1"].journal.last[1]
+    cluster.run_rounds(THREE, rounds=8)
+    assert cluster.nodes["n1"].journal.last[1] == before + 3
+    assert cluster.history("n3") == [0, 1, 2]
 
 
 def test_an_entry_of_a_leader_that_stands_still_is_no_later_leaders() -> None:
@@ -269,20 +271,20 @@ def test_an_entry_of_a_leader_that_stands_still_is_no_later_leaders() -> None:
     The entry used to stay in the engine's own queue then. Once it was deposed, the engine forwarded the entry to the
     next leader by itself, which the replica forbids, and so the node stopped.
     """
-    lab = GuardedLab(THREE)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
-    before = lab.nodes["n1"].journal.last[1]
-    lab.nodes["n1"].submit(operation(1), Caller())
-    lab.clock.reading_seconds = 0.2
-    lab.tick("n1")
-    lab.clock.reading_seconds = 1e-6
-    written = lab.nodes["n1"].journal.last[1] - before
-    lab.elect("n2", ["n3"])
-    lab.give("n2", "n1")
-    lab.flow(THREE, rounds=8)
-    assert (written, lab.errors) == (1, [])
-    assert lab.history("n1") == lab.history("n2") == [1]
+    cluster = GuardedCluster(THREE)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    before = cluster.nodes["n1"].journal.last[1]
+    cluster.nodes["n1"].submit(operation(1), Caller())
+    cluster.clock.reading_seconds = 0.2
+    cluster.tick("n1")
+    cluster.clock.reading_seconds = 1e-6
+    written = cluster.nodes["n1"].journal.last[1] - before
+    cluster.elect("n2", ["n3"])
+    cluster.deliver_queued("n2", "n1")
+    cluster.run_rounds(THREE, rounds=8)
+    assert (written, cluster.errors) == (1, [])
+    assert cluster.history("n1") == cluster.history("n2") == [1]
 
 
 def test_what_a_link_that_is_replaced_has_lost_is_sent_again_at_once() -> None:
@@ -290,61 +292,65 @@ def test_what_a_link_that_is_replaced_has_lost_is_sent_again_at_once() -> None:
 
     The lost messages used to be sent again only by the follower's timer, half a second to a second later.
     """
-    lab = GuardedLab(THREE)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
+    cluster = GuardedCluster(THREE)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
     caller = Caller()
-    lab.nodes["n2"].submit(operation(1), caller)
-    lab.tick("n2")
-    assert [message["type"] for message in lab.take("n2", "n1")] == ["forward"], "it is lost with the link"
-    lab.unlink("n1", "n2")
-    lab.link("n1", "n2")
-    lab.tick("n2")
-    assert "forward" in [message["type"] for message in lab.sent["n2", "n1"]]
-    lab.flow(THREE)
+    cluster.nodes["n2"].submit(operation(1), caller)
+    cluster.tick("n2")
+    assert [message["type"] for message in cluster.take_queued("n2", "n1")] == ["forward"], "it is lost with the link"
+    cluster.disconnect("n1", "n2")
+    cluster.connect("n1", "n2")
+    cluster.tick("n2")
+    assert "forward" in [message["type"] for message in cluster.queues["n2", "n1"]]
+    cluster.run_rounds(THREE)
     assert caller.results == [[0, 1]]
 
 
 def test_a_read_that_was_asked_over_a_link_that_is_replaced_may_be_asked_again_at_once() -> None:
     """The follower saw its leader linked before and after, and the read waited for an answer until its deadline."""
-    lab = GuardedLab(THREE)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
-    told: list[str] = []
-    lab.nodes["n2"].queries.ask(lambda: told.append("read"), lambda error: told.append("failed"), within=None)
-    lab.unlink("n1", "n2")
-    lab.link("n1", "n2")
-    assert told == ["failed"]
+    cluster = GuardedCluster(THREE)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    outcomes: list[str] = []
+    cluster.nodes["n2"].queries.ask(
+        lambda: outcomes.append("read"), lambda error: outcomes.append("failed"), within=None
+    )
+    cluster.disconnect("n1", "n2")
+    cluster.connect("n1", "n2")
+    assert outcomes == ["failed"]
 
 
 def test_a_leaders_read_whose_probe_is_lost_with_its_link_is_confirmed_over_the_next_one() -> None:
     """Only the next read's probe confirmed it; on a leader that is asked once it waited until its deadline."""
-    lab = GuardedLab(THREE)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
-    told: list[str] = []
-    lab.unlink("n1", "n3")
-    lab.nodes["n1"].queries.ask(lambda: told.append("read"), lambda error: told.append("failed"), within=None)
-    lab.unlink("n1", "n2")
-    lab.link("n1", "n2")
-    lab.flow(["n1", "n2"])
-    assert told == ["read"]
+    cluster = GuardedCluster(THREE)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    outcomes: list[str] = []
+    cluster.disconnect("n1", "n3")
+    cluster.nodes["n1"].queries.ask(
+        lambda: outcomes.append("read"), lambda error: outcomes.append("failed"), within=None
+    )
+    cluster.disconnect("n1", "n2")
+    cluster.connect("n1", "n2")
+    cluster.run_rounds(["n1", "n2"])
+    assert outcomes == ["read"]
 
 
 def test_a_cluster_of_one_sleeps_while_its_disk_is_slow() -> None:
     """The node used to poll without a pause while a heartbeat was due that had to wait for the disk."""
-    lab = GuardedLab(["n1"])
-    lab.elect("n1", [])
-    lab.flow(["n1"])
-    replica, caller = lab.nodes["n1"], Caller()
-    lab.logs["n1"]._auto = False
+    cluster = GuardedCluster(["n1"])
+    cluster.elect("n1", [])
+    cluster.run_rounds(["n1"])
+    replica, caller = cluster.nodes["n1"], Caller()
+    cluster.logs["n1"]._auto = False
     replica.submit(operation(1), caller)
-    lab.tick("n1")
-    lab.beat("n1", seconds=1.0)
+    cluster.tick("n1")
+    cluster.heartbeat("n1", seconds=1.0)
     assert (replica.pause(), caller.results) == (limits.TICK_SECONDS, [])
-    lab.logs["n1"].complete()
-    lab.settle("n1")
-    lab.tick("n1")
+    cluster.logs["n1"].complete()
+    cluster.run_callbacks("n1")
+    cluster.tick("n1")
     assert caller.results == [[0, 1]]
     assert 0.0 < replica.pause() <= limits.TICK_SECONDS, "the heartbeats go on"
 
@@ -352,79 +358,81 @@ def test_a_cluster_of_one_sleeps_while_its_disk_is_slow() -> None:
 @pytest.mark.parametrize(("is_late", "terms"), [(True, 1), (False, 0)])
 def test_only_a_leader_that_is_not_slow_calls_a_campaign_off(is_late: bool, terms: int) -> None:
     """An append arrives between the last grant of a pre-vote and the next tick."""
-    lab = GuardedLab(THREE)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
-    term = lab.term("n2")
-    lab.beat("n1")
-    append = lab.take("n1", "n2")[-1] | {"time": 10_000.0, "fresh": 0.0 if is_late else 10_000.0}
-    lab.deliver("n1", "n2", append)
-    lab.clock.now += 2 * limits.STALL_SECONDS
-    lab.nodes["n2"].engine.campaign()
-    lab.deliver("n1", "n2", append)
-    lab.tick("n2")
-    assert (lab.term("n2") - term, lab.errors) == (terms, [])
+    cluster = GuardedCluster(THREE)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    term = cluster.term("n2")
+    cluster.heartbeat("n1")
+    append = cluster.take_queued("n1", "n2")[-1] | {"time": 10_000.0, "fresh": 0.0 if is_late else 10_000.0}
+    cluster.deliver("n1", "n2", append)
+    cluster.clock.now += 2 * limits.STALL_SECONDS
+    cluster.nodes["n2"].engine.campaign()
+    cluster.deliver("n1", "n2", append)
+    cluster.tick("n2")
+    assert (cluster.term("n2") - term, cluster.errors) == (terms, [])
 
 
 def test_a_leader_has_one_successor_campaign_of_several_that_ask() -> None:
     """Each was asked to campaign, they split the vote, and the former leader was elected again."""
-    lab = GuardedLab(THREE)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
+    cluster = GuardedCluster(THREE)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
     for node in ("n2", "n3"):
-        assert lab.nodes[node].leadership.transfer(node)
-        lab.give(node, "n1")
-        lab.tick("n1")
-    asked = [node for node in ("n2", "n3") for message in lab.take("n1", node) if message["type"] == "timeout_now"]
+        assert cluster.nodes[node].leadership.transfer(node)
+        cluster.deliver_queued(node, "n1")
+        cluster.tick("n1")
+    asked = [
+        node for node in ("n2", "n3") for message in cluster.take_queued("n1", node) if message["type"] == "timeout_now"
+    ]
     assert asked == ["n2"]
 
 
 def test_a_full_follower_is_sent_each_entry_once_and_catches_up_when_it_has_room() -> None:
     """It used to ask for what it lacked after every heartbeat, and the leader sent all of that again."""
-    lab = GuardedLab(THREE)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
-    lab.logs["n3"].on_health("full", "no space")
-    lab.settle("n3")
-    lab.command("n1")
-    lab.flow(THREE)
+    cluster = GuardedCluster(THREE)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    cluster.logs["n3"].on_health("full", "no space")
+    cluster.run_callbacks("n3")
+    cluster.propose("n1")
+    cluster.run_rounds(THREE)
 
     for _ in range(10):
-        lab.beat("n1")
-        for message in lab.take("n1", "n3"):
+        cluster.heartbeat("n1")
+        for message in cluster.take_queued("n1", "n3"):
             assert not message.get("entries")
-            lab.deliver("n1", "n3", message)
-        lab.give("n3", "n1")
-        lab.flow(["n1", "n2"], rounds=1)
-    assert lab.history("n3") != lab.history("n1")
+            cluster.deliver("n1", "n3", message)
+        cluster.deliver_queued("n3", "n1")
+        cluster.run_rounds(["n1", "n2"], rounds=1)
+    assert cluster.history("n3") != cluster.history("n1")
 
-    lab.logs["n3"].on_health("ok", "")
-    lab.settle("n3")
-    lab.flow(THREE)
-    assert lab.history("n3") == lab.history("n1")
+    cluster.logs["n3"].on_health("ok", "")
+    cluster.run_callbacks("n3")
+    cluster.run_rounds(THREE)
+    assert cluster.history("n3") == cluster.history("n1")
 
 
 def test_a_follower_without_room_for_a_snapshot_asks_for_no_offer() -> None:
     """Each offer is followed by the leader's whole log, which the follower refused, and so it got the next offer."""
-    lab = GuardedLab(THREE, keep_entries=5)
-    lab.elect("n1", ["n2"])
-    lab.flow(THREE)
-    lab.unlink("n1", "n3")
-    lab.unlink("n2", "n3")
+    cluster = GuardedCluster(THREE, keep_entries=5)
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(THREE)
+    cluster.disconnect("n1", "n3")
+    cluster.disconnect("n2", "n3")
     for _ in range(20):
-        lab.command("n1")
-        lab.flow(["n1", "n2"], rounds=2)
-    lab.compact("n1")
-    lab.nodes["n3"].guard.no_room_until = float("inf")
-    lab.link("n1", "n3")
-    lab.flow(THREE)
-    lab.beat("n1")
-    for message in lab.take("n1", "n3"):
+        cluster.propose("n1")
+        cluster.run_rounds(["n1", "n2"], rounds=2)
+    cluster.compact("n1")
+    cluster.nodes["n3"].guard.no_room_until = float("inf")
+    cluster.connect("n1", "n3")
+    cluster.run_rounds(THREE)
+    cluster.heartbeat("n1")
+    for message in cluster.take_queued("n1", "n3"):
         assert "offer" not in message
         assert not message.get("entries")
 
-    lab.nodes["n3"].guard.no_room_until = 0.0
-    lab.flow(THREE)
-    assert lab.bring_snapshots() == 1
-    lab.flow(THREE, rounds=20)
-    assert lab.history("n3") == lab.history("n1")
+    cluster.nodes["n3"].guard.no_room_until = 0.0
+    cluster.run_rounds(THREE)
+    assert cluster.complete_snapshot_fetches() == 1
+    cluster.run_rounds(THREE, rounds=20)
+    assert cluster.history("n3") == cluster.history("n1")

@@ -38,7 +38,7 @@ def test_a_seed_is_one_run_whatever_python_hashes(profile: str) -> None:
         f"from tests.simulation.simulation import simulate; o = simulate({profile!r}, 7); "
         "print(o.fingerprint, o.counts)"
     )
-    told = {
+    outputs = {
         subprocess.run(
             [sys.executable, "-c", program],
             env={**os.environ, "PYTHONHASHSEED": hashseed},
@@ -50,7 +50,7 @@ def test_a_seed_is_one_run_whatever_python_hashes(profile: str) -> None:
         for hashseed in ("1", "2")
     }
     outcome = simulate(profile, 7)
-    assert told == {f"{outcome.fingerprint} {outcome.counts}\n"}
+    assert outputs == {f"{outcome.fingerprint} {outcome.counts}\n"}
 
 
 @pytest.mark.slow

@@ -6,7 +6,7 @@ import pytest
 
 from tests.long.soak.virtual import VirtualSoak, grew, reachable
 from tests.simulation.process import machines
-from tests.simulation.world import World
+from tests.simulation.scheduler import Scheduler
 
 
 def test_a_replica_is_counted_object_by_object_and_no_further() -> None:
@@ -16,15 +16,15 @@ def test_a_replica_is_counted_object_by_object_and_no_further() -> None:
     assert size > 1000
     rows += [[number] for number in range(300)]
     assert reachable(rows)[0] - count >= 300
-    assert reachable([World("any"), machines, rows])[0] == reachable(rows)[0] + 1
+    assert reachable([Scheduler("any"), machines, rows])[0] == reachable(rows)[0] + 1
 
 
 @pytest.mark.slow
 def test_it_runs_and_samples_every_replica() -> None:
     soak = VirtualSoak(1)
-    told: list[str] = []
-    soak.run(0.05, told.append, every=60.0)
-    assert len(told) == 3
+    outputs: list[str] = []
+    soak.run(0.05, outputs.append, every=60.0)
+    assert len(outputs) == 3
     assert soak.events["decided"] > 30
     assert soak.events["undecided"] == 0
     for rows in soak.samples.values():

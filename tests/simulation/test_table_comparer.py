@@ -10,9 +10,9 @@ from raftcluster.consensus.operations import Operation
 from raftcluster.errors import FrameError
 from raftcluster.internal import limits
 from raftcluster.storage.ports import size_of
-from tests.simulation.damage import PATIENCE, TABLE, WatchedCluster, WatchedNode, copied
+from tests.simulation.damage import PATIENCE, TABLE, DamageableCluster, DamageableNode, copied
+from tests.simulation.scheduler import Scheduler
 from tests.simulation.simulation import simulate
-from tests.simulation.world import World
 
 FOUND_BY = {
     "slices": (1, "unnoticed"),
@@ -25,7 +25,7 @@ FOUND_BY = {
 
 
 def running(size=3, **options):
-    cluster = WatchedCluster(World(1), size, **options)
+    cluster = DamageableCluster(Scheduler(1), size, **options)
     assert cluster.compare(1)
     return cluster
 
@@ -42,12 +42,12 @@ def test_a_difference_between_two_is_decided_when_the_third_returns():
     away, victim = cluster.followers
     away.crash()
     victim.damage()
-    assert cluster.work(lambda: cluster.has_alarm(victim))
+    assert cluster.run_until(lambda: cluster.has_alarm(victim))
     assert cluster.compare(5)
     assert not cluster.excluded
     away.start()
-    assert cluster.work(lambda: cluster.has_stopped([victim]))
-    assert cluster.work(lambda: not any(node.table_comparer.undecided for node in cluster.running))
+    assert cluster.run_until(lambda: cluster.has_stopped([victim]))
+    assert cluster.run_until(lambda: not any(node.table_comparer.undecided for node in cluster.running))
 
 
 def test_an_alarm_outlasts_the_absence_of_its_node_and_ends_when_the_rows_agree():
@@ -55,14 +55,14 @@ def test_an_alarm_outlasts_the_absence_of_its_node_and_ends_when_the_rows_agree(
     away, victim = cluster.followers
     away.crash()
     victim.damage("altered", cluster.old[3])
-    assert cluster.work(lambda: cluster.has_alarm(victim))
+    assert cluster.run_until(lambda: cluster.has_alarm(victim))
     victim.crash()
     away.start()
     assert cluster.compare(5)
     assert cluster.has_alarm(victim)
     victim.image.tables[TABLE][cluster.old[3]] = b"old"
     victim.start()
-    assert cluster.work(lambda: not any(node.table_comparer.undecided for node in cluster.running))
+    assert cluster.run_until(lambda: not any(node.table_comparer.undecided for node in cluster.running))
     assert not cluster.excluded
 
 
@@ -70,9 +70,9 @@ def test_exclusions_never_take_the_quorum():
     cluster = running()
     first, second = cluster.followers
     first.damage()
-    assert cluster.work(lambda: cluster.has_stopped([first]))
+    assert cluster.run_until(lambda: cluster.has_stopped([first]))
     second.damage()
-    assert cluster.work(lambda: cluster.has_alarm(second))
+    assert cluster.run_until(lambda: cluster.has_alarm(second))
     assert cluster.compare(5)
     assert cluster.excluded == {first.name}
     assert cluster.write(PATIENCE)
@@ -92,7 +92,7 @@ def test_a_leader_that_has_lost_a_whole_table_is_excluded():
     cluster = running(rows=3 * limits.COMPARE_SPAN_ROWS)
     leader = cluster.leader
     leader.disk.tables._view[TABLE].change(dict.fromkeys(cluster.old))
-    assert cluster.work(lambda: cluster.has_stopped([leader]))
+    assert cluster.run_until(lambda: cluster.has_stopped([leader]))
 
 
 def test_different_results_alone_raise_an_alarm_and_exclude_no_node():
@@ -101,7 +101,7 @@ def test_different_results_alone_raise_an_alarm_and_exclude_no_node():
     ledger = odd.replica.applier._machines["ledger"][0]
     ledger.apply = lambda *arguments, apply=ledger.apply: str(apply(*arguments))
     cluster.write(PATIENCE)
-    assert cluster.work(lambda: cluster.has_alarm(odd))
+    assert cluster.run_until(lambda: cluster.has_alarm(odd))
     assert cluster.compare(5)
     assert not cluster.excluded
     assert [each.span.table for each in cluster.reports] == ["engine.ring"] * 3
@@ -122,10 +122,10 @@ def test_slices_that_end_early_at_removed_rows_still_find_damage(monkeypatch):
 
     cluster = running()
     monkeypatch.setattr(cluster.leader.disk.tables, "horizon", horizon)
-    assert cluster.work(lambda: cluster.leader.table_comparer._cursors[TABLE] in cluster.old)
+    assert cluster.run_until(lambda: cluster.leader.table_comparer._cursors[TABLE] in cluster.old)
     victim = cluster.followers[0]
     victim.damage("altered", cluster.old[5])
-    assert cluster.work(lambda: cluster.has_stopped([victim]))
+    assert cluster.run_until(lambda: cluster.has_stopped([victim]))
 
 
 def test_a_new_leader_continues_the_pass():
@@ -138,8 +138,10 @@ def test_a_new_leader_continues_the_pass():
 
 
 def test_a_peer_that_does_not_announce_the_messages_gets_none(monkeypatch):
-    monkeypatch.setattr(WatchedNode, "link_up", lambda node, peer: node.run(lambda: node.dispatcher.link_up(peer, ())))
-    cluster = WatchedCluster(World(1), 3)
+    monkeypatch.setattr(
+        DamageableNode, "link_up", lambda node, peer: node.run(lambda: node.dispatcher.link_up(peer, ()))
+    )
+    cluster = DamageableCluster(Scheduler(1), 3)
     cluster.wait(2.0)
     assert cluster.write(PATIENCE)
     assert not any(node.table_comparer.rounds for node in cluster.running)

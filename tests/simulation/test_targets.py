@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.simulation.soak import Soak
-from tests.simulation.targets import WITHIN_SECONDS, deposes, steps_down
+from tests.simulation.targets import WITHIN_SECONDS, follower_deposes_leader, seconds_to_step_down
 
 pytestmark = pytest.mark.slow
 
@@ -13,35 +13,35 @@ SEEDS = range(1_000, 1_008)
 
 
 def test_a_node_that_was_cut_off_or_removed_deposes_no_healthy_leader() -> None:
-    assert not any(deposes(seed) for seed in SEEDS)
-    assert any(deposes(seed, ["pre_vote", "sticky"]) for seed in SEEDS[:2])
+    assert not any(follower_deposes_leader(seed) for seed in SEEDS)
+    assert any(follower_deposes_leader(seed, ["pre_vote", "sticky"]) for seed in SEEDS[:2])
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_leader_without_a_quorum_ceases_to_be_one_within_two_election_time_outs(seed: int) -> None:
-    assert steps_down(seed) <= WITHIN_SECONDS
+    assert seconds_to_step_down(seed) <= WITHIN_SECONDS
 
 
 def test_half_an_hour_of_virtual_time_leaves_nothing_larger() -> None:
     soak = Soak(0.5, 1, waits=(10, 60, 120))
-    assert soak.carry_out() == []
+    assert soak.run() == []
     print(soak.figures())
-    assert soak.run.world.counts["acknowledged"] > 500
-    assert soak.run.world.counts["faults"] > 5
+    assert soak.simulation.scheduler.counts["acknowledged"] > 500
+    assert soak.simulation.scheduler.counts["faults"] > 5
 
 
 def test_a_container_that_grows_is_seen() -> None:
     soak = Soak(0.2, 1)
-    hoard = 0
+    leaked = 0
 
     def grow() -> None:
-        nonlocal hoard
-        hoard += 2
-        for process in soak.run.processes.values():
+        nonlocal leaked
+        leaked += 2
+        for process in soak.simulation.processes.values():
             if process.replica is not None:
-                process.replica.guard.election._grants |= {str(n) for n in range(hoard)}
-        soak.run.world.after(1.0, grow)
+                process.replica.guard.election._grants |= {str(n) for n in range(leaked)}
+        soak.simulation.scheduler.after(1.0, grow)
 
-    soak.run.world.after(1.0, grow)
-    (growth,) = [each for each in soak.carry_out() if "guard" in each]
+    soak.simulation.scheduler.after(1.0, grow)
+    (growth,) = [each for each in soak.run() if "guard" in each]
     assert "guard.election._grants peaks at " in growth

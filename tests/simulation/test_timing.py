@@ -37,9 +37,9 @@ class Check:
 
     def __init__(self, run: Simulation, key: int, at: Process) -> None:
         self._run, self._at = run, at
-        self._ident = run.world.random.getrandbits(128).to_bytes(16, "big")
+        self._ident = run.scheduler.random.getrandbits(128).to_bytes(16, "big")
         self._command = command(1, key.to_bytes(16, "big"), node_label(at.name), False, b"")
-        self.called = run.world.time
+        self.called = run.scheduler.time
         self.answered = 0.0
         self.deferred: bool | None = None
         self._ask()
@@ -52,21 +52,21 @@ class Check:
             operation = Operation("greylist", self._ident, replica.engine.applied, [self._command])
             self._at.run(lambda: replica.submit(operation, self._answer))
             self._at.wake()
-        self._run.world.after(ASK_AGAIN_SECONDS, self._ask)
+        self._run.scheduler.after(ASK_AGAIN_SECONDS, self._ask)
 
     def _answer(self, results: list[Any] | None, error: object) -> None:
         if results is not None and self.deferred is None:
             assert results[0][0] == 0, results
             assert type(results[0][1]) is bytes, results
             self.deferred = CheckOutcome.unpack(results[0][1]).passes == DEFERRED
-            self.answered = self._run.world.time
+            self.answered = self._run.scheduler.time
 
 
-def steady(run: Simulation, leader: Process) -> None:
+def do_nothing(run: Simulation, leader: Process) -> None:
     pass
 
 
-def killed(run: Simulation, leader: Process) -> None:
+def kill_leader(run: Simulation, leader: Process) -> None:
     leader.crash(AWAY_SECONDS)
 
 
@@ -75,19 +75,19 @@ def partition(run: Simulation, leader: Process) -> None:
         if name != leader.name:
             run.network.block(name, leader.name)
             run.network.block(leader.name, name)
-    run.world.after(AWAY_SECONDS, run.network.unblock)
+    run.scheduler.after(AWAY_SECONDS, run.network.unblock)
 
 
-def jumps(days: int, run: Simulation, leader: Process) -> None:
+def shift_leader_clock(days: int, run: Simulation, leader: Process) -> None:
     leader.wall_offset = days * DAY
 
 
 HAPPENINGS: Final[dict[str, Happening]] = {
-    "steady": steady,
-    "leader killed": killed,
+    "steady": do_nothing,
+    "leader killed": kill_leader,
     "partition": partition,
-    "leader's clock a day ahead": partial(jumps, 1),
-    "leader's clock a day behind": partial(jumps, -1),
+    "leader's clock a day ahead": partial(shift_leader_clock, 1),
+    "leader's clock a day behind": partial(shift_leader_clock, -1),
 }
 MOMENTS: Final = {
     "between the two nodes": 5.0,
@@ -96,7 +96,7 @@ MOMENTS: Final = {
 }
 
 
-def leads(run: Simulation) -> Process:
+def current_leader(run: Simulation) -> Process:
     (leader,) = (p for p in run.processes.values() if p.replica is not None and p.replica.engine.is_leader)
     return leader
 
@@ -105,14 +105,14 @@ def leads(run: Simulation) -> Process:
 @pytest.mark.parametrize("moment", MOMENTS)
 @pytest.mark.parametrize("happening", HAPPENINGS)
 def test_no_wrong_verdict_at_any_pair_of_nodes(happening: str, moment: str) -> None:
-    matrix(happening, moment, DELAY)
+    check_all_pairs(happening, moment, DELAY)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("delay", [DELAY - 3, DELAY + 3])
 def test_a_wait_that_is_wrong_by_seconds_is_seen(delay: int) -> None:
     with pytest.raises(AssertionError, match=r"passed|deferred"):
-        matrix("steady", "between the two nodes", delay)
+        check_all_pairs("steady", "between the two nodes", delay)
 
 
 @pytest.mark.parametrize(
@@ -120,34 +120,34 @@ def test_a_wait_that_is_wrong_by_seconds_is_seen(delay: int) -> None:
 )
 def test_the_waits_are_set_before_anybody_is_checked(happening: str, seed: int) -> None:
     """In these a check of the load was there first, and the cluster refused, as it must, to become one for tests."""
-    matrix(happening, "between the two nodes", DELAY, seed)
+    check_all_pairs(happening, "between the two nodes", DELAY, seed)
 
 
-def matrix(happening: str, moment: str, delay: int, seed: int = 1) -> None:
+def check_all_pairs(happening: str, moment: str, delay: int, seed: int = 1) -> None:
     """All pairs of nodes, with one thing that happens at one moment; the cluster's delay should be DELAY."""
     options = Options(voters=3, disks=("fast",), operations_per_second=2.0, waits=(delay, 120, 240))
     run = Simulation(f"timing: {happening}, {moment}", seed, options=options)
     run.begin()
     run.workload.begin()
 
-    def go(until: float) -> None:
-        run.world.run(until, lambda: bool(run.checker.violations))
+    def run_until(until: float) -> None:
+        run.scheduler.run(until, lambda: bool(run.checker.violations))
         assert not run.checker.violations, f"{run.profile}/{run.seed}: {run.checker.violations[0]}"
 
-    go(run.world.time + SETTLED_SECONDS)
+    run_until(run.scheduler.time + SETTLED_SECONDS)
     while run.workload.clients[0].results is None:  # the waits
-        go(run.world.time + SETTLED_SECONDS)
+        run_until(run.scheduler.time + SETTLED_SECONDS)
     assert run.workload.clients[0].results == [[0, 1]], "the waits are set"
-    began = run.world.time
+    began = run.scheduler.time
     pairs = list(product(run.processes.values(), repeat=2))
     first = [Check(run, 1_000 + number, one) for number, (one, _) in enumerate(pairs)]
-    run.world.at(began + MOMENTS[moment], lambda: HAPPENINGS[happening](run, leads(run)))
-    go(began + DELAY - 1)
+    run.scheduler.at(began + MOMENTS[moment], lambda: HAPPENINGS[happening](run, current_leader(run)))
+    run_until(began + DELAY - 1)
     assert all(check.deferred for check in first)
     early = [Check(run, 1_000 + number, other) for number, (_, other) in enumerate(pairs)]
-    go(max(check.answered for check in first) + DELAY + 1)
+    run_until(max(check.answered for check in first) + DELAY + 1)
     late = [Check(run, 1_000 + number, other) for number, (_, other) in enumerate(pairs)]
-    go(run.world.time + AWAY_SECONDS + 6)
+    run_until(run.scheduler.time + AWAY_SECONDS + 6)
     in_time = 0
     for (one, other), begin, before, after in zip(pairs, first, early, late, strict=True):
         pair = f"{one.name} -> {other.name}"

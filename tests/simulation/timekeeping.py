@@ -11,7 +11,7 @@ A new timeline starts when a leader has no peer to learn cluster time from: the 
 nodes restarted at once. Another starts when such a leader, having held the time back because no second clock confirmed
 its own, jumps forward. Across timelines, only the first guarantee is checked.
 
-To compute the tolerance, the checker attaches a `Note` to each message, and so tracks how stale each node's knowledge
+To compute the tolerance, the checker attaches `TimeMetadata` to messages, and tracks how stale each node's knowledge
 of cluster time is. When a new leader starts stamping entries, its knowledge is late by the message delay (`received -
 sent`), and has been drifting at the rate of its own clock since. Exactly that much extra error is allowed between
 timestamps from before and after the leader change.
@@ -45,14 +45,14 @@ class Sample(NamedTuple):
     timeline: int
 
 
-class Note(NamedTuple):
+class TimeMetadata(NamedTuple):
     """Metadata attached to a message, invisible to the nodes: the true send time and the sender's `Sample`."""
 
     sent: float
     known: Sample | None
 
 
-class Course(NamedTuple):
+class TimelinePosition(NamedTuple):
     """The timeline that a timestamp belongs to, and the leaps that were allowed before it."""
 
     timeline: int
@@ -80,7 +80,7 @@ class _Answer(NamedTuple):
     known: Sample
 
 
-class Timekeeping:
+class ClusterTimeChecker:
     """Tracks what each node knows about cluster time, and checks the timestamps of committed entries.
 
     The simulation reports restarts, messages, leader changes and stamped entries as they happen, then calls `check`.
@@ -92,7 +92,7 @@ class Timekeeping:
         self._violate = violate
         self._samples: dict[str, Sample] = {}
         self._answers: dict[tuple[str, str], _Answer] = {}
-        self._reigns: dict[str, int] = {}
+        self._leader_terms: dict[str, int] = {}
         # The true time at which each term's leader started stamping, by term.
         self._begun: dict[int, float] = {}
         self._late = self._early = self._leapt = 0.0
@@ -101,17 +101,17 @@ class Timekeeping:
         """The true time at which each timeline began."""
         self._stamps: dict[tuple[int, int], _Stamp] = {}
 
-    def restarted(self, name: str) -> None:
+    def on_restart(self, name: str) -> None:
         """Record that node `name` restarted, and so lost its knowledge of cluster time."""
         self._samples.pop(name, None)
-        self._reigns.pop(name, None)
+        self._leader_terms.pop(name, None)
         self._answers = {k: a for k, a in self._answers.items() if k[0] != name}
 
-    def note(self, name: str, now: float) -> Note:
-        """Return the `Note` to attach to a message in which node `name` sends its cluster time."""
-        return Note(now, self._samples.get(name))
+    def metadata(self, name: str, now: float) -> TimeMetadata:
+        """Return the `TimeMetadata` to attach to a message in which node `name` sends its cluster time."""
+        return TimeMetadata(now, self._samples.get(name))
 
-    def heard(self, name: str, term: int, note: Note, now: float) -> None:
+    def on_append(self, name: str, term: int, note: TimeMetadata, now: float) -> None:
         """Record that node `name` accepted an append from the leader of `term`. The newest sample is kept."""
         if note.known is None:
             return
@@ -120,7 +120,7 @@ class Timekeeping:
         if held is None or (sample.term, sample.sent) > (held.term, held.sent):
             self._samples[name] = sample
 
-    def answered(self, name: str, peer: str, term: int, note: Note, now: float) -> None:
+    def on_time_reply(self, name: str, peer: str, term: int, note: TimeMetadata, now: float) -> None:
         """Record that `peer` told node `name`, the leader of `term`, what it knows about cluster time."""
         if note.known is not None:
             self._answers[name, peer] = _Answer(term, now, note.sent, note.known)
@@ -130,17 +130,17 @@ class Timekeeping:
         sample = self._samples.get(name)
         return 0.0 if sample is None else sample.received - sample.sent
 
-    def goes_on(self, name: str, term: int, now: float) -> bool:
-        """Return whether `begins` was already called for leader `name` in `term`.
+    def refresh_leader(self, name: str, term: int, now: float) -> bool:
+        """Return whether `on_leader_start` was already called for leader `name` in `term`.
 
         If so, also refresh the leader's sample, since a leader is the source of cluster time and cannot be stale.
         """
-        if self._reigns.get(name) != term:
+        if self._leader_terms.get(name) != term:
             return False
         self._samples[name] = Sample(term, now, now, self._samples[name].timeline)
         return True
 
-    def begins(self, name: str, term: int, now: float, voters: Collection[str], stamped: int) -> None:
+    def on_leader_start(self, name: str, term: int, now: float, voters: Collection[str], stamped: int) -> None:
         """Record that node `name`, elected by `voters`, starts stamping entries in `term`, and widen the tolerances.
 
         The leader continues from its own sample, or else from a voter's recent answer. With neither, it starts a new
@@ -149,7 +149,7 @@ class Timekeeping:
         `stamped` is the latest term that has a stamped entry which is committed, or which is in the new leader's log
         and so will be.
         """
-        self._reigns[name] = term
+        self._leader_terms[name] = term
         sample = self._samples.get(name)
         asked = sample is None
         if sample is None:
@@ -192,7 +192,7 @@ class Timekeeping:
         sample = worst.known
         return Sample(latest, sample.sent, sample.received + worst.received - worst.sent, sample.timeline)
 
-    def stamped(self, name: str, index: int, term: int, stamp: int, began: float, now: float) -> None:
+    def on_stamp(self, name: str, index: int, term: int, stamp: int, began: float, now: float) -> None:
         """Record that leader `name` wrote an entry with timestamp `stamp` (ms) between true times `began` and `now`."""
         sample = self._samples.get(name)
         if sample is not None:
@@ -200,10 +200,10 @@ class Timekeeping:
                 began, now, stamp / 1000, name, sample.timeline, self._late, self._early, self._leapt
             )
 
-    def course(self, place: tuple[int, int]) -> Course | None:
-        """Return the `Course` of the entry at `place`, an (index, term) pair, or None if no timestamp was recorded."""
+    def timeline_position(self, place: tuple[int, int]) -> TimelinePosition | None:
+        """Return the position of the entry at `place`, an (index, term) pair, or None if no timestamp was recorded."""
         stamp = self._stamps.get(place)
-        return None if stamp is None else Course(stamp.timeline, stamp.leapt)
+        return None if stamp is None else TimelinePosition(stamp.timeline, stamp.leapt)
 
     def check(self, committed: list[tuple[int, int]]) -> None:
         """Check each timestamp against the previous one. `committed` has each entry's (index, term), in log order."""

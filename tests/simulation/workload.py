@@ -22,8 +22,8 @@ from tests.simulation.machines import count
 from tests.simulation.process import Process
 from tests.simulation.profiles import Options
 from tests.simulation.requests import Requests
+from tests.simulation.scheduler import Scheduler
 from tests.simulation.timekeeping import RATE, SLACK
-from tests.simulation.world import World
 
 TRIES: Final = 6
 TOGETHER: Final = (1, 1, 1, 2, 5)
@@ -55,17 +55,19 @@ class Client:
 class Workload:
     """Makes clients, and has them ask until they know."""
 
-    def __init__(self, world: World, options: Options, processes: Mapping[str, Process], checker: Checker) -> None:
-        self._world, self._options, self._processes, self._checker = world, options, processes, checker
+    def __init__(
+        self, scheduler: Scheduler, options: Options, processes: Mapping[str, Process], checker: Checker
+    ) -> None:
+        self._scheduler, self._options, self._processes, self._checker = scheduler, options, processes, checker
         self.clients: list[Client] = []
         self.open: dict[int, Client] = {}
-        self.patient = False
+        self.is_healed = False
         """Everything is healed: nobody gives up any more."""
         self.is_steady = False
         """New clients keep coming, although everything is healed."""
         self.on_answer: Callable[[Process, bool], None] = lambda process, is_decided: None
         """Is told of each attempt at a process whether it has had its result in time."""
-        self._requests = Requests(world, checker)
+        self._requests = Requests(scheduler, checker)
         self._lines = 0
         self._settings: tuple[int, Any] = (0, None)
         self._kinds: tuple[tuple[str, float, Callable[[], Any]], ...] = (
@@ -85,7 +87,7 @@ class Workload:
 
     @property
     def has_new_clients(self) -> bool:
-        return self.is_steady or not self.patient
+        return self.is_steady or not self.is_healed
 
     def begin(self) -> None:
         """Submit the operation that sets the greylist's waits; random operations follow once it is answered.
@@ -95,15 +97,15 @@ class Workload:
         delay, window, life = self._options.waits
         settings = {"lab": True, "delay": delay, "window": window, "life": life}
         self._submit("greylist", [["settings", settings, "admin", "waits that fit into a run", None, ""]])
-        self._world.after(0.5, self._next)
+        self._scheduler.after(0.5, self._next)
 
     def _next(self) -> None:
         if not self.has_new_clients:
             return
         if self.clients[0].results is None:
-            self._world.after(0.1, self._next)
+            self._scheduler.after(0.1, self._next)
             return
-        kind = self._world.random.random()
+        kind = self._scheduler.random.random()
         if kind < 0.2:
             self.read()
         elif kind < 0.3:
@@ -112,7 +114,7 @@ class Workload:
             self._page()
         else:
             self.operation()
-        self._world.after(self._world.random.expovariate(self._options.operations_per_second), self._next)
+        self._scheduler.after(self._scheduler.random.expovariate(self._options.operations_per_second), self._next)
 
     def finish(self) -> None:
         """The clients' last checks, in a healthy cluster. These have made theirs with each answer."""
@@ -121,7 +123,7 @@ class Workload:
 
     def operation(self) -> Client:
         """One operation of any kind."""
-        random = self._world.random
+        random = self._scheduler.random
         kind = random.random()
         machine, make = next((name, make) for name, share, make in self._kinds if kind < share)
         commands = [make() for _ in range(random.choice(TOGETHER))]
@@ -130,18 +132,18 @@ class Workload:
         return self._submit(machine, commands)
 
     def _line(self) -> list[Any]:
-        random = self._world.random
+        random = self._scheduler.random
         self._lines += 1
         return [random.choice(("refuse", "break")) if random.random() < 0.1 else "add", self._lines]
 
     def _check(self) -> bytes:
-        random = self._world.random
+        random = self._scheduler.random
         key = random.randrange(self._options.keys).to_bytes(16, "big")
         triplet = random.choice((b"", b"triplet of " + key))
         return command(self._settings[0], key, bytes(8), random.random() < 0.2, triplet)
 
     def _setting(self) -> list[Any]:
-        random = self._world.random
+        random = self._scheduler.random
         name = random.choice(("a/b", "a/c", "d"))
         expected = random.choice((None, None, 0, self._checker.revision))
         if random.random() < 0.2:
@@ -150,9 +152,9 @@ class Workload:
 
     def burst(self, process: Process) -> None:
         """Some operations and reads at `process`, which may be a leader that nobody hears any more."""
-        for _ in range(self._world.random.randint(2, 8)):
-            self._world.after(self._world.random.uniform(0, 0.8), partial(self._add_at, process))
-            self._world.after(self._world.random.uniform(0, 2.0), partial(self.read, process))
+        for _ in range(self._scheduler.random.randint(2, 8)):
+            self._scheduler.after(self._scheduler.random.uniform(0, 0.8), partial(self._add_at, process))
+            self._scheduler.after(self._scheduler.random.uniform(0, 2.0), partial(self.read, process))
 
     def probe(self, process: Process, on_result: Callable[[], None]) -> None:
         """A change at `process` and nowhere else, whose client waits however long it takes."""
@@ -176,7 +178,7 @@ class Workload:
 
     def _client(self, machine: str, commands: list[Any]) -> Client:
         number = len(self.clients)
-        ident = self._world.random.getrandbits(64).to_bytes(8, "big") + number.to_bytes(8, "big")
+        ident = self._scheduler.random.getrandbits(64).to_bytes(8, "big") + number.to_bytes(8, "big")
         client = Client(number, ident, machine, commands)
         self.clients.append(client)
         return client
@@ -184,7 +186,7 @@ class Workload:
     def _submit(self, machine: str, commands: list[Any], at: Process | None = None) -> Client:
         client = self._client(machine, commands)
         self.open[client.number] = client
-        self._ask(client, at)
+        self._send(client, at)
         return client
 
     def _pick(self) -> Process | None:
@@ -192,17 +194,17 @@ class Workload:
         leaders = [p for p in up if p.replica is not None and p.replica.engine.is_leader]
         if not up:
             return None
-        return self._world.random.choice(leaders if leaders and self._world.chance(0.4) else up)
+        return self._scheduler.random.choice(leaders if leaders and self._scheduler.chance(0.4) else up)
 
-    def _ask(self, client: Client, process: Process | None = None) -> None:
+    def _send(self, client: Client, process: Process | None = None) -> None:
         """Send the operation through some process; ask again elsewhere when no result comes."""
-        world, random = self._world, self._world.random
+        scheduler, random = self._scheduler, self._scheduler.random
         if client.settled:
             return
         if process is None or not process.up:
             process = self._pick()
         if process is None or process.replica is None:
-            world.after(0.2, partial(self._ask, client))
+            scheduler.after(0.2, partial(self._send, client))
             return
         client.tries += 1
         replica = process.replica
@@ -217,41 +219,41 @@ class Workload:
         process.wake()
         incarnation = process.incarnation
 
-        def late() -> None:
+        def on_timeout() -> None:
             if client.settled:
                 return
-            keen = self.patient or client.number == 0  # the waits must be set, or all others are about nothing
+            must_retry = self.is_healed or client.number == 0  # the waits must be set, or all others are about nothing
             if process.up and process.incarnation == incarnation:
                 self.on_answer(process, False)
                 never: list[bool] = []
                 process.run(lambda: never.append(replica.outbox.give_up(client.ident, answer)))
                 if never == [True]:
-                    world.counts["not applied"] += 1
-                    if not client.maybe_sent and not keen and world.chance(0.5):
+                    scheduler.counts["not applied"] += 1
+                    if not client.maybe_sent and not must_retry and scheduler.chance(0.5):
                         if client.machine == "ledger":
                             for _, line in client.commands:
-                                self._checker.never_applied(line, process.name)
+                                self._checker.on_not_applied(line, process.name)
                         self._abandon(client)
                         return
                 else:
                     client.maybe_sent = True
             else:
                 client.maybe_sent = True
-            if not keen and (client.tries >= TRIES or world.chance(0.2)):
+            if not must_retry and (client.tries >= TRIES or scheduler.chance(0.2)):
                 self._abandon(client)
             else:
-                self._ask(client)
+                self._send(client)
 
-        world.after(self._options.stretch * random.uniform(0.3, 2.0), late)
-        if world.chance(0.05):  # an impatient client: a second copy at once, through another process
+        scheduler.after(self._options.stretch * random.uniform(0.3, 2.0), on_timeout)
+        if scheduler.chance(0.05):  # an impatient client: a second copy at once, through another process
             client.maybe_sent = True
-            world.after(random.uniform(0, 0.05), partial(self._ask, client))
+            scheduler.after(random.uniform(0, 0.05), partial(self._send, client))
 
     def _first_asked(self, client: Client, process: Process) -> int:
         """The client's `submit_index`; the first call sets it, and makes its checks those of `process`."""
         if client.submit_index is None:
             assert process.replica is not None
-            client.submit_index, client.asked = process.replica.engine.applied, self._world.time
+            client.submit_index, client.asked = process.replica.engine.applied, self._scheduler.time
             if client.machine == "greylist":
                 client.commands = [_made_at(process.name, each) for each in client.commands]
         return client.submit_index
@@ -262,28 +264,28 @@ class Workload:
 
     def _answered(self, client: Client, results: list[Any] | None, error: RaftclusterError | None) -> None:
         if results is None:
-            return  # `late` asks again
-        self._checker.answered(client.ident, results)
+            return  # `on_timeout` retries.
+        self._checker.on_client_result(client.ident, results)
         self.open.pop(client.number, None)
         if client.results is not None:
             if client.results != results and UNKNOWN not in client.results + results:
-                told = f"operation {client.number}: {client.results}, then {results}"
-                self._checker.violate("exactly once", told)
+                detail = f"operation {client.number}: {client.results}, then {results}"
+                self._checker.violate("exactly once", detail)
             return
         client.results = results
         for made, result in zip(client.commands, results, strict=True):
             self._requests.answered(client.machine, client.asked, made, result)
-            self._world.counts["acknowledged"] += result != UNKNOWN
-            self._world.counts["too old to tell"] += result == UNKNOWN
+            self._scheduler.counts["acknowledged"] += result != UNKNOWN
+            self._scheduler.counts["too old to tell"] += result == UNKNOWN
             if client.machine == "ledger" and result[0] == 0:
-                self._rise(result[1])
+                self._record_position(result[1])
             elif client.machine == "greylist" and result[0] == 0 and type(result[1]) is list:
                 self._settings = (result[1][1], result[1][2])
 
-    def _rise(self, position: int) -> None:
+    def _record_position(self, position: int) -> None:
         if position > self._highest:
             self._highest = position
-            self._heights.append((self._world.time, position))
+            self._heights.append((self._scheduler.time, position))
 
     # ---- reads
 
@@ -297,15 +299,15 @@ class Workload:
 
         The bound is in cluster time, which is late by the delay of a message.
         """
-        process, world = self._pick(), self._world
+        process, scheduler = self._pick(), self._scheduler
         if process is None or process.replica is None:
             return
-        replica, within = process.replica, world.random.choice((0.05, 0.3, 1.0, 3.0))
+        replica, within = process.replica, scheduler.random.choice((0.05, 0.3, 1.0, 3.0))
 
-        def look() -> None:
-            world.counts["bounded reads"] += 1
+        def on_readable() -> None:
+            scheduler.counts["bounded reads"] += 1
             late = self._checker.time.lateness(process.name)
-            since = world.time - within * (1 + RATE) - late - SLACK
+            since = scheduler.time - within * (1 + RATE) - late - SLACK
             least = self._heights[bisect_left(self._heights, (since, 0)) - 1][1]
             found = count(replica.applier.tables("ledger"))
             if found < least:
@@ -314,7 +316,7 @@ class Workload:
                     f"{process.name} shows {found} lines, {least} were known {within} s + {late:.3f} s before",
                 )
 
-        process.run(lambda: replica.queries.ask(look, lambda error: None, within=within))
+        process.run(lambda: replica.queries.ask(on_readable, lambda error: None, within=within))
         process.wake()
 
     def read(self, process: Process | None = None) -> None:
@@ -322,18 +324,18 @@ class Workload:
         process = process or self._pick()
         if process is None or process.replica is None:
             return
-        replica, least, world = process.replica, self._highest, self._world
+        replica, least, scheduler = process.replica, self._highest, self._scheduler
         outcome: list[str] = []
 
-        def look() -> None:
+        def on_readable() -> None:
             outcome.append("read")
-            world.counts["reads"] += 1
+            scheduler.counts["reads"] += 1
             found = count(replica.applier.tables("ledger"))
             if found < least:
                 self._checker.violate(
                     "linearizable read", f"{process.name} shows {found} lines, {least} were known before it was asked"
                 )
-            self._rise(found)
+            self._record_position(found)
 
         def fail(error: RaftclusterError) -> None:
             outcome.append("failed")
@@ -342,7 +344,7 @@ class Workload:
         handle: list[Callable[[], None]] = []
 
         def ask() -> None:
-            query = replica.queries.ask(look, fail, within=None)
+            query = replica.queries.ask(on_readable, fail, within=None)
             if query is not None:
                 handle.append(lambda: replica.queries.drop(query))
 
@@ -350,11 +352,11 @@ class Workload:
         process.wake()
         incarnation = process.incarnation
 
-        def late() -> None:
+        def on_timeout() -> None:
             if not outcome and handle and process.incarnation == incarnation:
                 process.run(handle[0])
 
-        world.after(world.random.uniform(0.5, 2.0), late)
+        scheduler.after(scheduler.random.uniform(0.5, 2.0), on_timeout)
 
 
 class BatchWorkload(Workload):
@@ -365,38 +367,38 @@ class BatchWorkload(Workload):
 
     def begin(self) -> None:
         super().begin()
-        self._world.after(self._world.random.uniform(0, self._options.seconds / 3), self._enable)
+        self._scheduler.after(self._scheduler.random.uniform(0, self._options.seconds / 3), self._enable)
 
     def _enable(self) -> None:
-        if not self.patient and self._checker.reference.view("cluster").get("facts", b"enabled") is None:
+        if not self.is_healed and self._checker.reference.view("cluster").get("facts", b"enabled") is None:
             self._submit("cluster", [GENESIS, ["report", "id-1", "mta/1", ["raftcluster.id-per-command"]]])
-            self._world.after(0.5, self._enable)
+            self._scheduler.after(0.5, self._enable)
 
     def operation(self) -> Client:
-        random = self._world.random
+        random = self._scheduler.random
         machine, make = random.choice((("ledger", self._line), ("greylist", self._check)))
         clients = [self._client(machine, [make()]) for _ in range(random.randint(2, 4))]
         self.open.update({client.number: client for client in clients})
-        self._ask_together(clients)
+        self._send_batch(clients)
         return clients[0]
 
-    def _ask_together(self, clients: list[Client]) -> None:
-        world, process, machine = self._world, self._pick(), clients[0].machine
+    def _send_batch(self, clients: list[Client]) -> None:
+        scheduler, process, machine = self._scheduler, self._pick(), clients[0].machine
         earlier = [
             each
             for each in self.clients[1:][-12:]
             if each.machine == machine and each.submit_index is not None and not each.abandoned
         ]
-        repeated = [world.random.choice(earlier)] if earlier and world.chance(0.5) else []
-        clients = world.random.sample(clients + repeated, len(clients + repeated))
+        repeated = [scheduler.random.choice(earlier)] if earlier and scheduler.chance(0.5) else []
+        clients = scheduler.random.sample(clients + repeated, len(clients + repeated))
         ids = [client.ident for client in clients]
         if process is None or (replica := process.replica) is None or not replica.can_share(ids):
             for client in clients:
                 client.maybe_sent |= client.submit_index is not None
-                self._ask(client, process)
+                self._send(client, process)
             return
-        world.counts["batches"] += 1
-        world.counts["repeated in a batch"] += len(repeated)
+        scheduler.counts["batches"] += 1
+        scheduler.counts["repeated in a batch"] += len(repeated)
         submit_index = min(self._first_asked(client, process) for client in clients)
         operation = Operation(machine, b"".join(ids), submit_index, [client.commands[0] for client in clients])
 
@@ -405,22 +407,22 @@ class BatchWorkload(Workload):
             for client, result in zip(clients, results or (), strict=results is not None):
                 self._answered(client, [result], None)
 
-        def late() -> None:
+        def on_timeout() -> None:
             if process.replica is replica:
                 process.run(lambda: replica.outbox.give_up(operation.id, answer))
-            if (waiting := [client for client in clients if not client.settled]) and world.chance(0.5):
-                self._ask_together(waiting)
+            if (waiting := [client for client in clients if not client.settled]) and scheduler.chance(0.5):
+                self._send_batch(waiting)
             else:
                 for client in waiting:
-                    self._ask(client)
+                    self._send(client)
 
         process.run(lambda: replica.submit(operation, answer))
         process.wake()
         for client in clients:
             client.maybe_sent = True
-        if world.chance(0.2):
-            self._ask(world.random.choice(clients), process)
-        world.after(self._options.stretch * world.random.uniform(0.3, 2.0), late)
+        if scheduler.chance(0.2):
+            self._send(scheduler.random.choice(clients), process)
+        scheduler.after(self._options.stretch * scheduler.random.uniform(0.3, 2.0), on_timeout)
 
 
 def _made_at(node: str, check: Any) -> Any:

@@ -24,7 +24,7 @@ from raftcluster.verification.answer import Answer, KeyRange
 from raftcluster.verification.report import compare_rows, compare_tables, differing
 from raftcluster.verification.table_checker import MARK_BYTES, TableChecker
 from raftcluster.verification.verifier import Verifier
-from tests.simulation.lab import GuardedLab
+from tests.simulation.scripted_cluster import GuardedCluster
 from tests.support.helpers import eventually, no_more_threads
 from tests.support.local_host import LocalHost, MemoryRows
 
@@ -39,37 +39,41 @@ class Trio:
     """Three replicas with their checkers; n1 leads."""
 
     def __init__(self) -> None:
-        self.lab = GuardedLab(NODES)
+        self.cluster = GuardedCluster(NODES)
         self.checkers = {node: self._checker(node) for node in NODES}
-        self.lab.elect("n1", ["n2", "n3"])
+        self.cluster.elect("n1", ["n2", "n3"])
         self.commands(20)
 
     def _checker(self, node: str) -> TableChecker:
-        replica = self.lab.nodes[node]
+        replica = self.cluster.nodes[node]
         checker = TableChecker(
-            replica.journal.get, replica.applier.overlay.image, self.lab.logs[node], {"engine": Ring.inspect}, no_rest
+            replica.journal.get,
+            replica.applier.overlay.image,
+            self.cluster.logs[node],
+            {"engine": Ring.inspect},
+            no_rest,
         )
         replica.observer.on_applied = lambda entry, machines: checker.on_applied(entry[1])
         return checker
 
     def commands(self, count: int) -> None:
         for _ in range(count):
-            self.lab.command("n1")
+            self.cluster.propose("n1")
         self._settle()
 
     def mark(self, mark: bytes = MARK) -> None:
-        replica = self.lab.nodes["n1"]
+        replica = self.cluster.nodes["n1"]
         replica.submit(Operation("history", mark, replica.engine.applied, [[0, ""]]), lambda result, error: None)
-        self.lab.command("n1")  # right behind it, in an entry of its own
+        self.cluster.propose("n1")  # right behind it, in an entry of its own
         self._settle()
 
     def _settle(self) -> None:
         for _ in range(100):
-            self.lab.flow(NODES)
-            histories = [self.lab.history(node) for node in NODES]
-            if self.lab.commands in histories[0] and histories[0] == histories[1] == histories[2]:
+            self.cluster.run_rounds(NODES)
+            histories = [self.cluster.history(node) for node in NODES]
+            if self.cluster.commands in histories[0] and histories[0] == histories[1] == histories[2]:
                 return
-        raise AssertionError(f"not settled: {self.lab.errors}")
+        raise AssertionError(f"not settled: {self.cluster.errors}")
 
     def round(self, wanted: list[KeyRange] | None = None, mark: bytes = MARK) -> dict[str, Answer]:
         answers = {node: Answer() for node in NODES}
@@ -86,13 +90,13 @@ class Trio:
 
 def test_images_are_taken_at_the_marks_entry_whatever_the_checkpoints() -> None:
     trio = Trio()
-    trio.lab.compact("n2")
+    trio.cluster.compact("n2")
     trio.commands(10)
-    trio.lab.compact("n3")
-    trio.lab.nodes["n3"].checkpoint_now()  # durable, and not yet released
+    trio.cluster.compact("n3")
+    trio.cluster.nodes["n3"].checkpoint_now()  # durable, and not yet released
     answers = trio.round()
     (index,) = {answer.index for answer in answers.values()}
-    assert all(replica.engine.applied > index for replica in trio.lab.nodes.values()), "they have gone on meanwhile"
+    assert all(replica.engine.applied > index for replica in trio.cluster.nodes.values()), "they have gone on meanwhile"
     assert {each.table: set(each.nodes.values()) for each in compare_tables(answers, [])} == {
         "engine.ring": {"equal"},
         "history.rows": {"equal"},
@@ -104,10 +108,10 @@ def test_images_are_taken_at_the_marks_entry_whatever_the_checkpoints() -> None:
 def test_a_row_damaged_on_one_disk_is_found() -> None:
     trio = Trio()
     for node in NODES:
-        trio.lab.compact(node)
+        trio.cluster.compact(node)
     key = (7).to_bytes(4)
-    trio.lab.disks["n2"].tables["history.rows"][key] = b"decayed"
-    ring = trio.lab.disks["n3"].tables["engine.ring"]
+    trio.cluster.disks["n2"].tables["history.rows"][key] = b"decayed"
+    ring = trio.cluster.disks["n3"].tables["engine.ring"]
     cut = min(ring)
     ring[cut] = ring[cut][:-1]
     answers = trio.round()
@@ -208,7 +212,7 @@ def test_an_ending_check_does_not_disturb_another() -> None:
         leaving.close()
         raise Unavailable("there is none")
 
-    checker = TableChecker(lambda index: (MARK + other, index, 1), image, Trio().lab.logs["n1"], {}, no_rest)
+    checker = TableChecker(lambda index: (MARK + other, index, 1), image, Trio().cluster.logs["n1"], {}, no_rest)
     staying, leaving = checker.check(MARK, None), checker.check(other, None)
     assert next(staying) == next(leaving) == {"armed": True}
     checker.on_applied(7)

@@ -28,7 +28,7 @@ from tests.simulation.disk import Disk
 from tests.simulation.network import Network
 from tests.simulation.process import Process, machines
 from tests.simulation.profiles import Options
-from tests.simulation.world import World
+from tests.simulation.scheduler import Scheduler
 from tests.support.memory_storage import MemoryDisk, MemoryLog, MemoryTables
 
 NODES: Final = 3
@@ -51,12 +51,13 @@ class Bystander(Checker):
 
     def _nothing(self, *_arguments: Any) -> Any: ...
 
-    started = crashed = submitted = sends = receives = role = applied = after = unit = _nothing  # type: ignore[assignment]
+    on_start = on_crash = on_log_submit = on_send = on_receive = _nothing  # type: ignore[assignment]
+    on_role_change = on_apply = check_step = on_checkpoint = _nothing  # type: ignore[assignment]
 
 
 OUTSIDE: Final = (
     *(types.ModuleType, type, types.FunctionType, types.CodeType, types.BuiltinFunctionType, types.FrameType),
-    *(World, Process, Network, Checker, Disk, MemoryDisk, MemoryLog, MemoryTables, logging.Logger),
+    *(Scheduler, Process, Network, Checker, Disk, MemoryDisk, MemoryLog, MemoryTables, logging.Logger),
 )
 """Where a replica ends."""
 
@@ -78,13 +79,13 @@ class VirtualSoak:
     """One run. There is one at a time in a process: the engine has one clock."""
 
     def __init__(self, seed: int) -> None:
-        self.world = world = World(f"soak/{seed}")
+        self.scheduler = scheduler = Scheduler(f"soak/{seed}")
         names = [f"n{number}" for number in range(1, NODES + 1)]
         self.processes: dict[str, Process] = {}
-        checker = Bystander(world, self.processes, names, machines(OPTIONS), BOUNDS.ring)
+        checker = Bystander(scheduler, self.processes, names, machines(OPTIONS), BOUNDS.ring)
         for name in names:
-            self.processes[name] = Process(name, names, world, OPTIONS, checker, ())
-        self._network = network = Network(world, OPTIONS, self.processes)
+            self.processes[name] = Process(name, names, scheduler, OPTIONS, checker, ())
+        self._network = network = Network(scheduler, OPTIONS, self.processes)
         for process in self.processes.values():
             process.network, process.peers = network, self.processes
         self.events: Counter[str] = Counter()
@@ -93,21 +94,21 @@ class VirtualSoak:
 
     def run(self, hours: float, tell: Callable[[str], None], every: float = SAMPLE_SECONDS) -> None:
         """Let the time pass, with a sample every so many seconds; the events plan themselves anew."""
-        pysyncobj_adapter.use_clock(self.world.read)
-        world, end = self.world, self.world.time + hours * 3600
+        pysyncobj_adapter.use_clock(self.scheduler.monotonic)
+        scheduler, end = self.scheduler, self.scheduler.time + hours * 3600
         for process in self.processes.values():
-            world.after(world.random.uniform(0, 0.1), process.start)
-        world.after(5.0, self._configure)
-        world.after(20.0, self._check)
-        world.after(CUT_EVERY_SECONDS, self._cut_off)
-        while world.time < end:
-            world.run(min(end, world.time + every), lambda: False)
+            scheduler.after(scheduler.random.uniform(0, 0.1), process.start)
+        scheduler.after(5.0, self._configure)
+        scheduler.after(20.0, self._check)
+        scheduler.after(CUT_EVERY_SECONDS, self._cut_off)
+        while scheduler.time < end:
+            scheduler.run(min(end, scheduler.time + every), lambda: False)
             self._sample()
             shown = {name: list(rows[-1].values()) for name, rows in self.samples.items()}
-            tell(f"{(world.time - 100) / 3600:6.1f} h {shown} {dict(self.events)}")
+            tell(f"{(scheduler.time - 100) / 3600:6.1f} h {shown} {dict(self.events)}")
 
     def _replica(self) -> Replica:
-        replica = self.world.random.choice(list(self.processes.values())).replica
+        replica = self.scheduler.random.choice(list(self.processes.values())).replica
         assert replica is not None, "nobody crashes here"
         return replica
 
@@ -119,7 +120,7 @@ class VirtualSoak:
         process = self.processes[replica.me]
         process.run(lambda: replica.submit(operation, self._answered))
         process.wake()
-        self.world.after(5.0, lambda: process.run(lambda: replica.outbox.give_up(ident, self._answered)))
+        self.scheduler.after(5.0, lambda: process.run(lambda: replica.outbox.give_up(ident, self._answered)))
 
     def _answered(self, results: list[Any] | None, error: Exception | None) -> None:
         self.events["decided" if results is not None else "undecided"] += 1
@@ -128,23 +129,23 @@ class VirtualSoak:
         self._submit([["settings", SETTINGS, "soak", "", None, ""]])
 
     def _check(self) -> None:
-        random = self.world.random
+        random = self.scheduler.random
         number = self._asked if random.random() < 0.5 else self._asked - random.randrange(1, KNOWN)
         key = max(0, number).to_bytes(16, "big")
         self._submit([command(1, key, node_label(random.choice(list(self.processes))), False, b"triplet" + key)])
-        self.world.after(random.expovariate(CHECKS_PER_SECOND), self._check)
+        self.scheduler.after(random.expovariate(CHECKS_PER_SECOND), self._check)
 
     def _cut_off(self) -> None:
-        alone, *others = self.world.random.sample(list(self.processes), NODES)
+        alone, *others = self.scheduler.random.sample(list(self.processes), NODES)
         for other in others:
             self._network.block(alone, other)
             self._network.block(other, alone)
         self.events["partitions"] += 1
-        self.world.after(CUT_SECONDS, self._network.unblock)
-        self.world.after(CUT_EVERY_SECONDS, self._cut_off)
+        self.scheduler.after(CUT_SECONDS, self._network.unblock)
+        self.scheduler.after(CUT_EVERY_SECONDS, self._cut_off)
 
     def _sample(self) -> None:
-        self.events["snapshots"] = self.world.counts["snapshots"]
+        self.events["snapshots"] = self.scheduler.counts["snapshots"]
         for name, process in self.processes.items():
             assert process.replica is not None, f"{name} has stopped"
             assert process.incarnation == 1, f"{name} has stopped"

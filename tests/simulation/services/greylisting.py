@@ -18,7 +18,7 @@ class _Seen(NamedTuple):
     passed: bool
 
 
-class Greylisting:
+class GreylistChecker:
     """Reads the committed checks and their verdicts in order, and keeps its own account of every triplet."""
 
     def __init__(self, violate: Callable[[str, str], None]) -> None:
@@ -27,7 +27,7 @@ class Greylisting:
         self._seen: dict[bytes, _Seen] = {}
         self.passed = 0
 
-    def told(self, command: Value, result: list[Any], stamp: int) -> None:
+    def on_commit(self, command: Value, result: list[Any], stamp: int) -> None:
         """`command` was committed at `stamp` with `result`."""
         if result[0] != 0:
             return

@@ -32,7 +32,7 @@ from raftcluster.machine import Tables
 from tests.support.memory_storage import MemoryDisk, MemoryLog, MemoryTables
 
 Message = dict[str, Any]
-PERIOD = 0.11
+ROUND_SECONDS = 0.11
 
 
 class Clock:
@@ -48,13 +48,13 @@ class Clock:
         return self.now
 
 
-class Lab(ABC):
+class ScriptedCluster(ABC):
     """The base of both labs: queues of messages between nodes."""
 
     def __init__(self, ids: Iterable[str]) -> None:
         self.ids = list(ids)
         self.clock = Clock()
-        self.sent: dict[tuple[str, str], deque[Message]] = defaultdict(deque)
+        self.queues: dict[tuple[str, str], deque[Message]] = defaultdict(deque)
         self.links: set[tuple[str, str]] = set()
         self.acknowledged: dict[int, bool] = {}
         """command -> whether its caller was told of success."""
@@ -68,41 +68,41 @@ class Lab(ABC):
         message = dict(message)
         if "entries" in message:
             message["entries"] = list(message["entries"])
-        self.sent[source, target].append(message)
+        self.queues[source, target].append(message)
         return True
 
-    def give(self, source: str, target: str, count: int | None = None) -> int:
+    def deliver_queued(self, source: str, target: str, count: int | None = None) -> int:
         """Deliver the next `count` messages (all by default); how many there were."""
-        queue = self.sent[source, target]
-        given = 0
-        while queue and (count is None or given < count):
+        queue = self.queues[source, target]
+        delivered = 0
+        while queue and (count is None or delivered < count):
             self.deliver(source, target, queue.popleft())
-            given += 1
-        return given
+            delivered += 1
+        return delivered
 
-    def drop(self, source: str, target: str) -> None:
-        self.sent[source, target].clear()
+    def drop_queued(self, source: str, target: str) -> None:
+        self.queues[source, target].clear()
 
-    def take(self, source: str, target: str) -> list[Message]:
+    def take_queued(self, source: str, target: str) -> list[Message]:
         """What is under way, taken out."""
-        taken = list(self.sent[source, target])
-        self.sent[source, target].clear()
+        taken = list(self.queues[source, target])
+        self.queues[source, target].clear()
         return taken
 
-    def link(self, a: str, b: str) -> None:
+    def connect(self, a: str, b: str) -> None:
         for x, y in ((a, b), (b, a)):
             if (x, y) not in self.links:
                 self.links.add((x, y))
-                self.up(x, y)
+                self.on_link_up(x, y)
 
-    def unlink(self, a: str, b: str) -> None:
+    def disconnect(self, a: str, b: str) -> None:
         for x, y in ((a, b), (b, a)):
-            self.sent[x, y].clear()
+            self.queues[x, y].clear()
             if (x, y) in self.links:
                 self.links.discard((x, y))
-                self.down(x, y)
+                self.on_link_down(x, y)
 
-    def flow(self, ids: Iterable[str], rounds: int = 4, seconds: float = PERIOD) -> None:
+    def run_rounds(self, ids: Iterable[str], rounds: int = 4, seconds: float = ROUND_SECONDS) -> None:
         ids = list(ids)
         for _ in range(rounds):
             self.clock.now += seconds
@@ -112,15 +112,15 @@ class Lab(ABC):
                 for a in ids:
                     for b in ids:
                         if a != b:
-                            self.give(a, b)
+                            self.deliver_queued(a, b)
 
-    def beat(self, *ids: str, seconds: float = PERIOD) -> None:
+    def heartbeat(self, *ids: str, seconds: float = ROUND_SECONDS) -> None:
         """Time passes, then each ticks."""
         self.clock.now += seconds
         for node in ids:
             self.tick(node)
 
-    def guarded_call(self, work: Callable[[], None]) -> None:
+    def call_recording_errors(self, work: Callable[[], None]) -> None:
         try:
             work()
         except Exception as error:  # noqa: BLE001 - the schedule goes on, as the engine's own thread would
@@ -135,10 +135,10 @@ class Lab(ABC):
     def tick(self, node: str) -> None: ...
 
     @abstractmethod
-    def up(self, node: str, peer: str) -> None: ...
+    def on_link_up(self, node: str, peer: str) -> None: ...
 
     @abstractmethod
-    def down(self, node: str, peer: str) -> None: ...
+    def on_link_down(self, node: str, peer: str) -> None: ...
 
 
 class StockPeer(pysyncobj_adapter.EnginePeer):
@@ -212,8 +212,8 @@ class _StockTransport:
 
     ready = True
 
-    def __init__(self, lab: StockLab, me: str) -> None:
-        self.lab, self.me = lab, me
+    def __init__(self, cluster: StockCluster, me: str) -> None:
+        self.cluster, self.me = cluster, me
         self.nodes: dict[str, Any] = {}
         self.on_message: Callable[..., None] = lambda *_: None
         self.on_up: Callable[..., None] = lambda *_: None
@@ -240,10 +240,10 @@ class _StockTransport:
         self.nodes.pop(node.id, None)
 
     def send(self, node: Any, message: Message) -> bool:
-        return self.lab.queue(self.me, node.id, message)
+        return self.cluster.queue(self.me, node.id, message)
 
 
-class StockLab(Lab):
+class StockCluster(ScriptedCluster):
     """pysyncobj 0.3.17 as published: its class, its dumps, its pickles; our links and disks."""
 
     def __init__(
@@ -276,13 +276,13 @@ class StockLab(Lab):
         self.started: list[Any] = []
         self.transports: dict[str, _StockTransport] = {}
         self.executed: dict[str, list[int]] = {}
-        self.poison: set[int] = set()
+        self.failing_commands: set[int] = set()
         """Commands whose method raises."""
         for node in self.ids:
             self.start(node)
 
     def start(self, node: str, others: Iterable[str] | None = None) -> None:
-        lab = self
+        cluster = self
 
         class Replicated(self.module.SyncObj):  # type: ignore[name-defined,misc]
             def __init__(self, *args: Any, **kwargs: Any) -> None:
@@ -291,8 +291,8 @@ class StockLab(Lab):
 
             @self.module.replicated  # type: ignore[untyped-decorator]
             def operate(self, number: int, padding: str = "") -> int:
-                lab.executed.setdefault(node, []).append(number)
-                if number in lab.poison:
+                cluster.executed.setdefault(node, []).append(number)
+                if number in cluster.failing_commands:
                     raise KeyError(number)
                 self.history.append(number)
                 return number
@@ -316,7 +316,7 @@ class StockLab(Lab):
         self.started.append(self.nodes[node])
         for peer in self.nodes:
             if peer != node:
-                self.link(node, peer)
+                self.connect(node, peer)
 
     def close(self) -> None:
         """Close the dump files that the stock class has left open."""
@@ -329,27 +329,27 @@ class StockLab(Lab):
 
     def crash(self, node: str) -> None:
         for peer in self.ids:
-            self.unlink(node, peer)
+            self.disconnect(node, peer)
         del self.nodes[node]
 
-    def up(self, node: str, peer: str) -> None:
+    def on_link_up(self, node: str, peer: str) -> None:
         if node in self.nodes and peer in self.transports[node].nodes:
             self.transports[node].on_up(self.transports[node].nodes[peer])
 
-    def down(self, node: str, peer: str) -> None:
+    def on_link_down(self, node: str, peer: str) -> None:
         if node in self.nodes and peer in self.transports[node].nodes:
             self.transports[node].on_down(self.transports[node].nodes[peer])
 
     def deliver(self, source: str, target: str, message: Message) -> None:
         known = self.transports[target].nodes.get(source) if target in self.nodes else None
         if known is not None:
-            self.guarded_call(lambda: self.transports[target].on_message(known, message))
+            self.call_recording_errors(lambda: self.transports[target].on_message(known, message))
 
     def tick(self, node: str) -> None:
         if node in self.nodes:
-            self.guarded_call(lambda: self.nodes[node].doTick(0.0))
+            self.call_recording_errors(lambda: self.nodes[node].doTick(0.0))
 
-    def private(self, node: str, name: str) -> Any:
+    def engine_attribute(self, node: str, name: str) -> Any:
         return getattr(self.nodes[node], f"_SyncObj__{name}")
 
     def elect(self, node: str, voters: Iterable[str]) -> None:
@@ -357,8 +357,8 @@ class StockLab(Lab):
             self.nodes[node]._SyncObj__raftElectionDeadline = 0
             self.tick(node)
             for voter in voters:
-                self.give(node, voter)
-                self.give(voter, node)
+                self.deliver_queued(node, voter)
+                self.deliver_queued(voter, node)
             if self.is_leader(node):
                 return
         raise AssertionError(f"{node} was not elected")
@@ -366,7 +366,7 @@ class StockLab(Lab):
     def is_leader(self, node: str) -> bool:
         return bool(self.nodes[node]._isLeader())
 
-    def command(self, node: str, padding: str = "") -> int:
+    def propose(self, node: str, padding: str = "") -> int:
         self.commands += 1
         number = self.commands
 
@@ -382,16 +382,16 @@ class StockLab(Lab):
     def term(self, node: str) -> int:
         return int(self.nodes[node].raftCurrentTerm)
 
-    def commit(self, node: str) -> int:
+    def commit_index(self, node: str) -> int:
         return int(self.nodes[node].raftCommitIndex)
 
     def history(self, node: str) -> list[int]:
         return list(self.nodes[node].history)
 
-    def members(self, node: str) -> set[str]:
+    def other_voters(self, node: str) -> set[str]:
         return {peer.id for peer in self.nodes[node].otherNodes}
 
-    def add(self, node: str, member: str) -> None:
+    def add_voter(self, node: str, member: str) -> None:
         self.nodes[node].addNodeToCluster(StockPeer(member), callback=lambda *_: None)
 
     def compact(self, node: str) -> None:
@@ -405,12 +405,12 @@ class History:
     schema = 1
     tables: Sequence[str] = ("rows",)
 
-    def __init__(self, lab: GuardedLab, node: str) -> None:
-        self.lab, self.node = lab, node
+    def __init__(self, cluster: GuardedCluster, node: str) -> None:
+        self.cluster, self.node = cluster, node
 
     def apply(self, command: Any, tables: Tables, time: int) -> Any:
-        self.lab.executed.setdefault(self.node, []).append(command[0])
-        if command[0] in self.lab.poison:
+        self.cluster.executed.setdefault(self.node, []).append(command[0])
+        if command[0] in self.cluster.failing_commands:
             raise KeyError(command[0])
         # This finds the first free position. Counting all rows for each command would make long tests slow.
         position = bisect_left(range(10**6), True, key=lambda at: tables.get("rows", at.to_bytes(4, "big")) is None)
@@ -420,7 +420,7 @@ class History:
     def tick(self, tables: Tables, time: int) -> None: ...
 
 
-class GuardedLab(Lab):
+class GuardedCluster(ScriptedCluster):
     """Our replica, driven by hand."""
 
     def __init__(
@@ -444,7 +444,7 @@ class GuardedLab(Lab):
         self.fetches: list[tuple[str, str]] = []
         """(node, peer): snapshots that were asked for and not brought yet."""
         self.executed: dict[str, list[int]] = {}
-        self.poison: set[int] = set()
+        self.failing_commands: set[int] = set()
         for node in self.ids:
             self.start(node)
 
@@ -475,37 +475,37 @@ class GuardedLab(Lab):
         )
         for peer in self.nodes:
             if peer != node:
-                self.link(node, peer)
+                self.connect(node, peer)
 
     def crash(self, node: str) -> None:
         for peer in self.ids:
-            self.unlink(node, peer)
+            self.disconnect(node, peer)
         self.disks[node].crash()
         del self.nodes[node]
 
-    def up(self, node: str, peer: str) -> None:
+    def on_link_up(self, node: str, peer: str) -> None:
         if node in self.nodes:
             self.nodes[node].link_up(peer)
 
-    def down(self, node: str, peer: str) -> None:
+    def on_link_down(self, node: str, peer: str) -> None:
         if node in self.nodes:
             self.nodes[node].link_down(peer)
 
-    def settle(self, node: str) -> None:
+    def run_callbacks(self, node: str) -> None:
         while self.posts[node]:
             self.posts[node].popleft()()
 
     def deliver(self, source: str, target: str, message: Message) -> None:
         if target in self.nodes:
-            self.guarded_call(lambda: self.nodes[target].deliver(source, message))
-            self.settle(target)
-            self.guarded_call(self.nodes[target].journal.flush)
-            self.settle(target)
+            self.call_recording_errors(lambda: self.nodes[target].deliver(source, message))
+            self.run_callbacks(target)
+            self.call_recording_errors(self.nodes[target].journal.flush)
+            self.run_callbacks(target)
 
     def tick(self, node: str) -> None:
         if node in self.nodes:
-            self.guarded_call(self.nodes[node].step)
-            self.settle(node)
+            self.call_recording_errors(self.nodes[node].step)
+            self.run_callbacks(node)
 
     def elect(self, node: str, voters: Iterable[str]) -> None:
         voters = list(voters)
@@ -515,8 +515,8 @@ class GuardedLab(Lab):
             self.tick(node)
             for _ in range(2):
                 for voter in voters:
-                    self.give(node, voter)
-                    self.give(voter, node)
+                    self.deliver_queued(node, voter)
+                    self.deliver_queued(voter, node)
             if self.is_leader(node):
                 return
         raise AssertionError(f"{node} was not elected: {self.errors}")
@@ -524,7 +524,7 @@ class GuardedLab(Lab):
     def is_leader(self, node: str) -> bool:
         return self.nodes[node].engine.is_leader
 
-    def command(self, node: str, padding: str = "") -> int:
+    def propose(self, node: str, padding: str = "") -> int:
         self.commands += 1
         number = self.commands
 
@@ -542,25 +542,25 @@ class GuardedLab(Lab):
     def term(self, node: str) -> int:
         return self.nodes[node].engine.term
 
-    def commit(self, node: str) -> int:
+    def commit_index(self, node: str) -> int:
         return self.nodes[node].engine.commit_index
 
     def history(self, node: str) -> list[int]:
         rows = self.nodes[node].applier.tables("history").scan("rows", limit=10**6)
         return [int.from_bytes(value, "big") for _, value in rows]
 
-    def members(self, node: str) -> set[str]:
+    def other_voters(self, node: str) -> set[str]:
         return set(self.nodes[node].engine.others)
 
-    def add(self, node: str, member: str) -> bool:
+    def add_voter(self, node: str, member: str) -> bool:
         return self.nodes[node].change_voters(VoterChange("add", member), lambda done: None)
 
     def compact(self, node: str) -> None:
         """A checkpoint, and the log cut behind it."""
         self.nodes[node].checkpoint_now()
-        self.settle(node)
+        self.run_callbacks(node)
 
-    def bring_snapshots(self) -> int:
+    def complete_snapshot_fetches(self) -> int:
         """Carry out the fetches that wait; how many there were."""
         fetches, self.fetches = self.fetches, []
         for node, peer in fetches:
@@ -570,5 +570,5 @@ class GuardedLab(Lab):
                 replica.on_snapshot_done(False)
             else:
                 replica.store.install(snapshot.index, snapshot.anchor, snapshot.chunks, replica.on_snapshot_done)
-            self.settle(node)
+            self.run_callbacks(node)
         return len(fetches)

@@ -5,23 +5,23 @@ from __future__ import annotations
 from collections import Counter, deque
 
 from raftcluster.consensus.follower_pace import RACE_ENTRIES
-from tests.simulation.lab import GuardedLab, Message
+from tests.simulation.scripted_cluster import GuardedCluster, Message
 
 STEP_SECONDS = 0.00025
 USUAL_STEPS = 4
 """The answers of a healthy follower take this many steps of the clock."""
 
 
-class Network:
+class DelayedNetwork:
     """Runs a cluster that n1 leads in small steps of time, and delays the answers of each follower."""
 
     def __init__(self, size: int = 3) -> None:
         self.ids = [f"n{number}" for number in range(1, size + 1)]
-        self.lab = GuardedLab(self.ids)
-        self.lab.elect("n1", self.ids[1:])
-        self.lab.flow(self.ids, rounds=8)
-        self.lab.clock.reading_seconds = 0.0
-        self.leader = self.lab.nodes["n1"]
+        self.cluster = GuardedCluster(self.ids)
+        self.cluster.elect("n1", self.ids[1:])
+        self.cluster.run_rounds(self.ids, rounds=8)
+        self.cluster.clock.reading_seconds = 0.0
+        self.leader = self.cluster.nodes["n1"]
         self.delays = dict.fromkeys(self.ids[1:], USUAL_STEPS)
         """The messages of each follower take this many steps to the leader."""
         self.appends: Counter[str] = Counter()
@@ -30,18 +30,18 @@ class Network:
         self._steps = 0
 
     def step(self) -> None:
-        lab = self.lab
-        lab.beat("n1", seconds=STEP_SECONDS)
+        cluster = self.cluster
+        cluster.heartbeat("n1", seconds=STEP_SECONDS)
         self._steps += 1
         for follower, under_way in self._under_way.items():
-            self.appends[follower] += sum(bool(message.get("entries")) for message in lab.sent["n1", follower])
-            lab.give("n1", follower)
-            lab.tick(follower)
-            under_way.extend((self._steps, message) for message in lab.take(follower, "n1"))
+            self.appends[follower] += sum(bool(message.get("entries")) for message in cluster.queues["n1", follower])
+            cluster.deliver_queued("n1", follower)
+            cluster.tick(follower)
+            under_way.extend((self._steps, message) for message in cluster.take_queued(follower, "n1"))
             while under_way and under_way[0][0] + self.delays[follower] <= self._steps:
                 _, message = under_way.popleft()
-                lab.deliver(follower, "n1", message)
-        assert lab.errors == []
+                cluster.deliver(follower, "n1", message)
+        assert cluster.errors == []
 
     def wait(self, seconds: float) -> None:
         for _ in range(round(seconds / STEP_SECONDS)):
@@ -52,8 +52,8 @@ class Network:
         taken = []
         for _ in range(count):
             begun = self._steps
-            number = self.lab.command(node)
-            while number not in self.lab.acknowledged:
+            number = self.cluster.propose(node)
+            while number not in self.cluster.acknowledged:
                 assert self._steps - begun < 1000
                 self.step()
             taken.append(self._steps - begun)
@@ -62,7 +62,7 @@ class Network:
     def behind(self) -> list[str]:
         """Return the followers that lack an entry."""
         last_index = self.leader.journal.last_index
-        return [node for node in self.ids if self.lab.nodes[node].journal.last_index < last_index]
+        return [node for node in self.ids if self.cluster.nodes[node].journal.last_index < last_index]
 
     def call_until_one_is_spared(self) -> None:
         self.call(4 * RACE_ENTRIES)

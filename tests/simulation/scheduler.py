@@ -14,7 +14,7 @@ READ_SECONDS: Final = 1e-6  # a reading of the clock takes a moment, so that two
 Event = Callable[[], None]
 
 
-class World:
+class Scheduler:
     """The only source of time and of chance. Two runs of one seed are the same, in any process.
 
     Invariant: `time` never decreases. Events of one moment happen in the order in which they were planned.
@@ -32,17 +32,17 @@ class World:
         """Of all that was said on the network: equal for equal runs."""
         self._story = story
         self._events: list[tuple[float, int, Event]] = []
-        self._planned = 0
+        self._scheduled = 0
 
-    def read(self) -> float:
+    def monotonic(self) -> float:
         """The monotonic clock of the running process, in seconds."""
         self.time += self.read_seconds
         return self.time * self.rate + self.offset
 
     def at(self, time: float, event: Event) -> None:
         """Plan `event`."""
-        self._planned += 1
-        heappush(self._events, (time, self._planned, event))
+        self._scheduled += 1
+        heappush(self._events, (time, self._scheduled, event))
 
     def after(self, seconds: float, event: Event) -> None:
         """Plan `event` for so many seconds from now."""
@@ -62,11 +62,11 @@ class World:
         """True so often."""
         return self.random.random() < probability
 
-    def heard(self, payload: bytes) -> None:
+    def record_delivery(self, payload: bytes) -> None:
         """A message has arrived."""
         self.fingerprint = zlib.crc32(payload, self.fingerprint)
 
-    def tell(self, who: str, text: str) -> None:
+    def trace(self, who: str, text: str) -> None:
         """One line of the story."""
         if self._story is not None:
             self._story(f"{self.time - 100:8.3f} {who:>4} {text}")

@@ -28,8 +28,8 @@ from raftcluster.membership.trust.manifests import is_endorsed
 from tests.simulation import observers
 from tests.simulation.checker import Checker
 from tests.simulation.process import EPOCH_MS, Process
-from tests.simulation.resident import BACKDATED_MS, Resident
-from tests.simulation.world import World
+from tests.simulation.reconciler import BACKDATED_MS, Reconciler
+from tests.simulation.scheduler import Scheduler
 from tests.support.cluster_log import genesis
 
 FACTS: Final = ["c1", "mail", False, "mta/1", SCHEMA, "standalone"]
@@ -47,18 +47,23 @@ REFUSALS: Final = (
 TRY_SECONDS: Final = 0.5
 UNKNOWN: Final = [3]
 
-Told = Callable[[list[Any] | None], None]
+ResultCallback = Callable[[list[Any] | None], None]
 """Gets the result of a command, None when there is none in time."""
 
 
-class Residents:
+class Membership:
     """See the module's text."""
 
     def __init__(
-        self, world: World, processes: Mapping[str, Process], founder: str, checker: Checker, disabled: Collection[str]
+        self,
+        scheduler: Scheduler,
+        processes: Mapping[str, Process],
+        founder: str,
+        checker: Checker,
+        disabled: Collection[str],
     ) -> None:
-        self._world, self._checker, self.founder = world, checker, founder
-        self.all = {name: Resident(process, self, disabled) for name, process in processes.items()}
+        self._scheduler, self._checker, self.founder = scheduler, checker, founder
+        self.reconcilers = {name: Reconciler(process, self, disabled) for name, process in processes.items()}
         self.dates = {1: EPOCH_MS}
         """Generation -> the wall clock of its minter."""
         self.certified: dict[tuple[int, str], bytes] = {}
@@ -73,11 +78,11 @@ class Residents:
         self._asked = 0
         self._checked = 0
         self._joining: set[str] = set()
-        first = self.all[founder]
+        first = self.reconcilers[founder]
         first.stored, first.rooted, first.on_disk, first.presented, first.trusted = {1}, {1}, {1}, 1, (1,)
         first.member = True
         for process in processes.values():
-            process.resident = self.all[process.name]
+            process.reconciler = self.reconcilers[process.name]
 
     @staticmethod
     def _host(name: str) -> list[Any]:
@@ -85,7 +90,7 @@ class Residents:
 
     def begin(self) -> None:
         """The founder's reconciler runs."""
-        self._world.after(0.1, self.all[self.founder].run)
+        self._scheduler.after(0.1, self.reconcilers[self.founder].run)
 
     # ---- what residents need
 
@@ -96,23 +101,23 @@ class Residents:
 
     def set_clocks(self, names: Collection[str], offset: float) -> None:
         """The wall clocks of these hosts are off by about so many seconds from now on."""
-        self._world.tell("", f"-- the clocks of {list(names)} are off by {offset} s")
+        self._scheduler.trace("", f"-- the clocks of {list(names)} are off by {offset} s")
         for name in names:
-            process = self.all[name].process
-            self._former_clocks.append((name, process.wall_offset, self._world.time))
-            process.wall_offset = offset + self._world.random.uniform(-0.5, 0.5)
+            process = self.reconcilers[name].process
+            self._former_clocks.append((name, process.wall_offset, self._scheduler.time))
+            process.wall_offset = offset + self._scheduler.random.uniform(-0.5, 0.5)
 
     def on_mint(self, minter: Process) -> None:
         """Check that the clock of some other host has reached the date by which the minter signs.
 
         The minter may have an old or delayed report of that clock, so the offsets that clocks had recently count too.
         """
-        since = self._world.time - 2 * FRESH_MS / 1000
+        since = self._scheduler.time - 2 * FRESH_MS / 1000
         clocks = [(name, offset) for name, offset, until in self._former_clocks if until >= since]
-        clocks += [(name, each.process.wall_offset) for name, each in self.all.items()]
+        clocks += [(name, each.process.wall_offset) for name, each in self.reconcilers.items()]
         lead_ms = 1000 * (minter.wall_offset - max(offset for name, offset in clocks if name != minter.name))
         self.check(lead_ms < BACKDATED_MS, f"{minter.name} mints by a clock that is ahead of all others")
-        self._world.counts["renewals by a wrong clock"] += 1000 * abs(minter.wall_offset) > BACKDATED_MS
+        self._scheduler.counts["renewals by a wrong clock"] += 1000 * abs(minter.wall_offset) > BACKDATED_MS
 
     def expects(self, code: str) -> bool:
         """Whether a command may meet this refusal."""
@@ -120,21 +125,21 @@ class Residents:
 
     def admits(self, one: str, other: str) -> bool:
         """Whether the two can link."""
-        a, b = self.all[one], self.all[other]
+        a, b = self.reconcilers[one], self.reconcilers[other]
         return a.admits(b) and b.admits(a)
 
-    def reachable(self, asking: Resident) -> list[Resident]:
+    def reachable(self, asking: Reconciler) -> list[Reconciler]:
         """Who answers a stranger: who is up, and hosts that keep a tombstone."""
         network = asking.process.network
         return [
             each
-            for each in self.all.values()
+            for each in self.reconcilers.values()
             if each is not asking
-            and network.open(asking.name, each.name)
+            and network.is_unblocked(asking.name, each.name)
             and ((each.process.up and each.member) or each.left == "destroyed")
         ]
 
-    def submit(self, process: Process, command: list[Any], told: Told, patience: float) -> None:
+    def submit(self, process: Process, command: list[Any], on_result: ResultCallback, patience: float) -> None:
         """A command through this process; what it has come to follows once."""
         replica = process.replica
         self._asked += 1
@@ -145,57 +150,61 @@ class Residents:
             """In the middle of a step."""
             if not done:
                 done.append(True)
-                self._world.after(0.0, partial(told, None if results is None or results[0] == UNKNOWN else results[0]))
+                self._scheduler.after(
+                    0.0, partial(on_result, None if results is None or results[0] == UNKNOWN else results[0])
+                )
 
-        def late() -> None:
+        def on_timeout() -> None:
             if not done:
                 done.append(False)
-                told(None)
+                on_result(None)
 
         if replica is not None:
             operation = Operation("cluster", ident, replica.engine.applied, [command])
             process.run(lambda: replica.submit(operation, answer))
             process.wake()
-        self._world.after(patience, late)
+        self._scheduler.after(patience, on_timeout)
 
     # ---- the administrator
 
-    def _somebody(self) -> Process | None:
-        up = [each.process for each in self.all.values() if each.process.up and each.member and not each.left]
-        return self._world.random.choice(up) if up else None
+    def _random_member(self) -> Process | None:
+        up = [each.process for each in self.reconcilers.values() if each.process.up and each.member and not each.left]
+        return self._scheduler.random.choice(up) if up else None
 
     def view(self) -> ClusterView | None:
         """Of the process that has applied most."""
-        up = [each for each in self.all.values() if each.process.replica is not None and each.member]
+        up = [each for each in self.reconcilers.values() if each.process.replica is not None and each.member]
         views = [each.view() for each in up]
         return max(views, key=lambda view: view.revision, default=None)
 
     def admit(self) -> None:
         """Let a host join that has never been a member, since a removed host would return as another node anyway."""
         new = [
-            each for each in self.all.values() if not each.member and not each.left and each.name not in self._joining
+            each
+            for each in self.reconcilers.values()
+            if not each.member and not each.left and each.name not in self._joining
         ]
         if new and not self.destroying:
             self._joining.add(new[0].name)
-            if new[0].process.options.observers and self._world.chance(0.4):
+            if new[0].process.options.observers and self._scheduler.chance(0.4):
                 self._observers.add(new[0].name)
             self._invite(new[0])
 
-    def _invite(self, host: Resident) -> None:
-        process = self._somebody()
-        again = partial(self._world.after, TRY_SECONDS, partial(self._invite, host))
+    def _invite(self, host: Reconciler) -> None:
+        process = self._random_member()
+        again = partial(self._scheduler.after, TRY_SECONDS, partial(self._invite, host))
         if self.destroying or self.healed:
             self._joining.discard(host.name)
             return
         if process is None:
             again()
             return
-        if process.options.observers and roles.FEATURE not in self.all[process.name].view().enabled:
+        if process.options.observers and roles.FEATURE not in self.reconcilers[process.name].view().enabled:
             self.command(["report", self.founder, "mta/1", [roles.FEATURE]])
             again()
             return
 
-        def told(result: list[Any] | None) -> None:
+        def on_result(result: list[Any] | None) -> None:
             if result is None or result[0] != 0:
                 again()
             else:
@@ -203,17 +212,17 @@ class Residents:
 
         token = f"t-{host.name}"
         verb = roles.invitation_verb(host.name in self._observers)
-        self.submit(process, [verb, token, b"k" * 32, f"mx-{host.name}", 3600, []], told, 2.0)
+        self.submit(process, [verb, token, b"k" * 32, f"mx-{host.name}", 3600, []], on_result, 2.0)
 
-    def _begin(self, host: Resident) -> None:
+    def _begin(self, host: Reconciler) -> None:
         """Over a stranger's connection; the same request again is answered as before."""
-        process, csr = self._somebody(), b"csr-" + host.name.encode()
-        again = partial(self._world.after, TRY_SECONDS, partial(self._begin, host))
+        process, csr = self._random_member(), b"csr-" + host.name.encode()
+        again = partial(self._scheduler.after, TRY_SECONDS, partial(self._begin, host))
         if self.destroying:
             self._joining.discard(host.name)
             return
 
-        def told(result: list[Any] | None) -> None:
+        def on_result(result: list[Any] | None) -> None:
             if result is not None and result[:2] == [1, "no-member"]:  # it was removed before it was let in
                 host.left = "removed"
                 self._joining.discard(host.name)
@@ -221,16 +230,16 @@ class Residents:
                 again()
             else:
                 host.requests[result[1]] = csr
-                self._let_in(host, result[1])
+                self._finish_join(host, result[1])
 
         if process is None:
             again()
         else:
             name, label, address, port, product = self._host(host.name)
             who = [name, label, address, port, product, SCHEMA, "standalone", f"t-{name}", csr.ljust(32), csr]
-            self.submit(process, ["begin", "x", who], told, 2.0)
+            self.submit(process, ["begin", "x", who], on_result, 2.0)
 
-    def _let_in(self, host: Resident, number: int) -> None:
+    def _finish_join(self, host: Reconciler, number: int) -> None:
         """Its bundle, once it is minted; the generation may also be given up."""
         view = self.view()
         if self.destroying:
@@ -238,11 +247,11 @@ class Residents:
         elif view is not None and view.active is not None:
             held = [each for each in (view.active, view.pending) if each is not None and each.root]
             if any(each.number == number and host.name in each.certificates for each in held):
-                host.take(number, tuple(each.number for each in held), view)
+                host.install_bundle(number, tuple(each.number for each in held), view)
                 host.member = True
                 self._joining.discard(host.name)
-                self._world.counts["hosts let in"] += 1
-                self._world.tell(host.name, f"is let in, generation {number}")
+                self._scheduler.counts["hosts let in"] += 1
+                self._scheduler.trace(host.name, f"is let in, generation {number}")
                 host.process.start()
                 host.run()
                 return
@@ -250,13 +259,13 @@ class Residents:
                 host.requests.pop(number, None)
                 self._begin(host)
                 return
-            self._world.after(0.2, partial(self._let_in, host, number))
+            self._scheduler.after(0.2, partial(self._finish_join, host, number))
         else:
-            self._world.after(0.2, partial(self._let_in, host, number))
+            self._scheduler.after(0.2, partial(self._finish_join, host, number))
 
     def command(self, command: list[Any]) -> None:
         """Asked for once, somewhere."""
-        process = self._somebody()
+        process = self._random_member()
         if process is not None and not self.destroying:
             self.submit(process, command, lambda result: None, 2.0)
 
@@ -264,29 +273,29 @@ class Residents:
         """Take a member out, be it up, down or the leader."""
         view = self.view()
         if view is not None and len(view.live()) > 1:
-            victim = self._world.random.choice(sorted(view.live()))
-            if self._world.chance(0.3):
-                self.all[victim].process.crash(self._world.random.uniform(0.5, 5.0))
+            victim = self._scheduler.random.choice(sorted(view.live()))
+            if self._scheduler.chance(0.3):
+                self.reconcilers[victim].process.crash(self._scheduler.random.uniform(0.5, 5.0))
             self.command(["leaving", victim])
 
     def change_role(self) -> None:
         """Make a voter an observer or an observer a voter, be it up, down or the leader. Or take such a change back."""
         view = self.view()
         if view is not None and view.live():
-            name = self._world.random.choice(sorted(view.live()))
+            name = self._scheduler.random.choice(sorted(view.live()))
             self.command(["role", name, "voter" if name in {*view.observers(), view.demoting} else "observer"])
 
     def destroy(self) -> None:
         """Dismantle the cluster."""
-        view, process = self.view(), self._somebody()
+        view, process = self.view(), self._random_member()
         if view is not None and process is not None:
 
-            def told(result: list[Any] | None) -> None:
+            def on_result(result: list[Any] | None) -> None:
                 if result is None or result[0] != 0:
                     self.destroy()
 
             self.destroying = True
-            self.submit(process, ["destroy", "event-1", "mail", True, "the end", False], told, 2.0)
+            self.submit(process, ["destroy", "event-1", "mail", True, "the end", False], on_result, 2.0)
 
     # ---- what must be so
 
@@ -306,9 +315,9 @@ class Residents:
             self.check(good, f"link {current.sequence} does not follow from {known.sequence}")
         self._checked = max(0, len(chain) - 1)
 
-    def wanting(self) -> str:
+    def unmet_condition(self) -> str:
         """What is missing of a cluster in which nothing is to be done any more; empty when nothing is."""
-        here = [each for each in self.all.values() if each.member and not each.left]
+        here = [each for each in self.reconcilers.values() if each.member and not each.left]
         if self.destroying:
             return f"{[each.name for each in here]} are not dismantled" if here else ""
         if self._joining:
@@ -337,7 +346,7 @@ class Residents:
             named = sorted(view.head.content().voters)
             return f"{sorted(voting)} are to vote, voters are {sorted(voters)}, the chain's {named}"
         for name in view.observers():
-            if view.standing.get(name) != self.all[name].unused_spare():
+            if view.standing.get(name) != self.reconcilers[name].unused_spare():
                 return f"{name} has no standing request for a new key"
         asleep = [each.name for each in live.values() if each.asleep_since or each.role == "learner"]
         return f"{asleep} do not vote" if asleep else ""

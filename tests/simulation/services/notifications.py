@@ -19,13 +19,13 @@ class _Item(NamedTuple):
     expires: int
 
 
-class Notifying:
+class NotificationChecker:
     """See the module's text. `most` is how many are kept."""
 
     def __init__(self, violate: Callable[[str, str], None], most: int) -> None:
         self._violate, self._most = violate, most
         self.items: dict[int, _Item] = {}
-        """What is kept, by position: expired ones, too, until they are dropped or `settle` forgets them."""
+        """What is kept, by position: expired ones, too, until they are dropped or `expire` forgets them."""
         self._open: dict[str, int] = {}
         self._texts: dict[str, int] = {}
         """Text -> position: every publication of the workload has a text of its own."""
@@ -38,7 +38,7 @@ class Notifying:
 
     # ---- what is committed
 
-    def told(self, command: Value, result: list[Any], stamp: int) -> None:
+    def on_commit(self, command: Value, result: list[Any], stamp: int) -> None:
         """`command` was committed at `stamp` with `result`."""
         if result[0] != 0:
             self._refused(command, result, stamp)
@@ -61,13 +61,13 @@ class Notifying:
                 return
         self._violate("notifications", f"{command} at {stamp} is refused: {result}")
 
-    def settle(self, stamp: int) -> None:
+    def expire(self, stamp: int) -> None:
         """An entry of `stamp` was carried out: what has expired then is gone."""
         for position in [p for p, item in self.items.items() if item.expires <= stamp]:
             self._forget(position)
 
-    def _publish(self, text: str, key: str, ttl: int, told: list[Any], stamp: int) -> None:
-        position, new = told
+    def _publish(self, text: str, key: str, ttl: int, returned: list[Any], stamp: int) -> None:
+        position, new = returned
         known = self._open.get(key) if key else None
         if known is not None and self.items[known].expires <= stamp:
             known = None
@@ -91,8 +91,8 @@ class Notifying:
             self.dropped = min(self.items)
             self._forget(self.dropped)
 
-    def _acknowledge(self, position: int, author: str, told: list[Any], stamp: int) -> None:
-        first, *whose = told
+    def _acknowledge(self, position: int, author: str, returned: list[Any], stamp: int) -> None:
+        first, *whose = returned
         item = self.items.get(position)
         if item is None or item.expires <= stamp:
             self._violate("notifications", f"{position} is acknowledged at {stamp}, and it is gone")
@@ -104,11 +104,11 @@ class Notifying:
         if self._open.get(item.key) == position:
             del self._open[item.key]
 
-    def _move(self, how: str, consumer: str, position: int, told: int) -> None:
+    def _move(self, how: str, consumer: str, position: int, returned: int) -> None:
         before = self._cursors.get(consumer, 0) if how == "advance" else 0
-        if told != max(position, before):
-            self._violate("notifications", f"{how} of {consumer} from {before} to {position} is told {told}")
-        self._cursors[consumer] = told
+        if returned != max(position, before):
+            self._violate("notifications", f"{how} of {consumer} from {before} to {position} is told {returned}")
+        self._cursors[consumer] = returned
 
     def _forget(self, position: int) -> None:
         item = self.items.pop(position)
@@ -117,7 +117,7 @@ class Notifying:
 
     # ---- what is read
 
-    def page(self, who: str, after: int, page: NotificationPage | None, time: int) -> None:
+    def check_page(self, who: str, after: int, page: NotificationPage | None, time: int) -> None:
         """`who` has read what comes after `after`, at its `time`, from the tables that it holds itself."""
         self.read += 1
         if page is None:

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.internal import limits
-from tests.simulation.timekeeping import Course
+from tests.simulation.timekeeping import TimelinePosition
 
 CLOCKS: Final = 2e-4
 """What a host's own clock may be slow, so that it believes for longer."""
@@ -36,16 +36,16 @@ class _Tenure(NamedTuple):
         return stamp < (self.kept_until if self.released else max(self.expires, self.kept_until))
 
 
-class Leasing:
-    """See the module's text. `course` is the one of the stamp of an entry, None when it is not known."""
+class LeaseChecker:
+    """See the module's text. `timeline_position` is the one of the stamp of an entry, None when it is not known."""
 
     def __init__(
         self,
         violate: Callable[[str, str], None],
         now: Callable[[], float],
-        course: Callable[[Place], Course | None],
+        timeline_position: Callable[[Place], TimelinePosition | None],
     ) -> None:
-        self._violate, self._now, self._course = violate, now, course
+        self._violate, self._now, self._timeline_position = violate, now, timeline_position
         self._tenures: dict[str, _Tenure] = {}
         self._highest = 0
         self._beliefs: dict[tuple[str, int], float] = {}
@@ -57,7 +57,7 @@ class Leasing:
 
     # ---- what is committed
 
-    def told(self, command: Value, result: list[Any], stamp: int, place: Place) -> None:
+    def on_commit(self, command: Value, result: list[Any], stamp: int, place: Place) -> None:
         """`command` was committed at `stamp` with `result`."""
         match command:
             case ["acquire", name, _, _, term, at_least]:
@@ -111,7 +111,7 @@ class Leasing:
 
     # ---- what its holders believe
 
-    def believed(self, name: str, token: int, asked: float, seconds: float) -> None:
+    def on_holder_informed(self, name: str, token: int, asked: float, seconds: float) -> None:
         """Its holder was told that it has it; it had asked at `asked` for so many seconds."""
         until = asked + seconds * limits.LEASE_BELIEF * (1 + CLOCKS)
         if token in self._given_up or until <= self._now():
@@ -121,7 +121,7 @@ class Leasing:
         if held is not None and held.token > token:
             self._overlap(name, token, self._beliefs[name, token], held.token)
 
-    def given_up(self, name: str, token: int) -> None:
+    def on_holder_gave_up(self, name: str, token: int) -> None:
         """Its holder believes no more, and is about to release it."""
         self._given_up.add(token)
         self._beliefs.pop((name, token), None)
@@ -132,7 +132,7 @@ class Leasing:
         if overlap <= 0:
             self._beliefs.pop((name, token), None)
             return
-        before, after = self._course(self._places[token]), self._course(self._places[successor])
+        before, after = self._timeline_position(self._places[token]), self._timeline_position(self._places[successor])
         if before is None or after is None or before.timeline != after.timeline:
             return  # all who knew the time have restarted at once: what remains is the token
         if overlap > after.leapt - before.leapt:

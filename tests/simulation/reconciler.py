@@ -51,9 +51,9 @@ from tests.simulation.process import EPOCH_MS, Process
 from tests.support.cluster_log import key, mint_command, pin, trust_command
 
 if TYPE_CHECKING:
-    from tests.simulation.residents import Residents
+    from tests.simulation.membership import Membership
 
-LOOK_SECONDS: Final = 0.3
+POLL_SECONDS: Final = 0.3
 ASK_SECONDS: Final = 1.0
 SEEK_SECONDS: Final = 5.0
 PATIENCE_SECONDS: Final = 2.0
@@ -73,11 +73,11 @@ def date_of(root: bytes) -> float:
     return float(root.partition(b"@")[2] or EPOCH_MS)
 
 
-class Resident:
+class Reconciler:
     """See the module's text. The fields of the first part are on its disk, those of the second end with the process."""
 
-    def __init__(self, process: Process, residents: Residents, disabled: Collection[str]) -> None:
-        self.process, self._all, self._world = process, residents, process.world
+    def __init__(self, process: Process, membership: Membership, disabled: Collection[str]) -> None:
+        self.process, self._membership, self._scheduler = process, membership, process.scheduler
         self.name, self._disabled = process.name, disabled
         self.requests: dict[int, bytes] = {}
         self.stored: set[int] = set()
@@ -105,7 +105,7 @@ class Resident:
         self.links: dict[str, int] = {}
         self._awaiting = 0
         self._waits = self._asks = False
-        self._alone: float | None = self._world.time
+        self._alone: float | None = self._scheduler.time
         self._destroying: float | None = None
         self._asked_at = self._sought_at = 0.0
 
@@ -121,12 +121,12 @@ class Resident:
         return b"" if self.spare in self.keys.values() else self.spare
 
     def _request_spare(self) -> bytes:
-        self.spare = self.unused_spare() or f"spare-{self.name}-{self._world.random.random()}".encode()
+        self.spare = self.unused_spare() or f"spare-{self.name}-{self._scheduler.random.random()}".encode()
         return self.spare
 
     def _has_key(self, number: int) -> bool:
         """Return whether its disk has the key for which its certificate of this generation was made."""
-        return self._all.certified.get((number, self.name)) in {
+        return self._membership.certified.get((number, self.name)) in {
             self.spare,
             *self.keys.values(),
             *self.requests.values(),
@@ -134,15 +134,15 @@ class Resident:
 
     def _store(self, number: int) -> None:
         if self.process.options.observers:
-            self._all.check(self._has_key(number), f"{self.name} has lost its key of generation {number}")
-            self.keys[number] = self._all.certified[number, self.name]
+            self._membership.check(self._has_key(number), f"{self.name} has lost its key of generation {number}")
+            self.keys[number] = self._membership.certified[number, self.name]
             self.spare = self.unused_spare()
         self.requests.pop(number, None)
         self.stored.add(number)
 
     # ---- links
 
-    def admits(self, other: Resident) -> bool:
+    def admits(self, other: Reconciler) -> bool:
         """Whether it takes what the other presents."""
         return other.presented in self.trusted and pin(other.presented, other.name) in self.pins.get(other.name, ())
 
@@ -156,12 +156,12 @@ class Resident:
 
     def run(self) -> None:
         """Look, act, and look again; for as long as the process is up."""
-        if self.process.up and not self.left and not self._waits and self.process.paused_until <= self._world.time:
-            self._seek()
+        if self.process.up and not self.left and not self._waits and self.process.paused_until <= self._scheduler.time:
+            self._find_tombstone()
             if not self.left:
                 self.step()
         if not self.left:
-            self._world.after(self._world.random.uniform(0.3, 1.0) * LOOK_SECONDS, self.run)
+            self._scheduler.after(self._scheduler.random.uniform(0.3, 1.0) * POLL_SECONDS, self.run)
 
     def view(self) -> ClusterView:
         """What this process has applied."""
@@ -181,8 +181,8 @@ class Resident:
             self._perform(action, view)
             if self._waits or not self.process.up:
                 return
-            if self.process.options.strikes and not self._all.healed and self._world.chance(CRASHES):
-                self.process.crash(self._world.random.uniform(0.05, 1.0))
+            if self.process.options.strikes and not self._membership.healed and self._scheduler.chance(CRASHES):
+                self.process.crash(self._scheduler.random.uniform(0.05, 1.0))
                 return
 
     def _configure(self, view: ClusterView) -> None:
@@ -195,7 +195,7 @@ class Resident:
             self.process.network.drop(self.name, peer)
 
     def _local(self, view: ClusterView) -> NodeState:
-        replica, now = self.process.replica, self._world.time
+        replica, now = self.process.replica, self._scheduler.time
         assert replica is not None
         leader = replica.engine.is_leader
         if decisions.has_majority(view, [self.name, *self.pins], [self.name, *self.links]) and replica.has_leader:
@@ -217,7 +217,7 @@ class Resident:
             endorsed=ending is not None and is_endorsed(voters, list(ending.signatures)),
             recorded=self.recorded, spare=self.unused_spare(),
             destroying_s=0.0 if self._destroying is None else now - self._destroying,
-            founder=self._all.founder == self.name, **self._dates(),
+            founder=self._membership.founder == self.name, **self._dates(),
         )  # fmt: skip
 
     def _dates(self) -> dict[str, Any]:
@@ -230,15 +230,15 @@ class Resident:
 
     def validity(self) -> dict[str, bool]:
         """The faults of the presented certificate, by this host's clock."""
-        age = self.process.wall() - self._all.dates[self.presented]
+        age = self.process.wall() - self._membership.dates[self.presented]
         return {"expired": age > LEAF_DAYS * 86_400_000, "postdated": age < -BACKDATED_MS}
 
     def _perform(self, action: Action, view: ClusterView) -> None:
         match action:
             case ProposeGenesis():
-                self._propose(self._all.genesis)
+                self._propose(self._membership.genesis)
             case RequestCertificate(number):
-                self.requests.setdefault(number, f"csr-{number}-{self.name}-{self._world.random.random()}".encode())
+                self.requests.setdefault(number, f"csr-{number}-{self.name}-{self._scheduler.random.random()}".encode())
                 self.on_disk.add(number)
                 self._propose(["csr", number, self.name, self.requests[number]])
             case RequestStanding():
@@ -246,7 +246,7 @@ class Resident:
             case Mint():
                 self._mint(view)
             case StoreGeneration(number, root, certificate):
-                self._all.dates[number] = date_of(root)
+                self._membership.dates[number] = date_of(root)
                 self.rooted.add(number)
                 self.on_disk.add(number)
                 if certificate is not None:
@@ -266,7 +266,7 @@ class Resident:
             case UseGenerations(present, trust):
                 self.presented, self.trusted = present, trust
                 for peer in list(self.links):  # As `Links.use` does.
-                    if self._all.all[peer].links.get(self.name, present) not in trust:
+                    if self._membership.reconcilers[peer].links.get(self.name, present) not in trust:
                         self.process.network.drop(self.name, peer)
             case Relink(peers):
                 for peer in peers:
@@ -276,7 +276,7 @@ class Resident:
             case Renew():
                 self._propose(["rotate", "x", [], False])
             case DeleteGenerations(numbers):
-                self._all.check(self.presented not in numbers, f"{self.name} deletes what it presents")
+                self._membership.check(self.presented not in numbers, f"{self.name} deletes what it presents")
                 for number in numbers:
                     self.requests.pop(number, None)
                     self.keys.pop(number, None)
@@ -299,43 +299,45 @@ class Resident:
             case RecordDestruction():
                 self.recorded = True
             case Wipe():
-                self._all.check(self.recorded, f"{self.name} is wiped, and has not recorded it")
+                self._membership.check(self.recorded, f"{self.name} is wiped, and has not recorded it")
                 self._leave("destroyed")
             case Alarm():
-                self._world.counts[f"alarm {action.code}"] += 1
+                self._scheduler.counts[f"alarm {action.code}"] += 1
             case _:
                 raise AssertionError(action)
 
     def _mint(self, view: ClusterView) -> None:
         command = mint_command(view)
         if self.process.options.dated:
-            self._all.on_mint(self.process)
+            self._membership.on_mint(self.process)
             command[2] += b"@%d" % self.process.wall()
         self._propose(command)
 
     def _endorse(self, sequence: int, digest: bytes) -> None:
         """On the disk, before it is said."""
         known = self.endorsed.setdefault(sequence, digest)
-        self._all.check(known == digest, f"{self.name} endorses two manifests number {sequence}")
+        self._membership.check(known == digest, f"{self.name} endorses two manifests number {sequence}")
 
     def _propose(self, command: list[Any]) -> None:
         """Into the log, and wait for what it says."""
         self._waits = True
         incarnation = self.process.incarnation
 
-        def told(result: list[Any] | None) -> None:
+        def on_result(result: list[Any] | None) -> None:
             if self.process.incarnation != incarnation:
                 return
             self._waits = False
             if result is None and self._asks and not self.left:
                 self._catch_up()
             if result is not None and result[0] != 0 and result[1] not in OVERTAKEN:
-                self._all.check(self._all.expects(result[1]), f"{self.name}: {command[0]} is refused: {result}")
+                self._membership.check(
+                    self._membership.expects(result[1]), f"{self.name}: {command[0]} is refused: {result}"
+                )
 
-        self._all.submit(self.process, command, told, PATIENCE_SECONDS)
+        self._membership.submit(self.process, command, on_result, PATIENCE_SECONDS)
 
     def _change(self, change: VoterChange) -> None:
-        replica, counts = self.process.replica, self._world.counts
+        replica, counts = self.process.replica, self._scheduler.counts
         assert replica is not None
 
         def done(committed: bool) -> None:
@@ -353,31 +355,31 @@ class Resident:
 
     def _leave(self, why: str) -> None:
         self.left = why
-        self._world.counts[f"nodes {why}"] += 1
-        self._world.tell(self.name, f"stops for good: {why}")
+        self._scheduler.counts[f"nodes {why}"] += 1
+        self._scheduler.trace(self.name, f"stops for good: {why}")
         self.process.retire()
 
     # ---- the way back
 
-    def _seek(self) -> None:
+    def _find_tombstone(self) -> None:
         """While nobody leads: the tombstone, where its peers were."""
-        replica, now = self.process.replica, self._world.time
+        replica, now = self.process.replica, self._scheduler.time
         assert replica is not None
         if not replica.has_leader and now - self._sought_at >= SEEK_SECONDS:
             self._sought_at = now
-            if any(each.left == "destroyed" and each.name in self.pins for each in self._all.reachable(self)):
+            if any(each.left == "destroyed" and each.name in self.pins for each in self._membership.reachable(self)):
                 self.recorded = True
                 self._leave("destroyed")
 
     def _catch_up(self) -> None:
         """Over a stranger's connection to somebody: what it has slept through."""
-        if self._world.time - self._asked_at < ASK_SECONDS:
+        if self._scheduler.time - self._asked_at < ASK_SECONDS:
             return
-        self._asked_at = self._world.time
-        others = [each for each in self._all.reachable(self) if each.name in self.pins and not each.left]
+        self._asked_at = self._scheduler.time
+        others = [each for each in self._membership.reachable(self) if each.name in self.pins and not each.left]
         if not others:
             return
-        other = self._world.random.choice(others)
+        other = self._scheduler.random.choice(others)
         view = other.view()
         if view.head is None or view.active is None or view.revision < self.revision:
             return
@@ -394,29 +396,29 @@ class Resident:
             has = {*self.stored, *filter(self._has_key, range(view.newest + 1))}
         found = [each for each in held if self.name in each.certificates and each.number in has]
         if found:
-            self.take(found[-1].number, tuple(each.number for each in held), view)
-            self._world.counts["nodes back by the chain"] += 1
+            self.install_bundle(found[-1].number, tuple(each.number for each in held), view)
+            self._scheduler.counts["nodes back by the chain"] += 1
         elif self._awaiting == 0:
             shown = next((number for number in sorted(has, reverse=True) if pin(number, self.name) in me.pins), 0)
             if shown:
                 self._waits = True
                 request = self._request_spare() if self.process.options.observers else b"back"
                 command = ["return", "x", self.name, pin(shown, self.name), request]
-                self._all.submit(other.process, command, self._returning, PATIENCE_SECONDS)
+                self._membership.submit(other.process, command, self._on_readmission_result, PATIENCE_SECONDS)
         elif view.newest > self._awaiting or (view.pending is None and view.active.number < self._awaiting):
             self._awaiting = 0  # given up
 
-    def _returning(self, result: list[Any] | None) -> None:
+    def _on_readmission_result(self, result: list[Any] | None) -> None:
         self._waits = False
         if result is not None and result[0] == 0:
             self._awaiting = result[1]
             self.asked.add(result[1])
 
-    def take(self, number: int, roots: tuple[int, ...], view: ClusterView) -> None:
+    def install_bundle(self, number: int, roots: tuple[int, ...], view: ClusterView) -> None:
         """A certificate, and the roots that are trusted with it, from somebody else: a bundle."""
         self._store(number)
         self.rooted.update(roots)
-        self._all.dates |= {
+        self._membership.dates |= {
             each.number: date_of(each.root) for each in (view.active, view.pending) if each and each.root
         }
         self.on_disk.update({*roots, number})

@@ -11,35 +11,35 @@ from raftcluster.leases.machine import LeaseMachine
 from raftcluster.mail.quarantine import machine as quarantine
 from raftcluster.mail.quarantine.machine import HeldMessage, Release, check_claimable
 from raftcluster.notifications.machine import Notification, NotificationPage, NotificationsMachine
-from tests.simulation.services.leasing import Leasing
-from tests.simulation.services.listing import Listing
-from tests.simulation.services.notifying import Notifying
-from tests.simulation.services.releasing import Releasing
+from tests.simulation.services.leases import LeaseChecker
+from tests.simulation.services.lists import ListChecker
+from tests.simulation.services.notifications import NotificationChecker
+from tests.simulation.services.quarantine import QuarantineChecker
 from tests.simulation.simulation import simulate
-from tests.simulation.timekeeping import Course
+from tests.simulation.timekeeping import TimelinePosition
 
 ACQUIRE = ["acquire", "job", "n1", "n1.test", 10_000, 0]
 
 
-class Told(list[str]):
+class Violations(list[str]):
     """The reported violations."""
 
     def __call__(self, kind: str, detail: str) -> None:
         self.append(f"{kind}: {detail}")
 
 
-def leases(*told: tuple[list[Any], list[Any], int]) -> Told:
+def check_leases(*committed: tuple[list[Any], list[Any], int]) -> Violations:
     """What is said of (command, result, stamp), each in an entry of its own."""
-    found = Told()
-    account = Leasing(found, lambda: 0.0, lambda _: Course(1, 0.0))
-    for index, (command, result, stamp) in enumerate(told):
-        account.told(command, result, stamp, (index, 1))
+    found = Violations()
+    checker = LeaseChecker(found, lambda: 0.0, lambda _: TimelinePosition(1, 0.0))
+    for index, (command, result, stamp) in enumerate(committed):
+        checker.on_commit(command, result, stamp, (index, 1))
     return found
 
 
 def test_a_lease_that_is_held_renewed_released_and_taken_over_is_well() -> None:
     assert (
-        leases(
+        check_leases(
             (ACQUIRE, [0, [1, 10_000]], 0),
             (ACQUIRE, [1, "lease-held"], 9_999),
             (["renew", "job", 1, 5_000], [0, 14_000], 9_000),
@@ -55,17 +55,17 @@ def test_a_lease_that_is_held_renewed_released_and_taken_over_is_well() -> None:
 
 def test_a_holder_may_get_its_result_before_its_predecessors_in_the_same_entry_are_checked() -> None:
     """Seed small/300315: all of an entry's results are told before the entry itself."""
-    found = Told()
-    account = Leasing(found, lambda: 0.0, lambda _: Course(1, 0.0))
-    account.believed("job", 2, 0.0, 10.0)
-    account.told(ACQUIRE, [0, [1, 10_000]], 0, (1, 1))
-    account.told(["release", "job", 1], [0, True], 0, (1, 1))
-    account.told(ACQUIRE, [0, [2, 10_000]], 0, (1, 1))
+    found = Violations()
+    checker = LeaseChecker(found, lambda: 0.0, lambda _: TimelinePosition(1, 0.0))
+    checker.on_holder_informed("job", 2, 0.0, 10.0)
+    checker.on_commit(ACQUIRE, [0, [1, 10_000]], 0, (1, 1))
+    checker.on_commit(["release", "job", 1], [0, True], 0, (1, 1))
+    checker.on_commit(ACQUIRE, [0, [2, 10_000]], 0, (1, 1))
     assert found == []
 
 
 @pytest.mark.parametrize(
-    ("told", "expected"),
+    ("committed", "expected"),
     [
         ((ACQUIRE, [0, [2, 15_000]], 5_000), "is taken by"),
         ((ACQUIRE, [0, [1, 20_000]], 10_000), "the fencing token 1 of job follows 1"),
@@ -79,50 +79,52 @@ def test_a_holder_may_get_its_result_before_its_predecessors_in_the_same_entry_a
         ((["release", "job", 1], [0, False], 1_000), "the release is told"),
     ],
 )
-def test_forbidden_lease_results_are_detected(told: tuple[list[Any], list[Any], int], expected: str) -> None:
-    assert expected in leases((ACQUIRE, [0, [1, 10_000]], 0), told)[0]
+def test_forbidden_lease_results_are_detected(committed: tuple[list[Any], list[Any], int], expected: str) -> None:
+    assert expected in check_leases((ACQUIRE, [0, [1, 10_000]], 0), committed)[0]
 
 
 @pytest.mark.parametrize(
     ("now", "courses", "found"),
     [
-        (8.9, (Course(1, 0.0), Course(1, 0.0)), 1),
-        (8.9, (Course(1, 0.0), Course(1, 0.05)), 1),
-        (8.9, (Course(1, 0.0), Course(1, 0.2)), 0),
-        (8.9, (Course(1, 0.0), Course(2, 0.0)), 0),
-        (9.1, (Course(1, 0.0), Course(1, 0.0)), 0),
+        (8.9, (TimelinePosition(1, 0.0), TimelinePosition(1, 0.0)), 1),
+        (8.9, (TimelinePosition(1, 0.0), TimelinePosition(1, 0.05)), 1),
+        (8.9, (TimelinePosition(1, 0.0), TimelinePosition(1, 0.2)), 0),
+        (8.9, (TimelinePosition(1, 0.0), TimelinePosition(2, 0.0)), 0),
+        (9.1, (TimelinePosition(1, 0.0), TimelinePosition(1, 0.0)), 0),
     ],
 )
-@pytest.mark.parametrize("told_before", [True, False])
-def test_two_who_believe_are_seen(now: float, courses: tuple[Course, Course], found: int, told_before: bool) -> None:
+@pytest.mark.parametrize("is_informed_first", [True, False])
+def test_two_who_believe_are_seen(
+    now: float, courses: tuple[TimelinePosition, TimelinePosition], found: int, is_informed_first: bool
+) -> None:
     """The second gets it when the first one, who asked at 0 for 10 s, believes for another moment; in either order."""
-    violations, time = Told(), [0.0]
-    account = Leasing(violations, lambda: time[0], lambda place: courses[place[0]])
-    account.told(ACQUIRE, [0, [1, 10_000]], 0, (0, 1))
+    violations, time = Violations(), [0.0]
+    checker = LeaseChecker(violations, lambda: time[0], lambda place: courses[place[0]])
+    checker.on_commit(ACQUIRE, [0, [1, 10_000]], 0, (0, 1))
     time[0] = now
-    if told_before:
-        account.believed("job", 1, 0.0, 10.0)
-    account.told(ACQUIRE, [0, [2, 20_000]], 10_000, (1, 1))
-    if not told_before:
-        account.believed("job", 1, 0.0, 10.0)
+    if is_informed_first:
+        checker.on_holder_informed("job", 1, 0.0, 10.0)
+    checker.on_commit(ACQUIRE, [0, [2, 20_000]], 10_000, (1, 1))
+    if not is_informed_first:
+        checker.on_holder_informed("job", 1, 0.0, 10.0)
     assert len(violations) == found
-    account.given_up("job", 1)
+    checker.on_holder_gave_up("job", 1)
 
 
 def publish(text: str, key: str = "", ttl: int = 5_000) -> list[Any]:
     return ["publish", "info", text, key, None, ttl, "n1"]
 
 
-def notifications(*told: tuple[list[Any], list[Any], int]) -> tuple[Notifying, Told]:
-    found = Told()
-    account = Notifying(found, 3)
-    for command, result, stamp in told:
-        account.told(command, result, stamp)
-        account.settle(stamp)
-    return account, found
+def check_notifications(*committed: tuple[list[Any], list[Any], int]) -> tuple[NotificationChecker, Violations]:
+    found = Violations()
+    checker = NotificationChecker(found, 3)
+    for command, result, stamp in committed:
+        checker.on_commit(command, result, stamp)
+        checker.expire(stamp)
+    return checker, found
 
 
-SOME = (
+VALID_NOTIFICATIONS = (
     (publish("a", "k"), [0, [1, True]], 0),
     (publish("b", "k"), [0, [1, False]], 1),
     (["acknowledge", 1, "x", "n1"], [0, [True, "x", "n1", 2]], 2),
@@ -137,15 +139,15 @@ SOME = (
 
 
 def test_notifications_as_they_should_be_are_well() -> None:
-    account, found = notifications(*SOME)
-    account.page("n1", 0, NotificationPage([_item(1, "a"), _item(2, "c")], 2), 9)
-    account.page("n1", 0, NotificationPage([_item(2, "c")], 2), 5_001)
-    account.finish({1, 2})
+    checker, found = check_notifications(*VALID_NOTIFICATIONS)
+    checker.check_page("n1", 0, NotificationPage([_item(1, "a"), _item(2, "c")], 2), 9)
+    checker.check_page("n1", 0, NotificationPage([_item(2, "c")], 2), 5_001)
+    checker.finish({1, 2})
     assert found == []
 
 
 @pytest.mark.parametrize(
-    ("told", "expected"),
+    ("committed", "expected"),
     [
         ((publish("a"), [0, [3, True]], 9), "is published at 3 and at 1"),
         ((publish("d", "k"), [0, [3, True]], 9), "is open at 2 and published again"),
@@ -159,17 +161,19 @@ def test_notifications_as_they_should_be_are_well() -> None:
         ((["forget", "pager"], [0, True], 9), "is told True"),
     ],
 )
-def test_forbidden_notification_results_are_detected(told: tuple[list[Any], list[Any], int], expected: str) -> None:
-    _, found = notifications(*SOME, told)
+def test_forbidden_notification_results_are_detected(
+    committed: tuple[list[Any], list[Any], int], expected: str
+) -> None:
+    _, found = check_notifications(*VALID_NOTIFICATIONS, committed)
     assert expected in found[0]
 
 
 def test_a_page_that_lacks_one_or_shows_another_is_seen() -> None:
-    account, found = notifications(*SOME)
-    account.page("n1", 0, NotificationPage([_item(1, "a")], 2), 9)
-    account.page("n1", 0, NotificationPage([_item(1, "a"), _item(2, "b")], 2), 9)
-    account.page("n1", 1, None, 9)
-    account.finish({1})
+    checker, found = check_notifications(*VALID_NOTIFICATIONS)
+    checker.check_page("n1", 0, NotificationPage([_item(1, "a")], 2), 9)
+    checker.check_page("n1", 0, NotificationPage([_item(1, "a"), _item(2, "b")], 2), 9)
+    checker.check_page("n1", 1, None, 9)
+    checker.finish({1})
     assert [text.split("'")[0] for text in found] == [
         "notifications: n1 lacks ",
         "notifications: n1 shows ",
@@ -179,10 +183,10 @@ def test_a_page_that_lacks_one_or_shows_another_is_seen() -> None:
 
 
 def test_the_oldest_are_dropped_and_a_reader_that_missed_them_is_notified() -> None:
-    account, found = notifications(*((publish(str(n)), [0, [n, True]], 0) for n in range(1, 5)))
-    account.page("n1", 0, None, 0)
-    assert (account.dropped, found) == (1, [])
-    account.page("n1", 1, None, 0)
+    checker, found = check_notifications(*((publish(str(n)), [0, [n, True]], 0) for n in range(1, 5)))
+    checker.check_page("n1", 0, None, 0)
+    assert (checker.dropped, found) == (1, [])
+    checker.check_page("n1", 1, None, 0)
     assert len(found) == 1
 
 
@@ -196,29 +200,29 @@ REMOVE = ["remove", [["rule", "client", "192.0.2.0/24"]], "admin", "n1", ""]
 KEY = ("rule", "client", "192.0.2.0/24")
 
 
-def lists(*told: tuple[list[Any], list[Any], int]) -> tuple[Listing, Told]:
-    found = Told()
-    account = Listing(found)
-    for command, result, stamp in told:
-        account.told(command, result, stamp)
-    return account, found
+def check_lists(*committed: tuple[list[Any], list[Any], int]) -> tuple[ListChecker, Violations]:
+    found = Violations()
+    checker = ListChecker(found)
+    for command, result, stamp in committed:
+        checker.on_commit(command, result, stamp)
+    return checker, found
 
 
 def test_entries_that_come_go_and_end_are_well() -> None:
-    account, found = lists(
+    checker, found = check_lists(
         (ADD, [0, 1], 0),
         (ADD, [1, "entry-exists"], 999),
         (ADD, [0, 2], 1_000),
         (REMOVE, [0, 3], 1_500),
         (ADD, [0, 4], 1_600),
     )
-    account.finish({KEY: ("allow", 2_600)}, 2_000)
-    account.finish({}, 2_600)
+    checker.finish({KEY: ("allow", 2_600)}, 2_000)
+    checker.finish({}, 2_600)
     assert found == []
 
 
 @pytest.mark.parametrize(
-    ("told", "held"),
+    ("committed", "held"),
     [
         ((ADD, [0, 2], 500), {KEY: ("allow", 1_000)}),
         ((ADD, [0, 1], 1_000), {KEY: ("allow", 2_000)}),
@@ -228,9 +232,9 @@ def test_entries_that_come_go_and_end_are_well() -> None:
         ((ADD, [1, "entry-exists"], 500), {}),
     ],
 )
-def test_what_no_list_may_be_is_seen(told: tuple[list[Any], list[Any], int], held: dict[Any, Any]) -> None:
-    account, found = lists((ADD, [0, 1], 0), told)
-    account.finish(held, 600)
+def test_what_no_list_may_be_is_seen(committed: tuple[list[Any], list[Any], int], held: dict[Any, Any]) -> None:
+    checker, found = check_lists((ADD, [0, 1], 0), committed)
+    checker.finish(held, 600)
     assert len(found) == 1
 
 
@@ -246,12 +250,12 @@ def finish(token: int, delivered: bool = True) -> list[Any]:
 DISCARD = ["discard", ID, "admin", "n1.test"]
 
 
-def releases(*told: tuple[list[Any], list[Any], int]) -> tuple[Releasing, Told]:
-    found = Told()
-    account = Releasing(found, Leasing(found, lambda: 0.0, lambda _: Course(1, 0.0)))
-    for index, (command, result, stamp) in enumerate(told):
-        account.told(command, result, stamp, (index, 1))
-    return account, found
+def check_quarantine(*committed: tuple[list[Any], list[Any], int]) -> tuple[QuarantineChecker, Violations]:
+    found = Violations()
+    checker = QuarantineChecker(found, LeaseChecker(found, lambda: 0.0, lambda _: TimelinePosition(1, 0.0)))
+    for index, (command, result, stamp) in enumerate(committed):
+        checker.on_commit(command, result, stamp, (index, 1))
+    return checker, found
 
 
 HELD: Any = (CAPTURE, [0, [0, 60_000]], 0)
@@ -261,7 +265,7 @@ GONE = [1, "quarantine-unknown"]
 
 
 def test_a_message_that_is_held_claimed_failed_and_delivered_is_well() -> None:
-    account, found = releases(
+    checker, found = check_quarantine(
         HELD,
         GIVEN,
         (CLAIM, REFUSED, 999),
@@ -275,16 +279,16 @@ def test_a_message_that_is_held_claimed_failed_and_delivered_is_well() -> None:
         (CLAIM, [1, "quarantine-delivered"], 2_000),
         (finish(3), [0, False], 2_000),
     )
-    account.finish({(ID, 1): ("delivered", 2)}, {ID}, 2_000)
-    assert (found, account.delivered) == ([], 1)
-    account.told(DISCARD, [0, True], 2_000, (99, 1))
-    account.told(CLAIM, GONE, 2_000, (100, 1))
-    account.finish({}, set(), 2_000)
+    checker.finish({(ID, 1): ("delivered", 2)}, {ID}, 2_000)
+    assert (found, checker.delivered) == ([], 1)
+    checker.on_commit(DISCARD, [0, True], 2_000, (99, 1))
+    checker.on_commit(CLAIM, GONE, 2_000, (100, 1))
+    checker.finish({}, set(), 2_000)
     assert found == []
 
 
 @pytest.mark.parametrize(
-    ("told", "expected"),
+    ("committed", "expected"),
     [
         ((CLAIM, [0, [2, 1_999]], 999), "lease: "),
         ((CLAIM, [0, [1, 2_000]], 1_000), "the fencing token 1"),
@@ -299,17 +303,17 @@ def test_a_message_that_is_held_claimed_failed_and_delivered_is_well() -> None:
         ((CAPTURE, [0, [1, 60_001]], 1), "not [0, [0, 60000]]"),
     ],
 )
-def test_forbidden_release_results_are_detected(told: tuple[list[Any], list[Any], int], expected: str) -> None:
-    _, found = releases(HELD, GIVEN, told)
+def test_forbidden_release_results_are_detected(committed: tuple[list[Any], list[Any], int], expected: str) -> None:
+    _, found = check_quarantine(HELD, GIVEN, committed)
     assert expected in found[0]
 
 
 def test_what_was_delivered_is_handed_out_no_more_and_not_lost() -> None:
-    account, found = releases(HELD, GIVEN, (finish(1), [0, True], 500), (CLAIM, [0, [2, 1_500]], 500))
+    checker, found = check_quarantine(HELD, GIVEN, (finish(1), [0, True], 500), (CLAIM, [0, [2, 1_500]], 500))
     assert "not [1, 'quarantine-delivered']" in found[0]
-    account.finish({(ID, 1): ("delivered", 1)}, {ID}, 600)
+    checker.finish({(ID, 1): ("delivered", 1)}, {ID}, 600)
     assert len(found) == 1
-    account.finish({(ID, 1): ("claimed", 1)}, set(), 600)
+    checker.finish({(ID, 1): ("claimed", 1)}, set(), 600)
     assert [text.split(" ", 2)[2] for text in found[1:]] == [
         "is lost",
         "is held as ('claimed', 1), it is delivered, delivered 1 times",
@@ -319,7 +323,7 @@ def test_what_was_delivered_is_handed_out_no_more_and_not_lost() -> None:
 # ---- whole runs with a machine, or a holder, that is wrong
 
 
-def violated(seeds: int, profile: str = "static") -> str:
+def first_violation(seeds: int, profile: str = "static") -> str:
     for seed in range(seeds):
         violations = simulate(profile, seed).violations
         if violations:
@@ -330,7 +334,7 @@ def violated(seeds: int, profile: str = "static") -> str:
 @pytest.mark.slow
 def test_a_holder_that_believes_for_too_long_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "LEASE_BELIEF", 1.5)
-    assert "believes for" in violated(40)
+    assert "believes for" in first_violation(40)
 
 
 @pytest.mark.slow
@@ -344,7 +348,7 @@ def test_a_lease_machine_that_forgets_its_tokens_is_seen(monkeypatch: pytest.Mon
         return applied(self, command, tables, time)
 
     monkeypatch.setattr(LeaseMachine, "apply", forgetful)
-    assert "lease: the fencing token 1 of sync follows" in violated(20)
+    assert "lease: the fencing token 1 of sync follows" in first_violation(20)
 
 
 @pytest.mark.slow
@@ -356,11 +360,11 @@ def test_a_release_that_is_handed_out_twice_is_seen(monkeypatch: pytest.MonkeyPa
             check_claimable(message, release, time)
 
     monkeypatch.setattr(quarantine, "check_claimable", lax)
-    assert violated(60).startswith(("quarantine: ", "lease: "))
+    assert first_violation(60).startswith(("quarantine: ", "lease: "))
 
 
 @pytest.mark.slow
 def test_a_notification_that_is_swept_too_early_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
     ticked = NotificationsMachine.tick
     monkeypatch.setattr(NotificationsMachine, "tick", lambda self, tables, time: ticked(self, tables, time + 2_000))
-    assert violated(20).startswith("notifications: ")
+    assert first_violation(20).startswith("notifications: ")

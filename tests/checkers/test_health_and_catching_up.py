@@ -8,26 +8,31 @@ import pytest
 
 from tests.checkers import catching_up, health
 from tests.checkers.catching_up import Positions
-from tests.checkers.health import Sign
+from tests.checkers.health import HealthSample
 
-UNTRUE = [Sign(0, "a", "ok"), *(Sign(at, "a", "degraded") for at in range(1, 17))]
+UNTRUE = [HealthSample(0, "a", "ok"), *(HealthSample(at, "a", "degraded") for at in range(1, 17))]
 
 
 def test_ok_beside_fifteen_seconds_without_the_cluster_is_found_whatever_other_nodes_say() -> None:
-    found = health.violations([*UNTRUE, Sign(8, "b", "not ok"), Sign(9, "b", "decided")])
+    found = health.violations([*UNTRUE, HealthSample(8, "b", "not ok"), HealthSample(9, "b", "decided")])
     assert found == ["a said OK, and answered without the cluster from 1.0 to 16.0"]
 
 
 @pytest.mark.parametrize(
     "signs",
-    [UNTRUE[:-1], [*UNTRUE, Sign(8, "a", "decided")], [*UNTRUE, Sign(8, "a", "not ok")], UNTRUE[:2] + UNTRUE[-1:]],
+    [
+        UNTRUE[:-1],
+        [*UNTRUE, HealthSample(8, "a", "decided")],
+        [*UNTRUE, HealthSample(8, "a", "not ok")],
+        UNTRUE[:2] + UNTRUE[-1:],
+    ],
     ids=["shorter", "interrupted", "admitted", "paused"],
 )
-def test_other_outages_are_allowed(signs: list[Sign]) -> None:
+def test_other_outages_are_allowed(signs: list[HealthSample]) -> None:
     assert health.violations(signs) == []
 
 
 @pytest.mark.parametrize(("rate", "expected"), [(0, 1), (10, 1), (20, 0)])
 def test_a_member_must_gain_on_the_others(rate: int, expected: int) -> None:
-    looks = (Positions(at, {"a": 200 + 10 * at, "b": rate * at}) for at in count())
-    assert len(catching_up.violations(looks, 60)) == expected
+    samples = (Positions(at, {"a": 200 + 10 * at, "b": rate * at}) for at in count())
+    assert len(catching_up.violations(samples, 60)) == expected

@@ -24,7 +24,7 @@ Key = tuple[str, str, str]
 """List, kind, pattern."""
 
 
-class Listing:
+class ListChecker:
     """See the module's text."""
 
     def __init__(self, violate: Callable[[str, str], None]) -> None:
@@ -32,7 +32,7 @@ class Listing:
         self._entries: dict[Key, _Entry] = {}
         self._revision = 0
 
-    def told(self, command: Value, result: list[Any], stamp: int) -> None:
+    def on_commit(self, command: Value, result: list[Any], stamp: int) -> None:
         """`command` was committed at `stamp` with `result`."""
         entries = dict(self._entries)
         match command:
