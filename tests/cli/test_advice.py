@@ -76,14 +76,14 @@ def backup(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder / "monday"
 
 
-def test_this_host_prompt_shows_the_dry_run(path: Path) -> None:
+def test_destroy_this_host_prompt_shows_the_dry_run_plan(path: Path) -> None:
     (path / "backups").mkdir()
     plan = run(path, "destroy", "--this-host", "--dry-run").stdout
     assert f"remove {path / 'backups'}" in plan
     assert run(path, "destroy", "--this-host", given="no\n").stderr.startswith(plan)
 
 
-def test_cluster_prompt_names_the_files_and_the_program(path: Path, program: Path) -> None:
+def test_destroy_prompt_lists_the_files_and_software_to_remove(path: Path, program: Path) -> None:
     (path / "backups").mkdir()
     with Service(path, policy=None, ready_seconds=SECONDS):
         prompt = run(path, "destroy", given="no\n").stderr
@@ -148,7 +148,9 @@ def test_restore_advice_leaves_a_symlink_in_place(path: Path, backup: Path, tmp_
 
 @pytest.mark.parametrize("state", ["member", "removed", "interrupted teardown"])
 @pytest.mark.parametrize("command", ["init", "certs request"])
-def test_advice_to_clear_and_retry_keeps_the_program(path: Path, program: Path, state: str, command: str) -> None:
+def test_following_the_cleanup_advice_keeps_the_software_installed(
+    path: Path, program: Path, state: str, command: str
+) -> None:
     if state == "removed":
         (path / "REMOVED").touch()
     elif state == "interrupted teardown":

@@ -88,7 +88,7 @@ def voters(directory: Path) -> int:
 
 
 @pytest.mark.slow
-def test_every_command_that_needs_the_classes_works_with_the_option_and_names_it_otherwise(folder: Path) -> None:
+def test_commands_work_with_the_app_option_and_suggest_it_when_missing(folder: Path) -> None:
     addresses = {name: f"127.0.0.1:{port}" for name, port in zip("abcde", free_ports(5), strict=True)}
     first = raftcluster.Client(folder / "a/control.sock")
 
@@ -161,7 +161,7 @@ def test_every_command_that_needs_the_classes_works_with_the_option_and_names_it
 
 
 @pytest.mark.usefixtures("real_nodes")
-def test_the_option_is_named_where_only_the_state_machines_differ(folder: Path) -> None:
+def test_schema_mismatch_on_join_or_restore_suggests_the_app_option(folder: Path) -> None:
     new = ["--node", "b", "--listen", f"127.0.0.1:{free_ports(1)[0]}"]
     with Cluster(1, Visits, mail=False) as cluster:
         cluster[0].backup(folder / "saved")
@@ -180,7 +180,7 @@ def test_the_option_is_named_where_only_the_state_machines_differ(folder: Path) 
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
 @pytest.mark.parametrize("machines", [(), (Visits,)], ids=["plain", "own classes"])
-def test_the_advice_to_rejoin_names_the_option_only_where_it_is_needed(machines: tuple[type, ...]) -> None:
+def test_rejoin_advice_mentions_the_app_option_only_for_custom_machines(machines: tuple[type, ...]) -> None:
     with Cluster(3, *machines, mail=False) as cluster:
         node = cluster[0]
         node._on_health("failed", REBUILD)
@@ -220,7 +220,7 @@ def test_an_installed_module_is_found_by_its_name(folder: Path) -> None:
     assert load_app("shop:app")["product"] == "shop/1.0"
 
 
-def test_a_file_of_a_package_is_imported_as_a_part_of_it(folder: Path) -> None:
+def test_app_file_inside_a_package_is_imported_with_its_package(folder: Path) -> None:
     (folder / "store").mkdir()
     (folder / "store/__init__.py").write_text("app = {'product': 'store/1'}")
     (folder / "store/cluster.py").write_text("import shop\nfrom . import app")
@@ -267,7 +267,7 @@ MISTAKES = {
 
 
 @pytest.mark.parametrize("app", MISTAKES)
-def test_a_mistake_is_named_with_its_remedy_and_changes_nothing(folder: Path, app: str) -> None:
+def test_invalid_app_option_fails_with_a_remedy_and_creates_nothing(folder: Path, app: str) -> None:
     for name, source in FAULTY.items():
         (folder / name).write_text(source)
     done = commands.run(folder / "a", "certs", "request", "request", "--listen", "127.0.0.1:1", "--app", app, "--json")
@@ -278,7 +278,7 @@ def test_a_mistake_is_named_with_its_remedy_and_changes_nothing(folder: Path, ap
 
 
 @pytest.mark.parametrize("changeable", ["", "opt", "opt/shop.py", "opt/other.py", "opt/__pycache__", "opt/store/a.py"])
-def test_root_imports_nothing_that_others_can_change(
+def test_root_refuses_to_import_from_paths_writable_by_other_users(
     folder: Path, monkeypatch: pytest.MonkeyPatch, changeable: str
 ) -> None:
     for name in ("opt/shop.py", "opt/other.py", "opt/__pycache__/a.pyc", "opt/store/__init__.py", "opt/store/a.py"):

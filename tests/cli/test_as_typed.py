@@ -47,7 +47,7 @@ def connect(service: Service) -> PolicyClient:
     return PolicyClient(json.loads(run(service, "status", "--json").stdout)["policy"]["address"])
 
 
-def test_a_fixed_answer_a_help_page_and_no_header(service: Service) -> None:
+def test_reply_text_is_customizable_and_the_header_can_be_disabled(service: Service) -> None:
     with connect(service) as postfix:
         run(service, "greylist", "settings", "text=Greylisted, please try again later", "header=")
         assert postfix.ask() == "DEFER_IF_PERMIT 4.2.0 Greylisted, please try again later"
@@ -59,7 +59,7 @@ def test_a_fixed_answer_a_help_page_and_no_header(service: Service) -> None:
         assert postfix.ask(instance="2") == "DUNNO"
 
 
-def test_a_worker_gives_the_same_text_while_its_node_is_down(tmp_path: Path) -> None:
+def test_worker_uses_the_configured_reply_text_while_its_node_is_down(tmp_path: Path) -> None:
     with Worker(tmp_path / "workers.sock") as worker:
         with new_service(tmp_path) as service:
             service.node.greylist.configure({"text": "100% later at %r", "on_unavailable": "defer"})
@@ -70,16 +70,16 @@ def test_a_worker_gives_the_same_text_while_its_node_is_down(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("text", ["later", "in %s s", "100% %r", "%%s%", "a%20b"])
-def test_released_workers_can_format_every_text(text: str) -> None:
+def test_reply_text_converts_to_the_format_string_of_older_workers(text: str) -> None:
     assert to_format(text) % 7 == to_reply(text, 7, "")
 
 
 @pytest.mark.parametrize("recipient", [b"root", b"a@x y", b"a@%s", b"a@\xff", b"a@b\n", b"a@" + b"x" * 300])
-def test_only_a_domain_gets_into_the_reply(recipient: bytes) -> None:
+def test_invalid_recipient_domain_is_omitted_from_the_reply(recipient: bytes) -> None:
     assert to_reply("<%r>", 7, recipient) == "<>"
 
 
-def test_a_short_wait_and_durations(service: Service) -> None:
+def test_settings_parse_durations_and_warn_about_a_short_delay(service: Service) -> None:
     short = run(service, "greylist", "settings", "delay=30")
     assert short.exit_code == 0
     assert "below a minute" in short.stderr
@@ -93,19 +93,21 @@ def test_a_short_wait_and_durations(service: Service) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "m", "5ms", "1h30", "-5", "1,5h", "2 months", "nan", "9" * 400])
-def test_an_unclear_duration_is_rejected(text: str) -> None:
+def test_malformed_duration_is_rejected(text: str) -> None:
     with pytest.raises(Rejected, match="delay="):
         to_seconds(text, "delay")
 
 
-def test_a_request_pasted_into_telnet(service: Service) -> None:
+def test_policy_request_sent_line_by_line_with_crlf_is_answered(service: Service) -> None:
     with connect(service) as telnet:
         for line in request().splitlines():
             telnet.send(line + b"\r\n")
         assert telnet.answer().startswith("DEFER_IF_PERMIT 4.2.0")
 
 
-def test_asked_at_data_only(service: Service, caplog: pytest.LogCaptureFixture) -> None:
+def test_status_warns_if_postfix_queries_only_at_the_data_stage(
+    service: Service, caplog: pytest.LogCaptureFixture
+) -> None:
     with connect(service) as postfix:
         postfix.ask(policy_context="outgoing")
         assert [postfix.ask(protocol_state="DATA") for _ in range(3)] == ["DUNNO"] * 3
@@ -116,7 +118,7 @@ def test_asked_at_data_only(service: Service, caplog: pytest.LogCaptureFixture) 
     assert caplog.text.count("decides at RCPT") == 1
 
 
-def test_logs_since_a_local_time(service: Service) -> None:
+def test_logs_since_option_uses_the_local_time_zone(service: Service) -> None:
     typed = f"{datetime.now(UTC) + timedelta(hours=9):%Y-%m-%d %H:%M}"
     service.node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
     assert service.node.maillog.flush()
@@ -129,7 +131,7 @@ def test_logs_since_a_local_time(service: Service) -> None:
 
 
 @pytest.mark.parametrize("name", [BERLIN, "UTC0", "<-03>3", "<+0545>-5:45"])
-def test_a_printed_time_can_be_typed_again(name: str) -> None:
+def test_printed_timestamp_parses_back_to_the_same_time(name: str) -> None:
     summer_ends = datetime(2026, 10, 25, 1, tzinfo=UTC).timestamp()
     with zone(name):
         for seconds in (summer_ends - 1_800, summer_ends + 1_800):
@@ -137,7 +139,7 @@ def test_a_printed_time_can_be_typed_again(name: str) -> None:
         assert time.localtime(Time()("9:05"))[3:5] == time.localtime(Time()("yesterday 9:05"))[3:5] == (9, 5)
 
 
-def test_a_value_is_read_by_the_type_of_its_setting(service: Service) -> None:
+def test_greylist_setting_is_parsed_according_to_its_type(service: Service) -> None:
     def stored(change: str) -> object:
         done = run(service, "greylist", "settings", change, "--json")
         return json.loads(done.stdout)[change.partition("=")[0]] if done.exit_code == 0 else done.stderr
@@ -150,7 +152,7 @@ def test_a_value_is_read_by_the_type_of_its_setting(service: Service) -> None:
     assert "training=on" in str(stored("enabled=false"))
 
 
-def test_a_choice_is_read_in_any_case(service: Service) -> None:
+def test_choice_values_are_case_insensitive(service: Service) -> None:
     assert json.loads(run(service, "greylist", "settings", "spf=OFF", "--json").stdout)["spf"] == "off"
     again = run(service, "greylist", "settings", "spf=Off", "--if-needed", "--json")
     assert json.loads(again.stdout)["changed"] is False
@@ -159,7 +161,7 @@ def test_a_choice_is_read_in_any_case(service: Service) -> None:
     assert (entry["effect"], entry["kind"]) == ("allow", "sender")
 
 
-def test_a_registered_setting_is_read_by_its_type(service: Service) -> None:
+def test_registered_setting_is_parsed_according_to_its_type(service: Service) -> None:
     class Banner(msgspec.Struct):
         text: str = ""
         is_shown: bool = True
@@ -178,7 +180,7 @@ def test_a_registered_setting_is_read_by_its_type(service: Service) -> None:
     assert service.node.config.get("other/word") == "off"
 
 
-def test_an_earlier_type_takes_the_place_of_an_unregistered_one(service: Service) -> None:
+def test_unregister_allows_registering_an_older_schema_version(service: Service) -> None:
     class Footer(msgspec.Struct):
         text: str = ""
 
@@ -188,7 +190,7 @@ def test_an_earlier_type_takes_the_place_of_an_unregistered_one(service: Service
     assert run(service, "config", "set", "footer/text", "bye").stderr == ""
 
 
-def test_what_one_command_prints_the_next_takes(service: Service) -> None:
+def test_greylist_list_output_is_valid_input_for_other_commands(service: Service) -> None:
     mails = [("192.0.2.7", "bounce-12@mx.example.net"), ("2001:db8::7", ""), ("198.51.100.7", "anna@other.example")]
     for client, sender in mails:
         service.node.greylist.check(client=client, sender=sender, recipient="box+a@example.org")
@@ -209,7 +211,7 @@ def test_what_one_command_prints_the_next_takes(service: Service) -> None:
     assert run(service, "greylist", "forget", "--sender", "from=<>,").stdout.startswith("1 ")
 
 
-def test_entries_as_they_are_pasted(service: Service) -> None:
+def test_pasted_list_entries_are_normalized_on_add_and_remove(service: Service) -> None:
     def entries() -> set[str]:
         return {f"{each['kind']} {each['pattern']}" for each in service.node.greylist.lists.show()["entries"]}
 

@@ -41,7 +41,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         yield path
 
 
-def test_a_backup_over_the_control_socket_is_the_callers_file(served: Path, tmp_path: Path) -> None:
+def test_backup_command_writes_a_private_file_owned_by_the_caller(served: Path, tmp_path: Path) -> None:
     file = tmp_path / "monday"
     written = run(served, "backup", str(file))
     assert written.exit_code == 0
@@ -62,14 +62,14 @@ def test_a_backup_over_the_control_socket_is_the_callers_file(served: Path, tmp_
     assert not (tmp_path / "x").exists()
 
 
-def test_the_client_has_the_same_errors(served: Path, tmp_path: Path) -> None:
+def test_client_backup_refuses_to_overwrite_a_file(served: Path, tmp_path: Path) -> None:
     client = Client(served / "control.sock")
     assert client.backup(tmp_path / "file")["cluster"] == "mail"
     with pytest.raises(Refusal, match="already exists"):
         client.backup(tmp_path / "file")
 
 
-def test_a_new_cluster_from_a_backup(served: Path, tmp_path: Path) -> None:
+def test_restore_creates_a_new_cluster_and_rejects_a_truncated_backup(served: Path, tmp_path: Path) -> None:
     file = tmp_path / "file"
     assert run(served, "backup", str(file)).exit_code == 0
     listen = f"127.0.0.1:{free_ports(1)[0]}"
@@ -93,7 +93,9 @@ def test_a_new_cluster_from_a_backup(served: Path, tmp_path: Path) -> None:
     assert run(tmp_path / "other", "backup", "verify").exit_code == 2
 
 
-def test_recovering_shows_asks_and_refuses(served: Path, tmp_path: Path) -> None:
+def test_recover_shows_a_preview_requires_confirmation_and_rejects_needless_recovery(
+    served: Path, tmp_path: Path
+) -> None:
     held = run(served, "recover", "--preview")
     assert held.exit_code == 8
     assert "is already used by process" in held.stderr
@@ -119,7 +121,7 @@ def test_recovering_shows_asks_and_refuses(served: Path, tmp_path: Path) -> None
     assert "needs no other member" in needless.stderr
 
 
-def test_a_backup_through_a_pipe_into_a_fresh_volume(served: Path, tmp_path: Path) -> None:
+def test_piped_backup_is_restored_into_a_fresh_volume(served: Path, tmp_path: Path) -> None:
     def piped(directory: Path, content: bytes, *words: str) -> Result:
         return CliRunner().invoke(main, ["-C", str(directory), *words], input=content)
 

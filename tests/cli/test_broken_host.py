@@ -67,7 +67,7 @@ def fail_to_start(path: Path) -> None:
         pass
 
 
-def test_every_command_advises_the_service_on_a_host_that_has_it(path: Path, units: Path) -> None:
+def test_commands_suggest_systemctl_when_a_unit_is_installed(path: Path, units: Path) -> None:
     (units / "raftcluster.service").write_text(f"[Service]\nExecStart=/usr/bin/raftcluster -C {path} serve\n")
     step = step_of(path)
     assert (step["code"], first_commands(step)) == ("stopped", [START])
@@ -89,7 +89,7 @@ def test_every_command_advises_the_service_on_a_host_that_has_it(path: Path, uni
         ("ExecStart=/bin/raftcluster -C PATH serve", "ExecStart=\nExecStart=/bin/raftcluster -C /srv serve", False),
     ],
 )
-def test_only_a_service_for_this_directory_is_advised(
+def test_systemctl_is_suggested_only_if_the_unit_uses_this_directory(
     path: Path, units: Path, unit: str, drop_in: str, has_service: bool
 ) -> None:
     (units / "raftcluster.service").write_text(unit.replace("PATH", str(path)))
@@ -100,12 +100,12 @@ def test_only_a_service_for_this_directory_is_advised(
     assert step["command"] == START, "the key of release 0.4 stays"
 
 
-def test_a_node_of_another_product_is_started_by_its_program(tmp_path: Path) -> None:
+def test_status_of_an_embedded_node_suggests_starting_its_application(tmp_path: Path) -> None:
     raftcluster.init(tmp_path / "data", cluster="test", node="mx1", listen=("127.0.0.1", 1), product="shop/1")
     assert first_commands(step_of(tmp_path / "data")) == ["start the program that runs the node"]
 
 
-def test_a_failed_start_is_named_until_a_start_succeeds(path: Path) -> None:
+def test_status_reports_a_failed_start_until_a_start_succeeds(path: Path) -> None:
     host, port = DataDirectory.look(path).read_node()["listen"]
     with closing(sockets.listen((host, port))), pytest.raises(AddressInUse), Service(path, policy=None):
         pass
@@ -118,20 +118,20 @@ def test_a_failed_start_is_named_until_a_start_succeeds(path: Path) -> None:
     assert step_of(path)["code"] == "stopped"
 
 
-def test_a_wrong_variable_of_the_service_is_named(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_status_reports_an_invalid_environment_variable(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RAFTCLUSTER_DEADLINE", "soon")
     assert run(path, "serve").returncode == 2
     assert "'soon' is not a duration" in step_of(path)["cause"]
 
 
-def test_an_error_that_the_product_does_not_know_is_named(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_status_reports_an_unexpected_exception_at_startup(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.node.startup.protect_files", lambda *_: 1 / 0)
     with pytest.raises(ZeroDivisionError), Service(path, policy=None):
         pass
     assert "ZeroDivisionError" in step_of(path)["cause"]
 
 
-def test_a_second_start_is_no_failure_of_the_node_that_runs(path: Path) -> None:
+def test_duplicate_start_is_not_recorded_as_a_failed_start(path: Path) -> None:
     with Service(path, policy=None):
         fail_to_start(path)
     assert step_of(path)["code"] == "stopped"
@@ -139,7 +139,7 @@ def test_a_second_start_is_no_failure_of_the_node_that_runs(path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("file", ["tables/data.mdb", "log/*"])
-def test_a_member_with_damaged_data_is_told_to_rejoin(file: str) -> None:
+def test_status_suggests_rejoin_for_a_member_with_corrupt_data(file: str) -> None:
     with Cluster(3, mail=False) as cluster:
         cluster[0].config.set("kept", 1)
         cluster.stop(2)
@@ -156,7 +156,7 @@ def test_a_member_with_damaged_data_is_told_to_rejoin(file: str) -> None:
         assert cluster[2].config.get("kept", consistency="linearizable") == 1
 
 
-def test_a_single_node_with_damaged_tables_rebuilds_them_while_its_log_is_whole(path: Path) -> None:
+def test_single_node_rebuilds_corrupt_tables_from_an_intact_log(path: Path) -> None:
     with Service(path, policy=None, ready_seconds=30) as service:
         service.node.config.set("kept", 1)
     (path / "tables/data.mdb").write_bytes(bytes(8192))
@@ -171,7 +171,7 @@ def test_a_single_node_with_damaged_tables_rebuilds_them_while_its_log_is_whole(
         assert service.node.config.get("kept", consistency="linearizable") == 1
 
 
-def test_damaged_local_settings_are_set_aside_because_a_rejoin_would_keep_them(tmp_path: Path) -> None:
+def test_status_suggests_moving_corrupt_local_settings_away(tmp_path: Path) -> None:
     path = tmp_path / "data"  # A node with mail reads these settings at its start.
     raftcluster.init(path, cluster="test", node="mx1", listen=("127.0.0.1", *free_ports(1)))
     (path / "local/data.mdb").write_bytes(bytes(8192))
@@ -184,7 +184,7 @@ def test_damaged_local_settings_are_set_aside_because_a_rejoin_would_keep_them(t
 
 
 @pytest.mark.parametrize(("code", "flags", "free"), [("read-only", os.ST_RDONLY, 1 << 30), ("disk-full", 0, 0)])
-def test_a_disk_that_can_keep_no_note_is_looked_at(
+def test_status_detects_a_full_or_read_only_disk(
     path: Path, monkeypatch: pytest.MonkeyPatch, code: str, flags: int, free: int
 ) -> None:
     disk = os.statvfs_result((4096, 4096, 1 << 30, free, free, 1, 1, 1, flags, 255))
@@ -194,7 +194,7 @@ def test_a_disk_that_can_keep_no_note_is_looked_at(
     assert [each["action"] for each in step["alternatives"][0]["commands"]] == ["repair", "start"]
 
 
-def test_a_volume_that_is_not_mounted_is_no_loss_of_data(
+def test_unmounted_volume_is_not_reported_as_data_loss(
     tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tmp_path = tmp_path_factory.mktemp("fs")  # The path of a socket must be short.
@@ -207,20 +207,20 @@ def test_a_volume_that_is_not_mounted_is_no_loss_of_data(
     assert step_of(tmp_path / "old/node")["code"] == "no-node"
 
 
-def test_a_wrong_directory_is_named_as_such(tmp_path: Path) -> None:
+def test_status_reports_a_nonexistent_data_directory(tmp_path: Path) -> None:
     step = step_of(tmp_path / "typo")
     assert step["cause"] == f"{tmp_path}/typo does not exist"
     assert first_commands(step)[0].startswith("choose another directory with -C")
 
 
-def test_a_node_without_its_identity_is_not_told_to_rejoin(path: Path) -> None:
+def test_status_does_not_suggest_rejoin_if_node_json_is_corrupt(path: Path) -> None:
     (path / "node.json").write_text("")
     step = step_of(path)
     assert "node.json is damaged" in step["cause"]
     assert [each["commands"][0]["action"] for each in step["alternatives"]] == ["repair", "look", "restore"]
 
 
-def test_a_directory_that_is_in_use_is_not_called_stopped(path: Path) -> None:
+def test_status_reports_a_locked_directory_as_busy(path: Path) -> None:
     with DataDirectory.open(path):
         step = step_of(path)
     assert step["code"] == "busy"
@@ -228,7 +228,7 @@ def test_a_directory_that_is_in_use_is_not_called_stopped(path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_node_that_hangs_is_to_be_restarted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_status_suggests_restarting_a_hung_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     node = Served("mx1", tmp_path, *free_ports(2))
     node.init()
     try:

@@ -94,14 +94,14 @@ def cluster(made: list[CommandLineCluster], tmp_path_factory: pytest.TempPathFac
     return made[-1]
 
 
-def test_configuration_set_at_a_follower_is_read_everywhere_at_its_revision(cluster: CommandLineCluster) -> None:
+def test_config_set_on_a_follower_replicates_with_the_same_revision(cluster: CommandLineCluster) -> None:
     revision = cli_json(cluster.follower(), "config", "set", "mail/limit", "7", "--reason", "test")["revision"]
     for directory in cluster.directories:
         eventually(lambda: client(directory).config.get("mail/limit") == 7)  # noqa: B023 - called at once
         assert cli_json(directory, "config", "get", "mail/limit")["revision"] == revision
 
 
-def test_a_change_at_the_leader_is_watched_at_a_follower(cluster: CommandLineCluster) -> None:
+def test_watch_on_a_follower_sees_a_change_made_on_the_leader(cluster: CommandLineCluster) -> None:
     changes = client(cluster.follower()).config.watch("seen/", since=0)
     cli(cluster.leader(), "config", "set", "seen/it", "yes")
     assert next(changes)["value"] == "yes"
@@ -125,7 +125,7 @@ def test_a_sender_deferred_at_one_node_passes_at_another(cluster: CommandLineClu
     assert explained["action"] == "pass"
 
 
-def test_every_other_verb_works_at_a_follower(cluster: CommandLineCluster) -> None:
+def test_admin_commands_work_on_a_follower(cluster: CommandLineCluster) -> None:
     here = cluster.follower()
     assert len(cli_json(here, "status")["members"]) == 3
     assert [each["name"] for each in cli_json(here, "members")] == list(NAMES)
@@ -142,7 +142,7 @@ def test_every_other_verb_works_at_a_follower(cluster: CommandLineCluster) -> No
     cli(here, "members", "move", "mx1", f"{host}:{port}")
 
 
-def test_leadership_is_transferred_from_a_follower_to_it(cluster: CommandLineCluster) -> None:
+def test_follower_can_transfer_leadership_to_itself(cluster: CommandLineCluster) -> None:
     here = cluster.follower()
     assert cli(here, "transfer", here.name).stdout == f"{here.name} is the leader\n"
     assert cluster.leader() == here
@@ -156,7 +156,7 @@ def test_certificates_are_renewed_from_a_follower(cluster: CommandLineCluster) -
         eventually(lambda: client(directory).certs.show()["generation"] == number)  # noqa: B023 - called at once
 
 
-def test_who_has_changed_what_is_one_log_on_every_node_and_in_each_event_record(cluster: CommandLineCluster) -> None:
+def test_audit_log_and_events_record_changes_on_every_node(cluster: CommandLineCluster) -> None:
     here, user = cluster.follower(), getpass.getuser()
     because = ("--reason", "audited")
     cli(here, "config", "set", "audited/key", "a-value", *because)
@@ -199,7 +199,7 @@ def test_who_has_changed_what_is_one_log_on_every_node_and_in_each_event_record(
         assert "a-value" not in cli(directory, "audit").stdout
 
 
-def test_destroying_at_a_follower_ends_every_node(cluster: CommandLineCluster) -> None:
+def test_destroy_on_a_follower_tears_down_every_node(cluster: CommandLineCluster) -> None:
     refused = CliRunner().invoke(main, ["-C", str(cluster.follower()), "destroy", "--confirm", "mail"])
     assert refused.exit_code == 4  # there are others, and nobody said that they are meant
     plan = cli_json(cluster.follower(), "destroy", "--dry-run")

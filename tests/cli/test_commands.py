@@ -67,7 +67,7 @@ def value(result: Result) -> Any:
     return json.loads(result.stdout)
 
 
-def test_status_shows_facts_and_a_row_per_member(run: Run) -> None:
+def test_status_shows_a_summary_and_a_row_per_member(run: Run) -> None:
     assert "below a minute" in run("greylist", "settings", "delay=5").stderr
     shown = run("status").stdout
     assert "alarms clock" in shown
@@ -81,7 +81,7 @@ def test_status_shows_facts_and_a_row_per_member(run: Run) -> None:
     assert value(run("status", "--json"))["id"] == "node-1"
 
 
-def test_configuration_as_it_was(run: Run, node: LocalNode) -> None:
+def test_config_history_can_be_listed_diffed_and_rolled_back(run: Run, node: LocalNode) -> None:
     run("config", "set", "mail/limit", "5", "--reason", "first")
     node.host.now += 3_600_000
     run("config", "set", "mail/limit", "7")
@@ -105,7 +105,7 @@ def test_configuration_as_it_was(run: Run, node: LocalNode) -> None:
     assert run("config", "at", "once").exit_code == 2
 
 
-def test_configuration_of_one_node(run: Run) -> None:
+def test_node_overrides_and_local_keys_can_be_set_and_deleted(run: Run) -> None:
     run("config", "set", "mail/limit", "5")
     run("config", "set", "mail/limit", "7", "--node", "mx2")
     assert run("config", "get", "mail/limit").stdout == "5\n"
@@ -123,7 +123,7 @@ def test_configuration_of_one_node(run: Run) -> None:
     assert run("config", "get", "local/ui/theme").exit_code == 1
 
 
-def test_configuration_from_setting_to_forgetting(run: Run) -> None:
+def test_config_keys_can_be_set_read_listed_and_deleted(run: Run) -> None:
     assert "revision 1" in run("config", "set", "mail/limit", "5", "--reason", "holiday wave").stdout
     assert run("config", "get", "mail/limit").stdout == "5\n"
     assert value(run("config", "set", "mail/text", "5", "--text", "--json")) == {"key": "mail/text", "revision": 2}
@@ -136,12 +136,12 @@ def test_configuration_from_setting_to_forgetting(run: Run) -> None:
     assert "holiday wave" in run("config", "history", "mail/limit").stdout
 
 
-def test_a_key_that_is_not_set_is_exit_code_1(run: Run) -> None:
+def test_config_get_of_an_unset_key_exits_1(run: Run) -> None:
     result = run("config", "get", "no/such")
     assert (result.exit_code, result.stderr) == (1, "error: no/such is not set\n")
 
 
-def test_a_condition_that_does_not_hold_is_exit_code_4_and_json_says_the_code(run: Run) -> None:
+def test_revision_mismatch_exits_4_with_a_json_error_code(run: Run) -> None:
     run("config", "set", "a", "1")
     result = run("config", "set", "a", "2", "--expect-revision", "0", "--json")
     assert result.exit_code == 4
@@ -149,7 +149,7 @@ def test_a_condition_that_does_not_hold_is_exit_code_4_and_json_says_the_code(ru
     assert result.stderr.startswith("error: ")
 
 
-def test_greylist_settings_are_shown_changed_and_checked_together(run: Run) -> None:
+def test_greylist_settings_are_shown_changed_and_cross_validated(run: Run) -> None:
     assert value(run("greylist", "settings", "--json"))["delay"] == 180
     assert "240" in run("greylist", "settings", "delay=240", "text=Wait %s s", "--reason", "slow").stdout
     refused = run("greylist", "settings", "window=100")
@@ -162,7 +162,7 @@ def test_greylist_settings_are_shown_changed_and_checked_together(run: Run) -> N
 
 
 @pytest.mark.parametrize("off", [(), ("exempt_roles",), ("exempt_providers",), ("exempt_roles", "exempt_providers")])
-def test_greylist_exemptions_say_which_are_off(run: Run, off: tuple[str, ...]) -> None:
+def test_exemptions_show_reports_disabled_exemptions(run: Run, off: tuple[str, ...]) -> None:
     before = value(run("greylist", "exemptions", "show", "--json"))
     assert run("greylist", "settings", *(f"{name}=off" for name in off)).exit_code == 0
     shown = run("greylist", "exemptions", "show")
@@ -181,7 +181,7 @@ def test_explain_shows_the_reply_and_no_internal_rows(run: Run, node: LocalNode)
     assert node.greylist.explain("192.0.2.7", "a@example.net", "b@example.org")["reply"]
 
 
-def test_explain_says_that_the_clients_name_may_change_its_answer(run: Run) -> None:
+def test_explain_suggests_the_name_option_when_it_is_omitted(run: Run) -> None:
     explain = ("greylist", "explain", "192.0.2.7", "a@example.net", "b@example.org")
     assert "--name" in run(*explain).stderr
     assert not run(*explain, "--name", "mx.example.net").stderr
@@ -195,7 +195,7 @@ def test_an_export_to_standard_output_can_be_imported(run: Run, node: LocalNode,
     assert not Path("-").exists()
 
 
-def test_greylist_explains_and_counts(run: Run, node: LocalNode) -> None:
+def test_greylist_explain_and_stats_report_a_recorded_triplet(run: Run, node: LocalNode) -> None:
     node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
     explained = value(run("greylist", "explain", "192.0.2.7", "a@example.net", "b@example.org", "--json"))
     assert explained["key"]
@@ -232,7 +232,7 @@ def test_greylist_records_are_listed_exported_forgotten_and_imported(run: Run, n
     assert run("greylist", "export", str(cut)).exit_code != 0, "no file is overwritten"
 
 
-def test_a_failed_export_of_the_greylist_removes_nothing_that_was_there(
+def test_failed_greylist_export_keeps_an_existing_file(
     run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without a free descriptor the system does not even look whether there is a file."""
@@ -336,7 +336,7 @@ def test_greylist_lists_are_changed_shown_and_tested(run: Run) -> None:
     assert "did you mean 192.0.2.0/24?" in wrong.stderr
 
 
-def test_notifications_from_publishing_to_acknowledging(run: Run) -> None:
+def test_notifications_are_published_listed_and_acknowledged(run: Run) -> None:
     assert (
         run("notifications", "publish", "error", "disk full", "--key", "disk", "--ttl", "1h").stdout
         == "published at 1\n"
@@ -352,7 +352,7 @@ def test_notifications_from_publishing_to_acknowledging(run: Run) -> None:
     assert run("notifications", "publish", "loud", "x").exit_code == 4
 
 
-def test_members_are_listed_and_removed(run: Run, founded: LocalNode) -> None:
+def test_members_are_listed_and_moved_and_invalid_removals_are_rejected(run: Run, founded: LocalNode) -> None:
     assert "127.0.0.1:9777" in run("members").stdout
     assert value(run("members", "--json"))[0]["name"] == "mx1"
     moved = run("members", "move", "mx1", "[2001:db8::1]:9777")
@@ -369,7 +369,7 @@ def test_members_are_listed_and_removed(run: Run, founded: LocalNode) -> None:
     assert "cannot replace itself" in itself.stderr
 
 
-def test_an_invitation_is_a_token_alone_on_standard_output(run: Run, founded: LocalNode) -> None:
+def test_invite_prints_only_the_token_on_stdout(run: Run, founded: LocalNode) -> None:
     invited = run("invite", "mx2", "--ttl", "30m")
     assert invited.exit_code == 0
     assert invited.stdout.startswith("rc1.")
@@ -386,7 +386,7 @@ def test_an_invitation_is_a_token_alone_on_standard_output(run: Run, founded: Lo
 
 
 @pytest.mark.parametrize(("count", "repeats"), [(16, 1), (16, 2), (18, 1)])
-def test_invite_names_the_addresses_beyond_the_limit(run: Run, founded: LocalNode, count: int, repeats: int) -> None:
+def test_invite_warns_about_addresses_beyond_the_limit(run: Run, founded: LocalNode, count: int, repeats: int) -> None:
     addresses = [f"192.0.2.{number}" for number in range(1, count + 1)]
     invited = run("invite", "mx2", *(f"--address={each}" for each in addresses for _ in range(repeats)))
     assert value(run("tokens", "--json"))[0]["addresses"] == addresses[:16]
@@ -403,7 +403,7 @@ def test_invite_warns_if_a_name_has_too_many_addresses(
     assert "not admitted: any further addresses of mx2" in run("invite", "mx2").stderr
 
 
-def test_the_audit_log_is_one_for_configuration_settings_and_members(run: Run, founded: LocalNode) -> None:
+def test_audit_log_combines_config_greylist_and_membership_changes(run: Run, founded: LocalNode) -> None:
     assert run("audit").stdout.splitlines()[0].split() == list(AUDIT_COLUMNS)
     done = [
         run("config", "set", "a/b", "1", "--reason", "first"),
@@ -441,7 +441,7 @@ class EndOfInput(io.BytesIO):
         raise EOFError
 
 
-def test_destroying_is_confirmed_by_the_clusters_name(run: Run, founded: LocalNode) -> None:
+def test_destroy_requires_the_cluster_name_as_confirmation(run: Run, founded: LocalNode) -> None:
     wrong = run("destroy", given="other\n")
     assert wrong.exit_code == 4
     assert "cannot be undone" in wrong.stderr
@@ -454,7 +454,7 @@ def test_destroying_is_confirmed_by_the_clusters_name(run: Run, founded: LocalNo
     assert founded.host.query("cluster", ClusterView.read).destruction is None
 
 
-def test_transfer(run: Run, founded: LocalNode) -> None:
+def test_transfer_prints_the_leader_and_rejects_a_non_voter(run: Run, founded: LocalNode) -> None:
     founded.held.set()
     assert run("transfer").stdout == "mx1 is the leader\n"
     refused = run("transfer", "mx9")
@@ -465,13 +465,13 @@ def test_transfer(run: Run, founded: LocalNode) -> None:
     ("error", "code"),
     [(Unavailable("no leader"), 5), (OutcomeUnknown("lost"), 6), (StorageFull("the disk is full"), 8)],
 )
-def test_a_script_can_tell_the_errors_apart(run: Run, node: LocalNode, error: Exception, code: int) -> None:
+def test_error_types_have_distinct_exit_codes(run: Run, node: LocalNode, error: Exception, code: int) -> None:
     node.host.failure = error  # type: ignore[assignment]
     result = run("config", "set", "a", "1")
     assert (result.exit_code, result.stderr) == (code, f"error: {error}\n")
 
 
-def test_a_bug_in_the_node_is_one_line_and_exit_code_1(run: Run, node: LocalNode) -> None:
+def test_internal_node_error_prints_one_line_and_exits_1(run: Run, node: LocalNode) -> None:
     node.broken = True
     result = run("status")
     assert result.exit_code == 1

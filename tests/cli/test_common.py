@@ -64,7 +64,7 @@ def _something(kind: click.ParamType[object]) -> str:
 @pytest.mark.parametrize(
     "path", [each for each in LEAVES if " ".join(each[0]) not in WITHOUT_A_NODE], ids=lambda each: str(each)
 )
-def test_without_a_node_every_command_says_so(
+def test_commands_that_need_a_node_exit_7_without_one(
     path: tuple[tuple[str, ...], click.Command], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     words, command = path
@@ -84,12 +84,12 @@ def test_without_a_node_every_command_says_so(
 @pytest.mark.parametrize(
     "path", [each for each in LEAVES if each[0][0] not in ("serve", "completion")], ids=lambda each: str(each)
 )
-def test_every_command_can_answer_in_json(path: tuple[tuple[str, ...], click.Command]) -> None:
+def test_commands_have_a_json_option(path: tuple[tuple[str, ...], click.Command]) -> None:
     assert "--json" in [name for each in path[1].params for name in each.opts]
 
 
 @pytest.mark.slow
-def test_the_real_command_exits_7_without_a_node(tmp_path: Path) -> None:
+def test_cli_process_exits_7_without_a_node(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "raftcluster.cli", "-C", str(tmp_path), "status", "--json"],
         capture_output=True,
@@ -102,30 +102,30 @@ def test_the_real_command_exits_7_without_a_node(tmp_path: Path) -> None:
     assert done.stderr.count("\n") == 1
 
 
-def test_a_secret_is_never_an_option_or_an_argument() -> None:
+def test_no_command_takes_a_secret_on_the_command_line() -> None:
     names = [name for _, command in LEAVES for each in command.params for name in (*each.opts, each.name or "")]
     suspect = [name for name in names if "secret" in name or name.strip("-") == "token" or "password" in name]
     assert suspect == ["--secret-file", "secret_file"]  # It takes a path.
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("90", 90), ("1.5s", 1.5), ("30m", 1800), ("2h", 7200), ("1d", 86400)])
-def test_durations(text: str, seconds: float) -> None:
+def test_duration_is_parsed_to_seconds(text: str, seconds: float) -> None:
     assert Duration().convert(text, None, None) == seconds
 
 
 @pytest.mark.parametrize("text", ["", "h", "-1", "1y", "1 2h", "١"])
-def test_what_is_no_duration(text: str) -> None:
+def test_invalid_duration_is_rejected(text: str) -> None:
     with pytest.raises(click.BadParameter):
         Duration().convert(text, None, None)
 
 
-def test_addresses() -> None:
+def test_address_is_parsed_to_host_and_port() -> None:
     assert Address().convert("mx1.example.org:9777", None, None) == ("mx1.example.org", 9777)
     assert Address().convert("[::1]:9777", None, None) == ("::1", 9777)
 
 
 @pytest.mark.parametrize("text", ["", "mx1", ":9777", "mx1:", "mx1:x", "mx1:70000"])
-def test_what_is_no_address(text: str) -> None:
+def test_invalid_address_is_rejected(text: str) -> None:
     with pytest.raises(click.BadParameter):
         Address().convert(text, None, None)
 
@@ -133,17 +133,17 @@ def test_what_is_no_address(text: str) -> None:
 @pytest.mark.parametrize(
     ("text", "value"), [("5", 5), ("true", True), ('"5"', "5"), ("[1]", [1]), ("text", "text"), ("", "")]
 )
-def test_values_are_json_or_text(text: str, value: object) -> None:
+def test_value_is_parsed_as_json_with_fallback_to_text(text: str, value: object) -> None:
     assert json_or_text(text) == value
 
 
-def test_cells() -> None:
+def test_table_cells_are_formatted_by_type() -> None:
     cells = [None, True, 1.50, 3, b"\x01\xff", {"a": 1}, [], [1, "b"], "a\x1b[2Jé"]
     assert [output.text(cell) for cell in cells] == ["-", "yes", "1.5", "3", "01ff", "a 1", "-", "1, b", "a\\x1b[2Jé"]
 
 
 @pytest.mark.parametrize("is_terminal", [True, False])
-def test_tables_are_never_folded_without_a_terminal_or_without_rich(
+def test_tables_are_not_wrapped_without_a_terminal_or_without_rich(
     is_terminal: bool, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if is_terminal:
@@ -159,13 +159,15 @@ def test_bytes_are_hexadecimal_in_json(capsys: pytest.CaptureFixture[str]) -> No
     assert json.loads(capsys.readouterr().out) == {"pins": ["0102"], "text": "\ud800é"}
 
 
-def test_version_and_completion() -> None:
+def test_version_and_completion_commands_work_without_a_node() -> None:
     assert "pysyncobj" in CliRunner().invoke(main, ["version"]).stdout
     for shell in ("bash", "zsh", "fish"):
         assert "_RAFTCLUSTER_COMPLETE" in CliRunner().invoke(main, ["completion", shell]).stdout
 
 
-def test_a_cell_is_not_markup(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_table_cell_is_not_interpreted_as_markup(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     output.table(["client"], [["[bold]2001:db8:1:ab::/64"]])
     assert "[bold]2001:db8:1:ab::/64" in capsys.readouterr().out

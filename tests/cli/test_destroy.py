@@ -68,7 +68,9 @@ def no_wait_for_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("no_wait_for_quorum")
-def test_each_kind_of_host_is_cleared_and_the_cluster_is_not(tmp_path: Path, running: ExitStack) -> None:
+def test_this_host_option_wipes_inactive_hosts_without_destroying_the_cluster(
+    tmp_path: Path, running: ExitStack
+) -> None:
     with Cluster(tmp_path / "hosts", 3) as cluster:
         first, second, third = map(cluster.path, range(3))
         join = ("join", f"127.0.0.1:{cluster.ports[0]}", "--node", "mx2", "--listen", f"127.0.0.1:{cluster.ports[2]}")
@@ -118,7 +120,7 @@ def test_each_kind_of_host_is_cleared_and_the_cluster_is_not(tmp_path: Path, run
         raftcluster.backup.recover(first, confirm="test")
 
 
-def test_a_dry_run_names_held_mail_and_changes_nothing(tmp_path: Path) -> None:
+def test_dry_run_lists_quarantined_mail_and_changes_nothing(tmp_path: Path) -> None:
     path = tmp_path / "mx0"
     init(path)
     for folder, count in (("quarantine", 2), ("quarantine-former", 1)):
@@ -148,7 +150,7 @@ def test_a_directory_without_a_node_is_left_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("damage", ["node.json is cut off", "node.json is gone", "only the mark is left"])
-def test_the_remains_of_a_node_are_cleared_with_its_mark(tmp_path: Path, damage: str) -> None:
+def test_destroy_removes_a_damaged_node_and_its_marker_file(tmp_path: Path, damage: str) -> None:
     path = tmp_path / "mx0"
     init(path)
     mark = Mark(path, None)
@@ -165,7 +167,9 @@ def test_the_remains_of_a_node_are_cleared_with_its_mark(tmp_path: Path, damage:
     assert not mark.file.exists()
 
 
-def test_a_process_that_does_not_answer_keeps_its_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_destroy_refuses_a_directory_locked_by_an_unresponsive_process(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(teardown_watch, "STOP_SECONDS", 0.0)
     path = tmp_path / "mx0"
     init(path)
@@ -214,7 +218,7 @@ def test_concurrent_runs_finish_one_teardown(tmp_path: Path) -> None:
     assert host_teardown.describe(path) is None
 
 
-def test_a_repeated_destroy_says_that_it_is_done(tmp_path: Path, running: ExitStack) -> None:
+def test_repeated_destroy_reports_that_the_cluster_is_already_destroyed(tmp_path: Path, running: ExitStack) -> None:
     path = tmp_path / "mx0"
     init(path)
     service = running.enter_context(Service(path, policy=None, ready_seconds=SECONDS))
@@ -250,7 +254,7 @@ def test_a_repeated_destroy_says_that_it_is_done(tmp_path: Path, running: ExitSt
 
 
 @pytest.mark.slow
-def test_a_replaced_host_is_named_as_one_to_clear(tmp_path: Path, running: ExitStack) -> None:
+def test_replace_suggests_running_destroy_on_the_old_host(tmp_path: Path, running: ExitStack) -> None:
     with Cluster(tmp_path / "hosts", 2) as cluster:
         cluster.nodes[0].members.remove("mx1")
         cluster.stop(1)
@@ -297,7 +301,7 @@ def test_a_destruction_that_cannot_be_signed_neither_hangs_nor_blocks_recovery(
 
 
 @pytest.mark.slow
-def test_a_quorum_that_cannot_endorse_is_refused_by_destroy_and_can_be_recovered(
+def test_destroy_is_rejected_without_enough_signers_and_recovery_is_allowed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with Cluster(tmp_path / "hosts", 4) as cluster:

@@ -37,7 +37,7 @@ def test_a_malformed_host_is_refused_from_every_source(verb: str, tmp_path: Path
         assert "is not a valid host" in said.stderr
 
 
-def test_this_host_is_left_out() -> None:
+def test_add_skips_the_local_host() -> None:
     said = run("add", "127.0.0.1", "--json")
     told = json.loads(said.stdout)
     assert (said.exit_code, told["hosts"], told["error"]) == (0, [], None)
@@ -46,7 +46,7 @@ def test_this_host_is_left_out() -> None:
 
 
 @pytest.mark.slow
-def test_an_unresolved_name_is_an_error_of_add_and_a_row_of_preflight() -> None:
+def test_unresolvable_host_fails_add_and_preflight() -> None:
     said = run("add", NOWHERE)
     assert said.exit_code == 4
     assert f"no address is known for {NOWHERE}" in said.stderr
@@ -60,7 +60,7 @@ def test_an_unresolved_name_is_an_error_of_add_and_a_row_of_preflight() -> None:
     assert "error: 1 of 13 checks failed" in said.stderr
 
 
-def test_known_hosts_complete_arguments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shell_completion_offers_ssh_known_hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     (tmp_path / ".ssh").mkdir()
     (tmp_path / ".ssh" / "known_hosts").write_text(
@@ -72,7 +72,7 @@ def test_known_hosts_complete_arguments(tmp_path: Path, monkeypatch: pytest.Monk
     assert offered == ["admin@mx7.example.org"]
 
 
-def test_addresses_of_this_host() -> None:
+def test_is_local_accepts_loopback_and_rejects_remote_addresses() -> None:
     assert sockets.is_local("127.0.0.1")
     assert sockets.is_local("127.0.1.1")
     assert sockets.is_local("::1")

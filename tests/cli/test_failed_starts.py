@@ -20,7 +20,7 @@ def status(directory):
 
 
 @pytest.mark.parametrize("typed", [["--hlep"], ["--deadline", "soon"]])
-def test_a_typing_error_changes_nothing_in_the_status(directory, typed):
+def test_serve_usage_error_does_not_change_the_status(directory, typed):
     before = status(directory)
     assert run(directory, "serve", *typed).returncode == 2
     assert status(directory) == before
@@ -30,19 +30,19 @@ def test_a_typing_error_changes_nothing_in_the_status(directory, typed):
     ("variable", "value", "words"),
     [("RAFTCLUSTER_OPTIONS", "--hlep", ["--hlep"]), ("RAFTCLUSTER_DEADLINE", "soon", [])],
 )
-def test_an_error_in_the_settings_of_the_service_is_in_the_status(directory, monkeypatch, variable, value, words):
+def test_status_reports_an_invalid_service_variable(directory, monkeypatch, variable, value, words):
     monkeypatch.setenv(variable, value)
     assert run(directory, "serve", *words).returncode == 2
     monkeypatch.delenv(variable)
     assert value in status(directory)
 
 
-def test_an_address_that_the_host_lacks_leads_to_its_option(directory):
+def test_unassigned_address_error_suggests_the_listen_option(directory):
     refused = run(directory, "serve", "--policy", "none", "--nameserver", "none", "--listen", "203.0.113.77:9777")
     assert "with --listen" in refused.stderr
 
 
-def test_an_address_with_a_sign_of_the_shell_is_refused(tmp_path):
+def test_address_with_a_shell_metacharacter_is_rejected(tmp_path):
     refused = run(tmp_path / "node", "init", "--name", "test", "--node", "mx1", "--advertise", "mx1;id:9777")
     assert refused.returncode == 2
     assert "without ;" in refused.stderr

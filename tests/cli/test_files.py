@@ -51,7 +51,7 @@ def set_value(directory: Path, content: bytes, *options: str) -> tuple[Any, str]
 
 @encodings
 @pytest.mark.parametrize(("text", "value"), [('{\r\n"Büro": "5 €"}\r\n', {"Büro": "5 €"}), ("Grüße\r\n", "Grüße\n")])
-def test_a_value_in_any_encoding(directory: Path, encoding: str, text: str, value: Any) -> None:
+def test_value_file_is_decoded_from_common_encodings(directory: Path, encoding: str, text: str, value: Any) -> None:
     stored, note = set_value(directory, text.encode(encoding))
     assert stored == value
     assert ("Windows-1252" in note) == (encoding == "cp1252")
@@ -68,7 +68,7 @@ def test_a_value_in_any_encoding(directory: Path, encoding: str, text: str, valu
         ("{a: 1}", 1),
     ],
 )
-def test_a_mistake_in_json_is_named_by_line(directory: Path, text: str, line: int) -> None:
+def test_json_syntax_error_reports_its_line_number(directory: Path, text: str, line: int) -> None:
     stored, error = set_value(directory, text.encode())
     assert stored is None
     assert f"line {line}," in error
@@ -77,7 +77,7 @@ def test_a_mistake_in_json_is_named_by_line(directory: Path, text: str, line: in
 
 
 @pytest.mark.parametrize("text", ["[mail]\na=1", "[192.0.2.1]:25", "[2001:db8::1]", "{name} waits", '"A" <a@b>', ""])
-def test_other_text_in_brackets_is_text(directory: Path, text: str) -> None:
+def test_bracketed_non_json_value_is_stored_as_text(directory: Path, text: str) -> None:
     assert set_value(directory, text.encode()) == (text, "")
 
 
@@ -87,7 +87,7 @@ def test_an_unreadable_value_is_refused(directory: Path, content: bytes) -> None
 
 
 @encodings
-def test_a_host_list_in_any_encoding(tmp_path: Path, encoding: str) -> None:
+def test_host_list_is_decoded_from_common_encodings(tmp_path: Path, encoding: str) -> None:
     content = '127.0.0.1\r\n\r\n# Büro\r"127.0.0.1",\r\n'.encode(encoding)
     (tmp_path / "hosts").write_bytes(content)
     for source in (["--from", str(tmp_path / "hosts")], ["-"]):
@@ -95,19 +95,19 @@ def test_a_host_list_in_any_encoding(tmp_path: Path, encoding: str) -> None:
         assert list(json.loads(done.stdout)["left_out"].values()) == ["this host"]
 
 
-def test_a_bad_host_is_named_by_line() -> None:
+def test_invalid_host_error_reports_its_line_number() -> None:
     assert "line 2: 'mx:x' is not a valid host" in CliRunner().invoke(main, ["add", "-"], input="\nmx:x").stderr
 
 
 @encodings
 @pytest.mark.parametrize("text", ["rc1.a.b", "rc1.a.b\r\n", "\r\n# für mx2\r\n  rc1.a.b \r\nmore\r\n"])
-def test_a_token_in_any_encoding(encoding: str, text: str) -> None:
+def test_token_is_decoded_from_common_encodings(encoding: str, text: str) -> None:
     with CliRunner().isolation(text.encode(encoding)):
         assert read_token() == "rc1.a.b"
 
 
 @pytest.mark.parametrize("text", ["two\nlines\n", "no end", "\x1b[1mbold\r\n\n"])
-def test_a_text_comes_back_as_it_was(directory: Path, text: str) -> None:
+def test_text_value_round_trips_unchanged(directory: Path, text: str) -> None:
     set_value(directory, text.encode(), "--text")
     get = ["-C", str(directory), "config", "get", "local/a"]
     assert CliRunner().invoke(main, [*get, "--raw"]).stdout_bytes == text.encode()
@@ -115,7 +115,7 @@ def test_a_text_comes_back_as_it_was(directory: Path, text: str) -> None:
 
 
 @pytest.mark.parametrize("size", [config_limits.CONFIG_VALUE_BYTES + 1, limits.CARRIED_BYTES, limits.CARRIED_BYTES + 1])
-def test_a_large_value_is_refused_with_the_limit_of_values(directory: Path, size: int) -> None:
+def test_oversized_value_error_states_the_size_limit(directory: Path, size: int) -> None:
     done = CliRunner().invoke(main, ["-C", str(directory), "config", "set", "a/b", "--file", "-"], input=b"x" * size)
     assert done.exit_code == 4
     assert str(config_limits.CONFIG_VALUE_BYTES) in done.stderr
@@ -147,7 +147,7 @@ for command in sys.argv[2:]:
 
 
 @pytest.mark.slow
-def test_every_reader_refuses_beyond_its_limit_within_a_gigabyte(directory: Path, tmp_path: Path) -> None:
+def test_commands_reject_oversized_input_within_a_gigabyte_of_memory(directory: Path, tmp_path: Path) -> None:
     (tmp_path / "lines").write_bytes(b"ab\r" * (greylist_limits.LIST_FILES_BYTES // 3))
     for name in ("block", BUNDLE):
         (tmp_path / name).write_bytes(b"raftcluster backup 1\n\xff\xff\xff\xff")

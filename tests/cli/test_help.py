@@ -38,7 +38,7 @@ def test_the_help_and_the_next_prompt_fit_one_screen() -> None:
     assert max(map(len, lines)) <= 80
 
 
-def test_the_help_shows_the_everyday_commands_as_they_are() -> None:
+def test_help_lists_the_common_commands_with_valid_usage() -> None:
     rows = re.findall(r"^  (\S.*?)  ", invoke("--help").stdout, re.MULTILINE)
     usages = [usage for row in rows for usage in row.split(", ")]
     for usage in usages:
@@ -55,7 +55,7 @@ def test_the_full_help_lists_every_command_and_option() -> None:
     assert "--version" in text
 
 
-def test_each_name_leads_to_its_command() -> None:
+def test_registered_commands_match_the_help_sections() -> None:
     assert [command.name for command in main.commands.values()] == NAMES
 
 
@@ -73,7 +73,7 @@ def test_each_name_leads_to_its_command() -> None:
         ("help", "--help-all"),
     ],
 )
-def test_a_wrong_guess_gets_the_right_command(guess: str, advice: str) -> None:
+def test_unknown_command_suggests_the_right_one(guess: str, advice: str) -> None:
     done = invoke(guess, "mx3")
     assert done.exit_code == 2
     assert f"`raftcluster {advice}" in done.output

@@ -32,7 +32,7 @@ def node(tmp_path: Path) -> Iterator[Path]:
         yield tmp_path / "mx1"
 
 
-def test_init_and_join(node: Path, tmp_path: Path) -> None:
+def test_repeated_init_and_join_change_nothing(node: Path, tmp_path: Path) -> None:
     init = "init --name mail --node mx1 --listen 127.0.0.1:1"
     assert not is_changed(node, init)
     assert run(node, *init.split()).returncode == 8
@@ -48,7 +48,7 @@ def test_init_and_join(node: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_each_command_changes_once_and_makes_no_revision_after_that(node: Path) -> None:
+def test_repeated_command_creates_no_new_revision(node: Path) -> None:
     client = Client(node / "control.sock")
 
     def revisions() -> list[object]:
@@ -77,7 +77,7 @@ def test_each_command_changes_once_and_makes_no_revision_after_that(node: Path) 
         assert revisions() == before, line
 
 
-def test_conflicts_and_mistakes_are_refused_as_without_the_option(node: Path) -> None:
+def test_if_needed_still_rejects_conflicts_and_invalid_arguments(node: Path) -> None:
     assert is_changed(node, "greylist lists add greylist client 192.0.2.1")
     assert not is_changed(node, "greylist lists remove allow client 192.0.2.1")
     for line in (
@@ -92,7 +92,9 @@ def test_conflicts_and_mistakes_are_refused_as_without_the_option(node: Path) ->
     assert run(node, "greylist", "lists", "remove", "allow", "client", "192.0.2.2").returncode == 4
 
 
-def test_another_host_is_faster(node: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_entry_added_concurrently_by_another_host_is_reported_as_unchanged(
+    node: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     answers = iter([["192.0.2.1"], []])
     Client(node / "control.sock").greylist.lists.add("allow", "client", "192.0.2.1")
     monkeypatch.setattr(raftcluster, "missing_patterns", lambda *_: next(answers))

@@ -177,7 +177,7 @@ def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
         hosts.stop(name)
 
 
-def test_every_message_about_a_damaged_host_of_two_names_the_other_one_for_the_recovery(hosts: Hosts) -> None:
+def test_rollback_in_a_two_node_cluster_suggests_recovery_on_the_intact_host(hosts: Hosts) -> None:
     hosts.form(2)
     hosts.snapshot("mx1")
     hosts["mx1"].config.set("kept", 1)
@@ -206,7 +206,7 @@ def test_every_message_about_a_damaged_host_of_two_names_the_other_one_for_the_r
     assert hosts["mx1"].config.get("kept") == 1
 
 
-def test_a_host_that_has_missed_a_renewal_waits_for_the_one_that_is_away(hosts: Hosts) -> None:
+def test_host_that_missed_a_certificate_rotation_waits_for_the_stopped_voter(hosts: Hosts) -> None:
     hosts.form(3)
     hosts.stop("mx3")
     hosts["mx1"].certs.wait(hosts["mx1"].certs.rotate(exclude=["mx3"]))
@@ -225,7 +225,7 @@ def test_a_host_that_has_missed_a_renewal_waits_for_the_one_that_is_away(hosts: 
     hosts.wait_for_ok()
 
 
-def test_what_needs_a_host_that_is_away_is_refused_at_once_and_the_host_can_follow_a_recovery(hosts: Hosts) -> None:
+def test_stopped_host_blocks_destroy_and_rotate_and_can_rejoin_after_recovery(hosts: Hosts) -> None:
     hosts.form(2)
     hosts.stop("mx1")
     step = hosts.step_with("mx2", START)
@@ -241,7 +241,7 @@ def test_what_needs_a_host_that_is_away_is_refused_at_once_and_the_host_can_foll
     hosts.wait_for_ok()
 
 
-def test_the_recovery_is_advised_on_an_observer_that_has_more_than_the_surviving_voter(hosts: Hosts) -> None:
+def test_recovery_is_suggested_on_an_observer_with_newer_data_than_the_voter(hosts: Hosts) -> None:
     hosts.form(2)
     hosts.add("mx3", observer=True)
     hosts.stop("mx1")
@@ -254,7 +254,7 @@ def test_the_recovery_is_advised_on_an_observer_that_has_more_than_the_surviving
     assert hosts["mx3"].config.get("kept") == 1
 
 
-def test_the_step_for_an_alarm_of_an_observer_is_taken_on_that_observer(hosts: Hosts) -> None:
+def test_next_step_for_an_observer_alarm_targets_that_observer(hosts: Hosts) -> None:
     hosts.form(1)
     hosts.add("mx2", observer=True)
     hosts["mx2"]._alarms["postfix"] = "Postfix does not ask the node"
@@ -262,7 +262,7 @@ def test_the_step_for_an_alarm_of_an_observer_is_taken_on_that_observer(hosts: H
     assert (step["host"], step["command"]) == ("mx2", "raftcluster postfix check")
 
 
-def test_a_removed_host_is_told_to_come_back_with_its_directory(hosts: Hosts) -> None:
+def test_removed_host_rejoins_by_following_the_next_step(hosts: Hosts) -> None:
     hosts.form(2)
     hosts["mx2"].members.remove("mx1")
     failure = eventually(lambda: hosts["mx1"].failure)
@@ -273,7 +273,7 @@ def test_a_removed_host_is_told_to_come_back_with_its_directory(hosts: Hosts) ->
     hosts.wait_for_ok()
 
 
-def test_a_host_with_a_snapshot_from_before_a_renewal_is_told_to_get_a_token(hosts: Hosts) -> None:
+def test_host_rolled_back_past_a_certificate_rotation_is_replaced_by_the_next_step(hosts: Hosts) -> None:
     hosts.form(3)
     hosts.snapshot("mx3")
     hosts["mx1"].certs.wait(hosts["mx1"].certs.rotate())
@@ -282,7 +282,7 @@ def test_a_host_with_a_snapshot_from_before_a_renewal_is_told_to_get_a_token(hos
     hosts.wait_for_ok()
 
 
-def test_a_host_that_went_back_to_before_its_partner_joined_is_not_taken_for_the_survivor(hosts: Hosts) -> None:
+def test_data_can_be_kept_when_the_founder_rolls_back_to_before_its_peer_joined(hosts: Hosts) -> None:
     hosts.form(1)
     hosts.snapshot("mx1")
     hosts.add("mx2")
@@ -295,7 +295,7 @@ def test_a_host_that_went_back_to_before_its_partner_joined_is_not_taken_for_the
     assert hosts["mx1"].config.get("kept") == 1
 
 
-def test_of_two_hosts_that_went_back_one_after_the_other_the_one_with_more_data_is_recovered(hosts: Hosts) -> None:
+def test_recovery_uses_the_host_with_newer_data_after_both_hosts_roll_back(hosts: Hosts) -> None:
     hosts.form(2)
     hosts.snapshot("mx1")
     hosts.change("kept")
@@ -313,7 +313,7 @@ def test_of_two_hosts_that_went_back_one_after_the_other_the_one_with_more_data_
 
 
 @pytest.mark.parametrize(("keeper", "kept"), [("mx1", "after"), ("mx3", "between")])
-def test_an_excluded_host_offers_a_choice_if_the_majority_went_further_back(
+def test_operator_chooses_which_data_to_keep_after_the_majority_rolls_back(
     hosts: Hosts, keeper: str, kept: str
 ) -> None:
     hosts.form(3)
@@ -340,7 +340,7 @@ def test_an_excluded_host_offers_a_choice_if_the_majority_went_further_back(
         assert hosts[name].config.get(kept, consistency="linearizable") == 1
 
 
-def test_the_only_voter_that_went_back_and_is_excluded_is_recovered_if_its_observer_is_gone(hosts: Hosts) -> None:
+def test_rolled_back_sole_voter_is_recovered_only_if_its_observer_is_down(hosts: Hosts) -> None:
     hosts.form(1)
     hosts.add("mx2", observer=True)
     hosts["mx1"].config.set("kept", 1)
@@ -369,7 +369,7 @@ def test_the_only_voter_that_went_back_and_is_excluded_is_recovered_if_its_obser
     assert hosts["mx1"].config.get("kept") == 1
 
 
-def test_a_member_that_runs_another_cluster_is_brought_back_without_a_recovery(hosts: Hosts) -> None:
+def test_reinitialized_member_rejoins_without_a_recovery(hosts: Hosts) -> None:
     hosts.form(3)
     cluster_id = hosts["mx1"].status()["cluster_id"]
     hosts.stop("mx3")
@@ -381,7 +381,7 @@ def test_a_member_that_runs_another_cluster_is_brought_back_without_a_recovery(h
     assert hosts["mx3"].status()["cluster_id"] == cluster_id
 
 
-def test_an_empty_host_with_a_mark_of_the_service_is_told_to_start(
+def test_next_step_for_an_empty_host_with_a_marker_file_is_to_start_the_service(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftcluster.lifecycle.stopped_host.MARKS", str(hosts.folder))

@@ -71,7 +71,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Plain]:
     node.kill()
 
 
-def test_the_usual_commands_say_nothing_about_mail(node: Plain) -> None:
+def test_common_commands_do_not_mention_mail(node: Plain) -> None:
     said(node, "config", "set", "jobs/parallel", "4")
     assert "leader" in said(node, "status")
     assert "RAFTCLUSTER OK" in said(node, "health")
@@ -82,7 +82,7 @@ def test_the_usual_commands_say_nothing_about_mail(node: Plain) -> None:
     assert not ABOUT_MAIL.search(node.log().replace(str(node.directory), ""))
 
 
-def test_the_status_tells_the_choice(node: Plain, tmp_path: Path) -> None:
+def test_status_reports_that_mail_is_disabled(node: Plain, tmp_path: Path) -> None:
     status = json.loads(run(node.directory, "status", "--json").stdout)
     assert status["mail"] is False
     assert not {"policy", "postfix_line", "maillog", "quarantine", "files"} & status.keys()
@@ -96,7 +96,7 @@ def test_the_status_tells_the_choice(node: Plain, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("line", MAIL_COMMANDS)
-def test_a_mail_command_gets_one_clear_error(node: Plain, line: str) -> None:
+def test_mail_command_fails_with_a_one_line_error(node: Plain, line: str) -> None:
     done = run(node.directory, *line.format(folder=node.directory.parent).split())
     assert done.returncode == 4, done.stderr
     assert re.fullmatch(r"error: cluster jobs was created without mail, so it has no .*\n", done.stderr)
@@ -105,7 +105,7 @@ def test_a_mail_command_gets_one_clear_error(node: Plain, line: str) -> None:
 
 
 @pytest.mark.parametrize("line", ["logs", "greylist report --local"])
-def test_a_mail_command_gets_that_error_without_a_running_node(tmp_path: Path, line: str) -> None:
+def test_local_mail_command_reports_disabled_mail_without_a_running_node(tmp_path: Path, line: str) -> None:
     node = plain(tmp_path, "app1")
     node.init(mail=False)
     done = run(node.directory, *line.split(), "--json")
@@ -128,7 +128,7 @@ def test_serve_refuses_options_for_mail(tmp_path: Path, option: str, feature: st
     assert f"error: cluster test was created without mail, so it has no {feature} (" in errors
 
 
-def test_serve_starts_with_the_variable_that_the_systemd_unit_always_sets(tmp_path: Path) -> None:
+def test_serve_ignores_the_default_files_variable_of_the_systemd_unit(tmp_path: Path) -> None:
     node = plain(tmp_path, "app1")
     node.init(mail=False)
     child = Child("app1", node.command(), tmp_path / "log", env={**os.environ, "RAFTCLUSTER_FILES": paths.FILES})
@@ -138,13 +138,13 @@ def test_serve_starts_with_the_variable_that_the_systemd_unit_always_sets(tmp_pa
         child.kill()
 
 
-def test_serve_cannot_take_mail_out_of_a_cluster(tmp_path: Path) -> None:
+def test_serve_rejects_no_mail_for_a_cluster_created_with_mail(tmp_path: Path) -> None:
     node = plain(tmp_path, "mx1")
     node.init()
     assert "which was created with mail" in refusal(node, "--no-mail", "--policy=none", code=8)
 
 
-def test_serve_forms_a_cluster_as_its_variable_says(tmp_path: Path) -> None:
+def test_serve_bootstraps_a_cluster_without_mail_from_the_environment(tmp_path: Path) -> None:
     node = plain(tmp_path, "app1")
     (tmp_path / "secret").write_text(bytes(range(32)).hex())
     variables = {
@@ -161,7 +161,7 @@ def test_serve_forms_a_cluster_as_its_variable_says(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("made", "other"), [([], ["--no-mail"]), (["--no-mail"], [])])
-def test_init_if_needed_accepts_only_the_same_kind(tmp_path: Path, made: list[str], other: list[str]) -> None:
+def test_init_if_needed_rejects_a_different_mail_mode(tmp_path: Path, made: list[str], other: list[str]) -> None:
     node = plain(tmp_path, "app1")
     init = ["init", "--name", "jobs", "--if-needed", "--json", *node.options()]
     assert json.loads(run(node.directory, *init, *made).stdout)["changed"] is True
@@ -171,7 +171,7 @@ def test_init_if_needed_accepts_only_the_same_kind(tmp_path: Path, made: list[st
     assert f"was created {'without' if made else 'with'} mail" in refused.stderr
 
 
-def test_a_host_joins_by_files_when_it_asks_for_the_right_kind(tmp_path: Path) -> None:
+def test_join_by_certificate_files_requires_the_no_mail_option(tmp_path: Path) -> None:
     with ServedCluster(tmp_path, 1, Plain, mail=False) as cluster:
         member = cluster.leader()
         new = plain(tmp_path, "app2")
@@ -191,7 +191,7 @@ def test_a_host_joins_by_files_when_it_asks_for_the_right_kind(tmp_path: Path) -
         assert new.client.status()["mail"] is False
 
 
-def test_a_cluster_with_mail_tells_a_request_without_what_to_do(tmp_path: Path) -> None:
+def test_mail_cluster_rejects_a_no_mail_certificate_request(tmp_path: Path) -> None:
     with raftcluster.testing.Cluster(1) as cluster:
         new = plain(tmp_path, "mx2")
         said(new, "certs", "request", str(tmp_path / "request"), "--no-mail", *new.options())
@@ -199,7 +199,7 @@ def test_a_cluster_with_mail_tells_a_request_without_what_to_do(tmp_path: Path) 
             cluster[0].certs.export((tmp_path / "request").read_bytes())
 
 
-def test_a_restored_cluster_is_one_without_too(node: Plain) -> None:
+def test_restored_cluster_keeps_mail_disabled(node: Plain) -> None:
     said(node, "config", "set", "jobs/kept", "7")
     file = node.directory.parent / "backup"
     said(node, "backup", str(file))
@@ -215,7 +215,7 @@ def test_a_restored_cluster_is_one_without_too(node: Plain) -> None:
         restored.kill()
 
 
-def test_loss_of_the_quorum_recovery_rejoin_and_destruction(tmp_path: Path) -> None:
+def test_recover_rejoin_and_destroy_work_without_mail(tmp_path: Path) -> None:
     with ServedCluster(tmp_path, 3, Plain, mail=False) as cluster:
         first = cluster.leader()
         second = cluster.grow()

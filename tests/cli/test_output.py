@@ -3,6 +3,6 @@
 from raftcluster.cli import output
 
 
-def test_a_time_that_never_was_is_no_date(capsys):
+def test_zero_timestamp_is_printed_as_a_dash(capsys):
     output.document({"policy": {"asked_ms": 0}})
     assert capsys.readouterr().out.split() == ["policy", "asked", "-"]

@@ -85,7 +85,7 @@ def test_a_bad_argument_changes_nothing(form: Any) -> None:
 
 
 @pytest.mark.slow
-def test_a_repeated_command_finishes_or_is_already_done(form: Any, tmp_path: Path) -> None:
+def test_membership_commands_are_idempotent(form: Any, tmp_path: Path) -> None:
     cluster = form(1, observers=2)
     here, members = cluster.path(0), cluster[0].members
     assert "members role mx1 voter" in output(here, "transfer mx1", Rejected.exit_code)
@@ -128,7 +128,7 @@ def test_a_repeated_command_finishes_or_is_already_done(form: Any, tmp_path: Pat
 
 
 @pytest.mark.slow
-def test_a_command_succeeds_if_its_twin_finishes_between_any_two_of_its_reads(
+def test_command_succeeds_if_an_identical_command_finishes_concurrently(
     form: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = form(1, observers=2)
@@ -151,7 +151,7 @@ def test_a_command_succeeds_if_its_twin_finishes_between_any_two_of_its_reads(
             stale.clear()
 
 
-def test_a_join_that_loses_its_answer_has_an_unknown_outcome(
+def test_join_with_a_lost_response_has_an_unknown_outcome_and_can_be_retried(
     form: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = form(1)
@@ -175,7 +175,7 @@ def test_a_join_that_loses_its_answer_has_an_unknown_outcome(
 
 
 @pytest.mark.slow
-def test_a_repeated_join_asks_whether_the_host_is_still_a_member(form: Any, tmp_path: Path) -> None:
+def test_repeated_join_verifies_that_the_host_is_still_a_member(form: Any, tmp_path: Path) -> None:
     cluster, other = form(1), form(1)
     host = tmp_path / "mx1"
     token, join = str(cluster[0].members.invite("mx1")), join_line(cluster, "mx1")
@@ -194,7 +194,7 @@ def test_a_repeated_join_asks_whether_the_host_is_still_a_member(form: Any, tmp_
 
 
 @pytest.mark.slow
-def test_a_member_that_joins_at_every_start_outlasts_the_host_that_admitted_it(form: Any, tmp_path: Path) -> None:
+def test_repeated_join_succeeds_after_the_seed_host_moves_to_another_cluster(form: Any, tmp_path: Path) -> None:
     cluster, other = form(1), form(1)
     host = tmp_path / "mx1"
     token, join = str(cluster[0].members.invite("mx1")), join_line(cluster, "mx1")
@@ -213,7 +213,7 @@ def test_a_member_that_joins_at_every_start_outlasts_the_host_that_admitted_it(f
 
 
 @pytest.mark.slow
-def test_a_renewal_waits_for_an_interrupted_one_and_is_aborted_once(form: Any) -> None:
+def test_certificate_rotation_waits_for_a_pending_one_and_abort_is_idempotent(form: Any) -> None:
     cluster = form(3)
     here, certs = cluster.path(0), cluster[0].certs
     output(here, "certs rotate --abort", Rejected.exit_code)
@@ -225,7 +225,7 @@ def test_a_renewal_waits_for_an_interrupted_one_and_is_aborted_once(form: Any) -
 
 
 @pytest.mark.slow
-def test_errors_tell_a_committed_change_from_a_refused_one(form: Any) -> None:
+def test_errors_distinguish_committed_changes_from_rejected_ones(form: Any) -> None:
     cluster = form(3)
     here, node = cluster.path(0), cluster[0]
     node.transfer("mx0", deadline=SECONDS)
@@ -255,7 +255,7 @@ def test_errors_tell_a_committed_change_from_a_refused_one(form: Any) -> None:
 
 
 @pytest.mark.parametrize(("kind", "base"), [(InProgress, Unavailable), (TryAgain, Rejected)])
-def test_an_older_client_gets_the_base_class(kind: type[errors.RaftclusterError], base: type) -> None:
+def test_older_client_receives_new_errors_as_their_base_class(kind: type[errors.RaftclusterError], base: type) -> None:
     described = protocol.describe(kind("text"))
     assert type(protocol.revive(described)) is kind
     del described["subclass"]
@@ -276,7 +276,7 @@ def test_an_older_client_gets_the_base_class(kind: type[errors.RaftclusterError]
         ("mx1:", None),
     ],
 )
-def test_the_port_to_join_at_is_optional(
+def test_join_address_uses_the_default_port_if_none_is_given(
     command: str, typed: str, address: object, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object, address: object, **__: object) -> None:

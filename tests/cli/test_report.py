@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
 
 
-def test_mail_that_is_deferred_at_one_host_and_passes_at_another(tmp_path: Path) -> None:
+def test_report_merges_the_mail_logs_of_all_hosts(tmp_path: Path) -> None:
     def run(*words: str) -> Result:
         return CliRunner().invoke(main, ["-C", str(cluster.path(0)), "greylist", "report", *words])
 

@@ -129,7 +129,7 @@ def test_no_command_uses_a_file_in_the_directory_as_root(host: Host) -> None:
 
 
 @pytest.mark.parametrize("line", COMMANDS if os.environ.get("ALL_COMMANDS") else WRITERS)
-def test_command_follows_no_link_to_files_of_root(host: Host, line: str) -> None:
+def test_command_does_not_follow_symlinks_to_root_owned_files(host: Host, line: str) -> None:
     for entry in sorted(host.model.rglob("*")):
         host.reset()
         host.link(entry.relative_to(host.model))
@@ -140,34 +140,34 @@ def test_command_follows_no_link_to_files_of_root(host: Host, line: str) -> None
 
 
 @pytest.mark.parametrize(("name", "line"), [("events.log.1", DESTROY), ("tables/lock.mdb", "verify --offline")])
-def test_links_are_not_followed_below_a_folder_of_root(host: Host, name: str, line: str) -> None:
+def test_symlinks_are_not_followed_under_a_root_only_directory(host: Host, name: str, line: str) -> None:
     host.top.chmod(0o700)
     host.link(name)
     host.run(line)
     host.assert_root_is_unharmed(name)
 
 
-def test_forged_cluster_id_creates_no_file_of_root(host: Host) -> None:
+def test_forged_cluster_id_cannot_create_a_file_in_a_root_only_directory(host: Host) -> None:
     file = host.data / "node.json"
     file.write_text(json.dumps({**json.loads(file.read_text()), "cluster_id": f"{host.closed}/new"}))
     host.run(DESTROY)
     host.assert_root_is_unharmed("cluster_id")
 
 
-def test_hard_link_is_not_given_to_the_owner(host: Host) -> None:
+def test_hard_link_to_a_root_owned_file_is_not_chowned(host: Host) -> None:
     os.link(host.closed / "file", host.data / "other")
     host.run("verify --offline")
     host.assert_root_is_unharmed("hard link")
 
 
-def test_mounted_folder_of_root_is_not_given_to_the_owner(host: Host) -> None:
+def test_bind_mounted_root_owned_directory_is_not_chowned(host: Host) -> None:
     (host.data / "backups").mkdir()
     script = 'mount --bind "$1" "$2/backups" && "$0" -m raftcluster.cli -C "$2" events'
     subprocess.run(["unshare", "--mount", "sh", "-c", script, sys.executable, host.closed, host.data], check=True)
     host.assert_root_is_unharmed("mount")
 
 
-def test_mistyped_directory_is_not_given_to_its_owner(host: Host) -> None:
+def test_files_outside_a_data_directory_are_not_chowned(host: Host) -> None:
     host.data = host.closed
     os.chown(host.data, OWNER, OWNER)
     for name in ("VERSION", "LOCK"):
@@ -176,7 +176,7 @@ def test_mistyped_directory_is_not_given_to_its_owner(host: Host) -> None:
     assert {each.stat().st_uid for each in host.data.iterdir()} == {0}
 
 
-def test_node_of_root_stays_with_root(host: Host) -> None:
+def test_root_owned_node_is_not_chowned(host: Host) -> None:
     for each in host.data.rglob("*"):
         os.chown(each, 0, 0)
     tables = host.data / "tables"
@@ -187,7 +187,7 @@ def test_node_of_root_stays_with_root(host: Host) -> None:
         assert OWNER not in {each.lstat().st_uid for each in host.data.rglob("*")}
 
 
-def test_renamed_folder_of_root_does_not_make_the_node_roots(host: Host) -> None:
+def test_root_owned_subdirectory_does_not_prevent_dropping_privileges(host: Host) -> None:
     shutil.rmtree(host.data / "certificates")
     (host.data / "certificates").mkdir(mode=0o700)
     host.succeed("events")
@@ -196,7 +196,7 @@ def test_renamed_folder_of_root_does_not_make_the_node_roots(host: Host) -> None
 @pytest.mark.parametrize(
     ("name", "line"), [("tables/lock.mdb", "serve --policy none"), ("control.sock", "members list")]
 )
-def test_work_that_needs_root_refuses_a_link(host: Host, name: str, line: str) -> None:
+def test_privileged_commands_reject_symlinks(host: Host, name: str, line: str) -> None:
     host.link(name)
     code, said = host.run(line)
     assert code == raftcluster.StorageRefusal.exit_code
@@ -243,7 +243,7 @@ def test_installation_that_only_root_can_read_works(host: Host) -> None:
     assert done.returncode == 0, done.stderr
 
 
-def test_events_include_an_archive_that_root_has_kept(host: Host) -> None:
+def test_events_include_a_root_owned_archive(host: Host) -> None:
     expected = host.succeed("events")
     archive = host.top / "node-destroyed"
     archive.mkdir(mode=0o700)
@@ -251,7 +251,7 @@ def test_events_include_an_archive_that_root_has_kept(host: Host) -> None:
     assert host.succeed("events") == expected
 
 
-def test_application_keeps_its_user(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_in_process_calls_do_not_change_the_effective_user(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     changes: list[int] = []
     monkeypatch.setattr(os, "seteuid", changes.append)
     raftcluster.scrub(host.data)

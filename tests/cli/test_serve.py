@@ -72,7 +72,7 @@ def asked(tmp_path: Path, instance: str) -> str:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_ends_it_cleanly_and_what_it_knew_is_there_again(
+def test_signal_shuts_down_cleanly_and_state_survives_a_restart(
     node: Child, directory: Path, tmp_path: Path, number: signal.Signals
 ) -> None:
     assert asked(tmp_path, "1") == "DEFER_IF_PERMIT 4.2.0 Greylisted, retry in 180 s"
@@ -90,7 +90,7 @@ def test_a_signal_ends_it_cleanly_and_what_it_knew_is_there_again(
     assert again.stop() == 0
 
 
-def test_kill_leaves_nothing_that_keeps_it_from_starting_again(node: Child, directory: Path, tmp_path: Path) -> None:
+def test_serve_restarts_with_its_state_after_sigkill(node: Child, directory: Path, tmp_path: Path) -> None:
     first = asked(tmp_path, "1")
     seen = first_seen(directory)
     node.kill()
@@ -125,7 +125,7 @@ def test_options_are_read_from_variables(directory: Path, tmp_path: Path) -> Non
         assert "SERVICE_HOST" not in health.stdout
 
 
-def test_a_second_node_in_the_same_directory_is_refused_in_one_line(node: Child, directory: Path) -> None:
+def test_second_serve_on_the_same_directory_fails_with_a_one_line_error(node: Child, directory: Path) -> None:
     refused = run(directory, "serve", "--policy", "none")
     assert refused.returncode == 8
     assert refused.stderr.startswith("error: ")
@@ -134,7 +134,7 @@ def test_a_second_node_in_the_same_directory_is_refused_in_one_line(node: Child,
     assert node.alive()
 
 
-def test_a_policy_address_that_is_taken_is_exit_code_9_and_leaves_nothing_running(directory: Path) -> None:
+def test_policy_address_in_use_exits_9_and_removes_the_control_socket(directory: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as held:
         address = f"inet:127.0.0.1:{held.getsockname()[1]}"
         refused = run(directory, "serve", "--policy", address)
@@ -147,7 +147,7 @@ def test_a_policy_address_that_is_taken_is_exit_code_9_and_leaves_nothing_runnin
 @pytest.mark.parametrize(
     ("verb", "sign"), [(("config", "watch", "--since", "0"), "mail/limit"), (("status", "--watch"), '"term"')]
 )
-def test_what_is_watched_is_printed_until_interrupted(
+def test_watch_commands_print_until_interrupted(
     node: Child, directory: Path, tmp_path: Path, verb: tuple[str, ...], sign: str
 ) -> None:
     Client(directory / "control.sock").config.set("mail/limit", 5)
@@ -169,14 +169,16 @@ def test_what_is_watched_is_printed_until_interrupted(
         (("init",), 2),
     ],
 )
-def test_what_cannot_begin_says_why(tmp_path: Path, arguments: tuple[str, ...], code: int) -> None:
+def test_startup_errors_exit_with_their_code_and_no_traceback(
+    tmp_path: Path, arguments: tuple[str, ...], code: int
+) -> None:
     refused = run(tmp_path / "none", *arguments, given="no token\n")
     assert refused.returncode == code, refused.stderr
     assert "Traceback" not in refused.stderr
 
 
 @pytest.mark.parametrize(("files", "connections"), [("256:4096", 300), ("256:256", 128)])
-def test_under_limits_of_files_and_address_space_and_after_a_hangup(
+def test_serve_works_under_resource_limits_and_ignores_sighup(
     directory: Path, tmp_path: Path, files: str, connections: int
 ) -> None:
     limited = ["prlimit", f"--nofile={files}", "--as=4000000000", *program()]
@@ -199,7 +201,7 @@ def test_under_limits_of_files_and_address_space_and_after_a_hangup(
     assert "Traceback" not in child.tail()
 
 
-def test_the_top_of_a_volume_from_init_to_destroy(tmp_path: Path) -> None:
+def test_volume_root_works_as_data_directory_and_keeps_lost_and_found(tmp_path: Path) -> None:
     volume, (port,) = tmp_path / "volume", free_ports(1)
     found = volume / "lost+found" / "#12"
     found.parent.mkdir(parents=True)

@@ -51,7 +51,7 @@ def product(directory: Path) -> str:
     return str(json.loads((directory / "node.json").read_text())["product"])
 
 
-def test_commands_for_the_directory_of_the_service_get_its_program(file: Path, tmp_path: Path) -> None:
+def test_commands_on_the_service_directory_load_the_configured_app(file: Path, tmp_path: Path) -> None:
     directory = tmp_path / "node"
     init(directory)
     assert product(directory) == "shop/1.0"
@@ -63,12 +63,12 @@ def test_commands_for_the_directory_of_the_service_get_its_program(file: Path, t
     assert "--app MODULE:NAME" in commands.run(directory, "recover", "--preview").stderr
 
 
-def test_another_directory_does_not_get_it(file: Path, tmp_path: Path) -> None:
+def test_commands_on_another_directory_ignore_the_configured_app(file: Path, tmp_path: Path) -> None:
     init(tmp_path / "trial")
     assert product(tmp_path / "trial").startswith("raftcluster/")
 
 
-def test_the_directory_that_a_push_has_chosen_is_that_of_the_service(
+def test_service_settings_apply_to_the_directory_recorded_by_push(
     file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "directory").write_text(f"{tmp_path}/pushed\n")
@@ -78,19 +78,21 @@ def test_the_directory_that_a_push_has_chosen_is_that_of_the_service(
     assert service_setting(tmp_path / "node", "app") == ""
 
 
-def test_the_option_wins(file: Path, tmp_path: Path) -> None:
+def test_app_option_overrides_the_service_file(file: Path, tmp_path: Path) -> None:
     init(tmp_path / "node", "--app", f"{tmp_path}/till.py:other")
     assert product(tmp_path / "node") == "other/1.0"
 
 
-def test_the_variable_of_the_shell_wins(file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_environment_variable_overrides_the_service_file(
+    file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("RAFTCLUSTER_APP", f"{tmp_path}/till.py:other")
     init(tmp_path / "node")
     assert product(tmp_path / "node") == "other/1.0"
 
 
 @pytest.mark.parametrize("fault", ["missing", "unreadable", "binary"])
-def test_a_file_that_cannot_be_read_breaks_no_command(file: Path, tmp_path: Path, fault: str) -> None:
+def test_unreadable_service_file_is_ignored(file: Path, tmp_path: Path, fault: str) -> None:
     file.unlink()
     if fault == "unreadable":
         file.mkdir()  # Not even root can read this.
@@ -100,7 +102,7 @@ def test_a_file_that_cannot_be_read_breaks_no_command(file: Path, tmp_path: Path
 
 
 @pytest.mark.parametrize("app", ["not_installed:app", "./till.py:app", "till.py", "/\0.py:app"])
-def test_a_program_that_cannot_be_loaded_is_a_warning(
+def test_unloadable_app_only_causes_a_warning(
     file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, app: str
 ) -> None:
     monkeypatch.chdir(tmp_path)  # The service does not run here, so a relative path does not mean this folder.
@@ -125,6 +127,6 @@ def test_a_program_that_cannot_be_loaded_is_a_warning(
         ("RAFTCLUSTER_OPTIONS=--app=shop:app # --app old:app", "shop:app"),
     ],
 )
-def test_the_file_is_read_as_the_service_reads_it(file: Path, tmp_path: Path, text: str, app: str) -> None:
+def test_service_file_is_parsed_with_environment_file_syntax(file: Path, tmp_path: Path, text: str, app: str) -> None:
     file.write_text(text)
     assert service_setting(tmp_path / "node", "app") == app

@@ -14,7 +14,7 @@ from tests.support.helpers import eventually
 COMMAND = [sys.executable, "-m", "raftcluster.cli"]
 
 
-def test_without_a_host_it_asks(tmp_path: Path) -> None:
+def test_setup_prompts_for_hosts_on_a_terminal(tmp_path: Path) -> None:
     ours, theirs = pty.openpty()
     words = [*COMMAND, "-C", str(tmp_path), "setup", "--name", "mail"]
     process = subprocess.Popen(words, stdin=theirs, stdout=theirs, stderr=theirs)
@@ -37,13 +37,13 @@ def test_without_a_host_it_asks(tmp_path: Path) -> None:
     os.close(ours)
 
 
-def test_without_a_terminal_it_does_not() -> None:
+def test_setup_without_hosts_or_a_terminal_is_a_usage_error() -> None:
     done = subprocess.run([*COMMAND, "setup"], stdin=subprocess.DEVNULL, capture_output=True, text=True)
     assert done.returncode == 2
     assert "name a HOST" in done.stderr
 
 
-def test_push_does_not_uninstall_when_it_is_asked_only_to_check(tmp_path: Path) -> None:
+def test_push_rejects_check_combined_with_remove(tmp_path: Path) -> None:
     done = run(tmp_path, "push", "--remove", "--check", "127.0.0.1:1")
     assert done.returncode == 2
     assert "--check cannot preview --remove" in done.stderr

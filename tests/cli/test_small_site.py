@@ -28,7 +28,9 @@ def check(node: Node, number: int, deadline: float = 30.0) -> Verdict:
 
 
 @pytest.mark.slow
-def test_two_mail_servers_and_an_arbiter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_arbiter_keeps_the_quorum_for_two_servers_and_hands_off_leadership(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("raftcluster.node.arbiter.ARBITER_RETRY_SECONDS", 0.1)
     with Cluster(tmp_path, 2) as cluster:
         first = cluster.nodes[0]
@@ -56,7 +58,7 @@ def test_two_mail_servers_and_an_arbiter(tmp_path: Path, monkeypatch: pytest.Mon
 
 
 @pytest.mark.slow
-def test_a_member_is_renamed_and_rejoins_with_data_from_before(tmp_path: Path) -> None:
+def test_renamed_member_keeps_its_settings_and_rejoins_under_the_new_name(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         first, before = cluster.nodes[0], cluster.nodes[2]
         shutil.copy(cluster.path(2) / "node.json", tmp_path)
@@ -90,7 +92,7 @@ def data(tmp_path: Path) -> Path:
     return tmp_path / "data"
 
 
-def test_commands_take_names_in_any_case_and_an_arbiter_serves_no_mail(data: Path) -> None:
+def test_node_names_are_case_insensitive_and_an_arbiter_serves_no_mail(data: Path) -> None:
     with raftcluster.Service(data, policy="inet:127.0.0.1:0", arbiter=True, ready_seconds=60) as service:
         assert service.postfix_line is None
         service.node.members.enable_feature("raftcluster.rename-member", deadline=60)
@@ -103,7 +105,7 @@ def test_commands_take_names_in_any_case_and_an_arbiter_serves_no_mail(data: Pat
         assert (node.name, node.is_arbiter, node.config.get("a/b")) == ("vote", True, 1)
 
 
-def test_a_preferred_member_is_shown_and_an_arbiter_is_warned_of(data: Path) -> None:
+def test_members_list_shows_the_preferred_leader_and_status_warns_if_it_is_an_arbiter(data: Path) -> None:
     def command(words: str, exit_code: int = 0) -> str:
         result = CliRunner().invoke(main, ["-C", str(data), *words.split()])
         assert result.exit_code == exit_code, result.output
@@ -122,7 +124,7 @@ def test_a_preferred_member_is_shown_and_an_arbiter_is_warned_of(data: Path) -> 
         assert "preferred" not in command("status")
 
 
-def test_a_refused_address_is_not_kept(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unusable_listen_address_is_not_persisted(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("logging.basicConfig", lambda **_: None)
     before = (data / "node.json").read_text()
     with socket.create_server(("127.0.0.1", 0)) as busy:
@@ -133,12 +135,14 @@ def test_a_refused_address_is_not_kept(data: Path, monkeypatch: pytest.MonkeyPat
             assert (data / "node.json").read_text() == before
 
 
-def test_a_wildcard_is_not_advertised(data: Path) -> None:
+def test_wildcard_address_is_not_advertised(data: Path) -> None:
     raftcluster.readdress(data, "0.0.0.0:9778")
     assert json.loads((data / "node.json").read_text())["advertise"] == ["127.0.0.1", 9778]
 
 
-def test_modes_are_put_right(data: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_open_repairs_overly_permissive_file_modes(
+    data: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     Node.open(data).close()
     for name in ("web/secret", "web/key.pem", "destroyed/former.events.log"):
         (data / name).parent.mkdir(exist_ok=True)

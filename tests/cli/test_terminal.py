@@ -71,13 +71,13 @@ def at_terminal(node, command: str) -> str:
         "notifications list",
     ],
 )
-def test_a_terminal_gets_escapes(node, command):
+def test_control_characters_are_escaped_on_a_terminal(node, command):
     printed = STYLES.sub("", at_terminal(node, command))
     assert re.search(r"\\(x|u00)[19]b", printed), printed
     assert re.sub(r"\r?\n|\t", "", printed).isprintable(), printed
 
 
-def test_a_pipe_gets_the_exact_text(node):
+def test_piped_output_is_not_escaped(node):
     def piped(command: str) -> str:
         return run(node.directory.path, *command.split()).stdout
 
@@ -89,7 +89,7 @@ def test_a_pipe_gets_the_exact_text(node):
 
 
 @pytest.mark.parametrize("helo", ["x  192.0.2.1  boss@example.org", " x ", "one space"])
-def test_no_value_imitates_a_column_of_the_mail_log(node, helo):
+def test_spaces_in_a_value_cannot_forge_a_mail_log_column(node, helo):
     client = f"198.51.100.{len(helo)}"
     node.maillog.write("spam", "Held", client=client, helo=helo, sender=f"{helo}@example.net", reason="why")
     (line,) = eventually(lambda: re.findall(f".*{client} .*", run(node.directory.path, "logs").stdout))
@@ -98,7 +98,7 @@ def test_no_value_imitates_a_column_of_the_mail_log(node, helo):
     assert ("\\x20" in line) == (helo != "one space")
 
 
-def test_commands_print_through_the_module_output():
+def test_commands_print_only_through_the_output_module():
     """The exceptions print control codes of their own, or escape each foreign text themselves."""
     direct = {path.name for path in (ROOT / "cli").glob("*.py") if "click.echo(" in path.read_text()}
     assert direct <= {"output.py", "status_screen.py", "quarantine_search.py", "verify.py"}

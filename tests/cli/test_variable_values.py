@@ -82,7 +82,7 @@ def cluster_name(directory: Path, *arguments: str, **variables: str) -> str | No
 
 
 @pytest.mark.parametrize("word", YES + NO)
-def test_every_switch_takes_the_same_words(word: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_boolean_variables_accept_the_same_values(word: str, monkeypatch: pytest.MonkeyPatch) -> None:
     is_on = word in YES
     params = parameters(**dict.fromkeys(FLAGS, word))
     assert {flag: params[flag] for flag in FLAGS} == dict.fromkeys(FLAGS, is_on)
@@ -93,7 +93,7 @@ def test_every_switch_takes_the_same_words(word: str, monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize("flag", FLAGS)
-def test_another_word_is_refused_with_the_right_ones(flag: str) -> None:
+def test_invalid_boolean_error_lists_the_valid_values(flag: str) -> None:
     with pytest.raises(click.BadParameter, match=f"RAFTCLUSTER_{flag.upper()}='disabled' .* write yes or no"):
         parameters(**{flag: "disabled"})
 
@@ -105,7 +105,7 @@ def test_an_option_for_the_firewall_overrides_both_variables() -> None:
     assert wants_firewall("--no-firewall", firewall="yes", no_firewall="no") is False
 
 
-def test_variables_for_the_firewall_that_contradict_each_other_change_nothing() -> None:
+def test_contradictory_firewall_settings_are_ignored_or_rejected() -> None:
     assert wants_firewall(firewall="0", no_firewall="1") is False
     assert wants_firewall(firewall="0", no_firewall="0") is None  # Earlier releases have started with this.
     with pytest.raises(click.UsageError, match="give --firewall"):
@@ -126,14 +126,16 @@ def test_variables_for_the_firewall_that_contradict_each_other_change_nothing() 
         ({"ALARM_COMMAND": "echo $# words"}, ""),
     ],
 )
-def test_a_value_without_its_effect_is_a_finding(variables: dict[str, str], finding: str) -> None:
+def test_ineffective_variable_value_is_reported(variables: dict[str, str], finding: str) -> None:
     environment = {f"RAFTCLUSTER_{name}": value for name, value in variables.items()}
     findings = find_mistakes(environment, [str(each.name) for each in serve.params])
     assert [finding in each for each in findings] == ([True] if finding else [])
 
 
 @pytest.mark.parametrize("comment", COMMENTS)
-def test_a_comment_changes_no_variable(comment: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_trailing_comment_in_a_variable_is_ignored(
+    comment: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     assert {each.name for each in serve.params} == {*VALUES, "name", "alarm_command"}
     assert parameters(**{name: value + comment for name, value in VALUES.items()}) == parameters(**VALUES)
     assert cluster_name(tmp_path / "node", name=f"mail{comment}") == "mail"
@@ -150,11 +152,11 @@ def test_a_variable_with_only_a_comment_counts_as_unset() -> None:
 
 
 @pytest.mark.parametrize("options", ["--web --keep-vote  # checked", "--web --keep-vote# checked"])
-def test_a_comment_among_the_options_of_the_unit_is_left_out(options: str) -> None:
+def test_trailing_comment_in_the_options_variable_is_ignored(options: str) -> None:
     assert parameters(*options.split(), options=options) == parameters("--web", "--keep-vote")
 
 
-def test_options_and_the_alarm_command_are_taken_as_they_are(tmp_path: Path) -> None:
+def test_hash_sign_is_preserved_in_options_and_the_alarm_command(tmp_path: Path) -> None:
     command = 'mail -s "alarm # 1" root # on call'
     assert parameters(alarm_command=command)["alarm_command"] == command
     assert parameters("--alarm-command", command, options=f"--alarm-command '{command}'")["alarm_command"] == command
@@ -163,14 +165,14 @@ def test_options_and_the_alarm_command_are_taken_as_they_are(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("form", ["{}", "{}/workers.sock", "unix:{}/policy", "{}/shop.py:app"])
-def test_a_folder_that_exists_keeps_its_name(tmp_path: Path, form: str) -> None:
+def test_hash_sign_is_preserved_in_an_existing_path(tmp_path: Path, form: str) -> None:
     folder = tmp_path / "node  # checked"
     folder.mkdir()
     assert without_comment(form.format(folder)) == form.format(folder)
 
 
 @pytest.mark.parametrize("fate", ["runs", "has lost its data", "was destroyed"])
-def test_a_cluster_that_was_named_with_its_comment_keeps_that_name(tmp_path: Path, fate: str) -> None:
+def test_existing_cluster_name_containing_a_comment_is_preserved(tmp_path: Path, fate: str) -> None:
     name = "mail  # checked"
     directory = tmp_path / "node"
     marks = str(tmp_path / "marks")
@@ -188,7 +190,7 @@ def test_a_cluster_that_was_named_with_its_comment_keeps_that_name(tmp_path: Pat
 
 
 @pytest.mark.slow
-def test_a_roster_with_comments_forms_the_cluster_that_was_meant(tmp_path: Path) -> None:
+def test_serve_bootstraps_a_cluster_from_variables_with_trailing_comments(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     (tmp_path / "secret").write_text(bytes(range(32)).hex())
     variables = {

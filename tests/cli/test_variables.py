@@ -31,12 +31,12 @@ ROOT = Path(__file__).parents[2]
         ("raftcluster_files", "FILES"),
     ],
 )
-def test_a_misspelt_variable_is_named_with_the_likely_spelling(variable: str, meant: str) -> None:
+def test_misspelled_variable_is_reported_with_a_suggestion(variable: str, meant: str) -> None:
     assert find_misspellings({variable: "1"}, OPTIONS) == {variable: f"RAFTCLUSTER_{meant}"}
 
 
 @pytest.mark.parametrize("service", ["RAFTCLUSTER", "RAFTCLUSTER_WEB", "RAFTCLUSTER_PEERS", "RAFT_CLUSTER_POLICY"])
-def test_the_service_links_of_kubernetes_are_no_misspellings(service: str) -> None:
+def test_kubernetes_service_variables_are_not_reported_as_misspelled(service: str) -> None:
     links = {
         "SERVICE_HOST": "192.0.2.1",
         "SERVICE_PORT": "9778",
@@ -50,12 +50,12 @@ def test_the_service_links_of_kubernetes_are_no_misspellings(service: str) -> No
     assert find_misspellings({f"{service}_{name}": value for name, value in links.items()}, OPTIONS) == {}
 
 
-def test_empty_variables_and_those_of_other_programs_are_no_misspellings() -> None:
+def test_empty_and_unrelated_variables_are_not_reported_as_misspelled() -> None:
     environment = {"RAFTCLUSTER_FILES_DIR": "", "CLUSTER_NAME": "a", "RAFT_PEERS": "b", "_RAFTCLUSTER_COMPLETE": "c"}
     assert find_misspellings(environment, OPTIONS) == {}
 
 
-def test_no_variable_of_the_product_its_units_or_its_tests_is_a_misspelling() -> None:
+def test_variables_used_in_the_repository_are_not_reported_as_misspelled() -> None:
     files = [ROOT / "run", ROOT / "setup.py", *(ROOT / "examples").rglob("*.yml")]
     for folder in ("raftcluster", "debian", "tests", "benchmarks"):
         files += (ROOT / folder).rglob("*.py")

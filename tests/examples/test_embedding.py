@@ -110,13 +110,15 @@ def test_a_second_host_joins(tmp_path: Path) -> None:
     ("page", "first_lines"),
     [("configuration", []), ("leases", ["scanning invoices", "scanning letters"]), ("notifications", [])],
 )
-def test_the_page_prints_what_it_says(page: str, first_lines: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_page_examples_print_the_documented_output(
+    page: str, first_lines: list[str], capsys: pytest.CaptureFixture[str]
+) -> None:
     source = in_the_first_block(page)
     run(source, {"__name__": "embedder"})
     assert capsys.readouterr().out.splitlines() == first_lines + printed_in_comments(source)
 
 
-def test_the_mail_features_are_used(capsys: pytest.CaptureFixture[str]) -> None:
+def test_mail_examples_print_the_documented_output(capsys: pytest.CaptureFixture[str]) -> None:
     source = in_the_first_block("mail")
     (closed_port,) = free_ports(1)
     names: dict[str, Any] = {"eventually": eventually}
@@ -128,7 +130,7 @@ def test_the_mail_features_are_used(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.slow
-def test_a_web_application_sees_what_the_command_line_sets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_web_application_sees_config_set_from_the_command_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The test calls the application as a WSGI server does, because gunicorn is not among its dependencies."""
     visits, run_node, shop = programs("workers")
     (command,) = re.findall(r"`(raftcluster -C data [^`]*)`", python_pages.text("workers"))
@@ -170,7 +172,7 @@ def test_a_signal_ends_the_service_of_an_asyncio_program(tmp_path: Path, number:
     assert not (tmp_path / "data" / "control.sock").exists()
 
 
-def test_the_status_page_is_served_with_its_card() -> None:
+def test_status_page_example_serves_its_custom_card() -> None:
     port, web = map(str, free_ports(2))
     pages: list[str] = []
 
@@ -187,7 +189,7 @@ def test_the_status_page_is_served_with_its_card() -> None:
 
 
 @pytest.mark.slow
-def test_the_tests_with_a_counter_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_documented_counter_tests_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The program is a module in a file, as on the page, so that the replay can import its class."""
     (tmp_path / "test_visits.py").write_text(program("testing", "class Visits") + program("testing", ".partition("))
     monkeypatch.syspath_prepend(tmp_path)
@@ -200,7 +202,7 @@ def test_the_tests_with_a_counter_pass(tmp_path: Path, monkeypatch: pytest.Monke
 
 
 @pytest.mark.slow
-def test_the_test_with_the_fixture_passes(raft_cluster: Callable[..., testing.Cluster]) -> None:
+def test_documented_fixture_tests_pass(raft_cluster: Callable[..., testing.Cluster]) -> None:
     names: dict[str, Any] = {}
     run(program("testing", "(raft_cluster)"), names)
     names["test_a_sender_that_has_waited_passes_at_another_host"](raft_cluster)
@@ -241,7 +243,7 @@ def test_the_limit_is_per_user_and_hour(limits: Any) -> None:
     assert len(host.tables["limits"].rows["counts"]) == 1, "the last hour's rows are removed"
 
 
-def test_more_rows_than_a_scan_returns_are_counted(limits: Any) -> None:
+def test_count_example_pages_past_the_scan_limit(limits: Any) -> None:
     host, names = LocalHost([limits()]), {"Node": Node}
     host.entry("limits", [["take", f"user{number}", 1, 100] for number in range(1_100)])
     run(program("state-machines", "def count(").partition("\nwith ")[0], names)
@@ -249,7 +251,7 @@ def test_more_rows_than_a_scan_returns_are_counted(limits: Any) -> None:
 
 
 @pytest.mark.slow
-def test_the_limit_is_one_for_three_nodes(limits: Any) -> None:
+def test_rate_limit_is_shared_by_three_nodes(limits: Any) -> None:
     limits.apply.__globals__["HOUR"] *= 10**6  # no hour ends during the test
     with testing.Cluster(3, limits) as cluster:
         left = [cluster[number % 3].propose("limits", ["take", "anna", 10, 100]) for number in range(10)]

@@ -40,7 +40,7 @@ def gateway(tmp_path: Path) -> Iterator[Gateway]:
 
 
 @pytest.mark.parametrize(("has_node", "code"), [(False, 450), (True, 451)], ids=["before its node", "after an error"])
-def test_smtpd_bounces_no_mail(tmp_path: Path, has_node: bool, code: int) -> None:
+def test_smtpd_returns_a_temporary_failure_when_the_check_fails(tmp_path: Path, has_node: bool, code: int) -> None:
     (port,) = free_ports(1)
     with testing.Cluster(1, mail=False) as cluster:  # A node without mail refuses each check.
         path = cluster.worker(0).path if has_node else str(tmp_path / "absent.sock")
@@ -55,14 +55,12 @@ def test_smtpd_bounces_no_mail(tmp_path: Path, has_node: bool, code: int) -> Non
             child.kill()
 
 
-def test_smtpd_takes_no_message_before_it_knows_the_settings() -> None:
+def test_smtpd_defers_messages_until_its_settings_are_loaded() -> None:
     handler = Handler(worker=None, maildir=None)
     assert asyncio.run(handler.handle_DATA(None, None, Envelope())).startswith("451 ")
 
 
-def test_smtpd_that_starts_before_its_node_gets_the_settings_and_their_type_in_force(
-    gateway: Gateway, tmp_path: Path
-) -> None:
+def test_smtpd_started_before_its_node_registers_and_applies_its_settings(gateway: Gateway, tmp_path: Path) -> None:
     gateway.client.config.set("smtpd/largest", 10)
     gateway.client.greylist.configure({"training": True})
     gateway.kill()
@@ -86,7 +84,7 @@ def test_smtpd_that_starts_before_its_node_gets_the_settings_and_their_type_in_f
         child.kill()
 
 
-def test_smtpd_has_the_client_come_back_and_follows_the_configuration(gateway: Gateway, tmp_path: Path) -> None:
+def test_smtpd_greylists_and_applies_config_changes(gateway: Gateway, tmp_path: Path) -> None:
     (port,) = free_ports(1)
     child = started("smtpd", tmp_path, str(gateway.socket), f"127.0.0.1:{port}", str(tmp_path / "mail"))
     message = b"Subject: hello\r\n\r\ntext\r\n"
@@ -173,7 +171,7 @@ class MailServer:
         return answers
 
 
-def test_milter_greylists_and_marks(gateway: Gateway, tmp_path: Path) -> None:
+def test_milter_greylists_and_adds_headers(gateway: Gateway, tmp_path: Path) -> None:
     (port,) = free_ports(1)
     child = started("milter", tmp_path, str(gateway.socket), f"127.0.0.1:{port}")
 

@@ -20,7 +20,7 @@ def column(lines: list[str], index: int) -> list[int]:
     return [int(line.split()[index].replace(",", "")) for line in lines]
 
 
-def test_each_counted_write_is_a_record(tmp_path: Path) -> None:
+def test_reported_write_count_matches_the_stored_records(tmp_path: Path) -> None:
     program = Path(shutil.copy(greylist_writes.__file__, tmp_path))
     command = [sys.executable, "-I", program.name, "--seconds", "0.3"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120)
@@ -35,7 +35,7 @@ def test_each_counted_write_is_a_record(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == [program]
 
 
-def test_senders_make_distinct_triplets_and_degraded_verdicts_fail() -> None:
+def test_generated_senders_are_distinct_and_degraded_verdicts_count_as_failures() -> None:
     envelope = {"client": greylist_writes.CLIENT, "recipient": greylist_writes.RECIPIENT}
     mails = [Mail(sender=next(greylist_writes.senders), **envelope) for _ in range(1200)]
     with Cluster(2, replay=False) as cluster:

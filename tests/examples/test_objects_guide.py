@@ -81,7 +81,7 @@ def start(real_nodes: None) -> Iterator[Callable[..., Cluster]]:
 
 
 @pytest.mark.slow
-def test_the_test_passes(tmp_path: Path) -> None:
+def test_tutorial_test_file_passes(tmp_path: Path) -> None:
     (tmp_path / "limits.py").write_text(LIMITS)
     (tmp_path / "test_limits.py").write_text(TEST)
     (tmp_path / ".venv").symlink_to(sys.prefix)
@@ -96,7 +96,7 @@ def ask(terminal: Child, line: str) -> str:
 
 
 @pytest.mark.slow
-def test_three_processes_form_a_cluster_and_have_the_dialogue_of_the_table(tmp_path: Path, limits: ModuleType) -> None:
+def test_tutorial_cluster_of_three_processes_gives_the_documented_responses(tmp_path: Path, limits: ModuleType) -> None:
     host = HOST
     for number, port in enumerate(free_ports(3), start=1):
         host = host.replace(f":977{number}", f":{port}")
@@ -127,7 +127,7 @@ def test_three_processes_form_a_cluster_and_have_the_dialogue_of_the_table(tmp_p
 
 
 @pytest.mark.slow
-def test_the_fixture_is_called_as_the_tutorial_says(raft_cluster: Callable[..., Cluster]) -> None:
+def test_tutorial_fixture_call_starts_a_working_cluster(raft_cluster: Callable[..., Cluster]) -> None:
     page = ModuleType("tutorial")
     page.raft_cluster = raft_cluster
     [line] = re.findall(r"`(cluster = raft_cluster.*?)`", python_pages.text("tutorial"))
@@ -135,7 +135,7 @@ def test_the_fixture_is_called_as_the_tutorial_says(raft_cluster: Callable[..., 
     assert page.Limits(page.cluster[2], deadline=SECONDS).take("anna", 60) == 40
 
 
-def test_the_ready_made_objects(load: Load, start: Callable[..., Cluster]) -> None:
+def test_ready_made_object_examples_give_the_documented_results(load: Load, start: Callable[..., Cluster]) -> None:
     page = load("ready-made")
     node = start(page.Users, page.Blocked, page.Visits, page.Recipients, page.Jobs, page.Errors)[0]
     finish(page, node)
@@ -167,7 +167,7 @@ def test_two_rate_limits_count_separately(load: Load, start: Callable[..., Clust
     assert messages.used("minute/anna") == 0
 
 
-def test_the_table_of_mailboxes(load: Load) -> None:
+def test_mailbox_example_totals_deliveries_per_user(load: Load) -> None:
     page = load("tables")
     mailboxes = page.Mailboxes(ObjectHost(page.Mailboxes))
     assert mailboxes.deliver("anna", 3) != mailboxes.deliver("anna", 4)
@@ -175,13 +175,13 @@ def test_the_table_of_mailboxes(load: Load) -> None:
     assert mailboxes.total("ann") == 0
 
 
-def test_the_single_value(load: Load) -> None:
+def test_single_value_example_accumulates_sales(load: Load) -> None:
     page = load("tables")
     sales = page.Sales(ObjectHost(page.Sales))
     assert [sales.sell(3), sales.sell(4)] == [3, 7]
 
 
-def test_the_index(load: Load) -> None:
+def test_index_example_finds_orders_by_customer(load: Load) -> None:
     page = load("tables")
     orders = page.Orders(ObjectHost(page.Orders))
     for order, customer in ((1, "anna"), (2, "ann"), (3, "anna"), (4, "anna"), (3, "ben")):
@@ -190,7 +190,9 @@ def test_the_index(load: Load) -> None:
     assert [orders.of(each) for each in ("ann", "anna", "ben")] == [[2], [1], [3]]
 
 
-def test_a_seat_and_a_repeated_call_count_once(load: Load, limits: ModuleType, start: Callable[..., Cluster]) -> None:
+def test_command_examples_reject_double_booking_and_apply_retries_once(
+    load: Load, limits: ModuleType, start: Callable[..., Cluster]
+) -> None:
     page = load("commands")
     node = start(page.Seats, limits.Limits)[0]
     seats = page.Seats(node)
@@ -219,20 +221,24 @@ def test_a_seat_and_a_repeated_call_count_once(load: Load, limits: ModuleType, s
     assert limits.Limits(node).sent["carla"] == 10
 
 
-def test_the_batch(load: Load, limits: ModuleType, start: Callable[..., Cluster]) -> None:
+def test_batch_example_returns_a_result_or_error_per_call(
+    load: Load, limits: ModuleType, start: Callable[..., Cluster]
+) -> None:
     page = load("batches")
     finish(page, start(limits.Limits)[0])
     assert page.outcomes == [40, *page.refused, 95]
     assert [type(each) for each in page.refused] == [limits.OverLimit]
 
 
-def test_the_watch_continues(load: Load, start: Callable[..., Cluster], capsys: pytest.CaptureFixture[str]) -> None:
+def test_watch_example_resumes_after_the_last_change(
+    load: Load, start: Callable[..., Cluster], capsys: pytest.CaptureFixture[str]
+) -> None:
     page = load("watching")
     finish(page, start(page.Prices)[0])
     assert capsys.readouterr().out == "tea 3 False\ncoffee\n"
 
 
-def test_the_copy_recovers_when_its_watch_falls_behind(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_local_copy_example_resyncs_when_its_watch_falls_behind(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rows, "OBJECT_CHANGES", 2)
     page = load("watching")
     prices = page.Prices(ObjectHost(page.Prices))
@@ -248,7 +254,7 @@ def test_the_copy_recovers_when_its_watch_falls_behind(load: Load, monkeypatch: 
     copies.close()
 
 
-def test_the_tasks(
+def test_asyncio_examples_run_a_command_and_consume_a_queue(
     load: Load, limits: ModuleType, start: Callable[..., Cluster], capsys: pytest.CaptureFixture[str]
 ) -> None:
     page = load("asyncio")
@@ -269,7 +275,9 @@ def test_the_tasks(
     assert capsys.readouterr().out == "scan\n"
 
 
-def test_the_next_versions_read_the_old_rows(load: Load, limits: ModuleType, start: Callable[..., Cluster]) -> None:
+def test_migrated_classes_read_rows_of_the_previous_version(
+    load: Load, limits: ModuleType, start: Callable[..., Cluster]
+) -> None:
     old = load("ready-made")
     page = load("changing-a-class")
     cluster = start(limits.Limits, old.Users, old.Jobs)
@@ -338,7 +346,7 @@ def test_the_type_of_a_field_changes_while_the_cluster_runs(load: Load) -> None:
         assert dict(contacts.items()) == {"after": new_value, "before": new_value}
 
 
-def test_a_dict_starts_again_with_another_type_of_keys(start: Callable[..., Cluster]) -> None:
+def test_dict_migrated_to_a_new_key_type_starts_empty(start: Callable[..., Cluster]) -> None:
     class Names(Dict[str, str], name="names"): ...
 
     class Names2(Dict[int, str], name="names", version=2, dropped=["table"]):

@@ -27,7 +27,9 @@ def guide() -> dict[str, Any]:
     return names
 
 
-def test_a_broken_job_is_tried_twice_and_listed(guide: dict[str, Any], capsys: pytest.CaptureFixture[str]) -> None:
+def test_failing_job_is_tried_twice_and_then_dead_lettered(
+    guide: dict[str, Any], capsys: pytest.CaptureFixture[str]
+) -> None:
     scanned = []
 
     def scan(name: str) -> None:
@@ -45,7 +47,7 @@ def test_a_broken_job_is_tried_twice_and_listed(guide: dict[str, Any], capsys: p
     assert len(guide["scans"]) == 0
 
 
-def test_the_job_of_dead_consumers_is_retried(guide: dict[str, Any]) -> None:
+def test_job_abandoned_by_its_consumers_is_retried(guide: dict[str, Any]) -> None:
     scans = guide["scans"]
     scans.acknowledge(scans.take().id)
     for _ in range(2):
@@ -57,7 +59,7 @@ def test_the_job_of_dead_consumers_is_retried(guide: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize(("seconds", "is_kept"), [(50, True), (70, False)])
-def test_a_long_job_keeps_its_item_while_its_steps_are_short(
+def test_long_job_keeps_its_claim_only_if_each_step_finishes_in_time(
     guide: dict[str, Any], seconds: int, is_kept: bool
 ) -> None:
     scans = guide["scans"]
@@ -70,7 +72,7 @@ def test_a_long_job_keeps_its_item_while_its_steps_are_short(
     assert guide["work_in_steps"](scans, scans.take(), [step] * 3) == is_kept
 
 
-def test_an_event_gets_one_job_in_a_day(guide: dict[str, Any]) -> None:
+def test_duplicate_events_are_deduplicated_for_a_day(guide: dict[str, Any]) -> None:
     run(ONLY_ONCE, guide)
     host = ObjectHost(guide["Webhooks"])
     webhooks = guide["Webhooks"](host)
@@ -82,7 +84,7 @@ def test_an_event_gets_one_job_in_a_day(guide: dict[str, Any]) -> None:
     assert webhooks.send(event, "/paid") == 2
 
 
-def test_a_slow_consumer_removes_the_item_of_the_second_consumer(guide: dict[str, Any]) -> None:
+def test_slow_consumer_can_acknowledge_a_redelivered_item(guide: dict[str, Any]) -> None:
     scans = guide["scans"]
     slow = scans.take(lifetime=60)
     guide["node"].advance(60)

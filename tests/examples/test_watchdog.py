@@ -58,7 +58,7 @@ def watchdog_alarms(node: Node) -> list[tuple[str, str]]:
     return [(row["subject"], row["text"]) for row in rows if row["code"] == "watchdog-overdue"]
 
 
-def test_a_late_job_is_one_alarm_on_another_member_until_any_host_does_it(cluster: Cluster, tmp_path: Path) -> None:
+def test_overdue_job_raises_one_cluster_alarm_until_it_is_reported_done(cluster: Cluster, tmp_path: Path) -> None:
     cluster.worker(0).call("watchdog.done", job="backup", within=3600)
     assert over_the_control_socket(cluster[1], tmp_path / "control.sock")["watchdog_overdue"] == []
 
@@ -72,7 +72,7 @@ def test_a_late_job_is_one_alarm_on_another_member_until_any_host_does_it(cluste
     eventually(lambda: not any(map(watchdog_alarms, cluster)), what="the end of the alarm")
 
 
-def test_a_restarted_node_knows_the_jobs_and_serves_its_worker_again(cluster: Cluster) -> None:
+def test_restarted_node_keeps_its_jobs_and_serves_its_worker(cluster: Cluster) -> None:
     worker = cluster.worker(0)
     worker.call("watchdog.done", job="backup", within=60)
     cluster.kill(0)
@@ -82,7 +82,7 @@ def test_a_restarted_node_knows_the_jobs_and_serves_its_worker_again(cluster: Cl
     assert Jobs(cluster[2]).overdue() == {}
 
 
-def test_the_hooks_answer_without_a_quorum(cluster: Cluster) -> None:
+def test_status_hooks_work_without_a_quorum(cluster: Cluster) -> None:
     cluster.worker(0).call("watchdog.done", job="backup", within=60)
     cluster.advance(61)
     cluster.partition([0])
@@ -91,7 +91,7 @@ def test_the_hooks_answer_without_a_quorum(cluster: Cluster) -> None:
     assert "extension" not in status["alarms"]
 
 
-def test_only_an_administrator_forgets_a_job_and_wrong_reports_are_rejected(cluster: Cluster, tmp_path: Path) -> None:
+def test_forget_requires_the_control_socket_and_invalid_reports_are_rejected(cluster: Cluster, tmp_path: Path) -> None:
     worker = cluster.worker(0)
     worker.call("watchdog.done", job="backup", within=60)
     with pytest.raises(Rejected, match="cannot be due"):
@@ -106,7 +106,7 @@ def test_only_an_administrator_forgets_a_job_and_wrong_reports_are_rejected(clus
     assert len(Jobs(cluster[2]).runs) == 0
 
 
-def test_it_imports_only_public_names() -> None:
+def test_example_imports_only_public_names() -> None:
     tree = ast.parse(SOURCE)
     assert not any(isinstance(each, ast.Import) for each in ast.walk(tree))
     imports = [each for each in ast.walk(tree) if isinstance(each, ast.ImportFrom) and each.module != "dataclasses"]
@@ -116,15 +116,15 @@ def test_it_imports_only_public_names() -> None:
     assert [each.attr for each in ast.walk(tree) if isinstance(each, ast.Attribute) and each.attr[0] == "_"] == []
 
 
-def test_the_page_shows_the_example_as_it_is() -> None:
+def test_documented_excerpt_matches_the_example_source() -> None:
     assert EXCERPT in SOURCE
 
 
-def test_the_test_of_the_page_passes() -> None:
+def test_documented_watchdog_test_passes() -> None:
     run(TEST)["test_a_job_that_is_late_is_known_on_another_host"]()
 
 
-def test_the_service_of_the_page_runs_and_its_backup_is_restored(tmp_path: Path) -> None:
+def test_documented_service_runs_and_its_backup_is_restored(tmp_path: Path) -> None:
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
     raftcluster.init(tmp_path / "old", cluster="jobs", node="mx1", listen=first, firewall=False)
     run(SERVICE.replace("/var/lib/jobs", str(tmp_path / "old")))
@@ -136,7 +136,7 @@ def test_the_service_of_the_page_runs_and_its_backup_is_restored(tmp_path: Path)
         assert Jobs(node).runs["backup"].host == "mx1"
 
 
-def test_it_is_added_to_a_running_cluster_and_removed_as_the_page_says() -> None:
+def test_extension_can_be_added_to_and_removed_from_a_running_cluster() -> None:
     new_watchdog = run(MIGRATION)["NewWatchdog"]
     with Cluster(3, mail=False) as cluster:
         for number in range(3):

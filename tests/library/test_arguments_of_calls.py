@@ -52,7 +52,7 @@ def test_a_uuid_is_the_same_request_id_as_its_bytes(cluster: Cluster, host: Any)
     assert visits.get(ident.hex) == 2
 
 
-def test_a_result_that_is_too_large_names_its_method_and_the_way_around(host: Any) -> None:
+def test_oversized_result_error_includes_the_method_and_a_workaround(host: Any) -> None:
     scans = Scans(host, deadline=SECONDS)
     large = bytes(20_000)
     scans["a"] = large
@@ -71,14 +71,14 @@ def test_a_result_that_is_too_large_names_its_method_and_the_way_around(host: An
     assert scans.delete("b")
 
 
-def test_the_stored_rejection_of_a_large_result_is_that_of_release_0_2(cluster: Cluster) -> None:
+def test_oversized_result_error_text_is_unchanged_since_release_0_2(cluster: Cluster) -> None:
     with pytest.raises(Rejected) as caught:
         cluster[0].propose("scans", ["setdefault", {"key": "c", "value": bytes(20_000)}], deadline=SECONDS)
     assert caught.value.message == "an answer of 20000 bytes"
 
 
 @pytest.mark.parametrize("method", ["greylist.lists.changes", "greylist.records.acts", "notifications.list"])
-def test_a_position_may_be_any_number(cluster: Cluster, method: str) -> None:
+def test_after_argument_accepts_out_of_range_integers_and_rejects_non_numbers(cluster: Cluster, method: str) -> None:
     node = cluster[0]
     node.greylist.lists.add("allow", "sender-domain", "example.org", replace=True)
     node.greylist.records.forget(sender_domain="example.org")
@@ -103,7 +103,7 @@ def test_a_position_may_be_any_number(cluster: Cluster, method: str) -> None:
         "greylist.records.acts",
     ],
 )
-def test_a_limit_may_be_any_number(cluster: Cluster, method: str) -> None:
+def test_limit_argument_accepts_out_of_range_integers_and_rejects_non_numbers(cluster: Cluster, method: str) -> None:
     call = attrgetter(method)(cluster[0])
     assert call(limit=-5) == []
     assert call(limit=2**64) == call()

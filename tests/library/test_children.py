@@ -40,7 +40,7 @@ def on_a_thread_of_the_node(work: Any) -> Any:
 
 @pytest.mark.parametrize("kind", ["node", "worker"])
 @pytest.mark.parametrize("call", ["apply", "on_leader"])
-def test_the_child_of_a_callback_gets_sigpipe(cluster: Cluster, kind: str, call: str) -> None:
+def test_subprocess_started_by_a_callback_receives_sigpipe(cluster: Cluster, kind: str, call: str) -> None:
     host = cluster[0] if kind == "node" else cluster.worker(0)
     codes: queue.Queue[int] = queue.Queue()
     if call == "apply":
@@ -50,18 +50,18 @@ def test_the_child_of_a_callback_gets_sigpipe(cluster: Cluster, kind: str, call:
     assert codes.get(timeout=PATIENCE_SECONDS) == -signal.SIGPIPE
 
 
-def test_the_child_of_a_hook_gets_sigpipe() -> None:
+def test_subprocess_started_by_a_hook_receives_sigpipe() -> None:
     hook = Hook("extension", "status", is_built_in=True)
     assert on_a_thread_of_the_node(lambda: hook.ask(run_child)) == -signal.SIGPIPE
 
 
-def test_the_command_for_alarms_gets_sigpipe() -> None:
+def test_alarm_command_receives_sigpipe() -> None:
     change: Any = SimpleNamespace(alarm=SimpleNamespace(to_value=dict, title=""), is_raised=False, message="")
     command = f"exec /bin/bash -c '{ENDS_AT_SIGPIPE}'"
     assert on_a_thread_of_the_node(lambda: run_command(command, change, "", "")) == f"exit status {-signal.SIGPIPE}"
 
 
-def test_an_earlier_sigpipe_is_dropped_and_the_thread_is_protected_again() -> None:
+def test_allowing_sigpipe_drops_a_pending_signal_and_restores_the_mask() -> None:
     received = []
 
     def work() -> set[Any]:
@@ -78,7 +78,7 @@ def test_an_earlier_sigpipe_is_dropped_and_the_thread_is_protected_again() -> No
     assert not received
 
 
-def test_the_signal_stays_blocked_if_it_would_end_the_process() -> None:
+def test_sigpipe_stays_blocked_if_it_would_kill_the_process() -> None:
     def work() -> set[Any]:
         with allowing_sigpipe():
             return set(signal.pthread_sigmask(signal.SIG_BLOCK, []))

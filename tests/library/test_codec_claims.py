@@ -11,7 +11,7 @@ from tests.support.helpers import cpu_seconds
 
 
 @pytest.mark.parametrize("marker", [b"\xdd", b"\xdf"])
-def test_claims_cost_no_more_than_the_bytes_that_are_there(marker: bytes) -> None:
+def test_inflated_container_lengths_are_rejected_quickly(marker: bytes) -> None:
     size = 10_000
     claim = marker + (size if marker == b"\xdd" else size // 2).to_bytes(4, "big")
     data = claim * 1_000 + b"\xc0" * (size - 5_000)
@@ -24,7 +24,7 @@ def test_claims_cost_no_more_than_the_bytes_that_are_there(marker: bytes) -> Non
     assert cpu_seconds(refuse) < 0.025, "each took 50 ms"
 
 
-def test_what_is_whole_is_read_as_before() -> None:
+def test_unpack_accepts_complete_data_and_rejects_truncated_or_trailing_bytes() -> None:
     value = [list(range(1_000)), {str(n): [n, b"x" * n] for n in range(300)}, "text" * 500]
     assert unpack(pack(value)) == value
     for data in (pack(value)[:-1], pack(value) + b"\x00"):
@@ -37,7 +37,7 @@ def test_what_is_whole_is_read_as_before() -> None:
     [b"\x01" + b"a secret" * 1_000, b"\xa9a secret\xff", b"\xda\xff\xffa secret"],
     ids=["left over", "no text", "torn"],
 )
-def test_what_is_malformed_is_not_repeated_in_the_error(data: bytes) -> None:
+def test_decode_error_does_not_leak_the_payload(data: bytes) -> None:
     """Errors of what others have sent go to logs."""
     with pytest.raises(FrameError) as caught:
         unpack(data)
@@ -45,7 +45,7 @@ def test_what_is_malformed_is_not_repeated_in_the_error(data: bytes) -> None:
     assert len(str(caught.value)) < 200
 
 
-def test_a_value_that_cannot_be_packed_leaves_nothing_in_the_next() -> None:
+def test_failed_pack_does_not_corrupt_the_next_one() -> None:
     with pytest.raises(TypeError):
         pack(["begun", object()])
     assert [pack(1), pack(2)] == [b"\x01", b"\x02"]

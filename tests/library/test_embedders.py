@@ -51,7 +51,7 @@ def callers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Node, Wo
         yield service.node, worker
 
 
-def test_a_query_has_one_time(callers: tuple[Node, Worker]) -> None:
+def test_query_sees_a_single_timestamp(callers: tuple[Node, Worker]) -> None:
     node, _ = callers
     times: set[int] = set()
 
@@ -73,7 +73,7 @@ def test_tables_are_usable_only_within_their_query(callers: tuple[Node, Worker])
             caller.query("echo", lambda tables, _: pool.submit(tables.scan, "t").result())
 
 
-def test_a_command_is_copied_at_the_call(callers: tuple[Node, Worker]) -> None:
+def test_submit_copies_its_command(callers: tuple[Node, Worker]) -> None:
     node, command = callers[0], [0]
     results: SimpleQueue[Any] = SimpleQueue()
 
@@ -91,7 +91,7 @@ def test_a_result_is_the_same_when_retried(callers: tuple[Node, Worker]) -> None
     assert asyncio.run(node.apropose("echo", 1)) == [1]
 
 
-def test_a_defect_of_a_machine_is_told_from_its_rejections(callers: tuple[Node, Worker]) -> None:
+def test_state_machine_exception_is_distinguished_from_a_rejection(callers: tuple[Node, Worker]) -> None:
     for caller in callers:
         with pytest.raises(Rejected, match="ZeroDivisionError") as raised:
             caller.propose("echo", "defect")
@@ -100,12 +100,12 @@ def test_a_defect_of_a_machine_is_told_from_its_rejections(callers: tuple[Node, 
             caller.propose("echo", "text key")
 
 
-def test_a_listener_needs_a_machine(callers: tuple[Node, Worker]) -> None:
+def test_on_apply_rejects_an_unknown_state_machine(callers: tuple[Node, Worker]) -> None:
     with pytest.raises(Rejected, match=r"machine='ecko' is invalid.*echo"):
         callers[0].on_apply("ecko", print)
 
 
-def test_what_would_never_be_awaited_is_refused(callers: Any, tmp_path: Path) -> None:
+def test_async_function_is_rejected_as_a_synchronous_callback(callers: Any, tmp_path: Path) -> None:
     async def awaited(*_: object) -> None: ...
 
     node, worker = callers
@@ -137,7 +137,7 @@ def test_only_a_dedicated_service_tunes_its_process(
 
 
 @pytest.mark.parametrize("dedicated", [False, True])
-def test_only_a_dedicated_service_returns_free_memory_and_only_while_it_runs(tmp_path, monkeypatch, dedicated):
+def test_memory_trim_thread_runs_only_in_a_dedicated_service(tmp_path, monkeypatch, dedicated):
     def has_trimmer():
         return any(thread.name == "raftcluster-trim" for thread in threading.enumerate())
 
@@ -171,7 +171,9 @@ def join(cluster: Cluster, number: int) -> Node:
     return cluster.start(number)
 
 
-def test_three_nodes_that_were_opened_survive_the_first(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_newly_opened_nodes_are_voters_and_survive_losing_the_founder(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(node_node, "PROMOTION_SECONDS", SECONDS)
     with Cluster(tmp_path, 1) as cluster:
         for number in (1, 2):

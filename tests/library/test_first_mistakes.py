@@ -32,7 +32,7 @@ def error_of_waiting(node: Node) -> str:
     return str(caught.value)
 
 
-def test_a_forgotten_migration_is_named_and_the_quorum_is_blamed_only_when_it_is_missing(
+def test_wait_ready_error_distinguishes_a_missing_migration_from_a_lost_quorum(
     request: pytest.FixtureRequest,
 ) -> None:
     with Cluster(3, Rows, mail=False) as cluster:
@@ -59,7 +59,7 @@ def test_a_forgotten_migration_is_named_and_the_quorum_is_blamed_only_when_it_is
 
 
 @pytest.mark.parametrize(("given", "remedy"), [(7, "uuid4()"), ("order-7", "sha256"), (b"7", "os.urandom(16)")])
-def test_a_wrong_request_id_is_told_how_to_make_one(single: Cluster, given: Any, remedy: str) -> None:
+def test_invalid_request_id_error_explains_how_to_create_one(single: Cluster, given: Any, remedy: str) -> None:
     if not isinstance(given, str):
         with pytest.raises(Rejected) as caught, raftcluster.once(given):
             pass
@@ -70,7 +70,7 @@ def test_a_wrong_request_id_is_told_how_to_make_one(single: Cluster, given: Any,
         assert remedy in caught.value.remedy
 
 
-def test_status_beside_a_node_without_sockets_points_to_the_service(single: Cluster) -> None:
+def test_status_suggests_service_when_the_node_has_no_control_socket(single: Cluster) -> None:
     done = commands.run(single.path(0), "status")
     assert done.returncode == 7
     assert f"process {os.getpid()} uses {single.path(0)}" in done.stdout
@@ -93,7 +93,7 @@ def test_status_beside_a_node_without_sockets_points_to_the_service(single: Clus
         ("workers.sock", "`Node.open` alone has no sockets"),
     ],
 )
-def test_a_worker_without_a_socket_is_told_which_path_it_needs(
+def test_wrong_worker_socket_path_error_explains_the_expected_path(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str, remedy: str
 ) -> None:
     monkeypatch.chdir(tmp_path)

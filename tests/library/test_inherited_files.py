@@ -18,7 +18,7 @@ def inherited():
     return {line.partition(" ")[2] for line in listing.splitlines() if "/proc/" not in line and line[:2] != "1 "}
 
 
-def test_a_child_inherits_nothing(tmp_path):
+def test_child_process_inherits_no_node_file_descriptors(tmp_path):
     before = inherited()
     port, policy = free_ports(2)
     raftcluster.init(tmp_path / "data", cluster="mail", node="a", listen=("127.0.0.1", port))

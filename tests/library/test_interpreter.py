@@ -51,7 +51,7 @@ def test_the_help_lists_every_public_name_once():
 
 
 @pytest.mark.slow
-def test_a_fresh_interpreter_lists_every_name_and_needs_no_extra_for_it():
+def test_dir_lists_all_public_names_without_optional_dependencies():
     """Tools such as freezegun fetch every attribute that `dir` names."""
     program = """
 import inspect, rlcompleter, sys
@@ -65,13 +65,13 @@ inspect.getmembers(raftcluster)
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-def test_a_handle_completes_its_asyncio_methods(cluster):
+def test_dir_of_a_handle_includes_its_async_methods(cluster):
     limits = Limits(cluster[0])
     assert {"take", "atake", "sent"} <= set(dir(limits))
     assert all(hasattr(limits, name) for name in dir(limits) if name.startswith("a"))
 
 
-def test_a_patch_of_acall_reaches_the_methods_of_handles(cluster, monkeypatch):
+def test_patching_acall_affects_handle_methods(cluster, monkeypatch):
     async def acall(self, user):
         return user
 
@@ -79,7 +79,7 @@ def test_a_patch_of_acall_reaches_the_methods_of_handles(cluster, monkeypatch):
     assert asyncio.run(Limits(cluster[0]).take.acall("anna")) == "anna"
 
 
-def test_reprs_say_what_an_object_is(cluster):
+def test_reprs_show_the_type_name_and_state(cluster):
     node = cluster[0]
     limits = Limits(node)
     assert repr(cluster) == "<Cluster: 1 of 1 nodes running>"
@@ -99,7 +99,7 @@ def test_reprs_inside_a_command_are_the_same_on_every_node(cluster):
     assert not re.search("mx0|0x", Limits(cluster[0]).describe())
 
 
-def test_reprs_need_no_node(tmp_path):
+def test_worker_reprs_work_without_a_running_node(tmp_path):
     with raftcluster.Worker(tmp_path / "absent.sock") as worker:
         assert repr(worker) == f"<Worker '{tmp_path}/absent.sock'>"
         assert repr(worker) in repr(Limits(worker).sent)
@@ -114,7 +114,7 @@ def test_a_node_that_failed_to_open_has_a_repr(tmp_path):
     assert {repr(each) for each in nodes if isinstance(each, raftcluster.Node)} == {"<Node, not open>"}
 
 
-def test_reprs_follow_the_life_of_a_service_and_have_no_secrets(tmp_path):
+def test_reprs_reflect_the_service_state_and_hide_secrets(tmp_path):
     (port,) = free_ports(1)
     secret = "do-not-print-this-secret-anywhere-0123456789"
     (tmp_path / "secret").write_text(secret)
@@ -152,7 +152,7 @@ def test_every_method_of_a_handle_has_its_own_signature(cluster, base):
         assert inspect.signature(getattr(handle, name).acall) == expected
 
 
-def test_the_help_of_a_command_is_its_own(cluster):
+def test_help_shows_the_signature_and_docstring_of_a_command(cluster):
     limits = Limits(cluster[0])
     for each in limits.take, limits.atake, Limits:
         text = pydoc.render_doc(each, renderer=pydoc.plaintext)

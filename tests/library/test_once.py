@@ -67,7 +67,7 @@ def hold_in_task(host: Host, name: str, work: Callable[[], object]) -> int:
 
 
 @pytest.mark.parametrize("hold", [hold_in_thread, hold_in_task])
-def test_a_repeated_block_does_not_get_a_lease_that_another_holds(
+def test_retried_block_cannot_acquire_a_lease_held_elsewhere(
     cluster: Cluster, host: Host, name: str, hold: Hold
 ) -> None:
     request = os.urandom(16)
@@ -78,7 +78,7 @@ def test_a_repeated_block_does_not_get_a_lease_that_another_holds(
 
 
 @pytest.mark.parametrize("hold", [hold_in_thread, hold_in_task])
-def test_a_repeated_block_takes_and_releases_its_lease_anew_and_counts_once(host: Host, name: str, hold: Hold) -> None:
+def test_retried_block_reacquires_its_lease_and_applies_commands_once(host: Host, name: str, hold: Hold) -> None:
     request = os.urandom(16)
     tokens = []
     for _ in range(2):
@@ -90,7 +90,7 @@ def test_a_repeated_block_takes_and_releases_its_lease_anew_and_counts_once(host
     assert hold(host, name, lambda: None) > tokens[1]
 
 
-def test_a_block_that_was_refused_its_lease_gets_it_when_it_is_free(cluster: Cluster, host: Host, name: str) -> None:
+def test_retried_block_acquires_a_lease_that_was_busy_before(cluster: Cluster, host: Host, name: str) -> None:
     request = os.urandom(16)
     with cluster[1].lease(name, seconds=60), once(request), pytest.raises(LeaseHeld):
         hold_in_thread(host, name, lambda: Runs(host).add(1, name))
@@ -124,7 +124,7 @@ def test_losing_a_lease_does_not_change_the_ids_of_later_commands(host: Host, na
     assert Runs(host).get(name) == 1
 
 
-def test_a_block_that_version_0_2_began_counts_once(host: Host, name: str) -> None:
+def test_block_first_run_by_release_0_2_is_not_applied_twice(host: Host, name: str) -> None:
     request = os.urandom(16)
     with once(request):  # Version 0.2 proposed the lease's commands with the ids of the block.
         token, _ = host.propose("lease", ["acquire", name, host.id, host.name, 60_000, 0])
@@ -140,7 +140,7 @@ def test_a_block_that_version_0_2_began_counts_once(host: Host, name: str) -> No
     assert Runs(host).get(name) == 11
 
 
-def test_a_repeated_invitation_returns_a_token_that_the_cluster_knows(cluster: Cluster, name: str) -> None:
+def test_retried_invite_returns_a_valid_token(cluster: Cluster, name: str) -> None:
     node = cluster[0]
     request = os.urandom(16)
     for _ in range(2):
@@ -151,7 +151,7 @@ def test_a_repeated_invitation_returns_a_token_that_the_cluster_knows(cluster: C
     assert Runs(node).get(name) == 1
 
 
-def test_an_id_answers_for_no_other_object_at_any_node(cluster: Cluster, host: Host, name: str) -> None:
+def test_request_id_reused_for_another_object_is_rejected(cluster: Cluster, host: Host, name: str) -> None:
     request = os.urandom(16)
     waiting = len(Jobs(host))
     with once(request):
@@ -167,7 +167,7 @@ def test_an_id_answers_for_no_other_object_at_any_node(cluster: Cluster, host: H
         assert Runs(host).add(700, name) == 1, "other arguments alone are a repetition"
 
 
-def test_an_id_answers_for_no_other_method(host: Host, name: str) -> None:
+def test_request_id_reused_for_another_method_is_rejected(host: Host, name: str) -> None:
     request = os.urandom(16)
     with once(request):
         number = Jobs(host).put(name)
@@ -181,7 +181,7 @@ def test_an_id_answers_for_no_other_method(host: Host, name: str) -> None:
 
 
 @pytest.mark.parametrize("second_node", [0, 1])
-def test_of_two_calls_that_are_under_way_with_one_id_one_is_refused(
+def test_only_one_of_two_concurrent_calls_with_the_same_id_is_applied(
     cluster: Cluster, name: str, second_node: int
 ) -> None:
     request = os.urandom(16)
@@ -198,7 +198,7 @@ def test_of_two_calls_that_are_under_way_with_one_id_one_is_refused(
     assert is_applied == is_refused[::-1]
 
 
-def test_a_restarted_node_knows_the_first_use_from_its_log(cluster: Cluster, name: str) -> None:
+def test_request_id_reuse_is_detected_after_a_restart(cluster: Cluster, name: str) -> None:
     request = os.urandom(16)
     with once(request):
         Runs(cluster[2]).add(1, name)
@@ -210,7 +210,7 @@ def test_a_restarted_node_knows_the_first_use_from_its_log(cluster: Cluster, nam
         assert Runs(node).add(1, name) == 1
 
 
-def test_a_retry_that_need_not_upload_its_value_gets_the_first_result(host: Host, name: str) -> None:
+def test_retried_set_of_a_large_value_returns_the_original_revision(host: Host, name: str) -> None:
     request = os.urandom(16)
     value = os.urandom(300_000)
     revisions = []
@@ -221,7 +221,7 @@ def test_a_retry_that_need_not_upload_its_value_gets_the_first_result(host: Host
     assert revisions[0] == revisions[1]
 
 
-def test_a_text_is_the_id_that_its_hash_is(host: Host, name: str) -> None:
+def test_string_request_id_is_equivalent_to_its_hash(host: Host, name: str) -> None:
     for request in (f"<{name}@example.net>", hashlib.sha256(f"<{name}@example.net>".encode()).digest()[:16]):
         with once(request):
             assert Runs(host).add(1, name) == 1
@@ -230,7 +230,7 @@ def test_a_text_is_the_id_that_its_hash_is(host: Host, name: str) -> None:
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
-def test_the_ids_end_at_a_fork(cluster: Cluster, name: str) -> None:
+def test_forked_child_does_not_inherit_request_ids(cluster: Cluster, name: str) -> None:
     runs = Runs(cluster.worker(0))
     with once(name):
         for _ in range(2):
@@ -240,7 +240,7 @@ def test_the_ids_end_at_a_fork(cluster: Cluster, name: str) -> None:
         assert runs.add(1, name) == 3
 
 
-def test_the_ids_end_with_the_block(host: Host, name: str) -> None:
+def test_task_running_after_the_block_does_not_use_its_request_ids(host: Host, name: str) -> None:
     async def attempt() -> int:
         with once(name):
             task = asyncio.create_task(Runs(host).aadd(1, name))
@@ -249,7 +249,7 @@ def test_the_ids_end_with_the_block(host: Host, name: str) -> None:
     assert [asyncio.run(attempt()) for _ in range(2)] == [1, 2]
 
 
-def test_a_call_keeps_its_id_if_its_task_leaves_the_block_first(cluster: Cluster, name: str, monkeypatch) -> None:
+def test_call_keeps_its_request_id_after_its_caller_times_out(cluster: Cluster, name: str, monkeypatch) -> None:
     config = cluster[0].config
     left = threading.Event()
     monkeypatch.setattr(config._typed, "check", lambda *_: left.wait())
@@ -266,7 +266,7 @@ def test_a_call_keeps_its_id_if_its_task_leaves_the_block_first(cluster: Cluster
 
 
 @pytest.mark.parametrize("has_own_block", [False, True])
-def test_tasks_that_share_a_block_are_told_the_cure(host: Host, name: str, has_own_block: bool, caplog) -> None:
+def test_tasks_sharing_a_once_block_log_a_warning(host: Host, name: str, has_own_block: bool, caplog) -> None:
     async def count(user: str) -> None:
         with once(f"{name}/{user}") if has_own_block else nullcontext():
             await Runs(host).aadd(1, name)
@@ -282,7 +282,7 @@ def test_tasks_that_share_a_block_are_told_the_cure(host: Host, name: str, has_o
 
 @pytest.mark.slow
 @pytest.mark.parametrize("changes", [0, 1])
-def test_a_repeated_rollback_has_its_first_result(host: Host, name: str, changes: int) -> None:
+def test_retried_rollback_returns_the_original_result(host: Host, name: str, changes: int) -> None:
     revision = host.config.set(f"{name}/a", 0)
     for _ in range(changes):
         host.config.set(f"{name}/a", 1)
@@ -295,7 +295,7 @@ def test_a_repeated_rollback_has_its_first_result(host: Host, name: str, changes
 
 
 @pytest.mark.slow
-def test_submit_counts_once(host: Host, name: str) -> None:
+def test_retried_submit_is_applied_once(host: Host, name: str) -> None:
     results = SimpleQueue()
     for _ in range(2):
         with once(name):

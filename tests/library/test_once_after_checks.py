@@ -39,7 +39,7 @@ def attempt(request, call, *arguments, **named):
         return call(*arguments, **named)
 
 
-def test_a_transaction_that_compares_a_large_value(cluster, host, name):
+def test_retried_transaction_on_a_large_value_returns_the_original_result(cluster, host, name):
     large = "x" * 70_000
     host.config.set(name, large)
     transaction = ([(name, "value", large)], [("set", name, large + "y")])
@@ -51,7 +51,7 @@ def test_a_transaction_that_compares_a_large_value(cluster, host, name):
     assert host.config.revision() == first
 
 
-def test_a_value_that_a_validator_refuses_by_now(host, name):
+def test_retried_set_succeeds_even_if_a_validator_now_rejects_the_value(host, name):
     host.config.register(name, Range)
     first = attempt(name, host.config.set, f"{name}/low", 7)
     host.config.transact([], [("set", f"{name}/low", 1), ("set", f"{name}/high", 3)])
@@ -60,14 +60,14 @@ def test_a_value_that_a_validator_refuses_by_now(host, name):
     assert host.config.load(name) == Range(1, 3)
 
 
-def test_a_value_that_the_schema_refuses_by_now(host, name):
+def test_retried_set_succeeds_even_if_the_schema_now_rejects_the_value(host, name):
     first = attempt(name, host.config.set, f"{name}/low", "text")
     host.config.delete(f"{name}/low")
     host.config.register(name, Range)
     assert attempt(name, host.config.set, f"{name}/low", "text") == first
 
 
-def test_a_refusal_before_the_proposal_leaves_the_id_unused(host, name):
+def test_validation_failure_does_not_consume_the_request_id(host, name):
     host.config.register(name, Range)
     with pytest.raises(InvalidValue):
         attempt(name, host.config.set, f"{name}/low", 9)
@@ -76,7 +76,7 @@ def test_a_refusal_before_the_proposal_leaves_the_id_unused(host, name):
     assert host.config.load(name) == Range(9, 10)
 
 
-def test_the_changes_of_a_shared_file(cluster, name):
+def test_retried_shared_file_changes_return_the_original_results(cluster, name):
     files = cluster[0].files
     put = attempt(name, files.put, "a.txt", "example.org\n", expect_revision=0)
     assert attempt(name, files.put, "a.txt", "example.org\n", expect_revision=0) == put
@@ -86,7 +86,7 @@ def test_the_changes_of_a_shared_file(cluster, name):
     assert attempt(f"restore {name}", files.rollback, put.revision, "a.txt") == restored
 
 
-def test_the_drop_of_an_imported_list(host, name, tmp_path):
+def test_retried_list_drop_returns_the_original_result(host, name, tmp_path):
     lists = host.greylist.lists
     (tmp_path / "clients").write_text("192.0.2.1\n")
     lists.load(tmp_path / "clients")
@@ -97,7 +97,7 @@ def test_the_drop_of_an_imported_list(host, name, tmp_path):
 
 
 @pytest.mark.slow
-def test_the_renaming_and_the_removal_of_a_member():
+def test_retried_member_rename_and_removal_return_the_same_member():
     with Cluster(3, mail=False, replay=False) as cluster:
         members = cluster[0].members
         renamed = attempt("rename", members.rename, "mx2", "spare")

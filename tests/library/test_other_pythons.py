@@ -53,18 +53,18 @@ def run(program: str, *arguments: object) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.slow
-def test_a_node_runs_without_the_names_for_memory_files(tmp_path: Path) -> None:
+def test_node_runs_on_a_python_built_without_memfd(tmp_path: Path) -> None:
     done = run(OLD_BUILD + NODE, tmp_path / "node", *free_ports(1))
     assert done.returncode == 0, done.stderr
 
 
-def test_a_key_stays_in_sealed_memory_without_them() -> None:
+def test_key_file_is_sealed_on_a_python_built_without_memfd() -> None:
     done = run(OLD_BUILD + MEMORY_FILE)
     assert done.returncode == 0, done.stderr
 
 
 @pytest.mark.parametrize("statement", ["from raftcluster import Node", "from raftcluster import backup"])
-def test_an_import_that_fails_names_its_cause(statement: str) -> None:
+def test_import_error_includes_its_cause(statement: str) -> None:
     last = run(f"import asyncio, queue, time; del time.monotonic; {statement}").stderr.splitlines()[-1]
     assert last.startswith("ImportError: raftcluster.")
     assert "cannot be imported: module 'time' has no attribute" in last

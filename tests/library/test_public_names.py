@@ -9,7 +9,7 @@ from pathlib import Path
 import raftcluster
 
 
-def test_the_names_that_type_checkers_see_are_those_of_the_package() -> None:
+def test_type_checking_imports_match_the_runtime_exports() -> None:
     tree = ast.parse(Path(raftcluster.__file__).read_text())
     imports = [node for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)]
     homes = {alias.name: node.module for node in imports for alias in node.names if alias.asname == alias.name}

@@ -54,7 +54,7 @@ HELD = [b"i" * 16, ENVELOPE.values(), b"d" * 32, 10, "ref", "", 100_000, "mx1", 
         ("quarantine", ["capture", SIGN, *HELD[1:]]),
     ],
 )
-def test_a_refusal_quotes_in_the_same_words_with_every_python(machine: str, command: Any) -> None:
+def test_rejection_messages_escape_non_ascii_characters(machine: str, command: Any) -> None:
     """A refusal is kept in the ring, which is part of the tables and of their hash, so its text must not vary.
 
     `repr` escapes only the characters that the interpreter's version of Unicode does not know; `ascii` escapes both

@@ -29,14 +29,14 @@ def public_parameters() -> Iterator[tuple[str, inspect.Parameter]]:
                 yield from ((name, one) for one in inspect.signature(each).parameters.values())
 
 
-def test_the_typed_settings_are_those_of_the_node() -> None:
+def test_node_settings_type_matches_the_node_constructor() -> None:
     accepted = get_type_hints(Node.__init__)
     assert get_type_hints(NodeSettings) == {
         name: accepted[name] for name in accepted.keys() - {"path", "product", "return"}
     }
 
 
-def test_no_call_takes_keywords_of_any_name() -> None:
+def test_no_public_function_takes_untyped_kwargs() -> None:
     found = {name: each.annotation for name, each in public_parameters() if each.kind is each.VAR_KEYWORD}
     assert found == {"Node.open": "Unpack[NodeSettings]", "Service.__init__": "Unpack[NodeSettings]"}
 
@@ -58,7 +58,7 @@ RELEASED_DURATIONS = {
 POINTS_IN_TIME = ("since", "until", "before", "moment")
 
 
-def test_a_new_duration_is_called_deadline_or_lifetime() -> None:
+def test_new_duration_parameters_are_named_deadline_or_lifetime() -> None:
     others = {
         f"{function}({each.name})"
         for function, each in public_parameters()

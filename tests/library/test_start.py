@@ -180,7 +180,7 @@ def ask_policy_server(node: Node, mail: dict[str, str]) -> str:
         return postfix.ask(client_address=mail["client"], recipient=mail["recipient"])
 
 
-def test_each_call_has_a_case(site: Path) -> None:
+def test_startup_cases_cover_every_public_call(site: Path) -> None:
     tried = {*cases.NEEDS_NOTHING, *cases.NEEDS_DATA, *cases.NEEDS_QUORUM, *cases.CHECKS, *cases.WAITS}
     left_out = {*chain(*cases.LEFT_OUT.values())}
     with started(site, "empty") as (node, worker):
@@ -192,7 +192,7 @@ def test_each_call_has_a_case(site: Path) -> None:
 
 
 @pytest.mark.parametrize("name", HOSTS)
-def test_a_call_fails_only_if_it_lacks_what_it_needs(site: Path, name: str) -> None:
+def test_call_fails_at_startup_only_if_it_needs_missing_data_or_a_quorum(site: Path, name: str) -> None:
     possible = cases.NEEDS_NOTHING + (cases.NEEDS_DATA if name in WITH_DATA else [])
     impossible = [path for path in cases.NEEDS_DATA + cases.NEEDS_QUORUM if path not in possible]
     with started(site, name) as hosts:
@@ -252,7 +252,7 @@ WAITERS: dict[str, list[Callable[[Any], Any]]] = {
 
 
 @pytest.mark.parametrize("name", HOSTS)
-def test_waits_and_callbacks_outlast_the_start(site: Path, name: str) -> None:
+def test_waits_and_callbacks_started_without_a_quorum_complete_once_it_forms(site: Path, name: str) -> None:
     table = site / "files" / "hosts.txt"
     table.parent.mkdir()
     table.write_text("from before the start\n")
@@ -277,7 +277,7 @@ def test_waits_and_callbacks_outlast_the_start(site: Path, name: str) -> None:
             worker.close()
 
 
-def test_closing_ends_a_subscription_that_waits_for_its_start(site: Path) -> None:
+def test_close_ends_a_subscription_that_is_waiting_for_startup(site: Path) -> None:
     with ThreadPoolExecutor(4) as threads, started(site, "empty") as (node, worker), short_deadlines():
         for host in (worker, node):
             with host.notifications.subscribe("pager") as subscription:
@@ -291,7 +291,7 @@ def test_closing_ends_a_subscription_that_waits_for_its_start(site: Path) -> Non
 
 
 @pytest.mark.parametrize("action", ["pass", "defer"])
-def test_without_data_a_new_worker_follows_its_argument(site: Path, action: str) -> None:
+def test_new_worker_of_an_empty_node_uses_its_on_unavailable_argument(site: Path, action: str) -> None:
     with started(site, "empty", on_unavailable=action) as (node, worker):
         for mail in (MAIL, TO_ROLE):
             assert {(each.action, each.degraded) for each in verdicts(worker, mail)} == {(action, True)}
@@ -301,7 +301,7 @@ def test_without_data_a_new_worker_follows_its_argument(site: Path, action: str)
         assert worker.greylist.check(**MAIL).action == action
 
 
-def test_without_data_a_worker_keeps_what_it_knew(site: Path) -> None:
+def test_worker_of_an_empty_node_keeps_its_last_known_settings(site: Path) -> None:
     with started(site, "voter"):
         pass
     with started(site, "empty") as (_, worker):
@@ -309,13 +309,13 @@ def test_without_data_a_worker_keeps_what_it_knew(site: Path) -> None:
         assert worker.about()["host"] == "empty"  # An application's facts may describe the running process.
 
 
-def test_without_data_a_worker_of_release_0_6_is_not_told_to_defer(site: Path) -> None:
+def test_empty_node_advertises_pass_as_the_fallback_for_release_0_6_workers(site: Path) -> None:
     with started(site, "empty") as (_, worker):
         action, _, _ = worker.about()["without"]
     assert action == "pass"
 
 
-def test_without_data_postfix_gets_no_answer(site: Path) -> None:
+def test_empty_node_closes_policy_connections_without_replying(site: Path) -> None:
     with started(site, "empty") as (node, _):
         for mail in (MAIL, TO_ROLE):
             with pytest.raises(EOFError):
@@ -325,7 +325,7 @@ def test_without_data_postfix_gets_no_answer(site: Path) -> None:
             assert ask_policy_server(node, ALLOWED) == "DUNNO"
 
 
-def test_without_data_the_node_defers_all_but_authenticated_mail(site: Path) -> None:
+def test_empty_node_defers_all_but_authenticated_mail(site: Path) -> None:
     with started(site, "empty") as (node, worker):
         for mail in (MAIL, TO_ROLE):
             assert {(each.action, each.degraded) for each in verdicts(node, mail)} == {("defer", True)}
@@ -339,7 +339,7 @@ def test_without_data_the_node_defers_all_but_authenticated_mail(site: Path) -> 
     assert answers.get_nowait().degraded
 
 
-def test_a_check_that_has_waited_for_the_data_follows_the_clusters_rules(site: Path) -> None:
+def test_check_submitted_before_the_first_sync_uses_the_cluster_settings(site: Path) -> None:
     answers: SimpleQueue[Verdict] = SimpleQueue()
     with started(site, "empty") as (node, worker):
         for host, mail in product((node, worker), (ALLOWED, TO_ROLE)):
@@ -352,7 +352,7 @@ def test_a_check_that_has_waited_for_the_data_follows_the_clusters_rules(site: P
 
 
 @pytest.mark.parametrize("name", WITH_DATA)
-def test_with_data_checks_follow_the_stored_settings_and_lists(site: Path, name: str) -> None:
+def test_checks_without_a_quorum_use_the_stored_settings_and_lists(site: Path, name: str) -> None:
     with started(site, name) as (node, worker):
         for host in (node, worker):
             assert {(each.action, each.text) for each in verdicts(host, TO_ROLE)} == {("defer", "Later")}
@@ -362,7 +362,7 @@ def test_with_data_checks_follow_the_stored_settings_and_lists(site: Path, name:
 
 
 @pytest.mark.parametrize("has_mail", [True, False])
-def test_a_founder_serves_its_first_calls(tmp_path: Path, has_mail: bool) -> None:
+def test_single_node_serves_calls_immediately_after_open(tmp_path: Path, has_mail: bool) -> None:
     raftcluster.init(tmp_path, cluster="new", node="mx1", listen=("127.0.0.1", *free_ports(1)), mail=has_mail)
     for _ in ("first start", "restart"):
         with Node.open(tmp_path, ready_seconds=0) as node:

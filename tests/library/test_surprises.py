@@ -56,12 +56,12 @@ def test_a_command_gets_a_copy_of_a_mutable_default(cluster):
         assert batch.call() == [["b"], ["c"]]
 
 
-def test_a_class_that_is_defined_again_gets_a_warning(cluster, caplog):
+def test_redefining_a_replicated_class_logs_a_warning(cluster, caplog):
     define_visits()(cluster[0])
     assert "Visits was defined again" in caplog.text
 
 
-def test_a_handle_says_how_another_process_gets_one(cluster):
+def test_sending_a_handle_to_another_process_fails_with_a_hint(cluster):
     reader, writer = multiprocessing.Pipe()
     with reader, writer, pytest.raises(TypeError, match=r"make Tags\(Worker\(path\)\) there"):
         writer.send(Tags(cluster.worker(0)))
@@ -70,12 +70,12 @@ def test_a_handle_says_how_another_process_gets_one(cluster):
 @pytest.mark.parametrize(
     ("model", "fields"), [(Dates, "dates/until"), (Networks, "networks/networks, networks/subject")]
 )
-def test_register_names_the_fields_that_the_nodes_cannot_check(cluster, caplog, model, fields):
+def test_register_warns_about_fields_that_nodes_cannot_validate(cluster, caplog, model, fields):
     cluster.worker(0).config.register(model.__name__.lower(), model)
     assert f"only this process can check {fields}, so" in caplog.text
 
 
-def test_a_worker_that_has_never_reached_its_node_gives_a_verdict_for_each_valid_check(tmp_path):
+def test_unconnected_worker_returns_a_degraded_verdict_and_rejects_invalid_input(tmp_path):
     mail = {"sender": "j\udcfcrgen@example.net", "recipient": "b@example.org"}
     with Worker(tmp_path / "absent.sock", patience=0) as worker:
         verdict = worker.greylist.check(client="192.0.2.7", **mail)
@@ -85,7 +85,7 @@ def test_a_worker_that_has_never_reached_its_node_gives_a_verdict_for_each_valid
 
 
 @pytest.mark.parametrize("kind", ["node", "worker"])
-def test_a_local_read_does_not_wait_behind_changes_without_a_quorum(kind):
+def test_local_read_is_not_blocked_by_writes_waiting_for_a_quorum(kind):
     async def read_beside_changes(host):
         changes = [asyncio.create_task(host.notifications.apublish("info", "x", deadline=600)) for _ in range(40)]
         await asyncio.sleep(0)

@@ -143,7 +143,7 @@ def waiters(lines: Lines) -> int:
 
 
 @pytest.mark.slow
-def test_a_thousand_tasks_wait_without_threads_or_reads_and_all_are_served(
+def test_thousand_waiting_tasks_complete_without_threads_or_polling(
     host: Node | Worker, looks: list[object], started: list[str]
 ) -> None:
     jobs = Jobs(host)
@@ -174,7 +174,7 @@ def test_a_thousand_tasks_wait_without_threads_or_reads_and_all_are_served(
     run_without_threads(work, progress=lambda: len(turns))
 
 
-def test_waiters_who_can_all_be_served_leave_room_for_other_reads() -> None:
+def test_ready_waiters_use_at_most_half_of_the_concurrent_call_limit() -> None:
     lines = Lines()
     under_way: set[object] = set()
     crowds: list[int] = []
@@ -197,7 +197,7 @@ def test_waiters_who_can_all_be_served_leave_room_for_other_reads() -> None:
     assert 1 < max(crowds) <= CALLS_AT_ONCE // 2
 
 
-def test_many_watches_and_reads_take_no_thread(host: Node | Worker, started: list[str]) -> None:
+def test_async_watches_and_reads_start_no_threads(host: Node | Worker, started: list[str]) -> None:
     notes = Notes(host)
 
     async def work() -> None:
@@ -215,7 +215,7 @@ def test_many_watches_and_reads_take_no_thread(host: Node | Worker, started: lis
     run_without_threads(work)
 
 
-def test_many_watches_of_the_configuration_and_subscriptions_take_no_thread(
+def test_async_config_watches_and_subscriptions_start_no_threads(
     cluster: Cluster, host: Node | Worker, started: list[str]
 ) -> None:
     """There are more of them than a node has threads for streams, or takes calls of one worker."""
@@ -253,16 +253,14 @@ def test_many_watches_of_the_configuration_and_subscriptions_take_no_thread(
     run_without_threads(work)
 
 
-def test_a_watch_that_trails_by_more_than_its_window_gets_every_change(host: Node | Worker) -> None:
+def test_watch_lagging_beyond_its_window_receives_every_change(host: Node | Worker) -> None:
     notes = Notes(host)
     with notes.table.watch() as changes:
         notes.update({f"key {number}": number for number in range(200)})
         assert [next(changes).value for _ in range(200)] == list(range(200))
 
 
-def test_a_watch_outlasts_a_node_that_does_not_answer_in_time(
-    cluster: Cluster, host: Node | Worker, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_watch_survives_a_node_timeout(cluster: Cluster, host: Node | Worker, monkeypatch: pytest.MonkeyPatch) -> None:
     failed: list[object] = []
 
     def time_out(*_: object) -> None:
@@ -278,7 +276,7 @@ def test_a_watch_outlasts_a_node_that_does_not_answer_in_time(
         assert change.result(PATIENCE_SECONDS).key == "late"
 
 
-def test_threads_are_woken_by_the_change(host: Node | Worker, looks: list[object]) -> None:
+def test_blocked_threads_wake_on_lease_release_and_queue_put(host: Node | Worker, looks: list[object]) -> None:
     jobs = Jobs(host)
     second = host.lease("lock", wait=LONG)
     with ThreadPoolExecutor() as pool:
@@ -293,7 +291,7 @@ def test_threads_are_woken_by_the_change(host: Node | Worker, looks: list[object
     assert jobs.acknowledge(ident)
 
 
-def test_a_waiter_gets_an_item_that_comes_back_by_itself_or_by_a_leap_of_time(
+def test_waiter_receives_an_item_whose_delivery_expired(
     cluster: Cluster, host: Node | Worker, looks: list[object]
 ) -> None:
     jobs = Jobs(host)
@@ -322,14 +320,14 @@ def test_waiters_are_woken_by_the_end_of_a_delay_without_polling(host: Node | Wo
     assert jobs.acknowledge(ident)
 
 
-def test_a_subclass_whose_readiness_depends_on_the_time_is_still_asked(cluster: Cluster) -> None:
+def test_waiter_polls_a_queue_subclass_with_time_based_readiness(cluster: Cluster) -> None:
     timed = Timed(cluster[0])
     ident = timed.put(round(timed.now * 1000) + 200)
     assert run_without_threads(timed.aget).id == ident
 
 
 @pytest.mark.parametrize("by_the_loop", [False, True], ids=["cancelled", "at the end of asyncio.run"])
-def test_a_task_that_is_cancelled_while_it_is_served_keeps_nothing(
+def test_canceled_task_releases_its_lease_and_queue_item(
     host: Node | Worker, monkeypatch: pytest.MonkeyPatch, by_the_loop: bool
 ) -> None:
     jobs = Jobs(host)
@@ -364,7 +362,7 @@ def test_a_task_that_is_cancelled_while_it_is_served_keeps_nothing(
     assert jobs.acknowledge(ident)
 
 
-def test_the_line_goes_on_when_its_first_is_cancelled_or_gives_up(host: Node | Worker, looks: list[object]) -> None:
+def test_next_waiter_is_served_after_earlier_ones_cancel_or_time_out(host: Node | Worker, looks: list[object]) -> None:
     jobs = Jobs(host)
 
     async def work() -> None:
@@ -379,7 +377,7 @@ def test_the_line_goes_on_when_its_first_is_cancelled_or_gives_up(host: Node | W
     run_without_threads(work)
 
 
-def test_a_callback_of_the_node_is_refused_a_place_in_the_line(cluster: Cluster) -> None:
+def test_blocking_get_inside_a_node_callback_is_rejected(cluster: Cluster) -> None:
     node = cluster[0]
     with ThreadPoolExecutor() as pool:
         taker = pool.submit(Jobs(node).get, LONG)
@@ -392,7 +390,7 @@ def test_a_callback_of_the_node_is_refused_a_place_in_the_line(cluster: Cluster)
 
 
 @pytest.mark.slow
-def test_a_worker_polls_a_node_that_announces_no_changes(
+def test_worker_polls_a_node_without_change_notifications(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Such is a node of release 0.2, which also lacks the queue's read for waiters."""
@@ -447,7 +445,7 @@ def start_waiters(pool: Executor, host: Node | Worker) -> list[Any]:
 
 
 @pytest.mark.slow
-def test_waits_outlast_the_loss_of_the_quorum_and_a_restart_of_the_workers_node() -> None:
+def test_waits_survive_quorum_loss_and_a_node_restart() -> None:
     with ThreadPoolExecutor(8) as pool, open_cluster(3) as cluster:
         leader = cluster.leader()
         staying, restarted = {0, 1, 2} - {leader}
@@ -468,7 +466,7 @@ def test_waits_outlast_the_loss_of_the_quorum_and_a_restart_of_the_workers_node(
 
 
 @pytest.mark.slow
-def test_waits_end_with_their_worker_and_with_their_node() -> None:
+def test_waits_raise_when_their_worker_or_node_stops() -> None:
     with ThreadPoolExecutor(8) as pool, open_cluster(1) as cluster:
         assert cluster[0].lease("lock", seconds=3600).acquire()
         worker = cluster.worker(0)

@@ -91,12 +91,12 @@ def test_each_node_of_a_test_cluster_has_its_own_extension(mail: bool) -> None:
         assert [Visits(node).add("home") for node in cluster] == [1, 2]
 
 
-def test_a_test_cluster_refuses_an_extension_that_its_nodes_would_share() -> None:
+def test_testing_cluster_rejects_a_shared_extension_instance() -> None:
     with pytest.raises(Rejected, match=r"its own instance .* extensions=\[Statistics\]"):
         Cluster(2, mail=False, extensions=[Statistics()])
 
 
-def test_every_call_of_the_mail_extensions_is_known_as_one() -> None:
+def test_every_mail_extension_call_maps_to_a_mail_feature() -> None:
     names = [call.name for extension in load_mail() for call in extension.calls]
     assert "greylist.settings" in names
     assert [name for name in names if mail_feature_of(name) is None] == []
@@ -126,20 +126,20 @@ CLIENT_CALLS: dict[str, Callable[[Client], object]] = {
 
 
 @pytest.mark.parametrize("name", WORKER_CALLS)
-def test_a_worker_is_told_that_there_is_no_mail(path: Path, name: str) -> None:
+def test_worker_mail_calls_are_rejected(path: Path, name: str) -> None:
     with Worker(path / "workers.sock") as worker, pytest.raises(Refusal, match="jobs was created without mail") as told:
         WORKER_CALLS[name](worker)
     assert told.value.code == "without-mail"
 
 
 @pytest.mark.parametrize("name", CLIENT_CALLS)
-def test_a_client_is_told_that_there_is_no_mail(path: Path, name: str) -> None:
+def test_client_mail_calls_are_rejected(path: Path, name: str) -> None:
     with pytest.raises(Refusal, match="jobs was created without mail") as told:
         CLIENT_CALLS[name](Client(path / "control.sock"))
     assert told.value.code == "without-mail"
 
 
-def test_a_misspelt_call_is_not_blamed_on_mail(path: Path) -> None:
+def test_unknown_method_error_does_not_mention_mail(path: Path) -> None:
     with pytest.raises(Rejected, match=r"no method quota\.usde") as told:
         Client(path / "control.sock").call("quota.usde")
     assert "mail" not in str(told.value)

@@ -100,7 +100,7 @@ def run_at_both(steps: list[Step], node: Any, worker: Any, request: bytes, rando
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_results_errors_and_effects_are_those_of_the_node(seed: int) -> None:
+def test_worker_and_node_give_the_same_results_errors_and_effects(seed: int) -> None:
     print(f"SEED={seed}")
     random = Random(seed)
     deck = [path for _ in range(SEQUENCES * STEPS // len(paths()) + 1) for path in paths()]
@@ -127,7 +127,7 @@ def logged_by_program(node: Any) -> list[Any]:
 
 
 @pytest.mark.parametrize("is_awaited", [False, True], ids=["blocking", "asyncio"])
-def test_large_and_unusual_values_fare_as_at_the_node(is_awaited: bool) -> None:
+def test_worker_and_node_handle_large_and_unusual_values_identically(is_awaited: bool) -> None:
     reads = [
         Step("config.get", {"key": "large/0"}),
         Step("config.history", {"key": "a/b"}),

@@ -131,7 +131,7 @@ def test_outcomes_and_stored_rows_equal_those_of_single_calls():
     assert host.proposals < 12
 
 
-def test_calls_may_name_different_parameters_or_none():
+def test_calls_in_a_batch_can_use_different_parameters():
     bank, host = handle(Bank)
     batch = bank.book.batch()
     batch.add("anna")
@@ -146,7 +146,7 @@ def test_calls_may_name_different_parameters_or_none():
     assert len(set(filled(bank.draw, [()] * 5).call())) == 5
 
 
-def test_a_bad_argument_is_refused_where_it_is_added_and_the_others_stay():
+def test_add_rejects_a_bad_argument_and_keeps_the_other_calls():
     bank, _ = handle(Bank)
     batch = filled(bank.book, [("anna", 1)])
     with pytest.raises(Rejected, match=r"bank\.book: amount: str where int is expected"):
@@ -199,7 +199,7 @@ def test_an_empty_batch_needs_no_cluster():
     assert submitted(bank.book.batch()) == []
 
 
-def test_a_batch_that_was_sent_is_not_applied_again_and_takes_no_more_calls():
+def test_sent_batch_is_not_reapplied_and_rejects_new_calls():
     bank, _ = handle(Bank)
     batch = filled(bank.book, [("anna",)])
     assert batch.call() == [1]
@@ -209,7 +209,7 @@ def test_a_batch_that_was_sent_is_not_applied_again_and_takes_no_more_calls():
     assert bank.total() == 1
 
 
-def test_only_a_command_of_a_handle_has_a_batch():
+def test_batch_is_available_only_for_commands_on_a_handle():
     class Nested(Bank, name="nested"):
         @command
         def inside(self) -> None:
@@ -234,7 +234,7 @@ def test_only_a_command_of_a_handle_has_a_batch():
         (3, OutcomeUnknown("no result"), OutcomeUnknown),
     ],
 )
-def test_an_interrupted_batch_goes_on_where_it_has_stopped(monkeypatch, send, number, error, raised):
+def test_interrupted_batch_resumes_where_it_stopped(monkeypatch, send, number, error, raised):
     visits, host = handle(Visits)
     batch = filled(visits.add, [()] * 2_100)
     fail_at(host, monkeypatch, number, error, is_applied=isinstance(error, OutcomeUnknown))
@@ -245,7 +245,7 @@ def test_an_interrupted_batch_goes_on_where_it_has_stopped(monkeypatch, send, nu
     assert visits.get() == 2_100
 
 
-def test_a_repetition_under_once_gets_the_first_outcomes_and_applies_the_rest(monkeypatch):
+def test_retried_batch_returns_earlier_outcomes_and_applies_the_rest(monkeypatch):
     bank, host = handle(Bank)
     calls = [("anna", -1)] * 700 + [("anna", 1)] * 700
     request = os.urandom(16)
@@ -261,7 +261,7 @@ def test_a_repetition_under_once_gets_the_first_outcomes_and_applies_the_rest(mo
     assert bank.total() == 701
 
 
-def test_one_log_entry_holds_few_calls_however_small_they_are():
+def test_number_of_calls_per_log_entry_is_bounded():
     size = len(pack(batch_command("draw", [{}] * COMMAND_CALLS)))
     assert limits.ENTRY_BYTES // size * COMMAND_CALLS <= 16_384
 
@@ -270,7 +270,7 @@ def test_one_log_entry_holds_few_calls_however_small_they_are():
     "group",
     [None, [1], [True, {}], [COMMAND_CALLS, {}], [2, {"amount": [1]}], [1, {"amount": ["1"]}], [1, {"other": [1]}]],
 )
-def test_a_command_ends_before_a_malformed_group(group):
+def test_batch_stops_at_a_malformed_call_group(group):
     visits, host = handle(Visits)
     assert host.propose("visits", ["add.batch", [[1, {}], group, [1, {}]], b""]) == [[1], {}]
     assert visits.get() == 1
@@ -280,7 +280,7 @@ def test_a_command_ends_before_a_malformed_group(group):
 
 
 @pytest.mark.slow
-def test_nodes_and_workers_send_batches_in_all_three_ways():
+def test_nodes_and_workers_send_batches_with_call_acall_and_submit():
     with Cluster(3, Bank) as cluster:
         assert FEATURE not in [each.name for each in cluster[0].members.features()]
         follower = (cluster.leader() + 1) % 3
@@ -309,7 +309,7 @@ def test_nodes_and_workers_send_batches_in_all_three_ways():
 
 
 @pytest.mark.slow
-def test_a_batch_that_is_sent_again_after_a_lost_quorum_and_a_cancellation_applies_each_call_once():
+def test_batch_resent_after_cancellation_and_quorum_loss_applies_each_call_once():
     calls = 8 * COMMAND_CALLS
     with Cluster(3, Visits) as cluster:
         node = cluster[(cluster.leader() + 1) % 3]
@@ -335,7 +335,7 @@ def test_a_batch_that_is_sent_again_after_a_lost_quorum_and_a_cancellation_appli
 
 
 @pytest.mark.slow
-def test_large_and_defective_calls_get_the_outcomes_of_single_calls():
+def test_oversized_and_failing_calls_behave_the_same_batched_or_alone():
     most = limits.RESULT_BYTES
     calls = [(1,), (most,), (most + 1,), (-1,), (2,), (-2,), *[(6_000,)] * 5, (3, bytes(200_000)), (4, bytes(300_000))]
     calls += [(5, bytes(3_000_000)), *[(6, bytes(50_000))] * 8]
@@ -401,7 +401,7 @@ class Users2(Dict[str, User2], name="users", version=2):
 
 
 @pytest.mark.slow
-def test_during_a_migration_only_the_calls_that_the_running_class_would_change_are_refused():
+def test_batch_during_a_migration_rejects_only_calls_that_would_lose_data():
     calls = [("a", User2("a")), ("b", User2("b", blocked=True)), ("c", User2("c"))]
     with Cluster(3, Users) as cluster:
         cluster.stop(0)
@@ -430,7 +430,7 @@ class Hashes(Replicated, name="hashes"):
 
 
 @pytest.mark.slow
-def test_the_replay_finds_a_command_that_differs_between_hosts_in_a_batch():
+def test_replay_detects_a_nondeterministic_command_in_a_batch():
     with pytest.raises(ReplicasDiffer) as caught, Cluster(1, Hashes) as cluster:
         filled(Hashes(cluster[0], deadline=PATIENT).of, [("a",), ("b",)]).call()
     assert "a batch of Hashes.of with the calls [{'text': 'a'}, {'text': 'b'}] returns" in str(caught.value)

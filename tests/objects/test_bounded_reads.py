@@ -71,7 +71,7 @@ def before_pinned_read(monkeypatch, action):
 
 
 @pytest.mark.parametrize("renewed", [0, ROWS // 3, ROWS])
-def test_len_passes_over_few_due_rows_on_the_tick_thread(host, tick_rows, renewed):
+def test_len_scans_a_bounded_number_of_expired_rows_on_the_tick_thread(host, tick_rows, renewed):
     host.write("table", range(renewed), 0, ttl=100)
     host.advance(10)
     assert len(host.handle) == renewed
@@ -80,7 +80,9 @@ def test_len_passes_over_few_due_rows_on_the_tick_thread(host, tick_rows, renewe
 
 @pytest.mark.parametrize("is_in_runs", [False, True])
 @pytest.mark.parametrize("reverse", [False, True])
-def test_iteration_passes_over_few_deleted_rows_on_the_tick_thread(host, tick_rows, monkeypatch, is_in_runs, reverse):
+def test_iteration_scans_a_bounded_number_of_deleted_rows_on_the_tick_thread(
+    host, tick_rows, monkeypatch, is_in_runs, reverse
+):
     monkeypatch.setattr(runs, "is_scattered", lambda *_: True)
     host.write("table", set(range(ROWS)) - {500, 501})
     if is_in_runs:
@@ -91,7 +93,7 @@ def test_iteration_passes_over_few_deleted_rows_on_the_tick_thread(host, tick_ro
 
 @pytest.mark.parametrize("due", [0, 1, 4, 300, 500, 999, ROWS])
 @pytest.mark.parametrize(("table", "read"), [("_taken", "count_ready"), ("_Queue__deaths", "count_dead")])
-def test_queue_counts_pass_over_few_rows_on_the_tick_thread(tmp_path, tick_rows, table, read, due):
+def test_queue_counts_scan_a_bounded_number_of_rows_on_the_tick_thread(tmp_path, tick_rows, table, read, due):
     with closing(StoredObjectHost(Jobs, tmp_path)) as host:
         host.write(table, [(host.now / 1000 + 1 + number, number) for number in range(ROWS)], None)
         host.checkpoint()
@@ -168,7 +170,7 @@ def test_digest_pages_do_not_reread_deleted_rows(host, tick_rows, monkeypatch, i
 
 
 @pytest.mark.parametrize("reverse", [False, True])
-def test_repeated_read_does_not_pass_over_the_deleted_rows_again(host, tick_rows, reverse):
+def test_repeated_read_does_not_rescan_deleted_rows(host, tick_rows, reverse):
     host.write("table", range(ROWS))
     assert list(host.handle.keys(reverse=reverse)) == []
     tick_rows.clear()
@@ -178,7 +180,7 @@ def test_repeated_read_does_not_pass_over_the_deleted_rows_again(host, tick_rows
 
 @pytest.mark.parametrize("key", [500, ROWS])
 @pytest.mark.parametrize("has_checkpoint", [False, True])
-def test_row_written_during_a_long_read_is_found_by_the_next(host, monkeypatch, key, has_checkpoint):
+def test_row_written_during_a_long_read_is_visible_to_the_next_read(host, monkeypatch, key, has_checkpoint):
     def write():
         host.write("table", [key], 0)
         if has_checkpoint:
@@ -194,7 +196,7 @@ def test_row_written_during_a_long_read_is_found_by_the_next(host, monkeypatch, 
 
 
 @pytest.mark.parametrize("is_in_runs", [False, True])
-def test_digest_pages_up_to_the_horizon_skip_few_rows_and_cover_the_table(host, tick_rows, monkeypatch, is_in_runs):
+def test_digest_pages_cover_the_table_with_bounded_work_per_page(host, tick_rows, monkeypatch, is_in_runs):
     def read_slice(*_):
         stop = host.overlay.horizon("entries.rows", start, TICK_ROWS)
         return host.overlay.page("entries.rows", start, stop, 10, 10_000), stop

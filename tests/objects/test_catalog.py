@@ -26,21 +26,21 @@ def enabled(*announcements):
     return Catalog.read(tables).enabled[1]
 
 
-def test_an_announcement_that_a_join_has_overtaken_does_not_leave_the_new_member_behind():
+def test_stale_announcement_does_not_enable_a_command_that_a_new_member_lacks():
     assert enabled(("a", OLD, "a", 1), ("b", OLD, "ab", 2), ("a", NEW, "a", 1)) == OLD
 
 
-def test_the_removal_of_the_last_old_host_enables_the_command():
+def test_removing_the_last_outdated_host_enables_a_new_command():
     before = ("a", OLD, "a", 1), ("b", OLD, "ab", 2), ("a", NEW, "ab", 2)
     assert enabled(*before, ("a", NEW, "a", 3), ("b", OLD, "ab", 2)) == NEW
 
 
-def test_a_refused_program_enables_nothing():
+def test_incompatible_announcement_enables_no_commands():
     wrong = {**NEW, "take": "() -> str"}
     assert enabled(("a", OLD, "a", 1), ("b", NEW, "ab", 2), ("a", wrong, "ab", 2)) == OLD
 
 
-def test_an_upgrade_of_rows_cannot_be_added_without_a_version():
+def test_adding_a_row_upgrade_requires_a_version_bump():
     def doubled(old: int) -> int:
         return 2 * old
 
@@ -64,7 +64,7 @@ def test_a_plain_method_calls_the_command_that_it_overrides():
     assert jobs.take().item == "scan"
 
 
-def test_inspect_accepts_what_commands_write_and_finds_damage():
+def test_inspect_accepts_valid_rows_and_detects_corruption():
     class Jobs(Queue[str], name="jobs"): ...
 
     jobs, host = handle(Jobs)

@@ -12,7 +12,7 @@ from raftcluster.testing import Cluster
 from tests.objects.hosts import handle
 
 
-def test_a_datetime_keeps_its_moment_and_offset_but_not_its_zone():
+def test_stored_datetime_keeps_its_instant_and_offset_but_not_its_zone():
     class Times(Dict[str, tuple[datetime, str]], name="times"): ...
 
     times, _ = handle(Times)
@@ -25,7 +25,7 @@ def test_a_datetime_keeps_its_moment_and_offset_but_not_its_zone():
     assert read.astimezone(ZoneInfo(zone)) + day == noon + day
 
 
-def test_post_init_runs_at_each_decoding_which_only_a_conversion_shows():
+def test_post_init_runs_on_every_decode():
     @dataclass
     class Price:
         cents: int
@@ -43,7 +43,7 @@ def test_post_init_runs_at_each_decoding_which_only_a_conversion_shows():
 
 
 @pytest.mark.usefixtures("real_nodes")
-def test_a_listed_error_arrives_with_its_texts_and_no_other_attributes():
+def test_declared_error_keeps_standard_fields_but_loses_custom_attributes():
     class Low(Rejected):
         code = "low"
 

@@ -28,7 +28,7 @@ class Sizes(Dict[str, int], name="sizes"):
         self.table.set(key, 2, ttl=ttl, expires=expires)
 
 
-def test_a_counter_is_set():
+def test_counter_set_returns_the_previous_value():
     visits, _ = handle(Visits)
     assert visits.set(7) == 0
     assert visits.add() == 8
@@ -45,7 +45,7 @@ def test_a_set_is_updated_from_any_iterable(collect):
 
 
 @pytest.mark.parametrize("items", ["abc", 7, ["a", 7], ["a", "b" * 600]])
-def test_a_faulty_update_adds_nothing(items):
+def test_invalid_set_update_adds_nothing(items):
     blocked, _ = handle(Blocked)
     with pytest.raises(Rejected):
         blocked.update(items)
@@ -63,7 +63,7 @@ def test_pop_takes_the_items_in_order_and_skips_expired_ones():
         pairs.pop()
 
 
-def test_remove_needs_the_item():
+def test_removing_a_missing_item_raises_key_error():
     blocked, _ = handle(Blocked)
     blocked.update(["a", "b"])
     blocked.remove("a")
@@ -72,7 +72,7 @@ def test_remove_needs_the_item():
     assert list(blocked) == ["b"]
 
 
-def test_the_new_commands_of_a_set_have_twins():
+def test_set_update_remove_and_pop_have_async_variants():
     blocked, _ = handle(Blocked)
 
     async def work():
@@ -105,7 +105,7 @@ class MixinLast(Set[str], OwnNames[bytes], name="own"): ...
 
 
 @pytest.mark.parametrize("kind", [MixinFirst, MixinLast])
-def test_a_program_keeps_its_own_members_that_have_the_new_names(kind):
+def test_user_defined_members_override_newly_added_set_methods(kind):
     own, _ = handle(kind)
     own.add("a")
     assert own.pop(b"1") == b"1"
@@ -116,7 +116,7 @@ def test_a_program_keeps_its_own_members_that_have_the_new_names(kind):
     assert kind._definition.signatures["pop"] == "(note: bytes) -> bytes"
 
 
-def test_a_read_may_have_the_name_of_a_new_command():
+def test_user_defined_read_can_override_a_newly_added_command():
     class Own(Counter, name="own"):
         @read
         def set(self) -> list[str]:
@@ -128,7 +128,7 @@ def test_a_read_may_have_the_name_of_a_new_command():
 
 
 @pytest.mark.parametrize("ttl", [-5, 0, math.nan, -math.inf, math.inf])
-def test_a_ttl_that_would_remove_the_entry_is_refused(ttl):
+def test_non_positive_or_non_finite_ttl_is_rejected(ttl):
     sizes, _ = handle(Sizes)
     blocked, _ = handle(Blocked)
     sizes["a"] = 1
@@ -151,7 +151,7 @@ def test_a_ttl_that_would_remove_the_entry_is_refused(ttl):
 
 
 @pytest.mark.parametrize("expiry", [{"ttl": -5}, {"ttl": 0}, {"expires": 1}, {"expires": -1}])
-def test_in_a_command_a_time_that_has_passed_ends_the_row_as_in_release_0_2(expiry):
+def test_past_expiry_inside_a_command_deletes_the_row(expiry):
     sizes, _ = handle(Sizes)
     sizes["a"] = 1
     sizes.keep("a", **expiry)
@@ -159,7 +159,7 @@ def test_in_a_command_a_time_that_has_passed_ends_the_row_as_in_release_0_2(expi
 
 
 @pytest.mark.parametrize("name", ["ttl", "expires"])
-def test_in_a_command_nan_is_refused(name):
+def test_nan_expiry_inside_a_command_is_rejected(name):
     sizes, _ = handle(Sizes)
     sizes["a"] = 1
     with pytest.raises(Rejected, match=f"{name}=nan is invalid"):
@@ -167,7 +167,7 @@ def test_in_a_command_nan_is_refused(name):
     assert sizes["a"] == 1
 
 
-def test_the_entry_of_a_worker_of_release_0_2_is_applied_as_its_nodes_apply_it():
+def test_negative_ttl_from_a_release_0_2_worker_is_still_applied():
     blocked, host = handle(Blocked)
     assert host.propose("blocked", ["add", {"item": "a", "ttl": -5.0}]) is True
     assert "a" not in blocked

@@ -26,7 +26,7 @@ def traced_twice(function):
 
 @pytest.mark.parametrize("marker", [command, read])
 @pytest.mark.parametrize("decorator", [traced, traced_without_wraps, traced_twice])
-def test_decorator_above_the_marker_is_reported_and_other_methods_work(decorator, marker, caplog):
+def test_decorator_above_command_or_read_is_reported_and_other_methods_work(decorator, marker, caplog):
     advice = rf"Mine\.hidden is not a {marker.__name__}.*below @{marker.__name__}"
 
     class Mine(Replicated, name="mine"):

@@ -117,7 +117,7 @@ def test_an_endless_recursion_fails_on_every_node(cluster):
 @pytest.mark.slow
 @pytest.mark.parametrize("host", ["node", "worker"])
 @pytest.mark.parametrize("way", WAITS)
-def test_a_call_that_would_wait_is_refused(cluster, way, host):
+def test_blocking_call_inside_a_command_or_read_is_rejected(cluster, way, host):
     defects = Defects(cluster[0])
     for call in (defects.wait_in_command, defects.wait_in_read):
         with pytest.raises(Rejected, match="a command or read must not wait"):
@@ -126,7 +126,7 @@ def test_a_call_that_would_wait_is_refused(cluster, way, host):
     assert SURROUNDINGS["lease"].held
 
 
-def test_a_command_that_would_wait_is_stored_as_released_nodes_store_it(cluster):
+def test_stored_rejection_of_a_blocking_command_matches_earlier_releases(cluster):
     text = "a callback on the tick thread must not wait"
     for way, remedy in (("command", "use submit"), ("read", "read locally")):
         request = os.urandom(16)
@@ -137,7 +137,7 @@ def test_a_command_that_would_wait_is_stored_as_released_nodes_store_it(cluster)
             assert stored == [[REJECTED, "rejected", text, "thread", remedy]]
 
 
-def test_the_caller_gets_the_text_that_the_exception_had_in_its_node(cluster):
+def test_caller_receives_the_exception_message_from_its_own_node(cluster):
     request = os.urandom(16)
     for node in cluster:
         thread = node.query("defects", lambda tables, time: threading.get_ident())
@@ -146,7 +146,7 @@ def test_the_caller_gets_the_text_that_the_exception_had_in_its_node(cluster):
 
 
 @pytest.mark.parametrize("has_ids", [False, True])
-def test_commands_that_fail_together_get_each_their_own_text(defects, has_ids):
+def test_concurrent_failing_commands_report_their_own_messages(defects, has_ids):
     async def together():
         calls = [defects.fail.acall(f"number {number}") for number in range(5)]
         return await asyncio.gather(*calls, return_exceptions=True)
@@ -157,12 +157,12 @@ def test_commands_that_fail_together_get_each_their_own_text(defects, has_ids):
         assert f"ValueError: number {number} in" in str(error)
 
 
-def test_a_forgotten_return_is_named(defects):
+def test_missing_return_value_is_reported_as_a_type_error(defects):
     with pytest.raises(Rejected, match=r"TypeError: the result of defects.forget_return: None.* where int"):
         defects.forget_return()
 
 
-def test_a_read_gives_its_text_too_and_an_unfit_text_does_no_harm(defects):
+def test_read_errors_and_oversized_or_unprintable_exceptions_are_reported(defects):
     with pytest.raises(Rejected, match="the read failed: ValueError: no stock"):
         defects.fail_in_read("no stock")
     with pytest.raises(Rejected, match=r"ValueError: x{500} \("):

@@ -96,7 +96,7 @@ VALUES = [
 
 
 @pytest.mark.parametrize(("annotation", "value"), VALUES, ids=lambda each: "")
-def test_a_value_comes_back_as_it_was(annotation, value):
+def test_value_round_trips_with_its_type(annotation, value):
     encoding = encoding_of(annotation, Scope())
     back = encoding.decode(unpack(pack(encoding.encode(value))))
     assert back == value
@@ -105,7 +105,7 @@ def test_a_value_comes_back_as_it_was(annotation, value):
         assert list(map(type, back)) == list(map(type, value))
 
 
-def test_the_stored_form_is_fixed():
+def test_encoded_form_is_stable():
     """Nodes with other versions of Python or of this library must write these bytes and announce these texts."""
     encoding = encoding_of(dict[str, Twin | set[str] | Mail | None], Scope())
     value = {"a": {"y", "x"}, "b": Mail("m", colour=Colour.RED), "c": None}
@@ -138,7 +138,7 @@ def test_the_stored_form_is_fixed():
         (int | str, 1.5, r"float where int \| str"),
     ],
 )
-def test_a_value_of_another_type_is_named(annotation, value, text):
+def test_encoding_a_value_of_the_wrong_type_raises_mismatch(annotation, value, text):
     with pytest.raises(Mismatch, match=text):
         encoding_of(annotation, Scope()).encode(value)
 
@@ -147,7 +147,7 @@ def test_a_value_of_another_type_is_named(annotation, value, text):
     ("annotation", "text"),
     [(complex, "complex cannot"), (list[object], "object cannot"), (Tree, "itself"), (list[int] | list[str], "two")],
 )
-def test_a_type_that_cannot_be_encoded_has_a_remedy(annotation, text):
+def test_unsupported_type_is_rejected_with_a_remedy(annotation, text):
     with pytest.raises(Mismatch, match=text) as caught:
         encoding_of(annotation, Scope())
     assert caught.value.remedy
@@ -162,7 +162,7 @@ PLAIN = st.recursive(
 
 @pytest.mark.slow
 @given(PLAIN)
-def test_any_plain_value_is_decoded_or_a_mismatch(value):
+def test_decoding_arbitrary_values_succeeds_or_raises_mismatch(value):
     for annotation, _ in VALUES:
         encoding = encoding_of(annotation, Scope())
         try:
@@ -188,5 +188,5 @@ def test_keys_sort_as_in_python(keys):
 
 
 @given(st.lists(TEXTS, max_size=2).map(tuple), st.lists(TEXTS, max_size=3).map(tuple))
-def test_a_prefix_of_a_tuple_is_whole_items(prefix, key):
+def test_tuple_prefix_matches_only_whole_elements(prefix, key):
     assert (encode_key(prefix) <= encode_key(key) < encode_key(prefix) + END) == (key[: len(prefix)] == prefix)

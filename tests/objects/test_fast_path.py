@@ -32,7 +32,7 @@ class Forms(Replicated, name="forms"):
 
 
 @pytest.mark.parametrize("annotation", TYPES, ids=str)
-def test_a_value_that_skips_decoding_would_have_stayed_the_same(annotation):
+def test_decoding_is_a_no_op_for_fast_path_scalars(annotation):
     encoding = encoding_of(annotation, Scope())
     skipped = [each for each in SCALARS if type(each) in encoding.scalars]
     assert skipped
@@ -44,7 +44,7 @@ def test_arguments_of_another_scalar_type_are_still_converted():
     assert host.propose("forms", ["weigh", {"item": "a", "weight": 2, "count": True}]) == "a 2.0 1"
 
 
-def test_each_form_of_a_call_is_checked_and_keeps_its_order_when_it_is_repeated():
+def test_repeated_calls_are_still_validated_and_keep_their_argument_order():
     signature = Forms._definition.methods["weigh"]
     for _ in range(2):
         for given in ({"count": 2, "weight": 1.0}, {"weight": 1.0, "count": 2}):
@@ -54,7 +54,7 @@ def test_each_form_of_a_call_is_checked_and_keeps_its_order_when_it_is_repeated(
                 signature.encode(arguments, named)
 
 
-def test_the_size_of_a_result_is_that_of_its_packed_form():
+def test_result_size_equals_the_packed_size():
     numbers = [sign * 2**bits + step for bits in range(63) for step in (-1, 0, 1) for sign in (1, -1)]
     for value in [*numbers, *(each for each in SCALARS if type(each) is not bytes)]:
         assert result_size(value) == len(pack([[DONE, value]]))
@@ -62,7 +62,7 @@ def test_the_size_of_a_result_is_that_of_its_packed_form():
 
 @pytest.mark.parametrize("level", [b"\x91", b"\x81\xa1k", b"\x81\x01"], ids=["lists", "dicts", "dicts of numbers"])
 @pytest.mark.parametrize("innermost", [pack(1), pack(msgpack.Timestamp(1))], ids=["number", "timestamp"])
-def test_an_operation_may_nest_up_to_the_released_depth(level, innermost):
+def test_operation_nesting_is_limited_to_the_maximum_depth(level, innermost):
     def nested(levels):
         """Return a packed operation whose lists and dicts nest this deep."""
         head = pack(["forms", bytes(ID_BYTES), 0, [None]])[:-1]
@@ -107,7 +107,7 @@ def outcome_of(apply, call, tables, time):
         return error.message, error.remedy
 
 
-def test_an_operation_has_the_results_and_rows_of_single_commands_that_take_the_general_way(monkeypatch):
+def test_fast_path_gives_the_same_results_and_rows_as_the_general_path(monkeypatch):
     names = ["numbers", "texts", "weights"]
     puts = [
         ["put", {"name": name, "key": key, "value": value, "ttl": ttl}]
@@ -128,14 +128,14 @@ def test_an_operation_has_the_results_and_rows_of_single_commands_that_take_the_
     assert short.tables["cells"].rows["changes"]
 
 
-def test_the_commands_of_an_operation_share_no_self():
+def test_commands_in_one_operation_do_not_share_an_instance():
     _, host = handle(Cells)
     tables = host.tables["cells"]
     apply = Cells()._for_operation(tables, host.now)
     assert [apply(["count", {}], tables, host.now) for _ in range(3)] == [1, 2, 3]
 
 
-def test_a_handle_keeps_its_methods_and_is_freed_without_the_garbage_collector():
+def test_handle_caches_its_methods_without_a_reference_cycle():
     class Visits(Counter, name="visits"):
         pass
 

@@ -60,7 +60,7 @@ def fitted(running, calling, value, **options):
         (float, float | int, 3, 3),
     ],
 )
-def test_a_value_that_is_kept_enters_the_log_without_notes(running, calling, value, plain):
+def test_compatible_value_is_encoded_without_metadata(running, calling, value, plain):
     assert fitted(running, calling, value) == plain
 
 
@@ -76,11 +76,11 @@ def test_a_value_that_is_kept_enters_the_log_without_notes(running, calling, val
         (datetime, date, date(2026, 1, 1), "datetime would change the value"),
     ],
 )
-def test_a_value_that_would_change_is_found(running, calling, value, text):
+def test_lossy_conversion_between_versions_is_rejected(running, calling, value, text):
     with pytest.raises(Misfit, match=text):
         fitted(running, calling, value)
 
 
-def test_a_default_is_not_enough_if_an_upgrade_would_give_the_row_another_value():
+def test_default_value_is_rejected_if_an_upgrade_would_change_it():
     with pytest.raises(Misfit, match="priority would be dropped"):
         fitted(Job, Urgent, Urgent("a"), upgrade={1: to_urgent})

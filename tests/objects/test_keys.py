@@ -89,7 +89,7 @@ def types_in(key):
 @pytest.mark.parametrize("name", TYPES)
 @settings(max_examples=30, deadline=None)
 @given(data=st.data())
-def test_keys_come_back_and_sort_as_in_python(name, data):
+def test_keys_round_trip_and_sort_as_in_python(name, data):
     annotation, values = TYPES[name]
     keys = conversions(annotation)
     drawn = data.draw(st.lists(values, max_size=8))
@@ -101,7 +101,7 @@ def test_keys_come_back_and_sort_as_in_python(name, data):
 @pytest.mark.parametrize("name", ["bytes", *TUPLES])
 @settings(max_examples=30, deadline=None)
 @given(data=st.data(), length=st.integers(0, 3))
-def test_the_range_of_a_prefix_has_the_keys_that_begin_with_it(name, data, length):
+def test_prefix_range_contains_exactly_the_matching_keys(name, data, length):
     annotation, values = TYPES[name]
     keys = conversions(annotation)
     drawn = data.draw(st.lists(values, min_size=1, max_size=8))
@@ -126,7 +126,7 @@ def test_the_range_of_a_prefix_has_the_keys_that_begin_with_it(name, data, lengt
         (datetime, datetime(1, 1, 1, 1, 0, 0, 3, zone(60)), "7a0000000000000003"),
     ],
 )
-def test_the_stored_bytes_never_change(annotation, key, stored):
+def test_key_encoding_is_stable(annotation, key, stored):
     assert conversions(annotation).encode(key).hex() == stored
 
 
@@ -154,7 +154,7 @@ def test_an_enum_without_an_order_sorts_by_name():
     assert list(paints.table.keys(Colour.RED)) == [Colour.RED]
 
 
-def test_one_instant_is_one_key_and_comes_back_in_utc():
+def test_aware_datetime_keys_are_normalized_to_utc():
     moments, _ = handle(Moments)
     twice = datetime(2026, 10, 25, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))
     moments[twice] = "summer"
@@ -170,7 +170,7 @@ def test_one_instant_is_one_key_and_comes_back_in_utc():
         moments[datetime.max.replace(tzinfo=zone(-60))] = "too late"
 
 
-def test_scans_watches_and_the_inspection_of_rows_know_the_keys():
+def test_typed_keys_work_in_scans_watches_and_row_inspection():
     events, host = handle(Events)
     keys = [(Priority.HIGH, 1.5, UUID(int=2)), (Priority.HIGH, 2.5, UUID(int=1)), (Priority.LOW, 0.5, UUID(int=3))]
     with events.table.watch(prefix=(Priority.LOW,)) as changes:
@@ -193,13 +193,13 @@ def test_scans_watches_and_the_inspection_of_rows_know_the_keys():
         (Events, (Priority.LOW, 1, UUID(int=1), 1), "4 items where"),
     ],
 )
-def test_a_bound_of_another_type_is_refused(kind, bound, text):
+def test_range_bound_of_the_wrong_type_is_rejected(kind, bound, text):
     container, _ = handle(kind)
     with pytest.raises(Rejected, match=f"a bound in table: {text}"):
         list(container.table.keys(start=bound))
 
 
-def test_a_table_without_a_type_of_keys_answers_as_release_0_2_does():
+def test_untyped_table_rejects_bytes_keys_as_in_release_0_2():
     untyped, _ = handle(Untyped)
     with pytest.raises(Rejected) as caught:
         untyped.put(b"a")
@@ -209,7 +209,7 @@ def test_a_table_without_a_type_of_keys_answers_as_release_0_2_does():
 
 
 @pytest.mark.parametrize("annotation", [Decimal, UUID | str, UUID | None, list[UUID], tuple[tuple[UUID], int]])
-def test_other_types_of_keys_are_refused_when_the_class_is_defined(annotation):
+def test_unsupported_key_type_is_rejected_at_class_definition(annotation):
     with pytest.raises(Rejected, match="a key cannot be") as caught:
 
         class Faulty(Replicated, name="faulty"):

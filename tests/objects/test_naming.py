@@ -30,7 +30,7 @@ def test_objects_of_one_class_have_their_own_rows():
     assert OtherHashes.schema == 3
 
 
-def test_it_has_the_types_that_a_subclass_has():
+def test_named_class_has_the_same_signatures_as_a_subclass():
     class Sizes(Dict[str, int], name="sizes"): ...
 
     kind = named(Dict[str, int], "sizes")
@@ -44,13 +44,13 @@ def test_it_has_the_types_that_a_subclass_has():
     ("kind", "name", "text"),
     [(dict[str, int], "a", "kind="), ("a", Counter, "kind="), (Counter, "A b", "name="), (Counter, None, "name=")],
 )
-def test_nonsense_is_refused(kind, name, text):
+def test_named_rejects_an_invalid_class_or_name(kind, name, text):
     with pytest.raises(Rejected, match=text):
         named(kind, name)
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
-def test_the_test_cluster_repeats_its_commands_in_another_process():
+def test_replay_detects_nondeterminism_in_a_named_class():
     with pytest.raises(ReplicasDiffer, match=r"OtherHashes\.store"), Cluster(1, OtherHashes) as cluster:
         OtherHashes(cluster[0]).store("ab", is_faulty=True)

@@ -48,7 +48,7 @@ def below(frames, work):
     return below(frames - 1, work) if frames else work()
 
 
-def test_each_write_is_undone_once():
+def test_nested_rollback_undoes_each_write_once():
     tree, host = handle(Tree)
     before = host.tables["tree"].writes
     with pytest.raises(Rejected, match="bottom"):
@@ -57,7 +57,7 @@ def test_each_write_is_undone_once():
     assert host.tables["tree"].writes - before <= 2 * made
 
 
-def test_a_caught_error_undoes_only_the_calls_below():
+def test_caught_error_rolls_back_only_the_inner_calls():
     tree, _ = handle(Tree)
     tree.walk(100, 98)
     assert list(tree.rows) == [98, 99, 100]
@@ -65,7 +65,7 @@ def test_a_caught_error_undoes_only_the_calls_below():
 
 
 @pytest.mark.parametrize("frames", [0, 1, 2, 3, 101])
-def test_a_recursion_that_catches_its_overflow_does_not_depend_on_the_room_on_the_stack(frames):
+def test_result_after_a_caught_recursion_error_is_independent_of_stack_depth(frames):
     tree, _ = handle(Tree)
     assert below(frames, lambda: tree.stubborn(0)) == 1
     assert list(tree.rows) == [0, 1]

@@ -119,7 +119,7 @@ def test_an_idle_cluster_removes_expired_rows(cluster):
     assert cluster[2].query("stock", lambda tables, _: tables.scan("expiry")) == []
 
 
-def test_errors_arrive_as_themselves_and_undo_the_command(host, item):
+def test_errors_keep_their_type_and_roll_back_the_command(host, item):
     with pytest.raises(Empty) as caught:
         stock(host).add(item, -1)
     assert (caught.value.subject, caught.value.remedy) == (item, "order more")
@@ -130,13 +130,13 @@ def test_errors_arrive_as_themselves_and_undo_the_command(host, item):
     assert caught.value.code == "machine-failed"
 
 
-def test_long_reads_and_pages(host, item):
+def test_reads_and_iteration_cover_thousands_of_rows(host, item):
     stock(host).fill(item, 2_000)
     assert stock(host).mean(item, 2_000) == 999.5
     assert list(stock(host).shelves.items((item,))) == [((item, place), place) for place in range(2_000)]
 
 
-def test_hundreds_of_commands_from_asyncio(host, item):
+def test_concurrent_async_commands_are_each_applied_once(host, item):
     async def run():
         handle = stock(host)
         async with handle.counts.awatch() as changes:
@@ -147,7 +147,7 @@ def test_hundreds_of_commands_from_asyncio(host, item):
     assert asyncio.run(run()) == ([*range(1, 301)], [*range(1, 301)], 300, 300)
 
 
-def test_a_repeated_block_counts_once_however_often_it_reads(cluster, item):
+def test_retried_block_applies_once_regardless_of_interleaved_reads(cluster, item):
     request = os.urandom(16)
     for reads, host in enumerate([cluster.worker(1), cluster.worker(1), cluster.worker(2), cluster[0]]):
         with once(request):
@@ -157,7 +157,7 @@ def test_a_repeated_block_counts_once_however_often_it_reads(cluster, item):
     assert stock(cluster[0]).count(item) == 2
 
 
-def test_only_a_node_announces(cluster, host):
+def test_application_cannot_propose_a_catalog_announcement(cluster, host):
     false = (".announce", ANNOUNCEMENT.encode(Announcement("x", {1: {"other": "() -> None"}}, {"x": "x"}, 10**9)))
     with pytest.raises(Rejected, match="only a node may send"):
         host.propose("stock", false)
@@ -167,7 +167,7 @@ def test_only_a_node_announces(cluster, host):
         cluster[0].submit("stock", false, print)
 
 
-def test_a_worker_goes_on_over_a_restart_of_its_node(cluster, item):
+def test_worker_commands_and_watches_survive_a_node_restart(cluster, item):
     handle, results, is_restarted = stock(cluster.worker(1)), [], threading.Event()
 
     def call():
@@ -191,7 +191,7 @@ def test_a_worker_goes_on_over_a_restart_of_its_node(cluster, item):
     assert [each.number - first.number for each in seen] == [*range(len(seen))]
 
 
-def test_a_callback_follows_the_leader_until_it_is_closed(cluster, host):
+def test_on_leader_reports_leader_changes_until_closed(cluster, host):
     def fail(name):
         failed.put(name)
         raise ValueError(name)
@@ -211,7 +211,7 @@ def test_a_callback_follows_the_leader_until_it_is_closed(cluster, host):
     assert ended.empty()
 
 
-def test_a_worker_has_no_leader_while_its_node_is_down(cluster):
+def test_worker_reports_no_leader_while_its_node_is_down(cluster):
     names = [""]
     with Worker(cluster.worker(2).path) as worker:
         worker.on_leader(names.append)
@@ -279,7 +279,7 @@ async def first_of(items):
     return await anext(items)
 
 
-def test_a_watch_of_a_prefix_passes_over_other_keys(cluster, host, item):
+def test_prefix_watch_skips_other_keys(cluster, host, item):
     def write():
         stock(cluster[0]).fill(f"{item} next", 150)
         stock(cluster[0]).fill(item, 2)
@@ -295,7 +295,7 @@ def test_a_watch_of_a_prefix_passes_over_other_keys(cluster, host, item):
     assert asyncio.run(watch_from_asyncio()) == [(item, 0), (item, 1)]
 
 
-def test_declared_keys_are_the_same_at_another_node(cluster, host, item):
+def test_typed_keys_read_back_unchanged_on_another_node(cluster, host, item):
     keys = [(item, Way.IN, datetime(2026, month, 1, tzinfo=UTC), UUID(int=month), b"\0\xff") for month in (1, 2, 3)]
     Moves(host, deadline=PATIENT).update(dict.fromkeys(keys, Way.OUT))
     found = Moves(cluster[2], deadline=PATIENT).items((item, Way.IN), stop=keys[2][:3], reverse=True)

@@ -29,7 +29,7 @@ def counts(jobs):
     return {"len": len(jobs), "ready": jobs.count_ready(), "dead": jobs.count_dead()}
 
 
-def test_a_delayed_item_is_ready_when_its_delay_ends_and_then_has_its_priority():
+def test_delayed_item_becomes_ready_with_its_priority():
     jobs, host = handle(Jobs)
     jobs.schedule("urgent", delay=10, priority=-1)
     host.advance(9.999)
@@ -41,7 +41,7 @@ def test_a_delayed_item_is_ready_when_its_delay_ends_and_then_has_its_priority()
     assert jobs.take() == Delivery("urgent", 1, 1)
 
 
-def test_a_failed_item_lets_the_others_pass_during_its_delay():
+def test_failed_item_does_not_block_the_queue_during_its_retry_delay():
     jobs, host = handle(Jobs)
     jobs.put("bad")
     jobs.put("good")
@@ -53,7 +53,7 @@ def test_a_failed_item_lets_the_others_pass_during_its_delay():
     assert jobs.take() == Delivery("bad", 1, 2)
 
 
-def test_an_item_that_fails_its_last_attempt_is_a_dead_letter_at_once():
+def test_item_is_dead_lettered_when_its_last_attempt_fails():
     jobs, host = handle(Jobs)
     jobs.schedule("scan", max_attempts=2)
     jobs.take()
@@ -68,7 +68,7 @@ def test_an_item_that_fails_its_last_attempt_is_a_dead_letter_at_once():
     assert asyncio.run(jobs.alen()) == 0
 
 
-def test_an_item_whose_taker_dies_in_the_last_attempt_is_a_dead_letter_without_a_further_command():
+def test_item_is_dead_lettered_when_its_last_attempt_times_out():
     jobs, host = handle(Jobs)
     jobs.schedule("scan", max_attempts=2)
     jobs.take()
@@ -84,7 +84,7 @@ def test_an_item_whose_taker_dies_in_the_last_attempt_is_a_dead_letter_without_a
     assert list(jobs.dead_letters()) == [DeadLetter("scan", 1, 2, "not acknowledged in time", jobs.now)]
 
 
-def test_a_late_taker_cannot_revive_a_dead_letter_but_can_acknowledge_it():
+def test_late_consumer_can_acknowledge_but_not_revive_a_dead_letter():
     jobs, host = handle(Jobs)
     jobs.schedule("scan", max_attempts=1)
     jobs.take(lifetime=1)
@@ -95,7 +95,7 @@ def test_a_late_taker_cannot_revive_a_dead_letter_but_can_acknowledge_it():
     assert jobs.count_dead() == 0
 
 
-def test_only_the_present_taker_can_fail_an_item_and_only_once():
+def test_only_the_current_consumer_can_fail_an_item_and_only_once():
     jobs, _ = handle(Jobs)
     jobs.put("scan")
     assert not jobs.fail(1, 0)
@@ -109,7 +109,7 @@ def test_only_the_present_taker_can_fail_an_item_and_only_once():
     assert not jobs.is_ready()
 
 
-def test_a_dead_letter_that_is_retried_has_all_its_attempts_again():
+def test_retrying_a_dead_letter_resets_its_attempt_budget():
     jobs, _ = handle(Jobs)
     jobs.schedule("scan", max_attempts=2)
     assert [jobs.take(lifetime=0) for _ in range(3)] == [Delivery("scan", 1, 1), Delivery("scan", 1, 2), None]
@@ -119,7 +119,7 @@ def test_a_dead_letter_that_is_retried_has_all_its_attempts_again():
     assert [jobs.take(lifetime=0) for _ in range(3)] == [Delivery("scan", 1, 3), Delivery("scan", 1, 4), None]
 
 
-def test_a_discarded_dead_letter_leaves_only_the_last_id():
+def test_discarding_a_dead_letter_deletes_its_rows():
     jobs, host = handle(Jobs)
     number = add_dead_letter(jobs)
     assert jobs.discard(number)
@@ -127,7 +127,7 @@ def test_a_discarded_dead_letter_leaves_only_the_last_id():
     assert len(host.stored("jobs", "rows")) == 1
 
 
-def test_dead_letters_are_listed_over_several_pages_with_their_reasons_cut():
+def test_dead_letters_are_paginated_with_truncated_reasons():
     jobs, _ = handle(Jobs)
     numbers = [add_dead_letter(jobs, reason="x" * 5_000) for _ in range(60)]
 
@@ -141,7 +141,7 @@ def test_dead_letters_are_listed_over_several_pages_with_their_reasons_cut():
     assert jobs.retry_all() == 60
 
 
-def test_a_loop_that_retries_dead_letters_ends_although_they_die_again():
+def test_dead_letter_iteration_ends_even_if_retried_items_fail_again():
     jobs, host = handle(Jobs)
     add_dead_letter(jobs)
     letters = jobs.dead_letters()
@@ -154,7 +154,7 @@ def test_a_loop_that_retries_dead_letters_ends_although_they_die_again():
 
 
 @pytest.mark.parametrize("add", ["put", "schedule"])
-def test_a_bound_counts_delayed_items_but_no_dead_letters_and_0_refuses_all(add):
+def test_size_limit_counts_delayed_items_but_not_dead_letters(add):
     jobs, _ = handle(Jobs)
     with pytest.raises(QueueFull, match="jobs has 0 items"):
         getattr(jobs, add)("scan", bound=0)
@@ -166,7 +166,7 @@ def test_a_bound_counts_delayed_items_but_no_dead_letters_and_0_refuses_all(add)
 
 
 @pytest.mark.parametrize("clear", [Jobs.clear, lambda jobs: asyncio.run(jobs.aclear())], ids=["clear", "aclear"])
-def test_clear_removes_items_in_every_state_and_uses_no_id_again(clear):
+def test_clear_removes_items_in_every_state_and_does_not_reuse_ids(clear):
     jobs, host = handle(Jobs)
     add_dead_letter(jobs)
     jobs.schedule("later", delay=60, max_attempts=3)
@@ -179,7 +179,7 @@ def test_clear_removes_items_in_every_state_and_uses_no_id_again(clear):
     assert not jobs.acknowledge(taken.id)
 
 
-def test_clear_keeps_items_that_are_put_between_its_commands(monkeypatch):
+def test_clear_keeps_items_added_concurrently(monkeypatch):
     jobs, host = handle(Jobs)
     for _ in range(200):
         jobs.put("old")
@@ -196,7 +196,7 @@ def test_clear_keeps_items_that_are_put_between_its_commands(monkeypatch):
 
 
 @pytest.mark.parametrize("delay", [-1, math.inf, math.nan])
-def test_a_delay_must_be_seconds(delay):
+def test_negative_or_non_finite_delay_is_rejected(delay):
     jobs, _ = handle(Jobs)
     with pytest.raises(Rejected, match=r"delay=.* is invalid"):
         jobs.schedule("scan", delay=delay)
@@ -204,13 +204,13 @@ def test_a_delay_must_be_seconds(delay):
         jobs.fail(1, 1, delay=delay)
 
 
-def test_an_item_needs_at_least_one_attempt():
+def test_zero_max_attempts_is_rejected():
     jobs, _ = handle(Jobs)
     with pytest.raises(Rejected, match="max_attempts=0 is invalid"):
         jobs.schedule("scan", max_attempts=0)
 
 
-def test_an_item_that_is_given_back_keeps_its_attempts():
+def test_give_back_does_not_consume_an_attempt():
     jobs, _ = handle(Jobs)
     jobs.schedule("scan", max_attempts=1)
     assert not jobs.give_back(1, 0)
@@ -249,7 +249,7 @@ OWN_MEMBERS = {
 
 @pytest.mark.parametrize("is_in_mixin", [False, True], ids=["in the class", "in a later mixin"])
 @pytest.mark.parametrize("kind", OWN_MEMBERS)
-def test_a_subclass_keeps_its_own_members_with_the_new_names(kind, is_in_mixin):
+def test_subclass_members_override_newly_added_queue_methods(kind, is_in_mixin):
     make, is_own = OWN_MEMBERS[kind]
     members = {name: make() for name in NEW_NAMES}
     mixin = type("Mixin", (), members if is_in_mixin else {})
@@ -286,7 +286,7 @@ def with_last_attempts(running, dead):
 
 @pytest.mark.parametrize("running", range(4))
 @pytest.mark.parametrize("dead", range(4))
-def test_the_bound_counts_running_last_attempts_but_no_dead_letters(running, dead):
+def test_size_limit_counts_in_flight_last_attempts_but_not_dead_letters(running, dead):
     jobs = with_last_attempts(running, dead)
     assert counts(jobs) == {"len": running, "ready": 0, "dead": dead}
     for bound in range(running + 1):

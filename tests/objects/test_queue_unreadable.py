@@ -47,7 +47,7 @@ class Validating(Queue[Validated], name="validating"): ...
 
 
 @pytest.mark.parametrize("get", GETS.values(), ids=GETS)
-def test_an_unreadable_item_is_passed_over_until_the_program_is_corrected(get, monkeypatch, caplog, raft_cluster):
+def test_unreadable_item_is_skipped_until_the_program_is_fixed(get, monkeypatch, caplog, raft_cluster):
     cluster = raft_cluster(1, Validating, mail=False, replay=False)  # The replay would lack the replaced method.
     jobs = Validating(cluster[0])
     jobs.put(Validated("bad"))
@@ -61,7 +61,7 @@ def test_an_unreadable_item_is_passed_over_until_the_program_is_corrected(get, m
     assert get(jobs) == Delivery(Validated("bad"), 1, 2)
 
 
-def test_another_rejection_still_reaches_the_taker():
+def test_get_still_raises_errors_unrelated_to_decoding():
     jobs, _ = handle(Jobs)
     jobs.put(Job("good"))
     with pytest.raises(Rejected, match="lifetime=-1"):
@@ -70,7 +70,7 @@ def test_another_rejection_still_reaches_the_taker():
 
 
 @pytest.mark.slow
-def test_items_that_an_upgrade_spoils_block_neither_the_queue_nor_its_dead_letters():
+def test_items_that_fail_to_upgrade_block_neither_the_queue_nor_its_dead_letters():
     async def names_of_dead(jobs, names):
         async for letter in jobs.adead_letters():
             names.append(letter.item)
@@ -106,7 +106,7 @@ class TaggedJobs(Queue[TaggedJob], name="jobs", version=2): ...
 
 
 @pytest.mark.slow
-def test_takers_of_both_versions_read_items_that_have_only_gained_a_default():
+def test_old_and_new_consumers_read_items_after_a_defaulted_field_is_added():
     with Cluster(1, Jobs, mail=False) as cluster:
         Jobs(cluster[0]).put(Job("old"))
         assert TaggedJobs(cluster.worker(0)).get(wait=0, lifetime=0).item == TaggedJob("old")

@@ -93,7 +93,7 @@ def write(random: Random, cluster: Cluster, pair: Pair, *, is_migrated: bool) ->
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.slow
-def test_every_acknowledged_write_reads_back_whole(seed):
+def test_acknowledged_writes_survive_random_rolling_upgrades(seed):
     print(f"SEED={seed}")
     random = Random(seed)
     pairs = pairs_of(random)
@@ -199,7 +199,7 @@ def pop_in_batch(rows):
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.slow
-def test_a_value_is_converted_once_or_the_call_changes_nothing(seed):
+def test_cross_version_call_converts_its_value_once_or_has_no_effect(seed):
     print(f"SEED={seed}")
     random = Random(seed)
     objects = [Travelling(f"pair{number}", random, is_converted=number % 2 == 0) for number in range(4)]

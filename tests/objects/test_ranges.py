@@ -37,7 +37,7 @@ async def collect(items):
 
 @settings(max_examples=40, deadline=None)
 @given(st.sets(KEYS, max_size=50), st.sets(KEYS, max_size=50), BOUNDS, BOUNDS, BOUNDS)
-def test_a_backward_scan_has_the_live_rows_of_its_range(lasting, expiring, prefix, start, stop):
+def test_reverse_scan_returns_the_unexpired_rows_in_range(lasting, expiring, prefix, start, stop):
     """The tables of this host implement only the released protocol, as those of a user's test may."""
     numbers, host = handle(Numbers)
     numbers.update(dict.fromkeys(lasting, 1))
@@ -54,7 +54,7 @@ def test_a_backward_scan_has_the_live_rows_of_its_range(lasting, expiring, prefi
     assert asyncio.run(collect(numbers.aitems(prefix, start=start, stop=stop, reverse=True))) == expected
 
 
-def test_every_way_to_iterate_goes_backwards():
+def test_all_iterators_support_reverse_order():
     numbers, _ = handle(Numbers)
     numbers.update({("a", 1): 10, ("a", 2): 20})
     assert list(reversed(numbers)) == [("a", 2), ("a", 1)]
@@ -69,13 +69,13 @@ def test_every_way_to_iterate_goes_backwards():
     assert list(reversed(words)) == ["b", "a"]
 
 
-def test_a_backward_scan_continues_after_a_page_that_large_rows_have_filled():
+def test_reverse_scan_paginates_over_large_rows():
     large, _ = handle(Large)
     large.fill(20, 200_000)
     assert list(reversed(large.rows)) == list(range(19, -1, -1))
 
 
-def test_a_node_of_release_0_2_is_named_as_the_reason(monkeypatch):
+def test_reverse_scan_on_a_release_0_2_node_fails_with_a_version_error(monkeypatch):
     numbers, _ = handle(Numbers)
     monkeypatch.delitem(definition._ROW_READS, ".back")
     with pytest.raises(Rejected, match=r"cannot scan table backward, because it runs release 0\.2"):

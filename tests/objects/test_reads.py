@@ -98,7 +98,7 @@ def test_a_row_is_read_on_the_callers_thread(cluster, monkeypatch, consistency):
         eventually(lambda read=read: read() == number and reads[threading.get_ident()])
 
 
-def test_a_local_read_sees_whole_entries_and_its_own_commands_amid_checkpoints_and_a_snapshot(cluster, monkeypatch):
+def test_local_reads_stay_consistent_during_checkpoints_and_snapshot_install(cluster, monkeypatch):
     reads = count_calls(monkeypatch, ObjectRows, "get")
     checkpoints = count_calls(monkeypatch, Overlay, "release")
     snapshots = count_calls(monkeypatch, Applier, "reload")
@@ -148,7 +148,7 @@ def test_a_local_read_sees_whole_entries_and_its_own_commands_amid_checkpoints_a
     assert snapshots.total() >= 1
 
 
-def test_a_local_read_keeps_its_deadline_while_the_tick_thread_hangs(cluster):
+def test_local_read_times_out_while_the_tick_thread_is_blocked(cluster):
     pair = local(cluster[0], deadline=0.05)
     with held_up(cluster[0]):
         with pytest.raises(Unavailable, match="did not answer in time"):
@@ -157,7 +157,7 @@ def test_a_local_read_keeps_its_deadline_while_the_tick_thread_hangs(cluster):
             asyncio.run(pair.rows.aget("first"))
 
 
-def test_a_read_of_bounded_age_refuses_an_older_state(cluster):
+def test_bounded_staleness_read_rejects_stale_state(cluster):
     follower = (cluster.leader() + 1) % 3
     node = cluster[follower]
     cluster.partition([follower])
@@ -180,13 +180,13 @@ def test_an_interrupted_read_does_not_hold_up_the_node(cluster):
     assert Pair(cluster[0]).step() > 0
 
 
-def test_a_read_must_not_use_a_handle_of_an_idle_node(cluster):
+def test_query_cannot_read_through_a_handle_of_another_node(cluster):
     other = local(cluster[1])
     with pytest.raises(Rejected, match="must not wait"):
         cluster[0].query("pair", lambda tables, time: other.rows.get("first"))
 
 
-def test_a_task_that_reads_in_a_loop_lets_others_run(cluster):
+def test_async_read_yields_to_the_event_loop(cluster):
     async def work():
         turns = []
         for turn in range(20):
@@ -197,7 +197,7 @@ def test_a_task_that_reads_in_a_loop_lets_others_run(cluster):
     asyncio.run(work())
 
 
-def test_linearizable_reads_of_one_turn_share_a_confirmation(cluster, monkeypatch):
+def test_concurrent_linearizable_reads_share_one_leader_confirmation(cluster, monkeypatch):
     leader = cluster.leader()
     node = cluster[(leader + 1) % 3]
     number = Pair(cluster[leader]).step()
@@ -214,7 +214,7 @@ def test_linearizable_reads_of_one_turn_share_a_confirmation(cluster, monkeypatc
     assert asks[node._runtime._thread_id] <= 2  # The node's own upkeep may have asked, too.
 
 
-def test_reads_without_a_quorum_all_fail_and_leave_nothing_behind(cluster):
+def test_reads_without_a_quorum_fail_and_leak_no_waiters(cluster):
     leader = cluster.leader()
     node = cluster[leader]
     cluster.partition([leader])
@@ -232,7 +232,7 @@ def test_reads_without_a_quorum_all_fail_and_leave_nothing_behind(cluster):
         cluster.heal()
 
 
-def test_a_closed_node_is_not_read(cluster):
+def test_read_on_a_closed_node_raises_unavailable(cluster):
     pair = local(cluster[2])
     assert pair.rows["first"] > 0
     cluster.stop(2)

@@ -50,7 +50,7 @@ class Jobs(Queue[str], name="jobs"):
 class Recipients(RateLimit, name="recipients"): ...
 
 
-def test_dict():
+def test_dict_supports_mapping_operations_compare_and_set_and_ttl():
     (users, host), anna, ben = handle(Users), ("a", 1), ("b", 1)
     users[anna] = User("anna")
     assert users.setdefault(anna, User("other")) == User("anna")
@@ -67,7 +67,7 @@ def test_dict():
         users[anna] = "anna"
 
 
-def test_a_dict_without_types_takes_plain_values_and_is_cleared_in_parts():
+def test_untyped_dict_accepts_plain_values_and_clears_thousands_of_keys():
     plain, _ = handle(Plain)
     plain["a", 1] = {"b": [1]}
     assert plain["a", 1] == {"b": [1]}
@@ -77,7 +77,7 @@ def test_a_dict_without_types_takes_plain_values_and_is_cleared_in_parts():
     assert not plain
 
 
-def test_set():
+def test_set_adds_discards_and_expires_items():
     blocked, host = handle(Blocked)
     assert [blocked.add("b"), blocked.add("a", ttl=1), blocked.add("b")] == [True, True, False]
     assert list(blocked) == ["a", "b"]
@@ -85,7 +85,7 @@ def test_set():
     assert ("a" in blocked, blocked.discard("a"), blocked.discard("b"), len(blocked)) == (False, False, True, 0)
 
 
-def test_counter():
+def test_counter_adds_resets_and_rejects_overflow():
     visits, _ = handle(Visits)
     assert [visits.get(), visits.add(), visits.add(-3), visits.add(key="/")] == [0, 1, -2, 1]
     assert (visits.reset(), visits.get(), visits.get("/")) == (-2, 0, 1)
@@ -93,7 +93,7 @@ def test_counter():
         visits.add(2**64 - 1, "/")
 
 
-def test_a_queue_has_priorities_and_a_bound():
+def test_queue_delivers_by_priority_and_enforces_its_size_limit():
     jobs, _ = handle(Jobs)
     for item, priority in [("late", 1), ("first", 0), ("second", 0), ("urgent", -1)]:
         jobs.put(item, priority, bound=4)
@@ -103,7 +103,7 @@ def test_a_queue_has_priorities_and_a_bound():
     assert (jobs.take(), jobs.get(wait=0), asyncio.run(jobs.aget(wait=0)), len(jobs)) == (None, None, None, 4)
 
 
-def test_an_item_comes_back_unless_it_is_acknowledged():
+def test_unacknowledged_item_is_redelivered():
     jobs, host = handle(Jobs)
     jobs.put("scan")
     assert jobs.get(lifetime=10) == Delivery("scan", 1, 1)
@@ -122,7 +122,7 @@ def test_an_item_comes_back_unless_it_is_acknowledged():
 @pytest.mark.timeout(20)
 @pytest.mark.parametrize("wait", [None, math.inf, math.nan])
 @pytest.mark.parametrize("method", ["claim", "peek"])
-def test_a_command_or_read_is_refused_an_endless_wait_for_an_item(method, wait):
+def test_unbounded_queue_wait_inside_a_command_or_read_is_rejected(method, wait):
     jobs, _ = handle(Jobs)
     with pytest.raises(Rejected, match="cannot wait for an item of jobs") as caught:
         getattr(jobs, method)(wait)
@@ -130,7 +130,7 @@ def test_a_command_or_read_is_refused_an_endless_wait_for_an_item(method, wait):
 
 
 @pytest.mark.timeout(20)
-def test_get_in_a_command_has_the_results_of_version_0_2_without_waiting():
+def test_queue_get_inside_a_command_returns_without_waiting():
     jobs, _ = handle(Jobs)
     jobs.put("scan")
     assert jobs.claim() == "scan"
@@ -139,7 +139,7 @@ def test_get_in_a_command_has_the_results_of_version_0_2_without_waiting():
     assert jobs.peek(wait=3600) is None
 
 
-def test_an_item_that_could_not_be_taken_is_not_put():
+def test_put_rejects_an_item_too_large_to_deliver():
     jobs, host = handle(Jobs)
     with pytest.raises(Rejected, match="15000 bytes"):
         jobs.put("x" * 15_000)
@@ -148,7 +148,7 @@ def test_an_item_that_could_not_be_taken_is_not_put():
 
 
 @given(st.lists(st.tuples(st.integers(0, 40_000), st.integers(0, 6)), max_size=30))
-def test_a_rate_limit_is_never_passed_and_hardly_stricter(steps):
+def test_rate_limit_is_never_exceeded_and_is_accurate_to_one_second(steps):
     (recipients, host), taken = handle(Recipients), []
 
     def within(milliseconds):
@@ -168,7 +168,7 @@ def test_a_rate_limit_is_never_passed_and_hardly_stricter(steps):
     assert host.stored("recipients", "rows") == []
 
 
-def test_a_rate_limit_refuses_nonsense_and_can_be_reset():
+def test_rate_limit_rejects_a_negative_count_and_can_be_reset():
     recipients, _ = handle(Recipients)
     recipients.take("anna", limit=1, seconds=60)
     with pytest.raises(Rejected, match="a count of -1"):

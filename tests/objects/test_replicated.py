@@ -72,12 +72,12 @@ class Bank(Replicated, name="bank"):
         self.count = 1
 
 
-def test_the_class_is_a_state_machine():
+def test_replicated_class_implements_the_state_machine_protocol():
     assert isinstance(Bank(), StateMachine)
     assert (Bank().name, Bank().schema) == ("bank", 1)
 
 
-def test_a_command_is_all_or_nothing_and_its_error_arrives_as_itself():
+def test_command_is_atomic_and_its_error_keeps_its_type():
     bank, _ = handle(Bank)
     bank.add("anna", 5)
     assert bank.transfer("anna", target="ben", amount=2) == (3, 2)
@@ -87,13 +87,13 @@ def test_a_command_is_all_or_nothing_and_its_error_arrives_as_itself():
     assert bank.total() == 5
 
 
-def test_a_command_that_fails_within_another_leaves_nothing():
+def test_failed_nested_command_is_rolled_back():
     bank, _ = handle(Bank)
     bank.transfer_or_fine("anna", "ben", 4)
     assert (dict(bank.balances.items()), len(bank.balances)) == ({"fines": 1}, 1)
 
 
-def test_asyncio_has_commands_reads_tables_and_errors():
+def test_commands_reads_and_tables_work_from_asyncio():
     bank, _ = handle(Bank)
 
     async def use():
@@ -106,7 +106,7 @@ def test_asyncio_has_commands_reads_tables_and_errors():
     assert asyncio.run(use()) == (3, 0, 1, [("anna", 3)])
 
 
-def test_a_submitted_command_gives_its_callback_the_typed_result_or_the_own_error():
+def test_submit_passes_the_typed_result_or_error_to_its_callback():
     bank, host = handle(Bank)
     outcomes = []
 
@@ -125,7 +125,7 @@ def test_a_submitted_command_gives_its_callback_the_typed_result_or_the_own_erro
         bank.total.submit(on_result)
 
 
-def test_a_submitted_command_takes_the_request_id_of_once():
+def test_submit_inside_a_once_block_is_idempotent():
     bank, _ = handle(Bank)
     results = []
     for _ in range(2):
@@ -134,7 +134,7 @@ def test_a_submitted_command_takes_the_request_id_of_once():
     assert results == [1, 1]
 
 
-def test_a_row_whose_expiry_is_extended_outlives_its_first_one():
+def test_row_with_an_extended_ttl_survives_its_original_expiry():
     bank, host = handle(Bank)
     bank.add("anna", ttl=10)
     index = host.stored("bank", "expiry")
@@ -151,7 +151,7 @@ def test_a_row_whose_expiry_is_extended_outlives_its_first_one():
     assert host.stored("bank", "rows") == host.stored("bank", "expiry") == []
 
 
-def test_a_missing_key_is_a_key_error_at_a_handle_and_from_a_command():
+def test_missing_key_raises_key_error_on_a_handle_and_in_a_command():
     bank, _ = handle(Bank)
     with pytest.raises(KeyError, match="balances has no key 'anna'"):
         bank.balances["anna"]
@@ -185,7 +185,7 @@ def test_random_numbers_and_time_depend_on_the_log_alone():
         (lambda bank: Replicated(), "has no name"),
     ],
 )
-def test_a_mistake_at_a_call_is_refused_with_its_remedy(mistake, text):
+def test_invalid_call_is_rejected_with_a_helpful_message(mistake, text):
     bank, _ = handle(Bank)
     with pytest.raises(Rejected, match=text):
         mistake(bank)
@@ -193,7 +193,7 @@ def test_a_mistake_at_a_call_is_refused_with_its_remedy(mistake, text):
 
 
 @pytest.mark.parametrize("call", [(), ("a", 1, 2), ("a", 1, {"amount": 1}), ("a", {"amuont": 1})])
-def test_wrong_arguments_are_a_type_error(call):
+def test_wrong_arguments_raise_type_error(call):
     named = call[-1] if call and isinstance(call[-1], dict) else {}
     with pytest.raises(TypeError):
         handle(Bank)[0].add(*call[: len(call) - bool(named)], **named)
@@ -205,7 +205,7 @@ def test_a_malformed_command_is_rejected(command):
         ObjectHost(Bank).propose("bank", command)
 
 
-def test_a_result_of_another_type_names_the_command():
+def test_wrong_result_type_error_identifies_the_command():
     with pytest.raises(TypeError, match=r"the result of bank\.wrong_result: str where int"):
         handle(Bank)[0].wrong_result()
 
@@ -230,12 +230,12 @@ def test_a_result_of_another_type_names_the_command():
         ("errors = (type('Own', (Rejected,), {}),)", "Own has no code of its own"),
     ],
 )
-def test_a_mistake_in_a_class_is_refused_at_its_definition(body, text):
+def test_invalid_class_is_rejected_at_definition(body, text):
     with pytest.raises(Rejected, match=f"Mine: .*{text}"):
         exec(f"class Mine(Replicated, name='mine'):\n {body}", dict(globals()))  # noqa: S102
 
 
-def test_annotations_may_name_the_classes_of_a_function():
+def test_annotations_can_refer_to_function_local_classes():
     @dataclass
     class User:
         name: str
@@ -267,7 +267,7 @@ class Rows(Replicated, name="rows"):
         return self.rows.delete(key)
 
 
-def test_items_are_all_rows_of_a_prefix_or_range():
+def test_iteration_returns_all_keys_in_a_prefix_or_range():
     rows, _ = handle(Rows)
     rows.put([("anna", number) for number in range(-5, 2500)] + [("annabel", 1), "anna", "annabel", "ben", 7])
     assert list(rows.rows.keys(("anna",))) == [("anna", number) for number in range(-5, 2500)]
@@ -287,7 +287,7 @@ def test_a_page_of_large_rows_fits_a_frame():
         rows.put([1], size=limits.OBJECT_ROW_BYTES)
 
 
-def test_an_expired_row_is_hidden_at_once_and_leaves_nothing_behind():
+def test_expired_row_is_hidden_immediately_and_deleted_by_the_sweep():
     rows, host = handle(Rows)
     rows.put(list(range(1500)), ttl=60)
     rows.put([0])
@@ -305,7 +305,7 @@ STEPS = st.tuples(st.sampled_from(["put", "delete", "advance", "sweep"]), st.int
 
 @pytest.mark.slow
 @given(st.lists(STEPS, max_size=30))
-def test_a_table_is_a_dict_with_expiry(steps):
+def test_table_matches_a_dict_model_with_expiry(steps):
     (rows, host), model = handle(Rows), {}
     for step, key, seconds in steps:
         if step == "put":
@@ -321,7 +321,7 @@ def test_a_table_is_a_dict_with_expiry(steps):
         assert (list(rows.rows), len(rows.rows)) == (sorted(model), len(model))
 
 
-def test_a_watch_has_each_later_change_once_and_can_be_continued():
+def test_watch_yields_each_change_once_and_can_be_resumed():
     bank, host = handle(Bank)
     bank.add("before")
     with bank.balances.watch() as changes:
@@ -344,7 +344,7 @@ def test_a_watch_has_each_later_change_once_and_can_be_continued():
         bank.balances.watch(since=4)
 
 
-def test_a_watch_that_trails_too_far_is_ended(monkeypatch):
+def test_lagging_watch_raises_fell_behind(monkeypatch):
     monkeypatch.setattr(objects_rows, "OBJECT_CHANGES", 5)
     rows, host = handle(Rows)
     changes = rows.rows.watch()
@@ -355,7 +355,7 @@ def test_a_watch_that_trails_too_far_is_ended(monkeypatch):
     assert len(host.stored("rows", "changes")) == 5
 
 
-def test_a_table_is_declared_by_an_annotation_whose_evaluation_adds_to_the_class():
+def test_table_declaration_tolerates_annotations_that_mutate_the_class():
     """Python 3.14 evaluates annotations at their first use, and caches them in the class. `cached` does so anywhere."""
 
     def cached(annotation):

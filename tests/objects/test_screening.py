@@ -117,7 +117,7 @@ def stopped_cluster():
     return cluster
 
 
-def test_a_command_of_the_first_two_programs_does_not_stop_the_third():
+def test_command_missing_on_one_node_is_rejected_without_crashing_that_node():
     with stopped_cluster() as cluster:
         cluster.start(0, More)
         cluster.start(1, More)
@@ -127,7 +127,7 @@ def test_a_command_of_the_first_two_programs_does_not_stop_the_third():
         assert [len(Less(node, deadline=PATIENT).rows) for node in cluster] == [0, 0, 0]
 
 
-def test_a_command_from_before_the_quorum_is_refused_if_the_others_lack_it():
+def test_command_queued_before_the_quorum_is_rejected_if_other_nodes_lack_it():
     with stopped_cluster() as cluster:
         cluster.start(0, More)
         with pytest.raises(Unavailable):
@@ -139,7 +139,7 @@ def test_a_command_from_before_the_quorum_is_refused_if_the_others_lack_it():
         assert [len(Less(node, deadline=PATIENT).rows) for node in cluster] == [0, 0, 0]
 
 
-def test_held_commands_end_with_their_node_or_are_applied_in_order(default_call_deadlines):
+def test_queued_commands_fail_on_close_or_are_applied_in_order(default_call_deadlines):
     with stopped_cluster() as cluster:
         outcome = submitted(More(cluster.start(0, More), deadline=PATIENT).put, 1)
         cluster.stop(0)
@@ -152,7 +152,7 @@ def test_held_commands_end_with_their_node_or_are_applied_in_order(default_call_
         assert more.rows["last"] == 49
 
 
-def test_a_migration_takes_effect_only_after_the_last_announcement(monkeypatch):
+def test_migration_waits_until_all_nodes_announce_the_new_version(monkeypatch):
     with Cluster(1, Users, mail=False, replay=False) as cluster:
         cluster.stop(0)
         objects = "raftcluster.objects.upkeep.ObjectUpkeep"

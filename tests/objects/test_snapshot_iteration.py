@@ -191,7 +191,7 @@ def on_model(seed, size, **options):
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_generated_programs_see_what_they_see_in_a_sorted_dict(size):
+def test_table_iteration_matches_a_sorted_dict_model(size):
     for seed in range(1000 * size, 1000 * size + 8):
         assert on_table(Members(), seed, size) == on_model(seed, size), f"seed {seed}"
 
@@ -205,7 +205,7 @@ def test_results_depend_neither_on_page_sizes_nor_on_when_iterators_are_collecte
         assert on_table(Members(), seed, 37, keeps_abandoned=True) == on_model(seed, 37), f"seed {seed}"
 
 
-def test_generated_programs_detect_the_iteration_of_release_0_7():
+def test_model_comparison_detects_the_iteration_bug_of_release_0_7():
     assert any(
         on_table(Members(is_upgraded=False), seed, 37, has_dict_methods=False)
         != on_model(seed, 37, has_dict_methods=False)
@@ -248,7 +248,7 @@ CARRIED_IN_0_7 = [1, 2, 2, 2, 2, 3, 2, 2]
 CARRIED = [1, 2, 2, 2, 2, 2, 2, 2]
 
 
-def test_iteration_changes_with_the_last_announcement_even_within_one_operation():
+def test_snapshot_iteration_is_enabled_as_soon_as_the_last_member_upgrades():
     members = Members(is_upgraded=False)
     apply = members.machine._for_operation(members.tables, 1000)
     assert members.run(carry_over, apply) == CARRIED_IN_0_7
@@ -256,7 +256,7 @@ def test_iteration_changes_with_the_last_announcement_even_within_one_operation(
     assert members.run(carry_over, apply) == CARRIED
 
 
-def test_iteration_changes_when_a_raft_snapshot_brings_the_last_announcement():
+def test_snapshot_iteration_is_enabled_by_installing_an_upgraded_raft_snapshot():
     leader = Members()
     follower = Members(is_upgraded=False)
     assert follower.run(carry_over) == CARRIED_IN_0_7
@@ -265,7 +265,7 @@ def test_iteration_changes_when_a_raft_snapshot_brings_the_last_announcement():
 
 
 @pytest.mark.parametrize("name", ["pop", "setdefault", "update"])
-def test_a_command_does_not_find_the_dict_methods_while_a_member_lacks_them(name):
+def test_dict_methods_are_unavailable_until_all_members_support_them(name):
     with pytest.raises(AttributeError, match=r"until all members run raftcluster 0\.8") as raised:
         Members(is_upgraded=False).run(lambda owner: getattr(owner.cells, name))
     assert str(raised.value) == f"'BoundTable' object has no attribute '{name}'"

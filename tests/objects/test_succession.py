@@ -95,7 +95,7 @@ def reopened(host, *kinds):
         (dict[Color, Row], dict[MoreColors, Kept], {Color.RED: Row(5)}, {MoreColors.RED: Kept(5)}),
     ],
 )
-def test_a_harmless_change_needs_no_upgrade(old, new, stored, read):
+def test_compatible_type_change_needs_no_upgrade_function(old, new, stored, read):
     host = ObjectHost(version(1, old))
     version(1, old)(host).put("k", stored)
     reopened(host, version(1, old), version(2, new))
@@ -122,7 +122,7 @@ def test_a_harmless_change_needs_no_upgrade(old, new, stored, read):
         (list[Row], list[record(("name", str), ("quota", int))]),
     ],
 )
-def test_another_change_needs_an_upgrade(old, new):
+def test_incompatible_type_change_requires_an_upgrade_function(old, new):
     def convert(value: old): ...
 
     with pytest.raises(Rejected, match=r"the rows of rows are .*give the table upgrade=\{1: function\}"):
@@ -131,7 +131,7 @@ def test_another_change_needs_an_upgrade(old, new):
 
 
 @pytest.mark.parametrize(("nest", "path"), NESTINGS)
-def test_a_field_is_dropped_or_renamed_only_by_a_word(nest, path):
+def test_dropping_or_renaming_a_field_must_be_declared(nest, path):
     old = version(1, nest(Row))
     with pytest.raises(Rejected, match=rf'field {path}.quota .*StoredAs\("quota"\).*dropped=\["{path}.quota"\]'):
         migrate(old, version(2, nest(Renamed)))
@@ -139,7 +139,7 @@ def test_a_field_is_dropped_or_renamed_only_by_a_word(nest, path):
     assert version(1, nest(Kept))._definition.signatures == old._definition.signatures
 
 
-def test_the_parameter_of_an_upgrade_cannot_drop_a_field_either():
+def test_upgrade_function_cannot_silently_drop_a_field():
     def convert(old: Row) -> int:
         return old.quota
 
@@ -147,7 +147,7 @@ def test_the_parameter_of_an_upgrade_cannot_drop_a_field_either():
         migrate(version(1, Noted), version(2, int, upgrade={1: convert}))
 
 
-def test_a_renamed_field_is_stored_as_before_in_each_kind_of_record():
+def test_stored_as_sets_the_stored_field_name_in_named_tuples_and_typed_dicts():
     class Pair(NamedTuple):
         a: Annotated[int, StoredAs("z")]
         z: Annotated[int, StoredAs("a")]
@@ -161,7 +161,7 @@ def test_a_renamed_field_is_stored_as_before_in_each_kind_of_record():
         assert encoding.decode(dict(plain)) == value
 
 
-def test_keys_may_only_widen():
+def test_key_types_can_only_be_widened():
     migrate(version(1, int, key=str), version(2, int, key=Any))
     migrate(version(1, int, key=tuple[str, int]), version(2, int, key=tuple[str, int | str]))
     for old, new in ((str, int), (Any, str), (tuple[str, int], tuple[str, int, int])):
@@ -169,7 +169,7 @@ def test_keys_may_only_widen():
             migrate(version(1, int, key=old), version(2, int, key=new))
 
 
-def test_an_enum_in_a_key_may_gain_members_but_not_store_them_differently():
+def test_key_enum_can_gain_members_but_not_change_their_encoding():
     old = version(1, int, key=tuple[enum.IntEnum("Level", {"LOW": 1, "HIGH": 2}), bytes])
     migrate(old, version(2, int, key=tuple[enum.IntEnum("Level", {"LOW": 1, "HIGH": 2, "NONE": 0}), bytes]))
     renumbered = enum.IntEnum("Level", {"LOW": 2, "HIGH": 1})
@@ -179,12 +179,12 @@ def test_an_enum_in_a_key_may_gain_members_but_not_store_them_differently():
             migrate(old, version(2, int, key=key))
 
 
-def test_keys_of_bytes_need_their_declaration_in_the_next_version_too():
+def test_bytes_key_type_cannot_be_changed_to_any():
     with pytest.raises(Rejected, match=r"keys of rows\.rows are bytes in version 1, and would be Any"):
         migrate(version(1, int, key=bytes), version(2, int, key=Any))
 
 
-def test_a_set_with_other_items_begins_empty_only_by_a_word():
+def test_changing_the_item_type_of_a_set_requires_dropping_its_table():
     class Names(Set[str], name="seen"): ...
 
     class Numbers(Set[int], name="seen", version=2): ...
@@ -201,7 +201,7 @@ def test_a_set_with_other_items_begins_empty_only_by_a_word():
     assert list(seen) == [1]
 
 
-def test_a_ready_made_object_takes_upgrade_and_dropped_in_its_class():
+def test_built_in_containers_accept_upgrade_and_dropped_class_keywords():
     def to_noted(quota: int) -> Noted:
         return Noted(quota, "old")
 
@@ -251,7 +251,7 @@ def a_list():
         lambda: hash("a"),
     ],
 )
-def test_a_new_field_whose_default_varies_needs_an_upgrade(factory):
+def test_new_field_with_a_nondeterministic_default_requires_an_upgrade_function(factory):
     def convert(old: list[Row]): ...
 
     new = list[record(("quota", int, 100), ("id", Any, field(default_factory=factory)))]
@@ -264,7 +264,7 @@ def test_a_new_field_whose_default_varies_needs_an_upgrade(factory):
 @pytest.mark.parametrize(
     "factory", [list, dict[str, int], Row, a_list, lambda: ["a"], lambda: {Color.RED}, lambda: date(2020, 1, 1)]
 )
-def test_a_new_field_whose_factory_is_constant_needs_none(factory):
+def test_new_field_with_a_constant_default_needs_no_upgrade_function(factory):
     new = version(2, record(("quota", int, 100), ("more", Any, field(default_factory=factory))))
     old = version(1, Row)
     host = ObjectHost(old)
@@ -272,7 +272,7 @@ def test_a_new_field_whose_factory_is_constant_needs_none(factory):
     assert new(reopened(host, old, new)).rows["k"].more == factory()
 
 
-def test_a_third_version_must_read_the_rows_that_are_left_of_the_first():
+def test_version_3_must_be_able_to_read_remaining_version_1_rows():
     def to_noted(quota: int) -> Noted:
         return Noted(quota)
 
@@ -287,7 +287,7 @@ def test_a_third_version_must_read_the_rows_that_are_left_of_the_first():
     assert version(4, Row)(reopened(host, version(4, Row))).rows["k"] == Row(6)
 
 
-def test_a_migration_that_has_run_without_the_word_still_opens():
+def test_completed_migration_reopens_without_the_dropped_declaration():
     old = version(1, Noted)
     host = ObjectHost(old)
     old(host).put("k", Noted(5, "lost"))
@@ -310,13 +310,13 @@ def test_a_migration_that_has_run_without_the_word_still_opens():
         ("", "a = Table(record(('x', Annotated[int, StoredAs(5)])))", r"StoredAs\(5\) is invalid"),
     ],
 )
-def test_a_misplaced_word_is_refused_at_the_definition(words, body, text):
+def test_invalid_migration_declaration_is_rejected_at_class_definition(words, body, text):
     with pytest.raises(Rejected, match=text):
         exec(f"class Mine(Replicated, name='mine', version=2, {words}):\n {body}", dict(globals()))  # noqa: S102
 
 
 @pytest.mark.usefixtures("real_nodes")
-def test_nodes_refuse_a_silent_loss_and_keep_renamed_data():
+def test_nodes_reject_lossy_migrations_and_keep_renamed_data():
     class Forgetful(Replicated, name="rows", version=2):
         users = Table(Row, key=str)
 

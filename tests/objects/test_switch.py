@@ -95,7 +95,7 @@ def batch_of(method, *arguments):
     return batch
 
 
-def test_a_command_under_way_is_refused_only_if_the_next_version_would_misread_it(cluster):
+def test_in_flight_command_is_rejected_only_if_the_new_version_would_misread_it(cluster):
     node = cluster[0]
     sizes = Sizes(node)
     sizes.update({"kept": 5, "deleted": 5})
@@ -130,7 +130,7 @@ def test_a_command_under_way_is_refused_only_if_the_next_version_would_misread_i
     assert len(Jobs2(node)) == 1
 
 
-def test_a_repetition_gets_no_value_of_the_other_version(cluster):
+def test_retry_never_returns_a_result_from_another_class_version(cluster):
     def attempt(handle, key):
         with once(key):
             handle.set(key, 5)
@@ -157,7 +157,7 @@ def test_a_repetition_gets_no_value_of_the_other_version(cluster):
             batch_of(Sizes2(host).setdefault, "batch", 5).call()
 
 
-def test_pinned_commands_keep_their_order_and_results_in_a_full_operation(cluster):
+def test_version_pinned_commands_keep_their_order_at_the_batch_size_limit(cluster):
     jobs = Jobs(cluster[0])
     jobs.put(0)
     count = limits.OPERATION_COMMANDS
@@ -169,7 +169,7 @@ def test_pinned_commands_keep_their_order_and_results_in_a_full_operation(cluste
             cluster[0].propose("jobs", [".pin", places])
 
 
-def test_a_cluster_that_replaces_no_class_does_not_ask_for_the_feature():
+def test_version_pinning_is_not_requested_unless_a_class_is_replaced():
     with Cluster(1, Sizes2, Migration(new=Visits()), mail=False, replay=False) as cluster:
         Sizes2(cluster[0]).set("a", 1)
         assert PINS_FEATURE not in [feature.name for feature in cluster[0].members.features()]

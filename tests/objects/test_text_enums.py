@@ -43,7 +43,7 @@ class Tickets(Replicated, name="tickets"):
 class States(Dict[State, int], name="states"): ...
 
 
-def test_a_text_enum_comes_back_as_its_member():
+def test_str_enum_round_trips_as_an_enum_member():
     tickets, _ = handle(Tickets)
     tickets.put(State.DONE)
     assert tickets.last() is State.DONE
@@ -53,7 +53,7 @@ def test_a_text_enum_comes_back_as_its_member():
     assert [(key.name, value) for key, value in states.items()] == [("DONE", 2), ("OPEN", 1)]
 
 
-def test_commands_fail_as_in_release_0_2_until_all_members_have_a_later_one():
+def test_str_enum_commands_fail_until_no_member_runs_release_0_2():
     machine = Tickets()
     tables = LocalTables(machine.tables)
     present = Tickets._definition.signatures
@@ -81,7 +81,7 @@ def test_commands_fail_as_in_release_0_2_until_all_members_have_a_later_one():
 
 
 @pytest.mark.parametrize("base", [enum.Enum, enum.IntEnum, enum.Flag])
-def test_a_class_with_other_enums_announces_what_it_did_before(base):
+def test_other_enum_types_do_not_require_the_str_enum_feature(base):
     kind = base("Kind", ["A", "B"])
 
     class Kinds(Dict[str, kind], name="kinds"): ...

@@ -40,7 +40,7 @@ class Recipients(RateLimit, name="recipients"): ...
 
 
 @pytest.mark.parametrize("kind", [Blocked, Visits, Jobs, Recipients, Users])
-def test_every_method_of_a_ready_made_object_has_a_twin(kind):
+def test_every_built_in_container_method_has_an_async_variant(kind):
     made, _ = handle(kind)
     names = {name for name in dir(kind.__base__) if not name.startswith("_")} - {*dir(Replicated), "table"}
     plain = names - {f"a{name}" for name in names} - {"alen", "acontains"}
@@ -48,13 +48,13 @@ def test_every_method_of_a_ready_made_object_has_a_twin(kind):
     assert all(callable(getattr(made, f"a{name}")) for name in plain)
 
 
-def test_every_read_of_a_table_has_a_twin_that_takes_the_same():
+def test_async_table_reads_have_the_same_parameters_as_sync_reads():
     for name in ("get", "expires", "items", "keys", "values", "watch"):
         one, twin = (inspect.signature(getattr(BoundTable, each)).parameters for each in (name, f"a{name}"))
         assert one == twin
 
 
-def test_the_twins_of_a_dict():
+def test_async_dict_methods_read_write_and_iterate():
     users, host = handle(Users)
 
     async def work():
@@ -75,7 +75,7 @@ def test_the_twins_of_a_dict():
     assert len(users) == 0
 
 
-def test_the_twins_of_a_counter_and_a_queue():
+def test_async_counter_and_queue_methods_read_and_write():
     visits, _ = handle(Visits)
     jobs, _ = handle(Jobs)
 
@@ -88,7 +88,7 @@ def test_the_twins_of_a_counter_and_a_queue():
     asyncio.run(work())
 
 
-def test_another_spelling_is_told_the_right_one():
+def test_wrong_async_method_name_error_suggests_the_right_one():
     users, _ = handle(Users)
     jobs, _ = handle(Jobs)
     for method in (users.get, users.table.get, jobs.get):
@@ -102,14 +102,14 @@ def test_another_spelling_is_told_the_right_one():
         users.mistaken()
 
 
-def test_a_command_has_no_twins_as_in_version_0_2():
+def test_async_variants_are_unavailable_inside_a_command():
     users, _ = handle(Users)
     with pytest.raises(AttributeError, match=r"'Users' object has no attribute 'atotal'$"):
         users.misspell()
 
 
 @pytest.mark.parametrize("from_asyncio", [False, True])
-def test_a_waiter_whose_answer_was_lost_gets_the_item_that_it_has_taken(monkeypatch, from_asyncio):
+def test_queue_get_returns_its_item_after_a_lost_response(monkeypatch, from_asyncio):
     jobs, host = handle(Jobs)
     jobs.put("scan")
     propose = host.propose
@@ -123,7 +123,7 @@ def test_a_waiter_whose_answer_was_lost_gets_the_item_that_it_has_taken(monkeypa
     assert (asyncio.run(jobs.aget(wait=20)) if from_asyncio else jobs.get(wait=20)) == Delivery("scan", 1, 1)
 
 
-def test_a_waiter_gets_the_rejection_of_its_take():
+def test_async_queue_get_rejects_a_negative_lifetime():
     jobs, _ = handle(Jobs)
     jobs.put("scan")
     with pytest.raises(Rejected, match="lifetime=-1"):

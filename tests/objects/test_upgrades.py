@@ -98,7 +98,7 @@ def calls(handle, user):
         assert caller.result() > 0
 
 
-def test_a_new_command_waits_for_all_hosts_and_then_bars_other_programs():
+def test_new_command_is_enabled_after_all_hosts_upgrade_and_then_blocks_downgrades():
     with Cluster(3, Limits) as cluster, calls(Limits(cluster.worker(1), deadline=PATIENT), "ben"):
         first = WithReset(restart(cluster, 0, WithReset), deadline=PATIENT)
         first.take("anna", 5)
@@ -119,7 +119,7 @@ def test_a_new_command_waits_for_all_hosts_and_then_bars_other_programs():
             assert not WithReset(cluster.start(2, WithReset), deadline=PATIENT).reset("anna")
 
 
-def test_a_host_that_joins_needs_the_enabled_commands_and_keeps_them_in_a_recovery(tmp_path):
+def test_joining_host_must_support_enabled_commands_and_recovery_enables_its_new_ones(tmp_path):
     class Latest(WithReset, name="limits"):
         @command
         def users(self) -> int:
@@ -139,7 +139,7 @@ def test_a_host_that_joins_needs_the_enabled_commands_and_keeps_them_in_a_recove
         assert Latest(node, deadline=PATIENT).users() == 1
 
 
-def test_a_migration_changes_a_command_and_a_row_and_adds_and_removes_an_object():
+def test_rolling_migrations_change_add_and_remove_objects():
     migrations = Migration(old=Limits(), new=Limits2()), Migration(new=Notes())
     with Cluster(3, Limits) as cluster, calls(Limits2(cluster.worker(1), deadline=PATIENT), "ben"):
         node = restart(cluster, 0, *migrations)

@@ -17,7 +17,7 @@ KEY = "a1b2c3d4e5f6g7h8i9j0k1l2m3"
 
 
 @pytest.mark.parametrize(("right", "key"), [("read", "***"), ("change", KEY)])
-def test_the_key_of_a_block_list_is_hidden_from_the_read_group(tmp_path: Path, right: str, key: str) -> None:
+def test_dnsbl_key_is_redacted_for_the_read_group(tmp_path: Path, right: str, key: str) -> None:
     node = LocalNode()
     node.greylist.configure({"dnsbl": ZONES.format(KEY)})
     with closing(GroupServer(node, tmp_path, right, os.getgid(), dict)) as server:

@@ -55,7 +55,7 @@ def bounded_memory():
         tracemalloc.stop()
 
 
-def test_all_allowed_watches_get_a_large_value_in_bounded_memory(node, server, worker):
+def test_maximum_number_of_watches_receive_a_large_value_in_bounded_memory(node, server, worker):
     value = bytes(100_000)
     since = node.config.revision()
 
@@ -77,7 +77,7 @@ def test_all_allowed_watches_get_a_large_value_in_bounded_memory(node, server, w
 
 
 @pytest.mark.parametrize("minor", [protocol.MINOR_0_6, MINOR])
-def test_a_stalled_process_holds_up_neither_watches_nor_checks(server, worker, minor):
+def test_stalled_client_blocks_neither_watches_nor_checks(server, worker, minor):
     with RawClient(server.path) as raw, bounded_memory():
         (stalled,) = server._connections
         raw.send([1, protocol.HELLO, minor, None])

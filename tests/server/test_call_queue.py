@@ -67,7 +67,7 @@ def test_hundreds_of_calls_on_one_connection_wait_in_order(server: NarrowServer,
         assert [raw.receive()[:2] for _ in range(200)] == [[number, kind] for number in range(1, 201)]
 
 
-def test_the_wait_counts_against_the_deadline(server: NarrowServer) -> None:
+def test_queue_time_counts_against_the_deadline(server: NarrowServer) -> None:
     with RawClient(server.path) as raw:
         raw.send(
             [1, "work", {"name": "first"}, None],
@@ -84,7 +84,7 @@ def test_the_wait_counts_against_the_deadline(server: NarrowServer) -> None:
     assert deadlines["patient"] < 49.9
 
 
-def test_connections_take_turns(server: NarrowServer) -> None:
+def test_busy_connection_does_not_starve_another(server: NarrowServer) -> None:
     with RawClient(server.path) as busy, RawClient(server.path) as modest:
         busy.send(*flood("work", 100))
         modest.send([1, "work", {"name": "modest"}, None])
@@ -116,7 +116,7 @@ def test_the_size_of_waiting_calls_is_bounded(server: NarrowServer, monkeypatch:
             assert [raw.receive()[1] for _ in range(3)] == [VALUE] * 3
 
 
-def test_a_listing_that_is_cancelled_while_it_waits_never_begins(server: NarrowServer) -> None:
+def test_listing_canceled_while_queued_never_starts(server: NarrowServer) -> None:
     with RawClient(server.path) as raw:
         raw.send(*flood("listing", 3), [2, "cancel", None, None])
         assert raw.receive() == [2, END, None]
@@ -125,7 +125,7 @@ def test_a_listing_that_is_cancelled_while_it_waits_never_begins(server: NarrowS
     assert len(server.begun) == 2
 
 
-def test_a_call_that_exits_passes_its_place_on(server: NarrowServer) -> None:
+def test_call_that_raises_system_exit_frees_its_slot(server: NarrowServer) -> None:
     with RawClient(server.path) as raw:
         raw.send(*flood("exit", 2))
         assert all("SystemExit" in raw.receive()[2]["message"] for _ in range(2))

@@ -61,7 +61,7 @@ def shape(annotation, *, is_sent: bool):
     return annotation
 
 
-def test_the_type_of_each_result_has_the_fields_of_the_nodes_record(methods):
+def test_client_result_types_match_the_node_result_types(methods):
     converted = {"backup", "logs", "status", "verify", "members.invite", "members.replace", "config.watch", "query"}
     for name, (at_node, at_client) in methods.items():
         is_untyped = any(each in str(at_node.__annotations__["return"]) for each in ("Value", "object", "str, int"))
@@ -69,13 +69,13 @@ def test_the_type_of_each_result_has_the_fields_of_the_nodes_record(methods):
             assert shape(result_of(at_client), is_sent=False) == shape(result_of(at_node), is_sent=True), name
 
 
-def test_a_call_draws_an_id_at_a_client_if_it_does_at_the_node(methods):
+def test_client_and_node_agree_on_which_calls_use_a_request_id(methods):
     assert [
         name for name, (at_node, at_client) in methods.items() if is_drawing(at_node) != is_drawing(at_client)
     ] == []
 
 
-def test_the_signatures_that_spare_a_worker_imports_are_those_of_the_node(methods):
+def test_duplicated_client_signatures_match_the_node_signatures(methods):
     repeated = [pair for pair in methods.values() if "Signatures." in pair[1].__qualname__]
     assert len(repeated) > 10
     for at_node, at_client in repeated:
@@ -99,7 +99,7 @@ def numbers(version: str) -> list[int]:
 
 
 @pytest.mark.parametrize("release", since("0.1.0-later"))
-def test_the_rows_of_later_versions_have_exactly_what_a_release_lacks(release):
+def test_release_table_lists_exactly_the_calls_and_arguments_added_since_each_release(release):
     surface = recorded(release)
     later = [each for each in RELEASES if numbers(each.release) > numbers(release)]
     remedy = f"what {release} lacks belongs in the row of a later version, in raftcluster/calls/releases.py"
@@ -114,7 +114,7 @@ def test_the_rows_of_later_versions_have_exactly_what_a_release_lacks(release):
             assert added == {name for each in later for name in each.arguments.get(call, ())}, f"{call}: {remedy}"
 
 
-def test_each_row_has_a_later_version_and_the_next_minor():
+def test_release_table_has_increasing_versions_and_consecutive_protocol_minors():
     for earlier, later in pairwise(RELEASES):
         assert numbers(earlier.release) < numbers(later.release) <= numbers(VERSION)
         assert later.minor == earlier.minor + 1

@@ -31,7 +31,7 @@ def worker(node: Node, tmp_path: Path) -> Iterator[Worker]:
             yield worker
 
 
-def test_every_kind_of_change_is_seen_at_once(node: Node, worker: Worker) -> None:
+def test_config_changes_invalidate_the_cache_immediately(node: Node, worker: Worker) -> None:
     changes = [
         lambda: node.config.set("a", 1),
         lambda: node.config.set("a", 2, node=node.name),
@@ -50,7 +50,7 @@ def test_every_kind_of_change_is_seen_at_once(node: Node, worker: Worker) -> Non
         worker.call("config.get", key="a", default=None)
 
 
-def test_only_an_unchanged_local_read_is_answered_without_the_tick_thread(node: Node, worker: Worker) -> None:
+def test_cache_serves_only_local_reads_of_unchanged_config(node: Node, worker: Worker) -> None:
     node.config.set("a", 1)
     assert worker.config.get("a") == worker.config.get("a", consistency="linearizable") == 1
     is_held = threading.Semaphore(0)
@@ -78,7 +78,7 @@ def test_only_an_unchanged_local_read_is_answered_without_the_tick_thread(node: 
 
 
 @pytest.mark.slow
-def test_a_change_that_arrives_in_a_snapshot_is_seen() -> None:
+def test_snapshot_install_invalidates_the_cache() -> None:
     with testing.Cluster(
         3, replay=False, bounds=Bounds(checkpoint_keys=4, keep_entries=4, absent_seconds=0)
     ) as cluster:

@@ -77,7 +77,7 @@ def refusal(heard: bytes) -> RaftclusterError:
     return protocol.revive(described)
 
 
-def test_only_its_owner_may_connect(server: ControlServer) -> None:
+def test_control_socket_is_accessible_only_to_its_owner(server: ControlServer) -> None:
     assert stat.S_IMODE(os.stat(server.path).st_mode) == 0o600
 
 
@@ -97,7 +97,7 @@ def test_calls_reach_the_node_and_results_come_back(client: Client) -> None:
     assert client.greylist.stats()["records"] == 0
 
 
-def test_status_includes_the_facts_of_the_process(client: Client) -> None:
+def test_status_includes_fields_added_by_the_service(client: Client) -> None:
     assert client.status()["policy"] == "inet:127.0.0.1:1"
     assert client.status()["id"] == "node-1"
 
@@ -110,7 +110,7 @@ def test_status_includes_the_facts_of_the_process(client: Client) -> None:
         errors.StorageFull("the disk is full", subject="/var", remedy="make space"),
     ],
 )
-def test_the_nodes_errors_arrive_as_they_were_raised(client: Client, node: LocalNode, error: RaftclusterError) -> None:
+def test_node_errors_reach_the_client_unchanged(client: Client, node: LocalNode, error: RaftclusterError) -> None:
     node.host.failure = error
     with pytest.raises(type(error)) as raised:
         client.config.set("a", 1)
@@ -118,7 +118,7 @@ def test_the_nodes_errors_arrive_as_they_were_raised(client: Client, node: Local
     assert (type(seen), str(seen), seen.subject, seen.code) == (type(error), str(error), error.subject, error.code)
 
 
-def test_a_refusal_keeps_its_own_code(client: Client) -> None:
+def test_rejection_keeps_its_error_code(client: Client) -> None:
     client.config.set("a", 1)
     with pytest.raises(Rejected) as raised:
         client.config.set("a", 2, expect_revision=0)
@@ -126,7 +126,7 @@ def test_a_refusal_keeps_its_own_code(client: Client) -> None:
 
 
 @pytest.mark.parametrize("error", protocol.ERRORS.values())
-def test_every_error_of_the_library_survives_the_wire(error: type[RaftclusterError]) -> None:
+def test_every_library_error_round_trips_over_the_wire(error: type[RaftclusterError]) -> None:
     revived = protocol.revive(unpack(pack(protocol.describe(error("what", subject="it", remedy="mend")))))
     assert type(revived) is error
     assert str(revived) == "what (mend)"
@@ -193,7 +193,7 @@ def test_streams_are_bounded(client: Client) -> None:
     eventually(lambda: _succeeds(lambda: next(client.watch_status(every=60))))
 
 
-def test_connections_are_bounded_even_if_they_say_nothing(
+def test_idle_connections_count_against_the_connection_limit(
     server: ControlServer, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "HANDSHAKE_SECONDS", 3_600)

@@ -119,7 +119,7 @@ def test_invalid_arguments_fail_only_their_call(server: WorkerServer, method: st
         assert raw.receive() == [2, protocol.VALUE, []]
 
 
-def test_a_number_used_twice_ends_the_connection(node: LocalNode, server: WorkerServer) -> None:
+def test_duplicate_call_number_closes_the_connection(node: LocalNode, server: WorkerServer) -> None:
     with RawClient(server.path) as raw:
         raw.send([1, "config.watch", {"since": 0}, None], [1, "config.keys", {}, None])
         assert raw.is_hung_up()
@@ -175,7 +175,7 @@ def test_a_flood_of_calls_is_answered_with_bounded_memory(
     assert most <= 64 + 50, "a frame more than the bound, at most"
 
 
-def test_a_stream_is_not_ahead_of_its_reader(node: LocalNode, server: WorkerServer) -> None:
+def test_stream_sends_at_most_one_window_of_unacknowledged_items(node: LocalNode, server: WorkerServer) -> None:
     for number in range(3 * limits.WORKER_WINDOW):
         node.notifications.publish("info", str(number))
     with RawClient(server.path) as raw:
@@ -195,7 +195,7 @@ def test_a_stream_is_not_ahead_of_its_reader(node: LocalNode, server: WorkerServ
 
 
 @pytest.mark.parametrize("how", ["cancelled", "gone"])
-def test_an_unread_list_ends(node: LocalNode, server: WorkerServer, how: str) -> None:
+def test_unread_listing_stops_on_cancel_or_disconnect(node: LocalNode, server: WorkerServer, how: str) -> None:
     for number in range(3 * limits.WORKER_WINDOW):
         node.config.set("key", number)
     with RawClient(server.path) as raw:
@@ -208,7 +208,7 @@ def test_an_unread_list_ends(node: LocalNode, server: WorkerServer, how: str) ->
     eventually(lambda: server._queues.streams.running == 0)
 
 
-def test_without_a_thread_a_stream_is_refused(server: WorkerServer) -> None:
+def test_stream_is_rejected_when_no_thread_can_be_started(server: WorkerServer) -> None:
     with RawClient(server.path) as raw, no_more_threads():
         raw.send([1, "config.log", {}, None])
         number, kind, value = raw.receive()
@@ -218,7 +218,7 @@ def test_without_a_thread_a_stream_is_refused(server: WorkerServer) -> None:
     served(server)
 
 
-def test_without_any_thread_a_call_is_told_so_and_the_connection_stays(server: WorkerServer) -> None:
+def test_thread_exhaustion_fails_the_call_but_keeps_the_connection(server: WorkerServer) -> None:
     with RawClient(server.path) as raw:
         with no_more_threads():
             raw.send([1, "config.keys", {}, None], [2, "check", FIELDS, None])
@@ -228,7 +228,7 @@ def test_without_any_thread_a_call_is_told_so_and_the_connection_stays(server: W
         assert raw.receive() == [3, protocol.VALUE, []]
 
 
-def test_without_a_further_thread_calls_wait_for_the_existing_one(server: WorkerServer) -> None:
+def test_calls_queue_for_the_existing_thread_when_no_more_can_be_started(server: WorkerServer) -> None:
     with RawClient(server.path) as raw:
         raw.send([1, "config.keys", {}, None])
         raw.receive()
@@ -237,7 +237,7 @@ def test_without_a_further_thread_calls_wait_for_the_existing_one(server: Worker
             assert [raw.receive()[1] for _ in range(2, 50)] == [protocol.VALUE] * 48
 
 
-def test_the_server_keeps_sweeping_without_new_threads(
+def test_periodic_sweep_survives_thread_exhaustion(
     node: LocalNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftcluster.server.call_server.SWEEP_SECONDS", 0.01)
@@ -283,7 +283,7 @@ def test_a_client_that_arrives_as_the_server_closes_leaves_no_socket_open(node: 
     gc.collect()  # A socket that was not closed warns here.
 
 
-def test_a_user_without_access_learns_no_facts(node: LocalNode, tmp_path: Path) -> None:
+def test_unauthorized_user_is_disconnected_without_node_details(node: LocalNode, tmp_path: Path) -> None:
     with closing(WorkerServer(node, tmp_path / "few.sock", users=())) as server:
         server.start()
         raw = RawClient(server.path)
@@ -303,7 +303,7 @@ def test_the_largest_transaction_fits_a_frame(server: WorkerServer) -> None:
             assert raw.receive() == [number, protocol.VALUE, number]
 
 
-def test_only_a_client_that_has_said_hello_gets_large_answers(server: WorkerServer) -> None:
+def test_large_responses_require_a_hello_message(server: WorkerServer) -> None:
     large = "x" * limits.WORKER_FRAME_BYTES
     with RawClient(server.path) as raw:
         raw.send([2, "config.get", {"key": "a", "default": large}, None])
@@ -314,7 +314,7 @@ def test_only_a_client_that_has_said_hello_gets_large_answers(server: WorkerServ
 
 
 @pytest.mark.parametrize("how", ["ended", "gone"])
-def test_large_frames_wait_for_room_and_small_ones_do_not(
+def test_large_frames_wait_for_buffer_space_without_blocking_small_ones(
     server: WorkerServer, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     monkeypatch.setattr(client_connection, "ARRIVING_BYTES", 1)

@@ -193,7 +193,7 @@ def achieved(client, target: Target, group: str) -> dict[str, set[str]]:
 
 @pytest.mark.parametrize("group", ["workers", "change"])
 @pytest.mark.parametrize("key", DEDICATED_CALLS)
-def test_every_route_needs_the_right_of_the_dedicated_call(cluster, clients, group, key):
+def test_generic_config_calls_need_the_same_permission_as_the_dedicated_call(cluster, clients, group, key):
     node = cluster[0]
     for stored in [key] if key.startswith("local/") else [key, f"nodes/{node.name}/{key}"]:
         found = achieved(clients[group], Target(node, stored), group)
@@ -205,7 +205,7 @@ def test_every_route_needs_the_right_of_the_dedicated_call(cluster, clients, gro
 
 
 @pytest.mark.parametrize("group", ["workers", "change"])
-def test_a_type_needs_the_right_to_the_keys_below_it(cluster, clients, group):
+def test_schema_changes_need_permission_for_the_keys_under_their_prefix(cluster, clients, group):
     document = {"type": "object", "properties": {"virtual.table": {}, "abc": {}, "limit": {}}}
     for key in (key for key in DEDICATED_CALLS if not key.startswith("local/")):
         for prefix in {key.partition("/")[0], key.rpartition("/")[0]}:
@@ -220,7 +220,7 @@ def test_a_type_needs_the_right_to_the_keys_below_it(cluster, clients, group):
                     assert isinstance(caught.value, MissingPrivilege) == (action not in allowed(group, key))
 
 
-def test_only_calls_of_the_configuration_take_its_keys(cluster):
+def test_only_config_calls_accept_config_keys(cluster):
     """Another call with such a parameter might reach the keys, too, and then needs a place among the routes."""
     others = set()
     for name, (call, owner) in offered_calls(cluster[0]).items():
@@ -248,14 +248,14 @@ def test_no_generic_call_reaches_a_built_in_state_machine(cluster, clients):
     assert {"propose", "query", "objects.read", "objects.watch", "changes.watch"} <= tried
 
 
-def test_the_manual_states_these_rights():
+def test_documented_key_permissions_match_the_expected_ones():
     rows = re.findall(r"(?m)^\| `(\S+/)` \|.*\| (.*) \| (.*) \|$", (ROOT / "docs/background/security.md").read_text())
     stated = {prefix: [ALL & set(each.split(", ")) for each in cells] for prefix, *cells in rows}
     keys = [key for key in DEDICATED_CALLS if key not in (OWN, OWN_LOCAL)]
     assert stated == {f"{key.rpartition('/')[0]}/": [allowed("change", key), allowed("workers", key)] for key in keys}
 
 
-def test_a_worker_of_the_nodes_user_keeps_its_rights_and_shares_no_answers(cluster, monkeypatch):
+def test_cached_response_for_a_privileged_worker_is_not_served_to_other_users(cluster, monkeypatch):
     key = f"{FILES}cached.table"
     with Worker(cluster.worker(0).path) as trusted, Worker(cluster.worker(0).path) as other:
         trusted.config.set(key, "text")
@@ -274,7 +274,7 @@ def test_hidden_changes_do_not_shorten_a_page_of_the_log(cluster, clients):
     assert [each["revision"] for each in clients["workers"].config.log(limit=1)] == [revision]
 
 
-def test_a_type_that_root_has_registered_reveals_no_value(cluster, clients):
+def test_registered_schema_does_not_expose_protected_values(cluster, clients):
     config = cluster[0].config
     config.set(f"{LINKS}typed/abc", 1)
     config._register_schema(f"{LINKS}typed", {"type": "object", "properties": {"abc": {}}}, 1, 5)
@@ -283,7 +283,7 @@ def test_a_type_that_root_has_registered_reveals_no_value(cluster, clients):
     assert clients["workers"].call("config.values", **arguments) == {}
 
 
-def test_keys_that_are_no_files_stay_the_programs_own_and_take_no_room_of_files(cluster, clients, monkeypatch):
+def test_non_file_keys_under_the_files_prefix_are_writable_and_use_no_file_quota(cluster, clients, monkeypatch):
     files, worker = cluster[0].files, clients["workers"].config
     own = [f"{FILES}max_size", f"{FILES}uploads/a.txt"]
     files.put("first.txt", "text")
@@ -297,7 +297,7 @@ def test_keys_that_are_no_files_stay_the_programs_own_and_take_no_room_of_files(
         worker.delete(key)
 
 
-def test_without_mail_the_keys_of_mail_are_the_programs_own(monkeypatch):
+def test_mail_key_prefixes_are_unrestricted_in_a_cluster_without_mail(monkeypatch):
     with Cluster(1, replay=False, mail=False) as cluster:
         monkeypatch.setattr(sockets, "peer_credentials", lambda transport: (os.getpid(), OTHER_USER, OTHER_USER))
         with Worker(cluster.worker(0).path) as worker:

@@ -54,7 +54,9 @@ def with_value(packed: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("how", ["lists", "dicts", "with surrogates"])
-def test_a_call_with_too_many_containers_is_refused_alone(server: WorkerServer, how: str) -> None:
+def test_call_with_too_many_containers_is_rejected_without_closing_the_connection(
+    server: WorkerServer, how: str
+) -> None:
     arguments = with_value(EMPTY_DICTS if how == "dicts" else EMPTY_LISTS)
     if how == "with surrogates":
         arguments = codec.pack(arguments)
@@ -68,7 +70,7 @@ def test_a_call_with_too_many_containers_is_refused_alone(server: WorkerServer, 
 
 
 @pytest.mark.parametrize("how", ["no messages", "two messages"])
-def test_any_other_frame_with_too_many_containers_ends_its_connection(server: WorkerServer, how: str) -> None:
+def test_too_many_containers_outside_a_single_call_close_the_connection(server: WorkerServer, how: str) -> None:
     messages = [call("config.transact", b"\x80"), call("config.set", with_value(EMPTY_LISTS))]
     with RawClient(server.path) as raw:
         raw.socket.sendall(protocol.framed(EMPTY_LISTS if how == "no messages" else codec.join(messages)))
@@ -76,7 +78,7 @@ def test_any_other_frame_with_too_many_containers_ends_its_connection(server: Wo
         assert raw.is_hung_up()
 
 
-def test_a_call_of_a_programs_extension_takes_any_arguments(server: WorkerServer) -> None:
+def test_extension_calls_are_exempt_from_the_container_limit(server: WorkerServer) -> None:
     class Counting:
         """Stands for the extension."""
 
@@ -88,7 +90,7 @@ def test_a_call_of_a_programs_extension_takes_any_arguments(server: WorkerServer
         assert protocol.answer(raw.receive()) == (1, protocol.VALUE, ["\udcff", FRAME_CONTAINERS + 1])
 
 
-def test_checks_go_on_during_the_decoding_and_its_connection_keeps_its_order(
+def test_decoding_a_large_frame_keeps_call_order_and_does_not_block_other_clients(
     server: WorkerServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hangs, goes_on = threading.Event(), threading.Event()
@@ -110,7 +112,7 @@ def test_checks_go_on_during_the_decoding_and_its_connection_keeps_its_order(
         assert [raw.receive()[0], raw.receive()[0]] == [1, 2]
 
 
-def test_a_query_stops_reading_when_its_answer_cannot_be_sent(
+def test_query_stops_reading_when_its_response_exceeds_the_frame_limit(
     node: LocalNode, server: WorkerServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node.host.tables["lease"].put("leases", b"a", bytes(2**20))
@@ -129,7 +131,7 @@ def test_a_query_stops_reading_when_its_answer_cannot_be_sent(
         assert "reads in one query" in query(3, [["leases", b"b"]] * (api.QUERY_READS + 1))["message"]
 
 
-def test_a_flood_of_queries_reaches_the_node_in_small_doses(
+def test_query_flood_is_throttled_before_reaching_the_node(
     node: LocalNode, server: WorkerServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     goes_on = threading.Event()

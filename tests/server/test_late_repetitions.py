@@ -119,7 +119,7 @@ WAYS = {
 
 
 @pytest.mark.parametrize("way", WAYS)
-def test_a_command_whose_result_is_forgotten_is_not_applied_again(host, threads, way):
+def test_retry_is_not_reapplied_after_its_result_is_evicted(host, threads, way):
     host.lose_answers()
     call = threads.submit(WAYS[way], Visits(host.worker, deadline=PATIENT))
     eventually(lambda: Visits(host.node).get() == 1)
@@ -129,7 +129,7 @@ def test_a_command_whose_result_is_forgotten_is_not_applied_again(host, threads,
     assert Visits(host.node).get() == 1
 
 
-def test_a_command_whose_result_is_kept_gets_it(host, threads):
+def test_retry_returns_the_retained_result(host, threads):
     host.lose_answers()
     call = threads.submit(Visits(host.worker, deadline=PATIENT).add)
     eventually(lambda: Visits(host.node).get() == 1)
@@ -138,7 +138,7 @@ def test_a_command_whose_result_is_kept_gets_it(host, threads):
     assert Visits(host.node).get() == 1
 
 
-def test_a_command_that_was_never_applied_is_applied_however_old_the_socket_is(host, threads, monkeypatch):
+def test_dropped_command_is_retried_successfully_on_a_long_lived_connection(host, threads, monkeypatch):
     monkeypatch.setattr(client_connection, "BEGUN_SECONDS", 0.0)
     visits = Visits(host.worker, deadline=PATIENT)
     visits.add()
@@ -151,7 +151,7 @@ def test_a_command_that_was_never_applied_is_applied_however_old_the_socket_is(h
     assert call.result(PATIENT) == 2
 
 
-def test_a_late_repetition_does_not_undo_a_later_setting(host, threads):
+def test_late_retry_does_not_overwrite_a_newer_value(host, threads):
     host.lose_answers()
     call = threads.submit(host.worker.config.set, "a", "first", deadline=PATIENT)
     eventually(lambda: host.node.config.get("a") == "first")
@@ -162,7 +162,7 @@ def test_a_late_repetition_does_not_undo_a_later_setting(host, threads):
     assert host.node.config.get("a") == "second"
 
 
-def test_a_new_call_with_the_id_of_an_unknown_outcome_is_a_repetition(host):
+def test_reusing_the_id_of_a_timed_out_call_does_not_apply_it_twice(host):
     request = os.urandom(16)
     Filler(host.worker).add()
     host.lose_answers()
@@ -175,7 +175,7 @@ def test_a_new_call_with_the_id_of_an_unknown_outcome_is_a_repetition(host):
     assert Visits(host.node).get() == 1
 
 
-def test_a_wait_for_a_queue_takes_no_second_item(host, threads):
+def test_late_retry_of_queue_get_does_not_take_a_second_item(host, threads):
     for job in ("first", "second"):
         Jobs(host.node).put(job)
     host.lose_answers()
@@ -189,7 +189,7 @@ def test_a_wait_for_a_queue_takes_no_second_item(host, threads):
     assert Jobs(host.node).take().item == "second"
 
 
-def test_a_repetition_reaches_a_node_of_0_5_in_the_released_form(host, threads, monkeypatch):
+def test_retry_is_compatible_with_a_release_0_5_node(host, threads, monkeypatch):
     host.lose_answers()
     call = threads.submit(Visits(host.worker, deadline=PATIENT).add)
     eventually(lambda: Visits(host.node).get() == 1)
@@ -199,14 +199,14 @@ def test_a_repetition_reaches_a_node_of_0_5_in_the_released_form(host, threads, 
     assert call.result(PATIENT) == 1
 
 
-def test_a_worker_of_0_5_is_told_no_index(host, monkeypatch):
+def test_release_0_5_worker_is_not_sent_a_log_index(host, monkeypatch):
     monkeypatch.setattr("raftcluster.calls.node_socket.MINOR", 4)
     assert Visits(host.worker).add() == 1
     assert host.worker.connection()._attempts.index == 0
 
 
 @pytest.mark.parametrize("refusal", [Removed, StorageFailed, Unavailable])
-def test_the_refusal_of_a_repetition_says_nothing_about_the_first_attempt(host, threads, refusal):
+def test_rejected_retry_raises_outcome_unknown(host, threads, refusal):
     def refuse(*_):
         raise refusal("the node has stopped")
 
@@ -222,7 +222,7 @@ def test_the_refusal_of_a_repetition_says_nothing_about_the_first_attempt(host, 
         Visits(host.worker).add()
 
 
-def test_a_waiter_whose_repetition_is_refused_does_not_know_the_outcome():
+def test_rejected_retry_of_a_blocking_wait_raises_outcome_unknown():
     def attempt(is_repeated):
         raise Removed("the node was removed") if is_repeated else OutcomeUnknown("no result came in time")
 

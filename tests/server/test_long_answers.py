@@ -69,7 +69,7 @@ def test_listings_that_exceed_a_frame_arrive_whole(node, kind, request):
 
 
 @pytest.mark.parametrize("first", ["x", "\udcff"], ids=["text", "surrogate"])
-def test_answers_of_all_sizes_around_that_of_a_frame(worker, first):
+def test_responses_near_the_frame_size_limit_arrive_intact(worker, first):
     for size in range(limits.FRAME_BYTES - 20, limits.FRAME_BYTES - 4):
         value = first + "x" * size
         is_same = worker.call("config.get", key="missing", default=value) == value
@@ -97,7 +97,7 @@ def slow_disk(monkeypatch):
     monkeypatch.setattr(config_api, "read_keys", from_a_slow_disk)
 
 
-def test_a_listing_outlasts_the_default_timeout_while_the_node_keeps_reading(worker, slow_disk, monkeypatch):
+def test_progress_extends_the_default_timeout_of_a_listing(worker, slow_disk, monkeypatch):
     monkeypatch.setattr(limits, "CALL_SECONDS", 3.0)
     assert worker.config.keys("tenants/") == KEYS
 
@@ -117,7 +117,7 @@ def test_progress_extends_the_default_timeout_only_up_to_a_limit(worker, slow_di
         worker.config.keys("tenants/")
 
 
-def test_a_check_overtakes_a_long_answer(server):
+def test_greylist_check_is_not_blocked_by_a_long_response(server):
     with RawClient(server.path) as raw:
         raw.send([1, protocol.HELLO, MINOR, None], [1, "config.keys", {}, None])
         while not raw.receive()[2]:
@@ -145,7 +145,7 @@ def test_a_listing_starts_over_if_its_connection_is_lost_halfway(server, worker,
     assert connection not in server._connections
 
 
-def test_a_client_of_release_0_6_is_told_to_upgrade(server):
+def test_oversized_response_to_a_release_0_6_client_fails_with_an_upgrade_hint(server):
     with RawClient(server.path) as raw:
         raw.send([1, protocol.HELLO, protocol.MINOR_0_6, None], [1, "config.keys", {}, None])
         _, kind, error = raw.receive()

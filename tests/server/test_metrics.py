@@ -73,7 +73,9 @@ def delayed(function: Callable[..., Any]) -> Callable[..., Any]:
         pytest.param(Link, "send", {"command"}, id="network"),
     ],
 )
-def test_fault_shows_in_its_own_histogram(cluster: Cluster, owner: object, function: str, expected: set[str]) -> None:
+def test_injected_delay_appears_only_in_the_matching_histograms(
+    cluster: Cluster, owner: object, function: str, expected: set[str]
+) -> None:
     collector = MetricsCollector(cluster[0])
 
     def shows_nowhere_else() -> bool:
@@ -91,7 +93,9 @@ def test_fault_shows_in_its_own_histogram(cluster: Cluster, owner: object, funct
 
 @pytest.mark.parametrize("is_worker", [False, True], ids=["node", "worker"])
 @pytest.mark.parametrize("is_exempt", [False, True], ids=["greylisted", "exempt"])
-def test_each_way_to_check_is_timed_once(cluster: Cluster, is_worker: bool, is_exempt: bool) -> None:
+def test_every_check_method_records_one_latency_sample_per_mail(
+    cluster: Cluster, is_worker: bool, is_exempt: bool
+) -> None:
     source = cluster.worker(0) if is_worker else cluster[0]
     greylist = source.greylist
     registry = registry_of(source)
@@ -131,7 +135,7 @@ class OwnMetric(Extension):
         return [Metric(name, "The application's own metric.", 7) for name in OWN_NAMES]
 
 
-def test_extension_keeps_a_metric_that_has_the_name_of_a_built_in_histogram() -> None:
+def test_extension_metric_overrides_a_built_in_histogram_of_the_same_name() -> None:
     with Cluster(1, replay=False, extensions=[OwnMetric]) as single:
         registry = registry_of(single[0])
         for name in OWN_NAMES:
@@ -165,7 +169,9 @@ def test_collector_rejects_invalid_sources(sources: list[Any]) -> None:
         MetricsCollector(*sources)
 
 
-def test_collector_says_how_to_install_its_library(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_prometheus_client_error_includes_install_instructions(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.delitem(sys.modules, "raftcluster.server.prometheus", raising=False)
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
     with pytest.raises(Refusal, match=r"pip install .*prometheus-client"):

@@ -44,7 +44,7 @@ def voters(node: Node) -> int:
     return len(node.status()["voters"])
 
 
-def test_the_other_host_goes_on_alone_survives_its_restart_and_gives_the_vote_back(
+def test_remaining_host_accepts_writes_alone_and_its_peer_regains_its_vote_on_return(
     two: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     going = two.leader()
@@ -72,7 +72,7 @@ def test_the_other_host_goes_on_alone_survives_its_restart_and_gives_the_vote_ba
     assert node.members.features() == features
 
 
-def test_both_stop_at_once_and_the_one_without_a_vote_says_what_it_waits_for(two: Cluster) -> None:
+def test_simultaneous_stops_demote_one_host_which_then_waits_for_its_peer(two: Cluster) -> None:
     two.nodes[0].config.set("kept", 1)
     with ThreadPoolExecutor(2) as threads:
         given_up = list(threads.map(Node.give_up_vote, [two.nodes[0], two.nodes[1]]))
@@ -95,7 +95,7 @@ def test_both_stop_at_once_and_the_one_without_a_vote_says_what_it_waits_for(two
     assert node.config.get("kept", consistency="linearizable") == 1
 
 
-def test_what_needs_both_hosts_is_refused_or_waits_until_the_other_is_back(
+def test_removal_destroy_and_certificate_renewal_are_blocked_while_a_host_is_stopped(
     two: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = two.nodes[0]
@@ -117,7 +117,7 @@ def test_what_needs_both_hosts_is_refused_or_waits_until_the_other_is_back(
     eventually(two.settled)
 
 
-def test_no_role_changes_while_a_host_is_away() -> None:
+def test_role_changes_are_rejected_while_a_host_is_stopped() -> None:
     with testing.Cluster(2, observers=1) as cluster:
         staying = cluster[0]
         away = cluster[1].name
@@ -136,7 +136,7 @@ def test_no_role_changes_while_a_host_is_away() -> None:
         assert staying.members.set_role(observer, "voter").role == "voter"
 
 
-def test_an_observer_names_the_host_that_goes_on_alone_and_is_invited_as_one_after_a_recovery(
+def test_observer_reports_the_sole_voter_and_recovery_advice_keeps_its_role(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "DOWN_SECONDS", 1.0)
@@ -178,7 +178,7 @@ def test_either_host_recovers_when_the_other_has_lost_its_disk(two: Cluster, sur
     node.config.set("after", 3)
 
 
-def test_beside_an_older_version_a_node_keeps_its_vote_and_says_why(
+def test_node_keeps_its_vote_and_warns_if_its_peer_runs_an_older_version(
     two: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     stop(two, 1)
@@ -201,7 +201,7 @@ def test_a_stop_ends_at_its_deadline_if_the_partner_does_not_take_over(
     assert f"is stopping with its vote, because {two.nodes[0].name} has not taken over within 0.3 s" in caplog.text
 
 
-def test_a_service_hands_over_its_held_mail_and_the_other_host_releases_it(
+def test_stopping_service_hands_quarantined_mail_over_to_its_peer(
     two: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(copies, "_GATHER_SECONDS", 0.5)  # Without the hand-over, the copy would come too late.

@@ -56,7 +56,7 @@ def test_each_socket_admits_the_calls_of_its_group_and_no_others(cluster, client
 @pytest.mark.parametrize(
     ("group", "author"), [("workers", f"root (uid {OTHER_USER})"), ("change", f"uid {OTHER_USER}")]
 )
-def test_the_audit_names_the_real_user(cluster, clients, tmp_path, group, author):
+def test_audit_log_records_the_real_user_id(cluster, clients, tmp_path, group, author):
     client = clients[group]
     client.config.set("a/b", group, author="root")
     client.greylist.configure({"text": group}, author="root")

@@ -59,19 +59,19 @@ def web(service: Service) -> WebClient:
     return WebClient(service.node.directory.path)
 
 
-def test_the_other_ports_default_to_loopback() -> None:
+def test_policy_web_and_release_addresses_default_to_loopback() -> None:
     settings = serve.make_context("serve", ["--web"]).params
     assert settings["quarantine"] is None
     for name in ("policy", "web", "release"):
         assert "127.0.0.1" in str(settings[name]), name
 
 
-def test_a_stranger_is_greeted_with_public_facts_only(service: Service) -> None:
+def test_greeting_to_an_unauthenticated_peer_contains_only_public_fields(service: Service) -> None:
     with closing(dial_untrusted(service.node.mesh.address)) as stream:
         assert stream.greeting.keys() <= PUBLIC_FIELDS
 
 
-def test_a_stranger_cannot_put_control_characters_into_the_log(
+def test_unauthenticated_peer_cannot_inject_control_characters_into_the_log(
     service: Service, caplog: pytest.LogCaptureFixture
 ) -> None:
     node = service.node
@@ -96,7 +96,7 @@ def test_tokens_have_the_documented_default_lifetimes(service: Service, web: Web
     assert not web.control.web_token(metrics=True)["expires"]
 
 
-def test_a_metrics_token_shows_no_mail_address(web: WebClient) -> None:
+def test_metrics_contain_no_mail_addresses(web: WebClient) -> None:
     eventually(lambda: "waiting@example.net" in str(web.overview()))
     status, metrics = web.get("/metrics", web.control.web_token(metrics=True)["token"])
     assert status == 200
@@ -113,7 +113,7 @@ def test_the_status_page_accepts_no_writes(web: WebClient, method: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_token_for_the_status_page_works_at_one_node(tmp_path: Path) -> None:
+def test_status_page_token_is_valid_only_on_the_issuing_node(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2) as cluster:
         cluster.stop(0)
         with Service(cluster.path(0), policy=None, web="127.0.0.1:0", nameservers="none", ready_seconds=60) as issuer:

@@ -24,7 +24,7 @@ def test_wait_returns_at_its_deadline_or_after_stop(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("variable", "is_warned"), [("", True), ("off", False)])
-def test_a_policy_server_warns_of_an_extension_that_is_missing(tmp_path, monkeypatch, caplog, variable, is_warned):
+def test_policy_server_warns_if_the_c_extension_is_missing(tmp_path, monkeypatch, caplog, variable, is_warned):
     monkeypatch.setenv(native.VARIABLE, variable)
     monkeypatch.setattr(native, "EXTENSION", None)
     raftcluster.init(tmp_path, cluster="test", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))

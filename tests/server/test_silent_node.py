@@ -57,7 +57,7 @@ def soon():
     assert time.monotonic() - started < TOO_LONG
 
 
-def test_the_reads_before_a_change_keep_its_deadline(server, worker):
+def test_reads_preceding_a_write_respect_the_write_deadline(server, worker):
     envelope = Envelope("anna@example.net")
     envelope.rcpt("ben@example.org")
     with paused(server):
@@ -71,7 +71,7 @@ def test_the_reads_before_a_change_keep_its_deadline(server, worker):
                 call()
 
 
-def test_calls_without_a_deadline_have_the_usual_one(server, worker, monkeypatch):
+def test_calls_without_a_deadline_use_the_default(server, worker, monkeypatch):
     monkeypatch.setattr(limits, "CALL_SECONDS", 0.05)
     with paused(server):
         for call in (
@@ -99,7 +99,7 @@ def is_logged(node, action):
     return any(entry.action == action for entry in node.maillog.read())
 
 
-def test_the_mail_log_gives_way_with_one_warning_and_resumes(node, server, worker, monkeypatch, caplog):
+def test_mail_log_queues_entries_with_one_warning_until_the_node_responds(node, server, worker, monkeypatch, caplog):
     monkeypatch.setattr(limits, "CALL_SECONDS", 0.4)
     monkeypatch.setattr(maillog, "_warnings", QuietLog(logging.getLogger("raftcluster.workers")))
 
@@ -121,14 +121,14 @@ def test_the_mail_log_gives_way_with_one_warning_and_resumes(node, server, worke
     assert caplog.text.count("mail log entries are queued in this process") == 1
 
 
-def test_a_callback_writes_to_the_mail_log_as_it_does_at_a_node(node, worker):
+def test_worker_callback_can_write_to_the_mail_log(node, worker):
     mail = {"client": "192.0.2.7", "sender": "anna@example.net", "recipient": "ben@example.org"}
     worker.greylist.submit(lambda *_: worker.maillog.write("antispam", "Called back"), **mail)
     eventually(lambda: is_logged(node, "Called back"))
 
 
 @pytest.mark.parametrize("timeout", [None, 60])
-def test_a_large_value_has_one_deadline_in_the_worker_and_in_the_node(server, monkeypatch, timeout):
+def test_large_write_passes_the_worker_deadline_on_to_the_node(server, monkeypatch, timeout):
     with Worker(server.path, timeout=timeout) as worker:
         calls = {}
         outgoing = worker.outgoing

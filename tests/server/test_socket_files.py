@@ -56,7 +56,7 @@ def ask_policy(path):
         return client.recv(100)
 
 
-def test_each_deleted_socket_comes_back_with_its_rights(service, tmp_path, run):
+def test_deleted_sockets_are_recreated_with_their_permissions(service, tmp_path, run):
     controls = [tmp_path / "n/control.sock", *(group_socket(tmp_path / "n", right) for right in ("read", "change"))]
     paths = [*controls, run / "w", run / "p"]
     with service:
@@ -73,7 +73,7 @@ def test_each_deleted_socket_comes_back_with_its_rights(service, tmp_path, run):
 
 
 @pytest.mark.slow
-def test_a_node_is_not_ok_until_the_folder_is_back(service, run):
+def test_missing_socket_directory_raises_an_alarm_until_it_is_recreated(service, run):
     with service:
         run.rename(run.with_name("former"))
         eventually(lambda: alarm(service).count("its folder does not exist") == 2)
@@ -86,7 +86,7 @@ def test_a_node_is_not_ok_until_the_folder_is_back(service, run):
 
 
 @pytest.mark.slow
-def test_the_path_of_another_program_is_neither_taken_nor_deleted(service, run):
+def test_socket_of_another_process_is_neither_replaced_nor_deleted(service, run):
     with service:
         others = [listening_at(run / name) for name in "wp"]
         inodes = [(run / name).stat().st_ino for name in "wp"]
@@ -95,7 +95,7 @@ def test_the_path_of_another_program_is_neither_taken_nor_deleted(service, run):
         assert [(run / name).stat().st_ino for name in "wp"] == inodes
 
 
-def test_a_socket_that_does_not_listen_is_replaced_only_at_the_second_look(run):
+def test_non_listening_socket_is_replaced_only_on_the_second_check(run):
     file = SocketFile(str(run / "s"), 1, lambda path: None, jobs.Jobs())
     with file.listen(), closing(file), socket.socket(socket.AF_UNIX) as other:
         assert file.renew() is None
@@ -106,7 +106,7 @@ def test_a_socket_that_does_not_listen_is_replaced_only_at_the_second_look(run):
             assert sockets.is_listened_at(str(run / "s"))
 
 
-def test_a_file_that_is_no_socket_stays(run):
+def test_regular_file_at_the_socket_path_is_not_replaced(run):
     file = SocketFile(str(run / "s"), 1, lambda path: None, jobs.Jobs())
     with file.listen(), closing(file):
         (run / "s").unlink()
@@ -115,7 +115,7 @@ def test_a_file_that_is_no_socket_stays(run):
     assert (run / "s").read_text() == "notes"
 
 
-def test_no_control_socket_is_made_in_the_directory_of_another_node(run):
+def test_socket_is_not_recreated_in_a_replaced_data_directory(run):
     file = SocketFile(str(run / "s"), 1, lambda path: None, jobs.Jobs(), keeps_folder=True)
     with file.listen(), closing(file):
         shutil.rmtree(run)

@@ -12,7 +12,9 @@ from raftcluster.server.supervisor import Supervisor
 
 
 @pytest.mark.parametrize("kind", ["", "@"])
-def test_a_state_is_sent(kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_notify_sends_the_state_to_the_service_manager(
+    kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     address = f"{kind}notify-{os.getpid()}"
     monkeypatch.setenv("NOTIFY_SOCKET", address)

@@ -43,7 +43,7 @@ def join(cluster, number, **role):
 
 
 @pytest.mark.slow
-def test_two_services_that_have_just_started_survive_the_founder(tmp_path):
+def test_newly_started_services_survive_losing_the_founder(tmp_path):
     with Cluster(tmp_path, 1) as cluster, join(cluster, 1) as second, join(cluster, 2) as third:
         assert len(third.node.status()["voters"]) == 3
         cluster.stop(0)
@@ -51,7 +51,7 @@ def test_two_services_that_have_just_started_survive_the_founder(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_service_that_gave_up_its_vote_has_it_back_when_it_has_started(tmp_path):
+def test_restarted_service_regains_its_vote_before_startup_completes(tmp_path):
     with Cluster(tmp_path, 2) as cluster:
         assert cluster.nodes[1].give_up_vote()
         cluster.stop(1)
@@ -68,7 +68,7 @@ def test_a_voter_starts_without_a_quorum(tmp_path, caplog):
             assert WARNING not in caplog.text
 
 
-def test_an_observer_waits_for_no_vote(tmp_path, caplog):
+def test_observer_starts_without_waiting_for_promotion(tmp_path, caplog):
     with Cluster(tmp_path, 1) as cluster, join(cluster, 1, observer=True) as service:
         assert service.node.members.get("mx1").role == "observer"
         assert WARNING not in caplog.text
@@ -82,7 +82,7 @@ def test_a_service_that_stays_a_learner_starts_with_a_warning(tmp_path, monkeypa
 
 
 @pytest.mark.usefixtures("without_promotions")
-def test_a_service_that_waits_for_its_vote_answers_and_can_be_stopped(tmp_path, caplog):
+def test_service_awaiting_promotion_serves_status_and_can_be_stopped(tmp_path, caplog):
     with Cluster(tmp_path, 1) as cluster, ExitStack() as running, ThreadPoolExecutor(1) as pool:
         service = join(cluster, 1)
         entry = pool.submit(running.enter_context, service)

@@ -62,7 +62,7 @@ def ask(web: WebClient, sender: str) -> str:
 
 
 @pytest.mark.slow
-def test_only_probes_and_constant_files_are_public(web: WebClient) -> None:
+def test_only_probes_and_static_files_are_public(web: WebClient) -> None:
     assert [web.get("/live"), web.get("/ready")] == [(200, "live\n"), (200, "ready\n")]
     assert web.get("/ready", method="HEAD") == (200, "")
     assert {web.get(path)[0] for path in ("/", "/page.js", "/desk.js", "/page.css")} == {200}
@@ -71,7 +71,7 @@ def test_only_probes_and_constant_files_are_public(web: WebClient) -> None:
     assert web.get("/overview", web.token, "POST")[0] == web.get("/unknown", web.token, "POST")[0] == 405
 
 
-def test_the_page_leaves_the_authorization_header_to_a_proxy(web: WebClient) -> None:
+def test_page_token_does_not_conflict_with_a_proxy_authorization_header(web: WebClient) -> None:
     script = web.get("/elements.js")[1]
     assert TOKEN_HEADER in script
     assert "Authorization" not in script
@@ -102,7 +102,7 @@ def test_probes_answer_while_reading_the_secret_hangs(web: WebClient, monkeypatc
     assert web.get("/metrics", token)[0] == 200
 
 
-def test_a_token_has_a_scope_and_an_end(service: Service, web: WebClient) -> None:
+def test_token_scope_and_expiry_are_enforced(service: Service, web: WebClient) -> None:
     token = web.control.web_token(metrics=True)["token"]
     assert [web.get(path, token)[0] for path in PRIVATE] == [200, 403, 403, 403]
     assert web.get("/overview", token.replace("metrics", "page"))[0] == 401
@@ -115,7 +115,7 @@ def test_a_token_has_a_scope_and_an_end(service: Service, web: WebClient) -> Non
 
 @pytest.mark.slow
 @given(st.text() | st.text().map("page.never.".__add__))
-def test_arbitrary_text_is_no_token(text: str) -> None:
+def test_arbitrary_text_is_not_a_valid_token(text: str) -> None:
     assert tokens.scope_of(text, bytes(32), 0) is None
 
 
@@ -137,7 +137,7 @@ def test_metrics_count_checks(web: WebClient) -> None:
     assert 88 <= web.metric("raftcluster_certificate_remaining_seconds") / 86_400 <= 90
 
 
-def test_rules_dashboard_and_manual_have_the_metrics_that_exist(web: WebClient) -> None:
+def test_rules_and_dashboard_use_only_exported_metrics_and_all_are_documented(web: WebClient) -> None:
     served = set(re.findall(r"# TYPE raftcluster_(\w+)", web.get("/metrics", web.token)[1]))
     rules, dashboard = (CliRunner().invoke(main, ["web", name]).stdout for name in ("rules", "dashboard"))
     assert json.loads(dashboard)["panels"]
@@ -146,14 +146,14 @@ def test_rules_dashboard_and_manual_have_the_metrics_that_exist(web: WebClient) 
     assert served <= set(re.findall(r"`(\w+)`", (ROOT / "docs/reference/metrics.md").read_text()))
 
 
-def test_rules_and_dashboard_have_those_of_the_mail_features_in_their_released_places() -> None:
+def test_mail_alert_rules_and_dashboard_panels_keep_their_positions() -> None:
     rules = re.findall(r"^      - alert: Raftcluster(\w+)", raftcluster.alert_rules(), re.MULTILINE)
     assert rules[3:7] == ["NoSpareVoter", "DegradedChecks", "SlowChecks", "FrequentElections"]
     titles = {panel["id"]: panel["title"] for panel in json.loads(raftcluster.dashboard())["panels"]}
     assert [titles[n] for n in (5, 6, 7, 11)] == ["Certificate days", "Greylist records", "Checks", "Linked members"]
 
 
-def test_the_report_is_made_once_and_holds_up_nothing(service: Service, web: WebClient) -> None:
+def test_report_is_generated_once_without_blocking_other_requests(service: Service, web: WebClient) -> None:
     ask(web, "<b>bold</b>@example.net")
     assert service.node.maillog.flush(60)
     calls = []
@@ -203,12 +203,14 @@ def test_idle_clients_do_not_lock_out_a_probe(web: WebClient) -> None:
         ({"failure": "/private/path"}, "the node has failed"),
     ],
 )
-def test_reasons_not_to_be_ready(service: Service, change: dict[str, object], reason: str) -> None:
+def test_readiness_check_reports_why_the_node_is_not_ready(
+    service: Service, change: dict[str, object], reason: str
+) -> None:
     assert obstacle(service.node.status() | change) == reason
 
 
 @pytest.mark.slow
-def test_a_cluster_from_one_node(tmp_path: Path, service: Service) -> None:
+def test_web_server_of_one_node_reports_the_state_of_the_whole_cluster(tmp_path: Path, service: Service) -> None:
     def with_certificate_of(path: Path) -> WebClient:
         folder = max((path / "certificates").glob("[0-9]*"), key=lambda each: int(each.name))
         client = WebClient(cluster.path(0))
@@ -243,7 +245,9 @@ def test_a_cluster_from_one_node(tmp_path: Path, service: Service) -> None:
 
 
 @pytest.mark.slow
-def test_an_own_certificate_is_taken_up_and_a_bad_one_named(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_custom_certificate_is_reloaded_and_an_invalid_one_is_reported(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     authority = trustme.CA()
     own = authority.issue_cert("127.0.0.1")
     with Service(founded(tmp_path), policy=None, web="127.0.0.1:0", ready_seconds=60):
@@ -264,7 +268,7 @@ def test_an_own_certificate_is_taken_up_and_a_bad_one_named(tmp_path: Path, capl
         pass
 
 
-def test_it_is_off_and_needs_no_extra_unless_wanted(
+def test_web_server_is_off_by_default_and_needs_tornado_only_when_enabled(
     tmp_path: Path, web: WebClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with (

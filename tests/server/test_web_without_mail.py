@@ -45,7 +45,7 @@ def web(tmp_path: Path, visits: Visits) -> Iterator[WebClient]:
 
 
 @pytest.mark.slow
-def test_serving_loads_no_module_of_mail(tmp_path: Path) -> None:
+def test_web_server_imports_no_mail_modules(tmp_path: Path) -> None:
     path = founded_without_mail(tmp_path / "data")
     program = Child("program", [sys.executable, "-c", PROGRAM, str(path)], tmp_path / "log", pipes=True)
     try:
@@ -62,7 +62,7 @@ def test_serving_loads_no_module_of_mail(tmp_path: Path) -> None:
         program.kill()
 
 
-def test_nothing_that_is_served_speaks_of_mail(web: WebClient) -> None:
+def test_pages_and_metrics_do_not_mention_mail(web: WebClient) -> None:
     for path in (*PAGE_FILES, "/metrics"):
         status, text = web.get(path, web.token)
         assert status == 200
@@ -79,7 +79,7 @@ def test_a_token_for_the_help_desk_is_refused(web: WebClient, tmp_path: Path) ->
     assert result.stdout == ""
 
 
-def test_an_extension_adds_its_part_and_its_metric(web: WebClient) -> None:
+def test_extension_adds_a_page_section_and_a_metric(web: WebClient) -> None:
     page = web.get("/")[1]
     assert "<h2>Visits for $1</h2>" in page
     assert 'src="visits.js"' in page
@@ -88,13 +88,13 @@ def test_an_extension_adds_its_part_and_its_metric(web: WebClient) -> None:
     assert "raftcluster_visits_total" in web.get("/metrics", web.token)[1]
 
 
-def test_a_public_route_gets_no_holder_from_an_invalid_token(web: WebClient, visits: Visits) -> None:
+def test_public_route_treats_an_invalid_token_as_anonymous(web: WebClient, visits: Visits) -> None:
     for token in ("", web.token, "desk-616e6e.never.0", "desk-no.hex"):
         assert web.get("/visits/add", token, "POST", "one") == (200, "added")
     assert visits.posted == [("", b"one")] * 4
 
 
-def test_a_part_cannot_replace_a_file_of_the_page(tmp_path: Path, visits: Visits) -> None:
+def test_extension_cannot_replace_a_built_in_page_file(tmp_path: Path, visits: Visits) -> None:
     visits.name = "page"
     service = Service(founded_without_mail(tmp_path), web="127.0.0.1:0", extensions=[visits])
     with pytest.raises(Rejected, match=r"serves /page\.css, which already exists"), service:

@@ -59,7 +59,7 @@ def program(folder: Path, *, hard_limit: int, own_files: int = 0) -> Iterator[ps
         yield psutil.Process(child.process.pid)
 
 
-def test_a_service_goes_on_after_the_main_thread_has_returned(tmp_path: Path) -> None:
+def test_service_keeps_running_after_the_main_thread_returns(tmp_path: Path) -> None:
     with program(tmp_path, hard_limit=4_096) as process, Worker(tmp_path / "workers.sock") as worker:
         worker.config.set("a", 1)
         assert worker.config.get("a") == 1
@@ -101,7 +101,7 @@ def test_a_thousand_workers_are_served(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("own_files", "admitted"), [(0, 256), (750, 128)])
-def test_beyond_its_files_the_node_refuses_with_an_alarm_and_goes_on(
+def test_workers_beyond_the_open_file_limit_are_rejected_with_an_alarm(
     tmp_path: Path, own_files: int, admitted: int
 ) -> None:
     with program(tmp_path, hard_limit=1_024, own_files=own_files), ExitStack() as connected:

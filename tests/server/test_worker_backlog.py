@@ -71,7 +71,7 @@ def metric(node, name):
 
 
 @pytest.mark.parametrize("facts", [{}, {"minor": 4}], ids=["this release", "0.5"])
-def test_each_entry_of_a_pause_is_logged_once(node, worker, monkeypatch, facts):
+def test_entries_written_while_the_node_is_paused_are_logged_once(node, worker, monkeypatch, facts):
     with serving(node, worker, **facts) as server:
         eventually(lambda: worker.config.keys() == [])
         if facts:  # That release executes each repetition.
@@ -85,7 +85,7 @@ def test_each_entry_of_a_pause_is_logged_once(node, worker, monkeypatch, facts):
     assert node.maillog.status()["dropped"] == 0
 
 
-def test_what_the_backlog_cannot_keep_is_logged_as_dropped(node, worker, monkeypatch):
+def test_backlog_overflow_is_logged_as_dropped(node, worker, monkeypatch):
     monkeypatch.setattr(node_client, "BACKLOG_CALLS", 10)
     write(worker, 25)
     with serving(node, worker):
@@ -95,7 +95,7 @@ def test_what_the_backlog_cannot_keep_is_logged_as_dropped(node, worker, monkeyp
     assert node.maillog.status()["dropped"] == 15
 
 
-def test_an_entry_of_a_callback_is_kept_too(node, worker):
+def test_entry_written_from_a_callback_is_queued_and_delivered(node, worker):
     written = threading.Event()
     worker.greylist.submit(lambda *_: (write(worker, 1), written.set()), **MAIL)
     assert written.wait(60)
@@ -107,7 +107,7 @@ def test_an_entry_of_a_callback_is_kept_too(node, worker):
     assert logged(node) == Counter([0])
 
 
-def test_the_next_worker_delivers_what_a_closed_one_has_left(node, worker):
+def test_new_worker_delivers_the_backlog_of_a_closed_worker(node, worker):
     write(worker, 5)
     worker.close()
     assert [each for each in threading.enumerate() if each.name == "raftcluster-backlog"] == []
@@ -117,7 +117,7 @@ def test_the_next_worker_delivers_what_a_closed_one_has_left(node, worker):
     assert logged(node) == Counter(range(5))
 
 
-def test_a_worker_delivers_before_it_closes(node, worker, monkeypatch):
+def test_worker_flushes_its_backlog_on_close(node, worker, monkeypatch):
     monkeypatch.setattr(node_client, "retry_pauses", lambda: iter([60] * 10))
     write(worker, 5)
     with serving(node, worker):
@@ -126,7 +126,7 @@ def test_a_worker_delivers_before_it_closes(node, worker, monkeypatch):
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
-def test_a_fork_leaves_the_backlog_to_its_parent(worker):
+def test_forked_child_does_not_inherit_the_backlog(worker):
     write(worker, 5)
     backlog = WorkerBacklog.of(worker.connection())
     if (child := os.fork()) == 0:
@@ -136,7 +136,7 @@ def test_a_fork_leaves_the_backlog_to_its_parent(worker):
     assert len(backlog._calls) == 5
 
 
-def test_verdicts_without_a_running_node_count_for_its_metrics_and_alarms(node, worker):
+def test_verdicts_made_while_disconnected_count_toward_node_metrics_and_alarms(node, worker):
     worker.greylist.check(**MAIL)
     worker.greylist.check_many([Mail(**MAIL), Mail(**MAIL), Mail(**MAIL, authenticated=True)])
     with serving(node, worker):
@@ -147,7 +147,7 @@ def test_verdicts_without_a_running_node_count_for_its_metrics_and_alarms(node, 
     assert node.extensions.check_counts().degraded == 3
 
 
-def test_verdicts_during_a_restart_count_for_no_alarm(worker):
+def test_verdicts_made_during_a_restart_do_not_count_toward_alarms(worker):
     worker.greylist.check_many([Mail(**MAIL)] * 50)
     eventually(lambda: WorkerBacklog.of(worker.connection())._calls)
     with Cluster(1, replay=False) as cluster, serving(cluster[0], worker):
@@ -156,14 +156,14 @@ def test_verdicts_during_a_restart_count_for_no_alarm(worker):
         assert cluster[0].extensions.check_counts().degraded == 0
 
 
-def test_an_older_node_gets_no_counts(node, worker):
+def test_verdict_counts_are_not_sent_to_an_older_node(node, worker):
     worker.greylist.check(**MAIL)
     with serving(node, worker, minor=4):
         wait_until_delivered(worker)
     assert metric(node, "degraded_checks_total") == 0
 
 
-def test_a_repeated_report_counts_once_and_an_unknown_reason_makes_no_series(node, worker):
+def test_duplicate_report_counts_once_and_an_unknown_reason_counts_as_unavailable(node, worker):
     reports = {"greylist.count_undecided": [["pass", "unheard-of", True, 7]], "maillog.count_dropped": [[7]]}
     with serving(node, worker), Worker(worker.path, timeout=60) as patient:
         for call, counts in [*reports.items()] * 2:

@@ -24,19 +24,19 @@ def check(path, **options):
         return worker.greylist.check(**MAIL)
 
 
-def test_mail_passes_unless_the_program_says_otherwise(tmp_path):
+def test_unconnected_worker_passes_mail_unless_configured_to_defer(tmp_path):
     assert check(tmp_path / "w").action == "pass"
     verdict = check(tmp_path / "w", on_unavailable="defer")
     assert (verdict.action, verdict.degraded, verdict.text) == ("defer", True, "Greylisted, retry in 180 s")
 
 
-def test_the_argument_holds_for_batches_and_spares_authenticated_mail(tmp_path):
+def test_on_unavailable_applies_to_batches_but_not_to_authenticated_mail(tmp_path):
     mails = [Mail(**MAIL), Mail(**MAIL, authenticated=True)]
     with Worker(tmp_path / "w", patience=0, on_unavailable="defer") as worker:
         assert [verdict.action for verdict in worker.greylist.check_many(mails)] == ["defer", "pass"]
 
 
-def test_the_setting_replaces_the_argument_once_the_node_was_reached(tmp_path):
+def test_cluster_setting_overrides_on_unavailable_after_the_first_connection(tmp_path):
     server = WorkerServer(LocalNode(), tmp_path / "w")
     server.start()
     with Worker(server.path) as worker:
@@ -46,18 +46,18 @@ def test_the_setting_replaces_the_argument_once_the_node_was_reached(tmp_path):
 
 
 @pytest.mark.parametrize("wrong", ["local", "Defer", None])
-def test_another_value_is_refused(wrong):
+def test_invalid_on_unavailable_value_is_rejected(wrong):
     with pytest.raises(Rejected, match="on_unavailable"):
         Worker("unused", on_unavailable=wrong)
 
 
 @pytest.mark.slow
-def test_a_new_child_of_a_forkserver_follows_the_argument(tmp_path):
+def test_on_unavailable_applies_in_a_forkserver_child(tmp_path):
     with ProcessPoolExecutor(1, multiprocessing.get_context("forkserver")) as children:
         assert children.submit(check, tmp_path / "w", on_unavailable="defer").result().action == "defer"
 
 
-def test_a_worker_says_why_it_cannot_be_sent_to_another_process():
+def test_sending_a_worker_to_another_process_fails_with_a_hint():
     with Worker("unused") as worker:
         for sent in (worker, worker.greylist):
             with pytest.raises(TypeError, match="create a Worker in the other process"):
@@ -65,7 +65,7 @@ def test_a_worker_says_why_it_cannot_be_sent_to_another_process():
         assert copy.copy(worker).greylist is worker.greylist
 
 
-def test_a_mount_of_a_deleted_socket_is_named_as_the_cause(tmp_path):
+def test_stale_socket_mount_error_suggests_mounting_the_directory(tmp_path):
     with socket.socket(socket.AF_UNIX) as former:
         former.bind(str(tmp_path / "w"))
     held = os.open(tmp_path / "w", os.O_PATH)  # Like a mount, this keeps the file itself, and it needs no privilege.

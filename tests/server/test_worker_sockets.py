@@ -68,7 +68,7 @@ def check_in_threads(worker, threads):
 
 
 @pytest.mark.slow
-def test_calls_that_wait_need_one_socket_and_no_thread(node, server, worker):
+def test_blocking_calls_use_one_socket_and_no_background_thread(node, server, worker):
     before = worker_threads()
     versions = 3 * limits.WORKER_WINDOW
     for number in range(versions):
@@ -83,7 +83,7 @@ def test_calls_that_wait_need_one_socket_and_no_thread(node, server, worker):
     assert server.stats()["connections"] == 1
 
 
-def test_a_command_of_an_administrator_needs_no_thread(node, tmp_path, monkeypatch):
+def test_control_client_call_needs_no_background_thread(node, tmp_path, monkeypatch):
     server = ControlServer(node, tmp_path / "control.sock")
     server.start()
     monkeypatch.delattr("raftcluster.calls.shared_socket.SharedSocket.start")
@@ -92,7 +92,7 @@ def test_a_command_of_an_administrator_needs_no_thread(node, tmp_path, monkeypat
 
 
 @pytest.mark.slow
-def test_200_threads_share_a_worker_without_a_thread_of_ours(server, worker):
+def test_200_threads_share_a_worker_without_a_background_thread(server, worker):
     before = worker_threads()
     check_in_threads(worker, 200)
     assert worker_threads() <= before
@@ -107,7 +107,7 @@ def scarce_descriptors(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("scarce_descriptors")
-def test_600_threads_with_few_descriptors_neither_connect_in_vain_nor_wait_for_each_other(node, worker, monkeypatch):
+def test_600_threads_call_concurrently_over_few_sockets_when_descriptors_are_scarce(node, worker, monkeypatch):
     worker.about()
     worker.connection()._pool.close_idle()
     worker.config.keys()  # The pool learns from this call's new socket that descriptors are scarce.
@@ -127,7 +127,7 @@ def test_600_threads_with_few_descriptors_neither_connect_in_vain_nor_wait_for_e
 
 
 @pytest.mark.usefixtures("scarce_descriptors")
-def test_threads_take_turns_if_there_are_few_descriptors_and_no_further_thread(node, worker, monkeypatch):
+def test_callers_queue_for_a_socket_when_descriptors_and_threads_are_exhausted(node, worker, monkeypatch):
     def refuse(shared):
         raise Unavailable("can't start new thread")
 
@@ -147,7 +147,7 @@ def test_threads_take_turns_if_there_are_few_descriptors_and_no_further_thread(n
         assert [first.result(60), second.result(60)] == [expected, []]
 
 
-def test_a_worker_without_patience_reaches_a_node_that_runs(server, monkeypatch):
+def test_worker_with_zero_connect_wait_reaches_a_running_node(server, monkeypatch):
     monkeypatch.setattr("raftcluster.calls.conversation.GREETING_SECONDS", 60.0)
     with Worker(server.path, patience=0) as worker:
         assert worker.config.keys() == []
@@ -155,7 +155,7 @@ def test_a_worker_without_patience_reaches_a_node_that_runs(server, monkeypatch)
         assert asyncio.run(worker.config.akeys()) == []
 
 
-def test_a_callback_that_is_cancelled_does_not_end_the_thread(worker):
+def test_canceled_callback_does_not_kill_the_worker_thread(worker):
     def cancelled(verdict, error):
         raise asyncio.CancelledError
 
@@ -164,7 +164,7 @@ def test_a_callback_that_is_cancelled_does_not_end_the_thread(worker):
         assert asyncio.run(asyncio.wait_for(worker.config.akeys(), 60)) == []
 
 
-def test_a_repeated_change_is_not_reported_as_not_applied(node, server, worker):
+def test_failed_retry_of_an_applied_write_raises_outcome_unknown(node, server, worker):
     propose = node.host.propose
 
     def apply_and_crash(*arguments, **more):
@@ -180,7 +180,7 @@ def test_a_repeated_change_is_not_reported_as_not_applied(node, server, worker):
         worker.config.set("a", 1)
 
 
-def test_a_call_that_waits_does_not_overtake_a_submit(node, worker):
+def test_blocking_call_is_ordered_after_an_earlier_submit(node, worker):
     clients = []
     submit = node.greylist.submit
 
@@ -195,7 +195,7 @@ def test_a_call_that_waits_does_not_overtake_a_submit(node, worker):
     assert clients == ["192.0.2.1", "192.0.2.2"] * 100
 
 
-def test_a_process_that_can_connect_no_more_goes_on_with_its_socket(node, server, worker, monkeypatch):
+def test_worker_keeps_using_its_socket_when_new_connections_fail(node, server, worker, monkeypatch):
     """A process cannot connect after `chroot`, or after it has given up its rights."""
     worker.about()
     os.unlink(server.path)
@@ -208,7 +208,7 @@ def test_a_process_that_can_connect_no_more_goes_on_with_its_socket(node, server
     check_in_threads(worker, 20)
 
 
-def test_beside_a_node_of_0_4_threads_share_one_socket_and_send_small_frames(node, tmp_path):
+def test_worker_uses_one_socket_and_small_frames_with_a_release_0_4_node(node, tmp_path):
     class Released(WorkerServer):
         def facts(self):
             return {**super().facts(), "minor": 3}
@@ -223,7 +223,7 @@ def test_beside_a_node_of_0_4_threads_share_one_socket_and_send_small_frames(nod
     server.close()
 
 
-def test_a_collected_worker_disconnects_and_ends_its_thread(server):
+def test_garbage_collected_worker_disconnects_and_stops_its_thread(server):
     before = worker_threads()
     for _ in range(10):
         assert Worker(server.path).config.keys() == []
@@ -236,7 +236,7 @@ def test_a_collected_worker_disconnects_and_ends_its_thread(server):
     eventually(is_all_gone)
 
 
-def test_a_dropped_worker_still_answers_what_was_submitted(node, server):
+def test_unreferenced_worker_still_completes_submitted_calls(node, server):
     held = SimpleQueue()
     verdicts = SimpleQueue()
     expected = node.greylist.check(**MAIL)
@@ -274,14 +274,14 @@ def test_the_socket_of_an_interrupted_call_is_closed(node, server, worker):
     assert worker.config.keys() == []
 
 
-def test_a_change_on_the_idle_socket_of_a_stopped_node_counts_as_not_sent(server, worker):
+def test_write_on_a_stale_idle_socket_raises_not_running(server, worker):
     worker.config.set("a", 1)
     server.close()
     with pytest.raises(NotRunning):
         worker.config.set("a", 2, deadline=0.3)
 
 
-def test_a_setting_that_came_while_the_worker_was_idle_counts_when_the_node_is_down(node, server, worker):
+def test_setting_received_while_idle_applies_when_the_node_is_down(node, server, worker):
     worker.about()
     node.greylist.configure({"delay": 240})
     eventually(lambda: server.about["without"][1] == 240)
@@ -289,7 +289,7 @@ def test_a_setting_that_came_while_the_worker_was_idle_counts_when_the_node_is_d
     assert worker.greylist.check(**MAIL, deadline=0.3).seconds_left == 240
 
 
-def test_a_new_worker_follows_what_the_program_last_knew_and_logs_once(server, worker, caplog, monkeypatch):
+def test_new_workers_use_the_last_known_settings_and_log_one_warning(server, worker, caplog, monkeypatch):
     monkeypatch.setattr(worker_greylist, "_warnings", QuietLog(worker_greylist._warnings._log, clock=lambda: 0.0))
     worker.about()
     server.close()

@@ -67,7 +67,9 @@ def worker(server: WorkerServer) -> Iterator[Worker]:
 # ---- the same API
 
 
-def test_only_its_owner_may_connect_or_a_group(node: LocalNode, server: WorkerServer, tmp_path: Path) -> None:
+def test_worker_socket_is_accessible_only_to_its_owner_or_the_configured_group(
+    node: LocalNode, server: WorkerServer, tmp_path: Path
+) -> None:
     assert stat.S_IMODE(os.stat(server.path).st_mode) == 0o600
     shared = WorkerServer(node, tmp_path / "shared.sock", group=os.getgid())
     shared.start()
@@ -95,7 +97,7 @@ def test_the_server_starts_although_its_node_is_busy_at_first(node: LocalNode, t
     assert server.about["text"] == node.greylist.settings().text
 
 
-def test_the_author_is_the_user_id_from_the_kernel(node: LocalNode, tmp_path: Path) -> None:
+def test_peer_uid_determines_access_and_the_recorded_author(node: LocalNode, tmp_path: Path) -> None:
     server = WorkerServer(node, tmp_path / "few.sock", users={os.getuid() + 1})
     server.start()
     with Worker(server.path, patience=0.2) as worker:
@@ -128,7 +130,7 @@ def test_a_check_returns_the_nodes_verdict(node: LocalNode, worker: Worker) -> N
             worker.greylist.check(**{**MAIL, **wrong})
 
 
-def test_hundreds_at_once_are_each_answered(worker: Worker, server: WorkerServer) -> None:
+def test_hundreds_of_concurrent_checks_are_all_answered(worker: Worker, server: WorkerServer) -> None:
     async def work() -> list[str]:
         checks = (worker.greylist.acheck(**{**MAIL, "sender": f"n{n}x@example.net"}) for n in range(500))
         return [verdict.reason for verdict in await asyncio.gather(*checks)]
@@ -137,7 +139,7 @@ def test_hundreds_at_once_are_each_answered(worker: Worker, server: WorkerServer
     assert server.stats()["checks"] == 500
 
 
-def test_a_list_of_mails_gets_its_verdicts_in_order(worker: Worker, server: WorkerServer) -> None:
+def test_check_many_returns_verdicts_in_order(worker: Worker, server: WorkerServer) -> None:
     mails = [Mail(**MAIL, instance="1"), Mail(**MAIL, authenticated=True), Mail(**MAIL, instance="1")]
     verdicts = worker.greylist.check_many(mails, deadline=60)
     assert [each.reason for each in verdicts] == ["new", "authenticated", "new"]
@@ -170,7 +172,7 @@ def test_submitted_checks_call_back_once(worker: Worker) -> None:
     )
 
 
-def test_configuration_notifications_and_errors_are_those_of_the_node(node: LocalNode, worker: Worker) -> None:
+def test_worker_forwards_config_and_notification_calls_and_their_errors(node: LocalNode, worker: Worker) -> None:
     assert worker.config.set("mail/limit", [1, "two"], author="me") == 1
     assert worker.config.get("mail/limit") == node.config.get("mail/limit") == [1, "two"]
     with pytest.raises(Rejected) as caught:
@@ -186,7 +188,7 @@ def test_configuration_notifications_and_errors_are_those_of_the_node(node: Loca
     assert worker.greylist.check(**MAIL).degraded
 
 
-def test_a_lease_is_held_in_the_workers_process(node: LocalNode, worker: Worker) -> None:
+def test_worker_holds_a_lease_exclusively(node: LocalNode, worker: Worker) -> None:
     with worker.lease("job", seconds=5) as lease:
         assert lease.held
         assert lease.token == 1
@@ -201,7 +203,7 @@ def test_a_lease_is_held_in_the_workers_process(node: LocalNode, worker: Worker)
         worker.call("lease.get", table="x", key=b"", consistency="local")
 
 
-def test_a_worker_captures_and_releases(node: LocalNode, worker: Worker) -> None:
+def test_worker_quarantines_and_releases_a_message(node: LocalNode, worker: Worker) -> None:
     delivered: list[bytes] = []
 
     def deliver(envelope: Any, to: Any, message: bytes, left: Any) -> str:
@@ -233,7 +235,7 @@ def test_workers_cannot_make_administrators_calls(worker: Worker, method: str) -
 
 
 @pytest.mark.parametrize("machine", ["cluster", "config", "greylist", "quarantine", "notifications"])
-def test_the_nodes_own_machines_take_no_raw_commands_of_workers(worker: Worker, machine: str) -> None:
+def test_built_in_state_machines_reject_raw_commands_from_workers(worker: Worker, machine: str) -> None:
     with pytest.raises(Rejected, match="does not accept commands from workers"):
         worker.propose(machine, ["x"])
 
@@ -348,7 +350,7 @@ def test_a_consumer_of_notifications_resumes_at_its_position(
     assert seen == ["0", "1", "2", "3", "3", "4"], "what was handed out last was not handled"
 
 
-def test_a_watch_that_fell_behind_raises_its_own_class(node: LocalNode, worker: Worker) -> None:
+def test_fell_behind_error_of_a_watch_reaches_the_worker(node: LocalNode, worker: Worker) -> None:
     error = FellBehind("changes are no longer kept", subject="watch")
 
     def late(*_: Any, **__: Any) -> Any:
@@ -388,7 +390,7 @@ def test_calls_without_a_node_raise_not_running(tmp_path: Path) -> None:
         worker.config.keys()
 
 
-def test_a_node_that_does_not_answer_costs_the_deadline(node: LocalNode, worker: Worker) -> None:
+def test_check_returns_a_degraded_verdict_when_the_node_times_out(node: LocalNode, worker: Worker) -> None:
     worker.about()
     node.greylist.submit = lambda *_, **__: None  # type: ignore[method-assign]
     verdict = worker.greylist.check(**MAIL, deadline=0.2)
@@ -418,7 +420,7 @@ def test_a_call_during_close_fails(worker: Worker, monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.parametrize("what", ["call", "check", "stream", "close"])
-def test_a_callback_must_not_wait_for_its_own_thread(worker: Worker, what: str) -> None:
+def test_blocking_call_inside_a_callback_is_rejected(worker: Worker, what: str) -> None:
     """It would wait for itself. The node's own callbacks are refused in the same way."""
     told: SimpleQueue[object] = SimpleQueue()
     waits: dict[str, Callable[[], object]] = {
@@ -474,7 +476,7 @@ def test_a_failing_callback_is_not_called_again(worker: Worker) -> None:
     assert told.empty(), "it is told once"
 
 
-def test_one_socket_has_one_server(node: LocalNode, server: WorkerServer) -> None:
+def test_second_server_on_the_same_socket_raises_address_in_use(node: LocalNode, server: WorkerServer) -> None:
     with pytest.raises(AddressInUse, match=r"workers\.sock"):
         WorkerServer(node, server.path).start()
 
@@ -483,7 +485,7 @@ def _threads() -> set[threading.Thread]:
     return set(threading.enumerate())
 
 
-def test_closing_leaves_nothing_behind(node: LocalNode, tmp_path: Path) -> None:
+def test_close_stops_all_threads_and_removes_the_socket(node: LocalNode, tmp_path: Path) -> None:
     before = _threads()
     server = WorkerServer(node, tmp_path / "left.sock")
     server.start()

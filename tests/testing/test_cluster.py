@@ -55,7 +55,7 @@ class Unsteady:
 
 
 @pytest.mark.slow
-def test_observers_send_commands_and_count_for_no_majority() -> None:
+def test_observers_can_write_but_do_not_count_toward_the_quorum() -> None:
     with Cluster(1, Notes, observers=2, mail=False, replay=False) as cluster:
         assert [each.status()["role"] for each in cluster] == ["leader", "observer", "observer"]
         Notes(cluster[1]).write("key", "from an observer")
@@ -75,7 +75,7 @@ def test_observers_send_commands_and_count_for_no_majority() -> None:
         assert 'raftcluster_ready{cluster="test",node="mx0"} 1' in metrics
 
 
-def test_the_majority_goes_on_after_each_fault_of_the_leader() -> None:
+def test_majority_stays_available_when_the_leader_is_killed_stopped_or_partitioned() -> None:
     threads = {*threading.enumerate()}
     with Cluster(3, Notes) as cluster:
         assert [len(each.status()["voters"]) for each in cluster] == [3, 3, 3]
@@ -107,7 +107,7 @@ def test_the_majority_goes_on_after_each_fault_of_the_leader() -> None:
 
 
 @pytest.mark.slow
-def test_time_jumps_on_all_nodes_and_outlasts_their_restart() -> None:
+def test_advance_moves_time_on_all_nodes_and_persists_across_restarts() -> None:
     with Cluster(3, Notes) as cluster:
         began = Notes(cluster[0]).write("short", "lived", ttl=DAY)
         cluster.stop(2)
@@ -134,7 +134,7 @@ def test_time_jumps_on_all_nodes_and_outlasts_their_restart() -> None:
     ("verb", "finding"),
     [("count_calls", "table 'numbers' of machine 'notes', on mx0, mx1"), ("answer_calls", "the results of commands")],
 )
-def test_a_command_that_is_not_deterministic_fails_its_test_also_without_a_quorum(verb: str, finding: str) -> None:
+def test_nondeterministic_command_is_detected_even_without_a_quorum(verb: str, finding: str) -> None:
     cluster = Cluster(2, Notes)
     getattr(Notes(cluster[0]), verb)()
     cluster.stop(1)
@@ -144,7 +144,7 @@ def test_a_command_that_is_not_deterministic_fails_its_test_also_without_a_quoru
 
 
 @pytest.mark.slow
-def test_a_node_that_the_table_comparer_has_excluded_fails_the_test() -> None:
+def test_node_excluded_for_divergent_tables_raises_replicas_differ() -> None:
     cluster = Cluster(3, Unsteady, timing=Timing(compare=0.02))
     with pytest.raises(ReplicasDiffer, match=r"table 'seen' of machine 'unsteady'.*\n.*mx2 has tables"), cluster:  # noqa: PT012
         cluster.stop(2)
@@ -153,7 +153,7 @@ def test_a_node_that_the_table_comparer_has_excluded_fails_the_test() -> None:
         eventually(lambda: node.failure, 60, "mx2 is excluded")
 
 
-def test_a_node_starts_with_another_program_and_mistakes_are_named() -> None:
+def test_cluster_rejects_invalid_arguments_and_restarts_a_node_with_new_machines() -> None:
     with Cluster(1, Notes) as cluster:
         for mistake, text in (
             (lambda: Cluster(Notes), "number of nodes"),
@@ -173,7 +173,7 @@ def test_a_node_starts_with_another_program_and_mistakes_are_named() -> None:
         assert "unsteady" in cluster.start(0, Notes, Migration(new=Unsteady())).schemas()
 
 
-def test_an_error_of_the_test_is_not_hidden_by_the_check() -> None:
+def test_consistency_check_on_exit_does_not_mask_an_exception() -> None:
     with pytest.raises(KeyError), Cluster(2, Notes) as cluster:  # noqa: PT012
         Notes(cluster[0]).count_calls()
         raise KeyError

@@ -26,7 +26,7 @@ class Limits(Replicated, name="limits"):
         return limit - used
 
 
-def test_the_limit_survives_a_host() -> None:
+def test_rate_limit_state_survives_the_loss_of_a_host() -> None:
     with Cluster(3, Limits) as cluster:
         assert Limits(cluster[0]).take("anna", 60) == 40
         cluster.stop(0)

@@ -73,7 +73,7 @@ def shown_by_check(cluster: Cluster) -> list[str]:
 
 
 @pytest.mark.slow
-def test_each_command_that_would_split_real_hosts_is_named() -> None:
+def test_replay_reports_each_nondeterministic_command() -> None:
     with closing(Cluster(1, Careless, Pids, mail=False)) as cluster:
         careless = Careless(cluster[0])
         careless.set_order(HOSTS)
@@ -129,7 +129,7 @@ def test_correct_machines_pass_across_faults_snapshots_and_a_migration(processes
 
 
 @pytest.mark.slow
-def test_a_constant_that_the_test_has_patched_is_no_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_monkeypatched_constant_causes_a_warning_instead_of_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replay, "PROCESSES", 2)
     monkeypatch.setattr(replayed, "LIMIT", 3)
     with closing(Cluster(1, Careful, mail=False)) as cluster:
@@ -139,7 +139,7 @@ def test_a_constant_that_the_test_has_patched_is_no_failure(monkeypatch: pytest.
         assert shown_by_check(cluster) == []
 
 
-def test_machines_that_no_other_process_can_make_are_named_and_still_run(processes: list[Any]) -> None:
+def test_unreplayable_machines_run_with_a_warning(processes: list[Any]) -> None:
     class Local(Counter, name="local"): ...
 
     with closing(Cluster(1, Local, Ticks(range(3)), mail=False)) as cluster:
@@ -150,7 +150,7 @@ def test_machines_that_no_other_process_can_make_are_named_and_still_run(process
     assert processes == []
 
 
-def test_no_process_is_started_without_own_commands_or_if_the_test_declines(processes: list[Any]) -> None:
+def test_replay_is_skipped_when_disabled_or_without_application_commands(processes: list[Any]) -> None:
     with Cluster(1, Careless, mail=False) as cluster:
         cluster[0].config.set("built/in", 1)
     with Cluster(1, Careless, mail=False, replay=False) as cluster:
@@ -158,7 +158,7 @@ def test_no_process_is_started_without_own_commands_or_if_the_test_declines(proc
     assert processes == []
 
 
-def test_a_process_that_fails_is_reported_and_fails_no_test(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_replay_process_only_causes_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
     with closing(Cluster(1, Careful, mail=False)) as cluster:
         Careful(cluster[0]).limit()
         monkeypatch.setattr(sys, "executable", "/bin/false")
@@ -167,7 +167,7 @@ def test_a_process_that_fails_is_reported_and_fails_no_test(monkeypatch: pytest.
 
 
 @pytest.mark.slow
-def test_a_script_without_a_guard_is_replayed_but_does_not_run_again(tmp_path: Path) -> None:
+def test_script_without_a_main_guard_is_replayed_without_rerunning_it(tmp_path: Path) -> None:
     (tmp_path / "script.py").write_text(SCRIPT)
     line = [sys.executable, "-W", "error", "script.py"]
     done = subprocess.run(line, cwd=tmp_path, capture_output=True, text=True, check=False)

@@ -134,7 +134,7 @@ def upgrade_under_load(cluster: Cluster, classes: ClassStory, settings: Settings
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_every_host_starts_and_every_acknowledged_value_reads_right(seed: int) -> None:
+def test_rolling_upgrade_under_load_preserves_every_acknowledged_value(seed: int) -> None:
     print(f"SEED={seed}")
     random = Random(seed)
     classes = ClassStory(random)

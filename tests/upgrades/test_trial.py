@@ -213,7 +213,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_what_was_accepted_can_be_loaded_and_every_program_starts_again(cluster: Cluster, seed: int) -> None:
+def test_settings_stay_loadable_across_repeated_upgrades_and_rollbacks(cluster: Cluster, seed: int) -> None:
     print(f"SEED={seed}")
     random = Random(seed)
     with ExitStack() as running:
