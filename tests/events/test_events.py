@@ -59,7 +59,7 @@ def test_every_event_that_the_library_records_is_in_the_catalogue() -> None:
     )
 
 
-def test_events_are_numbered_and_durable_in_a_file_of_its_owner(tmp_path: Path) -> None:
+def test_events_are_numbered_and_persisted_in_an_owner_only_file(tmp_path: Path) -> None:
     path = tmp_path / "events.log"
     recorder = Recorder(EventLog(path), NODE, NOWHERE, clock=lambda: 5.25)
     recorder.write("node-started", version="mta/1.0", listen="127.0.0.1:1")
@@ -114,7 +114,7 @@ def test_only_a_torn_line_is_lost(tmp_path: Path) -> None:
         assert [each["sequence"] for each in found] == list(range(1, len(kept) + 2)), cut
 
 
-def test_a_changed_line_is_skipped(tmp_path: Path) -> None:
+def test_corrupted_line_is_skipped(tmp_path: Path) -> None:
     chooser = random.Random(SEED)
     path = tmp_path / "events.log"
     writer = EventLog(path)
@@ -145,9 +145,7 @@ def test_files_are_rotated_and_numbering_continues(tmp_path: Path) -> None:
     assert log.last_sequence(path) == 200
 
 
-def test_a_failing_disk_is_reported_by_write_and_logged_by_note(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_disk_error_is_raised_by_write_but_not_by_note(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     recorder = Recorder(EventLog(tmp_path / "events.log"), NODE, NOWHERE)
     recorder.write("storage-well")
 
@@ -164,7 +162,7 @@ def test_a_failing_disk_is_reported_by_write_and_logged_by_note(
     assert found[0] == found[-1] == "storage-well"
 
 
-def test_native_fields_of_the_journal() -> None:
+def test_journal_datagram_matches_the_native_protocol() -> None:
     """Golden bytes: https://systemd.io/JOURNAL_NATIVE_PROTOCOL/."""
     assert re.sub(rb"(SYSLOG_TIMESTAMP|RAFTCLUSTER_TIME)=.+\n", b"", journal_datagram(event())) == (
         b'MESSAGE=a host at 192.0.2.7 was refused: token-replayed: a "quoted" [reason]?and more\n'
@@ -176,7 +174,7 @@ def test_native_fields_of_the_journal() -> None:
     )
 
 
-def test_a_line_for_a_local_syslog_daemon(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_syslog_line_has_the_expected_format(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.events.system_log.time.localtime", time.gmtime)
     assert syslog_line(event(), 42).decode() == (
         '<28>Nov 14 22:13:20 raftcluster[42]: a host at 192.0.2.7 was refused: token-replayed: a "quoted" '
@@ -238,7 +236,7 @@ def no_descriptors() -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def test_without_descriptors_only_the_system_log_lacks_the_event(tmp_path: Path) -> None:
+def test_event_is_written_to_the_file_when_descriptors_are_exhausted(tmp_path: Path) -> None:
     """The socket to the system's log cannot be opened."""
     for journal, system in ((str(tmp_path / "log"), None), (None, str(tmp_path / "log"))):
         recorder = Recorder(EventLog(tmp_path / "events.log"), NODE, SystemLog(journal=journal, syslog=system))
@@ -252,7 +250,9 @@ def test_without_descriptors_only_the_system_log_lacks_the_event(tmp_path: Path)
     assert [each["event"] for each in log.read(tmp_path / "events.log")] == ["storage-well", "node-stopped"] * 2
 
 
-def test_a_large_event_is_lost_without_a_memory_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_event_is_not_sent_to_the_journal_if_memfd_create_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def none(*arguments: object) -> int:
         raise OSError(errno.EMFILE, "Too many open files")
 

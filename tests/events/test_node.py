@@ -29,7 +29,7 @@ def messages(path: Path, event: str) -> list[str]:
     return [each["message"] for each in raftcluster.read_events(path) if each["event"] == event]
 
 
-def test_a_nodes_life_is_in_its_file(tmp_path: Path) -> None:
+def test_lifecycle_events_are_recorded_and_printed_by_the_cli(tmp_path: Path) -> None:
     path, port = tmp_path / "mx0", free_ports(1)[0]
     raftcluster.init(path, cluster="mail", node="mx0", listen=("127.0.0.1", port), product="mta/1.0")
     with pytest.raises(StorageRefusal, match="recorded anything"):
@@ -66,9 +66,7 @@ def test_a_nodes_life_is_in_its_file(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_logs_of_a_join_and_a_removal_name_members_by_name(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_join_and_removal_logs_identify_members_by_name(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "raftcluster")
     here, there = (("127.0.0.1", port) for port in free_ports(2))
     raftcluster.init(tmp_path / "mx0", cluster="mail", node="mx0", listen=here, advertise=here)
@@ -86,7 +84,7 @@ def test_the_logs_of_a_join_and_a_removal_name_members_by_name(
 
 
 @pytest.mark.parametrize("origin", ["init", "restore"])
-def test_the_first_changes_of_a_new_cluster_are_recorded_however_late_the_auditor_looks(
+def test_first_changes_of_a_new_cluster_are_recorded_even_if_the_auditor_is_delayed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, origin: str
 ) -> None:
     path, listen = tmp_path / "init", ("127.0.0.1", free_ports(1)[0])
@@ -120,7 +118,7 @@ def test_the_first_changes_of_a_new_cluster_are_recorded_however_late_the_audito
 
 
 @pytest.mark.parametrize("failures", [1, 100])
-def test_the_first_changes_are_recorded_or_a_warning_is_logged_if_reads_time_out_at_the_start(
+def test_read_timeouts_at_startup_are_retried_or_logged_as_a_warning(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, failures: int
 ) -> None:
     errors = [Unavailable("the tick thread is late")] * failures

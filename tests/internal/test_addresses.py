@@ -68,21 +68,21 @@ ports = st.integers(1, 65_535)
 
 @pytest.mark.slow
 @given(hosts.map(str), ports)
-def test_every_reader_understands_what_a_node_writes(host: str, port: int) -> None:
+def test_every_parser_accepts_a_formatted_address(host: str, port: int) -> None:
     text = sockets.text((host, port))
     assert {name: read(text) for name, read in READERS.items()} == dict.fromkeys(READERS, (host, port))
     assert host_of(text) == host
 
 
 @given(hosts.map(str))
-def test_an_address_without_a_port_keeps_its_last_group_where_the_port_has_a_default(host: str) -> None:
+def test_bare_ip_address_is_not_split_when_the_port_is_optional(host: str) -> None:
     for read in HAVE_A_DEFAULT.values():
         assert read(host)[0] == host
         assert read(f"[{host}]")[0] == host
 
 
 @given(st.ip_addresses(v=6).map(str), ports)
-def test_ipv6_without_brackets_keeps_its_released_meaning_where_a_port_must_follow(host: str, port: int) -> None:
+def test_unbracketed_ipv6_with_a_required_port_stays_backward_compatible(host: str, port: int) -> None:
     text = f"{host}:{port}"
     for name in ("command", "policy", "postfix"):
         assert NEED_A_PORT[name](text) == (host, port)
@@ -112,7 +112,7 @@ def test_the_command_warns_of_an_ambiguous_address(capsys: pytest.CaptureFixture
         ("mx1:65536", "up to 65535"),
     ],
 )
-def test_a_refusal_has_the_right_spelling(reader: str, text: str, spelling: str) -> None:
+def test_invalid_address_error_shows_the_correct_format(reader: str, text: str, spelling: str) -> None:
     with pytest.raises(REFUSALS, match=re.escape(spelling)):
         NEED_A_PORT[reader](text)
 
@@ -130,12 +130,14 @@ def test_a_refusal_has_the_right_spelling(reader: str, text: str, spelling: str)
         (READERS["syslog"], "2001:db8::1:514", "udp://[2001:db8::1]:514 or udp://[2001:db8::1:514]:PORT"),
     ],
 )
-def test_the_spelling_of_another_place_is_corrected(read: Reader, text: str, spelling: str) -> None:
+def test_address_in_the_format_of_another_option_gets_a_suggested_correction(
+    read: Reader, text: str, spelling: str
+) -> None:
     with pytest.raises(REFUSALS, match=re.escape(f"write {spelling}")):
         read(text)
 
 
-def test_a_list_in_brackets_is_read_as_it_was_released() -> None:
+def test_bracketed_host_list_stays_backward_compatible() -> None:
     assert roster._hosts("[mx1, mx2]", "peers", {}) == {"mx1": ("mx1", 9777), "mx2": ("mx2", 9777)}
     assert Nameservers.of("[192.0.2.1, ::1]") == Nameservers((("192.0.2.1", 53), ("::1", 53)))
 
@@ -143,7 +145,7 @@ def test_a_list_in_brackets_is_read_as_it_was_released() -> None:
 @pytest.mark.slow
 @settings(max_examples=300)
 @given(st.lists(st.sampled_from(["[", "]", ":", "::", "1", "9777", "mx1", "%eth0", " ", "\n", "²"])).map("".join))
-def test_a_host_that_is_accepted_can_be_written_and_read_again(text: str) -> None:
+def test_accepted_host_round_trips_through_formatting(text: str) -> None:
     found = split_address(text)
     if found is None:
         with pytest.raises(Rejected, match=r"^listen="):

@@ -78,7 +78,7 @@ def methods(api: type) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("api", WITHOUT, ids=lambda api: api.__name__)
-def test_every_call_that_waits_has_a_twin_that_takes_the_same(api: type) -> None:
+def test_every_blocking_method_has_an_async_version_with_the_same_signature(api: type) -> None:
     found = methods(api)
     twins = {name: KEYWORDS.get(name, f"a{name}") for name in found}
     missing = {name for name, other in twins.items() if other not in found} - set(twins.values())
@@ -102,7 +102,7 @@ class Slow(LocalHost):
         return super().propose(*arguments, **named)
 
 
-def test_the_loop_goes_on_while_the_cluster_is_waited_for() -> None:
+def test_async_call_does_not_block_the_event_loop() -> None:
     host = Slow()
     config = Config(host, MemoryRows())
 
@@ -117,7 +117,7 @@ def test_the_loop_goes_on_while_the_cluster_is_waited_for() -> None:
         asyncio.run(config.adelete("nothing"))
 
 
-def test_a_twin_is_named_and_says_whose_it_is() -> None:
+def test_async_wrapper_gets_its_own_name_and_docstring() -> None:
     class Api:
         def act(self, number: int) -> int:
             """Do it."""

@@ -63,20 +63,20 @@ def callers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Node, Wo
         ("deadline", math.nan),
     ],
 )
-def test_a_check_names_its_wrong_argument(callers: Any, name: str, value: object) -> None:
+def test_greylist_check_error_names_the_invalid_argument(callers: Any, name: str, value: object) -> None:
     for each in callers:
         with pytest.raises(Rejected, match=f"^{name}[= ]"):
             each.greylist.check(**{**MAIL, name: value})
 
 
-def test_an_infinitely_late_check_does_not_stop_the_node(callers: Any) -> None:
+def test_negative_infinite_deadline_is_rejected_without_stopping_the_node(callers: Any) -> None:
     node, _ = callers
     with pytest.raises(Rejected, match=r"^deadline="):
         node.greylist.check(**{**MAIL, "deadline": -math.inf})
     assert node.status()["failure"] is None
 
 
-def test_a_check_takes_what_an_smtp_session_has(callers: Any) -> None:
+def test_greylist_check_accepts_a_user_name_and_none_for_optional_arguments(callers: Any) -> None:
     for each in callers:
         assert each.greylist.check(**MAIL, authenticated="anna", spf_pass=None, helo=None).reason == "authenticated"
 
@@ -95,13 +95,15 @@ def test_a_check_takes_what_an_smtp_session_has(callers: Any) -> None:
         (lambda x: x.propose("lookup", b"a", deadline="2s"), "deadline='2s'"),
     ],
 )
-def test_other_calls_name_theirs(callers: Any, call: Callable[[Any], object], text: str) -> None:
+def test_query_config_and_propose_errors_describe_the_invalid_argument(
+    callers: Any, call: Callable[[Any], object], text: str
+) -> None:
     for each in callers:
         with pytest.raises(Rejected, match=text):
             call(each)
 
 
-def test_a_key_of_text_is_rejected_before_and_after_a_checkpoint(tmp_path: Path) -> None:
+def test_str_key_is_rejected_before_and_after_a_checkpoint(tmp_path: Path) -> None:
     raftcluster.init(tmp_path / "n", cluster="c", node="mx1", **ANYWHERE)
     for _ in range(2):
         with Node.open(tmp_path / "n", machines=[Lookup()]) as node:
@@ -110,7 +112,7 @@ def test_a_key_of_text_is_rejected_before_and_after_a_checkpoint(tmp_path: Path)
             node.propose("lookup", b"bytes", deadline=60)
 
 
-def test_a_wrong_state_machine_is_named(tmp_path: Path) -> None:
+def test_invalid_machines_argument_is_rejected_with_an_explanation(tmp_path: Path) -> None:
     raftcluster.init(tmp_path / "n", cluster="c", node="mx1", **ANYWHERE)
     without_comma: Any = Lookup()
     without_comma.tables = "counts"
@@ -120,7 +122,7 @@ def test_a_wrong_state_machine_is_named(tmp_path: Path) -> None:
             Node.open(tmp_path / "n", machines=machines)
 
 
-def test_addresses_and_single_names_may_be_text(tmp_path: Path) -> None:
+def test_addresses_and_single_feature_names_are_accepted_as_strings(tmp_path: Path) -> None:
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
     raftcluster.init(tmp_path / "1", cluster="c", node="mx1", listen=first)
     with Node.open(tmp_path / "1", features="quota") as node:
@@ -138,12 +140,12 @@ def test_addresses_and_single_names_may_be_text(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("listen", ["127.0.0.1", "::1", "127.0.0.1:70000", ":9777", 9777, None, ("127.0.0.1", "smtp")])
-def test_a_wrong_address_is_named_and_nothing_is_made(tmp_path: Path, listen: Any) -> None:
+def test_init_rejects_an_invalid_address_and_creates_no_files(tmp_path: Path, listen: Any) -> None:
     with pytest.raises(Rejected, match=r"^listen="):
         raftcluster.init(tmp_path / "n", cluster="c", node="mx1", listen=listen)
     assert list(tmp_path.iterdir()) == []
 
 
 @given(st.ip_addresses(), st.integers(0, 65_535))
-def test_an_address_is_read_as_it_is_written(host: Any, port: int) -> None:
+def test_host_and_port_are_parsed_from_a_string(host: Any, port: int) -> None:
     assert to_address(f"{host}:{port}" if host.version == 4 else f"[{host}]:{port}", "listen") == (str(host), port)

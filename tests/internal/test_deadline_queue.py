@@ -27,7 +27,7 @@ def test_server_keeps_its_goodput_at_three_times_its_rate(size):
     assert sum(is_timely[-1_000:]) >= 700
 
 
-def test_urgent_work_starts_first_and_work_short_of_time_last():
+def test_earliest_deadline_starts_first_and_nearly_expired_work_last():
     queue = DeadlineQueue()
     for name, end in {"patient": 60, "urgent": 4, "also urgent": 4, "pressed": 2, "expired": 1}.items():
         queue.enqueue(Ticket(name, MAX_IN_FLIGHT, end), 0)

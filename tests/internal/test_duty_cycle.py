@@ -8,9 +8,9 @@ from raftcluster.internal.throttling.duty_cycle import rest_after
 
 
 @given(step=st.floats(0.000_001, 100), share=st.floats(0.001, 1))
-def test_a_step_has_its_share_of_the_time_until_the_next_one(step, share):
+def test_pause_after_a_step_yields_the_requested_duty_cycle(step, share):
     assert step / (step + rest_after(step, share)) == pytest.approx(share)
 
 
-def test_a_slow_step_rests_no_longer_than_the_limit():
+def test_pause_after_a_slow_step_is_capped():
     assert rest_after(60, 1 / 4, longest=0.15) == 0.15

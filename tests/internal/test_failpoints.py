@@ -36,17 +36,19 @@ def run(program: str, setting: str | None) -> tuple[int, list[str]]:
         ("log.cut:4", 0, ["0", "1", "2"]),
     ],
 )
-def test_a_process_ends_where_its_environment_says(setting: str | None, status: int, lines: list[str]) -> None:
+def test_process_is_killed_at_the_failpoint_set_in_its_environment(
+    setting: str | None, status: int, lines: list[str]
+) -> None:
     assert run(PASSING, setting) == (status, lines)
 
 
-def test_a_failpoint_that_does_not_exist_is_no_silence() -> None:
+def test_invalid_failpoint_raises_an_error() -> None:
     assert run(PASSING, "log.cutt")[0] == 1
     with pytest.raises(ValueError, match="unknown failpoint"):
         failpoints.arm("log.cut", 0)
 
 
-def test_a_child_is_armed_by_its_environment_alone() -> None:
+def test_armed_failpoint_is_exported_to_the_child_environment() -> None:
     assert failpoints.environment() == {}
     try:
         failpoints.arm("mint.key")

@@ -31,13 +31,13 @@ def test_all_members_are_asked_at_the_same_time():
     assert sorted(answers) == ["mx1", "mx2", "mx3"]
 
 
-def test_answers_that_are_there_count_when_the_time_is_over(ask):
+def test_completed_answers_are_returned_after_the_deadline(ask):
     questions = fan_out.start_questions("asking", ask, ["late", "mx1", "mx2"])
     eventually(lambda: questions["mx1"].done() and questions["mx2"].done())
     assert dict(fan_out.answers_within(questions, 0)) == {"mx1": "MX1", "mx2": "MX2"}
 
 
-def test_an_answer_does_not_wait_for_a_late_one_and_the_wait_can_be_stopped(ask):
+def test_slow_member_does_not_delay_other_answers_and_waiting_can_be_canceled(ask):
     stop = threading.Event()
     answers = fan_out.answers_within(fan_out.start_questions("asking", ask, ["late", "mx1"]), math.inf, stop.is_set)
     assert next(answers) == ("mx1", "MX1")
@@ -45,11 +45,11 @@ def test_an_answer_does_not_wait_for_a_late_one_and_the_wait_can_be_stopped(ask)
     assert list(answers) == []
 
 
-def test_a_failing_question_is_logged_and_has_no_answer(ask, caplog):
+def test_failed_request_is_logged_and_omitted_from_the_results(ask, caplog):
     assert fan_out.ask_all("asking", ask, ["failing", "mx1"], math.inf) == {"mx1": "MX1"}
     eventually(lambda: "KeyError" in caplog.text)
 
 
-def test_a_member_for_which_there_is_no_thread_does_not_count_as_silent(ask):
+def test_failure_to_start_a_thread_is_raised(ask):
     with no_more_threads(left=1), pytest.raises(RuntimeError):
         fan_out.ask_all("asking", ask, ["mx1", "mx2"], math.inf)

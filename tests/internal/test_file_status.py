@@ -11,7 +11,7 @@ from raftcluster.internal.system import file_status
 pytestmark = pytest.mark.parametrize("question", ["exists", "is_dir", "is_file", "is_socket", "is_symlink"])
 
 
-def test_each_kind_of_path_gets_the_answer_of_pathlib(question, tmp_path):
+def test_results_match_pathlib_for_every_file_type(question, tmp_path):
     (tmp_path / "file").touch()
     (tmp_path / "folder").mkdir()
     os.mknod(tmp_path / "socket", stat.S_IFSOCK)
@@ -23,7 +23,7 @@ def test_each_kind_of_path_gets_the_answer_of_pathlib(question, tmp_path):
 
 
 @pytest.mark.parametrize("number", [errno.EACCES, errno.EIO])
-def test_an_error_is_raised(question, number, tmp_path, monkeypatch):
+def test_permission_and_io_errors_are_raised(question, number, tmp_path, monkeypatch):
     real = os.stat
 
     def fail(path, **options):

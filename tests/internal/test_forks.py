@@ -49,7 +49,7 @@ def files(process: int | str) -> Iterator[str]:
             continue
 
 
-def test_a_forked_worker_outlives_the_node_and_is_not_in_its_way(tmp_path: Path) -> None:
+def test_surviving_forked_worker_does_not_block_a_node_restart(tmp_path: Path) -> None:
     path, port = created(tmp_path), free_ports(1)[0]
     policy = f"inet:127.0.0.1:{port}"
     owner = subprocess.Popen(
@@ -103,7 +103,7 @@ def in_fork(work: Callable[[], object]) -> int:
     return os.waitstatus_to_exitcode(os.waitpid(program, 0)[1])
 
 
-def test_a_fork_that_leaves_the_service_ends_nothing(tmp_path: Path) -> None:
+def test_closing_the_service_in_a_fork_does_not_affect_the_parent(tmp_path: Path) -> None:
     path = created(tmp_path)
     sockets = {"policy": f"unix:{tmp_path}/policy", "workers": tmp_path / "w.sock"}
     with Service(path, **sockets) as service, Worker(tmp_path / "w.sock") as worker:
@@ -122,7 +122,7 @@ def test_a_fork_that_leaves_the_service_ends_nothing(tmp_path: Path) -> None:
             Node.open(path)
 
 
-def test_a_worker_connects_anew_in_a_fork_and_leaves_the_parent_its_lease(tmp_path: Path) -> None:
+def test_worker_reconnects_in_a_fork_and_the_parent_keeps_its_lease(tmp_path: Path) -> None:
     with (
         Service(created(tmp_path), policy=None, workers=tmp_path / "w.sock", ready_seconds=60) as service,
         Worker(tmp_path / "w.sock", timeout=60) as worker,
@@ -155,7 +155,7 @@ def test_links_to_other_members_survive_forks(tmp_path: Path) -> None:
         eventually(lambda: all(len(node.mesh.links()) == 1 for node in cluster.nodes.values()), what="both are linked")
 
 
-def test_a_descriptor_that_the_application_uses_again_stays_open_in_forks(tmp_path: Path) -> None:
+def test_descriptor_reused_by_the_application_stays_open_in_forks(tmp_path: Path) -> None:
     Node.open(created(tmp_path)).close()
     kept = [os.open(ROOT / "README.md", os.O_RDONLY) for _ in range(40)]
     try:

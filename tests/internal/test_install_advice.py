@@ -14,14 +14,14 @@ BY_NAME = re.compile(r"""\b(?:pip3?|pipx|uv tool|uv|poetry) (?:install|add)(?: -
 
 
 @pytest.mark.parametrize("extra", install_advice.EXTRA_REQUIREMENTS)
-def test_the_remedy_installs_what_the_extra_requires(extra):
+def test_suggested_command_installs_the_requirements_of_the_extra(extra):
     project = tomllib.loads((checkout.ROOT / "pyproject.toml").read_text())["project"]
     command = shlex.split(install_advice.extra_remedy(extra).partition(": ")[2])
     assert command == [sys.executable, "-m", "pip", "install", *project["optional-dependencies"][extra]]
 
 
 @pytest.mark.parametrize(("has_uv", "expected"), [(True, "uv pip install --python"), (False, "-m ensurepip && ")])
-def test_the_remedy_does_not_rely_on_a_missing_pip(has_uv, expected, tmp_path, monkeypatch):
+def test_suggested_command_uses_uv_or_ensurepip_if_pip_is_missing(has_uv, expected, tmp_path, monkeypatch):
     monkeypatch.setattr(install_advice, "is_installed", lambda project: False)
     monkeypatch.setenv("PATH", str(tmp_path))
     if has_uv:

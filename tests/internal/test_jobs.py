@@ -21,7 +21,7 @@ from raftcluster.internal.concurrency.jobs import (
 
 
 @given(st.lists(st.sampled_from(["failure", "failure", "success", 1.0, 4.0, 1000.0])))
-def test_only_a_series_of_failures_that_lasts_is_a_trouble(history: list[str | float]) -> None:
+def test_only_persistent_failures_raise_an_alarm(history: list[str | float]) -> None:
     jobs = Jobs()
     job = Job(jobs, "it is not done")
     ages_of_failures: list[float] = []
@@ -40,7 +40,7 @@ def test_only_a_series_of_failures_that_lasts_is_a_trouble(history: list[str | f
 
 
 @given(st.lists(st.integers(0, 2 * int(HANG_SECONDS))))
-def test_a_step_of_any_length_hangs_only_while_it_does_not_advance(gaps: list[int]) -> None:
+def test_step_counts_as_hung_only_while_it_makes_no_progress(gaps: list[int]) -> None:
     jobs = Jobs()
     job = Job(jobs, "it is not done")
     with job.step():
@@ -57,7 +57,7 @@ def fail_often(job: Job, error: Exception) -> None:
         job.note_failure(error)
 
 
-def test_what_an_outage_explains_is_no_trouble_afterwards() -> None:
+def test_failures_during_an_outage_raise_no_alarm_afterwards() -> None:
     jobs = Jobs()
     job = Job(jobs, "it is not done")
     with job.step():
@@ -69,7 +69,7 @@ def test_what_an_outage_explains_is_no_trouble_afterwards() -> None:
         assert jobs.troubles() == []
 
 
-def test_an_outage_does_not_end_an_earlier_trouble() -> None:
+def test_outage_does_not_clear_an_earlier_alarm() -> None:
     jobs = Jobs()
     fail_often(Job(jobs, "it is not done"), ValueError())
     jobs.advance(FAILING_SECONDS, has_outage=False)
@@ -122,7 +122,7 @@ def test_a_probe_that_misses_the_fault_does_not_hide_failing_attempts() -> None:
     assert job.trouble
 
 
-def test_the_alarm_does_not_quote_an_error() -> None:
+def test_alarm_does_not_leak_the_error_message() -> None:
     for error in (ValueError("secret"), StorageFailed("secret"), OSError(errno.EIO, "Input/output error", "secret")):
         jobs = Jobs()
         job = Job(jobs, "it is not done")

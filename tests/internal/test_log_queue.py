@@ -101,7 +101,7 @@ def test_handler_may_call_the_node_and_close_flushes(tmp_path, handler, caplog):
 
 
 @pytest.mark.slow
-def test_own_handler_has_a_record_at_once_in_a_test_cluster(handler, monkeypatch):
+def test_application_handler_receives_records_synchronously_in_a_test_cluster(handler, monkeypatch):
     def log_and_look():
         log.warning("at once")
         return [each.msg for each in handler.records]
@@ -171,7 +171,7 @@ def test_failing_handler_gets_later_records(handler, capsys):
     assert "cannot log 'bad'" in capsys.readouterr().err
 
 
-def test_test_frameworks_capture_at_once_beside_a_hanging_handler(handler, caplog):
+def test_caplog_and_assert_logs_capture_records_while_another_handler_hangs(handler, caplog):
     logging.getLogger("raftcluster").propagate = True
     handler.hang()
     assert "first" in caplog.messages

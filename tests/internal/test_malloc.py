@@ -46,7 +46,7 @@ def test_trim_returns_free_memory_of_every_arena() -> None:
 
 
 @pytest.mark.slow
-def test_a_trimmer_returns_free_memory_again_and_again(monkeypatch):
+def test_trimmer_returns_free_memory_periodically(monkeypatch):
     monkeypatch.setattr(malloc, "TRIM_SECONDS", 0.01)
     with closing(malloc.Trimmer()) as trimmer:
         trimmer.start()
@@ -99,7 +99,7 @@ print(sum(start % (64 << 20) == 0 for start in starts))
 """
 
 
-def test_threads_share_few_arenas_on_request() -> None:
+def test_lean_mode_limits_the_number_of_arenas() -> None:
     """glibc's arenas but for the first are aligned to 64 MiB."""
 
     def arenas(how: str) -> int:
@@ -128,7 +128,7 @@ print(held() - before)
 
 
 @pytest.mark.slow
-def test_large_blocks_go_back_whatever_lies_behind_them() -> None:
+def test_lean_mode_returns_freed_large_blocks_despite_fragmentation() -> None:
     def kib(how: str) -> int:
         command = [sys.executable, "-c", LARGE, how]
         return int(subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout)
@@ -149,7 +149,7 @@ print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
 """
 
 
-def test_the_copies_of_log_entries_use_the_same_pages_again() -> None:
+def test_repeated_log_entry_allocations_reuse_their_pages() -> None:
     command = [sys.executable, "-c", ENTRIES]
     faults = int(subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout)
     pages_of_one_round = 4 * limits.ENTRY_BYTES // os.sysconf("SC_PAGE_SIZE")

@@ -12,7 +12,7 @@ from raftcluster.internal.waiting.queues import get_within
 
 @pytest.mark.timeout(60)
 @pytest.mark.parametrize("seconds", [0, 1e-9, 1e-7, 1e-6])
-def test_a_wait_ends_although_its_time_is_over_before_it_begins(seconds):
+def test_get_with_a_tiny_timeout_does_not_hang(seconds):
     for number in range(2000):
         queue = SimpleQueue()
         with pytest.raises(Empty):

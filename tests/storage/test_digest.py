@@ -21,7 +21,7 @@ def ranges_of(rows: dict[bytes, bytes], pieces: int = 1) -> list[Range]:
     return [*found, ranges.end()]
 
 
-def test_ranges_follow_each_other_and_hold_all_rows() -> None:
+def test_ranges_are_ordered_and_cover_all_rows() -> None:
     ranges = ranges_of(ROWS)
     assert sum(each.rows for each in ranges) == len(ROWS)
     assert ranges[-1].last is None
@@ -29,7 +29,7 @@ def test_ranges_follow_each_other_and_hold_all_rows() -> None:
     assert 10 < len(ranges) < 40, "one in 256 keys ends a range"
 
 
-def test_the_pieces_in_which_rows_come_do_not_matter() -> None:
+def test_ranges_do_not_depend_on_chunk_size() -> None:
     assert ranges_of(ROWS) == ranges_of(ROWS, 7) == ranges_of(ROWS, 999)
 
 
@@ -41,7 +41,7 @@ def test_a_table_without_rows_has_one_range() -> None:
 @pytest.mark.slow
 @given(st.integers(0, 4_999), st.sampled_from(["another value", "missing", "one too many"]))
 @settings(max_examples=100, deadline=None)
-def test_one_row_changes_few_ranges_and_the_tables_digest(number: int, how: str) -> None:
+def test_changing_one_row_changes_the_table_digest_and_at_most_three_ranges(number: int, how: str) -> None:
     key = number.to_bytes(4)
     changed = dict(ROWS)
     if how == "another value":
@@ -55,5 +55,5 @@ def test_one_row_changes_few_ranges_and_the_tables_digest(number: int, how: str)
     assert len(set(ours) ^ set(theirs)) <= 3
 
 
-def test_no_row_can_pass_for_two() -> None:
+def test_digest_depends_on_row_boundaries() -> None:
     assert ranges_of({b"a": b"bc"}) != ranges_of({b"ab": b"c"}) != ranges_of({b"a": b"b", b"c": b""})

@@ -63,7 +63,7 @@ def test_only_the_owner_has_access_to_the_directory(tmp_path: Path) -> None:
         assert mode == (0o700 if path.is_dir() else 0o600), path
 
 
-def test_another_version_is_named_with_the_remedy(tmp_path: Path) -> None:
+def test_unknown_data_version_is_refused_with_a_remedy(tmp_path: Path) -> None:
     DataDirectory.create(tmp_path / "data").close()
     (tmp_path / "data" / "VERSION").write_text("raftcluster-data 99\n")
     with pytest.raises(DataVersion) as caught:
@@ -76,7 +76,7 @@ def test_another_version_is_named_with_the_remedy(tmp_path: Path) -> None:
         DataDirectory.open(tmp_path / "data")
 
 
-def test_what_is_no_data_directory_is_refused(tmp_path: Path) -> None:
+def test_path_that_is_not_a_data_directory_is_refused(tmp_path: Path) -> None:
     with pytest.raises(StorageRefusal, match="not a data directory"):
         DataDirectory.open(tmp_path / "absent")
     with pytest.raises(StorageRefusal, match="not a data directory"):
@@ -99,7 +99,7 @@ def test_creating_twice_is_refused_but_an_interrupted_creation_is_finished(tmp_p
     DataDirectory.open(tmp_path / "data").close()
 
 
-def test_what_was_only_just_begun_is_begun_again_and_nothing_else(tmp_path: Path) -> None:
+def test_begin_reuses_only_an_empty_or_resumable_directory(tmp_path: Path) -> None:
     root = tmp_path / "data"
     DataDirectory.begin(root, lambda _: False).close()
     (root / ".join.json.new").touch()
@@ -114,9 +114,7 @@ def test_what_was_only_just_begun_is_begun_again_and_nothing_else(tmp_path: Path
         (root / name).unlink()
 
 
-def test_what_another_process_has_made_meanwhile_is_not_made_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_create_is_refused_if_another_process_wins_the_race(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     root = tmp_path / "data"
 
     def late(path: Path) -> int:
@@ -130,7 +128,7 @@ def test_what_another_process_has_made_meanwhile_is_not_made_again(
     DataDirectory.open(root).close()
 
 
-def test_a_second_user_is_refused_by_the_number_of_the_first(tmp_path: Path) -> None:
+def test_opening_a_locked_directory_reports_the_pid_of_the_holder(tmp_path: Path) -> None:
     root = tmp_path / "data"
     directory = DataDirectory.create(root)
     with pytest.raises(Refusal, match=f"already used by process {os.getpid()}"):
@@ -149,7 +147,9 @@ def test_a_second_user_is_refused_by_the_number_of_the_first(tmp_path: Path) -> 
     DataDirectory.open(root).close()
 
 
-def test_a_file_of_another_owner_is_a_missing_privilege(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_write_errors_are_mapped_to_library_errors_that_name_the_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The tests may run as root, who is refused nothing: the operating system's answer is put in its mouth."""
     root = tmp_path / "data"
     with DataDirectory.create(root) as directory:
@@ -171,7 +171,7 @@ def test_a_file_of_another_owner_is_a_missing_privilege(tmp_path: Path, monkeypa
             assert caught.value.subject == str(root / "node.json")
 
 
-def test_a_file_and_then_its_name_are_made_durable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_write_syncs_the_file_and_then_its_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with DataDirectory.create(tmp_path / "data") as directory:
         synced: list[str] = []
         fsync = os.fsync
@@ -186,7 +186,7 @@ def test_a_file_and_then_its_name_are_made_durable(tmp_path: Path, monkeypatch: 
     assert synced == [".node.json.new with ['.node.json.new']", "data with ['node.json']"]
 
 
-def test_the_folders_above_it_are_durable_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_create_syncs_the_parent_directories(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Also those of an attempt that broke off before it came to that."""
     root, synced = tmp_path / "srv" / "mail" / "data", set[str]()
     for _ in range(2):
@@ -198,7 +198,7 @@ def test_the_folders_above_it_are_durable_too(tmp_path: Path, monkeypatch: pytes
         synced.clear()
 
 
-def test_what_is_removed_does_not_come_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_remove_syncs_the_directory_after_unlinking(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with DataDirectory.create(tmp_path / "data") as made:
         made.write("restore.json", b"{}")
         synced: list[tuple[str, bool]] = []
@@ -211,7 +211,7 @@ def test_what_is_removed_does_not_come_back(tmp_path: Path, monkeypatch: pytest.
     assert synced == [(str(made.path), False)]
 
 
-def test_a_write_that_fails_leaves_the_old_file_and_nothing_else(tmp_path: Path) -> None:
+def test_failed_write_keeps_the_old_file_and_leaves_no_temporary_file(tmp_path: Path) -> None:
     with DataDirectory.create(tmp_path / "data") as directory:
         directory.write_node(NODE)
         present = set(directory.path.iterdir())
@@ -226,7 +226,7 @@ def test_a_write_that_fails_leaves_the_old_file_and_nothing_else(tmp_path: Path)
         assert set(directory.path.iterdir()) == present
 
 
-def test_a_node_file_that_is_damaged_is_not_believed(tmp_path: Path) -> None:
+def test_corrupt_node_file_is_rejected(tmp_path: Path) -> None:
     with DataDirectory.create(tmp_path / "data") as directory:
         with pytest.raises(StorageRefusal, match="does not belong to a node yet"):
             directory.read_node()
@@ -238,7 +238,7 @@ def test_a_node_file_that_is_damaged_is_not_believed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["VERSION", "node.json", "before.json"])
-def test_a_path_that_is_no_regular_file_does_not_block(tmp_path: Path, name: str) -> None:
+def test_special_file_is_refused_without_blocking(tmp_path: Path, name: str) -> None:
     root = tmp_path / "data"
     with DataDirectory.create(root) as made:
         made.write_node(NODE)
@@ -251,7 +251,7 @@ def test_a_path_that_is_no_regular_file_does_not_block(tmp_path: Path, name: str
         (root / name).touch()
 
 
-def test_system_errors_in_an_open_directory_are_reported_in_words(tmp_path: Path) -> None:
+def test_os_errors_in_an_open_directory_become_library_errors_with_a_remedy(tmp_path: Path) -> None:
     root = tmp_path / "data"
     DataDirectory.create(root).close()
     for number, kind in ((errno.EACCES, MissingPrivilege), (errno.ENOSPC, StorageFull), (errno.EIO, StorageFailed)):
@@ -267,7 +267,7 @@ def test_system_errors_in_an_open_directory_are_reported_in_words(tmp_path: Path
             raise other
 
 
-def test_neighbouring_archives_are_those_that_only_this_user_can_write_to(tmp_path: Path) -> None:
+def test_archive_search_skips_shared_directories_symlinks_and_files(tmp_path: Path) -> None:
     own, beside, inside = tmp_path / "mx-destroyed", tmp_path / "gateway-destroyed", tmp_path / "other" / "destroyed"
     shared, link = tmp_path / "shared-destroyed", tmp_path / "link-destroyed"
     for folder in (own, beside, inside, shared, tmp_path / "elsewhere"):
@@ -279,9 +279,7 @@ def test_neighbouring_archives_are_those_that_only_this_user_can_write_to(tmp_pa
     assert neighbours(tmp_path / "mx") == [beside, inside]
 
 
-def test_neighbouring_archives_of_another_user_are_not_looked_into(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_archive_search_skips_directories_of_other_users(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "gateway-destroyed").mkdir(mode=0o700)
     assert neighbours(tmp_path / "mx") == [tmp_path / "gateway-destroyed"]
     stranger = os.geteuid() + 1

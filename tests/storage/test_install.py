@@ -52,7 +52,7 @@ def installed(store: LmdbTableStore, index: int, rows: int, value: bytes = bytes
 
 
 @pytest.mark.slow
-def test_a_snapshot_is_not_in_memory_while_it_is_installed_nor_afterwards(tmp_path: Path) -> None:
+def test_snapshot_install_uses_bounded_memory(tmp_path: Path) -> None:
     """LMDB keeps a page in memory for each page that its largest transaction has changed."""
     command = [sys.executable, "-c", MEMORY, str(tmp_path)]
     told = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout.split()
@@ -61,7 +61,7 @@ def test_a_snapshot_is_not_in_memory_while_it_is_installed_nor_afterwards(tmp_pa
     assert all(int(kib) * 1024 < allowed for kib in told), told
 
 
-def test_the_tables_take_no_more_space_after_many_snapshots_than_after_one(tmp_path: Path) -> None:
+def test_repeated_snapshot_installs_do_not_grow_the_files(tmp_path: Path) -> None:
     sizes = set()
     with closing(LmdbTableStore(tmp_path)) as store:
         for index in (1, 2, 3):
@@ -70,7 +70,7 @@ def test_the_tables_take_no_more_space_after_many_snapshots_than_after_one(tmp_p
     assert len(sizes) == 1
 
 
-def test_an_install_that_a_crash_has_ended_leaves_the_old_tables_and_no_other_file(tmp_path: Path) -> None:
+def test_crash_during_install_keeps_the_old_tables_and_leaves_no_temporary_file(tmp_path: Path) -> None:
     def until_the_crash() -> Iterator[tuple[str, list[Row]]]:
         yield from chunks(20_000, b"new")
         shutil.copytree(tmp_path / "running", tmp_path / "crashed")
@@ -83,7 +83,7 @@ def test_an_install_that_a_crash_has_ended_leaves_the_old_tables_and_no_other_fi
     assert {file.name for file in (tmp_path / "crashed").iterdir()} == {"data.mdb", "lock.mdb"}
 
 
-def test_a_few_large_rows_do_not_multiply_the_estimate_of_a_snapshot(tmp_path: Path) -> None:
+def test_snapshot_size_estimate_is_not_skewed_by_a_large_row(tmp_path: Path) -> None:
     with closing(LmdbTableStore(tmp_path)) as store:
         answers: list[bool] = []
         store.install(1, b"anchor", [("a.one", [(b"\0", bytes(500_000))]), *chunks(10_000)], answers.append)
@@ -110,7 +110,7 @@ def test_a_snapshot_reader_gets_an_error_when_another_snapshot_is_installed(tmp_
 
 
 @pytest.mark.slow
-def test_a_writer_goes_on_with_the_handles_of_the_new_environment(tmp_path: Path) -> None:
+def test_writes_and_concurrent_reads_stay_consistent_across_installs(tmp_path: Path) -> None:
     """Units, bursts that make runs, and snapshots from other threads, while snapshots are installed again and again."""
     ending, troubles = threading.Event(), []
 

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("round_", range(24))
-def test_a_killed_process_leaves_a_prefix_that_holds_all_that_was_durable(tmp_path: Path, round_: int) -> None:
+def test_all_durable_writes_survive_sigkill(tmp_path: Path, round_: int) -> None:
     seed = 100 * SEED + round_
     after = random.Random(seed).randint(1, 120)
     print(f"seed {seed}: killed after {after} reports")

@@ -52,14 +52,14 @@ def test_many_rows_are_written_and_removed_in_one_transaction(tmp_path: Path) ->
     again.close()
 
 
-def test_nothing_is_opened_before_it_is_used(tmp_path: Path) -> None:
+def test_unused_store_creates_no_files(tmp_path: Path) -> None:
     store = LocalStore(tmp_path / "local")
     assert not store.begun
     store.close()
     assert not (tmp_path / "local").exists()
 
 
-def test_a_node_keeps_its_own_in_the_third_environment_and_in_no_other(tmp_path: Path) -> None:
+def test_local_keys_are_stored_only_in_the_local_store(tmp_path: Path) -> None:
     """No byte of a key or value below `local/` is in the log, or in the tables that all nodes have."""
     path = tmp_path / "mx0"
     raftcluster.init(path, cluster="one", node="mx0", listen=("127.0.0.1", free_ports(1)[0]), lab=True)
@@ -83,9 +83,7 @@ def contents(path: Path) -> bytes:
         return b"\n".join(key + value for each in databases for key, value in reading.cursor(db=each))
 
 
-def test_a_store_that_outgrows_the_address_space_names_that_limit(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_exhausted_address_space_error_mentions_ulimit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(environment, "_address_space", lambda: 4 << 20)
     store = LocalStore(tmp_path / "local")
     with pytest.raises(StorageFull, match="ulimit -v"):

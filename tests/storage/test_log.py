@@ -42,7 +42,7 @@ def frames(data: bytes) -> list[tuple[int, int, list[Any]]]:
     return found
 
 
-def test_the_files_are_as_documented(tmp_path: Path) -> None:
+def test_segment_file_matches_the_documented_format(tmp_path: Path) -> None:
     written(tmp_path / "log", [*appends(258, 259), ("vote", 9, "mx1"), ("commit", 258)], [("cut", 259)])
     (file,) = files(tmp_path / "log")
     assert file.name == "0000000000000001.segment"
@@ -63,7 +63,7 @@ def test_the_files_are_as_documented(tmp_path: Path) -> None:
     ]
 
 
-def test_all_that_waits_is_one_frame(tmp_path: Path) -> None:
+def test_queued_records_are_batched_into_one_frame(tmp_path: Path) -> None:
     bench = FileBench(tmp_path, DEFAULT)
     log = bench.open_log()
     tickets: list[int] = []
@@ -81,7 +81,7 @@ def test_all_that_waits_is_one_frame(tmp_path: Path) -> None:
     assert [len(records) for _, _, records in frames(files(tmp_path / "log")[0].read_bytes())] == [1, 1, 500]
 
 
-def test_a_ticket_is_reported_before_block_can_return_it(tmp_path: Path) -> None:
+def test_durability_callback_runs_before_block_returns(tmp_path: Path) -> None:
     log = LogStore(tmp_path / "log")
     seen: list[tuple[int, int]] = []
     log.on_durable = lambda ticket: seen.append((ticket, log._durable))
@@ -95,7 +95,9 @@ def test_a_ticket_is_reported_before_block_can_return_it(tmp_path: Path) -> None
 # --- segments
 
 
-def test_segments_become_longer_and_say_what_holds_before_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_segments_grow_in_size_and_start_with_the_preceding_log_state(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     small(monkeypatch)
     written(tmp_path, [("vote", 9, "mx1"), ("commit", 3)], *(appends(index, index, 900) for index in range(1, 31)))
     found = [file for file in files(tmp_path) if file.name != NEXT]
@@ -109,13 +111,13 @@ def test_segments_become_longer_and_say_what_holds_before_them(tmp_path: Path, m
     assert read(tmp_path) == image(1, 30, 900, term=9, vote="mx1", commit=3)
 
 
-def test_a_frame_longer_than_any_segment_has_one_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_frame_larger_than_the_segment_size_is_read_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     small(monkeypatch)
     written(tmp_path, appends(1, 1), appends(2, 2, 50_000), appends(3, 3))
     assert read(tmp_path).entries == appends_of((1, 0), (2, 50_000), (3, 0))
 
 
-def test_segments_go_when_none_of_their_entries_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compaction_deletes_segments_without_live_entries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     small(monkeypatch)
     log = LogStore(tmp_path)
     for index in range(1, 31):
@@ -133,7 +135,9 @@ def test_segments_go_when_none_of_their_entries_is_left(tmp_path: Path, monkeypa
     assert read(tmp_path) == image(5, 6)
 
 
-def test_a_segment_whose_removal_was_not_durable_does_no_harm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deleted_segments_that_reappear_after_a_crash_are_harmless(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """One of them, any of them, all of them: names are not durable in any order."""
     small(monkeypatch)
     path = tmp_path / "log"
@@ -162,16 +166,14 @@ def test_a_missing_segment_is_detected(tmp_path: Path, monkeypatch: pytest.Monke
     assert "rejoin it" in caught.value.remedy
 
 
-def test_what_was_being_filled_when_the_node_ended_is_nothing(tmp_path: Path) -> None:
+def test_partly_preallocated_segment_is_removed_on_open(tmp_path: Path) -> None:
     written(tmp_path, appends(1, 3))
     (tmp_path / NEXT).write_bytes(b"x" * 700)
     assert read(tmp_path) == image(1, 3)
     assert not (tmp_path / NEXT).exists()
 
 
-def test_a_next_segment_that_cannot_be_filled_ahead_is_made_when_it_is_needed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_segment_is_created_on_demand_if_preallocation_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     small(monkeypatch)
     (tmp_path / "log").mkdir()
     log = LogStore(tmp_path / "log")
@@ -188,7 +190,7 @@ def test_a_next_segment_that_cannot_be_filled_ahead_is_made_when_it_is_needed(
     assert read(tmp_path / "log") == image(1, 2, 1_500)
 
 
-def test_without_threads_a_next_segment_is_made_when_it_is_needed(
+def test_segment_is_created_on_demand_if_no_thread_can_be_started(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The log was failed for good: what had just become durable was not told, and the node stopped."""
@@ -228,7 +230,7 @@ def layout(path: Path) -> tuple[Path, bytes, list[int]]:
 
 
 @pytest.mark.parametrize("size", [0, 300, 700, 5_000])
-def test_a_frame_that_was_torn_is_as_if_never_written(tmp_path: Path, size: int) -> None:
+def test_torn_last_frame_is_discarded_on_open(tmp_path: Path, size: int) -> None:
     """Any of its sectors may be missing: what is left is removed, and the log goes on where it was."""
     chance = random.Random(SEED)
     written(tmp_path, appends(1, 1, 4_000), [("vote", 8, "a")], appends(2, 3, size))
@@ -249,7 +251,7 @@ def test_a_frame_that_was_torn_is_as_if_never_written(tmp_path: Path, size: int)
         assert read(tmp_path).entries == appends_of((1, 4_000), (2, 0))
 
 
-def test_whatever_else_is_changed_is_damage(tmp_path: Path) -> None:
+def test_flipped_bit_in_any_frame_is_reported_as_corruption(tmp_path: Path) -> None:
     """In each frame, a bit is flipped in every byte of the head and in some other bytes.
 
     Not even the last frame may be taken for a torn one, and nothing may be removed.
@@ -270,7 +272,7 @@ def test_whatever_else_is_changed_is_damage(tmp_path: Path) -> None:
             assert file.read_bytes() == changed
 
 
-def test_a_frame_of_zeros_that_others_follow_is_damage(tmp_path: Path) -> None:
+def test_zeroed_frame_before_the_last_is_reported_as_corruption(tmp_path: Path) -> None:
     """The disk said that it had it: a later one was only written after that."""
     written(tmp_path, appends(1, 3), appends(4, 4, 2_000), appends(5, 5))
     file, _, ends = layout(tmp_path)
@@ -280,7 +282,7 @@ def test_a_frame_of_zeros_that_others_follow_is_damage(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [bytes(512), b"\xff" * 512, bytes(256) + b"\xff" * 256])
-def test_a_sector_that_decays_before_the_last_frame_is_damage(tmp_path: Path, content: bytes) -> None:
+def test_overwritten_sector_before_the_last_frame_is_reported_as_corruption(tmp_path: Path, content: bytes) -> None:
     """The sector holds the heads of several frames, or the end of one frame and the head of the next.
 
     A later frame that has a sector of zeros must not make the damage look like a torn write.
@@ -297,7 +299,9 @@ def test_a_sector_that_decays_before_the_last_frame_is_damage(tmp_path: Path, co
 
 
 @pytest.mark.parametrize("percent", [0, 20, 60, 99])
-def test_a_segment_cut_short_is_damage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, percent: int) -> None:
+def test_truncated_segment_is_reported_as_corruption(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, percent: int
+) -> None:
     small(monkeypatch)
     written(tmp_path, *(appends(index, index, 900) for index in range(1, 31)))
     middle = files(tmp_path)[2]
@@ -308,14 +312,14 @@ def test_a_segment_cut_short_is_damage(tmp_path: Path, monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize("content", [b"", b"no segment" * 1000, bytes(4096)])
-def test_what_is_no_segment_is_refused(tmp_path: Path, content: bytes) -> None:
+def test_segment_file_with_invalid_content_is_refused(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "0000000000000001.segment").write_bytes(content)
     with pytest.raises(StorageFailed, match="is corrupt"):
         LogStore(tmp_path)
 
 
 @pytest.mark.parametrize("name", ["first", "-1", "1" * 17, "1", "000000000000000A"])
-def test_a_name_that_is_no_segments_is_refused(tmp_path: Path, name: str) -> None:
+def test_segment_file_with_an_invalid_name_is_refused(tmp_path: Path, name: str) -> None:
     """It may be an older copy of a segment, which would be taken for the newest."""
     written(tmp_path, appends(1, 1))
     (file,) = files(tmp_path)
@@ -344,7 +348,7 @@ def test_a_name_that_is_no_segments_is_refused(tmp_path: Path, name: str) -> Non
         {"a": 1},
     ],
 )
-def test_a_sound_frame_with_what_no_log_holds_is_damage(records: Any) -> None:
+def test_replay_rejects_invalid_records_despite_a_valid_checksum(records: Any) -> None:
     begin = segment.frame(1, [["segment", 0, 0, 0, None, 0]])
     one = segment.frame(2, [("append", b"a", 3, 1)])
     with pytest.raises(segment.Damage):
@@ -352,12 +356,12 @@ def test_a_sound_frame_with_what_no_log_holds_is_damage(records: Any) -> None:
 
 
 @pytest.mark.parametrize("start", [[], [["cut", 1]], [["segment", 1, 2]], [["segment", 0, 0, 0, None, 0]] * 2])
-def test_a_segment_that_does_not_begin_as_one_is_damage(start: Any) -> None:
+def test_replay_rejects_a_segment_without_a_valid_header_record(start: Any) -> None:
     with pytest.raises(segment.Damage):
         Replay().add(segment.frame(1, start), 1)
 
 
-def test_a_segment_that_contradicts_the_one_before_is_damage() -> None:
+def test_replay_rejects_a_segment_that_contradicts_its_predecessor() -> None:
     replay = Replay()
     first = segment.frame(1, [["segment", 0, 0, 0, None, 0]]) + segment.frame(2, [("append", b"a", 3, 1)])
     assert replay.add(first, 1) == SegmentPosition(len(first), 3)
@@ -368,9 +372,7 @@ def test_a_segment_that_contradicts_the_one_before_is_damage() -> None:
 # --- full, not allowed
 
 
-def test_a_log_as_long_as_it_may_be_waits_for_a_cut_and_loses_nothing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_log_at_its_size_limit_queues_writes_until_compaction(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The records that do not fit stand before the cut that makes room for them."""
     small(monkeypatch)
     log = LogStore(tmp_path, most_bytes=100_000)
@@ -399,9 +401,7 @@ def test_a_log_as_long_as_it_may_be_waits_for_a_cut_and_loses_nothing(
     assert read(tmp_path) == expected
 
 
-def test_the_reserve_of_the_disk_is_for_records_that_free_space(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_compaction_may_use_the_reserved_disk_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log = LogStore(tmp_path)
     log.submit(appends(1, 9))
     log.block()
@@ -416,7 +416,7 @@ def test_the_reserve_of_the_disk_is_for_records_that_free_space(
     log.close()
 
 
-def test_within_the_reserve_the_log_goes_on_in_short_segments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_uses_small_segments_when_disk_space_is_low(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.storage.disk.free_bytes", lambda path: limits.DISK_RESERVE_BYTES // 2)
     log = LogStore(tmp_path)
     for index in range(1, 20):
@@ -426,13 +426,13 @@ def test_within_the_reserve_the_log_goes_on_in_short_segments(tmp_path: Path, mo
     assert {each.stat().st_size for each in tmp_path.iterdir()} == {limits.FIRST_SEGMENT_BYTES}
 
 
-def test_a_place_that_is_no_directory_or_not_ours_is_named(tmp_path: Path) -> None:
+def test_log_path_that_is_a_file_is_named_in_the_error(tmp_path: Path) -> None:
     (tmp_path / "log").write_text("a file")
     with pytest.raises(StorageFailed, match=str(tmp_path / "log")):
         LogStore(tmp_path / "log")
 
 
-def test_a_log_that_may_not_be_written_names_the_right(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unwritable_log_raises_missing_privilege(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     written(tmp_path, appends(1, 1))
 
     def refuse(self: LogStore, path: Path) -> int:

@@ -59,7 +59,7 @@ def test_a_new_log_is_empty(bench: Bench) -> None:
     assert reloaded(bench) == EMPTY
 
 
-def test_tickets_count_and_become_durable_in_order(bench: Bench) -> None:
+def test_submissions_are_numbered_and_become_durable_in_order(bench: Bench) -> None:
     log = bench.open_log()
     heard = Heard(log)
     assert [log.submit(appends(index, index)) for index in range(1, 101)] == list(range(1, 101))
@@ -72,7 +72,7 @@ def test_tickets_count_and_become_durable_in_order(bench: Bench) -> None:
     log.close()
 
 
-def test_what_block_returns_is_durable_and_reported(bench: Bench) -> None:
+def test_block_returns_after_all_records_are_durable_and_reported(bench: Bench) -> None:
     log = bench.open_log()
     heard = Heard(log)
     log.submit(appends(1, 3))
@@ -81,7 +81,7 @@ def test_what_block_returns_is_durable_and_reported(bench: Bench) -> None:
     log.close()
 
 
-def test_close_writes_what_is_queued_and_is_idempotent(bench: Bench) -> None:
+def test_close_flushes_queued_records_and_is_idempotent(bench: Bench) -> None:
     log = bench.open_log()
     for index in range(1, 51):
         log.submit([*appends(index, index), ("commit", index - 1)])
@@ -110,7 +110,9 @@ def test_close_writes_what_is_queued_and_is_idempotent(bench: Bench) -> None:
         ([("reset",), ("truncate", 1), ("cut", 1), ("reset",)], []),
     ],
 )
-def test_how_a_log_becomes_shorter(bench: Bench, records: list[Record], left: list[int]) -> None:
+def test_truncate_cut_and_reset_remove_the_expected_entries(
+    bench: Bench, records: list[Record], left: list[int]
+) -> None:
     log = bench.open_log()
     log.submit(appends(5, 9))
     log.submit(records)
@@ -118,7 +120,7 @@ def test_how_a_log_becomes_shorter(bench: Bench, records: list[Record], left: li
     assert reloaded(bench).entries == entries(*left)
 
 
-def test_votes_and_commit_indices_replace_each_other(bench: Bench) -> None:
+def test_only_the_latest_vote_and_commit_index_are_kept(bench: Bench) -> None:
     log = bench.open_log()
     log.submit([("vote", 3, "node-ä"), ("commit", 7), ("vote", 4, None), ("commit", 8)])
     log.close()
@@ -128,7 +130,7 @@ def test_votes_and_commit_indices_replace_each_other(bench: Bench) -> None:
 @pytest.mark.parametrize("kind", LOGS)
 @given(seed=st.integers(0, 2**32), tickets=st.lists(st.integers(0, 40), min_size=1, max_size=5))
 @settings(max_examples=40)
-def test_any_history_is_read_back(kind: str, seed: int, tickets: list[int]) -> None:
+def test_random_history_matches_the_model_after_reopening(kind: str, seed: int, tickets: list[int]) -> None:
     """Each number in `tickets` is one opening of the log."""
     model = LogModel()
     history = log_history(seed)
@@ -143,7 +145,7 @@ def test_any_history_is_read_back(kind: str, seed: int, tickets: list[int]) -> N
         assert reloaded(bench) == model.image()
 
 
-def test_an_append_that_does_not_follow_fails_for_good(bench: Bench) -> None:
+def test_append_with_an_index_gap_fails_the_log_permanently(bench: Bench) -> None:
     log = bench.open_log()
     heard = Heard(log)
     log.submit(appends(1, 3))
@@ -157,7 +159,7 @@ def test_an_append_that_does_not_follow_fails_for_good(bench: Bench) -> None:
     assert reloaded(bench).entries == entries(1, 2, 3)
 
 
-def test_full_keeps_all_in_order_and_goes_on_when_there_is_space(bench: Bench) -> None:
+def test_writes_queue_on_a_full_disk_and_resume_in_order(bench: Bench) -> None:
     log = bench.open_log()
     heard = Heard(log)
     log.submit(appends(1, 1))
@@ -179,7 +181,7 @@ def test_full_keeps_all_in_order_and_goes_on_when_there_is_space(bench: Bench) -
     assert reloaded(bench) == LogImage(entries(*range(1, 301)), 0, None, 299)
 
 
-def test_closing_a_full_log_does_not_pretend(bench: Bench) -> None:
+def test_close_on_a_full_disk_does_not_report_queued_records_as_durable(bench: Bench) -> None:
     log = bench.open_log()
     heard = Heard(log)
     log.submit(appends(1, 1))
@@ -193,7 +195,7 @@ def test_closing_a_full_log_does_not_pretend(bench: Bench) -> None:
     assert reloaded(bench).entries == entries(1)
 
 
-def test_a_failed_write_is_latched(bench: Bench) -> None:
+def test_write_error_fails_the_log_permanently(bench: Bench) -> None:
     """After a failed fsync nothing becomes durable any more, even when the disk seems well again."""
     log = bench.open_log()
     heard = Heard(log)
@@ -214,7 +216,7 @@ def test_a_failed_write_is_latched(bench: Bench) -> None:
     assert reloaded(bench) == LogImage(entries(1), 0, None, 0)
 
 
-def test_a_scrub_reads_what_is_durable_and_a_closed_log_is_not_read(bench: Bench) -> None:
+def test_scrub_counts_durable_entries_and_fails_after_close(bench: Bench) -> None:
     log = bench.open_log()
     assert log.scrub() == 0
     log.submit([*appends(1, 40), ("vote", 2, "b"), ("commit", 30)])

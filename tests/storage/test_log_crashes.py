@@ -203,7 +203,7 @@ def lives(seeds: Sequence[int], grains: tuple[int, ...]) -> tuple[int, int]:
     return ends, opened
 
 
-def test_nothing_that_was_durable_is_missing_however_the_process_ends() -> None:
+def test_durable_records_survive_random_crashes_and_disk_faults() -> None:
     start = SEED * LIVES
     ends, opened = lives(range(start, start + LIVES), (512, 4096))
     print(f"{ends} processes ended in the middle of a call, {opened} logs were opened")

@@ -19,7 +19,7 @@ from tests.storage.log_files import appends, appends_of, files, image, read, sma
 from tests.support.helpers import eventually
 
 
-def test_what_a_full_disk_took_of_a_frame_is_gone_before_the_next_one(
+def test_partial_frame_from_a_full_disk_is_erased_before_the_retry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The next frame has more records, and goes into the next segment.
@@ -48,7 +48,7 @@ def test_what_a_full_disk_took_of_a_frame_is_gone_before_the_next_one(
         assert read(path).entries == appends_of((1, 700), (2, 2_000))
 
 
-def test_a_write_that_the_system_takes_in_parts_is_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_writes_are_completed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     small(monkeypatch)
     pwrite = os.pwrite
     monkeypatch.setattr(os, "pwrite", lambda file, data, offset: pwrite(file, data[:7], offset))
@@ -56,7 +56,7 @@ def test_a_write_that_the_system_takes_in_parts_is_written(tmp_path: Path, monke
     assert read(tmp_path) == image(1, 5, 900)
 
 
-def test_a_segment_that_cannot_be_removed_stays_until_the_next_cut(
+def test_failed_segment_deletion_is_retried_at_the_next_compaction(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     small(monkeypatch)
@@ -83,7 +83,7 @@ def test_a_segment_that_cannot_be_removed_stays_until_the_next_cut(
     log.close()
 
 
-def test_without_descriptors_the_log_waits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_resumes_after_running_out_of_file_descriptors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     small(monkeypatch)
     log = LogStore(tmp_path)
 
@@ -105,7 +105,7 @@ def test_without_descriptors_the_log_waits(tmp_path: Path, monkeypatch: pytest.M
 @pytest.mark.parametrize(
     ("number", "error"), [(errno.EACCES, MissingPrivilege), (errno.EMFILE, StorageFull), (errno.EIO, StorageFailed)]
 )
-def test_a_directory_that_cannot_be_listed_is_not_taken_for_an_empty_one(
+def test_unlistable_directory_is_not_treated_as_an_empty_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int, error: type[Exception]
 ) -> None:
     """`Path.glob` finds nothing where the system refuses: the first segment was replaced by a new one."""
@@ -122,7 +122,7 @@ def test_a_directory_that_cannot_be_listed_is_not_taken_for_an_empty_one(
     assert read(tmp_path) == image(1, 3)
 
 
-def test_a_disk_that_cannot_be_read_fails_a_scrub(tmp_path: Path) -> None:
+def test_scrub_fails_if_the_log_cannot_be_read(tmp_path: Path) -> None:
     log = LogStore(tmp_path / "log")
     (tmp_path / "log").rename(tmp_path / "elsewhere")
     with pytest.raises(StorageFailed, match=r"reading .* failed: No such file"):
@@ -130,7 +130,7 @@ def test_a_disk_that_cannot_be_read_fails_a_scrub(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_log_whose_folder_is_made_is_durable_there(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_creating_the_log_syncs_its_directory_and_the_parent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     synced: list[Path] = []
     monkeypatch.setattr(log_module, "sync_directory", synced.append)
     written(tmp_path / "log", appends(1, 1))
@@ -151,7 +151,7 @@ def writing_to(log: LogStore, path: str, flags: int) -> Iterator[None]:
         os.close(other)
 
 
-def test_a_running_log_goes_on_after_the_kernel_had_no_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_resumes_after_enospc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "DISK_RESERVE_BYTES", 0)
     written(tmp_path, appends(1, 1))
     with closing(LogStore(tmp_path)) as log:
@@ -166,7 +166,7 @@ def test_a_running_log_goes_on_after_the_kernel_had_no_space(tmp_path: Path, mon
     assert read(tmp_path) == image(1, 4)
 
 
-def test_a_write_that_has_failed_is_not_repeated(tmp_path: Path) -> None:
+def test_failed_write_is_not_retried(tmp_path: Path) -> None:
     written(tmp_path, appends(1, 1))
     with closing(LogStore(tmp_path)) as log, ExitStack() as broken:
         durable: list[int] = []
@@ -179,7 +179,7 @@ def test_a_write_that_has_failed_is_not_repeated(tmp_path: Path) -> None:
     assert (durable, read(tmp_path)) == ([], image(1, 1))
 
 
-def test_nothing_becomes_durable_in_a_removed_directory(tmp_path: Path) -> None:
+def test_write_fails_if_the_log_directory_was_removed(tmp_path: Path) -> None:
     written(tmp_path / "log", appends(1, 1))
     with closing(LogStore(tmp_path / "log")) as log:
         shutil.rmtree(tmp_path / "log")

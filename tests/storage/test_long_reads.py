@@ -80,7 +80,7 @@ def tables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TablesOn
 
 
 @pytest.mark.parametrize("chunks_taken", [0, 1, ROWS - 1])
-def test_a_read_gets_half_of_the_room(tables: TablesOnDisk, chunks_taken: int, caplog) -> None:
+def test_read_is_aborted_when_it_pins_half_of_the_free_space(tables: TablesOnDisk, chunks_taken: int, caplog) -> None:
     tables.leave_free(DISK_RESERVE_BYTES + 8 * MIB)
     chunks = tables.read()
     for _ in range(chunks_taken):
@@ -93,7 +93,7 @@ def test_a_read_gets_half_of_the_room(tables: TablesOnDisk, chunks_taken: int, c
     assert raised.value.subject == str(tables.file.parent)
 
 
-def test_repeated_reads_get_no_more_until_space_is_freed(tables: TablesOnDisk) -> None:
+def test_repeated_long_reads_are_aborted_until_space_is_freed(tables: TablesOnDisk) -> None:
     tables.leave_free(DISK_RESERVE_BYTES + 8 * MIB)
     for _ in range(5):
         chunks = tables.read()
@@ -110,7 +110,7 @@ def test_repeated_reads_get_no_more_until_space_is_freed(tables: TablesOnDisk) -
     assert len(list(slow)) == ROWS
 
 
-def test_a_read_does_not_fill_the_map(tables: TablesOnDisk) -> None:
+def test_read_is_aborted_before_the_lmdb_map_fills_up(tables: TablesOnDisk) -> None:
     chunks = tables.read()
     tables.rewrite(140)
     assert tables.file.stat().st_size < 18 * MIB
@@ -118,7 +118,7 @@ def test_a_read_does_not_fill_the_map(tables: TablesOnDisk) -> None:
         next(chunks)
 
 
-def test_a_write_that_finds_no_space_takes_the_pages_of_a_read(tables: TablesOnDisk) -> None:
+def test_write_without_space_aborts_a_read_to_reuse_its_pages(tables: TablesOnDisk) -> None:
     chunks = tables.read()
     tables.rewrite(48)
     tables.write(pages(6000, b"new"))
@@ -126,7 +126,7 @@ def test_a_write_that_finds_no_space_takes_the_pages_of_a_read(tables: TablesOnD
         next(chunks)
 
 
-def test_a_stalled_read_is_ended_and_a_slow_one_is_not(tables: TablesOnDisk, monkeypatch) -> None:
+def test_stalled_read_is_aborted_but_a_slow_read_completes(tables: TablesOnDisk, monkeypatch) -> None:
     monkeypatch.setattr(long_reads, "STALL_SECONDS", 0)
     monkeypatch.setattr(long_reads, "STALL_GROWTH_BYTES", MIB)
     stalled = tables.read()
@@ -139,14 +139,16 @@ def test_a_stalled_read_is_ended_and_a_slow_one_is_not(tables: TablesOnDisk, mon
         next(stalled)
 
 
-def test_a_short_pause_is_no_stall(tables: TablesOnDisk, monkeypatch) -> None:
+def test_briefly_paused_read_is_not_aborted(tables: TablesOnDisk, monkeypatch) -> None:
     monkeypatch.setattr(long_reads, "STALL_GROWTH_BYTES", MIB)
     chunks = tables.read()
     tables.rewrite(20)
     assert len(list(chunks)) == ROWS
 
 
-def test_free_pages_serve_writes_and_a_stalled_read_within_the_reserve(tables: TablesOnDisk, monkeypatch) -> None:
+def test_writes_on_a_nearly_full_disk_reuse_free_pages_without_aborting_a_read(
+    tables: TablesOnDisk, monkeypatch
+) -> None:
     monkeypatch.setattr(long_reads, "STALL_SECONDS", 0)
     tables.bloat()
     tables.leave_free(DISK_RESERVE_BYTES // 2)
@@ -158,7 +160,7 @@ def test_free_pages_serve_writes_and_a_stalled_read_within_the_reserve(tables: T
     assert tables.free_bytes() == DISK_RESERVE_BYTES // 2
 
 
-def test_the_pages_that_were_freed_last_serve_the_next_write_within_the_reserve(tables: TablesOnDisk) -> None:
+def test_write_on_a_nearly_full_disk_reuses_recently_freed_pages(tables: TablesOnDisk) -> None:
     tables.write(pages(2000, b"old"))
     tables.write(dict.fromkeys(pages(2000, b"old")))
     tables.leave_free(DISK_RESERVE_BYTES // 2)
@@ -167,9 +169,7 @@ def test_the_pages_that_were_freed_last_serve_the_next_write_within_the_reserve(
 
 
 @pytest.mark.parametrize(("free_bytes", "count"), [(DISK_RESERVE_BYTES, 3000), (MIB, 1)])
-def test_a_write_waits_if_it_exceeds_the_free_pages_or_the_disk_has_nothing_left(
-    tables: TablesOnDisk, free_bytes: int, count: int
-) -> None:
+def test_write_waits_when_free_pages_or_disk_space_run_out(tables: TablesOnDisk, free_bytes: int, count: int) -> None:
     tables.bloat()
     tables.leave_free(free_bytes)
     chunks = tables.read()
@@ -188,7 +188,7 @@ def test_the_reader_of_a_dead_process_holds_no_pages(tables: TablesOnDisk) -> No
     assert tables.file.stat().st_size < 2 * MIB
 
 
-def test_a_read_that_does_not_make_the_file_grow_outlasts_an_earlier_shortage(tables: TablesOnDisk) -> None:
+def test_read_that_causes_no_file_growth_completes_after_an_earlier_abort(tables: TablesOnDisk) -> None:
     tables.leave_free(DISK_RESERVE_BYTES + 8 * MIB)
     ended = tables.read()
     tables.rewrite(40)

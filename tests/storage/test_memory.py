@@ -41,7 +41,7 @@ def test_a_crash_keeps_a_prefix_of_the_records(seed: int, tickets: int, durable:
     assert MemoryLog(disk).load() == model.image(), "the old process is cut off"
 
 
-def test_durable_and_reported_are_two_things() -> None:
+def test_written_records_are_reported_only_on_notify() -> None:
     disk = MemoryDisk()
     log = MemoryLog(disk)
     reported: list[int] = []
@@ -70,7 +70,7 @@ def test_durable_and_reported_are_two_things() -> None:
     assert len(MemoryLog(disk).load().entries) == 3
 
 
-def test_a_full_log_takes_nothing_and_a_failed_one_never_again() -> None:
+def test_full_log_recovers_but_a_failed_log_does_not() -> None:
     log = MemoryLog(MemoryDisk())
     heard: list[str] = []
     log.on_health = lambda health, reason: heard.append(health)
@@ -92,7 +92,7 @@ def test_a_full_log_takes_nothing_and_a_failed_one_never_again() -> None:
 
 
 @given(seed=st.integers(0, 2**32), units=st.integers(0, 12), torn=st.integers(0, 12), refresh=st.integers(0, 12))
-def test_a_crash_keeps_whole_units_in_order(seed: int, units: int, torn: int, refresh: int) -> None:
+def test_crash_keeps_a_prefix_of_whole_checkpoints(seed: int, units: int, torn: int, refresh: int) -> None:
     disk = MemoryDisk()
     store = MemoryTables(disk)
     answers: list[bool] = []
@@ -115,7 +115,7 @@ def test_a_crash_keeps_whole_units_in_order(seed: int, units: int, torn: int, re
     assert all(answers), "the old process is told nothing any more"
 
 
-def test_a_view_and_a_snapshot_stay_as_they_were() -> None:
+def test_views_and_snapshots_are_isolated_from_later_writes() -> None:
     store = MemoryTables(MemoryDisk())
     answers: list[bool] = []
     store.checkpoint(Unit(1, {"a.one": {b"b": b"1", b"a": b"1"}}, b""), answers.append)
@@ -140,7 +140,7 @@ def test_a_view_and_a_snapshot_stay_as_they_were() -> None:
         assert list(chunks) == [("a.one", [(b"a", b"1"), (b"b", b"1")])]
 
 
-def test_an_install_in_flight_reached_the_disk_or_did_not() -> None:
+def test_snapshot_install_is_atomic_across_a_crash() -> None:
     for reached in (0, 1):
         disk = MemoryDisk()
         store = MemoryTables(disk, auto=True)

@@ -177,7 +177,7 @@ def fresh() -> tuple[MemoryTables, Overlay, TableWriter]:
     return store, overlay, overlay.view("m", ["t"])
 
 
-def test_a_frozen_generation_is_visible_until_and_after_its_release() -> None:
+def test_newer_writes_shadow_frozen_writes_before_and_after_the_checkpoint() -> None:
     store, overlay, view = fresh()
     view.put("t", b"a", b"1")
     view.put("t", b"b", b"1")
@@ -197,7 +197,7 @@ def test_a_frozen_generation_is_visible_until_and_after_its_release() -> None:
     assert store.scan("m.t") == [(b"a", b"1"), (b"b", b"1")]
 
 
-def test_only_one_generation_is_frozen_and_never_in_an_operation() -> None:
+def test_freeze_is_refused_during_an_operation_or_a_pending_checkpoint() -> None:
     _, overlay, _ = fresh()
     overlay.begin()
     with pytest.raises(RuntimeError, match="operation is open"):
@@ -233,7 +233,7 @@ def test_the_longest_key_is_accepted() -> None:
     assert view.scan("t", key, key + b"\0") == [(key, b"v")]
 
 
-def test_only_bytes_are_values_and_only_declared_tables_exist() -> None:
+def test_non_bytes_values_and_undeclared_tables_are_rejected() -> None:
     _, overlay, view = fresh()
     with pytest.raises(Rejected, match="not bytes"):
         view.put("t", b"k", "text")  # type: ignore[arg-type]
@@ -250,7 +250,7 @@ def test_only_bytes_are_values_and_only_declared_tables_exist() -> None:
             overlay.view(machine, [table])
 
 
-def test_a_reader_sees_what_the_view_wrote() -> None:
+def test_read_only_view_sees_the_writes_of_a_writable_view() -> None:
     _, overlay, view = fresh()
     reader = overlay.reader("m", ["t"])
     view.put("t", b"k", b"v")
@@ -259,7 +259,7 @@ def test_a_reader_sees_what_the_view_wrote() -> None:
     assert not hasattr(reader, "put")
 
 
-def test_removing_from_the_front_does_not_pass_over_removed_rows_again() -> None:
+def test_forward_scans_do_not_reread_deleted_rows() -> None:
     """With 2,000 removed rows in front, a scan asks the store once for its page, not for all that was removed."""
     store, overlay, view = fresh()
     for number in range(3000):
@@ -300,7 +300,7 @@ def test_scans_between_writes_see_every_key_in_order(batches: list[list[int]]) -
         assert [key for key, _ in view.scan("t", limit=5000)] == sorted(written)
 
 
-def test_what_an_operation_removed_and_passed_over_is_back_after_its_rollback() -> None:
+def test_rollback_restores_deleted_rows_that_a_scan_has_skipped() -> None:
     _, overlay, view = fresh()
     rows = [(b"%04d" % number, b"v") for number in range(4 * GAP_ROWS)]
     for key, value in rows:
@@ -314,7 +314,7 @@ def test_what_an_operation_removed_and_passed_over_is_back_after_its_rollback() 
     assert view.scan("t") == rows
 
 
-def test_what_was_removed_is_forgotten_with_an_install() -> None:
+def test_snapshot_install_discards_pending_deletions() -> None:
     store, overlay, view = fresh()
     rows = [(b"%04d" % number, b"v") for number in range(4 * GAP_ROWS)]
     for key, value in rows:
@@ -329,7 +329,7 @@ def test_what_was_removed_is_forgotten_with_an_install() -> None:
     assert overlay.keys == 0
 
 
-def test_rows_removed_from_the_end_are_passed_over_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backward_scans_do_not_reread_deleted_rows(monkeypatch: pytest.MonkeyPatch) -> None:
     store, overlay, view = fresh()
     for number in range(100):
         view.put("t", b"%02d" % number, b"")

@@ -40,7 +40,7 @@ def test_a_file_that_ends_with_unwritten_pages_is_healthy(tmp_path: Path, held_c
     assert short_files
 
 
-def test_a_file_that_is_cut_anywhere_is_refused_and_left_as_it_is(tmp_path: Path) -> None:
+def test_truncated_file_is_refused_and_left_unchanged(tmp_path: Path) -> None:
     with closing(Environment(tmp_path, MIB)) as environment, environment.write() as transaction:
         transaction.put(b"key", bytes(50_000), db=environment.database("rows", transaction))
     assert peek(tmp_path, "rows", [b"key", b"absent"]) == {b"key": bytes(50_000)}
@@ -72,7 +72,7 @@ def test_a_damaged_root_page_is_found_before_lmdb_reads_it(tmp_path: Path) -> No
         peek(tmp_path, "checkpoint", [b"anchor"])
 
 
-def test_random_damage_is_an_error_or_harmless(tmp_path: Path) -> None:
+def test_random_corruption_never_crashes_the_process(tmp_path: Path) -> None:
     """Without `find_damage`, this kills the process under the oldest py-lmdb, which `./run versions` uses."""
     random = Random(SEED)
     intact = write_checkpoint(tmp_path)

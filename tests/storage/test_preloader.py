@@ -44,7 +44,7 @@ def test_a_node_reads_its_tables_when_it_starts(tmp_path: Path, bytes_read: Coun
 
 
 @pytest.mark.parametrize(("memory", "wanted"), [(200_000, 100_000), (199_000, 0)])
-def test_half_of_the_memory_is_left_to_others(
+def test_file_is_preloaded_only_if_it_fits_in_half_of_the_memory(
     tmp_path: Path, bytes_read: Counter[int], monkeypatch: pytest.MonkeyPatch, memory: int, wanted: int
 ) -> None:
     file = tmp_path / "data.mdb"
@@ -66,7 +66,7 @@ def test_half_of_the_memory_is_left_to_others(
         ("4:memory:/docker/abc", "memory/memory.limit_in_bytes", "150000", False),
     ],
 )
-def test_the_limit_of_a_container_counts_as_the_memory(tmp_path, monkeypatch, line, limit_file, limit, is_read):
+def test_preloading_respects_the_cgroup_memory_limit(tmp_path, monkeypatch, line, limit_file, limit, is_read):
     (tmp_path / "own").write_text(f"3:cpu:/other\n{line}\n")
     (tmp_path / limit_file).parent.mkdir(parents=True, exist_ok=True)
     (tmp_path / limit_file).write_text(f"{limit}\n")

@@ -38,7 +38,7 @@ def requests(monkeypatch):
     return found
 
 
-def test_a_whole_table_is_asked_for_in_few_requests_before_it_is_read(store, requests):
+def test_full_scan_prefetches_the_table_in_few_requests(store, requests):
     read = []
     with closing(store.snapshot(chunk_bytes=1).chunks) as chunks:
         for _, (row,) in chunks:
@@ -48,19 +48,19 @@ def test_a_whole_table_is_asked_for_in_few_requests_before_it_is_read(store, req
     assert len(requests) < 25
 
 
-def test_a_scan_stops_asking_when_its_pages_are_cached(store, requests, monkeypatch):
+def test_scan_stops_prefetching_when_its_pages_are_cached(store, requests, monkeypatch):
     monkeypatch.setattr("raftcluster.storage.read_ahead._blocks_read", lambda: 0)
     assert store.scan("a.one", limit=len(ROWS)) == ROWS
     assert len(requests) == 1
 
 
-def test_a_short_scan_and_a_look_up_ask_for_nothing(store, requests):
+def test_short_scans_and_lookups_do_not_prefetch(store, requests):
     assert store.scan("a.one", ROWS[500][0], limit=SHORT_SCAN_ROWS) == ROWS[500 : 500 + SHORT_SCAN_ROWS]
     assert store.get("a.one", ROWS[900][0]) == ROWS[900][1]
     assert requests == []
 
 
-def test_a_range_is_asked_for_unless_it_has_too_many_pages(store, requests):
+def test_range_is_prefetched_unless_it_has_too_many_pages(store, requests):
     rows = dict(ROWS[4_000:9_000])
     with store._env.reading() as transaction:
         store._env.read_ahead.between(transaction, "a.one", min(rows), max(rows), most_leaves=100)
@@ -71,7 +71,7 @@ def test_a_range_is_asked_for_unless_it_has_too_many_pages(store, requests):
 
 
 @pytest.mark.slow
-def test_a_page_that_is_not_understood_changes_no_result(store, monkeypatch):
+def test_garbled_page_during_prefetch_does_not_change_scan_results(store, monkeypatch):
     chance = random.Random(SEED)
     pread = os.pread
 

@@ -156,7 +156,7 @@ def written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Written
 
 
 @pytest.mark.slow
-def test_all_readers_see_rows_in_runs(written: Written) -> None:
+def test_lookups_scans_and_snapshots_include_unmerged_rows(written: Written) -> None:
     seen: set[int] = set()
     for _ in range(40):
         written.burst(150)
@@ -166,7 +166,7 @@ def test_all_readers_see_rows_in_runs(written: Written) -> None:
     assert len(seen) > 2, "runs came and went"
 
 
-def test_runs_of_unequal_length_are_swept_before_the_next_generation_is_full(written: Written) -> None:
+def test_run_size_stays_bounded_with_uneven_write_batches(written: Written) -> None:
     """A sweep that counted planned keys instead of moved ones would fall behind.
 
     The next generation's last run would then grow without bound.
@@ -179,7 +179,7 @@ def test_runs_of_unequal_length_are_swept_before_the_next_generation_is_full(wri
     assert longest <= SMALL.run_keys + 900 * 5 // 4, "a run that was full took more"
 
 
-def test_a_generation_of_long_runs_is_swept_before_it_has_all_its_runs(written: Written) -> None:
+def test_oversized_runs_trigger_an_early_merge(written: Written) -> None:
     """Otherwise the generation's index and the table's filter would grow with the size of the checkpoints."""
     written.burst(400)
     written.burst(400)
@@ -188,7 +188,7 @@ def test_a_generation_of_long_runs_is_swept_before_it_has_all_its_runs(written: 
 
 
 @pytest.mark.parametrize("replaced_share", [0, 0.5, 1], ids=["overwritten", "mixed", "replaced"])
-def test_the_runs_of_a_table_that_does_not_grow_stay_in_proportion_to_it(tmp_path, replaced_share):
+def test_total_run_size_stays_proportional_to_the_table_size(tmp_path, replaced_share):
     """Old versions and removed keys take space, and every scan must pass them."""
     written = Written(tmp_path, SEED, replace(SMALL, runs=runs.DEFAULT.runs))
     most_keys = 0
@@ -208,7 +208,7 @@ def test_the_runs_of_a_table_that_does_not_grow_stay_in_proportion_to_it(tmp_pat
     assert 0 < most_keys <= 10 * len(written.rows)
 
 
-def test_a_few_changes_begin_no_run_but_are_added_to_one(written: Written) -> None:
+def test_small_write_does_not_create_a_run_but_can_extend_one(written: Written) -> None:
     written.burst(10)
     assert written.runs == set()
     written.burst(200)
@@ -217,7 +217,7 @@ def test_a_few_changes_begin_no_run_but_are_added_to_one(written: Written) -> No
     written.check()
 
 
-def test_closing_sweeps_all_runs(written: Written, tmp_path: Path) -> None:
+def test_close_merges_all_runs_into_the_table(written: Written, tmp_path: Path) -> None:
     for _ in range(5):
         written.burst(150)
     written.store.close()
@@ -255,14 +255,14 @@ def test_a_store_can_be_opened_with_smaller_bounds(tmp_path: Path, monkeypatch: 
     store.close()
 
 
-def test_generations_grow_with_their_table() -> None:
+def test_run_count_and_size_limits_scale_with_the_table_size() -> None:
     bounds = runs.RunBounds(runs=3, most_runs=8, rows_a_run=1000)
     assert [bounds.full_runs(rows) for rows in (0, 3_999, 4_000, 8_999, 10**9)] == [3, 3, 4, 8, 8]
     assert [runs.DEFAULT.full_run(rows) for rows in (0, 10**6, 1_920_000, 10**9)] == [6_144, 6_144, 10_000, 18_432]
     assert runs.DEFAULT.most_runs < 256, "an ordinal is a byte"
 
 
-def test_a_larger_table_has_larger_generations(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_larger_table_accumulates_more_runs_before_a_merge(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))
     bounds = replace(SMALL, runs=1, most_runs=4, rows_a_run=250)
     written = Written(tmp_path, SEED, bounds)
@@ -276,7 +276,7 @@ def test_a_larger_table_has_larger_generations(tmp_path: Path, monkeypatch: pyte
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + 3))
-def test_a_filter_that_is_filled_over_many_units_has_every_key(
+def test_bloom_filter_built_during_writes_contains_every_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     monkeypatch.setattr(filters, "SLICE_SECONDS", 0.0)
@@ -302,7 +302,7 @@ def test_a_filter_that_is_filled_over_many_units_has_every_key(
         eventually(has_three_filters, 60)
 
 
-def test_a_table_gets_its_filter_without_any_change(written: Written, tmp_path: Path) -> None:
+def test_bloom_filter_is_built_after_open_and_after_snapshot_install(written: Written, tmp_path: Path) -> None:
     written.store.close()
     written.store = LmdbTableStore(tmp_path, bounds=SMALL)
     after_start = written.filter()
@@ -316,7 +316,7 @@ def test_a_table_gets_its_filter_without_any_change(written: Written, tmp_path: 
     assert all(written.filter(other_than=after_start).may_have(key) for key, _ in rows)
 
 
-def test_a_scan_finds_the_same_rows_whatever_was_scanned_before(written: Written) -> None:
+def test_scan_results_do_not_depend_on_earlier_scans(written: Written) -> None:
     for _ in range(5):
         written.burst(150)
         keys = sorted(written.rows)
@@ -327,7 +327,7 @@ def test_a_scan_finds_the_same_rows_whatever_was_scanned_before(written: Written
             assert found == [key for key in keys if start <= key < stop][:3]
 
 
-def test_a_full_filter_serves_until_it_is_replaced(written: Written) -> None:
+def test_full_bloom_filter_stays_correct_until_it_is_replaced(written: Written) -> None:
     full = written.filter()
     full.left = 15
     written.burst(30)
@@ -338,7 +338,7 @@ def test_a_full_filter_serves_until_it_is_replaced(written: Written) -> None:
     written.check()
 
 
-def test_a_view_finds_new_keys_before_their_state_is_published(
+def test_refresh_immediately_after_a_commit_finds_the_new_keys(
     written: Written, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store, seen, answers = written.store, [], []
@@ -368,7 +368,7 @@ def test_runs_survive_a_killed_process(written: Written, tmp_path: Path) -> None
     written.check()
 
 
-def test_closing_stops_sweeping_after_its_time_limit(
+def test_close_stops_merging_at_its_time_limit(
     written: Written, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tables, "CLOSE_SECONDS", 0.0)
@@ -395,9 +395,7 @@ def test_emptied_runs_are_used_again(tmp_path: Path, monkeypatch: pytest.MonkeyP
             written.check()
 
 
-def test_the_runs_of_many_tables_leave_databases_for_other_tables(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_runs_do_not_exhaust_the_lmdb_database_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The limit on LMDB databases holds for the runs of all tables together."""
     monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))
     monkeypatch.setattr(limits, "TABLES", 32)
@@ -417,7 +415,7 @@ def test_the_runs_of_many_tables_leave_databases_for_other_tables(
         eventually(lambda: len(answers) == 30, what="tables of others")
 
 
-def test_an_idle_store_sweeps_its_runs(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_store_merges_its_runs(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tables, "IDLE_SECONDS", 0.0)
     monkeypatch.setattr(sweep_pace, "MIN_KEYS_PER_SECOND", 20_000)
     for _ in range(5):
@@ -429,7 +427,7 @@ def test_an_idle_store_sweeps_its_runs(written: Written, monkeypatch: pytest.Mon
     written.check()
 
 
-def test_a_slice_is_full_also_when_the_runs_were_written_in_key_order(tmp_path: Path) -> None:
+def test_merge_steps_are_full_sized_when_runs_do_not_overlap(tmp_path: Path) -> None:
     with lmdb.open(str(tmp_path), max_dbs=17, sync=False) as env, env.begin(write=True) as transaction:
         names = tuple(f"a.one@{number}" for number in range(16))
         handles = {name: env.open_db(name.encode(), txn=transaction) for name in ("a.one", *names)}
@@ -444,7 +442,7 @@ def test_a_slice_is_full_also_when_the_runs_were_written_in_key_order(tmp_path: 
         assert all(200 < each < 300 for each in slices[:-2]), slices
 
 
-def test_the_file_does_not_grow_while_an_idle_store_sweeps(
+def test_idle_merging_causes_little_file_growth(
     written: Written, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def sweep(*arguments: Any, **options: Any) -> int:
@@ -483,7 +481,7 @@ def test_runs_that_are_partly_drained_survive_a_killed_process(written: Written,
     written.check()
 
 
-def test_a_renewed_view_shows_no_newer_unit(written: Written) -> None:
+def test_renewed_view_does_not_show_a_newer_checkpoint(written: Written) -> None:
     written.burst(150)
     before = sorted(written.rows.items())
     written.burst(150, wait=False)
@@ -493,7 +491,7 @@ def test_a_renewed_view_shows_no_newer_unit(written: Written) -> None:
     assert written.store.scan("a.one", limit=10**6) == before
 
 
-def test_runs_are_swept_while_a_few_changes_keep_coming(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_small_writes_do_not_postpone_idle_merging(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
     """A few changes are no burst, although they go into the run."""
     monkeypatch.setattr(tables, "IDLE_SECONDS", 0.2)
     monkeypatch.setattr(sweep_pace, "MIN_KEYS_PER_SECOND", 20_000)
@@ -507,7 +505,7 @@ def test_runs_are_swept_while_a_few_changes_keep_coming(written: Written, monkey
     written.check()
 
 
-def test_a_view_is_stable_while_its_runs_are_swept_and_used_again(written: Written) -> None:
+def test_view_is_stable_while_its_runs_are_merged_and_reused(written: Written) -> None:
     written.burst(150)
     assert written.runs
     before, keys = sorted(written.rows.items()), sorted(written.rows)
@@ -523,7 +521,7 @@ def test_a_view_is_stable_while_its_runs_are_swept_and_used_again(written: Writt
     written.check()
 
 
-def test_a_view_never_mixes_two_units(written: Written) -> None:
+def test_snapshot_never_mixes_two_checkpoints(written: Written) -> None:
     """Every unit writes its index at one key, so a snapshot of index n has n there."""
     over = threading.Event()
     wrong: list[object] = []
@@ -562,7 +560,7 @@ def test_a_view_never_mixes_two_units(written: Written) -> None:
     written.check()
 
 
-def test_a_view_never_uses_the_filters_of_earlier_runs_with_the_same_names(
+def test_view_does_not_use_stale_filters_when_run_names_are_reused(
     written: Written, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Runs are swept and created again between reading the published state and beginning the transaction."""
@@ -608,11 +606,11 @@ def test_an_invalid_list_of_runs_is_reported_as_damage(tmp_path: Path, row: byte
         (11_000_000, 1, 8_000, False),
     ],
 )
-def test_the_larger_the_table_the_fewer_changes_are_a_burst(rows, keys, unit_keys, is_burst) -> None:
+def test_burst_threshold_falls_as_the_table_grows(rows, keys, unit_keys, is_burst) -> None:
     assert runs.DEFAULT.is_burst(rows, keys, unit_keys) == is_burst
 
 
-def test_changes_at_the_ends_of_a_queue_need_no_run(written: Written) -> None:
+def test_writes_to_contiguous_key_ranges_do_not_create_a_run(written: Written) -> None:
     taken = dict.fromkeys(sorted(written.rows)[:100])
     added = {b"\xf0 job %03d" % number: b"" for number in range(100)}
     answers: list[bool] = []
@@ -622,7 +620,7 @@ def test_changes_at_the_ends_of_a_queue_need_no_run(written: Written) -> None:
 
 
 @pytest.mark.parametrize("days", [1.1, -1.1])
-def test_runs_are_swept_after_a_day_also_across_a_restart(
+def test_runs_are_merged_after_a_day_even_across_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, days: float
 ) -> None:
     bounds = replace(SMALL, large_rows=500)
@@ -639,7 +637,7 @@ def test_runs_are_swept_after_a_day_also_across_a_restart(
 
 
 @pytest.mark.parametrize("fault", [None, "missing", "empty", "swapped", "run changed by an older release"])
-def test_a_start_reads_only_the_runs_without_a_valid_key_file(
+def test_open_reads_only_the_runs_without_a_valid_key_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str | None
 ) -> None:
     monkeypatch.setattr(key_files, "WRITE_INTERVAL", 0.0)
@@ -674,7 +672,7 @@ def test_a_start_reads_only_the_runs_without_a_valid_key_file(
         eventually(lambda: not list(tmp_path.glob("*.keys")))
 
 
-def test_pages_are_the_same_wherever_the_last_one_has_ended(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_paged_scans_are_correct_from_any_start_key(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.storage.view.PAGING_TABLE_ROWS", 500)
     monkeypatch.setattr("raftcluster.storage.view.PAGING_ROWS", 1)
     written.burst(200)
@@ -688,7 +686,7 @@ def test_pages_are_the_same_wherever_the_last_one_has_ended(written: Written, mo
         position = (position + written.chance.choice((limit - 1, limit, limit + 1, limit // 2, -1))) % len(rows)
 
 
-def test_a_queue_passes_its_taken_rows_once_and_does_not_keep_its_runs(
+def test_rows_deleted_from_the_front_are_scanned_once_and_do_not_postpone_merging(
     written: Written, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tables, "SAMPLE_INTERVAL", 0.0)

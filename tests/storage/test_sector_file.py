@@ -25,7 +25,7 @@ LONG = b"x" * SECTOR
         pytest.param([b"a"], [b"a", b"b"], False, id="one part more"),
     ],
 )
-def test_a_file_is_replaced_unless_each_change_lies_in_one_sector(
+def test_file_is_updated_in_place_only_if_each_change_fits_in_one_sector(
     tmp_path: Path, old: list[bytes], new: list[bytes], is_in_place: bool
 ) -> None:
     path = tmp_path / "file"
@@ -37,7 +37,7 @@ def test_a_file_is_replaced_unless_each_change_lies_in_one_sector(
     assert (path.stat().st_ino == inode) == is_in_place
 
 
-def test_after_a_failed_write_the_file_is_made_anew(tmp_path: Path) -> None:
+def test_file_is_recreated_after_a_failed_write(tmp_path: Path) -> None:
     path = tmp_path / "file"
     file = SectorFile(path)
     file.write([b"a"])

@@ -47,7 +47,7 @@ def some(parts: list[tuple[int, int]], chance: Random) -> Iterator[list[tuple[in
 
 
 @pytest.mark.parametrize("number", range(len(RECORDS)))
-def test_a_frame_that_lacks_its_part_of_a_sector_is_torn(number: int) -> None:
+def test_frame_with_missing_sectors_is_treated_as_a_torn_write(number: int) -> None:
     chance = Random(number)
     for begin in range(512):
         data, parts = written(begin, number)
@@ -59,7 +59,7 @@ def test_a_frame_that_lacks_its_part_of_a_sector_is_torn(number: int) -> None:
 
 
 @pytest.mark.parametrize("number", range(len(RECORDS)))
-def test_a_frame_that_was_copied_in_part_is_torn(number: int) -> None:
+def test_partly_written_frame_is_treated_as_a_torn_write(number: int) -> None:
     for begin in (0, 100, *range(486, 512, 5)):
         data, parts = written(begin, number)
         for end in range(begin, parts[-1][1]):
@@ -70,7 +70,7 @@ def test_a_frame_that_was_copied_in_part_is_torn(number: int) -> None:
 
 
 @pytest.mark.parametrize("number", range(len(RECORDS)))
-def test_a_frame_in_which_a_bit_is_another_is_damaged(number: int) -> None:
+def test_frame_with_a_flipped_bit_is_reported_as_corrupt(number: int) -> None:
     chance = Random(SEED)
     for begin in range(512):
         data, parts = written(begin, number)
@@ -82,27 +82,27 @@ def test_a_frame_in_which_a_bit_is_another_is_damaged(number: int) -> None:
                 segment.torn_length(bytes(changed), SegmentPosition(begin, SEQUENCE))
 
 
-def test_a_frame_behind_which_the_file_ends_too_early_is_damaged() -> None:
+def test_frame_longer_than_its_file_is_reported_as_corrupt() -> None:
     data, parts = written(100, 4)
     for length in range(100 + segment.HEAD_BYTES, parts[-1][1], 50):
         with pytest.raises(Damage, match="longer than its file"):
             segment.torn_length(data[:length], SegmentPosition(100, SEQUENCE))
 
 
-def test_what_a_torn_frame_holds_is_not_taken_for_a_frame_that_follows() -> None:
+def test_payload_of_a_torn_frame_is_not_mistaken_for_a_later_frame() -> None:
     """A command may hold anything, also what looks like a frame."""
     inner = segment.frame(SEQUENCE + 1, [("commit", 3)])
     data = segment.frame(SEQUENCE, [("append", inner + b"x" * 2_000, 1, 1)]) + bytes(512)
     assert segment.torn_length(without(data, [(1024, 1536)]), SegmentPosition(0, SEQUENCE)) == len(data) - 512
 
 
-def test_what_a_frame_without_its_head_holds_is_not_taken_for_frames_that_follow() -> None:
+def test_payload_of_a_frame_with_a_lost_header_is_not_mistaken_for_later_frames() -> None:
     inner = b"".join(segment.frame(SEQUENCE + number, [("commit", number)]) for number in range(1, 60))
     data = segment.frame(SEQUENCE, [("append", b"x" * 512 + inner, 1, 1)]) + bytes(512)
     assert segment.torn_length(without(data, [(0, 512)]), SegmentPosition(0, SEQUENCE)) == len(data) - 512
 
 
-def test_a_damaged_frame_is_detected_even_with_garbage_far_behind_it() -> None:
+def test_corrupt_frame_is_detected_despite_trailing_garbage() -> None:
     data, _ = written(100, 2)
     changed = bytearray(data)
     changed[150] ^= 1
@@ -111,7 +111,7 @@ def test_a_damaged_frame_is_detected_even_with_garbage_far_behind_it() -> None:
         segment.torn_length(bytes(changed), SegmentPosition(100, SEQUENCE))
 
 
-def test_a_frame_behind_which_something_is_has_not_been_torn() -> None:
+def test_incomplete_frame_followed_by_data_is_reported_as_corrupt() -> None:
     """What follows it need not be whole: the frame was durable before that was written."""
     data, parts = written(100, 3)
     changed = bytearray(without(data, [parts[1]]))
@@ -121,14 +121,14 @@ def test_a_frame_behind_which_something_is_has_not_been_torn() -> None:
         segment.torn_length(bytes(changed), SegmentPosition(100, SEQUENCE))
 
 
-def test_heads_that_a_sector_of_zeros_has_taken_do_not_hide_later_frames() -> None:
+def test_zeroed_sector_does_not_hide_later_frames() -> None:
     small = [segment.frame(SEQUENCE + number, [("commit", number)]) for number in range(40)]
     data = b"".join(small) + bytes(512)
     with pytest.raises(Damage, match="and others follow"):
         segment.torn_length(without(data, [(0, 512)]), SegmentPosition(0, SEQUENCE))
 
 
-def test_a_head_that_is_there_and_another_is_damage_whatever_is_zero_behind_it() -> None:
+def test_corrupt_header_is_detected_even_if_the_payload_is_zeros() -> None:
     begin = 500
     data = bytes(begin) + segment.frame(SEQUENCE, [("append", bytes(2_000), 1, 1)]) + bytes(512)
     for place in range(begin, begin + segment.HEAD_BYTES):
@@ -141,6 +141,6 @@ def test_a_head_that_is_there_and_another_is_damage_whatever_is_zero_behind_it()
     )
 
 
-def test_a_record_without_anything_is_damage() -> None:
+def test_empty_record_is_reported_as_corrupt() -> None:
     with pytest.raises(Damage, match="unknown kind"):
         LogState().apply([])

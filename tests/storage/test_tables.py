@@ -56,7 +56,7 @@ def test_plain_lmdb_reads_the_tables_while_they_are_open(tmp_path: Path) -> None
     assert {path.stat().st_mode & 0o777 for path in tmp_path.iterdir()} == {0o600}
 
 
-def test_a_view_that_sees_a_new_table_has_its_handle(tmp_path: Path) -> None:
+def test_new_tables_are_visible_as_soon_as_their_checkpoint_is(tmp_path: Path) -> None:
     """Every unit makes a table, so a snapshot of index n must hold n tables.
 
     That also holds for a snapshot that is taken between a commit and its publishing.
@@ -111,7 +111,7 @@ def test_a_closed_or_finished_snapshot_holds_no_reader(tmp_path: Path) -> None:
     store.close()
 
 
-def test_a_full_map_keeps_the_unit_and_refuses_the_install(tmp_path: Path) -> None:
+def test_full_lmdb_map_blocks_checkpoints_and_refuses_a_snapshot_install(tmp_path: Path) -> None:
     store = LmdbTableStore(tmp_path, map_bytes=limits.MIB)
     health: list[str] = []
     store.on_health = lambda what, reason: health.append(what)
@@ -138,7 +138,7 @@ def test_a_full_map_keeps_the_unit_and_refuses_the_install(tmp_path: Path) -> No
     store.close()
 
 
-def test_more_tables_than_lmdb_was_opened_for_are_no_reason_to_stop(tmp_path: Path) -> None:
+def test_snapshot_with_too_many_tables_is_refused_without_failing_the_store(tmp_path: Path) -> None:
     store = LmdbTableStore(tmp_path)
     wait_for(store, Unit(1, {"a.one": {b"k": b"v"}}, b""))
     answers: list[bool] = []
@@ -151,7 +151,9 @@ def test_more_tables_than_lmdb_was_opened_for_are_no_reason_to_stop(tmp_path: Pa
     store.close()
 
 
-def test_a_callback_that_raises_stops_the_thread_and_says_so(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_exception_in_a_callback_fails_the_store_and_is_logged(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     store = LmdbTableStore(tmp_path)
     health: list[str] = []
     store.on_health = lambda what, reason: health.append(reason)
@@ -168,7 +170,7 @@ def test_a_callback_that_raises_stops_the_thread_and_says_so(tmp_path: Path, cap
 
 
 @pytest.mark.parametrize("percent", [30, 60, 90])
-def test_a_truncated_file_kills_no_process(tmp_path: Path, percent: int) -> None:
+def test_truncated_file_raises_an_error_instead_of_crashing(tmp_path: Path, percent: int) -> None:
     store = LmdbTableStore(tmp_path)
     wait_for(store, Unit(1, {"a.one": {b"%05d" % number: b"v" * 200 for number in range(5000)}}, b""))
     store.close()
@@ -196,7 +198,7 @@ def digest_of(store: LmdbTableStore) -> dict[str, str]:
     return digest(snapshot)
 
 
-def test_the_tables_know_how_much_of_the_log_was_durable_before(tmp_path: Path) -> None:
+def test_checkpoint_records_the_durable_length_of_the_log(tmp_path: Path) -> None:
     """Whoever does not write to the log leaves that as it was, as does a snapshot that was made elsewhere."""
     frames = 258
     store = LmdbTableStore(tmp_path, log=lambda: frames)
@@ -218,15 +220,13 @@ def test_the_tables_know_how_much_of_the_log_was_durable_before(tmp_path: Path) 
     store.close()
 
 
-def test_tables_that_are_no_regular_file_do_not_block(tmp_path: Path) -> None:
+def test_fifo_as_data_file_is_refused_without_blocking(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "data.mdb")
     with pytest.raises(StorageFailed, match="not a regular file"):
         LmdbTableStore(tmp_path)
 
 
-def test_a_failed_stat_of_the_tables_is_reported_with_its_cause(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_stat_error_on_the_data_file_raises_storage_failed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     LmdbTableStore(tmp_path).close()
     with monkeypatch.context() as patched:
         stat: Any = os.stat

@@ -79,7 +79,7 @@ def digest_of(store: TableStore) -> tuple[int, bytes, dict[str, str]]:
     return snapshot.index, snapshot.anchor, digest(snapshot)
 
 
-def test_nothing_was_written_yet(store: TableStore) -> None:
+def test_new_store_is_empty(store: TableStore) -> None:
     assert store.anchor() is None is store.snapshot()
     assert store.get("a.one", b"k") is None
     assert store.scan("a.one") == []
@@ -88,7 +88,7 @@ def test_nothing_was_written_yet(store: TableStore) -> None:
     assert store.scan("a.one") == []
 
 
-def test_reads_see_a_unit_from_the_refresh_on(store: TableStore) -> None:
+def test_checkpoint_becomes_visible_only_after_refresh(store: TableStore) -> None:
     answers = Answers(store)
     answers.checkpoint(5, {"a.one": {b"k": b"v", b"gone": None}})
     eventually(lambda: answers.given == [(5, True)], what="done")
@@ -109,7 +109,7 @@ def test_reads_see_a_unit_from_the_refresh_on(store: TableStore) -> None:
     assert store.get("b.one", b"k") == b"w"
 
 
-def test_a_backward_scan_has_the_rows_of_its_range_from_the_last(store: TableStore) -> None:
+def test_backward_scan_returns_its_range_in_descending_order(store: TableStore) -> None:
     assert store.scan_back("a.one", b"", b"z", 5) == []
     longest = b"d" * 511
     keys = [b"b", b"c", longest, b"f"]
@@ -124,7 +124,7 @@ def test_a_backward_scan_has_the_rows_of_its_range_from_the_last(store: TableSto
             assert store.scan_back("a.one", start, stop, 3) == expected[:3]
 
 
-def test_the_index_never_decreases_and_a_refused_unit_changes_nothing(bench: Bench) -> None:
+def test_checkpoint_with_a_stale_index_is_refused_and_changes_nothing(bench: Bench) -> None:
     store = bench.open_tables()
     answers = Answers(store)
     for index in (3, 3, 2, 4, 1, 4):
@@ -142,7 +142,7 @@ def test_the_index_never_decreases_and_a_refused_unit_changes_nothing(bench: Ben
     store.close()
 
 
-def test_a_unit_without_changes_moves_the_index(store: TableStore) -> None:
+def test_empty_checkpoint_advances_the_index(store: TableStore) -> None:
     answers = Answers(store)
     answers.checkpoint(1, {})
     assert answers.all() == [(1, True)]
@@ -150,7 +150,7 @@ def test_a_unit_without_changes_moves_the_index(store: TableStore) -> None:
     assert rows_of(store.snapshot()) == {}
 
 
-def test_scans_are_bounded_on_both_sides_and_in_number(store: TableStore) -> None:
+def test_scan_respects_start_stop_and_limit(store: TableStore) -> None:
     answers = Answers(store)
     longest = b"9" * limits.KEY_BYTES
     answers.checkpoint(1, {"a.one": {longest: b""} | {b"%03d" % number: b"" for number in range(500)}})
@@ -176,7 +176,7 @@ def test_scans_are_bounded_on_both_sides_and_in_number(store: TableStore) -> Non
 @pytest.mark.parametrize("kind", TABLES)
 @given(seed=st.integers(0, 2**32), units=st.lists(st.integers(0, 12), min_size=1, max_size=4))
 @settings(max_examples=30)
-def test_any_history_is_read_back(kind: str, seed: int, units: list[int]) -> None:
+def test_random_history_matches_the_model_after_reopening(kind: str, seed: int, units: list[int]) -> None:
     """Each number in `units` is one opening of the tables."""
     tables: Tables = {"a.one": {}, "a.two": {}, "b.one": {}}
     history = table_history(seed)
@@ -193,7 +193,7 @@ def test_any_history_is_read_back(kind: str, seed: int, units: list[int]) -> Non
             store.close()
 
 
-def test_a_snapshot_is_one_unit_whatever_is_written_meanwhile(store: TableStore) -> None:
+def test_snapshot_is_isolated_from_concurrent_writes(store: TableStore) -> None:
     answers = Answers(store)
     first: dict[bytes, bytes | None] = {b"%05d" % number: b"1" * 500 for number in range(4000)}
     answers.checkpoint(1, {"a.one": first, "b.one": {b"k": b"1"}})
@@ -225,7 +225,7 @@ def test_a_snapshot_is_one_unit_whatever_is_written_meanwhile(store: TableStore)
     assert newer["c.one"] == {b"k": b""}
 
 
-def test_a_snapshot_tells_how_many_rows_there_are(
+def test_snapshot_reports_row_counts(
     store: TableStore, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))  # runs stay, however long this takes
@@ -240,7 +240,7 @@ def test_a_snapshot_tells_how_many_rows_there_are(
     assert {table: len(rows) for table, rows in rows_of(snapshot).items()} == {"a.one": 300}
 
 
-def test_digests_tell_equal_tables_from_others(bench: Bench, tmp_path: Path) -> None:
+def test_digests_match_only_for_equal_tables(bench: Bench, tmp_path: Path) -> None:
     store = bench.open_tables()
     answers = Answers(store)
     answers.checkpoint(1, {"a.one": {b"k": b"v", b"gone": b""}, "a.two": {b"gone": b""}, "b.one": {b"ab": b"c"}})
@@ -258,7 +258,7 @@ def test_digests_tell_equal_tables_from_others(bench: Bench, tmp_path: Path) -> 
     store.close()
 
 
-def test_an_install_replaces_everything(bench: Bench, store: TableStore, tmp_path: Path) -> None:
+def test_snapshot_install_replaces_all_tables(bench: Bench, store: TableStore, tmp_path: Path) -> None:
     answers = Answers(store)
     answers.checkpoint(1, {"a.one": {b"old": b""}, "old.one": {b"old": b""}})
     with tempfile.TemporaryDirectory() as folder, bench_of("lmdb", Path(folder)) as source_bench:
@@ -310,7 +310,9 @@ class Torn:
     ],
     ids="torn unordered repeated name own-name empty-key long-key text row no-row chunk older".split(),
 )
-def test_an_install_is_all_or_nothing(bench: Bench, store: TableStore, index: int, chunks: Iterable[Chunk]) -> None:
+def test_invalid_snapshot_leaves_the_tables_unchanged(
+    bench: Bench, store: TableStore, index: int, chunks: Iterable[Chunk]
+) -> None:
     answers = Answers(store)
     answers.checkpoint(5, {"a.one": {b"old": b"1"}, "b.one": {b"old": b"2"}})
     answers.all()
@@ -330,7 +332,7 @@ def test_an_install_is_all_or_nothing(bench: Bench, store: TableStore, index: in
     assert store.get("new.one", b"k") == b"v"
 
 
-def test_an_older_unit_queued_behind_an_install_is_dropped(store: TableStore) -> None:
+def test_older_checkpoint_queued_behind_an_install_is_dropped(store: TableStore) -> None:
     answers = Answers(store)
     answers.checkpoint(1, {"a.one": {b"k": b"1"}})
     answers.install(9, [("a.one", [(b"k", b"9")])])
@@ -341,7 +343,7 @@ def test_an_older_unit_queued_behind_an_install_is_dropped(store: TableStore) ->
     assert store.anchor() == (9, b"anchor of 9")
 
 
-def test_full_keeps_the_unit_and_its_place_and_reads_go_on(bench: Bench, store: TableStore) -> None:
+def test_checkpoints_queue_on_a_full_disk_while_reads_continue(bench: Bench, store: TableStore) -> None:
     answers = Answers(store)
     answers.checkpoint(1, {"a.one": {b"k": b"1"}})
     answers.all()
@@ -360,7 +362,7 @@ def test_full_keeps_the_unit_and_its_place_and_reads_go_on(bench: Bench, store: 
     assert store.scan("a.one") == [(b"2", b""), (b"3", b""), (b"4", b""), (b"5", b""), (b"k", b"5")]
 
 
-def test_closing_while_full_leaves_out_everything_from_the_unit_that_did_not_fit(bench: Bench) -> None:
+def test_close_on_a_full_disk_discards_queued_checkpoints(bench: Bench) -> None:
     store = bench.open_tables()
     answers = Answers(store)
     answers.checkpoint(1, {"a.one": {b"k": b"1"}})
@@ -378,7 +380,7 @@ def test_closing_while_full_leaves_out_everything_from_the_unit_that_did_not_fit
     store.close()
 
 
-def test_a_failed_write_is_latched_and_reads_go_on(bench: Bench) -> None:
+def test_write_error_stops_all_later_writes_while_reads_continue(bench: Bench) -> None:
     store = bench.open_tables()
     answers = Answers(store)
     answers.checkpoint(1, {"a.one": {b"k": b"1"}})
@@ -399,7 +401,7 @@ def test_a_failed_write_is_latched_and_reads_go_on(bench: Bench) -> None:
     store.close()
 
 
-def test_close_finishes_what_is_queued_and_ends_snapshots(bench: Bench) -> None:
+def test_close_flushes_queued_checkpoints_and_aborts_open_snapshots(bench: Bench) -> None:
     store = bench.open_tables()
     answers = Answers(store)
     answers.checkpoint(1, {"a.one": {b"k": b"1"}, "b.one": {b"k": b"1"}})

@@ -35,7 +35,7 @@ def now() -> datetime.datetime:
 # --- lint
 
 
-def test_lint_of_a_root() -> None:
+def test_root_certificate_has_the_expected_fields_and_extensions() -> None:
     made = Hierarchy(["a"], cluster_id="c-1", generation=7)
     root = x509.load_pem_x509_certificate(made.root)
     assert root.subject.rfc4514_string() == "2.5.4.5=7,CN=c-1,O=raftcluster"
@@ -55,7 +55,7 @@ def test_lint_of_a_root() -> None:
     }
 
 
-def test_lint_of_a_leaf() -> None:
+def test_leaf_certificate_has_the_expected_fields_and_extensions() -> None:
     made = Hierarchy(["a"], cluster_id="c-1", generation=7)
     leaf = x509.load_pem_x509_certificate(made.minted.certificates["a"])
     root = x509.load_pem_x509_certificate(made.root)
@@ -100,7 +100,7 @@ def test_a_leaf_never_outlives_its_root() -> None:
 # --- verification
 
 
-def test_a_chain_that_holds() -> None:
+def test_valid_chain_verifies_and_matches_only_its_own_key() -> None:
     made = Hierarchy(["a", "b"], cluster_id="c-1", generation=3)
     assert certificates.verify_leaf(made.minted.certificates["b"], made.root) == SubjectId("c-1", 3, "b")
     assert certificates.key_matches(made.keys["b"], made.minted.certificates["b"])
@@ -110,13 +110,13 @@ def test_a_chain_that_holds() -> None:
 @pytest.mark.parametrize(
     ("offset", "why"), [(-2 * DAY, "not valid before"), (91 * DAY, "expired"), (101 * DAY, "expired")]
 )
-def test_a_chain_out_of_its_time(offset: datetime.timedelta, why: str) -> None:
+def test_chain_outside_its_validity_period_is_rejected(offset: datetime.timedelta, why: str) -> None:
     made = Hierarchy(["a"])
     with pytest.raises(Rejected, match=why):
         certificates.verify_leaf(made.minted.certificates["a"], made.root, at=now() + offset)
 
 
-def test_chains_of_another_root_cluster_or_generation() -> None:
+def test_leaf_issued_by_another_root_is_rejected() -> None:
     made = Hierarchy(["a"])
     for other in (Hierarchy(["a"]), Hierarchy(["a"], generation=2), Hierarchy(["a"], cluster_id="other")):
         with pytest.raises(Rejected, match="not issued by this root"):
@@ -126,7 +126,7 @@ def test_chains_of_another_root_cluster_or_generation() -> None:
 @pytest.mark.parametrize(
     "uri", ["raftcluster://mail/2/a", "raftcluster://other/1/a", "https://mail/1/a", "raftcluster://mail/1/"]
 )
-def test_a_leaf_that_claims_what_its_root_does_not_have(uri: str) -> None:
+def test_leaf_whose_uri_does_not_match_its_root_is_rejected(uri: str) -> None:
     root_key, leaf_key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
     root = certificates.issue_root(root_key, "mail", 1, now())
     leaf = certificates.issue_leaf(root_key, root, leaf_key.public_key(), uri, now())
@@ -146,7 +146,7 @@ def test_a_leaf_cannot_sign_certificates() -> None:
         certificates.verify_leaf(pem(forged), made.minted.certificates["a"])
 
 
-def test_an_unknown_self_signed_certificate_is_no_root() -> None:
+def test_arbitrary_self_signed_certificate_is_rejected_as_a_root() -> None:
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "c-1")])
     builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now() - DAY, now() + DAY)
@@ -154,7 +154,7 @@ def test_an_unknown_self_signed_certificate_is_no_root() -> None:
         certificates.verify_root(pem(builder.sign(key, hashes.SHA256())))
 
 
-def test_signatures_of_nodes_and_roots() -> None:
+def test_signature_verifies_only_with_the_right_certificate_and_message() -> None:
     made = Hierarchy(["a", "b"])
     signature = certificates.sign(made.keys["a"], b"endorse-v1 x")
     certificates.verify(made.minted.certificates["a"], b"endorse-v1 x", signature)
@@ -169,7 +169,7 @@ def test_signatures_of_nodes_and_roots() -> None:
 
 
 @given(st.binary(max_size=200))
-def test_bytes_that_are_no_pem_are_rejected(data: bytes) -> None:
+def test_non_pem_bytes_are_rejected(data: bytes) -> None:
     for function in (
         certificates.subject_of,
         certificates.root_subject,
@@ -189,13 +189,13 @@ def pem(certificate: x509.Certificate) -> bytes:
 
 @pytest.mark.slow
 @given(st.from_regex(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,62}[A-Za-z0-9])?", fullmatch=True), st.integers(1, 10**18 - 1))
-def test_a_subject_survives_its_uri(name: str, generation: int) -> None:
+def test_subject_round_trips_through_its_uri(name: str, generation: int) -> None:
     subject = SubjectId(name, generation, name)
     assert SubjectId.parse(str(subject)) == subject
 
 
 @pytest.mark.parametrize("name", ["", "a/b", "a b", "-a", "ä", "a" * 65, "a\n", "..", "a?x", "a#"])
-def test_names_that_could_mean_something_else(name: str) -> None:
+def test_invalid_cluster_and_node_names_are_rejected(name: str) -> None:
     with pytest.raises(Rejected):
         SubjectId("c", 1, name)
     with pytest.raises(Rejected):
@@ -205,7 +205,7 @@ def test_names_that_could_mean_something_else(name: str) -> None:
 
 
 @pytest.mark.parametrize("number", ["0", "01", "-1", "1.0", "", "x", "9" * 19, "\u0661"])
-def test_generations_have_one_spelling(number: str) -> None:
+def test_non_canonical_generation_numbers_are_rejected(number: str) -> None:
     with pytest.raises(Rejected):
         SubjectId.parse(f"raftcluster://c/{number}/a")
 
@@ -214,7 +214,7 @@ def test_generations_have_one_spelling(number: str) -> None:
 
 
 @pytest.mark.slow
-def test_the_child_mints_and_gives_away_public_data_only() -> None:
+def test_signing_process_returns_valid_certificates_and_no_private_key() -> None:
     keys = {node: certificates.new_key() for node in ("a", "b")}
     requests = {node: certificates.make_request(pem, "somebody-else") for node, pem in keys.items()}
     minted = mint.mint("mail", 4, requests, b"the manifest")
@@ -230,7 +230,7 @@ def test_the_child_mints_and_gives_away_public_data_only() -> None:
     assert mint.mint("mail", 4, requests).root_pem != minted.root_pem, "each run makes a root of its own"
 
 
-def test_what_the_child_writes_is_known_field_by_field(tmp_path: Path) -> None:
+def test_signing_process_outputs_only_the_expected_fields(tmp_path: Path) -> None:
     job = codec.pack(["mail", 1, {"a": certificates.make_request(certificates.new_key(), "a")}, b""])
     child = subprocess.run(
         [sys.executable, "-I", "-c", mint.CHILD],
@@ -247,7 +247,7 @@ def test_what_the_child_writes_is_known_field_by_field(tmp_path: Path) -> None:
         assert text.count(b"-----BEGIN CERTIFICATE-----") == text.count(b"-----BEGIN ") == 1
 
 
-def test_the_child_guards_its_memory() -> None:
+def test_signing_process_disables_core_dumps() -> None:
     probe = (
         "import resource, sys; from raftcluster.transport import mint; sys.stdin.close(); "
         "sys.stdin = open('/dev/null')\n"
@@ -275,7 +275,7 @@ def test_extensions_and_names_of_a_request_are_ignored() -> None:
 
 
 @pytest.mark.slow
-def test_a_request_that_its_own_key_has_not_signed_is_rejected() -> None:
+def test_signing_request_with_an_invalid_signature_is_rejected() -> None:
     der = bytearray(
         x509.load_pem_x509_csr(certificates.make_request(certificates.new_key(), "a")).public_bytes(
             serialization.Encoding.DER
@@ -303,7 +303,7 @@ def test_two_nodes_with_one_key_are_rejected() -> None:
         mint.mint("mail", 1, {"a": request, "b": request})
 
 
-def test_a_child_that_cannot_run_is_a_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failure_to_run_the_signing_process_raises_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
     request = certificates.make_request(certificates.new_key(), "a")
     for executable in ("", "/nonexistent/python", "/bin/false", "/bin/true"):
         monkeypatch.setattr(interpreter, "_chosen", executable)
@@ -311,7 +311,7 @@ def test_a_child_that_cannot_run_is_a_refusal(monkeypatch: pytest.MonkeyPatch) -
             mint.mint("mail", 1, {"a": request})
 
 
-def test_a_child_that_gets_no_processor_time_is_followed_by_one_that_does_not_step_back(
+def test_starved_signing_process_is_retried_at_normal_priority(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(mint, "CHILD", "import signal; signal.pause()")
@@ -321,14 +321,14 @@ def test_a_child_that_gets_no_processor_time_is_followed_by_one_that_does_not_st
 
 
 @pytest.mark.parametrize(("program", "steps"), [(mint.CHILD, 5), (mint.PROMPT, 0)])
-def test_only_the_first_child_steps_back(program: str, steps: int) -> None:
+def test_only_the_first_signing_attempt_lowers_its_priority(program: str, steps: int) -> None:
     asked = program.replace("mint.run()", "import os; print(os.nice(0))")
     told = subprocess.run([sys.executable, "-I", "-c", asked], check=True, capture_output=True, text=True).stdout
     assert asked != program
     assert int(told) == min(19, os.nice(0) + steps)
 
 
-def test_a_request_hash_is_of_the_request_not_of_its_wrapping() -> None:
+def test_request_hash_ignores_text_outside_the_pem_block() -> None:
     request = certificates.make_request(certificates.new_key(), "a")
     assert certificates.request_hash(b"text before\n" + request) == certificates.request_hash(request)
     assert len(certificates.request_hash(request)) == 32
@@ -337,7 +337,7 @@ def test_a_request_hash_is_of_the_request_not_of_its_wrapping() -> None:
 # --- tokens
 
 
-def test_a_token_survives_paper_and_proves_itself() -> None:
+def test_token_round_trips_as_text_and_its_signature_verifies() -> None:
     made = Hierarchy(["a"])
     token = Token.new(made.root)
     again = Token.parse(f"  {token}\n")
@@ -355,7 +355,7 @@ def test_a_token_survives_paper_and_proves_itself() -> None:
             certificates.verify_token_signature(public, message, proof)
 
 
-def test_the_secret_shows_in_no_representation() -> None:
+def test_token_repr_hides_the_secret() -> None:
     token = Token("0123456789abcdef", bytes(range(16)), bytes(32))
     spelled = str(token).split(".")[2]
     for text in (repr(token), f"{token!r}", repr([token]), repr({"t": token})):
@@ -365,7 +365,7 @@ def test_the_secret_shows_in_no_representation() -> None:
     assert len(token.public_key()) == 32
 
 
-def test_one_secret_under_two_ids_makes_two_keys() -> None:
+def test_token_key_depends_on_the_token_id() -> None:
     one, other = (Token(id_, bytes(16), bytes(32)) for id_ in ("0" * 16, "1" * 16))
     assert one.public_key() != other.public_key()
 
@@ -386,13 +386,13 @@ def test_every_damaged_token_is_rejected_without_quoting_it() -> None:
 
 
 @given(st.text(max_size=200))
-def test_no_text_breaks_the_parser(text: str) -> None:
+def test_token_parser_rejects_arbitrary_text(text: str) -> None:
     with pytest.raises(Rejected):
         Token.parse(text)
 
 
 @given(st.binary(min_size=16, max_size=16), st.binary(min_size=32, max_size=32))
-def test_each_token_has_one_spelling(secret: bytes, root_hash: bytes) -> None:
+def test_token_encoding_is_canonical(secret: bytes, root_hash: bytes) -> None:
     token = Token("0123456789abcdef", secret, root_hash)
     assert Token.parse(str(token)) == token
     flipped = str(token)[:-1] + chr(ord(str(token)[-1]) ^ 1)
@@ -403,7 +403,7 @@ def test_each_token_has_one_spelling(secret: bytes, root_hash: bytes) -> None:
             pass
 
 
-def test_a_certificate_whose_key_is_no_point_of_the_curve_is_none() -> None:
+def test_certificate_with_an_invalid_curve_point_is_rejected() -> None:
     """`cryptography` looks at the key only when it is asked for; that raised an error of its own."""
     pem = Hierarchy(["n1"]).identity("n1").certificate
     der = base64.b64decode(b"".join(pem.splitlines()[1:-1]))
@@ -416,7 +416,7 @@ def test_a_certificate_whose_key_is_no_point_of_the_curve_is_none() -> None:
             read(again)
 
 
-def test_a_version_that_does_not_exist_is_rejected() -> None:
+def test_invalid_x509_version_is_rejected() -> None:
     """A stranger's certificate is parsed before anybody is trusted, and TLS accepts this one.
 
     The error that `cryptography` raises for it used to end the threads on which a node looks for its way back.

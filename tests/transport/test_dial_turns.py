@@ -11,7 +11,7 @@ from raftcluster.transport.refusals import RefusalCounter
 from tests.support.helpers import eventually
 
 
-def test_unhurried_peers_get_one_turn_after_the_other() -> None:
+def test_dials_to_low_priority_peers_are_staggered() -> None:
     turns = DialTurns()
     turns.set_unhurried(["web1", "web2"])
     assert turns.take("web1", 10.0) == 10.0
@@ -21,7 +21,7 @@ def test_unhurried_peers_get_one_turn_after_the_other() -> None:
     assert turns.take("web2", 60.0) == 60.0
 
 
-def test_a_voter_is_dialled_again_and_again_while_observers_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_voter_is_redialed_while_dials_to_observers_are_delayed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dial_turns, "TURN_SECONDS", 1_000.0)
     turns = DialTurns()
     turns.set_unhurried(["web1", "web2"])

@@ -46,14 +46,14 @@ def authorised() -> Decoder:
 
 @pytest.mark.slow
 @given(st.lists(VALUES, max_size=8), st.integers(1, 200))
-def test_values_survive_any_cutting_into_pieces(values: list[Any], piece: int) -> None:
+def test_values_round_trip_with_any_read_size(values: list[Any], piece: int) -> None:
     stream = b"".join(map(frames.encode, values))
     decoder = authorised()
     assert decoded(decoder, stream, piece) == values
     assert not decoder.unfinished
 
 
-def test_large_and_small_frames_in_turn() -> None:
+def test_mixed_large_and_small_frames_round_trip() -> None:
     values = [
         {"n": n, "body": bytes(size)} for n, size in enumerate([0, 1, 10_000, 3_900_000, 5, 500_000, 31, 4_000_000])
     ]
@@ -62,7 +62,7 @@ def test_large_and_small_frames_in_turn() -> None:
     assert decoded(authorised(), stream, 262_144) == values * 2
 
 
-def test_a_torn_frame_is_unfinished_and_gives_nothing() -> None:
+def test_partial_frame_is_buffered_until_it_is_complete() -> None:
     frame = frames.encode({"body": bytes(1000)})
     for cut in (1, 3, 4, 5, len(frame) - 1):
         decoder = Decoder()
@@ -80,7 +80,7 @@ def test_a_long_frame_of_an_unauthenticated_peer_is_refused_by_its_header(length
         list(decoder.values())
 
 
-def test_a_members_frame_may_be_longer_but_not_endless() -> None:
+def test_frames_from_members_are_accepted_up_to_the_size_limit() -> None:
     decoder = authorised()
     feed(decoder, struct.pack(">I", limits.FRAME_BYTES))
     assert list(decoder.values()) == []
@@ -90,7 +90,7 @@ def test_a_members_frame_may_be_longer_but_not_endless() -> None:
         list(decoder.values())
 
 
-def test_what_is_too_long_is_not_sent_either() -> None:
+def test_encoder_rejects_an_oversized_frame() -> None:
     with pytest.raises(FrameError):
         frames.encode(bytes(limits.FRAME_BYTES))
     assert len(frames.encode(bytes(limits.FRAME_BYTES - 5))) == limits.FRAME_BYTES + 4
@@ -108,7 +108,7 @@ def nested(depth: int) -> Any:
     [nested(limits.NESTING + 1), nested(500), float("nan"), {"a": [float("inf")]}, {"a": {"b": -float("inf")}}],
     ids=["nested", "nested deeply", "nan", "infinity", "minus infinity"],
 )
-def test_values_that_are_nonsense(value: Any) -> None:
+def test_deep_nesting_and_non_finite_floats_are_rejected(value: Any) -> None:
     decoder = authorised()
     feed(decoder, frames.encode(value))
     with pytest.raises(FrameError):
@@ -148,7 +148,7 @@ def test_values_that_are_nonsense(value: Any) -> None:
     ],
 )
 @pytest.mark.parametrize("decoder", [Decoder, authorised], ids=["stranger", "member"])
-def test_bodies_that_are_no_value(body: bytes, decoder: Any) -> None:
+def test_malformed_frame_bodies_are_rejected(body: bytes, decoder: Any) -> None:
     one: Decoder = decoder()
     feed(one, struct.pack(">I", len(body)) + body)
     with pytest.raises(FrameError):
@@ -156,7 +156,7 @@ def test_bodies_that_are_no_value(body: bytes, decoder: Any) -> None:
 
 
 @given(st.binary(max_size=300))
-def test_any_bytes_are_values_or_a_frame_error(data: bytes) -> None:
+def test_arbitrary_bytes_decode_or_raise_frame_error(data: bytes) -> None:
     decoder = Decoder()
     try:
         decoded(decoder, data, 7)
@@ -164,7 +164,7 @@ def test_any_bytes_are_values_or_a_frame_error(data: bytes) -> None:
         pass
 
 
-def test_a_size_that_an_unauthenticated_peer_only_claims_is_not_allocated() -> None:
+def test_list_length_claimed_by_an_unauthenticated_peer_is_not_allocated() -> None:
     """Lists in lists, each claiming 16,368 items, cost the decoder's caller 16 KiB and an unbounded one 130 MB."""
     body = (b"\xdd\x00\x00\x3f\xf0" * 1000).ljust(limits.HELLO_BYTES, b"\xc0")
     decoder = Decoder()
@@ -179,7 +179,7 @@ def test_a_size_that_an_unauthenticated_peer_only_claims_is_not_allocated() -> N
     assert peak < 1 * limits.MIB
 
 
-def test_the_buffer_holds_no_more_than_a_frame_and_a_read() -> None:
+def test_decoder_buffer_stays_bounded() -> None:
     decoder = authorised()
     frame = frames.encode(bytes(limits.FRAME_BYTES - 5))
     for _ in range(3):
@@ -194,7 +194,7 @@ def test_the_buffer_holds_no_more_than_a_frame_and_a_read() -> None:
     assert len(small._buffer) <= 64 * limits.KIB
 
 
-def test_the_cost_grows_with_the_bytes_not_with_their_square() -> None:
+def test_decoding_time_is_not_quadratic_in_the_number_of_reads() -> None:
     """A frame in 977 pieces takes about as long as one in 4 pieces.
 
     Copying the whole buffer for each piece would move 500 times the frame's bytes.
@@ -207,13 +207,13 @@ def test_the_cost_grows_with_the_bytes_not_with_their_square() -> None:
     assert seconds(4_096) < 10 * max(seconds(limits.MIB), 0.005)
 
 
-def test_ten_thousand_small_frames_are_quick_to_take_apart() -> None:
+def test_ten_thousand_small_frames_decode_quickly() -> None:
     stream = frames.encode({"type": "append", "term": 5, "commit": 7}) * 10_000
     assert len(decoded(authorised(), stream, 65_536)) == 10_000
     assert cpu_seconds(lambda: decoded(authorised(), stream, 65_536)) < 2.0
 
 
-def test_the_codec_bounds_containers_on_request() -> None:
+def test_codec_enforces_an_optional_item_limit() -> None:
     packed = codec.pack(list(range(100)))
     assert codec.unpack(packed, items=100) == list(range(100))
     with pytest.raises(FrameError):

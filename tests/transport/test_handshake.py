@@ -52,14 +52,14 @@ def test_the_embedder_cannot_override_protocol_fields() -> None:
         ({"kind": "telnet"}, "kind", ["telnet", "raft, snapshot, verify, status, join"]),
     ],
 )
-def test_each_difference_has_its_own_reason(change: dict[str, Any], reason: str, says: list[str]) -> None:
+def test_each_hello_mismatch_has_its_own_refusal_reason(change: dict[str, Any], reason: str, says: list[str]) -> None:
     error = refused({**OURS, **change})
     assert error.reason == reason
     for words in says:
         assert words in str(error)
 
 
-def test_a_kind_that_is_not_served_here() -> None:
+def test_unsupported_connection_kind_is_refused() -> None:
     assert refused({**OURS, "kind": SNAPSHOT}, (RAFT,)).reason == "kind"
 
 
@@ -70,7 +70,7 @@ def test_overlapping_protocol_versions_are_compatible() -> None:
     assert handshake.check_hello(OURS, other_build, KINDS) == other_build
 
 
-def test_a_renamed_product_links_while_either_side_knows_of_both_names() -> None:
+def test_renamed_product_is_compatible_if_either_side_lists_both_names() -> None:
     renamed = {**OURS, "product": "filter/5.0"}
     both = {"products": ["gateway", "filter"]}
     for ours, theirs in (({**OURS, **both}, renamed), (OURS, {**renamed, **both})):
@@ -95,7 +95,7 @@ def test_a_malformed_hello_is_refused(field: str, value: Any) -> None:
         max_leaves=10,
     )
 )
-def test_any_value_is_accepted_or_refused(value: Any) -> None:
+def test_arbitrary_value_is_refused_as_a_hello(value: Any) -> None:
     refused(value)
 
 
@@ -162,11 +162,11 @@ def test_a_refusal_has_an_error_code_and_a_reason() -> None:
     assert (error.code, error.reason) == ("link-refused", "pin")
 
 
-def test_identities_hide_their_key() -> None:
+def test_identity_repr_hides_the_private_key() -> None:
     assert "SECRET" not in repr(Identity("c", "a", 1, b"certificate", b"SECRET"))
 
 
-def test_a_peer_that_hangs_up_is_no_warning_and_hides_none(caplog: pytest.LogCaptureFixture) -> None:
+def test_peer_disconnect_is_logged_as_info_and_does_not_suppress_warnings(caplog: pytest.LogCaptureFixture) -> None:
     log = RefusalCounter()
     with caplog.at_level(logging.INFO, "raftcluster.transport"):
         log.note("b", HungUp())

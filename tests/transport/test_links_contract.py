@@ -52,7 +52,7 @@ def test_messages_arrive_once_in_the_order_in_which_they_were_sent(bench: Bench)
     assert bench.messages("a") == [{"n": n} for n in range(len(sizes) * 3)]
 
 
-def test_a_message_is_a_copy(bench: Bench) -> None:
+def test_message_is_copied_when_it_is_sent(bench: Bench) -> None:
     bench.link("ab")
     message = {"list": [1]}
     bench.nodes["a"].send("b", message)
@@ -72,13 +72,13 @@ def test_a_link_that_is_dropped_goes_down_at_both_ends_and_comes_up_again(bench:
     assert kinds(bench, "b") == [Down, Up]
 
 
-def test_without_a_link_nothing_is_accepted(bench: Bench) -> None:
+def test_send_fails_without_a_link(bench: Bench) -> None:
     bench.start("a")
     assert not bench.nodes["a"].send("b", {"n": 1})
     assert not bench.nodes["a"].send("nobody", {"n": 1})
 
 
-def test_a_full_queue_refuses_and_takes_again_once_it_is_empty(bench: Bench) -> None:
+def test_full_send_queue_refuses_messages_until_it_drains(bench: Bench) -> None:
     bench.link("ab")
     message = {"body": b"x" * limits.MIB}
     accepted = 0
@@ -92,7 +92,7 @@ def test_a_full_queue_refuses_and_takes_again_once_it_is_empty(bench: Bench) -> 
     assert bench.nodes["a"].send("b", message)
 
 
-def test_a_message_longer_than_a_frame_is_the_senders_error(bench: Bench) -> None:
+def test_oversized_message_raises_at_the_sender_and_keeps_the_link_up(bench: Bench) -> None:
     bench.link("ab")
     with pytest.raises(FrameError):
         bench.nodes["a"].send("b", {"body": b"x" * limits.FRAME_BYTES})
@@ -100,7 +100,7 @@ def test_a_message_longer_than_a_frame_is_the_senders_error(bench: Bench) -> Non
     bench.until(lambda: bench.messages("b") == [{"n": 1}], "arrival")
 
 
-def test_removal_closes_the_link_and_lets_no_other_come_up(bench: Bench) -> None:
+def test_removed_member_is_disconnected_and_cannot_reconnect(bench: Bench) -> None:
     bench.link("abc")
     for node in "ab":
         bench.nodes[node].configure(bench.members("ab"))
@@ -113,7 +113,7 @@ def test_removal_closes_the_link_and_lets_no_other_come_up(bench: Bench) -> None
     assert not bench.nodes["a"].send("c", {"n": 1})
 
 
-def test_another_key_than_the_pinned_one_closes_the_link(bench: Bench) -> None:
+def test_changing_the_pinned_key_closes_the_link(bench: Bench) -> None:
     bench.link("ab")
     bench.nodes["a"].configure(bench.members("ab", generations=[2]))
     bench.until(lambda: not bench.nodes["a"].links() and not bench.nodes["b"].links(), "down")
@@ -121,7 +121,7 @@ def test_another_key_than_the_pinned_one_closes_the_link(bench: Bench) -> None:
     bench.until(lambda: bench.nodes["a"].links() and bench.nodes["b"].links(), "up again")
 
 
-def test_relinking_shows_the_new_generation_and_drops_what_the_old_link_held(bench: Bench) -> None:
+def test_relink_switches_both_ends_to_the_new_certificates(bench: Bench) -> None:
     bench.link("ab")
     for node in "ab":
         bench.nodes[node].configure(bench.members("ab", generations=[1, 2]))
@@ -149,7 +149,7 @@ def test_relinking_shows_the_new_generation_and_drops_what_the_old_link_held(ben
     assert kinds(bench, "b") == [Message]
 
 
-def test_a_retired_generations_links_are_closed(bench: Bench) -> None:
+def test_links_with_retired_certificates_are_closed(bench: Bench) -> None:
     bench.link("ab")
     bench.nodes["a"].configure(bench.members("ab", generations=[1, 2]))
     bench.nodes["a"].use(bench.world.identity("a", 2), bench.world.roots([2]))
@@ -157,7 +157,7 @@ def test_a_retired_generations_links_are_closed(bench: Bench) -> None:
     assert Down in kinds(bench, "a")
 
 
-def test_a_restarted_node_is_linked_again_and_gets_nothing_of_before(bench: Bench) -> None:
+def test_restarted_node_reconnects_and_receives_no_stale_messages(bench: Bench) -> None:
     bench.link("ab")
     for _ in range(10):
         bench.nodes["b"].send("a", {"before": True})
@@ -179,7 +179,9 @@ def test_a_restarted_node_is_linked_again_and_gets_nothing_of_before(bench: Benc
         ({**HELLO, "schema": {}}, "schema"),
     ],
 )
-def test_what_may_not_form_one_cluster_is_refused(bench: Bench, hello: dict[str, object], reason: str) -> None:
+def test_peer_with_a_different_product_or_schema_is_refused(
+    bench: Bench, hello: dict[str, object], reason: str
+) -> None:
     bench.start("a")
     bench.start("b", hello=hello)
     for node in "ab":
@@ -189,7 +191,7 @@ def test_what_may_not_form_one_cluster_is_refused(bench: Bench, hello: dict[str,
     assert not bench.nodes["b"].links()
 
 
-def test_another_version_of_the_product_is_welcome(bench: Bench) -> None:
+def test_peer_with_a_different_product_version_is_accepted(bench: Bench) -> None:
     bench.start("a")
     bench.start("b", hello={**HELLO, "product": "test/2"})
     for node in "ab":
@@ -198,7 +200,7 @@ def test_another_version_of_the_product_is_welcome(bench: Bench) -> None:
     assert bench.nodes["a"].links()["b"].hello["product"] == "test/2"
 
 
-def test_an_address_that_is_taken_is_named(bench: Bench) -> None:
+def test_address_in_use_error_names_the_port(bench: Bench) -> None:
     first = bench.start("a")
     taken = bench.world.make("b", 1, HELLO, first.address)
     try:
@@ -208,7 +210,7 @@ def test_an_address_that_is_taken_is_named(bench: Bench) -> None:
         taken.close()
 
 
-def test_credentials_that_do_not_fit_change_nothing(bench: Bench) -> None:
+def test_mismatched_credentials_are_rejected_and_the_link_stays_up(bench: Bench) -> None:
     bench.link("ab")
     with pytest.raises(Rejected):
         bench.nodes["a"].use(bench.world.identity("a", 2), bench.world.roots([1]))
@@ -218,7 +220,7 @@ def test_credentials_that_do_not_fit_change_nothing(bench: Bench) -> None:
     bench.until(lambda: bench.messages("b") == [{"n": 1}], "arrival")
 
 
-def test_closing_twice_is_closing(bench: Bench) -> None:
+def test_close_is_idempotent(bench: Bench) -> None:
     bench.link("ab")
     bench.nodes["a"].close()
     bench.nodes.pop("a").close()

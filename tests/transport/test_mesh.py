@@ -76,7 +76,7 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
 # --- addresses
 
 
-def test_a_port_in_use_is_named_with_the_remedy(nodes: Nodes) -> None:
+def test_port_in_use_error_gives_the_address_and_a_remedy(nodes: Nodes) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
         with pytest.raises(AddressInUse) as caught:
@@ -87,20 +87,20 @@ def test_a_port_in_use_is_named_with_the_remedy(nodes: Nodes) -> None:
 
 
 @pytest.mark.parametrize("host", ["192.0.2.1", "no-such-host.invalid", "a..b", "x" * 300])
-def test_an_address_that_is_not_ours_is_named(host: str) -> None:
+def test_listen_error_names_a_non_local_or_invalid_host(host: str) -> None:
     with pytest.raises(AddressInUse, match=host[:20]):
         sockets.listen((host, 0))
 
 
 @pytest.mark.parametrize("port", [-1, 65_536, 99_999])
-def test_a_port_that_is_none(port: int) -> None:
+def test_out_of_range_port_is_rejected(port: int) -> None:
     with pytest.raises(AddressInUse, match=str(port)):
         sockets.listen(("127.0.0.1", port))
     with pytest.raises(Unavailable, match=str(port)):
         connect.dial_untrusted(("127.0.0.1", port))
 
 
-def test_a_port_that_only_root_may_use() -> None:
+def test_privileged_port_raises_missing_privilege() -> None:
     sockets.listen(LOOPBACK).close()  # codecs are loaded now: nobody else may read this interpreter's library
     user = os.geteuid()
     if user == 0:
@@ -114,7 +114,7 @@ def test_a_port_that_only_root_may_use() -> None:
     assert "above 1023" in caught.value.remedy
 
 
-def test_a_member_that_there_was_no_thread_to_dial_is_dialled_when_there_is_one(nodes: Nodes) -> None:
+def test_configure_can_be_retried_after_a_dial_thread_fails_to_start(nodes: Nodes) -> None:
     """The failure to start a thread used to end the reconciler's thread, which had asked for it.
 
     The member counted as dialled all the same, so it was never dialled again.
@@ -128,7 +128,7 @@ def test_a_member_that_there_was_no_thread_to_dial_is_dialled_when_there_is_one(
     poll_until(lambda: b.mesh.links() and a.mesh.links(), "linked", a, b)
 
 
-def test_without_a_thread_that_accepts_the_port_is_closed(nodes: Nodes) -> None:
+def test_port_is_released_if_the_accept_thread_fails_to_start(nodes: Nodes) -> None:
     (port,) = free_ports(1)
     mesh = Mesh(HIERARCHY.identity("a"), [HIERARCHY.root], ("127.0.0.1", port), ABOUT)
     with no_more_threads(), pytest.raises(RuntimeError):
@@ -137,7 +137,7 @@ def test_without_a_thread_that_accepts_the_port_is_closed(nodes: Nodes) -> None:
     nodes.start("b", listen=("127.0.0.1", port))
 
 
-def test_listening_fails_before_anything_is_started(nodes: Nodes) -> None:
+def test_listen_failure_starts_no_threads(nodes: Nodes) -> None:
     before = set(threading.enumerate())
     with socket.create_server(("127.0.0.1", 0)) as other:
         mesh = Mesh(HIERARCHY.identity("a"), [HIERARCHY.root], other.getsockname(), ABOUT)
@@ -149,7 +149,7 @@ def test_listening_fails_before_anything_is_started(nodes: Nodes) -> None:
     mesh.close()
 
 
-def test_the_advertised_address_need_not_be_the_one_that_is_listened_at(nodes: Nodes) -> None:
+def test_advertised_address_may_differ_from_the_listen_address(nodes: Nodes) -> None:
     a, b = nodes.start("a"), nodes.start("b")
     with Tap(a.mesh.address) as forwarder:  # like a NAT
         nodes.introduce(a=forwarder.address)
@@ -193,14 +193,14 @@ def test_a_name_is_resolved_at_each_dial(nodes: Nodes, monkeypatch: pytest.Monke
     b.mesh.links()
 
 
-def test_listening_on_all_addresses_and_on_ipv6(nodes: Nodes) -> None:
+def test_mesh_listens_on_wildcard_and_ipv6_addresses(nodes: Nodes) -> None:
     a, b = nodes.start("a", listen=("0.0.0.0", 0)), nodes.start("b", listen=("::1", 0))
     nodes.introduce(a=("127.0.0.1", a.mesh.address[1]))
     nodes.linked()
     assert sockets.text(b.mesh.address).startswith("[::1]:")
 
 
-def test_connections_leave_from_the_address_that_is_listened_at(nodes: Nodes) -> None:
+def test_outgoing_connections_use_the_listen_address_as_source(nodes: Nodes) -> None:
     tables = Tables()
     a, _ = nodes.start("a", tables.handlers), nodes.start("b", listen=("127.0.0.2", 0))
     nodes.introduce()
@@ -228,7 +228,7 @@ def carry_messages(a: PolledMesh, b: PolledMesh) -> None:
 
 
 @pytest.mark.parametrize("hidden", "ab")
-def test_a_member_that_cannot_be_dialled_is_linked_whatever_its_id(nodes: Nodes, both_dial: None, hidden: str) -> None:
+def test_link_comes_up_when_only_one_side_can_dial(nodes: Nodes, both_dial: None, hidden: str) -> None:
     a, b = nodes.start("a"), nodes.start("b")
     nodes.introduce(**{hidden: ("127.0.0.1", free_ports(1)[0])})
     nodes.linked()
@@ -243,7 +243,7 @@ def test_a_member_that_cannot_be_dialled_is_linked_whatever_its_id(nodes: Nodes,
 
 
 @pytest.mark.parametrize("first", ["ab", "ba", "aa", "bb"])
-def test_ends_that_dial_at_once_settle_on_one_link(nodes: Nodes, both_dial: None, first: str) -> None:
+def test_simultaneous_dials_result_in_one_link(nodes: Nodes, both_dial: None, first: str) -> None:
     """`first` names for each end whose connection it sees first."""
     a, b = nodes.start("a"), nodes.start("b")
     nodes.introduce()
@@ -258,7 +258,7 @@ def test_ends_that_dial_at_once_settle_on_one_link(nodes: Nodes, both_dial: None
     assert not b.mesh.refusals
 
 
-def test_a_version_without_reverse_links_refuses_nothing(
+def test_reverse_dial_to_an_older_peer_causes_no_refusal_or_warning(
     nodes: Nodes, both_dial: None, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(handshake, "is_reverse", lambda theirs: False)
@@ -275,7 +275,7 @@ def test_a_version_without_reverse_links_refuses_nothing(
 
 
 @pytest.mark.parametrize("copied", "ab")
-def test_a_copy_is_refused_and_the_original_stays_linked(
+def test_cloned_node_is_refused_and_the_original_stays_connected(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch, copied: str
 ) -> None:
     monkeypatch.setattr(limits, "PING_SECONDS", 0.05)
@@ -292,7 +292,9 @@ def test_a_copy_is_refused_and_the_original_stays_linked(
     assert (a.seen, b.seen, copy.seen) == ([Up("b")], [Up("a")], [])
 
 
-def test_a_restart_beside_a_dead_link_is_no_copy(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restarted_node_with_a_stale_link_is_not_mistaken_for_a_clone(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
     a, _ = nodes.start("a"), nodes.start("b")
     members = nodes.introduce()
     nodes.linked()
@@ -323,7 +325,7 @@ def test_a_restarted_peer_is_linked_again_whichever_side_dials(nodes: Nodes) -> 
     assert [type(event) for event in nodes.turned["a"].seen] == [Up, Down, Up]
 
 
-def test_a_peer_that_is_killed_without_a_word_is_noticed(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unresponsive_peer_is_detected_by_the_idle_timeout(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing comes any more, and no end either: as when a plug is pulled, or a process is stopped."""
     a, b = nodes.start("a"), nodes.start("b")
     nodes.introduce()
@@ -334,7 +336,7 @@ def test_a_peer_that_is_killed_without_a_word_is_noticed(nodes: Nodes, monkeypat
 
 
 @pytest.mark.slow
-def test_an_idle_link_stays_up_and_knows_its_round_trip(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_link_stays_up_and_measures_its_round_trip_time(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", 2.0)
     monkeypatch.setattr(limits, "PING_SECONDS", 0.1)
     a, b = nodes.start("a"), nodes.start("b")
@@ -351,7 +353,7 @@ def test_an_idle_link_stays_up_and_knows_its_round_trip(nodes: Nodes, monkeypatc
         assert info.queued == 0
 
 
-def test_a_ping_shows_when_the_peer_has_read_what_was_sent(nodes: Nodes) -> None:
+def test_ping_reply_confirms_receipt_of_earlier_messages(nodes: Nodes) -> None:
     a = nodes.start("a")
     b = nodes.start("b")
     nodes.introduce()
@@ -374,11 +376,11 @@ def test_a_ping_shows_when_the_peer_has_read_what_was_sent(nodes: Nodes) -> None
         pytest.param(0.28, 0.28, None, 0.28, id="a new link"),
     ],
 )
-def test_the_round_trip_of_the_line(least, smoothed, ping, expected) -> None:
+def test_round_trip_estimate_ignores_transient_delays(least, smoothed, ping, expected) -> None:
     assert line_round_trip(RoundTrips(least, smoothed), ping) == expected
 
 
-def test_poll_waits_and_wake_ends_it(nodes: Nodes) -> None:
+def test_poll_blocks_until_its_timeout_or_a_wakeup(nodes: Nodes) -> None:
     a = nodes.start("a")
     begin = time.monotonic()
     assert a.mesh.poll(0.05) == []
@@ -419,7 +421,7 @@ class Tables:
         stream.send({"you": stream.peer, "asked": asked, "mine": stream.certificate, "chain": bytes(100_000)})
 
 
-def test_a_snapshot_has_a_connection_of_its_own_in_both_directions(nodes: Nodes) -> None:
+def test_either_peer_can_stream_a_snapshot_over_a_separate_connection(nodes: Nodes) -> None:
     services = {node: Tables() for node in "ab"}
     a, b = (nodes.start(node, services[node].handlers) for node in "ab")
     nodes.introduce()
@@ -435,7 +437,7 @@ def test_a_snapshot_has_a_connection_of_its_own_in_both_directions(nodes: Nodes)
     assert a.seen == [Up("b")], "the link has noticed nothing"
 
 
-def test_a_snapshot_stream_to_who_has_none_is_refused(nodes: Nodes) -> None:
+def test_snapshot_stream_to_a_non_member_or_a_peer_without_a_handler_is_refused(nodes: Nodes) -> None:
     nodes.start("a")
     b = nodes.start("b")
     nodes.introduce()
@@ -445,7 +447,7 @@ def test_a_snapshot_stream_to_who_has_none_is_refused(nodes: Nodes) -> None:
         b.mesh.open_stream("c", handshake.SNAPSHOT)
 
 
-def test_a_stream_to_who_is_away_is_unavailable(nodes: Nodes) -> None:
+def test_stream_to_a_stopped_peer_raises_unavailable(nodes: Nodes) -> None:
     a, b = nodes.start("a"), nodes.start("b")
     nodes.introduce()
     a.mesh.close()
@@ -453,7 +455,7 @@ def test_a_stream_to_who_is_away_is_unavailable(nodes: Nodes) -> None:
         b.mesh.open_stream("a", handshake.SNAPSHOT)
 
 
-def test_a_stream_that_fails_beside_a_link_is_remembered_until_one_gets_through(nodes: Nodes) -> None:
+def test_stream_failure_is_recorded_until_the_peer_is_reached_again(nodes: Nodes) -> None:
     nodes.start("a")
     b = nodes.start("b")
     nodes.introduce()
@@ -494,7 +496,7 @@ def test_streams_are_bounded_in_number(nodes: Nodes, monkeypatch: pytest.MonkeyP
         stream.close()
 
 
-def test_a_link_that_outlives_its_key_ends_without_a_refusal(nodes: Nodes) -> None:
+def test_link_is_closed_when_the_key_of_its_peer_is_replaced(nodes: Nodes) -> None:
     a, b = nodes.start("a"), nodes.start("b")
     members = nodes.introduce()
     nodes.linked()
@@ -541,7 +543,7 @@ def test_a_member_removed_in_the_middle_of_its_handshake_gets_no_stream(
     stream.close()
 
 
-def test_a_stream_has_deadlines(nodes: Nodes) -> None:
+def test_stream_receive_times_out(nodes: Nodes) -> None:
     nodes.start("a", Tables(0).handlers)
     b = nodes.start("b")
     nodes.introduce()
@@ -556,7 +558,7 @@ def test_a_stream_has_deadlines(nodes: Nodes) -> None:
 # --- joining
 
 
-def test_a_joiner_gets_the_root_first_and_talks_only_to_who_has_it(nodes: Nodes) -> None:
+def test_joining_node_fetches_the_root_and_then_authenticates_the_member(nodes: Nodes) -> None:
     a = nodes.start("a", Tables().handlers)
     probe = connect.dial_untrusted(a.mesh.address)
     assert probe.greeting["root"] == HIERARCHY.root
@@ -574,7 +576,7 @@ def test_a_joiner_gets_the_root_first_and_talks_only_to_who_has_it(nodes: Nodes)
     stream.close()
 
 
-def test_public_questions_may_be_asked_without_believing(nodes: Nodes) -> None:
+def test_public_requests_work_without_verifying_the_server(nodes: Nodes) -> None:
     a = nodes.start("a", Tables().handlers)
     stream = connect.dial_untrusted(a.mesh.address, ABOUT)
     stream.send("chain?")
@@ -593,14 +595,14 @@ def test_an_incompatible_joiner_is_refused_with_the_reason(nodes: Nodes, about: 
     assert caught.value.reason == reason
 
 
-def test_joining_at_a_node_that_does_not_serve_joins(nodes: Nodes) -> None:
+def test_join_is_refused_by_a_node_without_a_join_handler(nodes: Nodes) -> None:
     a = nodes.start("a")
     with pytest.raises(Refused) as caught:
         connect.dial_rooted(a.mesh.address, HIERARCHY.root, ABOUT)
     assert caught.value.reason == "kind"
 
 
-def test_joining_at_something_else_than_a_node() -> None:
+def test_dialing_a_foreign_service_or_a_closed_port_fails() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         address = server.getsockname()
 
@@ -633,7 +635,7 @@ def opened_and_closed(members: int) -> None:
 
 
 @pytest.mark.slow
-def test_opening_and_closing_a_hundred_times_leaves_nothing(nodes: Nodes) -> None:
+def test_repeated_open_and_close_leaks_no_threads_or_descriptors(nodes: Nodes) -> None:
     opened_and_closed(2)
     gc.collect()
     threads, open_before = threading.active_count(), descriptors()
@@ -644,7 +646,7 @@ def test_opening_and_closing_a_hundred_times_leaves_nothing(nodes: Nodes) -> Non
     eventually(lambda: threading.active_count() <= threads, what="threads are gone")
 
 
-def test_closing_does_not_wait_for_who_does_not_answer(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_close_does_not_wait_for_an_unresponsive_peer(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HANDSHAKE_SECONDS", 60.0)
     with socket.create_server(("127.0.0.1", 0)) as deaf:
         b = nodes.start("b")
@@ -672,7 +674,7 @@ def test_closing_ends_the_streams(nodes: Nodes, monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.slow
-def test_configuring_from_many_threads_while_links_come_and_go(nodes: Nodes) -> None:
+def test_link_events_alternate_up_and_down_under_concurrent_reconfiguration(nodes: Nodes) -> None:
     for node in "abc":
         nodes.start(node)
     members = nodes.introduce()

@@ -130,7 +130,7 @@ def siege(tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.
 # --- certificates
 
 
-def test_without_a_certificate_there_is_no_link(siege: Siege) -> None:
+def test_peer_without_a_certificate_is_refused(siege: Siege) -> None:
     for kind in handshake.MEMBERS:
         with siege.attack(None) as attacker:
             assert attacker.receive()["root"] == siege.forge.root, "the root is public"
@@ -140,14 +140,14 @@ def test_without_a_certificate_there_is_no_link(siege: Siege) -> None:
     siege.all_is_well()
 
 
-def test_a_certificate_of_another_cluster_with_the_same_name(siege: Siege) -> None:
+def test_certificate_from_another_cluster_with_the_same_name_is_refused(siege: Siege) -> None:
     with siege.attack(CertificateForger().identity("m")) as attacker:
         assert attacker.refusal() == "alert"
     siege.refused("untrusted")
     siege.all_is_well()
 
 
-def test_a_certificate_of_a_retired_generation(siege: Siege) -> None:
+def test_certificate_from_an_untrusted_generation_is_refused(siege: Siege) -> None:
     with siege.attack(CertificateForger(generation=2).identity("m")) as attacker:
         assert attacker.refusal() == "alert"
     siege.refused("untrusted")
@@ -155,14 +155,14 @@ def test_a_certificate_of_a_retired_generation(siege: Siege) -> None:
 
 
 @pytest.mark.parametrize("age", [95 * DAYS, -5 * DAYS])
-def test_a_certificate_out_of_its_time(siege: Siege, age: datetime.timedelta) -> None:
+def test_unpinned_certificate_outside_its_validity_period_is_refused(siege: Siege, age: datetime.timedelta) -> None:
     with siege.attack(siege.forge.identity("m", age=age)) as attacker:
         assert attacker.refusal() == "pin"
     siege.refused("pin")
     siege.all_is_well()
 
 
-def test_a_removed_member(siege: Siege) -> None:
+def test_removed_member_is_refused(siege: Siege) -> None:
     siege.a.mesh.configure({node: siege.members[node] for node in "ab"})
     with siege.member() as attacker:
         assert attacker.refusal() == "not-a-member"
@@ -170,7 +170,7 @@ def test_a_removed_member(siege: Siege) -> None:
     siege.all_is_well()
 
 
-def test_the_right_chain_with_a_key_that_is_not_pinned(siege: Siege) -> None:
+def test_valid_chain_with_an_unpinned_key_is_refused(siege: Siege) -> None:
     with siege.attack(siege.forge.identity("m")) as attacker:
         assert attacker.refusal() == "pin"
     siege.refused("pin", "m from 127.0.0.1")
@@ -186,7 +186,7 @@ def test_the_right_chain_with_a_key_that_is_not_pinned(siege: Siege) -> None:
         ("https://mail/1/m", "certificate"),
     ],
 )
-def test_a_name_that_the_root_should_never_have_signed(siege: Siege, uri: str, reason: str) -> None:
+def test_certificate_with_a_wrong_subject_uri_is_refused(siege: Siege, uri: str, reason: str) -> None:
     with siege.attack(siege.forge.identity("m", uri=uri)) as attacker:
         assert attacker.refusal() == reason
     siege.refused(reason)
@@ -205,14 +205,14 @@ def test_a_name_that_the_root_should_never_have_signed(siege: Siege, uri: str, r
     ],
     ids=["none", "host name", "two"],
 )
-def test_a_certificate_with_other_names_than_one_uri(siege: Siege, names: list[x509.GeneralName]) -> None:
+def test_certificate_without_exactly_one_uri_name_is_refused(siege: Siege, names: list[x509.GeneralName]) -> None:
     with siege.attack(siege.forge.named("m", names)) as attacker:
         assert attacker.refusal() == "certificate"
     siege.refused("certificate")
     siege.all_is_well()
 
 
-def test_a_name_of_one_generation_signed_by_the_root_of_another(siege: Siege) -> None:
+def test_certificate_signed_by_the_root_of_another_generation_is_refused(siege: Siege) -> None:
     """Both roots are trusted while a generation changes; each vouches for its own names only."""
     siege.a.mesh.use(siege.identities["a"], [siege.forge.root, CertificateForger(generation=2).root])
     crossed = siege.forge.identity("m", uri="raftcluster://mail/2/m")
@@ -222,7 +222,7 @@ def test_a_name_of_one_generation_signed_by_the_root_of_another(siege: Siege) ->
     siege.refused("certificate")
 
 
-def test_a_refusal_reaches_who_has_sent_more_than_we_read(siege: Siege) -> None:
+def test_refusal_is_delivered_despite_unread_data_from_the_peer(siege: Siege) -> None:
     """Closing with unread bytes would reset the connection; a slow network might then lose the refusal."""
     with siege.attack(siege.forge.identity("m")) as attacker:
         attacker.hello()
@@ -231,7 +231,7 @@ def test_a_refusal_reaches_who_has_sent_more_than_we_read(siege: Siege) -> None:
         assert attacker.refusal() == "end", "a proper end, no reset"
 
 
-def test_what_a_peer_says_of_itself_is_not_who_it_is(siege: Siege) -> None:
+def test_peer_identity_comes_from_the_certificate_and_not_the_hello(siege: Siege) -> None:
     with siege.member() as attacker:
         attacker.hello(node="b", node_id="b", peer="b")
         attacker.receive()
@@ -246,7 +246,7 @@ def test_what_a_peer_says_of_itself_is_not_who_it_is(siege: Siege) -> None:
 @pytest.mark.parametrize(
     "data", [b"GET / HTTP/1.0\r\n\r\n", b"EHLO mx.example\r\n" * 9, bytes(500), random.Random(1).randbytes(2000)]
 )
-def test_bytes_that_are_no_tls(siege: Siege, data: bytes) -> None:
+def test_non_tls_bytes_are_refused(siege: Siege, data: bytes) -> None:
     with socket.create_connection(siege.a.mesh.address, timeout=60) as plain:
         plain.sendall(data)
         with contextlib.suppress(ConnectionError):
@@ -258,14 +258,14 @@ def test_bytes_that_are_no_tls(siege: Siege, data: bytes) -> None:
     siege.all_is_well()
 
 
-def test_tls_1_2(siege: Siege) -> None:
+def test_tls_1_2_is_refused(siege: Siege) -> None:
     with pytest.raises(ssl.SSLError), siege.attack(siege.identities["m"], newest=ssl.TLSVersion.TLSv1_2):
         pass
     siege.refused("tls-version")
     siege.all_is_well()
 
 
-def test_connections_that_come_and_go(siege: Siege) -> None:
+def test_short_lived_connections_leak_no_descriptors(siege: Siege) -> None:
     before = descriptors()
     for _ in range(200):
         socket.create_connection(siege.a.mesh.address, timeout=60).close()
@@ -273,7 +273,7 @@ def test_connections_that_come_and_go(siege: Siege) -> None:
     siege.all_is_well()
 
 
-def test_handshakes_that_stall_do_not_keep_a_member_out(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stalled_handshakes_do_not_block_a_member(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HANDSHAKE_SECONDS", 3600.0)  # they do not end by themselves
     stalled = [socket.create_connection(siege.a.mesh.address, timeout=60) for _ in range(limits.HANDSHAKES + 8)]
     for number, sock in enumerate(stalled):
@@ -328,7 +328,7 @@ def test_a_flood_of_connections_from_one_address_blocks_no_other_address(
         flooding.join(60)
 
 
-def test_a_handshake_in_drops_has_one_deadline_for_all_of_it(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_handshake_sent_byte_by_byte_times_out(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HANDSHAKE_SECONDS", 0.3)
     with socket.create_connection(siege.a.mesh.address, timeout=60) as sock:
         hello = b"\x16\x03\x01\x40\x00" + bytes(16_384)
@@ -348,7 +348,7 @@ def test_a_handshake_in_drops_has_one_deadline_for_all_of_it(siege: Siege, monke
 
 
 @pytest.mark.slow
-def test_a_peer_that_never_says_hello(siege: Siege) -> None:
+def test_peer_that_sends_no_hello_times_out(siege: Siege) -> None:
     with siege.member() as attacker:
         assert attacker.refusal() in ("end", "reset")
     siege.refused("timeout", "m from 127.0.0.1")
@@ -371,7 +371,7 @@ HOSTILE_BODIES = {
 
 
 @pytest.mark.parametrize("data", HOSTILE_BODIES.values(), ids=HOSTILE_BODIES)
-def test_a_members_first_frame_is_nonsense(siege: Siege, data: bytes) -> None:
+def test_malformed_first_frame_from_a_member_is_refused(siege: Siege, data: bytes) -> None:
     with siege.member() as attacker:
         attacker.sock.sendall(data)
         assert attacker.refusal() == "frame"
@@ -390,7 +390,7 @@ def test_a_malformed_frame_of_an_unauthenticated_peer_is_refused(siege: Siege, d
 
 
 @pytest.mark.parametrize("value", [None, 1, "hello", [], {}, {"refused": 7}, {"protocol": 1}])
-def test_a_first_frame_that_is_no_hello(siege: Siege, value: Any) -> None:
+def test_first_frame_that_is_not_a_hello_is_refused(siege: Siege, value: Any) -> None:
     with siege.member() as attacker:
         attacker.send(value)
         attacker.refusal()
@@ -408,7 +408,7 @@ def test_a_first_frame_that_is_no_hello(siege: Siege, value: Any) -> None:
         ({"kind": "shell"}, "kind"),
     ],
 )
-def test_a_hello_that_differs(siege: Siege, change: dict[str, Any], reason: str) -> None:
+def test_incompatible_hello_is_refused(siege: Siege, change: dict[str, Any], reason: str) -> None:
     with siege.member() as attacker:
         attacker.hello(**change)
         assert attacker.refusal() == reason
@@ -416,7 +416,7 @@ def test_a_hello_that_differs(siege: Siege, change: dict[str, Any], reason: str)
     siege.all_is_well()
 
 
-def test_a_member_that_should_wait_to_be_dialled(siege: Siege) -> None:
+def test_dial_from_the_member_with_the_lower_id_is_refused(siege: Siege) -> None:
     lesser = siege.forge.identity("0")
     siege.a.mesh.configure({**siege.members, "0": member(lesser)})
     with siege.attack(lesser) as attacker:
@@ -439,7 +439,7 @@ def linked(siege: Siege) -> Iterator[Client]:
 
 
 @pytest.mark.parametrize("data", HOSTILE_BODIES.values(), ids=HOSTILE_BODIES)
-def test_a_linked_members_frame_is_nonsense(siege: Siege, data: bytes) -> None:
+def test_malformed_frame_closes_only_the_link_of_its_sender(siege: Siege, data: bytes) -> None:
     siege.all_is_well()
     with linked(siege) as attacker:
         attacker.send({"n": 1})
@@ -453,7 +453,7 @@ def test_a_linked_members_frame_is_nonsense(siege: Siege, data: bytes) -> None:
 
 
 @pytest.mark.parametrize("value", [None, 7, "text", [], [9], [0], [0, "x"], [1, None], [2, 2], [True, 1.0, 2]])
-def test_a_linked_members_value_is_no_message(siege: Siege, value: Any) -> None:
+def test_value_that_is_not_a_message_closes_the_link(siege: Siege, value: Any) -> None:
     with linked(siege) as attacker:
         attacker.send(value)
         poll_until(lambda: "m" not in siege.a.mesh.links(), "its link is closed", siege.a)
@@ -470,7 +470,7 @@ def test_a_message_right_behind_the_hello_is_not_lost(siege: Siege) -> None:
     assert siege.a.seen[:3] == [Up("m"), Message("m", {"n": 1}), Message("m", {"n": 2})]
 
 
-def test_one_turn_reads_a_bounded_part_of_what_has_come(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_poll_reads_a_bounded_number_of_bytes(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
     with linked(siege) as attacker:
         monkeypatch.setattr(limits, "LINK_BURST_BYTES", 8_000)
         monkeypatch.setattr(siege.a.mesh, "_scratch", memoryview(bytearray(4_000)))
@@ -483,7 +483,7 @@ def test_one_turn_reads_a_bounded_part_of_what_has_come(siege: Siege, monkeypatc
         assert len(turns) >= 4
 
 
-def test_one_turn_takes_a_bounded_number_of_messages_and_loses_none(
+def test_each_poll_returns_a_bounded_number_of_messages_and_loses_none(
     siege: Siege, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Small ones cost more than their bytes: 4 MB were 200,000 of them. What is left needs no new bytes to be taken."""
@@ -503,7 +503,7 @@ def test_one_turn_takes_a_bounded_number_of_messages_and_loses_none(
     siege.all_is_well()
 
 
-def test_a_member_that_asks_for_all_tables_at_once_leaves_the_others_theirs(siege: Siege) -> None:
+def test_one_member_cannot_occupy_all_snapshot_streams(siege: Siege) -> None:
     """It took all the places for snapshots, and held them by reading slowly."""
     with contextlib.ExitStack() as stack:
         taken = []
@@ -520,7 +520,7 @@ def test_a_member_that_asks_for_all_tables_at_once_leaves_the_others_theirs(sieg
     siege.all_is_well()
 
 
-def test_bits_that_flip_on_the_way(siege: Siege) -> None:
+def test_tampered_tls_record_closes_the_link(siege: Siege) -> None:
     """The attacker sits between m's TLS and a: it changes one byte of a record."""
     tls = context(siege.directory, siege.identities["m"])
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -552,7 +552,7 @@ def test_bits_that_flip_on_the_way(siege: Siege) -> None:
     siege.all_is_well()
 
 
-def test_a_frame_that_never_ends(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_incomplete_frame_times_out_and_closes_the_link(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "FRAME_SECONDS", 0.5)
     with linked(siege) as attacker:
         attacker.sock.sendall(struct.pack(">I", 1000) + b"x")
@@ -560,7 +560,7 @@ def test_a_frame_that_never_ends(siege: Siege, monkeypatch: pytest.MonkeyPatch) 
     assert any("was not complete" in event.reason for event in siege.a.seen if isinstance(event, Down))
 
 
-def test_each_frame_on_a_saturated_line_has_its_own_time(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_frame_timeout_restarts_for_each_frame(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "STALL_SECONDS", 600.0)
     frame, mesh = frames.encode({"body": bytes(1_000)}), siege.a.mesh
     with linked(siege) as member:
@@ -575,14 +575,14 @@ def test_each_frame_on_a_saturated_line_has_its_own_time(siege: Siege, monkeypat
         poll_until(lambda: not mesh.is_receiving(), "both have arrived", siege.a)
 
 
-def test_a_member_that_falls_silent(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_silent_member_is_disconnected(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", 0.5)
     with linked(siege):
         poll_until(lambda: "m" not in siege.a.mesh.links(), "its link is closed", siege.a)
     assert any("silent" in event.reason for event in siege.a.seen if isinstance(event, Down))
 
 
-def test_a_member_that_reads_nothing_costs_one_queue(siege: Siege) -> None:
+def test_memory_stays_bounded_when_a_member_stops_reading(siege: Siege) -> None:
     siege.all_is_well()
     process = psutil.Process()
     with linked(siege) as attacker:
@@ -601,7 +601,7 @@ def test_a_member_that_reads_nothing_costs_one_queue(siege: Siege) -> None:
         siege.all_is_well()
 
 
-def test_a_flood_of_messages_leaves_others_their_turn(siege: Siege) -> None:
+def test_message_flood_does_not_starve_other_members(siege: Siege) -> None:
     """While m sends as fast as it can, b's messages arrive within a few turns."""
     siege.all_is_well()
     stop = threading.Event()
@@ -646,7 +646,7 @@ def test_a_second_connection_of_the_same_member_replaces_the_first(siege: Siege)
 
 
 @pytest.mark.slow
-def test_unauthenticated_peers_are_slowed_down(siege: Siege) -> None:
+def test_unauthenticated_peers_are_rate_limited(siege: Siege) -> None:
     reasons = []
     for _ in range(int(limits.JOIN_BURST) + 20):
         with siege.attack(None) as attacker:
@@ -672,7 +672,7 @@ def test_concurrent_public_clients_are_limited(siege: Siege) -> None:
     siege.all_is_well()
 
 
-def test_public_clients_keep_no_member_out(siege: Siege) -> None:
+def test_idle_public_clients_do_not_block_a_member(siege: Siege) -> None:
     """Four who said nothing more held the places over which a member tells that it has moved."""
     with contextlib.ExitStack() as stack:
         for _ in range(limits.JOIN_STREAMS):
@@ -733,16 +733,16 @@ class Impostor:
         assert [event for event in siege.b.seen if event.peer == "a"] == []
 
 
-def test_an_impostor_of_another_cluster(siege: Siege) -> None:
+def test_dialer_refuses_an_impostor_from_another_cluster(siege: Siege) -> None:
     other = CertificateForger()
     Impostor(siege, other.identity("a"), [other.root]).refused(siege, "untrusted")
 
 
-def test_an_impostor_with_a_stolen_chain_but_another_key(siege: Siege) -> None:
+def test_dialer_refuses_an_impostor_with_a_valid_chain_but_an_unpinned_key(siege: Siege) -> None:
     Impostor(siege, siege.forge.identity("a"), [siege.forge.root]).refused(siege, "pin")
 
 
-def test_nothing_is_said_to_an_impostor_on_a_stream_either(siege: Siege) -> None:
+def test_stream_to_an_impostor_is_refused(siege: Siege) -> None:
     impostor = Impostor(siege, siege.forge.identity("a"), [siege.forge.root])
     with pytest.raises(LinkRefused) as caught:
         siege.b.mesh.open_stream("a", handshake.SNAPSHOT)
@@ -751,15 +751,15 @@ def test_nothing_is_said_to_an_impostor_on_a_stream_either(siege: Siege) -> None
     impostor.refused(siege, "pin")
 
 
-def test_another_member_at_the_address(siege: Siege) -> None:
+def test_dialer_refuses_a_different_member_at_the_expected_address(siege: Siege) -> None:
     Impostor(siege, siege.identities["m"], [siege.forge.root]).refused(siege, "other-node")
 
 
-def test_an_impostor_whose_certificate_has_expired(siege: Siege) -> None:
+def test_dialer_refuses_an_impostor_with_an_expired_certificate(siege: Siege) -> None:
     Impostor(siege, siege.forge.identity("a", age=95 * DAYS), [siege.forge.root]).refused(siege, "pin")
 
 
-def test_a_joiner_talks_only_to_who_has_a_certificate_of_the_root_in_its_token(siege: Siege) -> None:
+def test_joining_node_refuses_a_server_signed_by_another_root(siege: Siege) -> None:
     with pytest.raises(LinkRefused) as caught:
         connect.dial_rooted(siege.a.mesh.address, CertificateForger().root, ABOUT)
     assert isinstance(caught.value, refusals.Refused)

@@ -78,7 +78,7 @@ def test_a_link_that_fails_at_once_is_dialled_after_a_pause(dials: Dials) -> Non
     eventually(lambda: len(dials.delivered) == 2, what="a wish ends the pause")
 
 
-def test_hurry_ends_a_pause_and_replaces_no_link(dials: Dials) -> None:
+def test_hurry_skips_the_backoff_but_keeps_a_live_link(dials: Dials) -> None:
     dials.reconnector.hurry()
     assert len(dials.delivered) == 1, "there is a link: nothing to dial for"
     dials.lost(0.01)
@@ -86,7 +86,7 @@ def test_hurry_ends_a_pause_and_replaces_no_link(dials: Dials) -> None:
     eventually(lambda: len(dials.delivered) == 2, what="the second dial")
 
 
-def test_hurry_during_a_failing_dial_avoids_the_pause(dials: Dials) -> None:
+def test_hurry_during_a_failing_dial_skips_the_backoff(dials: Dials) -> None:
     """The peer has moved: the dial to its old address fails, and the one to the new address follows at once."""
 
     def fail_with_news(opened: Callable[[Any], None]) -> PeerConnection:
@@ -127,7 +127,7 @@ def dialled_in_all(dials: Dials) -> int:
     return len(dials.delivered)
 
 
-def test_the_end_of_a_replaced_link_opens_no_third_one(dials: Dials) -> None:
+def test_losing_a_replaced_link_does_not_trigger_another_dial(dials: Dials) -> None:
     """The peer has the new link first and closes the old one, before this node has seen the new one."""
     first = dials.delivered[0]
     held = Held(dials)
@@ -148,7 +148,7 @@ def test_a_failed_replacement_is_tried_again(dials: Dials) -> None:
     eventually(lambda: len(dials.delivered) == 2, what="the next one")
 
 
-def test_a_relink_request_during_a_dial_counts_only_without_a_newer_certificate(dials: Dials) -> None:
+def test_relink_request_during_a_dial_is_dropped_if_the_dial_gets_a_newer_certificate(dials: Dials) -> None:
     first = dials.delivered[0]
     held = Held(dials)
     dials.reconnector.on_relink(first, 60.0)
@@ -164,7 +164,7 @@ def test_a_relink_request_during_a_dial_counts_only_without_a_newer_certificate(
     eventually(lambda: len(dials.delivered) == 5, what="and whoever asks over the newest link is heard")
 
 
-def test_pauses_double_up_to_their_limit_with_jitter(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backoff_doubles_up_to_its_limit_with_jitter(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "DIAL_MIN_SECONDS", 0.01)
     monkeypatch.setattr(limits, "REFUSED_SECONDS", 0.04)
     made: dict[int, list[list[float]]] = {}

@@ -22,7 +22,7 @@ from tests.support.helpers import eventually
 @pytest.mark.slow
 @given(st.integers(180_000, 100_000_000), st.floats(0.0001, 0.3))
 @settings(max_examples=30)
-def test_a_simulated_line_is_busy_and_its_queue_is_short(bytes_per_second: int, round_trip: float) -> None:
+def test_window_saturates_a_simulated_link_with_little_queueing(bytes_per_second: int, round_trip: float) -> None:
     window = SendWindow()
     acknowledgements: deque[tuple[float, int]] = deque()
     in_flight = 0
@@ -70,14 +70,14 @@ def stalled(unread: Stream, monkeypatch: pytest.MonkeyPatch) -> Stream:
     return unread
 
 
-def test_the_kernel_keeps_a_value_for_a_peer_that_reads_later(unread: Stream) -> None:
+def test_send_to_a_slow_reader_completes_into_the_kernel_buffer(unread: Stream) -> None:
     unread.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 200_000)
     assert not sockets.is_peer_full(unread.socket)
     unread.send(bytes(100_000))
     assert sockets.unacknowledged(unread.socket) > 50_000
 
 
-def test_a_stream_that_stalls_fails_with_little_in_flight(stalled: Stream) -> None:
+def test_stalled_stream_times_out_with_few_unacknowledged_bytes(stalled: Stream) -> None:
     with pytest.raises(Unavailable):
         stalled.send(bytes(1_000_000), timeout=0.1)
     assert sockets.unacknowledged(stalled.socket) < 50_000

@@ -13,7 +13,7 @@ import pytest
 from raftcluster.transport import sockets
 
 
-def test_an_address_that_this_kernel_has_no_sockets_for_is_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dial_skips_an_unsupported_address_family(monkeypatch: pytest.MonkeyPatch) -> None:
     """A host without IPv6, and a peer whose name has such an address first: it was never reached."""
     made, resolved = socket.socket, socket.getaddrinfo
 

@@ -36,7 +36,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield made
 
 
-def test_equal_nodes_are_equal_at_each_of_them_while_checks_go_on(cluster: Cluster) -> None:
+def test_healthy_cluster_verifies_from_every_node_under_load(cluster: Cluster) -> None:
     began = time.monotonic()
     with load(list(cluster.nodes.values()), SEED) as answered:
         eventually(lambda: cluster.nodes[0].config.keys("load/"), what="changes of the configuration")
@@ -60,7 +60,7 @@ def test_equal_nodes_are_equal_at_each_of_them_while_checks_go_on(cluster: Clust
     )
 
 
-def test_a_read_that_the_store_ends_is_no_damage_and_names_the_remedy(
+def test_aborted_read_is_reported_as_unavailable_with_a_remedy(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     check_image = table_checker.check_image
@@ -85,7 +85,7 @@ def test_a_read_that_the_store_ends_is_no_damage_and_names_the_remedy(
         report.check()
 
 
-def test_what_was_planted_in_one_nodes_store_is_found_and_named(cluster: Cluster, tmp_path: Path) -> None:
+def test_verify_identifies_corrupted_rows_and_their_node(cluster: Cluster, tmp_path: Path) -> None:
     for number in range(300):
         check(cluster.nodes[number % 3], number)
         cluster.nodes[0].config.set(f"key/{number}", number)
@@ -138,7 +138,7 @@ def test_what_was_planted_in_one_nodes_store_is_found_and_named(cluster: Cluster
         server.close()
 
 
-def test_a_member_that_is_down_is_named_and_without_a_quorum_there_is_no_answer(
+def test_verify_reports_a_stopped_member_and_fails_without_a_quorum(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked = next(number for number in cluster.nodes if number != cluster.leader())
@@ -169,7 +169,7 @@ def test_a_member_that_is_down_is_named_and_without_a_quorum_there_is_no_answer(
         server.close()
 
 
-def test_a_machine_that_is_not_deterministic_is_found_and_its_row_named(tmp_path: Path) -> None:
+def test_verify_identifies_the_row_written_by_a_nondeterministic_state_machine(tmp_path: Path) -> None:
     machines: list[NondeterministicMachine] = []
     with Cluster(tmp_path, 3, machines=lambda: [made(machines)], timing=NO_TABLE_COMPARISON) as cluster:
         for number in range(1000):
@@ -188,7 +188,7 @@ def made(machines: list[NondeterministicMachine]) -> NondeterministicMachine:
     return machines[-1]
 
 
-def test_a_log_that_decays_under_a_running_node_is_found(cluster: Cluster) -> None:
+def test_verify_detects_log_corruption_on_a_running_node(cluster: Cluster) -> None:
     cluster.nodes[0].config.set("needle", "in the haystack")
     eventually(cluster.settled, what="all have it")
     (file,) = (cluster.path(1) / "log").glob("*.segment")
@@ -209,7 +209,7 @@ def test_a_log_that_decays_under_a_running_node_is_found(cluster: Cluster) -> No
     assert report.nodes[0].troubles == report.nodes[2].troubles == []
 
 
-def test_a_directory_is_read_through_while_no_node_runs_there(tmp_path: Path) -> None:
+def test_offline_verify_checks_the_directory_of_a_stopped_node(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         for number in range(100):
             check(cluster.nodes[0], number)

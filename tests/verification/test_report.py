@@ -50,7 +50,7 @@ def report(answers: dict[str, Answer], silent: dict[str, str] | None = None) -> 
     return VerificationReport(9, nodes, compare_tables(answers, list(reasons)), [], 0)
 
 
-def test_equal_answers_are_equal() -> None:
+def test_identical_tables_pass_verification() -> None:
     answers = {name: answer(t=ROWS) for name in ("mx1", "mx2", "mx3")}
     (table,) = compare_tables(answers, [])
     assert table.rows == 3_000
@@ -66,7 +66,7 @@ def test_equal_answers_are_equal() -> None:
     [({b"\0\0\0\7": b"other"}, b"\0\0\0\7"), ({b"\0\0\0\7\0": b""}, b"\0\0\0\7\0"), (None, b"\0\0\1\7")],
     ids=["another value", "one too many", "missing"],
 )
-def test_the_minority_of_three_is_named(change: Rows | None, odd: bytes) -> None:
+def test_node_that_differs_from_the_majority_is_reported(change: Rows | None, odd: bytes) -> None:
     theirs = {**ROWS, **change} if change else {key: value for key, value in ROWS.items() if key != odd}
     tables = {"mx1": ROWS, "mx2": theirs, "mx3": ROWS}
     answers = {name: answer(t=rows, same=ROWS) for name, rows in tables.items()}
@@ -83,7 +83,7 @@ def test_the_minority_of_three_is_named(change: Rows | None, odd: bytes) -> None
     assert row.nodes["mx1"] == row.nodes["mx3"] != row.nodes["mx2"]
 
 
-def test_without_a_majority_both_nodes_are_named() -> None:
+def test_both_differing_nodes_are_reported_without_a_majority() -> None:
     answers = {"mx1": answer(t=ROWS), "mx2": answer(t={**ROWS, b"x": b""})}
     (table,) = compare_tables(answers, [])
     assert set(table.nodes.values()) == {DIFFERENT}
@@ -91,7 +91,7 @@ def test_without_a_majority_both_nodes_are_named() -> None:
         report(answers).check()
 
 
-def test_a_table_that_one_node_lacks_is_different_there() -> None:
+def test_table_missing_on_one_node_is_reported_as_different() -> None:
     answers = {"mx1": answer(t=ROWS), "mx2": answer(), "mx3": answer(t=ROWS)}
     (table,) = compare_tables(answers, [])
     assert table.nodes["mx2"] == DIFFERENT
@@ -112,7 +112,7 @@ def test_a_partly_read_table_is_unreadable_and_not_different() -> None:
         report(answers).check()
 
 
-def test_silent_members_are_named_and_damage_takes_precedence() -> None:
+def test_unreachable_member_makes_the_verdict_incomplete_unless_damage_is_found() -> None:
     silent = {"mx3": "cannot reach mx3"}
     good = report({"mx1": answer(t=ROWS), "mx2": answer(t=ROWS)}, silent)
     assert good.verdict == "incomplete"
@@ -137,7 +137,7 @@ def test_answers_are_compared_at_the_most_frequent_index() -> None:
     assert common_index({}) == (0, {})
 
 
-def test_values_are_plain_and_complete() -> None:
+def test_serialized_report_includes_the_verdict_and_all_findings() -> None:
     answers = {"mx1": answer(t=ROWS), "mx2": answer(t={})}
     answers["mx2"].add({"entries": 7, "troubles": [["log", None, "entry 3 fails its checksum"]], "more": 2})
     told: Any = report(answers).values()
@@ -174,14 +174,14 @@ def test_a_malformed_answer_is_refused(frame: Any) -> None:
         Answer().add(frame)
 
 
-def test_a_members_error_is_its_reason_and_truncated() -> None:
+def test_error_message_from_a_member_is_truncated() -> None:
     with pytest.raises(Unavailable) as raised:
         Answer().add({"error": "x" * limits.MIB})
     assert len(str(raised.value)) <= limits.KIB
 
 
 @pytest.mark.slow
-def test_an_answer_is_bounded() -> None:
+def test_oversized_answer_is_refused() -> None:
     found = Answer()
     piece = {"table": "m.t", "ranges": [[b"k" * 500, 1, bytes(32)]] * 10_000}
     for _ in range(12):

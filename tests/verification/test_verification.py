@@ -88,7 +88,7 @@ class Trio:
         return answers
 
 
-def test_images_are_taken_at_the_marks_entry_whatever_the_checkpoints() -> None:
+def test_replicas_are_compared_at_the_same_index_despite_different_checkpoints() -> None:
     trio = Trio()
     trio.cluster.compact("n2")
     trio.commands(10)
@@ -128,7 +128,7 @@ def test_a_row_damaged_on_one_disk_is_found() -> None:
     ]
 
 
-def test_a_missing_mark_raises_unavailable_and_disarms() -> None:
+def test_check_times_out_and_cleans_up_if_its_marker_entry_is_never_applied() -> None:
     trio = Trio()
     frames = trio.checkers["n1"].check(MARK, None, seconds=0.01)
     assert next(frames) == {"armed": True}
@@ -194,7 +194,7 @@ class Silent:
         self.ended.set()
 
 
-def test_without_threads_for_all_members_all_requests_end() -> None:
+def test_failure_to_start_a_thread_aborts_all_requests() -> None:
     members, silent = {"mx1": "n1", "mx3": "n3"}, Silent()
     verifier = Verifier("n2", Trio().checkers["n2"], lambda: members, lambda peer: silent, lambda mark, seconds: None)
     with no_more_threads(left=1), pytest.raises(RuntimeError):
@@ -202,7 +202,7 @@ def test_without_threads_for_all_members_all_requests_end() -> None:
     eventually(lambda: not [each for each in threading.enumerate() if each.name == "raftcluster-verify"])
 
 
-def test_an_ending_check_does_not_disturb_another() -> None:
+def test_closing_one_check_does_not_affect_a_concurrent_check() -> None:
     """One check ends while the tick thread takes the image for another."""
     other = bytes(MARK_BYTES)
     images: list[int] = []
@@ -282,7 +282,7 @@ def test_truncated_and_empty_rows_fail_inspection() -> None:
                         machine.inspect(table, key, damaged)
 
 
-def test_a_record_of_another_triplet_fails_inspection() -> None:
+def test_greylist_record_under_the_wrong_key_fails_inspection() -> None:
     with used() as host:
         records = host.tables["greylist"].rows["records"]
         machine = host.machines["greylist"]
@@ -300,7 +300,7 @@ def test_invalid_rows_of_the_cluster_machine_fail_inspection(table: str) -> None
             ClusterMachine().inspect(table, b"key", value)
 
 
-def test_a_verification_without_a_time_limit_ends_when_no_answer_advances(monkeypatch) -> None:
+def test_verification_without_a_time_limit_ends_when_all_answers_stall(monkeypatch) -> None:
     monkeypatch.setattr(limits, "VERIFY_SECONDS", 0)
     verifier = Verifier("n2", Trio().checkers["n2"], lambda: {"mx1": "n1"}, lambda peer: None, lambda *_: None)
     silent = Silent()
