@@ -51,7 +51,7 @@ def finders(typed, sender):
 
 @pytest.mark.slow
 @given(st.data(), st.sampled_from(["ann", "Ann.Lee", "news-2027"]), st.sampled_from(DOMAINS))
-def test_an_address_finds_its_mail_everywhere_and_no_other(data, user, domains):
+def test_every_search_matches_rewritten_forms_of_an_address_but_no_other_address(data, user, domains):
     def draw(choices):
         return data.draw(st.sampled_from(choices))
 
@@ -63,23 +63,23 @@ def test_an_address_finds_its_mail_everywhere_and_no_other(data, user, domains):
 
 
 @pytest.mark.parametrize("sender", ["prvs=ann=1234abcdef@163.example", "SRS0=hQ2x=T7=163.example=ann@one.example"])
-def test_what_a_record_has_lost_of_an_address_is_found_in_the_log(sender):
+def test_address_that_normalization_mangles_is_found_by_all_but_the_record_search(sender):
     found = finders("ann@163.example", sender)
     assert [name for name in found if not found[name]] == ["records at the desk"]
 
 
 @pytest.mark.parametrize(("typed", "name"), [("Jorg Muller", "Müller, Jörg"), ("Søren", "Soren"), ("Lukasz", "Łukasz")])
-def test_the_desk_finds_a_name_with_other_accents(typed, name):
+def test_desk_name_search_ignores_accents(typed, name):
     assert is_held_mail_found(typed, "x@a.example", by_words=True, from_header=f'"{name}" <x@a.example>')
 
 
-def test_a_programs_search_keeps_accents_extensions_and_tags():
+def test_api_search_is_sensitive_to_accents_extensions_and_tags():
     for typed in ("änn@a.example", "ann+spam@a.example", "prvs=1234abcdef=ann@a.example"):
         assert not is_held_mail_found(typed, "ann@a.example", by_words=False)
 
 
 @pytest.mark.parametrize("sender", ["btv1==123abc==ann@a.example", "SRS0=hQ2x=T7=a.example=ann@one.example"])
-def test_what_discards_or_releases_takes_only_the_address_as_it_is(sender):
+def test_address_pattern_does_not_match_rewritten_senders(sender):
     assert not AddressPattern("ann@a.example", "sender").fits(sender.encode())
 
 
@@ -91,7 +91,7 @@ def test_what_discards_or_releases_takes_only_the_address_as_it_is(sender):
         "SRS0=hQ2x=T7=a.example=list-12-ann=b.example@one.example",
     ],
 )
-def test_a_sender_is_found_as_the_log_or_the_desk_shows_it(sender):
+def test_sender_is_found_by_its_raw_and_its_normalized_form(sender):
     assert all(finders(sender, sender).values())
     found = finders(normal_sender(sender).decode(), sender)
     assert found["logs"]

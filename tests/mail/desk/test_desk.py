@@ -77,7 +77,7 @@ def found(web: WebClient, kind: str, address: str) -> list[Any]:
             return list({row["mail"]: row for row in mails}.values()) if kind == "waiting" else mails
 
 
-def test_a_desk_token_opens_the_desk_and_nothing_else(service: Service, web: WebClient) -> None:
+def test_desk_token_authorizes_only_desk_routes(service: Service, web: WebClient) -> None:
     command = ["-C", str(service.node.directory.path), "web", "token", "--desk", "ann.lee@example.org"]
     token = CliRunner().invoke(main, command).stdout.strip().split("#token=")[1]
     assert "ann.lee@example.org" in web.get("/desk/session", token, "POST", "{}")[1]
@@ -92,7 +92,9 @@ def test_a_desk_token_opens_the_desk_and_nothing_else(service: Service, web: Web
             web.control.web_token(**wrong)
 
 
-def test_nothing_that_a_browser_adds_by_itself_opens_the_desk(service: Service, web: WebClient) -> None:
+def test_cookies_basic_auth_and_client_certificates_do_not_authorize_desk_requests(
+    service: Service, web: WebClient
+) -> None:
     token = web.control.web_token(desk="ann")["token"]
     [folder] = (service.node.directory.path / "certificates").glob("[0-9]*")
     web.context.load_cert_chain(folder / "node.pem", folder / "node.key")
@@ -115,7 +117,7 @@ def test_malformed_requests_are_refused(web: WebClient) -> None:
     assert web.desk("let-through", key="").startswith("422")
 
 
-def test_a_waiting_sender_is_found_and_let_through(service: Service, web: WebClient) -> None:
+def test_desk_finds_and_allowlists_a_deferred_sender(service: Service, web: WebClient) -> None:
     node, mail = service.node, ("Order-4711@xn--bcher-kva.example", "bea@example.org")
     assert [check(node, *mail), check(node, *mail)] == ["defer", "defer"]
     [row] = found(web, "waiting", "BEA@")
@@ -134,7 +136,9 @@ def test_a_waiting_sender_is_found_and_let_through(service: Service, web: WebCli
 
 
 @pytest.mark.parametrize("sender", ["", "/.*/", "/.*|@example.net/", "noreply@", "*@example.net", "a@*.example.net"])
-def test_a_sender_that_reads_as_a_pattern_is_not_let_through(service: Service, web: WebClient, sender: str) -> None:
+def test_desk_refuses_to_allowlist_an_empty_or_pattern_like_sender(
+    service: Service, web: WebClient, sender: str
+) -> None:
     recipient, revision = f"odd{sender.encode().hex()}@example.org", service.node.greylist.lists.revision()
     check(service.node, sender, recipient)
     [row] = found(web, "waiting", recipient)
@@ -142,7 +146,7 @@ def test_a_sender_that_reads_as_a_pattern_is_not_let_through(service: Service, w
     assert service.node.greylist.lists.revision() == revision
 
 
-def test_mail_that_has_passed_without_a_wait_is_not_given(service: Service, web: WebClient) -> None:
+def test_search_omits_mail_that_was_never_deferred(service: Service, web: WebClient) -> None:
     check(service.node, "pool@example.net", "hal@example.org")
     now, triplet = int(time.time() * 1000), Triplet(b"198.51.100.0/24", b"pool@example.net", b"hal@example.org").pack()
     record = Record(now - 9000, now - 9000, now + 3_600_000, True, ((b"mx1", 0, 1),), triplet)
@@ -150,7 +154,7 @@ def test_mail_that_has_passed_without_a_wait_is_not_given(service: Service, web:
     assert [row["network"] for row in found(web, "waiting", "hal@")] == ["192.0.2.0/24"]
 
 
-def test_a_rule_of_the_administrator_stays(service: Service, web: WebClient) -> None:
+def test_desk_cannot_override_an_administrators_greylist_rule(service: Service, web: WebClient) -> None:
     service.node.greylist.lists.add("greylist", "sender", "news@bulk.example")
     check(service.node, "news@bulk.example", "cy@example.org")
     [row] = found(web, "waiting", "bulk.example")
@@ -181,7 +185,7 @@ def test_a_held_mail_is_found_and_released_once(web: WebClient, smtp: SmtpServer
     assert "no longer held" in web.desk("release", id=row["id"], number=1)
 
 
-def test_held_mail_is_found_by_what_its_recipient_sees(web: WebClient, lmtp: int) -> None:
+def test_held_mail_is_found_by_from_header_subject_or_address(web: WebClient, lmtp: int) -> None:
     shown = "Supplier Ltd <billing@supplier.example>"
     hold(lmtp, "0a1b2c@bounces.example", ["dora+shop@example.org"], "Your order of May", shown=shown)
     [row] = found(web, "held", "billing@supplier.example")
@@ -239,7 +243,7 @@ def test_waiting_mail_is_found_without_its_extension(service: Service, web: WebC
     assert found(web, "waiting", "nor@example.org") == []
 
 
-def test_an_ordinary_subject_is_shown_as_it_is(web: WebClient, lmtp: int) -> None:
+def test_unicode_subject_is_shown_unchanged(web: WebClient, lmtp: int) -> None:
     subject = "Facture\xa0: 1\u202f200 € 請求書\u3000می\u200cخواهم 👩\u200d💻"
     hold(lmtp, "a@example.net", ["zoe@example.org"], subject)
     assert [each["subject"] for each in found(web, "held", "zoe@")] == [subject]
@@ -258,7 +262,9 @@ def test_only_an_administrator_releases_malware(web: WebClient, smtp: SmtpServer
     assert b"RCPT TO:<max@example.org>" in smtp.taken[-1].commands
 
 
-def test_mails_with_many_recipients_come_in_parts(web: WebClient, lmtp: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_held_mail_with_several_recipients_is_paginated_without_duplicates(
+    web: WebClient, lmtp: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for n in range(3):
         hold(lmtp, "round@letter.example", ["a@example.org", "b@example.org"], f"To all, part {n}")
     monkeypatch.setattr(desk, "DESK_ROWS", 2)
@@ -267,7 +273,7 @@ def test_mails_with_many_recipients_come_in_parts(web: WebClient, lmtp: int, mon
     assert len(mails) == len(set(mails)) == 6
 
 
-def test_a_search_comes_in_parts(service: Service, web: WebClient, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_search_results_are_paginated(service: Service, web: WebClient, monkeypatch: pytest.MonkeyPatch) -> None:
     for n in range(6):
         check(service.node, "many@example.net", f"user{n}@example.org")
     monkeypatch.setattr(records_api, "LOOK_ROWS", 2)
@@ -279,7 +285,7 @@ def test_a_search_comes_in_parts(service: Service, web: WebClient, monkeypatch: 
             assert len({each["recipient"] for each in found(web, "waiting", "many@")}) == 6
 
 
-def test_held_mail_of_any_age_is_found_once_and_the_latest_first(service: Service, web: WebClient) -> None:
+def test_held_mail_of_any_age_is_listed_once_newest_first(service: Service, web: WebClient) -> None:
     envelope, ids = Envelope("old@example.net"), []
     envelope.rcpt("ida@example.org", orcpt="rfc822;sales+2Bnorth@example.org")
     for hours in (-5, 0, 1.5, 30, 700, 400_000):
@@ -290,7 +296,7 @@ def test_held_mail_of_any_age_is_found_once_and_the_latest_first(service: Servic
     assert rows[0]["original"] == "sales+north@example.org"
 
 
-def test_searches_take_turns_and_hold_up_no_check(
+def test_searches_are_serialized_and_do_not_block_greylist_checks(
     service: Service, web: WebClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     records, go, reads = service.node.greylist.records, threading.Event(), []
@@ -307,7 +313,9 @@ def test_searches_take_turns_and_hold_up_no_check(
     assert sum(isinstance(each.result(), dict) for each in searches) == 2
 
 
-def test_mail_of_another_host_privacy_and_no_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_desk_finds_remote_mail_and_reports_privacy_mode_and_quorum_loss(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with Cluster(tmp_path, 2) as cluster:
         cluster.stop(0)
         with Service(cluster.path(0), policy=None, web="127.0.0.1:0", ready_seconds=60) as first:
@@ -335,7 +343,7 @@ TEXTS = st.lists(st.sampled_from(["a", "SS", "ß", "Ü", "ü", "+x", "@", ".", "
 
 
 @given(TEXTS, TEXTS.filter(bool), TEXTS, st.sampled_from([str, str.upper, str.casefold]), st.integers(1, 3))
-def test_the_look_at_a_rows_bytes_loses_no_mail_that_the_search_finds(before, text, after, spelling, nodes):
+def test_search_prefilter_has_no_false_negatives(before, text, after, spelling, nodes):
     packed = Triplet(b"192.0.2.0/24", b"", (before + text + after).encode(errors="surrogateescape")).pack()
     rows = [(b"key", Record(0, 0, 0, False, ((b"node", 1, 0),) * nodes, packed).pack())]
     search = AddressSearch(spelling(text))

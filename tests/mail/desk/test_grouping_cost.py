@@ -24,5 +24,5 @@ def count_calls(bots: int, sender: str, reason: str) -> int:
 
 @pytest.mark.parametrize("reason", ["known", "waited"])
 @pytest.mark.parametrize("sender", ["", "boss@example.net"])
-def test_the_work_grows_in_proportion_to_the_attempts(sender: str, reason: str) -> None:
+def test_grouping_cost_is_linear_in_the_number_of_attempts(sender: str, reason: str) -> None:
     assert count_calls(450, sender, reason) < 4.5 * count_calls(150, sender, reason)

@@ -75,7 +75,9 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
         pair.stop(1)
 
 
-def test_a_link_works_at_every_host_and_is_withdrawn_alone(pair: Pair, caplog: pytest.LogCaptureFixture) -> None:
+def test_link_works_on_every_host_and_can_be_withdrawn_individually(
+    pair: Pair, caplog: pytest.LogCaptureFixture
+) -> None:
     first, second = pair.paths
     ann = issue(first, "Ann")
     bob = issue(first, "Bob")
@@ -98,7 +100,7 @@ def test_a_link_works_at_every_host_and_is_withdrawn_alone(pair: Pair, caplog: p
     assert secret not in caplog.text
 
 
-def test_a_rollback_of_the_configuration_revives_no_link(pair: Pair) -> None:
+def test_config_rollback_does_not_restore_a_withdrawn_link(pair: Pair) -> None:
     config = pair.services[0].node.config
     link = pair.webs[0].control.web_token(desk="Cy")
     before = config.revision()
@@ -128,14 +130,14 @@ def test_an_expired_link_is_refused_and_then_removed(pair: Pair) -> None:
     assert pair.services[0].node.config.entry(desk_links.PREFIX + link["id"]) is None
 
 
-def test_no_link_outlives_revoke(pair: Pair) -> None:
+def test_revoke_invalidates_all_links_on_every_host(pair: Pair) -> None:
     tokens = [issue(path, "Fay") for path in pair.paths]
     assert "withdrawn on every host" in command(pair.paths[0], "revoke").stdout
     assert [pair.answers(token) for token in tokens] == [[401, 401], [401, 401]]
     assert pair.answers(issue(pair.paths[1], "Fay")) == [200, 200]
 
 
-def test_without_a_quorum_a_node_issues_and_revokes_for_itself(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_links_are_issued_and_revoked_locally_without_a_quorum(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     first = pair.paths[0]
     shared = issue(first, "Gus")
     pair.stop(1)
@@ -160,7 +162,7 @@ def test_without_a_quorum_a_node_issues_and_revokes_for_itself(pair: Pair, monke
     assert pair.answers(shared) == [401, 401]
 
 
-def test_a_restore_revives_no_link(pair: Pair, tmp_path: Path) -> None:
+def test_links_are_invalid_after_a_restore_from_backup(pair: Pair, tmp_path: Path) -> None:
     token = issue(pair.paths[0], "Jo")
     pair.webs[0].control.backup(tmp_path / "backup")
     raftcluster.restore(tmp_path / "new", tmp_path / "backup", node="mx9", listen=("127.0.0.1", free_ports(1)[0]))
@@ -168,7 +170,7 @@ def test_a_restore_revives_no_link(pair: Pair, tmp_path: Path) -> None:
         assert opens(WebClient(tmp_path / "new"), token) == 401
 
 
-def test_a_stored_link_that_no_issue_could_have_made_is_not_listed(pair):
+def test_invalid_stored_links_are_not_listed(pair):
     config = pair.services[0].node.config
     control = pair.webs[0].control
     link = control.web_token(desk="Flo")

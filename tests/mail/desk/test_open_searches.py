@@ -7,7 +7,7 @@ from raftcluster.mail.desk import mail_search
 from tests.support.helpers import SEED
 
 
-def test_more_searches_than_are_kept_all_end_when_they_take_turns(monkeypatch):
+def test_interleaved_searches_finish_even_when_they_exceed_the_cache_size(monkeypatch):
     monkeypatch.setattr(mail_search, "random", Random(SEED))
     kept = mail_search.UnfinishedSearches()
     unfinished = set(range(mail_search.DESK_SEARCHES + 4))

@@ -87,7 +87,7 @@ def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoHosts]:
         ("", "gil@example.org", ["gil@"]),
     ],
 )
-def test_another_hosts_log_gives_the_row_that_the_table_gives(
+def test_remote_log_search_and_table_scan_return_the_same_row(
     hosts: TwoHosts, sender: str, recipient: str, texts: list[str]
 ) -> None:
     hosts.defer(sender, recipient)
@@ -119,7 +119,7 @@ def test_the_newest_mail_comes_first(hosts: TwoHosts, monkeypatch: pytest.Monkey
     assert parts[-1]["searched"][hosts.far.name] == parts[1]["mails"][0]["time"]
 
 
-def test_a_deferral_is_not_shown_before_the_other_log_is_read_back_to_it(
+def test_deferral_and_pass_in_different_hosts_logs_are_merged_across_pages(
     hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mail = {"client": "192.0.2.1", "sender": "split@seven.example"}
@@ -132,7 +132,7 @@ def test_a_deferral_is_not_shown_before_the_other_log_is_read_back_to_it(
     assert [row["outcome"] for row in hosts.from_logs("split@")] == ["Passed greylisting"]
 
 
-def test_no_row_is_lost_with_an_answer_or_with_the_search(hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reusing_a_search_cursor_loses_no_rows(hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch) -> None:
     hosts.defer("lost@eight.example", *(f"user{n}@example.org" for n in range(3)))
     monkeypatch.setattr(log_search, "DESK_LOG_BYTES", 1)
     cursor = hosts.web.desk("waiting", address="lost@")["next"]
@@ -142,7 +142,7 @@ def test_no_row_is_lost_with_an_answer_or_with_the_search(hosts: TwoHosts, monke
     assert hosts.from_logs("lost@", cursor) == rows  # The node has dropped the search at its end.
 
 
-def test_a_member_that_gives_only_keys_is_named_and_its_waiting_mail_comes_first(
+def test_member_that_returns_only_keys_is_reported_and_its_deferred_mail_is_found(
     hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hosts.defer("released@nine.example", "al@example.org")
@@ -162,7 +162,7 @@ def test_only_mail_that_greylisting_has_deferred_is_shown(hosts: TwoHosts) -> No
     assert hosts.from_logs("secret.example") == []
 
 
-def test_privacy_ends_a_search_of_the_logs(hosts: TwoHosts) -> None:
+def test_privacy_mode_disables_log_search(hosts: TwoHosts) -> None:
     hosts.near.greylist.configure({"privacy": True})
     hosts.pass_this_moment()
     hosts.near.greylist.check(client="192.0.2.1", sender="private@eight.example", recipient="al@example.org")
@@ -176,7 +176,7 @@ def test_privacy_ends_a_search_of_the_logs(hosts: TwoHosts) -> None:
     assert hosts.from_logs("private@") == []
 
 
-def test_a_host_without_a_log_is_named_and_its_mail_is_found_later(hosts: TwoHosts) -> None:
+def test_host_without_a_log_is_reported_and_its_mail_is_found_on_the_next_page(hosts: TwoHosts) -> None:
     hosts.far.config.local.set("local/maillog/enabled", False)
     hosts.defer("unlogged@five.example", "al@example.org")
     part = hosts.web.desk("waiting", address="unlogged@")
@@ -185,7 +185,7 @@ def test_a_host_without_a_log_is_named_and_its_mail_is_found_later(hosts: TwoHos
     assert len(hosts.web.desk("waiting", address="unlogged@", after=part["next"])["mails"]) == 1
 
 
-def test_a_host_that_is_late_is_asked_again(hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_that_times_out_is_queried_again(hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch) -> None:
     hosts.defer("late@six.example", "al@example.org")
     disk_answers = threading.Event()
 
@@ -202,7 +202,7 @@ def test_a_host_that_is_late_is_asked_again(hosts: TwoHosts, monkeypatch: pytest
     assert len(hosts.from_logs("late@", part["next"])) == 1
 
 
-def test_the_cursor_of_an_older_release_is_taken(hosts: TwoHosts) -> None:
+def test_cursor_of_an_older_release_is_accepted(hosts: TwoHosts) -> None:
     hosts.defer("balanced@ten.example", "al@example.org")
     start = bytes(15).hex()
     for cursor in (start, start + codec.pack([1, {"mx": [1, 0]}]).hex(), "80" * 16):

@@ -120,7 +120,7 @@ def test_a_node_writes_nothing_before_it_has_had_a_quorum(tmp_path: Path, monkey
         eventually((tmp_path / "mx0" / "r.txt").exists)
 
 
-def test_put_refuses_what_would_bounce_mail(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_put_rejects_empty_malformed_or_halved_tables(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     def refusal(text: str, name: str = "r.table") -> str:
         done = site.run("files", "put", name, "-", given=text)
         assert done.returncode == 4
@@ -138,7 +138,7 @@ def test_put_refuses_what_would_bounce_mail(site: SharingNodes, monkeypatch: pyt
     assert site.indexes() == [""]
 
 
-def test_a_doubtful_line_needs_force_once_and_is_named_each_time(site: SharingNodes) -> None:
+def test_suspicious_line_requires_force_once_and_warns_on_later_puts(site: SharingNodes) -> None:
     wildcard = "*@example.org OK\n"
     assert "r.table, line 2: the key '*@example.org' has a wildcard" in site.put(ANN + wildcard)["error"]["message"]
     with pytest.raises(Rejected, match="line 2"):
@@ -155,7 +155,7 @@ def test_a_doubtful_line_needs_force_once_and_is_named_each_time(site: SharingNo
     assert site.out("files", "get", "h.regexp") == "/café/ REJECT\n"
 
 
-def test_an_export_with_a_duplicate_is_compared_and_stored(site: SharingNodes) -> None:
+def test_duplicate_key_is_commented_out_by_both_diff_and_put(site: SharingNodes) -> None:
     export = ANN + ANN.title()
     assert f"@@\n+{ANN}" in site.out("files", "diff", "r.table", "-", given=export)
     assert results(site.put(export)) == ["written"]
@@ -164,7 +164,7 @@ def test_an_export_with_a_duplicate_is_compared_and_stored(site: SharingNodes) -
     assert not site.put(export)["changed"]
 
 
-def test_a_host_that_never_saw_a_file_is_not_late_with_its_removal(site: SharingNodes) -> None:
+def test_removing_a_file_that_was_never_written_reports_absent(site: SharingNodes) -> None:
     node = site.cluster[0]
     is_busy = threading.Event()
     may_go_on = threading.Event()
@@ -181,7 +181,7 @@ def test_a_host_that_never_saw_a_file_is_not_late_with_its_removal(site: Sharing
     assert [each.result for each in node.files.results("r.table", removal, deadline=30)] == ["absent"]
 
 
-def test_history_rollback_and_removal(site: SharingNodes, tmp_path: Path) -> None:
+def test_file_can_be_diffed_rolled_back_and_removed(site: SharingNodes, tmp_path: Path) -> None:
     first = str(site.put(ANN, "--reason", "new staff")["revision"])
     assert site.out("files", "diff", "r.table").endswith(f"@@\n+{ANN}")
     site.put(ANN + BEN)
@@ -206,7 +206,7 @@ def test_history_rollback_and_removal(site: SharingNodes, tmp_path: Path) -> Non
 
 @pytest.mark.slow
 @pytest.mark.parametrize("site", [2], indirect=True)
-def test_log_and_rollback_include_the_versions_of_single_hosts(site: SharingNodes) -> None:
+def test_log_and_rollback_include_per_host_versions(site: SharingNodes) -> None:
     def rows(*words: str) -> list[tuple[object, ...]]:
         found = json.loads(site.out("files", "log", *words, "--json"))
         return [(each["name"], each["node"], each["compressed"] is not None) for each in found]
@@ -242,7 +242,7 @@ def test_put_warns_if_postfix_would_miss_a_pattern_file(site: SharingNodes, tool
     assert "lacks" not in site.out("files", "put", "c.cidr", "-", given=BEN)
 
 
-def test_a_mistyped_name_is_a_warning_and_an_alarm(site: SharingNodes, tools: Path) -> None:
+def test_mistyped_table_name_in_main_cf_raises_a_warning_and_an_alarm(site: SharingNodes, tools: Path) -> None:
     (tools / "postconf-x").write_text(f"relay_recipient_maps = hash:{site.folder}/mx0/rr.table\n")
     assert "There is a file r.table" in site.put(ANN)["hosts"][0]["problem"]
     assert "rr.table, which does not exist" in site.out("files", "list")
@@ -291,7 +291,7 @@ def test_an_edit_is_kept_if_the_file_was_changed_meanwhile(site: SharingNodes, m
     assert site.out("files", "get", "r.table") == ANN + EVE
 
 
-def test_a_host_that_takes_too_long_is_named(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_put_fails_and_reports_a_host_that_times_out(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     go_on = threading.Event()
     monkeypatch.setattr(writer, "read_configuration", lambda: go_on.wait(60) and None)
     done = site.run("files", "put", "r.table", "-", "--wait", "0.2", given=ANN)
@@ -317,7 +317,7 @@ def test_a_host_whose_folder_hangs_is_not_healthy(site: SharingNodes, monkeypatc
     eventually(lambda: "files-late" not in site.cluster[0].status()["alarms"])
 
 
-def test_a_deleted_folder_comes_back_without_a_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_deleted_folder_is_recreated_automatically(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(files_api, "FILES_COMPARE_SECONDS", 0.1)
     with Cluster(1, files=tmp_path / "mx0") as cluster:
         files = cluster[0].files
@@ -326,7 +326,7 @@ def test_a_deleted_folder_comes_back_without_a_change(tmp_path: Path, monkeypatc
         eventually((tmp_path / "mx0" / "r.txt").exists)
 
 
-def test_ordinary_keys_are_not_listed_logged_or_rolled_back(site: SharingNodes) -> None:
+def test_non_file_config_keys_are_not_listed_logged_or_rolled_back(site: SharingNodes) -> None:
     first = str(site.put(ANN)["revision"])
     site.out("config", "set", "files/max_size", "10")
     assert "max_size" not in site.out("files", "list")

@@ -37,7 +37,7 @@ FIRST = {"table": "ann@example.org OK\n", "cidr": "192.0.2.0/24 OK\n", "pcre": "
         ("table", "info@example.org ben@example.org # sales", "comment"),
     ],
 )
-def test_a_line_that_postfix_would_misread_is_named(ending: str, line: str, fault: str) -> None:
+def test_line_that_postfix_would_misread_is_rejected_with_its_number(ending: str, line: str, fault: str) -> None:
     with pytest.raises(Rejected, match=f"a.{ending}, line 4: .*{fault}.*--force"):
         check_change(f"a.{ending}", "", f"{FIRST[ending]}# staff\n\n{line}\n")
 
@@ -56,12 +56,12 @@ def test_a_line_that_postfix_would_misread_is_named(ending: str, line: str, faul
         ("a.txt", "*.example.org\n  198.51.100.0/24 OK\n"),
     ],
 )
-def test_what_postfix_reads_as_meant_passes_unchanged(name: str, text: str) -> None:
+def test_valid_tables_are_accepted_unchanged(name: str, text: str) -> None:
     check_change(name, "", text)
     assert prepare(name, text.encode()) == text
 
 
-def test_keys_that_vanish_are_guarded_though_the_lines_are_as_many() -> None:
+def test_change_that_replaces_half_of_the_keys_is_rejected() -> None:
     before = "".join(f"user{number}@example.org OK\n" for number in range(100))
     check_change("a.table", before, before.upper())
     check_change("a.table", before, before.replace(".org", ".net", 49))
@@ -69,7 +69,7 @@ def test_keys_that_vanish_are_guarded_though_the_lines_are_as_many() -> None:
         check_change("a.table", before, before.replace(".org", ".net", 50))
 
 
-def test_a_duplicate_becomes_a_comment_unless_it_contradicts() -> None:
+def test_duplicate_key_is_commented_out_and_conflicting_key_is_rejected() -> None:
     assert prepare("a.table", b"a b c\nA b\n  c\nd e\n") == "a b c\n# duplicate: A b\n# duplicate: c\nd e\n"
     with pytest.raises(Rejected, match="line 3: the key 'A' has a different value in line 1"):
         prepare("a.table", b"a OK\n\nA REJECT\n")
@@ -78,7 +78,7 @@ def test_a_duplicate_becomes_a_comment_unless_it_contradicts() -> None:
 
 @pytest.mark.parametrize("name", ["a.pcre", "a.regexp"])
 @pytest.mark.parametrize(("raw", "escaped"), [(b"\xc0", r"\xC0"), (b"\xef\xbb\xbf", r"\xEF\xBB\xBF"), (b"\r", r"\x0D")])
-def test_a_pattern_whose_bytes_would_change_is_named(name: str, raw: bytes, escaped: str) -> None:
+def test_pattern_that_reencoding_would_alter_is_rejected(name: str, raw: bytes, escaped: str) -> None:
     with pytest.raises(Rejected, match="line 2") as refusal:
         prepare(name, b"# f\xfcr alle\r\n/a" + raw + b"/ REJECT\r\n")
     assert f"write {escaped}" in str(refusal.value)
@@ -86,12 +86,12 @@ def test_a_pattern_whose_bytes_would_change_is_named(name: str, raw: bytes, esca
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
-def test_patterns_in_unicode_are_taken(encoding: str, line_end: str) -> None:
+def test_utf8_and_utf16_patterns_are_accepted(encoding: str, line_end: str) -> None:
     text = "/Grüße/ OK\n/b/ OK\n"
     assert prepare("a.pcre", text.replace("\n", line_end).encode(encoding)) == text
 
 
-def test_the_replacement_character_is_escaped_for_pcre_and_named_elsewhere() -> None:
+def test_replacement_character_is_escaped_in_pcre_and_rejected_in_other_tables() -> None:
     text = "# \ufffd\n/a\ufffd\\\ufffd/ REJECT \ufffd\n"
     assert prepare("a.pcre", text.encode()) == "# ?\n/a\\xEF\\xBF\\xBD\\xEF\\xBF\\xBD/ REJECT ?\n"
     for name in ("a.regexp", "a.table"):
@@ -101,7 +101,7 @@ def test_the_replacement_character_is_escaped_for_pcre_and_named_elsewhere() -> 
         prepare("a.pcre", b"/\x81/ REJECT\n", force=True)
 
 
-def test_a_text_that_is_too_large_only_as_utf8_has_its_size_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_size_limit_applies_to_the_utf8_encoding(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "FILE_BYTES", 10)
     with pytest.raises(Rejected, match="has 17 bytes as UTF-8"):
         prepare("a.txt", b"\xe4" * 8)

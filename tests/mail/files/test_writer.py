@@ -53,18 +53,18 @@ def inodes(folder: Path) -> dict[str, int]:
         TABLE.encode("cp1252"),
     ],
 )
-def test_a_table_as_people_save_it_is_the_clean_one(saved: bytes) -> None:
+def test_clean_normalizes_encodings_and_line_endings(saved: bytes) -> None:
     assert clean("a.table", saved) == TABLE
 
 
-def test_an_index_and_a_large_text_are_refused() -> None:
+def test_binary_and_oversized_files_are_rejected() -> None:
     with pytest.raises(Rejected, match="is not a text file"):
         clean("a.table", bytes(12) + b"\x61\x15\x06\0" + bytes(500))
     with pytest.raises(Rejected, match="when compressed"):
         pack("a.table", Random(SEED).randbytes(content.FILE_PACKED_BYTES).hex())
 
 
-def test_the_ending_says_what_is_made_and_all_may_read_it(folder: Path) -> None:
+def test_extension_selects_the_output_files_and_all_are_world_readable(folder: Path) -> None:
     before = os.umask(0o077)
     try:
         assert not problems(Writer(folder), {"a.table": pack("", TABLE), "b.cidr": OTHER, "c.txt": "word"})
@@ -76,7 +76,7 @@ def test_the_ending_says_what_is_made_and_all_may_read_it(folder: Path) -> None:
     assert folder.stat().st_mode & 0o777 == 0o755
 
 
-def test_nothing_is_made_without_a_file(folder: Path) -> None:
+def test_folder_is_not_created_when_there_are_no_files(folder: Path) -> None:
     assert not problems(Writer(folder), {})
     assert not folder.exists()
 
@@ -94,7 +94,9 @@ def test_nothing_is_made_without_a_file(folder: Path) -> None:
     ],
     ids=["lines", "pattern", "bytes", "cut", "large", "list", "null"],
 )
-def test_a_bad_file_replaces_nothing_and_others_are_written(folder: Path, name: str, bad: Value, problem: str) -> None:
+def test_invalid_file_keeps_its_old_version_and_does_not_block_other_files(
+    folder: Path, name: str, bad: Value, problem: str
+) -> None:
     writer = Writer(folder)
     problems(writer, {name: TABLE})
     before = inodes(folder)
@@ -104,19 +106,19 @@ def test_a_bad_file_replaces_nothing_and_others_are_written(folder: Path, name: 
 
 
 @pytest.mark.parametrize("name", ["max_size", "changed", "../a.txt", "b/a.txt"])
-def test_ordinary_keys_are_neither_written_nor_reported(folder: Path, name: str) -> None:
+def test_non_file_config_keys_are_neither_written_nor_reported(folder: Path, name: str) -> None:
     assert problems(Writer(folder), {name: TABLE}) == {}
     assert list(inodes(folder.parent)) == ["bin"]
 
 
 @pytest.mark.parametrize("name", ["a.table.db", "a.db", ".txt", "-a.table"])
-def test_other_names_are_not_written(folder: Path, name: str) -> None:
+def test_files_with_invalid_names_are_not_written(folder: Path, name: str) -> None:
     assert "is not a valid name for a shared file" in problems(Writer(folder), {name: TABLE})[name]
     assert not inodes(folder)
     assert sorted(inodes(folder.parent)) == ["bin", "shared"]
 
 
-def test_only_a_pattern_file_replaces_the_table_changed(folder: Path) -> None:
+def test_only_pattern_file_updates_rewrite_the_change_marker_table(folder: Path) -> None:
     writer = Writer(folder)
     problems(writer, {"a.table": TABLE, "b.regexp": TABLE})
     first = inodes(folder)
@@ -148,7 +150,7 @@ def test_edits_on_the_host_are_undone_and_a_removed_file_stays(folder: Path) -> 
         ("-xP", "local/unix/alias_maps = hash:{0}/shared/a.table"),
     ],
 )
-def test_nothing_is_written_while_postfix_takes_commands_from_the_folder(
+def test_writes_are_refused_while_postfix_reads_privileged_maps_from_the_folder(
     folder: Path, tools: Path, option: str, line: str
 ) -> None:
     writer, settings = Writer(folder), tools / f"postconf{option}"

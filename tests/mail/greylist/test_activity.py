@@ -17,7 +17,7 @@ def mail(sender: str | bytes, client: str = "192.0.2.1") -> Mail:
     return Mail(client, None, sender, "ann@example.org", None)
 
 
-def test_rates_are_of_complete_seconds_and_expire() -> None:
+def test_rates_cover_only_complete_seconds_and_expire() -> None:
     activity = Activity(iter([10.1, 10.9, 12.5, 13.0, 13.5, 1000]).__next__)
     for verdict in (NEW, PASSED, NEW, NEW):
         activity.add(mail("a@example.net"), verdict)
@@ -27,7 +27,7 @@ def test_rates_are_of_complete_seconds_and_expire() -> None:
     assert activity.counts() == {("defer", "new", False): 3, ("pass", "waited", False): 1}
 
 
-def test_a_pass_at_a_member_with_another_clock_ends_the_wait() -> None:
+def test_pass_on_another_node_clears_a_waiting_sender_despite_clock_skew() -> None:
     here, there = Activity(iter([5000, 5001, 5002, 5100]).__next__), Activity(iter([50, 100]).__next__)
     for sender in ("a@example.net", "b@example.net", "b@example.net"):
         here.add(mail(sender), NEW)
@@ -36,7 +36,7 @@ def test_a_pass_at_a_member_with_another_clock_ends_the_wait() -> None:
     assert (row["sender"], row["node"], row["age"], row["seconds_left"]) == ("b@example.net", "mx1", 98, 202)
 
 
-def test_mail_does_not_wait_again_when_its_pass_is_forgotten() -> None:
+def test_sender_is_not_listed_as_waiting_after_its_pass_is_evicted() -> None:
     activity = Activity()
     activity.add(mail("a@example.net"), NEW)
     for sender in ["a@example.net", *["b@example.net"] * greylist_activity.ACTIVITY_PASSES]:
@@ -44,7 +44,7 @@ def test_mail_does_not_wait_again_when_its_pass_is_forgotten() -> None:
     assert waiting_senders({"mx1": activity.latest()}) == []
 
 
-def test_any_sender_can_be_sent_and_read() -> None:
+def test_unusual_senders_are_serialized_as_bounded_printable_text() -> None:
     activity = Activity()
     for sender in (b"\xff@x", "\udcfe@x", "\u202emoc@x", "a" * 9000, ""):
         activity.add(mail(sender), NEW)
@@ -53,7 +53,7 @@ def test_any_sender_can_be_sent_and_read() -> None:
     assert all(row["sender"].isprintable() and len(row["sender"]) < 2000 for row in rows)
 
 
-def test_a_list_that_is_cut_says_how_far_back_it_is_complete() -> None:
+def test_truncated_list_reports_the_time_span_that_it_covers() -> None:
     activity = Activity(itertools.count().__next__)
     spans = []
     for _ in range(2):

@@ -44,7 +44,7 @@ NETWORKS = st.builds(
 
 @given(*map(st.sampled_from, (envelope.SETTINGS, envelope.CLIENTS, envelope.NAMES)), VALUES, VALUES, VALUES)
 @example(envelope.SETTINGS[-1], b"192.0.2.7", b"", b"1." * 120 + b"@b", b"1." * 120 + b"@b", b"")
-def test_every_mail_is_greylisted_for_little_work(
+def test_arbitrary_envelope_is_greylisted_with_bounded_work(
     settings: dict, client: bytes, name: bytes, sender: bytes, recipient: bytes, helo: bytes
 ) -> None:
     envelope.greylisted(settings, client, name, sender, recipient, helo)
@@ -53,18 +53,18 @@ def test_every_mail_is_greylisted_for_little_work(
 @pytest.mark.parametrize(
     "domain", ["\ufdfa\ufdfa\ufdfa." * 62, ".".join([envelope.IDEOGRAPHS.replace(".", "")] * 4)], ids=len
 )
-def test_a_domain_that_grows_in_ascii_is_greylisted(domain: str) -> None:
+def test_domain_that_expands_under_idna_is_greylisted(domain: str) -> None:
     address = f"a@{domain}".encode()
     envelope.greylisted({}, b"192.0.2.7", b"mx.example.net", address, address, b"")
 
 
 @given(st.binary(min_size=7, max_size=60))
-def test_every_domain_has_a_result_for_little_work(data: bytes) -> None:
+def test_arbitrary_dns_answers_are_evaluated_with_bounded_work(data: bytes) -> None:
     answers.run(data)
 
 
 @given(st.data(), st.sampled_from(sorted(RECORDS)), NAMES, st.integers(0, 3_600))
-def test_answers_are_read_as_dnspython_wrote_them(data: st.DataObject, kind: str, alias: str, ttl: int) -> None:
+def test_dns_parser_reads_answers_encoded_by_dnspython(data: st.DataObject, kind: str, alias: str, ttl: int) -> None:
     question = wire.to_question(b"id", "shop.example", kind)
     response = dns.message.make_response(dns.message.from_wire(question))
     records = dns.rrset.from_text(alias, 3_600, "IN", kind, *data.draw(st.lists(RECORDS[kind], min_size=1, max_size=9)))
@@ -83,7 +83,7 @@ def test_answers_are_read_as_dnspython_wrote_them(data: st.DataObject, kind: str
 @given(
     st.lists(NETWORKS, max_size=5), st.sampled_from(["192.0.2.7", "192.0.3.9", "10.0.0.1", "2001:db8::", "2001:db8::7"])
 )
-def test_leaving_out_other_networks_changes_no_result(terms: list[str], client: str) -> None:
+def test_skipping_unrelated_networks_does_not_change_the_spf_result(terms: list[str], client: str) -> None:
     zone = [("TXT", " ".join(["v=spf1", *terms])), ("AAAA", "3001::1"), ("AAAA", "2001:db8::1")]
     zone += [("A", each) for each in ("203.0.113.1", "192.0.2.1", "192.0.2.7")]
 

@@ -60,7 +60,7 @@ WAYS = pytest.mark.parametrize("how", ["check", "acheck", "submit"])
 
 
 @WAYS
-def test_a_triplet_waits_then_passes(host: LocalHost, greylist: Greylist, how: str) -> None:
+def test_triplet_is_deferred_until_the_delay_has_elapsed(host: LocalHost, greylist: Greylist, how: str) -> None:
     assert ask(greylist, how, **MAIL) == Verdict(
         action="defer", reason="new", seconds_left=180, text="Greylisted, retry in 180 s"
     )
@@ -86,7 +86,7 @@ def test_a_retry_from_the_same_network_with_another_batv_tag_is_the_same_triplet
 
 
 @pytest.mark.parametrize(("sender", "reason"), [("a@example.net", "known"), ("", "new"), ("<>", "new")])
-def test_only_a_null_senders_life_is_not_extended(
+def test_mail_extends_the_record_lifetime_except_for_the_null_sender(
     host: LocalHost, greylist: Greylist, sender: str, reason: str
 ) -> None:
     mail = {**MAIL, "sender": sender}
@@ -110,7 +110,7 @@ def test_invalid_addresses_are_rejected_before_anything_is_submitted(
 
 
 @WAYS
-def test_a_repetition_in_a_transaction_gets_the_same_verdict_and_counts_once(
+def test_repeated_check_in_a_transaction_gets_the_same_verdict_and_counts_once(
     host: LocalHost, greylist: Greylist, how: str
 ) -> None:
     greylist.check(**MAIL)
@@ -123,7 +123,7 @@ def test_a_repetition_in_a_transaction_gets_the_same_verdict_and_counts_once(
     assert ask(greylist, how, **MAIL, instance="4711.2").reason == "known"
 
 
-def test_a_message_gets_one_header(host: LocalHost, greylist: Greylist) -> None:
+def test_header_is_added_once_per_message(host: LocalHost, greylist: Greylist) -> None:
     recipients = ["b@example.org", "c@example.org", "d@example.org"]
     for recipient in recipients:
         greylist.check(**{**MAIL, "recipient": recipient})
@@ -134,7 +134,7 @@ def test_a_message_gets_one_header(host: LocalHost, greylist: Greylist) -> None:
     assert [verdict.header is not None for verdict in verdicts] == [True, False, False, True]
 
 
-def test_stored_instances_are_bounded(host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_header_cache_is_bounded(host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(verdicts, "INSTANCES_KEPT", 10)
     for number in range(50):
         mail = {**MAIL, "recipient": f"b@example{number}.org"}
@@ -144,7 +144,7 @@ def test_stored_instances_are_bounded(host: LocalHost, greylist: Greylist, monke
     assert len(greylist._decider.verdicts._headers) == 10
 
 
-def test_the_header_text_is_a_setting(host: LocalHost, greylist: Greylist) -> None:
+def test_header_text_is_configurable(host: LocalHost, greylist: Greylist) -> None:
     greylist.configure({"header": "%h held it for %s s"})
     greylist.check(**MAIL)
     host.now += DELAY
@@ -176,7 +176,7 @@ def test_in_training_all_mail_passes_and_deferrals_are_reported_and_counted(
 
 @WAYS
 @pytest.mark.parametrize("error", [Unavailable("no quorum"), OutcomeUnknown("who knows"), StorageFailed("disk")])
-def test_without_the_cluster_on_unavailable_applies(
+def test_cluster_errors_fall_back_to_the_on_unavailable_setting(
     host: LocalHost, greylist: Greylist, how: str, error: RaftclusterError
 ) -> None:
     host.failure = error
@@ -200,14 +200,14 @@ def test_checks_of_a_closed_node_are_degraded(host: LocalHost, greylist: Greylis
 
 
 @WAYS
-def test_an_error_of_the_caller_is_raised(host: LocalHost, greylist: Greylist, how: str) -> None:
+def test_refusal_is_raised_to_the_caller(host: LocalHost, greylist: Greylist, how: str) -> None:
     host.failure = Refusal("the caller may not use this node")
     with pytest.raises(Refusal):
         ask(greylist, how, **MAIL)
 
 
 @pytest.mark.parametrize("how", ["check", "acheck"])
-def test_a_caller_does_not_wait_for_a_node_that_hangs(
+def test_check_returns_a_degraded_verdict_when_the_node_hangs(
     host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     greylist.configure({"on_unavailable": "defer"})
@@ -217,7 +217,7 @@ def test_a_caller_does_not_wait_for_a_node_that_hangs(
     assert (verdict.action, verdict.reason, verdict.degraded) == ("defer", OutcomeUnknown("").code, True)
 
 
-def test_the_tick_thread_must_not_wait_for_a_check(host: LocalHost) -> None:
+def test_blocking_check_on_the_tick_thread_is_rejected(host: LocalHost) -> None:
     with pytest.raises(Rejected, match="must not wait"):
         Greylist(host, is_tick_thread=lambda: True).check(**MAIL)
     assert host.proposals == 0
@@ -237,7 +237,7 @@ def test_stored_degraded_triplets_are_bounded(
 # --- `ack = early`, of earlier versions
 
 
-def test_early_answers_are_accepted_and_mean_commit(host: LocalHost, greylist: Greylist) -> None:
+def test_legacy_setting_ack_early_is_accepted_and_behaves_like_commit(host: LocalHost, greylist: Greylist) -> None:
     greylist.configure({"ack": "early"})
     assert greylist.settings().ack == "early"
     assert greylist.check(**MAIL).reason == "new"
@@ -265,7 +265,7 @@ def test_a_check_with_the_flag_answered_counts_as_deferred(host: LocalHost, grey
 
 
 @WAYS
-def test_no_check_is_decided_under_settings_that_were_replaced(host: LocalHost, how: str) -> None:
+def test_check_uses_settings_changed_by_another_node(host: LocalHost, how: str) -> None:
     here, there = Greylist(host), Greylist(host)
     ask(here, how, **MAIL)
     there.configure({"network4": 32, "delay": 300})
@@ -277,7 +277,7 @@ def test_no_check_is_decided_under_settings_that_were_replaced(host: LocalHost, 
     assert here.known_settings.delay == 300
 
 
-def test_a_repetition_after_a_change_of_settings_is_the_same_operation(host: LocalHost) -> None:
+def test_repeated_check_is_idempotent_across_a_settings_change(host: LocalHost) -> None:
     here, there = Greylist(host), Greylist(host)
     here.check(**MAIL)
     host.now += DELAY
@@ -303,7 +303,7 @@ def test_settings_are_read_and_changed(greylist: Greylist) -> None:
         greylist.configure({})
 
 
-def test_a_short_delay_needs_a_feature_once_the_greylist_is_used(
+def test_short_delay_requests_a_feature_flag_on_a_used_greylist(
     host: LocalHost, caplog: pytest.LogCaptureFixture
 ) -> None:
     requested: list[str] = []
@@ -323,7 +323,7 @@ def test_a_short_delay_needs_a_feature_once_the_greylist_is_used(
     assert greylist.settings().delay == 5
 
 
-def test_a_setting_of_a_later_version_needs_its_own_feature(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_newer_setting_requests_its_feature_flag(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(FEATURES.feature_of, "greylist setting training", "raftcluster.greylist-training")
     requested: list[str] = []
     greylist = Greylist(host, enable_feature=requested.append)
@@ -397,7 +397,7 @@ def test_explain_predicts_the_verdict(host: LocalHost, greylist: Greylist) -> No
         assert told == (explanation["action"], explanation["rule"], explanation["seconds_left"])
 
 
-def test_stats(host: LocalHost, greylist: Greylist) -> None:
+def test_stats_count_records_clients_and_verdicts(host: LocalHost, greylist: Greylist) -> None:
     greylist.check(**MAIL)
     host.now += DELAY
     greylist.check(**MAIL)

@@ -73,7 +73,7 @@ def counted(greylist: Greylist) -> int:
     return sum(each["deferred"] + each["passed"] for each in greylist.stats()["nodes"].values())
 
 
-def test_verdicts_have_the_order_of_their_mails(host: BatchHost, check: Check) -> None:
+def test_verdicts_are_returned_in_input_order(host: BatchHost, check: Check) -> None:
     logged: list[tuple[Mail, Verdict, str]] = []
     greylist = Greylist(host, on_decided=lambda *each: logged.append(each))
     greylist.lists.add("allow", "client", "198.51.100.0/24")
@@ -99,7 +99,9 @@ def test_verdicts_have_the_order_of_their_mails(host: BatchHost, check: Check) -
     assert check(greylist, []) == []
 
 
-def test_a_repetition_counts_once_whichever_way_it_comes(host: BatchHost, greylist: Greylist, check: Check) -> None:
+def test_repeated_check_counts_once_across_batch_and_single_calls(
+    host: BatchHost, greylist: Greylist, check: Check
+) -> None:
     first, second = mail("a", instance="1"), mail("a", instance="1", recipient="c@example.org")
     verdicts = check(greylist, [first, second, first])
     host.now += DELAY
@@ -118,7 +120,7 @@ def test_one_recipient_of_a_message_gets_the_header(host: BatchHost, greylist: G
     assert [bool(each.header) for each in verdicts] == [True, False]
 
 
-def test_each_deferral_has_the_text_and_the_wait_of_its_mail(greylist: Greylist) -> None:
+def test_each_deferral_in_a_batch_has_its_own_text_and_delay(greylist: Greylist) -> None:
     greylist.configure({"text": "%r: %s"})
     mails = [mail("a"), mail("b", recipient="b@example.com"), mail("c", client_name="dsl-1.example.net")]
     verdicts = greylist.check_many(mails)
@@ -137,7 +139,9 @@ BAD = [
 
 
 @pytest.mark.parametrize(("bad", "subject"), BAD)
-def test_a_bad_mail_is_named_and_none_is_checked(greylist: Greylist, check: Check, bad: Any, subject: str) -> None:
+def test_invalid_mail_rejects_the_whole_batch_with_its_index(
+    greylist: Greylist, check: Check, bad: Any, subject: str
+) -> None:
     with pytest.raises(Rejected, match=r"^mails\[2\]: ") as raised:
         check(greylist, [mail("a"), mail("b", authenticated=True), bad])
     assert raised.value.subject == subject
@@ -146,7 +150,7 @@ def test_a_bad_mail_is_named_and_none_is_checked(greylist: Greylist, check: Chec
 
 
 @pytest.mark.parametrize("bad", [each for each, _ in BAD] + [mail("x", client=None), mail("x", client_name=5)])
-def test_a_bad_mail_is_named_on_a_node_with_a_name_server(host: BatchHost, bad: Any) -> None:
+def test_invalid_mail_is_rejected_with_its_index_when_dns_is_enabled(host: BatchHost, bad: Any) -> None:
     greylist = Greylist(host, nameservers=Nameservers.of("127.0.0.1"))  # No mail is checked, so it is never asked.
     try:
         with pytest.raises(Rejected, match=r"^mails\[0\]: "):
@@ -155,12 +159,12 @@ def test_a_bad_mail_is_named_on_a_node_with_a_name_server(host: BatchHost, bad: 
         greylist.close()
 
 
-def test_one_mail_is_no_list(greylist: Greylist, check: Check) -> None:
+def test_single_mail_instead_of_a_list_is_rejected(greylist: Greylist, check: Check) -> None:
     with pytest.raises(Rejected, match="give a list of Mail"):
         check(greylist, mail("a"))
 
 
-def test_submit_many_answers_each_place_once_and_checks_the_good_mails(host: BatchHost) -> None:
+def test_submit_many_answers_each_index_once_despite_invalid_mails(host: BatchHost) -> None:
     logged: list[Mail] = []
     answers: list[tuple[int, Any]] = []
     greylist = Greylist(host, on_decided=lambda mail, *_: logged.append(mail))
@@ -172,7 +176,9 @@ def test_submit_many_answers_each_place_once_and_checks_the_good_mails(host: Bat
 
 
 @pytest.mark.parametrize("policy", ["pass", "defer"])
-def test_in_an_outage_each_mail_is_degraded(host: BatchHost, greylist: Greylist, check: Check, policy: Any) -> None:
+def test_outage_gives_each_non_exempt_mail_a_degraded_verdict(
+    host: BatchHost, greylist: Greylist, check: Check, policy: Any
+) -> None:
     greylist.configure({"on_unavailable": policy})
     host.failure = Unavailable("no quorum")
     verdicts = check(greylist, [mail("a"), mail("b", authenticated=True), mail("c")])
@@ -180,7 +186,7 @@ def test_in_an_outage_each_mail_is_degraded(host: BatchHost, greylist: Greylist,
     assert greylist.stats()["degraded"][policy] == 2
 
 
-def test_what_the_node_decided_alone_counts_in_the_next_batch(host: BatchHost) -> None:
+def test_local_decision_from_an_outage_counts_in_the_next_batch(host: BatchHost) -> None:
     greylist = Greylist(host, MemoryRows())
     try:
         greylist.configure({"on_unavailable": "local"})
@@ -195,7 +201,7 @@ def test_what_the_node_decided_alone_counts_in_the_next_batch(host: BatchHost) -
         greylist.close()
 
 
-def test_a_node_that_hangs_leaves_no_mail_without_a_verdict(
+def test_every_mail_gets_a_verdict_when_the_node_hangs(
     host: BatchHost, greylist: Greylist, check: Callable[..., list[Verdict]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftcluster.mail.greylist.stages.overdue.GRACE_SECONDS", 0.0)
@@ -205,14 +211,14 @@ def test_a_node_that_hangs_leaves_no_mail_without_a_verdict(
     assert verdicts[0].degraded
 
 
-def test_settings_that_change_within_a_batch_decide_about_the_rest(host: BatchHost, greylist: Greylist) -> None:
+def test_settings_change_within_a_batch_applies_to_the_remaining_mails(host: BatchHost, greylist: Greylist) -> None:
     host.between = lambda at: at or Greylist(host).configure({"delay": 600})
     verdicts = greylist.check_many([mail(name, instance=name) for name in "abc"])
     assert [(each.reason, each.seconds_left) for each in verdicts] == [("new", 180), ("new", 600), ("new", 600)]
     assert counted(greylist) == 3
 
 
-def test_single_checks_of_one_turn_share_a_batch(host: BatchHost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_checks_submitted_in_one_loop_iteration_share_a_batch(host: BatchHost, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.mail.greylist.stages.collector.STEP_SECONDS", 1e12)
     soon: list[Callable[[], None]] = []
     answers: list[str] = []
@@ -233,7 +239,7 @@ def test_single_checks_of_one_turn_share_a_batch(host: BatchHost, monkeypatch: p
     assert answers == ["new"] * 3
 
 
-def test_a_callback_can_submit_the_next_of_two_hundred_exempt_mails(greylist: Greylist) -> None:
+def test_chained_submits_from_callbacks_do_not_overflow_the_stack(greylist: Greylist) -> None:
     reasons = []
 
     def on_verdict(verdict: Verdict, _: object) -> None:
@@ -245,13 +251,15 @@ def test_a_callback_can_submit_the_next_of_two_hundred_exempt_mails(greylist: Gr
     assert reasons == ["role"] * 200
 
 
-def test_the_callback_of_an_exempt_mail_can_end_its_callers_thread(greylist: Greylist) -> None:
+def test_system_exit_in_the_callback_of_an_exempt_mail_reaches_the_caller(greylist: Greylist) -> None:
     exempt = {"client": "192.0.2.7", "sender": "", "recipient": "abuse@example.org"}
     with ThreadPoolExecutor(1) as threads:
         assert isinstance(threads.submit(greylist.submit, lambda *_: sys.exit(3), **exempt).exception(), SystemExit)
 
 
-def test_a_list_is_decided_alone_as_a_whole(host: BatchHost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreplicated_batch_larger_than_the_queue_limit_is_fully_decided(
+    host: BatchHost, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("raftcluster.mail.greylist.local.decisions.WAITING_MAX", 1)
     with closing(Greylist(host, MemoryRows())) as greylist:
         greylist.configure({"replicate": False})
@@ -259,7 +267,7 @@ def test_a_list_is_decided_alone_as_a_whole(host: BatchHost, monkeypatch: pytest
     assert set(reasons(verdicts)) == {"new"}
 
 
-def test_the_mails_of_a_list_are_decided_in_its_order(host: BatchHost, greylist: Greylist) -> None:
+def test_batch_is_decided_in_input_order(host: BatchHost, greylist: Greylist) -> None:
     greylist.configure({"exempt_roles": False})
     role = mail("a", recipient="postmaster@example.org")
     greylist.check_many([role])
@@ -267,12 +275,14 @@ def test_the_mails_of_a_list_are_decided_in_its_order(host: BatchHost, greylist:
     assert reasons(greylist.check_many([role, mail("a")])) == ["waited", "sender"]
 
 
-def test_a_setting_of_another_node_exempts_mail_after_a_second(host: BatchHost, greylist: Greylist) -> None:
+def test_exemption_configured_on_another_node_applies_after_the_cache_expires(
+    host: BatchHost, greylist: Greylist
+) -> None:
     assert reasons(greylist.check_many([mail("a")])) == ["new"]
     Greylist(host).configure({"recipients": "opted-in"})
     eventually(lambda: greylist._settings.due)
     assert reasons(greylist.check_many([mail("b")])) == ["not-opted-in"]
 
 
-def test_mail_has_the_annotations_of_its_fields() -> None:
+def test_mail_annotations_match_its_fields() -> None:
     assert tuple(Mail.__annotations__) == Mail._fields

@@ -56,7 +56,7 @@ def earn(greylist: Greylist, host: LocalHost, passes: int, apart: int = HOUR, fi
         host.now += apart - DELAY
 
 
-def test_a_client_passes_at_once_after_five_passes(host: LocalHost, greylist: Greylist) -> None:
+def test_client_is_auto_allowed_after_five_passes(host: LocalHost, greylist: Greylist) -> None:
     earn(greylist, host, 5)
     verdict = greylist.check(**mail(100, "192.0.2.200"))
     assert (verdict.action, verdict.reason, verdict.header) == ("pass", "client", None)
@@ -66,7 +66,7 @@ def test_a_client_passes_at_once_after_five_passes(host: LocalHost, greylist: Gr
     assert stats["nodes"]["node-1"] == {"deferred": 6, "passed": 6, "first_passes": 5, "client_passes": 1}
 
 
-def test_one_pass_an_hour_counts(host: LocalHost, greylist: Greylist) -> None:
+def test_at_most_one_pass_per_hour_counts_toward_auto_allow(host: LocalHost, greylist: Greylist) -> None:
     earn(greylist, host, 9, apart=HOUR // 2)  # at 0, 1, 2, 3 and 4 hours
     assert greylist.check(**mail(100)).reason == "client"
     other = read_client(host.tables["greylist"], NETWORK)
@@ -74,7 +74,7 @@ def test_one_pass_an_hour_counts(host: LocalHost, greylist: Greylist) -> None:
     assert other.passes == 5
 
 
-def test_later_passes_of_a_triplet_do_not_count(host: LocalHost, greylist: Greylist) -> None:
+def test_repeated_passes_of_a_triplet_do_not_count_toward_auto_allow(host: LocalHost, greylist: Greylist) -> None:
     earn(greylist, host, 1)
     for _ in range(10):
         host.now += HOUR
@@ -82,7 +82,7 @@ def test_later_passes_of_a_triplet_do_not_count(host: LocalHost, greylist: Greyl
     assert greylist.explain(**mail(0))["client"]["passes"] == 1
 
 
-def test_an_allowed_client_expires_one_life_after_its_last_mail(host: LocalHost, greylist: Greylist) -> None:
+def test_allowed_client_expires_one_lifetime_after_its_last_mail(host: LocalHost, greylist: Greylist) -> None:
     earn(greylist, host, 5)
     greylist.check(**mail(99))
     for number in range(3):
@@ -108,7 +108,7 @@ def test_expired_clients_are_deleted_from_all_tables(host: LocalHost, greylist: 
     assert (stats["records"], stats["clients"], stats["allowed_clients"]) == (0, 0, 0)
 
 
-def test_auto_allow_is_a_setting(host: LocalHost, greylist: Greylist) -> None:
+def test_auto_allow_threshold_is_configurable(host: LocalHost, greylist: Greylist) -> None:
     greylist.configure({"auto_allow": 2})
     earn(greylist, host, 2)
     assert greylist.check(**mail(100)).reason == "client"
@@ -121,9 +121,7 @@ def test_auto_allow_is_a_setting(host: LocalHost, greylist: Greylist) -> None:
     assert greylist.check(**mail(103)).reason == "client", "the first check after a change of settings knows it, too"
 
 
-def test_after_a_lower_auto_allow_a_client_is_allowed_with_its_next_counted_pass(
-    host: LocalHost, greylist: Greylist
-) -> None:
+def test_lowered_threshold_allows_a_client_at_its_next_counted_pass(host: LocalHost, greylist: Greylist) -> None:
     earn(greylist, host, 5)
     greylist.configure({"auto_allow": 10})
     assert greylist.check(**mail(100)).reason == "new", "so the node believes it no more"
@@ -133,7 +131,7 @@ def test_after_a_lower_auto_allow_a_client_is_allowed_with_its_next_counted_pass
     assert len(host.tables["greylist"].rows[ALLOWED]) == 1
 
 
-def test_a_greylist_entry_goes_before_an_allowed_client(host: LocalHost, greylist: Greylist) -> None:
+def test_greylist_entry_overrides_auto_allow(host: LocalHost, greylist: Greylist) -> None:
     earn(greylist, host, 5)
     greylist.lists.add("greylist", "client", "192.0.2.0/24")
     assert greylist.check(**mail(100)).reason == "new"
@@ -157,7 +155,7 @@ def test_explain_shows_an_allowed_client(host: LocalHost, greylist: Greylist) ->
     ("entry", "rule"),
     [(("allow", "sender", "s1x@example.net"), "allowed"), (("opt-out", "recipient", "b@example.org"), "opted-out")],
 )
-def test_explain_looks_at_the_lists(greylist: Greylist, entry: tuple[str, str, str], rule: str) -> None:
+def test_explain_reports_the_matching_list_entry(greylist: Greylist, entry: tuple[str, str, str], rule: str) -> None:
     greylist.lists.add(*entry)
     told = greylist.explain(**mail(1))
     assert (told["action"], told["rule"], told["seconds_left"]) == ("pass", rule, 0)
@@ -165,7 +163,7 @@ def test_explain_looks_at_the_lists(greylist: Greylist, entry: tuple[str, str, s
     assert greylist.check(**mail(1)).reason == rule
 
 
-def test_explain_in_training(greylist: Greylist) -> None:
+def test_explain_reports_a_pass_in_training_mode(greylist: Greylist) -> None:
     greylist.configure({"training": True})
     told = greylist.explain(**mail(1))
     assert (told["action"], told["rule"], told["seconds_left"]) == ("pass", "new", 180)
@@ -181,7 +179,7 @@ def test_clients_are_allowed_under_privacy_without_a_stored_network(host: LocalH
     assert greylist.check(**mail(101)).reason == "client"
 
 
-def test_other_nodes_learn_of_allowed_clients_and_drop_wrong_ones(host: LocalHost, greylist: Greylist) -> None:
+def test_other_nodes_pick_up_allowed_clients_and_drop_expired_ones(host: LocalHost, greylist: Greylist) -> None:
     other = Greylist(host)
     assert other.check(**mail(50, "198.51.100.1")).reason == "new"
     earn(greylist, host, 5)
@@ -193,7 +191,7 @@ def test_other_nodes_learn_of_allowed_clients_and_drop_wrong_ones(host: LocalHos
     assert other.check(**mail(101)).reason == "waited"
 
 
-def test_a_node_that_cannot_read_keeps_its_allowed_clients(
+def test_allowed_client_cache_survives_a_failed_refresh(
     host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     earn(greylist, host, 5)
@@ -214,7 +212,7 @@ def test_a_restarted_node_reads_allowed_clients_before_its_first_check(host: Loc
     assert Greylist(host).check(**mail(100)).reason == "client"
 
 
-def test_all_pages_are_read(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_refresh_reads_all_pages_of_allowed_clients(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
     tables = host.tables["greylist"]
     for number in range(2_500):
         assert clients.count(tables, client_key(b"%d" % number), b"%d" % number, host.now, LIFE, 1) is not None
@@ -239,7 +237,7 @@ def test_allowed_clients_are_bounded(host: LocalHost, monkeypatch: pytest.Monkey
     assert len(tables.rows[ALLOWED]) == 3
 
 
-def test_a_check_of_an_unknown_client_does_not_read_the_client(
+def test_check_of_an_unknown_client_does_not_read_the_clients_table(
     host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The check reads only its triplet, its correspondent and its sender.
@@ -274,7 +272,7 @@ CLIENT = st.builds(
 
 
 @given(CLIENT)
-def test_a_row_is_read_back_and_is_sound(client: ClientRecord) -> None:
+def test_client_record_round_trips_and_inspection_detects_damage(client: ClientRecord) -> None:
     assert ClientRecord.unpack(client.pack()) == client
     inspect_client(client_key(NETWORK), client.pack())
     with pytest.raises(ValueError):

@@ -118,11 +118,13 @@ def reason(greylist: Greylist, how: str = "check", **changes: Any) -> str:
         ({"sender": "a@google.com"}, "new"),
     ],
 )
-def test_roles_and_providers_pass_at_once(greylist: Greylist, mail: dict[str, str], expected: str) -> None:
+def test_role_recipients_and_known_providers_are_exempt(
+    greylist: Greylist, mail: dict[str, str], expected: str
+) -> None:
     assert reason(greylist, **mail) == expected
 
 
-def test_built_in_exemptions_are_switched_off_all_or_singly(greylist: Greylist) -> None:
+def test_built_in_exemptions_can_be_disabled_globally_or_per_provider(greylist: Greylist) -> None:
     greylist.lists.add("greylist", "client-name", "amazonses.com")
     assert reason(greylist, client_name="a8-31.smtp-out.amazonses.com", sender="c@x.example") == "new"
     greylist.configure({"exempt_providers": False, "exempt_roles": False})
@@ -134,7 +136,9 @@ def test_each_provider_has_two_credited_sources() -> None:
     assert all(len(set(each["sources"]) & set(file["sources"])) >= 2 for each in file["providers"].values())
 
 
-def test_renewal_follows_the_records_and_loses_nothing_to_a_broken_one(server: NameServer, greylist: Greylist) -> None:
+def test_renewal_updates_provider_ranges_and_keeps_those_of_an_invalid_spf_record(
+    server: NameServer, greylist: Greylist
+) -> None:
     def ranges() -> set[str]:
         return {each["pattern"] for each in greylist.lists.show()["entries"]}
 
@@ -164,7 +168,7 @@ MODES = [{"replicate": True}, {"replicate": False}, {"privacy": True}, {"trainin
 
 
 @pytest.mark.parametrize("mode", MODES, ids=str)
-def test_the_hosts_of_a_record_share_one_wait(
+def test_hosts_in_one_spf_record_share_one_delay(
     server: NameServer, host: LocalHost, greylist: Greylist, ask: Ask, mode: dict[str, bool]
 ) -> None:
     greylist.configure(mode)
@@ -179,7 +183,7 @@ def test_the_hosts_of_a_record_share_one_wait(
         assert [(each["deferred"], each["passed"]) for each in greylist.stats()["nodes"].values()] == [(3, 1)]
 
 
-def test_a_node_without_a_quorum_knows_pools(
+def test_spf_pools_work_without_a_quorum(
     server: NameServer, host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def propose(*_: Any, **__: Any) -> None:
@@ -206,7 +210,7 @@ def test_a_node_without_a_quorum_knows_pools(
         (POOL, "unknown", "bl.example"),
     ],
 )
-def test_bots_gain_nothing_by_a_record_of_their_own(
+def test_spf_pass_does_not_exempt_or_pool_suspicious_clients(
     server: NameServer, host: LocalHost, greylist: Greylist, spf: str, terms: str, name: str, dnsbl: str
 ) -> None:
     greylist.configure({"spf": spf, "dnsbl": dnsbl})
@@ -217,14 +221,16 @@ def test_bots_gain_nothing_by_a_record_of_their_own(
         host.now += DELAY
 
 
-def test_rented_hosts_with_generated_names_are_a_pool(server: NameServer, host: LocalHost, greylist: Greylist) -> None:
+def test_cloud_hosts_with_generated_names_are_pooled_by_spf(
+    server: NameServer, host: LocalHost, greylist: Greylist
+) -> None:
     server.spf("shop.example", "ip4:192.0.2.7 ip4:198.51.100.7 -all")
     assert reason(greylist, client_name="ec2-192-0-2-7.eu-west-1.compute.amazonaws.com") == "new"
     host.now += DELAY
     assert reason(greylist, client="198.51.100.7", client_name="static.7.100.51.198.clients.hoster.example") == "waited"
 
 
-def test_a_late_answer_still_serves_the_retry(server: NameServer, host: LocalHost, greylist: Greylist) -> None:
+def test_late_dns_answer_is_used_for_the_retry(server: NameServer, host: LocalHost, greylist: Greylist) -> None:
     server.spf("shop.example", POOL)
     server.awake.clear()
     assert greylist.check(**MAIL, deadline=0.05).reason == "new"
@@ -240,7 +246,7 @@ def test_a_late_answer_still_serves_the_retry(server: NameServer, host: LocalHos
 
 
 @pytest.mark.parametrize("mode", MODES, ids=str)
-def test_exempt_mail_leaves_no_wait_behind(
+def test_spf_exempt_mail_is_recorded_as_known_without_a_deferral(
     server: NameServer, host: LocalHost, greylist: Greylist, mode: dict[str, bool]
 ) -> None:
     greylist.configure({"spf": "exempt", **mode})
@@ -251,7 +257,7 @@ def test_exempt_mail_leaves_no_wait_behind(
     assert not any(each["deferred"] for each in greylist.stats()["nodes"].values())
 
 
-def test_the_ranges_of_a_provider_are_exempt_but_not_those_of_its_customer(server: NameServer, ask: Ask) -> None:
+def test_included_provider_ranges_are_exempt_but_the_domains_own_ranges_are_not(server: NameServer, ask: Ask) -> None:
     server.spf("shop.example", "include:sendgrid.net ip4:198.51.100.0/24 -all")
     server.spf("sendgrid.net", "ip4:192.0.2.0/24 ~all")
     assert ask(client="198.51.100.1", sender="c@shop.example") == "new"
@@ -278,7 +284,7 @@ def test_the_ranges_of_a_provider_are_exempt_but_not_those_of_its_customer(serve
         ("ip4:what", "new"),
     ],
 )
-def test_only_a_record_that_names_the_client_exempts(
+def test_spf_exempts_only_explicitly_listed_clients(
     server: NameServer, greylist: Greylist, terms: str, expected: str
 ) -> None:
     greylist.configure({"spf": "exempt"})
@@ -300,7 +306,9 @@ def test_only_a_record_that_names_the_client_exempts(
         {"sender": "a@xn--bcher-kva.example", "client": "2001:db8::1%eth0"},
     ],
 )
-def test_spf_takes_addresses_in_every_form(server: NameServer, greylist: Greylist, mail: dict[str, Any]) -> None:
+def test_spf_handles_idn_null_sender_and_ipv6_forms(
+    server: NameServer, greylist: Greylist, mail: dict[str, Any]
+) -> None:
     greylist.configure({"spf": "exempt"})
     server.spf("xn--bcher-kva.example", "ip4:192.0.2.7 ip6:2001:db8::/48 -all")
     assert greylist.check(**MAIL | mail, deadline=60).reason == "spf"
@@ -317,7 +325,9 @@ def test_odd_addresses_are_greylisted_like_others(host: LocalHost, ask: Ask, par
     assert ask(**mail) == "waited"
 
 
-def test_a_greylist_entry_and_skip_spf_go_before_spf(server: NameServer, greylist: Greylist) -> None:
+def test_greylist_entry_or_disabled_skip_spf_overrides_the_spf_exemption(
+    server: NameServer, greylist: Greylist
+) -> None:
     server.spf("shop.example", "ip4:192.0.2.7 -all")
     greylist.configure({"spf": "exempt"})
     greylist.lists.add("greylist", "sender", "c@shop.example")
@@ -327,7 +337,7 @@ def test_a_greylist_entry_and_skip_spf_go_before_spf(server: NameServer, greylis
 
 
 @pytest.mark.parametrize("end", ["-all", "~all"])
-def test_an_allowed_sender_domain_lets_no_forgery_in(
+def test_allowed_sender_domain_does_not_exempt_mail_that_fails_spf(
     server: NameServer, greylist: Greylist, ask: Ask, end: str
 ) -> None:
     server.spf("shop.example", f"ip4:198.51.100.0/24 {end}")
@@ -352,7 +362,7 @@ def test_an_expression_for_other_senders_does_not_affect_the_spf_check(
 
 
 @pytest.mark.parametrize("mode", MODES[:3], ids=str)
-def test_a_forged_correspondent_waits(
+def test_correspondent_that_fails_spf_is_deferred(
     server: NameServer, host: LocalHost, greylist: Greylist, ask: Ask, mode: dict[str, bool]
 ) -> None:
     greylist.configure(mode)
@@ -371,7 +381,7 @@ def test_a_forged_correspondent_waits(
 @pytest.mark.parametrize("mode", [*MODES[:2], {"pools": False}], ids=str)
 @pytest.mark.parametrize("terms", ["ip4:192.0.2.0/24 -all", "exists:%{i}.spf.shop.example -all"])
 @pytest.mark.parametrize("name", ["vaadcmhout01.cable.isp.example", "unknown"])
-def test_a_correspondent_whose_spf_passes_does_not_wait_whatever_its_name(
+def test_correspondent_that_passes_spf_is_exempt_regardless_of_client_name(
     server: NameServer, greylist: Greylist, mode: dict[str, bool], terms: str, name: str
 ) -> None:
     greylist.configure(mode)
@@ -383,21 +393,21 @@ def test_a_correspondent_whose_spf_passes_does_not_wait_whatever_its_name(
     assert reason(greylist, client_name=name, client="203.0.113.1") == "new"
 
 
-def test_hosts_without_ipv6_do_not_spoil_a_record(server: NameServer, greylist: Greylist) -> None:
+def test_mx_hosts_without_ipv6_addresses_do_not_cause_an_spf_error(server: NameServer, greylist: Greylist) -> None:
     server.spf("shop.example", "mx ip6:2001:db8::/48 -all")
     server.add("shop.example", "MX", *(f"10 mx{number}.shop.example." for number in range(10)))
     results = [greylist.explain(**MAIL | {"client": each})["spf"] for each in ("2001:db8::1", "2001:db9::1")]
     assert results == ["pass", "fail"]
 
 
-def test_the_explanation_of_a_failure_is_not_fetched(server: NameServer, greylist: Greylist) -> None:
+def test_spf_exp_modifier_is_not_looked_up(server: NameServer, greylist: Greylist) -> None:
     server.spf("shop.example", "redirect=inner.example")
     server.spf("inner.example", "-all exp=why.example")
     assert greylist.explain(**MAIL)["spf"] == "fail"
     assert server.asked == ["shop.example", "inner.example"]
 
 
-def test_the_largest_records_in_use_are_within_the_limits(server: NameServer, greylist: Greylist) -> None:
+def test_large_realistic_spf_records_are_within_the_limits(server: NameServer, greylist: Greylist) -> None:
     server.spf("shop.example", " ".join(f"include:_netblocks{each}.provider.example" for each in range(9)) + " mx -all")
     for each in range(9):
         server.spf(
@@ -413,7 +423,9 @@ def test_the_largest_records_in_use_are_within_the_limits(server: NameServer, gr
 
 
 @pytest.mark.parametrize(("kind", "count"), [("A", 300), ("TXT", 250)])
-def test_large_answers_end_an_evaluation(server: NameServer, greylist: Greylist, kind: str, count: int) -> None:
+def test_oversized_dns_answers_abort_spf_evaluation(
+    server: NameServer, greylist: Greylist, kind: str, count: int
+) -> None:
     term, first = ("a", "10.9.9.9") if kind == "A" else ("include", '"v=spf1"')
     server.spf("shop.example", " ".join(f"{term}:{each}.shop.example" for each in "abcde"))
     for each in "abc":
@@ -422,7 +434,7 @@ def test_large_answers_end_an_evaluation(server: NameServer, greylist: Greylist,
     assert "d.shop.example" not in server.asked
 
 
-def test_a_forger_gains_nothing_by_its_own_names(server: NameServer, greylist: Greylist) -> None:
+def test_many_forged_ptr_names_still_fail_spf(server: NameServer, greylist: Greylist) -> None:
     server.spf("shop.example", "ptr -all")
     server.add("7.2.0.192.in-addr.arpa", "PTR", *(f"{number}.shop.example." for number in range(50)))
     assert greylist.explain(**MAIL)["spf"] == "fail"
@@ -435,7 +447,7 @@ LONG = "a." * 995 + "a"
     "terms", ["-all", "exists:%{l}.%{h}.spf.shop.example -all", "include:%{l}.%{h}.spf.shop.example -all"]
 )
 @pytest.mark.parametrize("odd", [LONG, "a" * 7_000, "a" * 64, "a..b", "a\x01", "\ud800"], ids=range(6))
-def test_a_forger_gains_nothing_by_an_odd_sender_or_helo(
+def test_malformed_sender_or_helo_does_not_bypass_spf(
     server: NameServer, greylist: Greylist, terms: str, odd: str
 ) -> None:
     server.spf("shop.example", terms)
@@ -444,7 +456,7 @@ def test_a_forger_gains_nothing_by_an_odd_sender_or_helo(
         assert greylist.check(**MAIL | mail, deadline=60).reason == "new"
 
 
-def test_a_long_sender_keeps_the_benefit_of_spf(server: NameServer, greylist: Greylist) -> None:
+def test_very_long_sender_can_still_pass_spf(server: NameServer, greylist: Greylist) -> None:
     greylist.configure({"spf": "exempt"})
     server.spf("shop.example", "exists:%{l}.spf.shop.example ip4:192.0.2.7 -all")
     assert reason(greylist, sender=f"{LONG}@shop.example") == "spf"
@@ -490,7 +502,9 @@ def test_macros_expand_to_a_bounded_length(
 # --- suspicious clients
 
 
-def test_only_suspicious_clients_wait(server: NameServer, host: LocalHost, greylist: Greylist, ask: Ask) -> None:
+def test_suspicious_mode_defers_only_suspicious_clients(
+    server: NameServer, host: LocalHost, greylist: Greylist, ask: Ask
+) -> None:
     greylist.configure({"clients": "suspicious", "dnsbl": "a.example, b.example"})
     server.add("9.2.0.192.b.example", "A", "127.0.0.2")
     server.add("1." + "0." * 23 + "8.b.d.0.1.0.0.2.a.example", "A", "127.0.0.4")
@@ -520,7 +534,7 @@ KEY = "k3y" * 8
         (None, "does not answer"),
     ],
 )
-def test_a_block_list_that_does_not_work_is_an_alarm_until_it_does(
+def test_broken_block_list_raises_an_alarm_until_it_recovers(
     server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch, entries: dict[str, str] | None, words: str
 ) -> None:
     zone = f"{KEY}.bl.example"
@@ -595,7 +609,7 @@ def test_invalid_zones_are_rejected(greylist: Greylist, zones: Any) -> None:
 # --- the cost of DNS
 
 
-def test_mail_that_passes_anyway_asks_nothing(server: NameServer, host: LocalHost, greylist: Greylist) -> None:
+def test_passing_mail_causes_no_dns_queries(server: NameServer, host: LocalHost, greylist: Greylist) -> None:
     server.spf("shop.example", "-all", ttl=0)
     assert reason(greylist) == "new"
     assert server.asked == ["shop.example"] * 2, "the time to live is kept"
@@ -610,7 +624,7 @@ def test_mail_that_passes_anyway_asks_nothing(server: NameServer, host: LocalHos
     assert len(server.asked) == 2
 
 
-def test_a_known_pool_takes_one_command_and_no_other_thread(
+def test_cached_spf_pool_needs_no_lookup_or_second_command(
     server: NameServer, host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server.spf("shop.example", POOL)
@@ -641,7 +655,7 @@ def test_a_deferred_mail_is_packed_again_only_if_spf_passes(
     assert packed == [*senders, "a@shop.example"]
 
 
-def test_mails_that_wait_for_one_answer_rejoin_one_batch_and_hold_up_no_other(
+def test_mails_awaiting_one_dns_answer_resume_as_a_batch_without_blocking_others(
     server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     repetitions = []
@@ -668,7 +682,7 @@ def test_mails_that_wait_for_one_answer_rejoin_one_batch_and_hold_up_no_other(
 
 
 @pytest.mark.parametrize("ttls", [(0, 3600), (3600, 3600), (3600, 0)], ids=str)
-def test_a_repetition_counts_once_whatever_the_cache_has(
+def test_repeated_check_counts_once_regardless_of_the_dns_cache(
     server: NameServer, host: LocalHost, greylist: Greylist, ttls: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server.spf("shop.example", POOL, ttl=ttls[0])
@@ -683,7 +697,7 @@ def test_a_repetition_counts_once_whatever_the_cache_has(
     assert [(each["deferred"], each["passed"]) for each in greylist.stats()["nodes"].values()] == [(1, 1)]
 
 
-def test_compiled_records_end_with_the_first_of_their_answers(
+def test_compiled_spf_record_expires_with_its_shortest_ttl(
     server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server.spf("shop.example", "include:inner.example include:last.example -all")
@@ -697,7 +711,7 @@ def test_compiled_records_end_with_the_first_of_their_answers(
     assert (greylist.explain(**MAIL)["spf"], server.asked[2:]) == ("fail", ["inner.example", "last.example"])
 
 
-def test_compiled_records_are_bounded(server: NameServer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compiled_spf_cache_is_bounded(server: NameServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service, "SPF_COMPILED_BYTES", 4_000)
     client, domains = ip_address(MAIL["client"]), [f"{each}.example" for each in "abcde"]
     facts: SimpleQueue[Any] = SimpleQueue()
@@ -710,7 +724,7 @@ def test_compiled_records_are_bounded(server: NameServer, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize(("ttl", "questions"), [(0, 2), (3600, 1)])
-def test_an_absence_is_kept_no_longer_than_its_zone_says(
+def test_negative_caching_respects_the_zones_ttl(
     server: NameServer, greylist: Greylist, ttl: int, questions: int
 ) -> None:
     server.absent_ttl = ttl
@@ -718,7 +732,7 @@ def test_an_absence_is_kept_no_longer_than_its_zone_says(
     assert server.asked == ["shop.example"] * questions
 
 
-def test_the_cache_saves_questions_and_is_bounded(server: NameServer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dns_cache_deduplicates_queries_and_is_bounded(server: NameServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dns_resolver, "DNS_CACHE_BYTES", 1_000)
     nameservers = Nameservers.of(server.address)
     assert nameservers is not None
@@ -732,7 +746,7 @@ def test_the_cache_saves_questions_and_is_bounded(server: NameServer, monkeypatc
     assert server.asked == list("abcb")
 
 
-def test_a_question_takes_no_task_of_its_own_and_outlasts_callers_that_give_up(server: NameServer) -> None:
+def test_shared_query_spawns_no_task_and_survives_canceled_callers(server: NameServer) -> None:
     server.add("a.example", "A", "192.0.2.1")
     server.awake.clear()
     resolver = CachingResolver(Nameservers.of(server.address))
@@ -751,7 +765,7 @@ def test_a_question_takes_no_task_of_its_own_and_outlasts_callers_that_give_up(s
     assert server.asked == ["a.example"] * 2
 
 
-def test_a_silent_server_changes_no_verdict_is_an_alarm_and_is_soon_not_waited_for(
+def test_unresponsive_name_server_raises_an_alarm_and_stops_delaying_checks(
     server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     greylist.configure({"clients": "suspicious", "dnsbl": "a.example"})
@@ -770,7 +784,7 @@ def test_a_silent_server_changes_no_verdict_is_an_alarm_and_is_soon_not_waited_f
     eventually(lambda: greylist.check(**MAIL).action == "defer" and "dns" not in greylist.troubles())
 
 
-def test_slow_domains_of_its_own_gain_a_forger_nothing(server: NameServer, greylist: Greylist) -> None:
+def test_flood_of_slow_domains_does_not_bypass_spf(server: NameServer, greylist: Greylist) -> None:
     server.spf("shop.example", "-all")
     server.codes["slow.example"] = None
     greylist.lists.add("allow", "sender-domain", "shop.example")
@@ -780,7 +794,7 @@ def test_slow_domains_of_its_own_gain_a_forger_nothing(server: NameServer, greyl
     assert reason(greylist) == "new"
 
 
-def test_closing_answers_the_checks_that_wait(server: NameServer, greylist: Greylist) -> None:
+def test_close_answers_checks_that_are_waiting_for_dns(server: NameServer, greylist: Greylist) -> None:
     server.awake.clear()
     verdicts: list[Any] = []
     for number in range(service.DNS_LOOKUPS + 1):
@@ -806,7 +820,7 @@ def resolv_conf(server: NameServer, tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.parametrize("fault", ["mute", "closed", "refusing", "referring"])
-def test_a_dead_first_server_is_passed_over_and_logged(
+def test_dead_primary_name_server_is_skipped_and_logged(
     server: NameServer, host: LocalHost, fault: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def is_forgery_found(domain: str) -> bool:
@@ -867,7 +881,7 @@ def test_one_slow_answer_does_not_move_the_block_lists_to_the_second_server(
     assert not [name for name in public.asked if name.endswith("bl.example")]
 
 
-def test_the_first_server_is_asked_again_once_it_works(
+def test_primary_name_server_is_used_again_after_it_recovers(
     server: NameServer, public: NameServer, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server.add("7.2.0.192.bl.example", "A", "127.0.0.2")
@@ -880,7 +894,7 @@ def test_the_first_server_is_asked_again_once_it_works(
         eventually(lambda: is_listed(lookups, 7))  # The refusal's time to live of an hour does not count.
 
 
-def test_a_server_that_only_refers_is_an_alarm(server: NameServer, greylist: Greylist) -> None:
+def test_non_recursive_name_server_raises_an_alarm(server: NameServer, greylist: Greylist) -> None:
     server.only_refers = True
     assert greylist.explain("192.0.2.7", "a@shop.example", "b@example.org")["spf"] == "temperror"
     eventually(lambda: "dns" in greylist.troubles())
@@ -897,7 +911,7 @@ def test_a_server_that_only_refers_is_an_alarm(server: NameServer, greylist: Gre
         ("QR", [], False),
     ],
 )
-def test_an_empty_answer_is_told_from_a_referral(flags: str, kinds: list[str], is_absence: bool) -> None:
+def test_empty_answer_is_distinguished_from_a_referral(flags: str, kinds: list[str], is_absence: bool) -> None:
     question = wire.to_question(b"id", "shop.example", "TXT")
     response = dns.message.make_response(dns.message.from_wire(question))
     response.flags = dns.flags.from_text(flags)
@@ -906,26 +920,28 @@ def test_an_empty_answer_is_told_from_a_referral(flags: str, kinds: list[str], i
     assert (wire.to_answer(question, response.to_wire()) is not None) == is_absence
 
 
-def test_datagrams_that_are_no_reply_are_skipped(server: NameServer, greylist: Greylist) -> None:
+def test_stray_datagrams_are_ignored(server: NameServer, greylist: Greylist) -> None:
     server.sends_strays = True
     server.spf("shop.example", "-all")
     assert greylist.explain("192.0.2.7", "a@shop.example", "b@example.org")["spf"] == "fail"
     assert server.asked == ["shop.example"]
 
 
-def test_a_refusal_without_the_question_is_a_reply() -> None:
+def test_refused_response_without_a_question_section_counts_as_a_reply() -> None:
     question = wire.to_question(b"id", "shop.example", "TXT")
     refusal = b"id\x81\x05" + bytes(8)
     assert wire.is_reply(question, refusal)
     assert wire.to_answer(question, refusal) is None
 
 
-def test_the_zone_of_a_server_keeps_its_case() -> None:
+def test_ipv6_zone_id_of_a_name_server_keeps_its_case() -> None:
     assert Nameservers.of("FE80::1%enX0").addresses == (("fe80::1%enX0", 53),)
 
 
 @pytest.mark.parametrize("code", [dns.rcode.SERVFAIL, None])
-def test_broken_domains_are_no_alarm(server: NameServer, greylist: Greylist, code: dns.rcode.Rcode | None) -> None:
+def test_failing_sender_domains_raise_no_alarm(
+    server: NameServer, greylist: Greylist, code: dns.rcode.Rcode | None
+) -> None:
     def probes() -> int:
         assert greylist.check(**MAIL | {"sender": f"a@{len(server.asked)}.broken.example"}, deadline=0.02).reason
         assert greylist.troubles() == {}
@@ -935,7 +951,7 @@ def test_broken_domains_are_no_alarm(server: NameServer, greylist: Greylist, cod
     eventually(lambda: probes() > dns_probes.DNS_PROBES)
 
 
-def test_a_resolver_that_fails_for_every_name_is_an_alarm(server: NameServer, greylist: Greylist) -> None:
+def test_resolver_that_fails_for_every_name_raises_an_alarm(server: NameServer, greylist: Greylist) -> None:
     server.codes[""] = dns.rcode.SERVFAIL
     assert reason(greylist) == "new"
     eventually(lambda: "dns" in greylist.troubles())
@@ -945,7 +961,7 @@ def test_a_resolver_that_fails_for_every_name_is_an_alarm(server: NameServer, gr
 
 
 @pytest.mark.parametrize("changes", [{"dnsbl": "a.example"}, {"spf": "exempt"}])
-def test_settings_that_need_a_name_server_are_an_alarm_without_one(host: LocalHost, changes: dict[str, str]) -> None:
+def test_dns_settings_raise_an_alarm_without_a_name_server(host: LocalHost, changes: dict[str, str]) -> None:
     greylist = Greylist(host)
     assert greylist.troubles() == {}
     greylist.configure(changes)
@@ -983,7 +999,7 @@ def test_without_a_nameserver_line_the_local_server_is_asked(
         assert greylist.explain("1.2.3.4", "a@shop.com", "b@example.org")["spf"] == "fail"
 
 
-def test_a_change_of_resolv_conf_is_followed(server: NameServer, host: LocalHost, resolv_conf: Path) -> None:
+def test_resolv_conf_is_reloaded_when_it_changes(server: NameServer, host: LocalHost, resolv_conf: Path) -> None:
     text = resolv_conf.read_text()
     resolv_conf.write_text("nameserver 127.0.0.9\n")
     server.spf("two.shop.com", "-all")
@@ -1020,12 +1036,12 @@ def test_the_system_resolver_is_not_asked_about_reserved_names_and_clients(serve
         assert server.asked == ["gmx.com"]
 
 
-def test_tests_and_their_processes_have_no_name_server() -> None:
+def test_dns_is_disabled_in_tests_and_their_subprocesses() -> None:
     assert Nameservers.of(None) is None
     assert subprocess.check_output([sys.executable, "-Sc", f"import os; print(os.environ['{VARIABLE}'])"]) == b"none\n"
 
 
-def test_name_servers_are_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_name_servers_must_be_ip_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
     assert Nameservers.of("::1, [::1]:54 127.0.0.1:55") == Nameservers((("::1", 53), ("::1", 54), ("127.0.0.1", 55)))
     for wrong in ("ns.example", "127.0.0.1:0", "127.0.0.1:70000", "none 127.0.0.1"):
         with pytest.raises(Rejected, match="nameserver"):

@@ -29,7 +29,7 @@ def firms(numbers: range) -> set[str]:
     return {rf"/^mail\d+\.firm{number}\.(com|net)$/" for number in numbers}
 
 
-def test_the_required_literals_exclude_no_match() -> None:
+def test_every_match_contains_the_required_literals() -> None:
     draw = random.Random(SEED)
     tried = 0
     for _ in range(4_000):
@@ -45,7 +45,7 @@ def test_the_required_literals_exclude_no_match() -> None:
     assert tried > 1_000
 
 
-def test_a_set_that_has_changed_matches_like_its_expressions(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_incrementally_updated_set_matches_like_its_individual_expressions(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(expressions, "_AUTOMATON_STEPS", 4 * expressions._LEAST_STEPS)
     draw = random.Random(SEED)
     pool = sorted(firms(range(20)) | {f"/m{number}\\./" for number in range(20)} | {"/(/"})
@@ -61,7 +61,7 @@ def test_a_set_that_has_changed_matches_like_its_expressions(monkeypatch: pytest
             assert wanted.intersection(compiled.matching(text)) == wanted & matches[text]
 
 
-def test_a_change_compiles_little_and_a_name_meets_few_automata(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_update_reuses_compiled_automata_and_matching_skips_irrelevant_ones(monkeypatch: pytest.MonkeyPatch) -> None:
     patterns = firms(range(3_000))
     first = ExpressionSet(patterns)
     assert len(first.automata) == 3

@@ -27,7 +27,7 @@ def small_steps(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("at_leader", [True, False])
-def test_a_slow_member_stays_near_enough_to_decide_its_checks(tmp_path, monkeypatch, at_leader):
+def test_forget_is_throttled_to_the_slowest_member(tmp_path, monkeypatch, at_leader):
     with Cluster(tmp_path, 3) as cluster:
         leader = cluster.nodes[cluster.leader()]
         follower, slow = (each for each in cluster.nodes.values() if each is not leader)
@@ -62,7 +62,7 @@ def test_a_slow_member_stays_near_enough_to_decide_its_checks(tmp_path, monkeypa
         assert len(steps) > STEPS_UNDER_WAY
 
 
-def test_the_waits_for_other_members_share_the_deadline_of_the_call(tmp_path):
+def test_forget_uses_one_deadline_for_all_waits_on_peers(tmp_path):
     with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes[cluster.leader()]
         node.greylist.check_many(MAILS[:50])
@@ -93,7 +93,7 @@ def test_on_a_slow_disk_forget_takes_small_steps_and_pauses_while_mail_comes(tmp
         assert plans[-1] == (0, records_api.SWEEPS_AT_ONCE)
 
 
-def test_an_idle_cluster_deletes_all_that_has_expired(monkeypatch):
+def test_idle_cluster_deletes_all_expired_records(monkeypatch):
     monkeypatch.setattr(idle_expiry, "POLL_INTERVAL", 0.05)
     with testing.Cluster(1) as cluster:
         cluster[0].greylist.check_many(MAILS)

@@ -29,7 +29,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
 @pytest.mark.parametrize("replicate", [True, False])
-def test_a_domain_that_sqlgrey_knew_passes(tmp_path: Path, replicate: bool) -> None:
+def test_domain_imported_from_sqlgrey_passes(tmp_path: Path, replicate: bool) -> None:
     address = ("127.0.0.1", free_ports(1)[0])
     raftcluster.init(tmp_path / "mx1", cluster="mail", node="mx1", listen=address, advertise=address)
     dump, config = tmp_path / "dump.sql", tmp_path / "sqlgrey.conf"
@@ -55,7 +55,7 @@ def test_a_domain_that_sqlgrey_knew_passes(tmp_path: Path, replicate: bool) -> N
         eventually(lambda: greylist.check(sender="b@example.net", **mail).reason == "known", what="it has a record")
 
 
-def test_a_flood_of_checks_is_looked_up_in_parts_and_all_at_once_when_the_node_ends() -> None:
+def test_lookups_are_chunked_and_flushed_when_the_node_closes() -> None:
     soon: list[Callable[[], None]] = []
     answered: list[int] = []
     turns: list[int] = []
@@ -84,7 +84,7 @@ def test_a_flood_of_checks_is_looked_up_in_parts_and_all_at_once_when_the_node_e
     assert soon == []
 
 
-def test_nothing_is_looked_up_after_the_end_of_the_scheme() -> None:
+def test_lookups_stop_after_the_imported_key_scheme_expires() -> None:
     soon: list[Callable[[], None]] = []
     host = LocalHost([GreylistMachine(), ListsMachine()])
     greylist = Greylist(host, call_soon=soon.append)
@@ -98,7 +98,7 @@ def test_nothing_is_looked_up_after_the_end_of_the_scheme() -> None:
     assert soon == []
 
 
-def test_the_first_check_after_the_end_of_the_scheme_agrees_with_its_explanation() -> None:
+def test_check_and_explain_agree_after_the_imported_key_scheme_expires() -> None:
     host = LocalHost([GreylistMachine(), ListsMachine()])
     greylist = Greylist(host)
     mail = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
@@ -120,7 +120,7 @@ SENDER_PARTS = [
 
 
 @pytest.mark.slow
-def test_no_sender_with_a_key_in_postgrey_is_passed_over() -> None:
+def test_postgrey_sender_prefilter_has_no_false_negatives() -> None:
     print("seed", SEED)
     chance = Random(SEED)
     scheme = KeyScheme("postgrey", 24, 64)

@@ -91,21 +91,21 @@ def allowed(lists: GreylistLists) -> str:
 
 
 @pytest.mark.parametrize(("about", "line", "entry"), TAKEN)
-def test_a_line_is_taken(about: str, line: str, entry: str) -> None:
+def test_valid_line_is_parsed_into_a_normalized_entry(about: str, line: str, entry: str) -> None:
     entries, skipped = parse(line, about, "allow")
     (((_, kind, pattern), (effect, comment)),) = entries.items()
     assert (f"{effect} {kind} {pattern} {comment}".strip(), skipped) == (entry, [])
 
 
 @pytest.mark.parametrize(("about", "line", "why"), SKIPPED)
-def test_a_line_is_named_and_the_others_are_taken(about: str, line: str, why: str) -> None:
+def test_invalid_line_is_reported_and_the_other_lines_are_parsed(about: str, line: str, why: str) -> None:
     entries, skipped = parse(f"# first\n\n{line}\nnext.example", about, "allow")
     assert [pattern for _, _, pattern in entries] == ["next.example"]
     assert skipped[0].line == 3
     assert why in skipped[0].why
 
 
-def test_of_two_lines_that_contradict_each_other_the_first_counts() -> None:
+def test_first_of_two_conflicting_lines_wins() -> None:
     entries, (skipped,) = parse("a.example greylist\na.example\nb.example # ours\nb.example", "client", "allow")
     assert list(entries.values()) == [("greylist", ""), ("allow", "ours")]
     assert skipped.line == 2
@@ -118,7 +118,7 @@ SPARSE = st.lists(st.sampled_from(["0", "1", "ffff"]), min_size=8, max_size=8).m
 
 
 @given(st.ip_addresses() | SPARSE, st.integers(0, 128))
-def test_the_c_library_reads_networks_like_ipaddress(address: IPv4Address | IPv6Address, shift: int) -> None:
+def test_fast_network_parsing_agrees_with_ipaddress(address: IPv4Address | IPv6Address, shift: int) -> None:
     shift %= address.max_prefixlen + 1
     network = ip_network((address, address.max_prefixlen - shift), strict=False)
     assert by_prefix({str(address): "entry"}, address.version, shift) == {int(address) >> shift: "entry"}
@@ -127,7 +127,7 @@ def test_the_c_library_reads_networks_like_ipaddress(address: IPv4Address | IPv6
 
 
 @given(st.lists(PIECES | st.characters(codec="utf-8", exclude_characters="\n")).map("".join), st.sampled_from(ABOUT))
-def test_any_line_is_a_comment_an_entry_in_normal_form_or_named(line: str, about: str) -> None:
+def test_arbitrary_line_is_ignored_normalized_or_reported(line: str, about: str) -> None:
     entries, skipped = parse(line, about, "allow")
     assert len(entries) + len(skipped) == 1 or not line[:1].isalnum()
     assert all(to_pattern(kind, pattern) == pattern for _, kind, pattern in entries)
@@ -148,13 +148,13 @@ def test_any_line_is_a_comment_an_entry_in_normal_form_or_named(line: str, about
         (r"/\Qa.b$/", "a.b$c", ""),
     ],
 )
-def test_the_ending_of_an_expression_excludes_no_match(expression: str, matching: str, ending: str) -> None:
+def test_required_suffix_prefilter_has_no_false_negatives(expression: str, matching: str, ending: str) -> None:
     assert is_match(expression, matching)
     assert required_ending(expression) == ending
     assert all(ExpressionSet([expression]).may_match(matching[at:]) for at in range(len(matching) + 1))
 
 
-def test_an_import_adds_and_with_sync_removes(host: LocalHost, lists: GreylistLists, file: Path) -> None:
+def test_import_adds_entries_and_removes_them_only_with_sync(host: LocalHost, lists: GreylistLists, file: Path) -> None:
     def counts(**how: Any) -> list[int]:
         report = lists.load(file, **how)
         return [report[what] for what in ("added", "changed", "removed", "kept", "revision")]
@@ -185,7 +185,7 @@ def test_imported_entries_are_shown_explained_and_overridden(lists: GreylistList
     assert "takes its place" in imported["why"]
 
 
-def test_a_files_name_says_what_it_is_about(lists: GreylistLists, tmp_path: Path) -> None:
+def test_list_type_is_inferred_from_the_file_name(lists: GreylistLists, tmp_path: Path) -> None:
     for name in ("access", "whitelist_recipients.local"):
         (tmp_path / name).write_text("postmaster@\n")
     with pytest.raises(Rejected, match="--about"):
@@ -195,7 +195,9 @@ def test_a_files_name_says_what_it_is_about(lists: GreylistLists, tmp_path: Path
 
 
 @pytest.mark.parametrize("content", [b"", b"<html>\n<h1>Not Found</h1>\n</html>", b"\x1f\x8b\x08\0\0\0\0\0\0\x03"])
-def test_a_failed_download_removes_nothing(lists: GreylistLists, file: Path, content: bytes) -> None:
+def test_empty_html_or_binary_file_is_rejected_and_removes_no_entries(
+    lists: GreylistLists, file: Path, content: bytes
+) -> None:
     lists.load(file)
     file.write_bytes(content)
     with pytest.raises(Rejected, match=file.name):
@@ -204,7 +206,7 @@ def test_a_failed_download_removes_nothing(lists: GreylistLists, file: Path, con
 
 
 @pytest.mark.slow
-def test_100000_entries_take_effect_at_one_moment(host: LocalHost, lists: GreylistLists, file: Path) -> None:
+def test_import_of_100000_entries_is_atomic(host: LocalHost, lists: GreylistLists, file: Path) -> None:
     lists.load(file)
     other, seen = GreylistLists(host), []
     host.on_apply("lists", lambda _: seen.append(allowed(other)))
@@ -215,7 +217,9 @@ def test_100000_entries_take_effect_at_one_moment(host: LocalHost, lists: Greyli
     assert max(map(len, host.tables["lists"].rows["parts"].values())) < limits.OPERATION_BYTES
 
 
-def test_an_interrupted_import_changes_nothing_and_is_swept(host: LocalHost, lists: GreylistLists, file: Path) -> None:
+def test_interrupted_import_changes_nothing_and_is_cleaned_up(
+    host: LocalHost, lists: GreylistLists, file: Path
+) -> None:
     failures = [Unavailable("no quorum")]
     host.on_apply("lists", lambda _: setattr(host, "failure", failures.pop() if failures else None))
     with pytest.raises(Unavailable):
@@ -236,7 +240,9 @@ def test_the_second_of_two_concurrent_imports_is_rejected(lists: GreylistLists, 
     assert allowed(lists) == "ab"
 
 
-def test_files_are_bounded(lists: GreylistLists, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_total_number_of_imported_entries_is_limited(
+    lists: GreylistLists, file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(greylist_limits, "LIST_FILES_ENTRIES", 3)
     lists.load(file)
     with pytest.raises(Rejected, match="3 entries in files, not 4"):
@@ -250,7 +256,7 @@ def test_malformed_patterns_of_a_faulty_member_match_nothing(lists: GreylistList
     assert allowed(lists) == "a"
 
 
-def test_wide_patterns_wait_for_their_feature() -> None:
+def test_extended_patterns_require_their_feature_flag() -> None:
     machine, cluster = ListsMachine(), LocalTables(["facts"])
     machine.gate = FeatureGate(cluster, machine.features)
     host = LocalHost([machine])
@@ -263,7 +269,7 @@ def test_wide_patterns_wait_for_their_feature() -> None:
 
 
 @pytest.mark.parametrize("line", ["192.0.2.3-192.0.2.7", "192.0.2.3 - 192.0.2.7 OK # ours"])
-def test_a_range_is_its_networks(line: str) -> None:
+def test_ip_range_is_converted_to_cidr_networks(line: str) -> None:
     entries, (reversed_,) = parse(f"{line}\n192.0.2.9-192.0.2.8", "client", "allow")
     assert [pattern for _, _, pattern in entries] == ["192.0.2.3/32", "192.0.2.4/30"]
     assert "the lower one first" in reversed_.why
@@ -290,7 +296,7 @@ def test_a_range_is_its_networks(line: str) -> None:
         ("recipient", r"/^a\+news-\d+@/", ""),
     ],
 )
-def test_a_line_that_matches_other_mail_here_is_named(
+def test_pattern_that_may_not_match_as_intended_gets_a_warning(
     lists: GreylistLists, file: Path, about: str, line: str, why: str
 ) -> None:
     file.write_text(f"# first\n{line}")
@@ -306,19 +312,19 @@ def test_a_line_that_matches_other_mail_here_is_named(
     ("action", "effects"), [("Greylist", ["greylist"]), ("allow", ["allow"]), ("OK", ["allow"]), ("REJECT", [])]
 )
 @pytest.mark.parametrize("pattern", ["bulk.example", "192.0.2.0/24"])
-def test_a_spreadsheets_row_has_the_effect_that_it_names(row, pattern, action, effects):
+def test_action_column_of_a_csv_row_sets_the_effect(row, pattern, action, effects):
     entries, skipped = parse(row.format(pattern, action), "client", "allow")
     assert [(key[2], effect) for key, (effect, _) in entries.items()] == [(pattern, each) for each in effects]
     assert len(skipped) == 1 - len(effects)
 
 
 @pytest.mark.parametrize("line", ["a.example;SBL123", "a.example ; greylist", "a.example;greylisting breaks them"])
-def test_other_text_behind_a_semicolon_is_a_comment(line):
+def test_non_action_text_after_a_semicolon_is_a_comment(line):
     entries, _ = parse(line, "client", "allow")
     assert [effect for effect, _ in entries.values()] == ["allow"]
 
 
-def test_a_title_of_one_word_is_named():
+def test_probable_heading_gets_a_warning():
     warnings = []
     parse('Partners\n"Domain";"Action"\na.example\nde\nunknown\n.gov\nedu OK', "client", "allow", warnings.append)
     assert [each.line for each in warnings] == [1, 2]

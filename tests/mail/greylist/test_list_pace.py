@@ -41,13 +41,13 @@ def imported(count: int, bytes_per_second: int) -> SlowLists:
     return lists
 
 
-def test_no_part_fills_a_thin_line_for_long() -> None:
+def test_each_chunk_uploads_quickly_on_a_slow_link() -> None:
     assert max(imported(5_000, 190_000).steps) < 0.35
 
 
-def test_a_fast_line_gets_few_parts() -> None:
+def test_fast_link_uses_few_chunks() -> None:
     assert len(imported(5_000, 100_000_000).steps) <= 10
 
 
-def test_a_large_file_on_a_thin_line_stays_within_the_number_of_parts() -> None:
+def test_large_file_on_a_slow_link_stays_within_the_chunk_limit() -> None:
     assert len(imported(40_000, 20_000).steps) <= LIST_FILE_PARTS

@@ -35,7 +35,7 @@ def named_and_taken(text, effect="allow"):
 @pytest.mark.slow
 @settings(max_examples=1500)
 @given(st.data(), st.sampled_from(PATTERNS), st.sampled_from(list(MEANINGS)), st.sampled_from(["allow", "greylist"]))
-def test_a_row_is_taken_as_it_was_meant_or_is_named(data, pattern, meant, default):
+def test_csv_row_is_parsed_correctly_or_reported(data, pattern, meant, default):
     notes = data.draw(st.lists(st.sampled_from(NOTES), max_size=2))
     others = data.draw(st.permutations([data.draw(st.sampled_from(MEANINGS[meant])), *notes]))
     before = data.draw(st.sampled_from([[], [], [], ["1"], ["Acme"], ["OK"]]))
@@ -52,7 +52,7 @@ def test_a_row_is_taken_as_it_was_meant_or_is_named(data, pattern, meant, defaul
 
 @pytest.mark.parametrize("row", ["{};greylist", "{};Newsletter;greylist", "{} ;greylist", '{},"a, b",greylist'])
 @pytest.mark.parametrize("pattern", PATTERNS)
-def test_a_clear_row_is_taken_without_a_word(row, pattern):
+def test_unambiguous_row_is_parsed_without_a_warning(row, pattern):
     assert named_and_taken(row.format(pattern)) == ([], {pattern: "greylist"})
 
 
@@ -63,23 +63,23 @@ def test_a_comment_gets_no_warning(line):
     assert named_and_taken(line.format("a.example")) == ([], {"a.example": "allow"})
 
 
-def test_a_row_that_postfix_would_reject_is_skipped():
+def test_row_with_a_reject_action_is_skipped():
     assert named_and_taken("spam.example;REJECT too much spam") == ([1], {})
 
 
-def test_an_unknown_word_in_the_column_of_the_actions_is_named():
+def test_unknown_word_in_the_action_column_is_reported():
     named, _ = named_and_taken("a.example;A;sperren\nb.example;B;greylist\nc.example;C;\nd.example;D;OK")
     assert named == [1]
 
 
 @pytest.mark.parametrize("row", ["a.example;{}, since May", "a.example,{} ; since May", 'a.example,"{}";since May'])
-def test_either_separator_ends_the_action_after_the_pattern(row):
+def test_comma_or_semicolon_terminates_the_action(row):
     assert named_and_taken(row.format("greylist")) == ([], {"a.example": "greylist"})
     assert named_and_taken(row.format("OK"), "greylist") == ([], {"a.example": "allow"})
     assert named_and_taken(row.format("reject")) == ([1], {})
 
 
-def test_a_second_pattern_in_a_row_is_named():
+def test_second_pattern_in_a_row_is_reported():
     assert named_and_taken("a.example,b.example,greylist") == ([1], {"a.example": "greylist"})
 
 
@@ -112,12 +112,12 @@ def test_a_comma_starts_a_comment_as_a_semicolon_does(about, pattern, rest):
         "a.example,550 go away",
     ],
 )
-def test_a_doubtful_row_with_commas_allows_nothing(line):
+def test_ambiguous_comma_separated_row_is_skipped(line):
     assert named_and_taken(line) == ([1], {})
 
 
 @pytest.mark.parametrize("line", ["anna@a.example,bob@b.example", "Orders,anna@a.example"])
-def test_cells_that_read_as_one_address_get_a_warning(line):
+def test_address_that_contains_a_comma_gets_a_warning(line):
     warnings = []
     parse(line, "sender", "allow", warnings.append)
     assert ["comma" in each.why for each in warnings] == [True]

@@ -126,7 +126,7 @@ KINDS_OF_ENTRIES = [
 
 
 @pytest.mark.parametrize(("kind", "matching", "near"), KINDS_OF_ENTRIES)
-def test_every_kind_allows_and_always_greylists(
+def test_every_entry_kind_supports_allow_and_greylist(
     host: LocalHost, greylist: Greylist, kind: str, matching: str, near: str
 ) -> None:
     greylist.lists.add("allow", kind, near)
@@ -159,13 +159,13 @@ def test_check_acheck_and_submit_use_the_lists(host: LocalHost, greylist: Greyli
     assert host.proposals == before, "what is exempt becomes no command"
 
 
-def test_a_client_name_that_is_no_text_matches_nothing(greylist: Greylist) -> None:
+def test_invalid_unicode_client_name_matches_nothing(greylist: Greylist) -> None:
     greylist.lists.add("allow", "client-name", "example.net")
     assert reason(greylist, client_name="\ud800") == "waits"
     assert greylist.lists.test(**MAIL, client_name="\ud800")["rule"] == ""
 
 
-def test_always_greylisting_goes_before_allowing_but_the_more_specific_of_a_kind_goes_first(greylist: Greylist) -> None:
+def test_greylist_entry_overrides_allow_unless_allow_is_more_specific(greylist: Greylist) -> None:
     greylist.lists.add("allow", "client", "192.0.2.7")
     greylist.lists.add("greylist", "sender-domain", "example.net")
     assert reason(greylist) == "waits"
@@ -203,7 +203,7 @@ def test_a_role_address_opts_out_at_every_domain(greylist: Greylist) -> None:
 
 
 @pytest.mark.parametrize("client", ["192.0.2.7", "2001:db8::7"])
-def test_everybody_is_allowed_but_clients_without_a_verified_name(greylist: Greylist, client: str) -> None:
+def test_greylist_entry_for_unknown_names_overrides_a_wildcard_allow(greylist: Greylist, client: str) -> None:
     greylist.lists.add("allow", "client", "*")
     greylist.lists.add("greylist", "client-name", "unknown")
     assert reason(greylist, client=client) == "allowed"
@@ -213,7 +213,9 @@ def test_everybody_is_allowed_but_clients_without_a_verified_name(greylist: Grey
 
 @pytest.mark.parametrize("domains", list(permutations(["BÜcher.example", "xn--bcher-kva.example"])))
 @pytest.mark.parametrize("kind", KINDS[1:])
-def test_both_spellings_of_a_domain_are_one_entry(greylist: Greylist, kind: str, domains: tuple[str, str]) -> None:
+def test_unicode_and_punycode_domains_are_the_same_entry(
+    greylist: Greylist, kind: str, domains: tuple[str, str]
+) -> None:
     one, other = (f"a@{domain}" if kind in ("sender", "recipient") else domain for domain in domains)
     greylist.lists.add("allow", kind, one)
     for domain in domains:
@@ -224,7 +226,7 @@ def test_both_spellings_of_a_domain_are_one_entry(greylist: Greylist, kind: str,
     assert greylist.lists.show()["entries"] == []
 
 
-def test_an_expression_goes_before_a_domain_and_behind_the_whole_name(greylist: Greylist) -> None:
+def test_precedence_is_exact_name_then_regex_then_domain(greylist: Greylist) -> None:
     greylist.lists.add("allow", "client-name", "example.net")
     greylist.lists.add("allow", "client-name", "/^m/")
     greylist.lists.add("greylist", "client-name", "/^mx/")
@@ -235,7 +237,7 @@ def test_an_expression_goes_before_a_domain_and_behind_the_whole_name(greylist: 
     assert {each["why"] for each in others} == {f"allow client-name {NAME} is more specific"}
 
 
-def test_no_expression_holds_up_a_check(greylist: Greylist) -> None:
+def test_pathological_regex_does_not_stall_a_check(greylist: Greylist) -> None:
     """An engine that backtracks would not end."""
     largest = [f"/a[ab]{{950}}c{number}/" for number in range(60)]
     greylist.lists.add_all({"effect": "allow", "kind": "sender", "pattern": each} for each in ["/^(a+)+$/", *largest])
@@ -249,14 +251,14 @@ def test_an_authenticated_client_passes_at_once(greylist: Greylist) -> None:
     assert reason(greylist) == "waits"
 
 
-def test_whether_spf_counts_is_a_setting(greylist: Greylist) -> None:
+def test_spf_exemption_can_be_disabled(greylist: Greylist) -> None:
     assert reason(greylist, spf_pass=True) == "spf"
     greylist.configure({"skip_spf": False})
     assert reason(greylist) == "waits"
     assert reason(greylist, spf_pass=True) == "waits"
 
 
-def test_the_lists_apply_without_the_cluster(host: LocalHost, greylist: Greylist) -> None:
+def test_lists_apply_without_a_quorum(host: LocalHost, greylist: Greylist) -> None:
     greylist.lists.add("allow", "client", "192.0.2.7")
     host.failure = Unavailable("no quorum")
     assert greylist.check(**MAIL).degraded is False
@@ -269,9 +271,7 @@ def test_another_nodes_change_is_seen_when_it_is_applied(host: LocalHost, greyli
     assert reason(other) == "allowed"
 
 
-def test_an_entry_ends_when_its_time_is_over(
-    host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_entry_expires_after_its_lifetime(host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.mail.greylist.lists.indexer.CLOCK_SECONDS", 0.0)
     greylist.lists.add("allow", "client", "192.0.2.7", lifetime=60, comment="only now")
     host.now += 59_999
@@ -287,12 +287,12 @@ def test_an_entry_ends_when_its_time_is_over(
 
 
 @pytest.mark.parametrize("lifetime", [0, -1, "x", True, float("nan"), 1e12])
-def test_a_lifetime_is_a_number_of_seconds(greylist: Greylist, lifetime: Any) -> None:
+def test_invalid_lifetime_is_rejected(greylist: Greylist, lifetime: Any) -> None:
     with pytest.raises(Rejected, match="must be greater than 0"):
         greylist.lists.add("allow", "client", "192.0.2.7", lifetime=lifetime)
 
 
-def test_many_entries_are_added_together_or_not_at_all(host: LocalHost, greylist: Greylist) -> None:
+def test_add_all_is_atomic(host: LocalHost, greylist: Greylist) -> None:
     good = [{"effect": "allow", "kind": "sender-domain", "pattern": f"d{n}.example"} for n in range(500)]
     assert greylist.lists.add_all(good, author="admin") == 1
     assert host.proposals == 1
@@ -308,7 +308,7 @@ def test_many_entries_are_added_together_or_not_at_all(host: LocalHost, greylist
     assert greylist.lists.revision() == 1
 
 
-def test_the_lists_are_bounded_and_what_has_expired_makes_room(
+def test_entry_limit_does_not_count_expired_entries(
     host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(machine_of_lists, "ENTRIES_MAX", 10)
@@ -356,7 +356,7 @@ def test_a_hostile_command_is_rejected_and_changes_nothing(host: LocalHost, comm
 
 
 @pytest.mark.parametrize("sign", ["\u0378", "\U0001fae8", "\U000323b0"], ids=["none", "Unicode 15", "Unicode 17"])
-def test_what_is_printable_does_not_depend_on_the_unicode_that_a_nodes_python_knows(host: LocalHost, sign: str) -> None:
+def test_validation_does_not_depend_on_the_unicode_version(host: LocalHost, sign: str) -> None:
     item = ["allow", "sender-domain", f"{sign}.org", f"why {sign}", None]
     assert host.propose("lists", ["add", [item], sign, sign, sign, False]) == 1
 
@@ -395,7 +395,7 @@ def test_entries_in_the_normal_form_of_an_earlier_version_can_be_removed(
 # --- test: what decides, and why nothing else does
 
 
-def test_test_returns_the_deciding_entry_and_reasons_for_the_others(greylist: Greylist) -> None:
+def test_list_test_returns_the_deciding_entry_and_reasons_for_the_others(greylist: Greylist) -> None:
     greylist.lists.add("allow", "client", "192.0.2.0/24")
     greylist.lists.add("allow", "client", "192.0.2.7")
     greylist.lists.add("greylist", "sender-domain", "example.net")

@@ -122,7 +122,7 @@ def stories(**arguments: tuple[Any, ...]) -> st.SearchStrategy[list[tuple[str, A
 @pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(story=stories(restart_alone=(1, 100, 3_600), regain_quorum=(0,)), replicate=st.booleans())
-def test_with_a_right_clock_no_restart_and_no_merge_changes_a_wait(story: list[Any], replicate: bool) -> None:
+def test_restarts_and_merges_preserve_the_remaining_delay(story: list[Any], replicate: bool) -> None:
     with restarting_node(replicate=replicate) as node:
         node.play(story)
 
@@ -137,7 +137,7 @@ def test_with_a_right_clock_no_restart_and_no_merge_changes_a_wait(story: list[A
     afterwards=stories(),
     replicate=st.booleans(),
 )
-def test_no_wrong_clock_changes_a_wait_that_begins_after_the_start(
+def test_wrong_wall_clock_does_not_affect_delays_that_begin_after_startup(
     wall_error: int, downtime: int, alone: list[Any], cluster_error: int, afterwards: list[Any], replicate: bool
 ) -> None:
     with restarting_node(replicate=replicate) as node:
@@ -150,7 +150,7 @@ def test_no_wrong_clock_changes_a_wait_that_begins_after_the_start(
 
 
 @pytest.mark.parametrize("wall_error", WRONG)
-def test_a_wait_goes_on_over_restarts_with_a_wrong_clock(wall_error: int) -> None:
+def test_remaining_delay_survives_restarts_with_a_wrong_clock(wall_error: int) -> None:
     with restarting_node() as node:
         node.set_wall_clock(wall_error)
         node.restart_alone(3_600)
@@ -174,7 +174,7 @@ def test_a_clock_that_is_far_ahead_deletes_no_record() -> None:
         assert node.check("anna").reason == "known"
 
 
-def test_records_expire_at_a_node_that_has_started_alone() -> None:
+def test_records_expire_on_a_node_started_without_a_quorum() -> None:
     with restarting_node(replicate=False) as node:
         node.restart_alone(60)
         node.attempt("anna")
@@ -184,7 +184,7 @@ def test_records_expire_at_a_node_that_has_started_alone() -> None:
 
 
 @pytest.mark.parametrize("wall_error", WRONG)
-def test_a_client_that_was_allowed_by_a_wrong_clock_stays_allowed_for_one_life(wall_error: int) -> None:
+def test_client_allowed_under_a_wrong_clock_is_kept_and_expires_normally(wall_error: int) -> None:
     with restarting_node(replicate=False, auto_allow=1) as node:
         node.set_wall_clock(wall_error)
         node.restart_alone(50 * DAY)
@@ -197,7 +197,7 @@ def test_a_client_that_was_allowed_by_a_wrong_clock_stays_allowed_for_one_life(w
         assert node.check("cleo").reason == "new"
 
 
-def test_a_list_entry_expires_by_the_guess_and_counts_again_if_that_was_wrong() -> None:
+def test_list_entry_expired_by_a_wrong_clock_applies_again_with_a_quorum() -> None:
     with restarting_node() as node:
         node.greylist.lists.add("allow", "sender-domain", "anna.example", lifetime=DAY)
         node.set_wall_clock(2 * DAY)

@@ -107,7 +107,7 @@ def test_a_check_is_answered_while_the_disk_hangs(
         thawed.set()
 
 
-def test_records_of_the_cluster_count_in_local_decisions(node: Node) -> None:
+def test_local_decisions_use_replicated_records(node: Node) -> None:
     began = node.host.now
     node.check()
     node.host.failure = CUT
@@ -120,7 +120,7 @@ def test_records_of_the_cluster_count_in_local_decisions(node: Node) -> None:
     assert record.counters == ((b"node-1\0\0", 1, 0), (b"node-1*\0", 0, 1))
 
 
-def test_a_wait_that_began_locally_continues_in_the_cluster(node: Node) -> None:
+def test_delay_started_locally_continues_after_the_merge(node: Node) -> None:
     node.host.failure = CUT
     node.check()
     node.host.now += DELAY - 1000
@@ -228,7 +228,7 @@ def test_acheck_and_submit_decide_locally(node: Node, how: str) -> None:
     assert thread == "raftcluster-greylist", "no disk is waited for on the tick thread"
 
 
-def test_local_decisions_share_writes(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_local_decisions_batch_their_disk_writes(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     node.host.failure = CUT
     node.check()
     writes: list[int] = []
@@ -252,7 +252,9 @@ def test_local_decisions_share_writes(node: Node, monkeypatch: pytest.MonkeyPatc
     assert len(writes) <= 3
 
 
-def test_a_full_disk_defers(node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+def test_mail_is_deferred_when_the_disk_is_full(
+    node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     node.check()
     node.host.now += DELAY
 
@@ -294,7 +296,7 @@ def test_under_privacy_local_rows_have_no_address(node: Node) -> None:
     assert told(node.check()) == ("defer", "early", False)
 
 
-def test_in_training_local_deferrals_pass(node: Node) -> None:
+def test_training_mode_applies_to_local_decisions(node: Node) -> None:
     node.greylist.configure({"training": True})
     node.host.failure = CUT
     verdict = node.check()
@@ -314,7 +316,7 @@ def test_an_allowed_client_passes_locally(node: Node) -> None:
 @pytest.mark.parametrize(
     "error", [MissingPrivilege("may not be read"), StorageFailed("the disk broke"), Removed("gone")]
 )
-def test_errors_of_the_store_are_answered_and_do_not_end_the_worker(
+def test_store_errors_defer_mail_and_do_not_stop_the_worker(
     node: Node, monkeypatch: pytest.MonkeyPatch, error: RaftclusterError
 ) -> None:
     node.greylist.configure({"replicate": False})

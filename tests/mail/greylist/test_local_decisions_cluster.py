@@ -37,7 +37,7 @@ def knows(node: Node) -> bool:
     return not verdict.degraded and verdict.reason == "known"
 
 
-def test_a_node_without_a_quorum_decides_and_the_cluster_takes_over_what_it_saw(tmp_path: Path) -> None:
+def test_local_decisions_are_merged_when_the_quorum_returns(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         first = cluster.nodes[0]
         first.greylist.configure({"delay": DELAY, "on_unavailable": "local", "auto_allow": 0})
@@ -79,7 +79,7 @@ def test_a_node_without_a_quorum_decides_and_the_cluster_takes_over_what_it_saw(
         cluster.nodes[1].verify(deadline=SECONDS).check()
 
 
-def test_a_host_that_starts_alone_lets_senders_pass_after_the_delay(tmp_path: Path) -> None:
+def test_node_started_without_a_quorum_passes_senders_after_the_delay(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2) as cluster:
         cluster.nodes[0].greylist.configure({"delay": DELAY, "on_unavailable": "local", "auto_allow": 0})
         cluster.stop(1)

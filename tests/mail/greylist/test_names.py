@@ -53,19 +53,19 @@ postfix/smtp[4]: A1: to=<reused@example.net>, relay=mx[192.0.2.9]:25, dsn=2.0.0,
 postfix/relay/smtp[4]: B2: to=<b@example.net>, relay=mx[192.0.2.9]:25, dsn=2.0.0, status=sent (250 Ok)""".splitlines()
 
 
-def test_a_pool_is_the_registered_domain() -> None:
+def test_pool_of_a_host_name_is_its_registered_domain() -> None:
     assert [pool_of(each.replace("|", "").upper() + ".", CLIENT) for each in POOLS] == [
         each.split("|")[1] for each in POOLS
     ]
 
 
-def test_generated_names_are_no_pool() -> None:
+def test_generic_host_names_have_no_pool() -> None:
     assert [name for name in GENERIC_NAMES if pool_of(name, CLIENT) or not is_generic_name(name, CLIENT)] == []
     assert is_generic_name("c27.town.isp.example", "192.0.2.7")
     assert not any(pool_of(name, CLIENT) for name in (None, "", "unknown", "co.uk", "a..b", CLIENT, "\udc80.example"))
 
 
-def test_a_fixed_line_or_a_firm_does_not_wait_longer() -> None:
+def test_static_and_company_host_names_get_no_extra_delay() -> None:
     assert not any(map(must_wait_longer, ["ipagstaticip-1a2b.sdsl.isp.example", "dynamics.co.uk", "cable.com.au"]))
     assert must_wait_longer("ipag-1a2b.sdsl.isp.example")
 
@@ -79,7 +79,7 @@ def test_a_fixed_line_or_a_firm_does_not_wait_longer() -> None:
         "reply-{a:.26}@service.example",
     ],
 )
-def test_the_identifiers_of_a_service_fall_away(form: str) -> None:
+def test_per_message_identifiers_are_stripped_from_senders(form: str) -> None:
     print("seed", SEED)
     draw = random.Random(SEED)
     letters = "abcdefghijklmnopqrstuvwxyz"
@@ -90,7 +90,7 @@ def test_the_identifiers_of_a_service_fall_away(form: str) -> None:
     assert len({service_of(normal_sender(each)) for each in senders}) == 1
 
 
-def test_names_of_persons_and_firms_stay() -> None:
+def test_ordinary_addresses_are_not_stripped() -> None:
     for each in (
         b"hans.schmidt1985@example.org",
         b"customerservice@example.org",
@@ -100,7 +100,7 @@ def test_names_of_persons_and_firms_stay() -> None:
         assert service_of(each) == each
 
 
-def test_simple_addresses_have_no_other_form() -> None:
+def test_simple_addresses_are_unchanged_by_every_normalization() -> None:
     print("seed", SEED)
     draw, simple = random.Random(SEED), 0
     parts = [*b"anna dead beef schtr 1 1234 # - . . _ = + xn-- prvs=".split(), "ü".encode()]
@@ -130,7 +130,7 @@ def test_only_delivered_mail_of_local_users_is_outgoing(stamp: str, end: str, mo
         assert found == [(b"shop@example.org", b"a@example.net"), (b"bert@example.org", b"b@example.net")]
 
 
-def test_threads_that_meet_their_first_name_together_read_the_suffixes_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_threads_load_the_public_suffix_list_once(monkeypatch: pytest.MonkeyPatch) -> None:
     readers = []
     read = PublicSuffixList.__init__
 

@@ -187,7 +187,7 @@ ROWS: Final[dict[str, list[Step]]] = {
 
 
 @pytest.mark.parametrize("option", ROWS)
-def test_option(option: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_option_gives_the_expected_verdicts(option: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         allowed_clients, "LOOK_SECONDS", 0.0
     )  # the node looks after each answer, where a real one does once a second
@@ -196,7 +196,7 @@ def test_option(option: str, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("option", ROWS)
-def test_option_on_a_table_of_the_nodes_own(option: str) -> None:
+def test_each_option_gives_the_expected_verdicts_without_replication(option: str) -> None:
     host = LocalHost([GreylistMachine(), ListsMachine()])
     greylist = Greylist(host, MemoryRows())
     greylist.configure({"replicate": False})
@@ -218,7 +218,7 @@ def play(host: LocalHost, greylist: Greylist, option: str) -> None:
             assert f"{verdict.action} {verdict.reason}" == told, f"step {number + 1}"
 
 
-def test_reply_and_header_say_what_was_set_once_per_message() -> None:
+def test_reply_and_header_use_the_configured_texts() -> None:
     host = LocalHost([GreylistMachine(), ListsMachine()])
     greylist = Greylist(host)
     assert greylist.check(**MAIL).text == "Greylisted, retry in 180 s"
@@ -231,7 +231,7 @@ def test_reply_and_header_say_what_was_set_once_per_message() -> None:
     assert (first.header, second.header) == ("X-Greylist: held for 180 s", None)
 
 
-def test_privacy_keeps_no_address() -> None:
+def test_privacy_mode_stores_no_addresses() -> None:
     host = LocalHost([GreylistMachine(), ListsMachine()])
     greylist = Greylist(host)
     greylist.configure({"privacy": True})

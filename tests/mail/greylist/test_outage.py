@@ -80,7 +80,7 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[OutageHost]
 
 @pytest.mark.parametrize(("setting", "action"), [("pass", "pass"), ("defer", "defer"), ("local", "defer")])
 @pytest.mark.parametrize("can_elect", [False, True])
-def test_at_most_the_first_of_ten_recipients_waits(
+def test_at_most_one_check_waits_for_the_cluster_during_an_outage(
     site: OutageHost, setting: str, action: str, can_elect: bool
 ) -> None:
     site.greylist.configure({"on_unavailable": setting})
@@ -92,17 +92,17 @@ def test_at_most_the_first_of_ten_recipients_waits(
     assert not site.check(0).degraded, "a majority is linked again, and its election is waited for"
 
 
-def test_an_election_is_waited_for(site: OutageHost) -> None:
+def test_check_waits_for_a_leader_election(site: OutageHost) -> None:
     site.outage = Outage(time.monotonic() - 20, True)
     assert not site.check(0).degraded
 
 
-def test_a_patient_caller_waits_for_members_that_restart(site: OutageHost) -> None:
+def test_check_with_a_long_deadline_waits_for_the_quorum(site: OutageHost) -> None:
     site.outage = Outage(time.monotonic() - 20, False)
     assert not site.check(0, deadline=600).degraded
 
 
-def test_the_first_check_leaves_time_for_a_slow_disk(site: OutageHost) -> None:
+def test_first_check_reserves_time_for_a_local_decision(site: OutageHost) -> None:
     site.greylist.configure({"on_unavailable": "local"})
     site.decides = False
     assert site.check(0).reason == "new"
@@ -114,7 +114,7 @@ def explain(site: OutageHost, number: int) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("setting", ["pass", "defer", "local"])
-def test_explain_gives_the_answer_of_a_check_and_names_the_outage(site: OutageHost, setting: str) -> None:
+def test_explain_matches_check_and_mentions_the_outage(site: OutageHost, setting: str) -> None:
     site.greylist.configure({"on_unavailable": setting})
     site.check(0)
     site.now += 200_000
@@ -166,7 +166,7 @@ def follower(election: Any, linked: set[str]) -> Any:
     )
 
 
-def test_a_follower_is_in_an_outage_while_it_is_far_behind_and_not_while_it_trails() -> None:
+def test_follower_reports_an_outage_only_when_far_behind() -> None:
     replica = follower(SimpleNamespace(), {"b", "c"})
     watch = OutageWatch(0.0)
 
@@ -185,7 +185,7 @@ def test_a_follower_is_in_an_outage_while_it_is_far_behind_and_not_while_it_trai
     assert at(20.1, 30_200, 30_205) is None
 
 
-def test_a_node_is_in_an_outage_while_it_refuses_its_own_operations() -> None:
+def test_suspended_node_reports_an_outage() -> None:
     replica = follower(SimpleNamespace(leader_heard_at=1.0), {"b", "c"})
     watch = OutageWatch(0.0)
     replica.is_suspended = True
@@ -196,7 +196,7 @@ def test_a_node_is_in_an_outage_while_it_refuses_its_own_operations() -> None:
     assert watch.current is None
 
 
-def test_an_outage_follows_the_leader_and_the_links() -> None:
+def test_outage_state_tracks_leader_contact_and_peer_links() -> None:
     election, linked = SimpleNamespace(leader_heard_at=10.0), {"b", "learner"}
     replica = follower(election, linked)
     watch = OutageWatch(0.0)

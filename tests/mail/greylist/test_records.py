@@ -75,7 +75,7 @@ def shown(greylist: Greylist, limit: int = limits.SCAN_ROWS, **named: Any) -> li
 
 
 @pytest.mark.slow
-def test_all_living_records_are_shown_page_by_page_once(host: LocalHost, greylist: Greylist) -> None:
+def test_pagination_lists_each_unexpired_record_once(host: LocalHost, greylist: Greylist) -> None:
     for number in range(2_300):
         greylist.check(**mail(number))
     everything = shown(greylist, 7)
@@ -128,7 +128,7 @@ def test_an_invalid_selection_is_rejected_with_a_remedy(greylist: Greylist, name
 # --- forget
 
 
-def test_one_triplet_is_forgotten_and_starts_over(host: LocalHost, greylist: Greylist) -> None:
+def test_forgotten_triplet_is_treated_as_new(host: LocalHost, greylist: Greylist) -> None:
     greylist.check(**MAIL)
     greylist.check(**{**MAIL, "recipient": "c@example.org"})
     host.now += DELAY
@@ -147,7 +147,7 @@ def test_one_triplet_is_forgotten_and_starts_over(host: LocalHost, greylist: Gre
     assert (act.what, act.author, act.node, act.reason) == ("forgotten", "admin", host.name, "a good one")
 
 
-def test_every_record_stays_in_the_index_once(host: LocalHost, greylist: Greylist) -> None:
+def test_recreated_record_has_one_expiry_index_entry(host: LocalHost, greylist: Greylist) -> None:
     greylist.check(**MAIL)
     host.now += 1
     greylist.records.forget(**MAIL)
@@ -161,7 +161,7 @@ def test_every_record_stays_in_the_index_once(host: LocalHost, greylist: Greylis
     assert read_record_count(host.tables["greylist"]) == 0
 
 
-def test_a_forgotten_client_is_not_allowed(host: LocalHost, greylist: Greylist) -> None:
+def test_forgetting_a_client_revokes_auto_allow(host: LocalHost, greylist: Greylist) -> None:
     greylist.configure({"auto_allow": 1})
     greylist.check(**MAIL)
     host.now += DELAY
@@ -193,7 +193,7 @@ def test_a_sweep_is_bounded_per_command_and_finishes_without_its_caller(host: Lo
     assert shown(greylist) == []
 
 
-def test_records_first_seen_during_a_sweep_stay(host: LocalHost, greylist: Greylist) -> None:
+def test_sweep_keeps_records_created_after_it_started(host: LocalHost, greylist: Greylist) -> None:
     for number in range(500):
         greylist.check(**mail(number))
     host.now += 1
@@ -223,7 +223,7 @@ def test_a_sweep_continues_after_the_deadline(
 @pytest.mark.parametrize(
     "packed", [b"no triplet", b"\0\1", b"\0\0" * 4, Triplet(b"\xff/x", b"", b"").pack(), b"\xff" * 40]
 )
-def test_rows_of_a_faulty_member_stop_neither_sweep_nor_list(
+def test_malformed_triplets_do_not_break_sweeping_or_listing(
     host: LocalHost, greylist: Greylist, packed: bytes, tmp_path: Path
 ) -> None:
     """A check with such a triplet makes a record like any other.
@@ -244,7 +244,7 @@ def test_rows_of_a_faulty_member_stop_neither_sweep_nor_list(
     assert not image(host)
 
 
-def test_tombstones_are_bounded_and_ended_ones_are_deleted(
+def test_tombstones_are_bounded_and_expire(
     host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tombstones, "TRIPLETS_MAX", 5)
@@ -263,7 +263,7 @@ def test_tombstones_are_bounded_and_ended_ones_are_deleted(
     assert len(host.tables["greylist"].rows[FORGOTTEN]) == 2
 
 
-def test_under_privacy_one_triplet_can_be_forgotten_and_no_pattern(host: LocalHost, greylist: Greylist) -> None:
+def test_privacy_mode_allows_forgetting_by_triplet_but_not_by_pattern(host: LocalHost, greylist: Greylist) -> None:
     greylist.configure({"privacy": True})
     greylist.check(**MAIL)
     host.now += 1
@@ -319,7 +319,7 @@ def test_an_export_is_imported_and_importing_again_changes_nothing(
     assert not image(there), "they are in the index"
 
 
-def test_an_edited_export_gives_its_whole_records_and_names_the_rest(
+def test_import_of_a_damaged_export_loads_intact_records_and_reports_the_rest(
     host: LocalHost, greylist: Greylist, tmp_path: Path, form: Any
 ) -> None:
     filled(host, greylist)
@@ -335,16 +335,14 @@ def test_an_edited_export_gives_its_whole_records_and_names_the_rest(
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_an_export_that_an_editor_has_saved_is_unchanged(
-    greylist: Greylist, tmp_path: Path, form: Any, encoding: str
-) -> None:
+def test_reencoded_export_passes_a_strict_import(greylist: Greylist, tmp_path: Path, form: Any, encoding: str) -> None:
     greylist.check(**MAIL)
     path = written(tmp_path, greylist, form)
     path.write_text("# of mx1\n\n" + path.read_text().rstrip(), encoding, newline="\r\n")
     assert greylist.records.load(path, strict=True)["joined"] == 1
 
 
-def test_a_strict_import_of_a_damaged_file_takes_nothing_and_names_the_line(
+def test_strict_import_rejects_a_damaged_file_with_the_line_number(
     host: LocalHost, greylist: Greylist, tmp_path: Path, form: Any
 ) -> None:
     filled(host, greylist)
@@ -391,7 +389,9 @@ def first_line(fields: dict[str, Any]) -> str:
         (first_line({"counters": 5}), "line 2: is not a record"),
     ],
 )
-def test_other_files_are_rejected(greylist: Greylist, tmp_path: Path, text: str, problem: str) -> None:
+def test_import_rejects_files_that_are_not_valid_exports(
+    greylist: Greylist, tmp_path: Path, text: str, problem: str
+) -> None:
     (tmp_path / "file").write_text(text)
     with pytest.raises(Rejected) as caught:
         greylist.records.load(tmp_path / "file")
@@ -415,7 +415,7 @@ def test_records_with_other_prefix_lengths_are_rejected(host: LocalHost, greylis
     assert image(host) == before
 
 
-def test_many_records_come_in_bounded_commands(
+def test_large_import_is_split_into_bounded_commands(
     host: LocalHost, greylist: Greylist, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(700):
@@ -473,7 +473,7 @@ def test_an_import_does_not_restore_forgotten_records(host: LocalHost, greylist:
     assert greylist.records.load(path) == {"records": 31, "joined": 10, "expired": 16, "forgotten": 5}
 
 
-def test_an_import_does_not_restore_forgotten_records_after_life_was_shortened(
+def test_import_does_not_restore_forgotten_records_after_the_lifetime_is_shortened(
     host: LocalHost, greylist: Greylist, tmp_path: Path
 ) -> None:
     """The tombstone is kept for one life, and that of the copy in the file was longer."""
@@ -488,7 +488,7 @@ def test_an_import_does_not_restore_forgotten_records_after_life_was_shortened(
     assert greylist.check(**mail(2)).reason == "known", "what is here keeps the life that it was given"
 
 
-def test_future_times_count_as_now(host: LocalHost) -> None:
+def test_imported_future_timestamps_are_clamped_to_now(host: LocalHost) -> None:
     (triplet,) = triplets(0, 1)
     far = host.now + 10 * LIFE
     row = Record(far, far, far + LIFE, True, ((node_label("n"), 1, 1),), triplet.pack()).pack()
@@ -645,7 +645,7 @@ def test_the_merge_is_commutative_associative_and_idempotent(
 @pytest.mark.slow
 @settings(deadline=None)
 @given(CHECKED, FORGETS, COPIES)
-def test_nothing_forgotten_or_expired_comes_back_no_wait_restarts_and_no_count_is_lost(
+def test_merge_preserves_live_records_and_does_not_restore_forgotten_or_expired_ones(
     checks: list[tuple[int, int]], forgets: list[tuple[Any, int]], copies: list[Any]
 ) -> None:
     host = world(checks, forgets)
@@ -688,7 +688,7 @@ def test_forgetting_and_merging_commute(host: LocalHost) -> None:
         assert sorted(kept(there)) == sorted(key_of(t.pack()) for t in triplets(0, 3) if t != triplets(1, 1)[0])
 
 
-def test_copies_kept_for_longer_than_a_life_are_dropped(host: LocalHost) -> None:
+def test_merge_drops_copies_older_than_the_record_lifetime(host: LocalHost) -> None:
     (triplet,) = triplets(0, 1)
     row = copy(host.now - 2 * LIFE, triplet, host.now, True)
     assert host.propose("greylist", ["merge", [[key_of(triplet.pack()), host.now - LIFE, row]]]) == [0, 1, 0]
@@ -711,7 +711,7 @@ def test_tombstones_in_the_normal_form_of_an_earlier_version_are_read(
 
 
 @pytest.mark.parametrize("is_guarded", [True, False], ids=["now", "released"])
-def test_no_cell_of_an_export_is_a_formula(
+def test_csv_export_escapes_spreadsheet_formulas(
     host: LocalHost, greylist: Greylist, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_guarded: bool
 ) -> None:
     for text in ("=sum(a1)&a", "+a", "-a", "@a", " =a", "'=a", "''=a", "'a", "a;=b", 'a;"=b', "a;'=b"):
@@ -726,7 +726,7 @@ def test_no_cell_of_an_export_is_a_formula(
     assert image(there) == image(host)
 
 
-def test_a_number_that_a_spreadsheet_has_rounded_is_named_with_its_column(host, greylist, tmp_path):
+def test_number_in_scientific_notation_is_rejected_with_its_column(host, greylist, tmp_path):
     filled(host, greylist)
     path = written(tmp_path, greylist, "csv")
     lines = path.read_bytes().splitlines(True)
@@ -741,7 +741,7 @@ ADDRESSES = st.lists(PIECES, min_size=1, max_size=6).map(b"".join)
 
 
 @given(ADDRESSES, ADDRESSES)
-def test_the_look_at_a_rows_bytes_loses_no_record_that_is_selected(sender, recipient):
+def test_selection_prefilter_has_no_false_negatives(sender, recipient):
     """`forget` looks so, too, and must forget the same records as a node that decodes every row."""
     packed = Triplet(b"192.0.2.0/24", sender, recipient).pack()
     rows = [(b"key", packed)]
@@ -752,7 +752,7 @@ def test_the_look_at_a_rows_bytes_loses_no_record_that_is_selected(sender, recip
                 assert not selection.matches(b"key", packed) or selection.candidates(rows) == rows
 
 
-def test_pages_that_end_after_a_short_look_have_the_same_records(host, greylist, monkeypatch):
+def test_pagination_with_a_scan_limit_returns_the_same_records(host, greylist, monkeypatch):
     filled(host, greylist)
     domain = greylist.records.show()["records"][0]["recipient"].rpartition("@")[2]
     whole = greylist.records.show(recipient_domain=domain)["records"]
@@ -765,7 +765,7 @@ def test_pages_that_end_after_a_short_look_have_the_same_records(host, greylist,
     assert [each for page in pages for each in page["records"]] == whole != []
 
 
-def test_forgetting_advances_step_by_step_and_stops_with_its_caller(host, greylist, monkeypatch):
+def test_incremental_forget_advances_only_when_iterated(host, greylist, monkeypatch):
     filled(host, greylist)
     host.now += 1
     domain = greylist.records.show()["records"][0]["recipient"].rpartition("@")[2]
@@ -783,7 +783,7 @@ def test_forgetting_advances_step_by_step_and_stops_with_its_caller(host, greyli
     assert (last["searched"], last["forgotten"]) == (1, selected)
 
 
-def test_forgetting_step_by_step_draws_no_id(host, greylist):
+def test_incremental_forget_does_not_consume_a_request_id(host, greylist):
     filled(host, greylist)
     with once(bytes(16)):
         list(greylist.records.forgetting(recipient_domain="example.org"))
@@ -796,7 +796,7 @@ def test_forgetting_step_by_step_draws_no_id(host, greylist):
     st.booleans(),
     st.lists(st.tuples(st.binary(max_size=8), st.just(1), st.just(2)), max_size=3),
 )
-def test_an_exported_line_is_the_json_of_the_record_as_it_is_shown(address, is_private, passed, counters):
+def test_exported_json_line_matches_the_displayed_record(address, is_private, passed, counters):
     triplet = b"" if is_private else Triplet(b"192.0.2.0/24", address, address[::-1]).pack()
     row = Record(1, 2, 3, passed, counters, triplet).pack()
     assert record_file._json_line(b"key", row) == json.dumps(record_file.shown(b"key", row)) + "\n"

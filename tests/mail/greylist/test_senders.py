@@ -81,7 +81,7 @@ def command(mail: Mail) -> bytes:
 
 
 @MODES
-def test_a_pool_waits_once(site: ExplainedGreylist) -> None:
+def test_hosts_of_a_pool_share_one_delay(site: ExplainedGreylist) -> None:
     assert site.ask(*pool(1)) == "new"
     site.host.now += DELAY - 1
     assert site.ask(*pool(2)) == "early"
@@ -92,7 +92,7 @@ def test_a_pool_waits_once(site: ExplainedGreylist) -> None:
 
 
 @MODES
-def test_the_explanation_of_a_pools_retry_shows_the_first_attempt(site: ExplainedGreylist) -> None:
+def test_explain_shows_the_first_attempt_for_a_retry_from_the_same_pool(site: ExplainedGreylist) -> None:
     site.ask(*pool(1))
     first = site.host.now
     site.host.now += DELAY
@@ -103,14 +103,14 @@ def test_the_explanation_of_a_pools_retry_shows_the_first_attempt(site: Explaine
 
 
 @pytest.mark.parametrize("name", ["unknown", "dsl{}.isp.example", "198-18-{}-9.isp.example", "vps{}.cloud.example"])
-def test_bots_of_one_provider_are_no_pool(site: ExplainedGreylist, name: str) -> None:
+def test_clients_with_generic_names_are_not_pooled(site: ExplainedGreylist, name: str) -> None:
     for number in range(3):
         assert site.ask(f"198.18.{number}.9", name.format(number)) == "new"
         site.host.now += DELAY
 
 
 @MODES
-def test_a_pool_that_retries_after_the_window_or_is_turned_off_waits_again(site: ExplainedGreylist) -> None:
+def test_pool_retry_is_new_after_the_window_or_with_pools_disabled(site: ExplainedGreylist) -> None:
     site.ask(*pool(1))
     site.host.now += WINDOW
     assert site.ask(*pool(2)) == "new"
@@ -120,7 +120,7 @@ def test_a_pool_that_retries_after_the_window_or_is_turned_off_waits_again(site:
 
 
 @MODES
-def test_an_access_line_waits_longer_and_only_once(site: ExplainedGreylist) -> None:
+def test_residential_client_gets_the_longer_delay_once(site: ExplainedGreylist) -> None:
     assert site.ask(name=LINE) == "new"
     told = site.greylist.explain("192.0.2.7", ANNA, BOX, client_name=LINE)
     assert told["seconds_left"] == told["delay_seconds"] == 1500
@@ -134,7 +134,7 @@ def test_an_access_line_waits_longer_and_only_once(site: ExplainedGreylist) -> N
 @pytest.mark.parametrize(
     "name", [None, "unknown", "vps7.cloud.example", "7.static.dsl.isp.example", "smtp.dsl.isp.example", "a.dsl.example"]
 )
-def test_a_client_that_may_be_a_server_does_not_wait_longer(site: ExplainedGreylist, name: str | None) -> None:
+def test_possible_mail_server_gets_the_normal_delay(site: ExplainedGreylist, name: str | None) -> None:
     site.wait_out(name=name)
 
 
@@ -149,12 +149,12 @@ def test_a_client_that_may_be_a_server_does_not_wait_longer(site: ExplainedGreyl
     ],
     indirect=["site"],
 )
-def test_the_wait_of_an_access_line_follows_the_settings(site: ExplainedGreylist, seconds: int) -> None:
+def test_residential_delay_follows_the_settings(site: ExplainedGreylist, seconds: int) -> None:
     verdict = site.greylist.check(client="192.0.2.7", client_name=LINE, sender=ANNA, recipient=BOX)
     assert (verdict.reason, verdict.seconds_left) == ("new", seconds)
 
 
-def test_an_access_line_waits_as_released_until_the_feature_and_stays_known(site: ExplainedGreylist) -> None:
+def test_residential_client_gets_the_normal_delay_until_the_feature_is_enabled(site: ExplainedGreylist) -> None:
     site.facts.delete("facts", b"enabled")
     site.wait_out(name=LINE)
     with pytest.raises(Rejected, match="malformed check"):
@@ -174,7 +174,7 @@ def test_a_check_that_is_repeated_with_a_pool_counts_once(site: ExplainedGreylis
     assert site.greylist.explain(client, ANNA, BOX)["seen_by"] == [{"node": "node-1", "deferred": 0, "passed": 1}]
 
 
-def test_what_a_node_learns_in_an_outage_counts_in_the_cluster(site: ExplainedGreylist) -> None:
+def test_pool_pass_during_an_outage_is_merged_into_the_cluster(site: ExplainedGreylist) -> None:
     site.greylist.configure({"on_unavailable": "local"})
     site.ask(*pool(1))
     site.host.failure = Unavailable("no quorum")
@@ -185,7 +185,7 @@ def test_what_a_node_learns_in_an_outage_counts_in_the_cluster(site: ExplainedGr
     assert (site.ask(*pool(3)), site.ask(*pool(4), to="cc@example.org")) == ("known", "sender")
 
 
-def test_a_triplet_from_before_the_feature_stays_known_and_then_speaks_for_its_pool(site: ExplainedGreylist) -> None:
+def test_triplet_known_before_aliases_were_enabled_extends_to_its_pool(site: ExplainedGreylist) -> None:
     site.facts.delete("facts", b"enabled")
     site.wait_out(*pool(1))
     with pytest.raises(Rejected, match="malformed check"):
@@ -201,9 +201,7 @@ def test_a_triplet_from_before_the_feature_stays_known_and_then_speaks_for_its_p
 
 @MODES
 @pytest.mark.parametrize(("client", "width"), [("192.0.2.7", "network4"), ("2001:db8::7", "network6")])
-def test_triplets_stay_known_and_waits_go_on_under_other_widths(
-    site: ExplainedGreylist, client: str, width: str
-) -> None:
+def test_records_survive_a_change_of_prefix_length(site: ExplainedGreylist, client: str, width: str) -> None:
     site.wait_out(client)
     site.greylist.configure({width: 28})
     site.ask(client, sender="late@example.net")
@@ -213,7 +211,7 @@ def test_triplets_stay_known_and_waits_go_on_under_other_widths(
 
 
 @MODES
-def test_a_client_stays_allowed_under_another_width(site: ExplainedGreylist) -> None:
+def test_client_stays_allowed_after_a_change_of_prefix_length(site: ExplainedGreylist) -> None:
     site.greylist.configure({"auto_allow": 1})
     site.wait_out()
     site.greylist.configure({"network4": 16})
@@ -225,7 +223,9 @@ def test_a_client_stays_allowed_under_another_width(site: ExplainedGreylist) -> 
 @pytest.mark.parametrize(
     ("choice", "reasons"), [("address", ["sender", "new"]), ("domain", ["sender", "sender"]), ("none", ["new", "new"])]
 )
-def test_a_sender_that_has_passed_for_a_colleague(site: ExplainedGreylist, choice: str, reasons: list[str]) -> None:
+def test_known_senders_setting_extends_a_pass_to_the_address_or_domain(
+    site: ExplainedGreylist, choice: str, reasons: list[str]
+) -> None:
     site.greylist.configure({"known_senders": choice})
     site.wait_out()
     assert [site.ask(to="cc@example.org"), site.ask(sender="bert@example.net")] == reasons
@@ -233,7 +233,7 @@ def test_a_sender_that_has_passed_for_a_colleague(site: ExplainedGreylist, choic
 
 
 @pytest.mark.parametrize("name", ["unknown", "dsl7.isp.example"])
-def test_a_suspicious_client_gains_nothing_from_other_mail_without_spf(site: ExplainedGreylist, name: str) -> None:
+def test_suspicious_client_needs_spf_for_sender_based_exemptions(site: ExplainedGreylist, name: str) -> None:
     site.greylist.correspondents.add([(BOX, ANNA)])
     assert site.ask(name=name, to="cc@example.org") == "new"
     site.host.now += LONG
@@ -249,7 +249,7 @@ def test_the_null_sender_is_never_a_known_sender(site: ExplainedGreylist) -> Non
 
 
 @MODES
-def test_a_new_identifier_is_no_retry_but_passes_once_the_service_is_known(site: ExplainedGreylist) -> None:
+def test_sender_with_changing_identifiers_passes_only_after_one_real_retry(site: ExplainedGreylist) -> None:
     sender = "0100018f2a7b3c4{}-000000@service.example".format
     assert site.ask(sender=sender("a")) == "new"
     site.host.now += DELAY
@@ -271,14 +271,14 @@ def test_a_new_identifier_is_no_retry_but_passes_once_the_service_is_known(site:
         ("to", "a@xn--bcher-kva.example", "a@bücher.example"),
     ],
 )
-def test_spellings_of_an_address_share_one_wait(site: ExplainedGreylist, part: str, one: str, other: str) -> None:
+def test_equivalent_addresses_share_one_delay(site: ExplainedGreylist, part: str, one: str, other: str) -> None:
     site.ask(**{part: one})
     site.host.now += DELAY
     assert site.ask(**{part: other}) == "waited"
 
 
 @pytest.mark.parametrize("domain", ["bücher.example", "xn--bcher-kva.example"])
-def test_records_are_listed_and_forgotten_in_either_spelling(site: ExplainedGreylist, domain: str) -> None:
+def test_records_are_listed_and_forgotten_by_unicode_or_punycode_domain(site: ExplainedGreylist, domain: str) -> None:
     records = site.greylist.records
     for sender in ("a@bücher.example", "a@xn--bcher-kva.example", "b@bücher.example", "b@xn--bcher-kva.example", ANNA):
         site.ask(sender=sender)
@@ -289,7 +289,7 @@ def test_records_are_listed_and_forgotten_in_either_spelling(site: ExplainedGrey
 
 
 @MODES
-def test_a_correspondent_answers_from_anywhere_for_one_life(site: ExplainedGreylist) -> None:
+def test_correspondent_passes_from_any_client_until_it_expires(site: ExplainedGreylist) -> None:
     assert site.ask() == "new"
     assert site.greylist.correspondents.add([("prvs=1234abcdef=Box+shop@example.org", "Anna@Example.net")]) == 1
     assert (
@@ -300,7 +300,7 @@ def test_a_correspondent_answers_from_anywhere_for_one_life(site: ExplainedGreyl
     assert site.ask() == "new"
 
 
-def test_mail_that_expects_no_answer_from_outside_makes_no_correspondent(site: ExplainedGreylist) -> None:
+def test_bounces_and_internal_mail_create_no_correspondent(site: ExplainedGreylist) -> None:
     add = site.greylist.correspondents.add
     assert add([("", ANNA), ("root", ANNA), (BOX, BOX), (BOX, "cc@example.org"), (BOX, "a\0@b"), (BOX, "")]) == 0
     with pytest.raises(Rejected, match="sender, recipient"):
@@ -310,7 +310,7 @@ def test_mail_that_expects_no_answer_from_outside_makes_no_correspondent(site: E
         add([(BOX, ANNA)])
 
 
-def test_an_entry_that_enforces_greylisting_leaves_only_the_pool(site: ExplainedGreylist) -> None:
+def test_greylist_entry_disables_sender_exemptions_but_not_pooling(site: ExplainedGreylist) -> None:
     site.greylist.lists.add("greylist", "sender", ANNA)
     site.greylist.correspondents.add([(BOX, ANNA)])
     assert site.ask(*pool(1)) == "new"
@@ -320,7 +320,7 @@ def test_an_entry_that_enforces_greylisting_leaves_only_the_pool(site: Explained
 
 @pytest.mark.parametrize("site", [{}, {"replicate": False}], indirect=True)
 @pytest.mark.parametrize("more", [{}, {"client": pool(1)[0], "recipient": BOX}])
-def test_what_is_forgotten_does_not_return_by_an_alias(site: ExplainedGreylist, more: dict[str, Any]) -> None:
+def test_forgotten_sender_does_not_pass_through_an_alias(site: ExplainedGreylist, more: dict[str, Any]) -> None:
     site.wait_out(*pool(1))
     site.ask(*pool(2))
     site.greylist.correspondents.add([(BOX, ANNA)])
@@ -330,7 +330,7 @@ def test_what_is_forgotten_does_not_return_by_an_alias(site: ExplainedGreylist, 
     assert site.ask(*pool(1)) == "new"
 
 
-def test_aliases_are_no_records_and_expire_with_theirs(site: ExplainedGreylist) -> None:
+def test_aliases_are_counted_separately_and_expire_with_their_records(site: ExplainedGreylist) -> None:
     site.wait_out(*pool(1))
     site.ask(*pool(1), sender="once@example.net")
     for later, counts in (0, (2, 3)), (WINDOW + 2 * HOUR, (1, 2)), (LIFE, (0, 0)):
@@ -339,13 +339,13 @@ def test_aliases_are_no_records_and_expire_with_theirs(site: ExplainedGreylist) 
         assert (site.greylist.stats()["records"], len(site.tables.rows["aliases"])) == counts
 
 
-def test_a_damaged_check_is_rejected_or_decided(site: ExplainedGreylist) -> None:
+def test_corrupted_check_command_does_not_crash_the_machine(site: ExplainedGreylist) -> None:
     whole = command(Mail(*pool(1), ANNA, BOX, None, pool="example.net"))
     damaged = [whole[:end] for end in range(len(whole))] + [whole[:-1] + bytes([last]) for last in range(256)]
     results = LocalHost([GreylistMachine()]).entry("greylist", [*damaged, ["aliases", [[b"", 1]]], ["aliases", 1]])
     assert set(map(type, results)) == {bytes, Rejected}
 
 
-def test_a_user_whose_address_was_rewritten_by_srs_gets_the_answer(site):
+def test_srs_rewritten_outgoing_mail_creates_a_correspondent(site):
     assert site.greylist.correspondents.add([("SRS0=Ab1c=X2=example.org=Box@forward.example", ANNA)]) == 1
     assert site.ask() == "correspondent"

@@ -22,7 +22,7 @@ MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recip
 
 
 @pytest.mark.slow
-def test_a_short_delay_waits_for_the_older_member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_delay_is_rejected_until_all_members_support_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 2, lab=False) as cluster:
         cluster.stop(1)
         with monkeypatch.context() as older:
@@ -50,7 +50,7 @@ def test_a_short_delay_waits_for_the_older_member(tmp_path: Path, monkeypatch: p
 
 
 @pytest.mark.parametrize("lab", [True, False])
-def test_a_new_cluster_takes_a_short_delay_at_any_time(tmp_path: Path, lab: bool) -> None:
+def test_new_cluster_accepts_a_short_delay_at_any_time(tmp_path: Path, lab: bool) -> None:
     raftcluster.init(tmp_path / "mx0", cluster="mail", node="mx0", listen=("127.0.0.1", free_ports(1)[0]), lab=lab)
     with Node.open(tmp_path / "mx0") as node:
         assert node.status()["lab"] is lab

@@ -85,7 +85,7 @@ def ask(greylist: Greylist, how: str, mail: dict[str, Any]) -> Verdict:
 
 
 @pytest.mark.parametrize("how", ["check", "acheck", "submit"])
-def test_unshared_triplets_wait_and_pass_without_proposals(pair: Pair, how: str) -> None:
+def test_unreplicated_checks_are_decided_without_proposals(pair: Pair, how: str) -> None:
     pair.switch(False)
     before = pair.host.proposals
     greylist = pair.nodes[0]
@@ -106,7 +106,7 @@ def test_unshared_triplets_wait_and_pass_without_proposals(pair: Pair, how: str)
     assert greylist.stats()["degraded"] == {"pass": 0, "defer": 0}
 
 
-def test_unshared_triplets_need_no_quorum(pair: Pair) -> None:
+def test_unreplicated_checks_need_no_quorum(pair: Pair) -> None:
     pair.switch(False)
     pair.check()
     pair.host.failure = Unavailable("no quorum")
@@ -115,7 +115,7 @@ def test_unshared_triplets_need_no_quorum(pair: Pair) -> None:
     assert (verdict.reason, verdict.degraded) == ("waited", False)
 
 
-def test_each_node_has_its_own_waits_and_shared_records_count_at_both(pair: Pair) -> None:
+def test_new_records_are_per_node_and_replicated_records_apply_on_all_nodes(pair: Pair) -> None:
     pair.check(sender="shared@example.net")
     pair.switch(False)
     pair.check()
@@ -125,7 +125,7 @@ def test_each_node_has_its_own_waits_and_shared_records_count_at_both(pair: Pair
     assert [pair.check(node, sender="shared@example.net").reason for node in (0, 1)] == ["waited", "waited"]
 
 
-def test_sharing_again_keeps_the_earliest_attempt_and_all_counts(pair: Pair) -> None:
+def test_reenabling_replication_keeps_the_earliest_attempt_and_all_counts(pair: Pair) -> None:
     pair.switch(False)
     began = pair.host.now
     pair.check(0)
@@ -143,7 +143,9 @@ def test_sharing_again_keeps_the_earliest_attempt_and_all_counts(pair: Pair) -> 
     assert record.counters == ((b"node-1*\0", 1, 0), (b"node-2\0\0", 1, 1), (b"node-2*\0", 1, 0))
 
 
-def test_a_local_record_counts_in_the_first_check_after_the_switch(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_local_record_applies_to_the_first_check_after_replication_is_enabled(
+    pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It goes to the cluster before the check does; the rest, here a hundred records, takes its time."""
     monkeypatch.setattr(local_decisions, "ROWS_MAX", 3)
     pair.switch(False)
@@ -158,7 +160,7 @@ def test_a_local_record_counts_in_the_first_check_after_the_switch(pair: Pair, m
     assert pair.nodes[0].stats()["records"] == 100
 
 
-def test_switching_back_and_forth_restarts_no_wait(pair: Pair) -> None:
+def test_toggling_replication_does_not_restart_the_delay(pair: Pair) -> None:
     pair.check()
     began = pair.host.now
     for number in range(6):
@@ -171,7 +173,7 @@ def test_switching_back_and_forth_restarts_no_wait(pair: Pair) -> None:
     assert pair.check(0).reason == "known"
 
 
-def test_a_check_under_way_during_the_switch_is_decided_once(pair: Pair) -> None:
+def test_check_in_flight_when_replication_is_disabled_is_decided_once(pair: Pair) -> None:
     """It was sent while triplets were shared; its place in the log is behind the switch."""
     held: list[Callable[[], None]] = []
     submit = pair.host.submit
@@ -193,7 +195,7 @@ def test_a_check_under_way_during_the_switch_is_decided_once(pair: Pair) -> None
     assert pair.nodes[0].stats()["alone"] == 1
 
 
-def test_a_repetition_in_a_transaction_gets_the_same_verdict_and_counts_once(pair: Pair) -> None:
+def test_repeated_check_in_a_transaction_gets_the_same_verdict_and_counts_once(pair: Pair) -> None:
     pair.switch(False)
     first = pair.check(instance="i1")
     pair.host.now += 1_000
@@ -210,7 +212,7 @@ def test_a_repetition_in_a_transaction_gets_the_same_verdict_and_counts_once(pai
 
 @pytest.mark.parametrize("shared", [True, False])
 @pytest.mark.parametrize("change", [{"replicate": False}, {"replicate": True}, {"replicate": False, "delay": 100}])
-def test_a_repetition_after_a_change_of_settings_counts_once(pair: Pair, shared: bool, change: dict[str, Any]) -> None:
+def test_repeated_check_after_a_settings_change_counts_once(pair: Pair, shared: bool, change: dict[str, Any]) -> None:
     pair.switch(shared)
     pair.check()
     pair.host.now += DELAY
@@ -265,7 +267,7 @@ def test_expired_local_rows_are_deleted_step_by_step(pair: Pair) -> None:
     assert len(pair.stores[0].keys(b"greylist/")) == 1
 
 
-def test_triplets_seen_for_years_are_known_after_sharing_again(pair: Pair) -> None:
+def test_long_lived_local_record_is_merged_when_replication_is_reenabled(pair: Pair) -> None:
     pair.switch(False)
     pair.check()
     pair.host.now += DELAY
@@ -277,7 +279,7 @@ def test_triplets_seen_for_years_are_known_after_sharing_again(pair: Pair) -> No
     assert pair.check(1).reason == "known"
 
 
-def test_a_full_disk_defers(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mail_is_deferred_when_the_disk_is_full(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     pair.switch(False)
 
     def full(_: Any) -> None:
@@ -290,7 +292,7 @@ def test_a_full_disk_defers(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None
     assert pair.check().reason == "new"
 
 
-def test_records_that_the_cluster_rejects_are_dropped(pair: Pair) -> None:
+def test_local_record_survives_an_outage_after_replication_is_reenabled(pair: Pair) -> None:
     """It would not know what this node does."""
     pair.switch(False)
     pair.check()
@@ -315,7 +317,7 @@ def clients(pair: Pair) -> dict[str, Any]:
     return {name: pair.nodes[0].stats()[name] for name in ("clients", "allowed_clients")}
 
 
-def test_passes_counted_by_a_node_allow_a_client_everywhere_after_sharing_again(pair: Pair) -> None:
+def test_locally_allowed_client_is_allowed_on_all_nodes_after_the_merge(pair: Pair) -> None:
     earn(pair, 0, 3)
     pair.switch(False)
     earn(pair, 0, 2)
@@ -354,7 +356,7 @@ def test_a_merged_client_with_more_passes_is_allowed_again(pair: Pair) -> None:
     assert clients(pair) == {"clients": 1, "allowed_clients": 1}
 
 
-def test_a_forgotten_client_is_allowed_at_no_node(pair: Pair) -> None:
+def test_forgetting_a_client_revokes_auto_allow_on_all_nodes(pair: Pair) -> None:
     pair.switch(False)
     earn(pair, 0, 5)
     assert pair.check(0, sender="stranger@example.net").reason == "client"
@@ -396,7 +398,7 @@ def test_only_the_damaged_client_row_is_dropped(
 
 
 @pytest.mark.parametrize("begun", [True, False])
-def test_a_client_served_during_an_outage_is_forgotten_with_the_others(pair: Pair, begun: bool) -> None:
+def test_forget_applies_to_a_client_that_a_lagging_node_still_allowed(pair: Pair, begun: bool) -> None:
     earn(pair, 0, 5)
     pair.switch(False)
     assert pair.check(0, client="192.0.2.8" if begun else "203.0.113.7").reason == ("client" if begun else "new")
@@ -514,7 +516,7 @@ STEPS: Any = st.lists(
 @pytest.mark.slow
 @settings(deadline=None, max_examples=150)
 @given(STEPS)
-def test_random_switches_give_no_wrong_verdict_and_decide_each_check_once(steps: list[Any]) -> None:
+def test_random_replication_toggles_keep_verdicts_correct_and_counted_once(steps: list[Any]) -> None:
     """The verdicts are compared with what an observer of all nodes knows.
 
     No triplet passes before the delay. One that has waited passes at the node that saw it first, whatever was switched
@@ -563,7 +565,7 @@ def test_random_switches_give_no_wrong_verdict_and_decide_each_check_once(steps:
         local_decisions.RETRY_SECONDS = before  # type: ignore[misc]
 
 
-def test_a_record_with_the_most_nodes_is_decided_locally(pair: Pair) -> None:
+def test_record_at_the_node_limit_is_decided_locally(pair: Pair) -> None:
     """One more did not fit into its row: what decides alone ended with that, and nobody was answered any more."""
     pair.check()
     record = pair.record()

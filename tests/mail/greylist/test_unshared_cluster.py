@@ -82,7 +82,7 @@ def alone(node: Node) -> int:
     return int(node.greylist.stats()["alone"])
 
 
-def test_switched_under_load_no_decision_fails_none_is_wrong_and_no_record_is_lost(tmp_path: Path) -> None:
+def test_toggling_replication_under_load_keeps_verdicts_and_records_correct(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         first = cluster.nodes[0]
         first.greylist.configure({"delay": DELAY, "auto_allow": 0})

@@ -93,7 +93,7 @@ def fill(node, greylist):
     eventually(lambda: len(node.commands) == IN_FLIGHT)
 
 
-def test_checks_wait_for_room_and_expired_ones_are_never_submitted(node, greylist):
+def test_checks_queue_at_capacity_and_expired_ones_are_never_submitted(node, greylist):
     async def check():
         patient = asyncio.gather(*(greylist.acheck(**MAIL, deadline=PATIENT) for _ in range(10)))
         await asyncio.sleep(0)  # The tasks make their calls while there is no room.
@@ -131,7 +131,7 @@ def test_long_list_is_decided_in_slices_and_in_order(node, check_many):
     assert len(node.logged) == LONG
 
 
-def test_rest_of_a_long_list_is_degraded_unless_exempt(node, check_many):
+def test_timed_out_batch_gets_degraded_verdicts_except_for_exempt_mail(node, check_many):
     *verdicts, last = check_many([*mails(LONG), Mail(**MAIL, authenticated=True)], deadline=0.1)
     assert [(each.degraded, each.text) for each in verdicts] == [(True, f"d{n}.example") for n in range(LONG)]
     assert last.reason == "authenticated"
@@ -167,7 +167,7 @@ def test_canceled_list_logs_its_started_slices_and_starts_no_more(node):
     assert len(node.logged) == IN_FLIGHT
 
 
-def test_submit_many_answers_each_place_of_a_long_list_once(node):
+def test_submit_many_answers_each_index_of_a_large_batch_once(node):
     answers = []
     node.greylist.submit_many(lambda *part: answers.extend(zip(*part, strict=True)), mails(LONG), deadline=PATIENT)
     node.resume()
@@ -177,7 +177,7 @@ def test_submit_many_answers_each_place_of_a_long_list_once(node):
 
 @pytest.mark.usefixtures("real_nodes")
 @pytest.mark.parametrize("settings", [{"on_unavailable": "local"}, {"replicate": False}], ids=["local", "unreplicated"])
-def test_own_table_decides_checks_that_found_no_room(settings, monkeypatch):
+def test_checks_over_capacity_are_decided_locally(settings, monkeypatch):
     monkeypatch.setattr(overdue, "GRACE_SECONDS", PATIENT)
     monkeypatch.setattr(overdue, "PROMISED_SECONDS", PATIENT)
     monkeypatch.setattr("raftcluster.internal.throttling.deadline_queue.MAX_IN_FLIGHT", 0)
@@ -192,7 +192,7 @@ def test_own_table_decides_checks_that_found_no_room(settings, monkeypatch):
     ("thread", "has_outage", "expected"),
     [("application", False, 1), ("application", True, 0), ("raftcluster-workers", False, 0)],
 )
-def test_only_application_threads_pause_and_not_during_an_outage(node, monkeypatch, thread, has_outage, expected):
+def test_backpressure_pauses_only_application_threads_outside_outages(node, monkeypatch, thread, has_outage, expected):
     pauses = []
     fill(node, node.greylist)
     node.greylist.submit(lambda *_: None, **MAIL, deadline=PATIENT)
@@ -205,7 +205,7 @@ def test_only_application_threads_pause_and_not_during_an_outage(node, monkeypat
     assert len(pauses) == expected
 
 
-def test_list_that_fits_is_submitted_even_without_time_left(node):
+def test_batch_within_capacity_is_submitted_even_with_a_zero_deadline(node):
     node.greylist.check_many(mails(IN_FLIGHT), deadline=0)
     assert len(node.commands) == IN_FLIGHT
 

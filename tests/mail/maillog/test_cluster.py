@@ -43,7 +43,7 @@ def rows(result: Result) -> list[dict[str, Any]]:
     return [json.loads(line) for line in result.stdout.splitlines()]
 
 
-def test_each_node_has_its_own_and_one_of_them_shows_all(cluster: Cluster) -> None:
+def test_logs_are_per_node_and_all_nodes_option_merges_them(cluster: Cluster) -> None:
     for number in (0, 2, 1):
         check(cluster, number, f"first{number}@example.net")
     own = run(cluster, 2, "--json")
@@ -63,7 +63,7 @@ def test_each_node_has_its_own_and_one_of_them_shows_all(cluster: Cluster) -> No
     assert run(cluster, 0, "--since", "soon").exit_code == 2
 
 
-def test_what_comes_is_followed_over_a_node_that_is_away(cluster: Cluster) -> None:
+def test_follow_continues_across_a_node_restart(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     for number in range(3):
         check(cluster, number, "before@example.net")
@@ -100,7 +100,7 @@ def test_what_comes_is_followed_over_a_node_that_is_away(cluster: Cluster) -> No
     assert not reading.is_alive()
 
 
-def test_a_follower_ends_with_its_node(tmp_path: Path) -> None:
+def test_follow_ends_when_the_node_stops(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as alone:
         gathering = alone.nodes[0].logs(follow=True)
         reading = threading.Thread(target=lambda: list(gathering))
@@ -112,7 +112,7 @@ def test_a_follower_ends_with_its_node(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("was_member", [False, True])
-def test_a_host_that_joins_later_is_followed(tmp_path: Path, was_member: bool) -> None:
+def test_follow_includes_a_node_that_joins_later(tmp_path: Path, was_member: bool) -> None:
     with Cluster(tmp_path, 2) as pair:
         node = pair.nodes[0]
         seen: list[tuple[str, str]] = []

@@ -151,7 +151,7 @@ def test_a_backlog_of_datagrams_comes_in_bursts_that_fit_a_receivers_buffer(
     assert min(later - earlier for earlier, later in pairwise(starts)) >= target.DATAGRAM_PAUSE_SECONDS
 
 
-def test_a_receiver_gets_the_entries_of_its_outage(sender: Sender, transport: Receiver) -> None:
+def test_entries_logged_during_a_receiver_outage_are_sent_afterwards(sender: Sender, transport: Receiver) -> None:
     sender.decide(500)
     state = eventually(lambda: found if (found := sender.state())["state"] == "waiting" else {})
     assert "efused" in state["error"]
@@ -178,7 +178,7 @@ def test_a_node_that_stops_and_starts_again_sends_nothing_twice(sender: Sender, 
     assert transport.sequences() == list(range(1, 601))
 
 
-def test_deleted_entries_are_a_visible_gap(sender: Sender, transport: Receiver) -> None:
+def test_entries_deleted_before_export_are_reported_as_a_gap(sender: Sender, transport: Receiver) -> None:
     sender.set(file_bytes=64 * 1024, keep_bytes=256 * 1024)
     for _ in range(20):
         sender.decide(250)
@@ -212,7 +212,7 @@ def test_unconfirmed_entries_are_repeated_after_a_crash(sender: Sender, monkeypa
 
 @pytest.mark.slow
 @pytest.mark.parametrize("transport", ["tcp", "tls"], indirect=True)
-def test_a_blocked_receiver_is_shown_and_waited_for(sender: Sender, transport: StreamReceiver) -> None:
+def test_blocked_receiver_is_reported_and_loses_no_entries(sender: Sender, transport: StreamReceiver) -> None:
     with transport as receiver:
         receiver.reading.clear()
         began = time.monotonic()
@@ -262,7 +262,7 @@ def test_unread_entries_are_repeated_after_a_receivers_crash(sender: Sender) -> 
         eventually(lambda: set(receiver.sequences()) == set(range(1, 2_001)))
 
 
-def test_unacknowledged_entries_are_not_confirmed(sender: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_entries_without_a_tcp_ack_are_resent(sender: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
     """TCP retries for a quarter of an hour when a host is down, so entries sent a minute ago may not have arrived."""
     begin = target.SyslogReceiver.__init__
 
@@ -394,7 +394,7 @@ def test_the_first_export_begins_with_new_entries(sender: Sender) -> None:
         sender.set(export="http://127.0.0.1")
 
 
-def test_an_export_that_has_failed_for_a_minute_is_an_alarm(sender: Sender) -> None:
+def test_export_failing_for_a_minute_raises_an_alarm(sender: Sender) -> None:
     (port,) = free_ports(1)
     sender.set(export=f"tcp://127.0.0.1:{port}")
     eventually(lambda: sender.log._exporter._job.failures >= jobs.FAILURES)
@@ -422,7 +422,7 @@ def system(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> Iterat
 
 
 @pytest.mark.slow
-def test_to_the_journal(sender: Sender, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_system_export_writes_to_the_journal(sender: Sender, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with system(tmp_path, monkeypatch, "journal") as heard:
         sender.set(export="system")
         sender.decide(500)  # more than its queue holds
@@ -433,7 +433,9 @@ def test_to_the_journal(sender: Sender, tmp_path: Path, monkeypatch: pytest.Monk
         eventually(lambda: sender.state()["position"] == 500)
 
 
-def test_to_syslog_where_there_is_no_journal(sender: Sender, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_system_export_falls_back_to_syslog_without_a_journal(
+    sender: Sender, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with system(tmp_path, monkeypatch, "log") as heard:
         sender.set(export="system")
         sender.decide(3)
@@ -460,14 +462,16 @@ POSTGREY = (
         ),
     ],
 )
-def test_as_postgrey(sender: Sender, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, form: bytes) -> None:
+def test_system_export_supports_the_postgrey_format(
+    sender: Sender, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, form: bytes
+) -> None:
     with system(tmp_path, monkeypatch, name) as heard:
         sender.set(export_format="postgrey", export="system")
         sender.decide(1)
         assert re.fullmatch(form % POSTGREY, heard())
 
 
-def test_as_postgrey_to_another_host(sender: Sender) -> None:
+def test_udp_export_supports_the_postgrey_format(sender: Sender) -> None:
     with socket.socket(type=socket.SOCK_DGRAM) as sock:
         sock.settimeout(20)
         sock.bind(("127.0.0.1", 0))

@@ -47,11 +47,11 @@ def unescaped(line: str) -> dict[str, str]:
     return {key: re.sub(r"\\(.)", lambda m: signs.get(m[1], m[1]), value) for key, value in found}
 
 
-def test_the_line_of_a_first_attempt() -> None:
+def test_first_attempt_matches_the_golden_cef_line() -> None:
     assert formats.cef_line(ENTRY, DEVICE) == LINE
 
 
-def test_the_message_has_its_number_in_both_places() -> None:
+def test_syslog_message_has_the_sequence_number_in_both_structured_data_elements() -> None:
     head = '<21>1 2026-09-21T14:13:20.250000Z mx1.example.org raftcluster 4711 greylist-rejected [meta sequenceId="17"]'
     own = '[raftcluster@32473 sequence="17" node="0b9c" cluster="c1"]'
     message = formats.syslog_message(ENTRY, DEVICE, 4711)
@@ -60,7 +60,7 @@ def test_the_message_has_its_number_in_both_places() -> None:
 
 
 @pytest.mark.slow
-def test_generated_lines_are_exported_with_the_bytes_of_release_0_5_2() -> None:
+def test_export_is_byte_identical_to_release_0_5_2() -> None:
     """The digest was made by that release, so the seed is fixed. `generated_lines.py` says how to find a difference."""
     digest = sha256(b"\n".join(exported(seed=1, count=5_000))).hexdigest()
     assert digest == "30b99d13b8fbe3ffdb0b22ffbc2bc954bd65937a316ab3dd31434c3c6be19fec"
@@ -116,7 +116,7 @@ def test_the_header_is_escaped(name: str, escaped: str) -> None:
         (MailLogEntry(1.0, "Dropped", category="log", lost=9, sequence=40), "log-dropped", 20),
     ],
 )
-def test_each_kind_has_its_signature(entry: MailLogEntry, id: str, priority: int) -> None:
+def test_each_entry_kind_has_its_signature_id_and_priority(entry: MailLogEntry, id: str, priority: int) -> None:
     message = formats.syslog_message(entry, DEVICE, 1).decode()
     assert message.startswith(f"<{priority}>1 ")
     assert f" {id} [meta" in message
@@ -158,7 +158,7 @@ def test_the_order_and_the_labels_of_the_keys_are_as_documented(client: str) -> 
         ("unknown", {"cs6": "unknown"}),
     ],
 )
-def test_values_have_the_types_and_lengths_of_the_dictionary(client: str, expected: dict[str, str]) -> None:
+def test_values_follow_the_cef_types_and_length_limits(client: str, expected: dict[str, str]) -> None:
     keys = unescaped(formats.cef_line(ENTRY._replace(client=client, action="a" * 99), DEVICE._replace(node="n" * 200)))
     assert {key: keys[key] for key in ("src", "c6a2", "cs6") if key in keys} == expected
     assert (len(keys["act"]), len(keys["dvchost"])) == (63, 100)
@@ -182,7 +182,7 @@ def test_an_invalid_host_name_becomes_the_nil_value() -> None:
     assert " - raftcluster 1 " in formats.syslog_message(ENTRY, DEVICE._replace(node="\u00fc"), 1).decode()
 
 
-def test_an_entry_in_the_journal_has_its_kinds_id_and_fields() -> None:
+def test_journal_entry_has_its_message_id_and_fields() -> None:
     event = formats.event(ENTRY, DEVICE)
     assert event.message == ("Rejected: 192.0.2.7 (mx.example.net) from <a@example.net> to <b@example.org>, new")
     datagram = journal_datagram(event)
@@ -196,7 +196,7 @@ def test_an_entry_in_the_journal_has_its_kinds_id_and_fields() -> None:
     assert formats.event(ENTRY._replace(category="antispam"), DEVICE).message.startswith("antispam: Rejected: ")
 
 
-def test_the_ids_of_the_catalogue_are_unique() -> None:
+def test_event_ids_are_unique() -> None:
     kinds = [each.event for each in (*formats.KINDS.values(), formats.OTHER)]
     assert len({each.id for each in kinds}) == len({each.name for each in kinds}) == len(kinds)
     assert all(re.fullmatch(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", each.id) for each in kinds)
@@ -211,7 +211,7 @@ def test_the_ids_of_the_catalogue_are_unique() -> None:
         ("system", ("system", ("", 0))),
     ],
 )
-def test_addresses_of_receivers(text: str, found: tuple[str, tuple[str, int]]) -> None:
+def test_receiver_urls_are_parsed_with_default_ports(text: str, found: tuple[str, tuple[str, int]]) -> None:
     assert parse_receiver(text) == found
 
 

@@ -51,7 +51,7 @@ def fill(appender: Appender, count: int) -> None:
         (Verdict(action="pass", reason="new", seconds_left=300, training=True), "Passed"),
     ],
 )
-def test_a_verdict_has_the_columns_of_the_greylist_log(verdict: Verdict, action: str) -> None:
+def test_verdict_is_logged_with_the_expected_action_and_fields(verdict: Verdict, action: str) -> None:
     decided = (1_790_000_000.5, "policy", MAIL, verdict, "")
     made = parse(to_lines([decided], 17))
     assert made is not None
@@ -70,7 +70,7 @@ def test_a_verdict_has_the_columns_of_the_greylist_log(verdict: Verdict, action:
 
 
 @pytest.mark.parametrize("text", ["", 'a\nb"\\', "\ud800", "x" * 3_000, b"\xff\n", None])
-def test_a_decision_is_one_line_whatever_its_values(text: Any) -> None:
+def test_decision_with_unusual_values_is_logged_as_one_line(text: Any) -> None:
     mail = Mail("192.0.2.7", text, text or "", text or b"r", text, False, False, text or "")
     decided = (1.5, "policy", mail, Verdict(action="pass", reason="known"), "")
     assert parse(to_lines([decided], 17)) == MailLogEntry(
@@ -89,7 +89,7 @@ def test_a_decision_is_one_line_whatever_its_values(text: Any) -> None:
     assert to_lines([decided], 17).count(b"\n") == 1
 
 
-def test_a_line_is_json_and_comes_back_as_it_was() -> None:
+def test_entry_round_trips_through_a_json_line() -> None:
     made = MailLogEntry(1.5, "Rejected", "192.0.2.7", sender="a@example.net", seconds_left=300, degraded=True)
     line = made.line(17)
     assert line.endswith(b"\n")
@@ -151,7 +151,7 @@ def test_entries_are_numbered_across_files_and_restarts(tmp_path: Path) -> None:
     again.close()
 
 
-def test_a_torn_line_is_cut_off(tmp_path: Path) -> None:
+def test_torn_line_is_truncated_on_reopen(tmp_path: Path) -> None:
     appender = Appender(tmp_path, SMALL)
     appender.append([entry(1), entry(2)])
     appender.close()
@@ -204,7 +204,9 @@ def test_a_file_is_written_only_after_its_name_is_durable(tmp_path: Path, monkey
 
 
 @pytest.mark.parametrize("before", [0, 1])
-def test_no_entry_follows_a_partial_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, before: int) -> None:
+def test_append_after_a_partial_write_stays_readable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, before: int
+) -> None:
     """The next file would have the same name if the partial line were its first."""
     appender = Appender(tmp_path, SMALL)
     if before:
@@ -228,7 +230,7 @@ def test_no_entry_follows_a_partial_line(tmp_path: Path, monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize("again", [False, True])
-def test_a_renamed_file_is_not_continued(tmp_path: Path, again: bool) -> None:
+def test_appender_starts_a_new_file_after_a_rename(tmp_path: Path, again: bool) -> None:
     """logrotate does so, and may create an empty file in its place."""
     appender = Appender(tmp_path, SMALL)
     appender.append([entry(1)])
@@ -242,7 +244,7 @@ def test_a_renamed_file_is_not_continued(tmp_path: Path, again: bool) -> None:
     assert numbers(tmp_path) == [2]
 
 
-def test_a_deleted_file_is_not_continued(tmp_path: Path) -> None:
+def test_appender_starts_a_new_file_after_a_deletion(tmp_path: Path) -> None:
     appender = Appender(tmp_path, SMALL)
     appender.append([entry(1)])
     files.files(tmp_path)[0].path.unlink()
@@ -252,7 +254,7 @@ def test_a_deleted_file_is_not_continued(tmp_path: Path) -> None:
     assert numbers(tmp_path) == [2]
 
 
-def test_a_file_is_closed_once_even_if_that_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_close_does_not_close_the_descriptor_twice(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After `close` the descriptor may belong to another file."""
     appender = Appender(tmp_path, SMALL)
     appender.append([entry(1)])
@@ -299,7 +301,7 @@ def test_a_position_is_found_by_binary_search(tmp_path: Path) -> None:
     appender.close()
 
 
-def test_a_number_at_the_end_of_a_block_is_not_misread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sequence_number_at_a_block_boundary_is_read_correctly(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A number cut off at the end of a block would be too low, and readers would skip entries."""
     monkeypatch.setattr(files, "_BLOCK_BYTES", 256)
     path = tmp_path / f"{100:020}.jsonl"
@@ -311,7 +313,7 @@ def test_a_number_at_the_end_of_a_block_is_not_misread(tmp_path: Path, monkeypat
             assert numbers(tmp_path, after=after) == list(range(after + 1, 110)), pad
 
 
-def test_pages_follow_each_other(tmp_path: Path) -> None:
+def test_pagination_returns_every_entry_once_in_order(tmp_path: Path) -> None:
     appender = Appender(tmp_path, SMALL)
     fill(appender, 2_000)
     after, seen, pages = 0, list[int](), 0
@@ -394,7 +396,7 @@ def test_an_old_file_with_only_a_torn_line_can_be_continued(tmp_path: Path) -> N
     again.close()
 
 
-def test_omitted_numbers_are_not_used_later(tmp_path: Path) -> None:
+def test_skipped_sequence_numbers_are_not_reused(tmp_path: Path) -> None:
     appender = Appender(tmp_path, SMALL)
     appender.append([entry(1)])
     appender.append([entry(2)], missing=40)
@@ -420,7 +422,7 @@ def test_invalid_settings_are_rejected(name: str, value: Any, text: str) -> None
     assert refused.value.subject == f"local/maillog/{name}"
 
 
-def test_settings_by_their_keys() -> None:
+def test_settings_are_parsed_from_config_keys() -> None:
     assert MailLogSettings.of({}) == MailLogSettings()
     assert MailLogSettings.of({"local/maillog/enabled": False, "local/maillog/keep_days": 7}).values() == {
         **MailLogSettings().values(),
@@ -429,7 +431,7 @@ def test_settings_by_their_keys() -> None:
     }
 
 
-def test_spf_result_reaches_members_and_clients_without_changing_the_tuple() -> None:
+def test_spf_result_survives_serialization_without_affecting_equality() -> None:
     deferral = (1.5, "policy", MAIL, Verdict(action="defer", reason="new"))
     logged = parse(to_lines([(*deferral, "fail")], 17))
     assert logged is not None

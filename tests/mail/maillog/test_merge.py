@@ -81,9 +81,7 @@ def read() -> Iterator[Callable[..., Reading]]:
         assert not each.thread.is_alive()
 
 
-def test_entries_of_all_nodes_come_in_the_order_of_their_times(
-    logs: dict[str, Log], read: Callable[..., Reading]
-) -> None:
+def test_entries_of_all_nodes_are_merged_in_time_order(logs: dict[str, Log], read: Callable[..., Reading]) -> None:
     for number, log in enumerate(logs.values()):
         log.write(*(3.0 * each + number for each in range(1, 301)))
     reading = read(logs)
@@ -212,7 +210,7 @@ class _End:
     def abort(self) -> None: ...
 
 
-def test_a_member_is_read_over_one_connection_as_long_as_it_lasts(logs: dict[str, Log]) -> None:
+def test_member_connection_is_reused_until_it_fails(logs: dict[str, Log]) -> None:
     log, wires = logs["mx1"], list[Wire]()
     log.write(1.0, 2.0)
 
@@ -254,7 +252,7 @@ def test_dropping_the_iterator_ends_its_threads(logs: dict[str, Log]) -> None:
     )
 
 
-def test_without_threads_for_all_nodes_no_thread_remains(logs: dict[str, Log]) -> None:
+def test_failure_to_start_a_reader_thread_leaks_no_threads(logs: dict[str, Log]) -> None:
     with no_more_threads(left=2), pytest.raises(RuntimeError):
         MergedLog(logs, None, True, threading.Event())
     eventually(

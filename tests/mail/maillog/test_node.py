@@ -85,7 +85,7 @@ def test_each_decision_is_logged_for_every_kind_of_caller(service: raftcluster.S
 
 
 @pytest.mark.slow
-def test_a_client_parses_the_merged_log_itself(
+def test_merged_log_is_parsed_on_the_client(
     service: raftcluster.Service, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node, client = service.node, Client(service.node.directory.control_socket)
@@ -123,7 +123,7 @@ def test_a_client_parses_the_merged_log_itself(
         older.close()
 
 
-def test_no_byte_of_the_log_is_in_what_is_replicated(service: raftcluster.Service) -> None:
+def test_mail_log_is_not_stored_in_replicated_state(service: raftcluster.Service) -> None:
     node = service.node
     before = node.status()
     for number in range(3_000):

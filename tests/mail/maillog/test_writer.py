@@ -109,7 +109,9 @@ def test_a_blocked_disk_does_not_delay_checks_and_dropped_entries_are_counted(
     assert [each.subject for each in found if each.subject] == [str(number) for number in range(100)]
 
 
-def test_a_full_disk_is_spared_and_the_gap_is_reported(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_entries_are_dropped_on_low_disk_space_and_the_gap_is_logged(
+    disk: Disk, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(writer, "SYNC_SECONDS", 0.0)
     disk.space = writer.MAILLOG_RESERVE_BYTES - 1
     for number in range(10):
@@ -128,7 +130,7 @@ def test_a_full_disk_is_spared_and_the_gap_is_reported(disk: Disk, monkeypatch: 
     assert disk.writer.trouble == ""
 
 
-def test_a_failing_disk_only_drops_entries(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_write_error_drops_entries_without_stopping_the_writer(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     append = files.Appender.append
 
     def fail(*_: Any) -> None:
@@ -144,7 +146,7 @@ def test_a_failing_disk_only_drops_entries(disk: Disk, monkeypatch: pytest.Monke
     assert [(each.action, each.sequence) for each in disk.entries()] == [("Dropped", 2), ("Rejected", 3)]
 
 
-def test_entries_of_a_failed_sync_stay_unsure(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_entries_of_a_failed_sync_are_reported_as_possibly_lost(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer, "SYNC_SECONDS", 0.01)
     sync, synced = os.fdatasync, list[str]()
 
@@ -177,7 +179,7 @@ def test_entries_of_a_failed_sync_stay_unsure(disk: Disk, monkeypatch: pytest.Mo
     assert disk.writer.trouble == "2 entries may be lost: the disk failed: [Errno 5] Input/output error"
 
 
-def test_the_reason_of_a_failed_sync_between_two_files_is_reported(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sync_error_during_rotation_is_reported(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(appender: files.Appender, *_: Any) -> None:
         appender.unsure += 2
         raise OSError(5, "Input/output error")
@@ -223,7 +225,7 @@ def world(tmp_path: Path) -> Iterator[World]:
     made.log.close()
 
 
-def test_decisions_of_the_greylist_and_of_the_product_are_in_one_log(world: World) -> None:
+def test_greylist_and_application_entries_share_one_log(world: World) -> None:
     world.decided()
     world.log.write(
         "antispam", "Marked", sender=b"a@x", recipient="b@y", subject="caf\u00e9", message_id="<1@x>", reason="score 7"
@@ -244,7 +246,7 @@ def test_decisions_of_the_greylist_and_of_the_product_are_in_one_log(world: Worl
 
 
 @pytest.mark.parametrize(("category", "action"), [("", "x"), ("x", ""), ("log", "Dropped")])
-def test_an_entry_without_a_category_of_its_own_is_refused(world: World, category: str, action: str) -> None:
+def test_entry_with_empty_fields_or_a_reserved_category_is_rejected(world: World, category: str, action: str) -> None:
     with pytest.raises(Rejected):
         world.log.write(category, action)
 
@@ -311,7 +313,7 @@ def test_an_unreadable_folder_does_not_prevent_the_start(tmp_path: Path) -> None
     log.close()
 
 
-def test_the_alarm_of_a_log_that_cannot_be_opened_lasts_only_while_the_log_is_enabled(tmp_path: Path) -> None:
+def test_open_failure_alarm_is_active_only_while_the_log_is_enabled(tmp_path: Path) -> None:
     (tmp_path / "maillog").write_text("a file")
     local = LocalConfig(MemoryRows())
     log = MailLog(tmp_path / "maillog", local, FACTS)
@@ -323,7 +325,7 @@ def test_the_alarm_of_a_log_that_cannot_be_opened_lasts_only_while_the_log_is_en
     log.close()
 
 
-def test_status_is_right_while_a_file_is_deleted(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_status_tolerates_a_concurrently_deleted_file(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each rotation deletes the oldest file."""
     world.decided(3)
     assert world.log.flush()
@@ -402,7 +404,7 @@ def test_only_durable_entries_are_exported_while_the_log_is_disabled(
     assert world.log.durable() == 1
 
 
-def test_a_batch_is_queued_as_far_as_there_is_room(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_batch_is_truncated_to_the_queue_capacity(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer, "MAILLOG_QUEUE", 3)
     disk.writer.put(
         *[(1.5 + number // 2, "policy", MAIL._replace(helo=str(number)), VERDICT, "") for number in range(5)]
@@ -428,7 +430,7 @@ def test_the_queue_may_grow_while_it_is_written(disk: Disk) -> None:
     assert disk.writer.trouble == ""
 
 
-def test_a_defect_costs_only_the_entries_that_met_it(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unexpected_exception_drops_only_the_current_entries(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk.writer, "_write", lambda entries: 1 // 0)
     disk.put(1)
     eventually(lambda: not disk.writer._queue)

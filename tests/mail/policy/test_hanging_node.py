@@ -101,7 +101,7 @@ def test_only_one_read_waits_for_a_hanging_tick_thread(monkeypatch: pytest.Monke
         eventually(lambda: greylist.check(**mail).action == "pass")
 
 
-def test_a_request_that_takes_long_to_examine_does_not_hold_up_the_tick_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_request_does_not_block_the_tick_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     hangs = threading.Event()
     goes_on = threading.Event()
     pack = Packer.pack

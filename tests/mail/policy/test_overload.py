@@ -34,12 +34,12 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
 
 
 @pytest.mark.parametrize("deadline", [0.001, 0.5, 1, 1.9, 2, 30])
-def test_a_check_gives_up_on_the_cluster_and_then_on_the_node_within_the_promise(deadline):
+def test_cluster_timeout_precedes_node_timeout_within_the_response_time_limit(deadline):
     assert 0 < overdue.cluster_seconds(deadline) <= deadline
     assert overdue.cluster_seconds(deadline) < overdue.node_seconds(deadline) < max(deadline, 2) - overdue.POLL_INTERVAL
 
 
-def test_the_time_of_pipelined_requests_counts_from_their_arrival(cluster):
+def test_deadline_of_pipelined_requests_starts_at_arrival(cluster):
     with closing(PolicyServer(cluster[0].greylist, "inet:127.0.0.1:0", deadline=1)) as server:
         server.start()
         with PolicyClient(server.address) as client, hanging_tick_thread(cluster[0]):
@@ -71,7 +71,7 @@ def test_every_kind_of_check_gets_one_degraded_verdict_while_the_tick_thread_han
     assert [each.degraded for each in verdicts] == [True] * 6
 
 
-def test_requests_do_not_pile_up_in_a_node_that_is_held_up(cluster, monkeypatch):
+def test_requests_do_not_accumulate_in_a_stalled_node(cluster, monkeypatch):
     monkeypatch.setattr("raftcluster.consensus.runtime.GRACE_SECONDS", PATIENCE_SECONDS)
     greylist = cluster[0].greylist
     with closing(PolicyServer(greylist, "inet:127.0.0.1:0", deadline=0.3)) as server, ExitStack() as stack:
@@ -87,7 +87,7 @@ def test_requests_do_not_pile_up_in_a_node_that_is_held_up(cluster, monkeypatch)
         assert greylist.stats()["records"] <= 1 + LEAST_CHECKS
 
 
-def test_the_newest_checks_are_admitted_and_their_number_follows_the_speed_of_the_node():
+def test_admission_prefers_the_newest_checks_and_adapts_to_latency():
     admission = CheckAdmission(timely_seconds=1)
     admission.waiting.update(dict.fromkeys(range(1_000)))
     rounds = []
@@ -99,7 +99,7 @@ def test_the_newest_checks_are_admitted_and_their_number_follows_the_speed_of_th
     assert [len(each) for each in rounds] == [16, 32, 64, 16]
 
 
-def test_checks_whose_callers_have_given_up_are_not_carried_out(cluster, monkeypatch):
+def test_timed_out_checks_are_not_executed(cluster, monkeypatch):
     monkeypatch.setattr("raftcluster.consensus.runtime.GRACE_SECONDS", 0.0)
     greylist = cluster[0].greylist
     greylist.check(**MAIL)
@@ -112,7 +112,7 @@ def test_checks_whose_callers_have_given_up_are_not_carried_out(cluster, monkeyp
 
 
 @pytest.mark.slow
-def test_a_node_that_is_too_slow_for_its_workers_is_not_ok_until_it_recovers(cluster, monkeypatch):
+def test_overloaded_node_reports_critical_health_until_it_recovers(cluster, monkeypatch):
     monkeypatch.setattr("raftcluster.node.alarms.progress.DEGRADED_SECONDS", 0.1)
     node = cluster[0]
     greylist = cluster.worker(0).greylist

@@ -25,9 +25,7 @@ def postconf(folder: Path, monkeypatch: pytest.MonkeyPatch, script: str) -> None
     monkeypatch.setenv("PATH", str(command.parent))
 
 
-def test_a_socket_below_the_queue_directory_is_named_relative_to_it(
-    queue: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_socket_in_the_queue_directory_gets_a_relative_path(queue: Path, caplog: pytest.LogCaptureFixture) -> None:
     assert to_smtpd_address(f"unix:{queue}/private/raftcluster") == "unix:private/raftcluster"
     assert caplog.records == []
 
@@ -40,7 +38,7 @@ def test_the_queue_directory_may_be_reached_through_a_link(queue: Path, tmp_path
 
 
 @pytest.mark.parametrize("folder", ["run", "queue-2", "queue/../run"])
-def test_a_socket_elsewhere_is_kept_with_a_warning_that_names_the_remedy(
+def test_socket_outside_the_queue_directory_keeps_its_path_with_a_warning(
     queue: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture, folder: str
 ) -> None:
     address = f"unix:{tmp_path}/{folder}/policy"

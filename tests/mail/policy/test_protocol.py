@@ -47,7 +47,7 @@ def cut(data: bytes, places: list[int]) -> list[bytes]:
     return [data[a:b] for a, b in zip([0, *ends], [*ends, len(data)], strict=True)]
 
 
-def test_a_request_of_postfix() -> None:
+def test_postfix_request_is_parsed() -> None:
     (request,), trouble = parse([POSTFIX])
     assert trouble is None
     assert request["sender"] == ""
@@ -124,7 +124,7 @@ def test_any_line_may_end_in_cr_lf(places: list[int], chance: Random) -> None:
     assert parse(cut(mixed, places)) == parse([2 * POSTFIX])
 
 
-def test_a_parser_stays_failed() -> None:
+def test_parser_keeps_failing_after_an_error() -> None:
     parser = Parser()
     parser.feed(b"nonsense\n")
     for _ in range(2):
@@ -155,7 +155,7 @@ def test_values_at_the_limits_are_accepted() -> None:
     assert [len(request) for request in requests] == [1, protocol.POLICY_ATTRIBUTES]
 
 
-def test_a_response_is_one_line_and_an_empty_one() -> None:
+def test_response_is_an_action_line_followed_by_a_blank_line() -> None:
     assert response("DEFER_IF_PERMIT 4.2.0 wait") == b"action=DEFER_IF_PERMIT 4.2.0 wait\n\n"
 
 
@@ -166,7 +166,9 @@ def test_a_response_that_would_break_the_protocol_is_refused(action: str) -> Non
 
 
 @pytest.mark.parametrize(("given_name", "name"), [({"client_name": ""}, "unknown"), ({}, "")])
-def test_an_empty_client_name_means_none_and_a_missing_one_nothing(given_name: dict[str, str], name: str) -> None:
+def test_empty_client_name_becomes_unknown_and_a_missing_name_stays_empty(
+    given_name: dict[str, str], name: str
+) -> None:
     request = {"request": "smtpd_access_policy", "protocol_state": "RCPT", "client_address": "::1", "recipient": "a@b"}
     mail = to_mail(request | given_name)
     assert mail is not None

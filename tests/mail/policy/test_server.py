@@ -90,7 +90,7 @@ def listen(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 # --- decisions
 
 
-def test_training_gives_postfix_no_opinion(host: LocalHost, serve: Serve) -> None:
+def test_training_mode_answers_dunno(host: LocalHost, serve: Serve) -> None:
     Greylist(host).configure({"training": True})
     server = serve(host)
     with PolicyClient(server.address) as client:
@@ -100,14 +100,14 @@ def test_training_gives_postfix_no_opinion(host: LocalHost, serve: Serve) -> Non
     assert (server.stats()["pass"], server.stats()["training"]) == (2, 1)
 
 
-def test_an_allowed_client_name_gets_no_opinion(host: LocalHost, serve: Serve) -> None:
+def test_allowed_client_name_is_answered_with_dunno(host: LocalHost, serve: Serve) -> None:
     Greylist(host).lists.add("allow", "client-name", "mail.example.net")
     with PolicyClient(serve(host).address) as client:
         assert client.ask(client_name="mx1.mail.example.net") == "DUNNO"
         assert client.ask(client_name="unknown").startswith("DEFER_IF_PERMIT")
 
 
-def test_deferred_first_and_passed_after_the_delay(host: LocalHost, serve: Serve, listen: str) -> None:
+def test_mail_is_deferred_until_the_delay_has_elapsed(host: LocalHost, serve: Serve, listen: str) -> None:
     with PolicyClient(serve(host, listen).address) as client:
         assert client.ask(instance="1") == "DEFER_IF_PERMIT 4.2.0 Greylisted, retry in 180 s"
         host.now += DELAY_MS - 1_000
@@ -119,7 +119,7 @@ def test_deferred_first_and_passed_after_the_delay(host: LocalHost, serve: Serve
         assert client.ask(instance="4") == "DUNNO"
 
 
-def test_the_header_goes_to_one_recipient_of_a_message_and_to_it_again(host: LocalHost, serve: Serve) -> None:
+def test_header_is_prepended_only_for_the_first_recipient(host: LocalHost, serve: Serve) -> None:
     with PolicyClient(serve(host).address) as client:
         for recipient in ("b@example.org", "c@example.org"):
             client.ask(recipient=recipient, instance="1")
@@ -150,7 +150,9 @@ def test_a_repeated_request_gets_the_same_verdict(host: LocalHost, serve: Serve)
         {"client_address": ""},
     ],
 )
-def test_other_requests_get_no_opinion(host: LocalHost, serve: Serve, attributes: dict[str, str]) -> None:
+def test_requests_not_subject_to_greylisting_are_answered_with_dunno(
+    host: LocalHost, serve: Serve, attributes: dict[str, str]
+) -> None:
     with PolicyClient(serve(host).address) as client:
         assert client.ask(**attributes) == "DUNNO"
     assert host.proposals == ("sasl_username" in attributes), "only outgoing mail is stored, as a correspondent"
@@ -172,7 +174,7 @@ def test_an_invalid_request_is_passed_and_logged(
     ("on_unavailable", "answer"),
     [("pass", "DUNNO"), ("defer", "DEFER_IF_PERMIT 4.3.0 Greylisted, retry in 180 s")],
 )
-def test_without_a_quorum_on_unavailable_is_the_answer(
+def test_on_unavailable_setting_decides_the_answer_without_a_quorum(
     host: LocalHost, serve: Serve, on_unavailable: str, answer: str
 ) -> None:
     server = serve(host)
@@ -313,7 +315,7 @@ HOSTILE: dict[str, tuple[bytes, bytes, bytes, str]] = {
 
 
 @pytest.mark.parametrize("name", HOSTILE)
-def test_any_value_gets_a_documented_answer(host: LocalHost, serve: Serve, name: str) -> None:
+def test_hostile_attribute_values_get_the_documented_response(host: LocalHost, serve: Serve, name: str) -> None:
     """Empty: too long for an attribute, so the client is disconnected."""
     client_address, sender, recipient, answer = HOSTILE[name]
     server = serve(host)
@@ -338,7 +340,9 @@ def test_hostile_clients_do_not_fill_the_log(host: LocalHost, serve: Serve, capl
     assert len([record for record in caplog.records if "disconnected" in record.message]) < 10
 
 
-def test_an_endless_request_is_disconnected(host: LocalHost, serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
+def test_client_that_never_finishes_its_request_is_disconnected(
+    host: LocalHost, serve: Serve, caplog: pytest.LogCaptureFixture
+) -> None:
     server = serve(host, request_seconds=0.3)
     with PolicyClient(server.address) as client, PolicyClient(server.address) as idle:
         client.send(b"request=smtpd")
@@ -393,7 +397,7 @@ BROKEN_REQUESTS = {
 
 
 @pytest.mark.parametrize("is_full", [False, True])
-def test_each_request_without_an_answer_is_counted_and_no_port_scan(
+def test_unanswered_requests_are_counted_but_port_scans_are_not(
     host: LocalHost, serve: Serve, listen: str, is_full: bool
 ) -> None:
     counted: list[tuple[str, int]] = []
@@ -426,7 +430,7 @@ def test_only_finished_requests_count_as_failed_checks(host: LocalHost, serve: S
     assert activity.decided() == (0, failed)
 
 
-def test_a_client_that_resets_without_reading_its_answer_is_no_failed_check(slow: SlowHost, serve: Serve) -> None:
+def test_connection_reset_does_not_count_as_a_failed_check(slow: SlowHost, serve: Serve) -> None:
     counted: list[tuple[str, int]] = []
     server = serve(slow, "inet:127.0.0.1:0", deadline=30, unanswered=lambda *row: counted.append(row))
     with socket.create_connection(("127.0.0.1", int(server.address.rpartition(":")[2]))) as balancer:
@@ -437,7 +441,7 @@ def test_a_client_that_resets_without_reading_its_answer_is_no_failed_check(slow
     assert counted == []
 
 
-def test_a_burst_beyond_the_limit_is_counted_in_full(host: LocalHost, serve: Serve, tmp_path: Path) -> None:
+def test_every_request_beyond_the_connection_limit_is_counted(host: LocalHost, serve: Serve, tmp_path: Path) -> None:
     counted: list[tuple[str, int]] = []
     server = serve(host, f"unix:{tmp_path}/s", connections=100, unanswered=lambda *row: counted.append(row))
     with contextlib.ExitStack() as stack:
@@ -481,14 +485,14 @@ def test_closing_answers_pending_requests(slow: SlowHost) -> None:
         assert not closing.is_alive()
 
 
-def test_an_address_that_is_taken_is_named(host: LocalHost, serve: Serve, listen: str) -> None:
+def test_address_in_use_error_includes_the_address(host: LocalHost, serve: Serve, listen: str) -> None:
     address = serve(host, listen).address
     with pytest.raises(AddressInUse) as raised:
         PolicyServer(Greylist(host), address).start()
     assert address in str(raised.value)
 
 
-def test_a_dead_socket_is_replaced_but_no_other_file(host: LocalHost, serve: Serve, tmp_path: Path) -> None:
+def test_stale_socket_is_replaced_but_a_regular_file_is_not(host: LocalHost, serve: Serve, tmp_path: Path) -> None:
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(f"{tmp_path}/dead")
     with PolicyClient(serve(host, f"unix:{tmp_path}/dead").address) as client:
@@ -527,7 +531,7 @@ def in_one_turn(server: PolicyServer, clients: list[PolicyClient], requests: lis
     goes_on.set()
 
 
-def test_the_requests_of_a_turn_are_one_batch_whose_parts_are_answered_as_they_come(
+def test_simultaneous_requests_are_batched_and_answered_individually(
     host: LocalHost, serve: Serve, tmp_path: Path
 ) -> None:
     logged, batches = [], []
@@ -550,7 +554,9 @@ def test_the_requests_of_a_turn_are_one_batch_whose_parts_are_answered_as_they_c
     assert (server.stats()["requests"], server.stats()["overdue"], sum(counts)) == (4, 1, 3)
 
 
-def test_a_mail_that_fails_its_batch_ends_only_its_connection(host: LocalHost, serve: Serve, tmp_path: Path) -> None:
+def test_exception_for_one_mail_in_a_batch_closes_only_its_connection(
+    host: LocalHost, serve: Serve, tmp_path: Path
+) -> None:
     server = serve(host, f"unix:{tmp_path}/s")
     submit = server._intake.submit
     server._intake.submit = lambda callback, mails, end: submit(
@@ -562,7 +568,7 @@ def test_a_mail_that_fails_its_batch_ends_only_its_connection(host: LocalHost, s
         assert (server.stats()["connections"], server.stats()["requests"]) == (1, 1)
 
 
-def test_a_client_is_accepted_after_a_lack_of_descriptors(host: LocalHost, serve: Serve, tmp_path: Path) -> None:
+def test_accept_recovers_from_file_descriptor_exhaustion(host: LocalHost, serve: Serve, tmp_path: Path) -> None:
     server, limit = serve(host, f"unix:{tmp_path}/s"), resource.getrlimit(resource.RLIMIT_NOFILE)
     with socket.socket(socket.AF_UNIX) as client:
         resource.setrlimit(resource.RLIMIT_NOFILE, (0, limit[1]))
@@ -576,12 +582,12 @@ def test_a_client_is_accepted_after_a_lack_of_descriptors(host: LocalHost, serve
         assert client.recv(100).startswith(b"action=DEFER_IF_PERMIT")
 
 
-def test_a_path_that_may_not_be_written_is_named(host: LocalHost) -> None:
+def test_unwritable_socket_path_is_reported(host: LocalHost) -> None:
     with pytest.raises((MissingPrivilege, AddressInUse, Rejected), match="/proc/none"):
         PolicyServer(Greylist(host), "unix:/proc/none/policy.sock").start()
 
 
-def test_access_is_controlled_by_the_folder(host: LocalHost, serve: Serve, tmp_path: Path) -> None:
+def test_unix_socket_is_world_writable(host: LocalHost, serve: Serve, tmp_path: Path) -> None:
     serve(host, f"unix:{tmp_path}/policy")
     assert stat.S_IMODE(os.stat(tmp_path / "policy").st_mode) == 0o666
 
@@ -594,7 +600,7 @@ def test_invalid_addresses_are_rejected(listen: str) -> None:
         parse_listen(listen)
 
 
-def test_an_ipv6_address_is_written_in_brackets() -> None:
+def test_bracketed_ipv6_listen_address_is_parsed() -> None:
     assert parse_listen("inet:[::1]:10023") == ("::1", 10023)
 
 
@@ -607,7 +613,7 @@ def test_the_postfix_line_has_the_default_action(host: LocalHost, serve: Serve) 
     assert "{ default_action = DEFER_IF_PERMIT 4.3.0 Greylisting is" in server.postfix_line()
 
 
-def test_deferrals_of_one_moment_name_their_own_domains(serve: Serve, host: LocalHost) -> None:
+def test_each_deferral_text_contains_its_own_recipient_domain(serve: Serve, host: LocalHost) -> None:
     Greylist(host).configure({"text": "see %r"})
     with PolicyClient(serve(host).address) as client:
         for domain in ("one.example", "two.example"):

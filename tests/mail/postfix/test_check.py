@@ -31,7 +31,7 @@ GREYLISTING = f"{RECIPIENTS} = {OWN_CLIENTS}, {ASK}"
         ("", "127.0.0.1:10023 inet n - n - - smtpd", "127.0.0.1:10023/inet"),
     ],
 )
-def test_another_use_of_the_policy_servers_port_is_an_error_and_gets_no_lines(main, master, setting, tmp_path):
+def test_policy_port_conflict_is_reported_by_check_and_lines(main, master, setting, tmp_path):
     assert PostfixDirectory(tmp_path, f"{GREYLISTING}\n{main}", master).findings(*POLICY) == [("error", setting)]
     assert "give the node a free port" in PostfixDirectory(tmp_path, main, master).command("lines", *POLICY).stderr
 
@@ -67,7 +67,7 @@ def test_remarks_leave_the_exit_code_at_0(tmp_path):
         f"smtpd_sasl_auth_enable = yes\nsmtpd_sender_restrictions = permit_mynetworks, {ASK}",
     ],
 )
-def test_a_site_that_reports_outgoing_mail_and_has_no_deep_tests_gets_neither_remark(main, tmp_path):
+def test_no_remarks_on_correspondents_or_deep_tests_when_they_do_not_apply(main, tmp_path):
     done = PostfixDirectory(tmp_path, f"{GREYLISTING}\n{main}", POSTSCREEN).command("check", *POLICY)
     assert done.returncode == 0
     assert "correspondents" not in done.stdout
@@ -92,7 +92,7 @@ def test_the_first_matching_pattern_decides_whether_a_service_is_disabled(disabl
 @pytest.mark.parametrize(
     ("option", "demands_tls"), [("smtpd_tls_wrappermode=YES", True), ("smtpd_tls_security_level=MAY", False)]
 )
-def test_the_case_of_a_value_does_not_decide_whether_a_port_demands_tls(option, demands_tls, tmp_path):
+def test_tls_settings_are_read_case_insensitively(option, demands_tls, tmp_path):
     site = PostfixDirectory(tmp_path, "")
     site.set_up(*QUARANTINE)
     site.run(f"postconf -c . -P {PORT}/{option}")

@@ -57,13 +57,13 @@ BARRIER = "reject_unauth_destination"
         ),
     ],
 )
-def test_the_question_joins_the_restrictions_of_the_site(main: str, expected: str, tmp_path: Path) -> None:
+def test_policy_check_is_inserted_into_existing_restrictions(main: str, expected: str, tmp_path: Path) -> None:
     site = PostfixDirectory(tmp_path, main)
     site.set_up(*POLICY)
     assert site.value(RECIPIENTS) == expected
 
 
-def test_a_service_with_restrictions_of_its_own_gets_the_question_there(tmp_path: Path) -> None:
+def test_policy_check_is_added_to_a_services_own_restrictions(tmp_path: Path) -> None:
     site = PostfixDirectory(tmp_path, "", f"smtp inet n - y - - smtpd -o {RECIPIENTS}=reject_unauth_destination")
     assert site.findings(*POLICY) == [("warning", f"smtp/inet/{RECIPIENTS}")]
     site.set_up(*POLICY)
@@ -83,7 +83,7 @@ def test_a_service_with_restrictions_of_its_own_gets_the_question_there(tmp_path
         (RSPAMD + AMAVIS + MAIN_LINES.replace("checks =", f"checks = {SPACED},"), RETURN_PORT, QUARANTINE, 2),
     ],
 )
-def test_a_pattern_stays_byte_for_byte_where_it_is_edited_or_copied(main, master, options, copies, tmp_path):
+def test_inline_pattern_is_preserved_byte_for_byte(main, master, options, copies, tmp_path):
     PostfixDirectory(tmp_path, main, master).set_up(*options)
     assert (
         re.findall(
@@ -100,7 +100,7 @@ def test_tables_that_cannot_be_copied_exactly_are_declined(tmp_path):
     assert "cannot be copied" in done.stderr
 
 
-def test_the_pages_and_commands_recommend_one_line(tmp_path, monkeypatch):
+def test_docs_and_commands_recommend_the_same_main_cf_line(tmp_path, monkeypatch):
     recommended = f"{RECIPIENTS} = {OWN_CLIENTS}, {LISTED_ASK}"
     PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, check_policy_service inet:127.0.0.1:60000")
     for directory in tmp_path, tmp_path / "no-postfix":
@@ -111,7 +111,7 @@ def test_the_pages_and_commands_recommend_one_line(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("port", ["60000", "10023"])
-def test_a_second_move_returns_the_same_line_with_a_note(tmp_path, monkeypatch, port):
+def test_repeated_migration_returns_the_same_line_with_a_note(tmp_path, monkeypatch, port):
     site = PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, check_policy_service inet:127.0.0.1:{port}")
     monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
     (line,) = move_lines("postgrey", port, ASK).main_cf
@@ -119,14 +119,14 @@ def test_a_second_move_returns_the_same_line_with_a_note(tmp_path, monkeypatch, 
     assert move_lines("postgrey", port, ASK) == ([line], [ALREADY_IN_MAIN_CF])
 
 
-def test_moving_in_keeps_a_pattern_and_drops_the_indents(tmp_path, monkeypatch):
+def test_migration_preserves_patterns_and_strips_indentation(tmp_path, monkeypatch):
     PostfixDirectory(tmp_path, f"{RECIPIENTS} =\n\tcheck_helo_access {SPACED},\n\tcheck_policy_service inet:60000")
     monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
     assert move_lines("postgrey", "60000", ASK).main_cf == [f"{RECIPIENTS} = check_helo_access {SPACED}, {LISTED_ASK}"]
 
 
 @pytest.mark.parametrize("table", [DATABASE, "inline:{ann@example.org=OK}"])
-def test_a_table_that_may_accept_every_mailbox_does_not_exempt_them(table, tmp_path):
+def test_table_that_may_accept_all_recipients_does_not_bypass_greylisting(table, tmp_path):
     recipients = f"{BARRIER}, check_recipient_access {table}"
     site = PostfixDirectory(
         tmp_path, f"virtual_mailbox_maps = inline:{{ann@example.org=ann/}}\n{RECIPIENTS} = {recipients}"
@@ -138,7 +138,7 @@ def test_a_table_that_may_accept_every_mailbox_does_not_exempt_them(table, tmp_p
     assert site.value(RELAYING).endswith(ASK)
 
 
-def test_a_table_of_exceptions_goes_on_exempting_and_is_named(tmp_path):
+def test_exception_table_keeps_exempting_recipients_and_is_reported(tmp_path):
     table = "inline:{postmaster@example.org=OK}"
     site = PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, {BARRIER}, check_recipient_access {table}")
     done = site.command("lines", *POLICY)
@@ -158,7 +158,7 @@ def test_a_table_of_exceptions_goes_on_exempting_and_is_named(tmp_path):
         (DATABASE, True),
     ],
 )
-def test_a_table_of_the_sites_own_recipients_lets_no_client_relay(table, is_declined, tmp_path):
+def test_relay_recipient_table_is_supported_only_if_limited_to_own_domains(table, is_declined, tmp_path):
     relaying = f"{OWN_CLIENTS}, check_recipient_access {table}, reject"
     site = PostfixDirectory(
         tmp_path, f"relay_domains = example.org\n{RELAYING} = {relaying}\n{RECIPIENTS} = reject_non_fqdn_sender"
@@ -168,20 +168,20 @@ def test_a_table_of_the_sites_own_recipients_lets_no_client_relay(table, is_decl
     assert site.value(RECIPIENTS).endswith(ASK) != is_declined
 
 
-def test_the_advice_for_a_declined_site_can_be_followed(tmp_path):
+def test_manual_advice_for_an_unsupported_config_passes_the_check(tmp_path):
     main = f"{RELAYING} = permit_auth_destination, {PARTNERS}, reject"
     said = PostfixDirectory(tmp_path, main).command("lines", *POLICY).stderr
     addition, setting = re.search(r"add `(.*?)` by hand at the end of (\w+)", said).groups()
     assert PostfixDirectory(tmp_path, f"{main}\n{setting} = {addition}").findings(*POLICY) == []
 
 
-def test_the_advice_repeats_no_table_that_accepts_all_incoming_mail(tmp_path):
+def test_manual_advice_omits_a_table_that_accepts_all_incoming_mail(tmp_path):
     relaying = f"check_recipient_access inline:{{example.org=OK}}, {PARTNERS}, reject"
     site = PostfixDirectory(tmp_path, f"relay_domains = example.org\n{RELAYING} = {relaying}")
     assert f"add `{OWN_CLIENTS}, {PARTNERS}, {ASK}` by hand" in site.command("lines", *POLICY).stderr
 
 
-def test_no_second_greylister_is_added_beside_port_10030(tmp_path):
+def test_greylisting_is_not_added_when_a_policy_service_uses_port_10030(tmp_path):
     done = PostfixDirectory(tmp_path, f"{RECIPIENTS} = check_policy_service inet:127.0.0.1:10030").command(
         "lines", *POLICY
     )
@@ -189,14 +189,14 @@ def test_no_second_greylister_is_added_beside_port_10030(tmp_path):
     assert "raftcluster greylist move-in" in done.stderr
 
 
-def test_the_lines_ask_for_a_restart_of_the_content_filter(tmp_path):
+def test_output_asks_for_a_restart_of_the_content_filter(tmp_path):
     assert (
         "restart the content filter"
         in PostfixDirectory(tmp_path, AMAVIS, RETURN_PORT).command("lines", *QUARANTINE).stderr
     )
 
 
-def test_the_port_for_released_mail_offers_no_login(tmp_path):
+def test_release_port_disables_sasl_authentication(tmp_path):
     lines = PostfixDirectory(tmp_path, "smtpd_sasl_auth_enable = yes").command("lines", *QUARANTINE).stdout
     assert f"{PORT}/smtpd_sasl_auth_enable=no" in lines
 
@@ -226,7 +226,7 @@ def test_a_file_with_crlf_gets_the_same_commands(tmp_path):
         ("POSTGREY\nsmtpd_reject_unlisted_recipient = no", False),
     ],
 )
-def test_a_move_refuses_unknown_recipients_first(tmp_path, monkeypatch, restrictions, is_added):
+def test_migration_adds_reject_unlisted_recipient_where_safe(tmp_path, monkeypatch, restrictions, is_added):
     monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
     PostfixDirectory(
         tmp_path, f"{RECIPIENTS} = {restrictions}".replace("POSTGREY", "check_policy_service inet:127.0.0.1:60000")

@@ -19,7 +19,7 @@ CERTIFICATES = "smtpd_tls_ask_ccert = yes\nrelay_clientcerts = inline:{AA:BB=bra
 @pytest.mark.parametrize(
     ("main", "master"), [(LOGINS, ""), ("", SUBMISSION), (BY_TABLE, ""), (f"{BY_CERTIFICATE}\n{CERTIFICATES}", "")]
 )
-def test_a_harmed_site_gets_a_warning(tmp_path, line, main, master):
+def test_config_that_refuses_relay_clients_gets_a_warning(tmp_path, line, main, master):
     done = PostfixDirectory(tmp_path, f"{line}\n{main}", master).command("check", *POLICY)
     assert "reject_unauth_destination in this list refuses them" in done.stdout
     assert "error:" not in done.stdout
@@ -35,11 +35,11 @@ def test_a_harmed_site_gets_a_warning(tmp_path, line, main, master):
         (f"{LOGINS}\n{RELAYING} = permit_mynetworks, reject_unauth_destination", ""),
     ],
 )
-def test_a_site_that_the_line_fits_gets_no_finding(tmp_path, main, master):
+def test_config_that_refuses_no_relay_clients_gets_no_warning(tmp_path, main, master):
     assert PostfixDirectory(tmp_path, f"{FORMER}\n{main}", master).findings(*POLICY) == []
 
 
-def test_a_list_that_may_be_the_sites_own_gets_a_remark(tmp_path):
+def test_possibly_intentional_restriction_gets_only_a_remark(tmp_path):
     site = PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, reject_unauth_destination, {ASK}\n{BY_TABLE}")
     done = site.command("check", *POLICY)
     assert f"may refuse clients that relay by `{PARTNERS}`" in done.stdout

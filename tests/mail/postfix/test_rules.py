@@ -73,7 +73,7 @@ lmtp_generic_maps = static:a@example.org""",
 
 
 @pytest.mark.parametrize("name", SITES)
-def test_after_its_lines_a_site_has_no_finding_and_they_can_be_run_again(name: str, tmp_path: Path) -> None:
+def test_generated_commands_clear_all_findings_and_are_idempotent(name: str, tmp_path: Path) -> None:
     site = PostfixDirectory(tmp_path, *SITES[name])
     assert [level for level, _ in site.findings(*POLICY, *QUARANTINE)] == ["warning", "warning"]
     lines = site.command("lines", *POLICY, *QUARANTINE).stdout
@@ -102,11 +102,11 @@ def test_after_its_lines_a_site_has_no_finding_and_they_can_be_run_again(name: s
         (f"smtpd_delay_reject = no\nsmtpd_client_restrictions = {ASK}", ["smtpd_client_restrictions"]),
     ],
 )
-def test_warnings_about_greylisting(main: str, expected: list[str], tmp_path: Path) -> None:
+def test_misconfigured_policy_check_gets_a_warning(main: str, expected: list[str], tmp_path: Path) -> None:
     assert PostfixDirectory(tmp_path, main).findings(*POLICY) == [("warning", each) for each in expected]
 
 
-def test_a_socket_must_be_within_reach_of_the_chroot(tmp_path: Path) -> None:
+def test_socket_outside_the_chroot_is_an_error(tmp_path: Path) -> None:
     site = PostfixDirectory(
         tmp_path, f"queue_directory = /queue\n{RECIPIENTS} = permit_mynetworks, check_policy_service unix:/run/policy"
     )
@@ -129,9 +129,7 @@ def test_a_socket_must_be_within_reach_of_the_chroot(tmp_path: Path) -> None:
         ("-e receive_override_options=no_address_mappings content_filter=smtp:[127.0.0.1]:10024", None),
     ],
 )
-def test_a_change_of_the_manuals_lines_that_loses_or_stalls_mail_is_an_error_which_the_lines_mend(
-    change: str, expected: str | None, tmp_path: Path
-) -> None:
+def test_broken_quarantine_config_is_detected_and_repaired(change: str, expected: str | None, tmp_path: Path) -> None:
     site = PostfixDirectory(tmp_path, RSPAMD + ALIASES + MAIN_LINES, RETURN_PORT + MASTER_LINES)
     assert site.findings(*QUARANTINE) == []
     site.run(f"postconf -c {tmp_path} {change}")
@@ -141,7 +139,7 @@ def test_a_change_of_the_manuals_lines_that_loses_or_stalls_mail_is_an_error_whi
     assert site.findings(*QUARANTINE) == []
 
 
-def test_the_lines_that_the_manual_of_0_2_printed_are_found_and_replaced(tmp_path: Path) -> None:
+def test_config_from_the_0_2_manual_is_detected_and_replaced(tmp_path: Path) -> None:
     main = f"""{RSPAMD}virtual_transport = lmtp:inet:127.0.0.1:24
 milter_header_checks = regexp:{{ {{/^X-Spam: Yes/ FILTER lmtp:inet:127.0.0.1:9779}} }}
 lmtp_destination_recipient_limit = 1000"""
@@ -161,7 +159,7 @@ lmtp_destination_recipient_limit = 1000"""
     assert site.value("milter_header_checks") == "regexp:{ {/^X-Spam: Yes/ FILTER quarantine:inet:127.0.0.1:9779} }"
 
 
-def test_a_rule_in_a_file_is_left_to_the_administrator(tmp_path: Path) -> None:
+def test_filter_rule_in_an_external_file_gets_manual_instructions(tmp_path: Path) -> None:
     rules = "# FILTER lmtp:inet:127.0.0.1:1\n/^X-Spam: Yes/\n  FILTER lmtp:[127.0.0.1]:9779\n"
     (tmp_path / "rules").write_text(rules)
     site = PostfixDirectory(tmp_path, f"{RSPAMD}milter_header_checks = regexp:{tmp_path}/rules")
@@ -170,13 +168,13 @@ def test_a_rule_in_a_file_is_left_to_the_administrator(tmp_path: Path) -> None:
     assert "milter_header_checks" not in lines
 
 
-def test_a_rule_that_acts_before_the_mark_is_added_is_found(tmp_path: Path) -> None:
+def test_rule_that_runs_before_the_spam_header_is_added_gets_a_warning(tmp_path: Path) -> None:
     site = PostfixDirectory(tmp_path, RSPAMD + MAIN_LINES.replace("milter_header", "header"), MASTER_LINES)
     assert site.findings(*QUARANTINE) == [("warning", "header_checks")]
     assert site.findings(*QUARANTINE, "--marked-by", "client") == []
 
 
-def test_a_rule_is_an_error_at_a_node_without_a_quarantine(tmp_path: Path) -> None:
+def test_quarantine_rule_is_an_error_on_a_node_without_a_quarantine(tmp_path: Path) -> None:
     site = PostfixDirectory(tmp_path, RSPAMD + MAIN_LINES, MASTER_LINES)
     (finding,) = check_postfix(PostfixUse.from_status({}), site.folder) or ()
     assert finding.level == "error"
@@ -185,7 +183,7 @@ def test_a_rule_is_an_error_at_a_node_without_a_quarantine(tmp_path: Path) -> No
     assert check_postfix(PostfixUse(), site.folder) == []
 
 
-def test_a_shared_pattern_file_gets_the_table_changed_beside_it(tmp_path: Path) -> None:
+def test_change_marker_table_is_added_next_to_shared_pattern_files(tmp_path: Path) -> None:
     shared = tmp_path / "shared"
     shared.mkdir()
     for name in ("changed", "changed.db", "clients.cidr", "headers.regexp"):
@@ -216,7 +214,7 @@ smtpd_client_restrictions = check_client_access cidr:$shared/clients.cidr, permi
         ("no equals sign", POLICY, 4, "line 4"),
     ],
 )
-def test_no_line_is_printed_if_they_cannot_all_be_right(
+def test_invalid_options_or_config_print_an_error_and_no_commands(
     main: str, options: tuple[str, ...], exit_code: int, words: str, tmp_path: Path
 ) -> None:
     done = PostfixDirectory(tmp_path, main).command("lines", *options)
@@ -234,7 +232,7 @@ def test_a_host_without_postfix_has_no_finding(tmp_path: Path, monkeypatch: pyte
 
 
 @pytest.mark.usefixtures("real_nodes")
-def test_a_check_that_cannot_run_is_a_warning_until_it_can_or_postfix_is_gone(
+def test_unparsable_main_cf_raises_an_alarm_until_fixed_or_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(extension, "POLL_INTERVAL", 0.1)
@@ -262,7 +260,7 @@ def test_a_check_that_cannot_run_is_a_warning_until_it_can_or_postfix_is_gone(
         eventually(lambda: not is_raised())
 
 
-def test_a_declined_feature_leaves_the_commands_of_the_others(tmp_path):
+def test_unsupported_feature_does_not_suppress_commands_for_other_features(tmp_path):
     site = PostfixDirectory(tmp_path, f"{RELAYING} = permit_auth_destination, {PARTNERS}, reject")
     done = site.command("lines", *POLICY, *QUARANTINE)
     assert done.returncode == 4
@@ -284,18 +282,18 @@ def test_a_declined_feature_leaves_the_commands_of_the_others(tmp_path):
         f"check_client_access hsah:/etc/access, {ASK}",
     ],
 )
-def test_a_typing_error_that_stops_mail_is_an_error_of_the_nodes_own_check(mistyped, tmp_path):
+def test_typo_in_the_restrictions_is_reported_as_an_error(mistyped, tmp_path):
     PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, {mistyped}")
     first, *_ = check_postfix(PostfixUse(policy="127.0.0.1:10023"), tmp_path)
     assert (first.level, first.setting) == ("error", RECIPIENTS)
 
 
-def test_a_policy_service_without_a_host_is_on_localhost(tmp_path):
+def test_policy_service_host_defaults_to_localhost(tmp_path):
     asks = f"check_policy_service inet:12340, {ASK.replace('127.0.0.1:', '')}"
     assert PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, {asks}").findings(*POLICY) == []
 
 
-def test_the_check_says_what_it_has_seen_and_what_it_has_not(tmp_path):
+def test_check_lists_verified_and_unverified_items(tmp_path):
     table = "socketmap:unix:private/maps:clients"
     site = PostfixDirectory(
         tmp_path, f"smtpd_peername_lookup = no\n{RECIPIENTS} = {OWN_CLIENTS}, check_client_access {table}, {ASK}"
@@ -307,7 +305,7 @@ def test_the_check_says_what_it_has_seen_and_what_it_has_not(tmp_path):
     assert "Postfix is not running" in unjudged
 
 
-def test_the_harm_of_the_lines_of_0_3_is_found(tmp_path):
+def test_problems_in_config_generated_by_0_3_are_detected(tmp_path):
     main = f"""{RSPAMD}content_filter = smtp:[127.0.0.1]:10024
 {RECIPIENTS} = {OWN_CLIENTS}, reject_unauth_destination, {ASK}
 {MAIN_LINES.replace("X-Spam: ", "X-Spam(-Flag)?:[[:space:]]*")}"""
@@ -322,7 +320,7 @@ def test_the_harm_of_the_lines_of_0_3_is_found(tmp_path):
     assert "never scanned" in said
 
 
-def test_relay_clients_are_not_called_refused_if_another_table_may_permit_them(tmp_path):
+def test_relay_warning_mentions_a_table_that_may_permit_the_clients(tmp_path):
     other = "check_client_access socketmap:unix:private/maps:clients"
     main = f"{RECIPIENTS} = {OWN_CLIENTS}, {other}, reject_unauth_destination, {ASK}"
     partners = f"2525 inet n - n - - smtpd -o {{ {RELAYING} = {PARTNERS}, reject }}\n"
@@ -342,7 +340,7 @@ def test_two_instances_with_one_port_for_released_mail_are_an_error(tmp_path, mo
     assert first.findings(*QUARANTINE) == second.findings(*QUARANTINE) == [("error", PORT)]
 
 
-def test_a_comment_of_the_lines_has_no_control_character_of_a_table(tmp_path):
+def test_control_characters_from_tables_are_escaped_in_the_output(tmp_path):
     (tmp_path / "rules").write_text("/^X-Spam: Yes/ FILTER quarantine:\x1b[8m\n")
     lines = (
         PostfixDirectory(tmp_path, f"header_checks = regexp:{tmp_path}/rules")
@@ -353,7 +351,7 @@ def test_a_comment_of_the_lines_has_no_control_character_of_a_table(tmp_path):
     assert "x1b[8m" in lines
 
 
-def test_the_proxy_learns_of_the_table_changed(tmp_path):
+def test_change_marker_table_is_added_to_proxy_read_maps(tmp_path):
     (tmp_path / "shared").mkdir()
     for name in ("changed", "changed.db", "clients.cidr"):
         (tmp_path / "shared" / name).touch()
@@ -407,9 +405,7 @@ ONLY_PORT_25 = "submission inet n - y - - smtpd -o smtpd_relay_restrictions=reje
         ("", "", [], "see `raftcluster postfix lines`"),
     ],
 )
-def test_moving_in_replaces_the_predecessor_or_adds_what_the_lines_would(
-    main, master, lines, note, tmp_path, monkeypatch
-):
+def test_migration_replaces_postgrey_or_adds_the_policy_check(main, master, lines, note, tmp_path, monkeypatch):
     monkeypatch.setenv("MAIL_CONFIG", str(PostfixDirectory(tmp_path, main, master).folder))
     found = move_lines("postgrey", "60000", ASK)
     assert found.main_cf == lines
@@ -426,14 +422,14 @@ def test_moving_in_replaces_the_predecessor_or_adds_what_the_lines_would(
         ("", "submission inet n - n - - smtpd -o syslog_name=x # ours", (), "`#` in master.cf"),
     ],
 )
-def test_the_quarantine_takes_nothing_over_that_has_another_use(main, master, options, words, tmp_path):
+def test_quarantine_setup_refuses_conflicting_or_malformed_config(main, master, options, words, tmp_path):
     done = PostfixDirectory(tmp_path, main, master).command("lines", *QUARANTINE, *options)
     assert (done.returncode, done.stdout) == (4, "")
     assert words in done.stderr
 
 
 @pytest.mark.parametrize(("main", "parameter"), [("", "header_checks"), (RSPAMD, "milter_header_checks")])
-def test_an_unused_rule_is_an_error_unless_the_site_may_have_its_own(main, parameter, tmp_path):
+def test_unreferenced_hold_rule_is_an_error_unless_a_table_is_unreadable(main, parameter, tmp_path):
     def errors_with(tables):
         site.run(f"postconf -c . '{parameter} = {tables}'")
         return [setting for level, setting in site.findings(*QUARANTINE) if level == "error"]
@@ -446,7 +442,7 @@ def test_an_unused_rule_is_an_error_unless_the_site_may_have_its_own(main, param
     assert errors_with("static:WARN") == []
 
 
-def test_the_rule_moves_behind_a_filter_that_is_added_later(tmp_path):
+def test_hold_rule_is_moved_after_a_newly_added_content_filter(tmp_path):
     site = PostfixDirectory(tmp_path, ALIASES, RETURN_PORT)
     site.set_up(*QUARANTINE)
     site.run("postconf -c . content_filter=smtp:[127.0.0.1]:10024 receive_override_options=no_address_mappings")
@@ -463,7 +459,7 @@ def test_the_rule_moves_behind_a_filter_that_is_added_later(tmp_path):
         ("/usr/local/bin/filter.sh", "", "127.0.0.1:10025/inet and pickup/unix"),
     ],
 )
-def test_mail_from_a_pipe_is_held_wherever_it_may_leave_its_last_filter(program, next_filter, places, tmp_path):
+def test_hold_rule_covers_every_reinjection_path_of_a_pipe_filter(program, next_filter, places, tmp_path):
     master = f"""smtp inet n - y - - smtpd -o content_filter=scan
 scan unix - n n - - pipe user=nobody argv={program}
 pickup unix n - y 60 1 pickup -o content_filter={next_filter}
@@ -472,7 +468,7 @@ pickup unix n - y 60 1 pickup -o content_filter={next_filter}
 
 
 @pytest.mark.parametrize("setting", ["raftcluster_hold_marked", "quarantine_destination_recipient_limit"])
-def test_a_comment_after_a_value_of_the_lines_is_an_error(setting, tmp_path):
+def test_trailing_comment_on_a_generated_setting_is_an_error(setting, tmp_path):
     site = PostfixDirectory(tmp_path, *SITES["spamc in a pipe"])
     site.set_up(*QUARANTINE)
     site.run(f"postconf -c . '{setting} = {site.value(setting)} # ours'")

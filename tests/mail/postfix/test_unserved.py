@@ -46,7 +46,7 @@ def asking(address: str, attributes: str = ", timeout=5s, default_action=DUNNO")
     return f"{RECIPIENTS} = {OWN_CLIENTS}, reject_unauth_destination, check_policy_service {{ {address}{attributes} }}"
 
 
-def test_shared_tables_that_the_node_does_not_write(tmp_path: Path) -> None:
+def test_alarm_is_raised_when_postfix_uses_shared_tables_that_the_node_does_not_write(tmp_path: Path) -> None:
     shared = tmp_path / "shared"
     shared.mkdir()
     (shared / "domains.txt").write_text("example.org\n")
@@ -63,7 +63,9 @@ def test_shared_tables_that_the_node_does_not_write(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("has_another_address", [False, True])
-def test_a_policy_server_that_does_not_run(tmp_path: Path, has_another_address: bool) -> None:
+def test_alarm_is_raised_when_the_configured_policy_server_is_not_running(
+    tmp_path: Path, has_another_address: bool
+) -> None:
     (port,) = free_ports(1)
     PostfixDirectory(tmp_path, asking(f"inet:127.0.0.1:{port}"))
     with serving(tmp_path, policy=f"unix:{tmp_path}/policy" if has_another_address else None) as node:
@@ -82,7 +84,7 @@ def test_a_policy_server_that_does_not_run(tmp_path: Path, has_another_address: 
         assert alarm(node) == "", "Postfix starts this service"
 
 
-def test_a_quarantine_that_does_not_run(tmp_path: Path) -> None:
+def test_alarm_is_raised_when_the_configured_quarantine_is_not_running(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     PostfixDirectory(
         tmp_path, f"header_checks = regexp:{{ {{/^X-Spam: Yes/ FILTER quarantine:inet:127.0.0.1:{port}}} }}"

@@ -114,7 +114,7 @@ def test_a_message_is_released_on_another_node(host: LocalHost, product: Product
     assert product.delivered == []
 
 
-def test_a_release_in_a_repeated_block_claims_the_recipient_anew(host: LocalHost, product: Product) -> None:
+def test_release_retried_with_the_same_request_id_takes_a_new_claim(host: LocalHost, product: Product) -> None:
     other = Product(host)
     ident = product.capture()
 
@@ -170,7 +170,7 @@ def test_concurrent_releases_deliver_once(host: LocalHost, product: Product) -> 
     assert [to for to, _ in product.delivered + other.delivered] == [b"box@example.test", b"second@example.test"]
 
 
-def test_recipients_are_given_by_number_only() -> None:
+def test_release_accepts_no_address_parameter() -> None:
     """No parameter can carry an address or a header."""
     for name in ("release", "arelease"):
         parameters = inspect.signature(getattr(Quarantine, name)).parameters
@@ -231,7 +231,7 @@ def test_an_altered_message_is_not_released(product: Product, message: bytes) ->
     assert product.delivered == []
 
 
-def test_a_release_gives_up_when_the_store_has_hung(product: Product, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_release_times_out_when_the_store_hangs(product: Product, monkeypatch: pytest.MonkeyPatch) -> None:
     ident = product.capture()
     monkeypatch.setattr("raftcluster.mail.quarantine.release._boot_seconds", iter([0.0, 121.0]).__next__)
     with pytest.raises(Unavailable, match="nothing was delivered: reading"):
@@ -242,7 +242,7 @@ def test_a_release_gives_up_when_the_store_has_hung(product: Product, monkeypatc
     assert product.quarantine.release(ident, 1).state == "delivered"
 
 
-def test_keys_can_be_replaced(host: LocalHost, product: Product) -> None:
+def test_keys_can_be_rotated(host: LocalHost, product: Product) -> None:
     ident = product.capture()
     new = b"another key, of the same length."
     assert Product(host, [new, KEY]).quarantine.show(ident).intact is True
@@ -273,7 +273,7 @@ def test_the_key_is_never_stored_or_logged(host: LocalHost, product: Product, ca
     assert KEY.decode() not in caplog.text
 
 
-def test_unknown_ids_and_recipients_are_named(product: Product) -> None:
+def test_unknown_ids_and_recipients_raise_descriptive_errors(product: Product) -> None:
     ident = product.capture()
     with pytest.raises(UnknownMessage, match="it may have expired"):
         product.quarantine.release("00" * 16, 1)
@@ -307,7 +307,7 @@ def test_too_large_messages_are_rejected_before_they_are_proposed(host: LocalHos
     assert host.proposals == 0
 
 
-def test_missing_keys_and_deliveries_are_named(host: LocalHost) -> None:
+def test_missing_key_or_delivery_function_is_reported(host: LocalHost) -> None:
     bare = Quarantine(host)
     with pytest.raises(Rejected, match="no key"):
         bare.capture(envelope(), **about())
@@ -318,7 +318,7 @@ def test_missing_keys_and_deliveries_are_named(host: LocalHost) -> None:
         bare.release(ident, 1)
 
 
-def test_a_repeated_capture_is_kept_once_and_a_full_quarantine_rejects(
+def test_capture_is_idempotent_and_rejected_when_the_quarantine_is_full(
     host: LocalHost, product: Product, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ident = product.quarantine.new_id()
@@ -353,7 +353,7 @@ def test_a_claim_with_an_unknown_outcome_delivers_nothing(host: LocalHost, produ
     assert product.quarantine.release(ident, 1).state == "delivered"
 
 
-def test_an_outcome_is_proposed_until_it_is_committed(host: LocalHost, product: Product) -> None:
+def test_delivery_result_is_retried_until_committed(host: LocalHost, product: Product) -> None:
     ident = product.capture()
 
     def no_quorum() -> str:
@@ -412,7 +412,7 @@ def test_a_delivery_is_reported_even_if_the_new_state_cannot_be_read(
     assert product.delivered == [(b"box@example.test", MESSAGE)]
 
 
-def test_from_asyncio(product: Product) -> None:
+def test_async_api_captures_lists_and_releases(product: Product) -> None:
     async def work() -> None:
         ident = await product.quarantine.acapture(envelope(), **about())
         assert [each.id for each in (await product.quarantine.alist()).messages] == [ident]
@@ -424,7 +424,7 @@ def test_from_asyncio(product: Product) -> None:
     asyncio.run(work())
 
 
-def test_a_list_continues_after_its_last_id(product: Product) -> None:
+def test_list_pagination_returns_every_message_once(product: Product) -> None:
     ids = [product.capture(reason=str(number)) for number in range(7)]
     found, after = list[str](), ""
     while True:

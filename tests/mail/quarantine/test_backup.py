@@ -59,7 +59,7 @@ def test_restored_mail_is_fetched_by_another_host_and_released_byte_for_byte(nod
     assert [each.data for each in smtp.taken] == [content + b".\r\n" for content in held.values()]
 
 
-def test_a_backup_without_mail_says_so_at_every_step_if_mail_is_held(
+def test_backup_verify_and_restore_warn_when_held_mail_is_excluded(
     node: Node, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     directory = node.directory.path
@@ -75,7 +75,7 @@ def test_a_backup_without_mail_says_so_at_every_step_if_mail_is_held(
     eventually(lambda: "1 held messages, but not their files" in caplog.text)
 
 
-def test_a_lost_message_is_named_and_the_backup_is_kept_but_no_success(node: Node, tmp_path: Path) -> None:
+def test_backup_with_a_lost_message_is_written_but_reported_incomplete(node: Node, tmp_path: Path) -> None:
     kept = hold(node, message("kept"))
     lost = hold(node, message("lost"))
     file_of(node, lost).write_bytes(b"damaged")
@@ -96,7 +96,7 @@ def test_a_lost_message_is_named_and_the_backup_is_kept_but_no_success(node: Nod
 
 
 @pytest.mark.slow
-def test_a_message_that_this_host_lacks_is_fetched(tmp_path: Path) -> None:
+def test_backup_fetches_missing_messages_from_a_peer(tmp_path: Path) -> None:
     with Cluster(tmp_path / "cluster", 2, quarantine=("127.0.0.1", 0)) as cluster:
         ids = [hold(cluster[0], message(subject)) for subject in ("deleted", "damaged")]
         deleted, damaged = (file_of(cluster[1], ident) for ident in ids)
@@ -106,7 +106,7 @@ def test_a_message_that_this_host_lacks_is_fetched(tmp_path: Path) -> None:
         assert cluster[1].backup(tmp_path / "backup", with_mail=True).files["held messages"].saved == 2
 
 
-def test_a_message_that_is_discarded_meanwhile_is_not_missed(node: Node, tmp_path: Path) -> None:
+def test_message_discarded_during_a_backup_counts_as_removed(node: Node, tmp_path: Path) -> None:
     ident = hold(node, message("discarded"))
     content = node.backup_content(with_mail=True)
     node.quarantine.discard(ident)
@@ -115,7 +115,7 @@ def test_a_message_that_is_discarded_meanwhile_is_not_missed(node: Node, tmp_pat
     assert raftcluster.backup.verify(tmp_path / "backup").files["held messages"].removed == 1
 
 
-def test_damage_anywhere_in_the_mail_is_found(node: Node, tmp_path: Path) -> None:
+def test_verify_detects_corruption_in_backed_up_mail(node: Node, tmp_path: Path) -> None:
     hold(node, message("held"))
     whole = b"".join(node.backup_content(with_mail=True))
     places = range(whole.rindex(b"rows"), len(whole))
@@ -158,7 +158,7 @@ def test_a_schedule_keeps_its_last_complete_backup_beside_an_incomplete_one(
 
 
 @pytest.mark.parametrize("way", ["copied", "rejoined"])
-def test_mail_that_is_later_than_the_backup_is_set_aside_with_an_alarm(
+def test_mail_newer_than_the_backup_is_set_aside_with_an_alarm(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
 ) -> None:
     monkeypatch.setattr(former_mail, "LOOK_SECONDS", 0.1)

@@ -66,7 +66,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[HoldingNod
         yield HoldingNodes(cluster, stack)
 
 
-def test_damaged_and_lost_messages_are_found_and_named(site: HoldingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_verify_reports_damaged_and_lost_messages(site: HoldingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     mended, lost, ruined = site.ids
     assert site.verify()[1]["hosts"] == {name: {"intact": 3} for name in site.names}
     assert site.intact(lost) == "yes"
@@ -111,7 +111,7 @@ def test_damaged_and_lost_messages_are_found_and_named(site: HoldingNodes, monke
     assert (page["lost"], page["unknown"], page["silent"]) == ([], [lost], [site.names[2]])
 
 
-def test_a_host_with_a_smaller_limit_takes_no_mail_from_the_others(site: HoldingNodes) -> None:
+def test_host_with_a_smaller_size_limit_does_not_evict_cluster_mail(site: HoldingNodes) -> None:
     small = site.cluster[1]
     small.quarantine.configure({"when_full": "evict"})
     small.keeper.store.limit = small.keeper.store.size

@@ -134,7 +134,7 @@ def test_a_missing_or_damaged_file_is_replaced_by_an_intact_copy_only(cluster: C
     assert cluster[0].quarantine.headers(ident) == [("Subject", "genuine")]
 
 
-def test_a_member_without_the_option_is_not_asked_and_a_full_one_still_reads(cluster: Cluster) -> None:
+def test_member_without_a_quarantine_is_skipped_and_a_full_member_reads_remotely(cluster: Cluster) -> None:
     cluster.stop(1)
     cluster.start(1, quarantine=None)
     cluster.stop(2)
@@ -152,7 +152,7 @@ def test_a_member_without_the_option_is_not_asked_and_a_full_one_still_reads(clu
 
 
 @pytest.mark.parametrize("cause", ["failure", "loss"])
-def test_a_message_that_is_on_one_disk_or_on_none_is_an_alarm(
+def test_uncopied_or_lost_message_raises_an_alarm(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, cause: str
 ) -> None:
     def alarm() -> str:
@@ -175,7 +175,7 @@ def test_a_message_that_is_on_one_disk_or_on_none_is_an_alarm(
     assert (ident in store(cluster[1])) == (cause == "failure")
 
 
-def test_a_round_reads_only_new_records_and_none_of_an_embedding_program(
+def test_sync_skips_old_records_and_externally_stored_messages(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     digest = hashlib.sha256(b"x").digest()
@@ -205,7 +205,7 @@ def capture(node: Node, ident: str, lifetime: float) -> str:
         return node.quarantine.capture(envelope(), id=ident, lifetime=lifetime, **about)
 
 
-def test_any_id_with_any_lifetime_is_copied_and_its_files_go_with_its_record(cluster: Cluster) -> None:
+def test_files_are_copied_regardless_of_id_order_and_deleted_with_their_record(cluster: Cluster) -> None:
     ids = [capture(cluster[0], f"{number:02}" * 16, 86_400 * number) for number in range(10, 90, 10)]
     wait_for_copies(cluster, *ids)
     cluster[1].quarantine.discard(ids.pop(4))
@@ -222,7 +222,7 @@ def test_any_id_with_any_lifetime_is_copied_and_its_files_go_with_its_record(clu
     wait_for_copies(cluster, *ids)
 
 
-def test_what_was_discarded_while_a_host_was_down_goes_as_soon_as_a_quorum_answers(
+def test_file_discarded_during_downtime_is_deleted_once_a_quorum_responds(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only a survey finds such a file, and the next survey is ten minutes away."""
@@ -258,7 +258,7 @@ def test_what_was_discarded_while_a_host_was_down_goes_as_soon_as_a_quorum_answe
     assert files(node) == [repeated]
 
 
-def test_a_file_stays_while_its_capture_is_repeated(cluster: Cluster) -> None:
+def test_file_is_not_deleted_during_a_repeated_capture(cluster: Cluster) -> None:
     keeper = cluster[0].keeper
     assert keeper is not None
     repeated = hold(cluster[0], "repeated")
@@ -275,7 +275,7 @@ def test_a_file_stays_while_its_capture_is_repeated(cluster: Cluster) -> None:
     eventually(lambda: files(cluster[0]) == [failed], what="the file goes when the capture has ended")
 
 
-def test_a_full_host_takes_copies_as_soon_as_a_discard_has_made_room(cluster: Cluster) -> None:
+def test_full_host_resumes_copying_after_a_discard(cluster: Cluster) -> None:
     cluster.stop(2)
     small = cluster.start(2, quarantine_size=1_000)
     first = hold(cluster[0], "first", b"x" * 600)
@@ -286,9 +286,7 @@ def test_a_full_host_takes_copies_as_soon_as_a_discard_has_made_room(cluster: Cl
     wait_for_copies(cluster, second)
 
 
-def test_a_host_takes_copies_as_soon_as_its_disk_has_room_again(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_host_resumes_copying_when_disk_space_is_freed(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """It used to wait for the next survey, which can be ten minutes away."""
     wait_until_ready(*cluster)
     keeper = cluster[2].keeper
@@ -305,9 +303,7 @@ def test_a_host_takes_copies_as_soon_as_its_disk_has_room_again(
     wait_for_copies(cluster, ident)
 
 
-def test_a_file_whose_record_was_never_seen_is_deleted_only_after_a_while(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_orphan_file_is_deleted_only_after_a_grace_period(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     kept = hold(cluster[0], "kept")
     unrecorded = "a" * 32  # A `restore` leaves such files.
     wait_for_copies(cluster, kept)
@@ -341,7 +337,7 @@ def test_a_file_whose_record_was_never_seen_is_deleted_only_after_a_while(
     wait_for_copies(cluster, kept)
 
 
-def test_a_host_is_not_ready_before_it_has_counted_with_a_quorum(cluster: Cluster) -> None:
+def test_host_is_not_ready_until_it_has_counted_messages_with_a_quorum(cluster: Cluster) -> None:
     for number in range(3):
         cluster.stop(number)
     node = cluster.start(0, ready_seconds=0)
@@ -354,9 +350,7 @@ def test_a_host_is_not_ready_before_it_has_counted_with_a_quorum(cluster: Cluste
     assert node.status()["quarantine"]["to_fetch"] == 0
 
 
-def test_a_message_that_is_being_copied_leaves_the_hosts_ready(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_copy_in_progress_does_not_affect_readiness(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     wait_until_ready(*cluster)
     keepers = [node.keeper for node in cluster if node.keeper]
 
@@ -383,7 +377,7 @@ def test_a_running_host_that_falls_behind_is_not_ready(cluster: Cluster, monkeyp
     assert ident in store(cluster[1])
 
 
-def test_a_lost_message_of_any_age_is_an_alarm_and_leaves_the_hosts_ready(
+def test_lost_message_raises_an_alarm_without_affecting_readiness(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cluster[0].quarantine, "new_id", lambda: "0" * 32)  # This is an id of the year 1970.
@@ -403,7 +397,7 @@ def test_a_lost_message_of_any_age_is_an_alarm_and_leaves_the_hosts_ready(
 
 
 @pytest.mark.parametrize("is_older", [False, True])
-def test_a_host_waits_for_an_absent_member_only_for_mail_from_before_it_joined(
+def test_unreachable_message_blocks_readiness_only_if_it_predates_the_join(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, is_older: bool
 ) -> None:
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_COPY_SECONDS", 0.0)
@@ -456,7 +450,7 @@ def test_the_host_with_the_only_copy_raises_the_alarm(cluster: Cluster, monkeypa
     wait_until_ready(*cluster)
 
 
-def test_checksums_spare_the_questions_about_messages_that_a_restarted_member_still_has(
+def test_checksums_confirm_a_restarted_members_copies_without_per_message_queries(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keeper = cluster[0].keeper
@@ -477,7 +471,7 @@ def test_checksums_spare_the_questions_about_messages_that_a_restarted_member_st
     assert cluster[0].status()["quarantine"]["only_here"] == 0
 
 
-def test_a_cluster_of_one_has_no_alarm_for_its_only_copies(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_single_node_cluster_raises_no_missing_copy_alarm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_COPY_SECONDS", 0.0)
     monkeypatch.setattr(only_copies, "QUARANTINE_SEARCH_SECONDS", 0.05)
     searches: list[None] = []

@@ -47,7 +47,7 @@ def test_a_message_is_sent_unchanged_to_one_recipient(server: SmtpServer) -> Non
     assert session.data.count(b"\r\n..") == 3, "dots are doubled"
 
 
-def test_the_null_sender_and_a_server_without_extensions() -> None:
+def test_null_sender_is_delivered_to_a_server_without_extensions() -> None:
     with SmtpServer("HELP") as server:
         deliver(server, envelope(""), 2)
         assert server.sessions[0].commands[1:3] == [b"MAIL FROM:<>", b'RCPT TO:<"odd one"@example.org>']
@@ -87,26 +87,26 @@ def test_messages_with_bare_line_ends_are_not_sent(server: SmtpServer, message: 
         ("MAIL", "353 what"),
     ],
 )
-def test_a_rejecting_server_is_a_failure(server: SmtpServer, command: str, answer: str) -> None:
+def test_smtp_rejection_raises_delivery_failed(server: SmtpServer, command: str, answer: str) -> None:
     server.answers[command] = answer
     with pytest.raises(DeliveryFailed, match=answer[:3] or "not accept"):
         deliver(server, envelope(), 1)
     assert server.taken == [] or command == "."
 
 
-def test_a_lost_answer_after_the_last_line_is_outcome_unknown(server: SmtpServer) -> None:
+def test_lost_reply_to_end_of_data_raises_outcome_unknown(server: SmtpServer) -> None:
     server.answers["."] = ""
     with pytest.raises(OutcomeUnknown, match="did not say"):
         deliver(server, envelope(), 1)
 
 
-def test_the_last_line_is_not_sent_after_the_claims_time(server: SmtpServer) -> None:
+def test_end_of_data_is_not_sent_after_the_claim_expires(server: SmtpServer) -> None:
     with pytest.raises(DeliveryFailed, match="took too long"):
         deliver(server, envelope(), 1, left=0.0)
     assert server.taken == []
 
 
-def test_no_server_at_all() -> None:
+def test_refused_connection_raises_delivery_failed() -> None:
     def refuse() -> smtplib.SMTP:
         raise ConnectionRefusedError("nobody there")
 
@@ -130,19 +130,19 @@ def test_any_message_is_transmitted_unchanged(lines: list[bytes]) -> None:
 
 
 @pytest.mark.parametrize("command", ["MAIL", "RCPT", "."])
-def test_the_first_digit_of_a_reply_decides(server: SmtpServer, command: str) -> None:
+def test_any_2xx_reply_counts_as_success(server: SmtpServer, command: str) -> None:
     server.answers[command] = "252 fine"
     assert deliver(server, envelope(), 1).startswith("2")
     assert len(server.taken) == 1
 
 
-def test_a_garbled_answer_after_the_last_line_is_outcome_unknown(server: SmtpServer) -> None:
+def test_garbled_reply_to_end_of_data_raises_outcome_unknown(server: SmtpServer) -> None:
     server.answers["."] = "queued"
     with pytest.raises(OutcomeUnknown):
         deliver(server, envelope(), 1)
 
 
-def test_the_last_answer_is_awaited_for_ten_minutes(server: SmtpServer) -> None:
+def test_final_reply_has_a_ten_minute_timeout(server: SmtpServer) -> None:
     smtp, made = server.connect(), envelope()
     connection = smtp.sock
     SmtpDelivery(lambda: smtp)(made, made.recipients[0], MESSAGE, lambda: LONG)
@@ -162,7 +162,7 @@ def test_smtputf8_is_asked_for_only_if_an_address_or_the_header_needs_it() -> No
                 deliver(server, made, number, message)
 
 
-def test_only_the_delivery_to_postfix_renames_the_mark(server: SmtpServer) -> None:
+def test_only_postfix_delivery_renames_the_spam_header(server: SmtpServer) -> None:
     made = envelope()
     for delivery in (SmtpDelivery, PostfixDelivery):
         delivery(server.connect)(made, made.recipients[0], b"X-Spam: Yes\r\n", lambda: LONG)

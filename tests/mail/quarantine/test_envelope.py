@@ -90,7 +90,7 @@ def test_invalid_addresses_are_rejected_and_leave_no_trace(address: Any) -> None
         ({"notify": "FAILURE "}, False),
     ],
 )
-def test_parameters_of_rcpt(parameters: dict[str, str], good: bool) -> None:
+def test_rcpt_parameters_are_validated(parameters: dict[str, str], good: bool) -> None:
     envelope = Envelope("a@example.net")
     if good:
         envelope.rcpt("b@example.org", **parameters)
@@ -104,7 +104,7 @@ def test_parameters_of_rcpt(parameters: dict[str, str], good: bool) -> None:
 
 
 @pytest.mark.parametrize("parameters", [{"ret": "ALL"}, {"envid": "a b"}, {"envid": "x" * 101}, {"envid": "a=b"}])
-def test_invalid_parameters_of_mail(parameters: dict[str, str]) -> None:
+def test_invalid_mail_parameters_are_rejected(parameters: dict[str, str]) -> None:
     with pytest.raises(Rejected):
         Envelope("a@example.net", **parameters)  # type: ignore[arg-type]
     assert Envelope("a@example.net", ret="hdrs", envid="QQ314159").ret == "HDRS"
@@ -120,7 +120,7 @@ def test_recipients_are_bounded() -> None:
 
 
 @given(st.binary(max_size=40))
-def test_any_bytes_are_rejected_or_one_path(address: bytes) -> None:
+def test_arbitrary_bytes_are_rejected_or_form_a_single_smtp_path(address: bytes) -> None:
     try:
         envelope = Envelope(address)
     except Rejected:
@@ -133,6 +133,6 @@ def test_any_bytes_are_rejected_or_one_path(address: bytes) -> None:
 
 @pytest.mark.slow
 @given(st.recursive(st.none() | st.binary() | st.text() | st.booleans(), lambda deeper: st.lists(deeper, max_size=5)))
-def test_malformed_envelopes(values: Any) -> None:
+def test_arbitrary_values_are_rejected_or_round_trip(values: Any) -> None:
     with suppress(Rejected):
         assert Envelope.of(values).values() == values

@@ -24,7 +24,7 @@ INVOICE = (
 ).encode()
 
 
-def test_the_commands_find_and_explain_held_mail(host: Host) -> None:
+def test_list_and_show_filter_and_describe_held_mail(host: Host) -> None:
     invoice = host.hold(INVOICE, "<0a1b2c@mailer.example>", "<dora+shop@example.org>")
     long = host.hold(b"Subject: " + b"long " * 150 + b"\r\nX-Spam: Yes\r\n\r\nBody\r\n")
     eventually(host.keeper.index.catch_up, what="the index is complete")
@@ -62,7 +62,7 @@ def test_another_host_finds_the_mail_by_its_header(tmp_path: Path) -> None:
         assert cluster[1].quarantine.is_malware(ident)
 
 
-def test_a_node_without_the_quarantine_finds_subjects_and_says_what_it_could_not_search(host: Host) -> None:
+def test_node_without_a_quarantine_searches_subjects_and_reports_skipped_messages(host: Host) -> None:
     ident = host.hold(INVOICE, "<0a1b2c@mailer.example>", "<dora+shop@example.org>")
     host.running.close()
     with Service(host.path, policy=None, ready_seconds=60, nameservers="none"):

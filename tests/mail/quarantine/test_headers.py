@@ -39,32 +39,32 @@ def subject(value: bytes, *others: bytes) -> str:
         ("zlib", "cp1252", "Grüße"),
     ],
 )
-def test_a_subject_reads_as_in_a_mail_client(label: str, codec: str, text: str) -> None:
+def test_encoded_subject_is_decoded_in_common_charsets(label: str, codec: str, text: str) -> None:
     assert subject(word(label, text.encode(codec))) == text
 
 
-def test_encoded_words_are_read_as_careless_senders_write_them() -> None:
+def test_malformed_encoded_words_are_decoded_leniently() -> None:
     data = "发票通知".encode("gbk")
     assert subject(word("gb2312", data[:3]) + b"\r\n\t " + word("GB2312", data[3:])) == "发票通知"
     assert subject(b" ".join(word("iso-2022-jp", part.encode("iso2022_jp")) for part in ("請求", "書"))) == "請求書"
     assert subject(b"=?utf-8?B?R3LDvA?==?latin1?q?=DFe an_alle?= !") == "Grüße an alle !"
 
 
-def test_japanese_subject_may_have_the_characters_of_windows() -> None:
+def test_japanese_subject_supports_windows_extension_characters() -> None:
     jis = b"\x2d\x62\x2d\x21\x7c\x62\x2f\x21\x3d\x71"  # The fourth character is unassigned.
     assert subject(word("ISO-2022-JP", b"\x1b$B" + jis + b"\x1b(B-b")) == "№①髙\ufffd書-b"
     assert subject(word("EUC-JP", bytes(byte | 0x80 for byte in jis) + b"-b")) == "№①髙\ufffd書-b"
     assert subject(word("ISO-2022-JP", b"\xffab\x1b$B\x2d")) == "\ufffdab\ufffd"
 
 
-def test_raw_bytes_are_utf_8_or_else_in_the_character_set_of_the_body_or_else_western() -> None:
+def test_raw_header_is_decoded_as_utf8_then_body_charset_then_western() -> None:
     russian = b'Content-Type: text/plain;\r\n charset="koi8-r"'
     assert subject("Счёт".encode(), russian) == "Счёт"
     assert subject("Счёт".encode("koi8-r"), russian) == "Счёт"
     assert subject("Grüße".encode("latin-1")) == "Grüße"
 
 
-def test_what_controls_a_terminal_or_reorders_text_is_escaped() -> None:
+def test_terminal_and_bidi_control_characters_are_escaped() -> None:
     shown = subject(word("utf-8", "a\x1b[2J\x9b\r\n\u202efdp\u2067\u2028\tb\u200f".encode()))
     assert shown == r"a\x1b[2J\x9b\r\n\u202efdp\u2067\u2028 b"
 
@@ -86,25 +86,25 @@ def test_what_controls_a_terminal_or_reorders_text_is_escaped() -> None:
         ("X-Spam: Yes", False),
     ],
 )
-def test_a_filters_field_says_why_a_message_is_held(field: str, malware: bool) -> None:
+def test_hold_reason_and_malware_flag_are_read_from_filter_headers(field: str, malware: bool) -> None:
     assert read_verdict(f"Subject: Hello\r\n{field}\r\n\r\nX-Virus: only in the body".encode()) == (field, malware)
 
 
 @pytest.mark.parametrize("flag", ["X-Spam: Yes", "X-Spam-Flag: YES", "X-Rspamd-Action: add header"])
 @pytest.mark.parametrize("score", ["X-Spamd-Result: default: False [7.27 / 15.00]", "X-Spam-Score: 7.27"])
-def test_score_is_shown_beside_a_flag_that_has_none(flag: str, score: str) -> None:
+def test_spam_score_is_appended_to_a_bare_spam_flag(flag: str, score: str) -> None:
     for fields in permutations([flag, f"{score};\r\n\tARC_NA(0.00)[]"]):
         assert read_verdict("\r\n".join(fields).encode()) == (f"{flag}; {score}", False)
 
 
-def test_a_scanners_symbol_is_picked_from_a_long_report() -> None:
+def test_virus_symbol_is_extracted_from_a_long_scanner_report() -> None:
     rspamd = b"X-Spamd-Result: default: True [20.0 / 15.0];\r\n\tARC_NA(0.00)[];\r\n\tCLAM_VIRUS(20.00)[Test.Sample]"
     amavis = b"X-Spam-Status: Yes, score=8\r\n tests=[AV:Test.Phish.7=6, HTML_MESSAGE=0.001]"
     assert read_verdict(rspamd) == ("X-Spamd-Result: CLAM_VIRUS(20.00)[Test.Sample]", True)
     assert read_verdict(amavis) == ("X-Spam-Status: AV:Test.Phish.7", True)
 
 
-def test_a_forged_clean_never_hides_a_real_infected() -> None:
+def test_forged_clean_header_does_not_override_an_infected_header() -> None:
     harmless = [b"X-Virus-Status: Clean", b"X-Virus: Clean", b"X-Spam-Status: No, score=-5"]
     assert read_verdict(b"\r\n".join(harmless)) == ("", False)
     for fields in permutations([*harmless, b"X-Spam: Yes", b"X-Virus-Status: Infected (A)"]):

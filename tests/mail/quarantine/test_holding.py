@@ -57,7 +57,7 @@ def test_a_message_is_held_released_to_its_envelope_discarded_and_audited(host: 
     assert logged == [("Held", "192.0.2.7", each, ident, "Grüße") for each in (ANN[1:-1], '"b> c"@example.org')]
 
 
-def test_a_retry_is_held_once(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_retried_delivery_is_stored_once(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     quarantine = host.node.quarantine
     for number, failure in enumerate(
         [
@@ -87,7 +87,7 @@ def test_a_retry_is_held_once(host: Host, monkeypatch: pytest.MonkeyPatch) -> No
     assert len(host.listed()) == 5
 
 
-def test_only_what_can_never_be_held_is_refused_for_good(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_invalid_or_oversized_mail_is_rejected_permanently(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     with host.lmtp() as client:
         assert client.docmd(f"RCPT TO:{ANN}")[0] == 503
         for address in ("a\x01b@x.example", "a" * 1_100 + "@x.example"):
@@ -129,7 +129,7 @@ def test_a_full_quarantine_defers_with_an_alarm(host: Host) -> None:
     assert list(host.keeper.troubles()) == ["quarantine-full"], "it begins before mail is deferred"
 
 
-def test_search_and_what_reaches_the_terminal(host: Host) -> None:
+def test_list_filters_match_and_terminal_output_is_escaped(host: Host) -> None:
     nasty = b"Subject: \x1b[2J =?utf-8?q?=1B]0;x=07=0Aforged:_=C2=9B=E2=80=AE?=\r\nX-A: \xff\x00\r\n\r\n"
     first = host.hold(nasty, "<News\u009b@example.net>", ANN, f"{BOB} ORCPT=rfc822;sales+2Bx@example.org")
     second = host.hold(MESSAGE, "<ann@example.net>", BOB)
@@ -157,7 +157,7 @@ def test_search_and_what_reaches_the_terminal(host: Host) -> None:
         assert "\nforged" not in printed
 
 
-def test_failed_releases_say_what_to_do(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_release_prints_a_helpful_error(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     ident = host.hold()
     (host.keeper.store.folder / ident).unlink()
     done = run(host.path, "quarantine", "release", ident, "1")
@@ -200,9 +200,7 @@ def test_bad_options_are_refused_and_a_stop_closes_connections(host: Host) -> No
 
 
 @pytest.mark.slow
-def test_without_a_quorum_mail_is_deferred_and_a_release_names_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_quorum_loss_defers_mail_and_fails_releases(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 2, quarantine=("127.0.0.1", 0)) as cluster:
         leader = cluster.leader()
         (node,) = (each for number, each in cluster.nodes.items() if number != leader)
@@ -217,7 +215,7 @@ def test_without_a_quorum_mail_is_deferred_and_a_release_names_it(
             node.quarantine.release(*node.keeper.store.ids(), 1, deadline=1.0)
 
 
-def test_the_store_leaves_room_on_the_disk_and_keeps_what_was_just_written(
+def test_store_keeps_a_disk_reserve_and_does_not_remove_fresh_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store, ident = MessageStore(tmp_path / "quarantine", 100), "a" * 32
@@ -235,7 +233,7 @@ _PIECES = [b"=?", b"?=", b"?b?", b"?q?", b"utf-7", b"utf-8", b"hex", b"+2AA-", b
 
 
 @given(st.lists(st.sampled_from([*_PIECES, b"=?utf-7?q?", b"=?idna?b?", b"=?\0?q?", b"A"])))
-def test_any_header_is_text(pieces: list[bytes]) -> None:
+def test_arbitrary_header_bytes_decode_to_valid_text(pieces: list[bytes]) -> None:
     name, value = read_headers(b"Subject: " + b"".join(pieces))[0]
     assert name == "Subject"
     assert value.encode().decode() == value

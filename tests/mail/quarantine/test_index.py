@@ -54,7 +54,7 @@ def shelf(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[IndexedSh
     made.index.close()
 
 
-def test_a_search_is_right_before_the_index_is_built_and_reads_only_what_fits_afterwards(shelf: IndexedShelf) -> None:
+def test_search_works_without_the_index_and_reads_only_matches_with_it(shelf: IndexedShelf) -> None:
     ids = shelf.fill()
     assert shelf.reads_for(ids[4], sender="author4@") == 30
     shelf.index.keep_up()
@@ -68,7 +68,7 @@ def test_a_search_is_right_before_the_index_is_built_and_reads_only_what_fits_af
     assert shelf.reads_for(ids[4], address="author4@") == 1
 
 
-def test_mail_that_the_index_has_not_seen_is_found_even_under_an_old_id(shelf: IndexedShelf) -> None:
+def test_unindexed_mail_is_found_even_with_an_old_id(shelf: IndexedShelf) -> None:
     ids = shelf.fill()
     shelf.index.keep_up()
     new = shelf.hold("Subject: New")
@@ -83,7 +83,7 @@ def test_mail_that_the_index_has_not_seen_is_found_even_under_an_old_id(shelf: I
     assert shelf.index.is_complete
 
 
-def test_list_reads_no_record_from_before_since(shelf: IndexedShelf, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_list_with_since_does_not_read_older_records(shelf: IndexedShelf, monkeypatch: pytest.MonkeyPatch) -> None:
     ids = shelf.fill()
     since = shelf.quarantine.show(ids[-2]).captured / 1000
     tables = shelf.host.tables["quarantine"]
@@ -97,7 +97,7 @@ def test_list_reads_no_record_from_before_since(shelf: IndexedShelf, monkeypatch
     assert read == ids[-2:]
 
 
-def test_nothing_of_discarded_or_expired_mail_stays_in_the_private_file(shelf: IndexedShelf) -> None:
+def test_discarded_and_expired_mail_is_erased_from_the_index_file(shelf: IndexedShelf) -> None:
     ids = shelf.fill()
     shelf.hold("Subject: Short-lived", lifetime=60.0)
     shelf.fill()
@@ -115,7 +115,7 @@ def test_nothing_of_discarded_or_expired_mail_stays_in_the_private_file(shelf: I
     assert shelf.file.stat().st_mode & 0o777 == 0o600
 
 
-def test_a_message_whose_expiry_was_put_off_stays_in_the_index(shelf: IndexedShelf) -> None:
+def test_message_with_extended_expiry_stays_in_the_index(shelf: IndexedShelf) -> None:
     ident = shelf.hold("Subject: Claimed", lifetime=60.0)
     shelf.fill()
     shelf.index.keep_up()
@@ -137,7 +137,7 @@ def test_a_copy_that_arrives_later_is_found_at_once(shelf: IndexedShelf) -> None
     assert shelf.reads_for(ids[4], sender="author4@") == 1
 
 
-def test_the_index_of_other_records_is_corrected_as_after_a_restore(shelf: IndexedShelf) -> None:
+def test_stale_index_is_corrected_after_a_restore(shelf: IndexedShelf) -> None:
     shelf.fill()
     shelf.index.keep_up()
     shelf.index.close()
@@ -151,7 +151,7 @@ def test_the_index_of_other_records_is_corrected_as_after_a_restore(shelf: Index
 
 
 @pytest.mark.parametrize("damage", ["text", "noise", "cut", "pages"])
-def test_a_damaged_index_hides_nothing_and_is_built_anew(shelf: IndexedShelf, damage: str) -> None:
+def test_corrupt_index_is_rebuilt_without_affecting_results(shelf: IndexedShelf, damage: str) -> None:
     ids = shelf.fill()
     shelf.index.keep_up()
     shelf.restart()
@@ -170,7 +170,7 @@ def test_a_damaged_index_hides_nothing_and_is_built_anew(shelf: IndexedShelf, da
     assert shelf.reads_for(ids[4], sender="author4@") == 1
 
 
-def test_damage_that_a_search_meets_does_not_reach_the_caller(shelf: IndexedShelf) -> None:
+def test_index_corruption_during_a_search_raises_no_error(shelf: IndexedShelf) -> None:
     ids = shelf.fill()
     shelf.index.keep_up()
     shelf.file.write_bytes(b"no database" * 1000)
@@ -179,7 +179,7 @@ def test_damage_that_a_search_meets_does_not_reach_the_caller(shelf: IndexedShel
     assert shelf.reads_for(ids[4], sender="author4@") == 1
 
 
-def test_on_a_full_disk_the_index_does_not_grow_and_hides_nothing(
+def test_full_disk_pauses_indexing_without_affecting_results(
     shelf: IndexedShelf, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     shelf.fill()

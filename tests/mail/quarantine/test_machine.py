@@ -65,7 +65,7 @@ def cluster() -> QuarantineHost:
     return QuarantineHost()
 
 
-def test_inspect_accepts_written_rows_only(cluster: QuarantineHost) -> None:
+def test_inspect_accepts_valid_rows_and_rejects_damaged_ones(cluster: QuarantineHost) -> None:
     machine = QuarantineMachine()
     assert all(isinstance(machine, kind) for kind in (StateMachine, Inspectable))
     ident = cluster.capture(1)
@@ -80,7 +80,7 @@ def test_inspect_accepts_written_rows_only(cluster: QuarantineHost) -> None:
                 machine.inspect(table, b"\xff" + key, value + b"x")
 
 
-def test_a_second_claim_is_rejected_with_holder_and_end(cluster: QuarantineHost) -> None:
+def test_second_claim_is_rejected_with_the_holder_and_expiry(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     token = cluster.claim(ident)
     with pytest.raises(Rejected, match=r"claimed by n1\.test until 1750000010000 ms .* for 10 s") as caught:
@@ -134,7 +134,7 @@ def test_an_outcome_without_a_claim_is_rejected(cluster: QuarantineHost) -> None
     assert cluster.state(ident) == "held"
 
 
-def test_unknown_ids_and_recipient_numbers(cluster: QuarantineHost) -> None:
+def test_claim_rejects_unknown_ids_and_recipient_numbers(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     for number in (0, 3, -1, 65_537, True, "1", None):
         with pytest.raises(Rejected, match="recipients 1 to 2") as caught:
@@ -158,7 +158,9 @@ def test_a_repeated_capture_changes_nothing(cluster: QuarantineHost) -> None:
     assert cluster.rows.image() == before
 
 
-def test_a_full_quarantine_rejects_and_evicts_nothing(cluster: QuarantineHost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_quarantine_rejects_new_messages_without_evicting(
+    cluster: QuarantineHost, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_MESSAGES", 3)
     kept = [cluster.capture(number) for number in range(3)]
     with pytest.raises(Rejected, match="full: 3 messages") as caught:
@@ -251,7 +253,7 @@ def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: QuarantineH
     assert not any(cluster.rows.rows.values())
 
 
-def test_a_limited_number_of_acts_is_kept(cluster: QuarantineHost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_audit_history_is_bounded(cluster: QuarantineHost, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HISTORY_REVISIONS", 4)
     ident = cluster.capture(1)
     first = cluster.claim(ident)
@@ -382,11 +384,11 @@ class Model(RuleBasedStateMachine):
 
 @pytest.mark.slow
 @pytest.mark.hypothesis
-def test_against_a_plain_model_on_two_nodes() -> None:
+def test_two_replicas_match_a_reference_model() -> None:
     run_state_machine_as_test(Model, settings=settings(settings.default, stateful_step_count=40))
 
 
-def test_of_two_who_release_again_after_the_same_delivery_only_one_delivers(cluster: QuarantineHost) -> None:
+def test_only_one_of_two_concurrent_repeat_releases_delivers(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     first = cluster.claim(ident)
     cluster.finish(ident, first)

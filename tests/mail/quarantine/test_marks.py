@@ -26,7 +26,7 @@ REST = b"Subject: X-Spam: Yes\r\n X-Spam: Yes\r\n\r\nX-Spam: Yes\r\n"
         b"X-Bogosity: Spam, tests=bogofilter",
     ],
 )
-def test_a_mark_is_renamed_and_nothing_else(mark: bytes) -> None:
+def test_only_the_spam_header_is_renamed(mark: bytes) -> None:
     renamed = mark[:2] + b"Released-" + mark[2:]
     assert with_marks_renamed(mark + b"\r\n" + REST) == renamed + b"\r\n" + REST
     assert with_marks_renamed(b"To: a\r\n%b\r\n%b\r\n" % (mark, mark)) == b"To: a\r\n%b\r\n%b\r\n" % (renamed, renamed)
@@ -36,16 +36,16 @@ def test_a_mark_is_renamed_and_nothing_else(mark: bytes) -> None:
     "field",
     [b"X-Spam: No", b"X-Spam-Status: No, score=1", b"X-Rspamd-Action: no action", b"X-Spammer: Yes", b"X-Virus: Eicar"],
 )
-def test_other_fields_stay(field: bytes) -> None:
+def test_non_spam_headers_are_unchanged(field: bytes) -> None:
     assert with_marks_renamed(field + b"\r\n" + REST) == field + b"\r\n" + REST
 
 
-def test_a_message_without_a_header_stays() -> None:
+def test_message_without_headers_is_unchanged() -> None:
     assert with_marks_renamed(b"\r\nX-Spam: Yes\r\n") == b"\r\nX-Spam: Yes\r\n"
 
 
 @pytest.mark.parametrize("name", [b"DKIM-Signature", b"ARC-Message-Signature"])
-def test_a_signed_field_keeps_its_name_and_the_filters_own_above_it_does_not(name: bytes) -> None:
+def test_signed_spam_header_is_kept_and_unsigned_ones_are_renamed(name: bytes) -> None:
     signed = name + b": v=1; bh=x-spam;\r\n\th = from :\r\n\tX-Spam-Score; b=x\r\nX-Spam-Score: 0.1\r\n"
     message = b"X-Spam-Score: 9\r\n" + signed + b"X-Spam: Yes\r\n" + REST
     assert with_marks_renamed(message) == b"X-Released-Spam-Score: 9\r\n" + signed + b"X-Released-Spam: Yes\r\n" + REST
@@ -55,5 +55,5 @@ PIECES = st.sampled_from([b"X-Spam: Yes", b"X-Spam-Level:", b"DKIM-Signature: h=
 
 
 @given(st.lists(PIECES).map(b"".join))
-def test_any_message_changes_only_by_the_inserted_word(message: bytes) -> None:
+def test_renaming_only_inserts_the_released_prefix(message: bytes) -> None:
     assert with_marks_renamed(message).replace(b"X-Released-", b"X-") == message

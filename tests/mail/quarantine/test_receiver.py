@@ -108,7 +108,7 @@ def decoded(blocks: list[bytes]) -> tuple[bytes, bytes]:
 
 
 @pytest.mark.slow
-def test_any_message_is_decoded_byte_for_byte_however_it_is_cut() -> None:
+def test_message_is_decoded_byte_for_byte_regardless_of_chunking() -> None:
     dice = random.Random(SEED)
     for _ in range(2_000):
         message = any_message(dice)
@@ -117,7 +117,7 @@ def test_any_message_is_decoded_byte_for_byte_however_it_is_cut() -> None:
 
 
 @pytest.mark.slow
-def test_all_short_inputs_are_decoded_as_if_they_were_read_line_by_line() -> None:
+def test_decoder_matches_a_line_by_line_reference_on_all_short_inputs() -> None:
     for length in range(7):
         for letters in itertools.product(b"\r\n.a", repeat=length):
             data = bytes(letters) + b"\r\n" + END
@@ -145,7 +145,7 @@ def test_any_message_arrives_byte_for_byte_and_the_next_command_is_answered(rece
     assert receiver.held == messages
 
 
-def test_any_message_is_released_byte_for_byte_however_it_is_cut(
+def test_message_is_released_byte_for_byte_regardless_of_block_size(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     dice = random.Random(SEED)
@@ -178,7 +178,7 @@ def peak_from_now() -> int:
 
 @pytest.mark.usefixtures("tracing")
 @pytest.mark.parametrize("line", LINES.values(), ids=LINES.keys())
-def test_receiving_takes_little_more_memory_than_the_message_has(receiver: Receiver, line: bytes) -> None:
+def test_receiving_uses_little_more_memory_than_the_message_size(receiver: Receiver, line: bytes) -> None:
     message = line * (LARGE // len(line)) + b"x\r\n"
     data = stuffed(message) + END
     client = receiver.connect()
@@ -204,7 +204,7 @@ def test_releasing_makes_no_copy_of_the_message(receiver: Receiver, kind: str) -
 
 
 @pytest.mark.usefixtures("tracing")
-def test_what_is_too_large_is_not_kept_in_memory(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_input_is_rejected_without_buffering(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_MESSAGE_BYTES", 1_000)
     line = b"x" * LARGE + b"\r\n"
     client = receiver.connect()
@@ -220,7 +220,7 @@ def test_what_is_too_large_is_not_kept_in_memory(receiver: Receiver, monkeypatch
     assert send(client, b"." * 998 + b"\r\n") == 250, "a doubled dot counts once"
 
 
-def test_one_message_too_many_is_deferred_until_another_has_ended(receiver: Receiver) -> None:
+def test_message_beyond_the_concurrency_limit_is_deferred(receiver: Receiver) -> None:
     others = [receiver.connect() for _ in range(incoming.QUARANTINE_INCOMING_MESSAGES)]
     assert {begin(each) for each in others} == {354}
     client = receiver.connect()
@@ -233,7 +233,7 @@ def test_one_message_too_many_is_deferred_until_another_has_ended(receiver: Rece
     assert receiver.held == [b"whole\r\n"]
 
 
-def test_idle_connections_give_way_to_new_ones_and_a_message_does_not(
+def test_connection_limit_evicts_idle_connections_but_not_active_ones(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftcluster.mail.quarantine.receiver.LMTP_CONNECTIONS", 3)
@@ -247,7 +247,7 @@ def test_idle_connections_give_way_to_new_ones_and_a_message_does_not(
     assert send(reused, b"fourth\r\n") == 250
 
 
-def test_a_message_is_deferred_while_others_take_the_memory(
+def test_message_beyond_the_incoming_byte_limit_is_deferred(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_MESSAGE_BYTES", 1_000)
@@ -267,9 +267,7 @@ def test_a_message_is_deferred_while_others_take_the_memory(
     assert receiver.held == [message, message]
 
 
-def test_messages_wait_on_the_disk_while_others_take_the_memory(
-    receiver: Receiver, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_messages_stay_spooled_on_disk_at_the_memory_limit(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(incoming, "QUARANTINE_LOADED_BYTES", 700_000)
     waiting: list[int] = []
     memory_for = incoming.Intake.memory_for
@@ -293,9 +291,7 @@ def test_messages_wait_on_the_disk_while_others_take_the_memory(
     assert sorted(receiver.held) == messages
 
 
-def test_a_large_message_is_deferred_rather_than_take_the_disks_reserve(
-    receiver: Receiver, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_large_message_is_deferred_when_disk_space_is_low(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store, "QUARANTINE_RESERVE_BYTES", 1 << 62)
     assert send(receiver.connect(), b"x" * 300_000 + b"\r\n") == 452
     assert receiver.held == []
@@ -324,7 +320,7 @@ def test_pipelined_commands_are_answered_in_their_order(receiver: Receiver) -> N
     assert receiver.held == [b"first\r\n", b"second\r\n"]
 
 
-def test_no_command_of_a_client_counts_as_a_failure_of_the_node(receiver: Receiver) -> None:
+def test_malformed_client_commands_do_not_count_as_node_failures(receiver: Receiver) -> None:
     chance = random.Random(SEED)
     verbs = b"VRFY,EXPN,HELP,NOOP,RSET,AUTH,STARTTLS,LHLO,HELO,MAIL FROM:,RCPT TO:,BDAT,\xff".split(b",")
     pieces = [

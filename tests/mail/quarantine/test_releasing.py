@@ -33,7 +33,7 @@ def acts(host: Host) -> list[str]:
     return [each.action for each in host.node.audit() if each.log == "quarantine"][::-1]
 
 
-def test_a_message_is_released_again_only_on_request_and_that_is_audited(host: Host) -> None:
+def test_repeat_release_requires_the_again_flag_and_is_audited(host: Host) -> None:
     ident = host.hold()
     first = run(host.path, "quarantine", "release", ident, "1", "--again")
     assert first.stdout == "handed to Postfix for ann@example.org: 250 2.0.0 taken\n"
@@ -60,7 +60,7 @@ def test_a_message_is_released_again_only_on_request_and_that_is_audited(host: H
 
 
 @pytest.mark.slow
-def test_a_message_larger_than_a_frame_is_exported_as_it_was_held_and_that_is_audited(host: Host) -> None:
+def test_export_of_a_large_message_is_byte_exact_and_audited(host: Host) -> None:
     message = b"X-Spam: Yes\r\n" + MESSAGE + b"\xff\0" * (2 * limits.FRAME_BYTES) + b"\r\n"
     ident = host.hold(message)
     command = [str(Path(sys.executable).with_name("raftcluster")), "-C", str(host.path), "quarantine", "export", ident]
@@ -77,7 +77,7 @@ def test_a_message_larger_than_a_frame_is_exported_as_it_was_held_and_that_is_au
     assert acts(host) == ["exported", "exported"]
 
 
-def test_no_message_is_given_unless_the_act_is_recorded(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_export_fails_if_it_cannot_be_audited(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     ident = host.hold()
     client = Client(host.path / "control.sock")
     with pytest.raises(UnknownMessage):
@@ -90,7 +90,7 @@ def test_no_message_is_given_unless_the_act_is_recorded(host: Host, monkeypatch:
     assert acts(host) == []
 
 
-def test_neither_a_worker_nor_a_group_may_export() -> None:
+def test_export_is_denied_to_workers_and_groups() -> None:
     (call,) = (each for each in CALLS if each.name == "quarantine.export")
     assert not call.workers
     assert not call.is_open_to("change")
@@ -98,7 +98,7 @@ def test_neither_a_worker_nor_a_group_may_export() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("unbuffered", ["", "1"])
-def test_an_export_that_is_cut_short_fails_plainly(host, tmp_path, monkeypatch, unbuffered):
+def test_truncated_export_fails_with_a_clear_error(host, tmp_path, monkeypatch, unbuffered):
     monkeypatch.setenv("PYTHONUNBUFFERED", unbuffered)
     monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
     ident = host.hold(MESSAGE + b"text\r\n" * 50_000)

@@ -84,9 +84,7 @@ def replace(hosts: Hosts, name: str, line: SlowLine) -> None:
 
 
 @pytest.mark.slow
-def test_all_messages_are_released_whole_after_each_host_was_emptied(
-    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_no_message_is_lost_when_each_host_is_wiped_in_turn(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     keeper = hosts.node("mx1").keeper
     assert keeper is not None
     envelope = Envelope("a@example.net")

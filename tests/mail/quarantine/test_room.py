@@ -44,9 +44,7 @@ def offer(host: Host, sender: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_the_command_that_the_alarm_names_makes_room_at_each_limit(
-    host: Host, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_command_suggested_by_the_full_alarm_resolves_each_limit(host: Host, caplog: pytest.LogCaptureFixture) -> None:
     done = run(host.path, "quarantine", "settings", "messages=1", "retention=2W", "--reason", "a trial")
     assert done.stdout.split() == ["retention", "14d", "messages", "1", "when_full", "wait"]
     oldest = host.hold()
@@ -120,7 +118,7 @@ def test_many_messages_are_released_and_discarded_after_confirmation(host: Host)
     assert host.listed() == [shared]
 
 
-def test_a_slip_among_the_arguments_releases_and_discards_nothing(host: Host) -> None:
+def test_invalid_arguments_release_and_discard_nothing(host: Host) -> None:
     held = host.hold(MESSAGE, "<a@example.net>", ANN, BOB, "<carl@example.org>")
 
     done = run(host.path, "quarantine", "release", held, "1", "2", "--yes")
@@ -134,7 +132,7 @@ def test_a_slip_among_the_arguments_releases_and_discards_nothing(host: Host) ->
     assert host.listed() == [held]
 
 
-def test_a_command_that_takes_no_message_says_why(host: Host) -> None:
+def test_command_that_matches_no_message_prints_a_hint(host: Host) -> None:
     held = host.hold(b"From: billing@supplier.example\r\n\r\n", "<bounces@example.net>", ANN)
     for command in ("release", "discard"):
         done = run(host.path, "quarantine", command, "--sender", "billing@supplier.example", "--yes")
@@ -147,7 +145,7 @@ def test_a_command_that_takes_no_message_says_why(host: Host) -> None:
     assert len(host.server.taken) == 1
 
 
-def test_the_alarm_about_a_full_disk_ends_without_further_mail(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_disk_alarm_clears_without_new_mail(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
         patch.setattr("raftcluster.mail.quarantine.store.QUARANTINE_RESERVE_BYTES", 1 << 62)
         assert offer(host, "<b@example.net>") == REFUSED

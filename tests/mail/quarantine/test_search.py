@@ -29,7 +29,9 @@ def shelf() -> MemoryQuarantine:
     ],
 )
 @pytest.mark.parametrize("exact", [False, True])
-def test_an_address_is_found_as_people_know_it(shelf: MemoryQuarantine, held: str, term: str, exact: bool) -> None:
+def test_search_matches_tagged_rewritten_and_idn_forms_of_an_address(
+    shelf: MemoryQuarantine, held: str, term: str, exact: bool
+) -> None:
     sent = shelf.hold(sender=held)
     received = shelf.hold(recipients=["other@example.org", held])
     written = shelf.hold(f"From: Somebody <{held}>")
@@ -83,7 +85,7 @@ def test_a_search_counts_the_messages_that_it_could_not_read(shelf: MemoryQuaran
     assert (found.id, found.malware) == (ident, None)
 
 
-def test_malware_is_told_from_the_whole_header_of_the_verified_message(shelf: MemoryQuarantine) -> None:
+def test_malware_check_reads_all_headers_and_verifies_the_message(shelf: MemoryQuarantine) -> None:
     padding = ["X-Padding: " + "x" * 900] * 100
     ident = shelf.hold("X-Virus-Status: Clean", *padding, "X-Virus-Status: Infected (Test.Sample)")
     assert shelf.quarantine.search().messages[0].malware is None
@@ -95,7 +97,7 @@ def test_malware_is_told_from_the_whole_header_of_the_verified_message(shelf: Me
 
 
 @pytest.mark.parametrize(("name", "value"), [("sender", " "), ("subject", 7), ("since", "7d"), ("before", [])])
-def test_an_invalid_term_is_named(shelf: MemoryQuarantine, name: str, value: object) -> None:
+def test_invalid_search_term_is_rejected_by_name(shelf: MemoryQuarantine, name: str, value: object) -> None:
     with pytest.raises(Rejected) as raised:
         shelf.found(**{name: value})
     assert raised.value.subject == name

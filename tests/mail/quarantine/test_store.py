@@ -23,7 +23,7 @@ def any_ids(dice: random.Random, count: int) -> list[str]:
     return [bytes(dice.choices([0, 0, 0, 0, 0, 0, 1, 255], k=16)).hex() for _ in range(count)]
 
 
-def test_a_set_of_ids_is_a_sorted_set(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_id_set_behaves_like_a_sorted_set(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(id_set, "_PAGE_IDS", 2)
     dice = random.Random(SEED)
     pool = any_ids(dice, 80)
@@ -62,14 +62,14 @@ def memory_of_messages(count: int) -> int:
 
 
 @pytest.mark.slow
-def test_a_message_takes_few_bytes_of_memory() -> None:
+def test_memory_per_message_is_below_50_bytes() -> None:
     """The difference leaves out the fixed cost of the groups, which depends on the version of Python."""
     assert memory_of_messages(30_000) - memory_of_messages(10_000) < 50 * 20_000
     if sys.version_info < (3, 15):
         assert memory_of_messages(10_000) < 50 * 10_000
 
 
-def test_a_folder_is_read_in_steps_and_changes_by_hand_are_noted(
+def test_folder_is_scanned_incrementally_and_external_changes_are_detected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(quarantine_store, "_NAMES_PER_STEP", 3)
@@ -89,7 +89,7 @@ def test_a_folder_is_read_in_steps_and_changes_by_hand_are_noted(
     assert store.size == 1 + 4 * len(kept)
 
 
-def test_checksums_tell_in_which_groups_two_stores_differ(tmp_path: Path) -> None:
+def test_checksums_identify_the_groups_in_which_two_stores_differ(tmp_path: Path) -> None:
     dice = random.Random(SEED)
     extra, removed, *common = (dice.randbytes(16).hex() for _ in range(10))
     one = MessageStore(tmp_path / "one", 1_000)

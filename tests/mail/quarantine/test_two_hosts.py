@@ -64,7 +64,7 @@ def acts(hosts: Hosts, name: str) -> list[tuple[str, str]]:
     return [(each.action, each.subject.split()[-1].partition("@")[0]) for each in reversed(audited)]
 
 
-def test_two_formed_hosts_greylist_alone_and_say_what_they_can_do(
+def test_two_host_cluster_defaults_to_local_decisions_and_explains_its_limits(
     hosts: Hosts, caplog: pytest.LogCaptureFixture
 ) -> None:
     node = hosts.node("mx1")
@@ -84,7 +84,7 @@ def test_two_formed_hosts_greylist_alone_and_say_what_they_can_do(
     assert hosts.node("mx1").greylist.settings(consistency="linearizable").on_unavailable == "pass"
 
 
-def test_the_survivor_releases_once_and_records_that_after_its_own_restart(
+def test_release_without_a_quorum_is_delivered_once_and_recorded_after_a_restart(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ident = hold(hosts)
@@ -134,7 +134,7 @@ def test_the_survivor_releases_once_and_records_that_after_its_own_restart(
     assert quarantine.release_alone(ident, 3).detail == "250 2.0.0 taken"
 
 
-def test_if_both_hosts_release_alone_the_mail_arrives_twice_and_is_counted_so(
+def test_independent_releases_on_both_hosts_are_delivered_and_counted_twice(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ident = hold(hosts)
@@ -151,15 +151,13 @@ def test_if_both_hosts_release_alone_the_mail_arrives_twice_and_is_counted_so(
     assert len(hosts.postfix.taken) == 2
 
 
-def test_neither_a_worker_nor_a_group_may_release_alone() -> None:
+def test_release_without_a_quorum_is_denied_to_workers_and_groups() -> None:
     (call,) = (each for each in CALLS if each.name == "quarantine.release_alone")
     assert not call.workers
     assert not call.is_open_to("change")
 
 
-def test_a_release_is_recorded_after_the_recovery_that_the_refused_removal_names(
-    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_release_without_a_quorum_is_recorded_after_recovery(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     ident = hold(hosts)
     path = hosts.folder / "mx1"
     monkeypatch.setattr("raftcluster.mail.quarantine.release.QUORUM_SECONDS", 0.2)

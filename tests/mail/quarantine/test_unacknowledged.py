@@ -101,7 +101,7 @@ def test_mail_that_was_deferred_without_a_quorum_is_held_once_after_recover(
 
 
 @pytest.mark.parametrize("way", ["rejoined", "copied"])
-def test_after_a_restore_all_is_set_aside_that_may_have_been_acknowledged(
+def test_restore_sets_aside_all_possibly_acknowledged_mail(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
 ) -> None:
     monkeypatch.setattr(former_mail, "LOOK_SECONDS", 0.1)
@@ -134,7 +134,7 @@ def test_after_a_restore_all_is_set_aside_that_may_have_been_acknowledged(
 
 
 @pytest.mark.parametrize("way", ["rejoined", "copied"])
-def test_a_retry_that_was_overtaken_by_newer_mail_and_a_backup_is_set_aside(tmp_path: Path, way: str) -> None:
+def test_mail_deferred_before_a_backup_and_accepted_after_it_is_set_aside(tmp_path: Path, way: str) -> None:
     old = tmp_path / "old"
     new = tmp_path / "new"
     retried = message("retried")
@@ -164,9 +164,7 @@ def test_a_retry_that_was_overtaken_by_newer_mail_and_a_backup_is_set_aside(tmp_
         eventually(lambda: "quarantine-former" in node.status()["alarms"])
 
 
-def test_a_file_from_the_backup_is_not_taken_for_a_retry_when_its_record_has_gone(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_restored_file_of_a_discarded_message_is_not_set_aside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # The file then stays, as that of a message does which has expired while the node was down.
     monkeypatch.setattr(Sweeper, "note_discarded", lambda sweeper, unrecorded: None)
     raftcluster.init(tmp_path / "old", cluster="mail", node="mx1", listen=address())
@@ -183,7 +181,7 @@ def test_a_file_from_the_backup_is_not_taken_for_a_retry_when_its_record_has_gon
 
 
 @given(st.lists(st.sampled_from(STEPS), max_size=8))
-def test_a_file_is_marked_exactly_while_it_was_never_acknowledged(steps: list[str]) -> None:
+def test_file_is_marked_until_its_first_acknowledgement(steps: list[str]) -> None:
     with tempfile.TemporaryDirectory() as folder:
         store = MessageStore(Path(folder, "quarantine"), 100)
         marks = Unacknowledged(store)

@@ -114,7 +114,7 @@ def test_an_invalid_setting_is_refused_and_enables_no_feature(site: WatchedQuara
     assert site.features == []
 
 
-def test_a_changed_retention_holds_for_all_held_mail(site: WatchedQuarantine) -> None:
+def test_retention_change_applies_to_existing_mail(site: WatchedQuarantine) -> None:
     old = [site.hold() for _ in range(260)]
     own_lifetime = site.hold(lifetime=100 * 86_400)
     site.quarantine.configure({"retention": "60d"})
@@ -132,7 +132,7 @@ def test_a_changed_retention_holds_for_all_held_mail(site: WatchedQuarantine) ->
     assert site.held() == [own_lifetime]
 
 
-def test_a_host_carries_a_changed_retention_through_in_an_idle_cluster(site: WatchedQuarantine, tmp_path: Path) -> None:
+def test_retention_change_is_fully_applied_in_an_idle_cluster(site: WatchedQuarantine, tmp_path: Path) -> None:
     ids = [site.hold() for _ in range(501)]
     site.quarantine.configure({"retention": "60d"})
     StoreRoom(site.host, store_with(tmp_path, [], 1)).apply_retention()
@@ -140,7 +140,7 @@ def test_a_host_carries_a_changed_retention_through_in_an_idle_cluster(site: Wat
     assert newest.expires - newest.captured == 60 * DAY
 
 
-def test_the_alarm_comes_before_the_limit_and_refused_mail_is_held_once_there_is_room(site: WatchedQuarantine) -> None:
+def test_alarm_precedes_the_message_limit_and_a_discard_frees_capacity(site: WatchedQuarantine) -> None:
     site.quarantine.configure({"messages": 10})
     ids = [site.hold() for _ in range(8)]
     assert site.alarm() == ""
@@ -157,7 +157,7 @@ def test_the_alarm_comes_before_the_limit_and_refused_mail_is_held_once_there_is
     assert site.alarm() == ""
 
 
-def test_the_room_for_envelopes_has_an_alarm_and_eviction(
+def test_envelope_byte_limit_triggers_the_alarm_and_eviction(
     site: WatchedQuarantine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     many = [f"recipient-{number}@example.org" for number in range(200)]
@@ -172,7 +172,7 @@ def test_the_room_for_envelopes_has_an_alarm_and_eviction(
     assert site.held() == [newest]
 
 
-def test_the_oldest_gives_way_by_choice_but_never_under_a_claim(site: WatchedQuarantine) -> None:
+def test_eviction_removes_the_oldest_unclaimed_message(site: WatchedQuarantine) -> None:
     site.quarantine.configure({"messages": 2, "when_full": "evict"})
     first = site.hold()
     second = site.hold()
@@ -188,7 +188,7 @@ def test_the_oldest_gives_way_by_choice_but_never_under_a_claim(site: WatchedQua
     assert site.held() == [first, third]
 
 
-def test_a_host_evicts_nothing_unless_the_settings_say_so(site: WatchedQuarantine) -> None:
+def test_eviction_is_disabled_by_default(site: WatchedQuarantine) -> None:
     ident = site.hold()
     assert site.host.propose(NAME, ["evict", [bytes.fromhex(ident)], "mx1"]) == []
     assert site.held() == [ident]
@@ -228,7 +228,7 @@ def test_a_host_that_is_too_small_for_the_held_mail_evicts_nothing(site: Watched
     assert "lacks the oldest messages" in room.alarm()
 
 
-def test_mail_is_held_far_above_a_lowered_limit_while_the_surplus_gives_way(site: WatchedQuarantine) -> None:
+def test_lowered_limit_evicts_the_surplus_and_still_accepts_new_mail(site: WatchedQuarantine) -> None:
     for _ in range(300):
         site.hold()
     site.quarantine.configure({"messages": 2, "when_full": "evict"})
@@ -236,7 +236,7 @@ def test_mail_is_held_far_above_a_lowered_limit_while_the_surplus_gives_way(site
     assert site.held() == newest
 
 
-def test_many_are_discarded_with_few_acts_and_a_claimed_one_stays(site: WatchedQuarantine) -> None:
+def test_bulk_discard_batches_audit_entries_and_skips_claimed_messages(site: WatchedQuarantine) -> None:
     ids = [site.hold() for _ in range(252)]
     site.claim(ids[0])
     assert site.quarantine.discard_many([*ids, ids[-1], "0" * 32]) == (251, [ids[0]])
@@ -248,7 +248,7 @@ def test_many_are_discarded_with_few_acts_and_a_claimed_one_stays(site: WatchedQ
     ]
 
 
-def test_a_selection_takes_whole_addresses_and_domains_of_the_envelope(site: WatchedQuarantine) -> None:
+def test_selection_matches_only_whole_envelope_addresses_and_domains(site: WatchedQuarantine) -> None:
     ann = site.hold("News@example.net", ANN)
     joann = site.hold("fakenews@example.net", "joann@example.org")
     longer = site.hold("news@example.net.example.com", "ann+shop@example.org")
@@ -266,7 +266,7 @@ def test_a_selection_takes_whole_addresses_and_domains_of_the_envelope(site: Wat
             site.selected(**terms)
 
 
-def test_a_release_of_many_goes_to_the_named_recipient_and_leaves_out_malware(site: WatchedQuarantine) -> None:
+def test_bulk_release_filters_by_recipient_and_skips_malware(site: WatchedQuarantine) -> None:
     shared = site.hold("a@example.net", "gone@example.org", BOB, ANN)
     infected = site.hold(message=INFECTED)
     outcomes = site.quarantine.release_many([shared, infected, "0" * 32], recipient=ANN)

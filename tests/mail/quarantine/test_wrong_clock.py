@@ -94,7 +94,7 @@ def test_a_clock_that_is_far_ahead_deletes_nothing(host: Path, set_day: SetDay, 
 
 
 @pytest.mark.parametrize("is_confirmed", [False, True])
-def test_the_mail_log_expires_only_by_a_confirmed_date(host: Path, set_day: SetDay, is_confirmed: bool) -> None:
+def test_mail_log_expires_only_after_a_clock_jump_is_confirmed(host: Path, set_day: SetDay, is_confirmed: bool) -> None:
     old_files = list(host.glob("maillog/*.*"))
     set_day(40)
     with Node.open(host, **HOLDING) as node:
@@ -107,7 +107,7 @@ def test_the_mail_log_expires_only_by_a_confirmed_date(host: Path, set_day: SetD
 
 
 @pytest.mark.slow
-def test_a_real_absence_is_confirmed_and_mail_that_came_meanwhile_stays(host: Path, set_day: SetDay) -> None:
+def test_confirming_a_clock_jump_expires_old_mail_and_keeps_new_mail(host: Path, set_day: SetDay) -> None:
     another_day = today()
     set_day(40)
     with Service(host, policy=None, ready_seconds=60, **HOLDING) as service:
@@ -128,7 +128,7 @@ def test_a_real_absence_is_confirmed_and_mail_that_came_meanwhile_stays(host: Pa
         assert days_behind(node) == 0
 
 
-def test_mail_that_is_later_than_an_old_backup_is_set_aside(host: Path, set_day: SetDay) -> None:
+def test_mail_newer_than_a_restored_backup_is_set_aside(host: Path, set_day: SetDay) -> None:
     set_day(2)
     with Node.open(host, **HOLDING) as node:
         assert held(node) == {"old"}
@@ -141,7 +141,7 @@ def test_mail_that_is_later_than_an_old_backup_is_set_aside(host: Path, set_day:
         eventually((new / "quarantine-former" / f"{later}.eml").exists)
 
 
-def test_the_jump_waits_for_the_end_of_a_lease(host: Path, set_day: SetDay) -> None:
+def test_cluster_time_does_not_jump_while_a_lease_is_held(host: Path, set_day: SetDay) -> None:
     set_day(40)
     with Node.open(host, **HOLDING) as node:
         with node.lease("job"):
@@ -152,7 +152,7 @@ def test_the_jump_waits_for_the_end_of_a_lease(host: Path, set_day: SetDay) -> N
         eventually(lambda: days_behind(node) == 0)
 
 
-def test_days_without_a_change_do_not_count_as_an_absence(host: Path, set_day: SetDay) -> None:
+def test_idle_days_do_not_count_as_downtime(host: Path, set_day: SetDay) -> None:
     for day in (2, 4):
         set_day(day)
         with Node.open(host, **HOLDING) as node:
@@ -160,7 +160,7 @@ def test_days_without_a_change_do_not_count_as_an_absence(host: Path, set_day: S
 
 
 @pytest.mark.slow
-def test_a_restore_brings_back_a_time_that_is_far_ahead(host: Path, set_day: SetDay) -> None:
+def test_restore_resets_a_cluster_time_that_is_far_ahead(host: Path, set_day: SetDay) -> None:
     file = host.with_name("ahead")
     with Node.open(host, **HOLDING) as node:
         set_day(20)
@@ -187,7 +187,7 @@ class Jobs(Queue[str], name="jobs"): ...
 
 
 @pytest.mark.parametrize("mail", [False, True])
-def test_a_single_node_without_held_mail_believes_its_clock(tmp_path: Path, set_day: SetDay, mail: bool) -> None:
+def test_single_node_without_held_mail_trusts_its_clock(tmp_path: Path, set_day: SetDay, mail: bool) -> None:
     raftcluster.init(tmp_path / "data", cluster="demo", node="host1", listen=address(), mail=mail)
     for day in (0, 1, 5, 6, 40):
         set_day(day)
@@ -199,7 +199,7 @@ def test_a_single_node_without_held_mail_believes_its_clock(tmp_path: Path, set_
             Jobs(node).schedule("next", delay=3600)
 
 
-def test_each_start_tells_of_held_back_time_until_no_mail_is_left(host: Path, set_day: SetDay, caplog) -> None:
+def test_startup_logs_lagging_cluster_time_while_mail_is_held(host: Path, set_day: SetDay, caplog) -> None:
     set_day(10)
     for _ in range(2):
         caplog.clear()
@@ -210,7 +210,7 @@ def test_each_start_tells_of_held_back_time_until_no_mail_is_left(host: Path, se
         eventually(lambda: days_behind(node) == 0)
 
 
-def test_mail_that_only_the_log_has_after_a_crash_counts_as_held(tmp_path: Path, set_day: SetDay) -> None:
+def test_mail_replayed_from_the_log_after_a_crash_survives_a_clock_jump(tmp_path: Path, set_day: SetDay) -> None:
     raftcluster.init(tmp_path / "mx1", cluster="mail", node="mx1", listen=address())
     with Node.open(tmp_path / "mx1", **HOLDING) as node:
         hold(node, message("last"))
@@ -222,7 +222,7 @@ def test_mail_that_only_the_log_has_after_a_crash_counts_as_held(tmp_path: Path,
 
 
 @pytest.mark.slow
-def test_a_clock_that_is_ahead_by_a_short_retention_deletes_nothing(host: Path, set_day: SetDay) -> None:
+def test_clock_jump_just_beyond_a_short_retention_deletes_nothing(host: Path, set_day: SetDay) -> None:
     with Node.open(host, **HOLDING) as node:
         node.quarantine.configure({"retention": "2d"})
         assert held(node) == {"old"}
@@ -235,14 +235,14 @@ def test_a_clock_that_is_ahead_by_a_short_retention_deletes_nothing(host: Path, 
 
 
 @pytest.mark.slow
-def test_a_time_that_was_believed_and_is_two_days_ahead_raises_the_alarm(host: Path, set_day: SetDay) -> None:
+def test_cluster_time_two_days_ahead_raises_an_alarm(host: Path, set_day: SetDay) -> None:
     set_day(2)
     with Node.open(host, **HOLDING) as node:
         set_day(0)
         eventually(lambda: "2 days ahead" in alarm(node))
 
 
-def test_while_time_is_held_back_new_mail_is_found_and_not_taken_for_old(host: Path, set_day: SetDay) -> None:
+def test_time_filters_treat_new_mail_as_new_while_cluster_time_lags(host: Path, set_day: SetDay) -> None:
     set_day(10)
     with Node.open(host, **HOLDING) as node:
         new = hold(node, message("new"))

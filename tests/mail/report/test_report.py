@@ -91,7 +91,7 @@ STORIES = {
 
 
 @pytest.mark.parametrize("story", STORIES)
-def test_attempts_are_followed_to_their_end(story: str) -> None:
+def test_attempts_are_grouped_into_mails_with_outcome_and_delay(story: str) -> None:
     entries, expected, wait = STORIES[story]
     found = report(*entries)
     assert outcomes(found["total"]) == expected
@@ -122,7 +122,7 @@ WALKS = {
 
 @pytest.mark.parametrize("skew", [0, -5, 5, -55, 400, -170])
 @pytest.mark.parametrize("story", WALKS)
-def test_a_walk_over_the_mx_hosts_is_one_attempt(story: str, skew: int) -> None:
+def test_trying_several_mx_hosts_counts_as_one_attempt(story: str, skew: int) -> None:
     later, attempts, why = WALKS[story]
     entries = [
         Logged(node, entry._replace(time=entry.time + skew * (node == "mx2")))
@@ -149,12 +149,14 @@ def test_a_walk_over_the_mx_hosts_is_one_attempt(story: str, skew: int) -> None:
         ([at(60 * retry + n, "early", f"mx{n}") for retry in range(1, 41) for n in range(3)], 42, "early"),
     ],
 )
-def test_the_cause_is_that_of_a_whole_walk(between: list[Logged], attempts: int, why: str) -> None:
+def test_delay_cause_is_determined_per_attempt_not_per_connection(
+    between: list[Logged], attempts: int, why: str
+) -> None:
     (row,) = report(at(0, "new"), *between, waited(9_000))["longest"]
     assert (row["attempts"], row["why"], row["seconds"]) == (attempts, why, 9_000)
 
 
-def test_a_dual_stack_host_needs_a_name_for_only_one_address() -> None:
+def test_dual_stack_host_is_recognized_when_only_one_address_has_a_name() -> None:
     nameless = at(0, "new", helo="mx.example.net", client_name="unknown", **IPV6)
     found = report(nameless, at(1, "new", helo="mx.example.net"))
     assert [(row["origin"], row["attempts"]) for row in found["stopped_servers"]] == [("example.net", 1)]
@@ -163,27 +165,27 @@ def test_a_dual_stack_host_needs_a_name_for_only_one_address() -> None:
     assert outcomes(report(nameless, at(1, "known", helo="other.example.net"))["total"]) == "at_once stopped"
 
 
-def test_recent_mail_may_still_come_back() -> None:
+def test_recently_deferred_mail_counts_as_waiting() -> None:
     now = time() - START
     found = report(at(now - 5 * HOUR, "new", **BOT), at(now - 60, "new"), until=None)
     assert outcomes(found["total"]) == "waiting stopped"
     assert [each["client"] for each in found["waiting"]] == ["192.0.2.7"]
 
 
-def test_a_wait_over_the_end_of_a_period_counts_once() -> None:
+def test_delay_spanning_two_periods_counts_once() -> None:
     entries = at(DAY - 60, "new"), at(DAY + 300, "waited")
     assert outcomes(report(*entries, until=START + DAY)["total"]) == "delayed"
     assert outcomes(report(*entries, since=START + DAY)["total"]) == ""
 
 
-def test_days_are_local_and_empty_ones_are_shown() -> None:
+def test_daily_rows_use_local_time_and_include_empty_days() -> None:
     with zone(BERLIN):  # Summer time ends on the second day.
         days = report(*(at(n * HOUR, "known") for n in range(48)), until=START + 3 * DAY)["days"]
     assert [(each["day"][-2:], each["mails"]) for each in days] == [("26", 22), ("27", 25), ("28", 1), ("29", 0)]
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_interleaved_stories_add_up(seed: int) -> None:
+def test_totals_are_correct_for_interleaved_mails(seed: int) -> None:
     chance, entries, expected, waits = Random(seed), list[Logged](), Counter[str](), list[int]()
     for n in range(500):
         story, ends, wait = chance.choice([*STORIES.values()])
@@ -203,7 +205,7 @@ def test_interleaved_stories_add_up(seed: int) -> None:
     assert json.loads(json.dumps(found)) == found
 
 
-def test_the_page_says_what_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_html_report_mentions_missing_data(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(report_waits, "REPORT_WAITS", 1)
     entries = [*(at(n, "new", recipient=f"{n}@x") for n in range(4)), at(5, "", category=LOG, action=DROPPED, lost=7)]
     page = report_html(greylist_report(lambda _: [Batch(entries, [Notice("mx3", "refused")])]))
@@ -214,7 +216,7 @@ def test_the_page_says_what_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("wrong", [{"since": "1d"}, {"since": 1e12}, {"until": float("nan")}, {"limit": 0}])
-def test_a_wrong_argument_is_named(wrong: dict[str, Any]) -> None:
+def test_invalid_argument_is_rejected_by_name(wrong: dict[str, Any]) -> None:
     with pytest.raises(Rejected, match=f"{next(iter(wrong))}="):
         report(**wrong)
 
@@ -239,7 +241,7 @@ def written(text: str) -> list[Logged]:
 
 
 @pytest.mark.parametrize("fragment", [False, True])
-def test_no_value_becomes_markup(fragment: bool) -> None:
+def test_values_are_html_escaped(fragment: bool) -> None:
     text = "\"'></td></style><script>x</script>&amp;ü<!--"
     page = report_html(report(*written(text + "\u202e\udcff\x1b")), fragment=fragment)
     assert Markup(page).tags == Markup(report_html(report(*written("x" * 60)), fragment=fragment)).tags
@@ -249,13 +251,13 @@ def test_no_value_becomes_markup(fragment: bool) -> None:
     assert page.startswith("<article" if fragment else "<!DOCTYPE")
 
 
-def test_no_value_begins_a_field_or_line_of_postgrey() -> None:
+def test_values_cannot_inject_fields_or_lines_into_postgrey_output() -> None:
     batches = [Batch(written("a, recipient=c> to=<d\n\udcff"), [])]
     assert [(line.count(", recipient="), line.isprintable()) for line in postgrey_lines(batches)] == [(1, True)] * 4
     assert [(line.count(" to=<"), line.isprintable()) for line in postgreyreport_lines(batches)] == [(1, True)]
 
 
-def test_the_most_waits_that_are_followed_fit_the_memory() -> None:
+def test_maximum_number_of_tracked_deferrals_fits_in_80_mb() -> None:
     waits = OpenWaits()
     waits.add(*at(0, "new"))  # Tables are loaded.
     tracemalloc.start()
@@ -277,7 +279,7 @@ def test_the_most_waits_that_are_followed_fit_the_memory() -> None:
     assert size / 1_300 * (report_waits.REPORT_WAITS + figures.REPORT_CLIENTS) < 80 * 10**6
 
 
-def test_a_late_client_with_much_mail_is_ranked_beyond_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_busiest_client_ranks_first_even_if_seen_after_the_tracking_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(figures, "REPORT_CLIENTS", 4)
     clients = [*(f"10.0.{number}.7" for number in range(9)), *["10.1.0.7"] * 3, "10.2.0.7", "10.3.0.7"]
     found = report(*(at(n, "new", client=each, client_name="", sender=f"s{n}x@a") for n, each in enumerate(clients)))
@@ -290,7 +292,7 @@ def test_a_late_client_with_much_mail_is_ranked_beyond_the_limit(monkeypatch: py
 
 @pytest.mark.parametrize("octet", ["0", "9", "10", "99", "199", "249", "255", "256", "300", "00", "07", "", "7\n", "७"])
 @pytest.mark.parametrize("form", ["{}.0.2.7", "192.0.{}.7", "192.0.2.{}", "::ffff:192.0.{}.7", "192.0.2.7.{}"])
-def test_a_client_has_the_network_that_the_greylist_gives_it(form: str, octet: str) -> None:
+def test_report_and_greylist_compute_the_same_client_network(form: str, octet: str) -> None:
     client = form.format(octet)
     try:
         expected = network_of(client, 24, 64).decode()
@@ -300,7 +302,7 @@ def test_a_client_has_the_network_that_the_greylist_gives_it(form: str, octet: s
     assert row["origin"] == expected
 
 
-def test_a_plain_batch_may_have_fields_of_a_later_version() -> None:
+def test_unknown_fields_in_a_batch_are_ignored() -> None:
     batch = Batch([at(0, "new"), at(300, "waited")], [])
     plain = batch.to_value()
     plain["entries"][0][1]["score"] = 7
@@ -308,7 +310,7 @@ def test_a_plain_batch_may_have_fields_of_a_later_version() -> None:
 
 
 @pytest.mark.parametrize("field", ["client_name", "seconds_left", "delayed_seconds", "helo", "instance"])
-def test_a_programs_own_records_may_have_none_for_an_unknown_field(field: str) -> None:
+def test_records_may_use_none_for_unknown_values(field: str) -> None:
     """Rows of a database have it for NULL."""
     plain = Batch([at(0, "new"), at(60, "early"), at(300, "waited"), at(400, "new", sender="b@example.net")], [])
     records = plain.to_value()

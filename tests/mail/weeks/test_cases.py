@@ -56,7 +56,7 @@ def defer_and_click(site: DeskSite, attempt: Attempt) -> str:
     "retry",
     [MAIL, MAIL._replace(client="198.18.2.7", name="mail.two.com"), MAIL._replace(recipient="bob@other.example")],
 )
-def test_a_helped_sender_is_known_next_week(site: DeskSite, retry: Attempt) -> None:
+def test_desk_allowed_sender_still_passes_a_week_later(site: DeskSite, retry: Attempt) -> None:
     defer_and_click(site, MAIL)
     assert site.send(retry) == "pass"
     site.advance(7 * DAY)
@@ -64,13 +64,13 @@ def test_a_helped_sender_is_known_next_week(site: DeskSite, retry: Attempt) -> N
     assert site.send(retry._replace(recipient=f"new.{retry.recipient}")) == "pass"
 
 
-def test_a_helped_retry_counts_for_its_client(site: DeskSite) -> None:
+def test_desk_allowed_retry_counts_toward_client_auto_allow(site: DeskSite) -> None:
     defer_and_click(site, MAIL)
     site.send(MAIL)
     assert site.explain(MAIL)["client"]["passes"] == 1
 
 
-def test_a_bot_is_not_learnt_from_a_click(site: DeskSite) -> None:
+def test_desk_allow_does_not_make_a_forging_bot_known(site: DeskSite) -> None:
     defer_and_click(site, MAIL)
     site.send(MAIL._replace(**BOT))
     site.advance(DAY + HOUR)
@@ -78,7 +78,7 @@ def test_a_bot_is_not_learnt_from_a_click(site: DeskSite) -> None:
 
 
 @pytest.mark.parametrize("retry", [MAIL, MAIL._replace(client="198.18.2.7", name="unknown")])
-def test_the_desk_says_when_helped_mail_has_passed(site: DeskSite, retry: Attempt) -> None:
+def test_desk_shows_when_allowed_mail_has_passed(site: DeskSite, retry: Attempt) -> None:
     key = defer_and_click(site, MAIL)
     assert [row["passed"] for row in site.search("boss@")] == [0]
     site.advance(HOUR)
@@ -92,7 +92,7 @@ def test_the_desk_says_when_helped_mail_has_passed(site: DeskSite, retry: Attemp
     assert row["time"] < site.now() - 2 * DAY * 1000
 
 
-def test_mail_of_the_training_has_never_waited(site: DeskSite) -> None:
+def test_desk_omits_mail_received_in_training_mode(site: DeskSite) -> None:
     site.greylist.configure({"training": True})
     site.send(MAIL)
     site.advance(10)
@@ -101,7 +101,7 @@ def test_mail_of_the_training_has_never_waited(site: DeskSite) -> None:
 
 
 @pytest.mark.parametrize("is_allowed_already", [False, True])
-def test_a_click_works_despite_spf_but_not_for_forgers(site: DeskSite, is_allowed_already: bool) -> None:
+def test_desk_allow_overrides_spf_softfail_but_not_for_forgers(site: DeskSite, is_allowed_already: bool) -> None:
     mail = MAIL._replace(sender="boss@spf-softfail.example")
     if is_allowed_already:
         site.greylist.lists.add("allow", "sender", mail.sender)
@@ -114,7 +114,7 @@ def test_a_click_works_despite_spf_but_not_for_forgers(site: DeskSite, is_allowe
     assert site.send(mail) == "pass"
 
 
-def test_a_click_covers_the_next_identifier_in_the_address(site: DeskSite) -> None:
+def test_desk_allow_covers_a_sender_with_changing_identifiers(site: DeskSite) -> None:
     first, second = (
         MAIL._replace(sender=f"0100018f2a7b3c4{letter}-1a2b3c4d-1234-4abc-9def-0123456789ab-000000@spf-none.example")
         for letter in "de"
@@ -126,7 +126,7 @@ def test_a_click_covers_the_next_identifier_in_the_address(site: DeskSite) -> No
     assert site.send(second._replace(client="198.18.2.7")) == "pass"
 
 
-def test_a_member_is_exempt_for_every_caller_until_an_entry_says_otherwise(site: DeskSite) -> None:
+def test_cluster_member_is_exempt_unless_explicitly_greylisted(site: DeskSite) -> None:
     mail = {"client": MEMBER, "sender": MAIL.sender, "recipient": MAIL.recipient}
     assert site.greylist.explain(**mail)["rule"] == "member"
     assert site.greylist.check(**mail).reason == "member"
@@ -151,7 +151,7 @@ def test_an_arbiter_is_not_exempt(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("second", [MAIL, MAIL._replace(client="198.18.2.7")])
-def test_training_learns_who_writes_twice_in_a_week(site: DeskSite, second: Attempt) -> None:
+def test_training_learns_senders_that_write_twice_in_a_week(site: DeskSite, second: Attempt) -> None:
     site.greylist.configure({"training": True})
     site.send(MAIL)
     site.send(MAIL._replace(**BOT))
@@ -175,7 +175,7 @@ def test_training_does_not_bring_a_forgotten_triplet_back(site: DeskSite) -> Non
 
 
 @pytest.mark.parametrize("reason", ["client", "correspondent", "allowed"])
-def test_a_pass_that_needs_no_record_ends_the_wait_of_the_pool(site: DeskSite, reason: str) -> None:
+def test_exempt_retry_from_the_same_pool_marks_the_mail_as_passed(site: DeskSite, reason: str) -> None:
     retry = MAIL._replace(client="198.18.2.7")
     other_mail = retry._replace(sender="other@spf-none.example")
     site.greylist.configure({"auto_allow": 1})
@@ -201,7 +201,7 @@ def test_a_pass_that_needs_no_record_ends_the_wait_of_the_pool(site: DeskSite, r
         ("client-name", "two.com", "pass"),
     ],
 )
-def test_a_click_yields_to_a_rule_about_the_client_and_to_no_other(site: DeskSite, kind, pattern, answer) -> None:
+def test_desk_allow_is_overridden_only_by_a_rule_matching_the_client(site: DeskSite, kind, pattern, answer) -> None:
     site.greylist.lists.add("greylist", kind, pattern)
     defer_and_click(site, MAIL)
     assert site.send(MAIL) == answer
@@ -209,13 +209,13 @@ def test_a_click_yields_to_a_rule_about_the_client_and_to_no_other(site: DeskSit
     assert site.send(MAIL) == answer
 
 
-def test_a_click_is_refused_if_a_rule_names_the_clients_address(site: DeskSite) -> None:
+def test_desk_allow_is_refused_if_the_client_address_is_greylisted(site: DeskSite) -> None:
     site.greylist.lists.add("greylist", "client", MAIL.client)
     with pytest.raises(Rejected, match="A rule makes this mail wait"):
         defer_and_click(site, MAIL)
 
 
-def test_a_click_works_for_unshared_triplets(site: DeskSite) -> None:
+def test_desk_allow_works_without_replication(site: DeskSite) -> None:
     site.greylist.configure({"replicate": False})
     defer_and_click(site, MAIL)
     assert site.send(MAIL) == "pass"
@@ -236,7 +236,7 @@ def without_log(site: DeskSite, at: int) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("is_allowed_already", [False, True])
-def test_mail_is_let_through_after_its_record_has_expired(site: DeskSite, is_allowed_already: bool) -> None:
+def test_desk_allow_works_after_the_record_has_expired(site: DeskSite, is_allowed_already: bool) -> None:
     mail = MAIL._replace(sender="boss@spf-softfail.example")
     if is_allowed_already:
         site.greylist.lists.add("allow", "sender", mail.sender)
@@ -257,7 +257,7 @@ def test_mail_is_let_through_after_its_record_has_expired(site: DeskSite, is_all
 @pytest.mark.parametrize(
     ("sender", "name"), [("boss@spf-none.example", "mail.one.com"), ("boss@spf-pass.example", "unknown")]
 )
-def test_a_click_holds_for_the_senders_pool(site: DeskSite, sender: str, name: str, days_before_click: int) -> None:
+def test_desk_allow_applies_to_the_senders_pool(site: DeskSite, sender: str, name: str, days_before_click: int) -> None:
     mail = MAIL._replace(client="198.18.11.7", name=name, sender=sender)
     assert site.send(mail) == "defer"
     site.advance(10 + days_before_click * DAY)
@@ -268,7 +268,7 @@ def test_a_click_holds_for_the_senders_pool(site: DeskSite, sender: str, name: s
     assert site.send(mail._replace(client="198.18.10.7")) == "pass"
 
 
-def test_a_second_click_days_later_is_not_shown_as_an_attempt(site: DeskSite) -> None:
+def test_repeated_desk_allow_is_not_shown_as_a_delivery_attempt(site: DeskSite) -> None:
     defer_and_click(site, MAIL)
     site.advance(3 * DAY)
     [before] = site.search_all_logs("boss@", at=0)
@@ -276,7 +276,7 @@ def test_a_second_click_days_later_is_not_shown_as_an_attempt(site: DeskSite) ->
     assert [row["history"] for row in site.search_all_logs("boss@", at=0)] == [before["history"]]
 
 
-def test_the_client_of_a_pass_under_privacy_stays_hidden(site: DeskSite) -> None:
+def test_desk_hides_the_client_of_a_pass_logged_in_privacy_mode(site: DeskSite) -> None:
     site.send(MAIL)
     site.advance(HOUR)
     site.greylist.configure({"privacy": True})
@@ -289,7 +289,7 @@ def test_the_client_of_a_pass_under_privacy_stays_hidden(site: DeskSite) -> None
     assert [(each["client"], each["client_name"]) for each in row["history"]] == [(MAIL.client, MAIL.name), ("", "")]
 
 
-def test_a_made_up_key_lets_nothing_through(site: DeskSite) -> None:
+def test_desk_allow_rejects_forged_keys(site: DeskSite) -> None:
     def logged(mail: Attempt) -> LogReference:
         site.advance(10)
         site.send(mail)
@@ -331,7 +331,7 @@ def test_a_made_up_key_lets_nothing_through(site: DeskSite) -> None:
 
 
 @pytest.mark.parametrize("name", ["unknown", "dsl-7-11-13.dynamic.carrier.com"])
-def test_a_forger_is_marked_and_reveals_nothing_of_the_real_mail(site: DeskSite, name: str) -> None:
+def test_forged_attempt_is_marked_as_a_bot_and_does_not_expose_genuine_mail(site: DeskSite, name: str) -> None:
     site.greylist.configure({"training": True})
     site.send(MAIL)
     site.advance(HOUR)
@@ -380,7 +380,7 @@ def test_spf_result_is_logged_for_a_mail_that_cannot_be_hashed(site: DeskSite) -
     assert [row["spf"] for row in site.search("boss@")] == ["fail"]
 
 
-def test_sender_is_found_and_shown_with_its_numbers(site: DeskSite) -> None:
+def test_sender_search_preserves_digits_and_extensions(site: DeskSite) -> None:
     for user, typed in [("Kim_1984", "kim_1984"), ("order-48299", "48299"), ("li+shop7", "+shop7")]:
         sender = f"{user}@spf-none.example"
         site.send(MAIL._replace(sender=sender), 1)
@@ -400,7 +400,7 @@ def test_passed_mail_is_shown_with_its_attempts_while_the_logs_have_it(site: Des
     assert site.desk("waiting", address="nobody@")["searched"] == oldest
 
 
-def test_a_retry_that_no_node_has_seen_is_not_denied(site: DeskSite) -> None:
+def test_desk_advice_allows_for_an_unlogged_retry(site: DeskSite) -> None:
     """To the desk, a retry that Postfix accepted while its node was stopped looks the same as no retry."""
     site.send(MAIL)
     site.advance(5 * HOUR)
@@ -409,7 +409,7 @@ def test_a_retry_that_no_node_has_seen_is_not_denied(site: DeskSite) -> None:
     assert "If the mail has not arrived" in row["advice"]
 
 
-def test_a_record_adds_an_unlogged_retry_but_not_the_time_of_later_mail(site: DeskSite) -> None:
+def test_unlogged_retry_is_inferred_from_the_record_without_exposing_later_mail(site: DeskSite) -> None:
     site.send(MAIL)
     with without_log(site, 1):
         site.advance(30)
@@ -431,7 +431,7 @@ def test_a_row_lists_the_first_and_the_latest_of_many_attempts(site: DeskSite) -
     assert (row["attempts"], row["omitted"]) == (25, 5)
 
 
-def test_a_click_after_30_hours_promises_nothing_and_lets_the_next_mail_pass(site: DeskSite) -> None:
+def test_late_desk_allow_asks_for_a_resend_and_passes_the_next_mail(site: DeskSite) -> None:
     site.send(MAIL)
     site.advance(30 * HOUR)
     [row] = site.search("boss@")
@@ -449,7 +449,7 @@ def test_the_desk_does_not_claim_that_passed_mail_was_accepted(site: DeskSite) -
     assert "may still have refused it" in row["advice"]
 
 
-def test_a_mail_goes_on_waiting_while_another_passes_from_a_known_network(site: DeskSite) -> None:
+def test_pass_from_another_network_does_not_mark_deferred_mail_as_passed(site: DeskSite) -> None:
     for pause in (HOUR, 3 * DAY):
         site.send(MAIL)
         site.advance(pause)
@@ -463,7 +463,7 @@ def test_a_mail_goes_on_waiting_while_another_passes_from_a_known_network(site: 
     assert outcomes(site) == ["No retry is known", "Passed greylisting"]
 
 
-def test_a_sender_from_the_training_is_shown_when_it_passes_after_a_wait(site: DeskSite) -> None:
+def test_desk_shows_mail_first_seen_in_training_and_deferred_afterwards(site: DeskSite) -> None:
     site.greylist.configure({"training": True})
     site.send(MAIL)
     site.advance(10)
@@ -476,7 +476,7 @@ def test_a_sender_from_the_training_is_shown_when_it_passes_after_a_wait(site: D
 
 @pytest.mark.parametrize("first_at", [0, 1])
 @pytest.mark.parametrize("retry", [MAIL, MAIL._replace(client="198.18.2.7")])
-def test_a_pass_at_a_host_without_a_log_ends_the_wait(site: DeskSite, retry: Attempt, first_at: int) -> None:
+def test_pass_on_a_host_without_a_log_clears_the_waiting_state(site: DeskSite, retry: Attempt, first_at: int) -> None:
     with without_log(site, 1):
         site.send(MAIL, at=first_at)
         assert outcomes(site) == ["Waiting"]
@@ -488,7 +488,7 @@ def test_a_pass_at_a_host_without_a_log_ends_the_wait(site: DeskSite, retry: Att
 
 
 @pytest.mark.parametrize("skew", [-600, 600])
-def test_mail_at_a_host_with_a_wrong_clock_has_one_row_with_a_button(
+def test_mail_logged_with_clock_skew_has_one_actionable_row(
     site: DeskSite, skew: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = maillog_api.time.time

@@ -50,11 +50,11 @@ def cluster() -> GreylistHost:
     return GreylistHost()
 
 
-def test_is_a_state_machine() -> None:
+def test_greylist_machine_implements_the_state_machine_protocol() -> None:
     assert isinstance(GreylistMachine(), StateMachine)
 
 
-def test_a_triplet_waits_then_passes(cluster: GreylistHost) -> None:
+def test_triplet_is_deferred_until_the_delay_has_elapsed(cluster: GreylistHost) -> None:
     began = cluster.now
     assert cluster.check(1) == ["defer", began, False, DELAY, 0]
     cluster.now = began + DELAY - 1
@@ -70,7 +70,9 @@ def test_a_triplet_waits_then_passes(cluster: GreylistHost) -> None:
 
 
 @pytest.mark.parametrize(("flags", "extended"), [(0, True), (NULL_SENDER, False)])
-def test_life_is_extended_by_every_mail_but_the_null_senders(cluster: GreylistHost, flags: int, extended: bool) -> None:
+def test_mail_extends_the_record_lifetime_except_for_the_null_sender(
+    cluster: GreylistHost, flags: int, extended: bool
+) -> None:
     cluster.check(1, flags=flags)
     cluster.now += DELAY
     passed_at = cluster.now
@@ -81,7 +83,7 @@ def test_life_is_extended_by_every_mail_but_the_null_senders(cluster: GreylistHo
     assert cluster.check(1, flags=flags)[0] == ("pass" if extended else "defer")
 
 
-def test_a_retry_after_the_window_begins_a_new_wait_and_new_counters(cluster: GreylistHost) -> None:
+def test_retry_after_the_window_resets_the_delay_and_counters(cluster: GreylistHost) -> None:
     began = cluster.now
     cluster.check(1)
     cluster.now = began + WINDOW
@@ -92,7 +94,7 @@ def test_a_retry_after_the_window_begins_a_new_wait_and_new_counters(cluster: Gr
     assert cluster.indexed() == [key(1)], "its place in the index is still the first one"
 
 
-def test_privacy_keeps_no_triplet_and_takes_away_a_kept_one(cluster: GreylistHost) -> None:
+def test_hashed_check_erases_the_stored_plaintext_triplet(cluster: GreylistHost) -> None:
     cluster.check(1)
     assert cluster.record(1).triplet == b"triplet"
     hashed = HEAD.pack(0, key(1), NODE, HASHED) + b"c" * 16
@@ -102,7 +104,7 @@ def test_privacy_keeps_no_triplet_and_takes_away_a_kept_one(cluster: GreylistHos
     assert cluster.record(1).triplet == b""
 
 
-def test_counters_stop_at_their_greatest_value(cluster: GreylistHost) -> None:
+def test_counters_saturate_at_their_maximum(cluster: GreylistHost) -> None:
     full = Record(cluster.now, cluster.now, cluster.now + WINDOW, False, ((NODE, COUNT_MAX, COUNT_MAX),), b"t")
     cluster.rows.put(RECORDS, key(1), full.pack())
     cluster.check(1)
@@ -111,7 +113,7 @@ def test_counters_stop_at_their_greatest_value(cluster: GreylistHost) -> None:
     assert cluster.record(1).counters == ((NODE, COUNT_MAX, COUNT_MAX),)
 
 
-def test_a_record_that_was_seen_by_too_many_nodes_counts_no_further(cluster: GreylistHost) -> None:
+def test_record_at_the_node_limit_adds_no_counter_for_a_new_node(cluster: GreylistHost) -> None:
     counters = tuple((b"n%07d" % number, 1, 0) for number in range(NODES_MAX))
     cluster.rows.put(
         RECORDS, key(1), Record(cluster.now, cluster.now, cluster.now + WINDOW, False, counters, b"t").pack()
@@ -179,7 +181,7 @@ def test_invalid_settings_change_nothing(cluster: GreylistHost) -> None:
     assert (read_settings(cluster.rows).revision, read_settings(cluster.rows).changes) == (1, {"window": 7200})
 
 
-def test_settings_can_be_compared_and_set(cluster: GreylistHost) -> None:
+def test_settings_change_with_a_wrong_expected_revision_is_rejected(cluster: GreylistHost) -> None:
     with pytest.raises(Rejected, match="at revision 0, not 3") as caught:
         cluster.propose("greylist", change({"delay": 300}, expected=3))
     assert caught.value.code == "revision-mismatch"
@@ -201,13 +203,13 @@ def test_a_check_under_older_settings_changes_nothing_and_returns_the_new_ones(c
     assert cluster.check(1, revision=1)[3] == 300_000
 
 
-def test_settings_hold_from_the_next_operation_of_the_same_entry_on(cluster: GreylistHost) -> None:
+def test_settings_change_applies_to_later_commands_in_the_same_entry(cluster: GreylistHost) -> None:
     commands = [check(1), change({"delay": 300}), check(2, revision=1)]
     first, revision, second = map(spoken, cluster.entry("greylist", commands))
     assert (first[3], revision, second[3]) == (DELAY, 1, 300_000)
 
 
-def test_new_settings_leave_waits_that_have_begun_their_window(cluster: GreylistHost) -> None:
+def test_pending_triplet_passes_after_delay_and_window_are_shortened(cluster: GreylistHost) -> None:
     cluster.check(1)
     expires = cluster.record(1).expires
     cluster.propose("greylist", change({"delay": 60, "window": 120}))
@@ -216,7 +218,7 @@ def test_new_settings_leave_waits_that_have_begun_their_window(cluster: Greylist
     assert cluster.record(1).expires > expires
 
 
-def test_settings_are_those_of_the_tables_also_after_a_snapshot_took_their_place(cluster: GreylistHost) -> None:
+def test_settings_are_reloaded_after_a_snapshot_replaces_the_tables(cluster: GreylistHost) -> None:
     cluster.check(1)
     ahead = GreylistHost()
     ahead.propose("greylist", change({"delay": 300}))
@@ -224,7 +226,7 @@ def test_settings_are_those_of_the_tables_also_after_a_snapshot_took_their_place
     assert cluster.check(2) == ["settings", 1, {"delay": 300}]
 
 
-def test_lab_can_only_be_set_before_the_first_check(cluster: GreylistHost) -> None:
+def test_lab_mode_can_be_enabled_on_a_new_cluster_but_not_disabled(cluster: GreylistHost) -> None:
     assert cluster.propose("greylist", change({"lab": True, "delay": 3})) == 1
     assert cluster.propose("greylist", change({"lab": True, "delay": 2})) == 2
     with pytest.raises(Rejected, match="lab cluster"):
@@ -233,7 +235,7 @@ def test_lab_can_only_be_set_before_the_first_check(cluster: GreylistHost) -> No
 
 
 @pytest.mark.parametrize("earlier", [check(1), change({"delay": 100}), change({"lab": False})])
-def test_a_cluster_in_use_cannot_become_a_lab(cluster: GreylistHost, earlier: Any) -> None:
+def test_lab_mode_cannot_be_enabled_on_a_used_cluster(cluster: GreylistHost, earlier: Any) -> None:
     cluster.propose("greylist", earlier)
     with pytest.raises(Rejected, match="lab cluster"):
         cluster.propose("greylist", change({"lab": True}))
@@ -244,7 +246,7 @@ def test_a_cluster_in_use_cannot_become_a_lab(cluster: GreylistHost, earlier: An
 # --- expiry
 
 
-def test_one_row_of_the_index_per_entry_not_per_record(cluster: GreylistHost) -> None:
+def test_expiry_index_packs_many_keys_into_one_row(cluster: GreylistHost) -> None:
     cluster.entry("greylist", [check(number) for number in range(ROW_KEYS + 1)])
     assert [len(row) // 16 for row in cluster.rows.rows[EXPIRY].values()] == [ROW_KEYS, 1]
 
@@ -262,7 +264,7 @@ def test_a_record_is_deleted_after_it_expired(cluster: GreylistHost) -> None:
     assert read_record_count(cluster.rows) == 0
 
 
-def test_a_renewed_record_is_entered_again_under_its_later_time(cluster: GreylistHost) -> None:
+def test_renewed_record_is_reindexed_under_its_new_expiry(cluster: GreylistHost) -> None:
     cluster.check(1)
     cluster.now += DELAY
     cluster.check(1)
@@ -299,7 +301,7 @@ def unpaced(cluster: GreylistHost) -> None:
 
 
 @pytest.mark.usefixtures("unpaced")
-def test_clean_up_is_bounded_by_the_entrys_own_work(cluster: GreylistHost) -> None:
+def test_cleanup_per_entry_is_bounded_by_its_number_of_checks(cluster: GreylistHost) -> None:
     for start in range(0, 4000, 500):
         cluster.entry("greylist", [check(number) for number in range(start, start + 500)])
     cluster.now += WINDOW + 2 * HOUR
@@ -378,7 +380,7 @@ def play(cluster: GreylistHost, steps: list[Step], seen: Callable[[list[Any], St
 
 @pytest.mark.slow
 @given(STEPS)
-def test_results_equal_a_naive_greylist(steps: list[Step]) -> None:
+def test_results_match_a_reference_model(steps: list[Step]) -> None:
     cluster, naive = GreylistHost(), Naive()
 
     def seen(results: list[Any], step: Step) -> None:
@@ -408,7 +410,7 @@ def test_results_equal_a_naive_greylist(steps: list[Step]) -> None:
 
 @pytest.mark.slow
 @given(STEPS, st.integers(0, 39))
-def test_two_nodes_get_the_same_bytes_whenever_one_of_them_begins(steps: list[Step], restart: int) -> None:
+def test_replicas_stay_byte_identical_when_one_restarts(steps: list[Step], restart: int) -> None:
     """The second one restarts, with a snapshot of the first one's tables, between two entries."""
     one, other = GreylistHost(), GreylistHost()
     images: list[bytes] = []
@@ -425,7 +427,7 @@ def test_two_nodes_get_the_same_bytes_whenever_one_of_them_begins(steps: list[St
     assert one.rows.image() == other.rows.image()
 
 
-def test_state_holds_nothing_that_grows_with_the_records(cluster: GreylistHost) -> None:
+def test_state_table_does_not_grow_with_the_number_of_records(cluster: GreylistHost) -> None:
     cluster.entry("greylist", [check(number) for number in range(1000)])
     assert len(cluster.rows.rows[STATE]) <= 3
     assert len(codec.pack(list(cluster.rows.rows[STATE].items()))) < 200

@@ -49,7 +49,7 @@ class ExpiringHost(GreylistHost):
 
 @settings(max_examples=25)
 @given(st.lists(st.tuples(st.integers(0, 400) | st.integers(0, 400 * DAY), st.integers(0, 200)), max_size=20))
-def test_neither_checks_nor_a_pause_make_an_entry_take_more_than_its_share(entries: list[tuple[int, int]]) -> None:
+def test_deletions_per_entry_are_rate_limited_regardless_of_load_and_pauses(entries: list[tuple[int, int]]) -> None:
     site = ExpiringHost()
     site.receive(1_500)
     site.now += WINDOW + 2 * HOUR
@@ -65,9 +65,7 @@ def test_neither_checks_nor_a_pause_make_an_entry_take_more_than_its_share(entri
 
 @pytest.mark.parametrize("entry_interval", [1, 20, 250])
 @pytest.mark.parametrize(("indexed", "per_second"), [(0, 200), (16_500_000, 200), (86_400_000, 1_000)])
-def test_the_pace_grows_with_the_table_and_not_with_the_entries(
-    entry_interval: int, indexed: int, per_second: int
-) -> None:
+def test_expiry_rate_scales_with_table_size_not_entry_rate(entry_interval: int, indexed: int, per_second: int) -> None:
     site = ExpiringHost()
     site.receive(1_500)
     expiry.write_due(site.rows, {}, taken=-indexed)
@@ -87,7 +85,7 @@ def test_the_pace_grows_with_the_table_and_not_with_the_entries(
     entries=st.lists(st.tuples(st.integers(1, 1_000), st.integers(0, 500) | st.integers(0, DAY)), max_size=8),
 )
 @example(window=HOUR, entries=[(100, HOUR // 5)] * 60)
-def test_an_expired_address_is_gone_within_three_hours(window: int, entries: list[tuple[int, int]]) -> None:
+def test_expired_record_is_deleted_within_three_hours(window: int, entries: list[tuple[int, int]]) -> None:
     site = ExpiringHost(window)
     for triplets, pause in [*entries, (0, window + 3 * HOUR)]:
         site.receive(triplets)
@@ -96,7 +94,7 @@ def test_an_expired_address_is_gone_within_three_hours(window: int, entries: lis
     assert not site.indexed()
 
 
-def test_a_small_site_gets_no_further_entry_and_no_further_row() -> None:
+def test_expiry_under_low_traffic_needs_no_extra_proposals_or_state() -> None:
     site = ExpiringHost()
     for _ in range(20):
         site.receive(30)
@@ -105,7 +103,7 @@ def test_a_small_site_gets_no_further_entry_and_no_further_row() -> None:
     assert site.proposals == 1, "only the settings were proposed"
 
 
-def test_a_flood_of_entries_does_not_hurry_a_sweep() -> None:
+def test_high_entry_rate_does_not_speed_up_a_sweep() -> None:
     site = ExpiringHost()
     site.receive(1_000)
     stone, _ = site.propose("greylist", ["forget", {"sender-domain": "example.net"}, "", "", ""])
@@ -117,7 +115,7 @@ def test_a_flood_of_entries_does_not_hurry_a_sweep() -> None:
     assert found.place == [RECORDS, key(3 * tombstones.ENTRY_ROWS - 1) + b"\0"]
 
 
-def test_expiry_goes_on_after_the_time_was_set_back() -> None:
+def test_expiry_continues_after_the_clock_is_set_back() -> None:
     site = ExpiringHost()
     true_time = site.now
     site.now += 400 * DAY

@@ -24,7 +24,7 @@ RECORDS = st.builds(
 
 
 @given(RECORDS)
-def test_a_row_is_read_back(record: Record) -> None:
+def test_record_round_trips_through_pack_and_unpack(record: Record) -> None:
     assert Record.unpack(record.pack()) == record
 
 
@@ -37,7 +37,7 @@ def test_join_is_commutative_associative_and_idempotent(one: Record, two: Record
 
 
 @given(RECORDS, RECORDS)
-def test_join_loses_nothing(one: Record, two: Record) -> None:
+def test_join_keeps_the_widest_time_range_and_highest_counters(one: Record, two: Record) -> None:
     joined = join(one, two)
     for record in (one, two):
         assert joined.first <= record.first
@@ -50,7 +50,7 @@ def test_join_loses_nothing(one: Record, two: Record) -> None:
             assert counts[node][1] >= passed
 
 
-def test_labels() -> None:
+def test_node_labels_are_padded_or_truncated_to_eight_bytes() -> None:
     assert node_label("n1") == b"n1\0\0\0\0\0\0"
     assert node_text(node_label("n1")) == "n1"
     assert node_text(node_label("0123456789abcdef")) == "01234567"

@@ -76,7 +76,7 @@ NETWORKS = [
 
 
 @pytest.mark.parametrize(("seen", "normal"), SENDERS)
-def test_senders_normal_form(seen: str | bytes, normal: bytes) -> None:
+def test_sender_is_normalized(seen: str | bytes, normal: bytes) -> None:
     assert normal_sender(seen) == normal
 
 
@@ -88,19 +88,19 @@ def test_senders_normal_form(seen: str | bytes, normal: bytes) -> None:
         (b"\xc3\x28@x.org", b"\xc3\x28@x.org"),
     ],
 )
-def test_recipients_normal_form(seen: str | bytes, normal: bytes) -> None:
+def test_recipient_is_normalized(seen: str | bytes, normal: bytes) -> None:
     assert normal_recipient(seen) == normal
 
 
 @pytest.mark.parametrize(("client", "prefix4", "prefix6", "network"), NETWORKS)
-def test_clients_network(client: str, prefix4: int, prefix6: int, network: bytes) -> None:
+def test_client_address_is_masked_to_its_network(client: str, prefix4: int, prefix6: int, network: bytes) -> None:
     assert network_of(client, prefix4, prefix6) == network
 
 
 @pytest.mark.parametrize(
     "client", ["", "unknown", "192.0.2", "192.0.2.256", "192.0.2.1 ", "1.2.3.4:25", ":::", "::g", "é"]
 )
-def test_a_client_that_is_no_address_is_rejected(client: str) -> None:
+def test_invalid_client_address_is_rejected(client: str) -> None:
     with pytest.raises(Rejected, match="no IP address"):
         network_of(client, 24, 64)
 
@@ -131,12 +131,12 @@ def test_an_empty_recipient_is_rejected() -> None:
         normal_recipient("")
 
 
-def test_the_longest_address_is_taken() -> None:
+def test_address_of_maximum_length_is_kept_unchanged() -> None:
     longest = b"x" * greylist_limits.ADDRESS_BYTES
     assert normal_sender(longest) == longest
 
 
-def test_addresses_that_are_too_long_stay_apart() -> None:
+def test_distinct_overlong_addresses_stay_distinct_after_normalization() -> None:
     half = b"x" * greylist_limits.ADDRESS_BYTES
     assert normal_sender(half + b"a" + half) == normal_sender(half + b"A" + half) != normal_sender(half + b"b" + half)
 
@@ -173,7 +173,7 @@ ADDRESSES = st.one_of(
 
 
 @given(ADDRESSES)
-def test_any_bytes_have_one_normal_form(address: str | bytes) -> None:
+def test_normalization_is_idempotent_for_any_input(address: str | bytes) -> None:
     normalisers = (normal_sender, normal_recipient) if address else (normal_sender,)
     for normalise in normalisers:
         normal = normalise(address)
@@ -184,14 +184,16 @@ def test_any_bytes_have_one_normal_form(address: str | bytes) -> None:
 
 
 @given(st.tuples(*[st.binary(max_size=60)] * 3), st.tuples(*[st.binary(max_size=60)] * 3))
-def test_packing_tells_triplets_apart(one: tuple[bytes, bytes, bytes], other: tuple[bytes, bytes, bytes]) -> None:
+def test_triplet_packing_is_reversible_and_collision_free(
+    one: tuple[bytes, bytes, bytes], other: tuple[bytes, bytes, bytes]
+) -> None:
     packed = Triplet(*one).pack()
     assert triplet_of(packed) == one
     assert (Triplet(*other).pack() == packed) == (one == other)
     assert len(key_of(packed)) == KEY_BYTES
 
 
-def test_keys_stay_what_they_are() -> None:
+def test_record_key_matches_its_golden_value() -> None:
     """Records outlive versions: a changed key would make every sender a stranger."""
     packed = Triplet(b"192.0.2.0/24", b"a@example.net", b"b@example.org").pack()
     assert packed == b"\x00\x0c192.0.2.0/24\x00\x0da@example.net\x00\x0db@example.org"
@@ -221,7 +223,9 @@ FIRST = 1_000_000
     ],
 )
 @pytest.mark.parametrize("null_sender", [False, True])
-def test_the_wait_is_exact(after: int, action: str, left: int, delayed: int, first: int, null_sender: bool) -> None:
+def test_delay_and_window_boundaries_are_exact_to_the_millisecond(
+    after: int, action: str, left: int, delayed: int, first: int, null_sender: bool
+) -> None:
     now = FIRST + after
     told, began, expires, before, remaining, waited = decide(FIRST, FIRST + WINDOW, False, now, WAITS, null_sender)
     assert (told, remaining, waited, began, before) == (action, left, delayed, first, False)
@@ -230,7 +234,7 @@ def test_the_wait_is_exact(after: int, action: str, left: int, delayed: int, fir
 
 @pytest.mark.parametrize("null_sender", [False, True])
 @pytest.mark.parametrize("after", [0, 1, LIFE - 1])
-def test_life_counts_from_the_last_mail_but_for_the_null_sender(null_sender: bool, after: int) -> None:
+def test_lifetime_restarts_with_each_mail_except_for_the_null_sender(null_sender: bool, after: int) -> None:
     passed_at = FIRST + DELAY
     now = passed_at + after
     told, began, expires, before, _, _ = decide(FIRST, passed_at + LIFE, True, now, WAITS, null_sender)
@@ -238,16 +242,16 @@ def test_life_counts_from_the_last_mail_but_for_the_null_sender(null_sender: boo
     assert expires == (passed_at + LIFE if null_sender else now + LIFE)
 
 
-def test_after_its_life_a_triplet_is_new() -> None:
+def test_expired_triplet_is_treated_as_new() -> None:
     expired = FIRST + LIFE
     assert decide(FIRST, expired, True, expired - 1, WAITS, False)[0] == PASS
     assert decide(FIRST, expired, True, expired, WAITS, False) == (DEFER, expired, expired + WINDOW, False, DELAY, 0)
 
 
-def test_no_record_is_an_expired_one() -> None:
+def test_missing_record_is_treated_as_expired() -> None:
     assert decide(0, 0, False, FIRST, WAITS, False) == (DEFER, FIRST, FIRST + WINDOW, False, DELAY, 0)
 
 
-def test_a_shorter_life_takes_nothing_back() -> None:
+def test_shorter_lifetime_setting_does_not_shorten_existing_records() -> None:
     short = Settings(life=49 * 3600).waits()
     assert decide(FIRST, FIRST + LIFE, True, FIRST + DELAY, short, False)[2] == FIRST + LIFE

@@ -10,7 +10,7 @@ from raftcluster.errors import Rejected
 from raftcluster.mail.greylist.machine.settings import _TYPES, NAMES, Settings
 
 
-def test_defaults() -> None:
+def test_default_settings_have_the_expected_values() -> None:
     settings = Settings()
     assert settings.waits() == (180_000, 48 * 3_600_000, 36 * 86_400_000)
     assert (settings.network4, settings.network6, settings.on_unavailable) == (24, 64, "pass")
@@ -77,12 +77,12 @@ def test_invalid_settings_are_rejected_by_name(values: dict[str, Any], named: li
         {"header": "%%hs"},
     ],
 )
-def test_the_greatest_and_least_values_are_valid(values: dict[str, Any]) -> None:
+def test_boundary_values_are_accepted(values: dict[str, Any]) -> None:
     settings = Settings.of(values)
     assert {name: getattr(settings, name) for name in values} == values
 
 
-def test_a_setting_declared_without_validation_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_setting_declared_without_validation_raises_type_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(_TYPES, "auto_allow", int)
     with pytest.raises(TypeError, match=r"Settings\.auto_allow has no validation.*Annotated"):
         Settings()
