@@ -125,7 +125,7 @@ def analyze(directory: Path, recording: Recording, final: Final = FINAL) -> Verd
     return judge(History([path]), final, Rules(4), [Loss(100, "SIGKILL of mx9")])
 
 
-def test_a_node_that_says_ok_while_it_answers_without_the_cluster_is_found(tmp_path: Path) -> None:
+def test_ok_health_during_degraded_answers_is_detected(tmp_path: Path) -> None:
     recording = valid_recording()
     for _ in range(16):
         recording.check("pass", "unavailable", degraded=True)
@@ -134,7 +134,7 @@ def test_a_node_that_says_ok_while_it_answers_without_the_cluster_is_found(tmp_p
     assert violation.startswith("health: mx1.001 said OK")
 
 
-def test_a_good_history_passes_and_every_checker_has_seen_some_of_it(tmp_path: Path) -> None:
+def test_valid_history_passes_and_exercises_the_checkers(tmp_path: Path) -> None:
     verdict = analyze(tmp_path, valid_recording())
     assert verdict.violations == []
     unseen = {name for name, count in verdict.checks.items() if not count}
@@ -171,7 +171,7 @@ INJECTIONS: dict[str, Callable[[Recording], None]] = {
 
 
 @pytest.mark.parametrize("checker", INJECTIONS)
-def test_what_is_planted_is_found(checker: str, tmp_path: Path) -> None:
+def test_each_checker_detects_an_injected_violation(checker: str, tmp_path: Path) -> None:
     recording = valid_recording()
     INJECTIONS[checker](recording)
     found = analyze(tmp_path, recording).violations
@@ -190,7 +190,7 @@ def test_what_is_planted_is_found(checker: str, tmp_path: Path) -> None:
         (replace(FINAL, held={"m": ["claimed", 0]}), "counts 0 deliveries of 1, 1 acknowledged"),
     ],
 )
-def test_what_is_wrong_in_the_end_is_found(final: Final, words: str, tmp_path: Path) -> None:
+def test_invalid_final_state_is_detected(final: Final, words: str, tmp_path: Path) -> None:
     found = analyze(tmp_path, valid_recording(), final).violations
     assert len(found) == 1, found
     assert words in found[0], found

@@ -23,7 +23,7 @@ def assert_one_violation(found: list[str], words: str) -> None:
     assert words in found[0], found
 
 
-def test_numbers_follow_real_time() -> None:
+def test_order_checker_detects_reordered_and_duplicate_numbers() -> None:
     good = [
         NumberedChange(0, 5, 2, "a"),
         NumberedChange(1, 2, 1, "b"),
@@ -35,7 +35,7 @@ def test_numbers_follow_real_time() -> None:
     assert any("was given to" in text for text in order.violations([*good, NumberedChange(6, 9, 4, "e")]))
 
 
-def test_operations_are_carried_out_once() -> None:
+def test_exactly_once_checker_detects_lost_repeated_and_phantom_operations() -> None:
     attempts = [
         Attempt("a", "done", 1),
         Attempt("a", "unknown"),
@@ -53,7 +53,7 @@ def test_operations_are_carried_out_once() -> None:
     assert_one_violation(once.violations(attempts, counts, {"a": 1, "d": 3}), "a client was told 2")
 
 
-def test_sessions_never_go_back() -> None:
+def test_session_checker_detects_a_decreasing_revision() -> None:
     good = [
         SeenRevision("s", "key", 4),
         SeenRevision("s", "key", 7, "write"),
@@ -65,7 +65,7 @@ def test_sessions_never_go_back() -> None:
     assert_one_violation(sessions.violations([*good[:2], SeenRevision("s", "key", 5)]), "after its own write of 7")
 
 
-def test_a_term_has_one_leader() -> None:
+def test_leadership_checker_detects_two_leaders_in_one_term() -> None:
     good = [
         Sample(1, "a", "a1", 1, "a", True),
         Sample(2, "b", "b1", 1, "a", False),
@@ -79,7 +79,7 @@ def test_a_term_has_one_leader() -> None:
     assert_one_violation(leadership.violations([*good, Sample(6, "c", "c1", 1, "b", False)]), "two leaders")
 
 
-def test_terms_do_not_go_back() -> None:
+def test_leadership_checker_detects_a_decreasing_term() -> None:
     history = [Sample(1, "a", "a1", 4, "a", True), Sample(2, "a", "a1", 6, None, False)]
     assert_one_violation(
         leadership.violations([*history, Sample(3, "a", "a1", 5, None, False)]), "goes back from term 6 to 5"
@@ -91,7 +91,7 @@ def test_terms_do_not_go_back() -> None:
     )
 
 
-def test_equal_entries_make_equal_tables() -> None:
+def test_table_checker_detects_different_digests_at_the_same_index() -> None:
     good = [Digest("a", 10, "x"), Digest("b", 10, "x"), Digest("a", 20, "y")]
     assert tables.violations(good) == []
     assert tables.compared(good) == 1
@@ -110,7 +110,7 @@ def history() -> tuple[list[Check], list[RecordRead]]:
     return checks, [RecordRead("t", 1, 1.1, 1000), RecordRead("t", 6, 6.1, 1000)]
 
 
-def test_greylisting_as_it_should_be() -> None:
+def test_greylist_checker_accepts_a_valid_history() -> None:
     assert greylisting.violations(*history(), RULES) == []
 
 
@@ -125,7 +125,7 @@ def test_greylisting_as_it_should_be() -> None:
         (RecordRead("t", 7, 7.1, None), "forgotten"),
     ],
 )
-def test_what_greylisting_must_not_do(planted: Check | RecordRead, words: str) -> None:
+def test_greylist_checker_detects_an_injected_violation(planted: Check | RecordRead, words: str) -> None:
     checks, reads = history()
     if isinstance(planted, Check):
         checks.append(planted)
@@ -134,7 +134,7 @@ def test_what_greylisting_must_not_do(planted: Check | RecordRead, words: str) -
     assert any(words in text for text in greylisting.violations(checks, reads, RULES))
 
 
-def test_a_wait_that_does_not_end_is_found() -> None:
+def test_greylist_checker_detects_a_deferral_after_the_delay() -> None:
     waiting = [Check("t", at, at + 0.1, "defer", "early") for at in (0.0, 3.0, 5.0, 5.5)]
     assert_one_violation(greylisting.violations(waiting, [], RULES), "deferred 5.400 s after the first answer")
 
@@ -149,20 +149,20 @@ def test_a_repeated_request_gets_the_original_result_when_its_first_answer_was_l
     )
 
 
-def test_a_record_that_an_answer_promised_is_missed() -> None:
+def test_greylist_checker_detects_a_lost_record() -> None:
     assert_one_violation(
         greylisting.violations([Check("t", 0, 1, "defer", "new")], [RecordRead("t", 2, 3, None)], RULES), "forgotten"
     )
     assert greylisting.violations([Check("t", 0, 1, None)], [RecordRead("t", 2, 3, None)], RULES) == []
 
 
-def test_checks_are_counted_once() -> None:
+def test_count_checker_detects_too_high_and_too_low_totals() -> None:
     assert greylisting.count_violations(10, 2, 12) == []
     assert_one_violation(greylisting.count_violations(10, 2, 13), "counted 13")
     assert_one_violation(greylisting.count_violations(10, 2, 9), "counted 9")
 
 
-def test_the_longest_time_without_writes_after_a_loss() -> None:
+def test_worst_gap_is_the_longest_write_outage_after_a_leader_loss() -> None:
     ticks = count()
     writes = [(float(at), at + 0.1) for at in (next(ticks), next(ticks), 7, 8)]
     found = gaps.worst([Loss(0.5, "killed"), Loss(1.5, "cut off")], writes)

@@ -13,7 +13,7 @@ from tests.checkers.health import HealthSample
 UNTRUE = [HealthSample(0, "a", "ok"), *(HealthSample(at, "a", "degraded") for at in range(1, 17))]
 
 
-def test_ok_beside_fifteen_seconds_without_the_cluster_is_found_whatever_other_nodes_say() -> None:
+def test_ok_health_during_fifteen_seconds_of_degraded_answers_is_detected() -> None:
     found = health.violations([*UNTRUE, HealthSample(8, "b", "not ok"), HealthSample(9, "b", "decided")])
     assert found == ["a said OK, and answered without the cluster from 1.0 to 16.0"]
 
@@ -28,11 +28,11 @@ def test_ok_beside_fifteen_seconds_without_the_cluster_is_found_whatever_other_n
     ],
     ids=["shorter", "interrupted", "admitted", "paused"],
 )
-def test_other_outages_are_allowed(signs: list[HealthSample]) -> None:
+def test_short_interrupted_or_reported_outages_are_accepted(signs: list[HealthSample]) -> None:
     assert health.violations(signs) == []
 
 
 @pytest.mark.parametrize(("rate", "expected"), [(0, 1), (10, 1), (20, 0)])
-def test_a_member_must_gain_on_the_others(rate: int, expected: int) -> None:
+def test_member_that_never_catches_up_is_detected(rate: int, expected: int) -> None:
     samples = (Positions(at, {"a": 200 + 10 * at, "b": rate * at}) for at in count())
     assert len(catching_up.violations(samples, 60)) == expected

@@ -82,14 +82,14 @@ CASES = {
 
 
 @pytest.mark.parametrize(("kind", "before", "last", "right", "wrong"), CASES.values(), ids=CASES)
-def test_a_planted_result_is_found(kind, before, last, right, wrong):
+def test_injected_wrong_result_is_detected(kind, before, last, right, wrong):
     assert violations(sequence(kind, *before, (*last, right))) == []
     (found,) = violations(sequence(kind, *before, (*last, wrong)))
     assert found.startswith(f"{kind}: ")
     assert "none of these can follow" in found
 
 
-def test_the_tries_of_a_request_id_are_one_step_with_one_result():
+def test_retries_of_a_request_count_as_one_operation_with_one_result():
     add, get = Request("counter", "", "add", [5, ""]), Request("counter", "", "get", [""])
     tries = [Call(0, math.inf, add), Call(3, 4, add, 5), Call(5, 6, add, 5)]
     assert violations([tries, [Call(1, 2, get, 5)], [Call(7, 8, get, 5)]]) == []

@@ -63,13 +63,13 @@ def test_a_lost_update_is_found() -> None:
     assert violation(both[:2]) is None
 
 
-def test_a_refusal_that_had_no_reason_is_found() -> None:
+def test_unjustified_compare_and_set_failure_is_detected() -> None:
     history = [Step(0, 1, "write", 1), Step(2, 3, "mismatch", 2, 1)]
     assert violation(history) is not None
     assert violation([*history, Step(1.5, math.inf, "write", 9)]) is None, "an unanswered write may have come between"
 
 
-def test_an_unanswered_write_may_have_happened_or_not_but_not_come_and_gone() -> None:
+def test_unanswered_write_may_take_effect_but_cannot_be_undone() -> None:
     unanswered = Step(0, math.inf, "write", 1)
     seen, unseen = Step(2, 3, "read", 1), Step(2, 3, "read", None)
     assert violation([unanswered, seen]) is None
@@ -81,7 +81,7 @@ def test_a_value_that_was_never_written_is_found() -> None:
     assert violation([Step(0, 1, "read", 5)]) is not None
 
 
-def test_the_search_gives_up_in_time() -> None:
+def test_search_gives_up_at_its_state_limit() -> None:
     overlapping = [Step(0, 100, "write", number) for number in range(30)]
     impossible = [Step(101, 102, "read", 0), Step(103, 104, "read", 1)]
     with pytest.raises(Undecided):

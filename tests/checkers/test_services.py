@@ -26,7 +26,7 @@ def assert_one_violation(found: list[str], words: str) -> None:
     assert words in found[0], found
 
 
-def test_leases_as_they_should_be() -> None:
+def test_lease_checker_accepts_a_valid_history() -> None:
     assert leases.violations(GRANTS, BELIEFS) == []
 
 
@@ -40,7 +40,7 @@ def test_leases_as_they_should_be() -> None:
         ([Grant("third", 2, 6.0, 6.1, "d")], [], "was given to"),
     ],
 )
-def test_two_holders_and_tokens_that_do_not_rise_are_found(
+def test_lease_checker_detects_two_holders_and_reused_tokens(
     grants: list[Grant], beliefs: list[Belief], words: str
 ) -> None:
     assert words in leases.violations([*GRANTS, *grants], [*BELIEFS, *beliefs])[0]
@@ -51,7 +51,7 @@ LOST = FIRST._replace(confirmed_at=math.inf)
 HELD = {"m": FinalState("delivered", 1)}
 
 
-def test_releases_as_they_should_be() -> None:
+def test_release_checker_accepts_valid_deliveries() -> None:
     assert releases.violations([FIRST], [Refusal("m", 1.1), Refusal("m", 9.0)], HELD, 2.0) == []
     late = Delivery("m", 2.6, 2.4, 2.7, "b")
     assert releases.violations([LOST, late], [], HELD, 2.0) == [], "the first one crashed; its claim had ended"
@@ -73,7 +73,7 @@ def test_releases_as_they_should_be() -> None:
         ([FIRST], [], {}, "was delivered and is lost"),
     ],
 )
-def test_a_message_that_is_handed_out_twice_or_lost_is_found(
+def test_release_checker_detects_duplicate_and_lost_deliveries(
     delivered: list[Delivery], refused: list[Refusal], held: dict[str, FinalState], words: str
 ) -> None:
     assert_one_violation(releases.violations(delivered, refused, held, 2.0), words)
@@ -94,7 +94,7 @@ SEEN = [
 THERE = {1: "a", 2: "b"}
 
 
-def test_notifications_as_they_should_be() -> None:
+def test_notification_checker_accepts_a_valid_history() -> None:
     assert notices.violations(PUBLISHED, SEEN, THERE) == []
 
 
@@ -109,7 +109,7 @@ def test_notifications_as_they_should_be() -> None:
         ([], [Acknowledgement(1, "done", True)], {}, "2 were told to be the first"),
     ],
 )
-def test_what_is_lost_or_repeated_is_found(
+def test_notification_checker_detects_lost_duplicate_and_phantom_notifications(
     published: list[Publication], seen: list[Acknowledgement], there: dict[int, str], words: str
 ) -> None:
     assert_one_violation(notices.violations([*PUBLISHED, *published], [*SEEN, *seen], THERE | there), words)
@@ -122,7 +122,7 @@ def handed(**subscriptions: list[int]) -> list[Received]:
     return [Received("pager", name, n, str(n)) for name, positions in subscriptions.items() for n in positions]
 
 
-def test_a_stream_that_goes_on_where_it_was() -> None:
+def test_stream_checker_accepts_resumed_subscriptions() -> None:
     assert notices.stream_violations(handed(a=[1, 2, 3], b=[2, 3, 4, 5], c=[6]), STREAM, 2) == []
     assert notices.stream_violations(handed(a=[1, 3], b=[4]), {1: "1", 3: "3", 4: "4"}, 2) == [], (
         "positions need not be dense"
@@ -139,7 +139,7 @@ def test_a_stream_that_goes_on_where_it_was() -> None:
         ([*handed(a=[1]), Received("pager", "a", 2, "x")], "where 2 is"),
     ],
 )
-def test_what_a_consumer_misses_or_gets_again_is_found(rows: list[Received], words: str) -> None:
+def test_stream_checker_detects_skipped_and_repeated_notifications(rows: list[Received], words: str) -> None:
     assert_one_violation(notices.stream_violations(rows, STREAM, 2), words)
 
 
@@ -155,7 +155,7 @@ CHANGES = [
 
 
 @pytest.mark.parametrize("there", [["a"], ["a", "c"], ["a", "e"]])
-def test_entries_as_they_should_be(there: list[str]) -> None:
+def test_entry_checker_accepts_valid_final_states(there: list[str]) -> None:
     assert entries.violations(CHANGES, there, "mx1") == []
 
 
@@ -168,5 +168,5 @@ def test_entries_as_they_should_be(there: list[str]) -> None:
         (["a", "x"], "mx1 has x"),
     ],
 )
-def test_an_entry_that_is_missing_or_should_be_gone_is_found(there: list[str], words: str) -> None:
+def test_entry_checker_detects_missing_and_unexpected_entries(there: list[str], words: str) -> None:
     assert_one_violation(entries.violations(CHANGES, there, "mx1"), words)

@@ -78,20 +78,20 @@ def test_a_failing_callback_does_not_affect_the_others() -> None:
     assert received == [2]
 
 
-def test_an_id_of_other_commands_returns_no_wrong_result() -> None:
+def test_mismatched_result_count_gives_outcome_unknown() -> None:
     callers = Callers(1)
     callers.calls.answer([[DONE, 1], [DONE, 2]], None)
     assert isinstance(callers.received[0][0][1], OutcomeUnknown)
 
 
-def test_an_unresolved_call_never_ends_in_unavailable() -> None:
+def test_unresolved_call_reports_outcome_unknown_instead_of_unavailable() -> None:
     callers = Callers(1)
     callers.calls.is_unresolved = True
     callers.calls.answer(None, Unavailable("no leader took it"))
     assert isinstance(callers.received[0][0][1], OutcomeUnknown)
 
 
-def test_requests_share_a_batch_by_machine_and_deadline_and_those_with_an_id_keep_their_order() -> None:
+def test_requests_are_batched_by_machine_and_deadline_without_reordering_those_with_ids() -> None:
     requests, later = Requests(Latencies()), 1.0 + 2 * WHEEL_SECONDS
     plain = [("a", None, 1.0), ("b", None, 1.0), ("a", None, later), ("a", None, 1.0)]
     named = [("a", IDENT, 1.0), ("a", IDENT, 1.0), ("b", IDENT, 1.0), ("a", IDENT, 1.0), ("a", IDENT, later)]

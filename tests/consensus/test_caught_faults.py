@@ -59,7 +59,9 @@ class Tally(Replicated, name="tally"):
 
 @pytest.mark.parametrize("fault", [StorageFailed("a damaged page"), MemoryError()], ids=repr)
 @pytest.mark.parametrize("way", ["get", "scan", "reject", "tick"])
-def test_a_caught_fault_gives_no_result(way: str, fault: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_storage_fault_aborts_apply_even_if_the_state_machine_catches_it(
+    way: str, fault: Exception, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(*_: object) -> NoReturn:
         raise fault
 
@@ -73,7 +75,7 @@ def test_a_caught_fault_gives_no_result(way: str, fault: Exception, monkeypatch:
 
 
 @pytest.mark.slow
-def test_a_query_raises_the_fault_and_a_command_is_applied_after_the_restart(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_storage_fault_fails_a_query_and_defers_a_command_until_restart(monkeypatch: pytest.MonkeyPatch) -> None:
     def read(tables: ReadTables, time: int) -> bytes | None:
         with suppress(Rejected):
             return tables.get("rows", b"damaged")

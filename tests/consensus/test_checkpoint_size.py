@@ -37,10 +37,10 @@ def test_small_entries_get_small_checkpoints(monkeypatch: pytest.MonkeyPatch) ->
     assert keys_before_checkpoint(monkeypatch, 500, limits.OVERLAY_KEYS) == limits.CHECKPOINT_KEYS
 
 
-def test_large_entries_get_a_checkpoint_at_a_share_of_the_overlay(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_entries_raise_the_checkpoint_threshold(monkeypatch: pytest.MonkeyPatch) -> None:
     keys = keys_before_checkpoint(monkeypatch, 2_500, limits.OVERLAY_KEYS)
     assert keys == limits.OVERLAY_KEYS * limits.LARGE_CHECKPOINT_SHARE
 
 
-def test_large_entries_do_not_fill_a_small_overlay_without_a_checkpoint(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_small_write_buffer_keeps_the_default_checkpoint_threshold(monkeypatch: pytest.MonkeyPatch) -> None:
     assert keys_before_checkpoint(monkeypatch, 2_000, 3 * limits.CHECKPOINT_KEYS) == limits.CHECKPOINT_KEYS

@@ -32,7 +32,7 @@ def slewing_leader(true_time: list[float], wall_error: float) -> Host:
 
 @pytest.mark.parametrize("wall_error", [-60_000.0, 60_000.0])
 @pytest.mark.parametrize("away", [50.0, 3_800.0, HOUR_MS])
-def test_a_leader_that_is_elected_again_continues_its_time(wall_error: float, away: float) -> None:
+def test_cluster_time_is_continuous_when_a_leader_is_reelected(wall_error: float, away: float) -> None:
     true_time = [1e6]
     n1 = slewing_leader(true_time, wall_error)
     true_time[0] += away
@@ -42,7 +42,7 @@ def test_a_leader_that_is_elected_again_continues_its_time(wall_error: float, aw
     assert abs(announced - true_time[0]) <= limits.CLOCK_SLEW * min(away, CORRECTION_MS) + 1e-6
 
 
-def test_a_correction_ends_when_its_gap_is_closed() -> None:
+def test_clock_slew_is_limited_during_a_long_suspension() -> None:
     """A leader's process was suspended for an hour and continues in the same term."""
     true_time = [1e6]
     n1 = slewing_leader(true_time, 2_500.0)  # closed in 50 s at 5 %, but no rate is good for longer than CORRECTION_MS
@@ -75,7 +75,7 @@ def test_a_successor_is_at_most_one_message_delay_behind() -> None:
     assert gone - (after - stamp) <= delay + limits.CLOCK_SLEW * gone
 
 
-def test_a_follower_drops_the_rate_of_its_own_leadership() -> None:
+def test_former_leader_stops_slewing_its_clock() -> None:
     true_time = [1e6]
     n1 = slewing_leader(true_time, -60_000.0)
     n1.clock.follow(3, true_time[0])

@@ -59,7 +59,9 @@ def test_in_a_quiet_cluster_all_nodes_apply_at_once(quiet: GuardedCluster) -> No
 
 
 @pytest.mark.parametrize(("asked", "spared"), [("n1", ["n2", "n3"]), ("n2", ["n3"])])
-def test_a_follower_without_callers_applies_a_moment_later(busy: GuardedCluster, asked: str, spared: list[str]) -> None:
+def test_busy_leader_briefly_defers_commit_notices_to_idle_followers(
+    busy: GuardedCluster, asked: str, spared: list[str]
+) -> None:
     commit_unnoticed(busy, asked)
     assert lagging(busy) == spared
     assert busy.nodes["n1"].pause() <= limits.NOTICE_SECONDS

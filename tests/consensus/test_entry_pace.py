@@ -59,7 +59,7 @@ def steps_until_appended(network: DelayedNetwork, operations: int = 1, padding: 
 
 
 @pytest.mark.slow
-def test_many_callers_share_larger_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_batching_delay_increases_operations_per_entry_under_load(monkeypatch: pytest.MonkeyPatch) -> None:
     gathered = keep_busy(with_delay(12), 800)
     monkeypatch.setattr(entry_pace, "BUSY_OPERATIONS", math.inf)
     assert gathered > 1.3 * keep_busy(with_delay(12), 800)
@@ -71,7 +71,7 @@ def test_a_lone_caller_never_waits() -> None:
     assert steps_until_appended(network) == 1
 
 
-def test_a_busy_leader_waits_a_moment_and_asks_to_be_woken_after_it() -> None:
+def test_busy_leader_appends_after_a_short_batching_delay() -> None:
     network = with_delay(40)
     make_busy(network)
     last_index = network.leader.journal.last_index
@@ -96,7 +96,7 @@ def test_a_full_entry_does_not_wait() -> None:
     assert steps_until_appended(network, 4, "x" * (network.leader.bounds.entry_bytes // 4)) == 1
 
 
-def test_nothing_waits_where_entries_are_slow() -> None:
+def test_batching_delay_is_skipped_when_commits_are_slow() -> None:
     network = with_delay(round(2 * SLOW_ENTRY_SECONDS / STEP_SECONDS))
     make_busy(network)
     assert steps_until_appended(network) == 1

@@ -48,7 +48,7 @@ def is_refused(applier: Applier, ident: bytes, machine: str, command: Value) -> 
     return applier.first_uses.refusal(ident, machine, command) is not None
 
 
-def test_each_id_of_an_operation_has_its_own_method_and_a_repetition_does_not_change_it(applier: Applier) -> None:
+def test_request_id_stays_bound_to_its_first_method(applier: Applier) -> None:
     apply(applier, 2, "object", FIRST + SECOND, ["put", {}], ["take", {}])
     apply(applier, 3, "object", SECOND, ["put", {}])
     assert not is_refused(applier, FIRST, "object", ["put", {"other": 1}])
@@ -56,7 +56,7 @@ def test_each_id_of_an_operation_has_its_own_method_and_a_repetition_does_not_ch
     assert is_refused(applier, SECOND, "object", ["put", {}])
 
 
-def test_a_caller_does_not_take_the_result_of_an_operation_that_another_node_has_sent(applier: Applier) -> None:
+def test_pending_call_fails_if_its_id_was_applied_with_another_method(applier: Applier) -> None:
     errors: Errors = {}
     submission = Submission("object", [["take", {}]], [FIRST], 0.0, lambda start, values, found: errors.update(found))
     waiting = Calls(FIRST, submission, 0, applier)
@@ -65,13 +65,13 @@ def test_a_caller_does_not_take_the_result_of_an_operation_that_another_node_has
     assert errors[0].code == "id-reused"
 
 
-def test_the_commands_of_a_machine_without_methods_may_differ(applier: Applier) -> None:
+def test_request_id_of_a_plain_state_machine_is_bound_only_to_the_machine(applier: Applier) -> None:
     apply(applier, 2, "plain", FIRST, ["anna", {}])
     assert not is_refused(applier, FIRST, "plain", ["ben", {}])
     assert is_refused(applier, FIRST, "object", ["anna", {}])
 
 
-def test_a_use_is_forgotten_with_its_result(applier: Applier) -> None:
+def test_request_id_can_be_reused_after_its_result_is_evicted(applier: Applier) -> None:
     apply(applier, 2, "plain", FIRST, None)
     assert is_refused(applier, FIRST, "object", None)
     for index in range(3, 3 + RING):
@@ -81,7 +81,7 @@ def test_a_use_is_forgotten_with_its_result(applier: Applier) -> None:
     assert is_refused(applier, FIRST, "plain", None)
 
 
-def test_the_kept_entries_are_limited_in_size(applier: Applier, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oldest_request_ids_are_evicted_at_the_size_limit(applier: Applier, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(first_uses, "FIRST_USE_BYTES", 1_000)
     apply(applier, 2, "plain", FIRST, bytes(600))
     apply(applier, 3, "plain", SECOND, bytes(600))

@@ -17,7 +17,7 @@ def network() -> DelayedNetwork:
 
 
 @pytest.mark.parametrize("size", [2, 3, 4, 5])
-def test_a_busy_leader_sends_each_entry_to_a_majority_and_many_at_once_to_the_others(size: int) -> None:
+def test_busy_leader_sends_each_entry_to_a_majority_and_batches_for_the_rest(size: int) -> None:
     network = DelayedNetwork(size)
     network.call(4 * RACE_ENTRIES)
     network.appends.clear()
@@ -27,27 +27,27 @@ def test_a_busy_leader_sends_each_entry_to_a_majority_and_many_at_once_to_the_ot
     assert all(60 // (SPARED_ENTRIES + 1) <= count <= 12 for count in counts[size // 2 :])
 
 
-def test_a_leader_with_pauses_spares_no_follower_an_entry(network: DelayedNetwork) -> None:
+def test_lightly_loaded_leader_sends_each_entry_to_all_followers(network: DelayedNetwork) -> None:
     for _ in range(5 * RACE_ENTRIES):
         network.call(1)
         assert network.behind() == []
         network.wait(2 * PAUSE_SECONDS)
 
 
-def test_a_cluster_with_slow_commits_spares_no_follower_an_entry(network: DelayedNetwork) -> None:
+def test_leader_sends_each_entry_to_all_followers_when_commits_are_slow(network: DelayedNetwork) -> None:
     network.delays = {"n2": 30, "n3": 30}
     network.call(3 * RACE_ENTRIES)
     assert network.appends == {"n2": 3 * RACE_ENTRIES, "n3": 3 * RACE_ENTRIES}
 
 
-def test_a_spared_follower_has_applied_everything_a_moment_later(network: DelayedNetwork) -> None:
+def test_deferred_follower_catches_up_within_the_notice_interval(network: DelayedNetwork) -> None:
     network.call_until_one_is_spared()
     assert network.leader.pause() <= limits.NOTICE_SECONDS
     network.wait(limits.NOTICE_SECONDS + STEP_SECONDS)
     assert network.cluster.history("n3") == network.cluster.history("n1")
 
 
-def test_a_spared_follower_gets_one_append_in_each_interval(network: DelayedNetwork) -> None:
+def test_deferred_follower_gets_at_most_one_append_per_interval(network: DelayedNetwork) -> None:
     network.call(8 * RACE_ENTRIES)
     network.appends.clear()
     seconds = sum(network.call(150)) * STEP_SECONDS
@@ -81,7 +81,7 @@ def test_the_leader_wakes_up_for_an_overdue_commit(network: DelayedNetwork) -> N
     assert network.leader.pause() <= PATIENCE * usual * STEP_SECONDS
 
 
-def test_a_follower_that_becomes_a_little_slower_is_replaced_at_the_next_race(network: DelayedNetwork) -> None:
+def test_leader_switches_to_the_faster_follower_within_one_cycle(network: DelayedNetwork) -> None:
     [usual] = network.call(1)
     network.call_until_one_is_spared()
     network.delays["n2"] = USUAL_STEPS + 2
@@ -89,28 +89,28 @@ def test_a_follower_that_becomes_a_little_slower_is_replaced_at_the_next_race(ne
     assert set(network.call(2 * RACE_ENTRIES)) == {usual}
 
 
-def test_a_follower_without_a_link_delays_no_commit(network: DelayedNetwork) -> None:
+def test_disconnected_follower_does_not_delay_commits(network: DelayedNetwork) -> None:
     [usual] = network.call(1)
     network.call_until_one_is_spared()
     network.cluster.disconnect("n1", "n2")
     assert set(network.call(3 * RACE_ENTRIES)) == {usual}
 
 
-def test_a_follower_with_callers_is_not_spared_and_stands_in_for_another(network: DelayedNetwork) -> None:
+def test_follower_with_callers_gets_each_entry_immediately(network: DelayedNetwork) -> None:
     [usual] = network.call(1, "n3")
     assert set(network.call(60, "n3")) == {usual}
     assert network.appends["n3"] == 61
     assert network.appends["n2"] < 40
 
 
-def test_a_slow_follower_with_callers_does_not_stand_in_for_a_quick_one(network: DelayedNetwork) -> None:
+def test_fast_follower_is_not_deferred_in_favor_of_a_slow_one_with_callers(network: DelayedNetwork) -> None:
     network.delays["n3"] = USUAL_STEPS + 2
     network.cluster.nodes["n1"].engine.expedite("n3", 10**6)
     network.call(40)
     assert network.appends == {"n2": 40, "n3": 40}
 
 
-def test_a_linearizable_read_at_a_spared_follower_waits_for_no_timer(network: DelayedNetwork) -> None:
+def test_linearizable_read_at_a_deferred_follower_is_not_delayed(network: DelayedNetwork) -> None:
     network.call_until_one_is_spared()
     follower = network.cluster.nodes["n3"]
     seen: list[int] = []
@@ -119,14 +119,14 @@ def test_a_linearizable_read_at_a_spared_follower_waits_for_no_timer(network: De
     assert seen == [network.leader.engine.applied]
 
 
-def test_a_transfer_to_a_spared_follower_waits_for_no_timer(network: DelayedNetwork) -> None:
+def test_leadership_transfer_to_a_deferred_follower_is_not_delayed(network: DelayedNetwork) -> None:
     network.call_until_one_is_spared()
     assert network.leader.leadership.transfer("n3")
     network.cluster.run_rounds(network.ids, rounds=8, seconds=1e-6)
     assert network.cluster.is_leader("n3")
 
 
-def test_what_a_spared_follower_lacks_outlives_the_leader(network: DelayedNetwork) -> None:
+def test_deferred_follower_gets_all_committed_entries_after_a_leader_crash(network: DelayedNetwork) -> None:
     network.call_until_one_is_spared()
     cluster = network.cluster
     answered = cluster.history("n1")

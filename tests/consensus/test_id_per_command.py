@@ -55,7 +55,7 @@ def results(node: Node, index: int, *operations: Operation) -> list[Any]:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_batches_give_the_results_and_tables_of_single_operations(seed: int) -> None:
+def test_batch_is_equivalent_to_its_single_operations(seed: int) -> None:
     random = Random(seed)
     batched, single = Node(lambda: [ClusterMachine(), BulkText()]), Node(lambda: [ClusterMachine(), Text()])
     assert results(batched, 2, ENABLE) == results(single, 2, ENABLE)
@@ -89,7 +89,7 @@ def test_ids_that_do_not_match_the_commands_are_skipped() -> None:
     assert results(node, 2, *(Operation("text", ids, 0, [b"x", b"y"]) for ids in (A + B + C, A + B[1:], b""))) == []
 
 
-def test_the_id_of_several_commands_gives_none_of_their_results() -> None:
+def test_reusing_a_multi_command_id_in_a_batch_gives_an_unknown_result() -> None:
     node = Node(lambda: [Text()])
     results(node, 2, Operation("text", A, 0, [b"x", b"y"]))
     assert results(node, 3, Operation("text", A + B, 0, [b"v", b"w"])) == [[UNKNOWN], [DONE, b"xyw"]]

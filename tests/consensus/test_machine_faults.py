@@ -101,14 +101,14 @@ def callers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Node, Wo
 
 
 @pytest.mark.parametrize("command", UNREADABLE_VALUES)
-def test_the_caller_learns_of_an_unreadable_result(callers: tuple[Node, Worker], command: str) -> None:
+def test_unreadable_result_raises_outcome_unknown(callers: tuple[Node, Worker], command: str) -> None:
     for caller in callers:  # The second one is a retry.
         assert_unreadable(caller, command)
     assert command in seen(callers[0])
 
 
 @pytest.mark.parametrize("command", UNREADABLE_VALUES)
-def test_an_unreadable_result_is_stored_as_released_nodes_do_and_spares_its_neighbours(command: str) -> None:
+def test_unreadable_result_keeps_the_storage_format_and_does_not_affect_other_results(command: str) -> None:
     node, ident = commands.Node(lambda: [Faulty()]), bytes(16)
     entry = (b"\0" + encode_entry(1, [encode_operation(Operation("faulty", ident, 0, ["a", command, "b"]))]), 2, 1)
     expected = [[DONE, "a"], [UNREADABLE], [DONE, "b"]]
@@ -132,7 +132,7 @@ def test_a_tick_is_undone_if_it_returns_what_cannot_be_packed(value: Any, is_kep
     assert (applier.tables("faulty").get("seen", b"ticked") is not None) == is_kept
 
 
-def test_items_of_any_depth_are_passed_over_and_damage_is_not() -> None:
+def test_unpack_items_skips_too_deep_items_and_rejects_corrupt_data() -> None:
     for depth in range(1020, 1030):
         items = unpack_items(b"\x93\x01" + b"\x91" * depth + b"\x00\x02", None)
         assert len(items) == 3
@@ -145,7 +145,9 @@ def test_items_of_any_depth_are_passed_over_and_damage_is_not() -> None:
 
 
 @pytest.mark.parametrize("command", [*UNREADABLE_VALUES.values(), nested(510)], ids=[*UNREADABLE_VALUES, "deep"])
-def test_an_unreadable_command_is_rejected_alone(callers: tuple[Node, Worker], command: Value) -> None:
+def test_unreadable_command_is_rejected_without_affecting_its_batch(
+    callers: tuple[Node, Worker], command: Value
+) -> None:
     async def together(caller: Node | Worker) -> list[Any]:
         calls = [caller.apropose("faulty", each, deadline=SECONDS) for each in ("a", command, "b")]
         return await asyncio.gather(*calls, return_exceptions=True)
@@ -157,7 +159,7 @@ def test_an_unreadable_command_is_rejected_alone(callers: tuple[Node, Worker], c
 
 
 @pytest.mark.parametrize("error", ERRORS)
-def test_an_exception_fails_its_call_alone(tmp_path: Path, error: str) -> None:
+def test_state_machine_exception_fails_only_its_own_call(tmp_path: Path, error: str) -> None:
     with Node.open(init_directory(tmp_path / "n"), machines=[Faulty()]) as node:
         with pytest.raises(Rejected, match=f"the state machine failed: {error}"):
             node.propose("faulty", error, deadline=SECONDS)
@@ -165,7 +167,7 @@ def test_an_exception_fails_its_call_alone(tmp_path: Path, error: str) -> None:
         assert seen(node) == {f"tick {error}"}
 
 
-def test_an_exit_in_a_callback_a_listener_or_a_query_stops_no_node(callers: tuple[Node, Worker]) -> None:
+def test_system_exit_in_a_callback_listener_or_query_does_not_stop_the_node(callers: tuple[Node, Worker]) -> None:
     node = callers[0]
     called: SimpleQueue[None] = SimpleQueue()
 
@@ -205,7 +207,7 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("source", ["node0", "killed", "backup"])
-def test_what_holds_such_results_is_recovered_restored_and_opened(stored: Path, tmp_path: Path, source: str) -> None:
+def test_data_with_unreadable_results_can_be_recovered_and_restored(stored: Path, tmp_path: Path, source: str) -> None:
     path = tmp_path / "n"
     if source == "backup":
         listen = ("127.0.0.1", free_ports(1)[0])
@@ -218,7 +220,7 @@ def test_what_holds_such_results_is_recovered_restored_and_opened(stored: Path, 
         assert_unreadable(node, "tuple key")
 
 
-def test_ctrl_c_ends_a_recovery_and_is_no_result(stored: Path, tmp_path: Path) -> None:
+def test_keyboard_interrupt_during_apply_aborts_recovery(stored: Path, tmp_path: Path) -> None:
     class Interrupted(Faulty):
         def apply(self, command: Value, tables: Tables, time: int) -> Value:
             if command == "tuple key":
@@ -235,7 +237,9 @@ def test_ctrl_c_ends_a_recovery_and_is_no_result(stored: Path, tmp_path: Path) -
 
 
 @pytest.mark.parametrize("error", [MemoryError(), StorageFailed("a damaged page"), StorageFull("no space")], ids=repr)
-def test_a_fault_of_the_host_stops_the_node_by_name_and_loses_nothing(tmp_path: Path, error: Exception) -> None:
+def test_memory_or_storage_error_stops_the_node_and_the_command_is_applied_after_restart(
+    tmp_path: Path, error: Exception
+) -> None:
     class Stopping(Faulty):
         def apply(self, command: Value, tables: Tables, time: int) -> Value:
             raise error

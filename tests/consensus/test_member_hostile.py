@@ -164,7 +164,7 @@ INVALID: dict[str, Forgery] = {
 
 
 @pytest.mark.parametrize("name", INVALID)
-def test_nonsense_ends_its_link_and_changes_nothing(
+def test_invalid_message_closes_the_connection_and_leaves_the_cluster_healthy(
     attacked: AttackedCluster, name: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "raftcluster")
@@ -207,7 +207,7 @@ HARMLESS: dict[str, Forgery] = {
 
 
 @pytest.mark.parametrize("name", HARMLESS)
-def test_what_only_others_may_say_has_no_effect(attacked: AttackedCluster, name: str) -> None:
+def test_unsolicited_or_stale_message_has_no_effect(attacked: AttackedCluster, name: str) -> None:
     term = attacked.term()
     for node in attacked.nodes:
         with attacked.linked(node) as attacker:
@@ -233,7 +233,7 @@ def test_replays_of_the_leaders_own_messages_change_nothing(attacked: AttackedCl
     assert attacked.term() == term
 
 
-def test_a_term_that_is_claimed_is_believed_and_the_cluster_goes_on(attacked: AttackedCluster) -> None:
+def test_cluster_adopts_a_forged_higher_term_and_keeps_working(attacked: AttackedCluster) -> None:
     term = attacked.term()
     with attacked.linked(attacked.leader) as attacker:
         attacker.send({"type": "term", "term": term + TERM_LEAP})
@@ -255,7 +255,7 @@ FLOODS: dict[str, bytes] = {
 
 
 @pytest.mark.parametrize("name", FLOODS)
-def test_a_flood_leaves_others_their_turn_and_memory_flat(attacked: AttackedCluster, name: str) -> None:
+def test_message_flood_neither_starves_writes_nor_exhausts_memory(attacked: AttackedCluster, name: str) -> None:
     """While the enemy sends as fast as it can, changes are taken at both nodes, and nobody is deposed. Without a bound
     for messages a turn took in 200,000 of them: seconds in which the node did nothing else, and 80 MB."""
     term, process = attacked.term(), psutil.Process()

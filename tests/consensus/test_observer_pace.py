@@ -52,7 +52,7 @@ def test_observers_get_a_commit_a_moment_after_the_voters(cluster: GuardedCluste
     assert lagging(cluster) == []
 
 
-def test_many_entries_do_not_wait_for_that_moment(cluster: GuardedCluster) -> None:
+def test_observer_lag_is_bounded_in_entries(cluster: GuardedCluster) -> None:
     for _ in range(3 * OBSERVER_ENTRIES):
         commit(cluster, "n1")
         assert cluster.nodes["n1"].engine.applied - cluster.nodes["o1"].engine.applied <= OBSERVER_ENTRIES
@@ -78,7 +78,7 @@ def test_a_member_that_still_votes_is_served_as_a_voter(cluster: GuardedCluster)
     assert not cluster.nodes["n1"].engine.is_observer("n2")
 
 
-def test_a_round_that_is_due_lets_the_callers_of_a_commit_be_answered_first() -> None:
+def test_replication_to_observers_is_briefly_postponed_after_a_commit() -> None:
     pace = ObserverPace()
     assert pace.take_due({"o1"}, 0.0, last_index=1, commit_index=1) == {"o1"}
     assert not pace.take_due({"o1"}, OBSERVER_SECONDS, last_index=2, commit_index=2)

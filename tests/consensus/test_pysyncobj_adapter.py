@@ -60,13 +60,13 @@ def test_another_version_is_refused_unless_it_is_allowed(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("text", ["from .journal import other", "from .missing import anything"])
-def test_an_engine_that_cannot_be_loaded_is_named_with_the_remedy(tmp_path, text):
+def test_engine_import_failure_prints_the_install_command(tmp_path, text):
     other_engine(tmp_path, "syncobj.py", text)
     assert "pip install pysyncobj==0.3.17" in run("from raftcluster import Node", tmp_path).stderr.splitlines()[-1]
 
 
 @pytest.mark.slow
-def test_a_node_imports_nothing_of_the_package_and_leaves_pickle_alone(tmp_path):
+def test_node_neither_imports_pysyncobj_nor_patches_pickle(tmp_path):
     before = "import pickle, sys; dispatch = dict(pickle._Unpickler.dispatch)"
     after = (
         "assert pickle._Unpickler.dispatch == dispatch and not [m for m in sys.modules if m.startswith('pysyncobj')]"
@@ -93,7 +93,7 @@ def test_the_published_module_is_untouched() -> None:
     assert published.Serializer.__name__ == "Serializer"
 
 
-def test_the_copy_does_not_pickle() -> None:
+def test_private_engine_copy_refuses_to_pickle() -> None:
     with pytest.raises(AssertionError, match="pickle"):
         pysyncobj_adapter._engine.pickle.loads(b"")
     with pytest.raises(AssertionError, match="pickle"):
@@ -113,7 +113,7 @@ def test_the_engine_uses_the_monotonic_clock() -> None:
     subprocess.run([sys.executable, "-c", check], check=True, cwd=ROOT)
 
 
-def test_voters_follow_from_the_changes() -> None:
+def test_voter_changes_round_trip_and_produce_the_voter_set() -> None:
     changes = [VoterChange("add", "b"), VoterChange("add", "c"), VoterChange("rem", "a")]
     assert voter_set.fold({"a"}, changes) == {"b", "c"}
     for change in changes:

@@ -69,7 +69,7 @@ def test_a_restarted_voter_confirms_a_probe_that_arrives_before_it_knows_the_lea
     assert outcome == ["read"]
 
 
-def test_a_voter_that_missed_the_election_confirms_a_probe_that_arrives_first() -> None:
+def test_voter_that_missed_the_election_confirms_a_read() -> None:
     cluster = GuardedCluster(["n1", "n2", "n3"])
     cluster.crash("n3")
     cluster.elect("n1", ["n2"])
@@ -92,7 +92,7 @@ def test_a_probe_of_an_earlier_term_is_never_confirmed() -> None:
     assert "read_ack" not in [message["type"] for message in cluster.queues["n3", "n1"] + cluster.queues["n3", "n2"]]
 
 
-def test_a_voter_that_missed_its_leader_being_elected_again_confirms_a_probe_that_arrives_first() -> None:
+def test_voter_that_missed_a_reelection_confirms_a_read() -> None:
     cluster = GuardedCluster(["n1", "n2", "n3"])
     cluster.elect("n1", ["n2", "n3"])
     cluster.run_rounds(["n1", "n2", "n3"], rounds=8)

@@ -15,11 +15,11 @@ from raftcluster.consensus.receipts import Evidence
         pytest.param({"mx2": 120}, True, id="rolled back to before their first link"),
     ],
 )
-def test_a_member_that_has_gone_on_still_shows_how_far_it_went_back(receipt, has_lost_entries):
+def test_receipt_reveals_lost_entries_even_after_the_member_has_advanced(receipt, has_lost_entries):
     on_mx3 = Evidence({"mx1": {"mx2": 77, "mx3": 86}, "mx3": {"mx1": 62, "mx2": 62}})
     assert on_mx3.has_lost_entries_of("mx3", "mx1", receipt) == has_lost_entries
 
 
-def test_a_member_that_was_only_cut_off_has_lost_nothing():
+def test_partitioned_member_is_not_reported_as_having_lost_entries():
     on_mx3 = Evidence({"mx1": {"mx2": 40, "mx3": 40}, "mx3": {"mx1": 40, "mx2": 62}})
     assert not on_mx3.has_lost_entries_of("mx3", "mx1", {"mx2": 120, "mx3": 40})

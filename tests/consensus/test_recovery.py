@@ -19,7 +19,7 @@ def test_a_log_that_holds_the_checkpoint_is_kept() -> None:
 
 
 @pytest.mark.parametrize("entries", [[], ENTRIES[:2], [*ENTRIES[:2], (b"\x00x", 3, 1)]])
-def test_any_other_log_is_replaced_by_the_checkpoints(entries: list[Entry]) -> None:
+def test_log_without_the_checkpoint_entry_is_replaced(entries: list[Entry]) -> None:
     found = recover(LogImage(entries, 2, "n2", 2), ANCHOR)
     assert (found.entries, found.commit, found.vote) == (ANCHOR.entries(), 3, "n2")
 
@@ -28,7 +28,7 @@ def test_a_commit_index_above_the_log_is_clamped() -> None:
     assert recover(LogImage(ENTRIES, 2, None, 99), None).commit == 4
 
 
-def test_the_term_is_at_least_the_checkpoints() -> None:
+def test_term_is_raised_to_the_checkpoint_term() -> None:
     found = recover(LogImage(ENTRIES[:1], 1, "n3", 1), ANCHOR)
     assert (found.term, found.vote) == (2, None)
 

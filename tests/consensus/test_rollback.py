@@ -73,7 +73,7 @@ def assert_stops(cluster, number, *, may_refer=False):
 
 
 @pytest.mark.parametrize("parts", [(), ("log", "tables")], ids=["directory", "stores"])
-def test_a_rolled_back_member_stops_and_is_named_until_it_is_removed(tmp_path, parts, monkeypatch):
+def test_rolled_back_member_stops_and_raises_an_alarm_until_removed(tmp_path, parts, monkeypatch):
     with Cluster(tmp_path, 3) as cluster:
         copy_directories(cluster, 2)
         change(cluster, 1, 3)
@@ -94,7 +94,7 @@ def test_a_rolled_back_member_stops_and_is_named_until_it_is_removed(tmp_path, p
 
 
 @pytest.mark.parametrize(("lost", "since"), [(5, 1), (1, 8)])
-def test_a_rolled_back_majority_stops_when_the_third_returns_and_both_histories_can_be_recovered(tmp_path, lost, since):
+def test_rolled_back_majority_stops_and_both_histories_are_recoverable(tmp_path, lost, since):
     with Cluster(tmp_path, 3) as cluster:
         copy_directories(cluster, 1, 2)
         change(cluster, "before", lost)
@@ -137,9 +137,7 @@ def withhold_commits_and_receipts(node):
     dispatcher.deliver = deliver_entries
 
 
-def test_the_table_comparer_stops_a_node_that_keeps_a_change_which_a_rolled_back_majority_has_lost(
-    tmp_path, monkeypatch
-):
+def test_table_comparison_excludes_a_node_that_diverges_from_a_rolled_back_majority(tmp_path, monkeypatch):
     """The majority uses a term twice, so Raft takes the third node's entry for the one that has replaced it."""
     with Cluster(tmp_path, 3) as cluster:
         leader = cluster.leader()
@@ -175,7 +173,7 @@ def test_the_table_comparer_stops_a_node_that_keeps_a_change_which_a_rolled_back
         assert node.config.get("a/lost") == 1
 
 
-def test_a_damaged_file_of_receipts_is_named(tmp_path):
+def test_corrupt_receipts_file_fails_startup_with_its_name(tmp_path):
     with Cluster(tmp_path, 1) as cluster:
         cluster.stop(0)
         (cluster.path(0) / "receipts.json").write_text('{"receipts": 1}')

@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 ENTRIES = 600  # more than twice `LOG_KEEP_ENTRIES`
 
 
-def test_a_node_that_slept_catches_up_from_a_snapshot(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_lagging_node_catches_up_from_a_snapshot(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     with Cluster(tmp_path, 3, bounds=Bounds(checkpoint_keys=100, absent_seconds=0)) as cluster:
         sleeper = next(number for number in cluster.nodes if number != cluster.leader())
         last = cluster.nodes[sleeper].status()["last_index"]
@@ -71,7 +71,7 @@ def write(cluster: Cluster, count: int, value: str = "") -> None:
     eventually(has_checkpoint)
 
 
-def test_a_leader_that_reboots_needs_no_copy(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_restarted_leader_catches_up_without_a_snapshot(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "raftcluster.node")
     with Cluster(tmp_path, 3, bounds=Bounds(checkpoint_keys=10, keep_entries=2)) as cluster:
         write(cluster, 1)
@@ -90,7 +90,7 @@ def test_a_leader_that_reboots_needs_no_copy(tmp_path: Path, caplog: pytest.LogC
     assert "rows as of entry" not in caplog.text
 
 
-def test_a_slow_copy_is_shown_and_waited_for_by_no_check_and_an_alarm_says_when_it_is_outrun(
+def test_slow_transfer_shows_progress_and_raises_an_alarm_when_the_log_outruns_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     line_is_free = threading.Event()

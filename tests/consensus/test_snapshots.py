@@ -77,7 +77,7 @@ ROWS = {
 
 
 @pytest.mark.parametrize("name", ROWS)
-def test_rows_of_every_size_travel(stores: list[LmdbTableStore], tmp_path: Path, name: str) -> None:
+def test_snapshot_transfers_large_rows_intact(stores: list[LmdbTableStore], tmp_path: Path, name: str) -> None:
     source, target = stores
     fill(source, 9, {b"%04d" % number: b"x" * size for number, size in enumerate(ROWS[name])})
     pipe = Pipe()
@@ -106,7 +106,7 @@ HOSTILE: dict[str, list[Any]] = {
 
 
 @pytest.mark.parametrize("name", HOSTILE)
-def test_whatever_comes_the_fetch_ends_and_nothing_has_changed(
+def test_malformed_stream_fails_the_fetch_and_leaves_the_store_unchanged(
     stores: list[LmdbTableStore], tmp_path: Path, name: str
 ) -> None:
     target = stores[1]
@@ -123,9 +123,7 @@ def test_whatever_comes_the_fetch_ends_and_nothing_has_changed(
     assert not (tmp_path / "spool").exists()
 
 
-def test_without_threads_no_snapshot_is_fetched_and_the_failure_is_reported(
-    stores: list[LmdbTableStore], tmp_path: Path
-) -> None:
+def test_fetch_reports_failure_when_no_thread_can_be_started(stores: list[LmdbTableStore], tmp_path: Path) -> None:
     """It begins on the tick thread: what was raised there stopped the node for good."""
     posted: list[Callable[[], None]] = []
     done: list[bool] = []
@@ -163,7 +161,7 @@ def endless_fetch_error(
     return log.messages[-1]
 
 
-def test_a_member_that_feeds_bytes_for_ever_meets_a_bound(
+def test_endless_stream_is_aborted_at_the_size_limit(
     stores: list[LmdbTableStore], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(limits, "SNAPSHOT_BYTES", 3 * limits.MIB)
@@ -193,7 +191,9 @@ class SlowPipe(Pipe):
         return self.carry(super().receive(timeout))
 
 
-def test_a_slow_copy_goes_on_and_both_ends_know_the_time_left(stores: list[LmdbTableStore], tmp_path: Path) -> None:
+def test_slow_transfer_completes_and_both_ends_estimate_the_time_left(
+    stores: list[LmdbTableStore], tmp_path: Path
+) -> None:
     source, target = stores
     fill(source, 7, {b"%016d" % number: bytes(100 + number % 40) for number in range(20_000)})
     pipe = SlowPipe()
@@ -213,7 +213,7 @@ def test_a_slow_copy_goes_on_and_both_ends_know_the_time_left(stores: list[LmdbT
     assert hashes(target) == hashes(source)
 
 
-def test_a_copy_ends_when_the_log_has_lost_what_follows_it(stores: list[LmdbTableStore]) -> None:
+def test_transfer_aborts_when_the_log_is_compacted_past_the_snapshot(stores: list[LmdbTableStore]) -> None:
     """LMDB cannot reuse the pages that an open transaction reads, so the tables grow while a copy lasts."""
     fill(stores[0], 7, {bytes([n]): bytes(config_limits.CONFIG_INLINE_BYTES) for n in range(200)})
     pipe = Pipe()
@@ -222,14 +222,14 @@ def test_a_copy_ends_when_the_log_has_lost_what_follows_it(stores: list[LmdbTabl
     assert pipe.queue.qsize() == 8
 
 
-def test_a_snapshot_never_takes_the_last_of_the_disk(
+def test_fetch_does_not_use_the_reserved_disk_space(
     stores: list[LmdbTableStore], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(limits, "DISK_RESERVE_BYTES", 2**60)
     assert "StorageFull" in endless_fetch_error(b"x", tmp_path, stores[1], caplog)
 
 
-def test_the_receiver_learns_why_the_senders_store_has_ended_the_read(
+def test_full_disk_on_the_sender_is_reported_to_the_receiver(
     stores: list[LmdbTableStore], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, target = stores
@@ -276,7 +276,7 @@ BLOCKS: dict[str, bytes] = {
 
 
 @pytest.mark.parametrize("name", BLOCKS)
-def test_blocks_that_hold_no_rows_change_nothing(stores: list[LmdbTableStore], tmp_path: Path, name: str) -> None:
+def test_malformed_block_leaves_the_store_unchanged(stores: list[LmdbTableStore], tmp_path: Path, name: str) -> None:
     target = stores[1]
     fill(target, 3, {b"key": b"value"})
     before, done = hashes(target), list[bool]()
@@ -286,7 +286,7 @@ def test_blocks_that_hold_no_rows_change_nothing(stores: list[LmdbTableStore], t
     assert target.health == "ok"
 
 
-def test_what_a_block_claims_to_be_costs_no_memory() -> None:
+def test_malformed_block_is_rejected_with_bounded_memory() -> None:
     tracemalloc.start()
     try:
         with pytest.raises(FrameError):
@@ -359,7 +359,7 @@ class Receiver:
         return False
 
 
-def test_a_full_node_asks_for_no_snapshot_and_says_so_once_a_minute(
+def test_node_with_a_full_disk_skips_fetches_and_logs_once_a_minute(
     stores: list[LmdbTableStore], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     receiver = Receiver(stores, tmp_path, monkeypatch)
@@ -376,7 +376,7 @@ def test_a_full_node_asks_for_no_snapshot_and_says_so_once_a_minute(
 
 @pytest.mark.parametrize("is_room_made", [True, False])
 @pytest.mark.parametrize("step", ["receive", "install"])
-def test_a_snapshot_that_has_not_fitted_waits_for_more_room_or_for_a_long_time(
+def test_fetch_that_ran_out_of_space_is_retried_after_space_is_freed_or_a_timeout(
     stores: list[LmdbTableStore], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str, is_room_made: bool
 ) -> None:
     def refuse(*arguments: object) -> None:

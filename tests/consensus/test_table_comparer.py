@@ -44,7 +44,7 @@ def test_a_node_with_an_altered_row_is_excluded_from_an_idle_cluster_and_rejoins
         assert not any(alarm(node, name) for node in cluster.nodes.values() for name in ("diverged", "tables-differ"))
 
 
-def test_under_load_equal_nodes_stay_and_a_leader_that_applies_differently_is_excluded(tmp_path):
+def test_load_causes_no_false_alarm_and_a_diverging_leader_is_excluded(tmp_path):
     with Cluster(tmp_path, 3, lambda: [NondeterministicMachine()], timing=OFTEN) as cluster:
         with load(list(cluster.nodes.values()), seed=1):
             compare(cluster, 15)

@@ -61,7 +61,9 @@ def test_one_wrong_clock_never_takes_the_time_ahead(
 
 
 @given(days_off=ABSENCES, error=st.sampled_from([0, 4, 365]), is_set_right=st.booleans())
-def test_a_second_host_makes_up_for_the_absence(days_off: int, error: int, is_set_right: bool) -> None:
+def test_cluster_time_catches_up_after_downtime_once_a_second_host_runs(
+    days_off: int, error: int, is_set_right: bool
+) -> None:
     cluster = RestartedCluster(1, days_off)
     cluster.errors[0] = error
     first = cluster.stamp(running=1)
@@ -71,7 +73,7 @@ def test_a_second_host_makes_up_for_the_absence(days_off: int, error: int, is_se
     assert cluster.stamp(running=2) == cluster.true
 
 
-def test_a_running_cluster_does_not_jump_even_with_all_clocks() -> None:
+def test_running_cluster_ignores_a_jump_of_all_wall_clocks() -> None:
     cluster = RestartedCluster(2, days_off=40)
     cluster.stamp(running=2)
     cluster.errors = {0: 40, 1: 40}

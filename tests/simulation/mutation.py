@@ -87,7 +87,7 @@ def from_hazard_test(test: Callable[[str, Callable[..., GuardedCluster]], None])
     return fails
 
 
-def acknowledgement_of_an_old_term(disabled: list[str]) -> bool:
+def ack_from_an_old_term(disabled: list[str]) -> bool:
     """n2's acknowledgements of term 1 arrive when n1 leads again, in term 3, and has written as far once more."""
     cluster = GuardedCluster(FIVE, disabled=disabled)
     cluster.elect("n1", ["n2", "n3"])
@@ -136,7 +136,7 @@ def leader_heard_by_all_but_one(disabled: list[str]) -> bool:
     return cluster.term("n2") > term
 
 
-def followers_that_ask_at_once(disabled: list[str]) -> bool:
+def simultaneous_pre_votes(disabled: list[str]) -> bool:
     """The leader is gone, and the pre-votes of n2 and n3 cross: one of them must win the next term."""
     cluster = GuardedCluster(THREE, disabled=disabled)
     cluster.elect("n1", ["n2"])
@@ -147,7 +147,7 @@ def followers_that_ask_at_once(disabled: list[str]) -> bool:
     return not (cluster.is_leader("n2") or cluster.is_leader("n3"))
 
 
-def node_that_was_isolated(disabled: list[str]) -> bool:
+def isolated_node_rejoins(disabled: list[str]) -> bool:
     """n3 hears nobody for ten seconds, and is back: the term must not have risen for that."""
     cluster = GuardedCluster(THREE, disabled=disabled)
     cluster.elect("n1", ["n2"])
@@ -209,7 +209,7 @@ def voter_that_is_far_behind(disabled: list[str]) -> bool:
     return cluster.add_voter("n1", "n4")
 
 
-def removal_that_only_the_removed_one_holds(disabled: list[str]) -> bool:
+def removal_stored_only_on_the_removed_node(disabled: list[str]) -> bool:
     """n1 removes n2 and loses power before the entry is on its disk: the two need each other to go on."""
     cluster = GuardedCluster(["n1", "n2"], disabled=disabled)
     cluster.elect("n1", ["n2"])
@@ -229,7 +229,7 @@ def stall_log_writes(cluster: GuardedCluster, node: str) -> None:
     cluster.logs[node]._auto = False
 
 
-def acknowledged_before_it_was_durable_here(disabled: list[str]) -> bool:
+def acks_before_the_leader_has_synced(disabled: list[str]) -> bool:
     """The leader's disk is the slowest: all have acknowledged when its own ticket is done. It must not take one more
     round trip, and, should the links be gone, not for ever."""
     cluster = GuardedCluster(THREE, disabled=disabled)
@@ -248,7 +248,7 @@ def acknowledged_before_it_was_durable_here(disabled: list[str]) -> bool:
     return command not in cluster.acknowledged
 
 
-def slow_follower_says_nothing(disabled: list[str]) -> bool:
+def heartbeats_to_a_follower_with_a_slow_disk(disabled: list[str]) -> bool:
     """A follower whose disk is slow must still answer, or a healthy leader steps down for want of answers."""
     cluster = GuardedCluster(THREE, disabled=disabled)
     cluster.elect("n1", ["n2"])
@@ -266,7 +266,7 @@ def slow_follower_says_nothing(disabled: list[str]) -> bool:
     return answers == 0
 
 
-def knowledge_of_an_older_term(disabled: list[str]) -> bool:
+def cluster_time_from_an_older_term(disabled: list[str]) -> bool:
     """A leader that has restarted asks a majority for the time; they know it from a term before its last entry's."""
     boot = [1_000.0]
     clock = ClusterTime(lambda: boot[0], lambda: 9_000.0, disabled)
@@ -313,7 +313,7 @@ def catch_up_over_a_slow_link(disabled: list[str]) -> tuple[int, int]:
     return 100, sent
 
 
-def everything_is_sent_again_and_again(disabled: list[str]) -> bool:
+def repeated_resends_after_rejections(disabled: list[str]) -> bool:
     """Each append that is under way is refused, and each refusal has all of it sent once more."""
     return catch_up_over_a_slow_link(disabled)[1] > 60
 
@@ -324,22 +324,22 @@ def divergent_tail_is_found_one_by_one(disabled: list[str]) -> bool:
 
 
 SCHEDULES: Final[dict[str, Schedule]] = {
-    "ack_term": acknowledgement_of_an_old_term,
-    "barrier": everything_is_sent_again_and_again,
+    "ack_term": ack_from_an_old_term,
+    "barrier": repeated_resends_after_rejections,
     "reset_hint": divergent_tail_is_found_one_by_one,
-    "snapshot_clamp": from_hazard_test(test_hazards.test_a_snapshot_that_did_not_arrive_is_not_acknowledged),
-    "vote_check": from_hazard_test(test_hazards.test_votes_count_once_and_only_of_voters),
+    "snapshot_clamp": from_hazard_test(test_hazards.test_incomplete_snapshot_is_not_acknowledged),
+    "vote_check": from_hazard_test(test_hazards.test_duplicate_and_non_voter_votes_are_ignored),
     "tell_term": from_hazard_test(test_hazards.test_a_deposed_leader_learns_the_new_term),
-    "pre_vote": node_that_was_isolated,
+    "pre_vote": isolated_node_rejoins,
     "sticky": leader_heard_by_all_but_one,
-    "tie_break": followers_that_ask_at_once,
-    "one_change": from_hazard_test(test_hazards.test_one_change_of_the_voters_at_a_time),
+    "tie_break": simultaneous_pre_votes,
+    "one_change": from_hazard_test(test_hazards.test_concurrent_membership_changes_cannot_create_two_majorities),
     "no_op_first": removal_before_an_entry_of_the_term,
     "caught_up": voter_that_is_far_behind,
-    "withhold": removal_that_only_the_removed_one_holds,
-    "late_ack": acknowledged_before_it_was_durable_here,
-    "time_floor": knowledge_of_an_older_term,
-    "ack_copy": slow_follower_says_nothing,
+    "withhold": removal_stored_only_on_the_removed_node,
+    "late_ack": acks_before_the_leader_has_synced,
+    "time_floor": cluster_time_from_an_older_term,
+    "ack_copy": heartbeats_to_a_follower_with_a_slow_disk,
 }
 """guard -> a schedule that goes wrong without it."""
 

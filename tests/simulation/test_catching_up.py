@@ -41,7 +41,7 @@ def without_n3(*, is_released=False, **bounds):
 
 @pytest.mark.parametrize("is_released", [False, True])
 @pytest.mark.parametrize(("leader", "voter"), [TWO, TWO[::-1]])
-def test_whichever_voter_leads_has_what_a_returning_member_lacks(leader, voter, is_released):
+def test_returning_member_catches_up_from_the_log_of_any_leader(leader, voter, is_released):
     cluster = without_n3(is_released=is_released)
     cluster.nodes["n1"].leadership.transfer(leader)
     cluster.run_rounds(TWO)
@@ -52,7 +52,7 @@ def test_whichever_voter_leads_has_what_a_returning_member_lacks(leader, voter, 
     assert cluster.history("n3") == cluster.history(voter)
 
 
-def test_the_log_stays_within_its_bound_and_is_given_up_when_it_is_of_no_use():
+def test_retained_log_stays_within_its_size_limit_and_is_compacted_after_a_timeout():
     cluster = without_n3(hold_bytes=4_000)
     leader = cluster.nodes["n1"]
     assert 3_500 < leader.journal.bytes + ENTRY_OVERHEAD_BYTES * len(leader.journal) <= 4_000
@@ -63,7 +63,7 @@ def test_the_log_stays_within_its_bound_and_is_given_up_when_it_is_of_no_use():
 
 
 @pytest.mark.parametrize("cause", ["removed", "long gone", "this node is an observer"])
-def test_nothing_is_kept_that_no_member_will_ask_for(cause):
+def test_log_is_compacted_when_no_member_will_request_it(cause):
     cluster = without_n3()
     node = cluster.nodes["n2"]
     assert len(node.journal) > 30
@@ -79,7 +79,7 @@ def test_nothing_is_kept_that_no_member_will_ask_for(cause):
 
 
 @pytest.mark.parametrize("is_released", [False, True])
-def test_a_member_is_sent_no_entries_beside_its_copy_and_needs_no_second_one(is_released):
+def test_member_gets_no_entries_during_a_snapshot_transfer_and_needs_only_one_snapshot(is_released):
     cluster = without_n3(is_released=is_released, absent_seconds=0)
     cluster.connect("n1", "n3")
     cluster.run_rounds(THREE)
@@ -98,7 +98,7 @@ def test_a_member_is_sent_no_entries_beside_its_copy_and_needs_no_second_one(is_
     assert cluster.history("n3") == cluster.history("n1")
 
 
-def test_a_returning_member_is_sent_the_log_only_as_it_acknowledges_it(monkeypatch):
+def test_unacknowledged_entries_sent_to_a_returning_member_are_limited(monkeypatch):
     monkeypatch.setattr(limits, "APPEND_ENTRIES", 2)
     monkeypatch.setattr(limits, "CATCH_UP_ENTRIES", 8)
     cluster = without_n3()
@@ -110,7 +110,7 @@ def test_a_returning_member_is_sent_the_log_only_as_it_acknowledges_it(monkeypat
     assert cluster.history("n3") == cluster.history("n1")
 
 
-def test_a_returning_member_looks_at_its_links_while_it_applies_what_it_has_missed(monkeypatch):
+def test_catch_up_applies_a_limited_number_of_bytes_per_step(monkeypatch):
     cluster = without_n3()
     monkeypatch.setattr(limits, "CATCH_UP_STEP_BYTES", 300)
     returning = cluster.nodes["n3"]
@@ -125,7 +125,7 @@ def test_a_returning_member_looks_at_its_links_while_it_applies_what_it_has_miss
     assert cluster.history("n3") == cluster.history("n1")
 
 
-def test_a_returning_member_looks_at_its_links_between_entries_that_wait_for_its_disk():
+def test_catch_up_step_ends_at_its_time_limit_when_applying_is_slow():
     cluster = without_n3()
     returning = cluster.nodes["n3"]
     cluster.connect("n1", "n3")
@@ -145,13 +145,13 @@ def test_a_returning_member_looks_at_its_links_between_entries_that_wait_for_its
 
 @pytest.mark.slow
 @pytest.mark.parametrize("profile", ["static", "snapshot", "adversarial", "membership_snapshot", "full_disk"])
-def test_every_promise_holds_when_followers_are_paused_all_the_time(profile, monkeypatch):
+def test_invariants_hold_with_a_tiny_replication_window(profile, monkeypatch):
     monkeypatch.setattr(limits, "APPEND_ENTRIES", 2)
     monkeypatch.setattr(limits, "CATCH_UP_ENTRIES", 4)
     assert simulate(profile, 1).violations == []
 
 
 @pytest.mark.slow
-def test_the_simulation_finds_a_log_that_is_not_kept(monkeypatch):
+def test_simulation_detects_missing_log_retention(monkeypatch):
     monkeypatch.setattr(Retention, "set_members", lambda retention, members: None)
     assert "of steady load" in simulate("slow_copy", 0).violations[0]

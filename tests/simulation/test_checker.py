@@ -20,7 +20,7 @@ from tests.simulation.simulation import Simulation, simulate
 KEY = bytes(16)
 
 
-def test_a_read_that_no_majority_has_confirmed_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_checker_detects_a_read_without_quorum_confirmation(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Queries, "_confirmed", lambda queries: queries._last_probe)
     for seed in range(30):
         often = replace(options_of("static", seed), faults=("cut off the leader",), operations_per_second=40.0)
@@ -42,13 +42,13 @@ def history_alone(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("history_alone")
-def test_the_history_of_the_objects_alone_shows_a_missing_guard() -> None:
+def test_linearizability_check_detects_acknowledgements_of_unsynced_entries() -> None:
     assert simulate("objects", 520).violations == []
     assert "none of these can follow" in simulate("objects", 520, ["ack_gate"]).violations[0]
 
 
 @pytest.mark.slow
-def test_a_delay_may_end_early_only_by_the_step_of_cluster_time_after_a_power_cut(
+def test_queue_delay_check_allows_for_a_clock_step_after_a_power_cut(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     assert simulate("objects", 224).violations == []
@@ -78,7 +78,7 @@ DEFECTS = {
 @pytest.mark.slow
 @pytest.mark.usefixtures("history_alone")
 @pytest.mark.parametrize("defect", DEFECTS)
-def test_the_history_of_the_objects_alone_shows_a_defect(defect: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_linearizability_check_detects_an_injected_defect(defect: str, monkeypatch: pytest.MonkeyPatch) -> None:
     owner, name, replacement, seed, words = DEFECTS[defect]
     monkeypatch.setattr(owner, name, replacement)
     options = replace(options_of("objects", seed), healed=8.0)
@@ -97,7 +97,7 @@ def greylist_violations(*checks: tuple[int, bool, int]) -> list[str]:
     return violations
 
 
-def test_a_triplet_that_waits_and_passes_is_well() -> None:
+def test_greylist_checker_accepts_a_pass_after_the_delay() -> None:
     assert (
         greylist_violations(
             (1_000, False, 1_000), (100_000, False, 1_000), (181_000, True, 1_000), (182_000, True, 1_000)

@@ -13,14 +13,14 @@ from tests.simulation.counting import CountingRun
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
-def test_counters_are_equal_to_the_distinct_events(seed: int) -> None:
+def test_each_event_is_counted_once_despite_leader_crashes(seed: int) -> None:
     found = CountingRun(10, seed).run()
     assert (found.kills, found.wrong) == (10, [])
     assert found.counted == found.events > 100
     assert found.asked > found.events
 
 
-def test_a_cluster_that_forgets_its_results_counts_too_much(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_counting_run_fails_when_deduplication_is_disabled(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Ring, "get", lambda self, ident: None)
     counting = CountingRun(3, 1)
     try:

@@ -107,20 +107,20 @@ def elections_of_two_far_voters(**options):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_slight_loss_deposes_no_far_leader(seed):
+def test_light_packet_loss_causes_no_election_on_a_high_latency_link(seed):
     elections, longest_check = elections_of_two_far_voters(seed=seed)
     assert elections == 0
     assert longest_check < limits.CALL_SECONDS
 
 
 @pytest.mark.slow
-def test_slight_loss_deposes_a_far_leader_that_has_the_time_outs_of_a_lan():
+def test_light_packet_loss_causes_elections_with_lan_timeouts():
     elections, _ = elections_of_two_far_voters(is_measured=False)
     assert elections > 0
 
 
 @pytest.mark.slow
-def test_a_check_waits_for_no_earlier_entry():
+def test_requests_are_pipelined_over_high_latency_links():
     run = DistantRun(FAR / 2, FAR / 2, FAR / 2)
     run.load(["n1", "n2"], rate=20, seconds=5)
     assert median(run.seconds["n1"]) < 1.2 * FAR
@@ -137,7 +137,7 @@ def test_a_far_voter_gets_few_appends_and_its_callers_wait_one_round_trip():
     assert median(run.seconds["n3"]) < 1.2 * FAR
 
 
-def test_a_far_voter_stands_in_for_a_near_one_that_freezes():
+def test_distant_voter_keeps_the_quorum_when_a_near_voter_freezes():
     run = DistantRun(0, 0, FAR)
     run.processes["n2"].paused_until = run.scheduler.time + 100
     run.load(["n1", "n3"], rate=10, seconds=5)
@@ -146,7 +146,7 @@ def test_a_far_voter_stands_in_for_a_near_one_that_freezes():
 
 
 @pytest.mark.parametrize("is_frozen", [False, True])
-def test_a_far_learner_that_keeps_up_becomes_a_voter_while_the_near_ones_are_busy(is_frozen):
+def test_distant_learner_is_promoted_under_load_only_if_it_keeps_up(is_frozen):
     run = DistantRun(0, 0, FAR, voters=2, spares=1)
     run.processes["s1"].start()
     run.wait(3)
@@ -169,7 +169,7 @@ def failover_seconds(distances, **options):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("distances", [(0, 0, FAR), (FAR, 0, 0), (0, 0, 0, 0, FAR)])
-def test_near_hosts_beside_a_far_one_fail_over_as_with_the_time_outs_of_a_lan(distances):
+def test_one_distant_host_does_not_slow_down_failover(distances):
     derived = mean(failover_seconds(distances, seed=seed) for seed in range(8))
     constant = mean(failover_seconds(distances, seed=seed, is_measured=False) for seed in range(8))
     assert derived < 1.1 * constant
@@ -194,7 +194,7 @@ def test_far_followers_replace_a_killed_leader_promptly_and_in_one_election(vote
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("is_replaced", [False, True], ids=["one breaks", "all are replaced"])
-def test_links_that_return_start_no_election(is_replaced, seed):
+def test_brief_reconnects_do_not_trigger_an_election(is_replaced, seed):
     run = DistantRun(FAR / 2, FAR / 2, FAR / 2, seed=seed)
     network = run.network
     term = run.processes["n1"].replica.engine.term
@@ -233,7 +233,7 @@ def test_a_leader_that_stops_hands_over_to_the_far_voter_if_the_near_one_is_behi
     assert run.leader() == "n3"
 
 
-def test_an_operation_that_is_still_on_a_slow_line_is_not_sent_again():
+def test_operation_still_in_transit_is_not_resent():
     run = DistantRun(0, 0, 0)
     messages = run.count_messages()
     arrival = run.scheduler.time + 3

@@ -82,7 +82,7 @@ def deliver_snapshot(cluster: AnyCluster, leader: str, node: str) -> None:
 
 
 @pytest.mark.slow
-def test_an_offer_of_a_snapshot_commits_nothing(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_snapshot_offer_does_not_commit_divergent_entries(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """An isolated old leader holds a command; the majority went on and compacted; the first message of the snapshot
     carries the new commit index, and the old leader answers its caller: success."""
     cluster = make_cluster(snapshot_bytes=60, compact_entries=8, keep_entries=0)
@@ -112,7 +112,9 @@ def test_an_offer_of_a_snapshot_commits_nothing(engine: str, make_cluster: Calla
     assert_only_on_stock(engine, cluster.acknowledged.get(uncommitted) is True)
 
 
-def test_a_late_acknowledgement_truncates_nothing(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_delayed_ack_does_not_truncate_acknowledged_entries(
+    engine: str, make_cluster: Callable[..., AnyCluster]
+) -> None:
     """Several batches are under way, the first acknowledgement moves nextIndex back, what is sent again truncates
     entries that the leader then counts; it acknowledges them to its callers, and dies."""
     cluster = make_cluster(batch_bytes=120)
@@ -144,7 +146,9 @@ def test_a_late_acknowledgement_truncates_nothing(engine: str, make_cluster: Cal
     assert_only_on_stock(engine, bool(lost_commands(cluster, "n2", commands)))
 
 
-def test_an_acknowledgement_of_an_old_term_does_not_count(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_ack_from_an_old_term_does_not_count_toward_commit(
+    engine: str, make_cluster: Callable[..., AnyCluster]
+) -> None:
     """n2's acknowledgements of term 1 arrive when n1 leads again, in term 3, with another entry at that index."""
     five = ["n1", "n2", "n3", "n4", "n5"]
     cluster = make_cluster(five)
@@ -184,9 +188,7 @@ def test_an_acknowledgement_of_an_old_term_does_not_count(engine: str, make_clus
     assert_only_on_stock(engine, cluster.acknowledged.get(command) is True)  # n1 and n3 hold it: two of five
 
 
-def test_a_snapshot_that_did_not_arrive_is_not_acknowledged(
-    engine: str, make_cluster: Callable[..., AnyCluster]
-) -> None:
+def test_incomplete_snapshot_is_not_acknowledged(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """n1 has a long divergent tail; one chunk of the snapshot is lost; the leader believes that n1 has it all."""
     cluster = make_cluster(snapshot_bytes=60, compact_entries=8, keep_entries=0)
     cluster.elect("n1", ["n2"])
@@ -229,7 +231,9 @@ def match_index(cluster: AnyCluster, leader: str, peer: str) -> int:
     return cluster.nodes[leader].engine.match_index(peer) or 0
 
 
-def test_a_snapshot_discards_no_acknowledged_suffix(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_snapshot_install_keeps_later_acknowledged_entries(
+    engine: str, make_cluster: Callable[..., AnyCluster]
+) -> None:
     """A late reset makes the leader send its snapshot to a follower that has more, and has acknowledged it."""
     cluster = make_cluster(snapshot_bytes=10**6, keep_entries=0)
     cluster.elect("n1", ["n2"])
@@ -272,7 +276,9 @@ def test_a_snapshot_discards_no_acknowledged_suffix(engine: str, make_cluster: C
     assert_only_on_stock(engine, bool(lost_commands(cluster, "n2", commands)))
 
 
-def test_no_cut_empties_the_log(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_compaction_during_a_snapshot_install_does_not_empty_the_log(
+    engine: str, make_cluster: Callable[..., AnyCluster]
+) -> None:
     """n3 compacts at 21; before it cuts, an older snapshot of the leader replaces its log by entries 11 and 12."""
     cluster = make_cluster(keep_entries=0)
     cluster.elect("n1", ["n2"])
@@ -300,7 +306,9 @@ def test_no_cut_empties_the_log(engine: str, make_cluster: Callable[..., AnyClus
     assert_only_on_stock(engine, len(cluster.log("n3")) == 0)
 
 
-def test_a_crash_between_dump_and_cut_loses_nothing(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_crash_between_snapshot_and_compaction_keeps_acknowledged_entries(
+    engine: str, make_cluster: Callable[..., AnyCluster]
+) -> None:
     """n2 holds five entries that it has acknowledged; it crashes when its dump is written and its log not yet cut."""
     cluster = make_cluster(keep_entries=0)
     cluster.elect("n1", ["n2"])
@@ -334,7 +342,9 @@ def test_a_crash_between_dump_and_cut_loses_nothing(engine: str, make_cluster: C
     assert_only_on_stock(engine, bool(lost_commands(cluster, "n2", commands)))
 
 
-def test_one_change_of_the_voters_at_a_time(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_concurrent_membership_changes_cannot_create_two_majorities(
+    engine: str, make_cluster: Callable[..., AnyCluster]
+) -> None:
     """Two nodes are added at once at a leader that is cut off: two disjoint majorities acknowledge."""
     cluster = make_cluster([*THREE, "s1", "s2"], boot=THREE, membership=True)
     cluster.elect("n1", ["n2"])
@@ -357,7 +367,7 @@ def test_one_change_of_the_voters_at_a_time(engine: str, make_cluster: Callable[
     assert_only_on_stock(engine, cluster.acknowledged.get(one) is True and cluster.acknowledged.get(two) is True)
 
 
-def test_a_restart_forgets_no_change_of_the_voters(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_membership_changes_survive_a_restart(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """Two changes are committed; two old voters restart before they have applied them: they form the old majority."""
     all_nodes = [*THREE, "s1", "s2"]
     cluster = make_cluster(all_nodes, boot=THREE, membership=True)
@@ -386,7 +396,7 @@ def test_a_restart_forgets_no_change_of_the_voters(engine: str, make_cluster: Ca
     assert_only_on_stock(engine, "s1" not in cluster.other_voters("n2") or "s2" not in cluster.other_voters("n2"))
 
 
-def test_a_snapshot_holds_no_uncommitted_voters(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_snapshot_excludes_uncommitted_membership_changes(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """The leader adds a voter that is never committed, makes a snapshot, sends it to n3, and dies."""
     cluster = make_cluster([*THREE, "s1"], boot=THREE, membership=True, keep_entries=0)
     cluster.elect("n1", ["n2"])
@@ -423,7 +433,9 @@ def test_a_snapshot_holds_no_uncommitted_voters(engine: str, make_cluster: Calla
     assert_only_on_stock(engine, "s1" in cluster.other_voters("n3"))
 
 
-def test_a_late_answer_completes_no_other_call(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_response_from_before_a_restart_does_not_complete_a_new_call(
+    engine: str, make_cluster: Callable[..., AnyCluster]
+) -> None:
     """n2 forwards a command and restarts; the answer to it arrives when another command has the same request id."""
     cluster = make_cluster()
     cluster.elect("n1", ["n2"])
@@ -454,7 +466,7 @@ def test_a_late_answer_completes_no_other_call(engine: str, make_cluster: Callab
     assert_only_on_stock(engine, cluster.acknowledged.get(second) is True and second not in cluster.history("n1"))
 
 
-def test_a_failing_command_is_applied_once_and_stops_no_node(
+def test_failing_command_runs_once_and_does_not_block_later_commands(
     engine: str, make_cluster: Callable[..., AnyCluster]
 ) -> None:
     cluster = make_cluster()
@@ -467,7 +479,7 @@ def test_a_failing_command_is_applied_once_and_stops_no_node(
     assert_only_on_stock(engine, times > 1 or cluster.acknowledged.get(healthy) is not True)
 
 
-def test_a_restart_applies_nothing_twice(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_restart_does_not_reapply_entries(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     cluster = make_cluster()
     cluster.elect("n1", ["n2"])
     cluster.propose("n1")
@@ -484,7 +496,9 @@ def test_a_restart_applies_nothing_twice(engine: str, make_cluster: Callable[...
     assert_only_on_stock(engine, len(cluster.executed["n2"]) > before)
 
 
-def test_a_commit_index_above_the_log_commits_nothing(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_stored_commit_index_beyond_the_log_does_not_commit_new_entries(
+    engine: str, make_cluster: Callable[..., AnyCluster]
+) -> None:
     """All lose power: the commit index survived, the log's end did not. The next leader applies at once what is new."""
     cluster = make_cluster()
     cluster.elect("n1", ["n2"])
@@ -513,7 +527,9 @@ def test_a_commit_index_above_the_log_commits_nothing(engine: str, make_cluster:
     assert_only_on_stock(engine, cluster.acknowledged.get(command) is True)
 
 
-def test_a_divergent_tail_of_several_batches_catches_up(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_follower_with_a_divergent_log_catches_up_over_several_batches(
+    engine: str, make_cluster: Callable[..., AnyCluster]
+) -> None:
     cluster = make_cluster(batch_bytes=100)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -567,7 +583,7 @@ def test_a_leader_without_a_snapshot_does_not_spin(engine: str, make_cluster: Ca
     assert_only_on_stock(engine, len(cluster.queues["n1", "n3"]) > 100)
 
 
-def test_an_isolated_node_deposes_no_healthy_leader(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_rejoining_node_does_not_depose_a_healthy_leader(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """n3 hears nobody for a while; back again, its inflated term ends a leadership that nothing was wrong with."""
     cluster = make_cluster()
     cluster.elect("n1", ["n2"])
@@ -601,7 +617,7 @@ def test_a_deposed_leader_learns_the_new_term(engine: str, make_cluster: Callabl
     assert_only_on_stock(engine, cluster.is_leader("n1"))
 
 
-def test_votes_count_once_and_only_of_voters(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_duplicate_and_non_voter_votes_are_ignored(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     five = ["n1", "n2", "n3", "n4", "n5"]
     cluster = make_cluster([*five, "evil"], boot=five)
     if isinstance(cluster, StockCluster):
@@ -621,7 +637,7 @@ def test_votes_count_once_and_only_of_voters(engine: str, make_cluster: Callable
     assert_only_on_stock(engine, cluster.is_leader("n1"))
 
 
-def test_a_kill_while_the_log_is_cut_loses_no_entry(engine: str, tmp_path: Path) -> None:
+def test_crash_during_log_compaction_loses_no_entries(engine: str, tmp_path: Path) -> None:
     """The stock journal rewrites itself entry by entry; ours cuts in the transaction that the crash undoes."""
     if engine == "stock":
         from pysyncobj.journal import FileJournal  # the class under test
@@ -665,7 +681,7 @@ def test_a_kill_while_the_log_is_cut_loses_no_entry(engine: str, tmp_path: Path)
     assert_only_on_stock(engine, left < 50)
 
 
-def test_no_entry_is_sent_in_parts(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_large_entry_is_sent_in_one_message(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """For more than a third of the sizes the stock class ends a transmission twice."""
     twice = 0
     for size in range(300, 420, 6):
@@ -684,7 +700,7 @@ def test_no_entry_is_sent_in_parts(engine: str, make_cluster: Callable[..., AnyC
     assert_only_on_stock(engine, twice > 0)
 
 
-def test_too_large_an_operation_is_rejected() -> None:
+def test_oversized_operation_is_rejected() -> None:
     cluster = GuardedCluster(["n1"])
     cluster.elect("n1", [])
     operation = Operation("history", b"0123456789abcdef", 1, [[1, "x" * 2**19]])
@@ -693,7 +709,7 @@ def test_too_large_an_operation_is_rejected() -> None:
     assert refused.value.code == "too-large"
 
 
-def test_a_call_whose_leader_is_gone_is_not_forgotten(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_forwarded_command_is_answered_after_a_reconnect(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """n2's forwarded command is lost with its connection; the leader stays: nobody ever calls back."""
     cluster = make_cluster()
     cluster.elect("n1", ["n2"])

@@ -36,13 +36,15 @@ def broken_rules(monkeypatch: pytest.MonkeyPatch) -> str:
     return "\n".join(run.run().violations)
 
 
-def test_the_host_is_found_to_stay_behind_and_does_not_say_ok(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_stuck_on_a_snapshot_is_detected_as_lagging_and_does_not_report_ok(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     found = broken_rules(monkeypatch)
     assert "s1 has applied" in found
     assert "said OK" not in found
 
 
-def test_the_judgement_of_release_0_3_is_found_to_be_untrue(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_health_checker_detects_the_false_ok_of_release_0_3(monkeypatch: pytest.MonkeyPatch) -> None:
     """It asked for no evidence, and a joining host looked neither at its log nor at its checks."""
     find_progress = AlarmTracker._find_progress
 
@@ -54,7 +56,7 @@ def test_the_judgement_of_release_0_3_is_found_to_be_untrue(monkeypatch: pytest.
     assert "s1 said OK, and answered without the cluster" in broken_rules(monkeypatch)
 
 
-def test_a_cluster_that_only_changes_its_leader_says_ok_throughout() -> None:
+def test_health_stays_ok_during_leadership_transfers() -> None:
     run = Simulation("elections", 1, options=Options(voters=3, faults=("transfer",), disks=("fast",)))
     started_at = run.scheduler.time + 2.0
     assert run.run().violations == []

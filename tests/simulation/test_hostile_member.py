@@ -60,7 +60,7 @@ HOSTILE: dict[str, Message] = {
 @pytest.mark.slow
 @pytest.mark.parametrize("name", HOSTILE)
 @pytest.mark.parametrize("victim", ["n1", "n2"])
-def test_nonsense_of_a_member_stops_no_node(name: str, victim: str) -> None:
+def test_cluster_keeps_working_after_a_hostile_message(name: str, victim: str) -> None:
     cluster = cluster_with_leader()
     try:
         cluster.nodes[victim].deliver("n3", dict(HOSTILE[name]))
@@ -77,7 +77,7 @@ def test_nonsense_of_a_member_stops_no_node(name: str, victim: str) -> None:
     assert len({tuple(cluster.history(node)) for node in NODES}) == 1
 
 
-def test_a_term_has_one_leader() -> None:
+def test_append_from_a_second_leader_in_the_same_term_is_rejected() -> None:
     cluster = cluster_with_leader()
     for node in ("n1", "n2"):
         with pytest.raises(FrameError, match="already has a different leader"):
@@ -85,7 +85,7 @@ def test_a_term_has_one_leader() -> None:
     assert cluster.is_leader("n1")
 
 
-def test_an_entry_that_cannot_be_sent_on_is_not_taken() -> None:
+def test_oversized_entry_is_rejected() -> None:
     cluster = cluster_with_leader()
     _, index, term = cluster.nodes["n2"].journal.last
     entry = [b"\x00" * limits.APPEND_BYTES, index + 1, term + 1]
@@ -96,7 +96,7 @@ def test_an_entry_that_cannot_be_sent_on_is_not_taken() -> None:
     assert cluster.errors == []
 
 
-def test_terms_cannot_be_used_up_by_one_message() -> None:
+def test_excessive_term_jump_is_rejected() -> None:
     cluster = cluster_with_leader()
     with pytest.raises(FrameError, match="too far ahead"):
         cluster.nodes["n2"].deliver("n3", {"type": "term", "term": cluster.term("n2") + TERM_LEAP + 1})
@@ -104,7 +104,7 @@ def test_terms_cannot_be_used_up_by_one_message() -> None:
     assert cluster.term("n2") > TERM_LEAP
 
 
-def test_only_the_leader_that_was_asked_tells_the_index_of_a_read() -> None:
+def test_read_index_from_a_non_leader_is_ignored() -> None:
     cluster = cluster_with_leader()
     reader, outcomes = cluster.nodes["n2"], []
     reader.queries.ask(lambda: outcomes.append("read"), lambda error: outcomes.append("failed"), within=None)
@@ -117,7 +117,7 @@ def test_only_the_leader_that_was_asked_tells_the_index_of_a_read() -> None:
     assert outcomes == ["read"]
 
 
-def test_a_read_is_not_kept_waiting_for_a_leader_that_is_gone() -> None:
+def test_pending_read_fails_when_the_leader_disconnects() -> None:
     cluster = cluster_with_leader()
     reader, outcomes = cluster.nodes["n2"], []
     reader.queries.ask(lambda: outcomes.append("read"), lambda error: outcomes.append("failed"), within=None)
@@ -137,7 +137,7 @@ def test_a_read_whose_probe_is_lost_is_confirmed_by_the_next_one() -> None:
     assert outcomes == [1, 2]
 
 
-def test_an_acknowledgement_of_a_probe_that_was_never_sent_counts_for_none() -> None:
+def test_ack_of_an_unsent_probe_does_not_confirm_a_read() -> None:
     cluster = cluster_with_leader()
     leader, outcomes = cluster.nodes["n1"], []
     leader.deliver("n3", {"type": "read_ack", "term": cluster.term("n1"), "number": 1000})
@@ -146,7 +146,7 @@ def test_an_acknowledgement_of_a_probe_that_was_never_sent_counts_for_none() -> 
     assert outcomes == []
 
 
-def test_two_nodes_that_take_each_other_for_the_leader_do_not_pass_a_transfer_to_and_fro() -> None:
+def test_follower_does_not_forward_a_transfer_request_back_to_the_leader() -> None:
     cluster = cluster_with_leader()
     cluster.drop_queued("n2", "n1")
     cluster.nodes["n2"].deliver("n1", {"type": "transfer", "target": None})
@@ -160,7 +160,7 @@ def test_votes_of_other_terms_are_not_kept() -> None:
     assert len(cluster.nodes["n2"].guard._votes) <= len(NODES)
 
 
-def test_what_a_member_floods_the_leader_with_is_bounded_in_bytes() -> None:
+def test_queue_of_forwarded_operations_is_bounded_in_bytes() -> None:
     cluster = cluster_with_leader()
     leader = cluster.nodes["n1"]
     leader.bounds = replace(leader.bounds, queue_bytes=10_000)
@@ -177,7 +177,7 @@ def test_what_a_member_floods_the_leader_with_is_bounded_in_bytes() -> None:
     assert cluster.acknowledged[number]
 
 
-def test_what_callers_hand_in_is_bounded_in_bytes() -> None:
+def test_pending_local_operations_are_bounded_in_bytes() -> None:
     cluster = GuardedCluster(NODES)
     node, answers = cluster.nodes["n1"], []
     node.bounds = replace(node.bounds, pending_bytes=10_000)
@@ -188,7 +188,7 @@ def test_what_callers_hand_in_is_bounded_in_bytes() -> None:
     assert len(node.outbox) + len(answers) == 20
 
 
-def test_nothing_is_kept_of_calls_that_were_given_up_without_a_leader() -> None:
+def test_abandoned_calls_are_removed_from_the_outbox() -> None:
     cluster = GuardedCluster(NODES)
     node = cluster.nodes["n1"]
 
@@ -202,7 +202,7 @@ def test_nothing_is_kept_of_calls_that_were_given_up_without_a_leader() -> None:
     assert len(node.outbox) == node.outbox.bytes == node.outbox.commands == 0
 
 
-def test_a_successor_that_is_not_linked_is_not_waited_for() -> None:
+def test_leadership_transfer_to_a_disconnected_node_is_ignored() -> None:
     cluster = cluster_with_leader()
     cluster.disconnect("n1", "n3")
     cluster.nodes["n1"].deliver("n2", {"type": "transfer", "target": "n3"})
@@ -212,7 +212,7 @@ def test_a_successor_that_is_not_linked_is_not_waited_for() -> None:
     assert cluster.acknowledged[number]
 
 
-def test_an_operation_that_this_host_has_no_memory_for_is_not_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_memory_error_while_decoding_an_operation_is_propagated(monkeypatch: pytest.MonkeyPatch) -> None:
     def exhausted(*_: object, **__: object) -> None:
         raise FrameError("malformed") from MemoryError()
 
@@ -223,7 +223,7 @@ def test_an_operation_that_this_host_has_no_memory_for_is_not_skipped(monkeypatc
         operations.entry_operations(b"\x00" * 9)
 
 
-def test_a_node_is_well_when_both_its_log_and_its_tables_are() -> None:
+def test_node_is_healthy_only_if_both_log_and_table_storage_are_healthy() -> None:
     cluster = cluster_with_leader()
     node = cluster.nodes["n2"]
     cluster.logs["n2"].on_health("full", "no space")
@@ -238,7 +238,7 @@ def test_a_node_is_well_when_both_its_log_and_its_tables_are() -> None:
     assert not node.guard.is_disk_full
 
 
-def test_what_operations_answer_is_kept_within_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cached_results_are_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Results are kept on every node: 65,536 refusals that quote 250 kB each were 16 GB."""
     monkeypatch.setattr(limits, "RING_BYTES", 20_000)
     cluster = cluster_with_leader()
@@ -268,7 +268,7 @@ class SizedResults(History):
         return "x" * command
 
 
-def test_an_answer_that_is_too_long_undoes_its_operation() -> None:
+def test_oversized_result_rolls_back_its_operation() -> None:
     applier = Applier([SizedResults(cluster_with_leader(), "n1")], MemoryTables(MemoryDisk(), auto=True), 10, 0)
     packed = [
         operations.encode_operation(Operation("history", bytes([n] * 16), 0, [limits.RESULT_BYTES + n * 9 - 9]))
@@ -282,7 +282,7 @@ def test_an_answer_that_is_too_long_undoes_its_operation() -> None:
     assert applier.tables("history").scan("rows") != []
 
 
-def test_what_one_entry_answers_is_bounded_too(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_total_result_size_of_one_entry_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """4,096 operations of 256 commands each: what does not fit is undone, what is refused at length is not kept."""
     monkeypatch.setattr(limits, "ENTRY_RESULT_BYTES", 1_000)
     cluster = cluster_with_leader()
@@ -299,7 +299,7 @@ def test_what_one_entry_answers_is_bounded_too(monkeypatch: pytest.MonkeyPatch) 
     assert again[0][1] == [[operations.UNKNOWN]] * 5
 
 
-def test_an_operation_of_more_commands_than_travel_together_is_none() -> None:
+def test_operation_with_too_many_commands_is_invalid() -> None:
     most = Operation("history", bytes(16), 0, [None] * limits.OPERATION_COMMANDS)
     assert operations.decode_operation(pack(list(most))) == most
     assert (
@@ -307,13 +307,13 @@ def test_an_operation_of_more_commands_than_travel_together_is_none() -> None:
     )
 
 
-def test_a_refusal_that_cannot_be_packed_stops_no_node() -> None:
+def test_rejection_with_invalid_fields_can_still_be_serialized() -> None:
     error = Rejected("\udcff", subject=7, remedy="x" * 5_000)  # type: ignore[arg-type]
     assert pack(operations.rejection(error))
     assert operations.rejection(error)[3] == "7"
 
 
-def test_the_greylist_outlives_the_end_of_time() -> None:
+def test_greylist_check_succeeds_at_the_maximum_timestamp() -> None:
     """At a stamp beyond what its rows hold every check failed, and so did every tick."""
     applier = Applier([GreylistMachine()], MemoryTables(MemoryDisk(), auto=True), 10, 0)
     asked = check.command(0, bytes(16), bytes(8), False, b"")
@@ -325,13 +325,13 @@ def test_the_greylist_outlives_the_end_of_time() -> None:
 
 
 @pytest.mark.parametrize(("entries", "previous_term"), [([[b"\x01", 6, 3]], 1), ([[b"\x01", 6, 2]], 3), ([], 3)])
-def test_no_leader_has_entries_of_a_later_term(entries: list[Any], previous_term: int) -> None:
+def test_append_with_entries_from_a_future_term_is_rejected(entries: list[Any], previous_term: int) -> None:
     cluster = cluster_with_leader()
     with pytest.raises(FrameError, match="do not follow"):
         cluster.nodes["n2"].deliver("n3", append(term=2, entries=entries, prevLogIdx=5, prevLogTerm=previous_term))
 
 
-def test_what_nests_too_deeply_is_no_operation() -> None:
+def test_too_deeply_nested_operation_is_rejected() -> None:
     """Guard against a command that exceeds the recursion limit on one node, but not on another with a shorter stack.
 
     The two nodes would keep different results in their rings.

@@ -88,7 +88,7 @@ def check_values(tables: ReadTables, known: set[bytes]) -> dict[bytes, int]:
 
 
 @pytest.mark.parametrize("profile", ["static", "power", "snapshot", "clocks"])
-def test_no_crash_leaves_half_a_value_or_a_part_for_ever(profile: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_crashes_leave_no_partial_values_or_orphaned_chunks(profile: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(config_limits, "CONFIG_INLINE_BYTES", 60)
     monkeypatch.setattr(config_limits, "CONFIG_PART_BYTES", 100)
     monkeypatch.setattr(blobs, "CONFIG_UPLOAD_SECONDS", 5.0)

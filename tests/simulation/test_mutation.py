@@ -25,11 +25,11 @@ without the check.
 """
 
 
-def test_every_guard_is_missed_by_one_thing() -> None:
+def test_every_guard_has_exactly_one_mutation_test() -> None:
     assert sorted([*PROFILES, *SCHEDULES]) == sorted(GUARDS)
 
 
-def test_the_design_note_names_what_misses_each_guard() -> None:
+def test_design_note_lists_the_mutation_test_of_each_guard() -> None:
     note = (ROOT / "raftcluster/consensus/DESIGN.md").read_text()
     documented = dict(re.findall(r"^\| \**`(\w+)`\** \|.*\|.*\| (.*) \|$", note, re.MULTILINE))
     profiles = {guard: f"profile `{profile}`" for guard, profile in PROFILES.items()}
@@ -39,7 +39,7 @@ def test_the_design_note_names_what_misses_each_guard() -> None:
 
 @pytest.mark.parametrize("check", DATE_CHECKS)
 @pytest.mark.slow
-def test_a_renewal_goes_wrong_without_the_check(check: str) -> None:
+def test_certificate_renewal_fails_when_a_date_check_is_disabled(check: str) -> None:
     seed, healed, violation = RENEWALS[check]
     options = replace(options_of("renewal", seed), healed=healed)
     assert Simulation("renewal", seed, options=options).run().violations == []
@@ -48,7 +48,7 @@ def test_a_renewal_goes_wrong_without_the_check(check: str) -> None:
 
 @pytest.mark.parametrize("rule", STOP_RULES)
 @pytest.mark.slow
-def test_a_planned_stop_goes_wrong_without_the_rule(rule: str) -> None:
+def test_planned_stop_violates_an_invariant_when_a_rule_is_disabled(rule: str) -> None:
     """A change of the engine's timing gives each seed another course, so the seeds after the named one count too."""
     first, violation = STOP_SEEDS[rule]
     seeds = range(first, first + 2 * SEEDS)

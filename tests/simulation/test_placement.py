@@ -110,7 +110,7 @@ class TwoSiteCluster(LightCluster):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("size", "far"), [(3, ["n1"]), (5, ["n1", "n2"])])
-def test_the_leadership_goes_to_the_site_with_the_majority_once(size, far):
+def test_leadership_moves_once_to_the_majority_site(size, far):
     sites = TwoSiteCluster(size, far=far, jitter=0.02)
     term = sites.term()
     assert sites.wait_for_leader(*(sites.nodes.keys() - set(far)))
@@ -129,12 +129,12 @@ def test_the_leadership_goes_to_the_site_with_the_majority_once(size, far):
         pytest.param({"far": ["n1"], "released": ["n1"]}, id="a leader of release 0.2"),
     ],
 )
-def test_the_leadership_stays_without_a_clearly_better_place(layout):
+def test_leadership_stays_without_a_clearly_better_candidate(layout):
     assert TwoSiteCluster(**layout).leader_is_stable()
 
 
 @pytest.mark.parametrize("busy", [["n1"], ["n2", "n3"]])
-def test_a_busy_host_is_not_a_far_one(busy):
+def test_slow_responses_of_a_busy_host_do_not_move_the_leadership(busy):
     sites = TwoSiteCluster()
     sites.busy = dict.fromkeys(busy, 0.1)
     for node in sites.nodes.values():
@@ -143,14 +143,14 @@ def test_a_busy_host_is_not_a_far_one(busy):
 
 
 @pytest.mark.parametrize("other", ["arbiters", "released"])
-def test_an_arbiter_or_a_released_node_counts_for_the_majority_but_is_not_chosen(other):
+def test_arbiter_or_old_version_node_is_not_chosen_as_leader(other):
     sites = TwoSiteCluster(far=["n1"], **{other: ["n2"]})
     sites.prefer("n2")
     assert sites.wait_for_leader("n2", "n3")
     assert sites.leader() == "n3"
 
 
-def test_an_operators_transfer_is_respected_while_it_holds():
+def test_manual_transfer_suspends_automatic_leader_placement():
     sites = TwoSiteCluster(far=["n1"])
     sites.wishes = Wishes(["n2"], is_held=True)
     assert sites.leader_is_stable()
@@ -158,7 +158,7 @@ def test_an_operators_transfer_is_respected_while_it_holds():
     assert sites.wait_for_leader("n2")
 
 
-def test_a_preferred_host_leads_although_it_is_far_and_the_nearer_of_two_is_chosen():
+def test_nearest_preferred_host_becomes_leader():
     sites = TwoSiteCluster(far=["n3"])
     sites.prefer("n3")
     assert sites.wait_for_leader("n3")
@@ -174,7 +174,7 @@ def test_a_preferred_host_with_a_wrong_clock_is_not_chosen():
     assert sites.leader_is_stable()
 
 
-def test_a_preferred_host_that_lacks_a_link_is_chosen_only_when_it_has_it_again():
+def test_preferred_host_is_chosen_only_when_connected_to_all_peers():
     sites = TwoSiteCluster()
     sites.network.block("n2", "n3")
     sites.network.block("n3", "n2")
@@ -196,7 +196,7 @@ def test_a_preferred_host_whose_disk_has_stalled_is_not_offered_the_leadership()
 
 
 @pytest.mark.slow
-def test_a_preferred_host_that_keeps_crashing_waits_longer_each_time_until_it_is_named_again():
+def test_backoff_for_a_crashing_preferred_host_grows_until_the_preference_is_set_again():
     first_wait, second_wait, *_ = PASS_OVER_SECONDS
     sites = TwoSiteCluster()
     sites.prefer("n2")
@@ -212,7 +212,7 @@ def test_a_preferred_host_that_keeps_crashing_waits_longer_each_time_until_it_is
     assert sites.wait_for_leader("n2")
 
 
-def test_a_planned_stop_is_no_loss_of_the_leadership():
+def test_preferred_host_regains_leadership_without_backoff_after_a_planned_stop():
     sites = TwoSiteCluster()
     sites.prefer("n1")
     for _ in range(2):
@@ -226,7 +226,7 @@ def test_a_planned_stop_is_no_loss_of_the_leadership():
         assert sites.wait_for_leader("n1")
 
 
-def test_a_leader_that_gives_way_and_keeps_running_is_passed_over():
+def test_preferred_leader_that_resigns_is_not_chosen_again_at_once():
     sites = TwoSiteCluster()
     sites.prefer("n1")
     sites.wait(2)

@@ -32,7 +32,7 @@ def operation(number: int) -> Operation:
     return Operation("history", number.to_bytes(16, "big"), 1, [[number, ""]])
 
 
-def test_a_leader_with_a_full_queue_carries_out_all_that_its_own_callers_ask() -> None:
+def test_leader_retries_local_operations_when_its_queue_is_full() -> None:
     """The leader marked what found no room in its queue as sent, and as its own leader never sent it again."""
     cluster = GuardedCluster(["n1"])
     replica = cluster.nodes["n1"]
@@ -45,7 +45,7 @@ def test_a_leader_with_a_full_queue_carries_out_all_that_its_own_callers_ask() -
     assert [caller.results for caller in callers] == [[[0, number]] for number in range(10)]
 
 
-def test_a_follower_whose_link_takes_no_frame_sends_it_later() -> None:
+def test_follower_retries_forwarding_after_a_failed_send() -> None:
     """The operations of a frame that the link refused were neither unsent nor sent any more: nobody sent them again."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
@@ -67,7 +67,7 @@ def test_a_follower_whose_link_takes_no_frame_sends_it_later() -> None:
     assert caller.results == [[0, 1]]
 
 
-def test_giving_up_concludes_nothing_while_another_caller_waits_for_the_same_operation() -> None:
+def test_abandoned_operation_stays_pending_for_a_second_caller() -> None:
     """The first of two callers was told 'not applied' of what the second one's wait then had applied."""
     cluster = GuardedCluster(["n1"])
     replica, first, second = cluster.nodes["n1"], Caller(), Caller()
@@ -79,7 +79,7 @@ def test_giving_up_concludes_nothing_while_another_caller_waits_for_the_same_ope
     assert (first.results, second.results) == ([], [[0, 1]])
 
 
-def test_a_caller_who_waited_alone_learns_that_nothing_was_sent() -> None:
+def test_unsent_operation_is_canceled_when_its_only_caller_gives_up() -> None:
     cluster = GuardedCluster(["n1"])
     replica, caller = cluster.nodes["n1"], Caller()
     replica.submit(operation(1), caller)
@@ -90,7 +90,7 @@ def test_a_caller_who_waited_alone_learns_that_nothing_was_sent() -> None:
     assert cluster.executed == {}
 
 
-def test_an_answer_to_the_read_of_a_process_before_is_none_to_this_one() -> None:
+def test_read_index_reply_from_before_a_restart_is_ignored() -> None:
     """Read requests were numbered from 1 with each start. n2 asks, dies, is back and asks again; between the two a
     command is acknowledged. The leader's answer to the first request must not release the second read."""
     cluster = GuardedCluster(THREE)
@@ -121,7 +121,7 @@ def test_an_answer_to_the_read_of_a_process_before_is_none_to_this_one() -> None
         assert outcomes == expected
 
 
-def test_a_learner_that_hears_no_peer_has_no_leader() -> None:
+def test_isolated_learner_reports_no_leader() -> None:
     """A learner never campaigns, so it used to remember its last leader for ever.
 
     It then never looked for the tombstone of its cluster.
@@ -138,7 +138,7 @@ def test_a_learner_that_hears_no_peer_has_no_leader() -> None:
     assert (learner.has_leader, cluster.nodes["n1"].has_leader) == (False, True)
 
 
-def test_after_an_install_the_hook_names_the_entry_at_the_snapshots_index() -> None:
+def test_apply_hook_gets_the_snapshot_index_after_an_install() -> None:
     """It was given the last entry of the log, which may be one that is not even committed."""
     cluster = GuardedCluster(THREE, keep_entries=0)
     cluster.elect("n1", ["n2"])
@@ -160,7 +160,7 @@ def test_after_an_install_the_hook_names_the_entry_at_the_snapshots_index() -> N
     assert outcomes == [(index, index)]
 
 
-def test_a_leader_that_is_cut_off_does_not_call_its_state_current() -> None:
+def test_partitioned_leader_refuses_a_bounded_staleness_read() -> None:
     """It said 'not stale at all' until it stepped down, while its successor acknowledged writes."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
@@ -179,7 +179,7 @@ def test_a_leader_that_is_cut_off_does_not_call_its_state_current() -> None:
     assert answers == ["refused"]
 
 
-def test_followers_inherit_how_old_their_leaders_state_is() -> None:
+def test_follower_of_a_partitioned_leader_reports_stale_state() -> None:
     """n1 leads n2 and is cut off from the others; what it sends n2 is no newer than its own last majority."""
     five = ["n1", "n2", "n3", "n4", "n5"]
     cluster = GuardedCluster(five)
@@ -193,7 +193,7 @@ def test_followers_inherit_how_old_their_leaders_state_is() -> None:
     assert cluster.nodes["n2"].queries.staleness() > 2.0
 
 
-def test_a_leader_that_cannot_apply_appends_no_more() -> None:
+def test_leader_stops_appending_while_it_cannot_apply() -> None:
     """With the overlay full behind a slow disk it went on appending, and with it all that was sent again meanwhile."""
     cluster = GuardedCluster(["n1"])
     replica = cluster.nodes["n1"]
@@ -230,7 +230,7 @@ def test_under_load_the_second_entry_in_flight_is_no_smaller_than_the_first() ->
     assert [caller.results for caller in callers] == [[[0, number]] for number in range(13)]
 
 
-def test_a_log_of_large_entries_keeps_the_one_before_the_checkpoint() -> None:
+def test_compaction_keeps_the_entry_before_the_checkpoint() -> None:
     """Over its bound of bytes the log was cut at the checkpoint itself when there was nothing to cut; recovery, which
     looks for the entry before, then took the whole log for another one: committed entries were gone."""
     cluster = GuardedCluster(["n1"])
@@ -251,7 +251,7 @@ def test_a_log_of_large_entries_keeps_the_one_before_the_checkpoint() -> None:
     assert cluster.history("n1") == history == [1, 2, 3]
 
 
-def test_what_is_sent_again_while_it_waits_is_appended_once() -> None:
+def test_duplicates_of_a_queued_operation_are_appended_once() -> None:
     """Behind a slow disk the leader's queue filled with copies of what its followers sent again, and grew for ever."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
@@ -265,7 +265,7 @@ def test_what_is_sent_again_while_it_waits_is_appended_once() -> None:
     assert cluster.history("n3") == [0, 1, 2]
 
 
-def test_an_entry_of_a_leader_that_stands_still_is_no_later_leaders() -> None:
+def test_leader_paused_during_a_tick_still_appends_its_entry() -> None:
     """The process stands still for longer than a heartbeat between two readings of the clock.
 
     The entry used to stay in the engine's own queue then. Once it was deposed, the engine forwarded the entry to the
@@ -287,7 +287,7 @@ def test_an_entry_of_a_leader_that_stands_still_is_no_later_leaders() -> None:
     assert cluster.history("n1") == cluster.history("n2") == [1]
 
 
-def test_what_a_link_that_is_replaced_has_lost_is_sent_again_at_once() -> None:
+def test_forwarded_operation_is_resent_immediately_after_a_reconnect() -> None:
     """A new certificate replaces a link between two steps, so the follower sees it up both before and after.
 
     The lost messages used to be sent again only by the follower's timer, half a second to a second later.
@@ -307,7 +307,7 @@ def test_what_a_link_that_is_replaced_has_lost_is_sent_again_at_once() -> None:
     assert caller.results == [[0, 1]]
 
 
-def test_a_read_that_was_asked_over_a_link_that_is_replaced_may_be_asked_again_at_once() -> None:
+def test_pending_follower_read_fails_immediately_on_a_reconnect() -> None:
     """The follower saw its leader linked before and after, and the read waited for an answer until its deadline."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
@@ -321,7 +321,7 @@ def test_a_read_that_was_asked_over_a_link_that_is_replaced_may_be_asked_again_a
     assert outcomes == ["failed"]
 
 
-def test_a_leaders_read_whose_probe_is_lost_with_its_link_is_confirmed_over_the_next_one() -> None:
+def test_leader_resends_a_read_probe_after_a_reconnect() -> None:
     """Only the next read's probe confirmed it; on a leader that is asked once it waited until its deadline."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
@@ -337,7 +337,7 @@ def test_a_leaders_read_whose_probe_is_lost_with_its_link_is_confirmed_over_the_
     assert outcomes == ["read"]
 
 
-def test_a_cluster_of_one_sleeps_while_its_disk_is_slow() -> None:
+def test_single_node_does_not_busy_wait_on_a_slow_disk() -> None:
     """The node used to poll without a pause while a heartbeat was due that had to wait for the disk."""
     cluster = GuardedCluster(["n1"])
     cluster.elect("n1", [])
@@ -356,7 +356,7 @@ def test_a_cluster_of_one_sleeps_while_its_disk_is_slow() -> None:
 
 
 @pytest.mark.parametrize(("is_late", "terms"), [(True, 1), (False, 0)])
-def test_only_a_leader_that_is_not_slow_calls_a_campaign_off(is_late: bool, terms: int) -> None:
+def test_append_cancels_a_campaign_unless_the_leader_is_slow(is_late: bool, terms: int) -> None:
     """An append arrives between the last grant of a pre-vote and the next tick."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
@@ -372,7 +372,7 @@ def test_only_a_leader_that_is_not_slow_calls_a_campaign_off(is_late: bool, term
     assert (cluster.term("n2") - term, cluster.errors) == (terms, [])
 
 
-def test_a_leader_has_one_successor_campaign_of_several_that_ask() -> None:
+def test_concurrent_transfer_requests_start_only_one_campaign() -> None:
     """Each was asked to campaign, they split the vote, and the former leader was elected again."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
@@ -387,7 +387,7 @@ def test_a_leader_has_one_successor_campaign_of_several_that_ask() -> None:
     assert asked == ["n2"]
 
 
-def test_a_full_follower_is_sent_each_entry_once_and_catches_up_when_it_has_room() -> None:
+def test_follower_with_a_full_disk_gets_no_resends_and_catches_up_later() -> None:
     """It used to ask for what it lacked after every heartbeat, and the leader sent all of that again."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
@@ -412,7 +412,7 @@ def test_a_full_follower_is_sent_each_entry_once_and_catches_up_when_it_has_room
     assert cluster.history("n3") == cluster.history("n1")
 
 
-def test_a_follower_without_room_for_a_snapshot_asks_for_no_offer() -> None:
+def test_follower_is_not_offered_a_snapshot_until_it_has_disk_space() -> None:
     """Each offer is followed by the leader's whole log, which the follower refused, and so it got the next offer."""
     cluster = GuardedCluster(THREE, keep_entries=5)
     cluster.elect("n1", ["n2"])

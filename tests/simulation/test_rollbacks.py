@@ -16,13 +16,13 @@ SEEDS = {
 
 
 @pytest.mark.parametrize("check", CHECKS)
-def test_a_seed_fails_without_the_check(check):
+def test_simulation_fails_when_a_rollback_check_is_disabled(check):
     profile, seed, violation = SEEDS[check]
     assert simulate(profile, seed).violations == []
     assert any(each.startswith(violation) for each in simulate(profile, seed, [check]).violations)
 
 
-def test_the_table_comparer_finds_the_entry_that_a_node_keeps_because_a_term_was_used_twice():
+def test_table_comparison_detects_divergence_caused_by_a_reused_term():
     outcome = simulate("rollback_recent", 891682055)
     assert outcome.violations == []
     assert outcome.counts["diverged"] == outcome.counts["stopped"] == 1
@@ -30,13 +30,13 @@ def test_the_table_comparer_finds_the_entry_that_a_node_keeps_because_a_term_was
     assert uncompared.violations[0].startswith("silent difference")
 
 
-def test_a_node_that_follows_the_second_history_stays_apart_from_one_that_has_committed_the_first():
+def test_intact_nodes_on_different_histories_detect_the_fork():
     outcome = simulate("rollback_recent", 891681953)
     assert outcome.violations == []
     assert outcome.counts["forks of intact nodes"] == 1
 
 
-def test_intact_nodes_with_one_history_must_not_stay_apart(monkeypatch):
+def test_simulation_detects_a_falsely_reported_fork(monkeypatch):
     compare = RollbackDetector._compare
 
     def compare_wrongly(detector, peer, link):
@@ -49,13 +49,13 @@ def test_intact_nodes_with_one_history_must_not_stay_apart(monkeypatch):
     assert any("stays apart" in each for each in simulate("rollback_recent", 6).violations)
 
 
-def test_a_clone_stops_the_others_unless_it_is_shown_its_receipts():
+def test_cloned_node_blocks_progress_when_the_receipt_check_is_disabled():
     assert simulate("clone", 3).violations == []
     assert simulate("clone", 3, ["own_receipt"]).violations[0].startswith("progress")
 
 
 @pytest.mark.slow
-def test_a_fork_through_a_clone_is_named_by_digests_or_receipts():
+def test_fork_caused_by_a_cloned_node_is_detected():
     outcome = simulate("clone_recent", 30)
     assert outcome.violations == []
     assert outcome.counts["forks"] == 1

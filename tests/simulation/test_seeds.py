@@ -31,5 +31,5 @@ SEEDS = {
 
 
 @pytest.mark.parametrize(("profile", "seed"), SEEDS.values(), ids=SEEDS)
-def test_a_seed_that_was_bad_is_good(profile: str, seed: int) -> None:
+def test_previously_failing_seed_passes(profile: str, seed: int) -> None:
     assert simulate(profile, seed).violations == []

@@ -37,7 +37,7 @@ def check_leases(*committed: tuple[list[Any], list[Any], int]) -> Violations:
     return found
 
 
-def test_a_lease_that_is_held_renewed_released_and_taken_over_is_well() -> None:
+def test_lease_checker_accepts_a_valid_history() -> None:
     assert (
         check_leases(
             (ACQUIRE, [0, [1, 10_000]], 0),
@@ -53,7 +53,7 @@ def test_a_lease_that_is_held_renewed_released_and_taken_over_is_well() -> None:
     )
 
 
-def test_a_holder_may_get_its_result_before_its_predecessors_in_the_same_entry_are_checked() -> None:
+def test_lease_checker_accepts_a_result_reported_before_its_entry_is_checked() -> None:
     """Seed small/300315: all of an entry's results are told before the entry itself."""
     found = Violations()
     checker = LeaseChecker(found, lambda: 0.0, lambda _: TimelinePosition(1, 0.0))
@@ -94,7 +94,7 @@ def test_forbidden_lease_results_are_detected(committed: tuple[list[Any], list[A
     ],
 )
 @pytest.mark.parametrize("is_informed_first", [True, False])
-def test_two_who_believe_are_seen(
+def test_overlapping_lease_holders_are_detected(
     now: float, courses: tuple[TimelinePosition, TimelinePosition], found: int, is_informed_first: bool
 ) -> None:
     """The second gets it when the first one, who asked at 0 for 10 s, believes for another moment; in either order."""
@@ -138,7 +138,7 @@ VALID_NOTIFICATIONS = (
 )
 
 
-def test_notifications_as_they_should_be_are_well() -> None:
+def test_notification_checker_accepts_a_valid_history() -> None:
     checker, found = check_notifications(*VALID_NOTIFICATIONS)
     checker.check_page("n1", 0, NotificationPage([_item(1, "a"), _item(2, "c")], 2), 9)
     checker.check_page("n1", 0, NotificationPage([_item(2, "c")], 2), 5_001)
@@ -168,7 +168,7 @@ def test_forbidden_notification_results_are_detected(
     assert expected in found[0]
 
 
-def test_a_page_that_lacks_one_or_shows_another_is_seen() -> None:
+def test_missing_or_wrong_notifications_in_a_page_are_detected() -> None:
     checker, found = check_notifications(*VALID_NOTIFICATIONS)
     checker.check_page("n1", 0, NotificationPage([_item(1, "a")], 2), 9)
     checker.check_page("n1", 0, NotificationPage([_item(1, "a"), _item(2, "b")], 2), 9)
@@ -182,7 +182,7 @@ def test_a_page_that_lacks_one_or_shows_another_is_seen() -> None:
     ]
 
 
-def test_the_oldest_are_dropped_and_a_reader_that_missed_them_is_notified() -> None:
+def test_notification_gap_is_accepted_only_if_unread_items_were_dropped() -> None:
     checker, found = check_notifications(*((publish(str(n)), [0, [n, True]], 0) for n in range(1, 5)))
     checker.check_page("n1", 0, None, 0)
     assert (checker.dropped, found) == (1, [])
@@ -208,7 +208,7 @@ def check_lists(*committed: tuple[list[Any], list[Any], int]) -> tuple[ListCheck
     return checker, found
 
 
-def test_entries_that_come_go_and_end_are_well() -> None:
+def test_list_checker_accepts_a_valid_history() -> None:
     checker, found = check_lists(
         (ADD, [0, 1], 0),
         (ADD, [1, "entry-exists"], 999),
@@ -232,7 +232,9 @@ def test_entries_that_come_go_and_end_are_well() -> None:
         ((ADD, [1, "entry-exists"], 500), {}),
     ],
 )
-def test_what_no_list_may_be_is_seen(committed: tuple[list[Any], list[Any], int], held: dict[Any, Any]) -> None:
+def test_invalid_list_results_and_contents_are_detected(
+    committed: tuple[list[Any], list[Any], int], held: dict[Any, Any]
+) -> None:
     checker, found = check_lists((ADD, [0, 1], 0), committed)
     checker.finish(held, 600)
     assert len(found) == 1
@@ -264,7 +266,7 @@ REFUSED = [1, "quarantine-claimed"]
 GONE = [1, "quarantine-unknown"]
 
 
-def test_a_message_that_is_held_claimed_failed_and_delivered_is_well() -> None:
+def test_quarantine_checker_accepts_a_valid_history() -> None:
     checker, found = check_quarantine(
         HELD,
         GIVEN,
@@ -308,7 +310,7 @@ def test_forbidden_release_results_are_detected(committed: tuple[list[Any], list
     assert expected in found[0]
 
 
-def test_what_was_delivered_is_handed_out_no_more_and_not_lost() -> None:
+def test_reclaimed_or_lost_delivered_message_is_detected() -> None:
     checker, found = check_quarantine(HELD, GIVEN, (finish(1), [0, True], 500), (CLAIM, [0, [2, 1_500]], 500))
     assert "not [1, 'quarantine-delivered']" in found[0]
     checker.finish({(ID, 1): ("delivered", 1)}, {ID}, 600)
@@ -332,13 +334,13 @@ def first_violation(seeds: int, profile: str = "static") -> str:
 
 
 @pytest.mark.slow
-def test_a_holder_that_believes_for_too_long_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_detects_a_lease_used_past_its_expiry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "LEASE_BELIEF", 1.5)
     assert "believes for" in first_violation(40)
 
 
 @pytest.mark.slow
-def test_a_lease_machine_that_forgets_its_tokens_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_detects_a_reused_fencing_token(monkeypatch: pytest.MonkeyPatch) -> None:
     """On all nodes alike: equal tables show nothing."""
     applied = LeaseMachine.apply
 
@@ -352,7 +354,7 @@ def test_a_lease_machine_that_forgets_its_tokens_is_seen(monkeypatch: pytest.Mon
 
 
 @pytest.mark.slow
-def test_a_release_that_is_handed_out_twice_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_detects_a_message_claimed_twice(monkeypatch: pytest.MonkeyPatch) -> None:
     """On all nodes alike, and only when both ask within half a second."""
 
     def lax(message: HeldMessage, release: Release, time: int) -> None:
@@ -364,7 +366,7 @@ def test_a_release_that_is_handed_out_twice_is_seen(monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.slow
-def test_a_notification_that_is_swept_too_early_is_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_detects_a_notification_that_expires_early(monkeypatch: pytest.MonkeyPatch) -> None:
     ticked = NotificationsMachine.tick
     monkeypatch.setattr(NotificationsMachine, "tick", lambda self, tables, time: ticked(self, tables, time + 2_000))
     assert first_violation(20).startswith("notifications: ")

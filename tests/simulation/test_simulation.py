@@ -23,7 +23,7 @@ QUICK_PROFILES = {"static", "snapshot", "membership", "adversarial", "power", "f
     "profile",
     [pytest.param(name, marks=() if name in QUICK_PROFILES else pytest.mark.slow) for name in [*PROFILES, *LIGHT]],
 )
-def test_a_few_seeds_of_each_profile_keep_every_promise(profile: str) -> None:
+def test_each_profile_runs_without_violations(profile: str) -> None:
     for seed in SEEDS:
         outcome = simulate(profile, seed)
         assert outcome.violations == [], f"./run simulate --profile {profile} --seed {seed} --story"
@@ -33,7 +33,7 @@ def test_a_few_seeds_of_each_profile_keep_every_promise(profile: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("profile", ["membership_snapshot", "adversarial"])
-def test_a_seed_is_one_run_whatever_python_hashes(profile: str) -> None:
+def test_simulation_is_deterministic_across_python_hash_seeds(profile: str) -> None:
     program = (
         f"from tests.simulation.simulation import simulate; o = simulate({profile!r}, 7); "
         "print(o.fingerprint, o.counts)"
@@ -54,7 +54,7 @@ def test_a_seed_is_one_run_whatever_python_hashes(profile: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_violation_is_named_with_the_command_that_repeats_it() -> None:
+def test_violation_is_printed_with_a_command_to_reproduce_it() -> None:
     command = [sys.executable, "-m", "tests.simulation", "--profile", "single", "--seeds", "0:3", "--without", "single"]
     ran = subprocess.run(command, cwd=checkout.ROOT, check=False, capture_output=True, text=True)
     assert ran.returncode == 1
@@ -63,7 +63,7 @@ def test_a_violation_is_named_with_the_command_that_repeats_it() -> None:
 
 
 @pytest.mark.slow
-def test_what_was_done_of_a_long_run_is_not_done_again(tmp_path: Path) -> None:
+def test_long_run_skips_completed_seeds(tmp_path: Path) -> None:
     done = tmp_path / "done"
     command = [sys.executable, "-m", "tests.simulation", "--profile", "single", "--seeds", "0:2", "--long", str(done)]
     first, second = (

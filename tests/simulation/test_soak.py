@@ -9,7 +9,7 @@ from tests.simulation.process import machines
 from tests.simulation.scheduler import Scheduler
 
 
-def test_a_replica_is_counted_object_by_object_and_no_further() -> None:
+def test_object_count_includes_nested_objects_and_excludes_the_simulator() -> None:
     rows: list[object] = [[], {}, "a", b"b" * 1000]
     count, size = reachable(rows)
     assert count == 5
@@ -20,7 +20,7 @@ def test_a_replica_is_counted_object_by_object_and_no_further() -> None:
 
 
 @pytest.mark.slow
-def test_it_runs_and_samples_every_replica() -> None:
+def test_virtual_soak_samples_every_replica() -> None:
     soak = VirtualSoak(1)
     outputs: list[str] = []
     soak.run(0.05, outputs.append, every=60.0)
@@ -33,7 +33,7 @@ def test_it_runs_and_samples_every_replica() -> None:
         assert rows[2]["rows"] > rows[0]["rows"], "checks of new triplets come in"
 
 
-def test_growth_is_the_last_quarter_above_the_second() -> None:
+def test_growth_check_reports_a_leak_but_not_a_warm_up() -> None:
     level = {"objects": 5000, "bytes": 400_000, "rows": 3000}
     rising = [{name: min(value, value * n // 10) for name, value in level.items()} for n in range(48)]
     assert list(grew({"n1": rising})) == []

@@ -18,7 +18,9 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("profile", ["snapshot", "membership_snapshot", "adversarial", "power", "hung_disk", "seven"])
-def test_a_run_with_spared_followers_violates_nothing(profile: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invariants_hold_when_appends_to_some_followers_are_deferred(
+    profile: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     spared: list[str] = []
     spare_entry = FollowerPace.spare_entry
 

@@ -31,13 +31,13 @@ def running(size=3, **options):
 
 
 @pytest.mark.parametrize("check", table_comparer.CHECKS)
-def test_a_seed_fails_without_each_check(check):
+def test_simulation_fails_when_a_comparison_check_is_disabled(check):
     seed, violation = FOUND_BY[check]
     assert not simulate("damage", seed).violations
     assert simulate("damage", seed, [check]).violations[0].startswith(violation)
 
 
-def test_a_difference_between_two_is_decided_when_the_third_returns():
+def test_damaged_node_is_excluded_once_a_third_node_breaks_the_tie():
     cluster = running()
     away, victim = cluster.followers
     away.crash()
@@ -50,7 +50,7 @@ def test_a_difference_between_two_is_decided_when_the_third_returns():
     assert cluster.run_until(lambda: not any(node.table_comparer.undecided for node in cluster.running))
 
 
-def test_an_alarm_outlasts_the_absence_of_its_node_and_ends_when_the_rows_agree():
+def test_alarm_persists_while_the_damaged_node_is_down_and_clears_after_repair():
     cluster = running()
     away, victim = cluster.followers
     away.crash()
@@ -66,7 +66,7 @@ def test_an_alarm_outlasts_the_absence_of_its_node_and_ends_when_the_rows_agree(
     assert not cluster.excluded
 
 
-def test_exclusions_never_take_the_quorum():
+def test_damaged_node_is_not_excluded_if_the_quorum_needs_it():
     cluster = running()
     first, second = cluster.followers
     first.damage()
@@ -78,7 +78,7 @@ def test_exclusions_never_take_the_quorum():
     assert cluster.write(PATIENCE)
 
 
-def test_copied_damage_gains_no_majority_by_restarts_in_turn():
+def test_rolling_restart_excludes_no_node_after_a_snapshot_spreads_damage():
     cluster = running()
     assert copied(cluster)[1]
     for node in cluster.running:
@@ -107,7 +107,7 @@ def test_different_results_alone_raise_an_alarm_and_exclude_no_node():
     assert [each.span.table for each in cluster.reports] == ["engine.ring"] * 3
 
 
-def test_small_tables_that_nearly_fill_a_slice_do_not_hold_up_a_large_one():
+def test_small_tables_do_not_starve_the_comparison_of_a_large_table():
     cluster = running(rows=1000, compare_rows=24)
     for _ in range(19):  # With the ledger's state, the ring then leaves room for one row.
         cluster.write(PATIENCE)
@@ -116,7 +116,7 @@ def test_small_tables_that_nearly_fill_a_slice_do_not_hold_up_a_large_one():
     assert cluster.leader.table_comparer._cursors[TABLE] > cluster.old[before + 4 * 24]
 
 
-def test_slices_that_end_early_at_removed_rows_still_find_damage(monkeypatch):
+def test_damage_is_found_when_a_scan_stops_early_at_deleted_rows(monkeypatch):
     def horizon(table, start, keys):
         return next((key for key in cluster.old[::5] if table == TABLE and key > start), None)
 
@@ -128,7 +128,7 @@ def test_slices_that_end_early_at_removed_rows_still_find_damage(monkeypatch):
     assert cluster.run_until(lambda: cluster.has_stopped([victim]))
 
 
-def test_a_new_leader_continues_the_pass():
+def test_new_leader_resumes_the_table_scan():
     cluster = running(rows=1000)
     cluster.compare(10)
     reached = cluster.leader.table_comparer._cursors[TABLE]
@@ -137,7 +137,7 @@ def test_a_new_leader_continues_the_pass():
     assert cluster.leader.table_comparer._cursors[TABLE] > reached > cluster.old[50]
 
 
-def test_a_peer_that_does_not_announce_the_messages_gets_none(monkeypatch):
+def test_comparison_is_skipped_if_peers_do_not_support_it(monkeypatch):
     monkeypatch.setattr(
         DamageableNode, "link_up", lambda node, peer: node.run(lambda: node.dispatcher.link_up(peer, ()))
     )
@@ -174,7 +174,7 @@ def test_a_malformed_request_is_refused(wrong):
 
 
 @pytest.mark.parametrize(("rows", "value_bytes"), [(10_000, 50), (100, 50_000)])
-def test_a_round_reads_a_bounded_slice_and_costs_two_messages_per_follower_and_no_entry(rows, value_bytes):
+def test_comparison_round_has_bounded_reads_and_messages_and_writes_no_entry(rows, value_bytes):
     cluster = running(rows=rows, value=bytes(value_bytes), compare_rows=limits.COMPARE_ROWS)
     read, sent = {node: [] for node in cluster.running}, Counter()
     for node, seen in read.items():
@@ -199,7 +199,7 @@ def test_a_round_reads_a_bounded_slice_and_costs_two_messages_per_follower_and_n
 
 
 @pytest.mark.slow
-def test_the_work_does_not_grow_with_the_commands_of_an_entry():
+def test_comparison_cost_does_not_grow_with_the_commands_per_entry():
     def lines(commands):
         """The lines of the table comparer that run during ten entries, and a round after each."""
         cluster, counted = running(), Counter()

@@ -12,17 +12,17 @@ pytestmark = pytest.mark.slow
 SEEDS = range(1_000, 1_008)
 
 
-def test_a_node_that_was_cut_off_or_removed_deposes_no_healthy_leader() -> None:
+def test_partitioned_or_removed_node_does_not_depose_a_healthy_leader() -> None:
     assert not any(follower_deposes_leader(seed) for seed in SEEDS)
     assert any(follower_deposes_leader(seed, ["pre_vote", "sticky"]) for seed in SEEDS[:2])
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_leader_without_a_quorum_ceases_to_be_one_within_two_election_time_outs(seed: int) -> None:
+def test_leader_without_a_quorum_steps_down_within_two_election_timeouts(seed: int) -> None:
     assert seconds_to_step_down(seed) <= WITHIN_SECONDS
 
 
-def test_half_an_hour_of_virtual_time_leaves_nothing_larger() -> None:
+def test_half_hour_soak_shows_no_unbounded_growth() -> None:
     soak = Soak(0.5, 1, waits=(10, 60, 120))
     assert soak.run() == []
     print(soak.figures())
@@ -30,7 +30,7 @@ def test_half_an_hour_of_virtual_time_leaves_nothing_larger() -> None:
     assert soak.simulation.scheduler.counts["faults"] > 5
 
 
-def test_a_container_that_grows_is_seen() -> None:
+def test_soak_detects_a_growing_container() -> None:
     soak = Soak(0.2, 1)
     leaked = 0
 

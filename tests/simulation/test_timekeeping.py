@@ -27,9 +27,9 @@ def violations_after_reelection(stamped: int) -> list[str]:
     return violations
 
 
-def test_time_may_leap_by_the_lag_of_a_leader_whose_time_no_node_remembers() -> None:
+def test_forward_jump_is_allowed_when_the_previous_leaders_clock_state_is_lost() -> None:
     assert violations_after_reelection(stamped=5) == []
 
 
-def test_time_that_makes_up_for_what_was_lost_before_the_last_stamp_is_too_fast() -> None:
+def test_unjustified_forward_jump_is_reported_as_too_fast() -> None:
     assert [text.partition(":")[0] for text in violations_after_reelection(stamped=4)] == ["time too fast"]

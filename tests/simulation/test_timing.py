@@ -104,13 +104,13 @@ def current_leader(run: Simulation) -> Process:
 @pytest.mark.slow
 @pytest.mark.parametrize("moment", MOMENTS)
 @pytest.mark.parametrize("happening", HAPPENINGS)
-def test_no_wrong_verdict_at_any_pair_of_nodes(happening: str, moment: str) -> None:
+def test_greylist_delay_holds_across_all_pairs_of_nodes(happening: str, moment: str) -> None:
     check_all_pairs(happening, moment, DELAY)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("delay", [DELAY - 3, DELAY + 3])
-def test_a_wait_that_is_wrong_by_seconds_is_seen(delay: int) -> None:
+def test_delay_that_is_off_by_three_seconds_is_detected(delay: int) -> None:
     with pytest.raises(AssertionError, match=r"passed|deferred"):
         check_all_pairs("steady", "between the two nodes", delay)
 
@@ -118,7 +118,7 @@ def test_a_wait_that_is_wrong_by_seconds_is_seen(delay: int) -> None:
 @pytest.mark.parametrize(
     ("happening", "seed"), [("leader killed", 2), ("leader's clock a day behind", 5), ("partition", 6)]
 )
-def test_the_waits_are_set_before_anybody_is_checked(happening: str, seed: int) -> None:
+def test_workload_configures_the_delay_before_its_first_check(happening: str, seed: int) -> None:
     """In these a check of the load was there first, and the cluster refused, as it must, to become one for tests."""
     check_all_pairs(happening, "between the two nodes", DELAY, seed)
 
