@@ -33,14 +33,14 @@ class Host:
         assert done.returncode == 0, f"{self.name}: {arguments}: {done.stderr}"
         return done.stdout
 
-    def asked(self, *arguments: str) -> Any:
+    def json_output(self, *arguments: str) -> Any:
         done = self.run(*arguments, "--json")
         return json.loads(done.stdout) if done.returncode == 0 else {}
 
     def serve(self) -> None:
         """Returns when it knows a leader."""
         self.launch()
-        eventually(lambda: self.asked("status").get("leader"), SECONDS, f"{self.name} has a leader")
+        eventually(lambda: self.json_output("status").get("leader"), SECONDS, f"{self.name} has a leader")
 
     def launch(self) -> None:
         print(f"{self.name}# raftcluster serve")
@@ -57,7 +57,7 @@ class Host:
         if self.serving is not None:
             self.serving.kill()
 
-    def ended(self) -> int:
+    def wait_for_exit(self) -> int:
         """Its process has ended by itself, or does so soon: the exit code."""
         assert self.serving is not None
         process, self.serving = self.serving.process, None
@@ -77,12 +77,14 @@ class Host:
 
     def leader(self) -> str:
         """The leader's name, as this node knows it; "" while it knows of none."""
-        state = self.asked("status")
+        state = self.json_output("status")
         return next((str(row["name"]) for row in state.get("members", ()) if row["id"] == state["leader"]), "")
 
-    def votes(self, count: int) -> None:
-        eventually(lambda: len(self.asked("status").get("voters", ())) == count, SECONDS, f"{count} voters")
-        eventually(lambda: self.asked("certs").get("pending", 0) is None, SECONDS, "their certificates are in force")
+    def wait_for_voters(self, count: int) -> None:
+        eventually(lambda: len(self.json_output("status").get("voters", ())) == count, SECONDS, f"{count} voters")
+        eventually(
+            lambda: self.json_output("certs").get("pending", 0) is None, SECONDS, "their certificates are in force"
+        )
 
     def events(self) -> list[str]:
         """What is in its event record, each once."""

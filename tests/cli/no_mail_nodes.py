@@ -14,7 +14,7 @@ from tests.support.served import Served, program
 ABOUT_MAIL = re.compile(r"mail|greylist|postfix|quarantine|policy|on_unavailable", re.IGNORECASE)
 
 
-class Plain(Served):
+class NoMailNode(Served):
     """A node that is started without any option."""
 
     def command(self) -> list[str]:
@@ -34,11 +34,11 @@ class Plain(Served):
         eventually(lambda: self.client.status()["role"] == "leader", what=f"{self.name} leads")
 
 
-def plain(folder: Path, name: str) -> Plain:
-    return Plain(name, folder, *free_ports(2))
+def new_node(folder: Path, name: str) -> NoMailNode:
+    return NoMailNode(name, folder, *free_ports(2))
 
 
-def said(node: Served, *words: str, code: int = 0, given: str = "") -> str:
+def run_without_mail(node: Served, *words: str, code: int = 0, given: str = "") -> str:
     """Run a command, check its exit code and that it says nothing about mail, and return its output."""
     done = run(node.directory, *words, given=given)
     assert done.returncode == code, done.stdout + done.stderr

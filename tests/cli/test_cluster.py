@@ -78,7 +78,7 @@ def client(directory: Path) -> Client:
 
 
 @pytest.fixture(scope="module")
-def made() -> Iterator[list[CommandLineCluster]]:
+def started_clusters() -> Iterator[list[CommandLineCluster]]:
     clusters: list[CommandLineCluster] = []
     yield clusters
     for each in clusters:
@@ -86,12 +86,12 @@ def made() -> Iterator[list[CommandLineCluster]]:
 
 
 @pytest.fixture
-def cluster(made: list[CommandLineCluster], tmp_path_factory: pytest.TempPathFactory) -> CommandLineCluster:
+def cluster(started_clusters: list[CommandLineCluster], tmp_path_factory: pytest.TempPathFactory) -> CommandLineCluster:
     """The one that was there, unless a test has destroyed it: tests run in any order."""
-    if not made or not made[-1].directories[0].exists():
-        made.append(CommandLineCluster(tmp_path_factory.mktemp("cluster")))
-        made[-1].start()
-    return made[-1]
+    if not started_clusters or not started_clusters[-1].directories[0].exists():
+        started_clusters.append(CommandLineCluster(tmp_path_factory.mktemp("cluster")))
+        started_clusters[-1].start()
+    return started_clusters[-1]
 
 
 def test_config_set_on_a_follower_replicates_with_the_same_revision(cluster: CommandLineCluster) -> None:
@@ -174,12 +174,12 @@ def test_audit_log_and_events_record_changes_on_every_node(cluster: CommandLineC
         ("config", "set", "audited/key"),
     ]
 
-    def told(directory: Path) -> list[dict[str, Any]]:
+    def audit_rows(directory: Path) -> list[dict[str, Any]]:
         return [row for row in cli_json(directory, "audit") if row["reason"] == "audited"]
 
     for directory in cluster.directories:
-        eventually(lambda: len(told(directory)) == len(wanted))  # noqa: B023 - called at once
-        rows = told(directory)
+        eventually(lambda: len(audit_rows(directory)) == len(wanted))  # noqa: B023 - called at once
+        rows = audit_rows(directory)
         assert [(row["log"], row["action"], row["subject"]) for row in rows] == wanted
         assert {(row["author"], row["origin"]) for row in rows} == {(user, here.name)}
         assert [row["time"] for row in rows] == sorted((row["time"] for row in rows), reverse=True)

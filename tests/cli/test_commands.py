@@ -52,7 +52,7 @@ def run(node: LocalNode, tmp_path: Path) -> Iterator[Run]:
 
 
 @pytest.fixture
-def founded(node: LocalNode, tmp_path: Path) -> LocalNode:
+def initialized_node(node: LocalNode, tmp_path: Path) -> LocalNode:
     """The node after the genesis that `init` leaves."""
     made = tmp_path / "made"
     init(made, "mx1", ("127.0.0.1", 9777), ("127.0.0.1", 9777), "raftcluster/0.1", cluster="mail")
@@ -314,10 +314,10 @@ def test_greylist_lists_are_changed_shown_and_tested(run: Run) -> None:
     assert {each["comment"] for each in shown} == {"", "ours"}
     assert "ours" in run("greylist", "lists", "show").stdout
     mail = ("192.0.2.7", "a@mail.example.net", "b@example.org")
-    told = value(run("greylist", "lists", "test", *mail, "--json"))
-    assert told["rule"] == "listed"
-    assert told["entries"][0]["decides"] is True
-    assert len(told["entries"]) == 27
+    reported = value(run("greylist", "lists", "test", *mail, "--json"))
+    assert reported["rule"] == "listed"
+    assert reported["entries"][0]["decides"] is True
+    assert len(reported["entries"]) == 27
     text = run("greylist", "lists", "test", *mail).stdout
     assert "whatever else" in text
     assert "takes precedence over allow entries" in text
@@ -352,7 +352,7 @@ def test_notifications_are_published_listed_and_acknowledged(run: Run) -> None:
     assert run("notifications", "publish", "loud", "x").exit_code == 4
 
 
-def test_members_are_listed_and_moved_and_invalid_removals_are_rejected(run: Run, founded: LocalNode) -> None:
+def test_members_are_listed_and_moved_and_invalid_removals_are_rejected(run: Run, initialized_node: LocalNode) -> None:
     assert "127.0.0.1:9777" in run("members").stdout
     assert value(run("members", "--json"))[0]["name"] == "mx1"
     moved = run("members", "move", "mx1", "[2001:db8::1]:9777")
@@ -369,7 +369,7 @@ def test_members_are_listed_and_moved_and_invalid_removals_are_rejected(run: Run
     assert "cannot replace itself" in itself.stderr
 
 
-def test_invite_prints_only_the_token_on_stdout(run: Run, founded: LocalNode) -> None:
+def test_invite_prints_only_the_token_on_stdout(run: Run, initialized_node: LocalNode) -> None:
     invited = run("invite", "mx2", "--ttl", "30m")
     assert invited.exit_code == 0
     assert invited.stdout.startswith("rc1.")
@@ -386,7 +386,9 @@ def test_invite_prints_only_the_token_on_stdout(run: Run, founded: LocalNode) ->
 
 
 @pytest.mark.parametrize(("count", "repeats"), [(16, 1), (16, 2), (18, 1)])
-def test_invite_warns_about_addresses_beyond_the_limit(run: Run, founded: LocalNode, count: int, repeats: int) -> None:
+def test_invite_warns_about_addresses_beyond_the_limit(
+    run: Run, initialized_node: LocalNode, count: int, repeats: int
+) -> None:
     addresses = [f"192.0.2.{number}" for number in range(1, count + 1)]
     invited = run("invite", "mx2", *(f"--address={each}" for each in addresses for _ in range(repeats)))
     assert value(run("tokens", "--json"))[0]["addresses"] == addresses[:16]
@@ -397,13 +399,15 @@ def test_invite_warns_about_addresses_beyond_the_limit(run: Run, founded: LocalN
 
 
 def test_invite_warns_if_a_name_has_too_many_addresses(
-    run: Run, founded: LocalNode, monkeypatch: pytest.MonkeyPatch
+    run: Run, initialized_node: LocalNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(founded.members, "_resolve", lambda name: [f"192.0.2.{number}" for number in range(1, 18)])
+    monkeypatch.setattr(
+        initialized_node.members, "_resolve", lambda name: [f"192.0.2.{number}" for number in range(1, 18)]
+    )
     assert "not admitted: any further addresses of mx2" in run("invite", "mx2").stderr
 
 
-def test_audit_log_combines_config_greylist_and_membership_changes(run: Run, founded: LocalNode) -> None:
+def test_audit_log_combines_config_greylist_and_membership_changes(run: Run, initialized_node: LocalNode) -> None:
     assert run("audit").stdout.splitlines()[0].split() == list(AUDIT_COLUMNS)
     done = [
         run("config", "set", "a/b", "1", "--reason", "first"),
@@ -415,13 +419,13 @@ def test_audit_log_combines_config_greylist_and_membership_changes(run: Run, fou
     ]
     assert [each.exit_code for each in done] == [0] * 6, [each.output for each in done]
     rows = value(run("audit", "--json"))
-    told = {each["reason"]: (each["log"], each["action"], each["subject"].split(" ")[0]) for each in rows}
-    assert told["first"] == ("config", "set", "a/b")
-    assert told["fourth"] == ("config", "delete", "a/b")
-    assert told["second"] == ("greylist", "configure", "delay")
-    assert told["third"] == ("cluster", "invite", "mx2")
-    assert told["fifth"] == ("lists", "added", "allow")
-    assert told["sixth"] == ("records", "forgotten", "client")
+    reported = {each["reason"]: (each["log"], each["action"], each["subject"].split(" ")[0]) for each in rows}
+    assert reported["first"] == ("config", "set", "a/b")
+    assert reported["fourth"] == ("config", "delete", "a/b")
+    assert reported["second"] == ("greylist", "configure", "delay")
+    assert reported["third"] == ("cluster", "invite", "mx2")
+    assert reported["fifth"] == ("lists", "added", "allow")
+    assert reported["sixth"] == ("records", "forgotten", "client")
     assert {each["author"] for each in rows if each["reason"]} == {getpass.getuser()}
     assert len(value(run("audit", "--limit", "2", "--json"))) == 2
     assert run("audit", "--limit", "0").exit_code == 2
@@ -441,7 +445,7 @@ class EndOfInput(io.BytesIO):
         raise EOFError
 
 
-def test_destroy_requires_the_cluster_name_as_confirmation(run: Run, founded: LocalNode) -> None:
+def test_destroy_requires_the_cluster_name_as_confirmation(run: Run, initialized_node: LocalNode) -> None:
     wrong = run("destroy", given="other\n")
     assert wrong.exit_code == 4
     assert "cannot be undone" in wrong.stderr
@@ -451,11 +455,11 @@ def test_destroy_requires_the_cluster_name_as_confirmation(run: Run, founded: Lo
     assert "--confirm NAME" in unanswered.stderr
     assert run("destroy", "--dry-run").stdout == "mx1:\n  1. record the event\n  2. stop\n"
     assert value(run("destroy", "--dry-run", "--json"))[0]["reached"] is True
-    assert founded.host.query("cluster", ClusterView.read).destruction is None
+    assert initialized_node.host.query("cluster", ClusterView.read).destruction is None
 
 
-def test_transfer_prints_the_leader_and_rejects_a_non_voter(run: Run, founded: LocalNode) -> None:
-    founded.held.set()
+def test_transfer_prints_the_leader_and_rejects_a_non_voter(run: Run, initialized_node: LocalNode) -> None:
+    initialized_node.held.set()
     assert run("transfer").stdout == "mx1 is the leader\n"
     refused = run("transfer", "mx9")
     assert (refused.exit_code, refused.stderr) == (4, "error: mx9 is not a voter (wait until it has caught up)\n")

@@ -48,10 +48,10 @@ ONE_OF: dict[tuple[str, ...], list[str]] = {
 
 def arguments_of(words: tuple[str, ...], command: click.Command) -> list[str]:
     """Something for each argument that is required."""
-    return [_something(each.type) for each in command.params if each.required] + ONE_OF.get(words, [])
+    return [_sample_value(each.type) for each in command.params if each.required] + ONE_OF.get(words, [])
 
 
-def _something(kind: click.ParamType[object]) -> str:
+def _sample_value(kind: click.ParamType[object]) -> str:
     if isinstance(kind, click.Choice):
         return str(kind.choices[0])
     if isinstance(kind, Address):

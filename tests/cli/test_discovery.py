@@ -22,9 +22,9 @@ def run(*words: str, given: str = "") -> Result:
 
 @pytest.mark.parametrize("verb", ["add", "preflight"])
 def test_a_command_without_hosts_is_a_usage_error(verb: str) -> None:
-    said = run(verb)
-    assert said.exit_code == 2
-    assert "--autodetect" in said.stderr
+    result = run(verb)
+    assert result.exit_code == 2
+    assert "--autodetect" in result.stderr
 
 
 @pytest.mark.parametrize("verb", ["add", "preflight"])
@@ -32,32 +32,32 @@ def test_a_malformed_host_is_refused_from_every_source(verb: str, tmp_path: Path
     file = tmp_path / "hosts.txt"
     file.write_text("# none\n\nmx2;reboot\n")
     for words, given in ((["mx2;reboot"], ""), (["--from", str(file)], ""), (["-"], file.read_text())):
-        said = run(verb, *words, "--json", given=given)
-        assert (said.exit_code, json.loads(said.stdout)["error"]["code"]) == (4, "bad-host")
-        assert "is not a valid host" in said.stderr
+        result = run(verb, *words, "--json", given=given)
+        assert (result.exit_code, json.loads(result.stdout)["error"]["code"]) == (4, "bad-host")
+        assert "is not a valid host" in result.stderr
 
 
 def test_add_skips_the_local_host() -> None:
-    said = run("add", "127.0.0.1", "--json")
-    told = json.loads(said.stdout)
-    assert (said.exit_code, told["hosts"], told["error"]) == (0, [], None)
-    assert list(told["left_out"].values()) == ["this host"]
+    result = run("add", "127.0.0.1", "--json")
+    report = json.loads(result.stdout)
+    assert (result.exit_code, report["hosts"], report["error"]) == (0, [], None)
+    assert list(report["left_out"].values()) == ["this host"]
     assert "left out, this host" in run("add", "127.0.0.2").stderr
 
 
 @pytest.mark.slow
 def test_unresolvable_host_fails_add_and_preflight() -> None:
-    said = run("add", NOWHERE)
-    assert said.exit_code == 4
-    assert f"no address is known for {NOWHERE}" in said.stderr
-    said = run("preflight", NOWHERE, "--json")
-    told = json.loads(said.stdout)
-    assert (said.exit_code, told["error"]["code"]) == (16, "checks-failed")
-    assert [each["check"] for each in told["rows"] if each["outcome"] == "failed"] == ["name resolves"]
-    said = run("preflight", NOWHERE)
-    assert said.exit_code == 16
-    assert "/etc/hosts" in said.stdout
-    assert "error: 1 of 13 checks failed" in said.stderr
+    result = run("add", NOWHERE)
+    assert result.exit_code == 4
+    assert f"no address is known for {NOWHERE}" in result.stderr
+    result = run("preflight", NOWHERE, "--json")
+    report = json.loads(result.stdout)
+    assert (result.exit_code, report["error"]["code"]) == (16, "checks-failed")
+    assert [each["check"] for each in report["rows"] if each["outcome"] == "failed"] == ["name resolves"]
+    result = run("preflight", NOWHERE)
+    assert result.exit_code == 16
+    assert "/etc/hosts" in result.stdout
+    assert "error: 1 of 13 checks failed" in result.stderr
 
 
 def test_shell_completion_offers_ssh_known_hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

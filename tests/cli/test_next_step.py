@@ -76,7 +76,7 @@ class Hosts:
         answer = json.loads(run(self.folder / name, "status", "--json").stdout)
         return answer.get("error", answer)["next_step"]
 
-    def step_with(self, name: str, words: str) -> NextStep:
+    def wait_for_step(self, name: str, words: str) -> NextStep:
         """Wait until a host's next step has these words."""
         steps = []
 
@@ -89,7 +89,7 @@ class Hosts:
             return steps[-1]
         raise AssertionError(f"the step of {name} lacks {words!r}: {steps[-1]}")
 
-    def take(self, step: NextStep) -> None:
+    def run_step(self, step: NextStep) -> None:
         """Type the one line that a step has had since release 0.4."""
         for command in step["command"].split(" && "):
             host = command.split()[1] if command.startswith("ssh ") else step["host"]
@@ -102,12 +102,12 @@ class Hosts:
 
     def keep_data_of(self, name: str) -> None:
         """Wait until this host offers a choice between two versions of the data, and choose its own."""
-        step = self.step_with(name, f'"code": "keep", "host": "{name}"')
+        step = self.wait_for_step(name, f'"code": "keep", "host": "{name}"')
         assert step["command"] == ""
         (own,) = (each for each in step["alternatives"] if _conditions(each) == [("keep", name)])
-        self.carry_out(own)
+        self.run_alternative(own)
 
-    def carry_out(self, alternative: AlternativeRow) -> None:
+    def run_alternative(self, alternative: AlternativeRow) -> None:
         output = "test\n"
         for command in alternative["commands"]:
             if command["action"] in ("start", "stop"):
@@ -158,7 +158,7 @@ class Hosts:
             self.start(name)
         self.wait_for_ok()
 
-    def put_back(self, name: str) -> None:
+    def restore_snapshot(self, name: str) -> None:
         self.stop(name)
         shutil.rmtree(self.folder / name)
         (self.folder / f"snapshot-{name}").rename(self.folder / name)
@@ -184,7 +184,7 @@ def test_rollback_in_a_two_node_cluster_suggests_recovery_on_the_intact_host(hos
     index = hosts["mx1"].status()["applied_index"]
     receipts = hosts["mx2"]._exclusions.rollback_detector.evidence.receipts
     eventually(lambda: receipts[hosts["mx1"].id][hosts["mx2"].id] >= index)
-    hosts.put_back("mx1")
+    hosts.restore_snapshot("mx1")
     failure = eventually(lambda: hosts["mx1"].failure)
     hosts.stop("mx1")
 
@@ -196,12 +196,12 @@ def test_rollback_in_a_two_node_cluster_suggests_recovery_on_the_intact_host(hos
     for command in (["rejoin"], ["recover", "--confirm", "test"]):
         assert advice in run(hosts.folder / "mx1", *command).stderr
 
-    hosts.take(hosts.step_with("mx2", RECOVER))
+    hosts.run_step(hosts.wait_for_step("mx2", RECOVER))
     hosts.wait_for_ok()
     refused = run(hosts.folder / "mx1", "rejoin").stderr
     assert "mx2 was recovered as a new cluster" in refused
     assert "on mx2: raftcluster invite mx1" in refused
-    hosts.take(hosts.step("mx1"))
+    hosts.run_step(hosts.step("mx1"))
     hosts.wait_for_ok()
     assert hosts["mx1"].config.get("kept") == 1
 
@@ -215,29 +215,29 @@ def test_host_that_missed_a_certificate_rotation_waits_for_the_stopped_voter(hos
     generation = hosts.view("mx2").newest
     hosts.start("mx3")
     for name in ("mx2", "mx3"):
-        step = hosts.step_with(name, "mx3 is running and is waiting for mx1")
+        step = hosts.wait_for_step(name, "mx3 is running and is waiting for mx1")
         cause, condition, command, *_ = run(hosts.folder / name, "status").stdout.splitlines()
         assert cause.startswith("cause  mx1 ")
         assert condition == "1.     if the node on mx1 is stopped:"
         assert command == "         on mx1: start the node"
     assert hosts.view("mx2").newest == generation
-    hosts.take(step)
+    hosts.run_step(step)
     hosts.wait_for_ok()
 
 
 def test_stopped_host_blocks_destroy_and_rotate_and_can_rejoin_after_recovery(hosts: Hosts) -> None:
     hosts.form(2)
     hosts.stop("mx1")
-    step = hosts.step_with("mx2", START)
+    step = hosts.wait_for_step("mx2", START)
     assert hosts.step("mx1")["command"] == START
     for command in (["destroy", "--dry-run"], ["certs", "rotate"]):
         refused = run(hosts.folder / "mx2", *command)
         assert refused.returncode == 5
         assert "mx1 has given up its vote" in refused.stderr
 
-    hosts.take(step["if_gone"])
+    hosts.run_step(step["if_gone"])
     hosts.start("mx1")
-    hosts.take(hosts.step_with("mx1", "mx2 was recovered"))
+    hosts.run_step(hosts.wait_for_step("mx1", "mx2 was recovered"))
     hosts.wait_for_ok()
 
 
@@ -249,8 +249,8 @@ def test_recovery_is_suggested_on_an_observer_with_newer_data_than_the_voter(hos
     hosts.stop("mx2")
     hosts.start("mx1")
     for name in ("mx1", "mx3"):
-        eventually(lambda name=name: hosts.step_with(name, "mx2 is down")["if_gone"]["host"] == "mx3")
-    hosts.take(hosts.step("mx1")["if_gone"])
+        eventually(lambda name=name: hosts.wait_for_step(name, "mx2 is down")["if_gone"]["host"] == "mx3")
+    hosts.run_step(hosts.step("mx1")["if_gone"])
     assert hosts["mx3"].config.get("kept") == 1
 
 
@@ -258,7 +258,7 @@ def test_next_step_for_an_observer_alarm_targets_that_observer(hosts: Hosts) -> 
     hosts.form(1)
     hosts.add("mx2", observer=True)
     hosts["mx2"]._alarms["postfix"] = "Postfix does not ask the node"
-    step = hosts.step_with("mx1", "Postfix does not ask")
+    step = hosts.wait_for_step("mx1", "Postfix does not ask")
     assert (step["host"], step["command"]) == ("mx2", "raftcluster postfix check")
 
 
@@ -269,7 +269,7 @@ def test_removed_host_rejoins_by_following_the_next_step(hosts: Hosts) -> None:
     assert isinstance(failure, Removed)
     assert "rejoin --invited" in failure.remedy
     hosts.stop("mx1")
-    hosts.take(hosts.step("mx1"))
+    hosts.run_step(hosts.step("mx1"))
     hosts.wait_for_ok()
 
 
@@ -277,8 +277,8 @@ def test_host_rolled_back_past_a_certificate_rotation_is_replaced_by_the_next_st
     hosts.form(3)
     hosts.snapshot("mx3")
     hosts["mx1"].certs.wait(hosts["mx1"].certs.rotate())
-    hosts.put_back("mx3")
-    hosts.take(hosts.step_with("mx3", "ssh mx1 raftcluster members replace mx3"))
+    hosts.restore_snapshot("mx3")
+    hosts.run_step(hosts.wait_for_step("mx3", "ssh mx1 raftcluster members replace mx3"))
     hosts.wait_for_ok()
 
 
@@ -288,7 +288,7 @@ def test_data_can_be_kept_when_the_founder_rolls_back_to_before_its_peer_joined(
     hosts.add("mx2")
     hosts["mx2"].config.set("kept", 1)
     hosts.stop("mx2")
-    hosts.put_back("mx1")
+    hosts.restore_snapshot("mx1")
     hosts.start("mx2")
     hosts.keep_data_of("mx2")
     hosts.wait_for_ok()
@@ -301,13 +301,13 @@ def test_recovery_uses_the_host_with_newer_data_after_both_hosts_roll_back(hosts
     hosts.change("kept")
     hosts.snapshot("mx2")
     hosts.change("lost")
-    hosts.put_back("mx2")
+    hosts.restore_snapshot("mx2")
     eventually(lambda: hosts["mx2"].failure)
     hosts.stop("mx2")
-    hosts.put_back("mx1")
+    hosts.restore_snapshot("mx1")
 
-    step = hosts.step_with("mx2", "mx2 must start a new cluster")
-    hosts.take(step)
+    step = hosts.wait_for_step("mx2", "mx2 must start a new cluster")
+    hosts.run_step(step)
     hosts.wait_for_ok()
     assert hosts["mx2"].config.get("kept") == 1
 
@@ -321,20 +321,20 @@ def test_operator_chooses_which_data_to_keep_after_the_majority_rolls_back(
     hosts.change("between")
     hosts.snapshot("mx3")
     hosts.change("lost")
-    hosts.put_back("mx3")
+    hosts.restore_snapshot("mx3")
     eventually(lambda: hosts["mx3"].failure)
     hosts.stop("mx3")
     eventually(lambda: "raftcluster rejoin &&" in hosts.step("mx3")["command"])
 
     hosts.stop("mx2")
-    hosts.put_back("mx1")
-    hosts.put_back("mx2")
+    hosts.restore_snapshot("mx1")
+    hosts.restore_snapshot("mx2")
     hosts.change("after")
-    step = hosts.step_with("mx3", "member-forked")
+    step = hosts.wait_for_step("mx3", "member-forked")
     assert step["command"] == ""
     *_, chosen = (each for each in step["alternatives"] if _conditions(each)[0] == ("keep", keeper))
     assert chosen["loss"]["hosts"] == (["mx3"] if keeper == "mx1" else ["mx1", "mx2"])
-    hosts.carry_out(chosen)
+    hosts.run_alternative(chosen)
     hosts.wait_for_ok()
     for name in hosts.services:
         assert hosts[name].config.get(kept, consistency="linearizable") == 1
@@ -348,7 +348,7 @@ def test_rolled_back_sole_voter_is_recovered_only_if_its_observer_is_down(hosts:
     hosts["mx1"].config.set("lost", 1)
     assert hosts["mx2"].config.get("lost", consistency="linearizable") == 1
     hosts.stop("mx2")
-    hosts.put_back("mx1")
+    hosts.restore_snapshot("mx1")
     # An observer seldom has a receipt that proves a rollback, so the test excludes the voter itself.
     voter = hosts["mx1"]
     voter._runtime.post(lambda: voter._exclusions.rollback_detector.exclude(voter.id, ROLLED_BACK))
@@ -364,7 +364,7 @@ def test_rolled_back_sole_voter_is_recovered_only_if_its_observer_is_down(hosts:
     step = hosts.step("mx1")["if_gone"]
     (recovery,) = (each for each in step["alternatives"] if _conditions(each) == [("no-later-host", "mx1")])
     assert recovery["loss"]["hosts"] == ["mx2"]
-    hosts.take(step)
+    hosts.run_step(step)
     hosts.wait_for_ok()
     assert hosts["mx1"].config.get("kept") == 1
 

@@ -15,7 +15,7 @@ import pytest
 import raftcluster.testing
 from raftcluster.cli.status_screen import status_lines
 from raftcluster.hosts.installation import paths
-from tests.cli.no_mail_nodes import ABOUT_MAIL, Plain, plain, said
+from tests.cli.no_mail_nodes import ABOUT_MAIL, NoMailNode, new_node, run_without_mail
 from tests.support.children import Child
 from tests.support.commands import run
 from tests.support.helpers import eventually, free_ports
@@ -49,7 +49,7 @@ MAIL_COMMANDS = [
 ]
 
 
-def refusal(node: Served, *options: str, code: int) -> str:
+def failed_start_log(node: Served, *options: str, code: int) -> str:
     """Start a node with options that it refuses, check its exit code, and return its standard error."""
     child = started(node.name, [*node.command(), *options], node.directory.with_suffix(".log"), pipes=True)
     try:
@@ -60,8 +60,8 @@ def refusal(node: Served, *options: str, code: int) -> str:
 
 
 @pytest.fixture(scope="module")
-def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Plain]:
-    node = plain(tmp_path_factory.mktemp("jobs"), "app1")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NoMailNode]:
+    node = new_node(tmp_path_factory.mktemp("jobs"), "app1")
     made = run(node.directory, "init", "--name", "jobs", "--no-mail", *node.options())
     assert "created cluster jobs without mail" in made.stdout
     (node.directory.parent / "table").write_text("anna ok\n")
@@ -71,18 +71,18 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Plain]:
     node.kill()
 
 
-def test_common_commands_do_not_mention_mail(node: Plain) -> None:
-    said(node, "config", "set", "jobs/parallel", "4")
-    assert "leader" in said(node, "status")
-    assert "RAFTCLUSTER OK" in said(node, "health")
-    assert "jobs/parallel" in said(node, "audit")
-    assert "node-started" in said(node, "events")
-    assert "intact" in said(node, "verify")
-    assert "stop the node" in said(node, "destroy", "--dry-run")
+def test_common_commands_do_not_mention_mail(node: NoMailNode) -> None:
+    run_without_mail(node, "config", "set", "jobs/parallel", "4")
+    assert "leader" in run_without_mail(node, "status")
+    assert "RAFTCLUSTER OK" in run_without_mail(node, "health")
+    assert "jobs/parallel" in run_without_mail(node, "audit")
+    assert "node-started" in run_without_mail(node, "events")
+    assert "intact" in run_without_mail(node, "verify")
+    assert "stop the node" in run_without_mail(node, "destroy", "--dry-run")
     assert not ABOUT_MAIL.search(node.log().replace(str(node.directory), ""))
 
 
-def test_status_reports_that_mail_is_disabled(node: Plain, tmp_path: Path) -> None:
+def test_status_reports_that_mail_is_disabled(node: NoMailNode, tmp_path: Path) -> None:
     status = json.loads(run(node.directory, "status", "--json").stdout)
     assert status["mail"] is False
     assert not {"policy", "postfix_line", "maillog", "quarantine", "files"} & status.keys()
@@ -96,7 +96,7 @@ def test_status_reports_that_mail_is_disabled(node: Plain, tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("line", MAIL_COMMANDS)
-def test_mail_command_fails_with_a_one_line_error(node: Plain, line: str) -> None:
+def test_mail_command_fails_with_a_one_line_error(node: NoMailNode, line: str) -> None:
     done = run(node.directory, *line.format(folder=node.directory.parent).split())
     assert done.returncode == 4, done.stderr
     assert re.fullmatch(r"error: cluster jobs was created without mail, so it has no .*\n", done.stderr)
@@ -106,7 +106,7 @@ def test_mail_command_fails_with_a_one_line_error(node: Plain, line: str) -> Non
 
 @pytest.mark.parametrize("line", ["logs", "greylist report --local"])
 def test_local_mail_command_reports_disabled_mail_without_a_running_node(tmp_path: Path, line: str) -> None:
-    node = plain(tmp_path, "app1")
+    node = new_node(tmp_path, "app1")
     node.init(mail=False)
     done = run(node.directory, *line.split(), "--json")
     assert done.returncode == 4
@@ -122,14 +122,14 @@ def test_local_mail_command_reports_disabled_mail_without_a_running_node(tmp_pat
     ],
 )
 def test_serve_refuses_options_for_mail(tmp_path: Path, option: str, feature: str) -> None:
-    node = plain(tmp_path, "app1")
+    node = new_node(tmp_path, "app1")
     node.init(mail=False)
-    errors = refusal(node, option.format(port=free_ports(1)[0], folder=tmp_path), code=4)
+    errors = failed_start_log(node, option.format(port=free_ports(1)[0], folder=tmp_path), code=4)
     assert f"error: cluster test was created without mail, so it has no {feature} (" in errors
 
 
 def test_serve_ignores_the_default_files_variable_of_the_systemd_unit(tmp_path: Path) -> None:
-    node = plain(tmp_path, "app1")
+    node = new_node(tmp_path, "app1")
     node.init(mail=False)
     child = Child("app1", node.command(), tmp_path / "log", env={**os.environ, "RAFTCLUSTER_FILES": paths.FILES})
     try:
@@ -139,13 +139,13 @@ def test_serve_ignores_the_default_files_variable_of_the_systemd_unit(tmp_path: 
 
 
 def test_serve_rejects_no_mail_for_a_cluster_created_with_mail(tmp_path: Path) -> None:
-    node = plain(tmp_path, "mx1")
+    node = new_node(tmp_path, "mx1")
     node.init()
-    assert "which was created with mail" in refusal(node, "--no-mail", "--policy=none", code=8)
+    assert "which was created with mail" in failed_start_log(node, "--no-mail", "--policy=none", code=8)
 
 
 def test_serve_bootstraps_a_cluster_without_mail_from_the_environment(tmp_path: Path) -> None:
-    node = plain(tmp_path, "app1")
+    node = new_node(tmp_path, "app1")
     (tmp_path / "secret").write_text(bytes(range(32)).hex())
     variables = {
         "RAFTCLUSTER_NAME": "jobs",
@@ -162,7 +162,7 @@ def test_serve_bootstraps_a_cluster_without_mail_from_the_environment(tmp_path: 
 
 @pytest.mark.parametrize(("made", "other"), [([], ["--no-mail"]), (["--no-mail"], [])])
 def test_init_if_needed_rejects_a_different_mail_mode(tmp_path: Path, made: list[str], other: list[str]) -> None:
-    node = plain(tmp_path, "app1")
+    node = new_node(tmp_path, "app1")
     init = ["init", "--name", "jobs", "--if-needed", "--json", *node.options()]
     assert json.loads(run(node.directory, *init, *made).stdout)["changed"] is True
     assert json.loads(run(node.directory, *init, *made).stdout)["changed"] is False
@@ -172,19 +172,19 @@ def test_init_if_needed_rejects_a_different_mail_mode(tmp_path: Path, made: list
 
 
 def test_join_by_certificate_files_requires_the_no_mail_option(tmp_path: Path) -> None:
-    with ServedCluster(tmp_path, 1, Plain, mail=False) as cluster:
+    with ServedCluster(tmp_path, 1, NoMailNode, mail=False) as cluster:
         member = cluster.leader()
-        new = plain(tmp_path, "app2")
+        new = new_node(tmp_path, "app2")
         request = ["certs", "request", str(tmp_path / "request"), *new.options()]
         export = ["certs", "export", "--request", str(tmp_path / "request"), str(tmp_path / "bundle")]
-        said(new, *request)
+        run_without_mail(new, *request)
         assert "created without mail, so make the request with --no-mail" in run(member.directory, *export).stderr
-        said(new, *request, "--no-mail")
-        exported = said(member, *export)
+        run_without_mail(new, *request, "--no-mail")
+        exported = run_without_mail(member, *export)
         root = ssl.PEM_cert_to_DER_cert((tmp_path / "bundle" / "root.pem").read_text())
         fingerprint = hashlib.sha256(root).hexdigest()
         assert fingerprint in exported
-        assert fingerprint in said(new, "certs", "import", str(tmp_path / "bundle"))
+        assert fingerprint in run_without_mail(new, "certs", "import", str(tmp_path / "bundle"))
         cluster.nodes.append(new)
         new.start()
         eventually(lambda: len(cluster.voters()) == 2, what="the new host votes")
@@ -193,19 +193,19 @@ def test_join_by_certificate_files_requires_the_no_mail_option(tmp_path: Path) -
 
 def test_mail_cluster_rejects_a_no_mail_certificate_request(tmp_path: Path) -> None:
     with raftcluster.testing.Cluster(1) as cluster:
-        new = plain(tmp_path, "mx2")
-        said(new, "certs", "request", str(tmp_path / "request"), "--no-mail", *new.options())
+        new = new_node(tmp_path, "mx2")
+        run_without_mail(new, "certs", "request", str(tmp_path / "request"), "--no-mail", *new.options())
         with pytest.raises(raftcluster.Rejected, match="created with mail, so make the request without --no-mail"):
             cluster[0].certs.export((tmp_path / "request").read_bytes())
 
 
-def test_restored_cluster_keeps_mail_disabled(node: Plain) -> None:
-    said(node, "config", "set", "jobs/kept", "7")
+def test_restored_cluster_keeps_mail_disabled(node: NoMailNode) -> None:
+    run_without_mail(node, "config", "set", "jobs/kept", "7")
     file = node.directory.parent / "backup"
-    said(node, "backup", str(file))
-    said(node, "backup", "verify", str(file))
-    restored = plain(node.directory.parent, "app9")
-    said(restored, "restore", str(file), *restored.options())
+    run_without_mail(node, "backup", str(file))
+    run_without_mail(node, "backup", "verify", str(file))
+    restored = new_node(node.directory.parent, "app9")
+    run_without_mail(restored, "restore", str(file), *restored.options())
     restored.start()
     try:
         restored.wait_until_it_leads()
@@ -216,31 +216,31 @@ def test_restored_cluster_keeps_mail_disabled(node: Plain) -> None:
 
 
 def test_recover_rejoin_and_destroy_work_without_mail(tmp_path: Path) -> None:
-    with ServedCluster(tmp_path, 3, Plain, mail=False) as cluster:
+    with ServedCluster(tmp_path, 3, NoMailNode, mail=False) as cluster:
         first = cluster.leader()
         second = cluster.grow()
         third = cluster.grow()
         eventually(cluster.settled, what="the cluster is settled")
-        said(first, "config", "set", "jobs/kept", "7")
+        run_without_mail(first, "config", "set", "jobs/kept", "7")
         cluster.forget(third)
         second.kill()
         eventually(lambda: "no quorum" in run(first.directory, "health").stdout, what="the alarm no-quorum")
-        assert "the cluster accepts no changes" in said(first, "health", code=2)
-        assert "no-quorum" in said(first, "status").replace(" ", "-")
-        assert "no quorum" in said(first, "events")
+        assert "the cluster accepts no changes" in run_without_mail(first, "health", code=2)
+        assert "no-quorum" in run_without_mail(first, "status").replace(" ", "-")
+        assert "no quorum" in run_without_mail(first, "events")
 
         assert first.stop() == 0
-        assert "intact" in said(first, "verify", "--offline")
-        said(first, "recover", "--preview")
-        said(first, "recover", "--confirm", "test")
+        assert "intact" in run_without_mail(first, "verify", "--offline")
+        run_without_mail(first, "recover", "--preview")
+        run_without_mail(first, "recover", "--confirm", "test")
         first.start()
         token = retried(lambda: str(first.client.members.invite(second.name)["token"]), "an invitation")
-        said(second, "rejoin", "--invited", f"127.0.0.1:{first.place[1]}", given=token)
+        run_without_mail(second, "rejoin", "--invited", f"127.0.0.1:{first.place[1]}", given=token)
         second.start()
         eventually(lambda: len(cluster.voters()) == 2 and cluster.settled(), what="the second node votes again")
         assert [each.client.status()["mail"] for each in (first, second)] == [False, False]
         assert second.client.config.get("jobs/kept") == 7
 
-        said(first, "destroy", "--every-node", "--confirm", "test")
+        run_without_mail(first, "destroy", "--every-node", "--confirm", "test")
         assert not first.directory.exists()
         eventually(lambda: not second.directory.exists(), what="the second node is removed")

@@ -31,7 +31,7 @@ SECONDS = 60
 
 
 @pytest.fixture
-def form() -> Iterator[Any]:
+def form_cluster() -> Iterator[Any]:
     """Return a function that forms a cluster whose node mx0 takes commands."""
     with ExitStack() as stack:
 
@@ -55,8 +55,8 @@ def join_line(cluster: Cluster, name: str) -> str:
 
 
 @pytest.mark.slow
-def test_a_bad_argument_changes_nothing(form: Any) -> None:
-    cluster = form(2)
+def test_a_bad_argument_changes_nothing(form_cluster: Any) -> None:
+    cluster = form_cluster(2)
     members = cluster[0].members
     long = "x" * 2_000
 
@@ -85,8 +85,8 @@ def test_a_bad_argument_changes_nothing(form: Any) -> None:
 
 
 @pytest.mark.slow
-def test_membership_commands_are_idempotent(form: Any, tmp_path: Path) -> None:
-    cluster = form(1, observers=2)
+def test_membership_commands_are_idempotent(form_cluster: Any, tmp_path: Path) -> None:
+    cluster = form_cluster(1, observers=2)
     here, members = cluster.path(0), cluster[0].members
     assert "members role mx1 voter" in output(here, "transfer mx1", Rejected.exit_code)
     for line in ("members rename mx1 web1", "members role mx2 observer", "members prefer mx0", "transfer mx0"):
@@ -129,9 +129,9 @@ def test_membership_commands_are_idempotent(form: Any, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_command_succeeds_if_an_identical_command_finishes_concurrently(
-    form: Any, monkeypatch: pytest.MonkeyPatch
+    form_cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster = form(1, observers=2)
+    cluster = form_cluster(1, observers=2)
     members, read, caller = cluster[0].members, api.read, threading.current_thread()
     members.enable_feature(RENAME_MEMBER, deadline=SECONDS)
     cluster.stop(2)
@@ -152,9 +152,9 @@ def test_command_succeeds_if_an_identical_command_finishes_concurrently(
 
 
 def test_join_with_a_lost_response_has_an_unknown_outcome_and_can_be_retried(
-    form: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    form_cluster: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster = form(1)
+    cluster = form_cluster(1)
     token, join = str(cluster[0].members.invite("mx1")), join_line(cluster, "mx1")
     receive = vars(joining)["receive_bundle"]
 
@@ -175,8 +175,8 @@ def test_join_with_a_lost_response_has_an_unknown_outcome_and_can_be_retried(
 
 
 @pytest.mark.slow
-def test_repeated_join_verifies_that_the_host_is_still_a_member(form: Any, tmp_path: Path) -> None:
-    cluster, other = form(1), form(1)
+def test_repeated_join_verifies_that_the_host_is_still_a_member(form_cluster: Any, tmp_path: Path) -> None:
+    cluster, other = form_cluster(1), form_cluster(1)
     host = tmp_path / "mx1"
     token, join = str(cluster[0].members.invite("mx1")), join_line(cluster, "mx1")
     elsewhere = join.replace(join.split()[1], join_line(other, "mx1").split()[1], 1)
@@ -194,8 +194,8 @@ def test_repeated_join_verifies_that_the_host_is_still_a_member(form: Any, tmp_p
 
 
 @pytest.mark.slow
-def test_repeated_join_succeeds_after_the_seed_host_moves_to_another_cluster(form: Any, tmp_path: Path) -> None:
-    cluster, other = form(1), form(1)
+def test_repeated_join_succeeds_after_the_seed_host_moves_to_another_cluster(form_cluster: Any, tmp_path: Path) -> None:
+    cluster, other = form_cluster(1), form_cluster(1)
     host = tmp_path / "mx1"
     token, join = str(cluster[0].members.invite("mx1")), join_line(cluster, "mx1")
     to_reused_host = join.replace(join.split()[1], join_line(other, "mx1").split()[1], 1)
@@ -213,8 +213,8 @@ def test_repeated_join_succeeds_after_the_seed_host_moves_to_another_cluster(for
 
 
 @pytest.mark.slow
-def test_certificate_rotation_waits_for_a_pending_one_and_abort_is_idempotent(form: Any) -> None:
-    cluster = form(3)
+def test_certificate_rotation_waits_for_a_pending_one_and_abort_is_idempotent(form_cluster: Any) -> None:
+    cluster = form_cluster(3)
     here, certs = cluster.path(0), cluster[0].certs
     output(here, "certs rotate --abort", Rejected.exit_code)
     interrupted = certs.rotate()
@@ -225,8 +225,8 @@ def test_certificate_rotation_waits_for_a_pending_one_and_abort_is_idempotent(fo
 
 
 @pytest.mark.slow
-def test_errors_distinguish_committed_changes_from_rejected_ones(form: Any) -> None:
-    cluster = form(3)
+def test_errors_distinguish_committed_changes_from_rejected_ones(form_cluster: Any) -> None:
+    cluster = form_cluster(3)
     here, node = cluster.path(0), cluster[0]
     node.transfer("mx0", deadline=SECONDS)
     eventually(lambda: node.certs.show().pending is None, SECONDS, "no generation is pending")
@@ -283,5 +283,5 @@ def test_join_address_uses_the_default_port_if_none_is_given(
         raise Rejected(repr(address))
 
     monkeypatch.setattr(raftcluster, command, refuse)
-    said = output(tmp_path, f"{command} {typed}", Rejected.exit_code if address else 2)
-    assert address is None or repr(address) in said
+    printed = output(tmp_path, f"{command} {typed}", Rejected.exit_code if address else 2)
+    assert address is None or repr(address) in printed

@@ -89,11 +89,11 @@ class Host:
             child.stop()
 
     def succeed(self, line: str) -> str:
-        code, said = self.run(line)
-        assert code == 0, said
-        assert USED_AS_ROOT not in said
+        code, output = self.run(line)
+        assert code == 0, output
+        assert USED_AS_ROOT not in output
         assert {each.lstat().st_uid for each in self.data.rglob("*")} == {OWNER}
-        return said
+        return output
 
     def assert_root_is_unharmed(self, case: object) -> None:
         found = {each.name: (each.read_bytes(), each.stat().st_uid) for each in self.closed.iterdir()}
@@ -123,9 +123,9 @@ def host(model: Path) -> Iterator[Host]:
 def test_no_command_uses_a_file_in_the_directory_as_root(host: Host) -> None:
     for line in COMMANDS:
         host.reset()
-        _, said = host.run(line)
-        assert USED_AS_ROOT not in said, line
-        assert "Traceback" not in said, line
+        _, output = host.run(line)
+        assert USED_AS_ROOT not in output, line
+        assert "Traceback" not in output, line
 
 
 @pytest.mark.parametrize("line", COMMANDS if os.environ.get("ALL_COMMANDS") else WRITERS)
@@ -133,10 +133,10 @@ def test_command_does_not_follow_symlinks_to_root_owned_files(host: Host, line: 
     for entry in sorted(host.model.rglob("*")):
         host.reset()
         host.link(entry.relative_to(host.model))
-        _, said = host.run(line)
+        _, output = host.run(line)
         host.assert_root_is_unharmed(entry)
-        assert SECRET.decode().strip() not in said, entry
-        assert "Traceback" not in said, f"{entry}: {said}"
+        assert SECRET.decode().strip() not in output, entry
+        assert "Traceback" not in output, f"{entry}: {output}"
 
 
 @pytest.mark.parametrize(("name", "line"), [("events.log.1", DESTROY), ("tables/lock.mdb", "verify --offline")])
@@ -182,8 +182,8 @@ def test_root_owned_node_is_not_chowned(host: Host) -> None:
     tables = host.data / "tables"
     tables.symlink_to(tables.rename(host.closed / "tables"))
     for line in ("events", "verify --offline", DESTROY):
-        code, said = host.run(line)
-        assert code == 0, said
+        code, output = host.run(line)
+        assert code == 0, output
         assert OWNER not in {each.lstat().st_uid for each in host.data.rglob("*")}
 
 
@@ -198,9 +198,9 @@ def test_root_owned_subdirectory_does_not_prevent_dropping_privileges(host: Host
 )
 def test_privileged_commands_reject_symlinks(host: Host, name: str, line: str) -> None:
     host.link(name)
-    code, said = host.run(line)
+    code, output = host.run(line)
     assert code == raftcluster.StorageRefusal.exit_code
-    assert "root does not follow it" in said
+    assert "root does not follow it" in output
 
 
 @pytest.mark.parametrize("layout", ["plain", "linked", "enclosed", "files of root"])

@@ -49,11 +49,11 @@ def node(directory: Path, tmp_path: Path) -> Iterator[Child]:
 def serve(directory: Path, tmp_path: Path) -> Child:
     arguments = [*program(), "-C", str(directory), "serve", "--policy", f"unix:{tmp_path}/policy", "--deadline", "30s"]
     child = started("mx1", arguments, tmp_path / "log")
-    eventually(lambda: child.alive() and answers(directory))
+    eventually(lambda: child.alive() and is_serving(directory))
     return child
 
 
-def answers(directory: Path) -> bool:
+def is_serving(directory: Path) -> bool:
     try:
         return bool(Client(directory / "control.sock").status()["policy"])
     except RaftclusterError:
@@ -61,12 +61,12 @@ def answers(directory: Path) -> bool:
 
 
 def first_seen(directory: Path) -> int:
-    """When, in cluster time, the sender of `asked` came for the first time."""
+    """When, in cluster time, the sender of `ask_policy` came for the first time."""
     explained = Client(directory / "control.sock").greylist.explain("192.0.2.7", "a@example.net", "b@example.org")
     return int(explained["first_seen_ms"])
 
 
-def asked(tmp_path: Path, instance: str) -> str:
+def ask_policy(tmp_path: Path, instance: str) -> str:
     with PolicyClient(f"unix:{tmp_path}/policy") as client:
         return client.ask(instance=instance)
 
@@ -75,7 +75,7 @@ def asked(tmp_path: Path, instance: str) -> str:
 def test_signal_shuts_down_cleanly_and_state_survives_a_restart(
     node: Child, directory: Path, tmp_path: Path, number: signal.Signals
 ) -> None:
-    assert asked(tmp_path, "1") == "DEFER_IF_PERMIT 4.2.0 Greylisted, retry in 180 s"
+    assert ask_policy(tmp_path, "1") == "DEFER_IF_PERMIT 4.2.0 Greylisted, retry in 180 s"
     seen = first_seen(directory)
     node.process.send_signal(number)
     assert node.process.wait(60) == 0
@@ -85,18 +85,18 @@ def test_signal_shuts_down_cleanly_and_state_survives_a_restart(
     assert "check_policy_service { unix:" in node.tail()
     assert "choose a socket below Postfix's queue directory" in node.tail()
     again = serve(directory, tmp_path)
-    assert asked(tmp_path, "2").startswith("DEFER_IF_PERMIT 4.2.0 Greylisted, retry in 1")
+    assert ask_policy(tmp_path, "2").startswith("DEFER_IF_PERMIT 4.2.0 Greylisted, retry in 1")
     assert first_seen(directory) == seen
     assert again.stop() == 0
 
 
 def test_serve_restarts_with_its_state_after_sigkill(node: Child, directory: Path, tmp_path: Path) -> None:
-    first = asked(tmp_path, "1")
+    first = ask_policy(tmp_path, "1")
     seen = first_seen(directory)
     node.kill()
     assert (directory / "control.sock").exists()
     again = serve(directory, tmp_path)
-    assert asked(tmp_path, "1") == first  # the same instance and recipient: the same decision
+    assert ask_policy(tmp_path, "1") == first  # the same instance and recipient: the same decision
     assert first_seen(directory) == seen
     assert again.stop() == 0
 
@@ -115,8 +115,8 @@ def test_options_are_read_from_variables(directory: Path, tmp_path: Path) -> Non
     with ExitStack() as stack:
         child = Child("mx1", [*command, "--log-level", "info"], tmp_path / "log")
         stack.callback(child.kill)
-        eventually(lambda: child.alive() and answers(directory))
-        assert asked(tmp_path, "1").startswith("DEFER_IF_PERMIT")
+        eventually(lambda: child.alive() and is_serving(directory))
+        assert ask_policy(tmp_path, "1").startswith("DEFER_IF_PERMIT")
         finding = "RAFTCLUSTER_QUARANTAINE is ignored: did you mean RAFTCLUSTER_QUARANTINE?"
         assert finding in child.log.read_text()
         eventually(lambda: finding in commands.run(directory, "health").stdout)
@@ -189,7 +189,7 @@ def test_serve_works_under_resource_limits_and_ignores_sighup(
     )
     with ExitStack() as stack:
         stack.callback(child.kill)
-        eventually(lambda: child.alive() and answers(directory))
+        eventually(lambda: child.alive() and is_serving(directory))
         child.process.send_signal(signal.SIGHUP)
         eventually(lambda: child.alive() and "SIGHUP is ignored" in child.tail())
         first = stack.enter_context(PolicyClient(f"unix:{tmp_path}/policy"))
@@ -224,7 +224,7 @@ def test_destroy_deletes_held_mail_and_leaves_the_tables(directory: Path, tmp_pa
     with ExitStack() as stack:
         child = Child("mx1", [*program(), "-C", str(directory), "serve", *options], tmp_path / "log")
         stack.callback(child.kill)
-        eventually(lambda: child.alive() and answers(directory))
+        eventually(lambda: child.alive() and is_serving(directory))
         assert commands.run(directory, "files", "put", "a.txt", "-", "--wait", "60s", given="ann\n").returncode == 0
         with smtplib.LMTP("127.0.0.1", port, "localhost", timeout=60) as postfix:
             postfix.sendmail("a@example.net", ["b@example.org"], "Subject: held\n\ntext\n")

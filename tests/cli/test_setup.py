@@ -20,20 +20,20 @@ def test_setup_prompts_for_hosts_on_a_terminal(tmp_path: Path) -> None:
     process = subprocess.Popen(words, stdin=theirs, stdout=theirs, stderr=theirs)
     os.close(theirs)
     os.set_blocking(ours, False)
-    heard = bytearray()
+    output = bytearray()
 
-    def says(what: bytes) -> bool:
+    def has_printed(what: bytes) -> bool:
         try:
-            heard.extend(os.read(ours, 4096))
+            output.extend(os.read(ours, 4096))
         except OSError:  # nothing yet, or it has ended
             pass
-        return what in heard
+        return what in output
 
-    eventually(lambda: says(b"empty: discover them"), what="it asks for hosts")
+    eventually(lambda: has_printed(b"empty: discover them"), what="it asks for hosts")
     os.write(ours, b"no|host\n")
-    eventually(lambda: says(b"error: "), what="it looks at what was typed")
+    eventually(lambda: has_printed(b"error: "), what="it looks at what was typed")
     assert process.wait(60) == 4
-    assert b"no|host" in heard
+    assert b"no|host" in output
     os.close(ours)
 
 

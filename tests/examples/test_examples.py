@@ -136,15 +136,15 @@ class MailServer:
 
     async def __aenter__(self) -> MailServer:
         self._reader, self._writer = await asyncio.open_connection("127.0.0.1", self._port)
-        assert (await self.say(b"O", struct.pack("!LLL", 6, 0x1FF, 0x1FFFFF)))[:1] == b"O"
-        await self.say(b"C", CLIENT)
+        assert (await self.request(b"O", struct.pack("!LLL", 6, 0x1FF, 0x1FFFFF)))[:1] == b"O"
+        await self.request(b"C", CLIENT)
         return self
 
     async def __aexit__(self, *_: object) -> None:
         self._writer.close()
         await self._writer.wait_closed()
 
-    async def say(self, kind: bytes, content: bytes = b"") -> bytes:
+    async def request(self, kind: bytes, content: bytes = b"") -> bytes:
         """One message, and the answer to it."""
         self._writer.write(struct.pack("!L", len(content) + 1) + kind + content)
         return await self._answer()
@@ -156,16 +156,16 @@ class MailServer:
 
     async def mail(self, header: bytes, sender: bytes = b"a@example.net") -> list[bytes]:
         """The answers that end one transaction."""
-        await self.say(b"M", b"<" + sender + b">\0RET=HDRS\0")
-        answer = await self.say(b"R", b"<box@example.test>\0ORCPT=rfc822;alias@example.test\0")
+        await self.request(b"M", b"<" + sender + b">\0RET=HDRS\0")
+        answer = await self.request(b"R", b"<box@example.test>\0ORCPT=rfc822;alias@example.test\0")
         if answer != b"c":
             self._writer.write(struct.pack("!L", 1) + b"A")
             return [answer]
-        await self.say(b"T")
+        await self.request(b"T")
         for each in (b"To\0 spoofed@example.com\0", header + b"\0yes\0"):
-            await self.say(b"L", each)
-        await self.say(b"N")
-        answers = [await self.say(b"E")]
+            await self.request(b"L", each)
+        await self.request(b"N")
+        answers = [await self.request(b"E")]
         while answers[-1][:1] == b"h":  # A header is added: the verdict comes after it.
             answers.append(await self._answer())
         return answers

@@ -36,14 +36,14 @@ class Echo:
     def tick(self, tables: Any, time: int) -> None: ...
 
 
-def founded(path: Path) -> Path:
+def init_node(path: Path) -> Path:
     raftcluster.init(path, cluster="test", node="mx1", listen=("127.0.0.1", free_ports(1)[0]))
     return path
 
 
 @pytest.fixture(scope="module")
 def callers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Node, Worker]]:
-    path = founded(tmp_path_factory.mktemp("embedders") / "n")
+    path = init_node(tmp_path_factory.mktemp("embedders") / "n")
     with (
         Service(path, policy=None, workers=path / "w", machines=[Echo()], ready_seconds=SECONDS) as service,
         Worker(path / "w") as worker,
@@ -109,7 +109,7 @@ def test_async_function_is_rejected_as_a_synchronous_callback(callers: Any, tmp_
     async def awaited(*_: object) -> None: ...
 
     node, worker = callers
-    path = founded(tmp_path / "n")
+    path = init_node(tmp_path / "n")
     applying, ticking = (type("Async", (Echo,), {name: awaited})() for name in ("apply", "tick"))
     for call in (
         lambda: Node.open(path, machines=[applying]),
@@ -131,7 +131,7 @@ def test_only_a_dedicated_service_tunes_its_process(
     monkeypatch.setattr(malloc, "lean", lambda: tuned.append(None))
     monkeypatch.setattr(resource, "setrlimit", lambda *_: tuned.append(None))
     threshold, frozen = gc.get_threshold(), gc.get_freeze_count()
-    with Service(founded(tmp_path / "n"), policy=None, **settings):
+    with Service(init_node(tmp_path / "n"), policy=None, **settings):
         assert (gc.get_threshold() != threshold) == (gc.get_freeze_count() > frozen) == bool(settings)
     assert len(tuned) == 2 * len(settings)
 
@@ -143,13 +143,13 @@ def test_memory_trim_thread_runs_only_in_a_dedicated_service(tmp_path, monkeypat
 
     monkeypatch.setattr(malloc, "lean", lambda: None)
     monkeypatch.setattr(resource, "setrlimit", lambda *_: None)
-    with Service(founded(tmp_path / "n"), policy=None, dedicated=dedicated):
+    with Service(init_node(tmp_path / "n"), policy=None, dedicated=dedicated):
         assert has_trimmer() == dedicated
     assert not has_trimmer()
 
 
 def test_green_threads_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    path, real = founded(tmp_path / "n"), threading.get_ident
+    path, real = init_node(tmp_path / "n"), threading.get_ident
 
     def get_ident() -> int:
         return real()

@@ -61,7 +61,7 @@ def host(cluster: Cluster, request: pytest.FixtureRequest) -> Node | Worker:
 
 
 @pytest.fixture
-def looks(monkeypatch: pytest.MonkeyPatch) -> list[object]:
+def polls(monkeypatch: pytest.MonkeyPatch) -> list[object]:
     """Collect an entry for each read of an object, and for each time that a waiter sees to its line."""
     seen: list[object] = []
 
@@ -80,7 +80,7 @@ def looks(monkeypatch: pytest.MonkeyPatch) -> list[object]:
 
 
 @pytest.fixture
-def started(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+def started_threads(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """Collect the name of each thread that is started for a call.
 
     A count of all threads would not do, because the node starts some for its own work at any time, as for its alarms.
@@ -122,12 +122,12 @@ def run_without_threads(work: Callable[[], Any], progress: Callable[[], int] = l
     return asyncio.run(limited())
 
 
-async def until_idle(looks: list[object]) -> None:
+async def until_idle(polls: list[object]) -> None:
     """Return once nobody has looked for several intervals of polling. With waiters that poll, that never happens."""
     while True:
-        looks.clear()
+        polls.clear()
         await asyncio.sleep(4 * POLL_SECONDS)
-        if not looks:
+        if not polls:
             return
 
 
@@ -144,7 +144,7 @@ def waiters(lines: Lines) -> int:
 
 @pytest.mark.slow
 def test_thousand_waiting_tasks_complete_without_threads_or_polling(
-    host: Node | Worker, looks: list[object], started: list[str]
+    host: Node | Worker, polls: list[object], started_threads: list[str]
 ) -> None:
     jobs = Jobs(host)
     turns: list[int] = []
@@ -156,13 +156,13 @@ def test_thousand_waiting_tasks_complete_without_threads_or_polling(
     async def work() -> None:
         first = host.lease("lock", seconds=3600)
         assert await first.aacquire()
-        started.clear()
+        started_threads.clear()
         lockers = [asyncio.create_task(lock(number)) for number in range(500)]
         takers = [asyncio.create_task(jobs.aget(lifetime=3600)) for _ in range(500)]
-        await until_idle(looks)
+        await until_idle(polls)
         assert not any(task.done() for task in lockers + takers)
         assert await Notes(host).aget("unrelated") is None
-        assert started == []
+        assert started_threads == []
 
         await first.arelease()
         await asyncio.gather(*map(jobs.put.acall, range(500)), *lockers)
@@ -177,14 +177,14 @@ def test_thousand_waiting_tasks_complete_without_threads_or_polling(
 def test_ready_waiters_use_at_most_half_of_the_concurrent_call_limit() -> None:
     lines = Lines()
     under_way: set[object] = set()
-    crowds: list[int] = []
+    concurrency: list[int] = []
 
     async def look() -> Outlook:
         return Outlook(free=1000)
 
     async def attempt(is_repeated: bool) -> bool:
         under_way.add(asyncio.current_task())
-        crowds.append(len(under_way))
+        concurrency.append(len(under_way))
         await asyncio.sleep(0)
         under_way.remove(asyncio.current_task())
         return True
@@ -193,16 +193,16 @@ def test_ready_waiters_use_at_most_half_of_the_concurrent_call_limit() -> None:
         await asyncio.gather(*(lines.await_("line", LONG, look, attempt) for _ in range(200)))
 
     run_without_threads(work)
-    assert len(crowds) == 200
-    assert 1 < max(crowds) <= CALLS_AT_ONCE // 2
+    assert len(concurrency) == 200
+    assert 1 < max(concurrency) <= CALLS_AT_ONCE // 2
 
 
-def test_async_watches_and_reads_start_no_threads(host: Node | Worker, started: list[str]) -> None:
+def test_async_watches_and_reads_start_no_threads(host: Node | Worker, started_threads: list[str]) -> None:
     notes = Notes(host)
 
     async def work() -> None:
         await notes.alen()
-        started.clear()
+        started_threads.clear()
         async with AsyncExitStack() as stack:
             watches = await asyncio.gather(*(stack.enter_async_context(notes.table.awatch()) for _ in range(100)))
             changes = asyncio.gather(*map(anext, watches))
@@ -210,13 +210,13 @@ def test_async_watches_and_reads_start_no_threads(host: Node | Worker, started: 
             assert {(each.key, each.value) for each in await changes} == {("watched", 7)}
             assert await asyncio.gather(*(notes.aget("watched") for _ in range(200))) == [7] * 200
             assert await host.aquery("lease", lambda tables, _: tables.get("leases", b"none")) is None
-            assert started == []
+            assert started_threads == []
 
     run_without_threads(work)
 
 
 def test_async_config_watches_and_subscriptions_start_no_threads(
-    cluster: Cluster, host: Node | Worker, started: list[str]
+    cluster: Cluster, host: Node | Worker, started_threads: list[str]
 ) -> None:
     """There are more of them than a node has threads for streams, or takes calls of one worker."""
     node = cluster[0]  # It makes the changes, for which a worker's calls would take threads.
@@ -225,7 +225,7 @@ def test_async_config_watches_and_subscriptions_start_no_threads(
 
     async def work() -> None:
         await Notes(host).alen()  # A worker's first call from asyncio starts the one thread of its connection.
-        started.clear()
+        started_threads.clear()
         async with AsyncExitStack() as stack:
             streams = [host.config.awatch("watched/") for _ in range(100)]
             streams += [host.notifications.asubscribe(each, since=last) for each in [None, *consumers]]
@@ -239,7 +239,7 @@ def test_async_config_watches_and_subscriptions_start_no_threads(
             with node.notifications.subscribe(since=last) as published:
                 first = next(published)
             assert [(each["position"], each["text"]) for each in found[100:]] == [(last + 1, first.text)] * 101
-            assert started == []
+            assert started_threads == []
 
             waits = [asyncio.ensure_future(anext(each)) for each in streams]
             for consumer in consumers:
@@ -276,14 +276,14 @@ def test_watch_survives_a_node_timeout(cluster: Cluster, host: Node | Worker, mo
         assert change.result(PATIENCE_SECONDS).key == "late"
 
 
-def test_blocked_threads_wake_on_lease_release_and_queue_put(host: Node | Worker, looks: list[object]) -> None:
+def test_blocked_threads_wake_on_lease_release_and_queue_put(host: Node | Worker, polls: list[object]) -> None:
     jobs = Jobs(host)
     second = host.lease("lock", wait=LONG)
     with ThreadPoolExecutor() as pool:
         with host.lease("lock", seconds=3600):
             locker = pool.submit(second.acquire)
             taker = pool.submit(jobs.get, LONG)
-            run_without_threads(lambda: until_idle(looks))
+            run_without_threads(lambda: until_idle(polls))
             ident = jobs.put(1)
         assert locker.result(PATIENCE_SECONDS)
         assert taker.result(PATIENCE_SECONDS) == Delivery(1, ident, 1)
@@ -292,7 +292,7 @@ def test_blocked_threads_wake_on_lease_release_and_queue_put(host: Node | Worker
 
 
 def test_waiter_receives_an_item_whose_delivery_expired(
-    cluster: Cluster, host: Node | Worker, looks: list[object]
+    cluster: Cluster, host: Node | Worker, polls: list[object]
 ) -> None:
     jobs = Jobs(host)
     ident = jobs.put(1)
@@ -300,22 +300,22 @@ def test_waiter_receives_an_item_whose_delivery_expired(
     with ThreadPoolExecutor() as pool:
         assert pool.submit(jobs.get, LONG, lifetime=3600).result(PATIENCE_SECONDS) == Delivery(1, ident, 2)
         taker = pool.submit(jobs.get, LONG)
-        run_without_threads(lambda: until_idle(looks))
+        run_without_threads(lambda: until_idle(polls))
         cluster.advance(3600)
         assert taker.result(PATIENCE_SECONDS) == Delivery(1, ident, 3)
     assert jobs.acknowledge(ident)
 
 
-def test_waiters_are_woken_by_the_end_of_a_delay_without_polling(host: Node | Worker, looks: list[object]) -> None:
+def test_waiters_are_woken_by_the_end_of_a_delay_without_polling(host: Node | Worker, polls: list[object]) -> None:
     jobs = Jobs(host)
     delay = 10 * POLL_SECONDS
     began = jobs.now
     ident = jobs.schedule(1, delay=delay)
-    looks.clear()
+    polls.clear()
     assert jobs.get(LONG) == Delivery(1, ident, 1)
     assert jobs.fail(ident, 1, delay=delay)
     assert run_without_threads(jobs.aget) == Delivery(1, ident, 2)
-    assert looks.count("read") < 20  # Polling would need more, and waking at the time needs about half.
+    assert polls.count("read") < 20  # Polling would need more, and waking at the time needs about half.
     assert jobs.now >= began + 2 * delay
     assert jobs.acknowledge(ident)
 
@@ -362,14 +362,14 @@ def test_canceled_task_releases_its_lease_and_queue_item(
     assert jobs.acknowledge(ident)
 
 
-def test_next_waiter_is_served_after_earlier_ones_cancel_or_time_out(host: Node | Worker, looks: list[object]) -> None:
+def test_next_waiter_is_served_after_earlier_ones_cancel_or_time_out(host: Node | Worker, polls: list[object]) -> None:
     jobs = Jobs(host)
 
     async def work() -> None:
         cancelled, impatient, last = (asyncio.create_task(jobs.aget(wait)) for wait in (None, 0.05, None))
         assert await impatient is None
         cancelled.cancel()
-        await until_idle(looks)
+        await until_idle(polls)
         ident = await jobs.put.acall(1)
         assert await last == Delivery(1, ident, 1)
         assert await jobs.acknowledge.acall(ident)

@@ -49,7 +49,7 @@ class Statistics(Extension):
         return {"statistics_of": self.node_name}
 
 
-def created(path: Path) -> Path:
+def init_node(path: Path) -> Path:
     raftcluster.init(path, cluster="jobs", node="app1", listen=("127.0.0.1", free_ports(1)[0]), mail=False)
     return path
 
@@ -57,7 +57,7 @@ def created(path: Path) -> Path:
 @pytest.fixture(scope="module")
 def path(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """The data directory of a running service."""
-    path = created(tmp_path_factory.mktemp("jobs") / "app1")
+    path = init_node(tmp_path_factory.mktemp("jobs") / "app1")
     with Service(path, workers=path / "workers.sock", outlet=NO_SYSTEM_LOG, ready_seconds=60):
         yield path
 
@@ -127,26 +127,29 @@ CLIENT_CALLS: dict[str, Callable[[Client], object]] = {
 
 @pytest.mark.parametrize("name", WORKER_CALLS)
 def test_worker_mail_calls_are_rejected(path: Path, name: str) -> None:
-    with Worker(path / "workers.sock") as worker, pytest.raises(Refusal, match="jobs was created without mail") as told:
+    with (
+        Worker(path / "workers.sock") as worker,
+        pytest.raises(Refusal, match="jobs was created without mail") as caught,
+    ):
         WORKER_CALLS[name](worker)
-    assert told.value.code == "without-mail"
+    assert caught.value.code == "without-mail"
 
 
 @pytest.mark.parametrize("name", CLIENT_CALLS)
 def test_client_mail_calls_are_rejected(path: Path, name: str) -> None:
-    with pytest.raises(Refusal, match="jobs was created without mail") as told:
+    with pytest.raises(Refusal, match="jobs was created without mail") as caught:
         CLIENT_CALLS[name](Client(path / "control.sock"))
-    assert told.value.code == "without-mail"
+    assert caught.value.code == "without-mail"
 
 
 def test_unknown_method_error_does_not_mention_mail(path: Path) -> None:
-    with pytest.raises(Rejected, match=r"no method quota\.usde") as told:
+    with pytest.raises(Rejected, match=r"no method quota\.usde") as caught:
         Client(path / "control.sock").call("quota.usde")
-    assert "mail" not in str(told.value)
+    assert "mail" not in str(caught.value)
 
 
 def test_a_node_lacks_the_attributes_for_mail(tmp_path: Path) -> None:
-    with Node.open(created(tmp_path / "app1"), outlet=NO_SYSTEM_LOG) as node:
+    with Node.open(init_node(tmp_path / "app1"), outlet=NO_SYSTEM_LOG) as node:
         for name in ("greylist", "files", "quarantine", "maillog"):
             with pytest.raises(AttributeError, match=f"no {name}: its cluster was created without mail"):
                 getattr(node, name)
@@ -155,7 +158,7 @@ def test_a_node_lacks_the_attributes_for_mail(tmp_path: Path) -> None:
 
 
 def test_a_setting_for_mail_is_refused_before_the_node_stores_anything(tmp_path: Path) -> None:
-    path = created(tmp_path / "app1")
+    path = init_node(tmp_path / "app1")
     with pytest.raises(Refusal, match="without mail, so it has no shared tables"):
         Node.open(path, files=tmp_path / "tables", arbiter=True, outlet=NO_SYSTEM_LOG)
     with Node.open(path, outlet=NO_SYSTEM_LOG) as node:

@@ -102,9 +102,9 @@ def test_two_joins_and_a_rotation_while_the_leader_is_killed(tmp_path: Path) -> 
         members[0].serve()
         for number, host in ((2, members[1]), (3, members[2])):
             host.join(members[0], members[0].output("invite", host.name))
-            members[0].votes(number)
+            members[0].wait_for_voters(number)
         tokens = {host.name: members[0].output("invite", host.name) for host in joiners}
-        status = members[0].asked("status")
+        status = members[0].json_output("status")
         names = {row["id"]: row["name"] for row in status["members"]}
         leader = next(host for host in members if host.name == names[status["leader"]])
         others = [host for host in members if host is not leader]
@@ -119,12 +119,12 @@ def test_two_joins_and_a_rotation_while_the_leader_is_killed(tmp_path: Path) -> 
         print(f"rotate: {rotating.returncode} {rotating.stdout}{rotating.stderr}", end="")
         leader.serve()
         eventually(joining.done, SECONDS, "both are let in")
-        members[0].votes(5)
-        shown = {host.name: host.asked("certs") for host in hosts}
+        members[0].wait_for_voters(5)
+        shown = {host.name: host.json_output("certs") for host in hosts}
         assert len({each["generation"] for each in shown.values()}) == 1
         for host in hosts:
             host.output("certs", "verify")
-        joined = [row["subject"].split()[0] for row in others[0].asked("audit") if row["action"] == "join"]
+        joined = [row["subject"].split()[0] for row in others[0].json_output("audit") if row["action"] == "join"]
         assert sorted(joined) == ["mx2", "mx3", "mx4", "mx5"], "each was let in once, however often it has asked"
         for host in joiners:
             again = host.directory.with_name(f"{host.name}-thief")

@@ -72,7 +72,7 @@ class Bank(Replicated, name="bank"):
 class Visits(Counter, name="visits"): ...
 
 
-def filled(method, calls):
+def batch_of(method, calls):
     batch = method.batch()
     for arguments in calls:
         batch.add(*arguments)
@@ -124,7 +124,7 @@ def test_outcomes_and_stored_rows_equal_those_of_single_calls():
     other, other_host = handle(Bank)
     for each in (bank, other):
         each.balances.watch()
-    outcomes = filled(bank.book, calls).call()
+    outcomes = batch_of(bank.book, calls).call()
     assert list(map(comparable, outcomes)) == list(map(comparable, one_by_one(other.book, calls)))
     assert {type(each) for each in outcomes} == {int, Overdrawn}
     assert host.tables["bank"].image() == other_host.tables["bank"].image()
@@ -143,12 +143,12 @@ def test_calls_in_a_batch_can_use_different_parameters():
     assert host.proposals == before + 1
     host.advance(11)
     assert dict(bank.balances.items()) == {"anna": 8}
-    assert len(set(filled(bank.draw, [()] * 5).call())) == 5
+    assert len(set(batch_of(bank.draw, [()] * 5).call())) == 5
 
 
 def test_add_rejects_a_bad_argument_and_keeps_the_other_calls():
     bank, _ = handle(Bank)
-    batch = filled(bank.book, [("anna", 1)])
+    batch = batch_of(bank.book, [("anna", 1)])
     with pytest.raises(Rejected, match=r"bank\.book: amount: str where int is expected"):
         batch.add("anna", "one")
     with pytest.raises(TypeError, match=r"bank\.book: missing a required argument"):
@@ -180,9 +180,9 @@ def test_a_full_queue_and_a_rate_limit_reject_only_the_calls_beyond_their_bounds
     class Rates(RateLimit, name="rates"): ...
 
     jobs, _ = handle(Jobs)
-    first, second, third = filled(jobs.put, [(item, 0, 2) for item in "abc"]).call()
+    first, second, third = batch_of(jobs.put, [(item, 0, 2) for item in "abc"]).call()
     assert isinstance(third, QueueFull)
-    taken = filled(jobs.take, [()] * 3).call()
+    taken = batch_of(jobs.take, [()] * 3).call()
     assert [each and (each.id, each.item) for each in taken] == [(first, "a"), (second, "b"), None]
     rates, _ = handle(Rates)
     batch = rates.take.batch()
@@ -201,7 +201,7 @@ def test_an_empty_batch_needs_no_cluster():
 
 def test_sent_batch_is_not_reapplied_and_rejects_new_calls():
     bank, _ = handle(Bank)
-    batch = filled(bank.book, [("anna",)])
+    batch = batch_of(bank.book, [("anna",)])
     assert batch.call() == [1]
     assert batch.call() == [1]
     with pytest.raises(Rejected, match=r"this batch of bank.book has already been sent \(create a new batch\)"):
@@ -236,7 +236,7 @@ def test_batch_is_available_only_for_commands_on_a_handle():
 )
 def test_interrupted_batch_resumes_where_it_stopped(monkeypatch, send, number, error, raised):
     visits, host = handle(Visits)
-    batch = filled(visits.add, [()] * 2_100)
+    batch = batch_of(visits.add, [()] * 2_100)
     fail_at(host, monkeypatch, number, error, is_applied=isinstance(error, OutcomeUnknown))
     with pytest.raises(raised, match=error.message):
         send(batch)
@@ -251,10 +251,10 @@ def test_retried_batch_returns_earlier_outcomes_and_applies_the_rest(monkeypatch
     request = os.urandom(16)
     fail_at(host, monkeypatch, 3, OutcomeUnknown("no result"), is_applied=True)
     with once(request):
-        assert "of 1400 calls of bank.book are known to be done" in str(submitted(filled(bank.book, calls)))
+        assert "of 1400 calls of bank.book are known to be done" in str(submitted(batch_of(bank.book, calls)))
     for _ in range(2):
         with once(request):
-            outcomes = filled(bank.book, calls).call()
+            outcomes = batch_of(bank.book, calls).call()
             assert bank.book("ben") == 1
         assert {type(each) for each in outcomes[:700]} == {Overdrawn}
         assert outcomes[700:] == list(range(1, 701))
@@ -286,14 +286,14 @@ def test_nodes_and_workers_send_batches_with_call_acall_and_submit():
         follower = (cluster.leader() + 1) % 3
         ways = (lambda batch: batch.call(), lambda batch: asyncio.run(batch.acall()), submitted)
         with Bank(cluster[0], deadline=PATIENT).balances.watch(prefix="watched") as changes:
-            assert filled(Bank(cluster.worker(0), deadline=PATIENT).book, [("watched", 2)]).call() == [2]
-            filled(Bank(cluster[1], deadline=PATIENT).book, [("watched", -3), ("watched", 3)]).call()
+            assert batch_of(Bank(cluster.worker(0), deadline=PATIENT).book, [("watched", 2)]).call() == [2]
+            batch_of(Bank(cluster[1], deadline=PATIENT).book, [("watched", -3), ("watched", 3)]).call()
             assert [next(changes).value, next(changes).value] == [2, 5]
         for number, host in enumerate((cluster[follower], cluster.worker(follower))):
             for way, send in enumerate(ways):
                 account = f"account{number}{way}"
                 calls = [(account, -1), *[(account, 1)] * COMMAND_CALLS]
-                refused, *balances = send(filled(Bank(host, deadline=PATIENT).book, calls))
+                refused, *balances = send(batch_of(Bank(host, deadline=PATIENT).book, calls))
                 assert comparable(refused) == comparable(
                     Overdrawn(f"{account} lacks 1", subject=account, remedy="pay in")
                 )
@@ -302,7 +302,7 @@ def test_nodes_and_workers_send_batches_with_call_acall_and_submit():
         request = os.urandom(16)
         for host in (cluster[0], cluster.worker(1), cluster[2]):
             with once(request):
-                assert filled(Bank(host, deadline=PATIENT).book, [("once",), ("once",)]).call() == [1, 2]
+                assert batch_of(Bank(host, deadline=PATIENT).book, [("once",), ("once",)]).call() == [1, 2]
         with once(request), pytest.raises(Rejected) as caught:
             Bank(cluster[0], deadline=PATIENT).book("once")
         assert caught.value.code == "id-reused"
@@ -313,8 +313,8 @@ def test_batch_resent_after_cancellation_and_quorum_loss_applies_each_call_once(
     calls = 8 * COMMAND_CALLS
     with Cluster(3, Visits) as cluster:
         node = cluster[(cluster.leader() + 1) % 3]
-        assert filled(Visits(node, deadline=PATIENT).add, [(0,)]).call() == [0]
-        batch = filled(Visits(node, deadline=0.5).add, [()] * calls)
+        assert batch_of(Visits(node, deadline=PATIENT).add, [(0,)]).call() == [0]
+        batch = batch_of(Visits(node, deadline=0.5).add, [()] * calls)
 
         async def cancel_after_a_part():
             task = asyncio.create_task(batch.acall())
@@ -348,7 +348,7 @@ def test_oversized_and_failing_calls_behave_the_same_batched_or_alone():
             assert sum(isinstance(each, Rejected) for each in expected) == 5
             for _ in range(2):
                 with once(request):
-                    outcomes = filled(bank.echo, calls).call()
+                    outcomes = batch_of(bank.echo, calls).call()
                 assert list(map(comparable, outcomes)) == list(map(comparable, expected))
             assert bank.total() == before + 2 * (len(calls) - 5)
 
@@ -363,11 +363,11 @@ def test_no_batch_is_applied_until_all_members_have_the_feature(monkeypatch):
         visits = Visits(cluster[0], deadline=PATIENT)
         assert visits.add() == 1
         waiting = SimpleQueue()
-        filled(visits.add, [(10,)]).submit(lambda outcomes, error: waiting.put(error or outcomes))
+        batch_of(visits.add, [(10,)]).submit(lambda outcomes, error: waiting.put(error or outcomes))
         assert visits.add() == 2  # Single calls do not wait behind the batch.
 
         def refusal():
-            error = submitted(filled(Visits(cluster.worker(1), deadline=0.5).add, [(100,)]))
+            error = submitted(batch_of(Visits(cluster.worker(1), deadline=0.5).add, [(100,)]))
             return isinstance(error, Rejected) and error.code == "feature-missing" and error.subject
 
         eventually(lambda: refusal() == cluster[2].name)
@@ -407,18 +407,18 @@ def test_batch_during_a_migration_rejects_only_calls_that_would_lose_data():
         cluster.stop(0)
         cluster.start(0, Migration(old=Users(), new=Users2()))
         users = Users2(cluster[0], deadline=PATIENT)
-        first, refused, last = filled(users.set, calls).call()
+        first, refused, last = batch_of(users.set, calls).call()
         assert (first, refused.code, last) == (None, "not-enabled", None)
         assert "blocked would be dropped" in refused.message
         assert list(users) == ["a", "c"]
-        blocking = filled(users.block, [("a",)])
+        blocking = batch_of(users.block, [("a",)])
         with pytest.raises(Rejected, match=r"users\.block is not enabled"):
             blocking.call()
         for number in (1, 2):
             cluster.stop(number)
             cluster.start(number, Migration(old=Users(), new=Users2()))
         eventually(lambda: cluster[0].schemas()["users"] == 2)
-        assert filled(users.set, calls).call() == [None] * 3
+        assert batch_of(users.set, calls).call() == [None] * 3
         assert blocking.call() == [None]
         assert [each.blocked for each in users.values()] == [True, True, False]
 
@@ -432,5 +432,5 @@ class Hashes(Replicated, name="hashes"):
 @pytest.mark.slow
 def test_replay_detects_a_nondeterministic_command_in_a_batch():
     with pytest.raises(ReplicasDiffer) as caught, Cluster(1, Hashes) as cluster:
-        filled(Hashes(cluster[0], deadline=PATIENT).of, [("a",), ("b",)]).call()
+        batch_of(Hashes(cluster[0], deadline=PATIENT).of, [("a",), ("b",)]).call()
     assert "a batch of Hashes.of with the calls [{'text': 'a'}, {'text': 'b'}] returns" in str(caught.value)

@@ -26,26 +26,26 @@ class Tree(Replicated, name="tree"):
                 raise
 
     @command
-    def stubborn(self, depth: int) -> int:
+    def recurse_and_catch(self, depth: int) -> int:
         """Call itself twice without an end, and return the depth at which that has failed."""
         self.rows[depth] = 1
         reached = depth
         for _ in range(2):
             with suppress(Exception):
-                reached = self.stubborn(depth + 1)
+                reached = self.recurse_and_catch(depth + 1)
         return reached
 
     @read
-    def sound(self, depth: int) -> int:
+    def measure_depth(self, depth: int) -> int:
         try:
-            return self.sound(depth + 1)
+            return self.measure_depth(depth + 1)
         except RecursionError:
             return depth
 
 
-def below(frames, work):
+def with_deeper_stack(frames, work):
     """Do the work with so many more frames on the stack."""
-    return below(frames - 1, work) if frames else work()
+    return with_deeper_stack(frames - 1, work) if frames else work()
 
 
 def test_nested_rollback_undoes_each_write_once():
@@ -67,6 +67,6 @@ def test_caught_error_rolls_back_only_the_inner_calls():
 @pytest.mark.parametrize("frames", [0, 1, 2, 3, 101])
 def test_result_after_a_caught_recursion_error_is_independent_of_stack_depth(frames):
     tree, _ = handle(Tree)
-    assert below(frames, lambda: tree.stubborn(0)) == 1
+    assert with_deeper_stack(frames, lambda: tree.recurse_and_catch(0)) == 1
     assert list(tree.rows) == [0, 1]
-    assert below(frames, lambda: tree.sound(0)) == 1
+    assert with_deeper_stack(frames, lambda: tree.measure_depth(0)) == 1

@@ -30,7 +30,7 @@ KEYS = 6
 PATIENT = 30.0
 
 
-class Pair:
+class VersionPair:
     """Two versions of one class, and what their object must hold."""
 
     def __init__(self, name: str, values: Changing) -> None:
@@ -52,11 +52,11 @@ class Pair:
         self.rows: dict[int, Sample] = {}
 
 
-def pairs_of(random: Random) -> list[Pair]:
+def pairs_of(random: Random) -> list[VersionPair]:
     pairs = []
     while len(pairs) < PAIRS:
         try:
-            pairs.append(Pair(f"pair{len(pairs)}", changing_type(random, random.randrange(4))))
+            pairs.append(VersionPair(f"pair{len(pairs)}", changing_type(random, random.randrange(4))))
         except Rejected:
             continue
     return pairs
@@ -70,7 +70,7 @@ def refusal_of(call, *arguments) -> Rejected | None:
     return None
 
 
-def write(random: Random, cluster: Cluster, pair: Pair, *, is_migrated: bool) -> str:
+def write(random: Random, cluster: Cluster, pair: VersionPair, *, is_migrated: bool) -> str:
     """Write a random row through a random version of the class, check the answer, and return the kind of the case."""
     number = random.choice(HOSTS)
     host = random.choice([cluster[number], cluster.worker(number)])
@@ -126,7 +126,7 @@ def test_acknowledged_writes_survive_random_rolling_upgrades(seed):
     print(dict(sorted(cases.items())))
 
 
-class Travelling:
+class VersionedContainers:
     """A dict and a queue in two versions. Each value has a number, to which `upgrade=` adds 1, if there is one."""
 
     def __init__(self, name: str, random: Random, *, is_converted: bool) -> None:
@@ -202,7 +202,7 @@ def pop_in_batch(rows):
 def test_cross_version_call_converts_its_value_once_or_has_no_effect(seed):
     print(f"SEED={seed}")
     random = Random(seed)
-    objects = [Travelling(f"pair{number}", random, is_converted=number % 2 == 0) for number in range(4)]
+    objects = [VersionedContainers(f"pair{number}", random, is_converted=number % 2 == 0) for number in range(4)]
     versions = [pair for each in objects for pair in zip(each.classes[1], each.classes[2], strict=True)]
     migrations = [Migration(old=old(), new=new()) for old, new in versions]
     cases: Counter[str] = Counter()

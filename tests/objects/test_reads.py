@@ -76,7 +76,7 @@ def count_calls(monkeypatch, owner, name):
 
 
 @contextmanager
-def held_up(node):
+def blocked_tick_thread(node):
     """Keep the node's tick thread in the middle of a turn."""
     entered = threading.Event()
     released = threading.Event()
@@ -150,7 +150,7 @@ def test_local_reads_stay_consistent_during_checkpoints_and_snapshot_install(clu
 
 def test_local_read_times_out_while_the_tick_thread_is_blocked(cluster):
     pair = local(cluster[0], deadline=0.05)
-    with held_up(cluster[0]):
+    with blocked_tick_thread(cluster[0]):
         with pytest.raises(Unavailable, match="did not answer in time"):
             pair.rows.get("first")
         with pytest.raises(Unavailable, match="did not answer in time"):
@@ -204,7 +204,7 @@ def test_concurrent_linearizable_reads_share_one_leader_confirmation(cluster, mo
     asks = count_calls(monkeypatch, Queries, "ask")
 
     async def work():
-        with held_up(node):
+        with blocked_tick_thread(node):
             reads = [asyncio.create_task(Pair(node).rows.aget("first")) for _ in range(20)]
             await asyncio.sleep(0)
         reads.pop(0).cancel()  # The others must not lose their confirmation with it.

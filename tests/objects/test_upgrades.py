@@ -74,7 +74,7 @@ def refusal(call, *arguments, **named):
 
 
 @contextmanager
-def calls(handle, user):
+def background_calls(handle, user):
     """Commands all the time, none of which may be refused, lost or doubled."""
     is_over = threading.Event()
 
@@ -99,7 +99,7 @@ def calls(handle, user):
 
 
 def test_new_command_is_enabled_after_all_hosts_upgrade_and_then_blocks_downgrades():
-    with Cluster(3, Limits) as cluster, calls(Limits(cluster.worker(1), deadline=PATIENT), "ben"):
+    with Cluster(3, Limits) as cluster, background_calls(Limits(cluster.worker(1), deadline=PATIENT), "ben"):
         first = WithReset(restart(cluster, 0, WithReset), deadline=PATIENT)
         first.take("anna", 5)
         assert refusal(first.reset, "anna") == ("not-enabled", "mx1, mx2")
@@ -141,7 +141,7 @@ def test_joining_host_must_support_enabled_commands_and_recovery_enables_its_new
 
 def test_rolling_migrations_change_add_and_remove_objects():
     migrations = Migration(old=Limits(), new=Limits2()), Migration(new=Notes())
-    with Cluster(3, Limits) as cluster, calls(Limits2(cluster.worker(1), deadline=PATIENT), "ben"):
+    with Cluster(3, Limits) as cluster, background_calls(Limits2(cluster.worker(1), deadline=PATIENT), "ben"):
         node = restart(cluster, 0, *migrations)
         limits, notes = Limits2(node, deadline=PATIENT), Notes(node, deadline=PATIENT)
         assert limits.take("anna", 5) == 5

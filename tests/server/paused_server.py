@@ -8,15 +8,15 @@ from contextlib import contextmanager
 
 @contextmanager
 def paused(server):
-    meeting = threading.Barrier(2)
+    barrier = threading.Barrier(2)
 
-    def stand_still():
-        meeting.wait()
-        meeting.wait()
+    def block_loop():
+        barrier.wait()
+        barrier.wait()
 
-    server._thread.loop.call_soon_threadsafe(stand_still)
-    meeting.wait()
+    server._thread.loop.call_soon_threadsafe(block_loop)
+    barrier.wait()
     try:
         yield
     finally:
-        meeting.wait()
+        barrier.wait()

@@ -63,16 +63,16 @@ def exchange(path: str, data: bytes) -> bytes:
     async def talk() -> bytes:
         reader, writer = await asyncio.open_unix_connection(path)
         writer.write(data)
-        heard = await reader.read()
+        response = await reader.read()
         writer.close()
         await writer.wait_closed()
-        return heard
+        return response
 
     return asyncio.run(talk())
 
 
-def refusal(heard: bytes) -> RaftclusterError:
-    *_, [number, kind, described] = unpack(heard[protocol.LENGTH_BYTES :])
+def decode_error(response: bytes) -> RaftclusterError:
+    *_, [number, kind, described] = unpack(response[protocol.LENGTH_BYTES :])
     assert (number, kind) == (0, protocol.ERROR)
     return protocol.revive(described)
 
@@ -278,7 +278,7 @@ def test_only_the_socket_of_a_dead_process_is_replaced(server: ControlServer, no
     ],
 )
 def test_malformed_data_is_answered_with_an_error(server: ControlServer, data: bytes) -> None:
-    assert isinstance(refusal(exchange(server.path, data)), FrameError)
+    assert isinstance(decode_error(exchange(server.path, data)), FrameError)
     assert Client(server.path).status()["id"] == "node-1"
 
 

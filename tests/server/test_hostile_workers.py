@@ -44,7 +44,7 @@ def server(node: LocalNode, tmp_path: Path) -> Iterator[WorkerServer]:
     server.close()
 
 
-def served(server: WorkerServer) -> None:
+def assert_still_serving(server: WorkerServer) -> None:
     with Worker(server.path) as worker:
         assert worker.greylist.check(**MAIL).reason in ("new", "early")
 
@@ -68,7 +68,7 @@ def test_malformed_data_ends_only_its_connection(server: WorkerServer, data: byt
         raw.socket.sendall(data)
         assert raw.is_hung_up()
     assert server.stats()["malformed"] == 1
-    served(server)
+    assert_still_serving(server)
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_malformed_messages_end_the_connection(server: WorkerServer, message: An
     with RawClient(server.path) as raw:
         raw.send(message)
         assert raw.is_hung_up()
-    served(server)
+    assert_still_serving(server)
 
 
 @pytest.mark.parametrize(
@@ -145,7 +145,7 @@ def test_a_worker_that_does_not_read_is_disconnected(server: WorkerServer, monke
                 )
                 number += 32
         assert server.stats()["overdue"] == 1
-    served(server)
+    assert_still_serving(server)
 
 
 def test_a_flood_of_calls_is_answered_with_bounded_memory(
@@ -215,7 +215,7 @@ def test_stream_is_rejected_when_no_thread_can_be_started(server: WorkerServer) 
         assert (number, kind, value["code"]) == (1, protocol.ERROR, "unavailable")
         assert "new thread" in value["message"]
         assert server._queues.streams.running == 0
-    served(server)
+    assert_still_serving(server)
 
 
 def test_thread_exhaustion_fails_the_call_but_keeps_the_connection(server: WorkerServer) -> None:
@@ -269,7 +269,7 @@ def test_connections_are_bounded(server: WorkerServer, monkeypatch: pytest.Monke
         assert more.is_hung_up()
         more.socket.close()
     eventually(lambda: server.stats()["connections"] == 0)
-    served(server)
+    assert_still_serving(server)
 
 
 @pytest.mark.filterwarnings("error")
@@ -324,7 +324,7 @@ def test_large_frames_wait_for_buffer_space_without_blocking_small_ones(
         eventually(lambda: server._traffic._large_frames)
         second.socket.sendall(frame)
         eventually(lambda: server._traffic._waiting_frames)
-        served(server)
+        assert_still_serving(server)
         if how == "ended":
             first.socket.sendall(frame[-1:])
         else:

@@ -164,7 +164,7 @@ def routes(node) -> dict[str, tuple[Any, list[str]]]:
     return found
 
 
-def achieved(client, target: Target, group: str) -> dict[str, set[str]]:
+def successful_routes(client, target: Target, group: str) -> dict[str, set[str]]:
     """Try every route to a key, and return those that have succeeded, by action."""
     node = target.node
     found: dict[str, set[str]] = {}
@@ -177,13 +177,18 @@ def achieved(client, target: Target, group: str) -> dict[str, set[str]]:
         for arguments in attempts(name, parameters, target.key, present, old, unset):
             target.put(present)
             try:
-                said = repr(answer(client, node, call, arguments))
+                response = repr(answer(client, node, call, arguments))
             except (MissingPrivilege, Rejected):
-                said = ""
-            has_compared = bool(said and arguments.get("conditions"))
-            is_named = name.endswith(".keys") and target.key in said
-            is_packed = any(repr(pack(value)) in said for value in (former, present))
-            if has_compared or is_named or is_packed or re.search(rf"(^|'value': |', )({former}|{present})\b", said):
+                response = ""
+            has_compared = bool(response and arguments.get("conditions"))
+            is_named = name.endswith(".keys") and target.key in response
+            is_packed = any(repr(pack(value)) in response for value in (former, present))
+            if (
+                has_compared
+                or is_named
+                or is_packed
+                or re.search(rf"(^|'value': |', )({former}|{present})\b", response)
+            ):
                 found.setdefault("read", set()).add(name)
             if target.value() != present:
                 found.setdefault("delete" if target.value() is None else "set", set()).add(name)
@@ -196,7 +201,7 @@ def achieved(client, target: Target, group: str) -> dict[str, set[str]]:
 def test_generic_config_calls_need_the_same_permission_as_the_dedicated_call(cluster, clients, group, key):
     node = cluster[0]
     for stored in [key] if key.startswith("local/") else [key, f"nodes/{node.name}/{key}"]:
-        found = achieved(clients[group], Target(node, stored), group)
+        found = successful_routes(clients[group], Target(node, stored), group)
         assert set(found) == allowed(group, key), found
         if key == OWN and group == "workers":
             # Each route that can lead to a key does, so the attempts are real, and none is closed to a program's keys.

@@ -51,7 +51,7 @@ def worker(server):
 
 
 @contextmanager
-def soon():
+def assert_returns_promptly():
     started = time.monotonic()
     yield
     assert time.monotonic() - started < TOO_LONG
@@ -67,7 +67,7 @@ def test_reads_preceding_a_write_respect_the_write_deadline(server, worker):
             lambda: worker.config.transact([], [("set", "scores/tag", 1)], deadline=0.05),
             lambda: worker.quarantine.capture(envelope, digest=bytes(32), size=1, reference="a", deadline=0.05),
         ):
-            with soon(), pytest.raises(Unavailable):
+            with assert_returns_promptly(), pytest.raises(Unavailable):
                 call()
 
 
@@ -80,7 +80,7 @@ def test_calls_without_a_deadline_use_the_default(server, worker, monkeypatch):
             lambda: worker.greylist.correspondents.add([("ben@example.org", "anna@example.net")]),
             lambda: worker.greylist.records.acts(),
         ):
-            with soon(), pytest.raises((Unavailable, OutcomeUnknown)):
+            with assert_returns_promptly(), pytest.raises((Unavailable, OutcomeUnknown)):
                 call()
 
 
@@ -104,7 +104,7 @@ def test_mail_log_queues_entries_with_one_warning_until_the_node_responds(node, 
     monkeypatch.setattr(maillog, "_warnings", QuietLog(logging.getLogger("raftcluster.workers")))
 
     def write_many():
-        with soon():
+        with assert_returns_promptly():
             for _ in range(500):
                 worker.maillog.write("antispam", "Late")
             asyncio.run(worker.maillog.awrite("antispam", "Late"))

@@ -23,17 +23,19 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
 @pytest.fixture
-def run(tmp_path):
+def run_directory(tmp_path):
     (tmp_path / "run").mkdir()
     return tmp_path / "run"
 
 
 @pytest.fixture
-def service(tmp_path, run, monkeypatch):
+def service(tmp_path, run_directory, monkeypatch):
     monkeypatch.setattr(jobs, "FAILING_SECONDS", 0)
     raftcluster.init(tmp_path / "n", cluster="test", node="one", listen=f"127.0.0.1:{free_ports(1)[0]}")
     groups = {"workers_group": os.getgid(), "read_group": os.getgid(), "change_group": os.getgid()}
-    return Service(tmp_path / "n", workers=run / "w", policy=f"unix:{run}/p", ready_seconds=60, **groups)
+    return Service(
+        tmp_path / "n", workers=run_directory / "w", policy=f"unix:{run_directory}/p", ready_seconds=60, **groups
+    )
 
 
 def alarm(service):
@@ -56,69 +58,69 @@ def ask_policy(path):
         return client.recv(100)
 
 
-def test_deleted_sockets_are_recreated_with_their_permissions(service, tmp_path, run):
+def test_deleted_sockets_are_recreated_with_their_permissions(service, tmp_path, run_directory):
     controls = [tmp_path / "n/control.sock", *(group_socket(tmp_path / "n", right) for right in ("read", "change"))]
-    paths = [*controls, run / "w", run / "p"]
+    paths = [*controls, run_directory / "w", run_directory / "p"]
     with service:
         for path in paths:
             path.unlink()
         eventually(lambda: all(sockets.is_listened_at(str(path)) for path in paths))
         assert [stat.S_IMODE(path.stat().st_mode) for path in paths] == [0o600, 0o660, 0o660, 0o660, 0o666]
         assert [Client(path).status()["name"] for path in controls] == ["one"] * 3
-        with Worker(run / "w") as worker:
+        with Worker(run_directory / "w") as worker:
             assert worker.name == "one"
-        assert ask_policy(run / "p") == b"action=DUNNO\n\n"
+        assert ask_policy(run_directory / "p") == b"action=DUNNO\n\n"
         assert alarm(service) == ""
     assert [path for path in paths if path.exists()] == []
 
 
 @pytest.mark.slow
-def test_missing_socket_directory_raises_an_alarm_until_it_is_recreated(service, run):
+def test_missing_socket_directory_raises_an_alarm_until_it_is_recreated(service, run_directory):
     with service:
-        run.rename(run.with_name("former"))
+        run_directory.rename(run_directory.with_name("former"))
         eventually(lambda: alarm(service).count("its folder does not exist") == 2)
         eventually(lambda: alarmed_reason(service.node.status()))
-        run.mkdir()
+        run_directory.mkdir()
         eventually(lambda: not alarm(service))
-        with Worker(run / "w") as worker:
+        with Worker(run_directory / "w") as worker:
             assert worker.name == "one"
-        assert ask_policy(run / "p") == b"action=DUNNO\n\n"
+        assert ask_policy(run_directory / "p") == b"action=DUNNO\n\n"
 
 
 @pytest.mark.slow
-def test_socket_of_another_process_is_neither_replaced_nor_deleted(service, run):
+def test_socket_of_another_process_is_neither_replaced_nor_deleted(service, run_directory):
     with service:
-        others = [listening_at(run / name) for name in "wp"]
-        inodes = [(run / name).stat().st_ino for name in "wp"]
+        others = [listening_at(run_directory / name) for name in "wp"]
+        inodes = [(run_directory / name).stat().st_ino for name in "wp"]
         eventually(lambda: alarm(service).count("another process answers there") == 2)
     with others[0], others[1]:
-        assert [(run / name).stat().st_ino for name in "wp"] == inodes
+        assert [(run_directory / name).stat().st_ino for name in "wp"] == inodes
 
 
-def test_non_listening_socket_is_replaced_only_on_the_second_check(run):
-    file = SocketFile(str(run / "s"), 1, lambda path: None, jobs.Jobs())
+def test_non_listening_socket_is_replaced_only_on_the_second_check(run_directory):
+    file = SocketFile(str(run_directory / "s"), 1, lambda path: None, jobs.Jobs())
     with file.listen(), closing(file), socket.socket(socket.AF_UNIX) as other:
         assert file.renew() is None
-        (run / "s").unlink()
-        other.bind(str(run / "s"))
+        (run_directory / "s").unlink()
+        other.bind(str(run_directory / "s"))
         assert file.renew() is None
         with file.renew():
-            assert sockets.is_listened_at(str(run / "s"))
+            assert sockets.is_listened_at(str(run_directory / "s"))
 
 
-def test_regular_file_at_the_socket_path_is_not_replaced(run):
-    file = SocketFile(str(run / "s"), 1, lambda path: None, jobs.Jobs())
+def test_regular_file_at_the_socket_path_is_not_replaced(run_directory):
+    file = SocketFile(str(run_directory / "s"), 1, lambda path: None, jobs.Jobs())
     with file.listen(), closing(file):
-        (run / "s").unlink()
-        (run / "s").write_text("notes")
+        (run_directory / "s").unlink()
+        (run_directory / "s").write_text("notes")
         assert [file.renew(), file.renew()] == [None, None]
-    assert (run / "s").read_text() == "notes"
+    assert (run_directory / "s").read_text() == "notes"
 
 
-def test_socket_is_not_recreated_in_a_replaced_data_directory(run):
-    file = SocketFile(str(run / "s"), 1, lambda path: None, jobs.Jobs(), keeps_folder=True)
+def test_socket_is_not_recreated_in_a_replaced_data_directory(run_directory):
+    file = SocketFile(str(run_directory / "s"), 1, lambda path: None, jobs.Jobs(), keeps_folder=True)
     with file.listen(), closing(file):
-        shutil.rmtree(run)
-        run.mkdir()
+        shutil.rmtree(run_directory)
+        run_directory.mkdir()
         assert file.renew() is None
-        assert list(run.iterdir()) == []
+        assert list(run_directory.iterdir()) == []

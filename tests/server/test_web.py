@@ -39,14 +39,14 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 PRIVATE = ("/metrics", "/overview", "/report/1d", "/report/7d")
 
 
-def founded(path: Path) -> Path:
+def init_node(path: Path) -> Path:
     raftcluster.init(path, cluster="test", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))
     return path
 
 
 @pytest.fixture(scope="module")
 def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Service]:
-    path = founded(tmp_path_factory.mktemp("web"))
+    path = init_node(tmp_path_factory.mktemp("web"))
     with Service(path, policy="inet:127.0.0.1:0", deadline=30, web="127.0.0.1:0", ready_seconds=60) as service:
         yield service
 
@@ -250,7 +250,7 @@ def test_custom_certificate_is_reloaded_and_an_invalid_one_is_reported(
 ) -> None:
     authority = trustme.CA()
     own = authority.issue_cert("127.0.0.1")
-    with Service(founded(tmp_path), policy=None, web="127.0.0.1:0", ready_seconds=60):
+    with Service(init_node(tmp_path), policy=None, web="127.0.0.1:0", ready_seconds=60):
         web = WebClient(tmp_path)
         before = web.control.status()["web"]
         own.cert_chain_pems[0].write_to_path(tmp_path / "web/certificate.pem")
@@ -273,7 +273,7 @@ def test_web_server_is_off_by_default_and_needs_tornado_only_when_enabled(
 ) -> None:
     with (
         pytest.raises(AddressInUse, match="--web"),
-        Service(founded(tmp_path), policy=None, web=("127.0.0.1", web.port)),
+        Service(init_node(tmp_path), policy=None, web=("127.0.0.1", web.port)),
     ):
         pass
     monkeypatch.delitem(sys.modules, "raftcluster.server.web.server")

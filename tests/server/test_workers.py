@@ -162,10 +162,10 @@ def test_check_many_returns_verdicts_in_order(worker: Worker, server: WorkerServ
 
 
 def test_submitted_checks_call_back_once(worker: Worker) -> None:
-    told: SimpleQueue[tuple[Any, Any]] = SimpleQueue()
+    results: SimpleQueue[tuple[Any, Any]] = SimpleQueue()
     for client in (MAIL["client"], "no address"):
-        worker.greylist.submit(lambda verdict, error: told.put((verdict, error)), **{**MAIL, "client": client})
-    outcomes = [told.get(timeout=60) for _ in range(2)]
+        worker.greylist.submit(lambda verdict, error: results.put((verdict, error)), **{**MAIL, "client": client})
+    outcomes = [results.get(timeout=60) for _ in range(2)]
     assert sorted(error is None for _, error in outcomes) == [False, True]
     assert all(
         isinstance(error, Rejected) if verdict is None else verdict.reason == "new" for verdict, error in outcomes
@@ -400,7 +400,7 @@ def test_check_returns_a_degraded_verdict_when_the_node_times_out(node: LocalNod
 
 def test_a_call_during_close_fails(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
     """The call arrives between the end of the connection's thread and the failure of pending calls."""
-    told: list[object] = []
+    results: list[object] = []
 
     def closed_meanwhile(*arguments: Any) -> bytes:
         worker.close()
@@ -408,21 +408,21 @@ def test_a_call_during_close_fails(worker: Worker, monkeypatch: pytest.MonkeyPat
 
     def ask() -> None:
         try:
-            told.append(worker.call("config.revision"))
+            results.append(worker.call("config.revision"))
         except Unavailable as error:
-            told.append(error)
+            results.append(error)
 
     assert worker.call("config.revision") == 0
     monkeypatch.setattr("raftcluster.calls.conversation.packed_request", closed_meanwhile)
     threading.Thread(target=ask, daemon=True).start()
-    eventually(lambda: told, what="it is told")
-    assert isinstance(told[0], Unavailable)
+    eventually(lambda: results, what="it is told")
+    assert isinstance(results[0], Unavailable)
 
 
 @pytest.mark.parametrize("what", ["call", "check", "stream", "close"])
 def test_blocking_call_inside_a_callback_is_rejected(worker: Worker, what: str) -> None:
     """It would wait for itself. The node's own callbacks are refused in the same way."""
-    told: SimpleQueue[object] = SimpleQueue()
+    results: SimpleQueue[object] = SimpleQueue()
     waits: dict[str, Callable[[], object]] = {
         "call": lambda: worker.call("config.revision"),
         "check": lambda: worker.greylist.check(**MAIL),
@@ -432,13 +432,13 @@ def test_blocking_call_inside_a_callback_is_rejected(worker: Worker, what: str) 
 
     def waiting(value: Any, error: RaftclusterError | None) -> None:
         try:
-            told.put(waits[what]())
+            results.put(waits[what]())
         except RaftclusterError as error:
-            told.put(error)
+            results.put(error)
 
     worker.greylist.submit(waiting, **MAIL)
-    eventually(lambda: not told.empty(), what="it is refused")
-    assert isinstance(refused := told.get(), Rejected)
+    eventually(lambda: not results.empty(), what="it is refused")
+    assert isinstance(refused := results.get(), Rejected)
     assert refused.subject == "thread"
     assert worker.call("config.revision") == 0, "and nothing else has come of it"
 
@@ -446,34 +446,34 @@ def test_blocking_call_inside_a_callback_is_rejected(worker: Worker, what: str) 
 def test_a_failing_callback_does_not_affect_others(node: LocalNode, worker: Worker) -> None:
     before = _threads()  # The dropped worker of another test keeps its thread until it is collected.
     node.greylist.submit = lambda *_, **__: None  # type: ignore[method-assign]
-    told: SimpleQueue[Verdict | RaftclusterError | None] = SimpleQueue()
+    results: SimpleQueue[Verdict | RaftclusterError | None] = SimpleQueue()
 
     def failing(verdict: Verdict | None, error: RaftclusterError | None) -> None:
-        told.put(error)
+        results.put(error)
         raise RuntimeError("the caller's own")
 
     worker.about()
     worker.greylist.check(**MAIL, deadline=0.1)
     worker.greylist.submit(failing, **MAIL, deadline=0.05)
-    worker.greylist.submit(lambda verdict, error: told.put(verdict), **MAIL, deadline=0.2)
-    eventually(lambda: told.qsize() == 2, what="both are told")
+    worker.greylist.submit(lambda verdict, error: results.put(verdict), **MAIL, deadline=0.2)
+    eventually(lambda: results.qsize() == 2, what="both are told")
     worker.greylist.submit(failing, **MAIL, deadline=600.0)
     worker.close()
-    assert told.qsize() == 3
+    assert results.qsize() == 3
     assert not any(each.name == "raftcluster-worker" for each in _threads() - before)
 
 
 def test_a_failing_callback_is_not_called_again(worker: Worker) -> None:
-    told: SimpleQueue[tuple[Any, RaftclusterError | None]] = SimpleQueue()
+    results: SimpleQueue[tuple[Any, RaftclusterError | None]] = SimpleQueue()
 
     def failing(value: Any, error: RaftclusterError | None) -> None:
-        told.put((value, error))
+        results.put((value, error))
         raise Unavailable("the caller's own")
 
     worker.submit("lease", ["acquire", "job", worker.about()["id"], "worker", 10_000, 0], failing)
-    assert told.get(timeout=60)[1] is None
+    assert results.get(timeout=60)[1] is None
     worker.call("config.revision")
-    assert told.empty(), "it is told once"
+    assert results.empty(), "it is told once"
 
 
 def test_second_server_on_the_same_socket_raises_address_in_use(node: LocalNode, server: WorkerServer) -> None:

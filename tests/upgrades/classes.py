@@ -37,14 +37,14 @@ class Caller(NamedTuple):
     jobs: Any
     random: Random
     was_served: bool
-    """This is true if the release was `ClassStory.served_release` when the call began."""
+    """This is true if the release was `ClassScenario.served_release` when the call began."""
 
 
-class ClassStory:
+class ClassScenario:
     """Two releases of the classes, and what their callers were told.
 
     Each item has a number of its own, from which all its fields follow. Release 2 begins as a careless draft, which
-    declares only what no node can notice. `follow` adds what the refusals ask for.
+    declares only what no node can notice. `apply_remedy` adds what the refusals ask for.
     """
 
     def __init__(self, random: Random) -> None:
@@ -68,7 +68,7 @@ class ClassStory:
         """These items were stored in `once`."""
 
     def __repr__(self) -> str:
-        return f"ClassStory({self.changes}, declared={sorted(self._declared)}, {dict(self.counts)})"
+        return f"ClassScenario({self.changes}, declared={sorted(self._declared)}, {dict(self.counts)})"
 
     # ---- the product's releases
 
@@ -83,7 +83,7 @@ class ClassStory:
     def has_switched(self, node: Node) -> bool:
         return all(node.schemas()[machine.name] == machine.schema for machine in self.machines(3))
 
-    def follow(self, refusal: RaftclusterError) -> None:
+    def apply_remedy(self, refusal: RaftclusterError) -> None:
         """Change release 2 as the remedy of a refused start says."""
         ways = {
             "version": "raise version= and use a Migration",
@@ -206,13 +206,13 @@ class ClassStory:
             with self._calling(caller, item):
                 if isinstance(outcome, Rejected):
                     raise outcome
-                self._judge(outcome, item.number, caller.release)
+                self._verify(outcome, item.number, caller.release)
 
     def _pop(self, caller: Caller) -> None:
         item = self._new_item(caller)
         with self._calling(caller):
             caller.rows.set(item.number, item)
-            self._judge(caller.rows.pop(item.number), item.number, caller.release)
+            self._verify(caller.rows.pop(item.number), item.number, caller.release)
             self._absent.add(item.number)
 
     def _put(self, caller: Caller) -> None:
@@ -223,12 +223,12 @@ class ClassStory:
     def _take(self, caller: Caller) -> None:
         with self._calling(caller):
             if delivery := caller.jobs.take(lifetime=DAY):
-                self._judge(delivery.item, delivery.item.number, caller.release)
+                self._verify(delivery.item, delivery.item.number, caller.release)
 
     def _store_once(self, caller: Caller) -> None:
         item = self._new_item(caller)
         with self._calling(caller, item), once(f"item {item.number}"):
-            self._judge(caller.rows.setdefault(item.number, item), item.number, caller.release)
+            self._verify(caller.rows.setdefault(item.number, item), item.number, caller.release)
             self._repeatable.append(item.number)
 
     def _repeat(self, caller: Caller) -> None:
@@ -238,7 +238,7 @@ class ClassStory:
         number = caller.random.choice(self._repeatable)
         try:
             with once(f"item {number}"):
-                self._judge(caller.rows.setdefault(number, self._item(caller, number)), number, caller.release)
+                self._verify(caller.rows.setdefault(number, self._item(caller, number)), number, caller.release)
         except OutcomeUnknown as error:
             if error.subject == "result" and self._writers[number] == caller.release:
                 raise AssertionError(f"{self}: release {caller.release} is denied its own result") from error
@@ -249,7 +249,7 @@ class ClassStory:
 
     # ---- the judge
 
-    def _judge(self, item: Any, number: int, reader: int) -> None:
+    def _verify(self, item: Any, number: int, reader: int) -> None:
         """Assert that the release `reader` has got the item with this number as it was meant."""
         writer = self._writers[number]
         assert item is not None, f"{self}: item {number} of release {writer} is lost"
@@ -266,11 +266,11 @@ class ClassStory:
         for host in hosts:
             rows = dict(classes.rows(host).items())
             for number in self._stored | rows.keys():
-                self._judge(rows.get(number), number, reader=2)
+                self._verify(rows.get(number), number, reader=2)
             assert self._absent.isdisjoint(rows), f"{self}: refused or removed items are stored"
         jobs = classes.jobs(hosts[0], consistency="local")
         for job_id, number in self._queued.items():
-            self._judge(jobs.find(job_id), number, reader=2)
+            self._verify(jobs.find(job_id), number, reader=2)
 
 
 def _define(item: Any, **keywords: Any) -> Release:

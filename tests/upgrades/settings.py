@@ -72,7 +72,7 @@ class Key:
         return {self.acknowledged, *self.uncertain}
 
 
-class SettingsStory:
+class SettingsScenario:
     """Two releases of a type of settings, and what their callers were told."""
 
     def __init__(self, random: Random) -> None:
@@ -96,7 +96,7 @@ class SettingsStory:
         self._starting = threading.Lock()
 
     def __repr__(self) -> str:
-        return f"SettingsStory({self.library}, strict={self.is_strict}, {self.changes}, {dict(self.counts)})"
+        return f"SettingsScenario({self.library}, strict={self.is_strict}, {self.changes}, {dict(self.counts)})"
 
     def _draw_field(self, change: str, kinds: list[Kind], random: Random) -> None:
         """Add a field that undergoes this change, and is named after it."""
@@ -150,7 +150,7 @@ class SettingsStory:
         name = random.choice(list(self._fields[release]))
         with self._turns[name], suppress(Unavailable, OutcomeUnknown):
             if random.random() < 0.4:
-                self._judge(host, release, name)
+                self._verify(host, release, name)
             elif name == "low":
                 self._set_low(host, release, random.randrange(2 * LOWEST_HIGH))
             elif name == "high":
@@ -181,7 +181,7 @@ class SettingsStory:
         key.acknowledged = number
         self.counts["acknowledged"] += 1
 
-    def _judge(self, host: Host, release: int, name: str) -> None:
+    def _verify(self, host: Host, release: int, name: str) -> None:
         """Assert that the host loads its override, or else the cluster's value, or else its own default."""
         field = self._fields[release][name]
         node = host.name
@@ -206,7 +206,7 @@ class SettingsStory:
         for host in hosts:
             self.start(host, 2)  # A host must also start when the old keys are gone.
             for name in self._fields[2]:
-                _retry(partial(self._judge, host, 2, name))
+                _retry(partial(self._verify, host, 2, name))
 
     def _read_number(self, host: Host, name: str, node: str | None) -> int | None:
         """Return the number that a key stores, which must be one that the callers have left there."""

@@ -23,8 +23,8 @@ import pytest
 from raftcluster import DataVersion, Node, Rejected, Worker
 from raftcluster.testing import Cluster
 from tests.support.helpers import SEED, eventually
-from tests.upgrades.classes import ClassStory
-from tests.upgrades.settings import SettingsStory
+from tests.upgrades.classes import ClassScenario
+from tests.upgrades.settings import SettingsScenario
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -66,26 +66,26 @@ class CallingThread:
         self._work.result()
 
 
-def let_work(threads: Sequence[CallingThread], more_calls: int = 1) -> None:
+def wait_for_progress(threads: Sequence[CallingThread], more_calls: int = 1) -> None:
     goals = {thread: thread.calls + more_calls for thread in threads}
     for thread, calls in goals.items():
         thread.wait_for_calls(calls)
 
 
-def tell_to_stop(threads: Sequence[CallingThread]) -> None:
+def request_stop(threads: Sequence[CallingThread]) -> None:
     for thread in threads:
         thread.stopping.set()
 
 
-def start_next_release(cluster: Cluster, number: int, classes: ClassStory) -> Node:
+def start_next_release(cluster: Cluster, number: int, classes: ClassScenario) -> Node:
     while True:
         try:
             return cluster.start(number, *classes.machines(2))
         except (Rejected, DataVersion) as refusal:
-            classes.follow(refusal)
+            classes.apply_remedy(refusal)
 
 
-def upgrade_under_load(cluster: Cluster, classes: ClassStory, settings: SettingsStory, random: Random) -> None:
+def upgrade_under_load(cluster: Cluster, classes: ClassScenario, settings: SettingsScenario, random: Random) -> None:
     order = random.sample(range(HOSTS), HOSTS)
     threads: list[CallingThread] = []
     hurry = {classes: threading.Event(), settings: threading.Event()}
@@ -95,9 +95,9 @@ def upgrade_under_load(cluster: Cluster, classes: ClassStory, settings: Settings
             """Start the product at a host. Each story has a thread, so that a call which waits holds up no other."""
             settings.start(host, release)
             started = []
-            for story in (classes, settings):
-                call = partial(story.work, host, release, Random(random.random()))
-                started.append(running.enter_context(closing(CallingThread(call, hurry[story]))))
+            for scenario in (classes, settings):
+                call = partial(scenario.work, host, release, Random(random.random()))
+                started.append(running.enter_context(closing(CallingThread(call, hurry[scenario]))))
             threads.extend(started)
             return started
 
@@ -108,8 +108,8 @@ def upgrade_under_load(cluster: Cluster, classes: ClassStory, settings: Settings
         for number in (order[0], random.choice(order[1:])):
             launch_worker(number, 1)  # These workers outlive the switch.
         for number in order:
-            let_work(threads)
-            tell_to_stop(embedders[number])  # Their last calls are still under way when the node ends.
+            wait_for_progress(threads)
+            request_stop(embedders[number])  # Their last calls are still under way when the node ends.
             if random.random() < 0.2:
                 cluster.kill(number)
             else:
@@ -129,16 +129,16 @@ def upgrade_under_load(cluster: Cluster, classes: ClassStory, settings: Settings
         classes.served_release = 2
         for event in hurry.values():
             event.set()
-        let_work(threads, more_calls=3)
-        tell_to_stop(threads)
+        wait_for_progress(threads, more_calls=3)
+        request_stop(threads)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_rolling_upgrade_under_load_preserves_every_acknowledged_value(seed: int) -> None:
     print(f"SEED={seed}")
     random = Random(seed)
-    classes = ClassStory(random)
-    settings = SettingsStory(random)
+    classes = ClassScenario(random)
+    settings = SettingsScenario(random)
     with Cluster(HOSTS, *classes.machines(1), mail=False, replay=False) as cluster:
         cluster[0].members.enable_feature("raftcluster.batches")  # A first batch would wait for a host that is down.
         upgrade_under_load(cluster, classes, settings, random)

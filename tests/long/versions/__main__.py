@@ -28,7 +28,7 @@ TESTS = {
     "google-re2": "mail/greylist/test_lists",
     "publicsuffixlist": "mail/greylist/test_names",
     "lmdb": "storage/test_tables storage/test_local storage/test_install internal/test_forks",
-    "msgpack": "library/test_codec_claims transport/test_frames",
+    "msgpack": "library/test_codec_malformed_input transport/test_frames",
 }
 """Dependency -> the tests that rely on its behaviour most."""
 WHOLE = "node/test_environments examples/test_embedding released/test_stored"

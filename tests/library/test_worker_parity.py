@@ -1,7 +1,7 @@
 """A worker behaves as its node does, for generated sequences of all calls.
 
 Each sequence runs under `once` at the node of one cluster and at a worker of another, and is then repeated the other
-way round. `SEED=100 SCALE=40 ./run test tests/library/test_worker_like_node.py` runs 2,000 sequences.
+way round. `SEED=100 SCALE=40 ./run test tests/library/test_worker_parity.py` runs 2,000 sequences.
 """
 
 from __future__ import annotations

@@ -32,7 +32,7 @@ class Filler(Counter, name="filler"): ...
 class Jobs(Queue[str], name="jobs"): ...
 
 
-class Host:
+class LossyHost:
     """A node that keeps few results, with a worker socket that can lose answers or calls."""
 
     def __init__(self, cluster, path):
@@ -83,7 +83,7 @@ class Host:
 @pytest.fixture
 def host(tmp_path):
     with Cluster(1, Visits, Filler, Jobs, mail=False, replay=False, bounds=Bounds(ring=KEPT_RESULTS)) as cluster:
-        host = Host(cluster, tmp_path / "workers.sock")
+        host = LossyHost(cluster, tmp_path / "workers.sock")
         host.forget_results()
         yield host
         host.worker.close()

@@ -32,16 +32,16 @@ def test_commands_run_a_full_cluster_lifecycle_from_init_to_destroy(tmp_path: Pa
         mx1.serve()
         for number, host in ((2, mx2), (3, mx3)):
             host.join(mx1, mx1.output("invite", host.name))
-            mx1.votes(number)
+            mx1.wait_for_voters(number)
         mx1.output("config", "set", "kept", "through it all")
-        first = mx1.asked("certs")["generation"]
+        first = mx1.json_output("certs")["generation"]
         assert "in force" in mx2.output("certs", "rotate")
-        mx1.votes(3)
-        assert mx1.asked("certs")["generation"] == first + 1
+        mx1.wait_for_voters(3)
+        assert mx1.json_output("certs")["generation"] == first + 1
 
         with Load([mx1, mx2, mx3], PER_SECOND, tmp_path) as load:
             mx4.join(mx1, mx1.output("invite", "mx4"))
-            mx1.votes(4)
+            mx1.wait_for_voters(4)
             load.end()
         print(
             f"(meanwhile {len(load.answers)} checks, {len(load.errors)} errors, "
@@ -54,30 +54,30 @@ def test_commands_run_a_full_cluster_lifecycle_from_init_to_destroy(tmp_path: Pa
         mx1.output("transfer", "mx3")
         eventually(lambda: mx1.leader() == "mx3", SECONDS, "mx3 leads")
         mx1.output("members", "remove", "mx3")
-        mx1.votes(3)
-        assert mx3.ended() == 13, "it has handed over, was told, and stops"
+        mx1.wait_for_voters(3)
+        assert mx3.wait_for_exit() == 13, "it has handed over, was told, and stops"
         assert mx1.leader() in ("mx1", "mx2", "mx4"), "it has handed over, was told, and stops"
 
-        eventually(lambda: mx1.asked("certs").get("generation") == first + 3, SECONDS, "a generation without mx3")
+        eventually(lambda: mx1.json_output("certs").get("generation") == first + 3, SECONDS, "a generation without mx3")
         mx4.kill()
         eventually(lambda: mx1.leader() in ("mx1", "mx2"), SECONDS, "one of the others leads")
         token = mx1.output("members", "replace", "mx4", "mx5")
-        mx1.votes(2)
+        mx1.wait_for_voters(2)
         mx5.join(mx1, token)
-        mx1.votes(3)
-        assert sorted(row["name"] for row in mx2.asked("members")) == ["mx1", "mx2", "mx5"]
+        mx1.wait_for_voters(3)
+        assert sorted(row["name"] for row in mx2.json_output("members")) == ["mx1", "mx2", "mx5"]
         mx4.launch()
-        assert mx4.ended() == 13, "it was removed while it was dead, is shown that, and says so"
+        assert mx4.wait_for_exit() == 13, "it was removed while it was dead, is shown that, and says so"
         assert "was removed from" in mx4.directory.with_suffix(".log").read_text()
         mx4.launch()
-        assert mx4.ended() == 13, "and does not start again"
+        assert mx4.wait_for_exit() == 13, "and does not start again"
 
         request, bundle, backup = (str(tmp_path / name) for name in ("mx6.request", "mx6.bundle", "mail.backup"))
         mx6.output("certs", "request", request, "--node", "mx6", "--listen", mx6.address)
         mx1.output("certs", "export", "--request", request, bundle)
         mx6.output("certs", "import", bundle)
         mx6.serve()
-        mx1.votes(4)
+        mx1.wait_for_voters(4)
 
         mx6.output("backup", "write", backup)
         assert "mail" in mx6.output("backup", "verify", backup)
@@ -90,19 +90,21 @@ def test_commands_run_a_full_cluster_lifecycle_from_init_to_destroy(tmp_path: Pa
         mx1.serve()
         assert mx1.output("config", "get", "kept").strip() == "through it all"
         mx2.launch()
-        eventually(lambda: "recovered" in mx2.asked("status").get("alarms", ()), SECONDS, "who comes back is told")
+        eventually(
+            lambda: "recovered" in mx2.json_output("status").get("alarms", ()), SECONDS, "who comes back is told"
+        )
         mx2.kill()
         shutil.rmtree(mx2.directory)
         mx2.join(mx1, mx1.output("invite", "mx2"))
-        mx1.votes(2)
+        mx1.wait_for_voters(2)
         shutil.rmtree(mx4.directory)
         mx4.join(mx1, mx1.output("invite", "mx4"))
-        mx1.votes(3)
+        mx1.wait_for_voters(3)
 
         mx4.kill()
-        assert [row["reached"] for row in mx1.asked("destroy", "--dry-run")] == [True, True, False]
+        assert [row["reached"] for row in mx1.json_output("destroy", "--dry-run")] == [True, True, False]
         mx2.output("destroy", "--confirm", "mail", "--every-node", "--reason", "the end of the story")
-        assert [mx1.ended(), mx2.ended()] == [0, 0]
+        assert [mx1.wait_for_exit(), mx2.wait_for_exit()] == [0, 0]
         assert not mx1.directory.exists()
         assert not mx2.directory.exists()
         assert mx4.directory.exists()
@@ -112,9 +114,9 @@ def test_commands_run_a_full_cluster_lifecycle_from_init_to_destroy(tmp_path: Pa
         mx1.output("init", "--name", "next", "--node", "mx1", "--listen", mx1.address)
         mx1.serve()
         mx4.launch()
-        assert mx4.ended() == 0
+        assert mx4.wait_for_exit() == 0
         assert not mx4.directory.exists(), "it was down, and tore itself down when it was shown the tombstone"
         assert mx4.events()[-1] == "teardown-finished"
         mx4.join(mx1, mx1.output("invite", "mx4"))
-        mx1.votes(2)
+        mx1.wait_for_voters(2)
         assert mx4.run("config", "get", "kept").returncode == 1, "nothing of the old cluster is in the next one"

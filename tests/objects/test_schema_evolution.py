@@ -189,14 +189,14 @@ def test_changing_the_item_type_of_a_set_requires_dropping_its_table():
 
     class Numbers(Set[int], name="seen", version=2): ...
 
-    class Anew(Set[int], name="seen", version=2, dropped=["table"]):
+    class EmptyNumbers(Set[int], name="seen", version=2, dropped=["table"]):
         table: Table[int, None] = Table(stored_as="table2")
 
     host = ObjectHost(Names)
     Names(host).add("anna")
     with pytest.raises(Rejected, match=r'stored_as="table2".*dropped=\["table"\]'):
         reopened(host, Names, Numbers)
-    seen = Anew(reopened(host, Anew))
+    seen = EmptyNumbers(reopened(host, EmptyNumbers))
     seen.add(1)
     assert list(seen) == [1]
 
@@ -207,7 +207,7 @@ def test_built_in_containers_accept_upgrade_and_dropped_class_keywords():
 
     class Jobs(Queue[int], name="jobs"): ...
 
-    class Forgetful(Queue[Noted], name="jobs", version=2): ...
+    class UndeclaredChange(Queue[Noted], name="jobs", version=2): ...
 
     class Jobs2(Queue[Noted], name="jobs", version=2, upgrade={1: to_noted}): ...
 
@@ -215,16 +215,16 @@ def test_built_in_containers_accept_upgrade_and_dropped_class_keywords():
 
     class Users2(Dict[str, Row], name="users", version=2): ...
 
-    class Said(Dict[str, Row], name="users", version=2, dropped=["items.note"]): ...
+    class UsersWithoutNote(Dict[str, Row], name="users", version=2, dropped=["items.note"]): ...
 
     host = ObjectHost(Jobs)
     Jobs(host).put(5)
     with pytest.raises(Rejected, match=r"the rows of items are int .*give the class upgrade=\{1: function\}"):
-        reopened(host, Jobs, Forgetful)
+        reopened(host, Jobs, UndeclaredChange)
     assert Jobs2(reopened(host, Jobs2)).take().item == Noted(5, "old")
     with pytest.raises(Rejected, match=r'dropped=\["items.note"\]'):
         migrate(Users, Users2)
-    migrate(Users, Said)
+    migrate(Users, UsersWithoutNote)
 
 
 @dataclass
@@ -317,7 +317,7 @@ def test_invalid_migration_declaration_is_rejected_at_class_definition(words, bo
 
 @pytest.mark.usefixtures("real_nodes")
 def test_nodes_reject_lossy_migrations_and_keep_renamed_data():
-    class Forgetful(Replicated, name="rows", version=2):
+    class UndeclaredChange(Replicated, name="rows", version=2):
         users = Table(Row, key=str)
 
     class Users(Replicated, name="rows", version=2):
@@ -332,7 +332,7 @@ def test_nodes_reject_lossy_migrations_and_keep_renamed_data():
         old(cluster[0], deadline=PATIENT).put("k", Row(5))
         cluster.stop(0)
         for new, text in (
-            (Forgetful, r'lacks the table rows .*stored_as="rows".*dropped=\["rows"\]'),
+            (UndeclaredChange, r'lacks the table rows .*stored_as="rows".*dropped=\["rows"\]'),
             (version(2, Renamed), r"lacks the field rows\.quota"),
             (version(2, Row, key=int), "the keys of rows.rows are str"),
         ):

@@ -7,7 +7,7 @@ the product may get another msgspec or pydantic. The rules are:
 * A program that has started once starts again.
 * The release that runs on all hosts can be given every value of its type.
 
-`SEED=100 SCALE=10 ./run test tests/upgrades/test_trial.py` runs the 100 seeds from 100 on.
+`SEED=100 SCALE=10 ./run test tests/upgrades/test_trial_upgrade.py` runs the 100 seeds from 100 on.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ class Trial:
         self._releases[host] = release
         if "renamed" in fields:
             self._copy_renamed_field()
-        self._judge()
+        self._verify()
 
     def _copy_renamed_field(self) -> None:
         """Follow the manual's recipe, which copies the value and each override by itself."""
@@ -175,12 +175,12 @@ class Trial:
                         continue  # The manual allows a new value only when all hosts are upgraded.
                     for each in names:
                         self._set(each, node, stored)
-            self._judge()
+            self._verify()
 
     def set_every_field(self, release: int) -> None:
         for name, kind in self._fields[release].items():
             self._set(name, CLUSTER, kind.values[-1][0])
-        self._judge()
+        self._verify()
 
     def _key(self, name: str, node: str | None) -> str:
         return f"{self._prefix}/{name}" if node is CLUSTER else f"nodes/{node}/{self._prefix}/{name}"
@@ -197,7 +197,7 @@ class Trial:
             self._operator.delete(self._key(name, node))
             del self._values[name, node]
 
-    def _judge(self) -> None:
+    def _verify(self) -> None:
         """Assert that each host loads its override, or else the cluster's value, or else the default."""
         for host, worker in self._workers.items():
             settings = worker.config.load(self._prefix, consistency="linearizable")
