@@ -16,7 +16,7 @@ SECONDS = 90.0
 
 
 class Host:
-    """One host of the transcript: its directory, its port, and the process of `serve` if one runs."""
+    """A host's data directory and addresses, and its `serve` process while that runs."""
 
     def __init__(self, name: str, folder: Path, port: int, policy: int) -> None:
         self.name, self.directory = name, folder / name
@@ -27,7 +27,7 @@ class Host:
         return commands.run(self.directory, *arguments, given=given)
 
     def output(self, *arguments: str, given: str = "") -> str:
-        """What a command prints that succeeds."""
+        """Run a command, assert that it succeeds, and return its standard output."""
         done = self.run(*arguments, given=given)
         print(f"{self.name}# raftcluster {' '.join(arguments)}\n{done.stdout}{done.stderr}", end="")
         assert done.returncode == 0, f"{self.name}: {arguments}: {done.stderr}"
@@ -38,7 +38,7 @@ class Host:
         return json.loads(done.stdout) if done.returncode == 0 else {}
 
     def serve(self) -> None:
-        """Returns when it knows a leader."""
+        """Start `serve`, and wait until the node knows a leader."""
         self.launch()
         eventually(lambda: self.json_output("status").get("leader"), SECONDS, f"{self.name} has a leader")
 
@@ -58,7 +58,7 @@ class Host:
             self.serving.kill()
 
     def wait_for_exit(self) -> int:
-        """Its process has ended by itself, or does so soon: the exit code."""
+        """Wait for `serve` to exit by itself, and return its exit code."""
         assert self.serving is not None
         process, self.serving = self.serving.process, None
         status = process.wait(SECONDS)
@@ -70,13 +70,13 @@ class Host:
         self.serve()
 
     def stop(self) -> int:
-        """As `systemctl stop` does; its exit status."""
+        """Stop `serve` as `systemctl stop` does, and return its exit code."""
         assert self.serving is not None
         child, self.serving = self.serving, None
         return child.stop(SECONDS)
 
     def leader(self) -> str:
-        """The leader's name, as this node knows it; "" while it knows of none."""
+        """Return the name of the leader that this node knows, or "" if it knows none."""
         state = self.json_output("status")
         return next((str(row["name"]) for row in state.get("members", ()) if row["id"] == state["leader"]), "")
 
@@ -87,7 +87,7 @@ class Host:
         )
 
     def events(self) -> list[str]:
-        """What is in its event record, each once."""
+        """Return the names of the recorded events, and print each distinct name once."""
         names = [json.loads(line)["event"] for line in self.run("events", "--json").stdout.splitlines()]
         print(f"{self.name}# raftcluster events\n({', '.join(dict.fromkeys(names))})")
         return names

@@ -27,7 +27,7 @@ class NoMailNode(Served):
         return False
 
     def options(self) -> list[str]:
-        """Return the options that make a new node this one."""
+        """Return the options that set this node's name and address."""
         return ["--node", self.name, "--listen", f"127.0.0.1:{self.place[1]}"]
 
     def wait_until_it_leads(self) -> None:

@@ -1,4 +1,4 @@
-"""A prompt shows the plan of the dry run, and advice that clears a data directory can be followed to its end."""
+"""The prompt of `destroy` shows the dry run's plan, and the printed steps for clearing a data directory work."""
 
 from __future__ import annotations
 

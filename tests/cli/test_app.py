@@ -1,4 +1,4 @@
-"""The option --app: a program's own classes through the life of a cluster, and the mistakes that users make with it."""
+"""The --app option loads an application's classes for each command that needs them, and rejects invalid values."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ class Visits(Counter, name="visits"): ...
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """The current directory, with shop.py. What the test imports from it is forgotten afterwards."""
+    """The current directory, with shop.py. Modules imported from it are unloaded afterwards."""
     (tmp_path / "shop.py").write_text(SHOP)
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", [each for each in sys.path if each not in ("", ".")])

@@ -1,4 +1,4 @@
-"""Backup, restore and recovery as an administrator types them, with a node that serves."""
+"""The `backup`, `restore` and `recover` commands, against a running node."""
 
 from __future__ import annotations
 

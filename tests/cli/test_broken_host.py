@@ -1,4 +1,4 @@
-"""On a host whose node does not answer, `status` says why, and what helps."""
+"""When the node does not respond, `status` reports the cause and the remedy."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def units(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def step_of(path: Path) -> NextStep:
-    """Return the step of the JSON, which the screen must show, too."""
+    """Return the next step from `status --json`, and check that the plain output shows it too."""
     step = json.loads(run(path, "status", "--json").stdout)["error"]["next_step"]
     screen = run(path, "status")
     assert screen.returncode == 7

@@ -1,4 +1,4 @@
-"""Three nodes as `serve` runs them: every verb works at a follower, and Postfix is answered by all."""
+"""In a cluster of three services, commands work on a follower, and every node answers Postfix."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def cli_json(directory: Path, *arguments: str) -> Any:
 
 
 class CommandLineCluster:
-    """Three services in this process; `init`, `invite`, `join` by the commands."""
+    """Three services in this process, set up with the `init`, `invite` and `join` commands."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -62,7 +62,7 @@ class CommandLineCluster:
         )
 
     def leader(self) -> Path:
-        """The directory of the node that leads, once all agree."""
+        """Wait until all nodes agree on a leader, and return its directory."""
         return agreed_leader(lambda: {each: client(each).status() for each in self.directories}, 60)
 
     def follower(self) -> Path:
@@ -87,7 +87,7 @@ def started_clusters() -> Iterator[list[CommandLineCluster]]:
 
 @pytest.fixture
 def cluster(started_clusters: list[CommandLineCluster], tmp_path_factory: pytest.TempPathFactory) -> CommandLineCluster:
-    """The one that was there, unless a test has destroyed it: tests run in any order."""
+    """The shared cluster. Tests run in any order, so it is recreated if one has destroyed it."""
     if not started_clusters or not started_clusters[-1].directories[0].exists():
         started_clusters.append(CommandLineCluster(tmp_path_factory.mktemp("cluster")))
         started_clusters[-1].start()
@@ -163,7 +163,7 @@ def test_audit_log_and_events_record_changes_on_every_node(cluster: CommandLineC
     token = cli(here, "invite", "mx9.example.org", *because).stdout.split(".")[1]
     cli(here, "tokens", "revoke", token, *because)
     leader = cluster.leader().name
-    cli(here, "transfer", leader, *because)  # it leads already: nothing to decide
+    cli(here, "transfer", leader, *because)  # It is already the leader, so nothing is logged.
     cli(here, "transfer", *because)
     number = cli_json(here, "certs", "rotate", *because)["generation"]
     wanted = [
@@ -201,7 +201,7 @@ def test_audit_log_and_events_record_changes_on_every_node(cluster: CommandLineC
 
 def test_destroy_on_a_follower_tears_down_every_node(cluster: CommandLineCluster) -> None:
     refused = CliRunner().invoke(main, ["-C", str(cluster.follower()), "destroy", "--confirm", "mail"])
-    assert refused.exit_code == 4  # there are others, and nobody said that they are meant
+    assert refused.exit_code == 4  # A cluster with other members requires --every-node.
     plan = cli_json(cluster.follower(), "destroy", "--dry-run")
     assert [row["node"] for row in plan] == list(NAMES)
     assert all(row["reached"] for row in plan)

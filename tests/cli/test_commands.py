@@ -1,4 +1,4 @@
-"""The commands against a control socket: what they print, with which exit code."""
+"""The output and exit codes of the commands, against a control socket."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def run(node: LocalNode, tmp_path: Path) -> Iterator[Run]:
 
 @pytest.fixture
 def initialized_node(node: LocalNode, tmp_path: Path) -> LocalNode:
-    """The node after the genesis that `init` leaves."""
+    """The node, after it has applied the genesis command that `init` writes."""
     made = tmp_path / "made"
     init(made, "mx1", ("127.0.0.1", 9777), ("127.0.0.1", 9777), "raftcluster/0.1", cluster="mail")
     genesis = unpack((made / "genesis").read_bytes())
@@ -235,7 +235,7 @@ def test_greylist_records_are_listed_exported_forgotten_and_imported(run: Run, n
 def test_failed_greylist_export_keeps_an_existing_file(
     run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Without a free descriptor the system does not even look whether there is a file."""
+    """Without a free descriptor, `open` fails before it checks whether the file exists."""
     mine, real = tmp_path / "mine", os.open
     mine.write_text("dear")
 

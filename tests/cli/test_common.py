@@ -1,4 +1,4 @@
-"""The common parts of all commands: values, errors, output; without a node."""
+"""Argument parsing, errors and output that all commands share. No node runs."""
 
 from __future__ import annotations
 
@@ -43,11 +43,11 @@ ONE_OF: dict[tuple[str, ...], list[str]] = {
     ("quarantine", "discard"): ["0" * 32],
     ("members", "prefer"): ["mx1"],
 }
-"""What else must be given to commands that take one of several things."""
+"""Extra arguments for commands that require one of several alternatives."""
 
 
 def arguments_of(words: tuple[str, ...], command: click.Command) -> list[str]:
-    """Something for each argument that is required."""
+    """Return a sample value for each required argument."""
     return [_sample_value(each.type) for each in command.params if each.required] + ONE_OF.get(words, [])
 
 

@@ -1,4 +1,4 @@
-"""What `serve` and `status` say when a node does not start because of what it was given."""
+"""The errors of `serve` and `status` when invalid options or variables prevent a start."""
 
 import pytest
 

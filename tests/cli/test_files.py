@@ -1,4 +1,4 @@
-"""Values, host lists and tokens from files as people save them."""
+"""Reading values, host lists and tokens from files: encodings, syntax errors and size limits."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ encodings = pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16",
 
 @pytest.fixture(scope="module")
 def directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    """That of a running node."""
+    """The data directory of a running node."""
     with (
         Cluster(tmp_path_factory.mktemp("files"), 1) as cluster,
         closing(ControlServer(cluster.nodes[0], cluster.path(0) / "control.sock")) as server,
@@ -40,7 +40,7 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 
 def set_value(directory: Path, content: bytes, *options: str) -> tuple[Any, str]:
-    """The stored value, None if it was refused, and the standard error."""
+    """Set a value from standard input. Return the stored value (None if rejected) and the standard error."""
     config = ["-C", str(directory), "config"]
     done = CliRunner().invoke(main, [*config, "set", "--local", "local/a", "--file", "-", *options], input=content)
     if done.exit_code == 4:

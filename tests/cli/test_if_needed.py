@@ -1,4 +1,4 @@
-"""`--if-needed`: a command that a script repeats changes something once."""
+"""`--if-needed` makes commands idempotent."""
 
 from __future__ import annotations
 

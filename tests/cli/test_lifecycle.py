@@ -1,4 +1,4 @@
-"""A cluster's whole life with the commands of docs/cluster/members.md and real `serve` processes, in order."""
+"""A cluster's full lifecycle, with the commands of docs/cluster/members.md and real `serve` processes."""
 
 from __future__ import annotations
 

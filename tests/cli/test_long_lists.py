@@ -1,4 +1,4 @@
-"""Lists that are too long for the memory."""
+"""Long listings are streamed, so they need not fit in memory."""
 
 from __future__ import annotations
 

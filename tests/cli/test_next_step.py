@@ -77,7 +77,7 @@ class Hosts:
         return answer.get("error", answer)["next_step"]
 
     def wait_for_step(self, name: str, words: str) -> NextStep:
-        """Wait until a host's next step has these words."""
+        """Wait until a host's next step contains this text, and return the step."""
         steps = []
 
         def has_words() -> bool:
@@ -90,7 +90,7 @@ class Hosts:
         raise AssertionError(f"the step of {name} lacks {words!r}: {steps[-1]}")
 
     def run_step(self, step: NextStep) -> None:
-        """Type the one line that a step has had since release 0.4."""
+        """Run the step's `command` field, the one-line form that exists since release 0.4."""
         for command in step["command"].split(" && "):
             host = command.split()[1] if command.startswith("ssh ") else step["host"]
             if command.endswith(START):

@@ -1,4 +1,4 @@
-"""A membership command checks its arguments first, can be run again, and tells what became of its change."""
+"""Membership commands validate their arguments first, are safe to retry, and report the outcome of their change."""
 
 from __future__ import annotations
 
@@ -117,7 +117,7 @@ def test_membership_commands_are_idempotent(form_cluster: Any, tmp_path: Path) -
     first, again = (run(tmp_path / "web2", "rejoin", "--invited", "--json", given=token) for _ in range(2))
     assert (first.returncode, first.stdout) == (0, again.stdout), first.stderr + again.stderr
 
-    # The removed namesake says nothing about the member that had the name after it.
+    # A removed member must not be confused with a later member of the same name.
     members.rename("web2", "web3")
     for line in ("members remove web2", "members replace web2 web4"):
         assert "renamed to web3" in output(here, line, Rejected.exit_code)
@@ -206,7 +206,7 @@ def test_repeated_join_succeeds_after_the_seed_host_moves_to_another_cluster(for
     cluster.stop(0)
     assert "another cluster" in output(host, to_reused_host, 0, token)
 
-    # The only member of a cluster has nobody to ask, and nobody who could have removed it.
+    # The only member of a cluster needs no confirmation, because no other member could have removed it.
     warnings: list[str] = []
     confirm_join(DataDirectory.look(other.path(0)), None, warnings.append)
     assert warnings == []

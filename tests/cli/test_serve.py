@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 def run(directory: Path, *arguments: str, given: str = "") -> subprocess.CompletedProcess[str]:
-    """The real command, to its end."""
+    """Run the command in a subprocess, and wait for it to exit."""
     command = [*program(), "-C", str(directory), *arguments]
     return subprocess.run(command, input=given, capture_output=True, text=True, check=False, timeout=60)
 
@@ -61,7 +61,7 @@ def is_serving(directory: Path) -> bool:
 
 
 def first_seen(directory: Path) -> int:
-    """When, in cluster time, the sender of `ask_policy` came for the first time."""
+    """Return the cluster time at which the sender of `ask_policy` was first seen."""
     explained = Client(directory / "control.sock").greylist.explain("192.0.2.7", "a@example.net", "b@example.org")
     return int(explained["first_seen_ms"])
 
@@ -96,7 +96,7 @@ def test_serve_restarts_with_its_state_after_sigkill(node: Child, directory: Pat
     node.kill()
     assert (directory / "control.sock").exists()
     again = serve(directory, tmp_path)
-    assert ask_policy(tmp_path, "1") == first  # the same instance and recipient: the same decision
+    assert ask_policy(tmp_path, "1") == first  # The same instance and recipient get the same decision.
     assert first_seen(directory) == seen
     assert again.stop() == 0
 

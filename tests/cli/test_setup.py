@@ -1,4 +1,4 @@
-"""`raftcluster setup` at a terminal asks for what it was not told, and `push --check` changes nothing."""
+"""`raftcluster setup` prompts for missing arguments on a terminal, and `push --check` changes nothing."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def test_setup_prompts_for_hosts_on_a_terminal(tmp_path: Path) -> None:
     def has_printed(what: bytes) -> bool:
         try:
             output.extend(os.read(ours, 4096))
-        except OSError:  # nothing yet, or it has ended
+        except OSError:  # There is no output yet, or the process has exited.
             pass
         return what in output
 

@@ -1,4 +1,4 @@
-"""The life of a small site: two mail servers and an arbiter, a lost quorum, a new name, mistakes at the start."""
+"""Operating a small site: two mail servers with an arbiter, quorum loss, renaming, and startup errors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Stored text controls no terminal and imitates no column, while a pipe gets its exact bytes."""
+"""Stored text cannot inject terminal control codes or forge columns. Piped output is unchanged."""
 
 from __future__ import annotations
 

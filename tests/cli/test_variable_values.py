@@ -1,4 +1,4 @@
-"""The values of variables: switches, and the comments that systemd hands over with them."""
+"""Parsing environment variables: booleans, and the trailing comments that systemd leaves in values."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ YES = ["yes", "true", "on", "1", "y", "t", "YES", " On "]
 NO = ["no", "false", "off", "0", "n", "f", "No", " OFF "]
 FLAGS = [str(each.name) for each in serve.params if isinstance(each, click.Option) and each.is_flag]
 COMMENTS = ["  # checked", "\t#checked", "# checked", " # see /etc/motd, and #2"]
-"""systemd leaves the third of `"value" # checked`."""
+"""systemd turns `"value" # checked` into the third form."""
 VALUES = {
     "app": "/opt/shop/limits.py:Limits",
     "policy": "unix:/run/raftcluster/policy",

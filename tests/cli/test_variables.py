@@ -1,4 +1,4 @@
-"""Which variables `serve` takes for misspelt."""
+"""Detection of misspelled environment variables by `serve`."""
 
 from __future__ import annotations
 

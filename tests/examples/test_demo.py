@@ -1,4 +1,4 @@
-"""`./run demo --keep`: every promise is kept, and the nodes that stay answer Postfix and stop as explained."""
+"""`./run demo --keep` passes its checks, and its nodes then answer Postfix and stop with the printed command."""
 
 from __future__ import annotations
 

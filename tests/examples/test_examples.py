@@ -129,7 +129,7 @@ def test_smtpd_greylists_and_applies_config_changes(gateway: Gateway, tmp_path: 
 
 
 class MailServer:
-    """The other side of the milter protocol, as far as it takes."""
+    """A minimal implementation of the mail server's side of the milter protocol."""
 
     def __init__(self, port: int) -> None:
         self._port = port
@@ -145,7 +145,7 @@ class MailServer:
         await self._writer.wait_closed()
 
     async def request(self, kind: bytes, content: bytes = b"") -> bytes:
-        """One message, and the answer to it."""
+        """Send one message, and return the response."""
         self._writer.write(struct.pack("!L", len(content) + 1) + kind + content)
         return await self._answer()
 
@@ -155,7 +155,7 @@ class MailServer:
             return await self._reader.readexactly(length)
 
     async def mail(self, header: bytes, sender: bytes = b"a@example.net") -> list[bytes]:
-        """The answers that end one transaction."""
+        """Run one mail transaction, and return its final responses."""
         await self.request(b"M", b"<" + sender + b">\0RET=HDRS\0")
         answer = await self.request(b"R", b"<box@example.test>\0ORCPT=rfc822;alias@example.test\0")
         if answer != b"c":
@@ -182,7 +182,7 @@ def test_milter_greylists_and_adds_headers(gateway: Gateway, tmp_path: Path) -> 
                 assert deferred.startswith(b"y450 4.2.0 Greylisted")
             async with asyncio.timeout(SECONDS):
                 while (answers := await mta.mail(b"X-Other"))[0].startswith(b"y450"):
-                    pass  # a client that cannot wait
+                    pass  # Retry until the greylisting delay is over.
             assert [each[:12] for each in answers] == [b"hX-Greylist\0", b"a"]
             assert (await mta.mail(b"X-Suspicious-Attachment"))[-2:] == [b"hX-Spam\0Yes\0", b"a"]
 

@@ -29,7 +29,7 @@ def test_reported_write_count_matches_the_stored_records(tmp_path: Path) -> None
     assert [row.split()[0] for row in rows] == ["check", "acheck", "check_many"]
     written, failed = sum(column(rows, -2)), sum(column(rows, -1))
     (records,) = column([total], -1)
-    # On a busy host a check may time out, and be written all the same.
+    # On a busy host a check may time out, and still be written.
     assert 0 < written <= records <= written + failed
     assert done.returncode == (1 if failed else 0)
     assert list(tmp_path.iterdir()) == [program]

@@ -163,7 +163,7 @@ class Step(NamedTuple):
     arguments: dict[str, Any]
 
     def method(self, parts: Any, prefix: str = "") -> Any:
-        """Return the method among `parts_of` a host, or with the prefix "a" its twin, which may be None."""
+        """Return the method among `parts_of` a host, or with the prefix "a" its async variant or None."""
         owner, _, name = self.path.rpartition(".")
         return getattr(attrgetter(owner)(parts), prefix + name, None)
 

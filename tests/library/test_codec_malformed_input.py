@@ -1,4 +1,4 @@
-"""Containers that claim more than there is: nothing is allocated for them, whatever a member sends or proposes."""
+"""The codec rejects malformed input, and allocates nothing for containers that declare more items than they have."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_unpack_accepts_complete_data_and_rejects_truncated_or_trailing_bytes() 
     ids=["left over", "no text", "torn"],
 )
 def test_decode_error_does_not_leak_the_payload(data: bytes) -> None:
-    """Errors of what others have sent go to logs."""
+    """Errors about data from peers are logged, so they must not contain that data."""
     with pytest.raises(FrameError) as caught:
         unpack(data)
     assert "secret" not in str(caught.value)

@@ -1,4 +1,4 @@
-"""What programs do with a node, a service and a worker at their first attempt works, or is refused with the remedy."""
+"""Typical first uses of a node, a service and a worker either work or are rejected with a remedy."""
 
 from __future__ import annotations
 

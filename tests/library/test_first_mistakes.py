@@ -1,4 +1,4 @@
-"""The errors for mistakes that a new user makes name what is wrong, and what helps."""
+"""The errors for common beginner mistakes state the cause and the remedy."""
 
 from __future__ import annotations
 

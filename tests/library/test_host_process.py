@@ -1,4 +1,4 @@
-"""Whatever the program around a node or a worker does, a call works, ends by its deadline, or is refused with the cure.
+"""Whatever the embedding process does, a call succeeds, ends by its deadline, or is rejected with a remedy.
 
 `INTERRUPTS=20000 ./run test tests/library/test_host_process.py -k interrupts --timeout 1200` is the long run.
 """

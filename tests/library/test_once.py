@@ -1,4 +1,4 @@
-"""A repeated `once` block takes no stored answer for a new grant, nor for the answer to another call."""
+"""A retried `once` block applies its commands once, reacquires its leases, and never gets another call's result."""
 
 from __future__ import annotations
 

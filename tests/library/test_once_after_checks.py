@@ -1,4 +1,4 @@
-"""A repetition inside `once` gets its first result, even if a check before the proposal would refuse it by now."""
+"""A retry inside `once` returns the original result, even if validation would now reject the call."""
 
 from __future__ import annotations
 

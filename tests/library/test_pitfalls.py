@@ -1,4 +1,4 @@
-"""What would surprise the author of an embedding program is either right, or explained when it happens."""
+"""Common pitfalls of embedding either work correctly or produce an explanatory warning or error."""
 
 import asyncio
 import datetime

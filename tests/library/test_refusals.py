@@ -1,4 +1,4 @@
-"""The refusals of state machines and their texts, which every node stores."""
+"""The rejection messages of state machines are stored, so they must be identical on every node."""
 
 from __future__ import annotations
 

@@ -62,7 +62,7 @@ def host(cluster: Cluster, request: pytest.FixtureRequest) -> Node | Worker:
 
 @pytest.fixture
 def polls(monkeypatch: pytest.MonkeyPatch) -> list[object]:
-    """Collect an entry for each read of an object, and for each time that a waiter sees to its line."""
+    """Collect an entry for each read of an object, and for each time that a waiter checks its wait queue."""
     seen: list[object] = []
 
     def count(kind: type, name: str) -> None:
@@ -123,7 +123,7 @@ def run_without_threads(work: Callable[[], Any], progress: Callable[[], int] = l
 
 
 async def until_idle(polls: list[object]) -> None:
-    """Return once nobody has looked for several intervals of polling. With waiters that poll, that never happens."""
+    """Return after several polling intervals without a poll. If the waiters do poll, this never returns."""
     while True:
         polls.clear()
         await asyncio.sleep(4 * POLL_SECONDS)
@@ -137,7 +137,7 @@ def to_dict(item: Any) -> dict[str, Any]:
 
 
 def waiters(lines: Lines) -> int:
-    """Return the number of those who stand in a line, and have made their first attempt."""
+    """Return the number of queued waiters that have made their first attempt."""
     with lines._lock:
         return sum(not waiter.is_invited for line in lines._lines.values() for waiter in line)
 
@@ -218,7 +218,7 @@ def test_async_watches_and_reads_start_no_threads(host: Node | Worker, started_t
 def test_async_config_watches_and_subscriptions_start_no_threads(
     cluster: Cluster, host: Node | Worker, started_threads: list[str]
 ) -> None:
-    """There are more of them than a node has threads for streams, or takes calls of one worker."""
+    """The streams exceed both the node's stream threads and its limit of calls per worker."""
     node = cluster[0]  # It makes the changes, for which a worker's calls would take threads.
     last = host.notifications.last()
     consumers = [f"{type(host).__name__}-{number}".lower() for number in range(100)]
@@ -393,7 +393,7 @@ def test_blocking_get_inside_a_node_callback_is_rejected(cluster: Cluster) -> No
 def test_worker_polls_a_node_without_change_notifications(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Such is a node of release 0.2, which also lacks the queue's read for waiters."""
+    """This imitates a node of release 0.2, which also lacks the queue's read for waiters."""
     node = cluster[0]
     read = Definition.read
 

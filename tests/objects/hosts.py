@@ -1,4 +1,4 @@
-"""Replicated objects on one host without a cluster, whose time a test moves."""
+"""Replicated objects on one host without a cluster, with a clock that the test controls."""
 
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor

@@ -1,4 +1,4 @@
-"""Which arguments of one version of a class another version takes unchanged."""
+"""Arguments from one version of a class are accepted by another version only if no data is lost."""
 
 from dataclasses import dataclass, field
 from datetime import date, datetime

@@ -1,4 +1,4 @@
-"""Announcements in every order in which they can reach the log, and what belongs to a class's types."""
+"""The catalog enables commands correctly in any order of announcements, and checks the types of a class."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The values that do not come back as they went in, and the remedies, as the section "Tables" of the guide has them."""
+"""Values that do not round-trip exactly, and the workarounds from the guide's section "Tables"."""
 
 from dataclasses import dataclass
 from datetime import datetime, timedelta

@@ -1,4 +1,4 @@
-"""Values come back as their annotations say, and keys sort as Python sorts them."""
+"""Values round-trip with their annotated types, and keys sort as Python sorts them."""
 
 import enum
 import math

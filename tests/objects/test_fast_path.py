@@ -1,4 +1,4 @@
-"""The short way of commands gives what the conversions and checks that it skips would give."""
+"""The fast path for commands gives the same results as the conversions and checks that it skips."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Commands that call commands: what undoing them costs, and how a recursion ends."""
+"""Nested commands: the cost of rolling them back, and the handling of unbounded recursion."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Tree(Replicated, name="tree"):
 
 
 def with_deeper_stack(frames, work):
-    """Do the work with so many more frames on the stack."""
+    """Call `work` with this many extra frames on the stack."""
     return with_deeper_stack(frames - 1, work) if frames else work()
 
 

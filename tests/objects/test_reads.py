@@ -1,4 +1,4 @@
-"""Reads of a row that change no thread, and linearizable reads that share a confirmation. The nodes are real."""
+"""Row reads on the caller's thread, and linearizable reads that share a confirmation, on real nodes."""
 
 from __future__ import annotations
 

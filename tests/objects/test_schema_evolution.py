@@ -1,4 +1,4 @@
-"""A next version of a class keeps the stored data, or says what it gives up. A harmless change needs no word."""
+"""A new class version must keep the stored data or declare what it drops. Compatible changes need no declaration."""
 
 import enum
 import random
@@ -291,7 +291,7 @@ def test_completed_migration_reopens_without_the_dropped_declaration():
     old = version(1, Noted)
     host = ObjectHost(old)
     old(host).put("k", Noted(5, "lost"))
-    reopened(host, old, version(2, Row, dropped=["rows.note"]))  # This stores what release 0.2 did without the word.
+    reopened(host, old, version(2, Row, dropped=["rows.note"]))  # Release 0.2 stored this without `dropped=`.
     assert version(2, Row)(reopened(host, old, version(2, Row))).rows["k"] == Row(5)
     assert version(2, Row)(reopened(host, version(2, Row))).rows["k"] == Row(5)
 

@@ -75,7 +75,7 @@ def refusal(call, *arguments, **named):
 
 @contextmanager
 def background_calls(handle, user):
-    """Commands all the time, none of which may be refused, lost or doubled."""
+    """Send commands continuously in the background, and check that none is rejected, lost or applied twice."""
     is_over = threading.Event()
 
     def call():

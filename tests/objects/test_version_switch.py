@@ -1,4 +1,4 @@
-"""Commands that are under way, or are repeated, when the cluster switches to the next version of a class."""
+"""Commands that are in flight or retried while the cluster switches to the next version of a class."""
 
 from __future__ import annotations
 

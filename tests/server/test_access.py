@@ -1,4 +1,4 @@
-"""What the read group does not see. tests/e2e/test_operators.py has the rights of real users."""
+"""Secrets are redacted for the read group. tests/e2e/test_operators.py tests the permissions of real users."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Streams of large values take bounded memory, and a reader that stalls holds up nobody else."""
+"""Streams of large values use bounded memory, and a stalled reader does not block other clients."""
 
 from __future__ import annotations
 

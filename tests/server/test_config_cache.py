@@ -1,4 +1,4 @@
-"""Answers about the configuration that a socket repeats from memory are those that the node would give."""
+"""The socket server's cached configuration responses always match those of the node."""
 
 from __future__ import annotations
 

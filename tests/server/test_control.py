@@ -58,7 +58,7 @@ def client(server: ControlServer) -> Client:
 
 
 def exchange(path: str, data: bytes) -> bytes:
-    """The server's answer to raw bytes, until it disconnects."""
+    """Send raw bytes, and return all that the server sends before it disconnects."""
 
     async def talk() -> bytes:
         reader, writer = await asyncio.open_unix_connection(path)
@@ -259,7 +259,7 @@ def test_only_the_socket_of_a_dead_process_is_replaced(server: ControlServer, no
         ControlServer(node, server.path).start()
     assert Client(server.path).status()["id"] == "node-1"
     left = Path(server.path).with_name("left.sock")
-    os.link(server.path, left)  # an address that outlives its server
+    os.link(server.path, left)  # This socket file outlives its server.
     server.close()
     again = ControlServer(node, left)
     again.start()

@@ -1,6 +1,6 @@
-"""The product's own data needs the same right by every route.
+"""Access to the product's own keys needs the same permission through every call.
 
-The cases are generated from the manual's table of keys, the table of rights in `test_rights`, and the parameters of the
+The cases are generated from the manual's table of keys, the table in `expected_rights`, and the parameters of the
 calls that the node offers. The oracle does not ask whether a call was refused: it compares the stored keys before and
 after, and looks for their values in the answer.
 """

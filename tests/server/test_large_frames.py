@@ -1,4 +1,4 @@
-"""What one frame of a client may cost the node: its decoding, and the reads that it asks for."""
+"""Limits on the work that one client frame can cause, in decoding and in reads."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A worker's repetition applies no change twice, even if the cluster has forgotten the result of the first attempt."""
+"""A worker's retry never applies a change twice, even if the cluster has evicted the first attempt's result."""
 
 from __future__ import annotations
 

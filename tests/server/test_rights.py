@@ -1,6 +1,6 @@
 """Every call on every socket has the rights that docs/background/security.md states.
 
-The kernel's word on the client's user is replaced here. tests/e2e/test_operators.py has real users.
+The peer credentials are faked here. tests/e2e/test_operators.py has real users.
 """
 
 from __future__ import annotations

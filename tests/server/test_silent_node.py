@@ -1,4 +1,4 @@
-"""A worker's calls end soon beside a node that does not answer, and its mail log holds up no mail."""
+"""A worker's calls time out promptly if its node does not respond, and writing to the mail log does not block mail."""
 
 from __future__ import annotations
 

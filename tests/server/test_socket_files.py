@@ -1,4 +1,4 @@
-"""A node whose Unix socket is gone listens again or is not OK, and leaves the sockets of other programs alone."""
+"""A node recreates a deleted Unix socket or raises an alarm, and never touches the sockets of other programs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a worker could not tell its node reaches the node's mail log and counters later, and only once."""
+"""Mail log entries and counts that a worker queues while its node is unreachable are delivered later, exactly once."""
 
 from __future__ import annotations
 

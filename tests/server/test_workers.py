@@ -250,7 +250,7 @@ def test_arguments_that_are_not_serializable_are_refused_in_the_worker(worker: W
     assert worker.config.keys() == []
 
 
-# ---- a node that goes and comes back
+# ---- disconnections and restarts of the node
 
 
 def hang_up(server: WorkerServer) -> None:

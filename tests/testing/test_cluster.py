@@ -1,4 +1,4 @@
-"""`raftcluster.testing.Cluster` as an embedder has it: with the product's deadlines, and nothing patched."""
+"""`raftcluster.testing.Cluster` as applications use it, with the default deadlines and nothing patched."""
 
 from __future__ import annotations
 

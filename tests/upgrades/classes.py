@@ -1,4 +1,4 @@
-"""A generated product whose next release changes the items of a dict and a queue, with its callers and their judge."""
+"""A generated product whose next release changes the items of a dict and a queue, with callers and a checker."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Caller(NamedTuple):
 
 
 class ClassScenario:
-    """Two releases of the classes, and what their callers were told.
+    """Two releases of the classes, and the outcomes that their callers observed.
 
     Each item has a number of its own, from which all its fields follow. Release 2 begins as a careless draft, which
     declares only what no node can notice. `apply_remedy` adds what the refusals ask for.
@@ -247,7 +247,7 @@ class ClassScenario:
         """Call a command without items, which must work for both releases at all times."""
         assert caller.rows.delete(0) is False
 
-    # ---- the judge
+    # ---- verification
 
     def _verify(self, item: Any, number: int, reader: int) -> None:
         """Assert that the release `reader` has got the item with this number as it was meant."""
@@ -261,7 +261,7 @@ class ClassScenario:
         assert vars(item) == expected, f"{self}: release {reader} reads {item} from release {writer}, not {expected}"
 
     def finish(self, hosts: Sequence[Node | Worker]) -> None:
-        """Judge all items. All hosts have switched, and the callers have stopped."""
+        """Verify all items. All hosts have switched, and the callers have stopped."""
         classes = self._releases[2]
         for host in hosts:
             rows = dict(classes.rows(host).items())

@@ -1,4 +1,4 @@
-"""A generated product whose next release changes its type of settings, with its callers and their judge.
+"""A generated product whose next release changes its type of settings, with callers and a checker.
 
 There are two rules. Every acknowledged value reads right afterwards. Each host starts, or is refused with a way forward
 that works.
@@ -35,7 +35,7 @@ LOWEST_HIGH = 50
 
 
 class Kind(NamedTuple):
-    """A type of field. The story thinks in numbers, and each kind has one value for each number."""
+    """A type of field. The scenario tracks numbers, and each kind has one value for each number."""
 
     annotation: Any
     stored: Callable[[int], Any]
@@ -73,7 +73,7 @@ class Key:
 
 
 class SettingsScenario:
-    """Two releases of a type of settings, and what their callers were told."""
+    """Two releases of a type of settings, and the outcomes that their callers observed."""
 
     def __init__(self, random: Random) -> None:
         self.library = random.choice(LIBRARIES)
@@ -194,7 +194,7 @@ class SettingsScenario:
         self.counts["judged"] += 1
 
     def finish(self, hosts: Sequence[Host]) -> None:
-        """Retire the keys of release 1, and judge all values. All hosts run release 2, and the callers have stopped."""
+        """Retire the keys of release 1, and check all values. All hosts run release 2, and the callers have stopped."""
         for name, node in list(self._keys):
             number = self._read_number(hosts[0], name, node)
             if name in self._fields[2] or number is None:

@@ -92,7 +92,7 @@ def upgrade_under_load(cluster: Cluster, classes: ClassScenario, settings: Setti
     with ExitStack() as running:
 
         def launch(host: Node | Worker, release: int) -> list[CallingThread]:
-            """Start the product at a host. Each story has a thread, so that a call which waits holds up no other."""
+            """Start the product at a host. Each scenario has a thread, so that one cannot block the other."""
             settings.start(host, release)
             started = []
             for scenario in (classes, settings):

@@ -1,4 +1,4 @@
-"""Generated trials of a product's next release, which are taken back and repeated while an operator changes values.
+"""Generated trial upgrades of a product, which are rolled back and repeated while an operator changes values.
 
 Only the product's workers know its type of settings. The operator has none, like the command line. Between two starts
 the product may get another msgspec or pydantic. The rules are:
