@@ -73,7 +73,7 @@ def test_layouts_are_chosen_once_and_systems_run_alone_in_alternating_order(tmp_
     assert "".join(events) == "(b8)(c8)(a1)(c8)(c8)(a1)"
 
 
-def test_a_system_that_ends_fails_its_round_and_the_run_goes_on(tmp_path: Path) -> None:
+def test_crashed_system_fails_its_round_and_the_run_continues(tmp_path: Path) -> None:
     cases = [rounds.Case("", "", 1, [partial(Recorder, "", rate, [])], 1) for rate in (0, 5)]
     taken = rounds.measure(cases, 1, Window(0, 1, 0, tmp_path), tmp_path / "data")
     assert [(each.rate, each.errors.total()) for _, each in taken] == [(0, 1), (5, 0)]
@@ -175,7 +175,7 @@ def test_a_stall_is_published_in_the_row_of_its_case() -> None:
     assert "**a caller stalled for 4.0 s**<br>**rounds from 1,700 to 8,000 a second** |" in report.table(results)
 
 
-def test_a_row_says_how_many_of_its_checks_write_if_they_were_counted() -> None:
+def test_row_shows_the_share_of_writing_checks_if_it_was_measured() -> None:
     results = whole_run()
     assert "write a record" not in report.table(results)
     results.rows["serve-moved"].samples = [sample(100, writing_share=share) for share in (0.79, 0.81)]
@@ -235,7 +235,7 @@ def test_publishing_keeps_the_samples_and_replaces_only_the_measured_part_of_the
     assert Results.load(tmp_path / report.THROUGHPUT.samples) == whole_run()
 
 
-def test_quantiles_are_the_latency_that_so_many_had_at_most() -> None:
+def test_quantiles_are_computed_from_a_latency_histogram() -> None:
     latencies = {1000.0: 500, 2000.0: 490, 30_000.0: 9, 400_000.0: 1}
     assert [quantile(latencies, share) for share in (0.5, 0.99, 0.999, 1)] == [1, 2, 30, 400]
     assert quantile({}, 0.5) == math.inf

@@ -18,14 +18,14 @@ from raftcluster.mail.greylist.machine.rules import network_of
 from tests.support.checkout import ROOT
 
 
-def test_it_has_no_default_target_and_needs_only_the_standard_library() -> None:
+def test_live_benchmark_requires_a_target_and_needs_only_the_standard_library() -> None:
     command = [sys.executable, "-S", "-m", "benchmarks.live", "--policy"]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
     assert result.returncode == 2
     assert "there is no default" in result.stderr
 
 
-def test_addresses_are_written_as_for_postfix() -> None:
+def test_target_accepts_postfix_address_syntax() -> None:
     assert Target.parse("inet:mx1:10023") == Target.parse("mx1:10023") == Target("mx1:10023", ("mx1", 10023))
     assert Target.parse("inet:[::1]:10023") == Target("[::1]:10023", ("::1", 10023))
     assert Target.parse("unix:/run/policy") == Target("/run/policy")
@@ -37,7 +37,7 @@ def test_a_malformed_address_is_refused(text: str) -> None:
         Target.parse(text)
 
 
-def test_the_mail_is_as_varied_as_that_of_serve_but_from_no_real_client() -> None:
+def test_generated_mail_keeps_its_variety_but_uses_only_reserved_addresses() -> None:
     def variety(drawn: list[mail.Origin]) -> list[int]:
         rows = [(network_of(client, 24, 64), pool_of(name, client), *rest) for client, name, *rest in drawn]
         return [len(set(column)) for column in zip(*rows, strict=True)]

@@ -28,7 +28,7 @@ def write_dump(directory: Path) -> Path:
 
 
 @pytest.mark.slow
-def test_each_kind_of_mail_has_its_share_of_the_verdicts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_verdict_percentages_match_the_configured_mail_mix(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(moved_site, "WAITING_TRIPLETS", 100)
     (tmp_path / "whitelist_clients").write_text(WHITELIST)
     (tmp_path / "options").write_text(f"--delay={mail.DELAY}")
@@ -52,7 +52,7 @@ def test_each_kind_of_mail_has_its_share_of_the_verdicts(tmp_path: Path, monkeyp
     assert writing_share([stats]) == pytest.approx(1 - exempt / (ORIGINS - reasons["inherited"]))
 
 
-def test_the_share_of_writing_checks_counts_the_cluster_once_and_the_exempt_mail_of_each_node() -> None:
+def test_write_share_counts_cluster_totals_once_and_exemptions_per_node() -> None:
     nodes = {"a": {"deferred": 30, "passed": 20}, "b": {"deferred": 20, "passed": 5}}
     stats = [{"nodes": nodes, "exempt": {"provider": 10, "allowed": 5}}, {"nodes": nodes, "exempt": {"provider": 10}}]
     assert writing_share(stats) == 0.75

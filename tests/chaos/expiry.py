@@ -90,7 +90,7 @@ def wait_for_log(node: Served, text: str) -> None:
     eventually(lambda: text in node.log(), SECONDS, text)
 
 
-def test_a_cluster_of_one(tmp_path: Path) -> None:
+def test_single_node_renews_its_expired_certificate_at_startup(tmp_path: Path) -> None:
     with switched_off(tmp_path, 1) as nodes:
         start(200, *nodes)
         wait_until_renewed(*nodes)
@@ -98,7 +98,7 @@ def test_a_cluster_of_one(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("shown", "true"), [(40, 0), (365, 0), (40, 10), (200, 200)])
-def test_the_partner_of_a_lone_voter_tells_the_date(tmp_path: Path, shown: int, true: int) -> None:
+def test_lone_voter_advances_cluster_time_only_when_its_partner_returns(tmp_path: Path, shown: int, true: int) -> None:
     with switched_off(tmp_path, 2, Served.stop) as (a, b):
         start(shown, b)
         wait_for_log(b, f"cluster time is {shown} days behind")
@@ -110,14 +110,14 @@ def test_the_partner_of_a_lone_voter_tells_the_date(tmp_path: Path, shown: int, 
             wait_until_renewed(a, b)
 
 
-def test_all_at_once_and_again_after_years(tmp_path: Path) -> None:
+def test_cluster_renews_expired_certificates_after_months_and_years_offline(tmp_path: Path) -> None:
     with switched_off(tmp_path, 3) as nodes:
         for day in (95, 1500):
             start(day, *nodes)
             wait_until_renewed(*nodes)
 
 
-def test_hosts_return_days_apart(tmp_path: Path) -> None:
+def test_certificates_are_renewed_when_hosts_restart_days_apart(tmp_path: Path) -> None:
     with switched_off(tmp_path, 3) as (a, b, c):
         start(200, c)
         wait_for_log(c, "certificate has expired")
@@ -127,7 +127,7 @@ def test_hosts_return_days_apart(tmp_path: Path) -> None:
         wait_until_renewed(a, b, c)
 
 
-def test_a_host_that_stays_away_loses_its_key_and_can_be_removed(tmp_path: Path) -> None:
+def test_host_that_misses_the_renewal_is_rejected_and_can_be_removed(tmp_path: Path) -> None:
     with switched_off(tmp_path, 3) as (a, b, c):
         start(200, a, b)
         wait_until_renewed(a, b)
@@ -151,7 +151,7 @@ def test_a_replaced_key_stays_refused(tmp_path: Path) -> None:
         wait_until_renewed(a, b)
 
 
-def test_switched_off_during_a_renewal(tmp_path: Path) -> None:
+def test_cluster_recovers_from_a_crash_during_certificate_renewal(tmp_path: Path) -> None:
     with switched_off(tmp_path, 2) as (a, b):
         start(70, a, b, failpoint="members.keep")  # the new keys are pinned, their certificates not stored
         eventually(lambda: any(node.child.process.poll() for node in (a, b)), SECONDS)

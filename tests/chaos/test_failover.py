@@ -38,7 +38,7 @@ def check(at: float, ret: float, *, degraded: bool, request: str = "") -> list[d
     return call(at, ret, "check", ["defer", "new", 0, degraded], **asked)
 
 
-def test_a_gap_ends_with_the_first_new_decision_that_was_asked_for_after_the_process_had_ended(tmp_path: Path) -> None:
+def test_outage_ends_with_the_first_new_decision_requested_after_the_kill(tmp_path: Path) -> None:
     history = recorded(
         tmp_path,
         leads(1.0, "mx1", 3),
@@ -56,7 +56,7 @@ def test_a_gap_ends_with_the_first_new_decision_that_was_asked_for_after_the_pro
     assert (found.patient, found.degraded) == (4, 1)
 
 
-def test_a_leader_is_who_began_to_lead_last(tmp_path: Path) -> None:
+def test_killed_node_counts_as_leader_only_if_it_was_elected_last(tmp_path: Path) -> None:
     history = recorded(tmp_path, leads(1.0, "mx2", 2), leads(2.0, "mx1", 3), leads(10.2, "mx2", 4))
     assert led(history, KILL)
     assert not led(recorded(tmp_path, leads(2.0, "mx1", 3), leads(9.99, "mx2", 4)), KILL)

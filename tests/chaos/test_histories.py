@@ -10,7 +10,7 @@ from tests.chaos.histories.history import COMMANDS, MANNERS, MISHAPS, generate, 
 HISTORIES = [generate(seed) for seed in range(1000)]
 
 
-def test_the_seeds_run_every_command_in_every_manner_that_fits_all() -> None:
+def test_generated_histories_cover_every_command_and_failure_mode() -> None:
     pairs = {(step.command, step.manner) for history in HISTORIES for step in history.events}
     assert pairs >= {(command, manner) for command in COMMANDS for manner in (*MANNERS, "down", "crash")}
     assert pairs >= {
@@ -24,11 +24,11 @@ def test_five_of_any_thirty_seeds_use_nftables() -> None:
         assert sum("firewall" in each.traits for each in HISTORIES[first : first + 30]) == 5
 
 
-def test_the_text_of_a_history_repeats_it() -> None:
+def test_history_round_trips_through_its_text_form() -> None:
     assert [parse(str(history)) for history in HISTORIES] == HISTORIES
 
 
 @pytest.mark.parametrize("text", ["", "5:", "2 roster:", "2: remove mx1", "2: remove mx1 down", "2: stop mx1 once"])
-def test_a_wrong_text_is_refused(text: str) -> None:
+def test_parser_rejects_a_malformed_history(text: str) -> None:
     with pytest.raises(ValueError, match=r"not a history|values"):
         parse(text)

@@ -12,7 +12,7 @@ from tests.checkers.gaps import Gap, Loss
 LONG = Plan(seed=1, size=3, seconds=600, long=True)
 
 
-def test_a_round_has_every_kind_once_in_an_order_that_the_seed_gives() -> None:
+def test_round_schedules_each_fault_kind_once_in_seeded_order() -> None:
     rounds = [[kind.name for kind in schedule(LONG.kinds, seed)] for seed in range(20)]
     assert all(sorted(names) == sorted(kind.name for kind in KINDS) for names in rounds)
     assert len({tuple(names) for names in rounds}) == 20
@@ -25,12 +25,12 @@ def test_a_member_is_removed_after_it_was_added() -> None:
         assert names.index("add member") < names.index("remove member")
 
 
-def test_only_takes_these_kinds_alone() -> None:
+def test_only_option_restricts_the_fault_kinds() -> None:
     assert LONG.kinds == LONG._replace(long=False).kinds == KINDS
     assert [kind.name for kind in LONG._replace(only=("SIGSTOP",)).kinds] == ["SIGSTOP"]
 
 
-def test_in_a_long_run_every_place_has_a_long_fault_now_and_then() -> None:
+def test_long_run_periodically_prolongs_each_scheduled_fault() -> None:
     for place in range(len(KINDS)):
         assert sum(LONG.lasts_long(rounds, place) for rounds in range(12)) == 2
     assert not any(LONG._replace(long=False).lasts_long(rounds, 0) for rounds in range(12))
@@ -39,7 +39,7 @@ def test_in_a_long_run_every_place_has_a_long_fault_now_and_then() -> None:
 GOOD = Verdict({"a check": 5}, [], 1, Gap(1.0, Loss(0, "SIGKILL of mx1")))
 
 
-def test_a_run_that_proves_enough_has_no_shortcomings() -> None:
+def test_run_with_enough_coverage_reports_no_shortcomings() -> None:
     assert shortcomings(GOOD, {"kill -9": 1}) == []
 
 
@@ -53,7 +53,7 @@ def test_a_run_that_proves_enough_has_no_shortcomings() -> None:
         (Verdict({}, [], 1, Gap(61.0, Loss(0, "SIGKILL of mx1"))), {}, "nobody could write for 61.0 s"),
     ],
 )
-def test_a_run_that_proves_too_little_says_why(verdict: Verdict, faults: dict[str, int], words: str) -> None:
+def test_run_with_too_little_coverage_reports_the_reason(verdict: Verdict, faults: dict[str, int], words: str) -> None:
     found = shortcomings(verdict, faults)
     assert len(found) == 1
     assert words in found[0]

@@ -19,24 +19,24 @@ from tests.chaos.stories.traffic import Traffic
 STORIES = [generate(seed) for seed in range(300)]
 
 
-def test_the_seeds_reach_every_shape_and_event() -> None:
+def test_generated_stories_cover_every_cluster_layout_and_event() -> None:
     shapes = {(story.voters, trait) for story in STORIES for trait in story.traits}
     assert shapes == {(voters, trait) for voters in (1, 2, 3) for trait in TRAITS}
     assert {event.kind for story in STORIES for event in story.events} == set(WEIGHTS)
     assert set(WEIGHTS) <= set(vars(Events))
 
 
-def test_the_text_of_a_story_repeats_it() -> None:
+def test_story_round_trips_through_its_text_form() -> None:
     assert [parse(str(story)) for story in STORIES] == STORIES
 
 
 @pytest.mark.parametrize("text", ["", "4: stop mx1", "2 tall: stop mx1", "2: play mx1", "2: stop", "2: stop mx9"])
-def test_a_wrong_text_is_refused(text: str) -> None:
+def test_parser_rejects_a_malformed_story(text: str) -> None:
     with pytest.raises(ValueError, match=r"not a story|values"):
         parse(text)
 
 
-def test_shrinking_keeps_what_breaks_the_same_rule() -> None:
+def test_shrinking_preserves_the_original_violation() -> None:
     def play(story: Story) -> Failure | int:
         if ("stop", "mx1") not in story.events:
             return 0
@@ -57,7 +57,7 @@ def test_shrinking_keeps_what_breaks_the_same_rule() -> None:
     ],
     ids=["two histories", "not announced", "the later data was given up", "only a merged check", "only a lost file"],
 )
-def test_a_loss_is_excused_only_if_it_was_announced_and_unavoidable(
+def test_data_loss_is_tolerated_only_if_announced_and_unavoidable(
     had: set[str], surviving: set[str], is_announced: bool, excused: set[str]
 ) -> None:
     traffic = Traffic(None)
@@ -67,7 +67,7 @@ def test_a_loss_is_excused_only_if_it_was_announced_and_unavoidable(
     assert traffic._unavoidable_losses(surviving) == excused
 
 
-def test_a_discarded_message_is_not_excused_while_a_host_owes_it() -> None:
+def test_discarded_message_counts_as_lost_if_a_host_should_still_have_it() -> None:
     traffic = Traffic(None)
     traffic._acknowledged = {"taken by the story", "deleted by the product"}
     traffic.owed["mx1"] = {"deleted by the product"}
@@ -76,7 +76,7 @@ def test_a_discarded_message_is_not_excused_while_a_host_owes_it() -> None:
     assert traffic._acknowledged == traffic.owed["mx1"] == {"deleted by the product"}
 
 
-def test_a_screen_must_show_the_commands_of_its_step_in_their_alternatives() -> None:
+def test_screen_check_detects_a_wrong_or_misplaced_command() -> None:
     step = simple_step("stopped", "the node is stopped", Launcher().start("mx1")).to_value()
     assert missing_on_screen(step, "cause  the node is stopped\n1.  mx1# systemctl start raftcluster\n\n") == ""
     assert missing_on_screen(step, "cause  the node is stopped\n1.  mx1# raftcluster serve\n\n")

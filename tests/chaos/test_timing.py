@@ -17,7 +17,7 @@ def pair(first: Answer = FIRST, early: Answer = EARLY, late: Answer = LATE) -> P
     return Pair("mx1", "mx2", first, early, late)
 
 
-def test_deferred_before_and_passed_after_is_well() -> None:
+def test_checker_accepts_deferral_before_the_delay_and_pass_after_it() -> None:
     assert judge([pair(), pair()], RULES) == ([], 2)
 
 
@@ -29,7 +29,7 @@ def test_deferred_before_and_passed_after_is_well() -> None:
         (pair(first=FIRST._replace(action="pass")), "mx1 -> mx2: the first attempt passed"),
     ],
 )
-def test_a_wrong_verdict_is_seen(told: Pair, wrong: str) -> None:
+def test_checker_detects_a_wrong_verdict(told: Pair, wrong: str) -> None:
     assert judge([pair(), told], RULES) == ([wrong], 2)
 
 
@@ -39,5 +39,5 @@ def test_an_early_check_that_was_answered_late_may_get_either_verdict() -> None:
         assert judge([pair(early=Answer(9.0, 9.6, action))], RULES) == ([], 0)
 
 
-def test_cluster_time_may_be_slow_by_as_much_as_it_is_steered() -> None:
+def test_checker_tolerates_the_slew_of_cluster_time() -> None:
     assert judge([pair(late=Answer(10.5, 10.6, "defer"))], RULES) == ([], 1)

@@ -39,7 +39,7 @@ def test_error_codes_are_unique() -> None:
 
 
 @pytest.mark.parametrize("error", [errors.Damaged, errors.OtherCluster, errors.Removed, errors.NotRunning], ids=str)
-def test_exit_codes_that_a_script_acts_upon_mean_one_thing(error: type[RaftclusterError]) -> None:
+def test_exit_codes_used_by_scripts_belong_to_one_error_each(error: type[RaftclusterError]) -> None:
     assert [each for each in exit_codes_page.kinds() if each.exit_code == error.exit_code] == [error]
 
 
@@ -58,7 +58,7 @@ def test_the_reference_names_the_commands_without_json() -> None:
     assert f"All commands but {' and '.join(without)} have `--json`" in cli_page.HEADER
 
 
-def test_every_field_of_the_mail_log_says_what_it_is() -> None:
+def test_every_mail_log_field_is_documented() -> None:
     for kind in (MailLogEntry, MailLogSettings):
         meanings = settings_page.meanings(kind)
         assert list(meanings) == list(inspect.get_annotations(kind))
@@ -66,7 +66,7 @@ def test_every_field_of_the_mail_log_says_what_it_is() -> None:
 
 
 @pytest.mark.slow
-def test_the_python_names_are_documented_as_they_are() -> None:
+def test_python_api_is_documented_with_correct_argument_names() -> None:
     assert list(python_page.undocumented()) == []
     assert list(python_page.unknown_arguments()) == []
 
@@ -77,12 +77,12 @@ def test_every_exported_name_is_in_the_python_reference(package: str) -> None:
     assert {package + name for name in exported} - {"backup", *python_page.names()} == set()
 
 
-def test_every_greylist_setting_says_what_it_is() -> None:
+def test_every_greylist_setting_is_documented() -> None:
     assert list(settings_page.meanings()) == list(NAMES)
     assert all(settings_page.meanings().values())
 
 
-def test_every_command_and_option_says_what_it_is() -> None:
+def test_every_command_and_option_has_help_text() -> None:
     main = importlib.import_module("raftcluster.cli.main").main
     silent = [path for context, path in cli_page.commands(main, "raftcluster") if not context.command.help]
     for context, path in cli_page.commands(main, "raftcluster"):
@@ -134,7 +134,7 @@ def test_dead_links_are_noticed() -> None:
     assert dead_links(pages, [*pages, Path("c.py")]) == [f"docs/a.md: {link}" for link in dead]
 
 
-def test_the_anchor_of_a_heading() -> None:
+def test_headings_are_converted_to_anchors() -> None:
     assert anchors("# A\n\n## Changes: who, when\n## `raftcluster init`\n") == {
         "a",
         "changes-who-when",
@@ -146,7 +146,7 @@ def test_a_repeated_heading_gets_a_number() -> None:
     assert anchors("# Limits\n## Limits\n## `limits`\n") == {"limits", "limits-1", "limits-2"}
 
 
-def test_every_verb_of_run_leads_somewhere() -> None:
+def test_scripts_and_modules_used_by_the_run_script_exist() -> None:
     """`./run` names scripts and modules; none of them may be missing."""
     script = (checkout.ROOT / "run").read_text()
     modules = set(re.findall(r"in_venv -m ((?:tests|benchmarks)[\w.]*)", script))
@@ -157,7 +157,7 @@ def test_every_verb_of_run_leads_somewhere() -> None:
     assert sorted(paths - {str(path) for path in checkout.files()}) == []
 
 
-def test_every_verb_of_run_is_in_its_help() -> None:
+def test_run_script_help_lists_every_subcommand() -> None:
     script = (checkout.ROOT / "run").read_text()
     verbs = re.findall(r"^    ([a-z0-9-]+)\)$", script, re.MULTILINE)
     assert len(verbs) >= 10
@@ -198,13 +198,13 @@ def test_functions_in_the_architecture_exist() -> None:
 
 
 @pytest.mark.slow
-def test_the_pages_that_the_code_names_exist() -> None:
+def test_manual_pages_referenced_in_code_exist() -> None:
     sources = "".join(checkout.sources(*checkout.LIBRARY, "examples", "benchmarks").values())
     named = set(re.findall(r"docs/[\w/-]+\.md", sources))
     assert sorted(named - set(map(str, DOCS))) == []
 
 
-def test_only_the_page_on_upgrades_speaks_of_other_releases() -> None:
+def test_only_the_upgrade_page_mentions_release_numbers() -> None:
     release = re.compile(r"(release|version|raftcluster|runs?)\s+0\.\d\b(?! ?s\b)", re.IGNORECASE)
     pages = [page for page in DOCS if page.parts[0] == "docs" and page.parts[1] != "contributing"]
     assert [page.name for page in pages if release.search((checkout.ROOT / page).read_text())] == ["upgrade.md"]

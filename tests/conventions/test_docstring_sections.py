@@ -53,7 +53,7 @@ def test_examples_become_code_and_sections_become_lists() -> None:
     assert to_markdown(DOCSTRING) == MARKDOWN
 
 
-def test_the_described_arguments_are_found() -> None:
+def test_argument_names_are_extracted_from_a_docstring() -> None:
     assert argument_names(DOCSTRING) == ["lifetime", "start", "stop", "named"]
 
 

@@ -27,9 +27,9 @@ def reached() -> Counter[str]:
 
 
 @pytest.mark.slow
-def test_every_failpoint_is_somewhere_and_in_one_place() -> None:
+def test_every_failpoint_occurs_exactly_once_in_the_source() -> None:
     assert reached() == Counter(dict.fromkeys(failpoints.NAMES, 1))
 
 
-def test_every_failpoint_is_crashed_at() -> None:
+def test_every_failpoint_has_a_crash_test() -> None:
     assert {case.name for case in CASES} | CRASHED_AT | {MOVE} == set(failpoints.NAMES)

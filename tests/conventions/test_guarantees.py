@@ -79,7 +79,7 @@ def test_every_command_exists() -> None:
     assert [what for command in found for what in made_up(command)] == []
 
 
-def test_every_promise_has_a_section_that_names_what_checks_it() -> None:
+def test_every_documented_guarantee_has_a_section_listing_its_tests() -> None:
     proofs = PROOFS.read_text()
     promised = [heading for page in PAGES for heading, _ in sections(page.read_text())]
     of_the_manual, _ = proofs.split("\n## Members and certificates\n")
@@ -99,7 +99,7 @@ def test_every_promise_has_a_section_that_names_what_checks_it() -> None:
         "./run simulate --profile nothing",
     ],
 )
-def test_a_command_that_is_made_up_is_noticed(command: str) -> None:
+def test_nonexistent_command_is_detected(command: str) -> None:
     assert list(made_up(command))
 
 

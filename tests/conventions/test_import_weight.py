@@ -86,7 +86,7 @@ NOT_IN_A_WORKER = [
 
 
 @pytest.mark.usefixtures("real_nodes")
-def test_a_worker_loads_little_of_the_node_and_nothing_while_it_handles_mail() -> None:
+def test_worker_imports_few_modules_and_none_while_handling_mail() -> None:
     """A later import would fail after a chroot, and mix two versions after an upgrade of the package."""
     with Cluster(1, replay=False) as cluster:
         command = [sys.executable, "-c", WORKER, cluster.worker(0).path]
@@ -103,7 +103,7 @@ def test_a_node_without_name_servers_checks_mail_without_the_libraries_for_dns(t
     assert done.stdout.splitlines() == ["new", ""], done.stderr
 
 
-def test_objects_load_nothing_of_dns_spf_or_re2_and_a_policy_server_all_at_its_start(tmp_path: Path) -> None:
+def test_greylist_dependencies_are_imported_only_when_a_policy_server_starts(tmp_path: Path) -> None:
     command = [sys.executable, "-c", PROGRAM, str(tmp_path / "n"), str(*free_ports(1)), *GREYLIST, *RARE]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr

@@ -139,7 +139,7 @@ Check = Callable[[Library], Iterator[str]]
 
 
 @pytest.mark.slow
-def test_the_library_obeys_the_rules() -> None:
+def test_library_follows_the_import_rules() -> None:
     library = Library(checkout.sources(*checkout.LIBRARY))
     assert {*PURE_MODULES, *STATE_MACHINES, *BY_NAME, ADAPTER, *HOOKS} <= set(library.imports)
     checks = (impure_imports, packages_without_owner, hidden_imports, circles)
@@ -171,7 +171,7 @@ def test_import_linter_sees_every_folder() -> None:
         (hidden_imports, "raftcluster/node/node.py", "x = getattr(engine, '_SyncObj__quorum')"),
     ],
 )
-def test_each_check_can_fail(check: Check, path: str, source: str) -> None:
+def test_each_import_check_detects_a_violation(check: Check, path: str, source: str) -> None:
     (offence,) = check(Library({path: source}))
     assert offence.startswith(checkout.module_name(path))
 
@@ -189,7 +189,7 @@ def test_modules_used_by_a_state_machine_must_be_pure_too() -> None:
 
 
 @pytest.mark.parametrize("place", ["", "if TYPE_CHECKING:\n    ", "def late():\n    "])
-def test_a_circle_of_imports_is_found(place: str) -> None:
+def test_import_cycle_is_detected(place: str) -> None:
     sources = {
         "raftcluster/node/a.py": "from raftcluster.node import b",
         "raftcluster/node/b.py": "from raftcluster.node.c import C",

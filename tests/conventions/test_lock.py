@@ -52,11 +52,11 @@ def test_every_requirement_is_pinned_within_its_range() -> None:
 
 
 @pytest.mark.parametrize("requirement", ["pytest<9", "made-up>=1", "pytest<9; python_version < '3.12'"])
-def test_a_disagreement_is_found(requirement: str) -> None:
+def test_requirement_without_a_matching_pin_is_detected(requirement: str) -> None:
     assert not is_pinned(requirement)
 
 
-def test_the_file_names_no_index_address_or_path() -> None:
+def test_constraints_file_contains_no_index_url_or_path() -> None:
     assert [line for line in LINES if not PIN.fullmatch(line)] == []
 
 

@@ -36,12 +36,12 @@ def test_each_command_has_a_page_with_the_usual_sections(pages: dict[str, str]) 
         assert [each for each in sections if each in usual] == usual, name
 
 
-def test_groff_prints_all_pages_and_each_is_referred_to(pages: dict[str, str]) -> None:
+def test_groff_renders_all_pages_and_each_is_cross_referenced(pages: dict[str, str]) -> None:
     references = re.findall(r"(raftcluster[\w-]*)\(1\)", printed("".join(pages.values())))
     assert {f"{name}.1" for name in references} == set(pages)
 
 
-def test_a_page_says_what_the_help_says(pages: dict[str, str]) -> None:
+def test_man_page_matches_the_command_help(pages: dict[str, str]) -> None:
     command = main.commands["serve"]
     text = " ".join(printed(pages["raftcluster-serve.1"]).split())
     assert "SYNOPSIS raftcluster serve [OPTIONS] DESCRIPTION" in text
@@ -50,7 +50,7 @@ def test_a_page_says_what_the_help_says(pages: dict[str, str]) -> None:
     assert [each.opts for each in options if each.opts[0] not in text] == []
 
 
-def test_signs_that_mean_something_to_roff_are_printed_as_they_are() -> None:
+def test_roff_special_characters_are_escaped() -> None:
     lines = [".so /etc/hostname", "'<>' a\\nb --x ^~ `y` ü"]
     command = click.Command("raftcluster", help="Do it.\n\n\b\n" + "\n".join(lines))
     [page] = man_pages.pages(command, DAY).values()

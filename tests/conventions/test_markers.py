@@ -44,7 +44,7 @@ def test_every_file_with_tests_is_collected(pytestconfig: pytest.Config) -> None
         ("tests/node tests/e2e/long_d.py::test_both", {"plain", "both"}),
     ],
 )
-def test_what_is_selected(tmp_path: Path, arguments: str, expected: set[str]) -> None:
+def test_pytest_arguments_select_the_expected_test_groups(tmp_path: Path, arguments: str, expected: set[str]) -> None:
     for name, path in FILES.items():
         (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / path).write_text(f"def test_{name}(): ...")

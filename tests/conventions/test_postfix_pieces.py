@@ -9,17 +9,19 @@ from tests.e2e.mail_hosts.sites.recipes import CONNECTING, QUARANTINE, RECIPES, 
 from tests.support.checkout import ROOT
 
 JUDGED_ELSEWHERE = {
-    Piece(TABLES, "# since May"): "mail_hosts/test_sites.py::test_a_doubt_about_an_access_line_can_be_overruled",
+    Piece(TABLES, "# since May"): "mail_hosts/test_sites.py::test_force_overrides_an_access_table_warning",
     Piece(CONNECTING, "unix:private/"): "test_policy_line.py::test_smtpd_reaches_a_socket_below_its_queue_directory",
-    Piece(CONNECTING, "-o raftcluster_greylisting="): "mail_hosts/long_generated_sites.py::test_a_generated_site_keeps",
+    Piece(CONNECTING, "-o raftcluster_greylisting="): (
+        "mail_hosts/long_generated_sites.py::test_postfix_setup_preserves"
+    ),
     Piece(QUARANTINE, "options=no_header_body_checks"): "test_quarantine_lines.py::test_with_a_content_filter",
     Piece(QUARANTINE, "options = no_address_mappings"): "test_quarantine_lines.py::test_with_a_content_filter",
-    Piece("CHANGELOG.md", "grep policy_context"): "mail_hosts/test_sites.py::test_the_upgrade_steps_keep",
+    Piece("CHANGELOG.md", "grep policy_context"): "mail_hosts/test_sites.py::test_upgrade_steps_do_not_let",
 }
 """Each of these pieces is mapped to the beginning of its test's name in tests/e2e."""
 
 
-def test_every_piece_is_judged() -> None:
+def test_every_documented_postfix_snippet_has_a_test() -> None:
     judged = list(JUDGED_ELSEWHERE)
     for recipe in RECIPES.values():
         judged += filter(None, [*recipe.pieces, recipe.undo])
@@ -29,7 +31,7 @@ def test_every_piece_is_judged() -> None:
         assert is_quoted, f"add a recipe to tests/e2e/mail_hosts/sites/recipes.py for this piece of {page}:\n{text}"
 
 
-def test_the_other_judges_exist() -> None:
+def test_tests_listed_for_postfix_snippets_exist() -> None:
     for test in JUDGED_ELSEWHERE.values():
         path, name = test.split("::")
         assert f"def {name}" in (ROOT / "tests/e2e" / path).read_text()
@@ -39,5 +41,5 @@ def test_the_other_judges_exist() -> None:
     "code",
     ["mynetworks = 0.0.0.0/0", "postconf -e soft_bounce=yes", "permit_mynetworks, reject", "25 inet n - n - - smtpd"],
 )
-def test_a_new_piece_is_found(code: str) -> None:
+def test_postfix_snippets_are_found_inline_and_in_code_blocks(code: str) -> None:
     assert pieces_in(f"Write `{code}` into `main.cf`, or:\n\n    ```\n    {code}\n    ```\n") == [code, f"{code}\n"]

@@ -38,7 +38,7 @@ packages hold the pages that their changelog links to.
 """
 
 
-def test_the_pages_that_releases_name_exist() -> None:
+def test_manual_pages_referenced_by_past_releases_exist() -> None:
     links = [link for text in NAMED.values() for link in text.split()]
     assert [link for link in links if not _exists(link)] == [], "see docs/contributing/compatibility.md#paths-of-pages"
 

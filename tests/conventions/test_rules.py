@@ -21,7 +21,7 @@ def duplicate_classes(sources: dict[str, str]) -> dict[str, list[str]]:
     return {name: found for name, found in paths.items() if len(found) > 1}
 
 
-def test_classes_that_are_left_out_of_all_have_docstrings() -> None:
+def test_unexported_public_classes_have_docstrings() -> None:
     """In a module with `__all__`, Ruff's D101 looks only at the classes that are listed there."""
     trees = [ast.parse(text) for text in checkout.sources(*checkout.LIBRARY).values() if "__all__" in text]
     classes = [node for tree in trees for node in tree.body if isinstance(node, ast.ClassDef)]
@@ -34,14 +34,14 @@ def test_no_group_of_a_regular_expression_is_possessive() -> None:
     assert [path for path, text in checkout.sources(*checkout.LIBRARY).items() if re.search(r"\)[*+?]\+", text)] == []
 
 
-def test_a_simple_queue_gets_its_timeout_only_from_get_within() -> None:
+def test_simple_queue_timeouts_are_used_only_in_the_queue_helper() -> None:
     """Otherwise Python 3.11 and 3.12 may wait forever."""
     sources = checkout.sources(*checkout.LIBRARY)
     waiting = [path for path, text in sources.items() if "SimpleQueue" in text and ".get(timeout=" in text]
     assert waiting == ["raftcluster/internal/waiting/queues.py"]
 
 
-def test_pathlib_is_not_asked_whether_a_file_is_there() -> None:
+def test_library_does_not_use_pathlib_existence_checks() -> None:
     """From Python 3.14 on, it takes every error for a missing file. Use `raftcluster.internal.system.file_status`."""
     names = "(exists|is_dir|is_file|is_socket|is_symlink)"
     question = re.compile(rf"\.{names}\(\)|Path\.{names}\b")

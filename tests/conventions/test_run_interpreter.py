@@ -43,7 +43,9 @@ def chosen(folder: Path) -> str:
 @pytest.mark.parametrize(
     ("on_path", "system", "name"), [(7, 8, "system"), (8, 8, "python3"), (7, 0, "python3"), (0, 5, "system")]
 )
-def test_the_highest_rank_is_chosen_and_named(tmp_path: Path, on_path: int, system: int, name: str) -> None:
+def test_highest_ranked_interpreter_is_chosen_and_reported(
+    tmp_path: Path, on_path: int, system: int, name: str
+) -> None:
     prepare(tmp_path, on_path, system)
     assert f"with Python of rank {max(on_path, system)}" in run(tmp_path).stderr
     assert chosen(tmp_path) == name
@@ -73,7 +75,7 @@ def test_a_venv_is_replaced_only_by_a_complete_one(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("python", ["", "no-such-python"])
-def test_without_a_usable_interpreter_the_remedy_is_named(tmp_path: Path, python: str) -> None:
+def test_missing_interpreter_fails_with_instructions(tmp_path: Path, python: str) -> None:
     prepare(tmp_path, 0, 0)
     done = run(tmp_path, PYTHON=python)
     assert done.returncode == 3
@@ -81,7 +83,7 @@ def test_without_a_usable_interpreter_the_remedy_is_named(tmp_path: Path, python
     assert f"PYTHON={python}" in done.stderr
 
 
-def test_a_real_interpreter_names_itself_outside_its_venv() -> None:
+def test_interpreter_probe_reports_the_base_executable_of_a_venv() -> None:
     output = subprocess.check_output([sys.executable, "-I", ROOT / "benchmarks/interpreter.py"], text=True, timeout=60)
     rank, path, description = output.splitlines()
     assert int(rank) >= 1

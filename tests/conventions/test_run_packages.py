@@ -45,7 +45,7 @@ def test_an_installation_is_silent(tools: Path) -> None:
 
 
 @pytest.mark.parametrize("step", ["update", "install"])
-def test_a_failed_installation_shows_everything(tools: Path, step: str) -> None:
+def test_failed_installation_shows_the_full_apt_output(tools: Path, step: str) -> None:
     done = need(tools, step)
     assert (done.returncode, done.stdout) == (100, "")
     assert f"{step}" in done.stderr

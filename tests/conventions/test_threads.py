@@ -54,7 +54,7 @@ def test_every_logger_of_the_library_is_queued() -> None:
 
 
 @pytest.mark.slow
-def test_every_thread_is_supervised_or_has_a_reason() -> None:
+def test_every_thread_is_supervised_or_explicitly_exempt() -> None:
     found = []
     for path in checkout.files():
         if path.suffix == ".py" and path.parts[0] in PACKAGES:

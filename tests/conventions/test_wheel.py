@@ -89,7 +89,7 @@ def changed(installed: Path, modules: list[str]) -> Any:
     return json.loads(done.stdout)
 
 
-def test_the_wheel_holds_exactly_what_is_tracked(wheel: Path) -> None:
+def test_wheel_contains_exactly_the_tracked_files_and_the_extension(wheel: Path) -> None:
     tracked = {
         str(path if path.parts[0] == "raftcluster" else Path("raftcluster") / path)
         for path in checkout.files()
@@ -124,7 +124,7 @@ def test_the_artefact_gets_the_same_files_as_a_built_wheel(origin, wheel, instal
     assert contents(Path(done.stdout.strip())) == contents(wheel)
 
 
-def test_it_is_installed_without_a_compiler(wheel: Path, tmp_path: Path) -> None:
+def test_sdist_installs_without_a_compiler(wheel: Path, tmp_path: Path) -> None:
     (sdist,) = wheel.parent.glob("*.tar.gz")
     options = ["-qq", "--no-index", "--no-deps", "--no-build-isolation", "--no-cache-dir", f"--target={tmp_path}"]
     subprocess.run(
@@ -135,13 +135,13 @@ def test_it_is_installed_without_a_compiler(wheel: Path, tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("name", ["storage", "transport", "cli", "tests", "benchmarks", "examples"])
-def test_the_embedders_namespace_is_theirs(installed: Path, name: str) -> None:
+def test_wheel_installs_no_extra_top_level_packages(installed: Path, name: str) -> None:
     done = embedder(installed, f"from raftcluster import errors\nprint(errors.__file__)\nimport {name}")
     assert Path(done.stdout.strip()) == installed / "raftcluster" / "errors.py"
     assert f"ModuleNotFoundError: No module named '{name}'" in done.stderr
 
 
-def test_importing_changes_nothing(installed: Path) -> None:
+def test_importing_the_library_has_no_global_side_effects(installed: Path) -> None:
     paths = sorted(installed.glob("raftcluster/**/*.py"))
     modules = [".".join(path.relative_to(installed).with_suffix("").parts).removesuffix(".__init__") for path in paths]
     assert "raftcluster.consensus.pysyncobj_adapter" in modules
@@ -149,11 +149,11 @@ def test_importing_changes_nothing(installed: Path) -> None:
     assert changed(installed, importable) == {}
 
 
-def test_the_probe_sees_what_the_bare_engine_changes(installed: Path) -> None:
+def test_side_effect_probe_detects_changes_made_by_pysyncobj(installed: Path) -> None:
     assert "unpickler" in changed(installed, ["pysyncobj"])
 
 
-def test_the_command_works_without_its_extra(installed: Path, tmp_path: Path) -> None:
+def test_cli_works_without_optional_dependencies(installed: Path, tmp_path: Path) -> None:
     """rich is optional: help and the answer that no node runs need none of it."""
     run = "sys.modules['rich'] = None\nfrom raftcluster.cli.main import main\nmain({}, prog_name='raftcluster')"
     done = embedder(installed, run.format(["--help"]))

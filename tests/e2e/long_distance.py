@@ -34,7 +34,7 @@ def test_mail_is_checked_while_a_follower_puts_a_large_table(providers: Provider
     assert unchecked(checks) <= 3
 
 
-def test_two_distant_voters_keep_their_leader_despite_loss(providers: Providers) -> None:
+def test_two_distant_voters_keep_their_leader_despite_packet_loss(providers: Providers) -> None:
     providers.form()
     providers.move(one_far(FAR_SECONDS))
     providers.nodes[2].stop()
@@ -47,7 +47,7 @@ def test_two_distant_voters_keep_their_leader_despite_loss(providers: Providers)
     assert unchecked(checks) <= 0.01 * len(checks)
 
 
-def test_a_far_host_checks_its_mail_despite_loss(providers: Providers) -> None:
+def test_distant_host_checks_mail_despite_packet_loss(providers: Providers) -> None:
     providers.form()
     providers.move(one_far(FAR_SECONDS))
     providers.network.set_lines(one_far(FAR_SECONDS, loss=0.02))
@@ -70,7 +70,7 @@ def test_a_check_takes_one_round_trip_at_the_leader_and_two_at_a_follower(provid
     assert max(at_followers) <= 2.2
 
 
-def test_a_near_host_takes_over_promptly_beside_a_far_one(providers: Providers) -> None:
+def test_failover_is_fast_with_one_distant_voter(providers: Providers) -> None:
     providers.form()
     providers.move(one_far(FAR_SECONDS))
     pauses = [providers.fail_over().pauses[2] for _ in range(7)]
@@ -79,7 +79,7 @@ def test_a_near_host_takes_over_promptly_beside_a_far_one(providers: Providers) 
     assert statistics.median(pauses) <= TARGET_SECONDS + 4 * FAR_SECONDS
 
 
-def test_far_hosts_do_not_wait_for_a_leader_whose_process_was_killed(providers: Providers) -> None:
+def test_distant_hosts_fail_over_promptly_when_the_leader_process_is_killed(providers: Providers) -> None:
     providers.form()
     providers.move(all_apart(FAR_SECONDS))
     failovers = [providers.fail_over(is_host_lost=False) for _ in range(3)]
@@ -90,7 +90,7 @@ def test_far_hosts_do_not_wait_for_a_leader_whose_process_was_killed(providers: 
 
 
 @pytest.mark.parametrize("upgraded", [(1,), (2, 3)], ids=["this version leads", "the release leads"])
-def test_a_mixed_cluster_is_no_worse_at_a_distance_than_the_release(
+def test_mixed_version_cluster_is_as_fast_as_the_release_on_high_latency_links(
     providers: Providers, installed: Callable[[str], Path], upgraded: tuple[int, ...]
 ) -> None:
     for node in providers.nodes.values():

@@ -68,7 +68,7 @@ nodelist: {
 """
 
 
-def test_the_peers_are_those_that_keepalived_dumps(hosts: Hosts, tmp_path: Path) -> None:
+def test_discovered_peers_match_the_keepalived_config_dump(hosts: Hosts, tmp_path: Path) -> None:
     folder, log = tmp_path / "etc/keepalived", tmp_path / "keepalived.log"
     (folder / "conf.d/old").mkdir(parents=True)
     (folder / "keepalived.conf").write_text(KEEPALIVED)
@@ -88,7 +88,7 @@ def test_the_peers_are_those_that_keepalived_dumps(hosts: Hosts, tmp_path: Path)
     assert [each.addresses[0] for each in Keepalived().find(Inquiry(Site(tmp_path))).sightings] == dumped
 
 
-def test_an_untidy_file_that_corosync_accepts(hosts: Hosts, tmp_path: Path) -> None:
+def test_parser_reads_an_irregular_file_that_corosync_accepts(hosts: Hosts, tmp_path: Path) -> None:
     (tmp_path / "corosync.conf").write_text(COROSYNC, newline="\r\n")
     done = hosts.run(1, "corosync", "-t", "-c", str(tmp_path / "corosync.conf"))
     assert done.returncode == 0, done.stderr

@@ -55,7 +55,7 @@ def told(node: RaftNode) -> list[dict[str, Any]]:
     return [json.loads(line) for line in node.said("events", "--json").splitlines()]
 
 
-def test_an_archive_of_another_user_neither_stops_a_destruction_nor_is_touched(hosts: Hosts, tmp_path: Path) -> None:
+def test_destroy_succeeds_and_leaves_an_archive_of_another_user_untouched(hosts: Hosts, tmp_path: Path) -> None:
     """The node ran as somebody else before: what it kept then is not its own any more."""
     node = RaftNode(hosts, 1, tmp_path)
     theirs = tmp_path / "mx1-destroyed"
@@ -83,7 +83,7 @@ def test_an_archive_of_another_user_neither_stops_a_destruction_nor_is_touched(h
 
 
 @pytest.mark.timeout(400)
-def test_destroyed_with_a_node_down_that_returns(hosts: Hosts, prepared: dict[int, RaftNode]) -> None:
+def test_destroy_cleans_up_all_hosts_including_one_that_was_down(hosts: Hosts, prepared: dict[int, RaftNode]) -> None:
     nodes = prepared
     before = {number: ruleset(hosts, number) for number in nodes}
     files = {number: sorted(node.directory.parent.glob(f"{node.name}*")) for number, node in nodes.items()}
@@ -134,7 +134,7 @@ def test_destroyed_with_a_node_down_that_returns(hosts: Hosts, prepared: dict[in
     eventually(lambda: len(nodes[1].status()["voters"]) == 2, 60)
 
 
-def test_a_host_that_missed_its_removal_is_cleared_with_its_firewall_table(
+def test_local_destroy_deletes_data_and_firewall_of_a_host_removed_while_down(
     hosts: Hosts, prepared: dict[int, RaftNode]
 ) -> None:
     """An observer keeps this cheap: it can be removed while it is down, without a third host."""

@@ -110,7 +110,7 @@ def corosync_conf(*numbers: int) -> str:
     return COROSYNC.format(nodes="\n".join(NODE.format(number) for number in numbers))
 
 
-def test_members_of_a_pacemaker_cluster_up_down_and_past(machines: dict[int, Machine]) -> None:
+def test_discovery_reports_running_stopped_and_removed_pacemaker_members(machines: dict[int, Machine]) -> None:
     for machine in machines.values():
         machine.names({f"mx{number}": f"10.77.0.{number}" for number in NUMBERS})
         machine.write("/etc/corosync/corosync.conf", corosync_conf(*NUMBERS))
@@ -152,7 +152,7 @@ def test_members_of_a_pacemaker_cluster_up_down_and_past(machines: dict[int, Mac
     assert found["candidates"][2]["provenance"] == ["pacemaker: crm_node, corosync-cmapctl, node 3, past member"]
 
 
-def test_peers_of_keepalived(machines: dict[int, Machine]) -> None:
+def test_discovery_finds_keepalived_peers(machines: dict[int, Machine]) -> None:
     for machine in machines.values():
         machine.write("/etc/keepalived/keepalived.conf", KEEPALIVED)
         machine.write("/etc/keepalived/conf.d/vrrp.conf", VRRP)
@@ -178,7 +178,7 @@ def test_peers_of_keepalived(machines: dict[int, Machine]) -> None:
         assert all("unicast" in each["provenance"][0] for each in found["candidates"])
 
 
-def test_mx_and_srv_records_of_a_real_name_server(machines: dict[int, Machine]) -> None:
+def test_discovery_reads_mx_and_srv_records_from_a_real_name_server(machines: dict[int, Machine]) -> None:
     first, server = machines[1], machines[2]
     server.write("/etc/dnsmasq-test.conf", DNSMASQ)
     child = server.start(

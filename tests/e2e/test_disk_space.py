@@ -69,7 +69,7 @@ def bloat(node: Served, volume: Path) -> None:
     node.start()
 
 
-def test_a_stalled_backup_fails_and_the_node_goes_on(volume: Path, tmp_path: Path) -> None:
+def test_stalled_backup_fails_and_the_node_keeps_running(volume: Path, tmp_path: Path) -> None:
     with ServedCluster(volume, 1, WithSmallBuffers) as cluster:
         (node,) = cluster.nodes
         rewrite(node)
@@ -88,7 +88,7 @@ def test_a_stalled_backup_fails_and_the_node_goes_on(volume: Path, tmp_path: Pat
         said(node, "backup", str(tmp_path / "whole"))
 
 
-def test_a_single_node_works_in_its_free_pages_and_gets_the_space_back(volume: Path, tmp_path: Path) -> None:
+def test_single_node_reuses_free_pages_and_restore_reclaims_disk_space(volume: Path, tmp_path: Path) -> None:
     backup = str(tmp_path / "backup")
     with ServedCluster(volume, 1) as cluster:
         (node,) = cluster.nodes
@@ -104,7 +104,7 @@ def test_a_single_node_works_in_its_free_pages_and_gets_the_space_back(volume: P
         assert shutil.disk_usage(volume).free > BLOAT_BYTES - 8 * MIB
 
 
-def test_a_member_gets_the_space_back_by_rejoining(volume: Path) -> None:
+def test_rejoin_reclaims_disk_space(volume: Path) -> None:
     with ServedCluster(volume.parent, 3) as cluster:
         cluster.grow()
         node = cluster.next_node()

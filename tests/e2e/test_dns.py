@@ -22,7 +22,9 @@ from tests.support.name_server import NameServer
 BOX = f"box@{DOMAIN}"
 
 
-def test_spf_and_dnswl(hosts: Hosts, names: NameServer, system_log: SystemLog, tmp_path: Path) -> None:
+def test_greylisting_honors_spf_and_dnswl(
+    hosts: Hosts, names: NameServer, system_log: SystemLog, tmp_path: Path
+) -> None:
     (dnswl,) = re.findall("`(permit_dnswl_client [^`]*)`", (checkout.ROOT / "docs/mail/postfix.md").read_text())
     for host, answer in (
         (1, "127.0.5.2"),

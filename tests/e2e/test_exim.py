@@ -78,7 +78,9 @@ def exim(hosts: Hosts, log: Path, fallback: str = "action=DUNNO") -> Iterator[Pa
         yield Path(home, "spool/input")
 
 
-def test_the_recipe_greylists(hosts: Hosts, names: NameServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_documented_exim_configuration_greylists_mail(
+    hosts: Hosts, names: NameServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def send(client: str, sender: str, *recipients: str, helo: str = "mx.far.test", login: bool = False) -> list[str]:
         """The replies to the recipients. The message is sent if all are accepted."""
         with hosts.inside(1), smtplib.SMTP("127.0.0.1", 25, helo, 60, (client, 0)) as smtp:
@@ -127,7 +129,7 @@ def test_the_recipe_greylists(hosts: Hosts, names: NameServer, tmp_path: Path, m
 
 
 @pytest.mark.usefixtures("names")
-def test_the_choice_of_the_site_applies_at_a_node_without_data(hosts: Hosts, tmp_path: Path) -> None:
+def test_configured_fallback_action_applies_at_a_node_without_data(hosts: Hosts, tmp_path: Path) -> None:
     (deferral,) = re.findall(r"`(action=DEFER .*?)`", PAGE)
     founder, node = RaftNode(hosts, 2, tmp_path), RaftNode(hosts, 1, tmp_path, deadline="1s")
     with ExitStack() as stack:

@@ -52,7 +52,7 @@ def exists(machine: Machine, path: str) -> bool:
     return machine.run("test", "-e", path).returncode == 0
 
 
-def test_setup_uses_the_package_and_an_installation_by_pip(tmp_path: Path, artefact: Path, package: Path) -> None:
+def test_setup_reuses_existing_debian_and_pip_installations(tmp_path: Path, artefact: Path, package: Path) -> None:
     with bare(tmp_path, 3, 3, systemd=2, roots=[debian("bookworm")] * 2) as site:
         without_systemd, packaged, by_pip = site.machines
         install_package(without_systemd, package)

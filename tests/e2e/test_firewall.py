@@ -62,7 +62,7 @@ def members(node: RaftNode) -> list[str]:
     return sorted(row["name"] for row in node.asked("members"))
 
 
-def test_only_members_pass_and_foreign_rules_stay(four: Hosts, tmp_path: Path) -> None:
+def test_firewall_admits_only_members_and_preserves_other_rules(four: Hosts, tmp_path: Path) -> None:
     done = four.run(1, "nft", FOREIGN)
     assert done.returncode == 0, done.stderr
     nodes = {number: RaftNode(four, number, tmp_path) for number in (1, 2, NEWCOMER)}
@@ -121,7 +121,7 @@ def test_only_members_pass_and_foreign_rules_stay(four: Hosts, tmp_path: Path) -
         node.stop()
 
 
-def test_the_table_of_an_existing_node_is_turned_off_and_on_again(four: Hosts, tmp_path: Path) -> None:
+def test_firewall_of_an_existing_node_can_be_disabled_and_enabled(four: Hosts, tmp_path: Path) -> None:
     node = RaftNode(four, 1, tmp_path)
     node.init()
     starts = [([], False), (["--no-firewall"], True), ([], True), (["--firewall"], False), ([], False)]
@@ -133,7 +133,7 @@ def test_the_table_of_an_existing_node_is_turned_off_and_on_again(four: Hosts, t
     assert node.command("serve", "--firewall", "--no-firewall").returncode == 2
 
 
-def test_a_table_that_cannot_be_deleted_is_an_alarm_until_it_is_gone(four: Hosts, tmp_path: Path) -> None:
+def test_undeletable_firewall_table_raises_an_alarm_until_it_is_removed(four: Hosts, tmp_path: Path) -> None:
     node = RaftNode(four, 1, tmp_path)
     node.init()
     node.serve()
@@ -155,7 +155,9 @@ def test_a_table_that_cannot_be_deleted_is_an_alarm_until_it_is_gone(four: Hosts
         node.stop()
 
 
-def test_a_host_that_cannot_use_nftables_starts_with_a_variable_that_was_ignored(four: Hosts, tmp_path: Path) -> None:
+def test_node_starts_with_a_warning_if_the_environment_requests_an_unusable_firewall(
+    four: Hosts, tmp_path: Path
+) -> None:
     node = RaftNode(four, 1, tmp_path)
     node.said("init", "--name", "e2e", "--node", node.name, "--listen", node.address, "--no-firewall")
     node.wrapper = (*WITHOUT_NET_ADMIN, "env", "RAFTCLUSTER_NO_FIREWALL=0")
@@ -164,7 +166,7 @@ def test_a_host_that_cannot_use_nftables_starts_with_a_variable_that_was_ignored
     node.stop()
 
 
-def test_a_host_that_was_given_up_learns_of_the_recovery_through_the_firewall(four: Hosts, tmp_path: Path) -> None:
+def test_host_excluded_by_recovery_detects_it_through_the_firewall(four: Hosts, tmp_path: Path) -> None:
     first, second = (RaftNode(four, number, tmp_path) for number in (1, 2))
     first.said("init", "--name", "e2e", "--node", first.name, "--listen", first.address, "--advertise", first.address)
     first.serve()
@@ -185,7 +187,9 @@ def test_a_host_that_was_given_up_learns_of_the_recovery_through_the_firewall(fo
         node.stop()
 
 
-def test_the_remedy_for_iptables_outlasts_a_restore_and_opens_no_other_port(four: Hosts, tmp_path: Path) -> None:
+def test_suggested_iptables_rule_survives_a_restore_and_opens_only_the_cluster_port(
+    four: Hosts, tmp_path: Path
+) -> None:
     def root(command: str) -> str:
         done = four.run(1, "sh", "-ec", command)
         assert done.returncode == 0, done.stderr
@@ -259,7 +263,7 @@ def alarms(node: RaftNode) -> dict[str, str]:
         return {}
 
 
-def test_without_privilege_joining_says_what_to_do(four: Hosts, tmp_path: Path) -> None:
+def test_init_without_cap_net_admin_fails_with_instructions(four: Hosts, tmp_path: Path) -> None:
     node = RaftNode(four, 1, tmp_path)
     tmp_path.chmod(0o777)
     node.wrapper = WITHOUT_NET_ADMIN

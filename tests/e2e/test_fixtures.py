@@ -34,7 +34,7 @@ def answer(hosts: Hosts, started: list[Child], tmp_path: Path, action: str) -> N
     eventually(lambda: hosts.listens(1, POLICY_PORT, at="127.0.0.1"), what="the policy service listens")
 
 
-def test_hosts_reach_each_other_until_cut_and_again_when_healed(hosts: Hosts) -> None:
+def test_partition_isolates_a_host_until_it_is_healed(hosts: Hosts) -> None:
     assert hosts.reaches(1, 2)
     assert hosts.reaches(3, 1)
     hosts.cut(1)
@@ -47,7 +47,7 @@ def test_hosts_reach_each_other_until_cut_and_again_when_healed(hosts: Hosts) ->
     assert hosts.reaches(3, 1)
 
 
-def test_hosts_leave_nothing_behind(tmp_path: Path) -> None:
+def test_teardown_removes_namespaces_and_kills_their_processes(tmp_path: Path) -> None:
     with Hosts(2) as hosts:
         namespace = hosts.namespace(1)
         child = hosts.start(1, "sleeper", ["sleep", "300"], tmp_path / "log")
@@ -59,7 +59,7 @@ def test_hosts_leave_nothing_behind(tmp_path: Path) -> None:
     assert namespace not in listed
 
 
-def test_postfix_defers_when_the_policy_says_so(
+def test_postfix_defers_mail_on_a_defer_action(
     hosts: Hosts, system_log: SystemLog, started: list[Child], tmp_path: Path
 ) -> None:
     answer(hosts, started, tmp_path, "DEFER_IF_PERMIT 4.2.0 Come back later")
@@ -93,7 +93,7 @@ def test_postfix_delivers_with_the_header_that_the_policy_prepends(
         postfix.close()
 
 
-def test_a_postfix_that_cannot_start_says_why(hosts: Hosts, system_log: SystemLog) -> None:
+def test_postfix_startup_failure_reports_the_cause(hosts: Hosts, system_log: SystemLog) -> None:
     heard_at_dev_log_only = "permit\nmaillog_file = /srv/maillog"
     postfix = Postfix(hosts, 1, system_log, heard_at_dev_log_only)
     try:
@@ -115,7 +115,7 @@ def test_a_postfix_starts_with_many_replaced_parameters(hosts: Hosts, system_log
         postfix.close()
 
 
-def test_a_closed_postfix_writes_no_more(
+def test_closing_postfix_stops_its_writers_and_removes_its_directory(
     hosts: Hosts, system_log: SystemLog, started: list[Child], tmp_path: Path
 ) -> None:
     postfix = Postfix(hosts, 1, system_log, "permit")

@@ -9,7 +9,7 @@ from tests.long.alarms.campaign import health, running
 from tests.support.helpers import eventually
 
 
-def test_a_frozen_leader_is_named_on_all_members_and_the_others_decide(tmp_path: Path) -> None:
+def test_leader_with_a_frozen_disk_raises_an_alarm_and_is_replaced(tmp_path: Path) -> None:
     with running(tmp_path, LoopVolume, rate=0) as campaign:
         leader = campaign.cluster.leader()
         campaign.freeze(leader)  # The cluster is idle until the alarm stands.

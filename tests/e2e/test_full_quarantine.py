@@ -33,7 +33,7 @@ def marked(subject: str, kilobytes: int) -> str:
     return f"{MARK}Subject: {subject}\r\n\r\n" + ("x" * 98 + "\r\n") * 10 * kilobytes
 
 
-def test_waiting_mail_is_held_after_a_discard_at_either_limit(site: tuple[MailHost, RaftNode]) -> None:
+def test_deferred_mail_is_quarantined_once_a_discard_frees_capacity(site: tuple[MailHost, RaftNode]) -> None:
     host, node = site
     with host.postfix(master="pickup unix n - n 60 1 pickup\n") as postfix:
 
@@ -61,7 +61,7 @@ def test_waiting_mail_is_held_after_a_discard_at_either_limit(site: tuple[MailHo
         assert postfix.delivered("beyond the count")
 
 
-def test_a_bounce_says_nothing_of_the_quarantine(site: tuple[MailHost, RaftNode]) -> None:
+def test_bounce_does_not_reveal_the_quarantine(site: tuple[MailHost, RaftNode]) -> None:
     host, _ = site
     with host.postfix("maximal_queue_lifetime = 0\n") as postfix:
         with host.client() as smtp:

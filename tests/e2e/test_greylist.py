@@ -91,7 +91,7 @@ def mail(three_hosts: Mail) -> Mail:
     return three_hosts
 
 
-def test_a_triplet_first_seen_at_one_host_passes_at_another_while_the_leader_is_cut_off(mail: Mail) -> None:
+def test_retry_passes_at_another_host_while_the_leader_is_partitioned(mail: Mail) -> None:
     triplet = (CLIENT, "first@example.org", RECIPIENT)
     mail.configure(delay=LONG_SECONDS)
     mail.lead(1)
@@ -137,7 +137,7 @@ def _if_passed(explained: Any) -> Any:
     return explained if explained["rule"] == "known" else None
 
 
-def test_without_a_quorum_mail_passes_or_waits_as_the_administrator_chose(mail: Mail) -> None:
+def test_mail_passes_or_is_deferred_as_configured_without_a_quorum(mail: Mail) -> None:
     triplet = (CLIENT, "second@example.org", RECIPIENT)
     mail.configure(on_unavailable="pass")
     mail.hosts.cut(1)
@@ -161,7 +161,7 @@ def test_without_a_quorum_mail_passes_or_waits_as_the_administrator_chose(mail: 
     assert (served.recipient.code, "4.2.0" in served.recipient.text) == (450, True), "the majority goes on deciding"
 
 
-def test_with_no_node_at_all_postfix_does_what_the_printed_line_says_until_the_node_is_back(mail: Mail) -> None:
+def test_postfix_accepts_mail_while_the_node_is_down_and_greylists_after_restart(mail: Mail) -> None:
     triplet = (CLIENT, "third@example.org", RECIPIENT)
     mail.nodes[1].kill()
     passed = mail.postfix[1].send(*triplet, subject="no node")

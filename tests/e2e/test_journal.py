@@ -99,7 +99,7 @@ def text(value: Any) -> str:
     return "" if value is None else str(value)
 
 
-def test_what_a_node_records_is_in_the_journal_field_by_field(journal: Journal, tmp_path: Path) -> None:
+def test_node_events_reach_the_journal_with_all_fields(journal: Journal, tmp_path: Path) -> None:
     node = Served(journal, tmp_path)
     node.said("init", "--name", "mail", "--node", "mx1", "--listen", f"127.0.0.1:{free_ports(1)[0]}")
     node.serve()
@@ -139,7 +139,9 @@ def test_what_a_node_records_is_in_the_journal_field_by_field(journal: Journal, 
     assert invited["MESSAGE_ID"] in {each["id"].replace("-", "") for each in recorded}
 
 
-def test_what_hostile_values_hold_is_no_field_and_a_large_event_comes_whole(journal: Journal, tmp_path: Path) -> None:
+def test_values_cannot_inject_journal_fields_and_large_events_are_not_truncated(
+    journal: Journal, tmp_path: Path
+) -> None:
     command = journal.command(
         ["env", f"PYTHONPATH={ROOT}", sys.executable, "-c", HOSTILE, str(tmp_path / "events.log")]
     )

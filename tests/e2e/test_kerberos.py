@@ -40,7 +40,7 @@ base64 /root/keytab >/root/keytab.text
 """
 
 
-def test_a_ticket_lets_in_where_nothing_else_does(tmp_path: Path, artefact: Path) -> None:
+def test_kerberos_only_host_is_accessible_with_a_ticket(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 1, 1) as site:
         one, admin = site.machines[0], site.admin
         for machine in (one, admin):

@@ -35,14 +35,14 @@ def test_both_ends_use_cubic_also_after_a_host_was_unplugged(network: Network) -
             assert end.getsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, 16).startswith(b"cubic")
 
 
-def test_two_hosts_are_the_sum_of_their_lines_apart(network: Network) -> None:
+def test_link_latencies_of_two_hosts_add_up(network: Network) -> None:
     network.set_lines({1: Line(round_trip=0.1), 2: Line(round_trip=0.2)})
     began = time.monotonic()
     with connection(network, 1, 2):
         assert time.monotonic() - began >= 0.3
 
 
-def test_the_connections_of_a_host_share_its_thin_line(network: Network) -> None:
+def test_connections_of_a_host_share_its_bandwidth_limit(network: Network) -> None:
     network.set_lines({3: Line(mbit=2)})
     began = time.monotonic()
     with ThreadPoolExecutor() as pool:
@@ -51,7 +51,7 @@ def test_the_connections_of_a_host_share_its_thin_line(network: Network) -> None
     assert network.sent_bytes(3) > 250_000
 
 
-def test_a_lossy_line_loses_packets_and_tcp_repeats_them(network: Network) -> None:
+def test_lossy_link_drops_packets_and_tcp_retransmits_them(network: Network) -> None:
     network.set_lines({3: Line(loss=0.02)})
     transfer(network, 1, 3, 2_000_000)
     assert network.rules({})["lost"] > 0

@@ -137,7 +137,7 @@ def site(shared_site: Site) -> Site:
     return shared_site
 
 
-def test_each_run_writes_what_it_reports_and_the_printed_command_deletes_just_that(site: Site, bench: Start) -> None:
+def test_reported_writes_are_accurate_and_cleanup_deletes_only_benchmark_records(site: Site, bench: Start) -> None:
     for client, recipient in [("45.0.0.7", "g@example.test"), ("240.0.0.1", "g@not-raftcluster-bench.invalid")]:
         site.receive(client, "real@g-mail", recipient)
     real = [line for line in exported(site.nodes[0]) if "real@g-mail" in line]
@@ -160,7 +160,7 @@ def test_each_run_writes_what_it_reports_and_the_printed_command_deletes_just_th
     assert [exported(node) for node in site.nodes] == [real] * 3
 
 
-def test_a_site_that_greylists_only_suspicious_clients_gets_such_clients(site: Site, bench: Start) -> None:
+def test_benchmark_adapts_to_a_server_that_greylists_only_suspicious_clients(site: Site, bench: Start) -> None:
     site.greylist.configure({"clients": "suspicious"})
     decided = site.decided()
     run = bench(site.policy_addresses[0])
@@ -168,7 +168,7 @@ def test_a_site_that_greylists_only_suspicious_clients_gets_such_clients(site: S
     assert site.decided() - decided == run.row("total")[0] + 1  # The second trial is exempt.
 
 
-def test_a_site_that_defers_nothing_gets_no_load(site: Site, bench: Start) -> None:
+def test_benchmark_aborts_if_the_server_does_not_greylist(site: Site, bench: Start) -> None:
     site.greylist.configure({"training": True})
     decided = site.decided()
     run = bench(*site.policy_addresses)
@@ -185,7 +185,9 @@ def test_the_load_ends_when_the_benchmark_is_killed(site: Site, bench: Start) ->
 
 
 @pytest.mark.parametrize("on_unavailable", ["pass", "local"])
-def test_dead_nodes_a_lost_quorum_a_recovery_and_ctrl_c(site: Site, bench: Start, on_unavailable: str) -> None:
+def test_benchmark_reports_node_failures_and_quorum_loss_after_ctrl_c(
+    site: Site, bench: Start, on_unavailable: str
+) -> None:
     site.greylist.configure({"on_unavailable": on_unavailable})
     survivor, _, victim = site.policy_addresses
     before = site.answers(0)
@@ -208,7 +210,7 @@ def test_dead_nodes_a_lost_quorum_a_recovery_and_ctrl_c(site: Site, bench: Start
     assert run.row(victim)[2] > 0
 
 
-def test_postgrey_writes_what_is_reported_and_its_death_fails_the_run(bench: Start) -> None:
+def test_benchmark_counts_postgrey_writes_and_fails_if_postgrey_dies(bench: Start) -> None:
     with tempfile.TemporaryDirectory() as directory:  # The user postgrey cannot reach pytest's directories.
         postgrey = Postgrey(Path(directory))
         try:
@@ -228,7 +230,7 @@ def test_postgrey_writes_what_is_reported_and_its_death_fails_the_run(bench: Sta
             postgrey.stop()
 
 
-def test_one_wrong_address_prevents_the_load(site: Site, bench: Start) -> None:
+def test_benchmark_aborts_if_any_address_is_unreachable(site: Site, bench: Start) -> None:
     (port,) = free_ports(1)
     run = bench(site.policy_addresses[0], f"127.0.0.1:{port}")
     assert run.finish() == 1
@@ -236,7 +238,7 @@ def test_one_wrong_address_prevents_the_load(site: Site, bench: Start) -> None:
     assert "warm-up" not in run.output
 
 
-def test_a_server_of_another_protocol_is_recognized(bench: Start, tmp_path: Path) -> None:
+def test_benchmark_rejects_a_server_of_another_protocol(bench: Start, tmp_path: Path) -> None:
     with socket.create_server(str(tmp_path / "s"), family=socket.AF_UNIX) as listener:
         listener.settimeout(TIMEOUT)
         run = bench(f"unix:{tmp_path}/s")

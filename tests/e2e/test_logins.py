@@ -67,7 +67,7 @@ def login(site: SshSite, shell: str = "", config: str = "") -> Ssh:
 
 
 @pytest.mark.parametrize("shell", GREETINGS)
-def test_any_login_shell_with_a_greeting(site: SshSite, shell: str) -> None:
+def test_remote_commands_work_with_any_login_shell_and_banner(site: SshSite, shell: str) -> None:
     remote, (file, greeting) = login(site, shell), GREETINGS[shell]
     site.machines[0].write(f"/home/{shell}/{file}", greeting)
     word = "it's\necho !1 \\\\ $HOME\n"
@@ -78,17 +78,17 @@ def test_any_login_shell_with_a_greeting(site: SshSite, shell: str) -> None:
     running.close()
 
 
-def test_an_account_without_a_shell(site: SshSite) -> None:
+def test_account_without_a_shell_is_rejected(site: SshSite) -> None:
     with pytest.raises(Refusal, match="POSIX shell: This account is currently not available"):
         query(login(site, "nologin"), "/d")
 
 
-def test_a_failed_negotiation_is_named(site: SshSite) -> None:
+def test_failed_cipher_negotiation_is_reported(site: SshSite) -> None:
     with pytest.raises(SshFailed, match=r"Unable to negotiate.*no matching cipher"):
         query(login(site, config="Ciphers 3des-cbc\n"), "/d")
 
 
-def test_a_closed_connection_is_named(site: SshSite) -> None:
+def test_closed_connection_is_reported_as_unreachable(site: SshSite) -> None:
     site.machines[0].start("closing", [sys.executable, "-c", CLOSING])
     eventually(lambda: site.machines[0].listens(2222))
     with pytest.raises(SshFailed, match="Connection closed by") as caught:
@@ -96,7 +96,7 @@ def test_a_closed_connection_is_named(site: SshSite) -> None:
     assert caught.value.failure is Failure.UNREACHABLE
 
 
-def test_a_jump_host_asks_nothing_at_a_terminal(site: SshSite) -> None:
+def test_unknown_jump_host_key_fails_without_a_prompt(site: SshSite) -> None:
     config = f"Host mx1.test\nProxyJump jump\nHost jump\nHostName mx1.test\nIdentityFile {KEYS}/id\n"
     remote = login(site, config=config)
     terminal = "import os, sys; os.setsid(); ends = os.openpty(); os.open(os.ttyname(ends[1]), os.O_RDWR); "
@@ -108,7 +108,7 @@ def test_a_jump_host_asks_nothing_at_a_terminal(site: SshSite) -> None:
     assert known.run(["uname", "-n"]).out == "mx1\n"
 
 
-def test_a_password_where_the_temporary_folder_is_noexec(site: SshSite) -> None:
+def test_password_login_works_with_a_noexec_temporary_directory(site: SshSite) -> None:
     login(site)
     site.admin.said("mount", "-t", "tmpfs", "-o", "noexec", "tmpfs", "/mnt")
     env, program = ["env", "-u", "XDG_RUNTIME_DIR", "TMPDIR=/mnt"], [sys.executable, "-c", WITH_PASSWORD]
@@ -119,7 +119,7 @@ def test_a_password_where_the_temporary_folder_is_noexec(site: SshSite) -> None:
     )
 
 
-def test_the_commands_of_busybox_do_not_pass(site: SshSite) -> None:
+def test_busybox_tools_are_reported_as_missing(site: SshSite) -> None:
     assert query(login(site), "/d").lacks == ()
     for name in ("sha256sum", "setsid", "setpriv"):
         site.machines[0].said("ln", "-sf", "/bin/busybox", f"/usr/bin/{name}")

@@ -66,7 +66,7 @@ def assert_only_the_released_commands_work(node: Process) -> None:
         assert jobs.acknowledge(number)
 
 
-def test_a_stored_queue_gains_dead_letters_with_the_last_member_and_old_programs_go_on(
+def test_dead_letters_need_all_members_upgraded_and_old_clients_keep_working(
     nodes: list[Process],
     tmp_path: Path,
     installed: Callable[[str], Path],

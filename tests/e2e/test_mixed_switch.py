@@ -72,7 +72,7 @@ def write_while_cut_off(cluster: Cluster) -> SimpleQueue[Any]:
     return errors
 
 
-def test_commands_are_protected_if_the_last_host_gets_both_upgrades_at_once(
+def test_old_schema_commands_are_rejected_after_a_combined_library_and_schema_upgrade(
     cluster: Cluster, released: Path, tmp_path: Path
 ) -> None:
     with run_released(released, "worker", cluster.worker(0).path, tmp_path) as worker:
@@ -90,7 +90,7 @@ def test_commands_are_protected_if_the_last_host_gets_both_upgrades_at_once(
     assert dict(Sizes2(cluster[0]).items()) == {"early": 5120, "node": 5120, "worker": 5120}
 
 
-def test_all_nodes_agree_if_one_runs_release_0_4_at_the_switch(
+def test_replicas_agree_if_one_runs_release_0_4_during_a_schema_migration(
     cluster: Cluster, released: Path, tmp_path: Path
 ) -> None:
     errors = write_while_cut_off(cluster)

@@ -135,7 +135,7 @@ def assert_refused(node: Process, lacking: str, features: list[str]) -> None:
 
 @with_each(RELEASES)
 @pytest.mark.timeout(900)  # It starts eight processes in turn, which takes minutes on a busy machine.
-def test_a_released_cluster_is_upgraded_node_by_node(
+def test_cluster_of_a_past_release_survives_a_rolling_upgrade(
     release: str, nodes: list[Process], postfix: SmtpServer, installed: Callable[[str], Path]
 ) -> None:
     released = installed(release)
@@ -189,7 +189,7 @@ def test_a_released_cluster_is_upgraded_node_by_node(
 
 
 @with_each(SINCE_0_2)
-def test_released_members_with_their_whole_log_send_a_snapshot_to_a_node_that_rejoins(
+def test_old_members_with_uncompacted_logs_send_a_snapshot_to_a_rejoining_node(
     release: str, nodes: list[Process], installed: Callable[[str], Path]
 ) -> None:
     released = installed(release)
@@ -217,7 +217,7 @@ def test_released_members_with_their_whole_log_send_a_snapshot_to_a_node_that_re
 
 
 @with_each(BEFORE_0_2)
-def test_a_released_node_is_dialled_by_a_smaller_id_without_noise_and_links_once_upgraded(
+def test_old_node_ignores_reverse_connections_until_it_is_upgraded(
     release: str, nodes: list[Process], installed: Callable[[str], Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Releases before 0.2 do not know the reverse link, with which a member that nobody can dial calls them."""

@@ -16,7 +16,9 @@ from tests.support.served import ServedCluster
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
-def test_a_host_of_release_0_2_is_refused_and_harms_nothing(tmp_path: Path, installed: Callable[[str], Path]) -> None:
+def test_release_0_2_host_is_rejected_and_the_cluster_stays_healthy(
+    tmp_path: Path, installed: Callable[[str], Path]
+) -> None:
     released = environment(installed("0.2.0"))
     with ServedCluster(tmp_path, 1, NoMailNode, mail=False) as cluster:
         member = cluster.leader()

@@ -42,7 +42,7 @@ def restart(node: Served, code: Path, release: str = "0.4.0") -> None:
 
 
 @pytest.mark.parametrize("release", ["0.4.0", "0.6.0"])
-def test_workers_of_both_versions_call_in_every_way_across_a_downgrade_and_an_upgrade(
+def test_old_and_new_workers_keep_working_across_node_downgrade_and_upgrade(
     node: Served, installed: Callable[[str], Path], release: str, tmp_path: Path
 ) -> None:
     released = installed(release)
@@ -66,7 +66,7 @@ def test_workers_of_both_versions_call_in_every_way_across_a_downgrade_and_an_up
         call_in_every_way("upgraded")
 
 
-def test_200_threads_leave_room_for_others_at_a_released_node_and_go_on_when_it_changes(
+def test_200_threads_do_not_exhaust_an_old_nodes_connections_and_survive_its_upgrade(
     node: Served, released: Path
 ) -> None:
     """A node of release 0.4 takes only 128 connections."""

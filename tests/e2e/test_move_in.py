@@ -27,7 +27,9 @@ WHITELISTED = ("198.18.7.1", "dora@partner.example")
 UNKNOWN = ("203.0.113.7", "erik@new.example")
 
 
-def test_the_move_from_a_running_postgrey(hosts: Hosts, system_log: SystemLog, tmp_path: Path) -> None:
+def test_migration_imports_the_state_and_settings_of_a_running_postgrey(
+    hosts: Hosts, system_log: SystemLog, tmp_path: Path
+) -> None:
     postfix = Postfix(hosts, 1, system_log, "check_policy_service inet:127.0.0.1:10041")
     node = RaftNode(hosts, 1, tmp_path)
     environment = ["env", f"MAIL_CONFIG={postfix.configuration}"]
@@ -89,7 +91,9 @@ def test_the_move_from_a_running_postgrey(hosts: Hosts, system_log: SystemLog, t
         assert {path: path.read_bytes() for path in Path(database).iterdir()} == files
 
 
-def test_a_redis_server_gives_the_same_as_its_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_import_reads_the_same_data_from_a_redis_server_and_its_dump(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     socket = str(tmp_path / "s")
     command = ["redis-server", "--port", "0", "--unixsocket", socket, "--dir", str(tmp_path), "--requirepass", "test"]
     server = Child("redis", command, tmp_path / "redis.log")

@@ -27,7 +27,7 @@ def root(hosts: Hosts, number: int, *words: str) -> str:
 
 
 @pytest.mark.long
-def test_a_floating_address_and_new_connections_that_fail_beside_the_link(hosts: Hosts, tmp_path: Path) -> None:
+def test_blocked_connections_raise_an_alarm_until_the_floating_address_works(hosts: Hosts, tmp_path: Path) -> None:
     first, second = nodes = [RaftNode(hosts, number, tmp_path) for number in (1, 2)]
     fixed = hosts.address(2)
     floating = "10.77.0.12"
@@ -65,7 +65,7 @@ def test_a_floating_address_and_new_connections_that_fail_beside_the_link(hosts:
             node.stop()
 
 
-def test_second_addresses_nat_and_the_table_of_a_former_node(hosts: Hosts, tmp_path: Path) -> None:
+def test_cluster_forms_despite_secondary_addresses_nat_and_a_stale_firewall_table(hosts: Hosts, tmp_path: Path) -> None:
     first, second, hidden = nodes = [RaftNode(hosts, number, tmp_path) for number in hosts.numbers]
     for number, address in ((1, "10.77.0.11"), (2, "10.77.0.12"), (3, ROUTER)):
         root(hosts, number, "ip", "address", "add", f"{address}/24", "dev", LINK)

@@ -67,12 +67,12 @@ def assert_exits(node, groups, expected):
     return [text for _, text in done]
 
 
-def test_a_missing_permission_is_not_a_missing_node(folder):
+def test_permission_error_is_not_reported_as_a_missing_node(folder):
     with ServedCluster(folder, 1) as cluster:
         assert_exits(cluster.nodes[0], [], {"status": 10, "serve --policy none": 10, "events": 10, "health": 3})
 
 
-def test_one_group_reads_and_one_changes(folder):
+def test_reader_group_can_only_read_and_editor_group_can_write(folder):
     with ServedCluster(folder, 1, WithGroups) as cluster:
         (node,) = cluster.nodes
         reads = dict.fromkeys(["status", "health", "members", "certs show", "greylist stats"], 0)
@@ -92,7 +92,7 @@ def test_one_group_reads_and_one_changes(folder):
         assert_exits(node, [READERS], {"status": 7, "health": 2, "logs": 10})
 
 
-def test_a_change_on_a_full_disk_names_the_cause(folder):
+def test_write_on_a_full_disk_reports_the_cause(folder):
     with ServedCluster(folder, 1, OnSmallDisk) as cluster:
         (node,) = cluster.nodes
 

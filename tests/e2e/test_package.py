@@ -41,7 +41,7 @@ def unpacked(package: Path, tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_the_description_names_mail_and_the_library(package: Path) -> None:
+def test_package_description_mentions_mail_and_python(package: Path) -> None:
     summary = subprocess.check_output(["dpkg-deb", "--field", package, "Description"], text=True).splitlines()[0]
     assert "mail" in summary
     assert "Python" in summary
@@ -56,7 +56,7 @@ def test_man_finds_the_page_of_each_command(unpacked: Path) -> None:
     assert "raftcluster greylist explain [OPTIONS] CLIENT SENDER RECIPIENT" in text
 
 
-def test_the_pages_that_messages_name_are_in_the_package(unpacked: Path) -> None:
+def test_package_contains_the_manual_pages_referenced_in_messages(unpacked: Path) -> None:
     sources = "".join(checkout.sources(*checkout.LIBRARY).values())
     named = set(re.findall(r"docs/[\w/-]+\.md", sources))
     assert "docs/mail/mail-log.md" in named
@@ -76,7 +76,7 @@ def test_lintian_finds_no_error(package: Path) -> None:
 
 
 @pytest.mark.parametrize("suite", ["bookworm", "trixie"])
-def test_from_installation_to_purge(suite: str, package: Path, tmp_path: Path) -> None:
+def test_package_can_be_installed_upgraded_and_purged(suite: str, package: Path, tmp_path: Path) -> None:
     with Hosts(1) as hosts, Machine(hosts, 1, tmp_path, systemd=True, root=debian(suite)) as machine:
 
         def run(script: str) -> str:

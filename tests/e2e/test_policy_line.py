@@ -59,7 +59,7 @@ def test_postfix_accepts_every_documented_restriction(hosts: Hosts, system_log: 
 
 
 @pytest.mark.parametrize(("on_unavailable", "code", "words"), [("defer", 450, "4.3.0"), ("pass", 250, "")])
-def test_without_the_server_postfix_does_what_the_administrator_chose(
+def test_postfix_applies_the_configured_fallback_when_the_policy_server_is_down(
     hosts: Hosts, system_log: SystemLog, on_unavailable: Action, code: int, words: str
 ) -> None:
     reply = reply_without_server(hosts, system_log, postfix_line(UNANSWERED, 2.0, on_unavailable))
@@ -118,7 +118,7 @@ with smtplib.SMTP(sys.argv[1], int(sys.argv[2]), "client.example.net", timeout=6
 
 
 @pytest.mark.parametrize(("option", "codes"), [("", "450 450"), ("try_limit=1, ", "450 250")])
-def test_the_second_try_of_postfix_replaces_a_closed_connection(
+def test_postfix_retry_recovers_from_a_closed_policy_connection(
     hosts: Hosts, system_log: SystemLog, tmp_path: Path, option: str, codes: str
 ) -> None:
     """So the printed restriction keeps it, although it doubles the wait for a server that hangs."""
@@ -135,6 +135,6 @@ def test_the_second_try_of_postfix_replaces_a_closed_connection(
         assert done.stdout.strip() == codes, done.stderr
 
 
-def test_a_star_means_all_addresses(hosts: Hosts) -> None:
+def test_wildcard_host_listens_on_all_addresses(hosts: Hosts) -> None:
     code = "from raftcluster.mail.policy.listeners import open_listeners; print(open_listeners('*', 10023, 1))"
     assert "('0.0.0.0', 10023)" in hosts.run(1, sys.executable, "-c", code).stdout

@@ -168,7 +168,7 @@ def said(action: str) -> str:
 
 
 @pytest.mark.parametrize("option", ROWS)
-def test_side_by_side(option: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_verdicts_match_postgrey_except_for_listed_differences(option: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(allowed_clients, "LOOK_SECONDS", 0.0)
     row, host = ROWS[option], LocalHost([GreylistMachine(), ListsMachine()])
     told: list[tuple[str, str]] = []

@@ -64,7 +64,7 @@ def decisions(log: str) -> list[str]:
     return [re.sub(r"(delay=|retry \()\d+", r"\1N", line) for line in re.findall("action=.*", log)]
 
 
-def test_the_lines_are_those_of_postgrey(directory: Path, tmp_path: Path) -> None:
+def test_log_lines_match_those_of_postgrey(directory: Path, tmp_path: Path) -> None:
     lists = {"--whitelist-clients": "198.51.100.1\n", "--whitelist-recipients": "c@example.org\n"}
     with postgrey(Row([], files=lists), tmp_path / "log") as client:
         for n, mail in [*enumerate(FIRST), *enumerate(AFTER_THE_DELAY, 1_000)]:

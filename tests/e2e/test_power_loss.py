@@ -14,13 +14,13 @@ SECONDS = 20.0
 
 
 @pytest.mark.timeout(600)
-def test_power_loss_anywhere_at_any_moment_costs_nothing_that_was_acknowledged(tmp_path: Path) -> None:
+def test_power_loss_never_loses_acknowledged_writes(tmp_path: Path) -> None:
     outcome = run(tmp_path, SEED, SECONDS, print)
     print(*outcome.told(), sep="\n")
     assert outcome.problems == []
     assert outcome.shortcomings() == []
 
 
-def test_disks_that_lie_are_found_out(tmp_path: Path) -> None:
+def test_checker_detects_data_loss_on_disks_that_ignore_fsync(tmp_path: Path) -> None:
     found = lying(tmp_path, SEED)
     assert any(LOST in text for text in found)

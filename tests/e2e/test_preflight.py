@@ -77,7 +77,7 @@ def failed(report: dict[str, Any]) -> dict[tuple[str, str], dict[str, str]]:
 
 
 def show(found: dict[tuple[str, str], dict[str, str]]) -> None:
-    """The rows that failed, with the command that mends each: `./run e2e -k mended -s` prints the transcript."""
+    """Print the failed rows with their remedies. `./run e2e -k detects_host_problems -s` shows them."""
     for (host, check), row in found.items():
         print(f"{host}: {check}: {row['said']}\n    {row['remedy']}")
 
@@ -89,7 +89,7 @@ def faketime() -> Path:
     return Path(found.origin).parent / "vendor" / "libfaketime" / "src" / "libfaketime.so.1"
 
 
-def test_hosts_are_checked_and_mended_by_what_is_printed(site: PreflightMachines) -> None:
+def test_preflight_detects_host_problems_and_its_suggested_commands_fix_them(site: PreflightMachines) -> None:
     _, two, three, four = site.machines.values()
     hosts = ("mx2.test", "mx3.test", "mx4.test")
     code, report, said = site.command("preflight", *hosts)
@@ -155,7 +155,7 @@ def test_hosts_are_checked_and_mended_by_what_is_printed(site: PreflightMachines
     assert {each["said"] for each in report["rows"] if each["check"] == "privilege"} == {"sudo without a password"}
 
 
-def test_a_former_nodes_table_from_a_saved_ruleset_fails_no_check(site: PreflightMachines) -> None:
+def test_stale_firewall_table_of_a_former_node_does_not_fail_preflight(site: PreflightMachines) -> None:
     site.machines[2].said("nft", FIREWALL.replace("inet filter", "inet raftcluster_0123456789ab"))
     code, report, said = site.command("preflight", "mx2.test", "mx3.test")
     assert (code, failed(report)) == (0, {}), said
@@ -168,7 +168,7 @@ def test_a_former_nodes_table_from_a_saved_ruleset_fails_no_check(site: Prefligh
     assert (code, list(failed(report))) == (16, [("mx2.test", "firewall")]), said
 
 
-def test_typed_and_detected_hosts_become_one_list(site: PreflightMachines) -> None:
+def test_explicit_and_discovered_hosts_are_merged(site: PreflightMachines) -> None:
     one, two, three, _ = site.machines.values()
     conf = (
         "nodelist {\n node {\n ring0_addr: 10.77.0.2\n name: mx2\n }\n node {\n ring0_addr: 10.77.0.3\n"

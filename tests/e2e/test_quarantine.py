@@ -150,7 +150,7 @@ def told_to(message: str) -> list[str]:
     return re.findall(r"^Delivered-To: (.*)$", message, re.MULTILINE)
 
 
-def test_held_at_one_host_released_at_another_to_the_recipient_of_the_envelope_only(mail: Mail) -> None:
+def test_mail_released_at_another_host_reaches_only_the_envelope_recipient(mail: Mail) -> None:
     before = mail.ids()
     mail.send(1, "held", RECIPIENT, f"second@{DOMAIN}")
     shown = mail.held(2, but=before)
@@ -178,7 +178,7 @@ def test_held_at_one_host_released_at_another_to_the_recipient_of_the_envelope_o
         assert not [log for postfix in mail.postfix.values() for log in [postfix.log()] if f"to=<{spoofed}" in log]
 
 
-def test_released_at_two_hosts_at_once_it_is_delivered_once(mail: Mail) -> None:
+def test_concurrent_release_at_two_hosts_delivers_once(mail: Mail) -> None:
     for attempt in range(3):
         before, subject = mail.ids(), f"raced {attempt}"
         mail.send(1, subject, RECIPIENT)
@@ -200,7 +200,7 @@ def test_released_at_two_hosts_at_once_it_is_delivered_once(mail: Mail) -> None:
     assert len(mail.sent()) == delivered
 
 
-def test_what_is_not_suspicious_is_delivered_at_once(mail: Mail) -> None:
+def test_clean_mail_is_delivered_without_quarantine(mail: Mail) -> None:
     before = mail.ids()
     done = mail.postfix[2].send("192.0.2.77", SENDER, RECIPIENT, subject="harmless")
     assert done.message is not None, done.transcript

@@ -85,7 +85,7 @@ def test_a_mailbox_server_that_takes_one_recipient_at_a_time_gets_all_mail(host:
         eventually(lambda: delivered("for two") == [ANN, BOB], what="both have the released mail")
 
 
-def test_a_mail_to_more_recipients_than_postfix_sends_at_once_by_default_is_held_as_one(host: MailHost) -> None:
+def test_mail_with_51_recipients_is_held_as_one_message(host: MailHost) -> None:
     recipients = [f"user{number:02}@{DOMAIN}" for number in range(51)]
     with host.postfix():
         host.send(f"{MARK}Subject: for many\r\n\r\nText\r\n", *recipients)
@@ -108,12 +108,12 @@ def test_a_release_neither_completes_addresses_nor_adds_missing_headers(host: Ma
     check_that_it_is_released_as_written(host, "incomplete headers", rest)
 
 
-def test_a_long_line_stays_whole(host: MailHost) -> None:
+def test_release_does_not_wrap_long_lines(host: MailHost) -> None:
     header = f"Message-ID: <1@example.org>\r\nDate: 1 Dec 2026 10:00 +0000\r\nFrom: {SENDER}\r\n"
     check_that_it_is_released_as_written(host, "long line", f"{header}\r\nhttps://example.org/{'x' * 5_000}\r\n")
 
 
-def test_a_site_that_demands_tls_holds_and_releases(host: MailHost, tmp_path: Path) -> None:
+def test_quarantine_works_with_mandatory_tls(host: MailHost, tmp_path: Path) -> None:
     pem = tmp_path / "key-and-certificate.pem"
     request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=mx1.test -keyout -"
     pem.write_bytes(subprocess.run(request.split(), check=True, capture_output=True).stdout)
@@ -145,7 +145,7 @@ def test_the_largest_mail_that_postfix_accepts_is_released(host: MailHost) -> No
 
 
 @pytest.mark.long
-def test_alarms_and_their_advice_when_the_rule_or_the_quarantine_is_lost(system_log: SystemLog, tmp_path: Path) -> None:
+def test_missing_header_rule_or_quarantine_raises_an_alarm_with_advice(system_log: SystemLog, tmp_path: Path) -> None:
     def run(script: str) -> None:
         done = hosts.run(1, *postfix.inside(), *node.wrapper, "sh", "-ec", script)
         assert done.returncode == 0, done.stderr

@@ -152,7 +152,7 @@ def pattern(line: str) -> str:
 
 
 @pytest.mark.timeout(600)
-def test_quickstart(named: Hosts, system_log: SystemLog, tmp_path: Path) -> None:
+def test_quickstart_commands_work_as_documented(named: Hosts, system_log: SystemLog, tmp_path: Path) -> None:
     for path in checkout.files():
         (tmp_path / "source" / path).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(checkout.ROOT / path, tmp_path / "source" / path)
@@ -178,7 +178,7 @@ def test_quickstart(named: Hosts, system_log: SystemLog, tmp_path: Path) -> None
         assert [file.read_text() for file in files] == settings, "the last step restores Postfix's configuration"
 
 
-def test_a_line_that_was_not_printed_is_noticed() -> None:
+def test_output_matcher_ignores_numbers_but_detects_different_text() -> None:
     printed = "action   defer\nseconds left  180"
     assert re.search(pattern("seconds left       179"), printed, re.MULTILINE)
     assert not re.search(pattern("action             pass"), printed, re.MULTILINE)

@@ -32,9 +32,9 @@ CHANGED_SINCE = {
 
 
 @pytest.mark.parametrize("release", CHANGED_SINCE)
-def test_former_programs_pass_the_tests_of_their_release(release: str, tmp_path: Path) -> None:
+def test_examples_of_past_releases_pass_their_original_tests(release: str, tmp_path: Path) -> None:
     own_tests.assert_pass(release, tmp_path, *(f"tests/examples/{test}" for test in CHANGED_SINCE[release]))
 
 
-def test_rows_expire_and_jobs_fall_due_during_pauses(tmp_path: Path) -> None:
+def test_rows_expire_and_jobs_become_due_while_the_program_is_stopped(tmp_path: Path) -> None:
     assert_same_output(PROGRAMS["objects"], install("0.3.0", tmp_path), tmp_path / "program")

@@ -69,7 +69,7 @@ def ended(machine: Machine) -> bool:
 
 
 @pytest.mark.timeout(900)
-def test_the_removal_is_cut_off_before_each_of_its_commands(tmp_path: Path) -> None:
+def test_uninstall_can_resume_after_an_interruption_at_any_command(tmp_path: Path) -> None:
     lines = PLACE.files()["uninstall"].splitlines()
     first = next(number for number, line in enumerate(lines) if line.startswith(f"rm -f {PLACE.prefix}/arranged"))
     places = [n for n in range(first, len(lines)) if not re.match(r"\s*(fi|else|elif|done)\b", lines[n])]
@@ -92,7 +92,7 @@ def test_the_removal_is_cut_off_before_each_of_its_commands(tmp_path: Path) -> N
                 assert traces(machine) == before, lines[number]
 
 
-def test_shared_tables_outlast_the_removal(tmp_path: Path) -> None:
+def test_uninstall_keeps_shared_tables(tmp_path: Path) -> None:
     with bare(tmp_path, 1, 0) as site:
         (machine,) = site.machines
         machine.run("rm", "-rf", PLACE.directory)
@@ -105,7 +105,7 @@ def test_shared_tables_outlast_the_removal(tmp_path: Path) -> None:
         assert machine.run("id", "raftcluster").returncode != 0
 
 
-def test_the_user_stays_while_it_has_files(tmp_path: Path) -> None:
+def test_uninstall_keeps_the_service_user_if_it_still_owns_files(tmp_path: Path) -> None:
     with bare(tmp_path, 1, 0) as site:
         (machine,) = site.machines
         for path, *kind in (
@@ -143,7 +143,7 @@ def test_a_broken_installation_by_pip_does_not_fail_the_removal(tmp_path: Path) 
 
 
 @pytest.mark.timeout(600)
-def test_destroy_outwaits_a_slow_search_for_the_files_of_the_user(tmp_path: Path, artefact: Path) -> None:
+def test_destroy_completes_despite_a_slow_file_ownership_scan(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 1, 1, systemd=2) as site:
         (machine,) = site.machines
         login = ["--identity", f"{KEYS}/id", "--user", "root", "--artefact", str(artefact)]
@@ -156,7 +156,7 @@ def test_destroy_outwaits_a_slow_search_for_the_files_of_the_user(tmp_path: Path
         eventually(lambda: machine.run("test", "-e", PLACE.prefix).returncode != 0)
 
 
-def test_uninstall_deletes_the_mark_of_a_former_member(tmp_path: Path, artefact: Path) -> None:
+def test_uninstall_deletes_the_marker_file_of_a_former_member(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 1, 1, systemd=2) as site:
         (machine,) = site.machines
         login = ["--identity", f"{KEYS}/id", "--user", "root", "--artefact", str(artefact)]

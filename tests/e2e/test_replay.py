@@ -16,7 +16,7 @@ from tests.support.checkout import ROOT
 from tests.support.helpers import eventually
 
 
-def test_the_requests_are_those_of_postfix(hosts: Hosts, system_log: SystemLog, tmp_path: Path) -> None:
+def test_replayed_requests_match_those_of_a_real_postfix(hosts: Hosts, system_log: SystemLog, tmp_path: Path) -> None:
     client = traffic.SmtpClient("192.0.2.7", f"client.{DOMAIN}")
     mail = traffic.Envelope(0, traffic.SINGLE, "a@example.net", f"b@{DOMAIN}", traffic.Fleet([client], schedules.never))
     log = tmp_path / "requests"
@@ -34,7 +34,7 @@ def test_the_requests_are_those_of_postfix(hosts: Hosts, system_log: SystemLog, 
     assert list(ours.items()) == list(real.items())[: len(ours)]  # Later versions append attributes.
 
 
-def test_less_mail_waits_than_with_postgrey_and_bots_stay_out(tmp_path: Path) -> None:
+def test_replay_delays_less_mail_than_postgrey_and_admits_no_more_spam(tmp_path: Path) -> None:
     file = tmp_path / "rows.json"
     command = [sys.executable, "-m", "benchmarks.replay", "--messages=300", "--warm-up=0", f"--json={file}"]
     subprocess.run(command, cwd=ROOT, check=True, timeout=240)

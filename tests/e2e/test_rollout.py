@@ -49,7 +49,7 @@ def keyed(artefact: Path, *words: str) -> list[str]:
 
 
 @pytest.mark.timeout(900)
-def test_ended_at_every_step_and_asked_again(tmp_path: Path, artefact: Path) -> None:
+def test_setup_resumes_after_being_killed_at_each_step(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 3, 3) as site:
         asked = ["--user", USER, "--ask-pass", "--artefact", str(artefact), "--name", "mail", "--lab", *site.names]
         # The hosts are prepared concurrently, so each of those steps is interrupted at whichever host is first.
@@ -63,7 +63,7 @@ def test_ended_at_every_step_and_asked_again(tmp_path: Path, artefact: Path) -> 
 
 
 @pytest.mark.timeout(900)
-def test_a_host_dies_when_it_was_let_in_and_has_written_nothing_of_it(tmp_path: Path, artefact: Path) -> None:
+def test_setup_recovers_when_a_host_crashes_before_persisting_its_join(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 2, 2) as site:
         two, asked = site.machines[1], keyed(artefact, "--name", "mail", "--lab", *site.names)
         # The joiner writes before.json, VERSION, join.json, its key and its request before it asks to join. The next
@@ -120,7 +120,7 @@ def test_a_voter_and_an_observer_are_set_up_and_upgraded(tmp_path: Path, artefac
 
 
 @pytest.mark.timeout(900)
-def test_hosts_of_ssh_config_a_clone_and_a_new_voter(tmp_path: Path, artefact: Path) -> None:
+def test_setup_honors_ssh_config_copies_quarantine_options_and_rejects_a_clone(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 3, 0) as site:
         first, second, third = site.machines
         second.start("other-sshd", ["/usr/sbin/sshd", "-D", "-e", "-f", "/etc/ssh/test_sshd_config", "-p", "2222"])
@@ -159,7 +159,7 @@ def members(site: SshSite) -> list[dict[str, Any]]:
 
 
 @pytest.mark.timeout(900)
-def test_the_next_release_node_by_node(tmp_path: Path, artefact: Path) -> None:
+def test_push_installs_and_upgrades_hosts_one_at_a_time(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 2, 2) as site:
         # First a host only gets the program, and ends up as it was before. Then one host begins a cluster, and the
         # other is joined from there.
@@ -266,7 +266,7 @@ def upgrade_under_traffic(site: SshSite, newer: Path) -> Upgrade:
 
 
 @pytest.mark.timeout(900)
-def test_no_stranger_passes_while_two_hosts_are_upgraded(tmp_path: Path, artefact: Path) -> None:
+def test_greylisting_stays_active_while_two_hosts_are_upgraded(tmp_path: Path, artefact: Path) -> None:
     newer = changed(artefact, tmp_path / "newer", "raftcluster/internal/version.py", VERSION, NEWER_VERSION)
     program = f"{PREFIX}/bin/raftcluster"
     with bare(tmp_path, 2, 2, systemd=2) as site:

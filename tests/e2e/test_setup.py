@@ -29,7 +29,7 @@ head -n 1 <&3
 
 
 @pytest.mark.timeout(600)
-def test_bare_hosts_become_a_cluster(tmp_path: Path, artefact: Path, system_log: SystemLog) -> None:
+def test_setup_creates_a_cluster_on_fresh_hosts(tmp_path: Path, artefact: Path, system_log: SystemLog) -> None:
     with bare(tmp_path, 3, 1, systemd=1) as site, secrets.Watch(PASSWORD, secrets.TOKEN) as watch:
         asked = ["--user", USER, "--ask-pass", "--artefact", str(artefact), "--name", "mail", "--lab", *site.names]
 
@@ -130,7 +130,7 @@ def as_before(site: SshSite, number: int, before: str) -> bool:
     ]
 
 
-def test_the_search_finds_what_is_secret(tmp_path: Path) -> None:
+def test_leak_scanner_finds_secrets_in_arguments_environment_and_files(tmp_path: Path) -> None:
     with bare(tmp_path, 0, 0) as site, secrets.Watch(PASSWORD, secrets.TOKEN) as watch:
 
         def shown() -> bool:
@@ -143,7 +143,7 @@ def test_the_search_finds_what_is_secret(tmp_path: Path) -> None:
         assert secrets.files(site.admin, PASSWORD, secrets.TOKEN, since=MARK) == ["/var/lib/left-behind"]
 
 
-def test_the_unit_is_one_that_systemd_knows(tmp_path: Path) -> None:
+def test_unit_file_passes_systemd_analyze_verify(tmp_path: Path) -> None:
     file = tmp_path / "raftcluster.service"
     text = HostPaths(str(tmp_path)).files()["unit"]
     (tmp_path / "bin").mkdir()

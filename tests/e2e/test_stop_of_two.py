@@ -25,7 +25,7 @@ def voters(node: served.Served) -> int:
     return len(node.client.status()["voters"])
 
 
-def test_the_hosts_are_restarted_in_turn_and_a_variable_keeps_the_vote(
+def test_stopping_node_gives_up_its_vote_unless_disabled_by_the_environment(
     two: served.ServedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second = two.nodes
@@ -44,7 +44,7 @@ def test_the_hosts_are_restarted_in_turn_and_a_variable_keeps_the_vote(
     assert voters(second) == 2
 
 
-def test_a_host_goes_back_to_release_0_2_gets_its_vote_and_is_not_left_alone(
+def test_downgraded_node_regains_its_vote_but_never_becomes_the_sole_voter(
     two: served.ServedCluster, installed: Callable[[str], Path]
 ) -> None:
     first, second = two.nodes

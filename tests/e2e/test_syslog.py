@@ -82,7 +82,7 @@ def extension(message: str) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("kind", ["udp", "tcp", "tls"])
-def test_rsyslog_understands_each_decision_and_what_it_has_missed(mail: Mail, tmp_path: Path, kind: str) -> None:
+def test_rsyslog_parses_every_decision_including_those_from_its_downtime(mail: Mail, tmp_path: Path, kind: str) -> None:
     receiver = Rsyslog(tmp_path)
     if kind == "tls":
         mail.set(export_ca=str(receiver.ca), export_certificate=str(receiver.node_pem))
@@ -142,7 +142,7 @@ def test_rsyslog_understands_each_decision_and_what_it_has_missed(mail: Mail, tm
         assert mail.log()["export"]["lost"] >= first - 601
 
 
-def test_a_node_without_a_certificate_is_refused_and_says_so(mail: Mail, tmp_path: Path) -> None:
+def test_tls_export_reports_an_error_until_a_client_certificate_is_set(mail: Mail, tmp_path: Path) -> None:
     with Rsyslog(tmp_path) as receiver:
         mail.set(export_ca=str(receiver.ca), export=receiver.target("tls"))
         mail.arrive(50)

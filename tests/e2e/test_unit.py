@@ -70,14 +70,14 @@ def test_postfix_starts_when_the_policy_server_listens(machine: Machine) -> None
     assert "<** 450 " in machine.run("swaks", *words, "--helo=example.net", "--quit-after=RCPT").stdout
 
 
-def test_the_node_is_confined_and_has_its_firewall(machine: Machine) -> None:
+def test_service_is_sandboxed_and_can_restore_its_firewall(machine: Machine) -> None:
     status = machine.said("cat", f"/proc/{unit_property(machine, 'MainPID')}/status").splitlines()
     assert {"NoNewPrivs:\t1", "Seccomp:\t2", "CapBnd:\t0000000000001000"} <= set(status)
     machine.said("nft", "flush", "ruleset")
     eventually(lambda: "raftcluster_" in machine.said("nft", "list", "tables"))
 
 
-def test_the_unit_needs_the_volume_and_has_a_folder_for_the_mark(machine: Machine) -> None:
+def test_unit_requires_the_data_mount_and_provides_a_writable_marker_directory(machine: Machine) -> None:
     assert DIRECTORY in unit_property(machine, "RequiresMountsFor").split()
     assert f"RAFTCLUSTER_MARKS={MARKS}" in unit_property(machine, "Environment").split()
     as_the_node_sees_it = f"/proc/{unit_property(machine, 'MainPID')}/root{MARKS}"
@@ -85,7 +85,7 @@ def test_the_unit_needs_the_volume_and_has_a_folder_for_the_mark(machine: Machin
     machine.said("touch", as_the_node_sees_it)  # It is not mounted read-only.
 
 
-def test_groups_reach_the_sockets(machine: Machine) -> None:
+def test_group_members_can_access_the_sockets(machine: Machine) -> None:
     machine.said("runuser", "-u", USER, "--", "test", "-w", "/run/raftcluster/workers")
     assert '"leader": "' in machine.said("runuser", "-u", USER, "--", PROGRAM, "-C", DIRECTORY, "status", "--json")
 
@@ -105,7 +105,7 @@ def test_an_alarm_is_mailed_by_a_command_that_cannot_write_to_etc(machine: Machi
     eventually(lambda: "Read-only file system" in machine.run("cat", f"/var/mail/{USER}").stdout)
 
 
-def test_systemd_does_not_wait_for_a_release_that_reports_nothing(machine: Machine) -> None:
+def test_unit_uses_type_exec_for_a_release_without_readiness_notification(machine: Machine) -> None:
     current = Path(machine.said("readlink", f"{PREFIX}/current").strip()).name
     machine.write(f"{PREFIX}/releases/older/installed", "")
     for release, kind in (("older", "exec"), (current, "notify")):
@@ -113,7 +113,7 @@ def test_systemd_does_not_wait_for_a_release_that_reports_nothing(machine: Machi
         assert unit_property(machine, "Type") == kind
 
 
-def test_status_tells_why_the_service_does_not_answer(machine: Machine) -> None:
+def test_status_explains_why_the_service_does_not_answer(machine: Machine) -> None:
     def screen() -> str:
         return machine.run(PROGRAM, "status").stdout
 
@@ -132,7 +132,7 @@ def test_status_tells_why_the_service_does_not_answer(machine: Machine) -> None:
     machine.said("sh", "-c", f"rm {drop_in} && systemctl daemon-reload && systemctl start raftcluster")
 
 
-def test_a_host_with_a_roster_starts_after_its_data_directory_was_moved_away(machine: Machine) -> None:
+def test_host_with_a_peer_list_starts_after_its_data_directory_was_moved(machine: Machine) -> None:
     machine.said("systemctl", "stop", "raftcluster")
     machine.said("mv", DIRECTORY, f"{DIRECTORY}.moved")
     machine.write(OPTIONS, "RAFTCLUSTER_NAME=mail\nRAFTCLUSTER_PEERS=mx1.test\nRAFTCLUSTER_SECRET_FILE=/etc/secret\n")
@@ -141,7 +141,7 @@ def test_a_host_with_a_roster_starts_after_its_data_directory_was_moved_away(mac
     eventually(lambda: machine.run("test", "-e", f"{DIRECTORY}/VERSION").returncode == 0)
 
 
-def test_the_manual_gives_an_installation_by_pip_the_confined_service(tmp_path: Path, artefact: Path) -> None:
+def test_documented_pip_installation_sets_up_the_sandboxed_service(tmp_path: Path, artefact: Path) -> None:
     page = (Path(__file__).parents[2] / "docs/cluster/install.md").read_text()
     section = page[page.index("## pip") : page.index("## The service")]
     commands = "\n".join(line.removeprefix("mx1# ") for line in section.splitlines() if line.startswith("mx1# "))
@@ -173,7 +173,7 @@ def test_the_manual_gives_an_installation_by_pip_the_confined_service(tmp_path: 
         eventually(lambda: host.run(COMMAND, "health").returncode == 0)
 
 
-def test_neither_a_removed_nor_a_cleared_host_has_a_failed_unit(tmp_path: Path, artefact: Path) -> None:
+def test_unit_is_inactive_rather_than_failed_after_removal_or_cleanup(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 2, 2, systemd=2) as site:
         login = ["--identity", f"{KEYS}/id", "--user", "root", "--artefact", str(artefact)]
         code, _, errors = site.command("setup", *login, "--name", "mail", *site.names)

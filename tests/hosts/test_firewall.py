@@ -102,7 +102,7 @@ def test_a_created_table_is_read_back() -> None:
     assert kernel.objects == [], "the table may be missing"
 
 
-def test_a_running_timeout_is_equal_and_a_changed_one_differs() -> None:
+def test_table_comparison_tolerates_elapsed_time_but_detects_a_changed_timeout() -> None:
     kernel = Kernel()
     kernel.apply(TABLE.creation())
     assert found(kernel).has_elements_of(replace(TABLE, invited={"192.0.2.9": 57}))
@@ -132,7 +132,7 @@ def test_addresses_are_canonical(given: str, plain_form: str) -> None:
     assert nft_address(given) == plain_form
 
 
-def test_lasting_rules_have_no_counts_or_dynamic_elements() -> None:
+def test_normalized_ruleset_omits_counters_and_dynamic_elements() -> None:
     listing = [
         {"metainfo": {"version": "1.0.6"}},
         {"table": {"family": "inet", "name": "filter", "handle": 3}},
@@ -201,7 +201,9 @@ DROP, ACCEPT, RETURN = {"drop": None}, {"accept": None}, {"return": None}
         ),
     ],
 )
-def test_foreign_rules_that_block_the_port(policy: str, rules: list[Any], blocked: bool | None) -> None:
+def test_third_party_rules_that_block_the_port_are_detected(
+    policy: str, rules: list[Any], blocked: bool | None
+) -> None:
     """`blocked` is None if it cannot be told."""
     listing: list[Any] = [
         {"chain": {"family": "inet", "table": "filter", "name": "input", "hook": "input", "policy": policy}},
@@ -236,7 +238,7 @@ RECORDED = Path(__file__).parent / "recorded"
         ("firewalld-2.3.1", ["firewall-cmd --permanent --add-port=9777/tcp && firewall-cmd --reload"]),
     ],
 )
-def test_the_remedy_is_a_command_of_the_tables_manager(manager: str, remedies: list[str]) -> None:
+def test_suggested_command_matches_the_firewall_manager(manager: str, remedies: list[str]) -> None:
     """Each file is the output of `nft -j` on a host with rules of that manager."""
     listing = [each for file in (RECORDED / manager).iterdir() for each in json.loads(file.read_text())["nftables"]]
     assert [each.remedy for each in obstacles(listing, 9777)] == remedies
@@ -264,7 +266,7 @@ def test_the_manager_is_recognized_by_names_and_flags(table: Any, name: str, sib
     assert found.remedy.startswith(remedy)
 
 
-def test_only_the_nodes_own_table_is_no_obstacle() -> None:
+def test_blocking_rule_check_ignores_only_the_nodes_own_table() -> None:
     kernel = Kernel()
     kernel.apply(TABLE.creation())
     assert obstacles(kernel.ruleset(), 9777, NAME) == []
@@ -442,7 +444,7 @@ def test_foreign_tables_raise_an_alarm_and_are_not_changed(fixture: ReconcilerFi
     assert foreign in fixture.kernel.objects
 
 
-def test_the_alarm_about_a_foreign_table_begins_and_ends_on_a_node_that_is_behind(fixture: ReconcilerFixture) -> None:
+def test_blocking_table_alarm_is_raised_and_cleared_on_a_lagging_node(fixture: ReconcilerFixture) -> None:
     def alarms_after_a_step() -> list[str]:
         with pytest.raises(Unavailable):
             fixture.reconciler.step()
@@ -546,7 +548,7 @@ def test_errors_of_nft_have_remedies(tmp_path: Path) -> None:
         Nft("/nonexistent/nft").ruleset()
 
 
-def test_two_nodes_have_two_tables() -> None:
+def test_table_name_is_derived_from_the_node_id() -> None:
     assert table_name("01234567-89ab-cdef-0123-456789abcdef") == NAME
 
 
@@ -562,7 +564,7 @@ def test_a_single_flag_may_be_a_string(fixture: ReconcilerFixture) -> None:
     assert "192.0.2.9" not in str(lasting_rules(fixture.kernel.objects))
 
 
-def test_only_a_certain_obstacle_for_the_members_ip_version_is_an_alarm(fixture: ReconcilerFixture) -> None:
+def test_alarm_requires_a_definite_block_of_the_members_ip_version(fixture: ReconcilerFixture) -> None:
     fixture.kernel.objects += [
         {"chain": {"family": "ip6", "table": "filter", "name": "INPUT", "hook": "input", "policy": "drop"}},
         {"chain": {"family": "ip", "table": "filter", "name": "INPUT", "hook": "input", "policy": "drop"}},
@@ -577,7 +579,7 @@ def test_only_a_certain_obstacle_for_the_members_ip_version_is_an_alarm(fixture:
     assert "ip6tables -I" in fixture.reconciler.troubles()["firewall-foreign"]
 
 
-def test_the_address_of_an_invitation_is_admitted_for_as_long_as_its_member() -> None:
+def test_invited_address_stays_allowed_until_its_member_is_removed() -> None:
     known = MemberAddresses()
     members = {"id2": "192.0.2.2"}
     known.update(members, {}, lambda name: (), {"id2": ["192.0.2.9"]})

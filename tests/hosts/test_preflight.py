@@ -70,7 +70,7 @@ def lost(failure: Failure) -> SshFailed:
     return SshFailed(f"ssh to mx1: {failure}", failure, subject="mx1", remedy=text)
 
 
-def test_a_host_that_is_this_one_under_another_name_does_not_take_its_own_port() -> None:
+def test_alias_of_the_local_host_causes_no_port_conflict() -> None:
     here = query(LocalShell(), "/d")
     candidate = Candidate("alias", ("127.0.0.1",), "127.0.0.1", *free_ports(1))
     checked = Checked((CheckedHost(candidate, here),), "standalone")
@@ -90,7 +90,7 @@ def test_the_local_host_takes_part_in_the_port_tests_only_with_a_node(has_node: 
 
 
 @pytest.mark.parametrize(("directory", "node"), [("/d", {"name": "mx1"}), ("/home/app/data", None)])
-def test_a_link_into_a_home_passes_if_the_stock_unit_does_not_apply(
+def test_symlink_into_home_is_accepted_if_the_default_unit_is_not_used(
     directory: str, node: dict[str, str] | None
 ) -> None:
     facts = replace(query(fit(place="/home/data", systemd="yes"), directory), node=node)
@@ -115,7 +115,7 @@ def test_a_new_host_gets_a_warning_if_a_member_cannot_connect_to_it() -> None:
     assert f"mx1 cannot connect to its TCP port {blocked.candidate.port}" in warnings["mx3"]
 
 
-def test_remedies_name_ask_pass_where_a_password_helps() -> None:
+def test_advice_suggests_ask_pass_only_if_a_password_would_help() -> None:
     assert "--ask-pass" in row(examined(ScriptedShell("mx1", error=lost(Failure.ACCOUNT))), Check.ACCOUNT).remedy
     assert "--ask-pass" in row(examined(fit(uid="1000", sudo="password")), Check.PRIVILEGE).remedy
     assert "--ask-pass" not in row(examined(fit(uid="1000")), Check.PRIVILEGE).remedy
@@ -219,12 +219,12 @@ def test_hosts_of_different_realms_fail() -> None:
     assert row(report, Check.REALM, "mx2").said.startswith("EXAMPLE.ORG; these hosts cannot form one cluster")
 
 
-def test_checks_that_need_root_are_unknown() -> None:
+def test_checks_that_need_root_are_inconclusive_without_it() -> None:
     report = examined(fit(uid="1000", user="bob", nft="", directory="unknown"))
     assert row(report, Check.FIREWALL).outcome is row(report, Check.INSTALLED).outcome is Outcome.UNKNOWN
 
 
-def test_a_report_is_json() -> None:
+def test_report_serializes_to_json() -> None:
     told = json.loads(json.dumps(examined(fit(filesystem="tmpfs")).as_dict()))
     (failed,) = [each for each in told["rows"] if each["outcome"] == "failed" and each["check"] == "disk"]
     assert failed["host"] == "mx1"
@@ -293,7 +293,7 @@ class Elsewhere(LocalShell):
 
 
 @pytest.mark.slow
-def test_an_answer_of_another_host_is_recognized(foreign: int) -> None:
+def test_port_check_detects_an_answer_from_the_wrong_host(foreign: int) -> None:
     (port,) = free_ports(1)
     impostor = PortHost("b", Elsewhere("b"), sys.executable, foreign, {"a": "127.0.0.1"})
     ways = met(connect_all([party("a", port, "b"), impostor]))

@@ -72,7 +72,9 @@ TEXTS = st.text("ab \n\r\t'\"\\$!`;*#ä", max_size=12)
 
 @settings(max_examples=30, deadline=None)
 @given(TEXTS, TEXTS, TEXTS)
-def test_an_envelope_keeps_words_and_input_and_drops_greetings(word: str, stdin: str, greeting: str) -> None:
+def test_command_wrapper_preserves_arguments_and_stdin_and_strips_login_banners(
+    word: str, stdin: str, greeting: str
+) -> None:
     envelope = CommandEnvelope(["sh", "-c", 'printf %s "$1" >&2; cat; exit 3', "sh", word], "mark")
     login = f'greet() {{ printf %s "$0"; printf %s "$0" >&2; }}; greet; trap greet EXIT; {OPENER}'
     session = LocalShell().run(["sh", "-c", login, greeting], envelope.line + stdin)
@@ -109,7 +111,7 @@ def test_an_unwritable_known_hosts_file_is_refused(tmp_path: Path) -> None:
         hostkeys.pin(tmp_path, "mx2", [HostKey("ssh-ed25519", KEY)])
 
 
-def test_host_names_for_completion(tmp_path: Path) -> None:
+def test_completion_reads_host_names_from_known_hosts_and_hosts_files(tmp_path: Path) -> None:
     known = tmp_path / "known_hosts"
     known.write_text(
         f"mx2,192.0.2.2 ssh-ed25519 {KEY}\n[mx3]:2222 ssh-ed25519 {KEY}\n|1|hash= ssh-ed25519 {KEY}\n*.x k v\n"
@@ -125,7 +127,7 @@ def test_host_names_for_completion(tmp_path: Path) -> None:
     ]
 
 
-def test_completion_leaves_out_long_and_endless_files(tmp_path: Path) -> None:
+def test_completion_skips_oversized_and_special_files(tmp_path: Path) -> None:
     for name in ("short", "long"):
         (tmp_path / name).write_text(f"{name} ssh-ed25519 {KEY}\n")
     os.truncate(tmp_path / "long", hostkeys.KNOWN_HOSTS_BYTES + 1)
@@ -140,7 +142,7 @@ def test_a_command_has_a_time_limit() -> None:
         LocalShell().run(["/nowhere/at/all"])
 
 
-def test_input_and_output_are_complete_and_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shell_passes_large_input_intact_and_limits_output_size(monkeypatch: pytest.MonkeyPatch) -> None:
     text = "one line of many\n" * 40_000
     done = LocalShell().run(["sh", "-c", "tee /dev/stderr"], text)
     assert done.out == text
@@ -153,7 +155,7 @@ def test_input_and_output_are_complete_and_limited(monkeypatch: pytest.MonkeyPat
         LocalShell().run(["yes"])
 
 
-def test_lines_of_a_running_command() -> None:
+def test_output_of_a_running_command_is_read_line_by_line() -> None:
     running = RunningCommand(["sh", "-c", "echo one; echo two; cat >/dev/null; echo three"])
     assert (running.line(60), running.line(60)) == ("one", "two")
     with pytest.raises(Unavailable, match="printed nothing"):
@@ -166,7 +168,7 @@ def test_lines_of_a_running_command() -> None:
 
 
 @pytest.mark.slow
-def test_facts_of_this_host(tmp_path: Path) -> None:
+def test_probe_reports_correct_facts_for_the_local_host(tmp_path: Path) -> None:
     directory = tmp_path / "it's" / "node"
     before = time.time()
     facts = query(LocalShell(), str(directory))
@@ -219,7 +221,7 @@ other.example
         ("", None),
     ],
 )
-def test_the_realm_in_which_realmd_has_enrolled_a_host(listing: str, realm: str | None) -> None:
+def test_enrolled_realm_is_parsed_from_realmd_output(listing: str, realm: str | None) -> None:
     assert enrolled_realm(listing) == realm
 
 
@@ -235,7 +237,7 @@ def test_the_realm_in_which_realmd_has_enrolled_a_host(listing: str, realm: str 
         ("", "standalone"),
     ],
 )
-def test_the_realm_of_a_host_with_realmd_or_a_keytab(values: str, realm: str | None) -> None:
+def test_realm_is_detected_from_realmd_or_the_keytab(values: str, realm: str | None) -> None:
     facts = parse(f"= hello\n\traftcluster-probe 1\n{values}\n= end\n", 0, 1)
     assert facts is not None
     assert facts.realm == realm
@@ -248,7 +250,7 @@ def test_the_realm_can_be_queried_alone() -> None:
         realm_of(ScriptedShell("mx1", {"keytab": "unreadable"}))
 
 
-def test_python_interpreters_and_their_missing_modules() -> None:
+def test_python_interpreters_and_their_missing_modules_are_parsed() -> None:
     text = (
         "= hello\n\traftcluster-probe 1\n= pythons\n\t/usr/bin/python3 3.9.2 \n"
         "\t/usr/bin/python3.12 3.12.1 no-ensurepip \n\tnonsense\n= end\n"
@@ -270,13 +272,13 @@ ODD = (
 VALUES = st.text(max_size=30) | st.sampled_from(ODD)
 
 
-def test_the_names_in_the_facts_script_are_found() -> None:
+def test_section_names_are_extracted_from_the_probe_script() -> None:
     assert {"now", "nft", "pythons", "node", "keytab"} <= {name.split(";")[0].strip() for name in NAMES}
 
 
 @pytest.mark.slow
 @given(st.dictionaries(st.sampled_from([name.split(";")[0].strip() for name in NAMES]), VALUES))
-def test_any_output_of_a_host_has_a_finding_and_a_remedy(values: dict[str, str]) -> None:
+def test_arbitrary_probe_output_yields_findings_with_advice_for_each_failure(values: dict[str, str]) -> None:
     facts = query(ScriptedShell("mx1", values), "/d")
     host = CheckedHost(Candidate("mx1", ("192.0.2.1",)), facts, realm=facts.realm)
     checked = check(
@@ -288,7 +290,7 @@ def test_any_output_of_a_host_has_a_finding_and_a_remedy(values: dict[str, str])
 
 
 @pytest.mark.parametrize("repeats", [1, 100, 10_000])
-def test_a_remote_error_keeps_its_beginning_and_its_end(repeats: int) -> None:
+def test_long_remote_error_is_truncated_in_the_middle(repeats: int) -> None:
     text = f"mx3.example.org was removed{' details' * repeats}\nrun raftcluster rejoin"
     complaint = CommandResult(13, "", text).complaint
     assert complaint.startswith("mx3.example.org was removed details")

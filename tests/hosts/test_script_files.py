@@ -12,14 +12,14 @@ from raftcluster.hosts.script_files import read_script
 
 
 @pytest.mark.parametrize("step", ["LOOK", "COPY", "INSTALL", "ARRANGE", "SWITCH", "ENTER", "START", "STATUS"])
-def test_a_step_is_valid_and_needs_no_other_file(step: str) -> None:
+def test_install_step_is_a_valid_self_contained_script(step: str) -> None:
     script = scripts.HEAD + getattr(scripts, step)
     subprocess.run(["sh", "-n"], input=script, text=True, check=True)
     assert "\n. ./" not in script
 
 
 @pytest.mark.parametrize("name", ["supervise", "uninstall"])
-def test_an_installed_script_names_its_interpreter_and_its_origin(name: str) -> None:
+def test_installed_script_starts_with_a_shebang_and_an_origin_comment(name: str) -> None:
     script = HostPaths().files()[name]
     subprocess.run(["sh", "-n"], input=script, text=True, check=True)
     assert script.startswith("#!/bin/sh\n# Written by raftcluster push")
@@ -30,5 +30,5 @@ def test_a_placeholder_without_a_value_is_an_error() -> None:
         read_script("askpass.sh")
 
 
-def test_a_value_is_inserted_as_it_is() -> None:
+def test_placeholder_value_is_inserted_literally() -> None:
     assert r"[ -p /run/@USER@\1 ]" in read_script("askpass.sh", PIPE=r"/run/@USER@\1")

@@ -80,7 +80,7 @@ def run(program: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("module", MODULES)
-def test_a_released_module_is_imported_by_its_name(module: str) -> None:
+def test_released_module_paths_remain_importable(module: str) -> None:
     names = MODULES[module].split()
     package, _, last = module.rpartition(".")
     run(EVERY_WAY.format(module=module, names=names, first=names[0], package=package, last=last))
@@ -91,7 +91,7 @@ def test_a_module_that_has_moved_is_the_same_under_both_names() -> None:
 
 
 @pytest.mark.slow
-def test_every_limit_of_release_0_2_can_be_read_where_it_was() -> None:
+def test_limit_constants_of_release_0_2_keep_their_import_path() -> None:
     run(LIMITS)
 
 
@@ -106,7 +106,7 @@ def test_former_module_can_be_the_first_import_from_its_package() -> None:
     run("\n".join(f"import {former}" for names in FORMER_WITHIN.values() for former in names))
 
 
-def test_former_names_are_released_ones_and_hide_no_module() -> None:
+def test_compatibility_aliases_cover_only_released_names_and_shadow_no_module() -> None:
     parents = {path.rpartition(".")[0] for path in (*MODULES, *TYPE_PATHS)}
     assert FORMER.keys() <= MODULES.keys() | parents, "a line that no released program needs"
     assert RENAMED.keys() <= TYPE_PATHS.keys(), "a line that no released program needs"
@@ -126,6 +126,6 @@ def test_former_names_are_released_ones_and_hide_no_module() -> None:
         ("remote_records", "RemoteRecords"),
     ],
 )
-def test_a_module_of_the_greylist_is_imported_by_its_path_of_release_0_5(module: str, name: str) -> None:
+def test_greylist_module_paths_of_release_0_5_remain_importable(module: str, name: str) -> None:
     package = "raftcluster.mail.greylist"
     run(EVERY_WAY.format(module=f"{package}.{module}", names=[name], first=name, package=package, last=module))

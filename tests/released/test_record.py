@@ -22,7 +22,7 @@ def made(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_an_earlier_file_serves_for_a_release_that_has_kept_none() -> None:
+def test_release_without_a_recording_falls_back_to_an_earlier_one() -> None:
     assert file_in_force("0.5.2", INVENTORY) == recorded_file("0.5.0", INVENTORY)
     assert file_in_force("0.4.0", INVENTORY) == recorded_file("0.4.0", INVENTORY)
 
@@ -32,22 +32,22 @@ def test_each_release_with_new_features_has_its_archives(name: str) -> None:
     assert {release for release in SINCE_0_2 if release.endswith(".0")} <= set(having(name))
 
 
-def test_the_same_layout_is_a_new_format_only_in_a_release_with_new_features(made: Path) -> None:
+def test_unchanged_layout_counts_as_a_new_format_only_in_a_feature_release(made: Path) -> None:
     assert not has_new_format("0.5.1", made)
     assert has_new_format("0.6.0", made)
 
 
-def test_a_changed_inventory_makes_a_new_format(made: Path) -> None:
+def test_changed_inventory_counts_as_a_new_format(made: Path) -> None:
     (made / INVENTORY).touch()
     assert has_new_format("0.5.1", made)
 
 
-def test_a_further_file_makes_a_new_format(made: Path) -> None:
+def test_additional_file_counts_as_a_new_format(made: Path) -> None:
     shutil.copy(made / "service.tar.xz", made / "production.tar.xz")
     assert has_new_format("0.5.1", made)
 
 
-def test_a_rejection_is_not_new_because_it_names_another_message() -> None:
+def test_rejections_that_differ_only_in_message_id_compare_equal() -> None:
     def rejected(text: str) -> set[tuple[str, ...]]:
         return rejections(Recording("quarantine", [], [pack([[[1, "rejected", text]]])], [], {}))
 

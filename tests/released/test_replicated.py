@@ -99,13 +99,13 @@ def test_the_logs_have_every_released_command_both_applied_and_rejected(release:
 
 
 @pytest.mark.slow
-def test_every_change_is_declared() -> None:
+def test_every_change_to_replicated_behavior_is_declared() -> None:
     command = [sys.executable, "-m", "tests.released.replicated", "--compare"]
     if found := subprocess.check_output(command, cwd=checkout.ROOT, text=True):
         pytest.fail(found + GUIDE, pytrace=False)
 
 
-def test_every_declaration_names_something() -> None:
+def test_every_feature_declaration_refers_to_an_existing_name() -> None:
     assert checked(FEATURES) == sorted(ADDITIONS)
     assert all(name.startswith(ON_REQUEST) for name in ADDITIONS)
     assert sum(map(len, ADDITIONS.values())) == len(FEATURE_OF), "an addition has one feature"
@@ -152,7 +152,7 @@ def test_a_constant_may_move_but_neither_change_nor_vanish(constants: dict[str, 
         ("match command:\n case ['stay-quiet']:\n  new()", {1, 2}),
     ],
 )
-def test_a_new_branch_needs_a_declared_condition(source: str, lines: set[int]) -> None:
+def test_new_code_branch_is_reported_unless_guarded_by_a_declared_feature(source: str, lines: set[int]) -> None:
     assert list(replicated.unreached(ast.parse(source), lines, {"quiet"})) == ["new()"]
     assert list(replicated.unreached(ast.parse(source), lines, {"stay_quiet"})) == []
 
@@ -184,7 +184,7 @@ USES = {
 
 
 @pytest.mark.parametrize("addition", USES)
-def test_an_addition_is_like_an_unknown_word_until_it_is_enabled(
+def test_addition_is_rejected_as_unknown_until_its_feature_is_enabled(
     addition: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     machine, *_, name = addition.split()
@@ -201,7 +201,7 @@ def test_an_addition_is_like_an_unknown_word_until_it_is_enabled(
 
 
 @pytest.mark.parametrize("changes", [{"text": "later"}, {"text": "%s %r"}, {"header": ""}])
-def test_free_texts_wait_for_their_feature(changes: dict[str, str]) -> None:
+def test_free_text_settings_are_rejected_until_their_feature_is_enabled(changes: dict[str, str]) -> None:
     change = ("greylist", ["settings", changes, "", "", None, "mx1"])
     assert last_result(change)[0] == operations.REJECTED
     report = ("cluster", ["report", "id-1", "mta/1", ["raftcluster.greylist-free-texts"]])

@@ -37,7 +37,7 @@ def test_types_module_exports_the_returned_types_that_no_other_module_does() -> 
     assert [kind for kind in exported if kind not in returned] == [], "No public call returns these."
 
 
-def test_type_checkers_see_the_same_types_as_programs() -> None:
+def test_static_type_exports_match_the_runtime_exports() -> None:
     imports = [node for node in ast.walk(ast.parse(inspect.getsource(types))) if isinstance(node, ast.ImportFrom)]
     declared = {alias.asname: node.module for node in imports for alias in node.names if alias.asname}
     assert declared == {name: getattr(types, name).__module__ for name in types.__all__}

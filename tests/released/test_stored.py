@@ -107,14 +107,16 @@ def check_decisions(node: Node, expected: dict[str, Any]) -> None:
         assert node.greylist.check(**mail, deadline=SECONDS).reason == (reason if is_stored else "new"), mail
 
 
-def test_a_released_data_directory_opens_whole(stored: Path, machines: list[Counter], expected: dict[str, Any]) -> None:
+def test_data_directory_of_a_past_release_opens_with_all_data(
+    stored: Path, machines: list[Counter], expected: dict[str, Any]
+) -> None:
     with opened(stored / "data", machines) as node:
         assert missing(expected, read(node)) == {}
         check_decisions(node, expected)
     assert raftcluster.scrub(stored / "data", machines=machines).verdict == "sound"
 
 
-def test_a_released_lab_cluster_takes_a_short_delay(
+def test_lab_cluster_of_a_past_release_accepts_a_short_greylist_delay(
     stored: Path, machines: list[Counter], expected: dict[str, Any]
 ) -> None:
     with opened(stored / "data", machines) as node:
@@ -123,7 +125,7 @@ def test_a_released_lab_cluster_takes_a_short_delay(
         assert {each.name for each in requested_features(node)} <= {*expected.get("features", ())}, "none is needed"
 
 
-def test_a_released_production_cluster_takes_a_short_delay(release: str, tmp_path: Path) -> None:
+def test_production_cluster_of_a_past_release_accepts_a_short_greylist_delay(release: str, tmp_path: Path) -> None:
     with Node.open(unpack(release, "production.tar.xz", tmp_path) / "data", ready_seconds=SECONDS) as node:
         assert not node.greylist.settings().lab
         assert [each["deferred"] for each in node.greylist.stats()["nodes"].values()] == [1], "a check was made"
@@ -132,7 +134,7 @@ def test_a_released_production_cluster_takes_a_short_delay(release: str, tmp_pat
         assert node.greylist.settings().delay == 1
 
 
-def test_a_released_cluster_without_a_product_of_its_own_shows_this_version(release: str, tmp_path: Path) -> None:
+def test_upgraded_cluster_with_the_default_product_reports_the_current_version(release: str, tmp_path: Path) -> None:
     with Node.open(unpack(release, "production.tar.xz", tmp_path) / "data", ready_seconds=SECONDS) as node:
         eventually(lambda: node.status()["members"][0]["product"] == OWN_PRODUCT, SECONDS, "the version is reported")
 
@@ -145,7 +147,9 @@ def test_a_released_data_directory_is_refused_without_its_state_machine(stored: 
 
 
 @pytest.mark.slow
-def test_a_released_backup_is_restored_whole(stored: Path, machines: list[Counter], expected: dict[str, Any]) -> None:
+def test_backup_of_a_past_release_restores_all_data(
+    stored: Path, machines: list[Counter], expected: dict[str, Any]
+) -> None:
     listen, file = ("127.0.0.1", free_ports(1)[0]), stored / "state.backup"
     raftcluster.restore(stored / "new", file, node="mx1", listen=listen, product=PRODUCT, machines=machines)
     with opened(stored / "new", machines) as node:
@@ -154,7 +158,9 @@ def test_a_released_backup_is_restored_whole(stored: Path, machines: list[Counte
         check_decisions(node, expected)
 
 
-def test_a_released_data_directory_opens_in_any_year(stored: Path, machines: list[Counter]) -> None:
+def test_data_directory_of_a_past_release_opens_regardless_of_certificate_age(
+    stored: Path, machines: list[Counter]
+) -> None:
     with opened(stored / "data", machines) as node:
         eventually(lambda: node.certs.show().certificates[0].days_left > 0, SECONDS, "a valid certificate")
         assert node.config.get("antispam/threshold") == 6.5

@@ -48,7 +48,7 @@ def held_ids(node: Node) -> list[str]:
     return [ids[subject] for subject in SUBJECTS]
 
 
-def test_a_released_data_directory_opens_whole(
+def test_data_directory_of_a_past_release_opens_with_all_data(
     release: str, stored: Path, expected: dict[str, Any], postfix: SmtpServer
 ) -> None:
     with service(release, stored / "data", stored / "shared", postfix.port) as running:
@@ -84,7 +84,7 @@ def test_a_message_that_postfix_sends_again_after_the_upgrade_is_held_once(
         assert read(running.node) == expected
 
 
-def test_a_shared_table_is_rolled_back_to_what_the_release_stored(
+def test_shared_table_rolls_back_to_a_revision_stored_by_a_past_release(
     release: str, stored: Path, expected: dict[str, Any], postfix: SmtpServer
 ) -> None:
     first = min(revision for name, _, revision, *_ in expected["tables, log"] if name == "recipients.txt")
@@ -95,7 +95,7 @@ def test_a_shared_table_is_rolled_back_to_what_the_release_stored(
         eventually(lambda: file.read_text() == "former@example.org\n", SECONDS, "the former table is written")
 
 
-def test_a_released_backup_is_restored_whole(
+def test_backup_of_a_past_release_restores_all_data(
     release: str, stored: Path, expected: dict[str, Any], postfix: SmtpServer
 ) -> None:
     listen = ("127.0.0.1", free_ports(1)[0])

@@ -94,7 +94,7 @@ def present() -> Surface:
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_everything_that_was_released_is_there(release: str, present: Surface) -> None:
+def test_public_api_is_compatible_with_each_release(release: str, present: Surface) -> None:
     released = recorded(release)
     assert len(released) > 1000
     assert differences(released, present) == CORRECTED.get(release, [])
@@ -118,7 +118,7 @@ def test_every_new_public_name_is_documented(present: Surface) -> None:
         ({"raftcluster.status.MemberRow.rates": None}, ["raftcluster.status.MemberRow.rates"]),
     ],
 )
-def test_a_name_that_the_manual_lacks_is_found(added: Surface, found: list[str]) -> None:
+def test_undocumented_public_name_is_detected(added: Surface, found: list[str]) -> None:
     assert list(undocumented_additions({}, added)) == found
 
 
@@ -144,10 +144,10 @@ OPTION = {"run": {"arguments": ["file"]}, "run --to": {"use": [], "choices": ["x
         (OPTION, OPTION | {"run": {"arguments": []}}, "run: arguments were ['file'], are []"),
     ],
 )
-def test_what_breaks_a_program_is_found(old: Surface, new: Surface, problem: str) -> None:
+def test_breaking_api_change_is_detected(old: Surface, new: Surface, problem: str) -> None:
     assert problem in differences(old, new)
 
 
-def test_additions_break_nothing() -> None:
+def test_api_additions_are_not_reported_as_breaking() -> None:
     new = {"f": {"call": ["a", "b=1", "d=0", "*", "c=None", "e=2"]}, "g": None, "run --by": {"use": ["flag"]}}
     assert differences(CALL | OPTION, new | OPTION) == []

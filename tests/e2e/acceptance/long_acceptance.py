@@ -40,7 +40,9 @@ RECIPIENT_REFUSED = 24
 
 @pytest.mark.parametrize("name", WAYS)
 @pytest.mark.parametrize("release", SUITES)
-def test_cluster_from_installation_to_teardown(release: str, name: str, make_once: MakeOnce, tmp_path: Path) -> None:
+def test_documented_commands_install_operate_and_destroy_a_cluster(
+    release: str, name: str, make_once: MakeOnce, tmp_path: Path
+) -> None:
     way = WAYS[name](Images(SUITES[release], make_once))
     with booted(tmp_path, way.host_root(), way.workstation_root()) as site:
         mx1, mx2, mx3, mx4 = site.mail_hosts

@@ -47,7 +47,7 @@ def traffic(hosts: list[FilesHost], users: list[str]) -> Iterator[Counter[int]]:
 
 
 @pytest.mark.timeout(900)
-def test_the_time_until_a_large_table_acts(system_log: SystemLog) -> None:
+def test_large_table_is_active_on_all_hosts_when_put_returns(system_log: SystemLog) -> None:
     staff, seconds = table(*recipients(RECIPIENTS)), []
     with sharing(3, system_log, staff) as hosts:
         for number, host in enumerate(hosts):

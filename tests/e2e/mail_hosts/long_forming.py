@@ -57,14 +57,14 @@ def seconds() -> Iterator[list[float]]:
 
 
 @pytest.mark.parametrize("run", range(FORMINGS))
-def test_forming_under_kills(tmp_path: Path, seconds: list[float], run: int) -> None:
+def test_cluster_forms_despite_random_kills(tmp_path: Path, seconds: list[float], run: int) -> None:
     with forming_hosts(tmp_path) as site:
         seconds.append(form(site, random.Random(f"{SEED}/{run}")))
     print(f"seed {SEED}, forming {run}: one cluster after {seconds[-1]:.1f} s, load {os.getloadavg()[0]:.1f}")
 
 
 @pytest.mark.timeout(600)
-def test_an_emptied_first_host_is_killed_while_it_replaces_itself(tmp_path: Path) -> None:
+def test_wiped_first_host_rejoins_despite_a_kill_at_each_step(tmp_path: Path) -> None:
     with forming_hosts(tmp_path) as site:
         for number in LISTED:
             site.start(number)

@@ -23,21 +23,21 @@ def world():
 
 
 @pytest.mark.parametrize("name", public.SITES)
-def test_a_public_configuration_gets_working_commands(world, name):
+def test_postfix_setup_works_with_configurations_of_public_projects(world, name):
     assert Trial(world, public.SITES[name], FIRST).run() == set()
 
 
-def test_at_most_a_tenth_of_the_generated_sites_are_declined(world):
+def test_postfix_setup_declines_at_most_a_tenth_of_generated_sites(world):
     judge_declines(world, range(FIRST, FIRST + COUNT))
 
 
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + COUNT))
-def test_a_generated_site_keeps_the_rules(world, seed):
+def test_postfix_setup_preserves_mail_handling_at_a_generated_site(world, seed):
     declined = Trial(world, generate(seed), seed).run()
     print(f"site {seed} is declined for: {', '.join(sorted(declined)) or 'nothing'}")
 
 
 @pytest.mark.parametrize("name", RECIPES)
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + max(COUNT // 25, 1)))
-def test_a_recipe_keeps_the_rules(world, name, seed):
+def test_documented_recipe_preserves_mail_handling(world, name, seed):
     RecipeTrial(world, RECIPES[name], seed).run()

@@ -105,7 +105,7 @@ def site(system_log: SystemLog, tmp_path_factory: pytest.TempPathFactory) -> Ite
         yield CheckedMailHost(hosts, system_log, node, folder / "postfix")
 
 
-def test_a_question_after_permit_greylists_nothing_until_the_lines_move_it(site: CheckedMailHost) -> None:
+def test_policy_check_placed_after_permit_is_reported_and_fixed(site: CheckedMailHost) -> None:
     with site.running(policy="permit, check_policy_service inet:127.0.0.1:10023") as postfix:
         assert ("warning", "smtpd_recipient_restrictions") in site.findings()
         assert postfix.send("192.0.2.1", SENDER, ANN).recipient.code == 250
@@ -125,7 +125,7 @@ def test_a_question_after_permit_greylists_nothing_until_the_lines_move_it(site:
     ],
     ids=["wrong port", "mandatory TLS"],
 )
-def test_what_stalls_marked_mail_is_an_alarm_until_the_lines_are_run(
+def test_misconfiguration_that_defers_spam_raises_an_alarm_until_fixed(
     site: CheckedMailHost, main: str, master: str, logged: str, request: pytest.FixtureRequest
 ) -> None:
     subject = request.node.callspec.id
@@ -140,7 +140,7 @@ def test_what_stalls_marked_mail_is_an_alarm_until_the_lines_are_run(
         postfix.delivered(subject)
 
 
-def test_released_mail_to_an_alias_bounces_until_the_lines_are_run(site: CheckedMailHost) -> None:
+def test_configuration_that_bounces_released_alias_mail_is_reported_and_fixed(site: CheckedMailHost) -> None:
     options = (*WITHOUT_GREYLISTING, "--marked-by", "client")
     with site.running(FILTER + ALIAS + RULE, RETURN_PORT + MASTER_LINES) as postfix:
         assert site.findings(*options) == [
@@ -156,7 +156,7 @@ def test_released_mail_to_an_alias_bounces_until_the_lines_are_run(site: Checked
         assert site.delivered_to("expanded") == [ANN]
 
 
-def test_the_mark_of_a_content_filter_is_missed_until_the_lines_are_run(site: CheckedMailHost) -> None:
+def test_ignored_spam_header_of_a_content_filter_is_reported_and_fixed(site: CheckedMailHost) -> None:
     marking = "smtp_header_checks = regexp:{ {/^Subject: spam/ PREPEND X-Spam-Flag: YES} }\n"
     with site.running(FILTER + marking + ALIAS + RULE, RETURN_PORT + MASTER_LINES) as postfix:
         assert site.findings(*WITHOUT_GREYLISTING) == [
@@ -189,7 +189,7 @@ virtual_alias_maps = inline:{{ archive@lists.example=vault@{DOMAIN}, {{ {ANN} = 
         assert site.delivered_to("archived") == [ANN, f"vault@{DOMAIN}"]
 
 
-def test_the_rule_in_a_file_holds_marked_mail_but_none_that_has_one_attached(site: CheckedMailHost) -> None:
+def test_header_rule_file_holds_spam_but_not_mail_with_spam_attached(site: CheckedMailHost) -> None:
     with site.running("mail_version = 3.6.4\n") as postfix:
         site.run_lines(*WITHOUT_GREYLISTING)
         assert (postfix.configuration / "quarantine.regexp").exists()

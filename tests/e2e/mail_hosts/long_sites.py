@@ -85,19 +85,19 @@ def check_release(
     return released
 
 
-def test_sieve_files_a_mail_in_junk_that_still_has_its_mark(site: MailSite) -> None:
+def test_sieve_moves_mail_with_a_spam_header_to_junk(site: MailSite) -> None:
     with site.hosts.inside(1), smtplib.LMTP("127.0.0.1", dovecot.PORT, "mx1.test") as lmtp:
         lmtp.sendmail(BULK, [ANN], b"X-Spam: Yes\r\n" + MESSAGE)
     assert [(each.user, each.folder) for each in site.mailboxes.take()] == [(ANN, "Junk")]
 
 
-def test_rspamd_as_a_milter(site: MailSite, key: DkimKey) -> None:
+def test_released_mail_is_intact_with_rspamd_as_a_milter(site: MailSite, key: DkimKey) -> None:
     with site.running(RSPAMD + ALIASES):
         first, *_ = check_release(site, key)
     assert not key.is_verified(first.content.replace(b"Customers", b"Customers@mx1.test")), "a change would show"
 
 
-def test_a_score_that_the_sender_has_signed_stays(site: MailSite, key: DkimKey) -> None:
+def test_release_preserves_a_dkim_signed_spam_score_header(site: MailSite, key: DkimKey) -> None:
     with site.running():
         site.send(BULK, [ANN], key.signed(b"X-Spam-Score: -0.1\r\n" + MESSAGE, "x-spam-score", *SIGNED_FIELDS))
         (released,) = site.release_all()
@@ -105,12 +105,12 @@ def test_a_score_that_the_sender_has_signed_stays(site: MailSite, key: DkimKey) 
     assert key.is_verified(released.content)
 
 
-def test_amavis_as_a_content_filter(site: MailSite, key: DkimKey) -> None:
+def test_released_mail_is_intact_with_amavis_as_a_content_filter(site: MailSite, key: DkimKey) -> None:
     with amavis.amavis(site.hosts, 1, AMAVIS_LINES), site.running(AMAVIS_MAIN + ALIASES, STOCK_LMTP + AMAVIS_MASTER):
         check_release(site, key)
 
 
-def test_amavis_can_hand_spam_to_the_node_itself(site: MailSite) -> None:
+def test_amavis_can_deliver_spam_directly_to_the_quarantine(site: MailSite) -> None:
     settings = """\
 $spam_quarantine_method = 'lmtp:[127.0.0.1]:9779';
 $spam_quarantine_to = '%a';
@@ -121,7 +121,7 @@ $final_spam_destiny = D_DISCARD;
         assert [(each.user, each.folder) for each in site.release_all()] == [(ANN, "INBOX"), (BOB, "INBOX")]
 
 
-def test_one_recipient_for_each_delivery_by_lmtp(site: MailSite, key: DkimKey) -> None:
+def test_released_mail_is_intact_with_an_lmtp_recipient_limit_of_one(site: MailSite, key: DkimKey) -> None:
     with site.running(RSPAMD + ALIASES + "lmtp_destination_recipient_limit = 1\n"):
         check_release(site, key)
 
@@ -137,7 +137,7 @@ def test_the_original_recipient_of_a_released_mail_is_the_target_of_an_alias(sit
     assert f"\nX-Original-To: {CARL}\n".encode() in released.content
 
 
-def test_mandatory_tls(site: MailSite, key: DkimKey, tmp_path: Path) -> None:
+def test_released_mail_is_intact_with_mandatory_tls(site: MailSite, key: DkimKey, tmp_path: Path) -> None:
     pem = tmp_path / "key-and-certificate.pem"
     request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=mx1.test -keyout -"
     pem.write_bytes(subprocess.run(request.split(), check=True, capture_output=True).stdout)
@@ -147,12 +147,14 @@ def test_mandatory_tls(site: MailSite, key: DkimKey, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("enabled", ["no", "yes"])
-def test_a_sender_that_is_not_ascii_and_has_not_declared_smtputf8(site: MailSite, key: DkimKey, enabled: str) -> None:
+def test_released_mail_is_intact_with_a_non_ascii_sender_without_smtputf8(
+    site: MailSite, key: DkimKey, enabled: str
+) -> None:
     with site.running(f"{RSPAMD}{ALIASES}smtputf8_enable = {enabled}\n"):
         check_release(site, key, prefix="jörg.")
 
 
-def test_a_client_that_declares_smtputf8_without_need(site: MailSite, key: DkimKey) -> None:
+def test_released_mail_is_intact_when_the_client_declares_smtputf8_needlessly(site: MailSite, key: DkimKey) -> None:
     with site.running(RSPAMD + ALIASES):
         check_release(site, key, "SMTPUTF8", "BODY=8BITMIME")
 
@@ -171,7 +173,7 @@ def is_rewritten_once(stored: Stored) -> bool:
 
 
 @pytest.mark.usefixtures("postsrsd")
-def test_srs_for_all_mail(site: MailSite, key: DkimKey) -> None:
+def test_srs_rewrites_the_sender_of_released_mail_once(site: MailSite, key: DkimKey) -> None:
     main = """\
 sender_canonical_maps = tcp:127.0.0.1:10001
 sender_canonical_classes = envelope_sender
@@ -183,7 +185,7 @@ recipient_canonical_classes = envelope_recipient, header_recipient
 
 
 @pytest.mark.usefixtures("postsrsd")
-def test_srs_only_for_mail_that_is_forwarded_through_a_second_port(site: MailSite, key: DkimKey) -> None:
+def test_srs_on_a_forwarding_port_rewrites_only_forwarded_mail(site: MailSite, key: DkimKey) -> None:
     abroad = "carl@abroad.example"
     main = "default_transport = forward:[127.0.0.1]:10027\n" + ALIASES.replace(CARL, abroad)
     master = f"""\
@@ -199,7 +201,7 @@ srs-cleanup unix n - n - 0 cleanup
     assert [is_rewritten_once(each) for each in released] == [False, False, True]
 
 
-def test_the_archive_of_always_bcc_gets_what_is_released_to_a_user(site: MailSite, key: DkimKey) -> None:
+def test_always_bcc_archive_gets_a_copy_of_released_mail(site: MailSite, key: DkimKey) -> None:
     message = key.signed(MESSAGE, *SIGNED_FIELDS)
     with site.running(f"{RSPAMD}{ALIASES}always_bcc = {ARCHIVE}\n"):
         unmarked = {each.user: without_traces(each) for each in site.send(ORDINARY, [ANN], message)}
@@ -213,12 +215,12 @@ def test_the_archive_of_always_bcc_gets_what_is_released_to_a_user(site: MailSit
     assert all(key.is_verified(each.content) for each in released)
 
 
-def test_the_copy_of_recipient_bcc_maps_is_one_more_held_recipient(site: MailSite, key: DkimKey) -> None:
+def test_recipient_bcc_maps_address_is_held_as_an_extra_recipient(site: MailSite, key: DkimKey) -> None:
     with site.running(f"{RSPAMD}{ALIASES}recipient_bcc_maps = inline:{{ {ANN}={ARCHIVE} }}\n"):
         check_release(site, key, users=(ANN, ARCHIVE, BOB, CARL))
 
 
-def test_stray_control_characters_arrive_as_they_do_unmarked(site: MailSite) -> None:
+def test_release_treats_control_characters_like_direct_delivery(site: MailSite) -> None:
     message = MESSAGE + b"a stray\rreturn\r.\rand a NUL: \0\r\n"
     with site.running():
         unmarked = site.send(ORDINARY, [ANN], message)

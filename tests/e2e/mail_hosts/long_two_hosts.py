@@ -137,7 +137,7 @@ def reboot(site: QuarantineHosts, traffic: Traffic, number: int) -> float:
 
 
 @pytest.mark.timeout(1800)
-def test_no_stranger_passes_and_nothing_is_lost(system_log: SystemLog, tmp_path: Path) -> None:
+def test_rolling_reboots_keep_greylisting_active_and_lose_no_data(system_log: SystemLog, tmp_path: Path) -> None:
     policy = postfix_line(POLICY_ADDRESS, 2.0, "local")
     main = f"{MARKED_BY_SENDER}smtpd_recipient_restrictions = reject_unauth_destination, {policy}\n"
     with Hosts(2) as hosts, quarantine_hosts(hosts, system_log, tmp_path, main, deadline="2s") as site:

@@ -25,7 +25,7 @@ def world():
 
 @pytest.mark.parametrize("site", SITES)
 @pytest.mark.parametrize("recipe", RELEASED)
-def test_no_step_harms_a_site_with_a_released_recipe(world, recipe, site):
+def test_upgrade_steps_preserve_mail_handling_of_older_configurations(world, recipe, site):
     trial = upgrades.UpgradeTrial(world, SITES[site], RELEASED[recipe])
     assert not any("outsiders" in each for each in trial.before.findings)
     for step in (*upgrades.STEPS, upgrades.all_steps_in_turn):
@@ -33,7 +33,7 @@ def test_no_step_harms_a_site_with_a_released_recipe(world, recipe, site):
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + 30))
-def test_the_check_objects_exactly_if_outsiders_become_correspondents(world, seed):
+def test_postfix_check_warns_exactly_when_outsiders_can_bypass_greylisting(world, seed):
     random = Random(seed)
     own = "permit_mynetworks, permit_sasl_authenticated"
     barriers = ["reject_unauth_destination", "defer_unauth_destination", "warn_if_reject reject_unauth_destination"]

@@ -7,7 +7,7 @@ from tests.e2e.mail_hosts.files_hosts import USER, sharing, table
 from tests.support.helpers import eventually
 
 
-def test_postfix_follows_a_change_at_another_host_and_needs_no_node(system_log: SystemLog) -> None:
+def test_postfix_uses_remote_table_updates_and_works_without_the_node(system_log: SystemLog) -> None:
     with sharing(2, system_log, table("ann")) as (first, second):
         assert (second.answer("ann"), second.answer("ben")) == (250, 550)
         assert first.put("recipients.table", "\ufeff" + table("ben", "ann").replace("\n", "\r\n")[:-2]).returncode == 0
@@ -38,7 +38,7 @@ def test_postfix_follows_a_change_at_another_host_and_needs_no_node(system_log: 
         assert ": reload" not in second.postfix.log()
 
 
-def test_a_table_without_an_index_acts_at_once_beside_changed(system_log: SystemLog) -> None:
+def test_update_of_a_texthash_table_takes_effect_immediately(system_log: SystemLog) -> None:
     with sharing(1, system_log, table("ann")) as (host,):
         main_cf = host.postfix.configuration / "main.cf"
         main_cf.write_text(main_cf.read_text().replace("${default_database_type}:$shared/rec", "texthash:$shared/rec"))

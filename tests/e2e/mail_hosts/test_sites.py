@@ -69,15 +69,15 @@ def hold(world, recipient, text, host=1):
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + 3))
-def test_a_generated_site_keeps_the_rules(world, seed):
+def test_postfix_setup_preserves_mail_handling_at_a_generated_site(world, seed):
     assert "quarantine" not in Trial(world, generate(seed), seed).run()
 
 
-def test_at_most_a_tenth_of_the_generated_sites_are_declined(world):
+def test_postfix_setup_declines_at_most_a_tenth_of_generated_sites(world):
     judge_declines(world, range(1, 51))  # The seeds are fixed, because the share among so few varies by chance.
 
 
-def test_a_partner_that_two_tables_let_relay_is_no_finding(world):
+def test_postfix_setup_accepts_a_relay_partner_permitted_by_two_tables(world):
     partner = f"inline:{{ {PARTNER}=OK }}"
     own_clients = "permit_mynetworks, permit_sasl_authenticated"
     main = {
@@ -91,11 +91,11 @@ def test_a_partner_that_two_tables_let_relay_is_no_finding(world):
 
 
 @pytest.mark.parametrize("name", CHOSEN)
-def test_a_chosen_site_gets_working_commands(world, name):
+def test_postfix_setup_works_with_handwritten_configurations(world, name):
     assert Trial(world, CHOSEN[name], SEED, typing_errors=0).run() == set()
 
 
-def test_mail_that_a_rule_of_the_site_holds_before_the_scanner_is_scanned_at_its_release(world):
+def test_mail_held_before_the_virus_scanner_is_scanned_on_release(world):
     world.clear()
     rule = dict(line.split(" = ") for line in MAIN_LINES.splitlines())
     set_up(world, world.primary, SiteSettings(MILTER_AND_SCANNER | rule, SMTP | SCANNED))
@@ -121,14 +121,14 @@ def test_the_check_finds_a_dead_port_and_a_dead_policy_service(world, monkeypatc
     assert "policy server was last asked at" in said
 
 
-def test_an_opt_out_covers_the_extensions_that_postfix_knows(world):
+def test_opt_out_honors_the_recipient_delimiters_of_postfix(world):
     set_up(world, world.primary, SiteSettings({"recipient_delimiter": "+-"}, SMTP))
     world.nodes[1].said("greylist", "lists", "add", "opt-out", "recipient", BOB)
     recipients = [each.replace("@", "-shop@") for each in (ANN, BOB)]
     eventually(lambda: world.talk(25, "outsider", world.new_word(), recipients) == (GREYLISTED, 250))
 
 
-def test_put_refuses_a_network_at_which_postfix_defers_mail(world):
+def test_put_rejects_a_network_entry_that_makes_postfix_defer_mail(world):
     text = "127.0.0.0/8\n198.19.5.1/24\n"
     world.primary.configure(SiteSettings({"mynetworks": "$tables/nets"}, SMTP, {"nets": text}))
     assert world.primary.start()
@@ -140,7 +140,7 @@ def test_put_refuses_a_network_at_which_postfix_defers_mail(world):
     assert "198.19.5.0" in done.stderr
 
 
-def test_put_finds_fault_with_exactly_the_access_lines_at_which_postfix_does(world):
+def test_access_table_validation_agrees_with_postfix(world):
     words = ["OK", "dunno", "REJECT", "permit", "250", "554", "warn", "strict", "lax", "permit_mynetworks", "rejetc"]
     tails = ["", " # since May", ", a partner", " OK", ",reject", "\tstrict", " why: spam", ", sleep 0, lax junk", ","]
     actions = [word + tail for word in words for tail in tails]
@@ -173,7 +173,7 @@ def test_put_finds_fault_with_exactly_the_access_lines_at_which_postfix_does(wor
         ("$mydestination, a.example", "$mydestination", False),
     ],
 )
-def test_hosts_are_equal_if_they_relay_the_same_domains(world, first, second, are_equal):
+def test_host_configurations_compare_equal_if_they_relay_the_same_domains(world, first, second, are_equal):
     outlines = []
     for instance, relayed in ((world.primary, first), (world.backup, second)):
         instance.configure(SiteSettings({"mydestination": "$myhostname, localhost", "relay_domains": relayed}, SMTP))
@@ -181,7 +181,7 @@ def test_hosts_are_equal_if_they_relay_the_same_domains(world, first, second, ar
     assert (differences(*outlines) == []) == are_equal
 
 
-def test_mail_of_the_backup_mx_is_released_through_it_unless_that_is_waived(world):
+def test_mail_held_by_the_backup_mx_is_released_there_unless_overridden(world):
     world.clear()
     set_up(world, world.primary, SiteSettings({"virtual_alias_maps": names.ALIASES}, SMTP))
     set_up(world, world.backup, backup_mx(world))
@@ -204,7 +204,7 @@ def test_mail_of_the_backup_mx_is_released_through_it_unless_that_is_waived(worl
     assert [each.recipient for each in world.take_arrivals(subject)] == [BOB]
 
 
-def test_a_doubt_about_an_access_line_can_be_overruled(world, tmp_path):
+def test_force_overrides_an_access_table_warning_but_not_an_error(world, tmp_path):
     def put(action, *options):
         (tmp_path / "senders").write_text(f"far.example {action}\n")
         return world.nodes[1].command("files", "put", "senders.table", str(tmp_path / "senders"), *options)
@@ -222,11 +222,11 @@ def test_a_doubt_about_an_access_line_can_be_overruled(world, tmp_path):
 
 
 @pytest.mark.parametrize("name", ["readme", "quick start", "first list", "quarantine"])
-def test_a_recipe_keeps_the_rules(world, name):
+def test_documented_recipe_preserves_mail_handling(world, name):
     RecipeTrial(world, RECIPES[name], SEED).run()
 
 
-def test_a_recipe_that_refuses_logins_breaks_the_rules(world):
+def test_checker_detects_a_recipe_that_rejects_authenticated_clients(world):
     line = RECIPES["readme"].pieces[0].text.replace("permit_sasl_authenticated", "reject_unauth_destination")
     trial = RecipeTrial(world, Recipe([], partial(set_lines, lines=line), [has_no_restrictions]), SEED)
     trial.callers.sort(key=lambda caller: caller.client != "login")
@@ -234,7 +234,7 @@ def test_a_recipe_that_refuses_logins_breaks_the_rules(world):
         trial.run()
 
 
-def test_the_upgrade_steps_keep_outsiders_from_the_outgoing_check(world):
+def test_upgrade_steps_do_not_let_outsiders_bypass_greylisting(world):
     recipe = RECIPES["correspondents"].pieces[0].text
     trial = upgrades.UpgradeTrial(world, upgrades.PLAIN_SITE, lambda trial: set_lines(trial, recipe))
     trial.take(upgrades.drop_barrier)

@@ -71,7 +71,7 @@ def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Host:
         ("198.51.100.0/24 OK", "198.51.100"),
     ],
 )
-def test_postmap_silently_loses_the_keys_that_put_names(host: Host, line: str, key: str) -> None:
+def test_put_rejects_keys_that_postmap_would_silently_drop(host: Host, line: str, key: str) -> None:
     text = f"ann@example.org OK\n{line}\n"
     host.write({"a.table": text.encode()})
     assert host.look_up("a.table", key.encode()) == b""
@@ -79,7 +79,7 @@ def test_postmap_silently_loses_the_keys_that_put_names(host: Host, line: str, k
         check_change("a.table", "", text)
 
 
-def test_a_table_with_duplicates_has_all_its_keys(host: Host) -> None:
+def test_duplicate_keys_are_accepted_unless_their_values_conflict(host: Host) -> None:
     host.write({"a.table": "Jörg@example.org OK\nJÖRG@example.org OK\nann@example.org OK\n".encode()})
     assert host.look_up("a.table", "jörg@example.org".encode()) == b"OK"
     assert host.look_up("a.table", b"ann@example.org") == b"OK"
@@ -104,7 +104,7 @@ def test_the_indexes_follow_a_new_default_database_type(host: Host) -> None:
     assert host.writer.status["warnings"] == {}
 
 
-def test_a_link_to_an_index_does_not_make_it_a_table_of_aliases(host: Host) -> None:
+def test_shared_table_linked_from_alias_maps_is_rejected(host: Host) -> None:
     (host.home / "aliases.db").symlink_to(host.shared / "boxes.table.db")
     host.configure(f"alias_maps = hash:{host.home}/aliases")
     with pytest.raises(FilesNotWritten, match="alias_maps names"):
@@ -133,7 +133,7 @@ SITES = [
 ]
 
 
-def test_each_way_to_name_a_file_has_its_finding(host: Host) -> None:
+def test_table_check_reports_the_expected_finding_for_each_file_reference(host: Host) -> None:
     host.write(FILES)
     for main_cf, master_cf, expected in SITES:
         host.configure(main_cf, master_cf)
@@ -145,7 +145,7 @@ def test_each_way_to_name_a_file_has_its_finding(host: Host) -> None:
             assert expected[2] in findings[0].problem
 
 
-def test_the_table_changed_comes_with_the_first_file(host):
+def test_writing_the_first_file_creates_changed_db(host):
     host.write({"domains.txt": b"example.org\n"})
     assert (host.shared / "changed.db").exists()
 
@@ -161,7 +161,7 @@ def test_the_table_changed_comes_with_the_first_file(host):
         ("c.cidr", "if 10.0.0.0/8\n10.1.0.0/16 554 no\nendif\n0.0.0.0/0 permit_mynetworks,reject", "0.0.0.0/0 DUNO"),
     ],
 )
-def test_a_host_keeps_its_file_if_the_setting_that_names_it_cannot_use_the_new_one(host, name, good, bad):
+def test_host_keeps_the_old_file_if_postfix_cannot_use_the_new_one(host, name, good, bad):
     host.configure(f"mynetworks = $shared/nets.txt\nrelay_domains = $shared/domains.txt\n{CLIENTS}")
     host.write({name: b"# empty"})
     host.write({name: good.encode()})
@@ -204,7 +204,7 @@ def test_a_list_may_include_a_file_that_only_postfix_can_reach(host):
     assert faults == []
 
 
-def test_hash_is_the_default_type_where_postfix_redirects_it(host):
+def test_hash_table_is_accepted_if_postfix_redirects_it_to_the_default_type(host):
     """Only Postfix 3.11 knows that parameter. An older `postconf` prints it if another one refers to it."""
     main_cf = "default_database_type = lmdb\nrelay_recipient_maps = hash:$shared/boxes.table\n"
     for level, errors in (("disable", 1), ("enable-redirect", 0)):

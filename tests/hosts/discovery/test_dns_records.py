@@ -59,7 +59,7 @@ def ask(provider: Provider, server: str, *domains: str) -> Found:
     return provider.find(Inquiry(domains=domains, nameservers=(server,)))
 
 
-def test_mail_exchangers_by_preference(server: str) -> None:
+def test_mx_records_are_sorted_by_preference(server: str) -> None:
     assert ask(MailExchangers(), server, "example.org") == Found(
         (
             Sighting("mx", "MX of example.org, preference 5", "mx1.example.org"),
@@ -68,14 +68,14 @@ def test_mail_exchangers_by_preference(server: str) -> None:
     )
 
 
-def test_services_with_their_ports(server: str) -> None:
+def test_srv_records_yield_hosts_with_ports(server: str) -> None:
     assert ask(Services(), server, "example.org").sightings == (
         Sighting("srv", "SRV of _raftcluster._tcp.example.org, priority 0", "mx1.example.org", port=9778),
         Sighting("srv", "SRV of _raftcluster._tcp.example.org, priority 5", "mx3.example.org", port=9777),
     )
 
 
-def test_domains_without_usable_records(server: str) -> None:
+def test_domains_without_usable_records_are_reported(server: str) -> None:
     said = ask(MailExchangers(), server, "none.example", "empty.example", "nowhere.example")
     assert said.sightings == ()
     assert said.remarks == (

@@ -88,7 +88,7 @@ def found(provider: Provider, folder: Path, files: dict[str, str]) -> Found:
     return provider.find(at(folder, files))
 
 
-def test_nodes_of_corosync_conf(tmp_path: Path) -> None:
+def test_nodes_are_read_from_corosync_conf(tmp_path: Path) -> None:
     said = found(Pacemaker(), tmp_path, {"/etc/corosync/corosync.conf": COROSYNC})
     assert [(each.name, each.addresses, each.state) for each in said.sightings] == [
         ("mx1", ("10.77.0.1",), State.LISTED),
@@ -116,14 +116,14 @@ def test_a_malformed_corosync_conf_is_refused(tmp_path: Path, text: str, what: s
         found(Pacemaker(), tmp_path, {"/etc/corosync/corosync.conf": text})
 
 
-def test_members_of_an_old_udpu_list(tmp_path: Path) -> None:
+def test_members_are_read_from_a_legacy_udpu_list(tmp_path: Path) -> None:
     ring = "interface {\nmember {\nmemberaddr: NET.1\n}\nmember {\nmemberaddr: NET.2\n}\n}\n"
     text = "\ufefftotem {\n" + ring.replace("NET", "10.77.0") + ring.replace("NET", "10.77.1") + "}\n"
     said = found(Pacemaker(), tmp_path, {"/etc/corosync/corosync.conf": text})
     assert [each.addresses for each in said.sightings] == [("10.77.0.1",), ("10.77.0.2",)]
 
 
-def test_without_cluster_software_there_is_a_remark(tmp_path: Path) -> None:
+def test_missing_or_empty_cluster_configuration_is_reported(tmp_path: Path) -> None:
     assert "there is no /etc/corosync/corosync.conf" in found(Pacemaker(), tmp_path, {}).remarks[0]
     assert "lists no nodes" in found(Pacemaker(), tmp_path, {"/etc/corosync/corosync.conf": "totem {\n}\n"}).remarks[0]
     assert found(Keepalived(), tmp_path, {}).remarks == ("there is no /etc/keepalived/keepalived.conf",)
@@ -145,7 +145,7 @@ def test_keepalived_peers_depend_on_the_host() -> None:
         assert (outer.name, outer.peers) == ("OUT", [])
 
 
-def test_keepalived_with_included_files(tmp_path: Path) -> None:
+def test_keepalived_peers_are_read_from_included_files(tmp_path: Path) -> None:
     files = {"/etc/keepalived/keepalived.conf": KEEPALIVED, "/etc/keepalived/conf.d/in.conf": KEEPALIVED_IN}
     said = found(Keepalived(), tmp_path, files)
     assert ("10.77.0.3",) in [each.addresses for each in said.sightings]
@@ -178,7 +178,7 @@ def test_a_file_that_is_too_long_is_refused(tmp_path: Path) -> None:
         )
 
 
-def test_includes_count_with_their_comments(tmp_path: Path) -> None:
+def test_comments_count_toward_the_include_expansion_limit(tmp_path: Path) -> None:
     files = {"/etc/keepalived/keepalived.conf": "include long\n" * 20, "/etc/keepalived/long": "#" * limits.MIB}
     with pytest.raises(Refusal, match="long expands to too many lines"):
         found(Keepalived(), tmp_path, files)

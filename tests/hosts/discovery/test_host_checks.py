@@ -34,7 +34,7 @@ NODE = {"cluster_id": "c1", "cluster": "mail", "product": "raftcluster/0.1", "re
         ("root@[2001:db8::3]:9778", "", ("2001:db8::3",), 9778, "root"),
     ],
 )
-def test_a_host_on_the_command_line(
+def test_host_argument_is_parsed_into_name_address_port_and_user(
     text: str, name: str, addresses: tuple[str, ...], port: int | None, user: str
 ) -> None:
     found = host(text)
@@ -54,7 +54,7 @@ def test_a_malformed_host_is_refused(text: str) -> None:
     assert refused.value.exit_code == 4
 
 
-def test_hosts_in_a_file() -> None:
+def test_host_file_is_parsed_and_the_host_count_is_limited() -> None:
     found = hosts_in_file("# the old ones\nmx1 mx2:9778 # and\n\nadmin@mx3\n", "hosts.txt")
     assert [(each.name, each.port, each.user) for each in found] == [
         ("mx1", None, ""),
@@ -98,7 +98,7 @@ def test_one_machine_under_two_names_is_listed_once() -> None:
     assert only.candidate.conflicts == ("backup is the same host",)
 
 
-def test_a_clone_is_another_machine() -> None:
+def test_cloned_machine_counts_as_a_separate_host() -> None:
     one, other = (
         ScriptedShell("mx1", {"machine": "a", "boot": "1"}),
         ScriptedShell("mx2", {"machine": "a", "boot": "2"}),
@@ -123,7 +123,7 @@ def test_hosts_of_another_realm_than_the_clusters_are_refused_by_name() -> None:
     assert "the cluster belongs to the realm EXAMPLE.ORG" in str(refused.value)
 
 
-def test_a_realm_is_declared_only_where_none_is_detected() -> None:
+def test_declared_realm_applies_only_if_none_is_detected() -> None:
     assert look(ScriptedShell("mx1"), realm="EXAMPLE.ORG").realm == "EXAMPLE.ORG"
     with pytest.raises(MixedRealms):
         look(ScriptedShell("mx1", {"realmd": AD}), ScriptedShell("mx2"), realm="standalone")
@@ -142,7 +142,7 @@ def test_a_host_that_cannot_be_queried_stays_in_the_list() -> None:
     assert json.loads(json.dumps(checked.as_dict()))["error"]["code"] == "checks-failed"
 
 
-def test_members_are_left_out_and_nodes_of_other_clusters_have_problems() -> None:
+def test_existing_members_are_skipped_and_nodes_of_other_clusters_are_flagged() -> None:
     here = facts(node=json.dumps(NODE))
     member = ScriptedShell("mx1", {"node": json.dumps(NODE)})
     foreign = ScriptedShell(
@@ -157,11 +157,11 @@ def test_members_are_left_out_and_nodes_of_other_clusters_have_problems() -> Non
     )
 
 
-def test_a_port_in_use_is_a_problem() -> None:
+def test_port_in_use_is_reported() -> None:
     assert "already listening on its port 9777" in look(ScriptedShell("mx1"), cluster=Reach.OPEN).problems[0][1]
 
 
-def test_a_clock_that_is_off_the_median_is_a_problem() -> None:
+def test_clock_skew_from_the_median_is_reported() -> None:
     now = time.time()
     checked = look(
         *(ScriptedShell(f"mx{number}", {"now": f"{now + off:.9f}"}) for number, off in enumerate((-60, -60, -61, 0), 1))

@@ -16,7 +16,7 @@ def merged(*sightings: Sighting, known: NameLookup = MX) -> list[Candidate]:
     return candidates(sightings, known)
 
 
-def test_one_host_of_several_sources_is_one_candidate() -> None:
+def test_host_found_by_several_sources_becomes_one_candidate() -> None:
     (found,) = merged(
         Sighting("pacemaker", "node 2", "mx2", ("192.0.2.2",), state=State.MEMBER),
         Sighting("keepalived", "unicast_peer", addresses=("192.0.2.2",)),
@@ -34,7 +34,7 @@ def test_one_host_of_several_sources_is_one_candidate() -> None:
     )
 
 
-def test_a_sighting_can_merge_two_hosts() -> None:
+def test_record_with_two_addresses_merges_their_hosts() -> None:
     found = merged(
         Sighting("a", "", addresses=("198.51.100.1",)),
         Sighting("b", "", addresses=("198.51.100.2",)),
@@ -83,7 +83,7 @@ def test_contradictions_between_sources_are_listed() -> None:
     )
 
 
-def test_this_host_and_past_members_are_not_wanted() -> None:
+def test_local_host_and_former_members_are_not_selected() -> None:
     known = names({}, here="10.0.0.1")
     found = merged(
         Sighting("a", "", "one", ("10.0.0.1",)),

@@ -47,24 +47,24 @@ def told(said: Found) -> list[tuple[str, tuple[str, ...], State]]:
     return [(each.name, each.addresses, each.state) for each in said.sightings]
 
 
-def test_all_members_are_up(tmp_path: Path) -> None:
+def test_running_members_are_discovered(tmp_path: Path) -> None:
     said = found(tmp_path, "all")
     assert told(said) == MEMBERS
     assert said.remarks == ()
     assert said.sightings[0].origin == "crm_node, corosync-cmapctl, node 1"
 
 
-def test_a_member_that_is_down_belongs_to_the_cluster(tmp_path: Path) -> None:
+def test_stopped_member_is_reported_as_down(tmp_path: Path) -> None:
     assert told(found(tmp_path, "down")) == [*MEMBERS[:2], ("mx3", ("10.77.0.3",), State.DOWN)]
 
 
-def test_a_removed_member_is_past_although_pacemaker_lists_it(tmp_path: Path) -> None:
+def test_removed_member_is_reported_as_former_although_pacemaker_lists_it(tmp_path: Path) -> None:
     said = found(tmp_path, "past")
     assert told(said) == [*MEMBERS[:2], ("mx3", ("10.77.0.3",), State.PAST)]
     assert said.sightings[2].origin.endswith("node 3, past member")
 
 
-def test_corosync_without_pacemaker_knows_its_members(tmp_path: Path) -> None:
+def test_members_are_read_from_corosync_when_pacemaker_is_down(tmp_path: Path) -> None:
     said = found(tmp_path, "corosync")
     assert told(said) == MEMBERS
     assert said.sightings[0].origin == "corosync-cmapctl, node 1"
@@ -99,7 +99,7 @@ def test_remote_nodes_have_no_corosync_and_are_listed() -> None:
     ]
 
 
-def test_addresses_on_two_links() -> None:
+def test_addresses_of_both_corosync_links_are_parsed() -> None:
     keys = pacemaker.cmap_keys("runtime.members.1.ip (str) = r(0) ip(10.77.0.1) r(1) ip(2001:db8::1) \n")
     assert pacemaker.runtime_addresses(keys, "1") == ("10.77.0.1", "2001:db8::1")
 

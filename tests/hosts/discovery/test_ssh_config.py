@@ -62,7 +62,7 @@ def found(typed: str) -> Candidate:
         ("Host third; NoSuchOption 1", "third", "third", "third", ()),
     ],
 )
-def test_ssh_gets_the_name_that_it_knows_and_the_members_one_that_resolves(
+def test_ssh_uses_the_configured_alias_and_members_use_a_resolvable_address(
     configure: Configure, config: str, typed: str, given_to_ssh: str, target: str, addresses: tuple[str, ...]
 ) -> None:
     configure(config)
@@ -83,7 +83,7 @@ def test_ssh_gets_the_name_that_it_knows_and_the_members_one_that_resolves(
         ("HostName 192.0.2.3; Port 2222; HostKeyAlias shared", None, "shared"),
     ],
 )
-def test_a_key_is_kept_where_ssh_looks_for_it(
+def test_host_key_name_and_file_follow_ssh_config(
     configure: Configure, config: str, port: int | None, key_name: str
 ) -> None:
     configure(f'Host third; UserKnownHostsFile "/my keys/first" /second; {config}')
@@ -93,7 +93,7 @@ def test_a_key_is_kept_where_ssh_looks_for_it(
     assert key_name in ssh.remedy(Failure.KEY_CHANGED)
 
 
-def test_keys_that_ssh_would_throw_away_lead_to_the_option_for_a_file(configure: Configure) -> None:
+def test_known_hosts_set_to_dev_null_suggests_the_known_hosts_option(configure: Configure) -> None:
     configure("Host third; UserKnownHostsFile /dev/null")
     ssh = Ssh("third", Login())
     assert "--known-hosts" in ssh.remedy(Failure.KEY_UNKNOWN)

@@ -78,7 +78,7 @@ def test_a_provider_of_another_package_is_queried(inventory: int) -> None:
     )
 
 
-def test_a_failing_provider_is_a_remark_unless_it_was_requested(inventory: int) -> None:
+def test_provider_failure_is_fatal_only_if_the_provider_was_requested(inventory: int) -> None:
     said = raftcluster.discover(tried=False)
     assert "inventory: rack 7" in [origin for each in said.candidates for origin in each.provenance]
     assert said.remarks["test-failing"] == ("failed: the inventory is closed (come back tomorrow)",)
@@ -89,12 +89,12 @@ def test_a_failing_provider_is_a_remark_unless_it_was_requested(inventory: int) 
         raftcluster.discover(providers=["test-missing"])
 
 
-def test_an_unknown_provider_is_refused_with_the_known_ones() -> None:
+def test_unknown_provider_error_lists_the_available_providers() -> None:
     with pytest.raises(Refusal, match=r"there is no provider 'nothing'.*keepalived, mx, pacemaker, srv"):
         raftcluster.discover(providers=["nothing"])
 
 
-def test_reach(listening: int) -> None:
+def test_port_probe_distinguishes_open_refused_unresolved_and_timed_out(listening: int) -> None:
     (free,) = free_ports(1)
     assert reach(["127.0.0.1"], listening) is Reach.OPEN
     assert reach(["127.0.0.1"], free) is Reach.REFUSED
@@ -110,7 +110,7 @@ def test_reach(listening: int) -> None:
             assert reach(["127.0.0.1"], port, 0.3) is Reach.SILENT
 
 
-def test_the_command(inventory: int) -> None:
+def test_discover_command_prints_the_candidates(inventory: int) -> None:
     said = CliRunner().invoke(main, ["discover", "--provider", "test-inventory", "--no-reach"])
     assert said.exit_code == 0, said.output
     (line,) = [line for line in said.stdout.splitlines() if "rack 7" in line]
@@ -118,7 +118,7 @@ def test_the_command(inventory: int) -> None:
     assert said.stderr.startswith("test-inventory: as of today\n")
 
 
-def test_the_command_as_json(inventory: int) -> None:
+def test_discover_command_prints_candidates_and_errors_as_json(inventory: int) -> None:
     said = CliRunner().invoke(main, ["discover", "--provider", "test-inventory", "--json"])
     document = json.loads(said.stdout)
     assert document["remarks"]["test-inventory"][0] == "as of today"

@@ -71,7 +71,7 @@ def test_a_changed_artefact_is_refused(tmp_path: Path) -> None:
         (f"wheels/{OURS}", artefact.ARTEFACT_BYTES, "wheels has more than 268435456 bytes"),
     ],
 )
-def test_long_and_endless_files_are_refused(tmp_path: Path, name: str, size: int, text: str) -> None:
+def test_oversized_files_and_fifos_are_rejected(tmp_path: Path, name: str, size: int, text: str) -> None:
     file = seal(wheelhouse(tmp_path, OURS, NATIVE)).folder / name
     os.truncate(file, size)
     with pytest.raises(Refusal, match=text):
@@ -91,7 +91,7 @@ def test_long_and_endless_files_are_refused(tmp_path: Path, name: str, size: int
         ([OURS, "cffi.whl"], "cffi.whl is not a wheel"),
     ],
 )
-def test_other_folders_are_no_artefacts(tmp_path: Path, names: list[str], text: str) -> None:
+def test_folder_with_an_invalid_set_of_wheels_is_rejected(tmp_path: Path, names: list[str], text: str) -> None:
     with pytest.raises(Refusal, match=text):
         seal(wheelhouse(tmp_path / "one", *names))
 
@@ -106,6 +106,6 @@ def test_other_folders_are_no_artefacts(tmp_path: Path, names: list[str], text: 
         (STABLE.replace("cp311", "cp312"), [(3, 12), (3, 13)]),
     ],
 )
-def test_python_versions_that_can_install_a_wheel(name: str, fitting: list[tuple[int, int]]) -> None:
+def test_wheel_tags_determine_the_compatible_python_versions(name: str, fitting: list[tuple[int, int]]) -> None:
     wheel = Wheel(name, "", 0)
     assert [each for each in ((3, 11), (3, 12), (3, 13)) if wheel.fits(each)] == fitting

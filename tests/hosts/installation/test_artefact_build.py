@@ -54,7 +54,7 @@ def site(tmp_path, monkeypatch):
     return tmp_path / "site"
 
 
-def test_an_installation_from_a_wheel_does_not_take_a_namesake_from_the_index(index, site, tmp_path):
+def test_build_ignores_an_index_package_with_the_same_name(index, site, tmp_path):
     installed = own_wheel._distribution()
     info = installed.locate_file(f"raftcluster-{installed.version}.dist-info")
     shutil.copytree(info, site / info.name, ignore=shutil.ignore_patterns("direct_url.json"))
@@ -116,7 +116,7 @@ def test_an_outdated_extension_is_not_shipped(tmp_path, monkeypatch, caplog):
     assert "this release has no C extension" in caplog.text
 
 
-def test_a_frozen_program_is_told_to_use_a_prebuilt_artefact(tmp_path, monkeypatch):
+def test_build_in_a_bundled_program_fails_and_suggests_a_prebuilt_artefact(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "frozen", True, raising=False)
     with pytest.raises(Refusal, match=r"bundle.*--artefact FOLDER"):
         artefact_build.build(tmp_path / "built")

@@ -64,14 +64,18 @@ pytestmark = pytest.mark.parametrize("wait", [Leader.set_up, Leader.upgrade])
 
 
 @pytest.mark.parametrize("course", ADVANCING)
-def test_the_wait_goes_on(wait: Callable[[Leader], bool], course: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rollout_keeps_waiting_while_a_member_makes_progress(
+    wait: Callable[[Leader], bool], course: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     leader = Leader(ADVANCING[course], monkeypatch)
     assert wait(leader)
     assert set(leader.said) == {"mx2"}
 
 
 @pytest.mark.parametrize("course", STALLED)
-def test_the_wait_ends(wait: Callable[[Leader], bool], course: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rollout_stops_waiting_when_a_member_stalls(
+    wait: Callable[[Leader], bool], course: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     leader = Leader(STALLED[course], monkeypatch)
     assert not wait(leader)
     assert leader.now < 150

@@ -60,7 +60,7 @@ def work(name: str, joining: str) -> Work:
     return Work(target, enter=True, left=[InstallStep.ENTER], found=InstalledState(begun=True, joining=joining))
 
 
-def test_an_observer_is_invited_as_one() -> None:
+def test_observer_is_invited_with_the_observer_flag() -> None:
     member = Member()
     observer = work("mx3", "")
     observer.is_observer = True
@@ -69,7 +69,7 @@ def test_an_observer_is_invited_as_one() -> None:
 
 
 @pytest.mark.parametrize(("typed", "fits"), [("ann@Web1:9000", True), ("192.0.2.7", True), ("web2", False)])
-def test_an_observer_may_be_named_like_any_host(typed: str, fits: bool) -> None:
+def test_observer_option_matches_a_host_by_name_alias_or_address(typed: str, fits: bool) -> None:
     assert is_named(Candidate("web1.example.org", ("192.0.2.7",), aliases=("web1",)), [typed]) is fits
 
 
@@ -96,7 +96,7 @@ def test_only_the_member_of_an_interrupted_join_is_replaced(joining: str, verb: 
     ("voters", "observers", "mail", "is_set"),
     [(2, 0, True, True), (2, 1, True, True), (1, 1, True, False), (3, 0, True, False), (2, 0, False, False)],
 )
-def test_only_a_new_mail_cluster_of_two_voters_is_told_to_greylist_alone(
+def test_local_fallback_is_configured_only_for_a_new_two_voter_mail_cluster(
     monkeypatch: pytest.MonkeyPatch, voters: int, observers: int, mail: bool, is_set: bool
 ) -> None:
     founder = Member()

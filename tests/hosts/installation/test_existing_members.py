@@ -45,7 +45,7 @@ def stopped(*words: str) -> Any:
         pytest.param({"mx1": running(1), "mx3": stopped}, False, id="the member may have moved"),
     ],
 )
-def test_a_clone_is_named_if_its_original_is_seen(commands: dict[str, MemberCommand], is_clone: bool) -> None:
+def test_clone_is_detected_if_its_original_is_visible(commands: dict[str, MemberCommand], is_clone: bool) -> None:
     hosts = [each for each in (host(1, 1), host(2, 2), host(3, 2)) if each.name in commands]
     errors = find_clones(hosts, None, commands, "/data")
     assert list(errors) == (["mx3"] if is_clone else [])
@@ -61,7 +61,9 @@ def test_a_clone_is_named_if_its_original_is_seen(commands: dict[str, MemberComm
         ([{"role": "leader", "quarantine": QUARANTINE | {"release": "it's"}}], None),
     ],
 )
-def test_a_new_voter_gets_the_quarantine_that_all_voters_have(statuses: list[dict[str, Any]], size: int | None) -> None:
+def test_new_voter_inherits_the_quarantine_options_common_to_all_voters(
+    statuses: list[dict[str, Any]], size: int | None
+) -> None:
     expected = f"--quarantine 127.0.0.1:9779 --release [::1]:9780 --quarantine-size {size}" if size else ""
     assert quarantine_options(statuses) == expected
 
@@ -77,6 +79,6 @@ def test_a_new_voter_gets_the_quarantine_that_all_voters_have(statuses: list[dic
         ({"facts": replace(FACTS, node=None, directory="")}, "there is no node on mx2"),
     ],
 )
-def test_an_upgrade_says_that_there_is_no_node_only_if_it_has_seen_that(changes: dict[str, Any], text: str) -> None:
+def test_upgrade_reports_a_missing_node_only_if_its_absence_is_confirmed(changes: dict[str, Any], text: str) -> None:
     with pytest.raises(Refusal, match=text):
         _check_nodes([host(1, 1), replace(host(2, 2), **changes)])

@@ -95,7 +95,7 @@ def test_a_member_keeps_another_build_of_the_same_version() -> None:
         steps(replace(member, version="0.0.9"))
 
 
-def test_an_adopted_program_is_never_replaced() -> None:
+def test_existing_package_installation_is_never_replaced() -> None:
     packaged = InstalledState(adopted="/usr/bin/raftcluster", version="0.0.9")
     assert steps(packaged) == [InstallStep.ENTER, InstallStep.START, InstallStep.VERIFY]
     assert steps(packaged, enter=False) == []
@@ -176,7 +176,7 @@ def test_an_unneeded_password_is_not_sent(kind: str, before: list[str]) -> None:
     assert "secret-word" not in str(shell.ran)
 
 
-def test_a_password_is_sent_before_the_input_only() -> None:
+def test_sudo_password_is_sent_only_on_stdin_before_the_input() -> None:
     shell = Recorded(kind="password")
     Sudo(shell, "secret-word").run(["raftcluster", "join"], "rc1.token")
     assert [each for each, _ in shell.ran[1:]] == [[*ASKED, "true"], [*ASKED, "raftcluster", "join"]]
@@ -204,12 +204,12 @@ def test_a_host_without_the_tools_is_refused_before_any_step() -> None:
         target(Recorded(), root=True, lacks=("flock", "useradd")).check(ARTEFACT)
 
 
-def test_an_answer_that_is_no_json_fails_that_host_only() -> None:
+def test_non_json_output_raises_an_error_that_names_the_host() -> None:
     with pytest.raises(PushFailed, match="mx1: raftcluster printed no JSON"):
         target(Recorded(), root=True).command("status")
 
 
-def test_the_sign_of_a_release_that_reports_readiness_exists() -> None:
+def test_file_that_indicates_readiness_support_exists() -> None:
     assert (ROOT / READINESS).is_file()
 
 

@@ -43,7 +43,7 @@ def mark(place: HostPaths, prefix: str) -> None:
     (Path(place.directory) / MARKER).write_text(text)
 
 
-def test_the_program_is_removed_after_the_end_of_its_node(place: HostPaths) -> None:
+def test_software_is_uninstalled_only_after_its_node_is_destroyed(place: HostPaths) -> None:
     prefix, directory = Path(place.prefix), Path(place.directory)
     for asked, left in ((None, None), ("/elsewhere", None), ("", None), (place.prefix, "tables")):
         if asked is not None:
@@ -58,13 +58,13 @@ def test_the_program_is_removed_after_the_end_of_its_node(place: HostPaths) -> N
     assert not directory.parent.exists(), "its parent was created by the push"
 
 
-def test_the_program_of_a_node_is_not_removed(place: HostPaths) -> None:
+def test_uninstall_is_refused_while_a_node_exists(place: HostPaths) -> None:
     (Path(place.directory) / "node.json").write_text("{}")
     assert end(place).returncode == 4
     assert (Path(place.prefix) / RELEASE).is_dir()
 
 
-def test_the_origin_of_the_program(place: HostPaths, tmp_path: Path) -> None:
+def test_installation_method_is_detected_and_determines_the_removal_steps(place: HostPaths, tmp_path: Path) -> None:
     release, packages = Path(place.prefix) / RELEASE, tmp_path / "raftcluster.list"
     pushed = installed_software.found(release, packages)
     assert (str(pushed.prefix), pushed.directory) == (place.prefix, place.directory)

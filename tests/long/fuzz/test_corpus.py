@@ -35,7 +35,7 @@ def surface(name: str) -> Callable[[bytes], object]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", corpus.SURFACES)
-def test_what_was_found_is_replayed_within_its_bounds(name: str) -> None:
+def test_corpus_replays_within_the_call_and_memory_limits(name: str) -> None:
     run, inputs = surface(name), corpus.inputs(name)
     assert len(corpus.kept(name)) > 5
     run(inputs[0])  # what is imported and cached the first time is no cost of an input
@@ -58,7 +58,7 @@ def test_the_corpus_is_small() -> None:
 
 
 @pytest.mark.slow
-def test_machines_do_not_depend_on_the_order_of_hashes() -> None:
+def test_state_machines_do_not_depend_on_the_hash_seed() -> None:
     """The same commands in two processes whose sets and dicts of text are ordered otherwise."""
     command = [sys.executable, "-m", "tests.long.fuzz.corpus"]
     told = [
@@ -74,7 +74,7 @@ def endless(data: bytes) -> None:
         len(data)
 
 
-def test_an_input_that_costs_too_much_is_found() -> None:
+def test_input_that_exceeds_the_call_limit_is_detected() -> None:
     with pytest.raises(bounds.TooMuch, match="more than"):
         bounds.counted(endless, b"x")
     assert bounds.counted(bytes.hex, b"x") < 10
@@ -101,7 +101,7 @@ DEFECTS: dict[str, tuple[str, object, str, object]] = {
 
 
 @pytest.mark.parametrize("name", DEFECTS)
-def test_a_defect_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_corpus_detects_an_injected_defect(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     surface_name, owner, attribute, broken = DEFECTS[name]
     run = surface(surface_name)
     monkeypatch.setattr(owner, attribute, broken)

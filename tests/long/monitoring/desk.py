@@ -119,7 +119,7 @@ def search(page: Page, web: WebClient, address: str, held: int, waiting: int) ->
     return lists
 
 
-def test_markup_stays_text_and_one_key_acts(
+def test_markup_is_escaped_and_actions_work_by_keyboard(
     page: Page, web: WebClient, cluster: ServedCluster, smtp: SmtpServer
 ) -> None:
     _, second, third = cluster.nodes
@@ -154,7 +154,9 @@ def test_markup_stays_text_and_one_key_acts(
     assert_accessible(page)
 
 
-def test_picture(page: Page, web: WebClient, cluster: ServedCluster, tmp_path: Path) -> None:
+def test_picture_for_the_manual_is_rendered_within_its_size_limit(
+    page: Page, web: WebClient, cluster: ServedCluster, tmp_path: Path
+) -> None:
     first, second, third = cluster.nodes
     ann = ["ann@example.org"]
     supplier = "Supplier Ltd <billing@supplier.example>"
@@ -198,7 +200,7 @@ def test_picture(page: Page, web: WebClient, cluster: ServedCluster, tmp_path: P
     assert picture.stat().st_size < 110_000
 
 
-def test_the_page_opens_on_the_newest_and_releases_many(
+def test_page_initially_lists_the_newest_mail_and_supports_bulk_release(
     page: Page, web: WebClient, cluster: ServedCluster, smtp: SmtpServer
 ) -> None:
     port = cluster.nodes[0].lmtp
@@ -248,7 +250,7 @@ def test_the_page_opens_on_the_newest_and_releases_many(
     assert_accessible(page)
 
 
-def test_releasing_many_can_be_stopped(page: Page, web: WebClient, cluster: ServedCluster, smtp: SmtpServer) -> None:
+def test_bulk_release_can_be_stopped(page: Page, web: WebClient, cluster: ServedCluster, smtp: SmtpServer) -> None:
     hold(cluster.nodes[0].lmtp, "all@staff.example", [f"staff{n}@example.org" for n in range(3)], "To all")
     sign_in(page, web, "ann")
     search(page, web, "staff.example", 3, 0)
@@ -282,7 +284,7 @@ def test_a_long_search_shows_its_progress(page: Page, web: WebClient, cluster: S
     expect(page.get_by_role("progressbar")).to_have_count(0)
 
 
-def test_words_are_found_and_the_page_says_what_it_has_left_out(
+def test_search_matches_words_and_shows_which_sources_were_skipped(
     page: Page, web: WebClient, cluster: ServedCluster
 ) -> None:
     first = cluster.nodes[0]
@@ -295,7 +297,7 @@ def test_words_are_found_and_the_page_says_what_it_has_left_out(
     expect(page.locator("#waiting-gaps")).to_contain_text("The subject was not searched")
 
 
-def test_a_mail_that_is_found_again_keeps_its_row(page: Page, web: WebClient, cluster: ServedCluster) -> None:
+def test_repeated_search_hit_does_not_duplicate_its_row(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     """Only a large greylist is searched in several parts, so the node's first answer is made an unfinished one."""
     ask(cluster.nodes[0], sender="twice@found.example", recipient="val@example.org")
     eventually(lambda: [row["client_kind"] for row in web.desk("waiting", address="twice@")["mails"]] == ["server"])
@@ -316,7 +318,7 @@ def test_a_mail_that_is_found_again_keeps_its_row(page: Page, web: WebClient, cl
     expect(page.locator("#waiting-gaps")).not_to_contain_text("may still be missing")
 
 
-def test_a_long_result_is_continued(page: Page, web: WebClient, cluster: ServedCluster) -> None:
+def test_long_search_result_is_paginated(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     with PolicyClient(cluster.nodes[0].policy) as postfix:
         for n in range(300):
             postfix.ask(client_name="mail.many.example", sender="list@many.example", recipient=f"user{n}@example.org")
@@ -328,7 +330,7 @@ def test_a_long_result_is_continued(page: Page, web: WebClient, cluster: ServedC
     expect(page.locator("#held-mails-note")).to_have_text("None found.")
 
 
-def test_bots_come_last_are_not_selected_and_need_a_second_click(
+def test_bot_mail_is_listed_last_unselected_and_needs_confirmation(
     page: Page, web: WebClient, cluster: ServedCluster
 ) -> None:
     first = cluster.nodes[0]
@@ -360,7 +362,7 @@ def test_bots_come_last_are_not_selected_and_need_a_second_click(
     expect(bot).to_contain_text("Sender is let through")
 
 
-def test_rows_show_the_real_sender_and_spf_and_a_failure_asks_first(
+def test_rows_show_sender_and_spf_result_and_spf_failure_needs_confirmation(
     page: Page, web: WebClient, cluster: ServedCluster
 ) -> None:
     for client, name, sender in [
@@ -384,7 +386,7 @@ def test_rows_show_the_real_sender_and_spf_and_a_failure_asks_first(
     expect(forged).to_contain_text("Sender is let through")
 
 
-def test_a_row_with_unrelated_servers_says_which_one_a_click_allows(
+def test_row_with_unrelated_servers_shows_which_one_will_be_allowed(
     page: Page, web: WebClient, cluster: ServedCluster
 ) -> None:
     for sender, last_name in (("a@bakery.example", "mx2.bakery.example"), ("b@bakery.example", "mail.forger.example")):
@@ -412,7 +414,7 @@ def test_bots_do_not_end_a_search_early(page: Page, web: WebClient, cluster: Ser
     expect(page.locator("#waiting-mails li").first).to_contain_text("wanted@library.example")
 
 
-def test_failures_are_put_in_plain_words(page: Page, web: WebClient, cluster: ServedCluster) -> None:
+def test_failures_are_shown_as_readable_messages(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     first, second, third = cluster.nodes
     hold(first.lmtp, "a@example.net", ["lee@example.org"], "")
     sign_in(page, web, "ann")

@@ -86,5 +86,5 @@ def test_no_page_scrolls_sideways_on_a_phone(page: Page, address: str, site: Pat
     assert {name: width for name, width in widths.items() if width > PHONE_WIDTH} == {}
 
 
-def test_the_tools_of_the_manual_are_not_in_the_site(site: Path) -> None:
+def test_built_site_excludes_the_documentation_build_scripts(site: Path) -> None:
     assert list(site.rglob("*.py*")) == list(site.glob("repository/**/*.py.html"))

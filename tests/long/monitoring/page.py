@@ -23,7 +23,7 @@ browser = chromium.browser
 page = chromium.page
 
 
-def test_with_a_keyboard_and_markup_in_mail(page: Page, web: WebClient, cluster: ServedCluster) -> None:
+def test_status_page_works_by_keyboard_and_escapes_markup(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     def tab(times: int) -> None:
         for _ in range(times):
             page.keyboard.press("Tab")
@@ -62,7 +62,7 @@ def test_with_a_keyboard_and_markup_in_mail(page: Page, web: WebClient, cluster:
     expect(page.get_by_label("Link or token")).to_be_focused()
 
 
-def test_busy_and_idle_hosts_have_the_same_unit(page: Page, web: WebClient) -> None:
+def test_busy_and_idle_hosts_show_rates_in_the_same_unit(page: Page, web: WebClient) -> None:
     """The counts are edited, because real checks would stay in the figures of the other tests for five minutes."""
     overview = json.loads(web.get("/overview", web.token)[1])
     rates = next(member["rates"] for member in overview["members"] if member.get("rates"))
@@ -89,7 +89,7 @@ def test_the_page_is_small(page: Page, web: WebClient) -> None:
     assert size < 150_000
 
 
-def test_observers_share_a_card_and_are_no_threat(
+def test_observers_are_listed_separately_and_do_not_affect_fault_tolerance(
     page: Page, web: WebClient, cluster: ServedCluster, tmp_path: Path
 ) -> None:
     first = cluster.nodes[0]
@@ -114,7 +114,7 @@ def test_observers_share_a_card_and_are_no_threat(
     eventually(cluster.settled)
 
 
-def test_members_fail_and_return(page: Page, web: WebClient, cluster: ServedCluster) -> None:
+def test_status_page_shows_member_failures_and_recovery(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     first, second, third = cluster.nodes
     page.goto(f"{web.url}#token={web.token}")
     summary = page.locator("#summary")

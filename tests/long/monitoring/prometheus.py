@@ -48,7 +48,7 @@ def promtool(*arguments: str | Path, given: str = "") -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_each_rule_is_quiet_and_fires(tmp_path: Path) -> None:
+def test_each_alert_rule_fires_only_under_its_condition(tmp_path: Path) -> None:
     (tmp_path / RULES).write_text(raftcluster.alert_rules())
     series = [{"series": 'up{job="raftcluster-mx1"}', "values": "1x120 0x120"}]
     for key, values in SERIES.items():

@@ -77,7 +77,7 @@ def test_the_page_shows_members_and_alarms_only(page: Page, errors: list[str], t
         assert MAIL_WORDS.findall(page.content()) == []
 
 
-def test_an_extension_adds_a_card_beside_a_faulty_one(page: Page, errors: list[str], tmp_path: Path) -> None:
+def test_extension_card_works_although_another_extension_fails(page: Page, errors: list[str], tmp_path: Path) -> None:
     with Service(founded_without_mail(tmp_path), web="127.0.0.1:0", ready_seconds=60, extensions=[Faulty, Visits]):
         web = WebClient(tmp_path)
         page.goto(f"{web.url}#token={web.token}")

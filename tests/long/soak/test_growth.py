@@ -31,7 +31,7 @@ def grew(samples: Sequence[Sample]) -> list[str]:
     return [change.quantity for change in changes({"mx1": samples}) if not change.good]
 
 
-def test_what_is_level_is_good_however_it_rose_in_the_first_quarter() -> None:
+def test_increase_during_warm_up_is_not_reported_as_growth() -> None:
     assert set(LEVELS) == set(BOUNDS)
     rows = [{name: value * min(1.0, n / 180) for name, value in LEVELS.items()} for n in range(SAMPLES)]
     assert grew(rows) == []
@@ -56,7 +56,7 @@ def test_a_leak_is_found(quantity: str, per_sample: float) -> None:
     assert grew(rows) == [quantity]
 
 
-def test_memory_that_stays_a_little_longer_on_its_higher_step_has_not_grown() -> None:
+def test_oscillating_memory_is_not_reported_as_growth() -> None:
     def memory(sample: int) -> int:
         samples_on_higher_step = 44 if sample < SAMPLES // 2 else 46
         return 45 * MIB if sample % 90 < samples_on_higher_step else 40 * MIB
@@ -69,7 +69,7 @@ def test_a_peak_in_the_last_quarter_is_found() -> None:
     assert grew(rows) == ["descriptors"]
 
 
-def test_a_sample_that_meets_the_start_of_postconf_is_no_growth():
+def test_brief_descriptor_spike_from_a_subprocess_is_not_reported_as_growth():
     rows = [{**LEVELS, "descriptors": 25 + 7 * (n == 700)} for n in range(SAMPLES)]
     assert grew(rows) == []
 
@@ -79,24 +79,24 @@ def test_a_single_descriptor_that_stays_open_is_found():
     assert grew(rows) == ["descriptors"]
 
 
-def test_samples_in_which_a_node_did_not_answer_count_for_the_rest() -> None:
+def test_samples_with_a_missing_metric_are_tolerated() -> None:
     rows: list[Sample] = [dict(LEVELS) for _ in range(SAMPLES)]
     rows[3] = {name: value for name, value in LEVELS.items() if name != "records"}
     assert grew(rows) == []
     assert all("GREW" not in line for line in table(changes({"mx1": rows})))
 
 
-def test_rates_are_those_of_the_second_and_the_last_quarter() -> None:
+def test_rates_are_computed_for_the_second_and_last_quarter() -> None:
     rows = [{"at": 10.0 * n, "asked": 100.0 * n if n < 20 else 2000.0 + 50 * (n - 20)} for n in range(40)]
     assert rates(rows, "asked") == pytest.approx((10.0, 5.0))
 
 
-def test_too_few_samples_show_nothing() -> None:
+def test_too_few_samples_are_rejected() -> None:
     with pytest.raises(AssertionError, match="show nothing"):
         changes({"mx1": [LEVELS] * 8})
 
 
-def test_the_kernel_tells_of_a_process(tmp_path: Path) -> None:
+def test_measurement_reports_process_memory_descriptors_and_file_sizes(tmp_path: Path) -> None:
     (tmp_path / "log").mkdir()
     (tmp_path / "log" / "1.segment").write_bytes(bytes(8192))
     with lmdb.open(str(tmp_path / "tables"), max_dbs=2) as env, env.begin(write=True) as transaction:

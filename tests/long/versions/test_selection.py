@@ -16,7 +16,7 @@ def test_the_selected_tests_exist() -> None:
     assert [each for each in [*files, *OBJECT_TESTS] if not (ROOT / each).exists()] == []
 
 
-def test_it_says_what_it_needs_for_another_python(
+def test_unavailable_python_version_fails_with_instructions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))

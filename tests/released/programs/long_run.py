@@ -21,23 +21,25 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
 
 
 @pytest.mark.parametrize("name", RELEASED)
-def test_a_program_prints_the_same_after_pauses(name: str, installed: dict[str, Path], tmp_path: Path) -> None:
+def test_released_program_prints_the_expected_output_after_downtime(
+    name: str, installed: dict[str, Path], tmp_path: Path
+) -> None:
     for release in distinct(PROGRAMS[name], installed):
         assert_same_output(PROGRAMS[name], installed[release], tmp_path / release)
 
 
 @pytest.mark.parametrize("name", RELEASED)
-def test_the_expected_output_is_that_of_its_release(name: str, installed: dict[str, Path], tmp_path: Path) -> None:
+def test_expected_output_matches_the_original_release(name: str, installed: dict[str, Path], tmp_path: Path) -> None:
     released = installed[PROGRAMS[name].releases[0]]
     assert_same_output(PROGRAMS[name], released, tmp_path / "run", library=released)
 
 
-def test_the_pauses_find_that_release_0_4_holds_time_back(installed: dict[str, Path], tmp_path: Path) -> None:
+def test_downtime_check_detects_the_clock_regression_of_release_0_4(installed: dict[str, Path], tmp_path: Path) -> None:
     with pytest.raises(AssertionError, match=r"after a week, the program printed .*80 \['anna', 'guest'\]"):
         assert_same_output(PROGRAMS["objects"], installed["0.3.0"], tmp_path / "run", library=installed["0.4.0"])
 
 
 @pytest.mark.timeout(840)  # It runs some sixty tests with real nodes.
 @pytest.mark.parametrize("release", SINCE_0_3)
-def test_the_programs_pass_the_tests_of_their_release(release: str, tmp_path: Path) -> None:
+def test_examples_of_past_releases_pass_their_original_tests(release: str, tmp_path: Path) -> None:
     own_tests.assert_pass(release, tmp_path, *own_tests.TESTS)
