@@ -222,12 +222,12 @@ class _Slot:
 
 
 def shares(total: int, parts: int) -> list[int]:
-    """Equal as far as possible."""
+    """Split a total into shares that are as equal as possible."""
     return [total // parts + (part < total % parts) for part in range(parts)]
 
 
 def invite(invitation: Callable[[str], object], name: str) -> str:
-    """A token, as soon as the genesis of a new cluster is applied."""
+    """Return an invitation token, waiting until a new cluster has applied its first entry."""
     end = time.monotonic() + DEADLINE_SECONDS
     while True:
         try:

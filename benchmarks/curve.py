@@ -37,7 +37,7 @@ TABLE: Final = "greylist.triplets"
 
 
 def run(directory: Path, seed: int, sizes: Sequence[int] = SIZES) -> list[dict[str, Any]]:
-    """Measure and print all; a row a point of the curve."""
+    """Measure each point of the curve, and print a row for it."""
     print(f"seed {seed}; units of {UNIT_KEYS:,} new keys, rows of {ROW_BYTES} bytes")
     print(f"{'rows at first':>14}{'runs':>6}{'keys a second':>15}{'disk bytes a key':>18}{'longest unit ms':>17}")
     found = []
@@ -57,7 +57,7 @@ def run(directory: Path, seed: int, sizes: Sequence[int] = SIZES) -> list[dict[s
 
 
 def _measured(directory: Path, size: int, number: int, random: Random) -> dict[str, Any]:
-    """The first generation does not count: nothing is swept before it is full."""
+    """Measure one point. The first generation is left out, because nothing is swept before it is full."""
     bounds = (
         runs.RunBounds(runs=number, most_runs=number) if number else runs.RunBounds(burst_keys=NEVER, large_rows=NEVER)
     )
@@ -87,7 +87,7 @@ def _measured(directory: Path, size: int, number: int, random: Random) -> dict[s
 
 
 def _rows(size: int) -> Iterator[tuple[str, list[Row]]]:
-    """So many, spread evenly over all keys, in order."""
+    """Generate rows in key order, spread evenly over the key space."""
     step = (1 << 8 * KEY_BYTES) // size
     for start in range(0, size, CHUNK_ROWS):
         numbers = range(start, min(start + CHUNK_ROWS, size))
@@ -95,7 +95,7 @@ def _rows(size: int) -> Iterator[tuple[str, list[Row]]]:
 
 
 def _unit(store: LmdbTableStore, index: int, random: Random) -> float:
-    """Have one written: how many seconds that took."""
+    """Write one unit, and return the seconds that it took."""
     done: SimpleQueue[bool] = SimpleQueue()
     changes: dict[bytes, bytes | None] = {random.randbytes(KEY_BYTES): bytes(ROW_BYTES) for _ in range(UNIT_KEYS)}
     begun = time.perf_counter()

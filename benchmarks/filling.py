@@ -1,4 +1,4 @@
-"""A table that is not empty: triplets brought in as records, many in a command."""
+"""Prefills the greylist by importing triplets in large batches."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ DAY_MS: Final = 86_400_000
 
 
 def bring(node: Node, first: int, number: int, expires: int) -> None:
-    """Bring in the triplets `first` and the `number` - 1 after it; they expire then (cluster time, milliseconds)."""
+    """Import `number` triplets, starting at `first`. Their expiry is in milliseconds of cluster time."""
     free: SimpleQueue[RaftclusterError | None] = SimpleQueue()
     for _ in range(FILLING):
         free.put(None)
@@ -32,7 +32,7 @@ def bring(node: Node, first: int, number: int, expires: int) -> None:
 
 
 def cluster_now(node: Node) -> int:
-    """Cluster time, milliseconds."""
+    """Return the cluster time in milliseconds."""
     return node.query("greylist", lambda _, now: now)
 
 

@@ -43,7 +43,7 @@ def describe() -> str:
 
 
 def rank() -> int:
-    """At least 1. Headers count for more than optimisation, because the C extension gains more."""
+    """Rank the build, from 1 up. Headers count for more than optimisation, because the C extension gains more."""
     has_venv = find_spec("ensurepip") is not None
     has_headers = Path(sysconfig.get_path("include"), "Python.h").exists()
     return 1 + 4 * has_venv + 2 * has_headers + bool(optimisation())

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 
 def quantile(microseconds: Mapping[float, int], share: float) -> float:
-    """Milliseconds, from how many checks had each latency; endless when there are none."""
+    """Return a quantile of a latency histogram in milliseconds, or infinity if the histogram is empty."""
     left = max(1, round(share * sum(microseconds.values())))
     for latency in sorted(microseconds):
         left -= microseconds[latency]

@@ -185,7 +185,7 @@ def anonymous_bytes(pid: int) -> int:
 
 
 def allocated_bytes(directory: Path) -> int:
-    """The blocks of all files below it."""
+    """Return the disk space that is allocated to all files in a directory tree."""
     total = 0
     for file in directory.rglob("*"):
         with suppress(FileNotFoundError):

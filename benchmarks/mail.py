@@ -82,7 +82,7 @@ def write_origins(file: Path, origins: Iterable[Origin]) -> None:
 
 
 def txt_records() -> Iterator[tuple[str, str]]:
-    """Name and text."""
+    """Generate the name and the text of each TXT record."""
     yield "spf.bulk-mail.com", "v=spf1 ip4:46.1.0.0/20 ip4:46.2.0.0/20 ip4:46.3.0.0/22 ~all"
     for domain in range(DOMAINS):
         spf = f"v=spf1 ip4:{network_of(domain)}.0/24 include:spf.bulk-mail.com ~all"
@@ -90,7 +90,7 @@ def txt_records() -> Iterator[tuple[str, str]]:
 
 
 def sender_word(name: str) -> str:
-    """The beginning of a caller's senders."""
+    """Return the prefix of a caller's sender addresses."""
     return "".join(Random(name).choices(ascii_lowercase, k=4))
 
 

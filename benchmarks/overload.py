@@ -131,7 +131,7 @@ def long(greylist: Any) -> list[Figure]:
 
 
 class Load:
-    """Checks that arrive by one way in. `target` is a greylist, or the port of the policy server."""
+    """Sends checks through one interface. `target` is a greylist, or the port of the policy server."""
 
     def __init__(self, target: Any, way: str) -> None:
         self.sent = 0

@@ -50,7 +50,7 @@ class Row:
         return [getattr(sample, figure) for sample in self.samples]
 
     def median(self, figure: Callable[[Sample], float]) -> float:
-        """Of the rounds that had answers; nan without any."""
+        """Return the median of the rounds that had answers, or NaN if there are none."""
         return statistics.median([figure(sample) for sample in self.samples if sample.checks] or [math.nan])
 
     @property
@@ -98,7 +98,7 @@ class Results:
 
 
 def commit(checkout: Path = ROOT) -> str:
-    """Its short name, marked when the tree has changes."""
+    """Return the commit's short hash, marked if the tree has changes."""
     command = ["git", "-C", str(checkout), "describe", "--always", "--dirty", "--exclude=*"]
     return subprocess.run(command, capture_output=True, text=True).stdout.strip() or "unknown"
 

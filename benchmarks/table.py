@@ -47,14 +47,14 @@ class Load:
             self._ask()
 
     def measure(self, seconds: float) -> list[float]:
-        """What the answers of so many seconds took, in seconds."""
+        """Return the latencies, in seconds, of the checks that are answered during the given time."""
         self._took, self._from = [], time.monotonic() + SETTLE_SECONDS
         threading.Event().wait(SETTLE_SECONDS + seconds)
         took, self._took, self._from = self._took, [], float("inf")
         return took
 
     def stop(self) -> None:
-        """Wait for what is under way."""
+        """Stop, and wait for the checks in flight."""
         self._going = False
         for _ in range(IN_FLIGHT):
             self._out.get(timeout=30)
@@ -137,7 +137,7 @@ def _cleaned(node: Node) -> int:
 
 @contextmanager
 def _asking(node: Node) -> Iterator[None]:
-    """What monitoring and administrators ask, every tenth of a second."""
+    """Make the queries of monitoring and administrators every tenth of a second."""
     ending = threading.Event()
     mail: dict[str, Any] = {"client": "192.0.2.7", "sender": "s1@example.net", "recipient": "r@example.org"}
 

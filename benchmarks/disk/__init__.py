@@ -1,1 +1,1 @@
-"""What a node asks of its disk, with full tables and at the rates of real sites. Begin in `__main__`."""
+"""Measures a node's disk I/O, with full tables and at the rates of real sites. Begin in `__main__`."""

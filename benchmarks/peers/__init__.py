@@ -1,1 +1,1 @@
-"""One file per peer."""
+"""The systems that are measured, each in a module of its own."""

@@ -19,7 +19,7 @@ from tests.support.helpers import eventually
 
 @dataclass(frozen=True)
 class Certificates:
-    """One authority, one certificate for all clients and servers; files (PEM)."""
+    """The PEM files of one authority, and of one certificate that all clients and servers share."""
 
     ca: Path
     certificate: Path
@@ -27,7 +27,7 @@ class Certificates:
 
     @classmethod
     def make(cls, directory: Path, *addresses: str) -> Certificates:
-        """ECDSA P-256, for localhost and these addresses, made new."""
+        """Create new ECDSA P-256 certificates for localhost and these addresses."""
         made = cls(directory / "ca.pem", directory / "node.pem", directory / "node.key")
         ca = trustme.CA(key_type=trustme.KeyType.ECDSA)
         issued = ca.issue_cert("localhost", "127.0.0.1", *addresses, key_type=trustme.KeyType.ECDSA)
@@ -39,7 +39,7 @@ class Certificates:
         return made
 
     def flags(self) -> list[str]:
-        """For the Go programs."""
+        """Return the TLS options of the Go programs."""
         return ["-ca", str(self.ca), "-cert", str(self.certificate), "-key", str(self.key)]
 
 

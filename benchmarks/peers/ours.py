@@ -41,7 +41,7 @@ def _environment(*, extension: bool) -> dict[str, str]:
 
 
 def _start_name_server(servers: Servers) -> str:
-    """Give them a dnsmasq that has the records of the mail, and no others. Returns its address."""
+    """Start a dnsmasq that has only the records of the generated mail, and return its address."""
     (port,) = free_ports(1)
     file = servers.directory / "dnsmasq.conf"
     lines = [f"port={port}", "listen-address=127.0.0.1", "bind-interfaces", "no-resolv", "no-hosts", "local=/#/"]
@@ -53,7 +53,7 @@ def _start_name_server(servers: Servers) -> str:
 
 
 def _start_relay(servers: Servers, targets: list[str], delay_ms: float) -> list[str]:
-    """Give them a relay that delays each direction. Returns the addresses at which it leads to the `targets`."""
+    """Start a relay that delays each direction, and return the addresses that it forwards to the `targets`."""
     ports = free_ports(len(targets))
     addresses = [f"127.0.0.1:{port}" for port in ports]
     routes = [f"{address}={target}" for address, target in zip(addresses, targets, strict=True)]

@@ -233,7 +233,7 @@ class MailDay:
         return SmtpClient(str(address), name.format(a=a, b=b, c=c, d=d, n=number, word=self._word()))
 
     def _popular(self, items: Sequence[T]) -> T:
-        """An item; the first quarter is chosen half of the time."""
+        """Choose a random item. Half of the choices fall in the first quarter."""
         return items[int(len(items) * self._random.random() ** 2)]
 
     def _domain(self) -> str:

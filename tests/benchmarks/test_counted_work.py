@@ -1,5 +1,7 @@
-"""The counted work of 1,000 greylist checks, against recorded bounds. Counts hardly move with the machine's speed:
-a change that makes batches smaller, messages longer or commits more frequent shows here, whatever the clock says.
+"""The work for 1,000 greylist checks stays within recorded bounds.
+
+Counts hardly depend on the machine's speed, so they reliably show smaller batches, longer messages or more commits.
+
 """
 
 from __future__ import annotations

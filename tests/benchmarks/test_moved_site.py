@@ -1,4 +1,4 @@
-"""The mail of the benchmark's moved site meets the database that was moved in, and gets the verdicts of its mix."""
+"""The mail generated for a site migrated from postgrey matches its database, and gets the intended mix of verdicts."""
 
 from __future__ import annotations
 

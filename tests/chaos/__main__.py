@@ -1,4 +1,4 @@
-"""Real nodes in namespaces of their own under faults; then quiet, then the final checks. As root:
+"""Injects faults into real nodes in network namespaces, heals them, and checks the result. Run it as root:
 
     ./run chaos [--seconds S] [--long] [--nodes 3|4|5] [--seed N] [--only FAULT ...]
     ./run chaos --failover N [--nodes 3|4|5] [--seed N]
@@ -59,14 +59,14 @@ ISOLATED = "RAFTCLUSTER_CHAOS_ISOLATED"
 
 
 def isolate() -> None:
-    """Go on in a mount namespace of our own: mounts and names of namespaces end with it, however we end."""
+    """Continue in a private mount namespace, so that mounts and named namespaces vanish however the process ends."""
     if ISOLATED not in os.environ:
         command = ["unshare", "--mount", "--propagation", "private", sys.executable, "-m", "tests.chaos"]
         os.execvpe("unshare", command + sys.argv[1:], {**os.environ, ISOLATED: "1"})
 
 
 def main() -> int:
-    """The exit code."""
+    """Run the mode that the command line selects, and return the exit code."""
     parser = argparse.ArgumentParser(prog="./run chaos")
     parser.add_argument(
         "--seconds", type=float, help="how long there are faults, at least (default: 60, with --long 600)"

@@ -1,4 +1,4 @@
-"""From recorded histories to verdicts: what each checker is given, and what it says."""
+"""Converts recorded histories into the input of each checker, and collects the violations."""
 
 from __future__ import annotations
 
@@ -158,7 +158,7 @@ def judge(history: History, final: Final, rules: Rules, losses: Sequence[Loss]) 
 
 
 def _clients(verdict: Verdict, history: History, _final: Final, _rules: Rules) -> None:
-    """A call may end in an error of the library and in nothing else."""
+    """Check that calls have failed only with the library's own errors."""
     broken = [f"{event['session']} ended with {event['error']}" for event in history.events if event["e"] == "broken"]
     sessions_seen = {operation.session for name in history.operations for operation in history.operations[name]}
     verdict.note("clients", len(sessions_seen), broken)
@@ -184,7 +184,7 @@ def _registers(verdict: Verdict, history: History, _final: Final, _rules: Rules)
 
 
 def _step(operation: Operation) -> Step | None:
-    """None for what did not take place or has shown nothing."""
+    """Convert an operation for the checker. Return None if it did not take place or observed nothing."""
     asked, call, ret, who = operation.asked, operation.call, operation.ret, operation.session
     if asked["op"] == "read":
         value = operation.result[1] if operation.result else None
@@ -377,7 +377,7 @@ def _check(operation: Operation) -> Check:
 
 
 def told(verdict: Verdict, faults: Mapping[str, int]) -> list[str]:
-    """The report."""
+    """Return the lines of the report."""
     lines = [f"faults: {sum(faults.values())}"]
     lines += [f"  {name:24} {count}" for name, count in faults.items()]
     lines.append("operations (answered, never applied, outcome unknown):")

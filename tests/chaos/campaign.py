@@ -1,4 +1,4 @@
-"""One run: faults, then quiet, then the final checks, then the verdict."""
+"""One chaos run: inject faults, let the cluster recover, and check the history and the final state."""
 
 from __future__ import annotations
 
@@ -46,16 +46,16 @@ class Plan(NamedTuple):
 
     @property
     def least(self) -> int:
-        """How many faults there are at least."""
+        """The minimum number of faults."""
         return LONG_FAULTS if self.long else 1
 
     def lasts_long(self, rounds: int, place: int) -> bool:
-        """Whether the fault in this place of this round is a long one: every kind is now and then."""
+        """Return True if the fault at this position of this round is prolonged, as every kind sometimes is."""
         return self.long and (rounds + place) % LONG_EVERY == 0
 
 
 def schedule(kinds: tuple[Kind, ...], seed: int) -> list[Kind]:
-    """Every kind once, in an order of its own; a member is removed some time after it was added."""
+    """Return each kind of fault once, shuffled. A member is always added before it is removed."""
     order = list(kinds)
     Random(f"schedule {seed}").shuffle(order)
     places = [i for i, kind in enumerate(order) if kind.name in ("add member", "remove member")]
@@ -65,7 +65,7 @@ def schedule(kinds: tuple[Kind, ...], seed: int) -> list[Kind]:
 
 
 def run(cluster: ChaosCluster, plan: Plan, faults: Counter[str]) -> None:
-    """Faults for about as long as planned, and until every kind was there once; then some quiet."""
+    """Inject faults for about the planned time and until each kind has occurred, then run on without faults."""
     faults.update(dict.fromkeys((kind.name for kind in plan.kinds), 0))
     clock = threading.Event()
     end, rounds = time.monotonic() + plan.seconds, 0
@@ -122,7 +122,7 @@ def finish(cluster: ChaosCluster) -> Final:
 
 
 def shortcomings(verdict: Verdict, faults: Mapping[str, int]) -> list[str]:
-    """Why a run without violations still proves too little."""
+    """Return the gaps in coverage that make a run inconclusive even without violations."""
     found = [f"no fault of the kind {name!r} took place" for name, count in faults.items() if not count]
     found += [f"nothing was checked: {name}" for name, count in verdict.checks.items() if not count]
     if verdict.leader_changes < 1:
@@ -135,7 +135,7 @@ def shortcomings(verdict: Verdict, faults: Mapping[str, int]) -> list[str]:
 
 
 def campaign(directory: Path, plan: Plan) -> bool:
-    """One run; True when all is well."""
+    """Carry out one run, and return True if it has passed."""
     faults: Counter[str] = Counter()
     losses: list[Loss] = []
     violations: list[str] = []

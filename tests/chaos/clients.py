@@ -70,7 +70,7 @@ class Client(threading.Thread, ABC):
 
     @abstractmethod
     def step(self) -> None:
-        """One thing that such a client does."""
+        """Perform one operation."""
 
     def end(self) -> None:
         self._ending.set()
@@ -78,7 +78,7 @@ class Client(threading.Thread, ABC):
     def attempt(
         self, op: str, act: Callable[[], T], shown: Callable[[T], Any], **arguments: Any
     ) -> tuple[str, T | None]:
-        """Do it, with what is asked and answered on record: ("ok", result), ("never", None) or ("unknown", None)."""
+        """Make and record a call. Return ("ok", result), ("never", None) or ("unknown", None)."""
         name = self.recorder.call(self.session, op, **arguments)
         try:
             result = act()
@@ -95,7 +95,7 @@ class Client(threading.Thread, ABC):
 
 
 class Configurer(Client):
-    """Reads, sets, and sets what it has read if it is so still."""
+    """A client that reads, writes and compare-and-sets configuration keys."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -136,7 +136,7 @@ class Configurer(Client):
 
 
 class Adder(Client):
-    """Adds names to the ledger, its own and those that everybody adds now; asks again under the same request id."""
+    """A client that adds unique and contended names to the ledger, and retries under the same request id."""
 
     pause = 0.06
 
@@ -207,7 +207,7 @@ class Sender(Client):
 
 
 class Sampler(Client):
-    """Notes what the node says of itself."""
+    """A client that records the node's status."""
 
     pause = STATUS_SECONDS
     NOTED = ("term", "role", "leader", "applied_index", "cluster_time_ms", "storage")
@@ -224,7 +224,7 @@ class Sampler(Client):
 
 
 class Holder(Client):
-    """Takes leases that the holders at all nodes want, says whether it believes in its own, lets it go or keeps it."""
+    """A client that competes for leases, records whether it considers its own valid, and releases or keeps them."""
 
     pause = 0.15
 
@@ -288,7 +288,7 @@ class Publisher(Client):
 
 
 class Consumer(Client):
-    """Reads the stream for its node, from where that was before."""
+    """A client that reads its node's stream of notifications from the last position."""
 
     pause = 0.1
 
@@ -378,7 +378,7 @@ class Releaser(Client):
         )
 
     def _deliver(self, envelope: Envelope, recipient: Any, body: bytes, left: Callable[[], float]) -> str:
-        """As a server would that takes its time, or says no."""
+        """Simulate a mail server that is slow or refuses the message."""
         self._ending.wait(self.random.choice((0.0, 0.05, 0.5)))
         if self.random.random() < 0.15 or left() <= 0:
             raise DeliveryFailed("450 later", subject=self._message)
@@ -466,7 +466,7 @@ CLIENTS: dict[str, type[Client]] = {
 
 
 def _token(lease: Lease) -> int:
-    """The fencing token; 0 when others have it, or when it was lost again already."""
+    """Return the fencing token, or 0 if another client holds the lease or it is already lost."""
     if not lease.acquire():
         return 0
     try:

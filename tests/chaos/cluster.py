@@ -1,4 +1,4 @@
-"""The cluster under test: hosts, volumes, nodes; who leads, and whether all is well."""
+"""The cluster under test: its hosts, volumes and nodes, and queries for its leader and its health."""
 
 from __future__ import annotations
 
@@ -112,7 +112,7 @@ class ChaosCluster:
                 node.ask("load", self.seed)
 
     def admit(self, node: NodeProcess) -> None:
-        """Have it join and open; returns when it votes."""
+        """Join a node to the cluster, open it, and wait until it votes."""
         token = self.retried(lambda: self.leader().ask("invite", node.name), "an invitation")
         node.launch()
         self.retried(lambda: node.ask("join", self.leader().address, token, node.address, PORT), f"{node.name} joins")
@@ -120,7 +120,7 @@ class ChaosCluster:
         eventually(lambda: node.id in self.voters(), START_SECONDS, f"{node.name} votes")
 
     def retried(self, act: Callable[[], T], what: str, seconds: float = START_SECONDS) -> T:
-        """What an administrator does: when the cluster cannot do it now, ask again."""
+        """Retry a command while the cluster cannot carry it out, as an administrator would."""
         end = time.monotonic() + seconds
         while True:
             try:
@@ -137,7 +137,7 @@ class ChaosCluster:
     # ---- what the nodes say
 
     def able(self) -> list[NodeProcess]:
-        """The members that run and are not stopped."""
+        """Return the members that are running and not paused."""
         return [node for node in self.nodes if node.running and not node.paused]
 
     def ask(self, node: NodeProcess, command: str) -> Any:
@@ -145,7 +145,7 @@ class ChaosCluster:
         return self.retried(partial(node.ask, command), f"{node.name} answers {command}")
 
     def states(self) -> dict[int, dict[str, Any]]:
-        """The status of all who answer, by number."""
+        """Return the status of each node that answers, by its number."""
         found = {}
         for node in self.able():
             try:
@@ -171,7 +171,7 @@ class ChaosCluster:
         return {voter for state in self.states().values() if state["role"] == "leader" for voter in state["voters"]}
 
     def settled(self) -> bool:
-        """All members run and agree: one leader, everything applied, no certificates on their way."""
+        """Return True if all members run, agree on a leader, have applied everything and rotate no certificates."""
         if len(self.able()) < len(self.nodes):
             return False
         try:
@@ -182,7 +182,7 @@ class ChaosCluster:
         return leader is not None and last == applied and stable and all(state == states[0] for state in states)
 
     def recover(self) -> float:
-        """Wait until every member that runs has caught up and can answer for the cluster; how long that took."""
+        """Wait until every running member has caught up and is ready, and return the time that this took."""
         began = time.monotonic()
         behind = catching_up.violations(self._positions(), SETTLE_SECONDS)
         self.violations += [f"catching up: {text}" for text in behind]
@@ -206,7 +206,7 @@ class ChaosCluster:
     # ---- what faults need
 
     def target(self) -> NodeProcess:
-        """The leader or any member; the leader until one was lost, because a run must show that."""
+        """Choose the victim of a fault. It is the leader until one has been lost, because each run must cover that."""
         return self.leader() if self.random.random() < 0.6 or not self.losses else self.random.choice(self.nodes)
 
     def disk(self, small: bool = False) -> tuple[NodeProcess, FaultyVolume]:

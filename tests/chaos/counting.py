@@ -1,4 +1,6 @@
-"""Exactly once in the counters, with real processes: `./run chaos --kills N`, the twin of tests/simulation/counting.py.
+"""Checks that real nodes count each request exactly once: `./run chaos --kills N`.
+
+tests/simulation/counting.py does the same in the simulator.
 
 The leader's process is killed N times with SIGKILL while checks are counted. An event is a check under an SMTP
 instance. It is repeated at the same node under the same instance until the cluster has decided it, also after that node
@@ -46,7 +48,7 @@ class Event(NamedTuple):
 
 
 def mail(triplet: int) -> dict[str, Any]:
-    """What is asked about a triplet."""
+    """Return the request for a triplet."""
     return {"client": f"10.1.{triplet}.1", "sender": "a@sender.example", "recipient": "b@recipient.example"}
 
 
@@ -121,7 +123,7 @@ class Counted(threading.Thread):
 
 
 def kill_leaders(cluster: ChaosCluster, directory: Path, counted: list[Counted], wanted: int) -> int:
-    """Until so many nodes were killed while they led; how many were killed in all."""
+    """Kill nodes until the given number of them were leaders, and return the total number of kills."""
     kills = tries = 0
     while kills < wanted:
         assert tries < 2 * wanted + 10, f"only {kills} of {tries} led when they were killed"
@@ -149,7 +151,7 @@ def kill_leaders(cluster: ChaosCluster, directory: Path, counted: list[Counted],
 
 
 def compare(cluster: ChaosCluster, answers: dict[Event, str]) -> list[str]:
-    """What the counters say that the events do not."""
+    """Report the differences between the counters and the recorded events."""
     node = cluster.nodes[0]
 
     def words(events: list[str]) -> dict[str, int]:
@@ -173,7 +175,7 @@ def compare(cluster: ChaosCluster, answers: dict[Event, str]) -> list[str]:
 
 
 def counting(directory: Path, seed: int, size: int, wanted: int) -> bool:
-    """All of it; True when each event was counted once."""
+    """Run the test, and return True if each event was counted once."""
     problems: list[str] = []
     answers: dict[Event, str] = {}
     tries = asked = 0

@@ -155,7 +155,7 @@ class Disk(mfusepy.Operations):  # type: ignore[misc]
             os.unlink(change.path)
 
     def _named_durable(self, folder: str) -> None:
-        """What happened in this directory is durable; what was removed in it is gone for good."""
+        """Make the changes to this directory's entries durable, including the removals."""
         kept = []
         for change in self._named:
             if os.path.dirname(change.path) != folder:
@@ -170,14 +170,14 @@ class Disk(mfusepy.Operations):  # type: ignore[misc]
         self._named = kept
 
     def _bury(self, path: str) -> str:
-        """Keep what is about to be removed; where."""
+        """Save a file that is about to be removed, and return the path of the saved file."""
         grave = str(self._graves / str(next(self._buried)))
         os.rename(path, grave)
         self._follow(path, grave)
         return grave
 
     def _follow(self, old: str, new: str) -> None:
-        """What is not synced goes with its file."""
+        """Keep unsynced writes attached to a file that is moved."""
         if (writes := self._unsynced.pop(old, None)) is not None:
             self._unsynced[new] = writes
 

@@ -110,12 +110,12 @@ class Driver:
         return [[each.action, each.reason, each.degraded] if each else ["", "", True] for each in verdicts]
 
     def totals(self) -> dict[str, int]:
-        """What the counters of all nodes say together."""
+        """Return the sums of all nodes' counters."""
         nodes = self.node.greylist.stats(consistency="linearizable")["nodes"].values()
         return {name: sum(counts[name] for counts in nodes) for name in ("deferred", "passed")}
 
     def seen(self, asked: dict[str, Any]) -> dict[str, int]:
-        """What the record of a triplet has counted."""
+        """Return the numbers of deferrals and passes in a triplet's record."""
         seen = self.node.greylist.explain(**asked, consistency="linearizable")["seen_by"]
         return {name: sum(counts[name] for counts in seen) for name in ("deferred", "passed")}
 
@@ -247,7 +247,7 @@ class Driver:
             self._recorder.event("leads", node=self._name, term=replica.engine.term, disk=disk)
 
     def _applied(self, index: int) -> None:
-        """Tick thread, after an entry. It may be told once per machine."""
+        """Called on the tick thread after an entry is applied, possibly once for each state machine."""
         if index % HASH_ENTRIES == 0 and index != self._hashed:
             self._hashed = index
             start = hashlib.sha256(str(index).encode()).digest()[:1]

@@ -73,8 +73,8 @@ def led(history: History, kill: Kill) -> bool:
 
 
 def figures(history: History, kills: Sequence[Kill]) -> Figures:
-    """From what was recorded. `kills` are those of leaders."""
-    # What has a request id may be answered by any node from what it remembers, without a leader.
+    """Compute the figures from the recorded history. `kills` are those of leaders."""
+    # Any node may answer a call with a request id from its cached results, without a leader.
     anew = [o for o in history.of("check") if o.decided and not o.asked["request"]]
     answers = [*history.of("set", "cas", outcome="ok"), *anew]
     begun = [(event["t"], event["disk"]) for event in history.events if event["e"] == "leads"]
@@ -96,7 +96,7 @@ def figures(history: History, kills: Sequence[Kill]) -> Figures:
 
 
 def kill_leaders(cluster: ChaosCluster, directory: Path, wanted: int) -> list[Kill]:
-    """Until so many nodes were killed while they led."""
+    """Kill nodes until the given number of them were leaders."""
     kills: list[Kill] = []
     clock = threading.Event()
     for _ in range(wanted + SPARE_ROUNDS):
@@ -116,7 +116,7 @@ def kill_leaders(cluster: ChaosCluster, directory: Path, wanted: int) -> list[Ki
 
 
 def failover(directory: Path, seed: int, size: int, wanted: int) -> bool:
-    """Kill the leader so often; True when nobody was answered wrongly and the median gap is within the target."""
+    """Kill the leader repeatedly. Return True if no answer was wrong and the median outage is within the target."""
     try:
         with ChaosCluster(size, directory, seed, faulty_disks=False) as cluster:
             kills = kill_leaders(cluster, directory, wanted)

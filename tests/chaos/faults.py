@@ -1,4 +1,4 @@
-"""The faults. Each is a generator: it does its harm, makes sure that it is felt, yields, and undoes it.
+"""The faults. Each is a generator that injects its fault, verifies the effect, yields, and then repairs it.
 
 A fault is counted under its name when it yields. A fault that had no effect raises AssertionError, so that a run never
 claims to have tested something that did not happen.
@@ -65,7 +65,7 @@ def plug(cluster: ChaosCluster) -> Iterator[None]:
 
 
 def power_cut(cluster: ChaosCluster) -> Iterator[None]:
-    """All lose their power at once: what was acknowledged must be on disks. These are slow, so that much is not yet."""
+    """Cut the power of all nodes at once. The disks are slowed down, so that many writes are still unsynced."""
     volumes = [node.volume for node in cluster.nodes if isinstance(node.volume, FaultyVolume)]
     seconds = cluster.random.choice((0.0, *SLOW_SECONDS))
     for volume in volumes:
@@ -111,7 +111,7 @@ def split(cluster: ChaosCluster) -> Iterator[None]:
 
 
 def one_way(cluster: ChaosCluster) -> Iterator[None]:
-    """A node hears and is not heard, or the other way round."""
+    """Drop a node's packets in one direction only."""
     node = cluster.target()
     cluster.losing(node, "one-way partition")
     out = cluster.random.random() < 0.5
@@ -142,7 +142,7 @@ def delay(cluster: ChaosCluster) -> Iterator[None]:
 
 
 def half_broken(rule: dict[str, Any], counted: str) -> Fault:
-    """The packets of one node are harmed; the others go on without it."""
+    """Degrade the network of one node. The others must make progress without it."""
 
     def harm(cluster: ChaosCluster) -> Iterator[None]:
         node = cluster.target()
@@ -240,7 +240,7 @@ def _is_linked(cluster: ChaosCluster, node: NodeProcess) -> bool:
 
 
 def off_by(node: NodeProcess, seconds: float) -> bool:
-    """Whether its wall clock is wrong by so much."""
+    """Return True if the node's wall clock has the given offset."""
     return abs(float(node.ask("wall")) - time.time() - seconds) < 60
 
 
@@ -275,7 +275,7 @@ def full(cluster: ChaosCluster) -> Iterator[None]:
 
 
 def fsync_error(cluster: ChaosCluster) -> Iterator[None]:
-    """The node stops for good, also when the disk is well again, until it is restarted."""
+    """Make fsync fail. The node must stay stopped until it is restarted, even after the disk has recovered."""
     node, volume = cluster.disk()
     cluster.losing(node, "fsync error")
     volume.command(error=True)

@@ -36,7 +36,7 @@ class Ledger:
                 raise Rejected("the ledger knows no such command", subject=NAME)
 
     def tick(self, tables: Tables, time: int) -> None:
-        """Nothing."""
+        """Do nothing, because the ledger does not depend on time."""
 
 
 def read_page(tables: ReadTables, after: str) -> list[tuple[str, int, int]]:

@@ -1,4 +1,4 @@
-"""A node's process as the run sees it: started, asked, killed, stopped, with a clock and a volume of its own."""
+"""Controls a node's process, which has its own clock and volume: start, query, pause and kill."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ class NodeProcess:
                 raise Silent(str(error)) from error
             answered, kind, *rest = json.loads(line)
             if answered != number:
-                continue  # the answer to a question that was given up
+                continue  # a late answer to an abandoned request
             if kind == "error":
                 raise Refused(*rest)
             return rest[0]
@@ -133,13 +133,13 @@ class NodeProcess:
         self.running = self.paused = False
 
     def strike(self) -> None:
-        """SIGKILL to the node alone, from any thread; whoever asks it next finds out, and must `kill` it."""
+        """Send SIGKILL to the node alone, from any thread. The next caller notices, and must call `kill`."""
         assert self._child is not None
         with suppress(ProcessLookupError):
             os.kill(self._child.process.pid, signal.SIGKILL)
 
     def pause(self) -> None:
-        """SIGSTOP; returns when the kernel says that it stands still."""
+        """Send SIGSTOP, and wait until the process has stopped."""
         self._signal(signal.SIGSTOP, psutil.STATUS_STOPPED, True)
         self.paused = True
 
@@ -160,12 +160,12 @@ class NodeProcess:
         temporary.replace(self._clock)
 
     def forget(self) -> None:
-        """It was removed: the next one is a new node."""
+        """Reset after the member's removal, so that the next start is that of a new node."""
         assert not self.running
         self._generation += 1
 
     def close(self) -> None:
-        """However it is now, it ends."""
+        """End the process, whatever its state."""
         if self.running:
             with suppress(AssertionError):
                 self.kill()

@@ -45,7 +45,7 @@ Death = Callable[[CrashingCluster, int, str, int], int | None]
 
 
 class Moment(NamedTuple):
-    """When the power goes."""
+    """The point at which the power is cut."""
 
     name: str
     work: Death | None = None
@@ -91,7 +91,7 @@ class Outcome:
         yield "power: cuts of " + ", ".join(f"{size} nodes: {count}" for size, count in sorted(self.subsets.items()))
 
     def shortcomings(self) -> list[str]:
-        """Why a run without problems still proves too little."""
+        """Report the gaps in coverage that make a run inconclusive even without problems."""
         found = [f"nothing was cut at: {each.name}" for each in MOMENTS if not self.moments[each.name]]
         found += [f"the disks have no {each}" for each in LOSSES if not self.lost[each]]
         return found
@@ -129,7 +129,7 @@ class Plant:
             self.volumes[number].lose_power(manner)
 
     def round(self, numbers: tuple[int, ...], moment: Moment, manner: str | int) -> list[str]:
-        """One round; what is wrong after it."""
+        """Run one round, and return the problems found after it."""
         cluster = self.cluster
         cluster.start_writing()
         for number in range(NODES):
@@ -159,7 +159,7 @@ class Plant:
 
 
 def rounds(random: Random) -> Iterator[tuple[tuple[int, ...], Moment, str | int]]:
-    """Every moment once, and every set of nodes at least once, in each eight rounds."""
+    """Plan the rounds. Every eight of them cover each moment once, and each set of nodes at least once."""
     more = len(MOMENTS) - len(SUBSETS)
     while True:
         sets, moments = (
@@ -199,7 +199,7 @@ def run(directory: Path, seed: int, seconds: float, tell: Callable[[str], None] 
 
 
 def lying(directory: Path, seed: int) -> list[str]:
-    """What the checks find when all disks lie from some moment on and then lose their power: they must find a loss."""
+    """Make all disks ignore syncs, cut the power, and return the findings, which must include a loss."""
     with Plant(directory, seed) as plant:
         cluster = plant.cluster
         cluster.start_writing()

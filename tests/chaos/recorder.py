@@ -1,4 +1,4 @@
-"""A history on disk: one JSON line per event, written at once, so that a killed process leaves all that it has told.
+"""A history on disk. Each event is written at once as a line of JSON, so that it survives a kill of the process.
 
     {"t": seconds, "e": "call", "id": "mx1.2:17", "session": ..., "op": "set", ...arguments}
     {"t": seconds, "e": "ok" | "never" | "unknown", "id": "mx1.2:17", "result": ...}
@@ -29,13 +29,13 @@ class Recorder:
         os.write(self._file, json.dumps({"t": time.monotonic(), "e": kind, **fields}).encode() + b"\n")
 
     def call(self, session: str, op: str, **arguments: Any) -> str:
-        """An operation is about to begin; its id, for the answer."""
+        """Record the start of an operation, and return the id under which to record its answer."""
         name = f"{self.prefix}:{next(self._number)}"
         self.event("call", id=name, session=session, op=op, **arguments)
         return name
 
 
 def load(path: Path) -> list[dict[str, Any]]:
-    """The events of one file. What a kill has cut short in the middle of its last line never happened."""
+    """Read the events of one file, ignoring a last line that a kill has truncated."""
     *lines, _torn = path.read_bytes().split(b"\n")
     return [json.loads(line) for line in lines]

@@ -1,4 +1,4 @@
-"""The choice of histories, and their text."""
+"""Generation and parsing of membership histories."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The choice of stories, their text, and the shrinking of one that fails."""
+"""Generation, parsing and shrinking of operator stories, and the checks that judge them."""
 
 from __future__ import annotations
 

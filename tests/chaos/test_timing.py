@@ -1,4 +1,4 @@
-"""The timing matrix on real hosts: what it takes for wrong, and what proves nothing."""
+"""The checker of the timing matrix detects wrong verdicts, and ignores inconclusive ones."""
 
 from __future__ import annotations
 

@@ -62,7 +62,7 @@ class Pair(NamedTuple):
 
 
 class Judgement(NamedTuple):
-    """Of some pairs."""
+    """The result of checking some pairs."""
 
     wrong: list[str]
     in_time: int
@@ -70,7 +70,7 @@ class Judgement(NamedTuple):
 
 
 def judge(pairs: Iterable[Pair], rules: Rules) -> Judgement:
-    """What was told wrongly. Cluster time may be `slew` fast or slow."""
+    """Find the wrong verdicts. Cluster time may run fast or slow by `slew`."""
     wrong: list[str] = []
     in_time = 0
     for pair in pairs:
@@ -104,14 +104,14 @@ class Hands:
         self._running.close()
 
     def give(self, node: NodeProcess, act: Callable[[], Any]) -> Future[Any]:
-        """Have it done by the node's thread."""
+        """Run `act` on the node's thread."""
         if node.number not in self._threads:
             self._threads[node.number] = self._running.enter_context(ThreadPoolExecutor(1, f"hand of {node.name}"))
         return self._threads[node.number].submit(act)
 
 
 def ask(node: NodeProcess, asked: list[dict[str, Any]]) -> list[Answer]:
-    """Have them checked at this node, again and again until the cluster has decided each."""
+    """Check these mails at a node, retrying until the cluster has decided each."""
     began = time.monotonic()
     found: dict[int, Answer] = {}
     while len(found) < len(asked):
@@ -135,7 +135,7 @@ def steady(cluster: ChaosCluster, leader: NodeProcess, hands: Hands) -> Iterator
 
 
 def start(node: NodeProcess) -> None:
-    """It was killed."""
+    """Restart a node that was killed."""
     node.launch()
     node.open()
 
@@ -184,7 +184,7 @@ UNDISTURBED = ("steady", "leader's clock a day ahead", "leader's clock a day beh
 
 
 def play(cluster: ChaosCluster, hands: Hands, happening: str, moment: str, number: int) -> list[Pair]:
-    """One round, of all pairs."""
+    """Run one round with all pairs of nodes."""
     pairs = list(product(cluster.nodes, repeat=2))
 
     def mail(place: int, when: str) -> dict[str, Any]:
@@ -227,7 +227,7 @@ def play(cluster: ChaosCluster, hands: Hands, happening: str, moment: str, numbe
         at(began + RULES.delay - MARGIN_SECONDS)
         early = all_of("early", 1)
         if early_first:
-            wait(early.values())  # nobody else asks a node while it is looked for who leads
+            wait(early.values())  # no other thread queries a node during the leader lookup
             happens()
         at(ended + RULES.delay + MARGIN_SECONDS)
         late = all_of("late", 1)
@@ -239,7 +239,7 @@ def play(cluster: ChaosCluster, hands: Hands, happening: str, moment: str, numbe
 
 
 def matrix(directory: Path, seed: int, size: int) -> bool:
-    """All of it; True when no verdict was wrong and enough was answered in time to say so."""
+    """Run the whole matrix. Return True if no verdict was wrong, and enough came in time to be conclusive."""
     problems: list[str] = []
     rounds = verdicts = 0
     try:

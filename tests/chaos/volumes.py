@@ -34,7 +34,7 @@ class Volume:
         return 0
 
     def close(self) -> None:
-        """Whatever uses it must have ended."""
+        """Release the volume. All processes that use it must have ended."""
 
 
 class FaultyVolume(Volume):
@@ -54,7 +54,7 @@ class FaultyVolume(Volume):
         eventually(lambda: self._child.alive() and root.is_mount(), MOUNT_SECONDS, f"{root} is mounted")
 
     def command(self, **faults: Any) -> dict[str, int]:
-        """Set the faults; the counts so far."""
+        """Set the faults, and return the counts so far."""
         self._child.tell(json.dumps(faults))
         counts: dict[str, int] = json.loads(self._child.line(ANSWER_SECONDS))
         return counts
@@ -66,7 +66,7 @@ class FaultyVolume(Volume):
                 ballast.write(bytes(65536))
 
     def empty(self) -> None:
-        """Give it back."""
+        """Free the space that `fill` has taken."""
         (self._backing / BALLAST).unlink(missing_ok=True)
 
     def lose_power(self, power: str | int = "loss") -> int:
@@ -78,7 +78,7 @@ class FaultyVolume(Volume):
         self._child.kill()
         if self.small:
             self.empty()
-            shutil.copytree(self._backing, self._backing.with_suffix(".kept"))  # for whoever looks into a failure
+            shutil.copytree(self._backing, self._backing.with_suffix(".kept"))  # for debugging a failure
             umount(self._backing)
 
 
@@ -97,7 +97,7 @@ class LoopVolume(Volume):
 
     @contextmanager
     def frozen(self) -> Iterator[None]:
-        """Every write waits meanwhile."""
+        """Block all writes during the `with` block."""
         assert self.path.is_mount(), "only this volume may be frozen, never the file system around it"
         try:
             subprocess.run(["fsfreeze", "--freeze", str(self.path)], check=True, timeout=MOUNT_SECONDS)
@@ -116,5 +116,5 @@ def mount(*arguments: str) -> None:
 
 
 def umount(path: Path) -> None:
-    """Lazily: a process that is just ending may still hold it."""
+    """Unmount lazily, because an exiting process may still use the volume."""
     subprocess.run(["umount", "--lazy", str(path)], capture_output=True, timeout=MOUNT_SECONDS)

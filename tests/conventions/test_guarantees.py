@@ -44,7 +44,7 @@ def names_in(source: str) -> set[str]:
 
 
 def made_up(command: str) -> Iterator[str]:
-    """What of a command does not exist."""
+    """Yield the parts of a command that do not exist."""
     script = (checkout.ROOT / "run").read_text()
     if command.startswith("tests/"):
         path, _, name = command.partition("::")

@@ -1,4 +1,4 @@
-"""Each piece of Postfix's configuration that a page shows has a test in which the real Postfix judges it."""
+"""Each Postfix configuration snippet in the manual is tested against a real Postfix."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pages of the manual that a release names are still there, if only to lead on to their new place."""
+"""The manual's pages that past releases refer to still exist, at least as redirects."""
 
 from __future__ import annotations
 

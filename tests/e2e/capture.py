@@ -82,7 +82,7 @@ class Capture:
 
 
 def _inside(namespace: str) -> socket.socket:
-    """A raw socket of that namespace: where a socket is made is where it stays, whatever its process does."""
+    """Open a raw socket in that namespace. A socket stays in the namespace in which it was created."""
     made: list[socket.socket] = []
     troubles: list[OSError] = []
 

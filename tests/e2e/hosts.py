@@ -140,7 +140,7 @@ class Hosts:
         return self._connect(origin or number, at or self.address(number), port) == 0
 
     def cut(self, number: int) -> None:
-        """Drop every packet between this host and the others, both ways; loopback stays. Nobody is told, as in life."""
+        """Silently drop every packet between this host and the others, in both directions. Loopback still works."""
         done = self.run(number, "nft", CUT)
         assert done.returncode == 0, done.stderr
 

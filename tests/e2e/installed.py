@@ -1,4 +1,4 @@
-"""Checks of an installed program, whichever way it has come."""
+"""Checks of an installed program that apply to every installation method."""
 
 from __future__ import annotations
 

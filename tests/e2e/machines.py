@@ -141,7 +141,7 @@ class Machine:
         return self.run("systemctl", "is-active", "basic.target").stdout.strip() == "active"
 
     def pull(self) -> None:
-        """The plug: everything on it ends at once. May be called twice."""
+        """End all of the machine's processes at once. This may be called twice."""
         if self._plug is not None:
             self._plug.kill()
             self._plug = None
@@ -182,15 +182,15 @@ class Machine:
         return child
 
     def write(self, path: str, text: str, mode: str = "644") -> None:
-        """A file of the machine, folders included."""
+        """Write a file on the machine, creating its folders."""
         self.said("install", "-D", "-m", mode, "/dev/stdin", path, stdin=text)
 
     def copy(self, file: Path, path: str) -> None:
-        """A file of this host, to `path` on the machine."""
+        """Copy a local file to `path` on the machine."""
         with file.open("rb") as content:
             subprocess.run(self.command(["sh", "-c", 'cat >"$0"', path]), stdin=content, check=True)
 
     def names(self, known: Mapping[str, str]) -> None:
-        """/etc/hosts: address by name, beside localhost."""
+        """Write /etc/hosts with localhost and these addresses by name."""
         lines = [f"{address} {name}" for name, address in known.items()]
         self.write("/etc/hosts", "\n".join(["127.0.0.1 localhost", *lines, ""]))

@@ -43,7 +43,7 @@ class Process:
             self.do("equip", self.postfix.port, self.release)
 
     def ask(self, *call: Any) -> Any:
-        """The answer; the call is repeated while the cluster does not decide in time."""
+        """Return the answer to a call, which is repeated while the cluster does not decide in time."""
 
         def decided() -> Any:
             self.children[-1].tell(json.dumps(call))
@@ -81,7 +81,7 @@ class Process:
         self.do("open")
 
     def snapshot_senders(self) -> set[Path]:
-        """The versions as which it has sent a snapshot."""
+        """Return the versions that this member was running when it sent a snapshot."""
         return {version for child, version in self.versions.items() if "rows as of entry" in child.log.read_text()}
 
 

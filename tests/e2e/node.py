@@ -61,7 +61,7 @@ class RaftNode:
         return done.stdout
 
     def asked(self, *arguments: str) -> Any:
-        """The result of a command that succeeds, as JSON has it."""
+        """Run a command with `--json`, assert that it succeeds, and return the parsed output."""
         return json.loads(self.said(*arguments, "--json"))
 
     def init(self) -> None:
@@ -126,7 +126,7 @@ class RaftNode:
         self._child = None
 
     def forget(self) -> None:
-        """Its process has ended by itself."""
+        """Drop the reference to a process that has ended by itself."""
         assert self._child is not None
         assert self._child.process.poll() is not None
         self._child.stop()

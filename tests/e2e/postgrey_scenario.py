@@ -22,7 +22,7 @@ BOTH_AT: Final = ("--delay=180", "--retry-window=48h", "--max-age=36")
 
 
 class Step(NamedTuple):
-    """So many seconds later a request comes; what the two say: pass, defer, or header (it passes, with X-Greylist)."""
+    """A request after `seconds`, and each server's expected answer: pass, defer, or header (pass with X-Greylist)."""
 
     seconds: float
     postgrey: str
@@ -31,17 +31,17 @@ class Step(NamedTuple):
 
 
 class Row(NamedTuple):
-    """One option of 02's table."""
+    """The scenario for one feature: its requests, and the settings of both servers."""
 
     steps: list[Step]
     flags: tuple[str, ...] = ()
-    """Of postgrey."""
+    """postgrey's command-line options."""
     settings: Mapping[str, Any] = MappingProxyType({})
     lists: tuple[tuple[str, str, str], ...] = ()
     files: Mapping[str, str] = MappingProxyType({})
     """postgrey's lists, by option."""
     why: str = ""
-    """Where the two differ."""
+    """The reason why the answers differ, if they do."""
 
 
 @contextmanager
@@ -75,6 +75,6 @@ def postgrey(row: Row, log: Path | None = None) -> Iterator[PolicyClient]:
             yield client
     finally:
         if child is not None:
-            child.kill()  # one in ten does not hear a SIGTERM
+            child.kill()  # postgrey misses about one SIGTERM in ten.
         shutil.rmtree(directory)
         directory.with_suffix(".log").unlink(missing_ok=True)

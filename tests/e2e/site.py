@@ -53,11 +53,11 @@ class SshSite:
         return list(self.keys)
 
     def status(self) -> Any:
-        """What the first node says."""
+        """Return the status of the first node."""
         return json.loads(self.machines[0].said(f"{PREFIX}/bin/raftcluster", "status", "--json"))
 
     def leader(self) -> str:
-        """Its name."""
+        """Wait for a leader, and return its name."""
 
         def said() -> str:
             status = self.status()
@@ -69,18 +69,18 @@ class SshSite:
         return [COMMAND, verb, "--known-hosts", f"{KEYS}/known_hosts", *arguments]
 
     def command(self, verb: str, *arguments: str, given: str = "") -> tuple[int, dict[str, Any], str]:
-        """(exit code, JSON, standard error) at the administrator's."""
+        """Run a command on the administrator's host, and return its exit code, JSON and standard error."""
         return self.at(self.admin, verb, *arguments, given=given)
 
     def at(self, machine: Machine, verb: str, *arguments: str, given: str = "") -> tuple[int, dict[str, Any], str]:
-        """The same elsewhere."""
+        """Like `command`, but on the given machine."""
         done = machine.run(*self.words(verb, *arguments, "--json"), stdin=given, timeout=SECONDS)
         assert "Traceback" not in done.stderr, done.stderr
         assert done.stdout, done.stderr
         return done.returncode, json.loads(done.stdout), done.stderr
 
     def until(self, line: str, verb: str, *arguments: str, given: str) -> bool:
-        """The same, ended by SIGKILL as soon as it prints a line with these words; False when it ended before."""
+        """Run a command, and kill it once it prints a line with these words. Return False if it ended before that."""
         script = 'echo $$ >/run/pid; exec "$@"'
         words = self.admin.command(["sh", "-c", script, "sh", *self.words(verb, *arguments)])
         with (self.folder / "killed.log").open("ab") as log:
@@ -109,7 +109,7 @@ def traces(machine: Machine) -> str:
 
 
 def changed(artefact: Path, to: Path, file: str, old: str, new: str) -> Path:
-    """Another release: one file of ours differs."""
+    """Build another release, in which one of raftcluster's files differs."""
     shutil.copytree(artefact, to)
     (wheel,) = (to / "wheels").glob("raftcluster-*.whl")
     before = zipfile.ZipFile(wheel)

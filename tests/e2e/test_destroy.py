@@ -42,7 +42,7 @@ def prepared(hosts: Hosts, tmp_path: Path) -> Iterator[dict[int, RaftNode]]:
 
 
 def ruleset(hosts: Hosts, number: int) -> list[Any]:
-    """With counters zeroed."""
+    """Return the host's nftables rules, with the counters zeroed."""
     listed = hosts.run(number, "nft", "-j", "list", "ruleset")
     return lasting_rules(json.loads(listed.stdout)["nftables"])
 
@@ -56,7 +56,7 @@ def told(node: RaftNode) -> list[dict[str, Any]]:
 
 
 def test_destroy_succeeds_and_leaves_an_archive_of_another_user_untouched(hosts: Hosts, tmp_path: Path) -> None:
-    """The node ran as somebody else before: what it kept then is not its own any more."""
+    """The node previously ran as another user, who still owns the archive from that time."""
     node = RaftNode(hosts, 1, tmp_path)
     theirs = tmp_path / "mx1-destroyed"
     theirs.mkdir(mode=0o700)

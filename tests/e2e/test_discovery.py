@@ -118,7 +118,7 @@ def test_discovery_reports_running_stopped_and_removed_pacemaker_members(machine
         machine.said("install", "-d", "-o", "hacluster", "-g", "haclient", "/run/crm")
     first = machines[1]
 
-    # Before anything runs, the file has to do; it knows nobody's state.
+    # Before anything runs, only the file is available, which has no member states.
     found = discovered(first, "--provider", "pacemaker", "--no-reach")
     assert states(found) == dict.fromkeys(("mx1", "mx2", "mx3"), "listed")
     assert "/etc/corosync/corosync.conf, node 1" in found["candidates"][0]["provenance"][0]

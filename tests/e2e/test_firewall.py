@@ -89,7 +89,7 @@ def test_firewall_admits_only_members_and_preserves_other_rules(four: Hosts, tmp
     eventually(lambda: dropped(first) > 0)
     assert first.command("invite", "mx2.nowhere.test").returncode == 4, "a name that leads nowhere needs --address"
 
-    # Who is invited passes from then on; the stranger still does not.
+    # An invited host is admitted from then on; an uninvited one still is not.
     second.join(first)
     second.serve()
     settle([first.directory, second.directory])
@@ -102,7 +102,7 @@ def test_firewall_admits_only_members_and_preserves_other_rules(four: Hosts, tmp
     first.said("tokens", "revoke", token.split(".")[1])
     eventually(lambda: not connects(four, NEWCOMER, 1) and not connects(four, NEWCOMER, 2), what="and no more")
 
-    # Whoever flushes the rule set does not open the port for long; foreign tables are not ours to bring back.
+    # After a flush of the rule set, the node soon restores its own table, but no others.
     assert four.run(2, "nft", "flush", "ruleset").returncode == 0
     eventually(lambda: not connects(four, UNINVITED, 2))
     eventually(lambda: connects(four, 1, 2))
@@ -256,7 +256,7 @@ def test_a_member_at_a_new_address_is_admitted_once_one_member_knows_it(four: Ho
 
 
 def alarms(node: RaftNode) -> dict[str, str]:
-    """Empty also while it does not answer."""
+    """Return the node's alarms, which are empty while it does not answer."""
     try:
         return dict(node.status()["alarms"])
     except Unavailable:

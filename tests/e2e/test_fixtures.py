@@ -41,7 +41,7 @@ def test_partition_isolates_a_host_until_it_is_healed(hosts: Hosts) -> None:
     assert not hosts.reaches(1, 2)
     assert not hosts.reaches(3, 1)
     assert hosts.reaches(2, 3), "the others are not cut"
-    hosts.cut(1)  # twice is as good as once
+    hosts.cut(1)  # This is idempotent.
     hosts.heal(1)
     assert hosts.reaches(1, 2)
     assert hosts.reaches(3, 1)

@@ -1,4 +1,4 @@
-"""Three mail hosts, one greylist: what a sending server is told by real Postfixes, whichever of them it tries."""
+"""Three hosts with a real Postfix share one greylist, so a sender gets consistent replies from all of them."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def three_hosts(system_log: SystemLog, tmp_path_factory: pytest.TempPathFactory)
 
 @pytest.fixture
 def mail(three_hosts: Mail) -> Mail:
-    """The same hosts for every test, mended; each test has a triplet of its own."""
+    """The shared hosts, with all faults undone. Each test uses a triplet of its own."""
     three_hosts.mend()
     return three_hosts
 

@@ -1,4 +1,7 @@
-"""The lines of the network do what they are set to. A busy machine adds time, so there are only lower bounds."""
+"""The emulated links have the configured latency, bandwidth and loss.
+
+A busy machine adds time, so only lower bounds are asserted.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A host of release 0.2 meets a cluster without mail. The release is installed from the history of the checkout."""
+"""A host of release 0.2 tries to join a cluster without mail. The release is installed from the git history."""
 
 from __future__ import annotations
 

@@ -121,7 +121,7 @@ with smtplib.SMTP(sys.argv[1], int(sys.argv[2]), "client.example.net", timeout=6
 def test_postfix_retry_recovers_from_a_closed_policy_connection(
     hosts: Hosts, system_log: SystemLog, tmp_path: Path, option: str, codes: str
 ) -> None:
-    """So the printed restriction keeps it, although it doubles the wait for a server that hangs."""
+    """This is why the printed restriction allows a retry, although that doubles the wait for a server that hangs."""
     restriction = postfix_line(UNANSWERED, 2.0, "pass").replace("timeout=", f"{option}timeout=")
     postfix = Postfix(hosts, 1, system_log, restriction)
     with ExitStack() as stack:

@@ -1,4 +1,4 @@
-"""The same stories told to the real postgrey and to ours, over Postfix's policy protocol, side by side.
+"""Sends the same requests to a real postgrey and to raftcluster over Postfix's policy protocol.
 
 postgrey takes the time from a test attribute of the request, and our server takes it from the cluster time of a host
 within the test's process, so stories of weeks take no time. `pytest -s` prints both answers. Where they differ, the row
@@ -33,7 +33,7 @@ def step(seconds: float, both: str, ours: str = "", **mail: str) -> Step:
 
 
 def earned(passes: int, apart: float = HOUR) -> list[Step]:
-    """So many senders of the client wait and pass."""
+    """Return the steps by which `passes` senders of one client are deferred and then pass."""
     steps: list[Step] = []
     for number in range(passes):
         sender = f"earner{number}x@example.net"
@@ -161,7 +161,7 @@ def ours(host: LocalHost, row: Row) -> Iterator[PolicyClient]:
 
 
 def said(action: str) -> str:
-    """pass, defer or header."""
+    """Classify a policy action as "pass", "defer" or "header"."""
     if action.startswith("PREPEND X-Greylist: delayed "):
         return "header"
     return {"DUNNO": "pass", "DEFER_IF_PERMIT": "defer"}[re.split(" ", action, maxsplit=1)[0]]

@@ -60,7 +60,7 @@ def logs(directory: Path, form: str) -> str:
 
 
 def decisions(log: str) -> list[str]:
-    """Without their seconds."""
+    """Extract the decisions from a log, without their durations."""
     return [re.sub(r"(delay=|retry \()\d+", r"\1N", line) for line in re.findall("action=.*", log)]
 
 

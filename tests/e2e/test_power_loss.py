@@ -1,4 +1,4 @@
-"""Real nodes on disks that lose what was not synced: nothing acknowledged goes with the power."""
+"""Real nodes lose no acknowledged write when a power cut discards unsynced data."""
 
 from __future__ import annotations
 

@@ -123,7 +123,7 @@ def test_preflight_detects_host_problems_and_its_suggested_commands_fix_them(sit
     assert {each: found[each]["said"] for each in found if told[each] not in found[each]["said"]} == {}
     assert found["mx4.test", "this account works"]["remedy"].startswith(f"ssh-copy-id -i {KEYS}/id.pub root@mx4.test")
 
-    # The printed commands mend it; an account that is not root is told so, and what else is left.
+    # The printed commands fix the problems. An account without root is reported, with the remaining problems.
     mend = found["mx2.test", "firewall"]["remedy"]
     assert found["mx3.test", "it reaches others' ports"]["remedy"] == f"at mx2.test: {mend}"
     assert mend == "nft insert rule inet filter input tcp dport 9777 accept"
@@ -214,7 +214,7 @@ def test_explicit_and_discovered_hosts_are_merged(site: PreflightMachines) -> No
     assert (code, listed["error"]["code"]) == (16, "mixed-realms")
     assert "mx3.test: EXAMPLE.ORG; mx2.test: standalone" in said
 
-    # Who belongs to another cluster is told so; this host is left out. Each of that is a row of the checks, too.
+    # A member of another cluster is reported, and this host is skipped. The checks have rows for both.
     two.said(COMMAND, "init", "--name", "lab", "--node", "mx2.test", "--no-firewall", "--lab")
     one.write(f"{KEYS}/known_hosts", ssh.known({name: site.keys[name] for name in ("mx2.test", "mx3.test")}))
     code, report, said = site.command("preflight", "mx2.test", "mx3.test", "mx4.test", "nowhere.test")

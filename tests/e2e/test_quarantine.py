@@ -92,7 +92,7 @@ class Mail:
         settle(node.directory for node in self.nodes.values())
 
     def send(self, number: int, subject: str, *recipients: str) -> None:
-        """A message whose header names others than its envelope."""
+        """Send a message whose header has other recipients than its envelope."""
         header = "".join(f"{name}: {value}\r\n" for name, value in {**SPOOFED, "Subject": subject}.items())
         message = f"{header}\r\n.a line with a dot\r\n..two\r\nlast\r\n"
         address = self.hosts.address(number)
@@ -146,7 +146,7 @@ def mail(system_log: SystemLog, tmp_path_factory: pytest.TempPathFactory) -> Ite
 
 
 def told_to(message: str) -> list[str]:
-    """Whom Postfix delivered it to."""
+    """Return the recipients to which Postfix has delivered the message."""
     return re.findall(r"^Delivered-To: (.*)$", message, re.MULTILINE)
 
 

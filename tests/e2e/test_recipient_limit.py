@@ -56,7 +56,7 @@ class Mx:
         self._stack.callback(self.main.kill)
 
     def workers(self) -> list[psutil.Process]:
-        """Both, once they are ready."""
+        """Return both workers, once they are ready."""
 
         def ready() -> list[psutil.Process]:
             assert self.main.alive()

@@ -41,7 +41,7 @@ echo a-tombstone >$3/destroyed/1.tombstone
 
 
 def installed(machine: Machine) -> None:
-    """As after a push, and a node that has ended with its cluster."""
+    """Put the machine in the state after a push and the destruction of its cluster."""
     files, here = PLACE.files(), [PLACE.prefix, PLACE.directory, ID]
     machine.said("sh", "-c", scripts.HEAD + "lock\n" + RELEASE, "sh", *here)
     words = [PLACE.digest, files["unit"], files["supervise"], files["uninstall"], ""]
@@ -52,7 +52,7 @@ def installed(machine: Machine) -> None:
 
 
 def resumed(machine: Machine, systemd: bool) -> None:
-    """What goes on by itself, as at the next start of the host; then what an administrator does."""
+    """Resume the removal: first as the host's next boot would, then as an administrator would."""
     if systemd:
         machine.run("systemctl", "daemon-reload")
         machine.run("systemctl", "start", "raftcluster")

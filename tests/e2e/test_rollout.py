@@ -328,7 +328,7 @@ def test_three_nodes_are_upgraded_while_mail_comes_in(tmp_path: Path, artefact: 
 
 
 def as_before(machine: Machine, before: str) -> bool:
-    """But for the archive."""
+    """Check whether the original state is restored, except for the archive."""
     return [line for line in traces(machine).splitlines() if "/var/lib/raftcluster" not in line] == before.splitlines()
 
 

@@ -1,4 +1,4 @@
-"""From bare hosts with sshd to a cluster by one command; nothing secret is to be found anywhere."""
+"""One command turns fresh hosts with sshd into a cluster, and leaks no secret."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_setup_creates_a_cluster_on_fresh_hosts(tmp_path: Path, artefact: Path, 
 
         assert site.machines[2].said("systemctl", "show", "-P", "Type", "raftcluster") == "notify\n"
 
-        # Each answers: a stranger waits. What a real Postfix defers passes at the one of another host.
+        # Each host defers a new sender. A mail that one Postfix has deferred passes at another host.
         for machine in site.machines:
             assert machine.said("bash", "-c", ASK, timeout=60).startswith("action=DEFER"), machine.name
         deferred_and_passed(site, system_log)
@@ -118,7 +118,7 @@ def deferred_and_passed(site: SshSite, log: SystemLog) -> None:
 
 
 def as_before(site: SshSite, number: int, before: str) -> bool:
-    """But for the tombstone and the event record."""
+    """Check whether the original state is restored, except for the tombstone and the event record."""
     lines = traces(site.machines[number]).splitlines()
     kept = [line for line in lines if line.startswith("/var/lib/raftcluster")]
     names = [line.split()[0].rpartition(".")[2].rpartition("/")[2] for line in kept]

@@ -1,4 +1,4 @@
-"""A member behind a thin line."""
+"""A member behind a link with little bandwidth."""
 
 from __future__ import annotations
 

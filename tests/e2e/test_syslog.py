@@ -36,7 +36,7 @@ class Mail:
         self._number = count(1)
 
     def arrive(self, mails: int) -> None:
-        """So many recipients are asked about, and logged."""
+        """Check the given number of recipients, so that they are logged."""
         for _ in range(mails // CONNECTIONS):
             for each in self._clients:
                 number = next(self._number)

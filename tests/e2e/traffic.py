@@ -104,7 +104,7 @@ class Asker(threading.Thread):
             stranger.known = stranger.known or now
 
     def _answer(self, stranger: Stranger) -> str:
-        """Of whichever node answers; each time another one is asked first."""
+        """Return the answer of any node that responds, starting with another node each time."""
         if self._random.random() < 0.2:
             self._leave()
         while True:
@@ -129,7 +129,7 @@ class Asker(threading.Thread):
 
 
 def main() -> None:
-    """It asks until standard input says so, or ends; then one line of JSON."""
+    """Send checks until standard input stops them or is closed, and then print one line of JSON."""
     servers, delay, per_second, seed = json.loads(sys.argv[1])
     askers = [Asker(f"a{n}", servers, delay, per_second / ASKERS, seed + n) for n in range(ASKERS)]
     run_until_input(askers)

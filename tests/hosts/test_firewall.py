@@ -553,7 +553,7 @@ def test_table_name_is_derived_from_the_node_id() -> None:
 
 
 def test_a_single_flag_may_be_a_string(fixture: ReconcilerFixture) -> None:
-    """So nft 1.1.4 writes it."""
+    """This is the format of nft 1.1.4."""
     fixture.wanted = WantedRules({}, invited={"192.0.2.9": 60})
     fixture.reconciler.step()
     for each in fixture.kernel.objects:

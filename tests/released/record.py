@@ -1,4 +1,4 @@
-"""Have the newest release record what the tests hold later versions to: `python -m tests.released.record`.
+"""Records the newest release's behavior for the compatibility tests: `python -m tests.released.record`.
 
 The release is installed from the history, and runs the recorders of this checkout. Only what it has changed is kept;
 for the rest, the files of earlier releases serve. Files that exist are not made again.

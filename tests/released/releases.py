@@ -94,5 +94,5 @@ def install(release: str, folder: Path) -> Path:
 
 
 def environment(installed: Path) -> dict[str, str]:
-    """That of a program which runs under the version in this folder, and looks up no names."""
+    """Return the environment for a program that runs under the version in this folder, without DNS lookups."""
     return {**os.environ, "PYTHONPATH": str(installed), "RAFTCLUSTER_NAMESERVERS": "none"}

@@ -247,7 +247,7 @@ def _bare(label: str) -> str:
 
 
 def new_branches(before: Branches, present: Branches) -> Iterator[str]:
-    """Each function that has got one, with the remedy."""
+    """Report each function that has gained a branch, with the remedy."""
     for function, branches in present.items():
         known = before.get(function, [])
         if len(branches) > len(known):

@@ -141,7 +141,7 @@ def read(node: Node) -> dict[str, Any]:
 
 
 def rows(things: Iterable[Any], fields: str) -> list[list[Any]]:
-    """These fields of each: later versions may have more."""
+    """Select these fields of each item, because later versions may add more."""
     return [[each[f] if isinstance(each, dict) else getattr(each, f) for f in fields.split()] for each in things]
 
 
@@ -216,7 +216,7 @@ def _use_features(node: Node, folder: Path) -> None:
 
 
 def _second_member(node: Node, folder: Path, address: tuple[str, int]) -> None:
-    """One that joins, becomes an observer and is removed; and an invitation that is open."""
+    """Let a member join, become an observer and be removed, and leave an invitation open."""
     path, here = folder / "second", ("127.0.0.1", free_ports(1)[0])
     token = str(node.members.invite("new", reason="a second host", author="anna"))
     how: dict[str, Any] = {"product": PRODUCT, "machines": [Counter(), Migration(new=Tally())]}

@@ -312,7 +312,7 @@ def _classes(modules: int) -> dict[str, type]:
 
 
 def _contexts(command: click.Command, path: str) -> Iterator[tuple[click.Context, str]]:
-    """Of `command` and of all below it, each with its full name."""
+    """Generate the contexts of `command` and of all its subcommands, each with its full name."""
     context = click.Context(command)
     yield context, path
     if isinstance(command, click.Group):

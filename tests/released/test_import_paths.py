@@ -73,7 +73,7 @@ for name in released:
 
 
 def run(program: str) -> None:
-    """In a process of its own, where nothing is imported yet."""
+    """Run the code in a new process, in which nothing is imported yet."""
     done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stderr
 

@@ -158,7 +158,7 @@ def test_new_code_branch_is_reported_unless_guarded_by_a_declared_feature(source
 
 
 def last_result(*proposed: tuple[str, Any]) -> Any:
-    """Of these commands in one entry, in a new cluster of one member."""
+    """Apply these commands as one entry in a new single-member cluster, and return the last result."""
     numbered = enumerate([("cluster", GENESIS), *proposed])
     packed = [pack([machine, n.to_bytes(16), FIRST_INDEX, [command]]) for n, (machine, command) in numbered]
     entry = operations.REGULAR + operations.encode_entry(1_000, packed)

@@ -53,7 +53,7 @@ def stored(release: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Pat
 
 @pytest.fixture
 def machines(stored: Path) -> list[Counter]:
-    """Those of the product that has stored it."""
+    """The state machines of the product that wrote the archive."""
     has_tally = Tally.name in json.loads((stored / "expected.json").read_text())["state"]
     return [Counter(), Tally()] if has_tally else [Counter()]
 
@@ -80,7 +80,7 @@ def missing(expected: dict[str, Any], found: dict[str, Any]) -> dict[str, Any]:
 
 
 def check_decisions(node: Node, expected: dict[str, Any]) -> None:
-    """What is stored is in force."""
+    """Assert that the stored data still governs the node's decisions."""
     verdicts = {name: node.greylist.check(**mail, deadline=SECONDS) for name, mail in MAIL.items()}
     assert {name: (each.action, each.reason) for name, each in verdicts.items()} == {
         "passed": ("pass", "known"),

@@ -26,7 +26,7 @@ def pause(seconds: float) -> None:
 
 
 def looks(seconds: float, interval: float = LOOK_SECONDS) -> Iterator[None]:
-    """Yield at once, and then now and then until the time is over."""
+    """Yield at once, and then after each `interval` until `seconds` have passed."""
     end = time.monotonic() + seconds
     while time.monotonic() < end:
         yield

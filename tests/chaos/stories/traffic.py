@@ -1,4 +1,4 @@
-"""The changes, checks and held mail of a story, and the account of the hosts on which each must still lie."""
+"""Sends a story's changes, checks and held mail, and tracks which hosts must still store each of them."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ class Answer(socketserver.StreamRequestHandler):
 
 
 class Server(socketserver.ThreadingTCPServer):
-    """PORT ACTION"""
+    """The policy server, whose command line is `PORT ACTION`."""
 
     allow_reuse_address = True
     daemon_threads = True

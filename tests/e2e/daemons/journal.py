@@ -75,7 +75,7 @@ class Journal:
         self._child.kill()
 
     def sync(self) -> None:
-        """Have it write what it was sent."""
+        """Flush the received entries to the journal's files."""
         done = self.run("journalctl", "--sync")
         assert done.returncode == 0, done.stderr
 

@@ -115,11 +115,11 @@ class SystemLog:
             self._lines.append(line.decode(errors="replace"))
 
     def mark(self) -> int:
-        """Where it stands now, for `since`."""
+        """Return the current position in the log, for `since`."""
         return len(self._lines)
 
     def since(self, mark: int) -> str:
-        """What was said after `mark`."""
+        """Return what was logged after `mark`."""
         return "\n".join(self._lines[mark:]) if self._socket else "(see the machine's own log)"
 
     def close(self) -> None:
@@ -157,7 +157,7 @@ class Postfix:
     def __init__(
         self, hosts: Hosts, number: int, log: SystemLog, policy: str, *, main: str = "", master: str = ""
     ) -> None:
-        """`main` and `master` are lines more for these files."""
+        """`main` and `master` are additional lines for main.cf and master.cf."""
         self._hosts = hosts
         self._number = number
         self._log = log
@@ -182,12 +182,12 @@ class Postfix:
         )
 
     def start(self) -> None:
-        """Returns when it greets; AssertionError with what it complained about otherwise."""
+        """Start Postfix and wait for its greeting. Raise AssertionError with its error messages if that fails."""
         self.launch()
         self.wait()
 
     def launch(self) -> None:
-        """Start it; `wait` is yours."""
+        """Start Postfix without waiting. The caller must call `wait`."""
         self._mark = self._log.mark()
         self._configure()
         isolated = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"]
@@ -200,7 +200,7 @@ class Postfix:
         return self._home / "etc"
 
     def inside(self) -> list[str]:
-        """The beginning of a command line that runs among its processes: signals reach the right ones there alone."""
+        """Return the command prefix that enters Postfix's namespaces, outside which its process ids are not valid."""
         assert self._child is not None
         (first,) = self._child.counters.children()
         return ["nsenter", "--target", str(first.pid), "--pid", "--mount"]
@@ -231,7 +231,7 @@ class Postfix:
         self.reload()
 
     def wait(self) -> None:
-        """The other half of `start`."""
+        """Wait until the launched Postfix greets."""
         try:
             eventually(self._greets, START_SECONDS, "Postfix greets")
         except AssertionError as error:
@@ -320,7 +320,7 @@ class Postfix:
         return (self._home / "mail.log").read_text(errors="replace")
 
     def close(self) -> None:
-        """End it and remove all that it had."""
+        """Stop Postfix and delete its files."""
         self.stop()
         shutil.rmtree(self._home)
 
@@ -338,7 +338,7 @@ class Postfix:
 
 
 def _each_once(main_cf: str) -> str:
-    """With only the last value of each parameter.
+    """Keep only the last value of each parameter.
 
     Every daemon warns at postlogd's socket about the overridden values. So does postlogd itself before it reads from
     that socket, and a full socket would block it for ever.

@@ -83,19 +83,19 @@ class Rsyslog:
             self._child = None
 
     def kill(self) -> None:
-        """As a crash does."""
+        """Kill the daemon, as a crash would."""
         assert self._child is not None
         self._child.kill()
         self._child = None
 
     def records(self) -> list[dict[str, Any]]:
-        """All that it has understood so far, in order."""
+        """Return all records that it has parsed so far, in order."""
         found = self.folder / "understood.json"
         text = found.read_text() if found.exists() else ""
         return [json.loads(line) for line in text.splitlines(keepends=True) if line.endswith("\n")]
 
     def sequences(self) -> list[int]:
-        """Their numbers. Reads the file line by line: there may be a million."""
+        """Return the records' sequence numbers. The file is read line by line, because there may be a million."""
         found = self.folder / "understood.json"
         if not found.exists():
             return []

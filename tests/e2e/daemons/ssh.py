@@ -1,4 +1,4 @@
-"""Real sshd on machines, with throw-away keys; who may log in to which is the test's to say."""
+"""Runs a real sshd on test machines, with throwaway keys. Each test decides who may log in where."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def serve(machine: Machine, folder: Path, *, passwords: bool = False) -> tuple[C
 
 
 def admit(machine: Machine, public: str, user: str = "root") -> None:
-    """Let the key in as `user`, who is made when there is none."""
+    """Authorize the key for `user`, creating the account if necessary."""
     if user != "root":
         machine.said("useradd", "--create-home", "--shell", "/bin/sh", "--password", "*", user)
     home = machine.said("sh", "-c", f"echo ~{user}").strip()

@@ -1,4 +1,7 @@
-"""Formings in random order with random kills, and the replacement of an emptied host. FORMINGS sets their number."""
+"""Cluster formation with random start orders and kills, and the replacement of a wiped host.
+
+FORMINGS sets the number of runs.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +50,7 @@ def form(site: FormingHosts, draw: random.Random) -> float:
 
 @pytest.fixture(scope="module")
 def seconds() -> Iterator[list[float]]:
-    """Of all formings; their summary is printed at the end."""
+    """Collect the duration of each run, and print a summary at the end."""
     found: list[float] = []
     yield found
     if found:

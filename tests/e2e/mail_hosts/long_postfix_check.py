@@ -1,4 +1,4 @@
-"""What `postfix check` says is true of a running Postfix, and what `postfix lines` prints mends it."""
+"""The findings of `postfix check` match the behavior of a running Postfix, and `postfix lines` fixes them."""
 
 from __future__ import annotations
 

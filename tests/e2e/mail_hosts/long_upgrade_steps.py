@@ -1,4 +1,4 @@
-"""Each upgrade step that changes Postfix meets each recipe of a released manual. This needs the git history."""
+"""Applies each upgrade step for Postfix to each recipe of a released manual. This needs the git history."""
 
 from __future__ import annotations
 

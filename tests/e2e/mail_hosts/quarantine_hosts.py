@@ -98,7 +98,7 @@ class QuarantineHosts:
 def quarantine_hosts(
     hosts: Hosts, log: SystemLog, folder: Path, marking: str, deadline: str = "15s"
 ) -> Iterator[QuarantineHosts]:
-    """All of it, running. `marking` has the lines of main.cf that route mail to the quarantine.
+    """Start the nodes and Postfix on all hosts. `marking` has the lines of main.cf that route mail to the quarantine.
 
     `deadline` is that of the nodes' checks.
     """

@@ -1,4 +1,4 @@
-"""The same command on every host, with real nftables."""
+"""Hosts form a cluster when each runs the same command, with real nftables."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Setup and upgrade wait for a member as long as it catches up, and no longer. Ten seconds pass with each look."""
+"""Setup and upgrade wait for a member only while it makes progress. Each poll advances the clock by ten seconds."""
 
 from __future__ import annotations
 

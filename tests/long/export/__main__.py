@@ -39,7 +39,7 @@ SMALL_BYTES: Final = 8 * limits.MIB
 
 
 class Run:
-    """One transport."""
+    """The test of one transport."""
 
     def __init__(self, kind: str, folder: Path) -> None:
         self.kind, self.receiver = kind, Rsyslog(folder)
@@ -55,7 +55,7 @@ class Run:
             self.local.set(f"local/maillog/{name}", value)
 
     def decide(self, count: int) -> float:
-        """So many decisions are logged; seconds until all are on the disk."""
+        """Log the given number of decisions, and return the seconds until all are on disk."""
         began = time.monotonic()
         for number in range(count):
             mail = Mail(
@@ -86,7 +86,7 @@ class Run:
         return time.monotonic() - began
 
     def whole(self, events: int) -> bool:
-        """The first part; whether nothing is missing."""
+        """Run the first phase, and return True if no entry is missing."""
         quarter = events // 4
         self.receiver.start()
         written = self.decide(quarter)
@@ -112,7 +112,7 @@ class Run:
         return missing == 0 and self.state("lost") == 0 and self.log.status()["dropped"] == 0
 
     def beyond(self, events: int) -> bool:
-        """The second part; whether the gap is as told and nothing else is missing."""
+        """Run the second phase, and return True if exactly the reported gap is missing."""
         self.receiver.stop()
         self.receiver.forget()
         self.set(keep_bytes=SMALL_BYTES)
@@ -137,7 +137,7 @@ class Run:
 
 
 def main() -> int:
-    """The command."""
+    """Run the test that the command line describes."""
     parser = argparse.ArgumentParser(prog="./run export", description="the mail log through a rsyslog that is stopped")
     parser.add_argument("--events", type=int, default=1_000_000, help="entries for each transport")
     parser.add_argument("--transport", choices=TRANSPORTS, action="append", help="by default all three")

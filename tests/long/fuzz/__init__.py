@@ -1,4 +1,4 @@
-"""Coverage-guided fuzzing: one surface a file, each a function of bytes; and the inputs that were found worth keeping.
+"""Coverage-guided fuzzing. Each module in `surfaces` is a fuzz target, and `corpus` holds the saved inputs.
 
 A *surface* (`surfaces/`) reads its bytes as an attacker would send them and raises only when something is wrong: an
 error that is not the documented one, two copies that disagree, a bound that does not hold, too much work. `__main__`

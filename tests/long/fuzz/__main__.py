@@ -76,7 +76,7 @@ def report(outcome: Outcome) -> None:
 
 
 def replay(surface: str, file: Path) -> None:
-    """One input, with the traceback of what it meets."""
+    """Run one input, and show the traceback if it fails."""
     calls = bounds.counted(importlib.import_module(f"tests.long.fuzz.surfaces.{surface}").run, file.read_bytes())
     print(f"{file}: nothing found in {calls} calls")
 

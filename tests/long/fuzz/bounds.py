@@ -1,4 +1,4 @@
-"""The cost limit of one input. Counted in calls, not in seconds: a busy machine is no finding."""
+"""The cost limit of one input. It counts calls instead of seconds, so that a busy machine causes no failure."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ MEMORY_PER_BYTE: Final = 200
 
 
 class TooMuch(AssertionError):
-    """An input that costs more than it may."""
+    """An input has exceeded its limit of function calls."""
 
 
 def counted(run: Callable[[bytes], object], data: bytes, bound: int = 0) -> int:
-    """Run `run(data)`; how many functions it called, Python's own included. Raises `TooMuch` in the middle of it."""
+    """Run `run(data)` and return its number of calls, built-ins included. Abort with `TooMuch`."""
     bound = bound or CALLS + CALLS_PER_BYTE * len(data)
     calls = 0
 

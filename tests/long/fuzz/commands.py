@@ -1,4 +1,4 @@
-"""The base of the state machines' surfaces: commands through two appliers that must end alike."""
+"""Shared code for fuzzing state machines: two appliers get the same commands, and must reach the same state."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Node:
         self.stamp = self.applier.stamp
 
     def hashes(self) -> dict[str, str]:
-        """Of all tables, as checkpointed."""
+        """Return the hashes of all tables at the last checkpoint."""
         snapshot = self.store.snapshot()
         assert snapshot is not None
         return digest(snapshot)
@@ -70,13 +70,13 @@ def entry(source: Source, index: int, machine: str, command: Callable[[], Any], 
         ]
         try:
             packed.append(source.take(source.byte()) if source.flag(64) else pack(made))
-        except (OverflowError, ValueError):  # what msgpack cannot say is on no wire
+        except (OverflowError, ValueError):  # msgpack cannot encode this value
             continue
     return (operations.REGULAR + operations.encode_entry(min(stamp, 2**64 - 1), packed), index, 1), stamp
 
 
 def agree(data: bytes, make: Make, machine: str, first: Sequence[Any], command: Command) -> str:
-    """One node runs on, one is restarted after every entry: equal results, equal tables; and nothing ever fails.
+    """Assert that a node that keeps running and one that restarts after every entry have equal results and tables.
 
     Returns what it came to: the same in every process.
     """

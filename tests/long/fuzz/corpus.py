@@ -1,4 +1,4 @@
-"""The inputs that are kept: which there are, and which of many are worth keeping."""
+"""Loads and minimizes the saved fuzz inputs."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def kept(surface: str) -> list[Path]:
 
 
 def inputs(surface: str) -> list[bytes]:
-    """Where to begin: the surface's own seeds, and the corpus."""
+    """Return the initial inputs: the surface's own seeds, and the corpus."""
     seeds = importlib.import_module(f"tests.long.fuzz.surfaces.{surface}").seeds()
     return [*seeds, *(file.read_bytes() for file in kept(surface))]
 
@@ -62,7 +62,7 @@ def store(surface: str, found: Path) -> int:
 
 
 def main() -> None:
-    """Print what the state machines come to with each input: the same in every process."""
+    """Print the state machines' result for each input, which must be the same in every process."""
     logging.disable(logging.CRITICAL)
     for surface in ("cluster", "config", "greylist", "lease", "lists", "notifications", "quarantine"):
         run = importlib.import_module(f"tests.long.fuzz.surfaces.{surface}").run

@@ -1,4 +1,4 @@
-"""Keys and certificates for the surfaces: the same in every process, or no finding could be repeated.
+"""Fixed keys and certificates for the fuzz targets, so that failures are reproducible.
 
 They are in `material.json`, valid for a hundred years and worth nothing.
 `python -m tests.long.fuzz.material` makes others.
@@ -23,19 +23,19 @@ _HELD: Final[dict[str, bytes]] = {
 
 
 def manifest_1(request: bytes) -> bytes:
-    """Of a founder that has made this request."""
+    """Return the first manifest, for a founder that has made this request."""
     pin = certificates.request_fingerprint(request)
     return Manifest(MANIFEST, "c1", 1, 1, "genesis", b"", {FOUNDER: pin}).pack()
 
 
 def manifest_2(first: ManifestLink, request: bytes, other: bytes) -> bytes:
-    """Of the founder and a second voter."""
+    """Return the second manifest, with the founder and another voter."""
     pins = {FOUNDER: certificates.request_fingerprint(request), NODE: certificates.request_fingerprint(other)}
     return Manifest(MANIFEST, "c1", 2, 2, "tx", first.digest, pins).pack()
 
 
 def made() -> dict[str, bytes]:
-    """New ones."""
+    """Generate new keys and certificates."""
     certificates.ROOT_DAYS, certificates.LEAF_DAYS = 36_500, 36_400  # type: ignore[misc]
     key, other = certificates.new_key(), certificates.new_key()
     request, request_2 = certificates.make_request(key, FOUNDER), certificates.make_request(other, NODE)

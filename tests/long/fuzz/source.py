@@ -56,7 +56,7 @@ class Source:
         return items[self.below(len(items))]
 
     def flag(self, one_in: int = 2) -> bool:
-        """True for one byte in so many; False at the end."""
+        """Return True with the given odds, and False once the input is used up."""
         return self.byte() % one_in == one_in - 1
 
     def take(self, count: int) -> bytes:
@@ -70,7 +70,7 @@ class Source:
         return self.take(len(self.data))
 
     def integer(self) -> int:
-        """A small one, or one at an edge of what fits somewhere."""
+        """Return a small integer or a boundary value."""
         return self.byte() if self.flag() else self.choice(EDGES)
 
     def value(self, depth: int = 4) -> Any:

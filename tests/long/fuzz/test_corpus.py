@@ -1,4 +1,4 @@
-"""Every input that the fuzzer has found worth keeping, again; and that the surfaces can fail."""
+"""Replays the saved fuzz inputs, and checks that the fuzz targets detect injected defects."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from tests.long.fuzz.commands import Node
 
 @pytest.fixture(autouse=True)
 def quiet() -> Iterator[None]:
-    """Nothing of what hostile input makes a node say."""
+    """Suppress the log output that hostile input causes."""
     logging.disable(logging.CRITICAL)
     yield
     logging.disable(logging.NOTSET)
 
 
 def surface(name: str) -> Callable[[bytes], object]:
-    """The function of bytes that a surface is."""
+    """Return the fuzz target of this name."""
     run: Callable[[bytes], object] = importlib.import_module(f"tests.long.fuzz.surfaces.{name}").run
     return run
 
@@ -38,7 +38,7 @@ def surface(name: str) -> Callable[[bytes], object]:
 def test_corpus_replays_within_the_call_and_memory_limits(name: str) -> None:
     run, inputs = surface(name), corpus.inputs(name)
     assert len(corpus.kept(name)) > 5
-    run(inputs[0])  # what is imported and cached the first time is no cost of an input
+    run(inputs[0])  # Warm up, so that imports and caches do not count toward an input's cost.
     tracemalloc.start()
     try:
         for data in inputs:
@@ -59,7 +59,7 @@ def test_the_corpus_is_small() -> None:
 
 @pytest.mark.slow
 def test_state_machines_do_not_depend_on_the_hash_seed() -> None:
-    """The same commands in two processes whose sets and dicts of text are ordered otherwise."""
+    """Run the same commands in two processes with different hash seeds."""
     command = [sys.executable, "-m", "tests.long.fuzz.corpus"]
     told = [
         subprocess.run(command, check=True, capture_output=True, env={**os.environ, "PYTHONHASHSEED": seed}).stdout

@@ -1,4 +1,4 @@
-"""One node in memory, driven by an input, and what must hold whatever it is sent."""
+"""One in-memory node driven by fuzz input, and the invariants that it must keep."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ class Victim:
         self.replica.link_down(peer)
 
     def deliver(self, peer: str, message: Any) -> None:
-        """What the node does with a message of a peer: nonsense closes the link, and a new one follows."""
+        """Deliver a peer's message. A malformed one closes the link, which is then replaced."""
         if peer not in self.links:
             return
         try:
@@ -112,13 +112,13 @@ class Victim:
         self.settle()
 
     def turn(self, seconds: float) -> None:
-        """Time passes, then a step."""
+        """Advance the time, and run one step."""
         self.now += seconds
         self.replica.step()
         self.settle()
 
     def settle(self) -> None:
-        """Run what storage has answered."""
+        """Run the pending storage callbacks."""
         self.replica.journal.flush()
         while self.posts:
             self.posts.popleft()()
@@ -138,7 +138,7 @@ class Victim:
         self.acknowledge()
 
     def acknowledge(self) -> None:
-        """`a` holds all of its log."""
+        """Have `a` acknowledge the node's whole log."""
         last, term = self.replica.journal.last[1], self.replica.engine.term
         sequence = self.replica.guard._sequence.get("a", 0)
         self.deliver(
@@ -149,7 +149,7 @@ class Victim:
         self.turn(0.01)
 
     def check(self) -> None:
-        """Raft's promises of one node, and that it sends nothing that a node of ours would take for nonsense."""
+        """Assert Raft's invariants for one node, and that every message it sends is well-formed."""
         replica = self.replica
         journal, engine = replica.journal, replica.engine
         entries: list[Entry] = journal.entries

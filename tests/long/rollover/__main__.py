@@ -26,7 +26,7 @@ from tests.long.rollover.life import Stretch, live
 
 
 def main() -> int:
-    """Print a table; the exit code."""
+    """Print a table, and return the exit code."""
     parser = argparse.ArgumentParser(prog="./run rollover", description=__doc__.split("\n\n")[0])
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--checks", type=float, default=600.0, help="a second, over all nodes")

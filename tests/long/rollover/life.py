@@ -1,4 +1,4 @@
-"""The life of the cluster that is measured: under load a member joins, it is removed, and certificates are rotated.
+"""The measured scenario: under load, a member joins and is removed, and certificates are rotated.
 
 There is a quiet time before and after each step.
 
@@ -31,7 +31,7 @@ DELAY_SECONDS = 86_400
 
 @dataclass(slots=True)
 class Stretch:
-    """One kind of part, all that there were of it together."""
+    """The combined figures of all phases of one kind."""
 
     name: str
     times: int
@@ -125,7 +125,7 @@ def _lived(name: str, members: Sequence[Served], act: Callable[[], None]) -> _Sp
 
 
 def _cpu_seconds(members: Sequence[Served]) -> float:
-    """Of these processes, without their children."""
+    """Return the CPU time of these processes, without their children."""
     times = [psutil.Process(each.pid).cpu_times() for each in members]
     return sum(each.user + each.system for each in times)
 
@@ -172,7 +172,7 @@ def _rotate(node: Served) -> None:
 
 
 def _quiet(node: Served) -> None:
-    """No certificates on their way, and none due: a removal's generation begins after it."""
+    """Wait until no certificate rotation is running or due. That of a removal begins only after the removal."""
 
     def is_quiet() -> bool:
         shown = _shown(node)

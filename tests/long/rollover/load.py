@@ -103,7 +103,7 @@ class Asker(threading.Thread):
         self._ending.wait(max(0.0, self._due - time.monotonic()))
 
     def end(self) -> None:
-        """After the check under way."""
+        """Stop after the current check."""
         self._ending.set()
         self.join()
 
@@ -135,7 +135,7 @@ class Load:
         self._child.stop()
 
     def end(self) -> None:
-        """Stop asking, and take what was seen."""
+        """Stop the load, and collect its results."""
         self._child.tell("end")
         answers, self.errors, self._unanswered = json.loads(self._child.line(PATIENCE_SECONDS))
         self.answers = [Answer(*each) for each in answers]
@@ -164,7 +164,7 @@ class Load:
 
 
 def percentile(answers: Sequence[Answer], share: float) -> float:
-    """In seconds; nearest rank. 0 without any answer."""
+    """Return a nearest-rank percentile in seconds, or 0 without any answer."""
     ordered = sorted(each.seconds for each in answers)
     return ordered[min(len(ordered) - 1, math.ceil(share * len(ordered)) - 1)] if ordered else 0.0
 

@@ -1,1 +1,1 @@
-"""Hours of moderate load: nothing may grow."""
+"""Soak tests: resource usage must not grow during hours of moderate load."""

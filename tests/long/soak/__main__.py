@@ -1,4 +1,4 @@
-"""Three real nodes under moderate load for hours: is what they hold flat? Needs no root.
+"""Checks that the resource usage of three real nodes stays flat under hours of moderate load. Needs no root.
 
     ./run soak [--hours 2] [--checks 50] [--json FILE]
     ./run soak --virtual 24 [--seed N]        the same question to the simulation, in minutes; see `virtual`
@@ -78,7 +78,7 @@ class Soak:
         self._clock = threading.Event()
 
     def run(self) -> None:
-        """Load, samples and events, in the one thread but for the loads."""
+        """Take samples and cause events on this thread, while the loads run on their own."""
         for load in self.loads:
             load.start()
         every = self._seconds / SAMPLES
@@ -120,7 +120,7 @@ class Soak:
         print(f"       {dict(asked)} {dict(self.events)}", flush=True)
 
     def _stand_still(self, node: Served) -> None:
-        """Until the others no longer have the entries that it lacks; then it goes on, by a snapshot."""
+        """Pause a node until the others have dropped the entries that it lacks, so that it needs a snapshot."""
         others = [other for other in self._cluster.nodes if other is not node]
         applied = self._applied(node)
 
@@ -142,7 +142,7 @@ class Soak:
         self.events["snapshots"] = self.snapshots()
 
     def snapshots(self) -> int:
-        """How many the nodes say that they have sent."""
+        """Return the number of snapshots that the nodes report having sent."""
         return sum(node.log().count(SNAPSHOT_SENT) for node in self._cluster.nodes)
 
     def _applied(self, node: Served) -> int:
@@ -167,7 +167,7 @@ class Soak:
 
 
 def problems(soak: Soak, found: list[growth.Change]) -> list[str]:
-    """Why the run is not good, or proves too little."""
+    """Report why the run has failed or is inconclusive."""
     asked: Counter[str] = sum((load.counts for load in soak.loads), Counter())
     texts = [f"{change.quantity} of {change.node} grew" for change in found if not change.good]
     texts += growth.unsteadiness(next(iter(soak.samples.values())))
@@ -183,7 +183,7 @@ def problems(soak: Soak, found: list[growth.Change]) -> list[str]:
 
 
 def warm(cluster: ServedCluster) -> None:
-    """Fill what is bounded and large before the time begins: the ring of recent results."""
+    """Fill the ring of recent results, which is large but bounded, before the measurement begins."""
     began = time.monotonic()
     each = limits.RING_RESULTS // NODES + 1
     for node in cluster.nodes:
@@ -192,7 +192,7 @@ def warm(cluster: ServedCluster) -> None:
 
 
 def soak(directory: Path, seconds: float, per_second: float, file: Path | None) -> bool:
-    """One run, told; True when all is well."""
+    """Run one soak test, print its report, and return True if it has passed."""
     with ServedCluster(directory, NODES, Forgetful, lab=True) as cluster:
         while len(cluster.nodes) < NODES:
             cluster.grow()
@@ -229,7 +229,7 @@ def soak(directory: Path, seconds: float, per_second: float, file: Path | None) 
 
 
 def main() -> int:
-    """The exit code."""
+    """Run the soak test, and return the exit code."""
     parser = argparse.ArgumentParser(
         prog="./run soak", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

@@ -1,4 +1,4 @@
-"""Measurements of a node, and the criteria for growth. Reads `/proc` and files; decides purely."""
+"""Measures a node's resource usage from `/proc` and its files, and decides whether it has grown."""
 
 from __future__ import annotations
 

@@ -81,7 +81,7 @@ class Load(threading.Thread):
                         self._configure()
                         if self._ending.wait(max(0.0, due - time.monotonic())):
                             return
-            except (OSError, EOFError) as error:  # it stands still, or a request took too long
+            except (OSError, EOFError) as error:  # it is paused, or a request took too long
                 self.counts[f"connection: {type(error).__name__}"] += 1
                 self._ending.wait(1.0)
 

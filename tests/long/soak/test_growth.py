@@ -1,4 +1,4 @@
-"""When a soak says that something has grown."""
+"""The measurements of the soak test, and its criteria for resource growth."""
 
 from __future__ import annotations
 

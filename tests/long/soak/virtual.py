@@ -47,7 +47,7 @@ SHARE, SLACK_OBJECTS, SLACK_BYTES = 0.05, 500, 100_000
 
 
 class Bystander(Checker):
-    """Sees everything and remembers nothing."""
+    """A checker that keeps no history."""
 
     def _nothing(self, *_arguments: Any) -> Any: ...
 
@@ -156,7 +156,7 @@ class VirtualSoak:
 
 
 def grew(samples: Mapping[str, Sequence[Mapping[str, int]]]) -> Iterator[str]:
-    """Whose last quarter is above its second one."""
+    """Report the replicas whose usage is higher in the last quarter than in the second."""
     for name, rows in samples.items():
         quarter = len(rows) // 4
         assert quarter >= 2, f"{len(rows)} samples show nothing"
@@ -168,7 +168,7 @@ def grew(samples: Mapping[str, Sequence[Mapping[str, int]]]) -> Iterator[str]:
 
 
 def virtual(hours: float, seed: int) -> bool:
-    """One run, told; True when nothing grew and leaders, snapshots and decisions were there."""
+    """Run and report one soak test. Return True if nothing grew, and it covered leaders, snapshots and decisions."""
     logging.getLogger("raftcluster").setLevel(logging.CRITICAL + 1)
     logging.getLogger("raftcluster.consensus.pysyncobj").setLevel(logging.CRITICAL + 1)
     print(f"soak: {hours:g} h of virtual time, seed {seed}; objects, bytes, rows of each replica", flush=True)

@@ -1,4 +1,4 @@
-"""What `./run versions` can show without installing anything."""
+"""The parts of `./run versions` that can be tested without installing anything."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ VIRUS = "PRETEND-VIRUS"
 
 
 class Arrival(NamedTuple):
-    """A mail at its end. A bounce has the sender as its recipient."""
+    """A mail that has reached its destination. The recipient of a bounce is the original sender."""
 
     port: int
     recipient: str

@@ -47,7 +47,7 @@ def run(data: bytes) -> str:
 
 
 def by_hand(source: Source) -> list[Any]:
-    """What an administrator or a node that was cut off brings."""
+    """Generate a command of an administrator, or of a node that was partitioned."""
     key = bytes([source.below(6)]) * 16
     selection = source.choice(({"triplet": key}, {"client": "192.0.2.0/24"}, {"sender-domain": "example.net"}, {}))
     first = source.below(256) * 10**9

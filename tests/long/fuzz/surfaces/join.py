@@ -92,7 +92,7 @@ def seeds() -> Iterable[bytes]:
 
 
 def run(data: bytes) -> None:
-    """Each ends with an answer or a typed error."""
+    """Every input must lead to an answer or a typed error."""
     source = Source(data)
     (_token, _request, _bundle, _certificate, _chain, _statement)[source.below(6)](source)
 
@@ -127,7 +127,7 @@ def _certificate(source: Source) -> None:
 
 
 def _chain(source: Source) -> None:
-    """Whatever the chain is, it is followed or refused; and it leads nowhere without the first root's word."""
+    """Any chain is either followed or refused, and is never accepted unless the first root vouches for it."""
     try:
         links = [ManifestLink.check(_wired(values)) for values in _spoilt_links(source)]
         head = manifest_chain.verify(manifest_chain.first_of(links, TOKEN.root_hash), cluster_id="c1")
@@ -171,7 +171,7 @@ def _spoilt_links(source: Source) -> list[Any]:
 
 
 class _Talk:
-    """A stream whose far end says what it is given, and then is gone."""
+    """A stream that delivers the given values and then closes."""
 
     address = "192.0.2.9:1"
     certificate = CERTIFICATE
@@ -181,7 +181,7 @@ class _Talk:
         self.heard: list[Any] = []
 
     def send(self, value: Any, timeout: float = 0.0) -> None:
-        """One `progress` is listened to, then nobody is there any more."""
+        """Accept one `progress` message, and then act as a closed connection."""
         self.heard.append(unpack(pack(value)))
         if "progress" in value:
             raise Unavailable("gone")
@@ -196,7 +196,7 @@ class _Talk:
 
 
 def _request(source: Source) -> None:
-    """To a member: whatever it is asked, it answers with a nonce, and then with a refusal or what was asked for."""
+    """A member answers any request with a nonce, and then with a refusal or the requested data."""
     host = LocalHost([ClusterMachine()])
     founder = [FOUNDER, "mx1.example.org", "192.0.2.1", 9777, "mta/1"]
     minted = [1, ROOT, CERTIFICATE, PIN, LINK_1.manifest, LINK_1.signature]
@@ -234,7 +234,7 @@ def _asked(source: Source, talk: _Talk) -> Iterable[Any]:
 
 
 def _bundle(source: Source) -> None:
-    """To a joiner: it is a node with all it needs, or it is none and may ask again."""
+    """After any answer, a joiner is either a complete node, or not a node and able to retry."""
     member = [FOUNDER, "mx1.example.org", "192.0.2.1", 9777, "voter", [PIN], 1, "mta/1", 0, 0]
     own = [NODE, "mx2.example.org", "192.0.2.2", 9777, "learner", [], 2, "mta/1", 0, 0]
     bundle: dict[Any, Any] = {
@@ -279,7 +279,7 @@ def _bundle(source: Source) -> None:
 
 
 def _wired(value: Any) -> Any:
-    """As it arrives: what msgpack cannot say is on no wire."""
+    """Return the value as a receiver would get it, limited to what msgpack can encode."""
     try:
         return unpack(pack(value))
     except (OverflowError, ValueError):

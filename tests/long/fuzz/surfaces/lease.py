@@ -25,7 +25,7 @@ def run(data: bytes) -> str:
 
 
 def command(source: Source, tables: ReadTables) -> Any:
-    """One is taken, kept or let go of, under a token that was given or not; or none of these."""
+    """Generate a command that acquires, renews or releases a lease with any token, or a malformed one."""
     kind, name = source.byte(), source.choice(NAMES)
     held = read_leases(tables, "", 4)
     if held and source.flag():

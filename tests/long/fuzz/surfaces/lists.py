@@ -44,7 +44,7 @@ def run(data: bytes) -> str:
 
 
 def command(source: Source, tables: ReadTables) -> Any:
-    """Entries are added or removed, those that are there among them; or none of these."""
+    """Generate a command that adds or removes entries, existing ones included, or a malformed one."""
     kind = source.byte()
     held, _ = read_entries(tables, b"", 8)
     made: list[Any]

@@ -1,4 +1,4 @@
-"""Segments of the log as a disk may give them back, and what becomes of a node that goes on from them."""
+"""Possibly corrupt log segments, and a node that restarts from them."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def seeds() -> Iterable[bytes]:
 
 
 def run(data: bytes) -> None:
-    """What was damaged is told, or does not matter: a node that starts from it takes part like any other."""
+    """Corruption must be reported or harmless: a node that starts from the log must work normally."""
     source = Source(data)
     try:
         image = _read(source)
@@ -70,7 +70,7 @@ def _read(source: Source) -> LogImage:
 
 
 def _record(source: Source, state: LogState) -> Any:
-    """One that the state allows, for the most part; None for one that no writer would write."""
+    """Generate a record that is usually valid in this state. Return None for one that no writer would produce."""
     kind = source.below(8)
     if kind == 0:
         record: list[Any] = ["vote", source.spoilt_number(source.below(8)), source.choice((None, "a", "b", ""))]

@@ -30,7 +30,7 @@ def seeds() -> Iterable[bytes]:
 
 
 def run(data: bytes) -> None:
-    """Only `FrameError` for what is nonsense; afterwards the node's promises hold, and it goes on."""
+    """Malformed messages may raise only `FrameError`. The node must keep its invariants and continue."""
     source = Source(data)
     victim = Victim()
     _role(victim, source.below(4))
@@ -118,7 +118,7 @@ def _bring(victim: Victim, source: Source) -> None:
 
 
 def _message(victim: Victim, source: Source) -> Any:
-    """A message of a known type whose fields are near the truth, at an edge, or nonsense."""
+    """Generate a message of a known type whose fields are nearly right, boundary values or garbage."""
     if source.flag(32):
         return _wired(source.value())
     kind = source.choice(KINDS)
@@ -169,7 +169,7 @@ def _field(victim: Victim, field: str, near: list[int], source: Source) -> Any:
 
 
 def _wired(value: Any) -> Any:
-    """As it arrives: what msgpack cannot say is on no wire."""
+    """Return the value as a receiver would get it, limited to what msgpack can encode."""
     try:
         return unpack(pack(value))
     except (OverflowError, ValueError):

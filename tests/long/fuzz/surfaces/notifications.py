@@ -27,7 +27,7 @@ def run(data: bytes) -> str:
 
 
 def command(source: Source, tables: ReadTables) -> Any:
-    """One is published or seen to, a cursor moves or is forgotten; or none of these."""
+    """Generate a command that publishes, acknowledges, or moves or deletes a cursor, or a malformed one."""
     kind = source.byte()
     position = source.below(read_last(tables) + 2) if source.byte() < 220 else source.integer()
     consumer = source.choice(CONSUMERS)

@@ -55,7 +55,7 @@ def run(data: bytes) -> None:
 
 
 class _Sent:
-    """A stream that brings what the input says."""
+    """A stream whose content is taken from the fuzz input."""
 
     def __init__(self, source: Source) -> None:
         self._source = source

@@ -54,7 +54,7 @@ def _read(pieces: Iterable[bytes]) -> tuple[list[Any], str]:
 
 
 def _as_said(message: Any) -> None:
-    """Whatever it is, it is a request or an answer, or refused as none."""
+    """Any message must parse as a request or an answer, or be refused."""
     with suppress(FrameError):
         asked = protocol.request(message)
         assert asked.number > 0
