@@ -46,23 +46,23 @@ class Filter(msgspec.Struct):
     rules: Rules | None = None
 
 
-class Host(LocalHost):
-    """A host that raises `troubles`, one per proposal, before or after it is applied."""
+class FaultyHost(LocalHost):
+    """A host that raises `faults`, one per proposal, before or after it is applied."""
 
     def __init__(self) -> None:
         super().__init__([ConfigMachine()])
-        self.troubles: list[tuple[str, Exception] | None] = []
+        self.faults: list[tuple[str, Exception] | None] = []
         self.sent: list[str] = []
 
     def propose(self, machine: str, command: Any, *, id: bytes | None = None, deadline: float = 2.0) -> Any:
         assert len(codec.pack(command)) <= limits.OPERATION_BYTES, "no command is longer than an operation"
         self.sent.append(command[0])
-        trouble = self.troubles.pop(0) if self.troubles else None
-        if trouble is not None and trouble[0] == "before":
-            raise trouble[1]
+        fault = self.faults.pop(0) if self.faults else None
+        if fault is not None and fault[0] == "before":
+            raise fault[1]
         result = super().propose(machine, command, id=id, deadline=deadline)
-        if trouble is not None:
-            raise trouble[1]
+        if fault is not None:
+            raise fault[1]
         return result
 
     def rows(self, table: str) -> int:
@@ -77,23 +77,23 @@ class Host(LocalHost):
         with pytest.raises(Rejected):
             LocalHost.propose(self, "config", None)
 
-    def claimed(self) -> int:
+    def reserved_bytes(self) -> int:
         return int.from_bytes(self.tables["config"].get(STATE, UPLOADING) or b"")
 
 
 @pytest.fixture
-def host() -> Host:
-    return Host()
+def host() -> FaultyHost:
+    return FaultyHost()
 
 
 @pytest.fixture
-def config(host: Host) -> Iterator[Config]:
+def config(host: FaultyHost) -> Iterator[Config]:
     config = Config(host, MemoryRows())
     yield config
     config.close()
 
 
-def test_a_large_value_is_read_by_every_method(host: Host, config: Config) -> None:
+def test_a_large_value_is_read_by_every_method(host: FaultyHost, config: Config) -> None:
     first, second = {"text": text(1), "n": [1, None]}, text(2, config_limits.CONFIG_VALUE_BYTES - 6) + "x"
     assert len(codec.pack(first)) > limits.ENTRY_BYTES
     assert len(codec.pack(second)) == config_limits.CONFIG_VALUE_BYTES
@@ -118,11 +118,11 @@ def test_a_large_value_is_read_by_every_method(host: Host, config: Config) -> No
     assert config.get("a") == first
     assert host.sent == ["transact"], "the cluster has that value: nothing is uploaded again"
     assert config.verify().bad is None
-    assert host.rows(UPLOADS) == host.claimed() == 0
+    assert host.rows(UPLOADS) == host.reserved_bytes() == 0
     assert host.rows(BLOBS) == 2
 
 
-def test_a_large_value_in_a_condition(host: Host, config: Config) -> None:
+def test_a_large_value_in_a_condition(host: FaultyHost, config: Config) -> None:
     value = {"b": text(1), "a": 1}
     config.set("a", value)
     with pytest.raises(RevisionMismatch):
@@ -137,7 +137,7 @@ def test_a_large_value_in_a_condition(host: Host, config: Config) -> None:
     assert host.leftovers() == (2, 10, 0), "what the refused ones had uploaded is gone"
 
 
-def test_values_that_exceed_a_command_together_have_one_revision(host: Host, config: Config) -> None:
+def test_values_that_exceed_a_command_together_have_one_revision(host: FaultyHost, config: Config) -> None:
     changes = [("set", f"k/{number}", text(number, 20_000)) for number in range(40)]
     assert config.transact([], changes) == 1
     assert {key: each.value for key, each in config.at(1).items()} == {key: value for _, key, value in changes}
@@ -148,7 +148,7 @@ def test_values_that_exceed_a_command_together_have_one_revision(host: Host, con
     assert config.revision() == 1
 
 
-def test_invalid_values_are_not_uploaded(host: Host, config: Config) -> None:
+def test_invalid_values_are_not_uploaded(host: FaultyHost, config: Config) -> None:
     cyclic: list[Any] = [text(1)]
     cyclic.append(cyclic)
     for error, value in (
@@ -164,7 +164,7 @@ def test_invalid_values_are_not_uploaded(host: Host, config: Config) -> None:
 
 
 def test_a_value_may_move_from_one_keys_history_to_another_key(
-    host: Host, config: Config, monkeypatch: pytest.MonkeyPatch
+    host: FaultyHost, config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A value must survive the removal of its last version if the same transaction sets another key to it."""
     monkeypatch.setattr(limits, "HISTORY_REVISIONS", 2)
@@ -178,7 +178,7 @@ def test_a_value_may_move_from_one_keys_history_to_another_key(
     assert len(host.tables["config"].rows[BLOBS]) == 2, "then it goes"
 
 
-def test_a_schema_validates_a_large_value(host: Host, config: Config) -> None:
+def test_a_schema_validates_a_large_value(host: FaultyHost, config: Config) -> None:
     config.register("filter", Filter)
     config.set("filter/rules", {"body": text(1), "limit": 2})
     assert config.load("filter").rules == Rules(text(1), 2)
@@ -198,35 +198,35 @@ def test_a_schema_validates_a_large_value(host: Host, config: Config) -> None:
 # --- what goes wrong
 
 
-def test_an_abandoned_upload_is_removed(host: Host, config: Config) -> None:
+def test_an_abandoned_upload_is_removed(host: FaultyHost, config: Config) -> None:
     parts = len(parts_of(codec.pack(text(1))))
     config.set("a", 1)
     for sent in range(parts + 1):
-        host.troubles = [None] * sent + [("before", Unavailable("the process is killed here"))]
+        host.faults = [None] * sent + [("before", Unavailable("the process is killed here"))]
         with pytest.raises(Unavailable):
             config.set("a", text(1))
         assert (config.get("a"), config.revision()) == (1, 1)
         assert len(config.history("a")) == 1
         assert config.verify().bad is None
-        assert host.claimed() == (len(codec.pack(text(1))) if sent else 0)
+        assert host.reserved_bytes() == (len(codec.pack(text(1))) if sent else 0)
         host.expire()
         assert host.leftovers() == (0, 0, 0)
-        assert host.claimed() == 0
+        assert host.reserved_bytes() == 0
 
 
-def test_parts_with_an_unknown_outcome_are_sent_again(host: Host, config: Config) -> None:
+def test_parts_with_an_unknown_outcome_are_sent_again(host: FaultyHost, config: Config) -> None:
     lost = OutcomeUnknown("no answer")
-    host.troubles = [("after", lost), None, ("before", lost), ("after", lost)]
+    host.faults = [("after", lost), None, ("before", lost), ("after", lost)]
     assert config.set("a", text(1)) == 1
     assert config.get("a") == text(1)
     assert host.sent.count("transact") == 1
-    host.troubles = [None] * 5 + [("after", lost)]
+    host.faults = [None] * 5 + [("after", lost)]
     with pytest.raises(OutcomeUnknown):  # of the change itself: it may have been made
         config.set("a", text(2))
     assert config.get("a") == text(2)
 
 
-def test_an_upload_that_expires_is_repeated(host: Host, config: Config) -> None:
+def test_an_upload_that_expires_is_repeated(host: FaultyHost, config: Config) -> None:
     real, at = host.entry, iter(range(100))
 
     def entry(machine: str, commands: Any) -> Any:
@@ -239,13 +239,13 @@ def test_an_upload_that_expires_is_repeated(host: Host, config: Config) -> None:
     assert config.set("a", text(1)) == 1
     assert config.get("a") == text(1)
     assert host.sent.count("part") > 5
-    assert host.rows(UPLOADS) == host.claimed() == 0
+    assert host.rows(UPLOADS) == host.reserved_bytes() == 0
 
 
-def test_uploads_are_bounded(host: Host, config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_uploads_are_bounded(host: FaultyHost, config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(blobs, "CONFIG_UPLOAD_BYTES", 1_500_000)
     for salt in range(2):
-        host.troubles = [None, ("before", Unavailable("killed"))]
+        host.faults = [None, ("before", Unavailable("killed"))]
         with pytest.raises(Unavailable):
             config.set("a", text(salt))
     with pytest.raises(Rejected, match="uploaded and not set"):
@@ -274,13 +274,13 @@ def test_uploads_are_bounded(host: Host, config: Config, monkeypatch: pytest.Mon
         ["transact", [], [["blob", "a", "x"]], "", "", "mx1"],
     ],
 )
-def test_malformed_parts_are_rejected_and_leave_no_trace(host: Host, command: Any) -> None:
+def test_malformed_parts_are_rejected_and_leave_no_trace(host: FaultyHost, command: Any) -> None:
     with pytest.raises(Rejected):
         host.propose("config", command)
     assert not any(host.tables["config"].rows.values())
 
 
-def test_wrong_parts_are_replaced_by_right_ones(host: Host, config: Config) -> None:
+def test_wrong_parts_are_replaced_by_right_ones(host: FaultyHost, config: Config) -> None:
     packed = codec.pack(text(1))
     digest, parts = sha256(packed).digest(), parts_of(packed)
     for number, part in enumerate(parts[:-1]):
@@ -291,7 +291,7 @@ def test_wrong_parts_are_replaced_by_right_ones(host: Host, config: Config) -> N
     assert config.get("a") == text(1)
 
 
-def test_a_history_is_bounded_in_bytes_too(host: Host, config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_history_is_bounded_in_bytes_too(host: FaultyHost, config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(config_machine, "HISTORY_BYTES", 2_000_000)
     for number in range(6):
         config.set("a", text(number))
@@ -320,21 +320,21 @@ def test_references_equal_the_versions_that_are_kept(changes: list[tuple[str, in
         patched.setattr(config_limits, "CONFIG_INLINE_BYTES", 50)
         patched.setattr(config_limits, "CONFIG_PART_BYTES", 40)
         patched.setattr(config_machine, "HISTORY_BYTES", 700)
-        hosts = [Host(), Host()]
+        hosts = [FaultyHost(), FaultyHost()]
         for host in hosts:
             config = Config(host, MemoryRows())
             for key, salt, given_up in changes:
                 value = text(salt, 90 + salt) if salt is not None and salt > 1 else salt
-                host.troubles = [None, None, ("before", Unavailable("killed"))] if given_up else []
+                host.faults = [None, None, ("before", Unavailable("killed"))] if given_up else []
                 try:
                     config.set(key, value) if salt is not None else config.delete(key)
                 except (Rejected, Unavailable):
                     continue
-            host.troubles = []
+            host.faults = []
             host.expire()
             kept = {str(each.value) for key in "ab" for each in config.history(key) if type(each.value) is str}
             assert host.rows(BLOBS) == len(kept)
             assert host.rows(PARTS) == sum(-(-(len(each) + 2) // 40) for each in kept)
-            assert host.rows(UPLOADS) == host.claimed() == 0
+            assert host.rows(UPLOADS) == host.reserved_bytes() == 0
             assert config.verify().bad is None
         assert hosts[0].tables["config"].image() == hosts[1].tables["config"].image()

@@ -80,11 +80,11 @@ def test_a_step_of_a_verification_reads_a_limited_number_of_versions(monkeypatch
     unpacked: list[bytes] = []
     unpack = codec.unpack
 
-    def noticed(data: bytes, **more: Any) -> Any:
+    def recording_unpack(data: bytes, **more: Any) -> Any:
         unpacked.append(data)
         return unpack(data, **more)
 
-    monkeypatch.setattr(codec, "unpack", noticed)
+    monkeypatch.setattr(codec, "unpack", recording_unpack)
     while not place.done:
         place = prove(rows, place, 100)
         most = max(most, sum(map(len, unpacked)))

@@ -39,7 +39,7 @@ def document(number: int) -> dict[str, Any]:
     return {"number": number, "lines": [f"{number:06d}" * 100] * (LARGE // 600), "end": number}
 
 
-def is_whole(value: Any) -> bool:
+def is_complete(value: Any) -> bool:
     return bool(value == document(value["number"]))
 
 
@@ -56,7 +56,7 @@ def put(node: Node, number: int) -> None:
     eventually(done, what=f"document {number}")
 
 
-def abandoned(node: Node, salt: int) -> bytes:
+def abandon_upload(node: Node, salt: int) -> bytes:
     """Upload all parts but the last; the digest."""
     packed = pack(document(1_000 + salt))
     digest = sha256(packed).digest()
@@ -92,24 +92,24 @@ def test_a_large_value_is_complete_or_absent(tmp_path: Path) -> None:
         def read() -> None:
             while not stop.is_set():
                 value = cluster.nodes[observer].config.get("rules/all")
-                if value is not None and not is_whole(value):
+                if value is not None and not is_complete(value):
                     wrong.append(value)
 
         reader = threading.Thread(target=read)
         reader.start()
-        given_up = [abandoned(cluster.nodes[leader], 1)]
+        given_up = [abandon_upload(cluster.nodes[leader], 1)]
         stopper = threading.Thread(target=cluster.stop, args=(leader,))
         for number in range(ROUNDS):
             if number == ROUNDS // 2:
                 stopper.start()  # while a document is under way
             put(cluster.nodes[writer], number)
         stopper.join(60)
-        given_up.append(abandoned(cluster.nodes[writer], 2))
+        given_up.append(abandon_upload(cluster.nodes[writer], 2))
         eventually(lambda: bool(seen) and seen[-1].value["number"] == ROUNDS - 1, what="the last document")
         stop.set()
         reader.join(60)
         assert wrong == []
-        assert all(is_whole(each.value) for each in seen)
+        assert all(is_complete(each.value) for each in seen)
         assert list(dict.fromkeys(each.value["number"] for each in seen)) == list(range(ROUNDS))
         assert [each.revision for each in seen] == list(range(1, len(seen) + 1))
 
@@ -147,7 +147,7 @@ def test_a_client_reads_and_sets_large_values_over_the_control_socket(tmp_path: 
                 assert client.config.set("rules/all", document(number)) == number + 1
             assert [each["value"]["number"] for each in client.config.history("rules/all")] == list(range(7, -1, -1))
             assert [each["value"]["number"] for each in client.config.log()] == list(range(7, -1, -1))
-            assert is_whole(client.config.at(3)["rules/all"]["value"])
+            assert is_complete(client.config.at(3)["rules/all"]["value"])
             (change,) = client.config.diff(1)
             assert (change["before"]["value"]["number"], change["after"]["value"]["number"]) == (0, 7)
             run = ["-C", str(cluster.path(0)), "config"]
@@ -174,7 +174,7 @@ def test_a_client_reads_and_sets_large_values_over_the_control_socket(tmp_path: 
             server.close()
 
 
-def tampered(path: Path, table: str, key: bytes, at: int) -> bytes:
+def flip_bit(path: Path, table: str, key: bytes, at: int) -> bytes:
     """Flip one bit in a row of a stopped node; the original row."""
     env = lmdb.open(str(path / "tables"), max_dbs=64)
     try:
@@ -216,7 +216,7 @@ def test_a_flipped_byte_in_lmdb_is_named_by_its_revision(tmp_path: Path, table: 
     }[table]
     row = bytes(rows[key])
     at = row.index(b"limit ") + 6 if b"limit " in row else len(row) - 1
-    tampered(path, table, key, at)
+    flip_bit(path, table, key, at)
     proof = raftcluster.verify_config(path)
     assert proof.bad == expected, proof.reason
     named = CliRunner().invoke(main, [*run, "config", "verify", "--offline"])
@@ -225,7 +225,7 @@ def test_a_flipped_byte_in_lmdb_is_named_by_its_revision(tmp_path: Path, table: 
     whole = CliRunner().invoke(main, [*run, "verify", "--offline"])
     assert whole.exit_code == 14
     assert f"revision {expected}: " in whole.stdout
-    tampered(path, table, key, at)
+    flip_bit(path, table, key, at)
     assert raftcluster.verify_config(path).bad is None
     with pytest.raises(RaftclusterError):
         raftcluster.verify_config(tmp_path / "nowhere")

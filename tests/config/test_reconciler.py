@@ -31,7 +31,7 @@ def config(host: LocalHost) -> Iterator[Config]:
     config.close()
 
 
-class World:
+class RecordingCallback:
     """A function of the embedding program."""
 
     def __init__(self) -> None:
@@ -50,52 +50,54 @@ def reported(config: Config) -> list[tuple[int, str]]:
 
 def test_effective_values_are_applied_and_reported(host: LocalHost, config: Config) -> None:
     config.set("mail/limit", 5)
-    world = World()
-    config.apply("mail/", world)
+    callback = RecordingCallback()
+    config.apply("mail/", callback)
     eventually(lambda: reported(config) == [(1, "")])
     config.set("mail/limit", 7, node=host.name)
     config.set("mail/limit", 9, node="mx9")
     config.set("elsewhere", 1)
     eventually(lambda: reported(config) == [(4, "")])
-    assert world.seen[0] == ({"mail/limit": 5}, 1)
-    assert world.seen[-1][0] == {"mail/limit": 7}
-    assert [each for each, _ in world.seen].count({"mail/limit": 7}) == 1, "what has not changed is not applied again"
+    assert callback.seen[0] == ({"mail/limit": 5}, 1)
+    assert callback.seen[-1][0] == {"mail/limit": 7}
+    assert [each for each, _ in callback.seen].count({"mail/limit": 7}) == 1, (
+        "what has not changed is not applied again"
+    )
 
 
 def test_a_later_registration_starts_the_thread_that_could_not_start(config: Config) -> None:
     """A thread that cannot start raises at each registration, until one can."""
-    world = World()
+    callback = RecordingCallback()
     config.set("mail/limit", 5)
     with no_more_threads(), pytest.raises(RuntimeError):
-        config.apply("mail/", world)
-    config.apply("mail/", world)
+        config.apply("mail/", callback)
+    config.apply("mail/", callback)
     eventually(lambda: reported(config) == [(1, "")])
 
 
 def test_errors_are_reported_until_the_values_are_applied(config: Config) -> None:
     config.set("mail/limit", 5)
-    world = World()
-    config.apply("mail/", world)
+    callback = RecordingCallback()
+    config.apply("mail/", callback)
     eventually(lambda: reported(config) == [(1, "")])
-    world.broken = "disk full"
+    callback.broken = "disk full"
     config.set("mail/limit", 6)
     eventually(lambda: reported(config) == [(1, "mail/: OSError: disk full")])
-    world.broken = ""
+    callback.broken = ""
     eventually(lambda: reported(config) == [(2, "")])
-    assert world.seen[-1] == ({"mail/limit": 6}, 2)
+    assert callback.seen[-1] == ({"mail/limit": 6}, 2)
 
 
 def test_errors_with_invalid_text_are_reported_escaped(config: Config) -> None:
     """A file name that is not UTF-8 cannot be packed."""
     config.set("mail/limit", 5)
-    world = World()
-    world.broken = "no such file: \udcff"
-    config.apply("mail/", world)
+    callback = RecordingCallback()
+    callback.broken = "no such file: \udcff"
+    config.apply("mail/", callback)
     eventually(lambda: reported(config) == [(0, "mail/: OSError: no such file: \\udcff")])
 
 
 def test_the_oldest_applied_revision_is_reported(config: Config) -> None:
-    good, bad = World(), World()
+    good, bad = RecordingCallback(), RecordingCallback()
     bad.broken = "no"
     config.set("a/x", 1)
     config.apply("a/", good)
@@ -120,23 +122,23 @@ def test_the_first_values_are_those_of_a_quorum(
         return query(machine, read)
 
     monkeypatch.setattr(host, "query", trailing)
-    world = World()
+    callback = RecordingCallback()
     with closing(Config(host, MemoryRows())) as started:
-        started.apply("a/", world)
-        assert eventually(lambda: world.seen) == [({"a/x": 2}, 2)]
+        started.apply("a/", callback)
+        assert eventually(lambda: callback.seen) == [({"a/x": 2}, 2)]
 
 
 def test_a_report_waits_for_a_quorum(host: LocalHost, config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reconciler, "CONFIG_CATCH_UP_SECONDS", 0.01)
     config.set("a/x", 1)
     host.failure = Unavailable("no quorum")
-    world = World()
-    config.apply("a/", world)
+    callback = RecordingCallback()
+    config.apply("a/", callback)
     eventually(lambda: host.proposals >= 3)
     assert reported(config) == []
     host.failure = None
     eventually(lambda: reported(config) == [(1, "")])
-    assert len(world.seen) == 1
+    assert len(callback.seen) == 1
 
 
 @pytest.mark.parametrize(

@@ -57,7 +57,7 @@ def nested(depth: int) -> Any:
 
 # --- what is none is refused with a typed error, before anything is sent
 
-NONSENSE: dict[str, Callable[[Config], object]] = {
+INVALID_CALLS: dict[str, Callable[[Config], object]] = {
     "a change without its key": lambda c: c.transact([], [("set",)]),
     "an empty change": lambda c: c.transact([], [()]),
     "no change": lambda c: c.transact([], [None]),  # type: ignore[list-item]
@@ -91,7 +91,7 @@ NONSENSE: dict[str, Callable[[Config], object]] = {
     "a watch since what has not happened": lambda c: next(c.watch(since=1)),
     "a version of a schema that is text": lambda c: c.register("a", Settings, version="1"),  # type: ignore[arg-type]
     "a version of a schema that is none": lambda c: c.register("a", Settings, version=0),
-    "a type without a schema": lambda c: c.register("a", Odd),
+    "a type without a schema": lambda c: c.register("a", UnsupportedModel),
     "a NaN": lambda c: c.set("a", float("nan")),
     "an infinity within": lambda c: c.set("a", [{"b": float("-inf")}]),
     "65 bits": lambda c: c.set("a", 2**64),
@@ -107,7 +107,7 @@ NONSENSE: dict[str, Callable[[Config], object]] = {
 }
 
 
-class Odd(msgspec.Struct):
+class UnsupportedModel(msgspec.Struct):
     """A type without a schema."""
 
     value: complex = 0j
@@ -120,10 +120,10 @@ class Settings(msgspec.Struct):
     names: list[str] = []
 
 
-@pytest.mark.parametrize("what", list(NONSENSE))
+@pytest.mark.parametrize("what", list(INVALID_CALLS))
 def test_invalid_arguments_are_rejected_before_they_are_proposed(host: LocalHost, config: Config, what: str) -> None:
     with pytest.raises((Rejected, Unavailable)):
-        NONSENSE[what](config)
+        INVALID_CALLS[what](config)
     assert host.proposals == 0
     assert not any(host.tables["config"].rows.values())
 
@@ -236,12 +236,12 @@ def test_a_watch_on_a_trailing_node_waits_for_a_quorum(host: LocalHost, config: 
     """The revision may be from a node that has applied more; only a quorum can confirm it."""
     asked, query = threading.Event(), host.query
 
-    def noticed(*arguments: Any, **more: Any) -> Any:
+    def recording_query(*arguments: Any, **more: Any) -> Any:
         if more.get("consistency") == "linearizable":
             asked.set()
         return query(*arguments, **more)
 
-    host.query = noticed  # type: ignore[method-assign]
+    host.query = recording_query  # type: ignore[method-assign]
     host.failure = Unavailable("no quorum")
     seen: list[int] = []
     watch = config.watch(since=2)

@@ -38,7 +38,7 @@ class Antispam(msgspec.Struct):
             raise ValueError(f"low {self.low} is above high {self.high}")
 
 
-class Modern(pydantic.BaseModel):
+class PydanticAntispam(pydantic.BaseModel):
     """The same type for pydantic."""
 
     low: int = pydantic.Field(2, ge=0, le=10)
@@ -47,7 +47,7 @@ class Modern(pydantic.BaseModel):
     note: str | None = None
 
     @pydantic.model_validator(mode="after")
-    def ordered(self) -> Modern:
+    def ordered(self) -> PydanticAntispam:
         if self.low > self.high:
             raise ValueError(f"low {self.low} is above high {self.high}")
         return self
@@ -63,7 +63,7 @@ def config(host: LocalHost) -> Config:
     return Config(host, MemoryRows())
 
 
-@pytest.mark.parametrize("model", [Antispam, Modern])
+@pytest.mark.parametrize("model", [Antispam, PydanticAntispam])
 def test_values_out_of_range_are_rejected_before_and_in_apply(host: LocalHost, config: Config, model: Any) -> None:
     assert config.register("antispam", model) == 1
     bystander = Config(host, MemoryRows())  # a process that has registered nothing
@@ -93,7 +93,7 @@ def test_values_out_of_range_are_rejected_before_and_in_apply(host: LocalHost, c
         bystander.set(key, value)
 
 
-@pytest.mark.parametrize("model", [Antispam, Modern])
+@pytest.mark.parametrize("model", [Antispam, PydanticAntispam])
 def test_rules_between_fields_are_checked_by_the_proposing_process(config: Config, model: Any) -> None:
     config.register("antispam", model)
     config.set("antispam/high", 4)

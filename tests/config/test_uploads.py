@@ -23,7 +23,7 @@ from tests.support.local_host import LocalHost, MemoryRows
 VALUE = random.Random(1).randbytes(700_000)
 
 
-class Line(LocalHost):
+class SlowLinkHost(LocalHost):
     """A host whose commands cross a line, either before their commit or, to a member that is not needed, after it."""
 
     def __init__(self, bytes_per_second: float, round_trip: float, *, is_needed: bool = True) -> None:
@@ -68,7 +68,7 @@ class Line(LocalHost):
 
 
 @contextmanager
-def config_on(line: Line) -> Iterator[Config]:
+def config_on(line: SlowLinkHost) -> Iterator[Config]:
     peers = uploads.Peers(
         line.distance, lambda: line.round_trip, line.wait, lambda: line.has_pieces, line.request_pieces
     )
@@ -81,7 +81,7 @@ def config_on(line: Line) -> Iterator[Config]:
 @given(st.integers(60_000, 3_000_000), st.floats(0.005, 0.3), st.booleans())
 @settings(max_examples=30)
 def test_a_value_is_stored_and_never_fills_a_line_for_long(rate: int, round_trip: float, is_needed: bool) -> None:
-    line = Line(rate, round_trip, is_needed=is_needed)
+    line = SlowLinkHost(rate, round_trip, is_needed=is_needed)
     with config_on(line) as config:
         config.set("table", VALUE)
         assert config.get("table") == VALUE
@@ -90,7 +90,7 @@ def test_a_value_is_stored_and_never_fills_a_line_for_long(rate: int, round_trip
 
 @pytest.mark.parametrize(("round_trip", "deadline"), [(0.0003, None), (0.1, 2.0)])
 def test_a_local_network_and_a_short_deadline_get_whole_parts(round_trip: float, deadline: float | None) -> None:
-    line = Line(1e8, round_trip)
+    line = SlowLinkHost(1e8, round_trip)
     with config_on(line) as config:
         config.set("table", VALUE, deadline=deadline)
     assert line.verbs == ["part"] * 6 + ["transact"]
@@ -99,7 +99,7 @@ def test_a_local_network_and_a_short_deadline_get_whole_parts(round_trip: float,
 
 @pytest.mark.parametrize("rate", [1e8, 100_000], ids=["quick", "slow"])
 def test_a_pause_of_a_host_on_a_local_network_requests_no_pieces(rate: float) -> None:
-    line = Line(rate, 0.0003)
+    line = SlowLinkHost(rate, 0.0003)
     line.long_until = 1.25  # The next ping corrects the measurement.
     with config_on(line) as config:
         config.set("table", VALUE)
@@ -108,7 +108,7 @@ def test_a_pause_of_a_host_on_a_local_network_requests_no_pieces(rate: float) ->
 
 
 def test_a_short_line_that_stays_full_gets_small_pieces() -> None:
-    line = Line(100_000, 0.0003)
+    line = SlowLinkHost(100_000, 0.0003)
     line.long_until = float("inf")
     with config_on(line) as config:
         config.set("table", VALUE)
@@ -120,7 +120,7 @@ def test_a_short_line_that_stays_full_gets_small_pieces() -> None:
 
 
 def test_beside_an_earlier_release_each_part_is_sent_once_however_slowly() -> None:
-    line = Line(30_000, 0.03)
+    line = SlowLinkHost(30_000, 0.03)
     line.has_old_member = True
     with config_on(line) as config:
         config.set("table", VALUE)
@@ -130,7 +130,7 @@ def test_beside_an_earlier_release_each_part_is_sent_once_however_slowly() -> No
 
 @pytest.mark.parametrize(("rate", "deadline", "seconds"), [(1, None, 10), (10_000, 40, 40)])
 def test_an_upload_ends_when_it_stalls_or_at_its_deadline(rate: int, deadline: float | None, seconds: int) -> None:
-    line = Line(rate, 0.03)
+    line = SlowLinkHost(rate, 0.03)
     with config_on(line) as config, pytest.raises(Unavailable, match="large value"):
         config.set("table", VALUE, deadline=deadline)
     assert line.seconds == pytest.approx(seconds)

@@ -16,7 +16,7 @@ from tests.e2e.hosts import Hosts
 from tests.e2e.node import settle, wait_for_leader
 from tests.support.children import Child
 from tests.support.helpers import SEED, eventually
-from tests.support.secret_search import generic, seen, spelled, spelled_token
+from tests.support.secret_search import find_secrets, key_encodings, private_key_prefixes, token_encodings
 
 PORTS = {"mx1": 9771, "mx2": 9772, "mx3": 9773}
 OPEN_PORT = 9799
@@ -97,16 +97,16 @@ def test_a_sniffer_sees_no_secret_and_no_configuration(host: Hosts, tmp_path: Pa
         secrets = {f"configuration: {part}": f"{part}-{marker}".encode() for part in ("value", "reason", "rotation")}
         secrets["configuration: key"] = marker.lower().encode()
         for count, token in enumerate(tokens):
-            secrets |= {f"token {count}: {form}": value for form, value in spelled_token(token).items()}
+            secrets |= {f"token {count}: {form}": value for form, value in token_encodings(token).items()}
         for count, key in enumerate(sorted(keys)):
-            secrets |= {f"key {count}: {form}": value for form, value in spelled(key).items()}
-        secrets |= {f"any key: {form}": value for form, value in generic().items()}
+            secrets |= {f"key {count}: {form}": value for form, value in key_encodings(key).items()}
+        secrets |= {f"any key: {form}": value for form, value in private_key_prefixes().items()}
         flows = capture.flows()
         dialled = [flow[3] for flow, data in flows.items() if flow[3] in PORTS.values() and data[:2] == b"\x16\x03"]
         assert len(dialled) >= 5, "TLS was seen from its beginning: of two joins and three links"
         assert len(set(dialled)) >= 2, "the node with the greatest id dials the others, and may be dialled by none"
         assert sum(map(len, flows.values())) > 50_000
-        assert seen(secrets, list(flows.values())) == []
+        assert find_secrets(secrets, list(flows.values())) == []
 
         # The same capture finds each of them where it is sent in clear, from a process of the same host.
         listener = host.start(1, "listener", ["python3", "-c", TAKE.format(port=OPEN_PORT)], tmp_path / "listener.log")
@@ -114,7 +114,9 @@ def test_a_sniffer_sees_no_secret_and_no_configuration(host: Hosts, tmp_path: Pa
         given = "".join(f"{secret.hex()}\n" for secret in secrets.values())
         assert host.run(1, "python3", "-c", SEND.format(port=OPEN_PORT), stdin=given, timeout=SECONDS).returncode == 0
         eventually(
-            lambda: seen(secrets, list(capture.flows().values())) == sorted(secrets), SECONDS, "all are found there"
+            lambda: find_secrets(secrets, list(capture.flows().values())) == sorted(secrets),
+            SECONDS,
+            "all are found there",
         )
         for each in (listener, *(node.child for node in nodes)):
             assert each is not None

@@ -55,8 +55,8 @@ def holds(lease: Lease) -> bool:
     return lease.held
 
 
-def timed(host: LocalHost, clock: Clock, told: list[str], term: float = 10.0) -> Lease:
-    return Lease(host, "job", term, 0.0, 0.0, told.append, clock)
+def lease_with_clock(host: LocalHost, clock: Clock, loss_reasons: list[str], term: float = 10.0) -> Lease:
+    return Lease(host, "job", term, 0.0, 0.0, loss_reasons.append, clock)
 
 
 def test_a_with_block_holds_the_lease(leases: Leases) -> None:
@@ -100,9 +100,9 @@ def test_a_lease_is_kept_from_others_for_at_least(leases: Leases) -> None:
 
 
 def test_a_waiting_holder_acquires_a_released_lease(leases: Leases) -> None:
-    first, told = leases("job"), list[str]()
+    first, loss_reasons = leases("job"), list[str]()
     assert first.acquire()
-    second = leases("job", wait=20.0, on_lost=told.append)
+    second = leases("job", wait=20.0, on_lost=loss_reasons.append)
     got: list[bool] = []
     thread = threading.Thread(target=lambda: got.append(second.acquire()))
     thread.start()
@@ -111,14 +111,14 @@ def test_a_waiting_holder_acquires_a_released_lease(leases: Leases) -> None:
     assert got == [True]
     assert second.token == 2
     leases.close()
-    assert told == ["the node was closed"]
+    assert loss_reasons == ["the node was closed"]
     assert not second.held
     assert [each.released for each in leases.list()] == [False], "its job may be at work yet"
 
 
 def test_a_lease_is_renewed_at_a_third_of_its_term(host: LocalHost) -> None:
-    clock, told = Clock(host), list[str]()
-    lease = timed(host, clock, told)
+    clock, loss_reasons = Clock(host), list[str]()
+    lease = lease_with_clock(host, clock, loss_reasons)
     assert lease.acquire()
     for _ in range(20):
         clock.advance(4.0)
@@ -126,14 +126,14 @@ def test_a_lease_is_renewed_at_a_third_of_its_term(host: LocalHost) -> None:
         eventually(lambda: lease.seconds_left == pytest.approx(9.0), what="it is renewed")
     assert lease.held
     assert lease.token == 1
-    assert told == []
+    assert loss_reasons == []
     assert lease.release()
 
 
 def test_a_loss_is_notified_before_another_node_can_hold_the_lease(host: LocalHost) -> None:
     """With the fastest cluster time the term ends after the holder has stopped believing in it."""
-    clock, told = Clock(host), list[str]()
-    lease = timed(host, clock, told)
+    clock, loss_reasons = Clock(host), list[str]()
+    lease = lease_with_clock(host, clock, loss_reasons)
     assert lease.acquire()
     host.failure = Unavailable("no quorum")
     clock.advance(10.0 * limits.LEASE_BELIEF - 0.001, rate=1 + limits.CLOCK_SLEW)
@@ -141,7 +141,7 @@ def test_a_loss_is_notified_before_another_node_can_hold_the_lease(host: LocalHo
     clock.advance(0.001, rate=1 + limits.CLOCK_SLEW)
     assert not holds(lease), "it knows without having been told"
     lease.signal()
-    eventually(lambda: told == ["it could not be renewed in time"], what="the holder is told")
+    eventually(lambda: loss_reasons == ["it could not be renewed in time"], what="the holder is told")
     host.failure = None
     assert not Lease(host, "job", 10.0, 0.0, 0.0, None).acquire(), (
         "the cluster still keeps it for the one that was told"
@@ -156,7 +156,7 @@ def test_a_loss_is_notified_before_another_node_can_hold_the_lease(host: LocalHo
 
 
 def test_a_term_is_counted_from_before_the_request(host: LocalHost) -> None:
-    clock, told = Clock(host), list[str]()
+    clock, loss_reasons = Clock(host), list[str]()
     propose = host.propose
 
     def slow(*arguments: object, **options: object) -> object:
@@ -168,11 +168,11 @@ def test_a_term_is_counted_from_before_the_request(host: LocalHost) -> None:
         return answer
 
     host.propose = slow  # type: ignore[method-assign]
-    lease = timed(host, clock, told)
+    lease = lease_with_clock(host, clock, loss_reasons)
     assert lease.acquire()
     assert lease.seconds_left == pytest.approx(2.0)
     lease.close()
-    assert told == ["the node was closed"]
+    assert loss_reasons == ["the node was closed"]
 
 
 def test_an_answer_after_the_term_grants_no_lease(host: LocalHost) -> None:
@@ -185,7 +185,7 @@ def test_an_answer_after_the_term_grants_no_lease(host: LocalHost) -> None:
         return answer
 
     host.propose = slow  # type: ignore[method-assign]
-    lease = timed(host, clock, [])
+    lease = lease_with_clock(host, clock, [])
     assert not lease.acquire()
     assert not lease.held
     assert Leases(host).list() == [], "the next one need not wait for the term"
@@ -193,12 +193,12 @@ def test_an_answer_after_the_term_grants_no_lease(host: LocalHost) -> None:
 
 def test_a_lease_ends_when_its_node_applies_a_successor(host: LocalHost) -> None:
     """Cluster time leaps, as after the restart of a majority; the holder's own clock does not show it."""
-    leases, told = Leases(host), list[str]()
-    lease = leases("job", on_lost=told.append, seconds=100)
+    leases, loss_reasons = Leases(host), list[str]()
+    lease = leases("job", on_lost=loss_reasons.append, seconds=100)
     assert lease.acquire()
     host.now += 200_000
     assert leases("job").acquire()
-    eventually(lambda: told == ["the cluster has ended it"], what="the holder is told")
+    eventually(lambda: loss_reasons == ["the cluster has ended it"], what="the holder is told")
     assert not lease.held
     assert not lease.release()
     leases.close()
@@ -206,8 +206,8 @@ def test_a_lease_ends_when_its_node_applies_a_successor(host: LocalHost) -> None
 
 def test_a_loss_is_notified_when_the_node_has_stopped(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
     """On a stopped node `submit` itself raises."""
-    clock, told = Clock(host), list[str]()
-    lease = timed(host, clock, told)
+    clock, loss_reasons = Clock(host), list[str]()
+    lease = lease_with_clock(host, clock, loss_reasons)
     assert lease.acquire()
     asked = threading.Event()
 
@@ -222,7 +222,7 @@ def test_a_loss_is_notified_when_the_node_has_stopped(host: LocalHost, monkeypat
     assert holds(lease)
     clock.advance(5.0)
     lease.signal()
-    eventually(lambda: told == ["it could not be renewed in time"], what="the holder is told")
+    eventually(lambda: loss_reasons == ["it could not be renewed in time"], what="the holder is told")
     assert lease.wait_lost(0)
 
 
@@ -240,16 +240,16 @@ def test_a_lease_that_no_thread_can_renew_is_released(leases: Leases) -> None:
 
 def test_a_failing_callback_does_not_prevent_others(leases: Leases) -> None:
     """A callback that raises, like `loop.call_soon_threadsafe` of a closed loop."""
-    told = list[str]()
+    loss_reasons = list[str]()
 
     def lost(why: str) -> None:
-        told.append(why)
+        loss_reasons.append(why)
         raise RuntimeError("Event loop is closed")
 
     held = [leases(name, on_lost=lost) for name in ("one", "two")]
     assert all(lease.acquire() for lease in held)
     leases.close()
-    assert told == ["the node was closed"] * 2
+    assert loss_reasons == ["the node was closed"] * 2
     assert not any(lease.held for lease in held)
 
 
@@ -477,7 +477,7 @@ def test_a_waiter_whose_answer_was_lost_gets_that_grant_and_counts_from_its_firs
         return answer
 
     monkeypatch.setattr(host, "propose", lose_answers)
-    lease = timed(host, clock, [])
+    lease = lease_with_clock(host, clock, [])
     assert asyncio.run(lease.aacquire(wait=60)) if from_asyncio else lease.acquire(wait=60)
     assert lease.token == 1
     assert lease.seconds_left == pytest.approx(7.0)
@@ -496,17 +496,17 @@ def test_a_wait_without_a_quorum_lasts_its_time_and_ends_with_the_reason(host: L
 def test_a_task_releases_a_lease_whose_on_lost_waits_for_the_loop(host: LocalHost, leases: Leases) -> None:
     async def work() -> None:
         loop = asyncio.get_running_loop()
-        is_told = asyncio.Event()
+        is_notified = asyncio.Event()
         may_return = threading.Event()
 
         def on_lost(why: str) -> None:
-            loop.call_soon_threadsafe(is_told.set)
+            loop.call_soon_threadsafe(is_notified.set)
             answers.append(may_return.wait(20))
 
         async with leases("job", on_lost=on_lost):
             host.now += 200_000
             assert leases("job").acquire()
-            await is_told.wait()
+            await is_notified.wait()
             loop.call_soon(may_return.set)
 
     answers: list[bool] = []

@@ -46,7 +46,7 @@ class Resource:
             self.working.discard(token)
 
 
-class Cut:
+class Partition:
     """The isolated nodes."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -59,18 +59,18 @@ class Cut:
 
         monkeypatch.setattr(Mesh, "send", gate)
 
-    def off(self, node: Node) -> None:
+    def isolate(self, node: Node) -> None:
         self.nodes.add(node.id)
         self.meshes.append(node.mesh)
 
 
 @pytest.fixture
-def cut(monkeypatch: pytest.MonkeyPatch) -> Cut:
-    return Cut(monkeypatch)
+def partition(monkeypatch: pytest.MonkeyPatch) -> Partition:
+    return Partition(monkeypatch)
 
 
 @pytest.fixture
-def cluster(cut: Cut, tmp_path: Path) -> Iterator[Cluster]:
+def cluster(partition: Partition, tmp_path: Path) -> Iterator[Cluster]:
     with Cluster(tmp_path, 3) as cluster:
         yield cluster
 
@@ -112,14 +112,14 @@ def test_a_scheduled_job_runs_on_one_of_three_nodes_through_changes_of_leader(cl
     assert len(tokens) >= RUNS
 
 
-def test_an_isolated_holder_loses_the_lease_before_another_node_gets_it(cluster: Cluster, cut: Cut) -> None:
+def test_an_isolated_holder_loses_the_lease_before_another_node_gets_it(cluster: Cluster, partition: Partition) -> None:
     """The holder's node is isolated: its lease must be lost before another node acquires it."""
     term = 4.0
-    told: list[str] = []
+    loss_reasons: list[str] = []
     leader = cluster.leader()
     follower, other = [number for number in cluster.nodes if number != leader]
     holder = cluster.nodes[follower]
-    lease = holder.lease("scan", seconds=term, on_lost=told.append)
+    lease = holder.lease("scan", seconds=term, on_lost=loss_reasons.append)
     assert lease.acquire()
     with pytest.raises(LeaseHeld):
         cluster.nodes[other].lease("scan").__enter__()
@@ -127,12 +127,12 @@ def test_an_isolated_holder_loses_the_lease_before_another_node_gets_it(cluster:
     assert (row.name, row.node, row.token) == ("scan", holder.name, lease.token)
     assert not lease.wait_lost(1.5 * term), "it is renewed"
 
-    cut.off(holder)
+    partition.isolate(holder)
     successor = cluster.nodes[other].lease("scan", seconds=term, wait=SECONDS)
     assert successor.acquire()
     assert not lease.held, "the holder believed in it no more"
     assert successor.token > lease._token
-    eventually(lambda: told, SECONDS, "and is told")
+    eventually(lambda: loss_reasons, SECONDS, "and is told")
     with pytest.raises(LeaseLost):
         lease.check()
     assert successor.release()
@@ -141,11 +141,11 @@ def test_an_isolated_holder_loses_the_lease_before_another_node_gets_it(cluster:
 def test_another_node_takes_over_when_the_holding_leader_ends(cluster: Cluster) -> None:
     leader = cluster.leader()
     other = next(number for number in cluster.nodes if number != leader)
-    told: list[str] = []
-    lease = cluster.nodes[leader].lease("scan", seconds=2, on_lost=told.append)
+    loss_reasons: list[str] = []
+    lease = cluster.nodes[leader].lease("scan", seconds=2, on_lost=loss_reasons.append)
     assert lease.acquire()
     cluster.stop(leader)
-    assert told == ["the node was closed"]
+    assert loss_reasons == ["the node was closed"]
     assert not lease.held
     successor = cluster.nodes[other].lease("scan", seconds=SECONDS, wait=SECONDS)
     assert successor.acquire()

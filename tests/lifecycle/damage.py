@@ -185,18 +185,18 @@ class Trial:
         if service := self.services.pop(name, None):
             service.__exit__(None, None, None)
 
-    def type(self, name: str, *words: str) -> None:
+    def run_command(self, name: str, *words: str) -> None:
         """Run a command that must succeed. It gets the output of the previous one, or the cluster's name."""
         print(f"{name}#", *words)
         done = run(self.paths[name], *words, given="test\n" if "recover" in words else self.output)
         assert done.returncode == 0, done.stderr
         self.output = done.stdout
 
-    def ask(self, name: str, *words: str) -> Any:
+    def run_json(self, name: str, *words: str) -> Any:
         return json.loads(run(self.paths[name], *words, "--json").stdout)
 
     def step(self, name: str) -> NextStep:
-        answer = self.ask(name, "status")
+        answer = self.run_json(name, "status")
         return answer.get("error", answer)["next_step"]
 
     # ---- the rules
@@ -210,7 +210,7 @@ class Trial:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(scrub.log, "propagate", False)
             verified = run(self.path, "verify", "--offline")
-        preview = self.ask(self.victim, "recover", "--preview")
+        preview = self.run_json(self.victim, "recover", "--preview")
         try:
             self.start(self.victim)
         except RaftclusterError as error:
@@ -267,11 +267,11 @@ class Trial:
         full = os.statvfs_result((4096, 4096, 1 << 20, 0, 0, 1, 1, 1, 0, 255))
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(os, "statvfs", lambda path: full if str(path).startswith(str(self.path)) else statvfs(path))
-            self.type(self.victim, "backup", "--local", str(self.folder / "backup"))
+            self.run_command(self.victim, "backup", "--local", str(self.folder / "backup"))
             self.close()
             assert self.step(self.victim)["code"] == "disk-full"
-            self.type(self.victim, "verify", "--offline")
-        self.begin_again("restore", str(self.folder / "backup"))
+            self.run_command(self.victim, "verify", "--offline")
+        self.recreate_directory("restore", str(self.folder / "backup"))
         self.paths = {self.victim: self.path}
         self.check_data("")
         assert self.node(self.victim).config.get("last") == 1
@@ -283,11 +283,11 @@ class Trial:
         if self.victim not in self.services:  # The others have gone on without it, and it joins as `recover` says.
             member = self.others[0]
             self.node(member).wait_ready(60)
-            self.type(member, "invite", self.victim, "--address", "127.0.0.1")
+            self.run_command(member, "invite", self.victim, "--address", "127.0.0.1")
             if self.step(self.victim)["code"] == "no-node" or "node.json" in self.step(self.victim)["cause"]:
-                self.begin_again("join", self.addresses[member])
+                self.recreate_directory("join", self.addresses[member])
             else:
-                self.type(self.victim, "rejoin", "--invited", self.addresses[member])
+                self.run_command(self.victim, "rejoin", "--invited", self.addresses[member])
                 self.start(self.victim)
 
     def follow(self, host: str, facts: set[tuple[str, str]]) -> None:
@@ -322,7 +322,7 @@ class Trial:
         if command["action"] in ("start", "stop"):
             getattr(self, command["action"])(host)
         elif command["action"] == "restore":
-            self.begin_again("restore", str(self.template / "backup"))
+            self.recreate_directory("restore", str(self.template / "backup"))
         elif moved := re.fullmatch("move (.*) away", command["text"]):
             Path(moved[1]).rename(self.folder / "away")
         elif line := re.search("echo .*", command["text"]):
@@ -331,10 +331,12 @@ class Trial:
         else:
             assert command["command"], f"the operator cannot type {command}"
             _, *words = shlex.split(command["command"])
-            self.type(host, *(words[2:] if words[0] == "-C" else words))
+            self.run_command(host, *(words[2:] if words[0] == "-C" else words))
 
-    def begin_again(self, *words: str) -> None:
+    def recreate_directory(self, *words: str) -> None:
         """Move the victim's directory away, and make a new one with this command."""
         self.path.rename(self.folder / "given-up")
-        self.type(self.victim, *words, "--node", self.victim, "--listen", self.addresses[self.victim], "--no-firewall")
+        self.run_command(
+            self.victim, *words, "--node", self.victim, "--listen", self.addresses[self.victim], "--no-firewall"
+        )
         self.start(self.victim)

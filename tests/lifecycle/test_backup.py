@@ -34,7 +34,7 @@ from tests.support.helpers import eventually, free_ports
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
-def single(path: Path, lab: bool = True) -> Path:
+def init_single_node(path: Path, lab: bool = True) -> Path:
     raftcluster.init(path, cluster="mail", node="mx0", listen=("127.0.0.1", free_ports(1)[0]), lab=lab)
     return path
 
@@ -57,12 +57,12 @@ def tables(rows: object) -> dict[str, dict[bytes, bytes]]:
     return found
 
 
-def in_file(file: Path) -> dict[str, dict[bytes, bytes]]:
+def tables_in_backup(file: Path) -> dict[str, dict[bytes, bytes]]:
     with BackupReader(file) as reader:
         return tables(reader.chunks())
 
 
-def on_disk(path: Path) -> dict[str, dict[bytes, bytes]]:
+def tables_on_disk(path: Path) -> dict[str, dict[bytes, bytes]]:
     store = LmdbTableStore(path / "tables")
     try:
         snapshot = store.snapshot()
@@ -75,7 +75,7 @@ def on_disk(path: Path) -> dict[str, dict[bytes, bytes]]:
 
 @pytest.fixture
 def file(tmp_path: Path) -> Path:
-    with Node.open(single(tmp_path / "old")) as node:
+    with Node.open(init_single_node(tmp_path / "old")) as node:
         fill(node)
         node.backup(tmp_path / "file")
     return tmp_path / "file"
@@ -121,7 +121,7 @@ def test_a_backup_has_all_acknowledged_entries_up_to_one_index(tmp_path: Path) -
 
 
 def test_a_backup_has_no_secrets(tmp_path: Path) -> None:
-    with Node.open(single(tmp_path / "old")) as node:
+    with Node.open(init_single_node(tmp_path / "old")) as node:
         token = node.members.invite("mx1")
         node.backup(tmp_path / "file")
     data = (tmp_path / "file").read_bytes()
@@ -136,13 +136,13 @@ def test_a_backup_has_no_secrets(tmp_path: Path) -> None:
 def test_a_restored_cluster_has_the_former_tables_only(tmp_path: Path, file: Path) -> None:
     old = backup.verify(file)
     done = restored(tmp_path / "new", file)
-    (told,) = raftcluster.read_events(tmp_path / "new")
-    assert (told["event"], told["fields"]["checksum"]) == ("cluster-restored", old.sha256)
+    (event,) = raftcluster.read_events(tmp_path / "new")
+    assert (event["event"], event["fields"]["checksum"]) == ("cluster-restored", old.sha256)
     assert any(each["event"] == "backup-taken" for each in raftcluster.read_events(tmp_path / "old"))
     assert done.cluster == "mail"
     assert done.cluster_id != old.cluster_id
     assert done.index == old.index + 1
-    before, after = in_file(file), on_disk(tmp_path / "new")
+    before, after = tables_in_backup(file), tables_on_disk(tmp_path / "new")
     assert after.pop("lease.state").keys() == {b"token"}, "the fencing tokens have jumped ahead"
     for table in set(before) | set(after):
         if not table.startswith("cluster."):
@@ -222,7 +222,7 @@ def test_without_a_quorum_only_a_local_backup_is_possible(tmp_path: Path) -> Non
             cluster.nodes[0].backup(tmp_path / "file", deadline=0.5)
         assert not (tmp_path / "file").exists()
         found = cluster.nodes[0].backup(tmp_path / "file", consistency="local")
-        assert b"x" in in_file(tmp_path / "file")["config.values"]
+        assert b"x" in tables_in_backup(tmp_path / "file")["config.values"]
         assert len(found.members) == 2
 
 
@@ -237,10 +237,10 @@ def test_a_backup_of_another_product_or_of_other_tables_is_refused(tmp_path: Pat
 
 @pytest.mark.slow
 def test_a_directory_that_is_not_empty_is_refused_unchanged(tmp_path: Path, file: Path) -> None:
-    before = on_disk(tmp_path / "old")
+    before = tables_on_disk(tmp_path / "old")
     with pytest.raises(StorageRefusal, match="is already a data directory"):
         restored(tmp_path / "old", file)
-    assert on_disk(tmp_path / "old") == before
+    assert tables_on_disk(tmp_path / "old") == before
     (tmp_path / "mine").mkdir()
     (tmp_path / "mine" / "letter").write_text("dear")
     with pytest.raises(StorageRefusal, match="is not empty: it contains letter"):

@@ -48,13 +48,13 @@ def file(tmp_path: Path) -> Path:
     return tmp_path / "backup"
 
 
-def changed(file: Path, data: bytes) -> Path:
+def write_variant(file: Path, data: bytes) -> Path:
     other = file.with_name("changed")
     other.write_bytes(data)
     return other
 
 
-def refused(path: Path) -> Refusal:
+def verify_refusal(path: Path) -> Refusal:
     with pytest.raises(Refusal) as caught:
         verify(path)
     assert isinstance(caught.value, BackupDamaged | BackupForeign)
@@ -91,7 +91,7 @@ def test_only_the_owner_can_read_a_backup_and_its_pieces_are_limited(file: Path)
 def test_truncation_at_any_byte_is_detected(file: Path) -> None:
     whole = file.read_bytes()
     for length in range(len(whole)):
-        assert isinstance(refused(changed(file, whole[:length])), BackupDamaged), length
+        assert isinstance(verify_refusal(write_variant(file, whole[:length])), BackupDamaged), length
 
 
 @pytest.mark.slow
@@ -100,7 +100,7 @@ def test_a_changed_bit_at_any_byte_is_detected(file: Path) -> None:
     for position in range(len(whole)):
         data = bytearray(whole)
         data[position] ^= 1 << position % 8
-        refused(changed(file, bytes(data)))
+        verify_refusal(write_variant(file, bytes(data)))
 
 
 def test_missing_repeated_and_displaced_blocks_are_detected(file: Path) -> None:
@@ -117,14 +117,14 @@ def test_missing_repeated_and_displaced_blocks_are_detected(file: Path) -> None:
             [*blocks[:number], blocks[number], *blocks[number:]],
             [*blocks[: number - 1], blocks[number], blocks[number - 1], *blocks[number + 1 :]],
         ):
-            assert isinstance(refused(changed(file, MAGIC + b"".join(other))), BackupDamaged)
-    assert "data after its end" in refused(changed(file, whole + b"\0")).message
+            assert isinstance(verify_refusal(write_variant(file, MAGIC + b"".join(other))), BackupDamaged)
+    assert "data after its end" in verify_refusal(write_variant(file, whole + b"\0")).message
 
 
 def test_other_files_are_refused(file: Path, tmp_path: Path) -> None:
-    assert "it is empty" in refused(changed(file, b"")).message
-    refused(changed(file, b"SQLite format 3\0" * 100))
-    newer = refused(changed(file, MAGIC.replace(b"1", b"3") + file.read_bytes()[len(MAGIC) :]))
+    assert "it is empty" in verify_refusal(write_variant(file, b"")).message
+    verify_refusal(write_variant(file, b"SQLite format 3\0" * 100))
+    newer = verify_refusal(write_variant(file, MAGIC.replace(b"1", b"3") + file.read_bytes()[len(MAGIC) :]))
     assert isinstance(newer, BackupForeign)
     assert "format 3, but this program reads only up to 2" in newer.message
     with pytest.raises(Refusal, match="No such file"):
@@ -145,7 +145,7 @@ def test_invalid_rows_are_refused_despite_correct_sums(file: Path) -> None:
         other = file.with_name("wrong")
         other.unlink(missing_ok=True)
         save(other, pieces(header(), snapshot(rows)))
-        refused(other)
+        verify_refusal(other)
 
 
 def test_an_existing_file_is_not_overwritten(file: Path) -> None:

@@ -36,7 +36,7 @@ def events(path: Path) -> list[dict[str, Any]]:
     return list(raftcluster.read_events(path))
 
 
-def gone(cluster: Cluster, *numbers: int) -> None:
+def wait_until_wiped(cluster: Cluster, *numbers: int) -> None:
     """Wait until nothing of these nodes is left but what is kept outside their directories."""
     for number in numbers:
         path = cluster.path(number)
@@ -65,16 +65,16 @@ def test_every_node_records_the_same_event_before_anything_is_removed(three: Clu
         assert str(archive(three.path(number))) in text
     cluster_id = node.cluster_id
     event_id = node.destroy("test", every_node=True, reason="moved")
-    gone(three, 0, 1, 2)
+    wait_until_wiped(three, 0, 1, 2)
     for number in range(3):
-        told = events(three.path(number))
-        names = [each["event"] for each in told]
-        (decided,) = [each for each in told if each["event"] == "cluster-destroyed"]
+        logged = events(three.path(number))
+        names = [each["event"] for each in logged]
+        (decided,) = [each for each in logged if each["event"] == "cluster-destroyed"]
         assert decided["fields"]["event_id"] == event_id
         assert decided["fields"]["reason"] == "moved"
         assert len(decided["fields"]["signed_by"]) >= 2
         assert names.index("cluster-destroyed") < names.index("teardown-step") < names.index("teardown-finished")
-        assert len({each["sequence"] for each in told}) == len(told)
+        assert len({each["sequence"] for each in logged}) == len(logged)
         Tombstone.unpack(tombstone(three, number, cluster_id)).content()
     removed = [each["fields"]["step"] for each in events(three.path(0)) if each["event"] == "teardown-step"]
     order = ["certificates", "node.json", "tables", "log", "events.log"]
@@ -85,7 +85,7 @@ def test_every_node_records_the_same_event_before_anything_is_removed(three: Clu
 def test_the_directories_can_be_used_again_at_once(three: Cluster) -> None:
     before = three.nodes[0].cluster_id
     three.nodes[0].destroy("test", every_node=True)
-    gone(three, 0, 1, 2)
+    wait_until_wiped(three, 0, 1, 2)
     with Cluster(three.path(0).parent, 2) as again:
         assert again.nodes[0].cluster_id == again.nodes[1].cluster_id != before
         assert [each.name for each in again.nodes[1].members.list()] == ["mx0", "mx1"]
@@ -106,7 +106,7 @@ def test_links_in_the_data_directory_are_not_followed(tmp_path: Path) -> None:
         (plan,) = node.teardown.plan()
         assert {f"remove {path / name} (0 bytes)" for name in targets} <= set(plan["steps"])
         node.destroy("test")
-        gone(cluster, 0)
+        wait_until_wiped(cluster, 0)
     assert (foreign / "file").read_text() == "It stays."
 
 
@@ -118,7 +118,7 @@ def test_a_node_that_was_down_is_shown_the_tombstone_by_another_clusters_node(th
     assert [row["reached"] for row in plan] == [True, True, False]
     assert "returns" in plan[2]["steps"][0]
     event_id = three.nodes[0].destroy("test", every_node=True)
-    gone(three, 0, 1)
+    wait_until_wiped(three, 0, 1)
     assert away.exists()
     # A new cluster on the same host, at the same port, in the same directory: its listener has the tombstone.
     where = ("127.0.0.1", three.ports[0])
@@ -144,7 +144,7 @@ def test_a_node_that_was_down_is_shown_the_tombstone_by_another_product_in_anoth
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
     event_id = three.nodes[0].destroy("test", every_node=True)
-    gone(three, 0, 1)
+    wait_until_wiped(three, 0, 1)
     elsewhere = three.path(0).with_name("gateway")
     raftcluster.init(
         elsewhere, cluster="other", node="gw0", listen=("127.0.0.1", three.ports[0]), product="gateway/4.2"
@@ -165,7 +165,7 @@ def test_what_is_damaged_or_proves_nothing_does_not_hide_the_tombstone(three: Cl
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
     event_id = three.nodes[0].destroy("test", every_node=True)
-    gone(three, 0, 1)
+    wait_until_wiped(three, 0, 1)
     proof = tombstone(three, 0, cluster_id)
     good = Tombstone.unpack(proof)
     Archive(archive(away)).keep(cluster_id, proof[:-7])
@@ -193,12 +193,12 @@ def test_no_member_is_left_at_the_old_addresses_and_the_node_names_the_remedy(
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
     event_id = three.nodes[0].destroy("test", every_node=True)
-    gone(three, 0, 1)
+    wait_until_wiped(three, 0, 1)
     where = ("127.0.0.1", free_ports(1)[0])
     raftcluster.init(three.path(0), cluster="new", node="mx0", listen=where)
     with Node.open(three.path(0), ready_seconds=SECONDS), Node.open(away, ready_seconds=0) as back:
-        said = eventually(lambda: back.status()["alarms"].get("alone", ""), SECONDS, "an alarm")
-        assert "raftcluster destroy --this-host" in said
+        alarm = eventually(lambda: back.status()["alarms"].get("alone", ""), SECONDS, "an alarm")
+        assert "raftcluster destroy --this-host" in alarm
         assert (away / "node.json").exists()
         assert back.bury(tombstone(three, 0, cluster_id)) == event_id
         eventually(lambda: not away.exists(), SECONDS, "it is torn down")
@@ -209,7 +209,7 @@ def test_a_node_that_was_down_is_handed_the_tombstone(three: Cluster, running: b
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
     event_id = three.nodes[0].destroy("test", every_node=True)
-    gone(three, 0, 1)
+    wait_until_wiped(three, 0, 1)
     proof = tombstone(three, 0, cluster_id)
     forged = Tombstone.unpack(proof)
     few = dict(list(forged.signatures.items())[:1])
@@ -302,9 +302,9 @@ def test_a_marked_directory_is_finished_by_the_next_start(tmp_path: Path, monkey
     with pytest.raises(Refusal, match="was destroyed"):
         Node.open(path)
     assert not path.exists()
-    told = [each["event"] for each in events(path)]
-    assert told.count("cluster-destroyed") == 1
-    assert told[-1] == "teardown-finished"
+    logged = [each["event"] for each in events(path)]
+    assert logged.count("cluster-destroyed") == 1
+    assert logged[-1] == "teardown-finished"
     assert {each["fields"].get("event_id") for each in events(path) if each["event"].startswith("teardown")} == {
         event_id
     }

@@ -42,7 +42,7 @@ def serve(path: Path, failpoint: str | None = None) -> Child:
     return started("mx0", command, path.parent / "log", **settings)
 
 
-def leads(path: Path) -> bool:
+def is_leader(path: Path) -> bool:
     try:
         status = Client(path / "control.sock").status()
         return bool(status["leader"] == status["id"] and status["members"])
@@ -60,7 +60,7 @@ def test_killed_at_a_step_it_finishes(tmp_path: Path, step: str) -> None:
     raftcluster.init(path, cluster="one", node="mx0", listen=where)
     node = serve(path, step)
     try:
-        eventually(lambda: node.alive() and leads(path))
+        eventually(lambda: node.alive() and is_leader(path))
         with suppress(OutcomeUnknown):  # It may reach the step before it has answered.
             Client(path / "control.sock").destroy("one")
         eventually(lambda: node.process.poll() is not None, 60, "it reaches the step")
@@ -75,8 +75,8 @@ def test_killed_at_a_step_it_finishes(tmp_path: Path, step: str) -> None:
     finally:
         again.kill()
     assert not path.exists() or not list(path.iterdir())
-    told = event_names(path)
-    assert told.count("cluster-destroyed") in (1, 2), "once, or again when the kill came before it was kept"
-    assert told.index("cluster-destroyed") < told.index("teardown-step")
-    assert "teardown-finished" in told
+    events = event_names(path)
+    assert events.count("cluster-destroyed") in (1, 2), "once, or again when the kill came before it was kept"
+    assert events.index("cluster-destroyed") < events.index("teardown-step")
+    assert "teardown-finished" in events
     raftcluster.init(path, cluster="two", node="mx0", listen=where)

@@ -27,7 +27,7 @@ GONE_SECONDS = 100.0
 """A node that waits for one that does not come back gives up before."""
 
 
-class Founded:
+class ClusterTemplate:
     """A cluster that was founded and stopped, to be copied."""
 
     def __init__(self, directory: Path) -> None:
@@ -46,8 +46,8 @@ class Founded:
 
 
 @pytest.fixture(scope="module")
-def founded(tmp_path_factory: pytest.TempPathFactory) -> Founded:
-    return Founded(tmp_path_factory.mktemp("founded"))
+def template(tmp_path_factory: pytest.TempPathFactory) -> ClusterTemplate:
+    return ClusterTemplate(tmp_path_factory.mktemp("founded"))
 
 
 def destroy(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
@@ -58,7 +58,7 @@ def destroy(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
     deaths.expect_crash(cluster, victim)
 
 
-def recorded(cluster: CrashingCluster, number: int) -> list[str]:
+def recorded_event_ids(cluster: CrashingCluster, number: int) -> list[str]:
     """The ids of the destructions that the node has recorded."""
     events = [each for each in raftcluster.read_events(cluster.path(number)) if each["event"] == "cluster-destroyed"]
     return [str(event["fields"]["event_id"]) for event in events]
@@ -66,33 +66,33 @@ def recorded(cluster: CrashingCluster, number: int) -> list[str]:
 
 @pytest.mark.parametrize("failpoint", STEPS)
 def test_a_cluster_ends_on_every_node_although_one_dies_meanwhile(
-    founded: Founded, tmp_path: Path, failpoint: str
+    template: ClusterTemplate, tmp_path: Path, failpoint: str
 ) -> None:
-    with founded.copy(tmp_path) as cluster:
+    with template.copy(tmp_path) as cluster:
         victim = cluster.random.randrange(NODES)
         destroy(cluster, victim, failpoint)
         cluster.options["ready_seconds"] = 0  # it may come back when nobody else is left
         cluster.launch(victim)
         for number in range(NODES):
             eventually(lambda n=number: not cluster.path(n).exists(), GONE_SECONDS, f"node{number} is wiped")  # type: ignore[misc]
-        assert len({event for number in range(NODES) for event in recorded(cluster, number)}) == 1
+        assert len({event for number in range(NODES) for event in recorded_event_ids(cluster, number)}) == 1
 
 
 @pytest.fixture(scope="module")
-def marked(founded: Founded, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+def marked_directory(template: ClusterTemplate, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """A data directory that is marked and not wiped, to be copied."""
     directory = tmp_path_factory.mktemp("marked")
-    with founded.copy(directory) as cluster:
+    with template.copy(directory) as cluster:
         destroy(cluster, 0, "destroy.mark.after")
         yield cluster.path(0)
 
 
 @pytest.mark.parametrize("failpoint", WIPING)
-def test_wiping_goes_on_where_it_ended(marked: Path, tmp_path: Path, failpoint: str) -> None:
+def test_wiping_goes_on_where_it_ended(marked_directory: Path, tmp_path: Path, failpoint: str) -> None:
     place = tmp_path / "place"
     place.mkdir()
     data = place / "data"
-    shutil.copytree(marked, data)
+    shutil.copytree(marked_directory, data)
     with CrashingCluster(tmp_path, 0, places=[place], addresses=[("127.0.0.1", 1)]) as cluster:
         cluster.launch(0, failpoint)
         assert cluster.reap(0) == -signal.SIGKILL

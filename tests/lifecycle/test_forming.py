@@ -69,11 +69,11 @@ class Hosts:
             self._threads.pop(number).join()
             del self.services[number]
 
-    def empty(self, number: int) -> None:
+    def wipe(self, number: int) -> None:
         self.stop(number)
         shutil.rmtree(self.folder / f"mx{number}")
 
-    def formed(self) -> str:
+    def wait_until_formed(self) -> str:
         """The id of the one cluster, once all running hosts vote in it."""
 
         def clusters() -> set[str]:
@@ -88,7 +88,7 @@ class Hosts:
         (cluster,) = eventually(clusters, what="the cluster is formed")
         return cluster
 
-    def logged(self, text: str) -> None:
+    def wait_for_log(self, text: str) -> None:
         eventually(lambda: text in self.log.text, what=f"the log has {text!r}")
 
     def has_node(self, number: int) -> bool:
@@ -115,12 +115,12 @@ def hosts(tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.
 @pytest.mark.slow
 def test_an_emptied_first_host_replaces_itself(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     hosts.start(3, 1, 2)
-    cluster = hosts.formed()
+    cluster = hosts.wait_until_formed()
     hosts.services[1].node.config.set("kept", b"yes")
     former = hosts.services[1].node.id
-    hosts.empty(1)
+    hosts.wipe(1)
     hosts.start(1)
-    hosts.logged("the former mx1 will be replaced once it has been unreachable for 60 s")
+    hosts.wait_for_log("the former mx1 will be replaced once it has been unreachable for 60 s")
     member = hosts.services[2].node
     assert not hosts.has_node(1)
     assert member.members.get("mx1").node_id == former
@@ -128,20 +128,20 @@ def test_an_emptied_first_host_replaces_itself(hosts: Hosts, monkeypatch: pytest
         "an empty host is no other cluster"
     )
     monkeypatch.setattr(inviter, "REPLACE_SECONDS", 0)
-    assert hosts.formed() == cluster
+    assert hosts.wait_until_formed() == cluster
     node = hosts.services[1].node
     assert node.id != former
     assert node.config.get("kept", consistency="linearizable") == b"yes"
 
-    hosts.empty(1)
+    hosts.wipe(1)
     hosts.stop(3)
     hosts.start(1)
-    hosts.logged("for mx2: it is a member without a quorum")
+    hosts.wait_for_log("for mx2: it is a member without a quorum")
     assert not hosts.has_node(1)
     hosts.stop(2)
     raftcluster.backup.recover(hosts.folder / "mx2", confirm="mail")
     hosts.start(2)
-    assert hosts.formed() != cluster
+    assert hosts.wait_until_formed() != cluster
     assert hosts.services[1].node.config.get("kept", consistency="linearizable") == b"yes"
     stored = b"".join(each.read_bytes() for each in hosts.folder.glob("mx*/**/*") if each.is_file())
     assert SECRET.encode() not in stored
@@ -153,7 +153,7 @@ def test_founding_waits_for_no_observer_unless_that_is_a_member(hosts: Hosts) ->
     observers = hosts.peers[1:]
     del hosts.peers[1:]
     hosts.start(1, observers=observers)
-    cluster = hosts.formed()
+    cluster = hosts.wait_until_formed()
     hosts.start(2, observers=observers)
 
     def is_observing() -> bool:
@@ -174,7 +174,7 @@ def test_founding_waits_for_no_observer_unless_that_is_a_member(hosts: Hosts) ->
     hosts.folder = hosts.folder / "new"
     hosts.folder.mkdir()
     hosts.start(1, observers=observers)
-    hosts.logged("for mx2: it is a member without a quorum")
+    hosts.wait_for_log("for mx2: it is a member without a quorum")
     assert not hosts.has_node(1)
 
 
@@ -183,12 +183,12 @@ def test_founding_waits_for_no_observer_unless_that_is_a_member(hosts: Hosts) ->
 def test_voters_without_data_wait_while_the_surviving_observer_is_recovered(hosts: Hosts, has_marks: bool) -> None:
     observers = [hosts.peers.pop()]
     hosts.start(1, 2, observers=observers)
-    hosts.formed()
+    hosts.wait_until_formed()
     hosts.services[1].node.config.set("kept", b"yes")
     hosts.start(3, observers=observers)
     eventually(lambda: run(hosts.folder / "mx3", "config", "get", "kept").returncode == 0)
     for number in (1, 2):
-        hosts.empty(number)
+        hosts.wipe(number)
         if not has_marks:
             (hosts.folder / f"mx{number}.member").unlink()
     hosts.start(2, observers=observers)
@@ -200,7 +200,7 @@ def test_voters_without_data_wait_while_the_surviving_observer_is_recovered(host
     eventually(lambda: f"for mx2: {reason}" in run(hosts.folder / "mx1", "status").stderr)
     recovered = raftcluster.backup.recover(hosts.folder / "mx3", confirm="mail")
     hosts.start(3, observers=observers)
-    assert hosts.formed() == recovered.cluster_id
+    assert hosts.wait_until_formed() == recovered.cluster_id
     assert hosts.services[1].node.config.get("kept", consistency="linearizable") == b"yes"
 
 
@@ -210,7 +210,7 @@ def test_a_listed_observer_in_another_cluster_is_an_alarm(hosts: Hosts) -> None:
     del hosts.peers[1:]
     raftcluster.init(hosts.folder / "mx2", cluster="mail", node="mx2", listen=observers[0].removeprefix("mx2="))
     hosts.start(1, observers=observers)
-    hosts.formed()
+    hosts.wait_until_formed()
     hosts.start(2, observers=observers)
     alarm = eventually(lambda: hosts.services[1].node.status()["alarms"].get("other-cluster"))
     assert "mx2 should be a member, but runs another cluster" in alarm
@@ -282,7 +282,7 @@ def test_an_interrupted_join_goes_on_at_once(hosts: Hosts, monkeypatch: pytest.M
     monkeypatch.setattr(join, "store_member", fail_once)
     del hosts.peers[2]
     hosts.start(1, 2)
-    hosts.formed()
+    hosts.wait_until_formed()
     assert attempts == [hosts.services[2].node.id] * 2
 
 
@@ -303,7 +303,7 @@ def test_reasons_to_wait_are_logged_and_reported(hosts: Hosts, monkeypatch: pyte
         ({"node": "mx1", "listen": hosts.peers[1][4:]}, "the host at its address identifies itself as mx1"),
     ]:
         hosts.start(2, **changed)
-        hosts.logged(f"waiting for mx2: {reason}")
+        hosts.wait_for_log(f"waiting for mx2: {reason}")
         hosts.stop(2)
         assert not hosts.has_node(1)
         assert not hosts.has_node(2)
@@ -343,15 +343,15 @@ def test_a_member_with_former_settings_is_an_alarm_and_admits_no_removed_host(ho
         return str(hosts.services[number].node.status()["alarms"].get("peers", ""))
 
     hosts.start(1, 2, 3)
-    hosts.formed()
-    hosts.empty(3)
+    hosts.wait_until_formed()
+    hosts.wipe(3)
     hosts.services[1].node.members.remove("mx3")
     new = {"peers": hosts.peers[:2], "secret": SECRET[::-1]}
     hosts.stop(1)
     hosts.start(1, **new)
     assert "mx2 has different peers or a different secret than mx1" in eventually(lambda: alarm(2), what="the alarm")
     hosts.start(3)
-    hosts.logged("for mx2: mx2 has different peers or a different secret than mx1")
+    hosts.wait_for_log("for mx2: mx2 has different peers or a different secret than mx1")
     assert not hosts.has_node(3)
     with closing(dial_any_cluster(hosts.roster(2).hosts["mx2"], "")) as stream:
         assert stream.greeting["name"] == "mx2"
@@ -359,7 +359,7 @@ def test_a_member_with_former_settings_is_an_alarm_and_admits_no_removed_host(ho
 
     hosts.stop(2, 3)
     hosts.start(2, **new)
-    hosts.formed()
+    hosts.wait_until_formed()
     eventually(lambda: not alarm(1) and not alarm(2), what="the alarm ends")
 
     hosts.stop(2)
@@ -372,13 +372,13 @@ def test_a_member_with_former_settings_is_an_alarm_and_admits_no_removed_host(ho
 def test_a_destroyed_cluster_is_not_founded_again(hosts: Hosts) -> None:
     del hosts.peers[1:]
     hosts.start(1)
-    hosts.formed()
+    hosts.wait_until_formed()
     hosts.services[1].node.destroy("mail")
     eventually(lambda: not (hosts.folder / "mx1").exists())
     assert not (hosts.folder / "mx1.member").exists()
     hosts.stop(1)
     hosts.start(1)
-    hosts.logged("waiting for mx1: cluster mail was destroyed (choose another name, or move")
+    hosts.wait_for_log("waiting for mx1: cluster mail was destroyed (choose another name, or move")
     assert not hosts.has_node(1)
 
 
@@ -386,16 +386,16 @@ def test_a_destroyed_cluster_is_not_founded_again(hosts: Hosts) -> None:
 def test_former_members_found_no_second_cluster_until_all_marks_are_deleted(hosts: Hosts) -> None:
     del hosts.peers[2]
     hosts.start(1, 2)
-    cluster = hosts.formed()
-    hosts.empty(1)
-    hosts.empty(2)
+    cluster = hosts.wait_until_formed()
+    hosts.wipe(1)
+    hosts.wipe(2)
     hosts.start(1, 2)
-    hosts.logged(f"for mx1: it was a member of cluster mail, and {hosts.folder / 'mx1'} is empty")
+    hosts.wait_for_log(f"for mx1: it was a member of cluster mail, and {hosts.folder / 'mx1'} is empty")
     (hosts.folder / "mx1.member").unlink()
     eventually(lambda: "is waiting for mx2: it was a member" in run(hosts.folder / "mx1", "status").stderr)
     assert not hosts.has_node(1)
     (hosts.folder / "mx2.member").unlink()
-    assert hosts.formed() != cluster
+    assert hosts.wait_until_formed() != cluster
 
 
 @pytest.mark.slow
@@ -460,7 +460,7 @@ def test_a_waiting_host_answers_status_health_and_the_probes(hosts: Hosts, monke
 
     monkeypatch.setattr(Service, "_open_node", open_and_probe)
     hosts.start(2)
-    hosts.formed()
+    hosts.wait_until_formed()
     eventually(lambda: hosts.services[1]._is_started)
     assert get("/live") == (200, "live\n")
     assert while_opening == [(200, "live: starting\n"), (503, "not ready: starting\n")]
@@ -502,9 +502,9 @@ def test_a_host_under_stale_names_waits_and_then_takes_its_own(hosts: Hosts, mon
     monkeypatch.setattr("platform.node", lambda: "mx2")
     (port,) = free_ports(1)
     hosts.start(2, peers=f"mx1.test:{port},mx2.test:{port}", node=None, listen=f"127.0.0.1:{port}")
-    hosts.logged("its host name matches mx2.test, but it has the address of mx1.test")
+    hosts.wait_for_log("its host name matches mx2.test, but it has the address of mx1.test")
     names.update({"mx1.test": "192.0.2.1", "mx2.test": "127.0.0.1"})
-    hosts.logged("waiting for mx1.test: cannot reach")
+    hosts.wait_for_log("waiting for mx1.test: cannot reach")
     roster = hosts.roster(1, peers=f"mx1.test:{port},mx2.test:{port}")
     answer = protocol.ask(roster, ("127.0.0.1", port), "", protocol.Question("mail", roster.listing, "mx1.test"))
     assert answer == protocol.FormingAnswer(protocol.EMPTY, "mx2.test")
@@ -515,7 +515,7 @@ def test_a_host_that_cannot_join_while_a_voter_is_down_is_an_alarm_and_begins_no
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hosts.start(1, 2, 3)
-    hosts.formed()
+    hosts.wait_until_formed()
     hosts.stop(1, 2, 3)
     hosts.peers.append(f"mx4=127.0.0.1:{free_ports(1)[0]}")
     hosts.start(1, 2)
@@ -550,13 +550,13 @@ def test_an_emptied_host_joins_once_the_name_of_a_member_resolves_again(
     hosts.peers[2] = hosts.peers[2].replace("127.0.0.1", "mx3.test")
     hosts.start(1, 2)
     hosts.start(3, listen=listen)
-    cluster = hosts.formed()
+    cluster = hosts.wait_until_formed()
     known.clear()
-    hosts.empty(2)
+    hosts.wipe(2)
     hosts.start(2)
-    hosts.logged("mx2 cannot look up mx3.test")
+    hosts.wait_for_log("mx2 cannot look up mx3.test")
     known.add("mx3.test")
-    assert hosts.formed() == cluster
+    assert hosts.wait_until_formed() == cluster
 
 
 @pytest.mark.slow
@@ -569,7 +569,7 @@ def test_joins_that_fail_back_off_and_are_an_alarm(hosts: Hosts, monkeypatch: py
     del hosts.peers[2]
     hosts.start(1, 2)
     for seconds in (0.2, 0.4, 0.8):
-        hosts.logged(f"joining failed; retrying in {seconds} s: the clocks differ")
+        hosts.wait_for_log(f"joining failed; retrying in {seconds} s: the clocks differ")
     member = hosts.services[1].node
     eventually(lambda: "mx2 cannot join: its attempts fail" in member.status()["alarms"].get("forming", ""))
 
@@ -655,7 +655,7 @@ def test_the_manual_gives_the_secret_to_the_group_of_the_service() -> None:
 )
 def test_no_cluster_is_founded_with_a_secret_that_is_easy_to_guess(hosts: Hosts, secret: str) -> None:
     roster = hosts.roster(1, secret, peers=hosts.peers[:1])  # A member that has this secret can still start.
-    hosts.logged("is too weak")
+    hosts.wait_for_log("is too weak")
     with pytest.raises(Refusal, match=r"too weak.*openssl rand") as raised:
         Service(hosts.folder / "mx1", policy=None, nameservers="none", roster=roster).form()
     assert "".join(secret.split()) not in str(raised.value) + hosts.log.text
@@ -681,21 +681,25 @@ def test_hosts_that_disagree_about_mail_say_so_and_an_emptied_host_follows_the_c
 ) -> None:
     hosts.start(1, 2, mail=False)
     hosts.start(3)
-    hosts.logged("for mx3: the cluster is configured with mail there, and without here (give --no-mail to every host")
-    hosts.logged("for mx1: the cluster is configured without mail there, and with here")
+    hosts.wait_for_log(
+        "for mx3: the cluster is configured with mail there, and without here (give --no-mail to every host"
+    )
+    hosts.wait_for_log("for mx1: the cluster is configured without mail there, and with here")
     assert not hosts.has_node(1)
     hosts.stop(3)
     hosts.start(3, mail=False)
-    cluster = hosts.formed()
+    cluster = hosts.wait_until_formed()
     assert [each.node.has_mail for each in hosts.services.values()] == [False] * 3
     assert "follows the cluster" not in hosts.log.text
 
     monkeypatch.setattr(inviter, "REPLACE_SECONDS", 0)
-    hosts.empty(1)
+    hosts.wipe(1)
     hosts.start(1)
-    assert hosts.formed() == cluster
+    assert hosts.wait_until_formed() == cluster
     assert not hosts.services[1].node.has_mail
-    hosts.logged("was created without mail, but this host's settings lack --no-mail; the node follows the cluster")
+    hosts.wait_for_log(
+        "was created without mail, but this host's settings lack --no-mail; the node follows the cluster"
+    )
 
 
 def test_settings_for_mail_are_refused_before_a_cluster_without_it_is_founded(hosts: Hosts) -> None:
@@ -706,12 +710,12 @@ def test_settings_for_mail_are_refused_before_a_cluster_without_it_is_founded(ho
 @pytest.mark.slow
 def test_a_listed_host_that_was_stopped_before_it_joined_is_advised_to_start(hosts: Hosts) -> None:
     hosts.start(2)
-    hosts.logged("waiting for")
+    hosts.wait_for_log("waiting for")
     hosts.stop(2)
     step = json.loads(run(hosts.folder / "mx2", "status", "--json").stdout)["error"]["next_step"]
     assert step["command"] == "systemctl start raftcluster"
     hosts.start(1, 2, 3)
-    hosts.formed()
+    hosts.wait_until_formed()
 
 
 @pytest.mark.slow

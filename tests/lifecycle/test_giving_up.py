@@ -119,7 +119,7 @@ def test_a_recovery_counts_the_messages_of_other_hosts_and_a_rejoin_brings_them_
         assert loss in run(cluster.path(0), "recover", "--confirm", "test").stderr
         recovered = cluster.start(0)
         cluster.start(1, ready_seconds=0)
-        move(cluster, 1, recovered)
+        rejoin_cluster_of(cluster, 1, recovered)
         eventually(lambda: all(file_of(recovered, each).exists() for each in there))
 
 
@@ -151,7 +151,7 @@ def split(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
         yield cluster
 
 
-def move(cluster: Cluster, number: int, to: Node) -> Node:
+def rejoin_cluster_of(cluster: Cluster, number: int, to: Node) -> Node:
     cluster.stop(number)
     raftcluster.rejoin(cluster.path(number), address=to.mesh.address, token=to.members.invite(f"mx{number}"))
     return cluster.start(number)
@@ -164,7 +164,7 @@ def test_a_lone_voter_that_was_given_up_accepts_nothing_and_its_mail_keeps_its_e
     assert returned.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org").degraded
     assert "mx1 still runs the cluster" in eventually(lambda: recovered.status()["alarms"].get("other-cluster"))
 
-    moved = move(split, 1, recovered)
+    moved = rejoin_cluster_of(split, 1, recovered)
     moved.config.set("whole", 1)
     (aside,) = eventually(lambda: list(split.path(1).glob("quarantine-former/*.eml")))
     assert aside.with_suffix(".envelope").read_text() == "MAIL FROM:<a@example.net>\nRCPT TO:<b@example.org>\n"
@@ -190,7 +190,7 @@ def test_a_lone_voter_remembers_the_recovery_and_its_own_data_can_be_kept_instea
         earlier.config.set("split", 1)
     assert "ssh mx1 raftcluster invite mx0" in eventually(lambda: earlier.status()["next_step"])["command"]
     assert "mx0 should be a member" in eventually(lambda: kept.status()["alarms"].get("other-cluster"))
-    assert move(split, 0, kept).quarantine.headers(held.name) == [("Subject", "late")]
+    assert rejoin_cluster_of(split, 0, kept).quarantine.headers(held.name) == [("Subject", "late")]
 
     # The name now means the new member, also when its removal is repeated.
     for _ in range(2):

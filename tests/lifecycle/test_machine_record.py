@@ -47,7 +47,7 @@ class NewerCounter(Counter):
     schema = 2
 
 
-def single(path: Path) -> Path:
+def init_single_node(path: Path) -> Path:
     raftcluster.init(path, cluster="one", node="mx0", listen=("127.0.0.1", free_ports(1)[0]), lab=True)
     return path
 
@@ -55,7 +55,7 @@ def single(path: Path) -> Path:
 @pytest.fixture(scope="module")
 def killed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The directory of a node that was killed after `COUNT` acknowledged commands, before any checkpoint."""
-    path = single(tmp_path_factory.mktemp("killed") / "node")
+    path = init_single_node(tmp_path_factory.mktemp("killed") / "node")
     child = Child("writer", [sys.executable, "-c", WRITER, str(path)], path.with_suffix(".log"), pipes=True)
     try:
         assert [child.line(SECONDS) for _ in range(COUNT)] == [str(number + 1) for number in range(COUNT)]

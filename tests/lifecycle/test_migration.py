@@ -163,7 +163,7 @@ def test_hosts_join_after_a_migration(tmp_path: Path) -> None:
         assert 0 < removed_rows(first) < ROWS
 
 
-def is_cut_behind(cluster: Cluster, index: int) -> bool:
+def is_compacted_past(cluster: Cluster, index: int) -> bool:
     """A log is cut at a checkpoint, and a checkpoint follows only a change. So this makes one."""
     cluster.nodes[0].config.set("filler", cluster.nodes[0]._replica.journal.last_index)
     return all(node._replica.journal.first_index > index for node in cluster.nodes.values())
@@ -190,7 +190,7 @@ def test_a_node_that_missed_the_migration_needs_it(
         for number in (0, 1):
             count(restart(cluster, number, AFTER, **new))
         if by_snapshot:
-            eventually(lambda: is_cut_behind(cluster, missed), SECONDS, "no log has the entries that it missed")
+            eventually(lambda: is_compacted_past(cluster, missed), SECONDS, "no log has the entries that it missed")
         with pytest.raises(DataVersion, match="migration of the state machine 'added' is not finished"):
             cluster.start(2, machines=AFTER, **new)
         caplog.clear()

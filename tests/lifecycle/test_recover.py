@@ -40,7 +40,7 @@ def quick_inquiry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.membership.trust.recovery_statement.RETRY_INTERVAL", 0.5)
 
 
-class Lost:
+class ClusterWithoutQuorum:
     """Three stopped nodes, one of which has stopped after the others."""
 
     def __init__(self, folder: Path) -> None:
@@ -67,12 +67,12 @@ class Lost:
 
 
 @pytest.fixture(scope="module")
-def template(tmp_path_factory: pytest.TempPathFactory) -> Lost:
-    return Lost(tmp_path_factory.mktemp("template"))
+def template(tmp_path_factory: pytest.TempPathFactory) -> ClusterWithoutQuorum:
+    return ClusterWithoutQuorum(tmp_path_factory.mktemp("template"))
 
 
 @pytest.fixture
-def copy(template: Lost, tmp_path: Path) -> Path:
+def copy(template: ClusterWithoutQuorum, tmp_path: Path) -> Path:
     """The survivor's directory."""
     shutil.copytree(template.path, tmp_path / "node")
     return tmp_path / "node"
@@ -86,11 +86,11 @@ def files(path: Path) -> dict[str, bytes]:
 
 def recoveries(path: Path) -> list[dict[str, Any]]:
     """The node's events of recoveries."""
-    told = [each["fields"] for each in raftcluster.read_events(path) if each["event"] == "cluster-changed"]
-    return [each for each in told if each["action"] == "recover"]
+    recorded = [each["fields"] for each in raftcluster.read_events(path) if each["event"] == "cluster-changed"]
+    return [each for each in recorded if each["action"] == "recover"]
 
 
-def test_the_preview_changes_nothing(template: Lost, copy: Path) -> None:
+def test_the_preview_changes_nothing(template: ClusterWithoutQuorum, copy: Path) -> None:
     before = files(copy)
     shown = backup.preview(copy, machines=[Counter()])
     assert files(copy) == before
@@ -109,7 +109,7 @@ def test_the_preview_changes_nothing(template: Lost, copy: Path) -> None:
     assert backup.preview(copy, machines=[Counter()]) == shown
 
 
-def test_a_survivor_becomes_a_new_cluster_with_its_state(template: Lost, copy: Path) -> None:
+def test_a_survivor_becomes_a_new_cluster_with_its_state(template: ClusterWithoutQuorum, copy: Path) -> None:
     shown = backup.preview(copy, machines=[Counter()])
     done = template.recover(copy)
     assert done.former_id == template.former != done.cluster_id
@@ -135,10 +135,10 @@ def test_a_survivor_becomes_a_new_cluster_with_its_state(template: Lost, copy: P
         )
         decided = eventually(lambda: recoveries(copy), what="the event is recorded")
         assert [each["number"] for each in decided] == [newest.number]
-    (told,) = (each for each in raftcluster.read_events(copy) if each["event"] == "cluster-recovered")
-    assert told["fields"]["removed"] == done.removed
-    assert told["fields"]["reason"] == "two are on fire"
-    assert told["cluster_id"] == done.cluster_id
+    (recorded,) = (each for each in raftcluster.read_events(copy) if each["event"] == "cluster-recovered")
+    assert recorded["fields"]["removed"] == done.removed
+    assert recorded["fields"]["reason"] == "two are on fire"
+    assert recorded["cluster_id"] == done.cluster_id
     assert [each.name for each in (copy / "certificates").iterdir() if each.is_dir()] == ["3"], "old keys are gone"
     with Node.open(copy, machines=[Counter()]) as node:
         assert node.propose("counter", "a") == 22
@@ -147,7 +147,7 @@ def test_a_survivor_becomes_a_new_cluster_with_its_state(template: Lost, copy: P
     assert caught.value.code == "quorum-not-lost"
 
 
-def test_entries_in_the_survivors_log_alone_are_kept(template: Lost, tmp_path: Path) -> None:
+def test_entries_in_the_survivors_log_alone_are_kept(template: ClusterWithoutQuorum, tmp_path: Path) -> None:
     """The leader has lost its majority after the proposal, so it cannot know whether the entry was acknowledged."""
     with Cluster(tmp_path, 2, lambda: [Counter()]) as cluster:
         leader = cluster.leader()
@@ -166,7 +166,7 @@ def test_entries_in_the_survivors_log_alone_are_kept(template: Lost, tmp_path: P
             assert kept == (b"1" if held else None)
 
 
-def test_former_members_report_that_the_survivor_was_recovered(template: Lost, tmp_path: Path) -> None:
+def test_former_members_report_that_the_survivor_was_recovered(template: ClusterWithoutQuorum, tmp_path: Path) -> None:
     shutil.copytree(template.path.parent, tmp_path / "all")
     paths = {number: tmp_path / "all" / f"node{number}" for number in range(3)}
     done = template.recover(paths[template.survivor])
@@ -202,7 +202,7 @@ def test_former_members_report_that_the_survivor_was_recovered(template: Lost, t
             assert joined.config.get("antispam/threshold", consistency="linearizable") == 5
 
 
-def test_recovery_is_refused_while_a_majority_answers(template: Lost, tmp_path: Path) -> None:
+def test_recovery_is_refused_while_a_majority_answers(template: ClusterWithoutQuorum, tmp_path: Path) -> None:
     shutil.copytree(template.path.parent, tmp_path / "all")
     paths = {number: tmp_path / "all" / f"node{number}" for number in range(3)}
     here, (first, second) = paths[template.survivor], template.others
@@ -241,7 +241,9 @@ def expire(paths: list[Path]) -> None:
         (folder / "node.pem").write_bytes(minted.certificates[node["node_id"]])
 
 
-def test_expired_certificates_need_no_recovery(template: Lost, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_expired_certificates_need_no_recovery(
+    template: ClusterWithoutQuorum, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Cluster time has stood still here, as on frozen hosts. In `./run expiry` months pass."""
     shutil.copytree(template.path.parent, tmp_path / "all")
     paths = [tmp_path / "all" / f"node{number}" for number in range(3)]
@@ -261,7 +263,7 @@ def test_expired_certificates_need_no_recovery(template: Lost, tmp_path: Path, m
             eventually(lambda: first.status()["alarms"] == {})
 
 
-def test_another_cluster_at_the_former_addresses_is_no_majority(template: Lost, tmp_path: Path) -> None:
+def test_another_cluster_at_the_former_addresses_is_no_majority(template: ClusterWithoutQuorum, tmp_path: Path) -> None:
     shutil.copytree(template.path, tmp_path / "node")
     other = template.cluster.ports[template.others[0]]
     raftcluster.init(tmp_path / "other", cluster="test", node="mx0", listen=("127.0.0.1", other))
@@ -270,7 +272,7 @@ def test_another_cluster_at_the_former_addresses_is_no_majority(template: Lost, 
 
 
 def test_a_recovery_interrupted_at_any_step_can_be_repeated(
-    template: Lost, copy: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    template: ClusterWithoutQuorum, copy: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     write, refound, follow = DataDirectory.write, StoppedNode.found_cluster, StoppedNode.reset_log
     forget = Keystore.forget
@@ -320,7 +322,7 @@ def test_a_recovery_interrupted_at_any_step_can_be_repeated(
 
 
 @pytest.mark.parametrize("content", [b"", b"[]", b"{}", b"\xff", b"[" * 100_000])
-def test_a_damaged_decision_is_refused(template: Lost, copy: Path, content: bytes) -> None:
+def test_a_damaged_decision_is_refused(template: ClusterWithoutQuorum, copy: Path, content: bytes) -> None:
     (copy / "recover.json").write_bytes(content)
     before = files(copy)
     with pytest.raises(StorageFailed, match=r"recover\.json is damaged"):
@@ -329,7 +331,7 @@ def test_a_damaged_decision_is_refused(template: Lost, copy: Path, content: byte
 
 
 def test_a_completed_recovery_survives_a_power_failure(
-    template: Lost, copy: Path, monkeypatch: pytest.MonkeyPatch
+    template: ClusterWithoutQuorum, copy: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The removal of recover.json must be durable.
 
@@ -338,18 +340,20 @@ def test_a_completed_recovery_survives_a_power_failure(
     kept: list[bool] = []
     fsync = os.fsync
 
-    def noted(descriptor: int) -> None:
+    def recording_fsync(descriptor: int) -> None:
         if Path(os.readlink(f"/proc/self/fd/{descriptor}")) == copy:
             kept.append((copy / "recover.json").exists())
         fsync(descriptor)
 
-    monkeypatch.setattr(os, "fsync", noted)
+    monkeypatch.setattr(os, "fsync", recording_fsync)
     template.recover(copy)
     assert kept[-2:] == [True, False]
 
 
 @pytest.mark.parametrize("gone", ["all", "end"])
-def test_a_survivor_without_a_usable_log_is_recovered_from_its_tables(template: Lost, copy: Path, gone: str) -> None:
+def test_a_survivor_without_a_usable_log_is_recovered_from_its_tables(
+    template: ClusterWithoutQuorum, copy: Path, gone: str
+) -> None:
     """The tables record the number of frames in the log, and the recovered node's log has fewer."""
     for each in (copy / "log").iterdir():
         data = each.read_bytes()
@@ -371,7 +375,9 @@ def alone(tmp_path: Path) -> Path:
     return path
 
 
-def test_recovery_is_refused_without_a_usable_state(template: Lost, copy: Path, alone: Path, tmp_path: Path) -> None:
+def test_recovery_is_refused_without_a_usable_state(
+    template: ClusterWithoutQuorum, copy: Path, alone: Path, tmp_path: Path
+) -> None:
     with pytest.raises(Rejected) as caught:
         backup.recover(copy, confirm="other", machines=[Counter()])
     assert caught.value.code == "not-confirmed"
@@ -390,7 +396,7 @@ def test_recovery_is_refused_without_a_usable_state(template: Lost, copy: Path, 
         backup.preview(tmp_path / "absent")
 
 
-def test_a_recovery_statement_needs_the_signature_of_its_node(template: Lost, copy: Path) -> None:
+def test_a_recovery_statement_needs_the_signature_of_its_node(template: ClusterWithoutQuorum, copy: Path) -> None:
     with DataDirectory.open(copy) as directory:
         me = directory.read_node()["node_id"]
         store = Keystore(directory, template.former, me)
@@ -398,15 +404,15 @@ def test_a_recovery_statement_needs_the_signature_of_its_node(template: Lost, co
     done = template.recover(copy)
     data = (copy / "statement").read_bytes()
     pins = [fingerprint(identity.certificate)]
-    said = RecoveryStatement.checked(data, template.former, me, pins)
-    assert said is not None
-    assert said.cluster_id == done.cluster_id
-    assert said.cluster == "test"
+    statement = RecoveryStatement.checked(data, template.former, me, pins)
+    assert statement is not None
+    assert statement.cluster_id == done.cluster_id
+    assert statement.cluster == "test"
     assert RecoveryStatement.checked(data, "another", me, pins) is None
     assert RecoveryStatement.checked(data, template.former, "another", pins) is None
     assert RecoveryStatement.checked(data, template.former, me, [b"\0" * 32]) is None
     values, certificate, signature = unpack(data)
-    forged = replace(said, cluster_id="elsewhere")
+    forged = replace(statement, cluster_id="elsewhere")
     assert (
         RecoveryStatement.checked(pack([list(astuple(forged)), certificate, signature]), template.former, me, pins)
         is None

@@ -41,7 +41,7 @@ pytestmark = [pytest.mark.usefixtures("real_nodes", "short_recovery_delays"), py
 DRAWS = itertools.count()
 
 
-class Draws:
+class NondeterministicMachine:
     """Each run of its command stores another number."""
 
     name = "draws"
@@ -52,7 +52,7 @@ class Draws:
         tables.put("drawn", b"last", str(next(DRAWS)).encode())
 
 
-def drawn(node: Node, consistency: Consistency = "linearizable") -> bytes | None:
+def stored_number(node: Node, consistency: Consistency = "linearizable") -> bytes | None:
     return node.query("draws", lambda tables, time: tables.get("drawn", b"last"), consistency=consistency)
 
 
@@ -145,15 +145,15 @@ def write_checkpoints(nodes: list[Node]) -> None:
 def test_a_node_that_rejoins_a_young_cluster_runs_no_earlier_command_again(tmp_path: Path, leader: str) -> None:
     """The other nodes have their whole logs, and at first only checkpoints from before the command."""
     on_request = Timing(checkpoint=math.inf, compare=math.inf)
-    with Cluster(tmp_path, 3, lambda: [Draws()], timing=on_request) as cluster:
+    with Cluster(tmp_path, 3, lambda: [NondeterministicMachine()], timing=on_request) as cluster:
         others = [cluster.nodes[0], cluster.nodes[1]]
         write_checkpoints(others)
         others[0].propose("draws", None)
-        numbers = {drawn(node) for node in others}
-        assert drawn(cluster.nodes[2]) not in numbers
+        numbers = {stored_number(node) for node in others}
+        assert stored_number(cluster.nodes[2]) not in numbers
         cluster.stop(2)
         cluster.leader()
-        raftcluster.rejoin(cluster.path(2), machines=[Draws()])
+        raftcluster.rejoin(cluster.path(2), machines=[NondeterministicMachine()])
         others[0].transfer(leader, deadline=SECONDS)
 
         waiting = cluster.start(2, ready_seconds=0)
@@ -162,13 +162,13 @@ def test_a_node_that_rejoins_a_young_cluster_runs_no_earlier_command_again(tmp_p
         new = cluster.start(2, ready_seconds=0)
         eventually(lambda: new._replica.has_leader, SECONDS, "it hears the leader")
         with reading_own_state():  # Any other read would wait for the cluster's data.
-            assert drawn(new, "local") is None
+            assert stored_number(new, "local") is None
         assert others[0].members.get(new.id).role == "learner"
 
         write_checkpoints(others)
         wait_until_all_vote(cluster)
         assert [node._replica.journal.first_index for node in others] == [1, 1]
-        assert drawn(new) in numbers
+        assert stored_number(new) in numbers
 
 
 def test_interruptions_and_refusals(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

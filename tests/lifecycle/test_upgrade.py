@@ -82,10 +82,10 @@ def test_three_nodes_go_from_one_version_to_the_next_while_mail_comes_in(tmp_pat
         assert {each.triplet for each in load.answers}, "each node was away for a moment"
         assert load.errors, "each node was away for a moment"
         assert not any(retried(lambda: load.wrong(members), "the counts").values())
-        told = [
+        entries = [
             (row["action"], row["subject"]) for row in members[0].client.audit(limit=10) if row["action"] == "upgrade"
         ]
-        assert told[0] == ("upgrade", f"{leader.name} from {host.PRODUCT} to {NEWER}; enabled: {FEATURE}")
+        assert entries[0] == ("upgrade", f"{leader.name} from {host.PRODUCT} to {NEWER}; enabled: {FEATURE}")
         _refused_to_start(members[0])
         _refused_to_join(cluster)
 

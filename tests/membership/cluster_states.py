@@ -11,7 +11,7 @@ from tests.support.cluster_log import Log, genesis
 FACTS = ["c1", "mail", False, "mta/1.0", SCHEMA, "standalone", "n1"]
 FOUNDER = ["n1", "mx1.example.org", "192.0.2.1", 9777, "mta/1.0"]
 GENESIS = genesis(FACTS, FOUNDER)
-ALONE = NodeState("n1", True, 0, {}, {1}, {1}, 1, (1,), {}, voters={"n1"}, rooted={1})
+SINGLE_LEADER = NodeState("n1", True, 0, {}, {1}, {1}, 1, (1,), {}, voters={"n1"}, rooted={1})
 
 
 def joiner(node: str = "n2", token: str = "t2", csr: bytes = b"csr-n2", **other: Any) -> list[Any]:
@@ -52,7 +52,7 @@ def minted() -> Log:
     return log
 
 
-def grown() -> Log:
+def voter_and_learner() -> Log:
     log = minted()
     log.trust("n1")
     log.apply("switched", 2, "n1")
@@ -60,7 +60,7 @@ def grown() -> Log:
     return log
 
 
-def generation(log: Log, number: int) -> None:
+def complete_generation(log: Log, number: int) -> None:
     """From begun to in force, by all who take part."""
     coming = log.pending()
     assert coming.number == number
@@ -72,13 +72,13 @@ def generation(log: Log, number: int) -> None:
     log.apply("retire", number)
 
 
-def three() -> Log:
+def three_voters() -> Log:
     """Three voters, in generation 3."""
-    log = grown()
+    log = voter_and_learner()
     log.apply("promoted", "n2")
     log.amend()
     log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])
-    generation(log, log.apply("begin", "x", joiner("n3", "t3", csr=b"csr-n3")))
+    complete_generation(log, log.apply("begin", "x", joiner("n3", "t3", csr=b"csr-n3")))
     log.apply("promoted", "n3")
     log.amend()
     return log

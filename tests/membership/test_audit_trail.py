@@ -19,35 +19,37 @@ FOUNDER = ["n1", "mx1", "192.0.2.1", 9777, "mta/1.0"]
 JOINER = ["n2", "mx2", "192.0.2.2", 9777, "mta/1", SCHEMA, "standalone", "t2", b"csr-n2".ljust(32), b"csr-n2"]
 
 
-class Administered(Log):
+class AuditedLog(Log):
     """A log whose commands have an author, and its newest audit entries."""
 
-    def by(self, *command: Any, author: str = "admin", origin: str = "mx1", reason: str = "so it is") -> Any:
+    def apply_attributed(
+        self, *command: Any, author: str = "admin", origin: str = "mx1", reason: str = "so it is"
+    ) -> Any:
         return self.apply(*attributed(list(command), author, origin, reason))
 
-    def told(self) -> list[str]:
+    def entries(self) -> list[str]:
         return [f"{each.action} {each.subject}" for each in audit_trail.read_changes(self.rows, 0, 100)]
 
     def newest(self) -> MembershipChange:
         return audit_trail.read_newest(self.rows, 1)[0]
 
 
-def founded() -> Administered:
-    log = Administered()
-    log.by(*genesis(FACTS, FOUNDER))
+def founded() -> AuditedLog:
+    log = AuditedLog()
+    log.apply_attributed(*genesis(FACTS, FOUNDER))
     return log
 
 
-def joined() -> Administered:
+def joined() -> AuditedLog:
     """Two members, of which one has just been let in: nothing is under way."""
     log = founded()
-    log.by("invite", "t2", b"k" * 32, "mx2", 60, [])
-    log.by("begin", "x", JOINER, author="mx2", origin="192.0.2.2")
-    in_force(log, 2)
+    log.apply_attributed("invite", "t2", b"k" * 32, "mx2", 60, [])
+    log.apply_attributed("begin", "x", JOINER, author="mx2", origin="192.0.2.2")
+    complete_generation(log, 2)
     return log
 
 
-def in_force(log: Administered, number: int) -> None:
+def complete_generation(log: AuditedLog, number: int) -> None:
     """The generation under way, by n1 alone."""
     log.apply("csr", number, "n1", b"csr-n1")
     log.mint()
@@ -58,21 +60,21 @@ def in_force(log: Administered, number: int) -> None:
 
 def test_each_decision_is_recorded_with_author_origin_time_and_reason() -> None:
     log = joined()
-    log.by("invite", "t3", b"k" * 32, "mx3", 60, [])
-    log.by("revoke", "t3")
-    log.by("address", "n2", "2001:db8::2", 9778)
-    log.by("transfer", "")
-    log.by("transfer", "n2")
-    number = log.by("rotate", "x", ["n2"], True)
-    log.by("abort", number, "an administrator")
-    log.by("rotate", "x", [], True, author=ITSELF)
+    log.apply_attributed("invite", "t3", b"k" * 32, "mx3", 60, [])
+    log.apply_attributed("revoke", "t3")
+    log.apply_attributed("address", "n2", "2001:db8::2", 9778)
+    log.apply_attributed("transfer", "")
+    log.apply_attributed("transfer", "n2")
+    number = log.apply_attributed("rotate", "x", ["n2"], True)
+    log.apply_attributed("abort", number, "an administrator")
+    log.apply_attributed("rotate", "x", [], True, author=ITSELF)
     log.time += COLLECT_TIMEOUT_MS
-    assert log.by("overdue", number + 1, author=ITSELF) is False
-    log.by("leaving", "n2")
+    assert log.apply_attributed("overdue", number + 1, author=ITSELF) is False
+    log.apply_attributed("leaving", "n2")
     log.apply("removed", "n2")
     log.time += 1
-    log.by("destroy", "e1", "mail", True, "the end", False)
-    assert log.told() == [
+    log.apply_attributed("destroy", "e1", "mail", True, "the end", False)
+    assert log.entries() == [
         "init mail",
         "invite mx2 (token t2)",
         "join mx2 (token t2)",
@@ -94,54 +96,54 @@ def test_each_decision_is_recorded_with_author_origin_time_and_reason() -> None:
 
 
 def test_commands_of_earlier_versions_and_steps_of_a_generation_leave_no_row() -> None:
-    log = Administered()
+    log = AuditedLog()
     log.apply(*genesis(FACTS, FOUNDER))
     log.apply("invite", "t2", b"k" * 32, "mx2", 60, [])
     log.apply("begin", "x", JOINER)
-    assert log.told() == []
+    assert log.entries() == []
     assert len(log.view.members) == 2
-    log.by("csr", 2, "n1", b"csr-n1")
-    assert log.told() == [], "a step is nobody's decision"
+    log.apply_attributed("csr", 2, "n1", b"csr-n1")
+    assert log.entries() == [], "a step is nobody's decision"
 
 
 def test_a_refused_command_is_not_recorded() -> None:
     log = founded()
     assert log.refused(*attributed(["leaving", "n1"], "admin", "mx1", "")) == "last-voter"
     assert log.refused(*attributed(["transfer", "n9"], "admin", "mx1", "")) == "no-member"
-    assert log.told() == ["init mail"]
+    assert log.entries() == ["init mail"]
 
 
 def test_a_repeated_join_request_is_recorded_once() -> None:
     log = founded()
-    log.by("invite", "t2", b"k" * 32, "mx2", 60, [])
+    log.apply_attributed("invite", "t2", b"k" * 32, "mx2", 60, [])
     for _ in range(3):
-        log.by("begin", "x", JOINER, author="mx2", origin="192.0.2.2")
-    assert log.told()[2:] == ["join mx2 (token t2)"]
-    log.by("transfer", "n1")
-    log.by("transfer", "n1")
-    assert log.told()[3:] == ["transfer mx1", "transfer mx1"], "a decision that is taken twice is"
+        log.apply_attributed("begin", "x", JOINER, author="mx2", origin="192.0.2.2")
+    assert log.entries()[2:] == ["join mx2 (token t2)"]
+    log.apply_attributed("transfer", "n1")
+    log.apply_attributed("transfer", "n1")
+    assert log.entries()[3:] == ["transfer mx1", "transfer mx1"], "a decision that is taken twice is"
 
 
 def test_each_join_or_readmission_among_other_decisions_is_recorded_once() -> None:
     log = founded()
     for number in (2, 3):
-        log.by("invite", f"t{number}", b"k" * 32, f"mx{number}", 60, [])
+        log.apply_attributed("invite", f"t{number}", b"k" * 32, f"mx{number}", 60, [])
     other = ["n3", "mx3", "192.0.2.3", *JOINER[3:7], "t3", b"csr-n3".ljust(32), b"csr-n3"]
     for _ in range(2):  # the answer is late, and each asks again
-        log.by("begin", "x", JOINER, author="mx2", origin="192.0.2.2")
-        log.by("begin", "y", other, author="mx3", origin="192.0.2.3")
-    assert log.told()[3:] == ["join mx2 (token t2)", "join mx3 (token t3)"]
-    log.by("abort", 2, "so it is")
-    log.by("begin", "x", JOINER, author="mx2", origin="192.0.2.2")
-    assert log.told()[5:] == ["abort generation 2", "join mx2 (token t2)"], "it was given up, and decided again"
+        log.apply_attributed("begin", "x", JOINER, author="mx2", origin="192.0.2.2")
+        log.apply_attributed("begin", "y", other, author="mx3", origin="192.0.2.3")
+    assert log.entries()[3:] == ["join mx2 (token t2)", "join mx3 (token t3)"]
+    log.apply_attributed("abort", 2, "so it is")
+    log.apply_attributed("begin", "x", JOINER, author="mx2", origin="192.0.2.2")
+    assert log.entries()[5:] == ["abort generation 2", "join mx2 (token t2)"], "it was given up, and decided again"
     log = joined()
     log.apply("rotate", "x", ["n2"], True)
-    in_force(log, 3)
-    before = len(log.told())
+    complete_generation(log, 3)
+    before = len(log.entries())
     for _ in range(2):
-        log.by("return", "x", "n2", pin(2, "n2"), b"back", author="mx2", origin="192.0.2.2")
-        log.by("transfer", "")
-    assert log.told()[before:] == ["return mx2", "transfer to whoever has most", "transfer to whoever has most"]
+        log.apply_attributed("return", "x", "n2", pin(2, "n2"), b"back", author="mx2", origin="192.0.2.2")
+        log.apply_attributed("transfer", "")
+    assert log.entries()[before:] == ["return mx2", "transfer to whoever has most", "transfer to whoever has most"]
 
 
 @pytest.mark.parametrize(
@@ -171,7 +173,7 @@ def test_the_newest_are_kept_and_their_numbers_go_on(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(audit_trail, "MAX_ENTRIES", 3)
     log = founded()
     for _ in range(5):
-        log.by("transfer", "")
+        log.apply_attributed("transfer", "")
     assert [each.number for each in audit_trail.read_changes(log.rows, 0, 100)] == [4, 5, 6]
     assert [each.number for each in audit_trail.read_newest(log.rows, 2)] == [6, 5]
     assert audit_trail.read_count(log.rows) == 6

@@ -39,7 +39,7 @@ pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 SECONDS = 60.0
 
 
-def ask(cluster: MembershipCluster, token: Token, number: int, **other: Any) -> Joined:
+def join_host(cluster: MembershipCluster, token: Token, number: int, **other: Any) -> Joined:
     where = ("127.0.0.1", port())
     options: dict[str, Any] = {
         "name": f"mx{number}.example.org", "listen": where, "advertise": where, "product": PRODUCT,
@@ -66,7 +66,7 @@ def cluster(tmp_path: Path) -> Iterator[MembershipCluster]:
         tokens = {number: made.members.invite(f"mx{number}.example.org") for number in (2, 3)}
         founder = made.nodes[0]
         founder.reconciler.close()  # until both have asked
-        threads = [threading.Thread(target=ask, args=(made, token, number)) for number, token in tokens.items()]
+        threads = [threading.Thread(target=join_host, args=(made, token, number)) for number, token in tokens.items()]
         for thread in threads:
             thread.start()
         eventually(lambda: (pending := made.view().pending) is not None and len(pending.joiners) == 2, SECONDS)
@@ -81,14 +81,14 @@ def cluster(tmp_path: Path) -> Iterator[MembershipCluster]:
         made.close()
 
 
-def sleep(cluster: MembershipCluster) -> Path:
+def stop_last_node(cluster: MembershipCluster) -> Path:
     """The last node is down."""
     node = cluster.nodes.pop()
     node.stop()
     return node.path
 
 
-def wake(cluster: MembershipCluster, path: Path) -> MembershipNode:
+def restart_node(cluster: MembershipCluster, path: Path) -> MembershipNode:
     """It is up again: with the tables of before, until somebody links with it."""
     node = MembershipNode(path, cluster.engine)
     node.host.freeze(lambda: bool(node.mesh.links()))
@@ -96,7 +96,7 @@ def wake(cluster: MembershipCluster, path: Path) -> MembershipNode:
     return node.start()
 
 
-def rotated(cluster: MembershipCluster, *, exclude: list[str] | None = None) -> int:
+def rotate_and_wait(cluster: MembershipCluster, *, exclude: list[str] | None = None) -> int:
     number = cluster.certs.rotate(exclude=exclude or [])
     cluster.certs.wait(number, seconds=SECONDS)
     eventually(lambda: cluster.view().pending is None)
@@ -106,11 +106,11 @@ def rotated(cluster: MembershipCluster, *, exclude: list[str] | None = None) -> 
 @pytest.mark.usefixtures("short_recovery_delays")
 def test_asleep_during_three_generations_and_back_without_a_token(cluster: MembershipCluster) -> None:
     frozen = cluster.view()
-    path = sleep(cluster)
+    path = stop_last_node(cluster)
     node = MembershipNode(path, cluster.engine)
     node.host.freeze(lambda: bool(node.mesh.links()))  # its tables, as they are now
     for exclude in (["mx3.example.org"], [], []):
-        rotated(cluster, exclude=exclude)
+        rotate_and_wait(cluster, exclude=exclude)
     assert cluster.certs.show().asleep == ["mx3.example.org"]
     assert node.host.query("cluster", type(frozen).read).revision == frozen.revision, "it knows of nothing"
     cluster.nodes.append(node)
@@ -123,10 +123,10 @@ def test_asleep_during_three_generations_and_back_without_a_token(cluster: Membe
 
 
 def test_a_node_that_was_down_too_long_learns_that_it_must_join_again(cluster: MembershipCluster) -> None:
-    path = sleep(cluster)
-    rotated(cluster, exclude=["mx3.example.org"])
+    path = stop_last_node(cluster)
+    rotate_and_wait(cluster, exclude=["mx3.example.org"])
     cluster.engine.now += MAX_ASLEEP_MS + 1
-    node = wake(cluster, path)
+    node = restart_node(cluster, path)
     eventually(lambda: "slept-too-long" in node.reconciler.troubles(), SECONDS, "it says so")
     assert "invite it again" in node.reconciler.troubles()["slept-too-long"]
     assert node.mesh.links() == {}
@@ -134,7 +134,7 @@ def test_a_node_that_was_down_too_long_learns_that_it_must_join_again(cluster: M
 
 @pytest.mark.usefixtures("short_recovery_delays")
 def test_a_node_removed_while_down_learns_of_its_removal(cluster: MembershipCluster) -> None:
-    path = sleep(cluster)
+    path = stop_last_node(cluster)
     node = MembershipNode(path, cluster.engine)
     node.host.freeze(lambda: False)
     cluster.members.remove("mx3.example.org")
@@ -153,7 +153,7 @@ def test_a_node_that_was_down_during_a_generation_asks_though_no_member_takes_it
     Without a quorum it used to never get as far as asking what it had missed. The simulation found this with seed 1 of
     the profile `members`.
     """
-    path = sleep(cluster)
+    path = stop_last_node(cluster)
     cluster.certs.rotate()
     node = MembershipNode(path, cluster.engine)
     node.host.freeze(lambda: bool(node.mesh.links()))
@@ -171,7 +171,7 @@ def test_a_node_that_was_down_during_a_generation_asks_though_no_member_takes_it
     assert view.pending.phase == "collect"
     assert node.id in view.pending.members
     cluster.certs.abort()
-    newest = rotated(cluster, exclude=["mx3.example.org"])
+    newest = rotate_and_wait(cluster, exclude=["mx3.example.org"])
     cluster.nodes.append(node)
     node.start()
     eventually(settled(cluster, newest + 1), SECONDS, "it is back")
@@ -181,12 +181,12 @@ def test_a_node_that_was_down_during_a_generation_asks_though_no_member_takes_it
 @pytest.mark.usefixtures("short_recovery_delays")
 def test_two_nodes_removed_while_down_learn_of_it_though_they_link_with_each_other(cluster: MembershipCluster) -> None:
     for number in (4, 5):
-        ask(cluster, cluster.members.invite(f"mx{number}.example.org"), number)
+        join_host(cluster, cluster.members.invite(f"mx{number}.example.org"), number)
         cluster.add(cluster.folder / f"mx{number}").start()
         eventually(settled(cluster, number - 1), SECONDS, f"{number} voters")
     sleepers = []
     for _ in range(2):
-        sleepers.append(MembershipNode(sleep(cluster), cluster.engine))
+        sleepers.append(MembershipNode(stop_last_node(cluster), cluster.engine))
         sleepers[-1].host.freeze(lambda: False)
     for number in (4, 5):
         cluster.members.remove(f"mx{number}.example.org")
@@ -203,9 +203,9 @@ def test_two_nodes_removed_while_down_learn_of_it_though_they_link_with_each_oth
 def test_a_member_that_says_removed_is_believed_once_the_chain_bears_it_out(
     cluster: MembershipCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
-    node = MembershipNode(sleep(cluster), cluster.engine)
+    node = MembershipNode(stop_last_node(cluster), cluster.engine)
     node.host.freeze(lambda: False)
-    second = sleep(cluster)  # without it there is no majority for another manifest
+    second = stop_last_node(cluster)  # without it there is no majority for another manifest
     cluster.members.remove("mx3.example.org")
     cluster.nodes.append(node)
     node.start()
@@ -220,9 +220,9 @@ def test_a_member_that_says_removed_is_believed_once_the_chain_bears_it_out(
 
 @pytest.mark.usefixtures("short_recovery_delays")
 def test_a_removal_notice_without_a_certificate_of_the_chain_is_ignored(cluster: MembershipCluster) -> None:
-    node = MembershipNode(sleep(cluster), cluster.engine)
+    node = MembershipNode(stop_last_node(cluster), cluster.engine)
     for _ in range(2):  # all are down, and somebody has the address of one of them
-        sleep(cluster)
+        stop_last_node(cluster)
     asked: list[object] = []
 
     def claim(stream: Stream) -> None:
@@ -251,7 +251,7 @@ def test_down_between_trust_and_retire_it_comes_back_without_anything_being_deci
     number = cluster.certs.rotate()
     cluster.engine.propose("cluster", ["csr", number, third.id, third.keystore.request(number)])
     eventually(lambda: len(cluster.view().pending.endorsements) == 2, SECONDS, "the others trust it")  # type: ignore[union-attr]
-    path = sleep(cluster)
+    path = stop_last_node(cluster)
     node = MembershipNode(path, cluster.engine)
     node.host.freeze(lambda: bool(node.mesh.links()))
     cluster.engine.now += TRUST_TIMEOUT_MS
@@ -270,7 +270,7 @@ def test_down_between_trust_and_retire_it_comes_back_without_anything_being_deci
 
 
 def test_a_member_that_is_down_makes_a_rotation_end_and_say_who(cluster: MembershipCluster) -> None:
-    path = sleep(cluster)
+    path = stop_last_node(cluster)
     number = cluster.certs.rotate()
     eventually(lambda: len(cluster.view().pending.requests) == 2, SECONDS)  # type: ignore[union-attr]
     cluster.engine.now += RETIRE_TIMEOUT_MS
@@ -281,12 +281,12 @@ def test_a_member_that_is_down_makes_a_rotation_end_and_say_who(cluster: Members
     (step,) = [each for each in cluster.certs.show().generations if each.generation == number]
     assert step.phase == "aborted"
     assert "mx3" in step.reason
-    wake(cluster, path)
+    restart_node(cluster, path)
     eventually(settled(cluster, 2), SECONDS, "nothing has changed")
 
 
 def test_abort_on_demand(cluster: MembershipCluster) -> None:
-    sleep(cluster)
+    stop_last_node(cluster)
     number = cluster.certs.rotate()
     assert cluster.certs.abort() == number
     with pytest.raises(Rejected) as caught:
@@ -298,11 +298,11 @@ def test_abort_on_demand(cluster: MembershipCluster) -> None:
 def test_a_token_outlives_the_generations_that_come_after_it(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx4.example.org")
     for _ in range(2):
-        rotated(cluster)
-    said: list[str] = []
-    joined = ask(cluster, token, 4, progress=said.append)
+        rotate_and_wait(cluster)
+    progress_lines: list[str] = []
+    joined = join_host(cluster, token, 4, progress=progress_lines.append)
     assert joined.generation == 5
-    assert "manifests to generation 4" in said[0]
+    assert "manifests to generation 4" in progress_lines[0]
     cluster.add(cluster.folder / "mx4").start()
     eventually(settled(cluster, 5), SECONDS, "four voters")
 
@@ -392,7 +392,7 @@ def test_a_request_file_that_is_none(cluster: MembershipCluster, tmp_path: Path)
 
 
 def test_verify_finds_what_is_wrong(cluster: MembershipCluster) -> None:
-    number, node = rotated(cluster), cluster.nodes[1]
+    number, node = rotate_and_wait(cluster), cluster.nodes[1]
     eventually(lambda: cluster.settled(number), SECONDS, "each has done its part")
     node.reconciler.close()  # else it may keep the chain again, that is damaged below
     report = cluster.certs.verify()
@@ -434,7 +434,7 @@ def test_one_endorsement_per_number_also_after_a_restart(cluster: MembershipClus
 
 def test_two_clusters_on_one_host_refuse_each_other_in_words(cluster: MembershipCluster, tmp_path: Path) -> None:
     """The port of a member that is down is taken by another cluster's node."""
-    path = sleep(cluster)
+    path = stop_last_node(cluster)
     taken = cluster.members.get("mx3.example.org")
     other = MembershipCluster(tmp_path / "other", address=(taken.host, taken.port))
     try:
@@ -443,7 +443,7 @@ def test_two_clusters_on_one_host_refuse_each_other_in_words(cluster: Membership
         second = wrong[0]
         if second.id > taken.node_id:
             eventually(lambda: second.mesh.refusals.get("cluster", 0) > 0, SECONDS, "a refusal of its own kind")
-        sleep(cluster)
+        stop_last_node(cluster)
         lonely = cluster.nodes[0]
         eventually(lambda: "other-cluster" in lonely.reconciler.troubles(), SECONDS, "and it is told")
         assert other.nodes[0].cluster_id in lonely.reconciler.troubles()["other-cluster"]

@@ -41,8 +41,8 @@ from tests.support.local_host import LocalHost
 from tests.support.program import AUDIT_TRAILS, EVENT_KINDS
 
 
-class Told:
-    """A founded cluster; `news` is what has happened since it was asked last."""
+class WatchedCluster:
+    """A founded cluster; `new_events` is what has happened since it was asked last."""
 
     def __init__(self, folder: Path) -> None:
         init(folder / "mx1", "mx1", ("127.0.0.1", 9777), ("192.0.2.1", 9777), "mta/1", cluster="mail")
@@ -50,13 +50,13 @@ class Told:
             [ClusterMachine(), ConfigMachine(), GreylistMachine(), ListsMachine(), QuarantineMachine()]
         )
         self.host.propose("cluster", unpack((folder / "mx1" / "genesis").read_bytes()))
-        self.me = self.look().members.copy().popitem()[0]
-        self.seen = self.look()
+        self.founder_id = self.observe().members.copy().popitem()[0]
+        self.seen = self.observe()
         founder = (folder / "mx1" / "certificates" / "1" / "node.key").read_bytes()
-        self.keys = [{self.me: public_key(founder)}]
+        self.keys = [{self.founder_id: public_key(founder)}]
         """Of each generation: node id -> its public key."""
 
-    def look(self) -> ObservedCluster:
+    def observe(self) -> ObservedCluster:
         return self.host.query(
             "cluster",
             lambda rows, time: ObservedCluster.at(ClusterView.read(rows, time), ClusterTables(rows).invitations()),
@@ -65,8 +65,8 @@ class Told:
     def apply(self, *command: Any) -> Any:
         return self.host.propose("cluster", list(command))
 
-    def news(self) -> list[Change]:
-        before, self.seen = self.seen, self.look()
+    def new_events(self) -> list[Change]:
+        before, self.seen = self.seen, self.observe()
         return list(changes(before, self.seen))
 
     def join(self, number: int) -> None:
@@ -113,70 +113,70 @@ def frequent_reconciliation(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def told(tmp_path: Path) -> Told:
-    return Told(tmp_path)
+def cluster(tmp_path: Path) -> WatchedCluster:
+    return WatchedCluster(tmp_path)
 
 
-def test_a_life_step_by_step(told: Told) -> None:
-    first = told.look().root
-    assert told.news() == []
-    told.join(2)
-    named = [name for name, _ in told.news()]
+def test_a_life_step_by_step(cluster: WatchedCluster) -> None:
+    first = cluster.observe().root
+    assert cluster.new_events() == []
+    cluster.join(2)
+    named = [name for name, _ in cluster.new_events()]
     assert named == ["token-created", "token-used", "member-joined", "generation-begun"]
-    root = certificate_hash(told.mint(2, [told.me, "n2"])).hex()
-    assert told.news() == [("generation-minted", {"generation": 2, "root": root})]
-    told.finish(2, [told.me])
-    assert told.news() == [("generation-active", {"generation": 2, "root": root, "before": first})]
-    told.apply("promoted", "n2")
-    assert told.news() == [("member-promoted", {"member": "mx2", "member_id": "n2"})]
-    told.apply("address", "n2", "2001:db8::2", 9777)
-    ((name, fields),) = told.news()
+    root = certificate_hash(cluster.mint(2, [cluster.founder_id, "n2"])).hex()
+    assert cluster.new_events() == [("generation-minted", {"generation": 2, "root": root})]
+    cluster.finish(2, [cluster.founder_id])
+    assert cluster.new_events() == [("generation-active", {"generation": 2, "root": root, "before": first})]
+    cluster.apply("promoted", "n2")
+    assert cluster.new_events() == [("member-promoted", {"member": "mx2", "member_id": "n2"})]
+    cluster.apply("address", "n2", "2001:db8::2", 9777)
+    ((name, fields),) = cluster.new_events()
     assert name == "member-moved"
     assert fields["before"] == "192.0.2.2:9777"
     assert fields["after"] == "[2001:db8::2]:9777"
-    told.apply("invite", "t3", b"k" * 32, "mx3", 60, [])
-    ((name, fields),) = told.news()
+    cluster.apply("invite", "t3", b"k" * 32, "mx3", 60, [])
+    ((name, fields),) = cluster.new_events()
     assert name == "token-created"
     assert set(fields) == {"token", "member", "expires"}
-    told.apply("revoke", "t3")
-    assert told.news() == [("token-revoked", {"token": "t3", "member": "mx3"})]
-    told.apply("removed", "n2")
-    assert told.news() == [("member-removed", {"member": "mx2", "member_id": "n2"})]
-    told.apply("destroy", "e1", "mail", False, "moved", False)
-    assert told.news() == [("destroy-decided", {"event_id": "e1", "reason": "moved"})]
+    cluster.apply("revoke", "t3")
+    assert cluster.new_events() == [("token-revoked", {"token": "t3", "member": "mx3"})]
+    cluster.apply("removed", "n2")
+    assert cluster.new_events() == [("member-removed", {"member": "mx2", "member_id": "n2"})]
+    cluster.apply("destroy", "e1", "mail", False, "moved", False)
+    assert cluster.new_events() == [("destroy-decided", {"event_id": "e1", "reason": "moved"})]
 
 
-def test_a_node_that_slept_tells_it_all_at_once(told: Told) -> None:
-    told.join(2)
-    told.mint(2, [told.me, "n2"])
-    told.finish(2, [told.me])
-    told.apply("promoted", "n2")
-    assert [name for name, _ in told.news()] == [
+def test_a_node_that_slept_tells_it_all_at_once(cluster: WatchedCluster) -> None:
+    cluster.join(2)
+    cluster.mint(2, [cluster.founder_id, "n2"])
+    cluster.finish(2, [cluster.founder_id])
+    cluster.apply("promoted", "n2")
+    assert [name for name, _ in cluster.new_events()] == [
         "token-created", "token-used", "member-joined", "member-promoted",
         "generation-begun", "generation-minted", "generation-active",
     ]  # fmt: skip
 
 
-def test_no_look_holds_a_secret_or_a_key(told: Told) -> None:
-    told.join(2)
-    told.mint(2, [told.me, "n2"])
-    kept = repr(asdict(told.look())) + repr(told.news())
+def test_no_look_holds_a_secret_or_a_key(cluster: WatchedCluster) -> None:
+    cluster.join(2)
+    cluster.mint(2, [cluster.founder_id, "n2"])
+    kept = repr(asdict(cluster.observe())) + repr(cluster.new_events())
     for held in ("kkkk", "csr", "PRIVATE", "CERTIFICATE"):
         assert held not in kept
 
 
-class Audited:
+class RunningAuditor:
     """An auditor over a host of one process; `leaders` is what it hears, one by one."""
 
-    def __init__(self, told: Told, folder: Path) -> None:
+    def __init__(self, cluster: WatchedCluster, folder: Path) -> None:
         self.directory = DataDirectory.open(folder / "mx1")
         node = self.directory.read_node()
-        self.leaders: deque[Any] = deque([(told.me, 1)])
+        self.leaders: deque[Any] = deque([(cluster.founder_id, 1)])
         self.recorder = Recorder(
             EventLog(self.directory.events), node, SystemLog(None, None), kinds=EVENT_KINDS.values()
         )
         self.auditor = Auditor(
-            told.host,
+            cluster.host,
             self.directory,
             self.recorder,
             self.leadership,
@@ -193,10 +193,10 @@ class Audited:
         return now  # type: ignore[no-any-return]
 
     def names(self) -> list[str]:
-        """Of what has happened; who has decided it is told beside: `decided`."""
+        """Of what has happened; who has decided it is told beside: `audit_entries`."""
         return [each["event"] for each in log.read(self.directory.events) if not each["event"].startswith("cluster-")]
 
-    def decided(self) -> list[dict[str, Any]]:
+    def audit_entries(self) -> list[dict[str, Any]]:
         return [each["fields"] for each in log.read(self.directory.events) if each["event"].startswith("cluster-")]
 
     def stop(self) -> list[str]:
@@ -206,59 +206,63 @@ class Audited:
         return self.names()
 
 
-def test_events_are_not_logged_again_after_a_restart(told: Told, tmp_path: Path) -> None:
-    audited = Audited(told, tmp_path)
+def test_events_are_not_logged_again_after_a_restart(cluster: WatchedCluster, tmp_path: Path) -> None:
+    audited = RunningAuditor(cluster, tmp_path)
     eventually(lambda: audited.names() == ["leader-changed"])
-    told.apply("invite", "t3", b"k" * 32, "mx3", 60, [])
+    cluster.apply("invite", "t3", b"k" * 32, "mx3", 60, [])
     eventually(lambda: audited.names() == ["leader-changed", "token-created"])
     audited.stop()
-    told.apply("revoke", "t3")
-    again = Audited(told, tmp_path)
+    cluster.apply("revoke", "t3")
+    again = RunningAuditor(cluster, tmp_path)
     eventually(lambda: again.names()[2:] == ["token-revoked", "leader-changed"], what="what it has missed, once")
-    before = told.host.tables["cluster"].image()
-    told.apply("invite", "t4", b"k" * 32, "mx4", 60, [])
+    before = cluster.host.tables["cluster"].image()
+    cluster.apply("invite", "t4", b"k" * 32, "mx4", 60, [])
     eventually(lambda: again.names()[4:] == ["token-created"])
     again.stop()
-    assert before != told.host.tables["cluster"].image()
-    third = Audited(told, tmp_path)
+    assert before != cluster.host.tables["cluster"].image()
+    third = RunningAuditor(cluster, tmp_path)
     eventually(lambda: third.names()[5:] == ["leader-changed"])
     assert third.stop().count("token-created") == 2
 
 
-def test_configuration_changes_are_logged_once_with_author_origin_time_and_reason(told: Told, tmp_path: Path) -> None:
+def test_configuration_changes_are_logged_once_with_author_origin_time_and_reason(
+    cluster: WatchedCluster, tmp_path: Path
+) -> None:
     def set_(key: str, value: Any) -> None:
-        told.host.propose("config", ["set", key, value, "admin", "holiday wave", "mx7", None])
+        cluster.host.propose("config", ["set", key, value, "admin", "holiday wave", "mx7", None])
 
     set_("before/the-node", 0)
-    audited = Audited(told, tmp_path)
+    audited = RunningAuditor(cluster, tmp_path)
     eventually(lambda: audited.names() == ["leader-changed"])
     set_("mail/limit", "a-value")
     eventually(lambda: audited.names()[1:] == ["config-changed"])
     audited.stop()
     changes: list[Any] = [["set", f"k/{number}", number] for number in range(25)]
-    told.host.propose("config", ["transact", [], changes, "admin", "many", "mx8"])
-    told.host.propose("greylist", ["settings", {"delay": 240}, "admin", "slow", None, "mx1"])
-    again = Audited(told, tmp_path)
+    cluster.host.propose("config", ["transact", [], changes, "admin", "many", "mx8"])
+    cluster.host.propose("greylist", ["settings", {"delay": 240}, "admin", "slow", None, "mx1"])
+    again = RunningAuditor(cluster, tmp_path)
     eventually(lambda: sorted(again.names()[2:]) == ["config-changed", "greylist-configured", "leader-changed"])
     again.stop()
     one, many = (each["fields"] for each in log.read(again.directory.events) if each["event"] == "config-changed")
-    when = datetime.fromtimestamp(told.host.now / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    when = datetime.fromtimestamp(cluster.host.now / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     assert one == {
         "revision": 2, "keys": ["mail/limit"], "count": 1, "author": "admin", "reason": "holiday wave", "origin": "mx7",
         "changed": when,
     }  # fmt: skip
     assert (many["count"], len(many["keys"]), many["origin"]) == (25, 20, "mx8")
     assert b"a-value" not in again.directory.events.read_bytes()
-    third = Audited(told, tmp_path)
+    third = RunningAuditor(cluster, tmp_path)
     eventually(lambda: third.names()[5:] == ["leader-changed"])
     third.stop()
 
 
-def test_manual_greylist_changes_are_logged_with_author_origin_time_and_reason(told: Told, tmp_path: Path) -> None:
-    audited = Audited(told, tmp_path)
+def test_manual_greylist_changes_are_logged_with_author_origin_time_and_reason(
+    cluster: WatchedCluster, tmp_path: Path
+) -> None:
+    audited = RunningAuditor(cluster, tmp_path)
     eventually(lambda: audited.names() == ["leader-changed"])
     audited.stop()
-    greylist = Greylist(told.host)
+    greylist = Greylist(cluster.host)
     by: dict[str, Any] = {"author": "admin", "reason": "a good one"}
     greylist.configure({"delay": 240}, **by)
     greylist.lists.add("allow", "client", "192.0.2.0/24", **by)
@@ -268,7 +272,7 @@ def test_manual_greylist_changes_are_logged_with_author_origin_time_and_reason(t
     file.write_text("".join(greylist.records.export()))
     greylist.records.load(file, **by)
     greylist.records.forget(client="192.0.2.7", **by)
-    again = Audited(told, tmp_path)
+    again = RunningAuditor(cluster, tmp_path)
     wanted: dict[str, dict[str, Any]] = {
         "greylist-configured": {"settings": ["delay 240"], "revision": 1},
         "greylist-lists-changed": {
@@ -283,21 +287,21 @@ def test_manual_greylist_changes_are_logged_with_author_origin_time_and_reason(t
     eventually(lambda: set(wanted) <= set(again.names()))
     again.stop()
     found = {each["event"]: each["fields"] for each in log.read(again.directory.events)}
-    when = datetime.fromtimestamp(told.host.now / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    when = datetime.fromtimestamp(cluster.host.now / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     for name, fields in wanted.items():
-        assert found[name] == {**fields, **by, "origin": told.host.name, "changed": when}
+        assert found[name] == {**fields, **by, "origin": cluster.host.name, "changed": when}
     assert again.names().count("greylist-lists-changed") == 2
     so_far = len(again.names())
-    third = Audited(told, tmp_path)
+    third = RunningAuditor(cluster, tmp_path)
     eventually(lambda: third.names()[so_far:] == ["leader-changed"])
     third.stop()
 
 
 def test_actions_on_held_messages_are_logged_with_author_message_recipient_time_and_node(
-    told: Told, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: WatchedCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def do(*command: Any) -> Any:
-        return told.host.propose("quarantine", list(command))
+        return cluster.host.propose("quarantine", list(command))
 
     def captured(number: int) -> bytes:
         envelope = Envelope("a@example.net")
@@ -307,16 +311,16 @@ def test_actions_on_held_messages_are_logged_with_author_message_recipient_time_
         do("capture", *made, bytes(32))
         return made.id
 
-    audited = Audited(told, tmp_path)
+    audited = RunningAuditor(cluster, tmp_path)
     eventually(lambda: audited.names() == ["leader-changed"])
     ident = captured(1)
-    when = datetime.fromtimestamp(told.host.now / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    when = datetime.fromtimestamp(cluster.host.now / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     whom = {"message_id": ident.hex(), "number": 2, "recipient": "c@example.org", "changed": when}
     jane, joe = {"author": "jane", "origin": "mx7"}, {"author": "joe", "origin": "mx8"}
     (token, _) = do("claim", ident, 2, "n7", "mx7", "jane", 1_000)
     do("finish", ident, 2, token, False, "450 later", "jane", "mx7")
     (token, _) = do("claim", ident, 2, "n7", "mx7", "jane", 1_000)
-    told.host.now += 1_000
+    cluster.host.now += 1_000
     (other, _) = do("claim", ident, 2, "n8", "mx8", "joe", 1_000)
     do("finish", ident, 2, token, True, "250 first", "jane", "mx7")
     do("finish", ident, 2, other, True, "250 second", "joe", "mx8")
@@ -324,10 +328,10 @@ def test_actions_on_held_messages_are_logged_with_author_message_recipient_time_
     do("discard", ident, "joe", "mx8")
     do("discard", ident, "joe", "mx8")
     monkeypatch.setattr(auditor, "POLL_SECONDS", 0.01)
-    again = Audited(told, tmp_path)
+    again = RunningAuditor(cluster, tmp_path)
     eventually(lambda: "quarantine-discarded" in again.names())
     again.stop()
-    later = datetime.fromtimestamp(told.host.now / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    later = datetime.fromtimestamp(cluster.host.now / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     found = [
         (each["event"], each["fields"])
         for each in log.read(again.directory.events)
@@ -346,7 +350,7 @@ def test_actions_on_held_messages_are_logged_with_author_message_recipient_time_
     monkeypatch.setattr(limits, "HISTORY_REVISIONS", 3)
     for number in range(2, 8):
         do("discard", captured(number), "joe", "mx8")
-    third = Audited(told, tmp_path)
+    third = RunningAuditor(cluster, tmp_path)
     eventually(lambda: third.names().count("quarantine-discarded") == 4)
     third.stop()
     (missed,) = (each["fields"] for each in log.read(again.directory.events) if each["event"] == "quarantine-missed")
@@ -355,54 +359,58 @@ def test_actions_on_held_messages_are_logged_with_author_message_recipient_time_
 
 @pytest.mark.slow
 def test_member_and_certificate_decisions_are_logged_once_with_author_origin_time_and_reason(
-    told: Told, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: WatchedCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def administer(*command: Any) -> None:
-        told.host.propose("cluster", attributed(list(command), "admin", "mx7", "a new host"))
+        cluster.host.propose("cluster", attributed(list(command), "admin", "mx7", "a new host"))
 
-    audited = Audited(told, tmp_path)
-    eventually(lambda: [each["action"] for each in audited.decided()] == ["init"], what="the founder tells its own")
+    audited = RunningAuditor(cluster, tmp_path)
+    eventually(
+        lambda: [each["action"] for each in audited.audit_entries()] == ["init"], what="the founder tells its own"
+    )
     administer("invite", "t3", b"k" * 32, "mx3", 60, [])
-    eventually(lambda: len(audited.decided()) == 2)
+    eventually(lambda: len(audited.audit_entries()) == 2)
     audited.stop()
-    when = datetime.fromtimestamp(told.host.now / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-    assert audited.decided()[1] == {
+    when = datetime.fromtimestamp(cluster.host.now / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    assert audited.audit_entries()[1] == {
         "number": 2, "action": "invite", "subject": "mx3 (token t3)", "author": "admin", "origin": "mx7",
         "reason": "a new host", "changed": when,
     }  # fmt: skip
     administer("revoke", "t3")
-    told.apply("invite", "t4", b"k" * 32, "mx4", 60, [])  # as a node of an earlier version would
-    again = Audited(told, tmp_path)
-    eventually(lambda: [each["action"] for each in again.decided()] == ["init", "invite", "revoke"], what="once each")
+    cluster.apply("invite", "t4", b"k" * 32, "mx4", 60, [])  # as a node of an earlier version would
+    again = RunningAuditor(cluster, tmp_path)
+    eventually(
+        lambda: [each["action"] for each in again.audit_entries()] == ["init", "invite", "revoke"], what="once each"
+    )
     again.stop()
     monkeypatch.setattr(audit_trail, "MAX_ENTRIES", 2)
     for number in range(5, 9):
         administer("invite", f"t{number}", b"k" * 32, f"mx{number}", 60, [])
-    third = Audited(told, tmp_path)
-    eventually(lambda: len(third.decided()) == 6)
+    third = RunningAuditor(cluster, tmp_path)
+    eventually(lambda: len(third.audit_entries()) == 6)
     third.stop()
-    assert third.decided()[3] == {"first": 4, "last": 5}, "what was forgotten while it was away"
-    assert [each["subject"] for each in third.decided()[4:]] == ["mx7 (token t7)", "mx8 (token t8)"]
+    assert third.audit_entries()[3] == {"first": 4, "last": 5}, "what was forgotten while it was away"
+    assert [each["subject"] for each in third.audit_entries()[4:]] == ["mx7 (token t7)", "mx8 (token t8)"]
 
 
 def test_history_dropped_while_a_node_was_down_is_logged_as_missed(
-    told: Told, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: WatchedCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "HISTORY_REVISIONS", 3)
-    audited = Audited(told, tmp_path)
+    audited = RunningAuditor(cluster, tmp_path)
     eventually(lambda: audited.names() == ["leader-changed"])
     audited.stop()
     for number in range(9):
-        told.host.propose("config", ["set", "a", number, "", "", "mx7", None])
-    again = Audited(told, tmp_path)
+        cluster.host.propose("config", ["set", "a", number, "", "", "mx7", None])
+    again = RunningAuditor(cluster, tmp_path)
     eventually(lambda: "config-missed" in again.names())
     again.stop()
     (missed,) = (each["fields"] for each in log.read(again.directory.events) if each["event"] == "config-missed")
     assert missed == {"first": 1, "last": 9}
 
 
-def test_a_leader_that_is_not_in_the_tables_yet_is_named(told: Told, tmp_path: Path) -> None:
-    audited = Audited(told, tmp_path)
+def test_a_leader_that_is_not_in_the_tables_yet_is_named(cluster: WatchedCluster, tmp_path: Path) -> None:
+    audited = RunningAuditor(cluster, tmp_path)
     eventually(lambda: audited.names() == ["leader-changed"])
     audited.leaders.append(("n9", 2))
     eventually(lambda: audited.names() == ["leader-changed"] * 2)
@@ -411,12 +419,12 @@ def test_a_leader_that_is_not_in_the_tables_yet_is_named(told: Told, tmp_path: P
     assert (event["message"], event["fields"]["leader_id"]) == ("mx9 leads in term 2", "n9")
 
 
-def test_leaders_are_followed_and_a_failure_is_reported_once(told: Told, tmp_path: Path) -> None:
-    audited = Audited(told, tmp_path)
+def test_leaders_are_followed_and_a_failure_is_reported_once(cluster: WatchedCluster, tmp_path: Path) -> None:
+    audited = RunningAuditor(cluster, tmp_path)
     eventually(lambda: audited.names() == ["leader-changed"])
     audited.leaders.append((None, 2))
     eventually(lambda: audited.names() == ["leader-changed", "leader-lost"])
-    audited.leaders.append((told.me, 3))
+    audited.leaders.append((cluster.founder_id, 3))
     eventually(lambda: audited.names()[2:] == ["leader-changed"])
     audited.leaders.append(StorageFailed("the disk"))
     eventually(lambda: audited.names()[3:] == ["node-failed"])
@@ -425,8 +433,8 @@ def test_leaders_are_followed_and_a_failure_is_reported_once(told: Told, tmp_pat
     assert audited.stop()[3:] == ["node-failed"]
 
 
-def test_an_unauthenticated_peer_cannot_fill_the_file(told: Told, tmp_path: Path) -> None:
-    audited = Audited(told, tmp_path)
+def test_an_unauthenticated_peer_cannot_fill_the_file(cluster: WatchedCluster, tmp_path: Path) -> None:
+    audited = RunningAuditor(cluster, tmp_path)
     for number in range(1000):
         audited.auditor.on_refused("token-unknown", "192.0.2.7", f"attempt {number}")
     audited.auditor.on_refused("token-unknown", "192.0.2.8", "another one")
@@ -434,9 +442,9 @@ def test_an_unauthenticated_peer_cannot_fill_the_file(told: Told, tmp_path: Path
     assert len(audited.auditor._refused) <= REFUSED_HOSTS
 
 
-def test_two_unauthenticated_peers_at_once_both_receive_their_refusal(told: Told, tmp_path: Path) -> None:
+def test_two_unauthenticated_peers_at_once_both_receive_their_refusal(cluster: WatchedCluster, tmp_path: Path) -> None:
     """Each on a thread of its own: both found the same oldest one to forget, and who came second failed."""
-    audited = Audited(told, tmp_path)
+    audited = RunningAuditor(cluster, tmp_path)
     auditor, others = audited.auditor, list[threading.Thread]()
 
     class Contended(dict[Any, float]):

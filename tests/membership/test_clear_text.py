@@ -16,7 +16,7 @@ from raftcluster.membership.trust import keystore
 from raftcluster.transport import certificates
 from tests.support.clusters import SECONDS
 from tests.support.helpers import eventually, free_ports
-from tests.support.secret_search import generic, seen, spelled, spelled_token
+from tests.support.secret_search import find_secrets, key_encodings, private_key_prefixes, token_encodings
 from tests.support.tap import Tap
 
 pytestmark = [pytest.mark.usefixtures("real_nodes", "signs_in_child"), pytest.mark.slow]
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.usefixtures("real_nodes", "signs_in_child"), pytest.ma
 MARKER = b"this passes in clear text"
 
 
-def retried(act: Callable[[], object]) -> Callable[[], object]:
+def none_on_error(act: Callable[[], object]) -> Callable[[], object]:
     def attempt() -> object:
         try:
             return act()
@@ -37,11 +37,11 @@ def retried(act: Callable[[], object]) -> Callable[[], object]:
 def test_no_secret_passes_in_clear_text(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     made: list[bytes] = []
 
-    def noted() -> bytes:
+    def recording_new_key() -> bytes:
         made.append(certificates.new_key())
         return made[-1]
 
-    monkeypatch.setattr(keystore, "new_key", noted)
+    monkeypatch.setattr(keystore, "new_key", recording_new_key)
     ports = [("127.0.0.1", port) for port in free_ports(2)]
     with ExitStack() as stack:
         taps = [stack.enter_context(Tap(where)) for where in ports]
@@ -55,7 +55,7 @@ def test_no_secret_passes_in_clear_text(tmp_path: Path, monkeypatch: pytest.Monk
         second = stack.enter_context(Node.open(paths[1], ready_seconds=SECONDS))
         eventually(lambda: len(first.status()["voters"]) == 2, SECONDS, "both vote")
         eventually(lambda: all(node.certs.show().pending is None for node in (first, second)), SECONDS)
-        number = eventually(retried(first.certs.rotate), SECONDS, "a rotation begins")
+        number = eventually(none_on_error(first.certs.rotate), SECONDS, "a rotation begins")
         assert number == 3
         first.certs.wait(3)
         eventually(lambda: len(made) >= 5, what="a key for each node and generation")
@@ -65,14 +65,14 @@ def test_no_secret_passes_in_clear_text(tmp_path: Path, monkeypatch: pytest.Monk
             what="their link passes here",
         )
 
-        secrets = {f"token: {form}": value for form, value in spelled_token(token).items()}
+        secrets = {f"token: {form}": value for form, value in token_encodings(token).items()}
         for count, key in enumerate(made):
-            secrets |= {f"key {count}: {form}": value for form, value in spelled(key).items()}
-        secrets |= {f"any key: {form}": value for form, value in generic().items()}
+            secrets |= {f"key {count}: {form}": value for form, value in key_encodings(key).items()}
+        secrets |= {f"any key: {form}": value for form, value in private_key_prefixes().items()}
         flows = [flow for tap in taps for flow in tap.flows()]
         assert sum(map(len, flows)) > 10_000, "the join and the links have passed"
         assert taps[0].flows(), "the join and the links have passed"
-        assert seen(secrets, flows) == []
+        assert find_secrets(secrets, flows) == []
 
         # The same search finds each of them when it does pass in clear text: sent the same way, to the same listener.
         for each in [MARKER, *secrets.values()]:
@@ -80,5 +80,7 @@ def test_no_secret_passes_in_clear_text(tmp_path: Path, monkeypatch: pytest.Monk
                 open_line.sendall(each)
         everything = {**secrets, "marker": MARKER}
         eventually(
-            lambda: seen(everything, taps[0].flows()) == sorted(everything), SECONDS, "the search finds what is there"
+            lambda: find_secrets(everything, taps[0].flows()) == sorted(everything),
+            SECONDS,
+            "the search finds what is there",
         )

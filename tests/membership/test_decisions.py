@@ -41,30 +41,30 @@ from raftcluster.membership.trust.generations import (
     SWITCH_TIMEOUT_MS,
     TRUST_TIMEOUT_MS,
 )
-from tests.membership.cluster_states import ALONE
+from tests.membership.cluster_states import SINGLE_LEADER
 from tests.support.certificate_simulator import GENESIS, join, three_voters
 from tests.support.cluster_log import Log
 
 
-def begun(number: int = 2) -> Log:
+def join_started(number: int = 2) -> Log:
     log = Log()
     log.apply(*GENESIS)
     return join(log, f"n{number}")
 
 
-def collected() -> Log:
-    log = begun()
+def requests_collected() -> Log:
+    log = join_started()
     log.apply("csr", 2, "n1", b"csr-n1")
     return log
 
 
 def minted() -> Log:
-    log = collected()
+    log = requests_collected()
     log.mint()
     return log
 
 
-def applied(log: Log, *commands: list[Any]) -> ClusterView:
+def view_after(log: Log, *commands: list[Any]) -> ClusterView:
     for command in commands:
         log.apply(*command)
     return log.view
@@ -72,14 +72,14 @@ def applied(log: Log, *commands: list[Any]) -> ClusterView:
 
 def test_before_genesis_only_the_founder_acts() -> None:
     view = Log().view
-    assert decide(view, replace(ALONE, founder=True)) == [ProposeGenesis()]
-    assert decide(view, ALONE) == []
+    assert decide(view, replace(SINGLE_LEADER, founder=True)) == [ProposeGenesis()]
+    assert decide(view, SINGLE_LEADER) == []
 
 
 def test_collect() -> None:
-    log = begun()
-    assert decide(log.view, ALONE) == [RequestCertificate(2)], "no key yet"
-    waiting = replace(ALONE, requests={2: b"csr-n1"}, on_disk={1, 2})
+    log = join_started()
+    assert decide(log.view, SINGLE_LEADER) == [RequestCertificate(2)], "no key yet"
+    waiting = replace(SINGLE_LEADER, requests={2: b"csr-n1"}, on_disk={1, 2})
     assert decide(log.view, waiting) == [RequestCertificate(2)], (
         "crashed after the key was made: the request is proposed"
     )
@@ -93,8 +93,8 @@ def test_collect() -> None:
 
 
 def test_invited_hosts_share_one_generation() -> None:
-    log = collected()
-    ready = replace(ALONE, requests={2: b"csr-n1"}, on_disk={1, 2})
+    log = requests_collected()
+    ready = replace(SINGLE_LEADER, requests={2: b"csr-n1"}, on_disk={1, 2})
     mint = [Mint(2, {"n1": b"csr-n1", "n2": b"csr-n2"})]
     log.apply("invite", "other", bytes(32), "n3.example.org", 3_600, [])
     assert decide(log.view, ready) == [], "the other one may come, too"
@@ -127,7 +127,7 @@ def test_links_to_excluded_members_are_not_replaced() -> None:
 
 def test_trust_switch_retire() -> None:
     log = minted()
-    local = replace(ALONE, requests={2: b"csr-n1"}, on_disk={1, 2})
+    local = replace(SINGLE_LEADER, requests={2: b"csr-n1"}, on_disk={1, 2})
     assert decide(log.view, local) == [StoreGeneration(2, b"root-2", b"cert-2-n1")]
     local = replace(local, requests={}, stored={1, 2}, rooted={1, 2})
     assert decide(log.view, local) == [UseGenerations(1, (1, 2))], "trust before it is said"
@@ -139,9 +139,9 @@ def test_trust_switch_retire() -> None:
     assert decide(log.view, local) == [Relink(("n2",))], "a link still shows the old certificate"
     local = replace(local, links={"n2": 2})
     assert decide(log.view, local) == [Propose(["switched", 2, "n1"])]
-    view = applied(log, ["switched", 2, "n1"])
+    view = view_after(log, ["switched", 2, "n1"])
     assert decide(view, local) == [Propose(["retire", 2])]
-    view = applied(log, ["retire", 2])
+    view = view_after(log, ["retire", 2])
     assert decide(view, replace(local, leader=False)) == [UseGenerations(2, (2,))], "only then is the old root dropped"
     local = replace(local, trusted=(2,))
     assert decide(view, local) == [DeleteGenerations((1,))]
@@ -151,7 +151,7 @@ def test_trust_switch_retire() -> None:
     assert decide(view, replace(local, caught_up={"n2"}, leader=False)) == []
     local = replace(local, voters={"n1", "n2"})
     assert decide(view, local) == [Propose(["promoted", "n2"])], "crashed after the engine had changed"
-    view = applied(log, ["promoted", "n2"])
+    view = view_after(log, ["promoted", "n2"])
     assert decide(view, local) == [ProposeAmendment()], "the chain names n1 alone"
     assert decide(view, replace(local, leader=False)) == []
     log.apply("amend", "x", "")
@@ -287,7 +287,7 @@ def test_a_member_being_removed_endorses_and_does_not_lead() -> None:
 
 def test_an_isolated_node_requests_readmission() -> None:
     view = minted().view
-    lonely = replace(ALONE, leader=False, isolated_s=READMISSION_DELAY)
+    lonely = replace(SINGLE_LEADER, leader=False, isolated_s=READMISSION_DELAY)
     assert decide(view, replace(lonely, revision=view.revision + 1)) == [RequestReadmission()], (
         "also before it has any newer table"
     )
@@ -310,7 +310,7 @@ def test_an_isolated_node_requests_readmission() -> None:
 
 def test_an_expired_certificate_raises_an_alarm_with_a_remedy() -> None:
     view = minted().view
-    found = decide(view, replace(ALONE, leader=False, revision=view.revision + 1, expired=True))
+    found = decide(view, replace(SINGLE_LEADER, leader=False, revision=view.revision + 1, expired=True))
     assert [type(each) for each in found] == [Alarm]
     assert "start them" in str(found)
 
@@ -320,7 +320,9 @@ def test_a_leader_whose_clock_is_ahead_does_not_mint() -> None:
     assert view.pending is not None
     view = replace(view, pending=replace(view.pending, phase="collect", root=b""))
     for ahead in (False, True):
-        assert any(isinstance(each, Mint) for each in decide(view, replace(ALONE, clock_ahead=ahead))) is not ahead
+        assert (
+            any(isinstance(each, Mint) for each in decide(view, replace(SINGLE_LEADER, clock_ahead=ahead))) is not ahead
+        )
 
 
 def test_a_joiner_presents_the_only_certificate_it_has() -> None:
@@ -330,7 +332,7 @@ def test_a_joiner_presents_the_only_certificate_it_has() -> None:
     assert decide(view, replace(joiner, revision=view.revision + 1)) == [], "a view from before its bundle is ignored"
     log = minted()
     log.trust("n1")
-    view = applied(log, ["switched", 2, "n1"], ["retire", 2])
+    view = view_after(log, ["switched", 2, "n1"], ["retire", 2])
     assert decide(view, joiner) == [UseGenerations(2, (2,))]
     assert decide(view, replace(joiner, trusted=(2,))) == [DeleteGenerations((1,))], (
         "the old root that its bundle carried"
@@ -339,7 +341,7 @@ def test_a_joiner_presents_the_only_certificate_it_has() -> None:
 
 def test_a_lost_key_raises_an_alarm() -> None:
     view = minted().view
-    found = decide(view, replace(ALONE, leader=False))
+    found = decide(view, replace(SINGLE_LEADER, leader=False))
     assert [type(each) for each in found] == [Alarm]
     assert "generation 2" in str(found)
 
@@ -347,7 +349,7 @@ def test_a_lost_key_raises_an_alarm() -> None:
 def test_removal() -> None:
     log = three_voters()
     number = log.view.active.number  # type: ignore[union-attr]
-    view = applied(log, ["removed", "n3"])
+    view = view_after(log, ["removed", "n3"])
     leader = NodeState(
         "n1", True, 0, {}, {number}, {number}, number, (number,), {}, voters={"n1", "n2", "n3"}, rooted={number}
     )
@@ -359,7 +361,7 @@ def test_removal() -> None:
 def test_a_member_loses_its_vote_before_its_links() -> None:
     log = three_voters()
     number = log.view.active.number  # type: ignore[union-attr]
-    view = applied(log, ["leaving", "n3"])
+    view = view_after(log, ["leaving", "n3"])
     leader = NodeState(
         "n1", True, 0, {}, {number}, {number}, number, (number,), {}, voters={"n1", "n2", "n3"}, rooted={number}
     )
@@ -368,7 +370,7 @@ def test_a_member_loses_its_vote_before_its_links() -> None:
     assert decide(view, without) == [Propose(["removed", "n3"])]
     assert decide(view, replace(leader, leader=False)) == []
     assert decide(view, replace(leader, node_id="n3", leader=False)) == [], "it stays until it is shut out"
-    assert decide(applied(log, ["removed", "n3"]), without) == [Renew()]
+    assert decide(view_after(log, ["removed", "n3"]), without) == [Renew()]
 
 
 def test_a_learner_being_removed_is_not_promoted() -> None:
@@ -382,20 +384,20 @@ def test_a_learner_being_removed_is_not_promoted() -> None:
     members = list(log.pending().members)
     log.trust(*members)
     log.switch(*members)
-    view = applied(log, ["retire", number])
+    view = view_after(log, ["retire", number])
     leader = NodeState(
         "n1", True, 0, {}, {number}, {number}, number, (number,), {}, voters={"n1", "n2", "n3"}, rooted={number},
         caught_up={"n4"},
     )  # fmt: skip
     assert decide(view, leader) == [AddVoter("n4")]
-    assert decide(applied(log, ["leaving", "n4"]), leader) == [Propose(["removed", "n4"])]
+    assert decide(view_after(log, ["leaving", "n4"]), leader) == [Propose(["removed", "n4"])]
 
 
 def test_an_uncommitted_change_of_voters_is_waited_for() -> None:
     """The entry that removes the vote may be lost with the leader, while the one that removes the member is not."""
     log = three_voters()
     number = log.view.active.number  # type: ignore[union-attr]
-    view = applied(log, ["leaving", "n3"])
+    view = view_after(log, ["leaving", "n3"])
     leader = NodeState(
         "n1",
         True,
@@ -433,15 +435,15 @@ def test_renewal_at_two_thirds_of_the_certificates_life() -> None:
     log = Log()
     log.apply(*GENESIS)
     log.time += RENEWAL_INTERVAL_MS - 1
-    assert decide(log.view, ALONE) == []
+    assert decide(log.view, SINGLE_LEADER) == []
     log.time += 1
-    assert decide(log.view, ALONE) == [Renew()]
-    assert decide(log.view, replace(ALONE, leader=False)) == []
+    assert decide(log.view, SINGLE_LEADER) == [Renew()]
+    assert decide(log.view, replace(SINGLE_LEADER, leader=False)) == []
     number = log.apply("rotate", "x", [], True)
     log.apply("abort", number, "asked for")
-    assert decide(log.view, ALONE) == [], "not at once again"
+    assert decide(log.view, SINGLE_LEADER) == [], "not at once again"
     log.time += RENEWAL_PAUSE_MS
-    assert decide(log.view, ALONE) == [Renew()]
+    assert decide(log.view, SINGLE_LEADER) == [Renew()]
 
 
 def test_a_generation_that_could_not_be_endorsed_is_aborted_instead_of_minted() -> None:
@@ -459,6 +461,6 @@ def test_a_generation_that_could_not_be_endorsed_is_aborted_instead_of_minted() 
     assert decide(log.view, local) == [Mint(number, {"n1": b"n1", "n2": b"n2"})]
 
     (action,) = decide(log.view, replace(local, links={"n3": before}))
-    view = applied(log, action.command, ["leaving", "n2"], ["removed", "n2"])
+    view = view_after(log, action.command, ["leaving", "n2"], ["removed", "n2"])
     assert view.pending is None
     assert {each.node_id: each.role for each in view.live().values()} == {"n1": "voter", "n3": "voter"}

@@ -43,7 +43,7 @@ from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost
 
 LINKED = {"n2": 3, "n3": 3}
-HERE = NodeState("n1", True, 0, {}, {3}, {3}, 3, (3,), LINKED, voters={"n1", "n2", "n3"}, rooted={3})
+LEADER = NodeState("n1", True, 0, {}, {3}, {3}, 3, (3,), LINKED, voters={"n1", "n2", "n3"}, rooted={3})
 
 
 def destroying() -> Log:
@@ -58,20 +58,20 @@ def actions(log: Log, local: NodeState) -> list[type]:
 
 def test_no_node_goes_on_before_a_majority_has_signed() -> None:
     log = destroying()
-    assert actions(log, HERE) == [SignTombstone]
-    assert actions(log, replace(HERE, signed=True)) == []
-    assert actions(log, replace(HERE, signed=True, recorded=True)) == []
-    waiting = replace(HERE, signed=True, destroying_s=DESTROY_TIMEOUT)
+    assert actions(log, LEADER) == [SignTombstone]
+    assert actions(log, replace(LEADER, signed=True)) == []
+    assert actions(log, replace(LEADER, signed=True, recorded=True)) == []
+    waiting = replace(LEADER, signed=True, destroying_s=DESTROY_TIMEOUT)
     assert actions(log, waiting) == [Alarm], "however long it takes"
-    assert actions(log, replace(HERE, signed=True, endorsed=True)) == [RecordDestruction]
-    assert actions(log, replace(HERE, endorsed=True)) == [SignTombstone, RecordDestruction], (
+    assert actions(log, replace(LEADER, signed=True, endorsed=True)) == [RecordDestruction]
+    assert actions(log, replace(LEADER, endorsed=True)) == [SignTombstone, RecordDestruction], (
         "one signature more does no harm"
     )
 
 
 def test_it_is_recorded_by_all_before_any_goes() -> None:
     log = destroying()
-    here = replace(HERE, signed=True, endorsed=True, recorded=True)
+    here = replace(LEADER, signed=True, endorsed=True, recorded=True)
     assert decide(log.view, here) == [Propose(["recorded", "n1"])]
     log.apply("recorded", "n1")
     log.apply("recorded", "n2")
@@ -90,7 +90,7 @@ def test_who_is_down_is_not_waited_for_long() -> None:
     log = destroying()
     log.apply("recorded", "n1")
     log.apply("recorded", "n2")
-    here = replace(HERE, signed=True, endorsed=True, recorded=True, links={"n2": 3})
+    here = replace(LEADER, signed=True, endorsed=True, recorded=True, links={"n2": 3})
     follower = replace(here, node_id="n2", leader=False, links={"n1": 3})
     assert actions(log, follower) == []
     assert actions(log, replace(follower, destroying_s=FAREWELL_TIMEOUT)) == [Wipe]
@@ -101,12 +101,12 @@ def test_who_is_down_is_not_waited_for_long() -> None:
 
 def test_a_follower_that_no_peer_hears_any_more_goes_by_itself() -> None:
     log = destroying()
-    alone = replace(HERE, node_id="n3", leader=False, signed=True, endorsed=True, recorded=True, links={})
+    alone = replace(LEADER, node_id="n3", leader=False, signed=True, endorsed=True, recorded=True, links={})
     assert decide(log.view, alone) == [Propose(["recorded", "n3"])]
     assert actions(log, replace(alone, destroying_s=FAREWELL_TIMEOUT)) == [Wipe]
 
 
-class One:
+class DestroyedNode:
     """A destroyed cluster of one, with its real keys."""
 
     def __init__(self, folder: Path) -> None:
@@ -133,36 +133,41 @@ class One:
 
 
 @pytest.fixture
-def one(tmp_path: Path) -> One:
-    return One(tmp_path / "mx1")
+def destroyed(tmp_path: Path) -> DestroyedNode:
+    return DestroyedNode(tmp_path / "mx1")
 
 
-def test_a_tombstone_proves_itself(one: One) -> None:
-    made = one.tombstone()
+def test_a_tombstone_proves_itself(destroyed: DestroyedNode) -> None:
+    made = destroyed.tombstone()
     assert Tombstone.unpack(made.pack()) == made
     assert made.content().keep_software, "as it was decided: also for who returns"
-    said = made.verify(one.links[0], one.node["cluster_id"])
-    assert (said.event_id, said.reason, said.cluster) == ("e1", "moved", "mail")
-    assert list(said.members.values()) == [["mx1", "192.0.2.1", 9777]]
-    assert one.view.head is not None
-    assert signers(one.view.head.content(), made.statement, made.signatures) == [one.node["node_id"]]
+    statement = made.verify(destroyed.links[0], destroyed.node["cluster_id"])
+    assert (statement.event_id, statement.reason, statement.cluster) == ("e1", "moved", "mail")
+    assert list(statement.members.values()) == [["mx1", "192.0.2.1", 9777]]
+    assert destroyed.view.head is not None
+    assert signers(destroyed.view.head.content(), made.statement, made.signatures) == [destroyed.node["node_id"]]
 
 
-def test_what_proves_nothing_is_refused(one: One, tmp_path: Path) -> None:
-    me = one.node["node_id"]
-    assert one.refusal(signatures={}) == "tombstone-unsigned"
-    assert one.refusal(signatures={me: signature(new_key(), one.statement)}) == "tombstone-unsigned"
-    assert one.refusal(signatures={"other": signature(one.key, one.statement)}) == "tombstone-unsigned"
-    assert one.refusal(statement=one.statement.replace(b"moved", b"other")) == "tombstone-unsigned"
-    other = One(tmp_path / "mx2")
+def test_what_proves_nothing_is_refused(destroyed: DestroyedNode, tmp_path: Path) -> None:
+    me = destroyed.node["node_id"]
+    assert destroyed.refusal(signatures={}) == "tombstone-unsigned"
+    assert destroyed.refusal(signatures={me: signature(new_key(), destroyed.statement)}) == "tombstone-unsigned"
+    assert (
+        destroyed.refusal(signatures={"other": signature(destroyed.key, destroyed.statement)}) == "tombstone-unsigned"
+    )
+    assert destroyed.refusal(statement=destroyed.statement.replace(b"moved", b"other")) == "tombstone-unsigned"
+    other = DestroyedNode(tmp_path / "mx2")
     with pytest.raises(Rejected) as caught:
-        other.tombstone().verify(one.links[0], one.node["cluster_id"])
+        other.tombstone().verify(destroyed.links[0], destroyed.node["cluster_id"])
     assert caught.value.code == "tombstone-other"
     with pytest.raises(Rejected) as caught:
-        one.tombstone().verify(other.links[0], one.node["cluster_id"])
+        destroyed.tombstone().verify(other.links[0], destroyed.node["cluster_id"])
     assert caught.value.code.startswith("chain-")
-    replaced = replace(DestructionStatement.read(one.statement), head=b"h" * 32).pack()
-    assert one.refusal(statement=replaced, signatures={me: signature(one.key, replaced)}) == "tombstone-unsigned"
+    replaced = replace(DestructionStatement.read(destroyed.statement), head=b"h" * 32).pack()
+    assert (
+        destroyed.refusal(statement=replaced, signatures={me: signature(destroyed.key, replaced)})
+        == "tombstone-unsigned"
+    )
 
 
 @pytest.mark.slow
@@ -174,14 +179,16 @@ def test_what_proves_nothing_is_refused(one: One, tmp_path: Path) -> None:
         pack(["raftcluster-tombstone-v1", pack(["c"] * 8), {}, []]), pack(["other", b"", {}, []]),
     ],
 )  # fmt: skip
-def test_rubbish_is_no_tombstone(rubbish: bytes, one: One) -> None:
+def test_rubbish_is_no_tombstone(rubbish: bytes, destroyed: DestroyedNode) -> None:
     with pytest.raises(FrameError):
-        Tombstone.unpack(rubbish).verify(one.links[0], one.node["cluster_id"])
+        Tombstone.unpack(rubbish).verify(destroyed.links[0], destroyed.node["cluster_id"])
 
 
-def test_what_is_damaged_in_an_archive_is_not_there(one: One, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    archive, cluster_id = Archive(tmp_path / "kept"), one.node["cluster_id"]
-    good = one.tombstone().pack()
+def test_what_is_damaged_in_an_archive_is_not_there(
+    destroyed: DestroyedNode, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    archive, cluster_id = Archive(tmp_path / "kept"), destroyed.node["cluster_id"]
+    good = destroyed.tombstone().pack()
     archive.keep(cluster_id, good)
     assert archive.find(cluster_id) == good
     for damaged in (b"", good[:-1], b"\xc1", pack(None)):
@@ -202,7 +209,7 @@ def test_what_is_damaged_in_an_archive_is_not_there(one: One, tmp_path: Path, ca
 
 def test_who_looks_for_a_tombstone_goes_on_until_one_proves_something(monkeypatch: pytest.MonkeyPatch) -> None:
     answers: dict[int, bytes | None] = {1: None, 2: b"forged", 3: b"good", 4: b"never asked for"}
-    asked, believed = [], []
+    asked, accepted = [], []
 
     def ask(address: Address, cluster_id: str, origin: str) -> bytes | None:
         asked.append(address[1])
@@ -211,25 +218,25 @@ def test_who_looks_for_a_tombstone_goes_on_until_one_proves_something(monkeypatc
     def found(data: bytes, source: str) -> None:
         if data != b"good":
             raise FrameError("not a tombstone")
-        believed.append(source)
+        accepted.append(source)
 
     monkeypatch.setattr(tombstone_search, "ask", ask)
     peers = [Peer(f"n{port}", ("192.0.2.1", port), frozenset()) for port in answers]
     TombstoneSearch("c1", lambda: peers, lambda: True, found, lambda: b"damaged").look()
     assert asked == [1, 2, 3]
-    assert believed == ["192.0.2.1:3"]
+    assert accepted == ["192.0.2.1:3"]
     TombstoneSearch("c1", lambda: peers, lambda: True, found, lambda: b"good").look()
     assert asked == [1, 2, 3]
-    assert believed[1:] == ["this host's archive"]
+    assert accepted[1:] == ["this host's archive"]
 
 
 def test_who_looks_for_a_tombstone_goes_on_when_its_own_disk_does_not_answer(
-    one: One, monkeypatch: pytest.MonkeyPatch
+    destroyed: DestroyedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Where its peers were is read from the disk: without a descriptor left that raises, and it ended the thread."""
-    keystore = Keystore(one.directory, one.node["cluster_id"], one.node["node_id"])
+    keystore = Keystore(destroyed.directory, destroyed.node["cluster_id"], destroyed.node["node_id"])
     trust, failures = keystore.trust(), [OSError(errno.EMFILE, "Too many open files")]
-    believed: list[str] = []
+    accepted: list[str] = []
 
     def read(file: Path) -> bytes:
         if file.name == "trust.json" and failures:
@@ -243,23 +250,23 @@ def test_who_looks_for_a_tombstone_goes_on_when_its_own_disk_does_not_answer(
     monkeypatch.setattr("raftcluster.membership.trust.keystore.read_file", read)
     monkeypatch.setattr(tombstone_search, "ask", lambda address, cluster_id, origin: b"good")
     seeker = TombstoneSearch(
-        "c1", peers, lambda: True, lambda data, source: believed.append(source), lambda: None, interval_s=0.01
+        "c1", peers, lambda: True, lambda data, source: accepted.append(source), lambda: None, interval_s=0.01
     )
     seeker.start()
     try:
-        eventually(lambda: believed, what="a tombstone is found")
+        eventually(lambda: accepted, what="a tombstone is found")
     finally:
         seeker.close()
     assert not failures
 
 
 def test_a_teardown_whose_archive_takes_nothing_says_so_and_goes_on_later(
-    one: One, monkeypatch: pytest.MonkeyPatch
+    destroyed: DestroyedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Where it runs on a thread of its own, what was raised was told nobody."""
-    one.directory.events.write_bytes(b"")
-    cleanup.mark(one.directory, "e1")
-    one.directory.close()
+    destroyed.directory.events.write_bytes(b"")
+    cleanup.mark(destroyed.directory, "e1")
+    destroyed.directory.close()
 
     def full(archive: Archive, target: Path, data: bytes) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -267,29 +274,29 @@ def test_a_teardown_whose_archive_takes_nothing_says_so_and_goes_on_later(
     with monkeypatch.context() as patched:
         patched.setattr(Archive, "_write", full)
         with pytest.raises(Refusal, match="No space left"):
-            destruction.finish(one.directory.path, outlet=SystemLog(None, None))
-    assert cleanup.is_marked(one.directory.path)
-    destruction.finish(one.directory.path, outlet=SystemLog(None, None))
-    assert not one.directory.path.exists()
+            destruction.finish(destroyed.directory.path, outlet=SystemLog(None, None))
+    assert cleanup.is_marked(destroyed.directory.path)
+    destruction.finish(destroyed.directory.path, outlet=SystemLog(None, None))
+    assert not destroyed.directory.path.exists()
 
 
 @pytest.mark.slow
-def test_the_archive_answers_about_clusters_only(one: One, tmp_path: Path) -> None:
+def test_the_archive_answers_about_clusters_only(destroyed: DestroyedNode, tmp_path: Path) -> None:
     archive = Archive(tmp_path / "kept")
-    cluster_id = one.node["cluster_id"]
+    cluster_id = destroyed.node["cluster_id"]
     assert archive.find(cluster_id) is None
     assert list(archive.statements(60)) == []
-    archive.keep(cluster_id, one.tombstone().pack())
+    archive.keep(cluster_id, destroyed.tombstone().pack())
     assert not archive.holds(cluster_id, "e1"), "the event is not recorded yet"
-    recorder = Recorder(EventLog(one.directory.events), one.node, SystemLog(None, None))
+    recorder = Recorder(EventLog(destroyed.directory.events), destroyed.node, SystemLog(None, None))
     recorder.write("destroy-decided", event_id="e1", reason="moved")
-    archive.copy_events(cluster_id, one.directory.path)
+    archive.copy_events(cluster_id, destroyed.directory.path)
     assert not archive.holds(cluster_id, "e1"), "that was another event"
     recorder.write("cluster-destroyed", event_id="e1", reason="moved", decided="then", signed_by=["mx1"])
-    archive.copy_events(cluster_id, one.directory.path)
+    archive.copy_events(cluster_id, destroyed.directory.path)
     assert archive.holds(cluster_id, "e1")
     assert not archive.holds(cluster_id, "e2")
-    assert archive.events(cluster_id).read_bytes() == one.directory.events.read_bytes()
+    assert archive.events(cluster_id).read_bytes() == destroyed.directory.events.read_bytes()
     assert oct(archive.tombstone(cluster_id).stat().st_mode)[-3:] == "600"
     assert [each.event_id for each in archive.statements(60)] == ["e1"]
     assert list(archive.statements(-60)) == []

@@ -13,7 +13,7 @@ from tests.support.cluster_log import key as stand_in
 from tests.support.hierarchy import key
 
 
-class Signing:
+class AlwaysSigningKeystore:
     """A keystore that signs everything."""
 
     def endorse(self, sequence: int, digest: bytes, signing: int) -> list[bytes]:
@@ -43,6 +43,9 @@ def test_a_generation_is_endorsed_although_a_member_is_removed_meanwhile() -> No
     assert log.apply("removed", "n3") is None
     assert log.pending().phase == "trust"
     for node in ("n1", "n2"):
-        assert endorsement.endorse_generation(log.view, node, cast(Keystore, Signing())) == [b"key", b"signature"]
+        assert endorsement.endorse_generation(log.view, node, cast(Keystore, AlwaysSigningKeystore())) == [
+            b"key",
+            b"signature",
+        ]
         log.apply("trusted", log.pending().number, node, [stand_in(log.head().generation, node), b"signature"])
     assert log.pending().phase == "switch"

@@ -20,69 +20,69 @@ from raftcluster.membership.state.features import (
     listed,
     reportable,
 )
-from tests.membership.cluster_states import ALONE, generation, grown, joiner, three
+from tests.membership.cluster_states import SINGLE_LEADER, complete_generation, joiner, three_voters, voter_and_learner
 from tests.support.cluster_log import Log
 
 
-def says(log: Log, node: str, *names: str, product: str = "mta/1.1") -> Any:
+def report_features(log: Log, node: str, *names: str, product: str = "mta/1.1") -> Any:
     return log.apply("report", node, product, list(names))
 
 
 def test_the_last_live_member_enables_a_feature() -> None:
-    log = three()
-    assert says(log, "n1", "a", "b") == ["mta/1.0", []]
-    assert says(log, "n2", "b", "c") == ["mta/1.1", []]
-    assert says(log, "n3", "b") == ["mta/1.1", ["b"]]
+    log = three_voters()
+    assert report_features(log, "n1", "a", "b") == ["mta/1.0", []]
+    assert report_features(log, "n2", "b", "c") == ["mta/1.1", []]
+    assert report_features(log, "n3", "b") == ["mta/1.1", ["b"]]
     assert log.view.enabled == ["b"]
     assert listed(log.view) == [
         Feature("a", False, ["mx2.example.org", "mx3.example.org"]),
         Feature("b", True, []),
         Feature("c", False, ["mx1.example.org", "mx3.example.org"]),
     ]
-    assert says(log, "n3", "a", "b", "c") == ["mta/1.1", []]
-    assert says(log, "n2", "a", "b", "c") == ["mta/1.1", ["a"]]
+    assert report_features(log, "n3", "a", "b", "c") == ["mta/1.1", []]
+    assert report_features(log, "n2", "a", "b", "c") == ["mta/1.1", ["a"]]
 
 
 def test_an_enabled_feature_stays_enabled() -> None:
-    log = three()
+    log = three_voters()
     for node in ("n1", "n2", "n3"):
-        says(log, node, "b")
-    says(log, "n2")
+        report_features(log, node, "b")
+    report_features(log, "n2")
     assert log.view.enabled == ["b"]
     assert listed(log.view) == [Feature("b", True, ["mx2.example.org"])]
 
 
 def test_a_new_member_without_a_report_keeps_features_disabled() -> None:
-    log = grown()
+    log = voter_and_learner()
     log.apply("promoted", "n2")
     log.amend()
     log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])
     number = log.apply("begin", "x", joiner("n3", "t3", csr=b"csr-n3"))
-    assert says(log, "n1", "b")[1] == says(log, "n2", "b")[1] == []
-    generation(log, number)
+    assert report_features(log, "n1", "b")[1] == report_features(log, "n2", "b")[1] == []
+    complete_generation(log, number)
     assert log.view.enabled == []
-    assert says(log, "n3", "b")[1] == ["b"]
+    assert report_features(log, "n3", "b")[1] == ["b"]
 
 
 def test_a_removal_enables_the_features_of_the_others() -> None:
-    log = three()
-    says(log, "n1", "b")
-    says(log, "n2", "b")
+    log = three_voters()
+    report_features(log, "n1", "b")
+    report_features(log, "n2", "b")
     log.apply("leaving", "n3")
     assert log.view.enabled == []
     if (number := log.apply("removed", "n3")) is not None:
-        generation(log, number)
+        complete_generation(log, number)
     assert log.view.enabled == ["b"]
     assert "n3" not in log.view.reported
 
 
 def test_a_new_version_is_stored_and_in_the_audit_trail() -> None:
-    log = three()
+    log = three_voters()
     for node, names in (("n1", ["b"]), ("n1", ["b"]), ("n2", ["b"]), ("n3", ["b"])):
         log.apply(*attributed(["report", node, "mta/1.2", names], "raftcluster", "mx1", ""))
     assert {each.product for each in log.view.members.values()} == {"mta/1.2"}
-    told = [(each.action, each.subject) for each in read_newest(log.replicas[0][1], 10) if each.action == "upgrade"]
-    assert told == [
+    entries = [(each.action, each.subject) for each in read_newest(log.replicas[0][1], 10) if each.action == "upgrade"]
+    assert entries == [
         ("upgrade", "mx3.example.org from mta/1.1 to mta/1.2; enabled: b"),
         ("upgrade", "mx2.example.org from mta/1.1 to mta/1.2"),
         ("upgrade", "mx1.example.org from mta/1.0 to mta/1.2"),
@@ -90,7 +90,7 @@ def test_a_new_version_is_stored_and_in_the_audit_trail() -> None:
 
 
 def test_malformed_reports_are_rejected() -> None:
-    log = three()
+    log = three_voters()
     assert log.refused("report", "n1", "gateway/1.0", []) == "incompatible"
     assert log.refused("report", "n9", "mta/1.0", []) == "no-member"
     for names in (["B"], [""], ["a" * 64], [7], [b"a"], [f"f{n}" for n in range(MAX_FEATURES + 1)]):
@@ -99,14 +99,14 @@ def test_malformed_reports_are_rejected() -> None:
 
 
 def test_a_node_reports_its_version_once() -> None:
-    log = three()
-    mine = replace(ALONE, product="mta/1.3", features=["b"])
+    log = three_voters()
+    mine = replace(SINGLE_LEADER, product="mta/1.3", features=["b"])
 
     def reports() -> list[Any]:
         return [each.command for each in decide(log.view, mine) if isinstance(each, Propose)]
 
     assert ["report", "n1", "mta/1.3", ["b"]] in reports()
-    says(log, "n1", "b", product="mta/1.3")
+    report_features(log, "n1", "b", product="mta/1.3")
     assert all(command[0] != "report" for command in reports())
     mine = replace(mine, product="mta/1.2")
     assert ["report", "n1", "mta/1.2", ["b"]] in reports(), (
@@ -115,15 +115,15 @@ def test_a_node_reports_its_version_once() -> None:
 
 
 def test_features_of_the_library_are_reported_on_request() -> None:
-    log = three()
+    log = three_voters()
     supported = ["product.next", "raftcluster.next"]
     assert reportable(log.view, supported) == ["product.next"]
-    says(log, "n1", "raftcluster.next")
+    report_features(log, "n1", "raftcluster.next")
     assert reportable(log.view, supported) == supported
     for node in ("n1", "n2", "n3"):
-        says(log, node, "raftcluster.next")
+        report_features(log, node, "raftcluster.next")
     for node in ("n1", "n2", "n3"):
-        says(log, node)
+        report_features(log, node)
     assert reportable(log.view, supported) == supported, "it is enabled for good"
 
 
@@ -139,10 +139,10 @@ def test_a_program_without_an_enabled_feature_is_refused() -> None:
 
 
 def test_pins_are_reported_only_beside_an_unfinished_migration() -> None:
-    log = three()
+    log = three_voters()
     supported = ["raftcluster.machine.sizes.2", "raftcluster.pinned-commands"]
     migration, pins = supported
     assert reportable(log.view, supported, [pins]) == supported
     assert reportable(replace(log.view, enabled=[migration]), supported, [pins]) == [migration]
-    says(log, "n1", *supported)
+    report_features(log, "n1", *supported)
     assert reportable(log.view, [pins]) == []

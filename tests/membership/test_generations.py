@@ -13,7 +13,7 @@ PHASES = ("collect", "trust", "switch")
 SEEDS = range(10)
 
 
-def grown(seed: int, size: int, *, crash: float = 0.0) -> CertificateSimulator:
+def cluster_of(seed: int, size: int, *, crash: float = 0.0) -> CertificateSimulator:
     print(f"seed {seed}")
     world = CertificateSimulator(seed)
     for number in range(2, size + 1):
@@ -24,7 +24,7 @@ def grown(seed: int, size: int, *, crash: float = 0.0) -> CertificateSimulator:
 @pytest.mark.parametrize("seed", SEEDS)
 def test_growing_and_renewing_with_crashes_anywhere(seed: int) -> None:
     crash = 0.0 if seed == 0 else 0.2
-    world = grown(seed, 3, crash=crash)
+    world = cluster_of(seed, 3, crash=crash)
     world.log.apply("rotate", "renew", [], True)
     world.run(crash)
     view = world.log.view
@@ -39,7 +39,7 @@ def test_growing_and_renewing_with_crashes_anywhere(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(3))
 def test_a_node_that_dies_in_a_phase_and_comes_back_in_time(phase: str, victim: str, seed: int) -> None:
     """Time stands still: nobody is left out, the generation waits."""
-    world = grown(seed, 3)
+    world = cluster_of(seed, 3)
     world.log.apply("rotate", "x", [], True)
     world.run_until_phase(phase)
     node = (
@@ -59,7 +59,7 @@ def test_a_node_that_dies_in_a_phase_and_comes_back_in_time(phase: str, victim: 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_node_that_is_down_in_a_phase_does_not_hold_up_the_others(phase: str, victim: str, seed: int) -> None:
     """Its deadline passes; the others go on, three generations further; it comes back by itself."""
-    world = grown(seed, 3)
+    world = cluster_of(seed, 3)
     world.time = True
     world.log.apply("rotate", "x", [], False)
     world.run_until_phase(phase)
@@ -81,7 +81,7 @@ def test_a_node_that_is_down_in_a_phase_does_not_hold_up_the_others(phase: str, 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_patient_generation_is_aborted_when_a_member_is_down(seed: int) -> None:
-    world = grown(seed, 3)
+    world = cluster_of(seed, 3)
     world.time = True
     world.stop("n3") if world.leader != "n3" else world.stop("n2")
     number = world.log.apply("rotate", "x", [], True)
@@ -101,7 +101,7 @@ def test_a_patient_generation_is_aborted_when_a_member_is_down(seed: int) -> Non
 @pytest.mark.parametrize("seed", range(3))
 def test_removing_three_of_five_one_by_one(seed: int) -> None:
     """Succession goes on to the last: each link is endorsed by a majority of the voters before."""
-    world = grown(seed, 5)
+    world = cluster_of(seed, 5)
     for left in (4, 3, 2, 1):
         view = world.log.view
         victim = world.random.choice(sorted(view.live()))
@@ -121,7 +121,7 @@ def test_an_adversary_with_everything(seed: int) -> None:
 
     Afterwards the cluster must recover.
     """
-    world = grown(seed, 4)
+    world = cluster_of(seed, 4)
     world.time = True
     for _ in range(6):
         down = world.random.choice([each.id for each in world.nodes])
@@ -137,7 +137,7 @@ def test_an_adversary_with_everything(seed: int) -> None:
 
 
 def with_observers(seed: int, voters: int, observers: int) -> CertificateSimulator:
-    world = grown(seed, voters)
+    world = cluster_of(seed, voters)
     for number in range(voters + 1, voters + observers + 1):
         world.admit(f"n{number}", 0.0, observer=True)
     return world

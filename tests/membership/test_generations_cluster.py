@@ -49,7 +49,7 @@ def test_generations_follow_each_other_while_leadership_goes_round(three: Cluste
     try:
         for number in range(first + 1, first + 4):
             node, before = nodes[number % 3], moves[0]
-            assert eventually(lambda n=node: begun(n), SECONDS, "it begins") == number  # type: ignore[misc]
+            assert eventually(lambda n=node: try_rotate(n), SECONDS, "it begins") == number  # type: ignore[misc]
             node.certs.wait(number, seconds=SECONDS)
             eventually(lambda n=node: n.certs.show().pending is None, SECONDS)  # type: ignore[misc]
             eventually(lambda b=before: moves[0] > b, SECONDS, "leadership has moved meanwhile")  # type: ignore[misc]
@@ -65,7 +65,7 @@ def test_generations_follow_each_other_while_leadership_goes_round(three: Cluste
         assert {link.generation for link in node.mesh.links().values()} == {first + 3}
 
 
-def begun(node: object) -> int:
+def try_rotate(node: object) -> int:
     try:
         return int(node.certs.rotate())  # type: ignore[attr-defined]
     except RaftclusterError:  # the one before is not quite over, or leadership has just moved
@@ -109,11 +109,13 @@ def test_two_joins_and_a_rotation_while_the_leader_is_killed(tmp_path: Path) -> 
         leader = next(host for host in members if host.name == names[status["leader"]])
         others = [host for host in members if host is not leader]
 
-        joining = Joining(tmp_path, dict(zip(joiners, others, strict=True)), tokens)
+        joining = RetryingJoiners(tmp_path, dict(zip(joiners, others, strict=True)), tokens)
         stack.callback(joining.end)
         rotating = others[0].run("certs", "rotate", "--no-wait")
         moment = chance.choice(PHASES)
-        seen = eventually(lambda: reached(others[0], moment) or joining.ended(), SECONDS, f"a generation in {moment}")
+        seen = eventually(
+            lambda: reached_phase(others[0], moment) or joining.ended(), SECONDS, f"a generation in {moment}"
+        )
         leader.kill()
         print(f"the leader {leader.name} is killed: {moment} wanted, {seen}")
         print(f"rotate: {rotating.returncode} {rotating.stdout}{rotating.stderr}", end="")
@@ -134,14 +136,14 @@ def test_two_joins_and_a_rotation_while_the_leader_is_killed(tmp_path: Path) -> 
             assert "was used already" in replay.stderr, "the token is worth nothing any more"
 
 
-def reached(host: Host, phase: str) -> str:
+def reached_phase(host: Host, phase: str) -> str:
     """The generation under way and its phase, once that is this one or a later one."""
     pending = Client(host.directory / "control.sock").certs.show()["pending"]
     late = pending is not None and PHASES.index(pending["phase"]) >= PHASES.index(phase)
     return f"generation {pending['number']} in {pending['phase']}" if late else ""
 
 
-class Joining:
+class RetryingJoiners:
     """Hosts that ask to be let in, again and again with the same token and directory, and are started when they are."""
 
     def __init__(self, folder: Path, via: dict[Host, Host], tokens: dict[str, str]) -> None:

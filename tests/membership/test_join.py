@@ -32,7 +32,7 @@ from tests.support.helpers import eventually
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
-def commands(cluster: MembershipCluster) -> int:
+def command_count(cluster: MembershipCluster) -> int:
     """How many there were, but for what members report of themselves, whenever it is."""
     said = cluster.engine.commands
     return sum(not (each[0] == "attributed" and each[2][0] == "report") for each in said)
@@ -45,7 +45,7 @@ def cluster(tmp_path: Path) -> Iterator[MembershipCluster]:
     made.close()
 
 
-def ask(cluster: MembershipCluster, token: Token, number: int = 2, **other: Any) -> Joined:
+def join_host(cluster: MembershipCluster, token: Token, number: int = 2, **other: Any) -> Joined:
     where = ("127.0.0.1", port())
     schema = other.pop("schema", SCHEMA)
     options: dict[str, Any] = {
@@ -58,9 +58,9 @@ def ask(cluster: MembershipCluster, token: Token, number: int = 2, **other: Any)
     return join(cluster.folder / f"mx{number}", cluster.address, token, **(options | other))
 
 
-def refused(cluster: MembershipCluster, token: Token, **other: Any) -> Rejected:
+def join_refusal(cluster: MembershipCluster, token: Token, **other: Any) -> Rejected:
     with pytest.raises(Rejected) as caught:
-        ask(cluster, token, **other)
+        join_host(cluster, token, **other)
     view = cluster.view()
     assert len(view.members) == 1, "nothing has changed"
     assert view.pending is None, "nothing has changed"
@@ -80,7 +80,7 @@ def test_growing_to_three_then_renewing_while_the_links_stay(cluster: Membership
     for number in (2, 3):
         said: list[str] = []
         token = cluster.members.invite(f"mx{number}.example.org")
-        joined = ask(cluster, token, number, progress=said.append)
+        joined = join_host(cluster, token, number, progress=said.append)
         assert joined.generation == number
         assert joined.cluster == "mail"
         assert len(joined.members) == number
@@ -110,7 +110,7 @@ def test_no_secret_is_replicated_or_written_elsewhere(
 ) -> None:
     caplog.set_level("DEBUG")
     token = cluster.members.invite("mx2.example.org")
-    ask(cluster, token)
+    join_host(cluster, token)
     cluster.add(cluster.folder / "mx2").start()
     eventually(lambda: cluster.settled(2), what="generation 2")
     for node in cluster.nodes:
@@ -118,10 +118,10 @@ def test_no_secret_is_replicated_or_written_elsewhere(
     replicated = pack(cluster.engine.commands) + cluster.engine.tables["cluster"].image()
     everything = replicated + caplog.text.encode()
     assert token.id.encode() in replicated, "the search finds what is there"
-    for spelled in (token.secret, token.secret.hex().encode(), str(token).split(".")[2].encode()):
-        assert spelled not in everything
+    for encoded in (token.secret, token.secret.hex().encode(), str(token).split(".")[2].encode()):
+        assert encoded not in everything
         for file in cluster.folder.rglob("*"):
-            assert not file.is_file() or spelled not in file.read_bytes(), file
+            assert not file.is_file() or encoded not in file.read_bytes(), file
     assert b"PRIVATE KEY" not in everything
     keys = list(cluster.folder.rglob("node.key"))
     assert len(keys) == 2
@@ -131,7 +131,7 @@ def test_no_secret_is_replicated_or_written_elsewhere(
 def test_a_token_for_another_root_stops_before_anything_is_sent(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org")
     other = Token(token.id, token.secret, secrets.token_bytes(32))
-    error = refused(cluster, other)
+    error = join_refusal(cluster, other)
     assert error.code == "fingerprint"
     assert other.root_hash.hex() in str(error), "both are shown"
     assert token.root_hash.hex() in str(error), "both are shown"
@@ -142,17 +142,17 @@ def test_a_token_of_another_cluster_stops_before_anything_is_sent(cluster: Membe
     other = MembershipCluster(cluster.folder / "other")
     try:
         token = other.members.invite("mx2.example.org")
-        before = [commands(each) for each in (cluster, other)]
-        error = refused(cluster, token)
+        before = [command_count(each) for each in (cluster, other)]
+        error = join_refusal(cluster, token)
         assert error.code == "fingerprint"
         assert token.root_hash.hex() in str(error)
-        assert [commands(each) for each in (cluster, other)] == before
+        assert [command_count(each) for each in (cluster, other)] == before
         assert [each.used_by for each in (*cluster.tokens.list(), *other.tokens.list())] == [None, None]
     finally:
         other.close()
 
 
-class Asker:
+class RawJoiner:
     """A joiner's messages, built by hand so that an attacker can change or repeat them."""
 
     def __init__(self, cluster: MembershipCluster, token: Token) -> None:
@@ -160,7 +160,7 @@ class Asker:
         with DataDirectory.create(cluster.folder / "asker") as directory:
             self.request = Keystore(directory, "", "asker").request(UNNUMBERED)
 
-    def ask(self, said: dict[str, Any] | None = None, **other: Any) -> tuple[dict[str, Any], dict[str, Any]]:
+    def send_request(self, said: dict[str, Any] | None = None, **other: Any) -> tuple[dict[str, Any], dict[str, Any]]:
         """Send a request to join, and return the request and the answer.
 
         Without `said` the request is an honest one that is signed for this connection, with the changes in `other`.
@@ -192,11 +192,13 @@ class Asker:
 def test_a_request_is_worth_nothing_on_another_connection_or_changed(
     cluster: MembershipCluster, tmp_path: Path
 ) -> None:
-    asker = Asker(cluster, cluster.members.invite("mx2.example.org"))
+    joiner = RawJoiner(cluster, cluster.members.invite("mx2.example.org"))
     founder = cluster.nodes[0]
-    said, answer = asker.ask(product="gateway/1")
+    said, answer = joiner.send_request(product="gateway/1")
     assert answer["refused"] == "incompatible", "the proof is good, and nothing was consumed"
-    assert asker.ask(said | {"product": PRODUCT})[1]["refused"] == "token-proof", "it was signed for another challenge"
+    assert joiner.send_request(said | {"product": PRODUCT})[1]["refused"] == "token-proof", (
+        "it was signed for another challenge"
+    )
     with DataDirectory.create(tmp_path / "thief") as directory:
         own = Keystore(directory, "", "thief").request(UNNUMBERED)
     changes: list[dict[str, Any]] = [
@@ -206,27 +208,29 @@ def test_a_request_is_worth_nothing_on_another_connection_or_changed(
         {"proof": b""},
     ]
     for change in changes:
-        assert asker.ask(**change)[1]["refused"] == "token-proof", change
-    assert asker.ask(node=founder.id)[1]["refused"] == "node-known"
-    assert asker.ask(host=cluster.address[0], port=cluster.address[1])[1]["refused"] == "address-taken"
-    assert asker.ask(time=0)[1]["refused"] == "clock"
-    assert asker.ask(extra=1)[1]["refused"] == "malformed"
-    assert asker.ask(reason="")[1]["refused"] == "malformed"
+        assert joiner.send_request(**change)[1]["refused"] == "token-proof", change
+    assert joiner.send_request(node=founder.id)[1]["refused"] == "node-known"
+    assert joiner.send_request(host=cluster.address[0], port=cluster.address[1])[1]["refused"] == "address-taken"
+    assert joiner.send_request(time=0)[1]["refused"] == "clock"
+    assert joiner.send_request(extra=1)[1]["refused"] == "malformed"
+    assert joiner.send_request(reason="")[1]["refused"] == "malformed"
     assert len(cluster.view().members) == 1
     assert cluster.tokens.list()[0].used_by is None
-    said, answer = asker.ask(reason="a new host")
+    said, answer = joiner.send_request(reason="a new host")
     assert answer["bundle"]["generation"] == 2, "the honest one is let in"
     newest = cluster.members.log(1)[0]
     assert (newest.action, newest.author, newest.origin) == ("join", "mx2.example.org", "127.0.0.1")
     assert newest.reason == "a new host"
     eventually(lambda: cluster.view().pending is None, what="generation 2")
-    assert asker.ask(said)[1]["refused"] == "token-proof", "also what was let in cannot be repeated by who has heard it"
+    assert joiner.send_request(said)[1]["refused"] == "token-proof", (
+        "also what was let in cannot be repeated by who has heard it"
+    )
 
 
 def test_a_joiner_that_dies_after_minting_blocks_no_member_and_can_be_removed(cluster: MembershipCluster) -> None:
     cluster.nodes[0].host.lagging = True
-    asker = Asker(cluster, cluster.members.invite("mx2.example.org"))
-    _, answer = asker.ask()
+    joiner = RawJoiner(cluster, cluster.members.invite("mx2.example.org"))
+    _, answer = joiner.send_request()
     assert answer["bundle"]["certificate"], "it is minted; nobody ever hears of this host again"
     eventually(lambda: cluster.view().pending is None, what="generation 2 is in force")
     number = cluster.certs.rotate()
@@ -246,31 +250,31 @@ def test_a_joiner_that_dies_after_minting_blocks_no_member_and_can_be_removed(cl
 
 def test_a_token_that_the_cluster_does_not_know_or_with_another_secret(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org")
-    assert refused(cluster, Token("0" * 16, token.secret, token.root_hash)).code == "token-unknown"
-    assert refused(cluster, Token(token.id, secrets.token_bytes(16), token.root_hash)).code == "token-proof"
+    assert join_refusal(cluster, Token("0" * 16, token.secret, token.root_hash)).code == "token-unknown"
+    assert join_refusal(cluster, Token(token.id, secrets.token_bytes(16), token.root_hash)).code == "token-proof"
 
 
 def test_a_token_lets_in_whom_it_names_until_it_expires_or_is_revoked(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org", ttl_s=60)
-    assert refused(cluster, token, name="mx3.example.org").code == "token-name"
+    assert join_refusal(cluster, token, name="mx3.example.org").code == "token-name"
     cluster.engine.now += 60_000
-    assert refused(cluster, token).code == "token-expired"
+    assert join_refusal(cluster, token).code == "token-expired"
     token = cluster.members.invite("mx2.example.org", ttl_s=60)
     cluster.tokens.revoke(token.id)
-    assert refused(cluster, token).code == "token-revoked"
+    assert join_refusal(cluster, token).code == "token-revoked"
     assert {each.token_id: each.revoked for each in cluster.tokens.list()}[token.id]
 
 
 def test_a_used_token_is_a_replay_but_the_same_request_may_be_repeated(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org")
-    first = ask(cluster, token)
+    first = join_host(cluster, token)
     node = cluster.folder / "mx2"
     with pytest.raises(StorageRefusal):
-        ask(cluster, token)
+        join_host(cluster, token)
     cluster.add(node).start()
     eventually(lambda: cluster.view().pending is None, what="generation 2")
     with pytest.raises(Rejected) as caught:
-        ask(cluster, token, 4, name="mx2.example.org")
+        join_host(cluster, token, 4, name="mx2.example.org")
     assert caught.value.code == "token-replayed", "the root that it names is gone, the chain leads to its successor"
     assert first.node_id in cluster.view().live()
     assert len(cluster.view().live()) == 2
@@ -286,9 +290,9 @@ def test_a_joiner_that_was_interrupted_asks_again(cluster: MembershipCluster) ->
             raise InterruptedError(text)
 
     with pytest.raises(InterruptedError, match="requests 1/2"):
-        ask(cluster, token, progress=interrupt)
+        join_host(cluster, token, progress=interrupt)
     founder.reconcile_again()
-    assert ask(cluster, token).generation == 2, "the same key and node id as before"
+    assert join_host(cluster, token).generation == 2, "the same key and node id as before"
     assert len(cluster.view().members) == 2
     cluster.add(cluster.folder / "mx2").start()
     eventually(lambda: cluster.settled(2), what="generation 2")
@@ -303,7 +307,7 @@ def test_a_joiner_follows_a_member_that_switches_generations_between_two_connect
             cluster.engine.now += GATHER_TIMEOUT_MS
             eventually(partial(cluster.settled, number), what="the member presents another root")
 
-    assert ask(cluster, cluster.members.invite("mx2.example.org"), progress=rotate).generation == 3
+    assert join_host(cluster, cluster.members.invite("mx2.example.org"), progress=rotate).generation == 3
 
 
 def test_a_full_disk_between_bundle_and_node(cluster: MembershipCluster, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -315,9 +319,9 @@ def test_a_full_disk_between_bundle_and_node(cluster: MembershipCluster, monkeyp
     with monkeypatch.context() as patched:
         patched.setattr("raftcluster.storage.directory.DataDirectory.write_node", full)
         with pytest.raises(StorageFull):
-            ask(cluster, token)
+            join_host(cluster, token)
     eventually(lambda: cluster.view().pending is None, what="the cluster goes on without the joiner")
-    assert ask(cluster, token).generation == 2, "the token outlives the root that it names"
+    assert join_host(cluster, token).generation == 2, "the token outlives the root that it names"
     cluster.add(cluster.folder / "mx2").start()
     eventually(lambda: cluster.settled(2), what="generation 2")
 
@@ -333,14 +337,14 @@ def test_another_product_or_other_tables(
     cluster: MembershipCluster, other: dict[str, Any], reason: str, texts: tuple[str, ...]
 ) -> None:
     token = cluster.members.invite("mx2.example.org")
-    error = refused(cluster, token, **other)
+    error = join_refusal(cluster, token, **other)
     assert isinstance(error, LinkRefused), reason
     assert error.exit_code == 11, reason
     assert all(text in str(error) for text in texts)
 
 
 def test_another_trust_realm(cluster: MembershipCluster) -> None:
-    error = refused(cluster, cluster.members.invite("mx2.example.org"), realm="dns:example.org")
+    error = join_refusal(cluster, cluster.members.invite("mx2.example.org"), realm="dns:example.org")
     assert error.code == "incompatible"
     assert "dns:example.org" in str(error)
     assert "standalone" in str(error)
@@ -349,12 +353,12 @@ def test_another_trust_realm(cluster: MembershipCluster) -> None:
 def test_a_clock_that_is_off(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org")
     for skew_s in (-6.0, 6.0):
-        error = refused(cluster, token, clock=lambda skew_s=skew_s: time.time() + skew_s)
+        error = join_refusal(cluster, token, clock=lambda skew_s=skew_s: time.time() + skew_s)
         said = re.search(r"([+-][0-9.]+) s off", str(error))
         assert error.code == "clock"
         assert said is not None
         assert float(said[1]) * skew_s > 0
-    assert ask(cluster, token, clock=lambda: time.time() + 3.0).generation == 2
+    assert join_host(cluster, token, clock=lambda: time.time() + 3.0).generation == 2
 
 
 def test_garbage_is_refused_in_words(cluster: MembershipCluster) -> None:
@@ -387,10 +391,10 @@ def test_a_request_that_is_no_request_never_reaches_the_log(
     token = cluster.members.invite("mx2.example.org")
     monkeypatch.setattr("raftcluster.membership.joining.join.Keystore.request", lambda *_: b"-----BEGIN nonsense")
     monkeypatch.setattr("raftcluster.membership.joining.join_protocol.request_hash", lambda request: b"h" * 32)
-    before = commands(cluster)
-    error = refused(cluster, token)
+    before = command_count(cluster)
+    error = join_refusal(cluster, token)
     assert "request" in str(error)
-    assert commands(cluster) == before
+    assert command_count(cluster) == before
 
 
 def test_two_invited_hosts_at_once(cluster: MembershipCluster) -> None:
@@ -399,7 +403,7 @@ def test_two_invited_hosts_at_once(cluster: MembershipCluster) -> None:
     outcome: dict[int, Any] = {}
     threads = [
         threading.Thread(
-            target=lambda number=number, token=token: outcome.update({number: ask(cluster, token, number)})
+            target=lambda number=number, token=token: outcome.update({number: join_host(cluster, token, number)})
         )
         for number, token in ((2, first), (3, second))
     ]
@@ -417,7 +421,7 @@ def test_two_invited_hosts_at_once(cluster: MembershipCluster) -> None:
 
 
 def test_a_removed_member_is_shut_out_and_a_generation_without_it_follows(cluster: MembershipCluster) -> None:
-    ask(cluster, cluster.members.invite("mx2.example.org"))
+    join_host(cluster, cluster.members.invite("mx2.example.org"))
     cluster.add(cluster.folder / "mx2").start()
     eventually(lambda: cluster.settled(2), what="generation 2")
     founder, second = cluster.nodes
@@ -432,7 +436,7 @@ def test_a_removed_member_is_shut_out_and_a_generation_without_it_follows(cluste
 @pytest.mark.slow
 def test_members_that_stop_in_the_middle_of_a_generation_go_on_where_they_were(cluster: MembershipCluster) -> None:
     """Every phase, with real files: whoever stops is opened again from its directory."""
-    ask(cluster, cluster.members.invite("mx2.example.org"))
+    join_host(cluster, cluster.members.invite("mx2.example.org"))
     cluster.add(cluster.folder / "mx2").start()
     eventually(partial(cluster.settled, 2), what="generation 2")
     for number, phase in ((3, "collect"), (4, "trust"), (5, "switch")):
@@ -443,7 +447,7 @@ def test_members_that_stop_in_the_middle_of_a_generation_go_on_where_they_were(c
             # the founder alone cannot get past the request of the one that is down: let that one answer and stop again
             again = cluster.add(second.path)
             again.start()
-            eventually(partial(reached, cluster, number, phase), what=f"generation {number}, {phase}")
+            eventually(partial(reached_phase, cluster, number, phase), what=f"generation {number}, {phase}")
             cluster.nodes.pop().stop()
         assert len(cluster.view().live()) == 2
         cluster.add(second.path).start()
@@ -462,7 +466,7 @@ def test_a_node_that_closes_waits_for_no_commit_that_does_not_come(
     assert len(asked) == 1, "and nothing behind it"
 
 
-def reached(cluster: MembershipCluster, number: int, phase: str) -> bool:
+def reached_phase(cluster: MembershipCluster, number: int, phase: str) -> bool:
     """Whether the generation is in that phase, or past it."""
     pending, order = cluster.view().pending, ["collect", "trust", "switch"]
     return pending is None or (pending.number == number and order.index(pending.phase) >= order.index(phase))

@@ -44,7 +44,7 @@ def first(tmp_path: Path) -> Iterator[Node]:
         yield node
 
 
-def invited(first: Node, name: str) -> dict[str, Any]:
+def join_arguments(first: Node, name: str) -> dict[str, Any]:
     (port,) = free_ports(1)
     place = {"node": name.upper(), "listen": (HERE, port), "advertise": (f"{name}.invalid", port)}
     return {**place, "address": first.mesh.address, "token": first.members.invite(name)}
@@ -56,20 +56,20 @@ def hosts(node: Node) -> dict[str, str]:
 
 @pytest.mark.slow
 def test_hosts_without_dns_get_the_addresses_at_which_they_were_reached(first: Node, tmp_path: Path) -> None:
-    said: list[str] = []
-    join_with_retries(tmp_path / "q", **invited(first, "q"), progress=said.append)
+    progress_lines: list[str] = []
+    join_with_retries(tmp_path / "q", **join_arguments(first, "q"), progress=progress_lines.append)
     assert hosts(first) == {"p": HERE, "q": HERE}
-    assert all(f"{name} gets the address {HERE}" in str(said) for name in "pq")
+    assert all(f"{name} gets the address {HERE}" in str(progress_lines) for name in "pq")
     with Node.open(tmp_path / "q"):
         eventually(lambda: len(first.status()["voters"]) == 2)
 
 
 def test_a_name_that_other_members_use_is_not_replaced(first: Node, tmp_path: Path, names: dict[str, str]) -> None:
     names |= {"p.invalid": HERE, "q.invalid": HERE}
-    join_with_retries(tmp_path / "q", **invited(first, "q"))
+    join_with_retries(tmp_path / "q", **join_arguments(first, "q"))
     del names["p.invalid"]
     with pytest.raises(Rejected, match=r"r cannot look up p\.invalid.*/etc/hosts.*--advertise"):
-        join_with_retries(tmp_path / "r", **invited(first, "r"))
+        join_with_retries(tmp_path / "r", **join_arguments(first, "r"))
     assert hosts(first) == {"p": "p.invalid", "q": "q.invalid"}
 
 
@@ -77,18 +77,18 @@ def test_a_host_that_cannot_be_reached_keeps_its_token(
     first: Node, tmp_path: Path, names: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sockets, "origins", lambda host, target: [""])
-    how, said = invited(first, "q"), list[str]()
+    how, progress_lines = join_arguments(first, "q"), list[str]()
     how["listen"] = ("127.0.0.2", how["listen"][1])  # It connects from another address, as behind NAT.
     with pytest.raises(Rejected, match=r"cannot look up q\.invalid.*/etc/hosts.*--advertise"):
         join_with_retries(tmp_path / "q", **how)
     assert hosts(first) == {"p": "p.invalid"}
     names["q.invalid"] = "127.0.0.3"
-    join_with_retries(tmp_path / "q", **how, progress=said.append)
-    assert "warning: q does not answer at q.invalid" in str(said), "its port may be opened later"
+    join_with_retries(tmp_path / "q", **how, progress=progress_lines.append)
+    assert "warning: q does not answer at q.invalid" in str(progress_lines), "its port may be opened later"
 
 
 def test_a_host_joins_from_the_address_that_it_listens_at(first: Node, tmp_path: Path) -> None:
-    how = invited(first, "q")
+    how = join_arguments(first, "q")
     how["listen"] = ("127.0.0.2", how["listen"][1])
     join_with_retries(tmp_path / "q", **how)
     assert hosts(first)["q"] == "127.0.0.2"

@@ -24,7 +24,7 @@ FIRST = certificates.issue("c1", 1, {"id-1": certificates.make_request(OLD.keys[
 NODE = "id-2"
 
 
-class Answer:
+class OneValueStream:
     """A stream that brings one value."""
 
     address = "192.0.2.1:9777"
@@ -36,7 +36,7 @@ class Answer:
         return self.value
 
 
-def sound(request: bytes) -> dict[str, Any]:
+def valid_bundle(request: bytes) -> dict[str, Any]:
     minted = certificates.issue("c1", 2, {NODE: request})
     return {
         "facts": ["c1", "mail", True, "mta/1", 1, "standalone", "id-1"],
@@ -64,7 +64,7 @@ def put(value: Any, *path: Any) -> Callable[[dict[str, Any]], None]:
     return change
 
 
-SPOILT = {
+CORRUPTIONS = {
     "an id that is a list": put([1], "members", 0, 0),
     "a port beyond all": put(70_000, "members", 0, 3),
     "a key that is text": put(["x"], "members", 0, 5),
@@ -83,18 +83,18 @@ SPOILT = {
 
 def receive(directory: DataDirectory, bundle: Any, keystore: Keystore) -> join.Joined:
     node = {"name": "mx2.example.org", "listen": ["192.0.2.2", 9777], "product": "mta/1"}
-    taken = receive_bundle(cast("Stream", Answer({"bundle": bundle})), lambda text: None)
+    taken = receive_bundle(cast("Stream", OneValueStream({"bundle": bundle})), lambda text: None)
     return join.store_member(taken, directory, keystore, NODE, node, list)
 
 
-@pytest.mark.parametrize("name", SPOILT)
+@pytest.mark.parametrize("name", CORRUPTIONS)
 def test_a_bundle_that_is_none_makes_no_node(tmp_path: Path, name: str) -> None:
     with DataDirectory.create(tmp_path / "node") as directory:
         keystore = Keystore(directory, "c1", NODE)
-        bundle = sound(keystore.request(UNNUMBERED))
-        SPOILT[name](bundle)
+        bundle = valid_bundle(keystore.request(UNNUMBERED))
+        CORRUPTIONS[name](bundle)
         with pytest.raises(Rejected):
             receive(directory, bundle, keystore)
         assert not (directory.path / "node.json").exists()
-        joined = receive(directory, sound(keystore.request(UNNUMBERED)), keystore)
+        joined = receive(directory, valid_bundle(keystore.request(UNNUMBERED)), keystore)
     assert joined.members == ["mx1.example.org", "mx2.example.org"]

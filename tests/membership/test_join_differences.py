@@ -36,7 +36,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServedCluster]
         yield one
 
 
-def standing(cluster: ServedCluster) -> Any:
+def members_and_generation(cluster: ServedCluster) -> Any:
     client = cluster.nodes[0].client
     return [row["name"] for row in client.members.list()], client.certs.show()["generation"]
 
@@ -94,7 +94,7 @@ def test_what_differs_and_what_is_allowed_is_said_and_nothing_happens(
     patched: Mapping[str, int],
     said: list[str],
 ) -> None:
-    before, path = standing(cluster), tmp_path / "mx2"
+    before, path = members_and_generation(cluster), tmp_path / "mx2"
     token = str(cluster.nodes[0].client.members.invite("mx2")["token"])
     for name, value in patched.items():
         monkeypatch.setattr(join if name == "SCHEMA" else handshake, name, value)
@@ -106,7 +106,7 @@ def test_what_differs_and_what_is_allowed_is_said_and_nothing_happens(
         assert error.exit_code == 11
     else:
         assert (error.exit_code, error.code) == (4, "incompatible")
-    assert standing(cluster) == before
+    assert members_and_generation(cluster) == before
     assert not (path / "node.json").exists()
     cluster.nodes[0].client.tokens.revoke(token.split(".")[1])
 
@@ -128,14 +128,14 @@ def test_what_differs_and_what_is_allowed_is_said_and_nothing_happens(
 )  # fmt: skip
 def test_through_files_as_well(cluster: ServedCluster, tmp_path: Path, other: dict[str, Any], said: list[str]) -> None:
     where, file = ("127.0.0.1", free_ports(1)[0]), tmp_path / "request"
-    before, tokens = standing(cluster), cluster.nodes[0].client.tokens.list()
+    before, tokens = members_and_generation(cluster), cluster.nodes[0].client.tokens.list()
     options: dict[str, Any] = {"product": PRODUCT, "machines": {each.name: each.schema for each in all_machines()}}
     write_request(tmp_path / "mx2", file, name="mx2", listen=where, advertise=where, **(options | other))
     with pytest.raises(Rejected) as caught:
         cluster.nodes[0].client.certs.export(file.read_bytes())
     assert [each for each in said if each not in str(caught.value)] == [], str(caught.value)
     assert caught.value.code == "incompatible"
-    assert standing(cluster) == before
+    assert members_and_generation(cluster) == before
     assert cluster.nodes[0].client.tokens.list() == tokens, "no invitation is left either"
 
 

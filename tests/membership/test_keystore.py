@@ -239,12 +239,15 @@ def test_events_of_an_interrupted_teardown_are_kept(tmp_path: Path, monkeypatch:
         with pytest.raises(Refusal, match="Input/output error"):
             finish(path, outlet=SystemLog(None, None))
     finish(path, outlet=SystemLog(None, None))
-    told = list(raftcluster.read_events(path))
-    steps = [each["fields"]["step"] for each in told if each["event"] == "teardown-step"]
+    recorded = list(raftcluster.read_events(path))
+    steps = [each["fields"]["step"] for each in recorded if each["event"] == "teardown-step"]
     assert steps[0] == f"{path}/certificates removed"
     assert len(steps) == len(set(steps))
-    assert [each["event"] for each in told if each["event"] != "teardown-step"] == ["node-started", "teardown-finished"]
-    assert [each["sequence"] for each in told] == list(range(1, len(told) + 1))
+    assert [each["event"] for each in recorded if each["event"] != "teardown-step"] == [
+        "node-started",
+        "teardown-finished",
+    ]
+    assert [each["sequence"] for each in recorded] == list(range(1, len(recorded) + 1))
 
 
 DAMAGED = [b"", b"{", b"[]", b"{}", b"\xff", b"[" * 100_000, b'{"token": 1, "node_id": []}']

@@ -20,12 +20,12 @@ from tests.membership.cluster_states import (
     FACTS,
     FOUNDER,
     GENESIS,
+    complete_generation,
     founded,
-    generation,
-    grown,
     invited,
     joiner,
-    three,
+    three_voters,
+    voter_and_learner,
 )
 from tests.support.cluster_log import Log, genesis, key, mint_command, pin, trust_command
 
@@ -84,7 +84,7 @@ def test_a_token_is_consumed_once_by_one_request() -> None:
     log.apply("begin", "x", joiner())
     assert log.apply("begin", "y", joiner()) == 2, "the same request again is answered as before"
     assert log.refused("begin", "z", joiner(csr=b"other")) == "token-replayed"
-    log = grown()
+    log = voter_and_learner()
     log.time += 3_600_000
     assert log.apply("begin", "y", joiner()) == 2, "also when all is over and the token has expired"
     assert log.apply("begin", "y", joiner(port=9999)) == 2, "it has moved meanwhile"
@@ -136,7 +136,7 @@ def test_tokens_expire_by_cluster_time_and_can_be_revoked() -> None:
     log.apply("revoke", "t3")
     assert log.refused("begin", "x", joiner("n3", "t3")) == "token-revoked"
     assert log.refused("revoke", "t9") == "token-unknown"
-    log = grown()
+    log = voter_and_learner()
     assert log.refused("revoke", "t2") == "token-used"
 
 
@@ -159,7 +159,7 @@ def test_invitations_are_bounded_and_forgotten_a_day_after_their_end() -> None:
 
 def test_a_voter_that_the_coming_manifest_names_is_not_shut_out_before_it_has_endorsed_the_next() -> None:
     """The simulation, members/28: the chain's voters were then two, of whom one was gone: no generation ever again."""
-    log = grown()
+    log = voter_and_learner()
     log.apply("promoted", "n2")
     log.apply("rotate", "x", [], True)
     for node in ("n1", "n2"):
@@ -260,13 +260,13 @@ def test_reports_out_of_order_are_refused_and_doubled_ones_change_nothing() -> N
 
 
 def test_numbers_are_never_used_again() -> None:
-    log = grown()
+    log = voter_and_learner()
     assert log.apply("rotate", "again", [], True) == 3
     assert not log.pending().joiners
 
 
 def test_removal_shuts_out_at_once() -> None:
-    log = three()
+    log = three_voters()
     log.apply("removed", "n3")
     log.apply("removed", "n3")
     assert log.view.members["n3"].pins == []
@@ -279,7 +279,7 @@ def test_removal_shuts_out_at_once() -> None:
 
 def test_who_is_needed_to_endorse_the_generation_without_it_is_removed_by_that_generation() -> None:
     """Two voters: the chain needs both for the next manifest, also for the one that names one of them only."""
-    log = grown()
+    log = voter_and_learner()
     log.apply("promoted", "n2")
     log.amend()
     assert log.apply("removed", "n1") == 3
@@ -308,11 +308,11 @@ def test_a_removal_that_needs_a_generation_does_not_wait_for_a_learner_that_is_l
     The generation used to be given up because of n3 and begun again for ever. Nor could n3 be removed, because the
     removal of n2 was under way.
     """
-    log = grown()
+    log = voter_and_learner()
     log.apply("promoted", "n2")
     log.amend()
     log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])
-    generation(log, log.apply("begin", "x", joiner("n3", "t3", csr=b"csr-n3")))
+    complete_generation(log, log.apply("begin", "x", joiner("n3", "t3", csr=b"csr-n3")))
     log.apply("leaving", "n2")
     assert log.apply("removed", "n2") == 4
     assert log.refused("leaving", "n3") == "change-under-way"
@@ -335,12 +335,12 @@ def test_who_is_left_out_of_a_generation_cannot_endorse_it_in_place_of_who_is_re
 
     n1 alone would then have to endorse for three voters, and all later changes used to wait for that for ever.
     """
-    log = three()
+    log = three_voters()
     log.apply("rotate", "x", ["n3"], True)
     assert log.refused("removed", "n2") == "generation-under-way", "without it one of three could endorse"
     log.apply("abort", 4, "n2 is down")
     assert log.apply("removed", "n2") is None, "then n1 and n3 can"
-    log = three()
+    log = three_voters()
     log.apply("rotate", "x", ["n3"], True)
     for node in ("n1", "n2"):
         log.apply("csr", 4, node, b"csr-4-" + node.encode())
@@ -354,7 +354,7 @@ def test_who_is_left_out_of_a_generation_cannot_endorse_it_in_place_of_who_is_re
 
 
 def test_removing_who_is_waited_for_lets_the_generation_go_on() -> None:
-    log = three()
+    log = three_voters()
     log.apply("rotate", "x", [], True)
     for node in ("n1", "n2"):
         log.apply("csr", 4, node, b"a" + node.encode())
@@ -362,7 +362,7 @@ def test_removing_who_is_waited_for_lets_the_generation_go_on() -> None:
     log.mint()
     log.trust("n1", "n2")
     assert log.pending().phase == "switch"
-    log = three()
+    log = three_voters()
     log.apply("rotate", "x", [], True)
     for node in ("n1", "n2", "n3"):
         log.apply("csr", 4, node, b"a" + node.encode())
@@ -374,7 +374,7 @@ def test_removing_who_is_waited_for_lets_the_generation_go_on() -> None:
 
 
 def test_the_chains_voters_follow_the_clusters() -> None:
-    log = grown()
+    log = voter_and_learner()
     assert list(log.head().voters) == ["n1"], "a joiner does not count"
     assert log.apply("amend", "x", "") is None, "nor does a learner"
     log.apply("promoted", "n2")
@@ -400,46 +400,46 @@ def test_from_two_voters_to_three_the_chain_is_first() -> None:
     A majority is two in both cases, so whoever dies next, the nodes that can decide can also endorse. That does not
     hold from one voter to two.
     """
-    log = grown()
+    log = voter_and_learner()
     assert log.refused("amend", "x", "n2") == "out-of-order", "the chain of one names it when it votes"
     log.apply("promoted", "n2")
     log.amend()
     log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])
-    generation(log, log.apply("begin", "x", joiner("n3", "t3", csr=b"csr-n3")))
+    complete_generation(log, log.apply("begin", "x", joiner("n3", "t3", csr=b"csr-n3")))
     log.amend("n3")
     assert list(log.head().voters) == ["n1", "n2", "n3"]
     assert log.view.members["n3"].role == "learner"
 
 
 def test_an_obsolete_amendment_is_dropped() -> None:
-    log = three()
+    log = three_voters()
     log.apply("invite", "t4", b"k" * 32, "mx4.example.org", 60, [])
     number = log.apply("begin", "x", joiner("n4", "t4", csr=b"csr-n4"))
-    generation(log, number)
+    complete_generation(log, number)
     log.apply("promoted", "n4")
     first = log.apply("amend", "x", "")
     log.apply("amended", first, "n1", [key(number, "n1"), b"s"])
     log.apply("rotate", "x", [], True)
     assert log.view.amendment is None
     assert log.refused("amended", first, "n2", [key(number, "n2"), b"s"]) == "not-under-way"
-    generation(log, number + 1)
+    complete_generation(log, number + 1)
     assert sorted(log.head().voters) == ["n1", "n2", "n3", "n4"], "the generation has brought them up to date"
 
 
 def test_an_amendment_ends_with_a_removal() -> None:
     """It may name the removed one; in the chain, that one would be missing from every majority of two."""
-    log = grown()
+    log = voter_and_learner()
     log.apply("promoted", "n2")
     number = log.apply("amend", "x", "")
     log.apply("removed", "n2")
     assert log.refused("amended", number, "n1", [key(2, "n1"), b"s"]) == "not-under-way"
     log.apply("rotate", "x", [], False)
-    generation(log, 3)
+    complete_generation(log, 3)
     assert list(log.head().voters) == ["n1"]
 
 
 def test_a_member_that_is_down_is_excluded_or_the_generation_given_up() -> None:
-    log = three()
+    log = three_voters()
     log.apply("rotate", "x", [], True)
     for node in ("n1", "n2"):
         log.apply("csr", 4, node, b"a" + node.encode())
@@ -459,7 +459,7 @@ def test_a_member_that_is_down_is_excluded_or_the_generation_given_up() -> None:
     assert log.apply("overdue", 5) is True
     assert log.pending().excluded == ["n3"]
     assert log.refused("csr", 5, "n3", b"late") == "no-part"
-    generation(log, 5)
+    complete_generation(log, 5)
     asleep = log.view.members["n3"]
     assert asleep.role == "learner"
     assert asleep.asleep_since == log.time
@@ -473,7 +473,7 @@ def test_a_required_endorser_that_is_down_is_waited_for_before_anything_begins()
     The next manifest needs the endorsement of n2, because the chain still names only n1 and n2. That generation used to
     wait for ever, and so did all later changes.
     """
-    log = grown()
+    log = voter_and_learner()
     log.apply("promoted", "n2")
     log.amend()
     log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])
@@ -499,18 +499,18 @@ def test_a_required_endorser_that_is_down_is_waited_for_before_anything_begins()
 
 
 def test_a_named_member_is_excluded_from_the_beginning() -> None:
-    log = three()
+    log = three_voters()
     assert log.refused("rotate", "x", ["n9"], True) == "no-member"
     assert log.refused("rotate", "x", ["n2", "n3"], True) == "no-quorum-left"
     log.apply("rotate", "x", ["n3"], True)
-    generation(log, 4)
+    complete_generation(log, 4)
     assert log.view.members["n3"].asleep_since == log.time
     log.apply("rotate", "y", [], True)
     assert log.pending().members == ["n1", "n2"], "who is asleep is not waited for"
 
 
 def test_two_nodes_with_one_down_no_rekey_and_no_exclusion() -> None:
-    log = grown()
+    log = voter_and_learner()
     log.apply("promoted", "n2")
     log.amend()
     assert log.refused("rotate", "x", ["n2"], True) == "no-quorum-left"
@@ -524,12 +524,12 @@ def test_two_nodes_with_one_down_no_rekey_and_no_exclusion() -> None:
 
 
 def test_the_way_back_of_a_member_that_slept() -> None:
-    log = three()
+    log = three_voters()
     request = b"csr-back"
     assert log.refused("return", "x", "n3", pin(3, "n3"), request) == "not-asleep"
     for number in (4, 5, 6):
         log.apply("rotate", "x", ["n3"] if number == 4 else [], True)
-        generation(log, number)
+        complete_generation(log, number)
     assert log.refused("return", "x", "n3", pin(4, "n3"), request) == "pin"
     assert log.refused("return", "x", "n9", pin(3, "n3"), request) == "no-member"
     assert log.refused("return", "x", "n3", pin(3, "n3"), b"") == "malformed"
@@ -539,7 +539,7 @@ def test_the_way_back_of_a_member_that_slept() -> None:
     )
     assert log.pending().requests["n3"] == b"csr-again"
     assert log.pending().joiners == {"n3": ""}
-    generation(log, 7)
+    complete_generation(log, 7)
     back = log.view.members["n3"]
     assert back.asleep_since == 0
     assert back.pins == [pin(7, "n3")]
@@ -548,9 +548,9 @@ def test_the_way_back_of_a_member_that_slept() -> None:
 
 
 def test_sleeping_too_long() -> None:
-    log = three()
+    log = three_voters()
     log.apply("rotate", "x", ["n3"], True)
-    generation(log, 4)
+    complete_generation(log, 4)
     log.time += MAX_ASLEEP_MS + 1
     assert log.refused("return", "x", "n3", pin(3, "n3"), b"csr") == "slept-too-long"
     with pytest.raises(Rejected, match="invite it again"):
@@ -558,7 +558,7 @@ def test_sleeping_too_long() -> None:
 
 
 def test_who_was_down_when_others_switched_is_not_waited_for_and_keeps_its_certificate() -> None:
-    log = three()
+    log = three_voters()
     log.apply("rotate", "x", [], True)
     for node in ("n1", "n2", "n3"):
         log.apply("csr", 4, node, b"a" + node.encode())
@@ -581,7 +581,7 @@ def test_who_was_down_when_others_switched_is_not_waited_for_and_keeps_its_certi
     assert log.view.members["n3"].asleep_since == 0
     assert log.view.members["n3"].pins == [pin(4, "n3")]
     log.apply("rotate", "x", ["n3"], True)
-    generation(log, 5)
+    complete_generation(log, 5)
     assert log.refused("awake", "n3") == "no-certificate"
 
 
@@ -605,7 +605,7 @@ def test_records_of_generations_are_bounded_and_the_chain_longer() -> None:
     log = founded()
     for number in range(2, 2 + 2 * MAX_OLD_GENERATIONS):
         log.apply("rotate", "x", [], True)
-        generation(log, number)
+        complete_generation(log, number)
     kept = ClusterTables(log.rows).generations()
     assert len(kept) <= MAX_OLD_GENERATIONS + 1
     assert kept[-1].number == 2 * MAX_OLD_GENERATIONS + 1
@@ -625,7 +625,7 @@ def test_a_joiner_that_is_removed_before_it_got_its_certificate() -> None:
 
 def test_a_promotion_waits_while_a_manifest_that_does_not_name_it_is_endorsed() -> None:
     """Else whoever has not endorsed it yet finds another manifest than follows from the members, and never does."""
-    log = grown()
+    log = voter_and_learner()
     log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])
     log.apply("begin", "x", joiner("n3", "t3", csr=b"csr-n3"))
     for node in ("n1", "n2"):
@@ -645,7 +645,7 @@ def test_a_promotion_waits_while_a_manifest_that_does_not_name_it_is_endorsed() 
 
 
 def test_an_address_is_data() -> None:
-    log = grown()
+    log = voter_and_learner()
     log.apply("address", "n2", "mx2-new.example.org", 9778)
     member = log.view.members["n2"]
     assert (member.host, member.port, len(member.pins)) == ("mx2-new.example.org", 9778, 1)
@@ -654,7 +654,7 @@ def test_an_address_is_data() -> None:
 
 
 def test_a_full_cluster() -> None:
-    log = grown()
+    log = voter_and_learner()
     for number in range(3, 10):
         log.apply("invite", f"t{number}", b"k" * 32, f"mx{number}.example.org", 60, [])
         number_ = log.apply("begin", "x", joiner(f"n{number}", f"t{number}"))
@@ -671,7 +671,7 @@ def test_a_full_cluster() -> None:
 
 
 def test_destroy_is_confirmed_and_final() -> None:
-    log = grown()
+    log = voter_and_learner()
     assert log.refused("recorded", "n1") == "out-of-order"
     assert log.refused("destroy", "e1", "post", True, "", False) == "not-confirmed"
     assert log.refused("destroy", "e1", "mail", False, "", False) == "has-members"
@@ -718,12 +718,12 @@ def test_nothing_can_be_done_before_genesis() -> None:
 
 
 def test_members_leave_one_at_a_time_and_the_last_voter_stays() -> None:
-    log = grown()
+    log = voter_and_learner()
     log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])
     log.apply("begin", "x", joiner("n3", "t3"))
     assert log.refused("leaving", "n1") == "last-voter", "a learner is none"
     assert log.refused("leaving", "n9") == "no-member"
-    log = three()
+    log = three_voters()
     log.apply("leaving", "n1")
     log.apply("leaving", "n1")
     assert log.view.removing == "n1"

@@ -29,7 +29,7 @@ from tests.support.hierarchy import key
 CLUSTER = "mail"
 
 
-def made(
+def make_link(
     generation: int,
     voters: Sequence[str],
     before: ManifestLink | None = None,
@@ -61,16 +61,16 @@ def made(
 
 
 @pytest.fixture(scope="module")
-def good() -> list[ManifestLink]:
+def chain() -> list[ManifestLink]:
     """1 -> 2 -> 2 with n2 as a voter -> 3 of three -> 5 without n3."""
-    first = made(1, ["n1"])
-    second = made(2, ["n1"], first, ["n1"])
-    amended = made(2, ["n1", "n2"], second, ["n1"], rooted=False)
-    third = made(3, ["n1", "n2", "n3"], amended, ["n1", "n2"])
-    return [first, second, amended, third, made(5, ["n1", "n2"], third, ["n1", "n3"])]
+    first = make_link(1, ["n1"])
+    second = make_link(2, ["n1"], first, ["n1"])
+    amended = make_link(2, ["n1", "n2"], second, ["n1"], rooted=False)
+    third = make_link(3, ["n1", "n2", "n3"], amended, ["n1", "n2"])
+    return [first, second, amended, third, make_link(5, ["n1", "n2"], third, ["n1", "n3"])]
 
 
-def refused(links: Sequence[ManifestLink]) -> str:
+def refusal_code(links: Sequence[ManifestLink]) -> str:
     with pytest.raises(Rejected) as caught:
         manifest_chain.verify(links, cluster_id=CLUSTER)
     assert caught.value.message
@@ -83,20 +83,20 @@ def test_a_majority() -> None:
     assert not is_endorsed(["a", "b"], ["a", "z"])
 
 
-def test_a_good_chain_is_followed_from_a_root_or_a_link_that_is_known(good: list[ManifestLink]) -> None:
-    assert manifest_chain.verify(good, cluster_id=CLUSTER).generation == 5
-    token = certificates.certificate_hash(good[1].root)
-    assert manifest_chain.verify(manifest_chain.first_of(good, token)).voters.keys() == {"n1", "n2"}
-    assert manifest_chain.after(good, good[2]) == good[2:]
-    assert manifest_chain.endorsers(good[-1], good[-2].content()) == ["n1", "n3"]
-    sent = [ManifestLink.read(link.pack()) for link in good]
-    assert sent == good
-    assert [link.digest for link in sent] == [link.digest for link in good]
+def test_a_good_chain_is_followed_from_a_root_or_a_link_that_is_known(chain: list[ManifestLink]) -> None:
+    assert manifest_chain.verify(chain, cluster_id=CLUSTER).generation == 5
+    token = certificates.certificate_hash(chain[1].root)
+    assert manifest_chain.verify(manifest_chain.first_of(chain, token)).voters.keys() == {"n1", "n2"}
+    assert manifest_chain.after(chain, chain[2]) == chain[2:]
+    assert manifest_chain.endorsers(chain[-1], chain[-2].content()) == ["n1", "n3"]
+    sent = [ManifestLink.read(link.pack()) for link in chain]
+    assert sent == chain
+    assert [link.digest for link in sent] == [link.digest for link in chain]
 
 
-def test_a_chain_without_the_known_link_is_refused(good: list[ManifestLink]) -> None:
+def test_a_chain_without_the_known_link_is_refused(chain: list[ManifestLink]) -> None:
     for find in (
-        lambda: manifest_chain.first_of(good[2:], certificates.certificate_hash(good[0].root)),
+        lambda: manifest_chain.first_of(chain[2:], certificates.certificate_hash(chain[0].root)),
         lambda: manifest_chain.verify([]),
     ):
         with pytest.raises(Rejected) as caught:
@@ -104,7 +104,7 @@ def test_a_chain_without_the_known_link_is_refused(good: list[ManifestLink]) -> 
         assert caught.value.code == "chain-unknown"
         assert "token" in caught.value.remedy
     with pytest.raises(Rejected) as caught:
-        manifest_chain.after(good[3:], good[1])
+        manifest_chain.after(chain[3:], chain[1])
     assert caught.value.code == "chain-unknown"
 
 
@@ -112,48 +112,48 @@ def test_a_chain_without_the_known_link_is_refused(good: list[ManifestLink]) -> 
     ("endorsers", "signers"), [([], 3), (["n1"], 3), (["n1", "n9"], 3), (["n1", "n2", "n3"], 2)],
 )  # fmt: skip
 def test_a_link_without_a_majority_of_endorsements_is_refused(
-    good: list[ManifestLink], endorsers: list[str], signers: int
+    chain: list[ManifestLink], endorsers: list[str], signers: int
 ) -> None:
     """One of three, one of three and a stranger, and all three with keys of another generation."""
-    last = made(5, ["n1", "n2"], good[3], endorsers, signers_generation=signers)
-    assert refused([*good[:4], last]) == "chain-unendorsed"
+    last = make_link(5, ["n1", "n2"], chain[3], endorsers, signers_generation=signers)
+    assert refusal_code([*chain[:4], last]) == "chain-unendorsed"
 
 
-def test_endorsements_of_another_manifest_do_not_count(good: list[ManifestLink]) -> None:
-    other = made(5, ["n1"], good[3], ["n1", "n2"])
-    assert refused([*good[:4], replace(other, endorsements=good[4].endorsements)]) == "chain-unendorsed"
-    mine = made(5, ["n1"], good[3], [])
-    assert refused([*good[:4], replace(good[4], root=mine.root)]) == "chain-broken", "nor of another root"
+def test_endorsements_of_another_manifest_do_not_count(chain: list[ManifestLink]) -> None:
+    other = make_link(5, ["n1"], chain[3], ["n1", "n2"])
+    assert refusal_code([*chain[:4], replace(other, endorsements=chain[4].endorsements)]) == "chain-unendorsed"
+    mine = make_link(5, ["n1"], chain[3], [])
+    assert refusal_code([*chain[:4], replace(chain[4], root=mine.root)]) == "chain-broken", "nor of another root"
 
 
 CHANGES: dict[str, Callable[[list[ManifestLink]], ManifestLink]] = {
-    "a link left out": lambda good: made(5, ["n1"], good[1], ["n1"]),
-    "another cluster": lambda good: made(5, ["n1"], good[3], ["n1", "n2"], cluster="other"),
-    "a number that goes back": lambda good: made(5, ["n1"], good[3], ["n1", "n2"], sequence=2),
-    "a generation that goes back": lambda good: made(2, ["n1"], good[3], ["n1", "n2"], signers_generation=3),
-    "an amendment of another generation": lambda good: made(5, ["n1"], good[3], ["n1", "n2"], rooted=False),
-    "a root that has not signed it": lambda good: replace(good[4], signature=good[3].signature),
+    "a link left out": lambda chain: make_link(5, ["n1"], chain[1], ["n1"]),
+    "another cluster": lambda chain: make_link(5, ["n1"], chain[3], ["n1", "n2"], cluster="other"),
+    "a number that goes back": lambda chain: make_link(5, ["n1"], chain[3], ["n1", "n2"], sequence=2),
+    "a generation that goes back": lambda chain: make_link(2, ["n1"], chain[3], ["n1", "n2"], signers_generation=3),
+    "an amendment of another generation": lambda chain: make_link(5, ["n1"], chain[3], ["n1", "n2"], rooted=False),
+    "a root that has not signed it": lambda chain: replace(chain[4], signature=chain[3].signature),
 }
 
 
 @pytest.mark.parametrize("change", list(CHANGES))
-def test_a_link_that_does_not_follow_is_refused(good: list[ManifestLink], change: str) -> None:
-    assert refused([*good[:4], CHANGES[change](good)]) == "chain-broken"
+def test_a_link_that_does_not_follow_is_refused(chain: list[ManifestLink], change: str) -> None:
+    assert refusal_code([*chain[:4], CHANGES[change](chain)]) == "chain-broken"
 
 
-def test_a_member_that_endorses_two_manifests_for_one_number_is_named(good: list[ManifestLink]) -> None:
-    fork = made(5, ["n1", "n3"], good[3], ["n1", "n3"])
-    assert fork.content().sequence == good[4].content().sequence
-    assert fork.digest != good[4].digest
-    assert manifest_chain.verify([*good[:4], fork]).generation == 5, "each of the two is endorsed"
+def test_a_member_that_endorses_two_manifests_for_one_number_is_named(chain: list[ManifestLink]) -> None:
+    fork = make_link(5, ["n1", "n3"], chain[3], ["n1", "n3"])
+    assert fork.content().sequence == chain[4].content().sequence
+    assert fork.digest != chain[4].digest
+    assert manifest_chain.verify([*chain[:4], fork]).generation == 5, "each of the two is endorsed"
     with pytest.raises(Rejected) as caught:
-        manifest_chain.after([*good[:4], fork], good[4])
+        manifest_chain.after([*chain[:4], fork], chain[4])
     assert caught.value.code == "chain-forked"
     assert "n1, n3" in caught.value.message
 
 
-def test_malformed_links_and_manifests_are_refused(good: list[ManifestLink]) -> None:
-    values = good[1].values()
+def test_malformed_links_and_manifests_are_refused(chain: list[ManifestLink]) -> None:
+    values = chain[1].values()
     for broken in (
         None,
         [],
@@ -164,7 +164,7 @@ def test_malformed_links_and_manifests_are_refused(good: list[ManifestLink]) -> 
     ):
         with pytest.raises(FrameError):
             ManifestLink.check(broken)
-    content = good[1].content().values()
+    content = chain[1].content().values()
     for place, wrong in ((0, "another context"), (1, 7), (2, -1), (3, True), (5, "text"), (6, {"n1": 7}), (6, [])):
         changed = [*content[:place], wrong, *content[place + 1 :]]
         with pytest.raises(FrameError):

@@ -122,8 +122,8 @@ def test_the_leader_is_removed_under_load_and_nothing_is_lost(tmp_path: Path) ->
         assert caught.value.exit_code == 13
         assert "rejoin --invited" in str(caught.value)
         assert isinstance(revive(describe(caught.value)), Removed), "over the control socket too"
-        told = [each["event"] for each in raftcluster.read_events(cluster.path(leader))]
-        assert told.count("node-removed") == 1
+        event_names = [each["event"] for each in raftcluster.read_events(cluster.path(leader))]
+        assert event_names.count("node-removed") == 1
         eventually(lambda: first.certs.show().generation == 3, SECONDS, "a generation without it")
         again = join_anew(cluster, leader, str(first.members.invite(gone.name)), tmp_path / "again", gone.name)
         assert again.id != gone.id
@@ -208,7 +208,7 @@ def test_two_become_one_and_the_last_one_stays(tmp_path: Path) -> None:
         gone.members.remove(gone.name)
         assert isinstance(eventually(lambda: gone.failure, SECONDS), Removed)
         eventually(lambda: node.status()["voters"] == [node.id], SECONDS)
-        assert eventually(lambda: _counts(node), SECONDS) == 1
+        assert eventually(lambda: _try_increment(node), SECONDS) == 1
         with pytest.raises(Rejected) as caught:
             node.members.remove(node.name)
         assert caught.value.code in ("last-voter", "would-lose-quorum")
@@ -248,7 +248,7 @@ def _address(node: Node, node_id: str) -> tuple[str, int]:
     return member.host, member.port
 
 
-def _counts(node: Node) -> int:
+def _try_increment(node: Node) -> int:
     try:
         return int(node.propose("counter", "a"))
     except RaftclusterError:

@@ -47,7 +47,7 @@ class WallClock:
 
 
 @pytest.fixture
-def one(tmp_path: Path) -> Iterator[Cluster]:
+def single_node_cluster(tmp_path: Path) -> Iterator[Cluster]:
     with Cluster(tmp_path, 1) as cluster:
         yield cluster
 
@@ -60,7 +60,7 @@ def join(cluster: Cluster, number: int, token: Any = None, name: str = "") -> No
     )
 
 
-def alarm(node: Node, code: str) -> str:
+def wait_for_alarm(node: Node, code: str) -> str:
     return eventually(lambda: node.status()["alarms"].get(code, ""), SECONDS, f"the alarm {code}")
 
 
@@ -82,7 +82,7 @@ def test_certificates_from_clocks_that_were_ahead_are_an_alarm_and_are_renewed(
             cluster.stop(number)
         clock.days = 0
         first = cluster.start(0, ready_seconds=0)
-        assert "Check the clocks" in alarm(first, "certificate-not-yet-valid")
+        assert "Check the clocks" in wait_for_alarm(first, "certificate-not-yet-valid")
         assert first.certs.show().due
         for number in (1, 2):
             cluster.start(number, ready_seconds=0)
@@ -110,21 +110,21 @@ def test_a_copy_stops_and_its_original_goes_on(tmp_path: Path) -> None:
 
 
 def test_a_host_that_has_joined_and_does_not_run_blocks_nobody(
-    one: Cluster, short_recovery_delays: None, monkeypatch: pytest.MonkeyPatch
+    single_node_cluster: Cluster, short_recovery_delays: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(admission, "COLLECT_TIMEOUT_MS", 0)
-    join(one, 1)
-    join(one, 2)
+    join(single_node_cluster, 1)
+    join(single_node_cluster, 2)
     for number in (2, 1):
-        one.start(number)
-    eventually(one.settled, SECONDS, "all three vote")
+        single_node_cluster.start(number)
+    eventually(single_node_cluster.settled, SECONDS, "all three vote")
 
 
-def test_the_founder_can_be_removed_as_soon_as_hosts_that_start_together_vote(one: Cluster) -> None:
-    first = one.nodes[0]
+def test_the_founder_can_be_removed_as_soon_as_hosts_that_start_together_vote(single_node_cluster: Cluster) -> None:
+    first = single_node_cluster.nodes[0]
     tokens = {number: first.members.invite(f"mx{number}") for number in (1, 2)}
     with ThreadPoolExecutor() as pool:
-        list(pool.map(partial(join, one), tokens, tokens.values()))
+        list(pool.map(partial(join, single_node_cluster), tokens, tokens.values()))
         eventually(lambda: first.certs.show().pending is None, SECONDS)
         named: list[int] = []
 
@@ -134,12 +134,12 @@ def test_the_founder_can_be_removed_as_soon_as_hosts_that_start_together_vote(on
                 named.append(len(view.head.content().voters))
 
         first.on_apply("cluster", on_apply)
-        list(pool.map(one.start, tokens))
+        list(pool.map(single_node_cluster.start, tokens))
     eventually(lambda: named, SECONDS, "three voters")
-    one.stop(0)
+    single_node_cluster.stop(0)
     assert set(named) == {3}, "those that can decide can endorse"
-    one.leader()
-    one.nodes[1].members.remove("mx0")
+    single_node_cluster.leader()
+    single_node_cluster.nodes[1].members.remove("mx0")
 
 
 def test_each_refusal_of_a_host_has_its_remedy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -166,7 +166,7 @@ def test_each_refusal_of_a_host_has_its_remedy(tmp_path: Path, monkeypatch: pyte
         member = first.members.get("mx1.example.org")
         raftcluster.init(cluster.path(2), cluster="test", node=member.name, listen=(member.host, member.port))
         cluster.start(2)
-        assert remedy in alarm(first, "other-cluster")
+        assert remedy in wait_for_alarm(first, "other-cluster")
 
 
 def test_a_move_without_a_quorum_says_what_took_effect(tmp_path: Path, default_call_deadlines: None) -> None:

@@ -30,11 +30,11 @@ def add_observer(cluster: Cluster, folder: Path, name: str) -> Node:
     return Node.open(folder / name, machines=[Counter()], ready_seconds=SECONDS, nameservers="none")
 
 
-def counted(node: Node) -> int:
+def counter_value(node: Node) -> int:
     return int(node.query("counter", lambda tables, now: tables.get("totals", b"a"), consistency="linearizable") or 0)
 
 
-def role_set(node: Node, name: str, role: str, author: str = "") -> str:
+def set_role_with_retries(node: Node, name: str, role: str, author: str = "") -> str:
     """Return the member's new role. Ask again while the node lacks a link, as it may just after a join."""
 
     def attempt() -> str | None:
@@ -53,14 +53,14 @@ def test_an_observer_works_like_any_member_and_changes_places_with_the_leader(tm
         first = cluster.nodes[0]
         web.propose("counter", "a")
         first.propose("counter", "a")
-        assert counted(web) == 2
+        assert counter_value(web) == 2
         assert first.members.get("web1").role == "observer"
         assert first.status()["voters"] == [first.id]
         with pytest.raises(Rejected, match="mx0 is the only voter"):
             web.members.set_role("mx0", "observer")
 
-        assert role_set(web, "web1", "voter", "anna") == "voter"
-        assert role_set(first, "mx0", "observer", "anna") == "observer"
+        assert set_role_with_retries(web, "web1", "voter", "anna") == "voter"
+        assert set_role_with_retries(first, "mx0", "observer", "anna") == "observer"
         assert web.status()["voters"] == [web.id]
         eventually(lambda: web.certs.verify().voters == [web.id], SECONDS, "the chain names the one voter")
         changes = [(each.action, each.subject) for each in first.members.log() if each.author == "anna"]
@@ -69,7 +69,7 @@ def test_an_observer_works_like_any_member_and_changes_places_with_the_leader(tm
 
         cluster.stop(0)
         web.propose("counter", "a")
-        assert counted(web) == 3
+        assert counter_value(web) == 3
 
 
 def test_an_observer_behind_nat_raises_no_alarm_unless_it_votes(tmp_path: Path) -> None:
@@ -80,7 +80,7 @@ def test_an_observer_behind_nat_raises_no_alarm_unless_it_votes(tmp_path: Path) 
         first.members.move("web1", "127.0.0.1", free_ports(1)[0])
         eventually(lambda: sampler.try_stream(web.id) or web.id in sampler._mesh.failed_streams())
         assert sampler.sample().failed_streams == {}
-        assert role_set(first, "web1", "voter") == "voter"
+        assert set_role_with_retries(first, "web1", "voter") == "voter"
         eventually(lambda: web.id in sampler.sample().failed_streams)
 
 
@@ -105,8 +105,8 @@ def test_the_only_former_voter_can_be_demoted_before_the_chain_names_the_new_one
     with Cluster(tmp_path, 1, lambda: [Counter()]) as cluster, add_observer(cluster, tmp_path, "web1") as web:
         monkeypatch.setattr(api, "administer", administer)
         monkeypatch.setattr(Reconciler, "_propose", propose_no_amendment_before_the_refusal)
-        role_set(web, "web1", "voter")
-        assert role_set(web, "mx0", "observer") == "observer"
+        set_role_with_retries(web, "web1", "voter")
+        assert set_role_with_retries(web, "mx0", "observer") == "observer"
         assert "endorsement-needed" in refusals
 
 
@@ -143,7 +143,7 @@ def test_an_observer_that_is_down_delays_nothing_and_returns_without_a_generatio
 
             with Node.open(tmp_path / "web1", machines=[Counter()], ready_seconds=SECONDS, nameservers="none") as back:
                 eventually(lambda: is_up_to_date(back, 5), SECONDS, "the readmission")
-                assert counted(back) == 1
+                assert counter_value(back) == 1
                 assert back.members.get("web1").role == "observer"
                 assert back.certs.verify().problems == []
             assert read(first).newest == 5

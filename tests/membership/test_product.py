@@ -7,7 +7,7 @@ from dataclasses import replace
 from raftcluster.membership.reconciliation.actions import Alarm, Propose
 from raftcluster.membership.reconciliation.decisions import decide
 from raftcluster.membership.state.audit_trail import attributed, read_newest
-from tests.membership.cluster_states import ALONE, three
+from tests.membership.cluster_states import SINGLE_LEADER, three_voters
 from tests.support.cluster_log import Log
 
 
@@ -16,7 +16,7 @@ def report(log: Log, node: str, product: str) -> None:
 
 
 def test_both_names_are_valid_until_all_members_have_the_new_one() -> None:
-    log = three()
+    log = three_voters()
     assert log.view.products == []
     assert log.refused("report", "n1", "gateway/2.0", []) == "incompatible"
     assert log.apply("product", "gateway/2.0") == "mta/1.0"
@@ -33,7 +33,7 @@ def test_both_names_are_valid_until_all_members_have_the_new_one() -> None:
 
 
 def test_a_second_renaming_waits_for_the_first() -> None:
-    log = three()
+    log = three_voters()
     log.apply("product", "gateway")
     report(log, "n1", "gateway/2.0")
     assert log.refused("product", "filter") == "renaming"
@@ -44,22 +44,22 @@ def test_a_second_renaming_waits_for_the_first() -> None:
 
 
 def test_malformed_products_are_rejected() -> None:
-    log = three()
+    log = three_voters()
     for product in ("", "/1.0", " gateway", "gat\nway", "gätway", "g" * 101):
         assert log.refused("product", product) == "bad-product"
 
 
 def test_a_renaming_is_in_the_audit_trail_once() -> None:
-    log = three()
+    log = three_voters()
     for _ in range(2):
         log.apply(*attributed(["product", "gateway/2.0"], "anna", "mx1", "sold"))
-    told = [(each.action, each.subject) for each in read_newest(log.replicas[0][1], 10) if each.action == "rename"]
-    assert told == [("rename", "mta/1.0 to gateway/2.0")]
+    entries = [(each.action, each.subject) for each in read_newest(log.replicas[0][1], 10) if each.action == "rename"]
+    assert entries == [("rename", "mta/1.0 to gateway/2.0")]
 
 
 def test_a_node_of_another_product_names_the_remedy() -> None:
-    log = three()
-    mine = replace(ALONE, product="gateway/2.0")
+    log = three_voters()
+    mine = replace(SINGLE_LEADER, product="gateway/2.0")
     alarms = [each for each in decide(log.view, mine) if isinstance(each, Alarm)]
     assert ["members rename-product" in each.text for each in alarms if each.code == "incompatible"] == [True]
     log.apply("product", "gateway")

@@ -13,39 +13,39 @@ from raftcluster.membership.trust.manifests import majority
 NAMES = {f"n{number}": f"mx{number}" for number in range(9)}
 
 
-def standing(voters: int, up: str) -> Quorum:
+def quorum_of(voters: int, up: str) -> Quorum:
     return Quorum(frozenset(f"n{number}" for number in range(voters)), frozenset(f"n{number}" for number in up))
 
 
 def test_a_member_is_removed_only_if_the_others_keep_a_quorum() -> None:
-    standing(3, "01").check_removal("n2", NAMES)
+    quorum_of(3, "01").check_removal("n2", NAMES)
     with pytest.raises(Rejected) as caught:
-        standing(3, "01").check_removal("n1", NAMES)
+        quorum_of(3, "01").check_removal("n1", NAMES)
     assert caught.value.code == "would-lose-quorum"
     assert caught.value.message == "without mx1, 2 of 2 voters are needed and 1 are up; down: mx2"
-    standing(3, "012").check_removal("n0", NAMES)
-    standing(2, "01").check_removal("n0", NAMES)
-    standing(5, "012").check_removal("n4", NAMES)
+    quorum_of(3, "012").check_removal("n0", NAMES)
+    quorum_of(2, "01").check_removal("n0", NAMES)
+    quorum_of(5, "012").check_removal("n4", NAMES)
     with pytest.raises(Rejected, match="without mx2, 3 of 4 voters are needed and 2 are up; down: mx3, mx4"):
-        standing(5, "012").check_removal("n2", NAMES)
+        quorum_of(5, "012").check_removal("n2", NAMES)
 
 
 def test_no_member_is_removed_without_a_quorum() -> None:
     for gone in ("n0", "n1"):
         with pytest.raises(Rejected) as caught:
-            standing(2, "0").check_removal(gone, NAMES)
+            quorum_of(2, "0").check_removal(gone, NAMES)
         assert caught.value.code == "no-quorum"
         assert "recover" in caught.value.remedy
 
 
 def test_a_learner_can_be_removed_whenever_there_is_a_quorum() -> None:
-    standing(3, "01").check_removal("n7", NAMES)
+    quorum_of(3, "01").check_removal("n7", NAMES)
 
 
 def test_every_allowed_removal_leaves_a_quorum() -> None:
     for voters in range(1, 7):
         for up in itertools.product((False, True), repeat=voters):
-            found = standing(voters, "".join(str(number) for number in range(voters) if up[number]))
+            found = quorum_of(voters, "".join(str(number) for number in range(voters) if up[number]))
             if voters > 1:
                 for gone in sorted(found.voters):
                     try:
@@ -60,29 +60,29 @@ def test_every_allowed_removal_leaves_a_quorum() -> None:
 def test_a_member_whose_endorsement_is_needed_is_not_removed() -> None:
     """Of four voters one is down. Without another one two can decide, but three must endorse the next generation."""
     four = ["n0", "n1", "n2", "n3"]
-    standing(4, "012").check_removal("n2", NAMES)
+    quorum_of(4, "012").check_removal("n2", NAMES)
     with pytest.raises(Rejected) as caught:
-        standing(4, "012").check_endorsers("n2", four, four, NAMES)
+        quorum_of(4, "012").check_endorsers("n2", four, four, NAMES)
     assert caught.value.code == "would-lose-quorum"
     assert caught.value.message == (
         "without mx2, 3 of 4 voters must endorse the next certificates and 2 are up; down: mx3"
     )
-    standing(4, "012").check_endorsers("n3", four, four, NAMES)
-    standing(4, "0123").check_endorsers("n2", four, four, NAMES)
-    standing(4, "012").check_endorsers(
+    quorum_of(4, "012").check_endorsers("n3", four, four, NAMES)
+    quorum_of(4, "0123").check_endorsers("n2", four, four, NAMES)
+    quorum_of(4, "012").check_endorsers(
         "n2", four, four[:3], NAMES
     )  # who sleeps is not counted on: n2 endorses, then goes
-    standing(4, "012").check_endorsers("n7", four, four, NAMES)
-    standing(2, "01").check_endorsers("n1", four[:2], four[:2], NAMES)
-    standing(1, "0").check_endorsers("n0", [], ["n0"], NAMES)
+    quorum_of(4, "012").check_endorsers("n7", four, four, NAMES)
+    quorum_of(2, "01").check_endorsers("n1", four[:2], four[:2], NAMES)
+    quorum_of(1, "0").check_endorsers("n0", [], ["n0"], NAMES)
 
 
 def test_a_member_that_is_down_is_not_waited_for_to_endorse_its_own_removal() -> None:
     with pytest.raises(Rejected, match=r"mx0 is down.*raftcluster recover") as caught:
-        standing(3, "12").check_endorsers("n0", ["n0"], ["n0", "n1", "n2"], NAMES)
+        quorum_of(3, "12").check_endorsers("n0", ["n0"], ["n0", "n1", "n2"], NAMES)
     assert caught.value.code == "endorsement-needed"
 
 
 def test_the_removal_of_the_only_voter_is_refused_with_that_reason() -> None:
     with pytest.raises(Rejected, match="mx0 is the only voter"):
-        standing(1, "0").check_removal("n0", NAMES)
+        quorum_of(1, "0").check_removal("n0", NAMES)

@@ -18,7 +18,7 @@ CHAIN = [ManifestLink(Manifest(MANIFEST, "c1", 1, 1, "x", b"", {"n1": b"p" * 32}
 PEER = Peer("n1", ("192.0.2.1", 9777), frozenset())
 
 
-class Kept:
+class FakeKeystore:
     """The keystore of a node that has the roots of all generations."""
 
     def chain(self) -> list[ManifestLink]:
@@ -28,7 +28,7 @@ class Kept:
         return [f"root-{number}".encode() for number in numbers]
 
 
-class Answering:
+class ScriptedStream:
     """A stream to a member."""
 
     def __init__(self, answer: Any) -> None:
@@ -48,15 +48,15 @@ def test_a_joiner_waits_for_the_endorsement_of_its_generation(monkeypatch: pytes
     dialled: list[bytes] = []
     answer: dict[str, Any] = {"member": True}
 
-    def dial_rooted(address: Any, root: bytes, hello: Any, origin: str, check_dates: bool) -> Answering:
+    def dial_rooted(address: Any, root: bytes, hello: Any, origin: str, check_dates: bool) -> ScriptedStream:
         dialled.append(root)
-        return Answering(answer)
+        return ScriptedStream(answer)
 
     monkeypatch.setattr(readmission, "request_chain", lambda *asked, **more: CHAIN)
     monkeypatch.setattr(readmission, "dial_rooted", dial_rooted)
-    way_back = ReadmissionClient(cast(Keystore, Kept()), "c1", "n2", {})
-    assert way_back.attempt([PEER], presented) is None
+    client = ReadmissionClient(cast(Keystore, FakeKeystore()), "c1", "n2", {})
+    assert client.attempt([PEER], presented) is None
     assert dialled == [b"root-1"], "what the members show"
     answer = {"refused": Removed.code, "text": "n2 was removed", "remedy": ""}
     with pytest.raises(Removed):
-        way_back.attempt([PEER], presented)
+        client.attempt([PEER], presented)

@@ -82,7 +82,7 @@ class Founder:
         )  # fmt: skip
         self.ended: list[str] = []
         self.trouble: Exception | None = None
-        self.until(lambda: self.view().active is not None)
+        self.step_until(lambda: self.view().active is not None)
 
     def end(self, why: str) -> None:
         """The node is to stop; `trouble` keeps it from that once."""
@@ -94,7 +94,7 @@ class Founder:
     def view(self) -> ClusterView:
         return self.engine.query("cluster", ClusterView.read)
 
-    def until(self, condition: Callable[[], object]) -> None:
+    def step_until(self, condition: Callable[[], object]) -> None:
         """Step until it is so."""
         for _ in range(50):
             if condition():
@@ -102,13 +102,13 @@ class Founder:
             self.reconciler.step()
         raise AssertionError(f"not so after 50 steps: {self.reconciler.troubles()}")
 
-    def let_in(self, node: str) -> None:
+    def admit(self, node: str) -> None:
         """A host has used its invitation, and has its certificate: the next step is to find it."""
         self.engine.propose("cluster", ["invite", "t2", b"k" * 32, node, 60, []])
         request = make_request(new_key(), node)
         joiner = [node, node, "192.0.2.2", 9777, PRODUCT, 1, "standalone", "t2", request_hash(request), request]
         self.engine.propose("cluster", ["begin", "x", joiner])
-        self.until(lambda: node in self.view().live() and self.view().live()[node].pins)
+        self.step_until(lambda: node in self.view().live() and self.view().live()[node].pins)
 
 
 @pytest.fixture
@@ -123,19 +123,19 @@ def disk(monkeypatch: pytest.MonkeyPatch) -> list[Exception | None]:
     """Outcomes of the next writes of trust.json."""
     outcomes, write = list[Exception | None](), DataDirectory.write
 
-    def scarce(directory: DataDirectory, file: str, data: bytes) -> None:
+    def failing_write(directory: DataDirectory, file: str, data: bytes) -> None:
         if file == "certificates/trust.json" and outcomes and (error := outcomes.pop(0)) is not None:
             raise error
         write(directory, file, data)
 
-    monkeypatch.setattr(DataDirectory, "write", scarce)
+    monkeypatch.setattr(DataDirectory, "write", failing_write)
     return outcomes
 
 
 @pytest.mark.slow
 def test_peers_that_could_not_be_stored_are_stored_later(founder: Founder, disk: list[Exception | None]) -> None:
     """A failed write must not count as done until the tables change again."""
-    founder.let_in("mx2")
+    founder.admit("mx2")
     disk.append(StorageFull("no space"))
     with pytest.raises(StorageFull):
         founder.reconciler.step()
@@ -147,7 +147,7 @@ def test_peers_that_could_not_be_stored_are_stored_later(founder: Founder, disk:
 
 @pytest.mark.slow
 def test_links_that_could_not_be_configured_are_configured_later(founder: Founder) -> None:
-    founder.let_in("mx2")
+    founder.admit("mx2")
     founder.links.outcomes.append(Unavailable("no more threads"))
     with pytest.raises(Unavailable):
         founder.reconciler.step()
@@ -166,7 +166,7 @@ def test_a_change_of_certificates_that_failed_is_repeated(
     outcomes = disk if where == "disk" else founder.links.outcomes
     outcomes += [*[None] * before, OSError(errno.EMFILE, "Too many open files")]
     founder.engine.propose("cluster", ["rotate", "g2", [], False])
-    founder.until(lambda: not outcomes)
+    founder.step_until(lambda: not outcomes)
     for _ in range(20):
         founder.reconciler.step()
         view, kept = founder.view(), founder.keystore.trust()
@@ -190,9 +190,9 @@ def test_a_stop_that_failed_is_repeated(
     else:
         founder.engine.propose("cluster", ["destroy", "e1", "mail", False, "moved", False])
     founder.trouble = trouble
-    founder.until(lambda: founder.trouble is None)
+    founder.step_until(lambda: founder.trouble is None)
     assert founder.ended == []
-    founder.until(lambda: founder.ended)
+    founder.step_until(lambda: founder.ended)
     founder.reconciler.step()
     assert founder.ended == [why]
 

@@ -33,7 +33,7 @@ def renew(log: Log) -> int:
     return int(number)
 
 
-def observed() -> Log:
+def with_observer() -> Log:
     """Return three voters with the observer n4."""
     log = join(three_voters(), "n4", observer=True)
     complete(log)
@@ -59,7 +59,7 @@ def test_voters_and_observers_have_limits_of_their_own() -> None:
 
 
 def test_an_observer_is_neither_promoted_nor_named_and_endorses_nothing() -> None:
-    log = observed()
+    log = with_observer()
     assert log.refused("promoted", "n4") == "out-of-order"
     assert log.refused("amend", "x", "n4") == "out-of-order"
     number = log.apply("rotate", "x", [], True)
@@ -70,7 +70,7 @@ def test_an_observer_is_neither_promoted_nor_named_and_endorses_nothing() -> Non
 
 
 def test_a_change_of_role_waits_for_other_changes() -> None:
-    log = observed()
+    log = with_observer()
     log.apply("rotate", "x", [], True)
     assert log.refused("role", "n4", "voter") == "generation-under-way"
     assert log.refused("role", "n3", "observer") == "generation-under-way"
@@ -106,20 +106,20 @@ def test_the_last_voter_keeps_its_role_and_a_role_must_exist() -> None:
     ],
 )
 def test_a_change_is_refused_while_too_few_are_up(node: str, role: str, up: set[str], code: str) -> None:
-    view = observed().view
+    view = with_observer().view
     with pytest.raises(Rejected) as caught:
         roles.check_change(view, Quorum(frozenset({"n1", "n2", "n3"}), frozenset(up)), view.members[node], role)
     assert caught.value.code == code
 
 
 def test_observers_do_not_count_for_isolation() -> None:
-    view = observed().view
+    view = with_observer().view
     assert decisions.has_majority(view, view.live(), ["n1", "n2"])
     assert not decisions.has_majority(view, ["n1", "n2", "n4"], ["n1", "n4"])
 
 
 def test_a_standing_request_that_a_generation_has_overtaken_is_refused() -> None:
-    log = observed()
+    log = with_observer()
     known = log.view.newest
     log.apply("standing", "n4", known, b"second")
     log.apply("rotate", "x", [], True)
@@ -128,7 +128,7 @@ def test_a_standing_request_that_a_generation_has_overtaken_is_refused() -> None
 
 
 def test_a_late_awake_leaves_an_observer_the_key_that_it_presents() -> None:
-    log = observed()
+    log = with_observer()
     active = renew(log)
     number = log.apply("rotate", "x", [], True)
     for each in ("n1", "n2", "n3"):
@@ -139,7 +139,7 @@ def test_a_late_awake_leaves_an_observer_the_key_that_it_presents() -> None:
 
 
 def test_an_observer_that_was_excluded_returns_as_an_observer() -> None:
-    log = observed()
+    log = with_observer()
     before = log.view.newest
     log.apply("rotate", "x", ["n4"], True)
     complete(log)
@@ -151,7 +151,7 @@ def test_an_observer_that_was_excluded_returns_as_an_observer() -> None:
 
 
 def test_an_observer_that_has_slept_too_long_gets_no_more_certificates() -> None:
-    log = observed()
+    log = with_observer()
     last = renew(log)
     log.time += MAX_ASLEEP_MS + 1
     renew(log)
@@ -160,7 +160,7 @@ def test_an_observer_that_has_slept_too_long_gets_no_more_certificates() -> None
 
 
 def test_an_observer_holds_back_a_feature_until_it_is_removed() -> None:
-    log = observed()
+    log = with_observer()
     for each in ("n1", "n2", "n3"):
         log.apply("report", each, "mta/1", ["next"])
     assert log.view.enabled == []

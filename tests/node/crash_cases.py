@@ -32,10 +32,10 @@ def rotate(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
     cluster.discard_answer(owing)
     cluster.stop_writing()
     cluster.start([victim])
-    rotated(cluster, generation)
+    wait_for_rotation(cluster, generation)
 
 
-def rotated(cluster: CrashingCluster, generation: int) -> None:
+def wait_for_rotation(cluster: CrashingCluster, generation: int) -> None:
     eventually(
         lambda: cluster.settled() and cluster.ask(0, "generation") > generation, ANSWER_SECONDS, "a new generation"
     )
@@ -54,7 +54,7 @@ def mint(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
     )
     assert cluster.ask(victim, "arm", None, 1) == "armed"
     cluster.stop_writing()
-    rotated(cluster, generation)
+    wait_for_rotation(cluster, generation)
 
 
 def remove(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
@@ -68,12 +68,12 @@ def remove(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
     deaths.expect_crash(cluster, victim)
     cluster.start([victim])
     cluster.discard_answer(asked)
-    out(cluster, gone, asked)
+    remove_and_wipe(cluster, gone, asked)
     cluster.admit(gone)
     eventually(lambda: cluster.voters() == NODES, ANSWER_SECONDS, "the new member votes")
 
 
-def out(cluster: CrashingCluster, gone: int, asked: int) -> None:
+def remove_and_wipe(cluster: CrashingCluster, gone: int, asked: int) -> None:
     """It is removed, if it is not yet, and its directory is empty."""
 
     def removed() -> bool:
@@ -95,7 +95,7 @@ def make_room(cluster: CrashingCluster, victim: int) -> int:
     cluster.stop_writing()
     leader = cluster.leader()
     gone = next(number for number in range(1, NODES) if number not in (victim, leader))
-    out(cluster, gone, leader)
+    remove_and_wipe(cluster, gone, leader)
     return gone
 
 

@@ -36,7 +36,7 @@ STOP = "systemctl stop raftcluster"
 RECOVER = f"on mx1: {STOP}, then raftcluster recover, then {START}"
 
 
-def advised(situation: Situation) -> NextStep:
+def advice_for(situation: Situation) -> NextStep:
     return next_step(situation).to_value()
 
 
@@ -48,7 +48,7 @@ def alternative_if(step: NextStep, *conditions: str) -> AlternativeRow | None:
     return None
 
 
-def typed(alternative: AlternativeRow) -> list[str]:
+def command_lines(alternative: AlternativeRow) -> list[str]:
     return [f"{each['host']}# {each['command']}" for each in alternative["commands"]]
 
 
@@ -111,8 +111,8 @@ def after_the_next_step(truth: Situation) -> Situation:
 
 def test_the_only_voter_replaces_a_forked_observer_because_it_cannot_be_recovered() -> None:
     standings = {"mx1": MemberStanding.UP, "web": MemberStanding.FORKED}
-    keep = alternative_if(advised(Situation("mx1", standings, ["mx1"], ["mx1"], ["web"])), "keep mx1")
-    assert typed(keep) == [
+    keep = alternative_if(advice_for(Situation("mx1", standings, ["mx1"], ["mx1"], ["web"])), "keep mx1")
+    assert command_lines(keep) == [
         f"web# {STOP}",
         "mx1# raftcluster members replace web web",
         "web# raftcluster rejoin --invited ADDRESS",
@@ -134,7 +134,7 @@ def test_a_host_without_a_majority_names_the_way_to_a_silent_member_that_went_on
     others: dict[str, MemberStanding], may_be_left_behind: bool
 ) -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.SILENT, **others}
-    step = advised(Situation("mx1", standings, standings, standings))
+    step = advice_for(Situation("mx1", standings, standings, standings))
     way_back = alternative_if(step, "unlisted mx2", "complete mx2")
     assert (way_back is not None) == may_be_left_behind
 
@@ -142,14 +142,14 @@ def test_a_host_without_a_majority_names_the_way_to_a_silent_member_that_went_on
 def test_a_removed_host_rejoins_only_when_enough_members_run_to_admit_it() -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.REMOVED, "mx3": MemberStanding.SILENT}
     situation = Situation("mx2", standings, standings, standings)
-    step = advised(situation)
+    step = advice_for(situation)
     assert (step["host"], step["command"]) == ("mx3", START)
-    assert "rejoin --invited" in advised(situation.supposing("mx3", MemberStanding.UP))["command"]
+    assert "rejoin --invited" in advice_for(situation.supposing("mx3", MemberStanding.UP))["command"]
 
 
 def test_a_removed_host_that_hears_no_member_has_a_step_whichever_of_them_are_gone() -> None:
     standings = {"mx1": MemberStanding.SILENT, "mx2": MemberStanding.SILENT, "mx3": MemberStanding.REMOVED}
-    step = advised(Situation("mx3", standings, standings, standings))
+    step = advice_for(Situation("mx3", standings, standings, standings))
     for member in ("mx1", "mx2"):
         assert step["host"] == member
         assert "raftcluster invite mx3 | ssh mx3 raftcluster rejoin --invited" in step["command"]
@@ -159,8 +159,8 @@ def test_a_removed_host_that_hears_no_member_has_a_step_whichever_of_them_are_go
 
 def test_the_choice_of_a_minority_moves_every_running_member_in_one_step() -> None:
     voters = {"mx1": MemberStanding.UP, "mx2": MemberStanding.FORKED, "mx3": MemberStanding.FOREIGN}
-    step = advised(Situation("mx1", {**voters, "web": MemberStanding.UP}, voters, voters, ["web"]))
-    commands = typed(alternative_if(step, "keep mx1"))
+    step = advice_for(Situation("mx1", {**voters, "web": MemberStanding.UP}, voters, voters, ["web"]))
+    commands = command_lines(alternative_if(step, "keep mx1"))
     for name in ("mx2", "mx3", "web"):
         places = [commands.index(f"{name}# {each}") for each in (STOP, "raftcluster rejoin --invited ADDRESS", START)]
         assert places == sorted(places)
@@ -176,7 +176,7 @@ def test_one_step_names_all_hosts_that_need_the_same_repair() -> None:
 @pytest.mark.parametrize("own", [MemberStanding.DAMAGED, MemberStanding.UNACCEPTED])
 def test_a_host_with_outdated_data_does_not_guess_how_a_silent_member_is(own: MemberStanding) -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": own, "mx3": MemberStanding.SILENT}
-    step = advised(Situation("mx2", standings, standings, standings))
+    step = advice_for(Situation("mx2", standings, standings, standings))
     assert (step["host"], step["command"]) == ("mx1", "")
     assert (step["if_gone"]["host"], step["if_gone"]["command"]) == ("mx1", STOP)
 
@@ -204,20 +204,20 @@ def test_a_host_that_must_be_stopped_is_not_described_as_gone() -> None:
 
 def test_a_partner_with_an_unknown_key_is_not_replaced_without_its_endorsement() -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.UNACCEPTED}
-    step = advised(Situation("mx1", standings, voters=["mx1"], endorsers=standings, away=["mx2"]))
+    step = advice_for(Situation("mx1", standings, voters=["mx1"], endorsers=standings, away=["mx2"]))
     assert step["command"] == f"ssh mx2 {STOP} && {STOP} && raftcluster recover && {START}"
 
 
 def test_one_of_three_with_an_unknown_key_gets_a_token() -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.UNACCEPTED, "mx3": MemberStanding.UP}
-    step = advised(Situation("mx1", standings, standings, standings))
+    step = advice_for(Situation("mx1", standings, standings, standings))
     assert step["host"] == "mx2"
     assert "ssh mx1 raftcluster members replace mx2 mx2 |" in step["command"]
 
 
 def test_a_host_that_hears_nothing_considers_its_removal_even_if_another_is_gone() -> None:
     standings = {"mx1": MemberStanding.SILENT, "mx2": MemberStanding.UP, "mx3": MemberStanding.SILENT}
-    step = advised(Situation("mx2", standings, standings, standings))
+    step = advice_for(Situation("mx2", standings, standings, standings))
     assert alternative_if(step, "unlisted mx1", "complete mx1")
     assert alternative_if(step, "gone mx1", "later-host mx2")["conditions"][1]["members"] == ["mx1", "mx2"]
     assert alternative_if(step["if_gone"], "unlisted mx3", "complete mx3")
@@ -226,7 +226,7 @@ def test_a_host_that_hears_nothing_considers_its_removal_even_if_another_is_gone
 def test_no_step_only_waits_for_a_host_that_may_be_out_of_service() -> None:
     for standing in (MemberStanding.EMPTY, MemberStanding.OUTSIDE, MemberStanding.FORKED, MemberStanding.FOREIGN):
         standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.UP, "mx3": standing}
-        assert advised(Situation("mx1", standings, standings, standings))["if_gone"]["command"], standing
+        assert advice_for(Situation("mx1", standings, standings, standings))["if_gone"]["command"], standing
 
 
 def test_the_alarms_of_a_starved_node_name_the_threads_and_not_the_disks() -> None:
@@ -237,24 +237,24 @@ def test_the_alarms_of_a_starved_node_name_the_threads_and_not_the_disks() -> No
 
 def test_a_second_recovery_is_advised_only_if_no_host_of_the_first_is_left() -> None:
     sample = replace(sample_of(2), troubles={"recovered": "mx2 has left this cluster"})
-    step = advised(sample.situation(["id2"]))
-    assert "mx1# raftcluster recover" in typed(alternative_if(step, "gone mx2", "no-later-host mx1"))
+    step = advice_for(sample.situation(["id2"]))
+    assert "mx1# raftcluster recover" in command_lines(alternative_if(step, "gone mx2", "no-later-host mx1"))
     assert "in place of mx2" in alternative_if(step, "gone mx2", "later-host mx1")["commands"][0]["text"]
     rejoin = alternative_if(step["if_gone"], "later-host mx1", "complete MEMBER")
-    assert "MEMBER# raftcluster invite mx1" in typed(rejoin)
+    assert "MEMBER# raftcluster invite mx1" in command_lines(rejoin)
 
 
 def test_a_host_that_has_never_got_the_tables_knows_how_to_join_again_and_is_not_recovered() -> None:
     sample = NodeSample("mx2", {}, voters=(), leader=None, links={}, peers={"id1": "mx1"})
-    step = advised(sample.situation(()))
+    step = advice_for(sample.situation(()))
     assert (step["host"], step["command"]) == ("mx1", START)
-    assert "mx1# raftcluster invite mx2" in typed(alternative_if(step, "unlisted mx1", "complete mx1"))
+    assert "mx1# raftcluster invite mx2" in command_lines(alternative_if(step, "unlisted mx1", "complete mx1"))
     assert alternative_if(step, "gone mx1", "no-member")["commands"][0]["action"] == "restore"
 
 
 def test_a_host_that_is_still_joining_follows_a_recovery() -> None:
     sample = NodeSample("mx2", {}, {"id1"}, leader=None, links={}, joining={"id2": "mx2"}, peers={"id1": "mx1"})
-    step = advised(replace(sample, standings={"id1": MemberStanding.RECOVERED}).situation(()))
+    step = advice_for(replace(sample, standings={"id1": MemberStanding.RECOVERED}).situation(()))
     assert "ssh mx1 raftcluster invite mx2" in step["command"]
 
 
@@ -266,7 +266,7 @@ def test_a_step_warns_of_a_member_that_is_still_joining() -> None:
 def test_a_silent_observer_is_tried_before_a_recovery() -> None:
     voters = {"mx1": MemberStanding.UP, "mx2": MemberStanding.GONE}
     observers = dict.fromkeys(["web1", "web2"], MemberStanding.SILENT)
-    step = advised(Situation("mx1", voters | observers, voters, voters, observers))
+    step = advice_for(Situation("mx1", voters | observers, voters, voters, observers))
     assert (step["host"], step["command"]) == ("web1", START)
     assert "raftcluster recover" in step["if_gone"]["command"]
 
@@ -319,7 +319,7 @@ def test_a_trouble_that_names_only_its_cause_gets_a_remedy(code: str, advice: st
 
 def test_no_recovery_is_advised_beside_a_member_that_runs_another_cluster():
     standings = {"arb": MemberStanding.UP, "mx1": MemberStanding.SILENT, "mx2": MemberStanding.FOREIGN}
-    step = advised(Situation("arb", standings, voters=standings, endorsers=standings))["if_gone"]
+    step = advice_for(Situation("arb", standings, voters=standings, endorsers=standings))["if_gone"]
     assert step["command"] == ""
     assert alternative_if(step, "keep mx2")
     assert "raftcluster recover" in step["if_gone"]["command"]
@@ -327,21 +327,21 @@ def test_no_recovery_is_advised_beside_a_member_that_runs_another_cluster():
 
 def test_a_host_that_may_have_the_later_data_names_the_loss_before_it_rejoins() -> None:
     standings = {"mx1": MemberStanding.GONE, "mx3": MemberStanding.SILENT, "mx4": MemberStanding.UP}
-    step = advised(Situation("mx4", standings, standings, standings))
+    step = advice_for(Situation("mx4", standings, standings, standings))
     assert alternative_if(step, "unlisted mx3", "complete mx3")["loss"]["hosts"] == ["mx4"]
 
 
 def test_the_only_survivor_considers_hosts_that_it_has_not_heard_of() -> None:
     standings = {"mx1": MemberStanding.GONE, "mx2": MemberStanding.GONE, "mx3": MemberStanding.UP}
-    step = advised(Situation("mx3", standings, standings, standings))
-    assert "mx3# raftcluster recover" in typed(alternative_if(step, "no-later-host mx3"))
+    step = advice_for(Situation("mx3", standings, standings, standings))
+    assert "mx3# raftcluster recover" in command_lines(alternative_if(step, "no-later-host mx3"))
     assert alternative_if(step, "later-host mx3", "incomplete MEMBER")["loss"] is None
-    assert "MEMBER# raftcluster invite mx3" in typed(alternative_if(step, "later-host mx3", "complete MEMBER"))
+    assert "MEMBER# raftcluster invite mx3" in command_lines(alternative_if(step, "later-host mx3", "complete MEMBER"))
 
 
 def test_a_stopped_host_names_the_members_that_it_knows_before_it_is_recovered() -> None:
     standings = {"mx1": MemberStanding.EMPTY, "mx2": MemberStanding.DAMAGED}
-    step = advised(Situation("mx2", standings, standings, standings))
+    step = advice_for(Situation("mx2", standings, standings, standings))
     (condition,) = alternative_if(step, "no-later-host mx2")["conditions"]
     assert condition["members"] == ["mx1", "mx2"]
     assert condition["text"] == "the cluster has no host other than mx1 or mx2"
@@ -361,7 +361,7 @@ def situations() -> Iterator[Situation]:
 
 def test_every_step_has_one_sentence_short_commands_and_the_harmless_alternatives_first() -> None:
     for situation in situations():
-        step = advised(situation)
+        step = advice_for(situation)
         assert not re.search(r"\. |;|raftcluster", step["cause"]), step["cause"]
         has_loss = [each["loss"] is not None for each in step["alternatives"]]
         assert has_loss == sorted(has_loss), situation
@@ -373,8 +373,8 @@ def test_every_step_has_one_sentence_short_commands_and_the_harmless_alternative
 
 def test_every_alternative_that_gives_up_a_cluster_names_its_loss() -> None:
     for situation in situations():
-        for alternative in advised(situation)["alternatives"]:
-            if any(line.endswith("recover") or "members remove" in line for line in typed(alternative)):
+        for alternative in advice_for(situation)["alternatives"]:
+            if any(line.endswith("recover") or "members remove" in line for line in command_lines(alternative)):
                 assert alternative["loss"], situation
 
 
@@ -418,7 +418,7 @@ def test_a_known_harmless_cause_comes_first_and_nothing_irreversible_is_offered(
 
 def test_a_name_that_is_missing_explains_only_the_absence_of_its_own_member() -> None:
     sample = replace(sample_of(3), peers={"id2": "mx2", "id3": "mx3"}, **KNOWN_CAUSES["lookup"])
-    assert advised(sample.situation(["id3"]))["code"] == "member-silent"
+    assert advice_for(sample.situation(["id3"]))["code"] == "member-silent"
 
 
 def test_a_lost_address_explains_an_alarm_even_while_the_links_last() -> None:
@@ -451,8 +451,8 @@ def test_a_damaged_host_is_not_told_to_rejoin_members_that_have_no_leader() -> N
     # The certificates of mx2 are from before it became a voter, so mx2 takes mx1 for the only voter.
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.DAMAGED}
     situation = Situation("mx2", standings, ["mx1"], ["mx1"], observers=["mx2"])
-    assert "raftcluster rejoin" in advised(situation)["command"]
-    step = advised(replace(situation, leaderless=["mx1"]))
+    assert "raftcluster rejoin" in advice_for(situation)["command"]
+    step = advice_for(replace(situation, leaderless=["mx1"]))
     assert (step["host"], step["command"]) == ("mx1", "")
 
 
@@ -463,9 +463,9 @@ def test_a_host_with_outdated_data_has_a_step_if_it_has_missed_the_removal_of_th
     own: MemberStanding, other: MemberStanding, voters: list[str]
 ) -> None:
     standings = {"mx1": own, "mx2": other}
-    step = advised(Situation("mx1", standings, voters, voters, observers=standings.keys() - voters))
+    step = advice_for(Situation("mx1", standings, voters, voters, observers=standings.keys() - voters))
     assert step["host"] == "mx2"
-    assert typed(alternative_if(step, "gone mx2")) == [f"mx2# {STOP}"]
+    assert command_lines(alternative_if(step, "gone mx2")) == [f"mx2# {STOP}"]
 
 
 @pytest.mark.parametrize(("third", "may_be_replaced"), [("observer", False), ("voter", True)])
@@ -477,14 +477,14 @@ def test_a_damaged_host_is_offered_a_replacement_only_if_the_others_could_endors
     standings["mx3"] = MemberStanding.UP if third == "observer" else MemberStanding.SILENT
     observers = {"mx3"} if third == "observer" else set()
     voters = standings.keys() - observers
-    step = advised(Situation("mx2", standings, voters, voters, observers))
+    step = advice_for(Situation("mx2", standings, voters, voters, observers))
     assert step["host"] == "mx1"
     assert (alternative_if(step, "points-back mx1") is not None) == may_be_replaced
 
 
 def test_members_that_are_all_stopped_are_started_in_one_step() -> None:
     voters = {"mx1": MemberStanding.UP, "mx2": MemberStanding.SILENT}
-    step = advised(Situation("mx1", {**voters, "web": MemberStanding.SILENT}, voters, voters, ["web"]))
+    step = advice_for(Situation("mx1", {**voters, "web": MemberStanding.SILENT}, voters, voters, ["web"]))
     (start,) = alternative_if(step, "stopped mx2")["commands"]
     assert start["text"] == "and likewise on each other stopped member"
     assert (step["host"], step["command"]) == ("mx2", START), "a script for release 0.4 needs only one host"
@@ -530,7 +530,7 @@ def test_the_advice_for_any_partition_fits_one_screen_and_leads_to_the_network(
         assert repair in step.to_remedy()
         assert len(step.to_remedy()) <= limits.ALARM_TEXT_LENGTH
         for alternative in value["alternatives"]:
-            if any(line.endswith("recover") for line in typed(alternative)):
+            if any(line.endswith("recover") for line in command_lines(alternative)):
                 gone = {each["host"] for each in alternative["conditions"] if each["code"] == "gone"}
                 assert gone >= voters.keys() & missing
 
@@ -543,26 +543,26 @@ def test_a_connection_that_fails_comes_before_the_mail_that_it_keeps_away() -> N
     assert failure in first_step(sample.situation(()), alarms).cause
 
 
-def step_beside(outsider: Outsider) -> NextStep:
+def advice_about(outsider: Outsider) -> NextStep:
     situation = replace(sample_of(2), outsiders=[outsider], own_address="mx1:9777").situation(())
     return first_step(situation, [ClusterAlarm("other-cluster", "mx1", "on mx1: another cluster")]).to_value()
 
 
 def test_either_of_two_clusters_that_both_accept_changes_can_be_kept() -> None:
-    step = step_beside(Outsider("mx3", "mx3:9777", is_rival=True))
+    step = advice_about(Outsider("mx3", "mx3:9777", is_rival=True))
     assert step["command"] == "", "a script must not make this choice"
     own = alternative_if(step, "keep mx1")
-    assert "mx3# raftcluster rejoin --invited mx1:9777" in typed(own)
+    assert "mx3# raftcluster rejoin --invited mx1:9777" in command_lines(own)
     assert own["loss"]["hosts"] == ["mx3"]
     other = alternative_if(step, "keep mx3", "complete mx3")
-    assert "mx1# raftcluster rejoin --invited mx3:9777" in typed(other)
+    assert "mx1# raftcluster rejoin --invited mx3:9777" in command_lines(other)
     assert other["loss"]["hosts"] == ["mx1", "mx2"]
 
 
 def test_a_host_of_a_cluster_that_gives_way_is_left_to_its_own_advice() -> None:
-    step = step_beside(Outsider("mx3", "mx3:9777", is_rival=False))
+    step = advice_about(Outsider("mx3", "mx3:9777", is_rival=False))
     assert [(each["host"], each["action"]) for each in alternative_if(step)["commands"]] == [("mx3", "look")]
-    assert typed(alternative_if(step, "gone mx3")) == [f"mx3# {STOP}"]
+    assert command_lines(alternative_if(step, "gone mx3")) == [f"mx3# {STOP}"]
 
 
 def test_held_mail_is_discarded_only_by_an_alternative_that_names_the_loss() -> None:
@@ -585,5 +585,5 @@ def test_a_shell_passes_an_advised_argument_on_as_it_is(address):
 def test_a_member_that_the_minted_generation_leaves_out_does_not_count_as_an_endorser() -> None:
     standings = dict.fromkeys(["mx1", "mx2", "mx3"], MemberStanding.UP) | {"mx4": MemberStanding.SILENT}
     situation = Situation("mx1", standings, ["mx1", "mx2", "mx4"], standings)
-    assert "members remove mx4" in advised(situation)["if_gone"]["command"]
-    assert "recover" in advised(replace(situation, left_out=["mx3"]))["if_gone"]["command"]
+    assert "members remove mx4" in advice_for(situation)["if_gone"]["command"]
+    assert "recover" in advice_for(replace(situation, left_out=["mx3"]))["if_gone"]["command"]

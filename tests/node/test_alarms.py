@@ -24,7 +24,7 @@ NAMES = {"a": "mx1", "b": "mx2", "c": "mx3"}
 FULL = {"troubles": {"storage": "full: no space"}}
 
 
-class World:
+class AlarmSimulation:
     def __init__(self, seed=0, commands="abc", older=""):
         self.now, self.chance, self.commands, self.older = 0.0, random.Random(seed), commands, older
         self.mute = set()
@@ -40,8 +40,8 @@ class World:
         self.up.add(node)
 
     def run(self, seconds):
-        """The announcements meanwhile, sorted; `by` has the nodes that made them."""
-        found, self.by = [], set()
+        """The announcements meanwhile, sorted; `announcers` has the nodes that made them."""
+        found, self.announcers = [], set()
         for _ in range(int(2 * seconds)):
             self.now += 0.5
             nodes = sorted(self.up - set(self.older))
@@ -51,7 +51,7 @@ class World:
                 sample = NodeSample(NAMES[node], NAMES, list(NAMES), min(self.up) if links else None, links, older)
                 for change in self.trackers[node].step(self.now, replace(sample, **self.faults.get(node, {}))):
                     found.append("-+"[change.is_raised] + change.alarm.title)
-                    self.by.add(node)
+                    self.announcers.add(node)
                 for peer in links.keys() - older:
                     message = unpack(pack(self.trackers[node].message(peer)))
                     messages.check(message, 0)
@@ -66,189 +66,191 @@ class World:
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_each_failure_and_return_is_announced_once_within_ten_seconds(seed):
-    world = World(seed)
+    simulation = AlarmSimulation(seed)
     for _ in range(25):
-        node = world.chance.choice("abc")
-        world.up.remove(node)
-        assert world.run(10) == [f"+member-down {NAMES[node]}"]
-        assert all("2 of 3 voters left, one more failure loses the quorum" in world.text(each) for each in world.up)
-        world.chance.choice([world.start, world.up.add])(node)  # It had crashed, or stood still.
-        assert world.run(4) == [f"-member-down {NAMES[node]}"]
-        assert not any(map(world.text, NAMES))
+        node = simulation.chance.choice("abc")
+        simulation.up.remove(node)
+        assert simulation.run(10) == [f"+member-down {NAMES[node]}"]
+        assert all(
+            "2 of 3 voters left, one more failure loses the quorum" in simulation.text(each) for each in simulation.up
+        )
+        simulation.chance.choice([simulation.start, simulation.up.add])(node)  # It had crashed, or stood still.
+        assert simulation.run(4) == [f"-member-down {NAMES[node]}"]
+        assert not any(map(simulation.text, NAMES))
 
 
-def return_without_reports(world):
+def return_without_reports(simulation):
     """Let a node fail, and come back with links that carry none of its reports yet. Return its name."""
-    node = world.chance.choice("abc")
-    world.up.remove(node)
-    world.run(world.chance.uniform(9, 30))
-    world.mute = {node + peer for peer in NAMES}
-    world.start(node)
+    node = simulation.chance.choice("abc")
+    simulation.up.remove(node)
+    simulation.run(simulation.chance.uniform(9, 30))
+    simulation.mute = {node + peer for peer in NAMES}
+    simulation.start(node)
     return NAMES[node]
 
 
 @pytest.mark.parametrize("seed", range(8))
 def test_a_returning_node_has_as_long_for_its_first_report_as_for_any_other(seed):
-    world = World(seed)
-    name = return_without_reports(world)
-    found = world.run(world.chance.uniform(3, limits.DOWN_SECONDS))
-    world.mute = set()
-    assert found + world.run(20) == [f"-member-down {name}"]
+    simulation = AlarmSimulation(seed)
+    name = return_without_reports(simulation)
+    found = simulation.run(simulation.chance.uniform(3, limits.DOWN_SECONDS))
+    simulation.mute = set()
+    assert found + simulation.run(20) == [f"-member-down {name}"]
 
 
 @pytest.mark.parametrize("seed", range(3))
 def test_a_returning_node_whose_reports_stay_away_is_named(seed):
-    world = World(seed)
-    name = return_without_reports(world)
-    world.run(10)
-    assert all(f"is not receiving from {name}" in world.text(node) for node in NAMES if NAMES[node] != name)
+    simulation = AlarmSimulation(seed)
+    name = return_without_reports(simulation)
+    simulation.run(10)
+    assert all(f"is not receiving from {name}" in simulation.text(node) for node in NAMES if NAMES[node] != name)
 
 
 @pytest.mark.parametrize("fault", [{}, FULL])
 def test_a_rolling_restart_neither_raises_nor_repeats_nor_ends_an_alarm(fault):
-    world = World()
-    world.faults["a"] = fault
-    assert world.run(10) == ["+storage mx1"] * len(fault)
+    simulation = AlarmSimulation()
+    simulation.faults["a"] = fault
+    assert simulation.run(10) == ["+storage mx1"] * len(fault)
     for node in NAMES:
-        world.up.remove(node)
-        assert world.run(5) == []
-        world.start(node)
-        assert world.run(10) == []
+        simulation.up.remove(node)
+        assert simulation.run(5) == []
+        simulation.start(node)
+        assert simulation.run(10) == []
     for node in NAMES:
-        world.start(node)
-    assert world.run(20) == []
+        simulation.start(node)
+    assert simulation.run(20) == []
 
 
 def test_new_connections_that_fail_beside_a_link_are_an_alarm_only_while_that_lasts():
-    world = World()
+    simulation = AlarmSimulation()
     fault = {"failed_streams": {"b": "mx2 at mx2:9777 from 192.0.2.1: timed out"}}
-    world.faults["a"] = fault
-    assert world.run(limits.LINK_IDLE_SECONDS + limits.HANDSHAKE_SECONDS) == []
-    world.faults.clear()
-    assert world.run(20) == []
-    world.faults["a"] = fault
-    assert world.run(20) == ["+link-down mx1 and mx2"]
-    assert all("mx2:9777 from 192.0.2.1" in world.text(node) for node in NAMES)
-    world.faults.clear()
-    assert world.run(5) == ["-link-down mx1 and mx2"]
+    simulation.faults["a"] = fault
+    assert simulation.run(limits.LINK_IDLE_SECONDS + limits.HANDSHAKE_SECONDS) == []
+    simulation.faults.clear()
+    assert simulation.run(20) == []
+    simulation.faults["a"] = fault
+    assert simulation.run(20) == ["+link-down mx1 and mx2"]
+    assert all("mx2:9777 from 192.0.2.1" in simulation.text(node) for node in NAMES)
+    simulation.faults.clear()
+    assert simulation.run(5) == ["-link-down mx1 and mx2"]
 
 
 def test_the_last_node_announces_without_a_quorum():
-    world = World()
-    world.up = {"c"}
+    simulation = AlarmSimulation()
+    simulation.up = {"c"}
     alarms = ["member-down mx1", "member-down mx2", "no-quorum"]
-    assert world.run(10) == [f"+{each}" for each in alarms]
-    world.faults["c"] = {"troubles": {"alone": "the same in other words"}}
-    world.start("c")
-    assert world.run(30) == []
-    world.start("a")
-    world.start("b")
-    assert world.run(30) == [f"-{each}" for each in alarms]
+    assert simulation.run(10) == [f"+{each}" for each in alarms]
+    simulation.faults["c"] = {"troubles": {"alone": "the same in other words"}}
+    simulation.start("c")
+    assert simulation.run(30) == []
+    simulation.start("a")
+    simulation.start("b")
+    assert simulation.run(30) == [f"-{each}" for each in alarms]
 
 
 @pytest.mark.parametrize("returning", ["", "a", "ab"])
 def test_a_restart_ends_no_quorum_only_if_a_majority_is_back(returning):
-    world = World()
-    world.up = {"c"}
-    world.run(10)
+    simulation = AlarmSimulation()
+    simulation.up = {"c"}
+    simulation.run(10)
     for node in (*returning, "c"):
-        world.start(node)
+        simulation.start(node)
     for step in range(30):
-        world.run(0.5)
-        assert (("no-quorum", "") in world.trackers["c"].shown) == (not returning), step
+        simulation.run(0.5)
+        assert (("no-quorum", "") in simulation.trackers["c"].shown) == (not returning), step
 
 
 def test_a_full_disk_is_announced_by_another_node_and_lasts_while_its_node_is_down():
-    world = World()
-    world.up.remove("b")
-    world.run(10)
-    world.faults["a"] = FULL
-    assert world.run(10) == ["+no-quorum", "+storage mx1"]
-    assert world.by == {"c"}
-    assert "mx2 is down or unreachable, the disk of mx1 is full" in world.text("c")
-    world.up.remove("a")
-    assert world.run(30) == ["+member-down mx1"]
+    simulation = AlarmSimulation()
+    simulation.up.remove("b")
+    simulation.run(10)
+    simulation.faults["a"] = FULL
+    assert simulation.run(10) == ["+no-quorum", "+storage mx1"]
+    assert simulation.announcers == {"c"}
+    assert "mx2 is down or unreachable, the disk of mx1 is full" in simulation.text("c")
+    simulation.up.remove("a")
+    assert simulation.run(30) == ["+member-down mx1"]
 
 
 def test_the_only_node_with_a_command_announces_also_beside_an_older_version():
-    world = World(commands="c", older="a")
-    world.up.remove("a")
-    assert world.run(10) == ["+member-down mx1"]
-    assert world.by == {"c"}
-    world.up.add("a")
-    assert world.run(10) == ["-member-down mx1"]
+    simulation = AlarmSimulation(commands="c", older="a")
+    simulation.up.remove("a")
+    assert simulation.run(10) == ["+member-down mx1"]
+    assert simulation.announcers == {"c"}
+    simulation.up.add("a")
+    assert simulation.run(10) == ["-member-down mx1"]
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_both_sides_of_a_partition_announce_and_each_alarm_ends_once(seed):
-    world = World(seed)
-    world.cut = {"ab", "ac"}
-    raised = world.run(30)
+    simulation = AlarmSimulation(seed)
+    simulation.cut = {"ab", "ac"}
+    raised = simulation.run(30)
     assert raised == ["+member-down mx1", "+member-down mx2", "+member-down mx3", "+no-quorum"]
-    world.cut = set()
-    assert world.run(30) == [f"-{each[1:]}" for each in raised]
+    simulation.cut = set()
+    assert simulation.run(30) == [f"-{each[1:]}" for each in raised]
 
 
 def test_a_broken_link_is_no_dead_member():
-    world = World()
-    world.cut, world.faults["b"] = {"ab"}, FULL
-    assert world.run(30) == ["+link-down mx1 and mx2", "+storage mx2"]
-    world.cut = set()
-    assert world.run(10) == ["-link-down mx1 and mx2"]
+    simulation = AlarmSimulation()
+    simulation.cut, simulation.faults["b"] = {"ab"}, FULL
+    assert simulation.run(30) == ["+link-down mx1 and mx2", "+storage mx2"]
+    simulation.cut = set()
+    assert simulation.run(10) == ["-link-down mx1 and mx2"]
 
 
 def test_a_disk_that_hangs_is_announced_by_another_node_and_a_slow_one_is_not():
-    world = World()
-    world.faults["a"] = {"disk_wait": 3.0}
-    assert world.run(60) == []
-    world.faults["a"] = {"disk_wait": limits.DISK_HANG_SECONDS}
-    assert world.run(2) == ["+storage mx1"]
-    assert world.by == {"b"}
-    assert all("the disk of mx1 is not responding" in world.text(node) for node in NAMES)
+    simulation = AlarmSimulation()
+    simulation.faults["a"] = {"disk_wait": 3.0}
+    assert simulation.run(60) == []
+    simulation.faults["a"] = {"disk_wait": limits.DISK_HANG_SECONDS}
+    assert simulation.run(2) == ["+storage mx1"]
+    assert simulation.announcers == {"b"}
+    assert all("the disk of mx1 is not responding" in simulation.text(node) for node in NAMES)
 
 
 @pytest.mark.parametrize("seed", range(8))
 def test_a_node_that_stood_still_during_a_write_does_not_blame_its_disk(seed):
-    world = World(seed)
-    node = world.chance.choice("abc")
-    pause = world.chance.uniform(10, 60)
-    world.up.remove(node)
-    world.run(pause)
-    world.up.add(node)
-    world.faults[node] = {"disk_wait": pause}
-    assert world.run(4) == [f"-member-down {NAMES[node]}"]
-    assert world.run(4) == [f"+storage {NAMES[node]}"], "the write has not returned while the node ran"
+    simulation = AlarmSimulation(seed)
+    node = simulation.chance.choice("abc")
+    pause = simulation.chance.uniform(10, 60)
+    simulation.up.remove(node)
+    simulation.run(pause)
+    simulation.up.add(node)
+    simulation.faults[node] = {"disk_wait": pause}
+    assert simulation.run(4) == [f"-member-down {NAMES[node]}"]
+    assert simulation.run(4) == [f"+storage {NAMES[node]}"], "the write has not returned while the node ran"
 
 
 @pytest.mark.parametrize("seed", range(8))
 def test_a_hanging_disk_is_announced_although_its_node_keeps_standing_still(seed):
-    world = World(seed)
-    node = world.chance.choice("abc")
-    began = world.now
+    simulation = AlarmSimulation(seed)
+    node = simulation.chance.choice("abc")
+    began = simulation.now
     for _ in range(12):
-        world.up.remove(node)
-        world.run(world.chance.uniform(3.5, 5))
-        world.up.add(node)
-        world.faults[node] = {"disk_wait": world.now - began}
-        world.run(world.chance.uniform(0.5, 3))
-    assert f"the disk of {NAMES[node]} is not responding" in world.text(node)
+        simulation.up.remove(node)
+        simulation.run(simulation.chance.uniform(3.5, 5))
+        simulation.up.add(node)
+        simulation.faults[node] = {"disk_wait": simulation.now - began}
+        simulation.run(simulation.chance.uniform(0.5, 3))
+    assert f"the disk of {NAMES[node]} is not responding" in simulation.text(node)
 
 
 def test_the_alarm_about_a_hanging_disk_outlasts_a_pause_of_its_node():
-    world = World()
-    world.faults["a"] = {"disk_wait": 60.0}
-    assert world.run(2) == ["+storage mx1"]
-    world.up.remove("a")
-    world.run(10)
-    world.up.add("a")
-    assert world.run(20) == ["-member-down mx1"]
+    simulation = AlarmSimulation()
+    simulation.faults["a"] = {"disk_wait": 60.0}
+    assert simulation.run(2) == ["+storage mx1"]
+    simulation.up.remove("a")
+    simulation.run(10)
+    simulation.up.add("a")
+    assert simulation.run(20) == ["-member-down mx1"]
 
 
 def test_a_node_without_its_link_to_the_leader_claims_no_lost_majority():
-    world = World()
-    world.cut, world.faults["c"] = {"ac"}, {"leader": None, "troubles": {"alone": "raftcluster recover"}}
-    assert world.run(30) == ["+link-down mx1 and mx3", "+no-leader mx3"]
-    for text in map(world.text, NAMES):
+    simulation = AlarmSimulation()
+    simulation.cut, simulation.faults["c"] = {"ac"}, {"leader": None, "troubles": {"alone": "raftcluster recover"}}
+    assert simulation.run(30) == ["+link-down mx1 and mx3", "+no-leader mx3"]
+    for text in map(simulation.text, NAMES):
         assert "repair the network between mx3 and mx1" in text
         assert "raftcluster transfer mx2" in text
         assert "recover" not in text
@@ -256,121 +258,121 @@ def test_a_node_without_its_link_to_the_leader_claims_no_lost_majority():
 
 @pytest.mark.parametrize(("rate", "words"), [(1, "mx3 is catching up"), (0, "mx3 is not receiving")])
 def test_a_member_behind_a_slow_line_is_called_so_and_calls_nobody_down(rate, words):
-    world, found = World(), []
-    world.mute = {"ac"}
+    simulation, found = AlarmSimulation(), []
+    simulation.mute = {"ac"}
     for step in range(60):
-        world.faults["a"] = {"commit_index": 1000, "indexes": {"a": 1000, "b": 1000, "c": rate * step}}
-        world.faults["c"] = {"leader": "a" if step % 8 == 0 else None}
-        found += world.run(0.5)
+        simulation.faults["a"] = {"commit_index": 1000, "indexes": {"a": 1000, "b": 1000, "c": rate * step}}
+        simulation.faults["c"] = {"leader": "a" if step % 8 == 0 else None}
+        found += simulation.run(0.5)
     assert found == ["+catching-up mx3"]
-    assert all(words in world.text(node) for node in NAMES)
-    world.faults.clear()
-    assert world.run(10) == ["-catching-up mx3"]
+    assert all(words in simulation.text(node) for node in NAMES)
+    simulation.faults.clear()
+    assert simulation.run(10) == ["-catching-up mx3"]
 
 
 def test_a_node_that_is_slow_to_apply_its_own_log_does_not_blame_the_network():
-    world = World()
-    world.faults["a"] = {"commit_index": 1000, "indexes": {"a": 900}}
-    assert world.run(15) == ["+catching-up mx1"]
-    assert "slow to apply" in world.text("a")
-    assert "network" not in world.text("a")
+    simulation = AlarmSimulation()
+    simulation.faults["a"] = {"commit_index": 1000, "indexes": {"a": 900}}
+    assert simulation.run(15) == ["+catching-up mx1"]
+    assert "slow to apply" in simulation.text("a")
+    assert "network" not in simulation.text("a")
 
 
 def test_a_member_that_still_waits_for_its_tables_is_not_chosen_to_announce():
-    world = World()
-    world.faults["a"] = {"names": {}, "leader": "b", "is_fetching": True}
-    assert world.run(15) == ["+catching-up mx1"]
-    assert world.by == {"b"}
+    simulation = AlarmSimulation()
+    simulation.faults["a"] = {"names": {}, "leader": "b", "is_fetching": True}
+    assert simulation.run(15) == ["+catching-up mx1"]
+    assert simulation.announcers == {"b"}
 
 
 def test_a_member_keeps_the_alarms_of_a_leader_whose_reports_are_late():
-    world = World()
-    world.faults["a"] = {"commit_index": 1000, "indexes": {"c": 0}}
-    assert world.run(15) == ["+catching-up mx3"]
-    world.mute = {"ac", "bc"}
+    simulation = AlarmSimulation()
+    simulation.faults["a"] = {"commit_index": 1000, "indexes": {"c": 0}}
+    assert simulation.run(15) == ["+catching-up mx3"]
+    simulation.mute = {"ac", "bc"}
     for _ in range(40):
-        world.run(0.5)
-        assert "mx3 is not receiving the log" in world.text("c")
+        simulation.run(0.5)
+        assert "mx3 is not receiving the log" in simulation.text("c")
 
 
 def test_links_that_keep_ending_and_carry_nothing_are_no_lost_quorum():
-    world = World()
-    world.mute = {"ac", "bc"}
+    simulation = AlarmSimulation()
+    simulation.mute = {"ac", "bc"}
     for _ in range(5):
-        world.cut = set()
-        world.run(8)
-        world.cut = {"ac", "bc"}
-        world.run(1)
-        assert "mx3 is not receiving from" in world.text("c")
-        assert "quorum" not in world.text("c")
+        simulation.cut = set()
+        simulation.run(8)
+        simulation.cut = {"ac", "bc"}
+        simulation.run(1)
+        assert "mx3 is not receiving from" in simulation.text("c")
+        assert "quorum" not in simulation.text("c")
 
 
 def test_a_member_that_trails_a_little_under_load_is_no_alarm():
-    world = World()
+    simulation = AlarmSimulation()
     for index in range(1000, 100_000, 1000):
-        world.faults["a"] = {"commit_index": index, "indexes": {"a": index, "c": max(0, index - 4000)}}
-        assert world.run(0.5) == []
+        simulation.faults["a"] = {"commit_index": index, "indexes": {"a": index, "c": max(0, index - 4000)}}
+        assert simulation.run(0.5) == []
 
 
 @pytest.mark.parametrize("pause", [0.5, 120])
 def test_checks_that_keep_doing_without_the_cluster_are_an_alarm_whatever_the_cause(pause):
-    world, counts = World(), [0, 0]
+    simulation, counts = AlarmSimulation(), [0, 0]
 
     def checks(seconds, steps, *, degraded):
         found = []
         for _ in range(steps):
             counts[degraded] += 1
-            world.faults["b"] = {"checks": CheckCounts(*counts)}
-            found += world.run(seconds)
+            simulation.faults["b"] = {"checks": CheckCounts(*counts)}
+            found += simulation.run(seconds)
         return found
 
     assert checks(0.5, 8, degraded=True) + checks(0.5, 1, degraded=False) == [], "a change of the leader"
     assert checks(pause, 2, degraded=True) + checks(3, 3, degraded=True) == ["+degraded mx2"]
-    assert all("mx2 has answered 5 checks" in world.text(node) for node in NAMES)
+    assert all("mx2 has answered 5 checks" in simulation.text(node) for node in NAMES)
     assert checks(5, 1, degraded=False) == ["-degraded mx2"]
-    assert checks(3, 3, degraded=True) + world.run(40) == ["+degraded mx2", "-degraded mx2"], "no checks come"
+    assert checks(3, 3, degraded=True) + simulation.run(40) == ["+degraded mx2", "-degraded mx2"], "no checks come"
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("period", "expected"), [(10, ["+checks-late mx2"]), (200, [])])
 def test_a_share_of_late_checks_is_a_warning_and_a_rare_election_is_not(period, expected):
-    world, counts, found = World(), [0, 0], []
+    simulation, counts, found = AlarmSimulation(), [0, 0], []
     for second in range(300):
         counts[second % period < 3] += 10
-        world.faults["b"] = {"checks": CheckCounts(*counts)}
-        found += world.run(1)
+        simulation.faults["b"] = {"checks": CheckCounts(*counts)}
+        found += simulation.run(1)
     assert found == expected
 
 
 def test_a_steady_overload_is_an_alarm_within_seconds_until_it_ends():
-    world = World()
+    simulation = AlarmSimulation()
     found = []
     for second in range(1, 17):
-        world.faults["b"] = {"checks": CheckCounts(700 * second, 300 * second)}
-        found += world.run(1)
+        simulation.faults["b"] = {"checks": CheckCounts(700 * second, 300 * second)}
+        found += simulation.run(1)
     assert found == ["+checks-late mx2"]
-    assert world.run(90) == ["-checks-late mx2"]
+    assert simulation.run(90) == ["-checks-late mx2"]
 
 
 def test_an_overload_whose_late_answers_come_in_waves_is_one_alarm():
-    world = World()
+    simulation = AlarmSimulation()
     counts = [0, 0]
     found = []
     for second in range(60):
         counts[second % 10 < 9] += 100
-        world.faults["b"] = {"checks": CheckCounts(*counts)}
-        found += world.run(1)
+        simulation.faults["b"] = {"checks": CheckCounts(*counts)}
+        found += simulation.run(1)
     assert found == ["+degraded mx2"]
 
 
 @pytest.mark.slow
 def test_a_link_that_flaps_is_one_alarm():
-    world, found = World(), []
+    simulation, found = AlarmSimulation(), []
     for _ in range(40):
-        world.cut ^= {"bc"}
-        found += world.run(2)
+        simulation.cut ^= {"bc"}
+        found += simulation.run(2)
     assert found == ["+link-unstable mx2 and mx3"]
-    assert world.run(160) == ["-link-unstable mx2 and mx3"]
+    assert simulation.run(160) == ["-link-unstable mx2 and mx3"]
 
 
 @pytest.mark.slow
@@ -393,28 +395,28 @@ def test_a_link_that_flaps_is_one_alarm():
     ],
 )
 def test_a_condition_that_lasts_is_one_alarm_on_all_nodes(fault, title, words):
-    world = World()
+    simulation = AlarmSimulation()
     for seconds, expected in ((1, []), (60, [title])):
-        world.faults["b"] = fault
-        assert world.run(seconds) == [f"+{each}" for each in expected]
-        assert all((words in world.text(node)) == bool(expected) for node in NAMES)
-        world.faults.clear()
-        assert world.run(10) == [f"-{each}" for each in expected]
+        simulation.faults["b"] = fault
+        assert simulation.run(seconds) == [f"+{each}" for each in expected]
+        assert all((words in simulation.text(node)) == bool(expected) for node in NAMES)
+        simulation.faults.clear()
+        assert simulation.run(10) == [f"-{each}" for each in expected]
 
 
 @pytest.mark.parametrize(("full", "has_outage"), [("b", False), ("bc", True)])
 def test_full_disks_of_a_majority_excuse_the_jobs_of_the_other_members(full, has_outage):
-    world = World()
-    world.faults = {node: {"troubles": {"storage": "full: no space"}} for node in full}
-    world.run(4)
+    simulation = AlarmSimulation()
+    simulation.faults = {node: {"troubles": {"storage": "full: no space"}} for node in full}
+    simulation.run(4)
     sample = NodeSample("mx1", NAMES, list(NAMES), "a", {"b": 0.001, "c": 0.001})
-    assert world.trackers["a"].has_outage(sample) is has_outage
+    assert simulation.trackers["a"].has_outage(sample) is has_outage
 
 
 def test_a_member_on_another_continent_is_no_alarm():
-    world = World()
-    world.faults["b"] = {"links": {"a": 0.001, "c": 0.35}, "lines": {"c": 0.33}}
-    assert world.run(60) == []
+    simulation = AlarmSimulation()
+    simulation.faults["b"] = {"links": {"a": 0.001, "c": 0.35}, "lines": {"c": 0.33}}
+    assert simulation.run(60) == []
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -52,12 +52,12 @@ def fail(*_: Any) -> None:
     raise ZeroDivisionError
 
 
-def stall(node: Node, health: str) -> None:
+def set_health(node: Node, health: str) -> None:
     """With "full" the leader takes operations and makes no entries of them; with "ok" it goes on."""
     node._runtime.call(lambda replica: setattr(replica, "health", health))
 
 
-def stop(node: Node) -> None:
+def crash_tick_thread(node: Node) -> None:
     """The tick thread ends as it would with a defect."""
     node._runtime.post(fail)
     eventually(lambda: node.failure is not None and not node._runtime._thread.is_alive())
@@ -110,34 +110,34 @@ def test_a_listener_reads_its_tables_while_the_node_is_being_closed(node: Node) 
 
 
 def test_closing_on_the_tick_thread_is_refused(node: Node) -> None:
-    told: list[BaseException] = []
+    outcomes: list[BaseException] = []
     done = threading.Event()
 
     def callback(value: Any, error: RaftclusterError | None) -> None:
         try:
             node.close()
         except Rejected as refused:
-            told.append(refused)
+            outcomes.append(refused)
         done.set()
 
     node.submit("counter", "a", callback)
     assert done.wait(60)
-    assert len(told) == 1
+    assert len(outcomes) == 1
     assert node.propose("counter", "a") == 2
 
 
 def test_a_node_that_stops_does_not_call_what_it_took_rejected(node: Node) -> None:
-    stall(node, "full")
-    told: list[RaftclusterError | None] = []
-    node.submit("counter", "a", lambda value, error: told.append(error), deadline=30.0)
+    set_health(node, "full")
+    outcomes: list[RaftclusterError | None] = []
+    node.submit("counter", "a", lambda value, error: outcomes.append(error), deadline=30.0)
     eventually(lambda: node._runtime.call(lambda replica: len(replica._queue)))
-    stop(node)
-    assert len(told) == 1
-    assert isinstance(told[0], OutcomeUnknown)
+    crash_tick_thread(node)
+    assert len(outcomes) == 1
+    assert isinstance(outcomes[0], OutcomeUnknown)
 
 
 def test_what_may_have_been_applied_never_becomes_unavailable(node: Node) -> None:
-    stall(node, "full")
+    set_health(node, "full")
     with pytest.raises(OutcomeUnknown):
         node.propose("counter", "a", id=IDENT, deadline=0.1)
     bounds = node._replica.bounds
@@ -147,16 +147,16 @@ def test_what_may_have_been_applied_never_becomes_unavailable(node: Node) -> Non
     with pytest.raises(Unavailable):
         node.propose("counter", "a", deadline=0.1)
     node._replica.bounds = bounds
-    stall(node, "ok")
+    set_health(node, "ok")
     assert node.propose("counter", "a", id=IDENT) == 1
 
 
 def test_asking_again_after_the_result_is_forgotten_does_not_count_twice(node: Node) -> None:
     node._replica.applier._ring._capacity = 4
-    stall(node, "full")
+    set_health(node, "full")
     with pytest.raises(OutcomeUnknown):
         node.propose("counter", "a", id=IDENT, deadline=0.1)
-    stall(node, "ok")
+    set_health(node, "ok")
     for _ in range(10):
         node.propose("counter", "b")
     with pytest.raises(OutcomeUnknown):
@@ -172,7 +172,7 @@ def test_the_id_of_the_next_operation_is_unpredictable(node: Node) -> None:
 
 
 def test_a_stopped_node_keeps_nothing_of_those_it_tells(node: Node) -> None:
-    stop(node)
+    crash_tick_thread(node)
     for _ in range(20):
         with pytest.raises(StorageRefusal):
             node.propose("counter", "a")
@@ -200,12 +200,12 @@ def test_a_call_that_races_with_close_raises_unavailable(node: Node, monkeypatch
 
 
 @pytest.fixture
-def soon_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_look_ahead(monkeypatch: pytest.MonkeyPatch) -> None:
     """Also what a node has asked itself since it was opened: else that is in the way for ten seconds."""
     monkeypatch.setattr(runtime, "LOOK_AHEAD", 5)
 
 
-def test_a_call_that_is_done_is_forgotten_before_its_deadline(soon_forgotten: None, node: Node) -> None:
+def test_a_call_that_is_done_is_forgotten_before_its_deadline(short_look_ahead: None, node: Node) -> None:
     for _ in range(5):
         node.propose("counter", "a", deadline=3600.0)
     eventually(lambda: node._runtime.call(lambda replica: not any(node._runtime._wheel.values())))
@@ -230,7 +230,7 @@ def test_a_node_that_has_stopped_for_good_passes_only_what_the_operator_allowed(
 ) -> None:
     """To Postfix, to who waits, and to who is called: as without a quorum."""
 
-    told: list[Any] = []
+    outcomes: list[Any] = []
     asked = threading.Event()
 
     def fail() -> None:
@@ -238,7 +238,7 @@ def test_a_node_that_has_stopped_for_good_passes_only_what_the_operator_allowed(
         raise failure
 
     def ask() -> None:
-        node.greylist.submit(lambda verdict, error: told.append(verdict or error), **MAIL)
+        node.greylist.submit(lambda verdict, error: outcomes.append(verdict or error), **MAIL)
 
     node.greylist.configure({"on_unavailable": "defer"})
     assert node.greylist.check(**MAIL).reason == "new"
@@ -252,8 +252,8 @@ def test_a_node_that_has_stopped_for_good_passes_only_what_the_operator_allowed(
         ask()
         with PolicyClient(server.address) as client:
             assert client.ask(instance="1").startswith("DEFER_IF_PERMIT 4.3.0")
-        told.append(node.greylist.check(**MAIL))
-        told.append(asyncio.run(node.greylist.acheck(**MAIL)))
+        outcomes.append(node.greylist.check(**MAIL))
+        outcomes.append(asyncio.run(node.greylist.acheck(**MAIL)))
     finally:
         server.close()
-    assert [(each.action, each.degraded) for each in told] == 4 * [("defer", True)]
+    assert [(each.action, each.degraded) for each in outcomes] == 4 * [("defer", True)]

@@ -26,7 +26,7 @@ AFTER = 5
 """And of each survivor after it."""
 
 
-class Clusters:
+class ClusterPool:
     """One cluster for all cases, and another one after a case that failed."""
 
     def __init__(self, directories: Callable[[], Path]) -> None:
@@ -34,7 +34,7 @@ class Clusters:
         self._running = ExitStack()
         self._free: CrashingCluster | None = None
 
-    def take(self) -> CrashingCluster:
+    def acquire(self) -> CrashingCluster:
         """Whoever takes it gives it back when all is well with it."""
         if self._free is None:
             self.close()
@@ -46,7 +46,7 @@ class Clusters:
         taken, self._free = self._free, None
         return taken
 
-    def give_back(self, cluster: CrashingCluster) -> None:
+    def release(self, cluster: CrashingCluster) -> None:
         self._free = cluster
 
     def close(self) -> None:
@@ -54,16 +54,16 @@ class Clusters:
 
 
 @pytest.fixture(scope="module")
-def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clusters]:
-    made = Clusters(lambda: tmp_path_factory.mktemp("failpoints"))
+def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterPool]:
+    made = ClusterPool(lambda: tmp_path_factory.mktemp("failpoints"))
     yield made
     made.close()
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.name}-{case.work.__name__}-{case.leads}")
 @pytest.mark.slow
-def test_a_crash_anywhere_costs_nothing_that_was_acknowledged(clusters: Clusters, case: Case) -> None:
-    cluster = clusters.take()
+def test_a_crash_anywhere_costs_nothing_that_was_acknowledged(clusters: ClusterPool, case: Case) -> None:
+    cluster = clusters.acquire()
     leader = cluster.leader()
     victim = leader if case.leads else next(number for number in range(NODES) if number != leader)
     with nullcontext() if case.work in (deaths.campaign, deaths.vote) else cluster.led_by(leader):
@@ -79,4 +79,4 @@ def test_a_crash_anywhere_costs_nothing_that_was_acknowledged(clusters: Clusters
     cluster.start(set(range(NODES)) - set(cluster.nodes))
     eventually(cluster.settled, ANSWER_SECONDS, "all agree")
     assert cluster.check(reader=victim) == []
-    clusters.give_back(cluster)
+    clusters.release(cluster)

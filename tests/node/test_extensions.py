@@ -62,7 +62,7 @@ class Notes(Replicated, name="notes"):
         self.texts[len(self.texts) + 1] = text
 
 
-class Plain(Extension):
+class MinimalExtension(Extension):
     """An extension that only keeps its context."""
 
     name = "mine"
@@ -71,12 +71,12 @@ class Plain(Extension):
         self.context = context
 
 
-def kind(**attributes: object) -> Any:
+def extension_class(**attributes: object) -> Any:
     """Return a class of extensions with these attributes and hooks."""
-    return type("Mine", (Plain,), attributes)
+    return type("Mine", (MinimalExtension,), attributes)
 
 
-def mine(node: Node) -> Any:
+def extension_of(node: Node) -> Any:
     return next(each for each in node.extensions if each.name == "mine")
 
 
@@ -170,7 +170,7 @@ def test_a_service_serves_between_the_start_and_the_end(directory: Path) -> None
 
 def test_an_instance_serves_one_node_at_a_time_even_if_it_is_a_dataclass(directory: Path, tmp_path: Path) -> None:
     @dataclass
-    class Unhashable(Plain):
+    class Unhashable(MinimalExtension):
         limit: int = 5
 
     extension = Unhashable()
@@ -185,20 +185,20 @@ def test_an_instance_serves_one_node_at_a_time_even_if_it_is_a_dataclass(directo
 
 
 def test_a_node_without_its_extension_is_refused_and_loses_nothing(directory: Path) -> None:
-    extension = kind(machines=[Notes()])
+    extension = extension_class(machines=[Notes()])
     with Node.open(directory, extensions=[extension]) as node:
         Notes(node).add("kept")
     with pytest.raises(DataVersion, match=r"'notes', which this program lacks.*extensions="):
         Node.open(directory)
     with pytest.raises(DataVersion, match="notes"):
-        raftcluster.scrub(directory, extensions=[Plain])
+        raftcluster.scrub(directory, extensions=[MinimalExtension])
     with Node.open(directory, extensions=[extension]) as node:
         assert Notes(node).texts[1] == "kept"
 
 
 @pytest.mark.slow
 def test_a_survivor_is_recovered_with_its_extension(tmp_path: Path) -> None:
-    extension = kind(machines=[Notes()])
+    extension = extension_class(machines=[Notes()])
     with closing(Cluster(2, mail=False, extensions=[extension], directory=tmp_path)) as cluster:
         Notes(cluster[0]).add("kept")
     with pytest.raises(DataVersion, match="notes"):
@@ -216,7 +216,7 @@ def test_every_report_arrives_at_its_reader(directory: Path) -> None:
     async def hello() -> str:
         return "hello"
 
-    extension = kind(
+    extension = extension_class(
         status=lambda self: {"mine_role": self.context.node.status()["role"]},
         warnings=lambda self: ["mind the gap"],
         alarms=lambda self: {"mine-low": "paper is low"},
@@ -293,8 +293,8 @@ FAULTS = [
 
 @pytest.mark.slow
 def test_no_fault_of_a_hook_harms_a_reader_and_each_is_in_the_alarm(directory: Path) -> None:
-    first = kind(name="first", status=returning({"first": 1}))
-    faulty = [kind(name=f"e{number}", **{hook: fault}) for number, (hook, fault, _) in enumerate(FAULTS)]
+    first = extension_class(name="first", status=returning({"first": 1}))
+    faulty = [extension_class(name=f"e{number}", **{hook: fault}) for number, (hook, fault, _) in enumerate(FAULTS)]
     with serve(directory, first, *faulty) as service, Worker(directory / "workers.sock") as worker:
         web = WebClient(directory)
         assert web.metric("raftcluster_term") >= 1
@@ -315,7 +315,7 @@ def test_no_fault_of_a_hook_harms_a_reader_and_each_is_in_the_alarm(directory: P
 @pytest.mark.slow
 def test_the_alarm_reaches_another_member_and_ends_though_nobody_asks_the_hook_again() -> None:
     is_broken = threading.Event()
-    extension = kind(
+    extension = extension_class(
         overview_answer=lambda self: fail() if is_broken.is_set() and self.context.node.name == "mx0" else {}
     )
     with Cluster(2, mail=False, replay=False, extensions=[extension]) as cluster:
@@ -330,10 +330,10 @@ def test_the_alarm_reaches_another_member_and_ends_though_nobody_asks_the_hook_a
 
 @pytest.mark.slow
 def test_hooks_that_wait_for_a_lost_quorum_leave_the_node_visible_to_the_member_beside_it() -> None:
-    def count(self: Plain) -> int:
+    def count(self: MinimalExtension) -> int:
         return len(Notes(self.context.node, deadline=600).texts)
 
-    extension = kind(
+    extension = extension_class(
         machines=[Notes()],
         status=lambda self: {"mine": count(self)},
         alarms=lambda self: {"mine": "there are notes"} if count(self) else {},
@@ -357,13 +357,13 @@ def test_a_hook_that_hangs_is_not_called_again_and_does_not_keep_the_node_from_c
     released = threading.Event()
     calls = []
 
-    def hang(self: Plain) -> dict[str, str]:
+    def hang(self: MinimalExtension) -> dict[str, str]:
         calls.append(self)
         released.wait()
         return {}
 
     try:
-        with Node.open(directory, extensions=[kind(status=hang)]) as node:
+        with Node.open(directory, extensions=[extension_class(status=hang)]) as node:
             assert "takes more than 1 s in status" in eventually(lambda: alarm(node))
         assert len(calls) == 1
     finally:
@@ -431,29 +431,38 @@ async def nothing(*arguments: object) -> str:
 @pytest.mark.parametrize(
     ("extensions", "words"),
     [
-        ([Plain, Plain], "name 'mine', which is taken"),
+        ([MinimalExtension, MinimalExtension], "name 'mine', which is taken"),
         ([Extension], "a name"),
         ([Notes], "derive each from"),
-        ([kind(folders=["log"])], "folder 'log', which is taken"),
-        ([kind(folders=["a"]), kind(name="other", folders=["a"])], "folder 'a', which is taken"),
-        ([kind(folders=["../up"])], "lowercase letters"),
-        ([kind(folders="spool")], "a list of"),
-        ([kind(cluster_alarms="mine-low")], "a list of"),
-        ([kind(machines=Notes())], "a list of state machines"),
-        ([kind(machines=[Notes()]), kind(name="other", machines=[Notes()])], "two state machines"),
-        ([kind(machines=[Migration(new=Tally())])], "GatedMachine tally in a Migration"),
-        ([kind(calls=iter([Call("mine.a", run=fail)]))], "a list of instances of Call"),
-        ([kind(calls=[Call("mine.a")])], "mine.a has no function"),
-        ([kind(calls=property(lambda self: [Call("mine.a", run=self.open)]))], "mine.a has no function"),
-        ([kind(calls=[Call("status", run=fail)])], "call status, which already exists"),
-        ([kind(start=nothing)], "mine.start is an `async def`"),
-        ([kind(streams=returning({"snapshot": StreamService(fail, 1)}))], "snapshot, which already exists"),
-        ([kind(routes=returning({"/metrics": Route("text/plain", nothing)}))], "/metrics, which already exists"),
-        ([kind(routes=returning({"/mine/": Route("text/plain", nothing)}))], "is not a valid path"),
-        ([kind(machines=[Notes()], audit_trails=[trail(name="config")])], "audit trail 'config', which is taken"),
-        ([kind(audit_trails=[trail()])], "no state machine notes"),
-        ([kind(event_kinds=[event("node-started")])], "event 'node-started', which is taken"),
-        ([kind(event_kinds=[event(severity="loud")])], "severity"),
+        ([extension_class(folders=["log"])], "folder 'log', which is taken"),
+        ([extension_class(folders=["a"]), extension_class(name="other", folders=["a"])], "folder 'a', which is taken"),
+        ([extension_class(folders=["../up"])], "lowercase letters"),
+        ([extension_class(folders="spool")], "a list of"),
+        ([extension_class(cluster_alarms="mine-low")], "a list of"),
+        ([extension_class(machines=Notes())], "a list of state machines"),
+        (
+            [extension_class(machines=[Notes()]), extension_class(name="other", machines=[Notes()])],
+            "two state machines",
+        ),
+        ([extension_class(machines=[Migration(new=Tally())])], "GatedMachine tally in a Migration"),
+        ([extension_class(calls=iter([Call("mine.a", run=fail)]))], "a list of instances of Call"),
+        ([extension_class(calls=[Call("mine.a")])], "mine.a has no function"),
+        ([extension_class(calls=property(lambda self: [Call("mine.a", run=self.open)]))], "mine.a has no function"),
+        ([extension_class(calls=[Call("status", run=fail)])], "call status, which already exists"),
+        ([extension_class(start=nothing)], "mine.start is an `async def`"),
+        ([extension_class(streams=returning({"snapshot": StreamService(fail, 1)}))], "snapshot, which already exists"),
+        (
+            [extension_class(routes=returning({"/metrics": Route("text/plain", nothing)}))],
+            "/metrics, which already exists",
+        ),
+        ([extension_class(routes=returning({"/mine/": Route("text/plain", nothing)}))], "is not a valid path"),
+        (
+            [extension_class(machines=[Notes()], audit_trails=[trail(name="config")])],
+            "audit trail 'config', which is taken",
+        ),
+        ([extension_class(audit_trails=[trail()])], "no state machine notes"),
+        ([extension_class(event_kinds=[event("node-started")])], "event 'node-started', which is taken"),
+        ([extension_class(event_kinds=[event(severity="loud")])], "severity"),
     ],
 )
 def test_a_wrong_declaration_stops_the_start(directory: Path, extensions: list[Any], words: str) -> None:
@@ -473,7 +482,7 @@ def test_a_call_with_an_unknown_right_or_a_coroutine_is_refused() -> None:
 
 def test_each_socket_offers_the_calls_of_its_right(directory: Path) -> None:
     secret = returning({"name": "db", "password": "secret"})
-    extension = kind(
+    extension = extension_class(
         calls=[
             Call("mine.work", run=secret),
             Call("mine.own", run=secret, workers=False),
@@ -511,7 +520,7 @@ def test_a_call_that_fails_tells_its_caller_and_the_connection_goes_on(directory
         Call("mine.object", run=returning(object())),
         Call("mine.echo", run=lambda self, text: text),
     ]
-    with serve(directory, kind(calls=calls)), Worker(directory / "workers.sock", timeout=20) as worker:
+    with serve(directory, extension_class(calls=calls)), Worker(directory / "workers.sock", timeout=20) as worker:
         with pytest.raises(RaftclusterError, match=r"mine\.fail failed: ValueError"):
             worker.call("mine.fail")
         with pytest.raises(RaftclusterError, match="object"):
@@ -525,7 +534,7 @@ def test_a_call_streams_from_any_iterator_and_its_reader_may_leave(directory: Pa
     ended = threading.Event()
     released = threading.Event()
 
-    def slow(self: Plain) -> Iterator[int]:
+    def slow(self: MinimalExtension) -> Iterator[int]:
         try:
             yield 1
             released.wait(PATIENCE_SECONDS)
@@ -537,7 +546,7 @@ def test_a_call_streams_from_any_iterator_and_its_reader_may_leave(directory: Pa
         Call("mine.slow", run=slow, is_stream=True),
         Call("mine.list", run=lambda self: iter([1, 2]), is_stream=True),
     ]
-    with serve(directory, kind(calls=calls)), Worker(directory / "workers.sock") as worker:
+    with serve(directory, extension_class(calls=calls)), Worker(directory / "workers.sock") as worker:
         with closing(worker.stream("mine.slow")) as items:
             assert next(items) == 1
         assert list(worker.stream("mine.list")) == [1, 2]
@@ -551,12 +560,12 @@ def test_a_call_streams_from_any_iterator_and_its_reader_may_leave(directory: Pa
 
 @pytest.mark.slow
 def test_a_member_answers_a_stream_even_after_its_service_has_failed(caplog: Any) -> None:
-    def answer(self: Plain, stream: Stream) -> None:
+    def answer(self: MinimalExtension, stream: Stream) -> None:
         stream.send([self.context.node.name, stream.peer, 10 // stream.receive()])
 
-    extension = kind(streams=lambda self: {"mine": StreamService(partial(answer, self), 4)})
+    extension = extension_class(streams=lambda self: {"mine": StreamService(partial(answer, self), 4)})
     with Cluster(2, mail=False, replay=False, extensions=[extension]) as cluster:
-        links = mine(cluster[0]).context.links
+        links = extension_of(cluster[0]).context.links
 
         def ask(number: int) -> Any:
             with closing(links.open_stream(cluster[1].id, "mine")) as stream:
@@ -578,7 +587,7 @@ def events(path: Path, name: str) -> list[str]:
 
 @pytest.mark.slow
 def test_an_audit_trail_is_in_the_audit_and_in_the_events_of_a_node_that_was_down() -> None:
-    extension = kind(machines=[Notes()], audit_trails=[NotesTrail()], event_kinds=[event()])
+    extension = extension_class(machines=[Notes()], audit_trails=[NotesTrail()], event_kinds=[event()])
     with Cluster(3, mail=False, replay=False, extensions=[extension]) as cluster:
         Notes(cluster[0]).add("one")
         eventually(lambda: events(cluster.path(0), "note-added") == ["noted: one"])
@@ -600,7 +609,7 @@ def test_an_audit_trail_is_in_the_audit_and_in_the_events_of_a_node_that_was_dow
 )
 def test_a_faulty_trail_is_an_alarm_and_the_others_go_on(directory: Path, steps_after: Any, words: str) -> None:
     faulty = trail(steps_after=steps_after, newest=fail)
-    extension = kind(machines=[Notes()], audit_trails=[faulty], event_kinds=[event()])
+    extension = extension_class(machines=[Notes()], audit_trails=[faulty], event_kinds=[event()])
     with Node.open(directory, extensions=[extension]) as node:
         eventually(lambda: words in node.status()["alarms"].get("extension", ""))
         node.config.set("colour", "blue")
@@ -612,7 +621,7 @@ def test_a_faulty_trail_is_an_alarm_and_the_others_go_on(directory: Path, steps_
 @pytest.mark.slow
 def test_a_gated_command_is_hidden_until_the_last_member_is_upgraded() -> None:
     def version(machine: type[Tally]) -> Any:
-        return kind(__init__=lambda self: setattr(self, "machines", [machine()]))
+        return extension_class(__init__=lambda self: setattr(self, "machines", [machine()]))
 
     with Cluster(3, mail=False, replay=False, extensions=[version(Tally)]) as cluster:
         assert cluster[0].propose("tally", ["add"]) == 1
@@ -630,7 +639,7 @@ def test_a_gated_command_is_hidden_until_the_last_member_is_upgraded() -> None:
 
 
 def test_a_gated_machine_that_two_instances_share_is_refused(directory: Path, tmp_path: Path) -> None:
-    extension = kind(machines=[Tally()])
+    extension = extension_class(machines=[Tally()])
     with Node.open(directory, extensions=[extension]) as node:
         with pytest.raises(Rejected, match="__init__"):
             Node.open(create(tmp_path / "other"), extensions=[extension])
@@ -640,7 +649,7 @@ def test_a_gated_machine_that_two_instances_share_is_refused(directory: Path, tm
 # ---- Folders
 
 
-class Spooling(Plain):
+class Spooling(MinimalExtension):
     """Has a folder."""
 
     folders = ("spool",)
@@ -655,19 +664,19 @@ def test_a_folder_and_local_rows_stay_through_a_rejoin() -> None:
     with Cluster(3, mail=False, replay=False, extensions=[Spooling]) as cluster:
         old_id = cluster[2].id
         (cluster.path(2) / "spool" / "file").write_text("kept")
-        mine(cluster[2]).context.local.put(b"mine/row", b"kept")
+        extension_of(cluster[2]).context.local.put(b"mine/row", b"kept")
         cluster.stop(2)
         raftcluster.rejoin(cluster.path(2), extensions=[Spooling])
         node = cluster.start(2)
         assert node.id != old_id
         assert (cluster.path(2) / "spool" / "file").read_text() == "kept"
-        assert mine(node).context.local.get(b"mine/row") == b"kept"
+        assert extension_of(node).context.local.get(b"mine/row") == b"kept"
 
 
 def test_a_folder_is_in_no_backup_and_goes_with_the_cluster(directory: Path, tmp_path: Path) -> None:
     with Node.open(directory, extensions=[Spooling]) as node:
         (directory / "spool" / "file").write_text("of this host")
-        mine(node).context.local.put(b"mine/row", b"of this host")
+        extension_of(node).context.local.put(b"mine/row", b"of this host")
         node.backup(tmp_path / "backup")
         node.destroy("test", keep_software=True)
         eventually(lambda: node.closed)
@@ -677,4 +686,4 @@ def test_a_folder_is_in_no_backup_and_goes_with_the_cluster(directory: Path, tmp
     raftcluster.restore(restored, tmp_path / "backup", node="mx0", listen=listen, extensions=[Spooling], firewall=False)
     with Node.open(restored, extensions=[Spooling]) as node:
         assert list((restored / "spool").iterdir()) == []
-        assert mine(node).context.local.get(b"mine/row") is None
+        assert extension_of(node).context.local.get(b"mine/row") is None

@@ -24,7 +24,7 @@ SECONDS = 60.0
 Answers = SimpleQueue[tuple[Value | None, RaftclusterError | None]]
 
 
-def stopped(node: Node, when: Callable[[Replica], bool]) -> tuple[Value | None, RaftclusterError | None]:
+def outcome_after_failure(node: Node, when: Callable[[Replica], bool]) -> tuple[Value | None, RaftclusterError | None]:
     """The answer to an operation of a node that fails as soon as `when` holds; looked at in every step."""
     runtime, replica = node._runtime, node._replica
     answers: Answers = SimpleQueue()
@@ -47,10 +47,10 @@ def test_an_operation_that_left_the_node_may_have_been_applied(tmp_path: Path) -
     with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes[0]
 
-        def left(replica: Replica) -> bool:  # this one, not another that the new cluster begins with
+        def is_sent(replica: Replica) -> bool:  # this one, not another that the new cluster begins with
             return any(p.sent_at is not None and b"a/key" in p.packed for p in replica.outbox._pending.values())
 
-        value, error = stopped(node, left)
+        value, error = outcome_after_failure(node, is_sent)
         assert value is None
         assert isinstance(error, OutcomeUnknown), error
         assert isinstance(node.failure, StorageFailed)
@@ -58,12 +58,12 @@ def test_an_operation_that_left_the_node_may_have_been_applied(tmp_path: Path) -
 
 def test_an_operation_that_no_node_accepted_was_not_applied(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
-        value, error = stopped(cluster.nodes[0], lambda replica: True)
+        value, error = outcome_after_failure(cluster.nodes[0], lambda replica: True)
         assert value is None
         assert isinstance(error, StorageFailed), error
 
 
-class Failed(LmdbTableStore):
+class FailedTableStore(LmdbTableStore):
     """Tables whose disk has failed before anybody listens: what is left of runs is moved from the first moment on."""
 
     def __init__(self, path: Path, *, log: Callable[[], int]) -> None:
@@ -81,7 +81,7 @@ def test_tables_that_failed_while_the_node_was_opened_stop_it(tmp_path: Path, mo
     """
     (port,) = free_ports(1)
     raftcluster.init(tmp_path / "mx1", cluster="mail", node="mx1", listen=("127.0.0.1", port), product="mta/1")
-    monkeypatch.setattr("raftcluster.node.storage.LmdbTableStore", Failed)
+    monkeypatch.setattr("raftcluster.node.storage.LmdbTableStore", FailedTableStore)
     node = Node.open(tmp_path / "mx1", product="mta/1", ready_seconds=0)
     try:
         eventually(lambda: node.failure is not None, what="the node stops")

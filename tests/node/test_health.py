@@ -39,7 +39,7 @@ def health(node):
     return NodeHealth.from_status(node.status())
 
 
-def named(node, words):
+def wait_for_health_text(node, words):
     return eventually(lambda: words in str(found := health(node)) and found, what=words)
 
 
@@ -56,11 +56,11 @@ def test_an_idle_node_names_a_disk_that_hangs_and_does_not_wait_for_it(node, mon
             patch.setattr(module, name, lambda *given, call=call: thawed.wait() and call(*given))
         patch.setattr(limits, "DISK_HANG_SECONDS", 0.1)
         try:
-            assert named(node, "the disk of mx0 is not responding").level == "critical"
+            assert wait_for_health_text(node, "the disk of mx0 is not responding").level == "critical"
             assert obstacle(node.status()) == "the disk does not take writes"
         finally:
             thawed.set()
-    named(node, "RAFTCLUSTER OK")
+    wait_for_health_text(node, "RAFTCLUSTER OK")
 
 
 @pytest.mark.slow
@@ -77,13 +77,13 @@ def test_a_node_that_keeps_answering_without_the_cluster_is_neither_ok_nor_ready
 def test_training_is_not_ok(node):
     node.greylist.configure({"training": True})
     assert "all mail passes" in node.status()["alarms"]["training"]
-    assert named(node, "in training").level == "warning"
+    assert wait_for_health_text(node, "in training").level == "warning"
 
 
 def test_a_function_that_cannot_apply_the_configuration_is_an_alarm(node):
     node.config.set("app/rate", 0)
     node.config.apply("app/", lambda values, revision: 1 / values["app/rate"])
-    named(node, "on mx0: the configuration is not applied: app/: ZeroDivisionError")
+    wait_for_health_text(node, "on mx0: the configuration is not applied: app/: ZeroDivisionError")
     node.config.set("app/rate", 1)
     eventually(lambda: "config" not in node.status()["alarms"])
 
@@ -97,7 +97,9 @@ def test_a_tick_is_optional_and_a_failing_one_is_one_alarm_and_one_line(node, ma
     machine.tick = lambda tables, time: tables.put("rows", b"key", b"value") or 1 / 0
     assert [node.propose("mine", number) for number in range(3)] == [0, 1, 2]
     assert node.query("mine", lambda tables, time: tables.scan("rows")) == []
-    assert [each.code for each in named(node, "'mine' raises ZeroDivisionError in tick").alarms] == ["machine"]
+    assert [each.code for each in wait_for_health_text(node, "'mine' raises ZeroDivisionError in tick").alarms] == [
+        "machine"
+    ]
     assert sum(each.name == "raftcluster.engine" and each.levelno == logging.ERROR for each in caplog.records) == 1
 
     machine.apply = lambda command, tables, time: {}[command]

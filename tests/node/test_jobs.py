@@ -42,7 +42,7 @@ pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 HANG_SECONDS = 1.5
 POLICY_CONNECTIONS = 20
-Place = tuple[object, str]
+PatchTarget = tuple[object, str]
 """A class or a module, and the name of a function in it that a job needs."""
 
 POLICY = (CheckIntake, "submit")
@@ -69,7 +69,7 @@ class PlantedLibraryError(RaftclusterError):
 
 
 @pytest.fixture(autouse=True)
-def judges_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_job_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, seconds in {
         "internal.concurrency.jobs.FAILING_SECONDS": 0.2,
         "internal.concurrency.jobs.HANG_SECONDS": HANG_SECONDS,
@@ -190,7 +190,9 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[NodeWithJo
         yield NodeWithJobs(tmp_path, running)
 
 
-def show_and_recover(site: NodeWithJobs, words: Mapping[Place, str], fault: Callable[[threading.Event], None]) -> None:
+def assert_reported_then_recovered(
+    site: NodeWithJobs, words: Mapping[PatchTarget, str], fault: Callable[[threading.Event], None]
+) -> None:
     """Have `fault` precede each of these functions, until the health has the words of each, and then end it."""
     is_over = threading.Event()
 
@@ -229,7 +231,7 @@ def test_jobs_that_fail_with_an_unknown_exception(site: NodeWithJobs) -> None:
         EVENTS: "events.log: the attempts keep failing with PlantedError",
         BACKUP: "raftcluster-backup has failed with PlantedError",
     }
-    show_and_recover(site, words, fail)
+    assert_reported_then_recovered(site, words, fail)
 
 
 def test_jobs_that_fail_with_an_unknown_error_of_the_library(site: NodeWithJobs) -> None:
@@ -246,7 +248,7 @@ def test_jobs_that_fail_with_an_unknown_error_of_the_library(site: NodeWithJobs)
         AUDIT: "changes are not recorded as events: the attempts keep failing with the error planted",
         BACKUP: "the scheduled backup failed",
     }
-    show_and_recover(site, words, fail)
+    assert_reported_then_recovered(site, words, fail)
 
 
 def hang(is_over: threading.Event) -> None:
@@ -264,7 +266,7 @@ def test_jobs_that_hang(site: NodeWithJobs) -> None:
         EVENTS: "events.log: a step has not advanced",
         BACKUP: "the scheduled backup hangs",
     }
-    show_and_recover(site, words, hang)
+    assert_reported_then_recovered(site, words, hang)
 
 
 def test_jobs_that_hang_at_an_earlier_step(site: NodeWithJobs) -> None:
@@ -272,7 +274,7 @@ def test_jobs_that_hang_at_an_earlier_step(site: NodeWithJobs) -> None:
         RECEIVING: "the quarantine is not accepting mail: a step has not advanced",
         AUDIT: "changes are not recorded as events: a step has not advanced",
     }
-    show_and_recover(site, words, hang)
+    assert_reported_then_recovered(site, words, hang)
 
 
 def test_without_traffic_alarms_last_as_long_as_their_faults(site: NodeWithJobs) -> None:

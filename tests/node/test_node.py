@@ -28,7 +28,7 @@ from tests.support.helpers import eventually, free_ports
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
-class Boom:
+class FailingMachine:
     """A machine that fails in every way that a machine can."""
 
     name, schema, tables = "boom", 1, ("rows",)
@@ -46,11 +46,11 @@ class Boom:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster(tmp_path_factory.mktemp("cluster"), 3, lambda: [Counter(), Boom()]) as cluster:
+    with Cluster(tmp_path_factory.mktemp("cluster"), 3, lambda: [Counter(), FailingMachine()]) as cluster:
         yield cluster
 
 
-def single(tmp_path: Path) -> Path:
+def init_single_node(tmp_path: Path) -> Path:
     path = tmp_path / "node"
     raftcluster.init(path, cluster="one", node="mx0", listen=("127.0.0.1", free_ports(1)[0]), lab=True)
     return path
@@ -199,7 +199,7 @@ def test_without_a_quorum_nothing_is_taken_and_reads_go_on(tmp_path: Path) -> No
 
 
 def test_after_a_stop_plain_lmdb_reads_everything(tmp_path: Path) -> None:
-    path = single(tmp_path)
+    path = init_single_node(tmp_path)
     with Node.open(path) as node:
         node.config.set("antispam/threshold", 5, reason="holiday wave")
         for number in range(50):
@@ -215,7 +215,7 @@ def test_after_a_stop_plain_lmdb_reads_everything(tmp_path: Path) -> None:
 
 
 def test_a_restart_remembers(tmp_path: Path) -> None:
-    path = single(tmp_path)
+    path = init_single_node(tmp_path)
     with Node.open(path, machines=[Counter()]) as node:
         ident = b"0123456789abcdef"
         assert [node.propose("counter", "a"), node.propose("counter", "a", id=ident)] == [1, 2]
@@ -226,7 +226,7 @@ def test_a_restart_remembers(tmp_path: Path) -> None:
 
 def test_a_node_whose_log_is_gone_takes_no_part_any_more(tmp_path: Path) -> None:
     """It may have voted: under its old id it could vote a second time in the same term."""
-    path = single(tmp_path)
+    path = init_single_node(tmp_path)
     with Node.open(path) as node:
         node.config.set("a/b", 1)
     for file in (path / "log").iterdir():
@@ -241,7 +241,7 @@ def test_a_node_whose_newest_segment_is_missing_or_an_older_one_takes_no_part_an
     """What is left is a sound log, of before: the tables know that there was more."""
     monkeypatch.setattr(limits, "FIRST_SEGMENT_BYTES", 16 * limits.KIB)
     monkeypatch.setattr(limits, "SEGMENT_BYTES", 16 * limits.KIB)
-    path = single(tmp_path)
+    path = init_single_node(tmp_path)
     with Node.open(path) as node:
         node.config.set("a/b", 0)
     older = {file: file.read_bytes() for file in (path / "log").glob("*.segment")}
@@ -260,7 +260,7 @@ def test_a_node_whose_newest_segment_is_missing_or_an_older_one_takes_no_part_an
 
 
 def test_a_port_in_use_names_the_address(tmp_path: Path) -> None:
-    path = single(tmp_path)
+    path = init_single_node(tmp_path)
     with Node.open(path) as node:
         other = tmp_path / "other"
         raftcluster.init(other, cluster="two", node="mx0", listen=node.mesh.address, lab=True)
@@ -272,7 +272,7 @@ def test_a_port_in_use_names_the_address(tmp_path: Path) -> None:
 
 
 def test_a_call_from_a_forked_child_is_rejected(tmp_path: Path) -> None:
-    with Node.open(single(tmp_path), machines=[Counter()]) as node:
+    with Node.open(init_single_node(tmp_path), machines=[Counter()]) as node:
         child = os.fork()
         if child == 0:
             try:
@@ -286,7 +286,7 @@ def test_a_call_from_a_forked_child_is_rejected(tmp_path: Path) -> None:
 
 
 def test_a_closed_node_says_so(tmp_path: Path) -> None:
-    node = Node.open(single(tmp_path))
+    node = Node.open(init_single_node(tmp_path))
     node.close()
     node.close()
     with pytest.raises(Unavailable, match="closed"):
@@ -295,7 +295,7 @@ def test_a_closed_node_says_so(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_good_guest_leaves_nothing_behind(tmp_path: Path) -> None:
-    path = single(tmp_path)
+    path = init_single_node(tmp_path)
     handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
     root = list(logging.getLogger().handlers)
     process = psutil.Process()

@@ -16,7 +16,7 @@ OBSERVERS = [f"app{number}" for number in range(1, 8)]
 NAMES = {name: name for name in (*VOTERS, *OBSERVERS)}
 
 
-class World:
+class ObserverAlarmSimulation:
     """Members whose ids are their names."""
 
     def __init__(self) -> None:
@@ -48,57 +48,57 @@ class World:
 
 
 @pytest.fixture
-def world() -> World:
-    return World()
+def simulation() -> ObserverAlarmSimulation:
+    return ObserverAlarmSimulation()
 
 
-def test_all_observers_down_are_one_warning_that_a_voter_announces(world: World) -> None:
-    world.up.remove("app7")
-    assert world.run(10) == ["+observers-down"]
-    world.up = set(VOTERS)
-    assert world.run(10) == []
-    assert world.shown("mx2") == ["warning observers-down"]
-    text = world.trackers["mx2"].shown["observers-down", ""].text
+def test_all_observers_down_are_one_warning_that_a_voter_announces(simulation: ObserverAlarmSimulation) -> None:
+    simulation.up.remove("app7")
+    assert simulation.run(10) == ["+observers-down"]
+    simulation.up = set(VOTERS)
+    assert simulation.run(10) == []
+    assert simulation.shown("mx2") == ["warning observers-down"]
+    text = simulation.trackers["mx2"].shown["observers-down", ""].text
     assert text.startswith("7 observers are down or unreachable: app1, app2, app3, app4, app5 and 2 more")
-    world.up = set(NAMES)
-    assert world.run(10) == ["-observers-down"]
-    assert world.announcers == {"mx1"}
+    simulation.up = set(NAMES)
+    assert simulation.run(10) == ["-observers-down"]
+    assert simulation.announcers == {"mx1"}
 
 
-def test_a_restart_does_not_end_the_warning_about_observers_that_are_down(world: World) -> None:
-    world.up.remove("app7")
-    world.run(10)
-    stored = world.trackers["mx2"].ledger.changes.values()
-    world.trackers["mx2"] = AlarmTracker("mx2", "mx2", world.now, has_command=True, stored=stored)
+def test_a_restart_does_not_end_the_warning_about_observers_that_are_down(simulation: ObserverAlarmSimulation) -> None:
+    simulation.up.remove("app7")
+    simulation.run(10)
+    stored = simulation.trackers["mx2"].ledger.changes.values()
+    simulation.trackers["mx2"] = AlarmTracker("mx2", "mx2", simulation.now, has_command=True, stored=stored)
     for _ in range(10):
-        assert world.run(1) == []
-        assert world.shown("mx2") == ["warning observers-down"]
-    world.up.add("app7")
-    assert world.run(4) == ["-observers-down"]
+        assert simulation.run(1) == []
+        assert simulation.shown("mx2") == ["warning observers-down"]
+    simulation.up.add("app7")
+    assert simulation.run(4) == ["-observers-down"]
 
 
-def test_a_critical_alarm_of_observers_is_critical_only_there(world: World) -> None:
-    world.faults = {name: {"troubles": {"storage": "full"}} for name in OBSERVERS}
-    assert world.run(8) == ["+observers-storage"]
-    assert world.shown("mx1") == ["warning observers-storage"]
-    assert world.shown("app3") == ["critical storage app3", "warning observers-storage"]
+def test_a_critical_alarm_of_observers_is_critical_only_there(simulation: ObserverAlarmSimulation) -> None:
+    simulation.faults = {name: {"troubles": {"storage": "full"}} for name in OBSERVERS}
+    assert simulation.run(8) == ["+observers-storage"]
+    assert simulation.shown("mx1") == ["warning observers-storage"]
+    assert simulation.shown("app3") == ["critical storage app3", "warning observers-storage"]
 
 
-def test_links_between_observers_are_no_alarm_and_those_to_a_voter_are_one(world: World) -> None:
-    world.cut = set(map(frozenset, combinations(OBSERVERS, 2)))
-    assert world.run(25) == []
-    world.cut = {frozenset({"mx3", each}) for each in OBSERVERS}
-    assert world.run(25) == ["+observers-link-down"]
+def test_links_between_observers_are_no_alarm_and_those_to_a_voter_are_one(simulation: ObserverAlarmSimulation) -> None:
+    simulation.cut = set(map(frozenset, combinations(OBSERVERS, 2)))
+    assert simulation.run(25) == []
+    simulation.cut = {frozenset({"mx3", each}) for each in OBSERVERS}
+    assert simulation.run(25) == ["+observers-link-down"]
 
 
-def test_observers_neither_keep_a_quorum_nor_are_blamed_for_its_loss(world: World) -> None:
-    world.up -= {"mx2", "mx3", "app7"}
-    assert world.run(14) == ["+member-down mx2", "+member-down mx3", "+no-quorum", "+observers-down"]
-    assert "app7" not in world.trackers["mx1"].shown["no-quorum", ""].text
+def test_observers_neither_keep_a_quorum_nor_are_blamed_for_its_loss(simulation: ObserverAlarmSimulation) -> None:
+    simulation.up -= {"mx2", "mx3", "app7"}
+    assert simulation.run(14) == ["+member-down mx2", "+member-down mx3", "+no-quorum", "+observers-down"]
+    assert "app7" not in simulation.trackers["mx1"].shown["no-quorum", ""].text
 
 
-def test_an_observer_that_is_cut_off_advises_no_recovery(world: World) -> None:
-    world.cut = {frozenset({"app1", each}) for each in NAMES}
-    world.run(14)
-    assert world.shown("mx1") == ["warning observers-down"]
-    assert "recover" not in world.trackers["app1"].shown["no-quorum", ""].remedy
+def test_an_observer_that_is_cut_off_advises_no_recovery(simulation: ObserverAlarmSimulation) -> None:
+    simulation.cut = {frozenset({"app1", each}) for each in NAMES}
+    simulation.run(14)
+    assert simulation.shown("mx1") == ["warning observers-down"]
+    assert "recover" not in simulation.trackers["app1"].shown["no-quorum", ""].remedy

@@ -36,7 +36,7 @@ def sender_of(triplet: int) -> str:
     return f"t{triplet}x@sender.example"
 
 
-class Asker(threading.Thread):
+class LoadClient(threading.Thread):
     """A thread that asks one node again and again, until `end` is called or the node is gone.
 
     Each check is in an SMTP transaction of its own.
@@ -49,7 +49,7 @@ class Asker(threading.Thread):
         """Instance -> triplet of what the cluster has acknowledged."""
         self.open: dict[str, int] = {}
         """The same of what it may have carried out."""
-        self.odd: list[str] = []
+        self.unexpected: list[str] = []
         """Answers that are neither."""
         self._ending = threading.Event()
 
@@ -68,7 +68,7 @@ class Asker(threading.Thread):
         if action.startswith(DECIDED):
             self.decided[instance] = self.open.pop(instance)
         elif not action.startswith(tuple(UNDECIDED.values())):
-            self.odd.append(action)
+            self.unexpected.append(action)
 
     def end(self) -> None:
         self._ending.set()
@@ -92,20 +92,20 @@ class Load:
     """Askers at nodes, and what must be true of what they were told."""
 
     def __init__(self) -> None:
-        self.askers: list[Asker] = []
+        self.load_clients: list[LoadClient] = []
 
     def add(self, node: Served) -> None:
-        asker = Asker(node, f"{node.name}.{len(self.askers)}")
-        self.askers.append(asker)
-        asker.start()
+        load_client = LoadClient(node, f"{node.name}.{len(self.load_clients)}")
+        self.load_clients.append(load_client)
+        load_client.start()
 
-    def goes_on(self, *nodes: Served) -> None:
+    def wait_for_progress(self, *nodes: Served) -> None:
         """Returns when everybody who asks has had many more decisions, or those who ask at `nodes`."""
-        askers = [each for each in self.askers if each.is_alive() and (not nodes or each.node in nodes)]
-        assert askers, "somebody asks"
-        before = [len(each.decided) for each in askers]
+        load_clients = [each for each in self.load_clients if each.is_alive() and (not nodes or each.node in nodes)]
+        assert load_clients, "somebody asks"
+        before = [len(each.decided) for each in load_clients]
         eventually(
-            lambda: all(len(each.decided) >= was + STEADY for each, was in zip(askers, before, strict=True)),
+            lambda: all(len(each.decided) >= was + STEADY for each, was in zip(load_clients, before, strict=True)),
             2 * SECONDS,
             "the cluster goes on deciding",
         )
@@ -115,23 +115,25 @@ class Load:
 
         Then repeat the unanswered checks, and assert that all nodes have counted each check exactly once.
         """
-        for asker in self.askers:
-            asker.end()
-        acknowledged = Counter(triplet for asker in self.askers for triplet in asker.decided.values())
-        asked = acknowledged + Counter(triplet for asker in self.askers for triplet in asker.open.values())
+        for load_client in self.load_clients:
+            load_client.end()
+        acknowledged = Counter(triplet for load_client in self.load_clients for triplet in load_client.decided.values())
+        asked = acknowledged + Counter(
+            triplet for load_client in self.load_clients for triplet in load_client.open.values()
+        )
         retried(lambda: nodes[0].client.config.get("a/key", consistency="linearizable"), "it has applied all of them")
         found = counts(nodes[0])
         for triplet in range(TRIPLETS):
             assert acknowledged[triplet] <= found[triplet], f"{triplet}: an acknowledged check is lost"
             assert found[triplet] <= asked[triplet], f"{triplet}: a check was carried out twice"
-        again = sum(asker.finish() for asker in self.askers)
+        again = sum(load_client.finish() for load_client in self.load_clients)
         print(f"{acknowledged.total()} checks acknowledged, {again} asked again")
         for node in nodes:
             eventually(lambda at=node: counts(at) == asked, SECONDS, f"{node.name} has counted each check once")  # type: ignore[misc]
-        assert [asker.odd for asker in self.askers] == [[] for _ in self.askers]
+        assert [load_client.unexpected for load_client in self.load_clients] == [[] for _ in self.load_clients]
 
 
-def nobody_passes(cluster: ServedCluster) -> None:
+def set_long_delay(cluster: ServedCluster) -> None:
     """Within a test, however slow the machine."""
     retried(lambda: cluster.nodes[0].client.greylist.configure({"delay": 3600}), "the delay")
 
@@ -145,19 +147,19 @@ def counts(node: Served) -> Counter[int]:
     return +found
 
 
-def complaints(cluster: ServedCluster) -> list[str]:
+def logged_errors(cluster: ServedCluster) -> list[str]:
     """What the nodes have logged that is worse than a warning."""
     signs = (" ERROR ", " CRITICAL ", "Traceback")
     return [line for node in cluster.nodes for line in node.log().splitlines() if any(sign in line for sign in signs)]
 
 
-def answer(node: Served, name: str) -> str:
+def check_new_sender(node: Served, name: str) -> str:
     """What a stranger is told."""
     with PolicyClient(node.policy) as client:
         return client.ask(client_address=CLIENT, sender=f"{name}@stranger.example", recipient=RECIPIENT, instance=name)
 
 
-def known(node: Served, name: str) -> bool:
+def has_record(node: Served, name: str) -> bool:
     """Whether this node has applied that somebody of that name asked."""
     return bool(node.client.greylist.explain(CLIENT, f"{name}@stranger.example", RECIPIENT)["seen_by"])
 
@@ -166,23 +168,23 @@ def known(node: Served, name: str) -> bool:
 def load() -> Iterator[Load]:
     made = Load()
     yield made
-    for asker in made.askers:
-        asker.end()
+    for load_client in made.load_clients:
+        load_client.end()
 
 
 def test_one_node_grows_to_three_under_load(tmp_path: Path, load: Load) -> None:
     with ServedCluster(tmp_path, 3) as cluster:
-        nobody_passes(cluster)
+        set_long_delay(cluster)
         for _ in range(2):
             load.add(cluster.nodes[0])
-        load.goes_on()
+        load.wait_for_progress()
         for size in (2, 3):
             node = cluster.grow()
             assert len(cluster.voters()) == size
             load.add(node)
-            load.goes_on()
+            load.wait_for_progress()
         load.check(cluster.nodes)
-        assert complaints(cluster) == []
+        assert logged_errors(cluster) == []
 
 
 @pytest.mark.parametrize(("leads", "on_unavailable"), [(True, "pass"), (False, "defer")])
@@ -190,55 +192,55 @@ def test_of_two_nodes_none_may_be_down_and_nothing_is_lost(
     tmp_path: Path, load: Load, leads: bool, on_unavailable: str
 ) -> None:
     with ServedCluster(tmp_path, 2) as cluster:
-        nobody_passes(cluster)
+        set_long_delay(cluster)
         cluster.grow()
         for node in cluster.nodes:
             load.add(node)
-        load.goes_on()
+        load.wait_for_progress()
         retried(lambda: cluster.nodes[0].client.greylist.configure({"on_unavailable": on_unavailable}), "the setting")
         eventually(cluster.settings_agree, SECONDS, "both know the setting")
         leader = cluster.leader()
         gone = leader if leads else next(node for node in cluster.nodes if node is not leader)
         survivor = next(node for node in cluster.nodes if node is not gone)
         gone.kill()
-        told = [answer(survivor, f"early{number}x") for number in range(3)]
-        assert all(action.startswith(UNDECIDED[on_unavailable]) for action in told), told
-        assert not any(known(survivor, f"early{number}x") for number in range(3))
+        actions = [check_new_sender(survivor, f"early{number}x") for number in range(3)]
+        assert all(action.startswith(UNDECIDED[on_unavailable]) for action in actions), actions
+        assert not any(has_record(survivor, f"early{number}x") for number in range(3))
         with pytest.raises(RaftclusterError):
             survivor.client.config.set("a/key", 1, deadline=1.0)
 
         gone.start()
         load.add(gone)
-        load.goes_on()
+        load.wait_for_progress()
         load.check(cluster.nodes)
-        assert complaints(cluster) == []
+        assert logged_errors(cluster) == []
 
 
 def test_of_four_nodes_one_may_be_down_and_two_may_not(tmp_path: Path, load: Load) -> None:
     with ServedCluster(tmp_path, 4) as cluster:
-        nobody_passes(cluster)
+        set_long_delay(cluster)
         while len(cluster.nodes) < 4:
             cluster.grow()
         for node in cluster.nodes:
             load.add(node)
-        load.goes_on()
+        load.wait_for_progress()
         first = cluster.leader()
         first.kill()
         rest = [node for node in cluster.nodes if node is not first]
-        load.goes_on(*rest)
+        load.wait_for_progress(*rest)
 
         second = rest[0]
         second.kill()
         left = rest[1:]
         for node in left:
-            assert answer(node, f"lonely-{node.name}-x") == UNDECIDED["pass"]
-            assert not known(node, f"lonely-{node.name}-x")
+            assert check_new_sender(node, f"lonely-{node.name}-x") == UNDECIDED["pass"]
+            assert not has_record(node, f"lonely-{node.name}-x")
 
         second.start()
-        load.goes_on(*left)
+        load.wait_for_progress(*left)
         first.start()
         for node in (first, second):
             load.add(node)
-        load.goes_on()
+        load.wait_for_progress()
         load.check(cluster.nodes)
-        assert complaints(cluster) == []
+        assert logged_errors(cluster) == []

@@ -33,7 +33,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
         yield node
 
 
-def begin(host: Host, commands: list[Any], ids: Any = None, deadline: float = SECONDS) -> SimpleQueue[Any]:
+def submit_batch(host: Host, commands: list[Any], ids: Any = None, deadline: float = SECONDS) -> SimpleQueue[Any]:
     box: SimpleQueue[Any] = SimpleQueue()
     submit_many(host, "counter", commands, lambda *outcome: box.put(outcome), ids=ids, deadline=deadline)
     return box
@@ -60,21 +60,21 @@ def set_health(node: Node, health: str) -> None:
 def test_a_node_and_a_host_without_the_method_agree(node: Node) -> None:
     hosts: list[Host] = [node, LocalHost([Counter()])]
     for host in hosts:
-        assert outcomes(begin(host, [])) == []
-        assert outcomes(begin(host, ["x"] * 4, [A, None, A, B])) == [1, 2, 1, 3]
+        assert outcomes(submit_batch(host, [])) == []
+        assert outcomes(submit_batch(host, ["x"] * 4, [A, None, A, B])) == [1, 2, 1, 3]
         assert host.propose("counter", "x", id=B) == 3
         assert host.propose("counter", "x", id=C) == 4
-        assert outcomes(begin(host, ["x"] * 3, [C, None, A])) == [4, 5, 1]
+        assert outcomes(submit_batch(host, ["x"] * 3, [C, None, A])) == [4, 5, 1]
         for ids in ([A], [A, b""], [A, b"short"], [A, "a" * 16]):
             with pytest.raises(Rejected, match="each command needs an id"):
-                begin(host, ["x", "x"], ids)
-        assert outcomes(begin(host, ["x"])) == [6]
+                submit_batch(host, ["x", "x"], ids)
+        assert outcomes(submit_batch(host, ["x"])) == [6]
 
 
 def test_a_long_list_keeps_its_order_in_few_operations(node: Node) -> None:
     count = 2 * limits.OPERATION_COMMANDS + 2
     ids = [number.to_bytes(16) if number % 3 else None for number in range(count)]
-    assert outcomes(begin(node, ["x"] * count, ids)) == list(range(1, count + 1))
+    assert outcomes(submit_batch(node, ["x"] * count, ids)) == list(range(1, count + 1))
     assert operation_sizes(node) == [limits.OPERATION_COMMANDS, limits.OPERATION_COMMANDS, 2]
 
 
@@ -100,13 +100,13 @@ def test_single_calls_with_ids_share_an_operation_once_all_members_understand_it
 def test_a_bad_command_fails_alone(node: Node) -> None:
     commands = ["x", object(), 7, "y" * limits.OPERATION_BYTES, "x"]
     for ids, expected in ((None, [1, 2]), ([A, None, B, None, C], [3, 4])):
-        assert outcomes(begin(node, commands, ids)) == [expected[0], Rejected, Rejected, Rejected, expected[1]]
+        assert outcomes(submit_batch(node, commands, ids)) == [expected[0], Rejected, Rejected, Rejected, expected[1]]
 
 
 def test_ids_that_are_under_way_are_waited_for_with_each_calls_own_deadline(node: Node) -> None:
     set_health(node, "full")
-    first, second = begin(node, ["x", "x"], [A, B]), begin(node, ["x", "x"], [B, C])
-    assert outcomes(begin(node, ["x", "x"], [A, C], deadline=0.05)) == [OutcomeUnknown] * 2
+    first, second = submit_batch(node, ["x", "x"], [A, B]), submit_batch(node, ["x", "x"], [B, C])
+    assert outcomes(submit_batch(node, ["x", "x"], [A, C], deadline=0.05)) == [OutcomeUnknown] * 2
     set_health(node, "ok")
     assert (outcomes(first), outcomes(second), operation_sizes(node)) == ([1, 2], [2, 3], [2, 1])
 
@@ -114,16 +114,16 @@ def test_ids_that_are_under_way_are_waited_for_with_each_calls_own_deadline(node
 def test_a_list_that_timed_out_is_not_applied_again_when_its_results_are_forgotten(node: Node) -> None:
     node._replica.applier._ring._capacity = 4
     set_health(node, "full")
-    assert outcomes(begin(node, ["x", "x"], [A, B], deadline=0.05)) == [OutcomeUnknown] * 2
+    assert outcomes(submit_batch(node, ["x", "x"], [A, B], deadline=0.05)) == [OutcomeUnknown] * 2
     set_health(node, "ok")
     for _ in range(10):
         node.propose("counter", "y")
-    assert outcomes(begin(node, ["x"] * 3, [A, C, B])) == [OutcomeUnknown, 3, OutcomeUnknown]
+    assert outcomes(submit_batch(node, ["x"] * 3, [A, C, B])) == [OutcomeUnknown, 3, OutcomeUnknown]
 
 
 def test_a_list_that_races_with_close_is_unavailable(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     node.close()
     with pytest.raises(Unavailable):
-        begin(node, ["x"])
+        submit_batch(node, ["x"])
     monkeypatch.setattr(node._runtime, "_check", lambda: None)
-    assert outcomes(begin(node, ["x", "x"], [A, B])) == [Unavailable] * 2
+    assert outcomes(submit_batch(node, ["x", "x"], [A, B])) == [Unavailable] * 2

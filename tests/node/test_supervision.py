@@ -41,14 +41,14 @@ def fail(*arguments: object) -> None:
 
 
 @pytest.fixture(autouse=True)
-def retries_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_retry_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(supervision, "FIRST_RETRY_SECONDS", 0.05)
     monkeypatch.setattr(supervision, "LONGEST_RETRY_SECONDS", 0.2)
     monkeypatch.setattr(supervision, "STEADY_SECONDS", 0.1)
     monkeypatch.setattr("raftcluster.transport.listener._IDLE_SECONDS", 0.2)
 
 
-def kinds_of_parts() -> Iterator[type[Background]]:
+def background_classes() -> Iterator[type[Background]]:
     """Yield every subclass of `Background` in the source."""
     for path in checkout.files():
         if path.suffix == ".py" and path.parts[0] in ("raftcluster", "storage", "transport"):
@@ -100,7 +100,7 @@ def test_every_part_reports_a_defect_and_recovers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     ports = free_ports(4)
-    kinds = set(kinds_of_parts())
+    kinds = set(background_classes())
     parts: list[Background] = []
     construct = Background.__init__
 

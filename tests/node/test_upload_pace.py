@@ -75,7 +75,7 @@ def alter_links(monkeypatch: pytest.MonkeyPatch, node: Node, *members: Node, **f
     monkeypatch.setattr(node.mesh, "links", altered)
 
 
-def move_away(monkeypatch: pytest.MonkeyPatch, node: Node, *far: Node) -> None:
+def add_latency(monkeypatch: pytest.MonkeyPatch, node: Node, *far: Node) -> None:
     alter_links(monkeypatch, node, *far, distance=0.03, line_round_trip=0.03)
 
 
@@ -97,7 +97,7 @@ def load_list(node: Node, folder: Path) -> None:
     assert [file["entries"] for file in node.greylist.lists.files()] == [1000]
 
 
-def note_requests(monkeypatch: pytest.MonkeyPatch, node: Node) -> list[str]:
+def record_feature_requests(monkeypatch: pytest.MonkeyPatch, node: Node) -> list[str]:
     """Return a list that receives the features that `node` requests from now on."""
     requested: list[str] = []
     enable_feature = node.members.enable_feature
@@ -115,8 +115,8 @@ def test_nothing_waits_for_a_distant_observer(
 ) -> None:
     leader, _ = leader_and_follower(cluster)
     load_list(leader, tmp_path)  # The first import enables a feature, which all members must confirm.
-    move_away(monkeypatch, leader, cluster[3])
-    requested = note_requests(monkeypatch, leader)
+    add_latency(monkeypatch, leader, cluster[3])
+    requested = record_feature_requests(monkeypatch, leader)
     with frozen(cluster[3]):
         upload(leader)
         load_list(leader, tmp_path)
@@ -137,17 +137,17 @@ def test_pieces_are_not_requested_by_accident(cluster: Cluster, monkeypatch: pyt
     if cause == "pause":
         alter_links(monkeypatch, leader, follower, line_round_trip=0.15)
     else:
-        move_away(monkeypatch, leader, follower)
+        add_latency(monkeypatch, leader, follower)
         alter_links(monkeypatch, leader, follower, hello={"product": leader.mesh.links()[follower.id].hello["product"]})
-    requested = note_requests(monkeypatch, leader)
+    requested = record_feature_requests(monkeypatch, leader)
     upload(leader)
     assert requested == []
 
 
 def test_an_upload_at_a_distant_observer_travels_in_pieces(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     observer = cluster[3]
-    move_away(monkeypatch, observer, cluster[0], cluster[1], cluster[2])
-    requested = note_requests(monkeypatch, observer)
+    add_latency(monkeypatch, observer, cluster[0], cluster[1], cluster[2])
+    requested = record_feature_requests(monkeypatch, observer)
     upload(observer)
     assert requested == [PIECES_FEATURE]
 
@@ -160,7 +160,7 @@ def test_uploads_and_imports_go_on_without_a_frozen_follower(
     load_list(leader, tmp_path)
     if is_distant:
         leader.members.enable_feature(PIECES_FEATURE)
-        move_away(monkeypatch, leader, follower)
+        add_latency(monkeypatch, leader, follower)
     with frozen(follower):
         upload(leader)
         load_list(leader, tmp_path)
@@ -169,7 +169,7 @@ def test_uploads_and_imports_go_on_without_a_frozen_follower(
 def test_a_voter_that_is_heard_is_waited_for(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The pings to the follower are held up, as on a full line, while its acknowledgements keep arriving."""
     leader, follower = leader_and_follower(cluster)
-    move_away(monkeypatch, leader, follower)
+    add_latency(monkeypatch, leader, follower)
     link = leader.mesh._links[follower.id]
     probes: list[float] = []
     with ThreadPoolExecutor(1) as pool, monkeypatch.context() as full_line:

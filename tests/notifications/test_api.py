@@ -106,23 +106,23 @@ def test_a_crash_repeats_at_most_one_batch(count: int, batch: int, crashes: list
     api = Notifications(LocalHost([NotificationsMachine()]))
     for number in range(count):
         api.publish("info", str(number))
-    handed: list[int] = []
+    delivered: list[int] = []
     for taken in crashes:
         part = [
-            int(each.text) for each in islice(api.subscribe("c", batch=batch), min(taken, count - len(set(handed))))
+            int(each.text) for each in islice(api.subscribe("c", batch=batch), min(taken, count - len(set(delivered))))
         ]
-        assert len(set(part) & set(handed)) <= batch, "what was handed out before"
-        handed += part
-    missing = count - len(set(handed))
+        assert len(set(part) & set(delivered)) <= batch, "what was handed out before"
+        delivered += part
+    missing = count - len(set(delivered))
     rest = api.subscribe("c", batch=batch)
     while missing:
         number = int(next(rest).text)
-        missing -= number not in handed
-        handed.append(number)
-    assert sorted(set(handed)) == list(range(count)), "nothing is lost"
-    assert len(handed) - count <= batch * len(crashes)
+        missing -= number not in delivered
+        delivered.append(number)
+    assert sorted(set(delivered)) == list(range(count)), "nothing is lost"
+    assert len(delivered) - count <= batch * len(crashes)
     if not crashes:
-        assert handed == list(range(count)), "exactly once"
+        assert delivered == list(range(count)), "exactly once"
 
 
 def test_invalid_notifications_are_rejected_before_they_are_proposed(api: Notifications, host: LocalHost) -> None:
@@ -240,12 +240,12 @@ def test_a_subscription_since_a_future_position_is_rejected(api: Notifications) 
 def test_a_subscription_on_a_trailing_node_waits_for_a_quorum(api: Notifications, host: LocalHost) -> None:
     asked, query = threading.Event(), host.query
 
-    def noticed(*arguments: Any, **more: Any) -> Any:
+    def recording_query(*arguments: Any, **more: Any) -> Any:
         if more.get("consistency") == "linearizable":
             asked.set()
         return query(*arguments, **more)
 
-    host.query = noticed  # type: ignore[method-assign]
+    host.query = recording_query  # type: ignore[method-assign]
     host.failure = Unavailable("no quorum")
     got: list[str] = []
     thread = threading.Thread(target=lambda: got.extend(each.text for each in api.subscribe(since=2)))

@@ -131,11 +131,13 @@ def test_a_consumer_at_the_command_line_goes_on_where_it_was(tmp_path: Path) -> 
         assert printed == [str(number) for number in range(15, 15 + len(printed))]
         assert again == [str(number) for number in range(int(again[0]), 21)]
         assert int(again[0]) in (int(printed[-1]), int(printed[-1]) + 1), "nothing is lost, and one at most comes again"
-        told = CliRunner().invoke(main, ["-C", str(cluster.path(0)), "notifications", "seek", "pager", "3"])
-        assert told.stdout == "pager continues after 3\n"
+        result = CliRunner().invoke(main, ["-C", str(cluster.path(0)), "notifications", "seek", "pager", "3"])
+        assert result.stdout == "pager continues after 3\n"
         assert notifications.cursor("pager") == 3
         for known in (True, False):
-            told = CliRunner().invoke(main, ["-C", str(cluster.path(1)), "notifications", "forget", "pager", "--json"])
-            assert json.loads(told.stdout) == {"consumer": "pager", "known": known}
+            result = CliRunner().invoke(
+                main, ["-C", str(cluster.path(1)), "notifications", "forget", "pager", "--json"]
+            )
+            assert json.loads(result.stdout) == {"consumer": "pager", "known": known}
         for each in servers.values():
             each.close()

@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from raftcluster.transport.certificates import Token
 
 
-def generic() -> dict[str, bytes]:
+def private_key_prefixes() -> dict[str, bytes]:
     """Return the bytes with which every private key of the kind in use begins, in each encoding.
 
     They also reveal the root's key, which no test can see.
@@ -26,7 +26,7 @@ def generic() -> dict[str, bytes]:
     return found
 
 
-def spelled(key_pem: bytes) -> dict[str, bytes]:
+def key_encodings(key_pem: bytes) -> dict[str, bytes]:
     """One private key in every form in which it might leave its host."""
     key = serialization.load_pem_private_key(key_pem, None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
@@ -35,11 +35,11 @@ def spelled(key_pem: bytes) -> dict[str, bytes]:
     return {"PEM": key_pem, "DER": der, "number": number, "hex": number.hex().encode()}
 
 
-def spelled_token(token: str) -> dict[str, bytes]:
+def token_encodings(token: str) -> dict[str, bytes]:
     secret = Token.parse(token).secret
     return {"token": token.encode(), "part": token.split(".")[2].encode(), "raw": secret, "hex": secret.hex().encode()}
 
 
-def seen(secrets: dict[str, bytes], flows: list[bytes]) -> list[str]:
+def find_secrets(secrets: dict[str, bytes], flows: list[bytes]) -> list[str]:
     """Names of those that are in what has passed."""
     return sorted(name for name, secret in secrets.items() if any(secret in flow for flow in flows))
