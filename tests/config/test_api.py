@@ -36,7 +36,7 @@ def config(host: LocalHost) -> Iterator[Config]:
     config.close()
 
 
-def test_set_get_history_keys_delete(host: LocalHost, config: Config) -> None:
+def test_key_can_be_set_read_listed_and_deleted_with_its_history_kept(host: LocalHost, config: Config) -> None:
     assert config.get("antispam/threshold") is None
     assert config.get("antispam/threshold", 7) == 7
     assert config.set("antispam/threshold", 5, reason="holiday wave", author="admin") == 1
@@ -220,7 +220,7 @@ def test_cyclic_and_too_large_values_have_different_errors(host: LocalHost, conf
 # --- what it was
 
 
-def test_log_at_diff_and_rollback(host: LocalHost, config: Config) -> None:
+def test_past_revisions_can_be_listed_read_compared_and_restored(host: LocalHost, config: Config) -> None:
     config.transact([], [("set", "a", 1), ("set", "b/x", True)])
     at = host.now / 1000
     host.now += 60_000
@@ -255,7 +255,7 @@ def test_log_at_diff_and_rollback(host: LocalHost, config: Config) -> None:
         config.at(7)
 
 
-def test_true_is_not_one(config: Config) -> None:
+def test_diff_distinguishes_true_from_one(config: Config) -> None:
     config.set("a", 1)
     config.set("a", True)
     assert [each.key for each in config.diff(1)] == ["a"]
@@ -398,7 +398,7 @@ def test_an_unreferenced_watch_is_collected(config: Config) -> None:
     assert len(config._followers._known) == 0
 
 
-def test_an_asynchronous_watch(config: Config) -> None:
+def test_asynchronous_watch_delivers_changes_in_order(config: Config) -> None:
     async def follow() -> list[Any]:
         values = []
         async with config.awatch("a/") as watch:
@@ -416,7 +416,7 @@ def test_an_asynchronous_watch(config: Config) -> None:
 
 
 @pytest.mark.parametrize("is_cancelled", [True, False], ids=["one is cancelled", "both go on"])
-def test_two_steps_of_an_asynchronous_watch_that_read_at_once_lose_and_repeat_nothing(
+def test_concurrent_reads_of_an_asynchronous_watch_deliver_each_change_once(
     config: Config, monkeypatch: pytest.MonkeyPatch, is_cancelled: bool
 ) -> None:
     config.set("a", 1)

@@ -122,7 +122,7 @@ def test_a_large_value_is_read_by_every_method(host: FaultyHost, config: Config)
     assert host.rows(BLOBS) == 2
 
 
-def test_a_large_value_in_a_condition(host: FaultyHost, config: Config) -> None:
+def test_transaction_condition_can_compare_a_large_value(host: FaultyHost, config: Config) -> None:
     value = {"b": text(1), "a": 1}
     config.set("a", value)
     with pytest.raises(RevisionMismatch):
@@ -137,7 +137,7 @@ def test_a_large_value_in_a_condition(host: FaultyHost, config: Config) -> None:
     assert host.leftovers() == (2, 10, 0), "what the refused ones had uploaded is gone"
 
 
-def test_values_that_exceed_a_command_together_have_one_revision(host: FaultyHost, config: Config) -> None:
+def test_transaction_larger_than_one_command_commits_as_one_revision(host: FaultyHost, config: Config) -> None:
     changes = [("set", f"k/{number}", text(number, 20_000)) for number in range(40)]
     assert config.transact([], changes) == 1
     assert {key: each.value for key, each in config.at(1).items()} == {key: value for _, key, value in changes}
@@ -163,7 +163,7 @@ def test_invalid_values_are_not_uploaded(host: FaultyHost, config: Config) -> No
     assert host.sent == []
 
 
-def test_a_value_may_move_from_one_keys_history_to_another_key(
+def test_blob_survives_history_trimming_if_the_transaction_reuses_it(
     host: FaultyHost, config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A value must survive the removal of its last version if the same transaction sets another key to it."""
@@ -280,7 +280,7 @@ def test_malformed_parts_are_rejected_and_leave_no_trace(host: FaultyHost, comma
     assert not any(host.tables["config"].rows.values())
 
 
-def test_wrong_parts_are_replaced_by_right_ones(host: FaultyHost, config: Config) -> None:
+def test_new_upload_replaces_corrupt_parts(host: FaultyHost, config: Config) -> None:
     packed = codec.pack(text(1))
     digest, parts = sha256(packed).digest(), parts_of(packed)
     for number, part in enumerate(parts[:-1]):
@@ -313,7 +313,7 @@ CHANGES = st.lists(
 @pytest.mark.slow
 @given(CHANGES)
 @settings(max_examples=60)
-def test_references_equal_the_versions_that_are_kept(changes: list[tuple[str, int | None, bool]]) -> None:
+def test_stored_blobs_are_exactly_those_referenced_by_the_history(changes: list[tuple[str, int | None, bool]]) -> None:
     """After any changes and abandoned uploads, two nodes keep exactly the values that their histories refer to."""
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(limits, "HISTORY_REVISIONS", 3)

@@ -42,7 +42,7 @@ def cluster() -> Iterator[RevisedConfig]:
     cluster.config.close()
 
 
-def test_an_unaltered_history_is_verified_with_equal_digests(cluster: RevisedConfig) -> None:
+def test_unaltered_history_verifies_with_a_reproducible_digest(cluster: RevisedConfig) -> None:
     proof = cluster.config.verify()
     assert (proof.first, proof.last, proof.bad, proof.reason) == (1, 14, None, "")
     assert proof == RevisedConfig().config.verify()
@@ -103,7 +103,7 @@ def revision_of(table: str, key: bytes, rows: LocalTables) -> int:
 
 
 @pytest.mark.parametrize("table", [VALUES, HISTORY, CHANGES, "parts"])
-def test_a_flipped_bit_is_found_by_its_revision(cluster: RevisedConfig, table: str) -> None:
+def test_verify_reports_the_revision_of_a_flipped_bit(cluster: RevisedConfig, table: str) -> None:
     dice = random.Random(table)
     print(f"seed {table!r}")
     rows = cluster.rows.rows[table]
@@ -121,7 +121,7 @@ def test_a_flipped_bit_is_found_by_its_revision(cluster: RevisedConfig, table: s
 
 
 @pytest.mark.parametrize("table", [VALUES, HISTORY, CHANGES, "parts"])
-def test_a_missing_row_is_found_by_its_revision(cluster: RevisedConfig, table: str) -> None:
+def test_verify_reports_the_revision_of_a_missing_row(cluster: RevisedConfig, table: str) -> None:
     rows = cluster.rows.rows[table]
     for key, row in sorted(rows.items()):
         expected = revision_of(table, key, cluster.rows)
@@ -181,7 +181,9 @@ def forgotten_by_hand(cluster: RevisedConfig) -> None:
         (forgotten_by_hand, 1),
     ],
 )
-def test_a_forgery_is_found(cluster: RevisedConfig, forge: Callable[[RevisedConfig], None], bad: int) -> None:
+def test_verify_reports_the_revision_of_a_forged_row(
+    cluster: RevisedConfig, forge: Callable[[RevisedConfig], None], bad: int
+) -> None:
     forge(cluster)
     proof = cluster.config.verify()
     assert proof.bad == bad, proof.reason

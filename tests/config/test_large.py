@@ -77,7 +77,7 @@ def test_an_upload_does_not_wait_for_a_member_that_is_down(tmp_path: Path, monke
         assert node.config.get("rules/all") == document(0)
 
 
-def test_a_large_value_is_complete_or_absent(tmp_path: Path) -> None:
+def test_large_values_are_written_atomically_across_a_leader_change(tmp_path: Path) -> None:
     assert len(pack(document(0))) > limits.ENTRY_BYTES
     with Cluster(tmp_path / "nodes", 3) as cluster:
         leader = cluster.leader()
@@ -190,7 +190,7 @@ def flip_bit(path: Path, table: str, key: bytes, at: int) -> bytes:
 
 
 @pytest.mark.parametrize("table", ["changes", "history", "values", "parts"])
-def test_a_flipped_byte_in_lmdb_is_named_by_its_revision(tmp_path: Path, table: str) -> None:
+def test_offline_verify_reports_the_revision_of_a_corrupted_row(tmp_path: Path, table: str) -> None:
     with Cluster(tmp_path, 1) as cluster:
         config = cluster.nodes[0].config
         for number in range(5):

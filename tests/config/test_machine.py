@@ -49,7 +49,7 @@ def cluster() -> ConfigHost:
     return ConfigHost()
 
 
-def test_is_a_state_machine() -> None:
+def test_config_machine_implements_the_state_machine_protocol() -> None:
     assert isinstance(ConfigMachine(), StateMachine)
 
 
@@ -121,7 +121,7 @@ def test_invalid_values_are_rejected(cluster: ConfigHost, value: Any) -> None:
 @pytest.mark.parametrize(
     "key", ["a", "0", "a.b-c_d", "a/b/c", "..", "x" * config_rules.CONFIG_KEY_BYTES, "locals/x", "a/local/b"]
 )
-def test_valid_keys(cluster: ConfigHost, key: str) -> None:
+def test_valid_keys_are_accepted(cluster: ConfigHost, key: str) -> None:
     assert cluster.set(key, 1) == 1
 
 
@@ -145,7 +145,7 @@ def test_valid_keys(cluster: ConfigHost, key: str) -> None:
         b"a",
     ],
 )
-def test_invalid_keys(cluster: ConfigHost, key: Any) -> None:
+def test_invalid_keys_are_rejected(cluster: ConfigHost, key: Any) -> None:
     with pytest.raises(Rejected, match="no configuration key"):
         cluster.set(key, 1)
 
@@ -192,7 +192,7 @@ def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: ConfigHost,
     assert not any(cluster.rows.rows.values())
 
 
-def test_compare_and_set(cluster: ConfigHost) -> None:
+def test_compare_and_set_requires_the_current_revision(cluster: ConfigHost) -> None:
     assert cluster.set("a", 1, 0) == 1
     cluster.set("b", 1)
     assert cluster.set("a", 2, 1) == 3
@@ -271,7 +271,7 @@ OPERATIONS = st.lists(
 
 @pytest.mark.slow
 @given(OPERATIONS)
-def test_against_a_naive_configuration_on_two_nodes(operations: list[tuple[str, str, int, int | None]]) -> None:
+def test_two_replicas_match_a_reference_model(operations: list[tuple[str, str, int, int | None]]) -> None:
     one, other = ConfigHost(), ConfigHost()
     known: dict[str, tuple[int, int]] = {}
     revision = 0

@@ -53,7 +53,7 @@ def load(config: Any, prefix: str) -> Any:
     return config.load(prefix, consistency="linearizable")
 
 
-def test_docstrings_and_defaults_make_no_other_schema(configs, library, prefix):
+def test_docstrings_and_defaults_do_not_change_the_schema(configs, library, prefix):
     def start(config, text):
         inner = define(library, {"name": (str, text)}, doc=text)
         config.register(prefix, define(library, {"helo": (str, text), "inner": (inner | None, None)}, doc=text))
@@ -64,12 +64,12 @@ def test_docstrings_and_defaults_make_no_other_schema(configs, library, prefix):
     assert start(configs[0], "c") == "c"
 
 
-def test_the_order_of_choices_makes_no_other_schema(configs, library, prefix):
+def test_order_of_choices_does_not_change_the_schema(configs, library, prefix):
     configs[0].register(prefix, define(library, {"mode": (Literal["tag", "drop"], "tag")}))
     assert configs[1].register(prefix, define(library, {"mode": (Literal["drop", "tag"], "tag")})) == 1
 
 
-def test_a_field_that_is_named_like_a_keyword_counts(configs, library, prefix):
+def test_field_named_like_a_schema_keyword_is_compared(configs, library, prefix):
     old, new = configs
     old.register(prefix, define(library, {"inner": (define(library, {"title": (int, 0)}) | None, None)}))
     with pytest.raises(InvalidValue, match="raise its version"):
@@ -101,7 +101,7 @@ def test_old_hosts_keep_dropped_and_renamed_fields(configs, library, prefix, is_
         new.set(f"{prefix}/size", 1)
 
 
-def test_a_schema_that_a_released_node_can_register_is_stored_unchanged(cluster, library, prefix):
+def test_schema_compatible_with_older_releases_is_stored_unchanged(cluster, library, prefix):
     config = cluster[0].config
     second = define(library, {"size": (int, 1)}, doc="The limits.")
     config.register(prefix, define(library, {"size": (int, 1), "unused": (int, 1)}))
@@ -109,7 +109,7 @@ def test_a_schema_that_a_released_node_can_register_is_stored_unchanged(cluster,
     assert (prefix, 2, document_of(second)) in config.schemas()
 
 
-def test_another_type_is_refused_with_a_way_that_works(configs, library, prefix):
+def test_changed_field_type_is_refused_and_the_advised_rename_works(configs, library, prefix):
     old, new = configs
     old.register(prefix, define(library, {"size": (int, 1)}))
     old.set(f"{prefix}/size", 5)
@@ -131,7 +131,7 @@ def test_another_type_is_refused_with_a_way_that_works(configs, library, prefix)
         ((float, math.inf), 1.5, 1.5),
     ],
 )
-def test_ordinary_fields_work(configs, library, prefix, is_strict, field, stored, loaded, caplog):
+def test_set_tuple_and_float_fields_round_trip(configs, library, prefix, is_strict, field, stored, loaded, caplog):
     for config in configs:
         config.register(prefix, define(library, {"field": field}, is_strict=is_strict))
     assert load(configs[1], prefix).field == field[1]
@@ -140,7 +140,7 @@ def test_ordinary_fields_work(configs, library, prefix, is_strict, field, stored
     assert "only this process" not in caplog.text
 
 
-def test_a_secret_works_and_is_in_no_schema_or_error(configs, prefix, caplog):
+def test_secret_field_loads_and_does_not_leak_into_schemas_or_errors(configs, prefix, caplog):
     config = configs[0]
     config.register(prefix, define("pydantic", {**RANGE, "key": (pydantic.SecretStr, "sesame")}))
     config.set(f"{prefix}/key", "sesame2")
@@ -163,7 +163,7 @@ def test_a_change_that_conflicts_with_an_override_is_refused(configs, library, p
     assert load(there, prefix).low == 5
 
 
-def test_a_deleted_override_is_checked_with_the_value_of_the_cluster(configs, library, prefix):
+def test_deleting_an_override_validates_the_cluster_wide_value(configs, library, prefix):
     config = configs[0]
     config.register(prefix, define(library, RANGE))
     config.set(f"{prefix}/high", 4)
@@ -181,7 +181,7 @@ def test_a_host_with_invalid_overrides_does_not_block_the_others(configs, librar
     assert load(config, prefix).low == 3
 
 
-def test_the_override_of_a_host_that_is_no_member_blocks_no_change(configs, library, prefix, caplog):
+def test_override_of_a_nonmember_does_not_block_a_change(configs, library, prefix, caplog):
     config = configs[0]
     config.register(prefix, define(library, RANGE))
     config.set(f"{prefix}/high", 4, node="retired")
@@ -190,7 +190,7 @@ def test_the_override_of_a_host_that_is_no_member_blocks_no_change(configs, libr
     assert "with the overrides of retired, which is not a member" in caplog.text
 
 
-def test_the_overrides_of_a_host_that_is_no_member_can_be_deleted_in_any_order(configs, library, prefix):
+def test_overrides_of_a_nonmember_can_be_deleted_in_any_order(configs, library, prefix):
     config = configs[0]
     config.register(prefix, define(library, RANGE))
     config.set(f"{prefix}/high", 20, node="retired")
@@ -205,7 +205,7 @@ def version_in_force(cluster: Cluster, prefix: str) -> int:
     return next(each.version for each in cluster[0].config.schemas(consistency="linearizable") if each.prefix == prefix)
 
 
-def test_a_trial_is_taken_back_and_repeated(cluster, configs, library, prefix):
+def test_schema_upgrade_can_be_rolled_back_and_repeated(cluster, configs, library, prefix):
     old, new = configs
     first = define(library, {"banner": (str, ""), "mode": (Literal["on", "off", "log"], "on")})
     second = define(library, {"mode": (Literal["on", "off"], "on"), "limit": (int, 1)})
@@ -234,7 +234,7 @@ def test_a_trial_is_taken_back_and_repeated(cluster, configs, library, prefix):
     assert new.register(prefix, second, version=10) == 10
 
 
-def test_a_value_that_bars_the_way_back_can_be_deleted(configs, library, prefix):
+def test_value_that_blocks_a_schema_downgrade_can_be_deleted(configs, library, prefix):
     config = configs[0]
     first = define(library, {"size": (int, 1)})
     config.register(prefix, first)
@@ -253,7 +253,7 @@ def test_a_prefix_without_a_type_cannot_be_unregistered(configs, prefix):
         configs[0].unregister(prefix)
 
 
-def test_a_field_without_a_default_keeps_a_value(cluster, library, prefix):
+def test_value_of_a_required_field_cannot_be_deleted(cluster, library, prefix):
     program = cluster.worker(0).config
     operator = cluster[0].config
     key = f"{prefix}/domain"
@@ -293,7 +293,7 @@ def test_the_keys_of_a_dict_are_checked(cluster, library, prefix, is_strict, key
 
 
 @pytest.mark.parametrize("annotation", [dict[float, str], list[dict[int, str]]])
-def test_keys_that_only_the_type_can_check_are_named(configs, library, prefix, annotation, caplog):
+def test_registration_warns_of_dict_keys_that_the_schema_cannot_check(configs, library, prefix, annotation, caplog):
     configs[0].register(prefix, define(library, {"texts": (annotation | None, None)}))
     assert f"only this process can check {prefix}/texts" in caplog.text
 
@@ -308,12 +308,14 @@ def test_keys_that_only_the_type_can_check_are_named(configs, library, prefix, a
         ({"const": "a", "enum": ["a"], "type": "string"}, {"const": "a"}),
     ],
 )
-def test_another_wording_makes_no_other_schema(before, after):
+def test_equivalent_json_schemas_are_treated_as_equal(before, after):
     assert is_covered_by(Schema("p", 1, {"properties": {"a": before}}), {"properties": {"a": after}}, 1)
     assert is_covered_by(Schema("p", 1, {"properties": {"a": after}}), {"properties": {"a": before}}, 1)
 
 
-def test_a_worker_starts_with_another_wording_at_a_node_that_compares_literally(cluster, library, prefix, monkeypatch):
+def test_worker_registers_an_equivalent_schema_with_a_node_that_compares_literally(
+    cluster, library, prefix, monkeypatch
+):
     config = cluster.worker(0).config
     model = define(library, {"extra": (dict[str, Any], {}), "mode": (Literal["on"], "on")})
     config.register(prefix, model)
@@ -324,7 +326,7 @@ def test_a_worker_starts_with_another_wording_at_a_node_that_compares_literally(
         config.register(prefix, define(library, RANGE))
 
 
-def test_the_error_of_an_earlier_msgspec_becomes_an_invalid_value(configs, prefix, monkeypatch):
+def test_validation_error_of_older_msgspec_raises_invalid_value(configs, prefix, monkeypatch):
     class ValidationError(Exception):
         """In msgspec 0.19 and 0.20 this is no `ValueError`."""
 
@@ -338,7 +340,7 @@ def test_the_error_of_an_earlier_msgspec_becomes_an_invalid_value(configs, prefi
         configs[0].set(f"{prefix}/low", 9)
 
 
-def test_a_type_that_has_become_lenient_without_a_new_version_judges_its_own_changes(cluster, library, prefix):
+def test_relaxed_type_validates_changes_without_a_version_bump(cluster, library, prefix):
     config = cluster[0].config
     config.set(f"{prefix}/relay", "mx")
     config.register(prefix, define(library, {"relay": (str, REQUIRED), "routes": (dict[int, str], {})}))
@@ -367,7 +369,7 @@ class Lenient(pydantic.BaseModel):
         return {"relay": "localhost", **values}
 
 
-def test_a_node_refuses_nothing_that_a_workers_model_takes(cluster, prefix):
+def test_node_accepts_values_that_the_model_of_a_worker_accepts(cluster, prefix):
     config = cluster.worker(0).config
     config.register(prefix, Lenient)
     config.set(f"{prefix}/relay", "mx")

@@ -106,7 +106,7 @@ def test_the_oldest_applied_revision_is_reported(config: Config) -> None:
     assert good.seen == [({"a/x": 1}, 1)]
 
 
-def test_the_first_values_are_those_of_a_quorum(
+def test_first_callback_gets_values_from_a_linearizable_read(
     host: LocalHost, config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config.set("a/x", 1)

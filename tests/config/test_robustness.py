@@ -158,7 +158,7 @@ def test_the_longest_key_can_be_overridden_on_the_node_of_the_longest_name(host:
 
 
 @given(st.text(max_size=8))
-def test_keys_have_one_spelling(text: str) -> None:
+def test_accepted_keys_are_lowercase_ascii_and_stored_verbatim(text: str) -> None:
     """Keys are ASCII in lower case, so nothing is normalised."""
     host = LocalHost([ConfigMachine()])
     try:
@@ -174,7 +174,7 @@ def test_keys_have_one_spelling(text: str) -> None:
 # --- values
 
 
-def test_negative_zero_is_a_value_of_its_own(config: Config) -> None:
+def test_negative_zero_is_distinct_from_zero(config: Config) -> None:
     config.set("a", 0.0)
     config.set("a", -0.0)
     assert str(config.get("a")) == "-0.0"

@@ -110,7 +110,7 @@ def test_rules_between_fields_are_checked_by_the_proposing_process(config: Confi
     assert (config.load("antispam").low, config.load("antispam").high) == (2, 3)
 
 
-def test_a_document_in_a_field(config: Config) -> None:
+def test_nested_values_are_validated_and_loaded(config: Config) -> None:
     config.register("antispam", Antispam)
     config.set("antispam/rules", [{"name": "a", "score": 2.5}, {"name": "b"}])
     config.set("antispam/seal", b"\0\xff")
@@ -203,7 +203,9 @@ def test_schemas_with_unsupported_keywords_are_rejected(schema: Any) -> None:
         ({"minItems": 1, "maxItems": 2}, [[1], [1, 2]], [[], [1, 2, 3]]),
     ],
 )
-def test_keywords(schema: Any, good: list[Any], bad: list[Any]) -> None:
+def test_schema_keywords_accept_valid_values_and_reject_invalid_ones(
+    schema: Any, good: list[Any], bad: list[Any]
+) -> None:
     document = {"properties": {"a": schema}}
     check_document(document)
     for value in good:

@@ -80,7 +80,7 @@ def config_on(line: SlowLinkHost) -> Iterator[Config]:
 
 @given(st.integers(60_000, 3_000_000), st.floats(0.005, 0.3), st.booleans())
 @settings(max_examples=30)
-def test_a_value_is_stored_and_never_fills_a_line_for_long(rate: int, round_trip: float, is_needed: bool) -> None:
+def test_upload_completes_without_saturating_the_link(rate: int, round_trip: float, is_needed: bool) -> None:
     line = SlowLinkHost(rate, round_trip, is_needed=is_needed)
     with config_on(line) as config:
         config.set("table", VALUE)
@@ -89,7 +89,9 @@ def test_a_value_is_stored_and_never_fills_a_line_for_long(rate: int, round_trip
 
 
 @pytest.mark.parametrize(("round_trip", "deadline"), [(0.0003, None), (0.1, 2.0)])
-def test_a_local_network_and_a_short_deadline_get_whole_parts(round_trip: float, deadline: float | None) -> None:
+def test_upload_uses_full_size_parts_on_a_lan_or_with_a_short_deadline(
+    round_trip: float, deadline: float | None
+) -> None:
     line = SlowLinkHost(1e8, round_trip)
     with config_on(line) as config:
         config.set("table", VALUE, deadline=deadline)
@@ -98,7 +100,7 @@ def test_a_local_network_and_a_short_deadline_get_whole_parts(round_trip: float,
 
 
 @pytest.mark.parametrize("rate", [1e8, 100_000], ids=["quick", "slow"])
-def test_a_pause_of_a_host_on_a_local_network_requests_no_pieces(rate: float) -> None:
+def test_host_pause_on_a_lan_does_not_trigger_small_chunks(rate: float) -> None:
     line = SlowLinkHost(rate, 0.0003)
     line.long_until = 1.25  # The next ping corrects the measurement.
     with config_on(line) as config:
@@ -107,7 +109,7 @@ def test_a_pause_of_a_host_on_a_local_network_requests_no_pieces(rate: float) ->
     assert line.requests == 0
 
 
-def test_a_short_line_that_stays_full_gets_small_pieces() -> None:
+def test_congested_low_latency_link_gets_small_chunks() -> None:
     line = SlowLinkHost(100_000, 0.0003)
     line.long_until = float("inf")
     with config_on(line) as config:
@@ -119,7 +121,7 @@ def test_a_short_line_that_stays_full_gets_small_pieces() -> None:
     assert line.longest_queue < 0.35
 
 
-def test_beside_an_earlier_release_each_part_is_sent_once_however_slowly() -> None:
+def test_slow_upload_sends_each_part_once_with_an_older_member() -> None:
     line = SlowLinkHost(30_000, 0.03)
     line.has_old_member = True
     with config_on(line) as config:
@@ -137,7 +139,7 @@ def test_an_upload_ends_when_it_stalls_or_at_its_deadline(rate: int, deadline: f
 
 
 @given(st.lists(st.tuples(st.integers(0, 2), st.integers(0, 4), st.integers(1, 10))), st.integers(1, 10))
-def test_pieces_leave_the_same_tables_as_parts_after_any_stray_ones(strays: list[Any], step: int) -> None:
+def test_chunked_upload_stores_the_same_rows_despite_stray_chunks(strays: list[Any], step: int) -> None:
     packed = codec.pack(bytes(range(23)))
     value = [sha256(packed).digest(), len(packed)]
     whole = LocalHost([ConfigMachine()])

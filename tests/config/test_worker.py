@@ -70,13 +70,13 @@ def worker(server: WorkerServer, monkeypatch: pytest.MonkeyPatch) -> Iterator[Wo
 
 
 @pytest.mark.parametrize("part", NODE_ONLY)
-def test_a_worker_has_the_calls_of_the_node(node: LocalNode, worker: Worker, part: str) -> None:
+def test_worker_exposes_the_same_methods_as_the_node(node: LocalNode, worker: Worker, part: str) -> None:
     api = type(attrgetter(part)(node))
     calls = {name for name in dir(api) if name[0] != "_" and callable(getattr(api, name))}
     assert calls - set(dir(attrgetter(part)(worker))) == NODE_ONLY[part]
 
 
-def test_a_type_is_registered_for_all_and_loaded(node: LocalNode, worker: Worker) -> None:
+def test_type_registered_by_a_worker_is_enforced_on_the_node_and_loads(node: LocalNode, worker: Worker) -> None:
     assert worker.config.register("scores", Scores, version=2) == 2
     with pytest.raises(InvalidValue):
         node.config.set("scores/tag", "high")
@@ -86,7 +86,7 @@ def test_a_type_is_registered_for_all_and_loaded(node: LocalNode, worker: Worker
     assert asyncio.run(worker.config.aload("scores", node="other")) == Scores(6, 10)
 
 
-def test_rules_between_fields_hold_for_the_workers_changes(worker: Worker) -> None:
+def test_cross_field_rules_apply_to_changes_from_a_worker(worker: Worker) -> None:
     worker.config.register("scores", Scores)
     revision = worker.config.transact([], [("set", "scores/tag", 15), ("set", "scores/reject", 20)])
     for change in (
@@ -159,7 +159,7 @@ def test_a_node_reports_what_its_workers_have_applied(node, worker):
     eventually(lambda: reported() == [(last, False)])
 
 
-def test_only_a_living_worker_that_fails_holds_the_report_back():
+def test_only_a_live_failing_worker_holds_back_the_reported_revision():
     problems = WorkerProblems()
     problems.note(0, "ended", "", 1)
     problems.note(0, "failing", "error", 2)
@@ -169,7 +169,7 @@ def test_only_a_living_worker_that_fails_holds_the_report_back():
 
 
 @pytest.mark.parametrize("default", [object(), (1, 2), []], ids=["sentinel", "tuple", "list"])
-def test_a_default_is_returned_itself(worker, default):
+def test_get_returns_the_same_default_object_for_a_missing_key(worker, default):
     worker.config.set("nothing", None)
     assert worker.config.get("nothing", default) is None
     assert worker.config.get("absent", default) is default

@@ -78,7 +78,7 @@ def test_a_with_block_holds_the_lease(leases: Leases) -> None:
         assert lease.token == 2
 
 
-def test_the_names_of_leases_are_as_the_reference_says(leases: Leases) -> None:
+def test_lease_names_are_validated_as_documented(leases: Leases) -> None:
     with leases("0_./@-".ljust(200, "a")) as lease:
         assert lease.held
     for name in ("/locks/job", "lock:job", "a" * 201):
@@ -92,7 +92,7 @@ def test_a_lease_is_released_when_the_job_fails(leases: Leases) -> None:
     assert leases.list() == []
 
 
-def test_a_lease_is_kept_from_others_for_at_least(leases: Leases) -> None:
+def test_released_lease_stays_reserved_for_its_minimum_duration(leases: Leases) -> None:
     with leases("job", at_least=600):
         pass
     assert [each.released for each in leases.list()] == [True]
@@ -155,7 +155,7 @@ def test_a_loss_is_notified_before_another_node_can_hold_the_lease(host: LocalHo
     other.release()
 
 
-def test_a_term_is_counted_from_before_the_request(host: LocalHost) -> None:
+def test_lease_duration_is_measured_from_before_the_request(host: LocalHost) -> None:
     clock, loss_reasons = Clock(host), list[str]()
     propose = host.propose
 
@@ -175,7 +175,7 @@ def test_a_term_is_counted_from_before_the_request(host: LocalHost) -> None:
     assert loss_reasons == ["the node was closed"]
 
 
-def test_an_answer_after_the_term_grants_no_lease(host: LocalHost) -> None:
+def test_grant_that_arrives_after_expiry_is_discarded(host: LocalHost) -> None:
     clock = Clock(host)
     propose = host.propose
 
@@ -191,7 +191,7 @@ def test_an_answer_after_the_term_grants_no_lease(host: LocalHost) -> None:
     assert Leases(host).list() == [], "the next one need not wait for the term"
 
 
-def test_a_lease_ends_when_its_node_applies_a_successor(host: LocalHost) -> None:
+def test_lease_is_lost_when_the_node_applies_a_grant_to_another_holder(host: LocalHost) -> None:
     """Cluster time leaps, as after the restart of a majority; the holder's own clock does not show it."""
     leases, loss_reasons = Leases(host), list[str]()
     lease = leases("job", on_lost=loss_reasons.append, seconds=100)
@@ -253,7 +253,7 @@ def test_a_failing_callback_does_not_prevent_others(leases: Leases) -> None:
     assert not any(lease.held for lease in held)
 
 
-def test_invalid_names_and_times(leases: Leases, host: LocalHost) -> None:
+def test_invalid_arguments_and_a_missing_quorum_raise_errors(leases: Leases, host: LocalHost) -> None:
     for arguments in ({"seconds": 0.5}, {"seconds": 1e9}, {"at_least": -1.0}, {"seconds": 1e300}):
         with pytest.raises(Rejected):
             leases("job", **arguments)  # type: ignore[arg-type]
@@ -302,7 +302,7 @@ def test_a_strict_block_raises_even_before_the_loss_is_notified(host: LocalHost)
         clock.advance(9.5)
 
 
-def test_a_strict_block_keeps_its_own_error(host: LocalHost, leases: Leases) -> None:
+def test_strict_block_does_not_mask_an_exception_with_lease_lost(host: LocalHost, leases: Leases) -> None:
     def work() -> None:
         with leases("job", strict=True) as lease:
             lose(host, leases, lease)
@@ -320,7 +320,7 @@ def test_a_strict_block_that_has_not_lost_its_lease_ends_as_usual(host: LocalHos
     assert not lease.held
 
 
-def test_any_other_block_whose_lease_was_lost_ends_with_a_warning(
+def test_non_strict_block_logs_a_warning_when_its_lease_is_lost(
     host: LocalHost, leases: Leases, caplog: pytest.LogCaptureFixture
 ) -> None:
     with leases("job") as lease:
@@ -328,7 +328,7 @@ def test_any_other_block_whose_lease_was_lost_ends_with_a_warning(
     assert caplog.messages == ["the lease job is lost: the cluster has ended it"]
 
 
-def test_only_the_holding_thread_is_told_that_it_holds_the_lease(leases: Leases) -> None:
+def test_reentrancy_error_is_raised_only_in_the_holding_thread(leases: Leases) -> None:
     with ThreadPoolExecutor() as pool, leases("job"):
         with pytest.raises(LeaseHeld, match="already held by this thread") as caught, leases("job", wait=0.01):
             raise AssertionError("two have it")
@@ -342,14 +342,14 @@ def test_only_the_holding_thread_is_told_that_it_holds_the_lease(leases: Leases)
             raise AssertionError("two have it")
 
 
-def test_the_former_holder_is_told_of_at_least(leases: Leases) -> None:
+def test_reacquiring_within_the_minimum_duration_fails_with_that_reason(leases: Leases) -> None:
     with leases("job", at_least=600):
         pass
     with pytest.raises(LeaseHeld, match="its at_least has not passed"), leases("job"):
         raise AssertionError("the job runs twice")
 
 
-def test_only_the_holding_task_is_told_that_it_holds_the_lease(leases: Leases) -> None:
+def test_reentrancy_error_is_raised_only_in_the_holding_task(leases: Leases) -> None:
     async def work() -> None:
         async with leases("job"):
             with pytest.raises(LeaseHeld, match="already held by this task"):
@@ -360,7 +360,9 @@ def test_only_the_holding_task_is_told_that_it_holds_the_lease(leases: Leases) -
     asyncio.run(work())
 
 
-def test_a_thread_may_wait_for_a_lease_that_it_has_handed_on(leases: Leases, caplog: pytest.LogCaptureFixture) -> None:
+def test_holding_thread_can_wait_for_another_thread_to_release_the_lease(
+    leases: Leases, caplog: pytest.LogCaptureFixture
+) -> None:
     first = leases("job")
     assert first.acquire()
 
@@ -462,7 +464,7 @@ def test_a_lease_acquired_during_cancellation_is_released(
 
 
 @pytest.mark.parametrize("from_asyncio", [False, True])
-def test_a_waiter_whose_answer_was_lost_gets_that_grant_and_counts_from_its_first_request(
+def test_retry_after_a_lost_reply_gets_the_original_grant_and_expiry(
     host: LocalHost, monkeypatch: pytest.MonkeyPatch, from_asyncio: bool
 ) -> None:
     clock = Clock(host)
@@ -484,7 +486,7 @@ def test_a_waiter_whose_answer_was_lost_gets_that_grant_and_counts_from_its_firs
     assert lease.release()
 
 
-def test_a_wait_without_a_quorum_lasts_its_time_and_ends_with_the_reason(host: LocalHost, leases: Leases) -> None:
+def test_acquire_without_a_quorum_waits_until_its_timeout_and_raises_the_cause(host: LocalHost, leases: Leases) -> None:
     for failure in (Unavailable("no quorum"), OutcomeUnknown("no result came in time")):
         host.failure = failure
         began = time.monotonic()
@@ -493,7 +495,7 @@ def test_a_wait_without_a_quorum_lasts_its_time_and_ends_with_the_reason(host: L
         assert time.monotonic() - began >= 0.15
 
 
-def test_a_task_releases_a_lease_whose_on_lost_waits_for_the_loop(host: LocalHost, leases: Leases) -> None:
+def test_async_release_does_not_deadlock_with_an_on_lost_callback(host: LocalHost, leases: Leases) -> None:
     async def work() -> None:
         loop = asyncio.get_running_loop()
         is_notified = asyncio.Event()

@@ -138,7 +138,7 @@ def test_an_isolated_holder_loses_the_lease_before_another_node_gets_it(cluster:
     assert successor.release()
 
 
-def test_another_node_takes_over_when_the_holding_leader_ends(cluster: Cluster) -> None:
+def test_another_node_acquires_the_lease_when_the_leader_holding_it_stops(cluster: Cluster) -> None:
     leader = cluster.leader()
     other = next(number for number in cluster.nodes if number != leader)
     loss_reasons: list[str] = []

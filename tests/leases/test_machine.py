@@ -34,7 +34,7 @@ def cluster() -> LeaseHost:
     return LeaseHost()
 
 
-def test_inspect_accepts_written_rows_only(cluster: LeaseHost) -> None:
+def test_inspect_accepts_valid_rows_and_rejects_corrupt_ones(cluster: LeaseHost) -> None:
     machine = LeaseMachine()
     assert all(isinstance(machine, kind) for kind in (StateMachine, Inspectable))
     cluster.acquire()
@@ -67,14 +67,14 @@ def test_a_lease_has_one_holder_until_it_ends_or_is_released(cluster: LeaseHost)
     assert cluster.acquire(node="c") > second
 
 
-def test_an_ended_lease_is_not_renewed(cluster: LeaseHost) -> None:
+def test_expired_lease_cannot_be_renewed(cluster: LeaseHost) -> None:
     token = cluster.acquire()
     cluster.now += 10_000
     with pytest.raises(Rejected, match="not held"):
         cluster.renew(token)
 
 
-def test_a_released_lease_is_kept_for_at_least(cluster: LeaseHost) -> None:
+def test_released_lease_stays_reserved_for_its_minimum_duration(cluster: LeaseHost) -> None:
     token = cluster.acquire(term=1_000, at_least=60_000)
     assert cluster.release(token)
     cluster.now += 59_999
@@ -137,7 +137,7 @@ def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: LeaseHost, 
 
 
 @pytest.mark.parametrize("token", [True, 1.0, "1", None, {}, 2, 0, -1])
-def test_other_tokens_are_rejected(cluster: LeaseHost, token: Any) -> None:
+def test_renew_and_release_reject_a_wrong_token(cluster: LeaseHost, token: Any) -> None:
     assert cluster.acquire() == 1
     assert not cluster.release(token)
     with pytest.raises(Rejected) as caught:
@@ -157,7 +157,7 @@ STEPS = st.lists(
 
 
 @given(STEPS)
-def test_against_a_plain_model_on_two_nodes(steps: list[tuple[str, str, int, int]]) -> None:
+def test_two_replicas_match_a_reference_model(steps: list[tuple[str, str, int, int]]) -> None:
     """Compare with a model that has the holder and end of each name."""
     one, other = LeaseHost(), LeaseHost()
     holder: dict[str, tuple[int, int, int]] = {}  # name -> (token, expires, free from)

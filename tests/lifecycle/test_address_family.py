@@ -18,7 +18,9 @@ from raftcluster.transport import sockets
     ],
 )
 @pytest.mark.parametrize("advertise", [None, "mx1:9777"])
-def test_only_the_wildcard_of_a_host_without_ipv4_changes(monkeypatch, addresses, listen, expected, advertise):
+def test_wildcard_listen_address_becomes_ipv6_only_on_a_host_without_ipv4(
+    monkeypatch, addresses, listen, expected, advertise
+):
     monkeypatch.setattr(sockets, "addresses", {"mx1": addresses}.get)
     chosen, _ = own_addresses("mx1", (listen, 9777), advertise)
     assert chosen == (expected, 9777)

@@ -133,7 +133,7 @@ def test_a_backup_has_no_secrets(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_restored_cluster_has_the_former_tables_only(tmp_path: Path, file: Path) -> None:
+def test_restore_keeps_the_data_and_replaces_the_cluster_identity(tmp_path: Path, file: Path) -> None:
     old = backup.verify(file)
     done = restored(tmp_path / "new", file)
     (event,) = raftcluster.read_events(tmp_path / "new")
@@ -172,7 +172,7 @@ def test_a_restored_cluster_has_the_former_tables_only(tmp_path: Path, file: Pat
 
 
 @pytest.mark.slow
-def test_a_restored_cluster_grows(tmp_path: Path, file: Path) -> None:
+def test_new_node_can_join_a_restored_cluster(tmp_path: Path, file: Path) -> None:
     port, other = free_ports(2)
     restored(tmp_path / "new", file, node="mx0", listen=("127.0.0.1", port), cluster="phoenix")
     with Node.open(tmp_path / "new") as first:
@@ -236,7 +236,7 @@ def test_a_backup_of_another_product_or_of_other_tables_is_refused(tmp_path: Pat
 
 
 @pytest.mark.slow
-def test_a_directory_that_is_not_empty_is_refused_unchanged(tmp_path: Path, file: Path) -> None:
+def test_restore_refuses_a_nonempty_directory_and_leaves_it_unchanged(tmp_path: Path, file: Path) -> None:
     before = tables_on_disk(tmp_path / "old")
     with pytest.raises(StorageRefusal, match="is already a data directory"):
         restored(tmp_path / "old", file)

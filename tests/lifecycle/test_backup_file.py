@@ -77,7 +77,7 @@ def test_a_backup_is_read_back(file: Path) -> None:
     assert verify(file) == found
 
 
-def test_only_the_owner_can_read_a_backup_and_its_pieces_are_limited(file: Path) -> None:
+def test_backup_is_readable_only_by_its_owner_and_written_in_bounded_chunks(file: Path) -> None:
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     rows = {"machine.rows": [(b"k", b"x" * (3 * limits.SNAPSHOT_CHUNK_BYTES))]}
     made = list(pieces(header(), snapshot(rows)))
@@ -121,7 +121,7 @@ def test_missing_repeated_and_displaced_blocks_are_detected(file: Path) -> None:
     assert "data after its end" in verify_refusal(write_variant(file, whole + b"\0")).message
 
 
-def test_other_files_are_refused(file: Path, tmp_path: Path) -> None:
+def test_files_that_are_not_supported_backups_are_refused(file: Path, tmp_path: Path) -> None:
     assert "it is empty" in verify_refusal(write_variant(file, b"")).message
     verify_refusal(write_variant(file, b"SQLite format 3\0" * 100))
     newer = verify_refusal(write_variant(file, MAGIC.replace(b"1", b"3") + file.read_bytes()[len(MAGIC) :]))
@@ -172,21 +172,21 @@ def test_an_interrupted_backup_leaves_no_file(tmp_path: Path, error: BaseExcepti
     assert list(tmp_path.iterdir()) == []
 
 
-def test_the_disk_reserve_is_left_to_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backup_fails_rather_than_use_the_disk_reserve(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "DISK_RESERVE_BYTES", 2**62)
     with pytest.raises(StorageFull, match="No space left"):
         save(tmp_path / "backup", [b"content"])
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_missing_or_foreign_folder_is_refused(tmp_path: Path) -> None:
+def test_missing_or_unwritable_folder_is_refused(tmp_path: Path) -> None:
     with pytest.raises(Refusal, match="No such file"):
         save(tmp_path / "absent" / "backup", [b"content"])
     with pytest.raises((MissingPrivilege, Refusal)):
         save("/proc/backup", [b"content"])
 
 
-def test_the_file_of_a_killed_attempt_is_replaced(tmp_path: Path) -> None:
+def test_partial_file_of_a_killed_backup_is_replaced(tmp_path: Path) -> None:
     (tmp_path / ".backup.part").write_bytes(b"half")
     save(tmp_path / "backup", [content()])
     assert os.listdir(tmp_path) == ["backup"]

@@ -12,7 +12,7 @@ from tests.support.helpers import free_ports
 pytestmark = pytest.mark.slow
 
 
-def test_each_pass_over_the_file_is_reported(tmp_path, monkeypatch):
+def test_backup_and_restore_report_progress_for_each_phase(tmp_path, monkeypatch):
     monkeypatch.setattr(progress, "PROGRESS_SECONDS", 0)
     listen = ("127.0.0.1", free_ports(1)[0])
     raftcluster.init(tmp_path / "old", cluster="test", node="mx1", listen=listen)

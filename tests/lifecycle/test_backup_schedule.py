@@ -28,7 +28,7 @@ def data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "data"
 
 
-def test_the_newest_are_kept_through_failures_and_restarts(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_newest_backups_are_kept_across_failures_and_restarts(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     now, folder = 1_893_456_000, data.parent / "backups"  # 2030-01-01
     monkeypatch.setattr("raftcluster.node.node.ScheduledBackups", partial(ScheduledBackups, clock=lambda: now))
 
@@ -97,7 +97,7 @@ def test_the_last_host_writes_its_backup_without_a_quorum(tmp_path: Path, monkey
         assert "backup" not in last.status()["alarms"]
 
 
-def test_the_command(data: Path) -> None:
+def test_schedule_command_validates_sets_and_clears_the_schedule(data: Path) -> None:
     def run(*words: object, fails: bool = False) -> str:
         result = CliRunner().invoke(main, ["-C", str(data), "backup", "schedule", *map(str, words)])
         assert bool(result.exit_code) == fails, result.output

@@ -7,7 +7,7 @@ from raftcluster.internal.limits import MIB
 from raftcluster.lifecycle.backup.file import save
 
 
-def test_no_sync_of_a_large_backup_has_much_to_write(tmp_path, monkeypatch):
+def test_large_backup_is_synced_in_small_increments(tmp_path, monkeypatch):
     sizes = [0]
     for name in ("fsync", "fdatasync"):
         monkeypatch.setattr(os, name, lambda descriptor: sizes.append(os.fstat(descriptor).st_size))

@@ -45,7 +45,7 @@ def templates(tmp_path_factory: pytest.TempPathFactory) -> Templates:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
-def test_damage_is_named_and_repaired(
+def test_damage_is_reported_and_the_printed_advice_repairs_it(
     name: str, templates: Templates, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     case = CASES[name]
@@ -76,14 +76,16 @@ def test_a_copy_without_keys_is_verified(omitted: str, templates: Templates, tmp
 
 
 @pytest.mark.parametrize("omitted", ["trust.json", "node.pem", "root.pem"])
-def test_a_directory_with_keys_needs_its_certificates(omitted: str, templates: Templates, tmp_path: Path) -> None:
+def test_verification_fails_if_keys_exist_but_certificate_files_are_missing(
+    omitted: str, templates: Templates, tmp_path: Path
+) -> None:
     copy = shutil.copytree(templates(1) / "stopped/node0", tmp_path / "copy", ignore=shutil.ignore_patterns(omitted))
     with pytest.raises(StorageFailed, match=omitted):
         raftcluster.scrub(copy)
 
 
 @pytest.mark.parametrize("name", ["node.key", "node.pem", "root.pem", "trust.json", "machines.json"])
-def test_a_file_that_this_user_may_not_read_is_not_damaged(
+def test_unreadable_file_is_reported_as_a_permission_error(
     name: str, templates: Templates, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = shutil.copytree(templates(1) / "stopped/node0", tmp_path / "node")

@@ -110,7 +110,7 @@ def test_links_in_the_data_directory_are_not_followed(tmp_path: Path) -> None:
     assert (foreign / "file").read_text() == "It stays."
 
 
-def test_a_node_that_was_down_is_shown_the_tombstone_by_another_clusters_node(three: Cluster, tmp_path: Path) -> None:
+def test_returning_node_fetches_the_tombstone_from_a_new_cluster(three: Cluster, tmp_path: Path) -> None:
     away = three.path(2)
     cluster_id = three.nodes[2].cluster_id
     three.stop(2)
@@ -140,7 +140,7 @@ def test_a_node_that_was_down_is_shown_the_tombstone_by_another_clusters_node(th
         assert joined.cluster_id == new.cluster_id, "and is used in the other cluster"
 
 
-def test_a_node_that_was_down_is_shown_the_tombstone_by_another_product_in_another_directory(three: Cluster) -> None:
+def test_returning_node_fetches_the_tombstone_from_another_product_in_another_directory(three: Cluster) -> None:
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
     event_id = three.nodes[0].destroy("test", every_node=True)
@@ -160,7 +160,7 @@ def test_a_node_that_was_down_is_shown_the_tombstone_by_another_product_in_anoth
     assert accepted["fields"] == {"event_id": event_id, "source": f"127.0.0.1:{three.ports[0]}"}
 
 
-def test_what_is_damaged_or_proves_nothing_does_not_hide_the_tombstone(three: Cluster) -> None:
+def test_returning_node_skips_invalid_tombstones_and_accepts_the_valid_one(three: Cluster) -> None:
     """Its own archive holds rubbish, one host's a tombstone with too few signatures; the other host's is good."""
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
@@ -185,7 +185,7 @@ def test_what_is_damaged_or_proves_nothing_does_not_hide_the_tombstone(three: Cl
     assert accepted["fields"] == {"event_id": event_id, "source": f"127.0.0.1:{three.ports[1]}"}
 
 
-def test_no_member_is_left_at_the_old_addresses_and_the_node_names_the_remedy(
+def test_returning_node_that_reaches_no_member_raises_an_alarm_with_a_remedy(
     three: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The other hosts have begun anew at another port: nothing leads there, so it has to be told."""
@@ -205,7 +205,7 @@ def test_no_member_is_left_at_the_old_addresses_and_the_node_names_the_remedy(
 
 
 @pytest.mark.parametrize("running", [False, True])
-def test_a_node_that_was_down_is_handed_the_tombstone(three: Cluster, running: bool) -> None:
+def test_bury_wipes_a_node_only_with_a_valid_tombstone(three: Cluster, running: bool) -> None:
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
     event_id = three.nodes[0].destroy("test", every_node=True)
@@ -242,7 +242,7 @@ def test_without_a_majority_nothing_is_destroyed(three: Cluster, default_call_de
     assert (three.path(0) / "node.json").exists()
 
 
-def test_a_cluster_of_one_in_a_directory_that_was_there(tmp_path: Path) -> None:
+def test_destroy_removes_the_directory_only_if_init_created_it(tmp_path: Path) -> None:
     path = tmp_path / "deep" / "er"
     path.mkdir(parents=True)
     where = ("127.0.0.1", free_ports(1)[0])
@@ -260,7 +260,7 @@ def test_a_cluster_of_one_in_a_directory_that_was_there(tmp_path: Path) -> None:
     )
 
 
-def test_a_node_that_may_not_write_beside_its_directory_keeps_the_archive_inside(
+def test_archive_stays_in_the_data_directory_if_the_parent_is_not_writable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "mx0"
@@ -276,7 +276,7 @@ def test_a_node_that_may_not_write_beside_its_directory_keeps_the_archive_inside
     assert "cluster-destroyed" in [each["event"] for each in events(path)]
 
 
-def test_a_marked_directory_is_finished_by_the_next_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_wipe_is_finished_at_the_next_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever removal fails: what is left is marked, is no node's any more, and the next start goes on."""
     path = tmp_path / "mx0"
     where = ("127.0.0.1", free_ports(1)[0])

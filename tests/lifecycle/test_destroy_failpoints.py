@@ -65,7 +65,7 @@ def recorded_event_ids(cluster: CrashingCluster, number: int) -> list[str]:
 
 
 @pytest.mark.parametrize("failpoint", STEPS)
-def test_a_cluster_ends_on_every_node_although_one_dies_meanwhile(
+def test_destroy_wipes_every_node_although_one_crashes(
     template: ClusterTemplate, tmp_path: Path, failpoint: str
 ) -> None:
     with template.copy(tmp_path) as cluster:
@@ -88,7 +88,7 @@ def marked_directory(template: ClusterTemplate, tmp_path_factory: pytest.TempPat
 
 
 @pytest.mark.parametrize("failpoint", WIPING)
-def test_wiping_goes_on_where_it_ended(marked_directory: Path, tmp_path: Path, failpoint: str) -> None:
+def test_wipe_resumes_after_a_crash(marked_directory: Path, tmp_path: Path, failpoint: str) -> None:
     place = tmp_path / "place"
     place.mkdir()
     data = place / "data"
@@ -107,5 +107,5 @@ def test_wiping_goes_on_where_it_ended(marked_directory: Path, tmp_path: Path, f
             assert failpoint in ("destroy.wipe.directory", "destroy.wipe.after")
 
 
-def test_every_step_is_named() -> None:
+def test_every_destroy_failpoint_is_covered() -> None:
     assert {name for name in failpoints.NAMES if name.startswith("destroy.")} == CRASHED_AT

@@ -113,7 +113,7 @@ def hosts(tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.
 
 
 @pytest.mark.slow
-def test_an_emptied_first_host_replaces_itself(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wiped_first_host_rejoins_as_a_new_member(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     hosts.start(3, 1, 2)
     cluster = hosts.wait_until_formed()
     hosts.services[1].node.config.set("kept", b"yes")
@@ -149,7 +149,7 @@ def test_an_emptied_first_host_replaces_itself(hosts: Hosts, monkeypatch: pytest
 
 
 @pytest.mark.slow
-def test_founding_waits_for_no_observer_unless_that_is_a_member(hosts: Hosts) -> None:
+def test_bootstrap_waits_for_an_observer_only_if_it_has_cluster_data(hosts: Hosts) -> None:
     observers = hosts.peers[1:]
     del hosts.peers[1:]
     hosts.start(1, observers=observers)
@@ -205,7 +205,7 @@ def test_voters_without_data_wait_while_the_surviving_observer_is_recovered(host
 
 
 @pytest.mark.slow
-def test_a_listed_observer_in_another_cluster_is_an_alarm(hosts: Hosts) -> None:
+def test_listed_observer_in_another_cluster_raises_an_alarm(hosts: Hosts) -> None:
     observers = [hosts.peers[1]]
     del hosts.peers[1:]
     raftcluster.init(hosts.folder / "mx2", cluster="mail", node="mx2", listen=observers[0].removeprefix("mx2="))
@@ -270,7 +270,7 @@ def test_observers_are_part_of_the_settings_that_hosts_compare(hosts: Hosts) -> 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("signs_in_child")
-def test_an_interrupted_join_goes_on_at_once(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_join_is_retried_with_the_same_node_id(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     store, attempts = join.store_member, []
 
     def fail_once(bundle: Any, directory: Any, keystore: Any, node_id: str, *rest: Any) -> join.Joined:
@@ -338,7 +338,7 @@ def test_a_member_admits_only_listed_hosts_with_the_secret(hosts: Hosts, monkeyp
 
 
 @pytest.mark.slow
-def test_a_member_with_former_settings_is_an_alarm_and_admits_no_removed_host(hosts: Hosts) -> None:
+def test_member_with_outdated_settings_raises_an_alarm_and_rejects_a_removed_host(hosts: Hosts) -> None:
     def alarm(number: int) -> str:
         return str(hosts.services[number].node.status()["alarms"].get("peers", ""))
 
@@ -383,7 +383,7 @@ def test_a_destroyed_cluster_is_not_founded_again(hosts: Hosts) -> None:
 
 
 @pytest.mark.slow
-def test_former_members_found_no_second_cluster_until_all_marks_are_deleted(hosts: Hosts) -> None:
+def test_wiped_members_create_no_new_cluster_until_all_marker_files_are_deleted(hosts: Hosts) -> None:
     del hosts.peers[2]
     hosts.start(1, 2)
     cluster = hosts.wait_until_formed()
@@ -399,7 +399,7 @@ def test_former_members_found_no_second_cluster_until_all_marks_are_deleted(host
 
 
 @pytest.mark.slow
-def test_a_mark_belongs_to_one_directory_and_ends_with_its_cluster(hosts: Hosts) -> None:
+def test_marker_file_is_per_directory_and_is_deleted_on_destroy(hosts: Hosts) -> None:
     marks = hosts.folder / "marks"
     roster = hosts.roster(1, peers=hosts.peers[:1])
     with Service(hosts.folder / "a" / "data", policy=None, nameservers="none", roster=roster, marks=marks):
@@ -412,7 +412,7 @@ def test_a_mark_belongs_to_one_directory_and_ends_with_its_cluster(hosts: Hosts)
 
 
 @pytest.mark.slow
-def test_a_mark_that_cannot_be_written_is_a_warning_until_its_remedy_is_followed(hosts: Hosts) -> None:
+def test_unwritable_marker_file_causes_a_warning_until_fixed(hosts: Hosts) -> None:
     directory = hosts.folder / "mx1"
     roster = hosts.roster(1, peers=hosts.peers[:1])
     no_folder = hosts.folder / "file"
@@ -466,7 +466,7 @@ def test_a_waiting_host_answers_status_health_and_the_probes(hosts: Hosts, monke
     assert while_opening == [(200, "live: starting\n"), (503, "not ready: starting\n")]
 
 
-def test_a_restored_host_keeps_its_name_and_an_unlisted_member_is_an_alarm(
+def test_restored_host_keeps_its_name_and_an_unlisted_member_raises_an_alarm(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     address = hosts.peers[0].removeprefix("mx1=")
@@ -489,7 +489,9 @@ def test_a_restored_host_keeps_its_name_and_an_unlisted_member_is_an_alarm(
         assert "lacks the member mx1.example.org" in eventually(lambda: node.status()["alarms"].get("peers"))
 
 
-def test_a_host_under_stale_names_waits_and_then_takes_its_own(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_waits_for_stale_dns_to_update_before_choosing_its_name(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
     names = {"mx1.test": "127.0.0.1", "mx2.test": "192.0.2.2"}
     look_up = socket.getaddrinfo
 
@@ -511,7 +513,7 @@ def test_a_host_under_stale_names_waits_and_then_takes_its_own(hosts: Hosts, mon
 
 
 @pytest.mark.slow
-def test_a_host_that_cannot_join_while_a_voter_is_down_is_an_alarm_and_begins_no_generation(
+def test_join_blocked_by_a_stopped_voter_raises_an_alarm_until_the_voter_is_removed(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hosts.start(1, 2, 3)
@@ -560,7 +562,7 @@ def test_an_emptied_host_joins_once_the_name_of_a_member_resolves_again(
 
 
 @pytest.mark.slow
-def test_joins_that_fail_back_off_and_are_an_alarm(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failing_joins_back_off_and_raise_an_alarm(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*arguments: Any) -> None:
         raise Rejected("the clocks differ")
 
@@ -584,11 +586,11 @@ def test_joins_that_fail_back_off_and_are_an_alarm(hosts: Hosts, monkeypatch: py
         ["mx1.test=mx1.test", "mx2.test"],
     ],
 )
-def test_lists_as_people_write_them(hosts: Hosts, peers: str) -> None:
+def test_peer_list_is_parsed_in_common_formats(hosts: Hosts, peers: str) -> None:
     assert hosts.roster(1, peers=peers).listing == "mx1.test,mx2.test"
 
 
-def test_addresses_in_a_list(hosts: Hosts) -> None:
+def test_addresses_in_the_peer_list_are_normalized(hosts: Hosts) -> None:
     roster = hosts.roster(1, peers="a=2001:DB8:0::1 b=[2001:db8::2] c=[::1]:7 127.0.0.1:8", node=None, listen="[::1]:7")
     assert roster.listing == "a=[2001:db8::1],b=[2001:db8::2],c=[::1]:7,127.0.0.1:8"
     assert roster.own_entry() == ("c", ("::1", 7))
@@ -597,12 +599,12 @@ def test_addresses_in_a_list(hosts: Hosts) -> None:
 @pytest.mark.parametrize(
     "peers", [",", "a,A.", "a=h,b=h", "a:0", "a:x", "http://a", "::1", "0.0.0.0", "a=", "{{ hosts }}"]
 )
-def test_bad_lists(hosts: Hosts, peers: str) -> None:
+def test_invalid_peer_list_is_rejected(hosts: Hosts, peers: str) -> None:
     with pytest.raises(Rejected, match="list the hosts as"):
         hosts.roster(1, peers=peers)
 
 
-def test_secrets_as_people_save_them(tmp_path: Path) -> None:
+def test_secret_file_is_read_in_common_encodings_and_refused_if_weak_or_missing(tmp_path: Path) -> None:
     def read(content: bytes) -> bytes:
         (tmp_path / "secret").write_bytes(content)
         return Roster.read("mail", "mx1", tmp_path / "secret").secret
@@ -621,7 +623,7 @@ def test_secrets_as_people_save_them(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("closed", "remedy"), [("file", r"`chgrp \S+ \S+ && chmod 640 "), ("folder", "file in /etc")])
-def test_a_secret_that_the_node_may_not_read_has_a_remedy(closed: str, remedy: str) -> None:
+def test_unreadable_secret_file_is_refused_with_a_remedy(closed: str, remedy: str) -> None:
     user = os.geteuid()
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:  # Other users cannot reach the folders of pytest.
         file = Path(folder, "secret")
@@ -636,7 +638,7 @@ def test_a_secret_that_the_node_may_not_read_has_a_remedy(closed: str, remedy: s
             os.seteuid(user)
 
 
-def test_the_manual_gives_the_secret_to_the_group_of_the_service() -> None:
+def test_documented_group_of_the_secret_file_matches_the_service_unit() -> None:
     root = Path(__file__).parents[2]
     groups = re.findall(r"(?m)^Group=(\w+)", (root / "examples/raftcluster.service").read_text())
     assert re.findall(r"-g (\w+)", (root / "docs/cluster/roster.md").read_text()) == groups
@@ -662,13 +664,13 @@ def test_no_cluster_is_founded_with_a_secret_that_is_easy_to_guess(hosts: Hosts,
     assert not hosts.has_node(1)
 
 
-def test_serve_needs_all_three_settings(tmp_path: Path) -> None:
+def test_serve_with_peers_requires_a_name_and_a_secret_file(tmp_path: Path) -> None:
     done = run(tmp_path, "serve", "--peers", "mx1")
     assert done.returncode == 2
     assert "--name (RAFTCLUSTER_NAME) and --secret-file" in done.stderr
 
 
-def test_a_host_must_fit_one_entry(hosts: Hosts) -> None:
+def test_host_must_match_exactly_one_peer_entry(hosts: Hosts) -> None:
     with pytest.raises(Refusal, match="this host, mx4, is not on the list"):
         hosts.roster(4).own_entry()
     with pytest.raises(Refusal, match=r"matches mx1 and mx2 and mx3 in the list.*--node"):
@@ -676,9 +678,7 @@ def test_a_host_must_fit_one_entry(hosts: Hosts) -> None:
 
 
 @pytest.mark.slow
-def test_hosts_that_disagree_about_mail_say_so_and_an_emptied_host_follows_the_cluster(
-    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_mail_setting_mismatch_blocks_bootstrap_but_not_a_rejoin(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     hosts.start(1, 2, mail=False)
     hosts.start(3)
     hosts.wait_for_log(
@@ -702,7 +702,7 @@ def test_hosts_that_disagree_about_mail_say_so_and_an_emptied_host_follows_the_c
     )
 
 
-def test_settings_for_mail_are_refused_before_a_cluster_without_it_is_founded(hosts: Hosts) -> None:
+def test_mail_options_are_refused_when_forming_a_cluster_without_mail(hosts: Hosts) -> None:
     with pytest.raises(Refusal, match="a cluster without mail has no shared tables"):
         Service(hosts.folder / "mx1", roster=hosts.roster(1, mail=False), files=hosts.folder / "tables")
 
@@ -719,7 +719,7 @@ def test_a_listed_host_that_was_stopped_before_it_joined_is_advised_to_start(hos
 
 
 @pytest.mark.slow
-def test_a_proof_works_on_one_connection_and_the_secret_is_not_disclosed(
+def test_replayed_proof_is_refused_and_the_secret_is_not_disclosed(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("DEBUG", "raftcluster")

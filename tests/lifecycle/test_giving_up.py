@@ -39,7 +39,7 @@ def stop_copying(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Copies, "_download", download)
 
 
-def test_a_removal_counts_exactly_the_messages_that_are_intact_only_there(
+def test_removal_counts_the_messages_whose_only_intact_copy_would_be_lost(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     draw = random.Random(os.environ.get("SEED", "1"))
@@ -104,7 +104,7 @@ def test_a_recovery_is_refused_while_a_member_with_later_changes_answers(tmp_pat
         assert loss in backup.recover(cluster.path(0), confirm="test", force=True).possible_loss
 
 
-def test_a_recovery_counts_the_messages_of_other_hosts_and_a_rejoin_brings_them_back(
+def test_recovery_reports_messages_held_elsewhere_and_a_rejoin_restores_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with Cluster(tmp_path, 2, **HOLDING) as cluster:
@@ -123,7 +123,7 @@ def test_a_recovery_counts_the_messages_of_other_hosts_and_a_rejoin_brings_them_
         eventually(lambda: all(file_of(recovered, each).exists() for each in there))
 
 
-def test_a_second_recovery_is_refused_while_the_first_one_is_unknown_here(tmp_path: Path) -> None:
+def test_recovery_is_refused_if_another_member_was_already_recovered(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2) as cluster:
         cluster.stop(0)
         cluster.stop(1)
@@ -157,7 +157,7 @@ def rejoin_cluster_of(cluster: Cluster, number: int, to: Node) -> Node:
     return cluster.start(number)
 
 
-def test_a_lone_voter_that_was_given_up_accepts_nothing_and_its_mail_keeps_its_envelope(split: Cluster) -> None:
+def test_abandoned_voter_rejects_writes_and_keeps_its_mail_envelopes_after_a_rejoin(split: Cluster) -> None:
     recovered, returned = split.nodes[0], split.nodes[1]
     with pytest.raises(Unavailable, match="accepts no changes, because mx0 was recovered"):
         returned.config.set("split", 1)
@@ -171,7 +171,7 @@ def test_a_lone_voter_that_was_given_up_accepts_nothing_and_its_mail_keeps_its_e
     eventually(lambda: "other-cluster" not in recovered.status()["alarms"])
 
 
-def test_a_lone_voter_remembers_the_recovery_and_its_own_data_can_be_kept_instead(split: Cluster) -> None:
+def test_abandoned_voter_stays_read_only_after_a_restart_until_it_is_recovered(split: Cluster) -> None:
     assert "members remove" not in split.nodes[1].status()["alarms"]["recovered"]
     first_recovery = split.nodes[0].facts["recovered_from"]["decided_at"]
     (held,) = (split.path(1) / "quarantine").iterdir()
@@ -201,7 +201,7 @@ def test_a_lone_voter_remembers_the_recovery_and_its_own_data_can_be_kept_instea
 
 
 @pytest.mark.parametrize("is_recovered", [True, False], ids=["recovered later", "runs the original"])
-def test_a_removed_given_up_host_cannot_suspend_the_survivor(
+def test_abandoned_host_cannot_suspend_the_survivor_after_its_removal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_recovered: bool
 ) -> None:
     monkeypatch.setattr("raftcluster.node.membership.RecoveryInquiry", partial(RecoveryInquiry, look_s=0.1))

@@ -108,7 +108,7 @@ def test_serve_refuses_a_missing_state_machine(path: Path) -> None:
         assert node.propose("counter", "a") == COUNT + 1
 
 
-def test_without_a_record_the_tables_name_the_state_machines(path: Path) -> None:
+def test_required_state_machines_are_inferred_from_the_tables_if_the_record_is_missing(path: Path) -> None:
     Node.open(path, machines=[Counter()]).close()
     (path / FILE).unlink()
     with pytest.raises(DataVersion, match="'counter'"):
@@ -131,7 +131,7 @@ def test_a_state_machine_removed_from_the_record_is_not_required(path: Path) -> 
     Node.open(path).close()
 
 
-def test_a_restored_directory_has_a_record(path: Path, tmp_path: Path) -> None:
+def test_restore_records_the_state_machine_schemas(path: Path, tmp_path: Path) -> None:
     with Node.open(path, machines=[Counter()]) as node:
         node.backup(tmp_path / "file")
     where = ("127.0.0.1", free_ports(1)[0])

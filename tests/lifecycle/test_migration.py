@@ -170,7 +170,7 @@ def is_compacted_past(cluster: Cluster, index: int) -> bool:
 
 
 @pytest.mark.parametrize("by_snapshot", [False, True])
-def test_a_node_that_missed_the_migration_needs_it(
+def test_node_that_missed_a_migration_starts_only_with_the_migration_code(
     tmp_path: Path, by_snapshot: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     """So does one that missed a feature, which it learns of only from a peer's entries or snapshot."""
@@ -202,7 +202,7 @@ def test_a_node_that_missed_the_migration_needs_it(
         assert removed_rows(cluster.nodes[2]) == 0
 
 
-def test_a_program_that_the_peers_refused_does_not_bar_the_right_one(tmp_path: Path) -> None:
+def test_correct_program_starts_after_an_incompatible_one_was_refused(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2, lambda: BEFORE) as cluster:
         count(cluster.nodes[1])
         cluster.stop(1)
@@ -255,7 +255,7 @@ def scrubbed(path: Path, machines: Program) -> None:
 
 
 @pytest.mark.parametrize("use", [opened, recovered, scrubbed])
-def test_a_migrated_directory_is_refused_with_less(
+def test_migrated_directory_refuses_missing_outdated_or_removed_state_machines(
     stored: Path, survivor: Path, tmp_path: Path, use: Callable[[Path, Program], None]
 ) -> None:
     path = Path(shutil.copytree((survivor if use is recovered else stored) / "node0", tmp_path / "node"))
@@ -274,7 +274,7 @@ def test_a_migrated_directory_is_refused_with_less(
 
 
 @pytest.mark.parametrize("use", [opened, recovered])
-def test_a_migration_in_the_log_needs_both_machines(
+def test_migration_not_yet_checkpointed_requires_the_old_and_new_state_machines(
     stored: Path, survivor: Path, tmp_path: Path, use: Callable[[Path, Program], None]
 ) -> None:
     path = Path(shutil.copytree((survivor if use is recovered else stored) / "killed", tmp_path / "node"))
@@ -291,7 +291,7 @@ def test_a_migration_in_the_log_needs_both_machines(
     ("file", "wrong", "right", "steps"),
     [("before", AFTER, DURING, 1), ("after", BEFORE, DURING, 2), ("after", [], AFTER, 2)],
 )
-def test_a_backup_is_restored_with_its_machines(
+def test_restore_requires_state_machines_that_match_the_backup(
     stored: Path, tmp_path: Path, file: str, wrong: Program, right: Program, steps: int
 ) -> None:
     path, listen = tmp_path / "node", ("127.0.0.1", free_ports(1)[0])
@@ -317,7 +317,9 @@ def test_a_request_file_is_checked_against_the_migrations(stored: Path, tmp_path
         assert [each.name for each in node.members.list()] == ["mx0", "mx2"]
 
 
-def test_the_command_line_names_what_it_cannot_inspect(stored: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_offline_verify_lists_the_state_machines_it_cannot_inspect(
+    stored: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     command = ["-C", str(stored / "node0"), "verify", "--offline"]
     assert json.loads(CliRunner().invoke(main, [*command, "--json"]).stdout)["uninspected"] == ["added", "counter"]
     shown = CliRunner().invoke(main, command)

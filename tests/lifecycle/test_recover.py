@@ -147,7 +147,7 @@ def test_a_survivor_becomes_a_new_cluster_with_its_state(template: ClusterWithou
     assert caught.value.code == "quorum-not-lost"
 
 
-def test_entries_in_the_survivors_log_alone_are_kept(template: ClusterWithoutQuorum, tmp_path: Path) -> None:
+def test_recovery_keeps_uncommitted_entries_of_the_survivor(template: ClusterWithoutQuorum, tmp_path: Path) -> None:
     """The leader has lost its majority after the proposal, so it cannot know whether the entry was acknowledged."""
     with Cluster(tmp_path, 2, lambda: [Counter()]) as cluster:
         leader = cluster.leader()
@@ -263,7 +263,9 @@ def test_expired_certificates_need_no_recovery(
             eventually(lambda: first.status()["alarms"] == {})
 
 
-def test_another_cluster_at_the_former_addresses_is_no_majority(template: ClusterWithoutQuorum, tmp_path: Path) -> None:
+def test_another_cluster_at_a_member_address_does_not_block_recovery(
+    template: ClusterWithoutQuorum, tmp_path: Path
+) -> None:
     shutil.copytree(template.path, tmp_path / "node")
     other = template.cluster.ports[template.others[0]]
     raftcluster.init(tmp_path / "other", cluster="test", node="mx0", listen=("127.0.0.1", other))
@@ -322,7 +324,7 @@ def test_a_recovery_interrupted_at_any_step_can_be_repeated(
 
 
 @pytest.mark.parametrize("content", [b"", b"[]", b"{}", b"\xff", b"[" * 100_000])
-def test_a_damaged_decision_is_refused(template: ClusterWithoutQuorum, copy: Path, content: bytes) -> None:
+def test_damaged_recovery_plan_is_refused(template: ClusterWithoutQuorum, copy: Path, content: bytes) -> None:
     (copy / "recover.json").write_bytes(content)
     before = files(copy)
     with pytest.raises(StorageFailed, match=r"recover\.json is damaged"):

@@ -95,7 +95,7 @@ def exclude_stopped_members_soon(cluster: Cluster, monkeypatch: pytest.MonkeyPat
         monkeypatch.setattr(module, "COLLECT_TIMEOUT_MS", 2_000)
 
 
-def test_two_of_five_nodes_of_an_embedder_rejoin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_two_of_five_nodes_rejoin_with_a_custom_state_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 5, lambda: [Counter()]) as cluster:
         old = cluster.nodes[0]
         old.config.local.set("local/mine", 7)
@@ -142,7 +142,7 @@ def write_checkpoints(nodes: list[Node]) -> None:
 
 
 @pytest.mark.parametrize("leader", ["mx0", "mx1"])
-def test_a_node_that_rejoins_a_young_cluster_runs_no_earlier_command_again(tmp_path: Path, leader: str) -> None:
+def test_rejoined_node_does_not_reapply_earlier_commands(tmp_path: Path, leader: str) -> None:
     """The other nodes have their whole logs, and at first only checkpoints from before the command."""
     on_request = Timing(checkpoint=math.inf, compare=math.inf)
     with Cluster(tmp_path, 3, lambda: [NondeterministicMachine()], timing=on_request) as cluster:
@@ -171,7 +171,9 @@ def test_a_node_that_rejoins_a_young_cluster_runs_no_earlier_command_again(tmp_p
         assert stored_number(new) in numbers
 
 
-def test_interruptions_and_refusals(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejoin_resumes_after_crashes_and_each_refusal_has_a_remedy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with Cluster(tmp_path, 3) as cluster:
         path, outdated, removed = cluster.path(2), tmp_path / "outdated", tmp_path / "removed"
         members = cluster.nodes[0].members

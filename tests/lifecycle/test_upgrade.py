@@ -65,7 +65,7 @@ def enabled(node: Served) -> bool:
 
 
 @pytest.mark.slow
-def test_three_nodes_go_from_one_version_to_the_next_while_mail_comes_in(tmp_path: Path, newer: Path) -> None:
+def test_rolling_upgrade_of_three_nodes_succeeds_under_load(tmp_path: Path, newer: Path) -> None:
     with ServedCluster(tmp_path, 4, LongDeadlineServed) as cluster:
         for _ in range(2):
             cluster.grow()

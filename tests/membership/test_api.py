@@ -38,7 +38,7 @@ def code(error: pytest.ExceptionInfo[Rejected]) -> str:
     return error.value.code
 
 
-def test_before_genesis_everything_says_so() -> None:
+def test_calls_before_genesis_raise_unavailable() -> None:
     empty = LocalHost([ClusterMachine()])
     members, certs = Members(empty), Certs(empty)
     calls: list[Callable[[], object]] = [
@@ -54,7 +54,7 @@ def test_before_genesis_everything_says_so() -> None:
     assert Tokens(empty).list() == []
 
 
-def test_an_invitation_names_from_where_its_host_will_come(host: LocalHost) -> None:
+def test_invitation_records_the_addresses_of_the_invited_host(host: LocalHost) -> None:
     names = {"mx2.example.org": ["192.0.2.2", "2001:db8::2"]}
     members = Members(host, lambda name: names.get(name, []))
     members.invite("MX2.example.org")
@@ -81,7 +81,7 @@ def test_the_founder_is_a_voter(host: LocalHost) -> None:
     assert Members(host).get(founder.node_id) == Members(host).get("MX1.example.org.") == founder
 
 
-def test_invite(host: LocalHost) -> None:
+def test_invite_creates_a_revocable_token_and_rejects_bad_names(host: LocalHost) -> None:
     token = Members(host).invite("MX2.Example.ORG.", ttl_s=90.2)
     assert Token.parse(str(token)) == token
     assert token.root_hash == certificate_hash(Certs(host).show().root)
@@ -99,7 +99,7 @@ def test_invite(host: LocalHost) -> None:
     assert Tokens(host).list()[0].revoked
 
 
-def test_invite_while_the_root_is_being_replaced(host: LocalHost) -> None:
+def test_invitation_during_a_rotation_pins_the_active_root(host: LocalHost) -> None:
     """The token names the root in force; the chain of manifests leads from it to the next one."""
     Certs(host).rotate()
     token = Members(host).invite("mx2.example.org")
@@ -109,7 +109,7 @@ def test_invite_while_the_root_is_being_replaced(host: LocalHost) -> None:
     assert pending.phase == "collect"
 
 
-def test_certificates_of_the_generation_in_force(host: LocalHost) -> None:
+def test_show_lists_the_active_certificates_and_a_second_rotation_is_refused(host: LocalHost) -> None:
     shown = Certs(host).show()
     assert shown.generation == 1
     assert shown.pending is None
@@ -124,7 +124,7 @@ def test_certificates_of_the_generation_in_force(host: LocalHost) -> None:
     assert caught.type is TryAgain
 
 
-def test_moving_and_removing(host: LocalHost) -> None:
+def test_move_updates_the_address_and_remove_rejects_the_last_voter_or_unknown_member(host: LocalHost) -> None:
     members = Members(host)
     members.move("mx1.example.org", "mx1-new.example.org", 9778)
     assert (members.list()[0].host, members.list()[0].port) == ("mx1-new.example.org", 9778)
@@ -136,14 +136,14 @@ def test_moving_and_removing(host: LocalHost) -> None:
     assert code(caught) == "no-member"
 
 
-def test_without_a_quorum_nothing_is_promised(host: LocalHost) -> None:
+def test_invite_without_a_quorum_fails_and_stores_no_token(host: LocalHost) -> None:
     host.failure = Unavailable("no quorum")
     with pytest.raises(Unavailable):
         Members(host).invite("mx2.example.org")
     assert Tokens(host).list() == []
 
 
-def test_of_four_the_dead_one_goes_first() -> None:
+def test_removing_a_live_voter_is_refused_while_one_of_four_is_down() -> None:
     """Two of the three that would be left could decide, but not endorse another generation."""
     log = joined_by("n2", "n3", "n4")
     host = LocalHost([ClusterMachine()])

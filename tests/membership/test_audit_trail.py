@@ -95,7 +95,7 @@ def test_each_decision_is_recorded_with_author_origin_time_and_reason() -> None:
     assert (join.author, join.origin) == ("mx2", "192.0.2.2")
 
 
-def test_commands_of_earlier_versions_and_steps_of_a_generation_leave_no_row() -> None:
+def test_unattributed_commands_and_rotation_steps_are_not_recorded() -> None:
     log = AuditedLog()
     log.apply(*genesis(FACTS, FOUNDER))
     log.apply("invite", "t2", b"k" * 32, "mx2", 60, [])
@@ -124,7 +124,7 @@ def test_a_repeated_join_request_is_recorded_once() -> None:
     assert log.entries()[3:] == ["transfer mx1", "transfer mx1"], "a decision that is taken twice is"
 
 
-def test_each_join_or_readmission_among_other_decisions_is_recorded_once() -> None:
+def test_interleaved_join_and_readmission_retries_are_recorded_once() -> None:
     log = founded()
     for number in (2, 3):
         log.apply_attributed("invite", f"t{number}", b"k" * 32, f"mx{number}", 60, [])
@@ -149,7 +149,7 @@ def test_each_join_or_readmission_among_other_decisions_is_recorded_once() -> No
 @pytest.mark.parametrize(
     "note", [None, [], ["a", "b"], ["a", "b", "c", "d"], ["a", "b", 7], ["a", "b", "x" * 1025], ["a", "b", "\udc80"]]
 )
-def test_an_envelope_that_is_none_is_refused_without_a_trace(note: Any) -> None:
+def test_malformed_attribution_is_rejected_without_changing_state(note: Any) -> None:
     log = founded()
     machine, rows = log.replicas[0]
     before = dict(rows.rows)
@@ -164,12 +164,12 @@ def test_an_envelope_that_is_none_is_refused_without_a_trace(note: Any) -> None:
         assert rows.rows == before
 
 
-def test_an_envelope_in_an_envelope_is_no_command() -> None:
+def test_nested_attribution_is_rejected() -> None:
     inner = attributed(["transfer", ""], "a", "b", "c")
     assert founded().refused(*attributed(inner, "a", "b", "c")) == "malformed"
 
 
-def test_the_newest_are_kept_and_their_numbers_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_trimming_keeps_the_newest_entries_and_their_numbers(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(audit_trail, "MAX_ENTRIES", 3)
     log = founded()
     for _ in range(5):
@@ -179,7 +179,7 @@ def test_the_newest_are_kept_and_their_numbers_go_on(monkeypatch: pytest.MonkeyP
     assert audit_trail.read_count(log.rows) == 6
 
 
-def test_every_action_is_a_command_and_rows_hold_no_key() -> None:
+def test_audited_actions_are_known_commands_and_entries_contain_no_keys() -> None:
     assert set(audit_trail.ACTIONS) <= set(COMMANDS)
     log = joined()
     kept = b"".join(value for (table, _), value in log.rows.rows.items() if table == audit_trail.AUDIT)

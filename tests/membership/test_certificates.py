@@ -104,7 +104,7 @@ def rotate_and_wait(cluster: MembershipCluster, *, exclude: list[str] | None = N
 
 
 @pytest.mark.usefixtures("short_recovery_delays")
-def test_asleep_during_three_generations_and_back_without_a_token(cluster: MembershipCluster) -> None:
+def test_node_that_missed_three_rotations_is_readmitted_without_a_token(cluster: MembershipCluster) -> None:
     frozen = cluster.view()
     path = stop_last_node(cluster)
     node = MembershipNode(path, cluster.engine)
@@ -122,7 +122,7 @@ def test_asleep_during_three_generations_and_back_without_a_token(cluster: Membe
     assert verify(path).problems == []
 
 
-def test_a_node_that_was_down_too_long_learns_that_it_must_join_again(cluster: MembershipCluster) -> None:
+def test_node_down_too_long_reports_that_it_needs_a_new_invitation(cluster: MembershipCluster) -> None:
     path = stop_last_node(cluster)
     rotate_and_wait(cluster, exclude=["mx3.example.org"])
     cluster.engine.now += MAX_ASLEEP_MS + 1
@@ -145,7 +145,7 @@ def test_a_node_removed_while_down_learns_of_its_removal(cluster: MembershipClus
 
 
 @pytest.mark.usefixtures("short_recovery_delays")
-def test_a_node_that_was_down_during_a_generation_asks_though_no_member_takes_its_request(
+def test_node_that_missed_a_rotation_is_readmitted_although_its_proposals_fail(
     cluster: MembershipCluster,
 ) -> None:
     """The node's own tables say that it owes a certificate request, and proposing one needs a quorum.
@@ -179,7 +179,7 @@ def test_a_node_that_was_down_during_a_generation_asks_though_no_member_takes_it
 
 
 @pytest.mark.usefixtures("short_recovery_delays")
-def test_two_nodes_removed_while_down_learn_of_it_though_they_link_with_each_other(cluster: MembershipCluster) -> None:
+def test_two_nodes_removed_while_down_stop_even_if_connected_to_each_other(cluster: MembershipCluster) -> None:
     for number in (4, 5):
         join_host(cluster, cluster.members.invite(f"mx{number}.example.org"), number)
         cluster.add(cluster.folder / f"mx{number}").start()
@@ -200,7 +200,7 @@ def test_two_nodes_removed_while_down_learn_of_it_though_they_link_with_each_oth
 
 
 @pytest.mark.usefixtures("short_recovery_delays")
-def test_a_member_that_says_removed_is_believed_once_the_chain_bears_it_out(
+def test_removal_notice_is_accepted_only_after_the_manifest_chain_confirms_it(
     cluster: MembershipCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     node = MembershipNode(stop_last_node(cluster), cluster.engine)
@@ -219,7 +219,7 @@ def test_a_member_that_says_removed_is_believed_once_the_chain_bears_it_out(
 
 
 @pytest.mark.usefixtures("short_recovery_delays")
-def test_a_removal_notice_without_a_certificate_of_the_chain_is_ignored(cluster: MembershipCluster) -> None:
+def test_removal_notice_with_an_untrusted_certificate_is_ignored(cluster: MembershipCluster) -> None:
     node = MembershipNode(stop_last_node(cluster), cluster.engine)
     for _ in range(2):  # all are down, and somebody has the address of one of them
         stop_last_node(cluster)
@@ -245,7 +245,7 @@ def test_a_removal_notice_without_a_certificate_of_the_chain_is_ignored(cluster:
 
 
 @pytest.mark.usefixtures("short_recovery_delays")
-def test_down_between_trust_and_retire_it_comes_back_without_anything_being_decided(cluster: MembershipCluster) -> None:
+def test_node_stopped_during_a_rotation_returns_without_another_rotation(cluster: MembershipCluster) -> None:
     third = cluster.nodes[2]
     third.reconciler.close()
     number = cluster.certs.rotate()
@@ -269,7 +269,7 @@ def test_down_between_trust_and_retire_it_comes_back_without_anything_being_deci
     assert cluster.view().newest == begun
 
 
-def test_a_member_that_is_down_makes_a_rotation_end_and_say_who(cluster: MembershipCluster) -> None:
+def test_rotation_aborts_and_names_the_member_that_is_down(cluster: MembershipCluster) -> None:
     path = stop_last_node(cluster)
     number = cluster.certs.rotate()
     eventually(lambda: len(cluster.view().pending.requests) == 2, SECONDS)  # type: ignore[union-attr]
@@ -285,7 +285,7 @@ def test_a_member_that_is_down_makes_a_rotation_end_and_say_who(cluster: Members
     eventually(settled(cluster, 2), SECONDS, "nothing has changed")
 
 
-def test_abort_on_demand(cluster: MembershipCluster) -> None:
+def test_abort_cancels_the_pending_rotation(cluster: MembershipCluster) -> None:
     stop_last_node(cluster)
     number = cluster.certs.rotate()
     assert cluster.certs.abort() == number
@@ -295,7 +295,7 @@ def test_abort_on_demand(cluster: MembershipCluster) -> None:
     assert cluster.certs.show().generation == 2
 
 
-def test_a_token_outlives_the_generations_that_come_after_it(cluster: MembershipCluster) -> None:
+def test_token_stays_valid_across_rotations(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx4.example.org")
     for _ in range(2):
         rotate_and_wait(cluster)
@@ -307,7 +307,7 @@ def test_a_token_outlives_the_generations_that_come_after_it(cluster: Membership
     eventually(settled(cluster, 5), SECONDS, "four voters")
 
 
-def test_a_disk_that_is_full_between_key_and_certificate_holds_up_only_its_node(
+def test_full_disk_during_a_rotation_delays_only_the_affected_node(
     cluster: MembershipCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = cluster.nodes[1]
@@ -334,7 +334,7 @@ def test_a_disk_that_is_full_between_key_and_certificate_holds_up_only_its_node(
     assert verify(node.path).problems == []
 
 
-def test_a_minority_never_mints(cluster: MembershipCluster) -> None:
+def test_invite_and_rotate_fail_without_a_quorum(cluster: MembershipCluster) -> None:
     cluster.engine.failure = Unavailable("no quorum")
     for call in (lambda: cluster.members.invite("mx4.example.org"), cluster.certs.rotate):
         with pytest.raises(Unavailable):
@@ -344,7 +344,7 @@ def test_a_minority_never_mints(cluster: MembershipCluster) -> None:
     assert cluster.view().newest == 2
 
 
-def test_a_join_through_files(cluster: MembershipCluster, tmp_path: Path) -> None:
+def test_host_joins_with_a_request_file_and_a_bundle(cluster: MembershipCluster, tmp_path: Path) -> None:
     path, file, folder = tmp_path / "mx4", tmp_path / "request", tmp_path / "bundle"
     where = ("127.0.0.1", port())
     made = write_request(
@@ -377,7 +377,7 @@ def test_a_join_through_files(cluster: MembershipCluster, tmp_path: Path) -> Non
         import_bundle(path, folder)
 
 
-def test_a_request_file_that_is_none(cluster: MembershipCluster, tmp_path: Path) -> None:
+def test_malformed_request_file_is_rejected(cluster: MembershipCluster, tmp_path: Path) -> None:
     where = ("127.0.0.1", port())
     file = tmp_path / "request"
     write_request(
@@ -391,7 +391,7 @@ def test_a_request_file_that_is_none(cluster: MembershipCluster, tmp_path: Path)
     assert len(cluster.tokens.list()) == 2, "no invitation either"
 
 
-def test_verify_finds_what_is_wrong(cluster: MembershipCluster) -> None:
+def test_verify_reports_a_readable_key_and_a_broken_manifest_chain(cluster: MembershipCluster) -> None:
     number, node = rotate_and_wait(cluster), cluster.nodes[1]
     eventually(lambda: cluster.settled(number), SECONDS, "each has done its part")
     node.reconciler.close()  # else it may keep the chain again, that is damaged below
@@ -421,7 +421,7 @@ def test_verify_finds_what_is_wrong(cluster: MembershipCluster) -> None:
         verify(cluster.folder)
 
 
-def test_one_endorsement_per_number_also_after_a_restart(cluster: MembershipCluster) -> None:
+def test_keystore_refuses_a_conflicting_endorsement_after_a_restart(cluster: MembershipCluster) -> None:
     node = cluster.nodes[0]
     first = node.keystore.endorse(1_000, b"a" * 32, 2)
     again = Keystore(node.directory, node.cluster_id, node.id)
@@ -432,7 +432,9 @@ def test_one_endorsement_per_number_also_after_a_restart(cluster: MembershipClus
         assert caught.value.code == "endorsed-another"
 
 
-def test_two_clusters_on_one_host_refuse_each_other_in_words(cluster: MembershipCluster, tmp_path: Path) -> None:
+def test_node_of_another_cluster_at_a_member_address_is_refused_and_reported(
+    cluster: MembershipCluster, tmp_path: Path
+) -> None:
     """The port of a member that is down is taken by another cluster's node."""
     path = stop_last_node(cluster)
     taken = cluster.members.get("mx3.example.org")

@@ -117,7 +117,7 @@ def cluster(tmp_path: Path) -> WatchedCluster:
     return WatchedCluster(tmp_path)
 
 
-def test_a_life_step_by_step(cluster: WatchedCluster) -> None:
+def test_each_membership_change_produces_its_events(cluster: WatchedCluster) -> None:
     first = cluster.observe().root
     assert cluster.new_events() == []
     cluster.join(2)
@@ -146,7 +146,7 @@ def test_a_life_step_by_step(cluster: WatchedCluster) -> None:
     assert cluster.new_events() == [("destroy-decided", {"event_id": "e1", "reason": "moved"})]
 
 
-def test_a_node_that_slept_tells_it_all_at_once(cluster: WatchedCluster) -> None:
+def test_several_changes_between_observations_produce_all_their_events(cluster: WatchedCluster) -> None:
     cluster.join(2)
     cluster.mint(2, [cluster.founder_id, "n2"])
     cluster.finish(2, [cluster.founder_id])
@@ -157,7 +157,7 @@ def test_a_node_that_slept_tells_it_all_at_once(cluster: WatchedCluster) -> None
     ]  # fmt: skip
 
 
-def test_no_look_holds_a_secret_or_a_key(cluster: WatchedCluster) -> None:
+def test_observed_state_and_events_contain_no_secrets(cluster: WatchedCluster) -> None:
     cluster.join(2)
     cluster.mint(2, [cluster.founder_id, "n2"])
     kept = repr(asdict(cluster.observe())) + repr(cluster.new_events())
@@ -409,7 +409,7 @@ def test_history_dropped_while_a_node_was_down_is_logged_as_missed(
     assert missed == {"first": 1, "last": 9}
 
 
-def test_a_leader_that_is_not_in_the_tables_yet_is_named(cluster: WatchedCluster, tmp_path: Path) -> None:
+def test_leader_event_names_a_leader_missing_from_the_member_table(cluster: WatchedCluster, tmp_path: Path) -> None:
     audited = RunningAuditor(cluster, tmp_path)
     eventually(lambda: audited.names() == ["leader-changed"])
     audited.leaders.append(("n9", 2))
@@ -419,7 +419,7 @@ def test_a_leader_that_is_not_in_the_tables_yet_is_named(cluster: WatchedCluster
     assert (event["message"], event["fields"]["leader_id"]) == ("mx9 leads in term 2", "n9")
 
 
-def test_leaders_are_followed_and_a_failure_is_reported_once(cluster: WatchedCluster, tmp_path: Path) -> None:
+def test_leader_changes_are_logged_and_a_failure_is_logged_once(cluster: WatchedCluster, tmp_path: Path) -> None:
     audited = RunningAuditor(cluster, tmp_path)
     eventually(lambda: audited.names() == ["leader-changed"])
     audited.leaders.append((None, 2))
@@ -433,7 +433,7 @@ def test_leaders_are_followed_and_a_failure_is_reported_once(cluster: WatchedClu
     assert audited.stop()[3:] == ["node-failed"]
 
 
-def test_an_unauthenticated_peer_cannot_fill_the_file(cluster: WatchedCluster, tmp_path: Path) -> None:
+def test_repeated_join_refusals_are_logged_once_per_host(cluster: WatchedCluster, tmp_path: Path) -> None:
     audited = RunningAuditor(cluster, tmp_path)
     for number in range(1000):
         audited.auditor.on_refused("token-unknown", "192.0.2.7", f"attempt {number}")
@@ -442,7 +442,7 @@ def test_an_unauthenticated_peer_cannot_fill_the_file(cluster: WatchedCluster, t
     assert len(audited.auditor._refused) <= REFUSED_HOSTS
 
 
-def test_two_unauthenticated_peers_at_once_both_receive_their_refusal(cluster: WatchedCluster, tmp_path: Path) -> None:
+def test_concurrent_join_refusals_are_both_logged(cluster: WatchedCluster, tmp_path: Path) -> None:
     """Each on a thread of its own: both found the same oldest one to forget, and who came second failed."""
     audited = RunningAuditor(cluster, tmp_path)
     auditor, others = audited.auditor, list[threading.Thread]()

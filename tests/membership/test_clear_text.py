@@ -34,7 +34,7 @@ def none_on_error(act: Callable[[], object]) -> Callable[[], object]:
     return attempt
 
 
-def test_no_secret_passes_in_clear_text(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_secret_is_sent_in_clear_text(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     made: list[bytes] = []
 
     def recording_new_key() -> bytes:

@@ -76,7 +76,7 @@ def test_before_genesis_only_the_founder_acts() -> None:
     assert decide(view, SINGLE_LEADER) == []
 
 
-def test_collect() -> None:
+def test_collect_phase_requests_certificates_and_only_the_leader_issues_them() -> None:
     log = join_started()
     assert decide(log.view, SINGLE_LEADER) == [RequestCertificate(2)], "no key yet"
     waiting = replace(SINGLE_LEADER, requests={2: b"csr-n1"}, on_disk={1, 2})
@@ -92,7 +92,7 @@ def test_collect() -> None:
     assert decide(log.view, replace(waiting, leader=False)) == [], "only the leader mints"
 
 
-def test_invited_hosts_share_one_generation() -> None:
+def test_leader_waits_briefly_for_other_invited_hosts_before_issuing_certificates() -> None:
     log = requests_collected()
     ready = replace(SINGLE_LEADER, requests={2: b"csr-n1"}, on_disk={1, 2})
     mint = [Mint(2, {"n1": b"csr-n1", "n2": b"csr-n2"})]
@@ -125,7 +125,7 @@ def test_links_to_excluded_members_are_not_replaced() -> None:
     assert decide(log.view, local) == [Propose(["switched", number, "n2"])]
 
 
-def test_trust_switch_retire() -> None:
+def test_rotation_proceeds_through_the_trust_switch_and_retire_phases() -> None:
     log = minted()
     local = replace(SINGLE_LEADER, requests={2: b"csr-n1"}, on_disk={1, 2})
     assert decide(log.view, local) == [StoreGeneration(2, b"root-2", b"cert-2-n1")]
@@ -161,7 +161,7 @@ def test_trust_switch_retire() -> None:
     assert decide(log.view, local) == []
 
 
-def test_the_third_voter_is_named_by_the_chain_before_it_votes() -> None:
+def test_third_voter_is_added_to_the_manifest_before_its_promotion() -> None:
     log = three_voters()
     log.apply("removed", "n3")
     number = log.apply("rotate", "x", [], False)
@@ -198,7 +198,7 @@ def test_the_third_voter_is_named_by_the_chain_before_it_votes() -> None:
     assert decide(log.view, leader) == [AddVoter("n4")]
 
 
-def test_the_leader_switches_last_or_at_a_deadline() -> None:
+def test_leader_switches_certificates_last_or_after_a_timeout() -> None:
     log = three_voters()
     log.apply("rotate", "x", [], True)
     number = log.pending().number
@@ -226,7 +226,7 @@ def test_the_leader_switches_last_or_at_a_deadline() -> None:
     assert decide(log.view, done) == [Propose(["retire", number])]
 
 
-def test_deadlines_of_the_leader() -> None:
+def test_leader_acts_when_the_collect_and_trust_phases_time_out() -> None:
     log = three_voters()
     log.apply("rotate", "x", [], True)
     number = log.pending().number
@@ -255,7 +255,7 @@ def test_deadlines_of_the_leader() -> None:
     assert decide(log.view, local) == [Propose(["switch", number])], "a majority, without n3"
 
 
-def test_a_member_being_removed_endorses_and_does_not_lead() -> None:
+def test_leaving_member_transfers_leadership_and_endorses_the_rotation() -> None:
     log = three_voters()
     log.apply("removed", "n3")
     number = log.apply("rotate", "x", [], False)
@@ -315,7 +315,7 @@ def test_an_expired_certificate_raises_an_alarm_with_a_remedy() -> None:
     assert "start them" in str(found)
 
 
-def test_a_leader_whose_clock_is_ahead_does_not_mint() -> None:
+def test_leader_whose_clock_is_ahead_issues_no_certificates() -> None:
     view = minted().view
     assert view.pending is not None
     view = replace(view, pending=replace(view.pending, phase="collect", root=b""))
@@ -346,7 +346,7 @@ def test_a_lost_key_raises_an_alarm() -> None:
     assert "generation 2" in str(found)
 
 
-def test_removal() -> None:
+def test_removal_rotates_certificates_drops_the_vote_and_stops_the_node() -> None:
     log = three_voters()
     number = log.view.active.number  # type: ignore[union-attr]
     view = view_after(log, ["removed", "n3"])
@@ -358,7 +358,7 @@ def test_removal() -> None:
     assert list(peers(view, "n1")) == ["n2"]
 
 
-def test_a_member_loses_its_vote_before_its_links() -> None:
+def test_leaving_member_loses_its_vote_before_it_is_removed() -> None:
     log = three_voters()
     number = log.view.active.number  # type: ignore[union-attr]
     view = view_after(log, ["leaving", "n3"])
@@ -393,7 +393,7 @@ def test_a_learner_being_removed_is_not_promoted() -> None:
     assert decide(view_after(log, ["leaving", "n4"]), leader) == [Propose(["removed", "n4"])]
 
 
-def test_an_uncommitted_change_of_voters_is_waited_for() -> None:
+def test_removal_waits_until_the_voter_change_is_committed() -> None:
     """The entry that removes the vote may be lost with the leader, while the one that removes the member is not."""
     log = three_voters()
     number = log.view.active.number  # type: ignore[union-attr]
@@ -431,7 +431,7 @@ def test_an_excluded_member_loses_its_vote() -> None:
     assert RemoveVoter("n3") not in decide(log.view, replace(leader, voters={"n1", "n2"}))
 
 
-def test_renewal_at_two_thirds_of_the_certificates_life() -> None:
+def test_leader_renews_certificates_at_two_thirds_of_their_lifetime() -> None:
     log = Log()
     log.apply(*GENESIS)
     log.time += RENEWAL_INTERVAL_MS - 1
@@ -446,7 +446,7 @@ def test_renewal_at_two_thirds_of_the_certificates_life() -> None:
     assert decide(log.view, SINGLE_LEADER) == [Renew()]
 
 
-def test_a_generation_that_could_not_be_endorsed_is_aborted_instead_of_minted() -> None:
+def test_rotation_is_aborted_if_too_few_endorsers_are_reachable() -> None:
     """n3 was down and is excluded. It is back now, so the cluster has a quorum although n2 has gone."""
     log = three_voters()
     log.apply("rotate", "x", ["n3"], False)

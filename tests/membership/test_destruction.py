@@ -56,7 +56,7 @@ def actions(log: Log, local: NodeState) -> list[type]:
     return [type(each) for each in decide(log.view, local)]
 
 
-def test_no_node_goes_on_before_a_majority_has_signed() -> None:
+def test_destruction_waits_for_a_majority_of_signatures() -> None:
     log = destroying()
     assert actions(log, LEADER) == [SignTombstone]
     assert actions(log, replace(LEADER, signed=True)) == []
@@ -69,7 +69,7 @@ def test_no_node_goes_on_before_a_majority_has_signed() -> None:
     )
 
 
-def test_it_is_recorded_by_all_before_any_goes() -> None:
+def test_wipe_waits_until_all_connected_nodes_have_recorded_the_destruction() -> None:
     log = destroying()
     here = replace(LEADER, signed=True, endorsed=True, recorded=True)
     assert decide(log.view, here) == [Propose(["recorded", "n1"])]
@@ -86,7 +86,7 @@ def test_it_is_recorded_by_all_before_any_goes() -> None:
     assert actions(log, replace(here, destroying_s=FAREWELL_TIMEOUT)) == [Wipe]
 
 
-def test_who_is_down_is_not_waited_for_long() -> None:
+def test_wipe_proceeds_after_a_timeout_if_a_member_is_down() -> None:
     log = destroying()
     log.apply("recorded", "n1")
     log.apply("recorded", "n2")
@@ -99,7 +99,7 @@ def test_who_is_down_is_not_waited_for_long() -> None:
     assert actions(log, replace(here, destroying_s=2 * FAREWELL_TIMEOUT)) == [Wipe]
 
 
-def test_a_follower_that_no_peer_hears_any_more_goes_by_itself() -> None:
+def test_isolated_follower_wipes_its_data_after_a_timeout() -> None:
     log = destroying()
     alone = replace(LEADER, node_id="n3", leader=False, signed=True, endorsed=True, recorded=True, links={})
     assert decide(log.view, alone) == [Propose(["recorded", "n3"])]
@@ -137,7 +137,7 @@ def destroyed(tmp_path: Path) -> DestroyedNode:
     return DestroyedNode(tmp_path / "mx1")
 
 
-def test_a_tombstone_proves_itself(destroyed: DestroyedNode) -> None:
+def test_signed_tombstone_round_trips_and_verifies(destroyed: DestroyedNode) -> None:
     made = destroyed.tombstone()
     assert Tombstone.unpack(made.pack()) == made
     assert made.content().keep_software, "as it was decided: also for who returns"
@@ -148,7 +148,7 @@ def test_a_tombstone_proves_itself(destroyed: DestroyedNode) -> None:
     assert signers(destroyed.view.head.content(), made.statement, made.signatures) == [destroyed.node["node_id"]]
 
 
-def test_what_proves_nothing_is_refused(destroyed: DestroyedNode, tmp_path: Path) -> None:
+def test_unsigned_forged_or_foreign_tombstone_is_rejected(destroyed: DestroyedNode, tmp_path: Path) -> None:
     me = destroyed.node["node_id"]
     assert destroyed.refusal(signatures={}) == "tombstone-unsigned"
     assert destroyed.refusal(signatures={me: signature(new_key(), destroyed.statement)}) == "tombstone-unsigned"
@@ -179,12 +179,12 @@ def test_what_proves_nothing_is_refused(destroyed: DestroyedNode, tmp_path: Path
         pack(["raftcluster-tombstone-v1", pack(["c"] * 8), {}, []]), pack(["other", b"", {}, []]),
     ],
 )  # fmt: skip
-def test_rubbish_is_no_tombstone(rubbish: bytes, destroyed: DestroyedNode) -> None:
+def test_malformed_tombstone_is_rejected(rubbish: bytes, destroyed: DestroyedNode) -> None:
     with pytest.raises(FrameError):
         Tombstone.unpack(rubbish).verify(destroyed.links[0], destroyed.node["cluster_id"])
 
 
-def test_what_is_damaged_in_an_archive_is_not_there(
+def test_archive_ignores_damaged_tombstones(
     destroyed: DestroyedNode, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     archive, cluster_id = Archive(tmp_path / "kept"), destroyed.node["cluster_id"]
@@ -207,7 +207,7 @@ def test_what_is_damaged_in_an_archive_is_not_there(
     assert list(Archive(tmp_path / "file").statements(60)) == []
 
 
-def test_who_looks_for_a_tombstone_goes_on_until_one_proves_something(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tombstone_search_continues_until_it_finds_a_valid_one(monkeypatch: pytest.MonkeyPatch) -> None:
     answers: dict[int, bytes | None] = {1: None, 2: b"forged", 3: b"good", 4: b"never asked for"}
     asked, accepted = [], []
 
@@ -230,9 +230,7 @@ def test_who_looks_for_a_tombstone_goes_on_until_one_proves_something(monkeypatc
     assert accepted[1:] == ["this host's archive"]
 
 
-def test_who_looks_for_a_tombstone_goes_on_when_its_own_disk_does_not_answer(
-    destroyed: DestroyedNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_tombstone_search_survives_a_disk_read_error(destroyed: DestroyedNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """Where its peers were is read from the disk: without a descriptor left that raises, and it ended the thread."""
     keystore = Keystore(destroyed.directory, destroyed.node["cluster_id"], destroyed.node["node_id"])
     trust, failures = keystore.trust(), [OSError(errno.EMFILE, "Too many open files")]
@@ -260,7 +258,7 @@ def test_who_looks_for_a_tombstone_goes_on_when_its_own_disk_does_not_answer(
     assert not failures
 
 
-def test_a_teardown_whose_archive_takes_nothing_says_so_and_goes_on_later(
+def test_teardown_fails_on_a_full_archive_disk_and_can_be_resumed(
     destroyed: DestroyedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Where it runs on a thread of its own, what was raised was told nobody."""
@@ -281,7 +279,7 @@ def test_a_teardown_whose_archive_takes_nothing_says_so_and_goes_on_later(
 
 
 @pytest.mark.slow
-def test_the_archive_answers_about_clusters_only(destroyed: DestroyedNode, tmp_path: Path) -> None:
+def test_archive_stores_records_by_cluster_id_and_ignores_other_names(destroyed: DestroyedNode, tmp_path: Path) -> None:
     archive = Archive(tmp_path / "kept")
     cluster_id = destroyed.node["cluster_id"]
     assert archive.find(cluster_id) is None

@@ -28,7 +28,7 @@ def report_features(log: Log, node: str, *names: str, product: str = "mta/1.1") 
     return log.apply("report", node, product, list(names))
 
 
-def test_the_last_live_member_enables_a_feature() -> None:
+def test_feature_is_enabled_once_all_members_report_it() -> None:
     log = three_voters()
     assert report_features(log, "n1", "a", "b") == ["mta/1.0", []]
     assert report_features(log, "n2", "b", "c") == ["mta/1.1", []]
@@ -64,7 +64,7 @@ def test_a_new_member_without_a_report_keeps_features_disabled() -> None:
     assert report_features(log, "n3", "b")[1] == ["b"]
 
 
-def test_a_removal_enables_the_features_of_the_others() -> None:
+def test_removing_the_only_member_without_a_feature_enables_it() -> None:
     log = three_voters()
     report_features(log, "n1", "b")
     report_features(log, "n2", "b")
@@ -138,7 +138,7 @@ def test_a_program_without_an_enabled_feature_is_refused() -> None:
         checked("ab")
 
 
-def test_pins_are_reported_only_beside_an_unfinished_migration() -> None:
+def test_pinned_commands_feature_is_reported_only_during_a_migration() -> None:
     log = three_voters()
     supported = ["raftcluster.machine.sizes.2", "raftcluster.pinned-commands"]
     migration, pins = supported

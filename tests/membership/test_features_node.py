@@ -33,7 +33,7 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "mx0"
 
 
-def test_a_node_stops_when_what_it_does_not_understand_is_enabled(tmp_path: Path) -> None:
+def test_node_stops_when_an_unsupported_feature_is_enabled(tmp_path: Path) -> None:
     """A node used to go on applying entries that it did not understand.
 
     That happened when it was set back to an older version after its newer version had reported a feature. The last
@@ -71,7 +71,7 @@ def test_a_restored_cluster_keeps_its_features(path: Path) -> None:
         Node.open(new)
 
 
-def test_recover_refuses_without_an_enabled_feature(path: Path) -> None:
+def test_recover_refuses_a_program_that_lacks_an_enabled_feature(path: Path) -> None:
     for use in (backup.preview, lambda path, **given: backup.recover(path, confirm="mail", **given)):
         with pytest.raises(DataVersion, match=FEATURE):
             use(path, features=[])

@@ -22,7 +22,7 @@ def cluster_of(seed: int, size: int, *, crash: float = 0.0) -> CertificateSimula
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_growing_and_renewing_with_crashes_anywhere(seed: int) -> None:
+def test_joins_and_renewal_complete_despite_random_crashes(seed: int) -> None:
     crash = 0.0 if seed == 0 else 0.2
     world = cluster_of(seed, 3, crash=crash)
     world.log.apply("rotate", "renew", [], True)
@@ -37,7 +37,7 @@ def test_growing_and_renewing_with_crashes_anywhere(seed: int) -> None:
 @pytest.mark.parametrize("phase", PHASES)
 @pytest.mark.parametrize("victim", ["the leader", "a follower"])
 @pytest.mark.parametrize("seed", range(3))
-def test_a_node_that_dies_in_a_phase_and_comes_back_in_time(phase: str, victim: str, seed: int) -> None:
+def test_rotation_completes_after_a_node_restarts_in_any_phase(phase: str, victim: str, seed: int) -> None:
     """Time stands still: nobody is left out, the generation waits."""
     world = cluster_of(seed, 3)
     world.log.apply("rotate", "x", [], True)
@@ -57,7 +57,7 @@ def test_a_node_that_dies_in_a_phase_and_comes_back_in_time(phase: str, victim: 
 @pytest.mark.parametrize("phase", PHASES)
 @pytest.mark.parametrize("victim", ["the leader", "a follower"])
 @pytest.mark.parametrize("seed", range(3))
-def test_a_node_that_is_down_in_a_phase_does_not_hold_up_the_others(phase: str, victim: str, seed: int) -> None:
+def test_node_that_goes_down_in_any_phase_does_not_block_rotations(phase: str, victim: str, seed: int) -> None:
     """Its deadline passes; the others go on, three generations further; it comes back by itself."""
     world = cluster_of(seed, 3)
     world.time = True
@@ -80,7 +80,7 @@ def test_a_node_that_is_down_in_a_phase_does_not_hold_up_the_others(phase: str, 
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_patient_generation_is_aborted_when_a_member_is_down(seed: int) -> None:
+def test_rotation_that_requires_all_members_aborts_when_one_is_down(seed: int) -> None:
     world = cluster_of(seed, 3)
     world.time = True
     world.stop("n3") if world.leader != "n3" else world.stop("n2")
@@ -99,7 +99,7 @@ def test_a_patient_generation_is_aborted_when_a_member_is_down(seed: int) -> Non
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_removing_three_of_five_one_by_one(seed: int) -> None:
+def test_cluster_shrinks_from_five_members_to_one(seed: int) -> None:
     """Succession goes on to the last: each link is endorsed by a majority of the voters before."""
     world = cluster_of(seed, 5)
     for left in (4, 3, 2, 1):
@@ -116,7 +116,7 @@ def test_removing_three_of_five_one_by_one(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_an_adversary_with_everything(seed: int) -> None:
+def test_cluster_converges_after_random_outages_crashes_and_rotations(seed: int) -> None:
     """Nodes are down at random for longer than any deadline, they crash at any step, and leaders change.
 
     Afterwards the cluster must recover.
@@ -144,7 +144,7 @@ def with_observers(seed: int, voters: int, observers: int) -> CertificateSimulat
 
 
 @pytest.mark.parametrize("phase", PHASES)
-def test_observers_that_stop_in_a_phase_hold_up_nothing_and_return_without_a_generation(phase: str) -> None:
+def test_stopped_observers_do_not_block_rotations_and_return_without_a_new_one(phase: str) -> None:
     """Time stands still, so no deadline helps. The observers are the majority of the members."""
     world = with_observers(PHASES.index(phase), 2, 3)
     world.log.apply("rotate", "x", [], True)

@@ -30,7 +30,7 @@ def three(tmp_path: Path) -> Iterator[Cluster]:
         yield cluster
 
 
-def test_generations_follow_each_other_while_leadership_goes_round(three: Cluster) -> None:
+def test_rotations_complete_during_repeated_leadership_transfers(three: Cluster) -> None:
     nodes = list(three.nodes.values())
     first = nodes[0].certs.show().generation
     ending, moves = threading.Event(), [0]
@@ -72,7 +72,7 @@ def try_rotate(node: object) -> int:
         return 0
 
 
-def test_a_minority_invites_and_mints_nothing(three: Cluster, default_call_deadlines: None) -> None:
+def test_minority_cannot_invite_rotate_or_remove(three: Cluster, default_call_deadlines: None) -> None:
     alone = three.nodes[0]
     before = alone.certs.show().generation
     for number in (1, 2):
@@ -90,7 +90,7 @@ def test_a_minority_invites_and_mints_nothing(three: Cluster, default_call_deadl
     assert three.nodes[1].certs.show().generation == before
 
 
-def test_two_joins_and_a_rotation_while_the_leader_is_killed(tmp_path: Path) -> None:
+def test_two_joins_complete_when_the_leader_is_killed_during_a_rotation(tmp_path: Path) -> None:
     chance = random.Random(SEED)
     ports = free_ports(10)
     hosts = [Host(f"mx{n + 1}", tmp_path, *ports[2 * n : 2 * n + 2]) for n in range(5)]

@@ -76,7 +76,7 @@ def only_replaced(one: MembershipNode, other: MembershipNode) -> bool:
 
 
 @pytest.mark.slow
-def test_growing_to_three_then_renewing_while_the_links_stay(cluster: MembershipCluster) -> None:
+def test_cluster_grows_to_three_and_rotates_certificates_without_disconnecting(cluster: MembershipCluster) -> None:
     for number in (2, 3):
         said: list[str] = []
         token = cluster.members.invite(f"mx{number}.example.org")
@@ -105,7 +105,7 @@ def test_growing_to_three_then_renewing_while_the_links_stay(cluster: Membership
         assert node.keystore.root_keys() == [], "no file matches a root"
 
 
-def test_no_secret_is_replicated_or_written_elsewhere(
+def test_join_leaks_no_secret_to_replicated_state_logs_or_files(
     cluster: MembershipCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("DEBUG")
@@ -128,7 +128,7 @@ def test_no_secret_is_replicated_or_written_elsewhere(
     assert all(oct(key.stat().st_mode)[-3:] == "600" for key in keys)
 
 
-def test_a_token_for_another_root_stops_before_anything_is_sent(cluster: MembershipCluster) -> None:
+def test_token_with_a_wrong_root_fingerprint_is_rejected(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org")
     other = Token(token.id, token.secret, secrets.token_bytes(32))
     error = join_refusal(cluster, other)
@@ -137,7 +137,7 @@ def test_a_token_for_another_root_stops_before_anything_is_sent(cluster: Members
     assert token.root_hash.hex() in str(error), "both are shown"
 
 
-def test_a_token_of_another_cluster_stops_before_anything_is_sent(cluster: MembershipCluster) -> None:
+def test_token_of_another_cluster_is_rejected_and_stays_unused(cluster: MembershipCluster) -> None:
     cluster.members.invite("mx2.example.org")
     other = MembershipCluster(cluster.folder / "other")
     try:
@@ -189,9 +189,7 @@ class RawJoiner:
             stream.close()
 
 
-def test_a_request_is_worth_nothing_on_another_connection_or_changed(
-    cluster: MembershipCluster, tmp_path: Path
-) -> None:
+def test_replayed_or_modified_join_request_is_rejected(cluster: MembershipCluster, tmp_path: Path) -> None:
     joiner = RawJoiner(cluster, cluster.members.invite("mx2.example.org"))
     founder = cluster.nodes[0]
     said, answer = joiner.send_request(product="gateway/1")
@@ -227,7 +225,7 @@ def test_a_request_is_worth_nothing_on_another_connection_or_changed(
     )
 
 
-def test_a_joiner_that_dies_after_minting_blocks_no_member_and_can_be_removed(cluster: MembershipCluster) -> None:
+def test_joiner_that_dies_after_getting_its_certificate_can_be_removed(cluster: MembershipCluster) -> None:
     cluster.nodes[0].host.lagging = True
     joiner = RawJoiner(cluster, cluster.members.invite("mx2.example.org"))
     _, answer = joiner.send_request()
@@ -248,13 +246,13 @@ def test_a_joiner_that_dies_after_minting_blocks_no_member_and_can_be_removed(cl
     assert renewed.reason == "mx2.example.org removed: a generation without it"
 
 
-def test_a_token_that_the_cluster_does_not_know_or_with_another_secret(cluster: MembershipCluster) -> None:
+def test_unknown_token_or_wrong_secret_is_rejected(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org")
     assert join_refusal(cluster, Token("0" * 16, token.secret, token.root_hash)).code == "token-unknown"
     assert join_refusal(cluster, Token(token.id, secrets.token_bytes(16), token.root_hash)).code == "token-proof"
 
 
-def test_a_token_lets_in_whom_it_names_until_it_expires_or_is_revoked(cluster: MembershipCluster) -> None:
+def test_token_is_rejected_for_another_name_after_expiry_or_after_revocation(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org", ttl_s=60)
     assert join_refusal(cluster, token, name="mx3.example.org").code == "token-name"
     cluster.engine.now += 60_000
@@ -265,7 +263,7 @@ def test_a_token_lets_in_whom_it_names_until_it_expires_or_is_revoked(cluster: M
     assert {each.token_id: each.revoked for each in cluster.tokens.list()}[token.id]
 
 
-def test_a_used_token_is_a_replay_but_the_same_request_may_be_repeated(cluster: MembershipCluster) -> None:
+def test_used_token_is_rejected_for_a_second_host(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org")
     first = join_host(cluster, token)
     node = cluster.folder / "mx2"
@@ -280,7 +278,7 @@ def test_a_used_token_is_a_replay_but_the_same_request_may_be_repeated(cluster: 
     assert len(cluster.view().live()) == 2
 
 
-def test_a_joiner_that_was_interrupted_asks_again(cluster: MembershipCluster) -> None:
+def test_interrupted_join_can_be_retried(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org")
     (founder,) = cluster.nodes
     founder.reconciler.close()
@@ -298,7 +296,7 @@ def test_a_joiner_that_was_interrupted_asks_again(cluster: MembershipCluster) ->
     eventually(lambda: cluster.settled(2), what="generation 2")
 
 
-def test_a_joiner_follows_a_member_that_switches_generations_between_two_connections(
+def test_join_succeeds_if_certificates_rotate_between_its_connections(
     cluster: MembershipCluster,
 ) -> None:
     def rotate(text: str) -> None:
@@ -310,7 +308,7 @@ def test_a_joiner_follows_a_member_that_switches_generations_between_two_connect
     assert join_host(cluster, cluster.members.invite("mx2.example.org"), progress=rotate).generation == 3
 
 
-def test_a_full_disk_between_bundle_and_node(cluster: MembershipCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_join_can_be_retried_after_a_full_disk(cluster: MembershipCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     token = cluster.members.invite("mx2.example.org")
 
     def full(*_: Any) -> None:
@@ -333,7 +331,7 @@ def test_a_full_disk_between_bundle_and_node(cluster: MembershipCluster, monkeyp
         ({"schema": {"cluster": 1, "counter": 3}}, "schema", ("counter",)),
     ],
 )
-def test_another_product_or_other_tables(
+def test_joiner_with_another_product_or_schema_is_refused(
     cluster: MembershipCluster, other: dict[str, Any], reason: str, texts: tuple[str, ...]
 ) -> None:
     token = cluster.members.invite("mx2.example.org")
@@ -343,14 +341,14 @@ def test_another_product_or_other_tables(
     assert all(text in str(error) for text in texts)
 
 
-def test_another_trust_realm(cluster: MembershipCluster) -> None:
+def test_joiner_from_another_trust_realm_is_refused(cluster: MembershipCluster) -> None:
     error = join_refusal(cluster, cluster.members.invite("mx2.example.org"), realm="dns:example.org")
     assert error.code == "incompatible"
     assert "dns:example.org" in str(error)
     assert "standalone" in str(error)
 
 
-def test_a_clock_that_is_off(cluster: MembershipCluster) -> None:
+def test_joiner_with_large_clock_skew_is_refused(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org")
     for skew_s in (-6.0, 6.0):
         error = join_refusal(cluster, token, clock=lambda skew_s=skew_s: time.time() + skew_s)
@@ -361,7 +359,7 @@ def test_a_clock_that_is_off(cluster: MembershipCluster) -> None:
     assert join_host(cluster, token, clock=lambda: time.time() + 3.0).generation == 2
 
 
-def test_garbage_is_refused_in_words(cluster: MembershipCluster) -> None:
+def test_malformed_join_message_is_refused_with_an_explanation(cluster: MembershipCluster) -> None:
     active = cluster.view().active
     assert active is not None
     rubbish: list[Any] = [
@@ -385,7 +383,7 @@ def test_garbage_is_refused_in_words(cluster: MembershipCluster) -> None:
     assert len(cluster.view().members) == 1
 
 
-def test_a_request_that_is_no_request_never_reaches_the_log(
+def test_malformed_certificate_request_never_reaches_the_log(
     cluster: MembershipCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     token = cluster.members.invite("mx2.example.org")
@@ -397,7 +395,7 @@ def test_a_request_that_is_no_request_never_reaches_the_log(
     assert command_count(cluster) == before
 
 
-def test_two_invited_hosts_at_once(cluster: MembershipCluster) -> None:
+def test_concurrent_joins_share_one_certificate_generation(cluster: MembershipCluster) -> None:
     first, second = (cluster.members.invite(f"mx{number}.example.org") for number in (2, 3))
     cluster.engine.failure = Unavailable("no quorum")
     outcome: dict[int, Any] = {}
@@ -420,7 +418,7 @@ def test_two_invited_hosts_at_once(cluster: MembershipCluster) -> None:
     assert {joined.generation for joined in outcome.values()} == {2}, "one generation for both"
 
 
-def test_a_removed_member_is_shut_out_and_a_generation_without_it_follows(cluster: MembershipCluster) -> None:
+def test_removal_disconnects_the_member_and_rotates_certificates(cluster: MembershipCluster) -> None:
     join_host(cluster, cluster.members.invite("mx2.example.org"))
     cluster.add(cluster.folder / "mx2").start()
     eventually(lambda: cluster.settled(2), what="generation 2")
@@ -434,7 +432,7 @@ def test_a_removed_member_is_shut_out_and_a_generation_without_it_follows(cluste
 
 
 @pytest.mark.slow
-def test_members_that_stop_in_the_middle_of_a_generation_go_on_where_they_were(cluster: MembershipCluster) -> None:
+def test_member_resumes_a_rotation_after_a_restart_in_any_phase(cluster: MembershipCluster) -> None:
     """Every phase, with real files: whoever stops is opened again from its directory."""
     join_host(cluster, cluster.members.invite("mx2.example.org"))
     cluster.add(cluster.folder / "mx2").start()
@@ -454,7 +452,7 @@ def test_members_that_stop_in_the_middle_of_a_generation_go_on_where_they_were(c
         eventually(partial(cluster.settled, number), what=f"generation {number} after {phase}")
 
 
-def test_a_node_that_closes_waits_for_no_commit_that_does_not_come(
+def test_closing_the_reconciler_does_not_wait_for_a_pending_commit(
     cluster: MembershipCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked: list[Any] = []

@@ -55,7 +55,7 @@ def hosts(node: Node) -> dict[str, str]:
 
 
 @pytest.mark.slow
-def test_hosts_without_dns_get_the_addresses_at_which_they_were_reached(first: Node, tmp_path: Path) -> None:
+def test_hosts_without_dns_are_recorded_by_ip_address(first: Node, tmp_path: Path) -> None:
     progress_lines: list[str] = []
     join_with_retries(tmp_path / "q", **join_arguments(first, "q"), progress=progress_lines.append)
     assert hosts(first) == {"p": HERE, "q": HERE}
@@ -64,7 +64,9 @@ def test_hosts_without_dns_get_the_addresses_at_which_they_were_reached(first: N
         eventually(lambda: len(first.status()["voters"]) == 2)
 
 
-def test_a_name_that_other_members_use_is_not_replaced(first: Node, tmp_path: Path, names: dict[str, str]) -> None:
+def test_join_fails_if_it_cannot_resolve_a_hostname_that_members_use(
+    first: Node, tmp_path: Path, names: dict[str, str]
+) -> None:
     names |= {"p.invalid": HERE, "q.invalid": HERE}
     join_with_retries(tmp_path / "q", **join_arguments(first, "q"))
     del names["p.invalid"]
@@ -94,7 +96,9 @@ def test_a_host_joins_from_the_address_that_it_listens_at(first: Node, tmp_path:
     assert hosts(first)["q"] == "127.0.0.2"
 
 
-def test_a_loopback_address_leads_to_no_other_host(names: dict[str, str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_name_that_resolves_to_loopback_is_unknown_for_a_remote_host(
+    names: dict[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     names["debian"] = "127.0.1.1"
     monkeypatch.setattr(sockets, "is_local", lambda address: False)
     assert address_trial._try_all([("debian", 1)], ("192.0.2.1", 1), is_listening=False) == [address_trial.UNKNOWN]

@@ -88,7 +88,7 @@ def receive(directory: DataDirectory, bundle: Any, keystore: Keystore) -> join.J
 
 
 @pytest.mark.parametrize("name", CORRUPTIONS)
-def test_a_bundle_that_is_none_makes_no_node(tmp_path: Path, name: str) -> None:
+def test_malformed_bundle_is_rejected_and_creates_no_node(tmp_path: Path, name: str) -> None:
     with DataDirectory.create(tmp_path / "node") as directory:
         keystore = Keystore(directory, "c1", NODE)
         bundle = valid_bundle(keystore.request(UNNUMBERED))

@@ -86,7 +86,7 @@ def joiner(cluster: ServedCluster, path: Path, token: str, **other: Any) -> part
     ],
     ids=["product", "protocol", "machines", "machine's version", "schema", "realm"],
 )
-def test_what_differs_and_what_is_allowed_is_said_and_nothing_happens(
+def test_incompatible_joiner_is_refused_with_the_difference_and_the_allowed_values(
     cluster: ServedCluster,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -126,7 +126,9 @@ def test_what_differs_and_what_is_allowed_is_said_and_nothing_happens(
     ],
     ids=["product", "realm", "machines"],
 )  # fmt: skip
-def test_through_files_as_well(cluster: ServedCluster, tmp_path: Path, other: dict[str, Any], said: list[str]) -> None:
+def test_incompatible_request_file_is_refused_with_the_difference(
+    cluster: ServedCluster, tmp_path: Path, other: dict[str, Any], said: list[str]
+) -> None:
     where, file = ("127.0.0.1", free_ports(1)[0]), tmp_path / "request"
     before, tokens = members_and_generation(cluster), cluster.nodes[0].client.tokens.list()
     options: dict[str, Any] = {"product": PRODUCT, "machines": {each.name: each.schema for each in all_machines()}}
@@ -139,7 +141,7 @@ def test_through_files_as_well(cluster: ServedCluster, tmp_path: Path, other: di
     assert cluster.nodes[0].client.tokens.list() == tokens, "no invitation is left either"
 
 
-def test_what_is_allowed_may_join_with_the_token_that_was_refused(tmp_path: Path) -> None:
+def test_corrected_joiner_can_reuse_its_token_after_a_refusal(tmp_path: Path) -> None:
     """Another version of the same product, which was another product by mistake first."""
     with ServedCluster(tmp_path, 1) as cluster:
         eventually(cluster.settled, SECONDS)

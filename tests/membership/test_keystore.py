@@ -46,7 +46,7 @@ def init(path: Path, **options: Any) -> str:
     return creation.init(path, "mx1.example.org", ("127.0.0.1", 0), ("192.0.2.1", 9777), "mta/1", **options)
 
 
-def test_a_generation_from_key_to_certificate(directory: DataDirectory) -> None:
+def test_keystore_creates_stores_and_deletes_a_key_and_its_certificate(directory: DataDirectory) -> None:
     keys = Keystore(directory, "c1", "n1")
     request = keys.request(1)
     assert keys.request(1) == request, "the same key, however often it is asked for"
@@ -67,7 +67,7 @@ def test_a_generation_from_key_to_certificate(directory: DataDirectory) -> None:
 
 
 @pytest.mark.parametrize("kept", [["node.key"], ["node.key", "request.pem"], ["node.key", "request.pem", "root.pem"]])
-def test_a_crash_between_any_two_files(directory: DataDirectory, kept: list[str]) -> None:
+def test_key_survives_a_crash_between_any_two_file_writes(directory: DataDirectory, kept: list[str]) -> None:
     keys = Keystore(directory, "c1", "n1")
     request = keys.request(1)
     minted = issue("c1", 1, {"n1": request})
@@ -85,7 +85,7 @@ def test_a_crash_between_any_two_files(directory: DataDirectory, kept: list[str]
     assert again.stored() == {1}
 
 
-def test_certificates_that_are_not_ours_are_refused(directory: DataDirectory) -> None:
+def test_mismatched_certificates_are_refused(directory: DataDirectory) -> None:
     keys = Keystore(directory, "c1", "n1")
     request = keys.request(2)
     good = issue("c1", 2, {"n1": request})
@@ -103,7 +103,7 @@ def test_certificates_that_are_not_ours_are_refused(directory: DataDirectory) ->
     assert keys.stored() == set()
 
 
-def test_a_joiners_key_is_kept_until_it_is_a_node(directory: DataDirectory) -> None:
+def test_joiner_key_is_kept_after_its_certificate_is_stored(directory: DataDirectory) -> None:
     keys = Keystore(directory, "c1", "n1")
     request = keys.request(UNNUMBERED)
     assert keys.on_disk() == set(), "not of a generation yet"
@@ -115,7 +115,7 @@ def test_a_joiners_key_is_kept_until_it_is_a_node(directory: DataDirectory) -> N
     assert keys.stored() == {5}
 
 
-def test_trust_never_turns_back(directory: DataDirectory) -> None:
+def test_trust_revision_never_decreases_and_a_damaged_trust_file_is_refused(directory: DataDirectory) -> None:
     keys = Keystore(directory, "c1", "n1")
     with pytest.raises(StorageFailed):
         keys.trust()
@@ -180,7 +180,7 @@ def test_init_makes_a_complete_node(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_init_again_after_it_was_interrupted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_init_can_be_repeated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "mx1"
 
     def fail(*_: Any, **__: Any) -> None:
@@ -255,7 +255,7 @@ DAMAGED = [b"", b"{", b"[]", b"{}", b"\xff", b"[" * 100_000, b'{"token": 1, "nod
 
 @pytest.mark.slow
 @pytest.mark.parametrize("content", DAMAGED)
-def test_a_marker_that_is_damaged_is_named_and_nothing_is_removed(tmp_path: Path, content: bytes) -> None:
+def test_damaged_destruction_marker_is_reported_and_nothing_is_removed(tmp_path: Path, content: bytes) -> None:
     path = tmp_path / "mx1"
     init(path)
     finish(path)  # Without a marker, it does nothing.
@@ -266,7 +266,7 @@ def test_a_marker_that_is_damaged_is_named_and_nothing_is_removed(tmp_path: Path
 
 
 @pytest.mark.parametrize("content", DAMAGED)
-def test_damaged_files_of_an_interrupted_join_are_named(tmp_path: Path, content: bytes) -> None:
+def test_damaged_files_of_an_interrupted_join_raise_storage_errors(tmp_path: Path, content: bytes) -> None:
     def request() -> None:
         where = ("127.0.0.1", 9777)
         write_request(path, tmp_path / "request", name="mx1", listen=where, advertise=where, product="p", machines={})
@@ -299,7 +299,9 @@ def test_a_missing_key_is_reported(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", [errno.EACCES, errno.EIO, errno.EMFILE])
-def test_unreadable_files_are_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int) -> None:
+def test_error_for_an_unreadable_file_includes_its_path_and_a_remedy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
+) -> None:
     """As for another user: the tests may run as root, who is refused nothing."""
     path, real = tmp_path / "mx1", os.stat
     init(path)
@@ -317,9 +319,7 @@ def test_unreadable_files_are_named(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         assert caught.value.remedy
 
 
-def test_a_folder_that_cannot_be_listed_hides_no_roots_key(
-    directory: DataDirectory, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_root_key_scan_fails_on_an_unreadable_folder(directory: DataDirectory, monkeypatch: pytest.MonkeyPatch) -> None:
     directory.write("local/deep/file", b"")
     real = os.scandir
 
@@ -333,7 +333,7 @@ def test_a_folder_that_cannot_be_listed_hides_no_roots_key(
         Keystore(directory, "c1", "n1").root_keys()
 
 
-def test_wiping_is_finished_however_often_it_is_interrupted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wipe_completes_after_repeated_interruptions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "mx1"
     init(path)
     cleanup.wipe(path)

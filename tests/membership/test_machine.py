@@ -49,7 +49,7 @@ def test_genesis_makes_a_cluster_of_one_and_is_idempotent() -> None:
     assert Log().refused("genesis", facts, founder, [*first[:4], b"another manifest", b"sig"]) == "other-manifest"
 
 
-def test_a_join_from_invitation_to_voter() -> None:
+def test_invited_node_joins_and_becomes_a_voter() -> None:
     log = invited()
     assert log.apply("begin", "x", joiner()) == 2
     assert log.view.members["n2"].joined_at == log.time
@@ -112,7 +112,7 @@ def test_a_token_is_consumed_once_by_one_request() -> None:
         ({"name": "x" * 2000}, "malformed"),
     ],
 )
-def test_begin_refuses(change: dict[str, Any], code: str) -> None:
+def test_invalid_join_is_refused_with_the_matching_code(change: dict[str, Any], code: str) -> None:
     log = invited()
     log.apply("invite", "t1", b"k" * 32, "mx7.example.org", 60, [])
     assert log.refused("begin", "x", joiner(**change)) == code
@@ -141,7 +141,7 @@ def test_tokens_expire_by_cluster_time_and_can_be_revoked() -> None:
 
 
 @pytest.mark.slow
-def test_invitations_are_bounded_and_forgotten_a_day_after_their_end() -> None:
+def test_invitations_are_bounded_and_deleted_a_day_after_expiry() -> None:
     log = founded()
     assert log.refused("invite", "t1", b"k" * 32, "mx1.example.org", 60, []) == "name-taken"
     assert log.refused("invite", "t1", b"k", "mx2.example.org", 60, []) == "malformed"
@@ -157,7 +157,7 @@ def test_invitations_are_bounded_and_forgotten_a_day_after_their_end() -> None:
     assert [token.token_id for token in ClusterTables(log.rows).invitations()] == ["tx"]
 
 
-def test_a_voter_that_the_coming_manifest_names_is_not_shut_out_before_it_has_endorsed_the_next() -> None:
+def test_removal_of_a_voter_in_the_pending_manifest_waits_for_its_next_endorsement() -> None:
     """The simulation, members/28: the chain's voters were then two, of whom one was gone: no generation ever again."""
     log = voter_and_learner()
     log.apply("promoted", "n2")
@@ -185,7 +185,7 @@ def test_a_voter_that_the_coming_manifest_names_is_not_shut_out_before_it_has_en
     assert list(log.view.head.content().voters) == ["n1"]
 
 
-def test_one_generation_at_a_time() -> None:
+def test_join_and_rotation_are_refused_while_a_rotation_is_in_progress() -> None:
     log = invited()
     log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])
     log.apply("rotate", "x", [], True)
@@ -198,7 +198,7 @@ def test_one_generation_at_a_time() -> None:
     assert found.used_by is None, "its token is as good as before"
 
 
-def test_a_node_that_asks_while_requests_are_collected_enters_the_same_generation() -> None:
+def test_join_during_the_collect_phase_shares_the_pending_generation() -> None:
     log = invited()
     log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])
     log.apply("begin", "x", joiner())
@@ -213,7 +213,7 @@ def test_a_node_that_asks_while_requests_are_collected_enters_the_same_generatio
     assert len(log.view.live()) == 3
 
 
-def test_minted_is_accepted_once_and_only_for_all_collected_requests() -> None:
+def test_issued_certificates_are_accepted_once_and_must_match_all_requests() -> None:
     log = invited()
     log.apply("begin", "x", joiner())
     assert log.refused(*mint_command(log.view, "n2")) == "incomplete"
@@ -234,7 +234,7 @@ def test_minted_is_accepted_once_and_only_for_all_collected_requests() -> None:
     assert log.refused("csr", 2, "n1", b"late") == "minted-already"
 
 
-def test_reports_out_of_order_are_refused_and_doubled_ones_change_nothing() -> None:
+def test_out_of_order_reports_are_refused_and_duplicates_are_ignored() -> None:
     log = invited()
     assert log.refused("trusted", 2, "n1", []) == "not-under-way"
     log.apply("begin", "x", joiner())
@@ -259,13 +259,13 @@ def test_reports_out_of_order_are_refused_and_doubled_ones_change_nothing() -> N
     assert log.refused("switched", 2, "n1") == "not-under-way"
 
 
-def test_numbers_are_never_used_again() -> None:
+def test_rotation_gets_the_next_generation_number() -> None:
     log = voter_and_learner()
     assert log.apply("rotate", "again", [], True) == 3
     assert not log.pending().joiners
 
 
-def test_removal_shuts_out_at_once() -> None:
+def test_removal_revokes_the_member_keys_immediately() -> None:
     log = three_voters()
     log.apply("removed", "n3")
     log.apply("removed", "n3")
@@ -277,7 +277,7 @@ def test_removal_shuts_out_at_once() -> None:
     assert founded().refused("removed", "n1") == "last-voter"
 
 
-def test_who_is_needed_to_endorse_the_generation_without_it_is_removed_by_that_generation() -> None:
+def test_one_of_two_voters_is_removed_only_after_it_endorses_the_rotation() -> None:
     """Two voters: the chain needs both for the next manifest, also for the one that names one of them only."""
     log = voter_and_learner()
     log.apply("promoted", "n2")
@@ -302,7 +302,7 @@ def test_who_is_needed_to_endorse_the_generation_without_it_is_removed_by_that_g
     assert list(log.head().voters) == ["n2"]
 
 
-def test_a_removal_that_needs_a_generation_does_not_wait_for_a_learner_that_is_lost() -> None:
+def test_rotation_for_a_removal_does_not_wait_for_a_dead_learner() -> None:
     """n3 dies before it can become a voter, while n2 is being removed.
 
     The generation used to be given up because of n3 and begun again for ever. Nor could n3 be removed, because the
@@ -330,7 +330,7 @@ def test_a_removal_that_needs_a_generation_does_not_wait_for_a_learner_that_is_l
     assert list(log.view.live()) == ["n1"]
 
 
-def test_who_is_left_out_of_a_generation_cannot_endorse_it_in_place_of_who_is_removed() -> None:
+def test_removal_is_refused_if_the_pending_rotation_would_lack_endorsers() -> None:
     """One administrator leaves n3 out of a generation, and another removes n2 meanwhile.
 
     n1 alone would then have to endorse for three voters, and all later changes used to wait for that for ever.
@@ -353,7 +353,7 @@ def test_who_is_left_out_of_a_generation_cannot_endorse_it_in_place_of_who_is_re
     assert log.pending().leaving == ["n2"], "of two it endorses, then goes"
 
 
-def test_removing_who_is_waited_for_lets_the_generation_go_on() -> None:
+def test_removing_an_unresponsive_member_unblocks_the_rotation() -> None:
     log = three_voters()
     log.apply("rotate", "x", [], True)
     for node in ("n1", "n2"):
@@ -373,7 +373,7 @@ def test_removing_who_is_waited_for_lets_the_generation_go_on() -> None:
     assert log.pending().phase == "switch"
 
 
-def test_the_chains_voters_follow_the_clusters() -> None:
+def test_amendment_adds_a_promoted_voter_to_the_manifest() -> None:
     log = voter_and_learner()
     assert list(log.head().voters) == ["n1"], "a joiner does not count"
     assert log.apply("amend", "x", "") is None, "nor does a learner"
@@ -394,7 +394,7 @@ def test_the_chains_voters_follow_the_clusters() -> None:
     assert log.refused("amend", "x", "") == "generation-under-way"
 
 
-def test_from_two_voters_to_three_the_chain_is_first() -> None:
+def test_manifest_lists_the_third_voter_before_its_promotion() -> None:
     """From two voters to three, the chain names the new voter before it is promoted.
 
     A majority is two in both cases, so whoever dies next, the nodes that can decide can also endorse. That does not
@@ -426,7 +426,7 @@ def test_an_obsolete_amendment_is_dropped() -> None:
     assert sorted(log.head().voters) == ["n1", "n2", "n3", "n4"], "the generation has brought them up to date"
 
 
-def test_an_amendment_ends_with_a_removal() -> None:
+def test_removal_cancels_the_pending_manifest_amendment() -> None:
     """It may name the removed one; in the chain, that one would be missing from every majority of two."""
     log = voter_and_learner()
     log.apply("promoted", "n2")
@@ -438,7 +438,7 @@ def test_an_amendment_ends_with_a_removal() -> None:
     assert list(log.head().voters) == ["n1"]
 
 
-def test_a_member_that_is_down_is_excluded_or_the_generation_given_up() -> None:
+def test_overdue_rotation_aborts_or_excludes_the_missing_member() -> None:
     log = three_voters()
     log.apply("rotate", "x", [], True)
     for node in ("n1", "n2"):
@@ -467,7 +467,7 @@ def test_a_member_that_is_down_is_excluded_or_the_generation_given_up() -> None:
     assert list(log.head().voters) == ["n1", "n2"], "then it is no voter either"
 
 
-def test_a_required_endorser_that_is_down_is_waited_for_before_anything_begins() -> None:
+def test_membership_changes_are_refused_while_a_required_endorser_is_down() -> None:
     """n2 has not switched when its generation comes into force, and is then removed or left out of the next one.
 
     The next manifest needs the endorsement of n2, because the chain still names only n1 and n2. That generation used to
@@ -498,7 +498,7 @@ def test_a_required_endorser_that_is_down_is_waited_for_before_anything_begins()
     assert log.pending().leaving == ["n2"], "it endorses the generation without it"
 
 
-def test_a_named_member_is_excluded_from_the_beginning() -> None:
+def test_rotation_can_exclude_a_member_explicitly() -> None:
     log = three_voters()
     assert log.refused("rotate", "x", ["n9"], True) == "no-member"
     assert log.refused("rotate", "x", ["n2", "n3"], True) == "no-quorum-left"
@@ -509,7 +509,7 @@ def test_a_named_member_is_excluded_from_the_beginning() -> None:
     assert log.pending().members == ["n1", "n2"], "who is asleep is not waited for"
 
 
-def test_two_nodes_with_one_down_no_rekey_and_no_exclusion() -> None:
+def test_rotation_fails_when_one_of_two_voters_is_down() -> None:
     log = voter_and_learner()
     log.apply("promoted", "n2")
     log.amend()
@@ -523,7 +523,7 @@ def test_two_nodes_with_one_down_no_rekey_and_no_exclusion() -> None:
     assert "1 of 2 voters" in given_up.reason
 
 
-def test_the_way_back_of_a_member_that_slept() -> None:
+def test_member_that_missed_rotations_is_readmitted_as_a_learner() -> None:
     log = three_voters()
     request = b"csr-back"
     assert log.refused("return", "x", "n3", pin(3, "n3"), request) == "not-asleep"
@@ -547,7 +547,7 @@ def test_the_way_back_of_a_member_that_slept() -> None:
     assert back.role == "learner", "it votes again when its log has caught up"
 
 
-def test_sleeping_too_long() -> None:
+def test_readmission_is_refused_after_too_long_an_absence() -> None:
     log = three_voters()
     log.apply("rotate", "x", ["n3"], True)
     complete_generation(log, 4)
@@ -557,7 +557,7 @@ def test_sleeping_too_long() -> None:
         log.apply("return", "x", "n3", pin(3, "n3"), b"csr")
 
 
-def test_who_was_down_when_others_switched_is_not_waited_for_and_keeps_its_certificate() -> None:
+def test_member_that_misses_the_switch_phase_keeps_its_certificates() -> None:
     log = three_voters()
     log.apply("rotate", "x", [], True)
     for node in ("n1", "n2", "n3"):
@@ -585,7 +585,7 @@ def test_who_was_down_when_others_switched_is_not_waited_for_and_keeps_its_certi
     assert log.refused("awake", "n3") == "no-certificate"
 
 
-def test_abort_gives_the_tokens_back_until_it_is_minted() -> None:
+def test_abort_releases_tokens_and_is_refused_once_certificates_are_issued() -> None:
     log = invited()
     log.apply("begin", "x", joiner())
     assert log.refused("abort", 3, "") == "not-under-way"
@@ -601,7 +601,7 @@ def test_abort_gives_the_tokens_back_until_it_is_minted() -> None:
     assert log.refused("abort", 3, "") == "minted-already"
 
 
-def test_records_of_generations_are_bounded_and_the_chain_longer() -> None:
+def test_old_generation_records_are_pruned_but_their_manifests_are_kept() -> None:
     log = founded()
     for number in range(2, 2 + 2 * MAX_OLD_GENERATIONS):
         log.apply("rotate", "x", [], True)
@@ -612,7 +612,7 @@ def test_records_of_generations_are_bounded_and_the_chain_longer() -> None:
     assert len(ClusterTables(log.rows).links()) == 2 * MAX_OLD_GENERATIONS + 1, "a node that slept follows the chain"
 
 
-def test_a_joiner_that_is_removed_before_it_got_its_certificate() -> None:
+def test_removed_joiner_is_dropped_from_the_pending_rotation() -> None:
     log = invited()
     log.apply("begin", "x", joiner())
     assert log.refused("promoted", "n2") == "no-certificate"
@@ -623,7 +623,7 @@ def test_a_joiner_that_is_removed_before_it_got_its_certificate() -> None:
     assert log.pending().switched == []
 
 
-def test_a_promotion_waits_while_a_manifest_that_does_not_name_it_is_endorsed() -> None:
+def test_promotion_is_refused_while_a_manifest_is_being_endorsed() -> None:
     """Else whoever has not endorsed it yet finds another manifest than follows from the members, and never does."""
     log = voter_and_learner()
     log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])
@@ -644,7 +644,7 @@ def test_a_promotion_waits_while_a_manifest_that_does_not_name_it_is_endorsed() 
     assert log.view.members["n2"].role == "voter"
 
 
-def test_an_address_is_data() -> None:
+def test_address_can_be_changed_unless_invalid_or_taken() -> None:
     log = voter_and_learner()
     log.apply("address", "n2", "mx2-new.example.org", 9778)
     member = log.view.members["n2"]
@@ -653,7 +653,7 @@ def test_an_address_is_data() -> None:
     assert log.refused("address", "n1", "", 9778) == "bad-address"
 
 
-def test_a_full_cluster() -> None:
+def test_full_cluster_refuses_a_join() -> None:
     log = voter_and_learner()
     for number in range(3, 10):
         log.apply("invite", f"t{number}", b"k" * 32, f"mx{number}.example.org", 60, [])
@@ -670,7 +670,7 @@ def test_a_full_cluster() -> None:
     assert log.refused("begin", "x", joiner("n10", "t10")) == "full"
 
 
-def test_destroy_is_confirmed_and_final() -> None:
+def test_destroy_requires_confirmation_and_is_final() -> None:
     log = voter_and_learner()
     assert log.refused("recorded", "n1") == "out-of-order"
     assert log.refused("destroy", "e1", "post", True, "", False) == "not-confirmed"
@@ -700,7 +700,7 @@ def test_destroy_is_confirmed_and_final() -> None:
      ["begin", "x", [1]], ["csr", 2, "n" * 600, b"x"], ["minted", 2, b"r", b"m", b"s", {"n1": 3}],
      ["genesis", [], [], []], ["trusted", True, "n1", []]],
 )  # fmt: skip
-def test_garbage_is_refused_without_a_trace(command: Any) -> None:
+def test_malformed_command_is_rejected_without_changing_state(command: Any) -> None:
     log = invited()
     log.apply("begin", "x", joiner())
     before = dict(log.rows.rows)
@@ -709,7 +709,7 @@ def test_garbage_is_refused_without_a_trace(command: Any) -> None:
     assert log.rows.rows == before
 
 
-def test_nothing_can_be_done_before_genesis() -> None:
+def test_invite_is_refused_before_genesis() -> None:
     log = Log()
     assert log.refused("invite", "t2", b"k" * 32, "mx2.example.org", 60, []) == "no-cluster"
     assert log.view.facts is None

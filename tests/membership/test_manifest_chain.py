@@ -77,13 +77,13 @@ def refusal_code(links: Sequence[ManifestLink]) -> str:
     return caught.value.code
 
 
-def test_a_majority() -> None:
+def test_endorsement_requires_a_majority_of_the_voters() -> None:
     assert [majority(count) for count in (1, 2, 3, 4, 5)] == [1, 2, 2, 3, 3]
     assert is_endorsed(["a", "b", "c"], ["a", "c", "z"])
     assert not is_endorsed(["a", "b"], ["a", "z"])
 
 
-def test_a_good_chain_is_followed_from_a_root_or_a_link_that_is_known(chain: list[ManifestLink]) -> None:
+def test_valid_chain_verifies_from_a_known_root_or_link(chain: list[ManifestLink]) -> None:
     assert manifest_chain.verify(chain, cluster_id=CLUSTER).generation == 5
     token = certificates.certificate_hash(chain[1].root)
     assert manifest_chain.verify(manifest_chain.first_of(chain, token)).voters.keys() == {"n1", "n2"}
@@ -137,11 +137,11 @@ CHANGES: dict[str, Callable[[list[ManifestLink]], ManifestLink]] = {
 
 
 @pytest.mark.parametrize("change", list(CHANGES))
-def test_a_link_that_does_not_follow_is_refused(chain: list[ManifestLink], change: str) -> None:
+def test_link_inconsistent_with_its_predecessor_is_refused(chain: list[ManifestLink], change: str) -> None:
     assert refusal_code([*chain[:4], CHANGES[change](chain)]) == "chain-broken"
 
 
-def test_a_member_that_endorses_two_manifests_for_one_number_is_named(chain: list[ManifestLink]) -> None:
+def test_fork_error_names_the_members_that_signed_both_manifests(chain: list[ManifestLink]) -> None:
     fork = make_link(5, ["n1", "n3"], chain[3], ["n1", "n3"])
     assert fork.content().sequence == chain[4].content().sequence
     assert fork.digest != chain[4].digest

@@ -32,12 +32,12 @@ def trail(history: list[str]) -> list[MembershipChange]:
         (OBSERVER, None),
     ],
 )
-def test_the_role_before_a_removal(history: list[str], role: str | None) -> None:
+def test_role_of_a_removed_member_is_derived_from_the_audit_trail(history: list[str], role: str | None) -> None:
     assert role_before_removal(trail(history), "a") == role
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_a_free_name_leads_to_the_member_that_had_it_last(seed: int) -> None:
+def test_unused_name_resolves_to_its_last_holder(seed: int) -> None:
     dice = random.Random(seed)
     history: list[str] = []
     members: dict[str, int] = {}

@@ -130,7 +130,7 @@ def test_the_leader_is_removed_under_load_and_nothing_is_lost(tmp_path: Path) ->
         eventually(lambda: len(first.status()["voters"]) == 3, SECONDS)
 
 
-def test_a_dead_member_is_removed_and_one_that_is_needed_is_not(tmp_path: Path) -> None:
+def test_removal_succeeds_for_a_dead_member_but_is_refused_if_it_breaks_the_quorum(tmp_path: Path) -> None:
     with cluster_of(tmp_path, 3) as cluster:
         leader = cluster.leader()
         dead, other = (number for number in range(3) if number != leader)
@@ -175,7 +175,7 @@ def test_a_dead_member_is_replaced_by_a_host_of_the_same_name(tmp_path: Path) ->
         )
 
 
-def test_a_member_that_misses_the_end_of_its_removal_stops_without_an_alarm(
+def test_member_that_misses_the_commit_of_its_removal_stops_without_an_alarm(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The others close their links before the member has heard of the commit, and no certificates follow for a time."""
@@ -201,7 +201,7 @@ def test_a_member_that_misses_the_end_of_its_removal_stops_without_an_alarm(
         assert "no-quorum" not in [each["fields"]["code"] for each in events if each["event"] == "alarm-raised"]
 
 
-def test_two_become_one_and_the_last_one_stays(tmp_path: Path) -> None:
+def test_two_node_cluster_shrinks_to_one_and_the_last_voter_cannot_be_removed(tmp_path: Path) -> None:
     with cluster_of(tmp_path, 2) as cluster:
         leader = cluster.leader()
         node, gone = cluster.nodes[leader], cluster.nodes[1 - leader]
@@ -216,7 +216,7 @@ def test_two_become_one_and_the_last_one_stays(tmp_path: Path) -> None:
             node.members.replace("mx9", "mx8")
 
 
-def test_a_node_that_starts_elsewhere_tells_the_others_and_stays_who_it_is(tmp_path: Path) -> None:
+def test_readdressed_node_announces_its_address_and_keeps_its_id(tmp_path: Path) -> None:
     """Both of them in turn: one is dialled, and must make itself known; the other one dials."""
     with cluster_of(tmp_path, 2) as cluster:
         for number in (0, 1):

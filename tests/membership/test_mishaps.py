@@ -64,9 +64,7 @@ def wait_for_alarm(node: Node, code: str) -> str:
     return eventually(lambda: node.status()["alarms"].get(code, ""), SECONDS, f"the alarm {code}")
 
 
-def test_certificates_from_clocks_that_were_ahead_are_an_alarm_and_are_renewed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_postdated_certificates_raise_an_alarm_and_are_renewed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = WallClock(monkeypatch)
     for name in ("RENEWAL_PAUSE_MS", "MIN_POSTDATED_AGE_MS"):
         monkeypatch.setattr(decisions, name, 0)
@@ -91,7 +89,7 @@ def test_certificates_from_clocks_that_were_ahead_are_an_alarm_and_are_renewed(
         assert not first.certs.show().due
 
 
-def test_a_copy_stops_and_its_original_goes_on(tmp_path: Path) -> None:
+def test_cloned_node_stops_and_the_original_keeps_running(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         number = max(cluster.nodes, key=lambda each: cluster.nodes[each].id)
         cluster.stop(number)
@@ -109,7 +107,7 @@ def test_a_copy_stops_and_its_original_goes_on(tmp_path: Path) -> None:
         assert original.members.get(original.name).host == HERE
 
 
-def test_a_host_that_has_joined_and_does_not_run_blocks_nobody(
+def test_joined_host_that_is_not_started_does_not_block_the_next_join(
     single_node_cluster: Cluster, short_recovery_delays: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(admission, "COLLECT_TIMEOUT_MS", 0)
@@ -120,7 +118,7 @@ def test_a_host_that_has_joined_and_does_not_run_blocks_nobody(
     eventually(single_node_cluster.settled, SECONDS, "all three vote")
 
 
-def test_the_founder_can_be_removed_as_soon_as_hosts_that_start_together_vote(single_node_cluster: Cluster) -> None:
+def test_founder_can_be_removed_right_after_two_concurrent_joiners_become_voters(single_node_cluster: Cluster) -> None:
     first = single_node_cluster.nodes[0]
     tokens = {number: first.members.invite(f"mx{number}") for number in (1, 2)}
     with ThreadPoolExecutor() as pool:
@@ -142,7 +140,7 @@ def test_the_founder_can_be_removed_as_soon_as_hosts_that_start_together_vote(si
     single_node_cluster.nodes[1].members.remove("mx0")
 
 
-def test_each_refusal_of_a_host_has_its_remedy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_errors_for_a_misnamed_or_wiped_host_include_a_remedy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         "raftcluster.node.membership.RecoveryInquiry", partial(recovery_statement.RecoveryInquiry, look_s=0.05)
     )
@@ -169,7 +167,9 @@ def test_each_refusal_of_a_host_has_its_remedy(tmp_path: Path, monkeypatch: pyte
         assert remedy in wait_for_alarm(first, "other-cluster")
 
 
-def test_a_move_without_a_quorum_says_what_took_effect(tmp_path: Path, default_call_deadlines: None) -> None:
+def test_move_without_a_quorum_reports_that_it_applied_only_locally(
+    tmp_path: Path, default_call_deadlines: None
+) -> None:
     with Cluster(tmp_path, 2) as cluster:
         cluster.stop(1)
         (port,) = free_ports(1)

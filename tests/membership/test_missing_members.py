@@ -91,7 +91,9 @@ def test_a_join_succeeds_if_the_missing_voter_returns_in_time(tmp_path: Path, mo
         assert "mx3" in joining.result().members
 
 
-def test_a_join_outlasts_a_lost_quorum_and_says_where_to_look(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_join_survives_a_lost_quorum_and_advises_checking_the_status(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with Cluster(tmp_path, 2) as cluster, ThreadPoolExecutor(1) as pool:
         node = cluster.nodes[0]
         how: dict[str, Any] = {"address": node.mesh.address, "node": "mx2", "listen": ("127.0.0.1", free_ports(1)[0])}
@@ -106,7 +108,7 @@ def test_a_join_outlasts_a_lost_quorum_and_says_where_to_look(tmp_path: Path, mo
         assert "mx2" in joining.result().members
 
 
-def test_a_removal_waits_for_a_link_that_has_just_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_removal_waits_for_a_briefly_disconnected_member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 2) as cluster, ThreadPoolExecutor(1) as pool:
         node, gone = cluster.nodes[0], cluster.nodes[1]
         monkeypatch.setattr(voters, "RELINK_SECONDS", SECONDS)

@@ -48,7 +48,7 @@ def set_role_with_retries(node: Node, name: str, role: str, author: str = "") ->
     return eventually(attempt, SECONDS, f"{name} is a {role}")
 
 
-def test_an_observer_works_like_any_member_and_changes_places_with_the_leader(tmp_path: Path) -> None:
+def test_observer_serves_reads_and_writes_and_can_swap_roles_with_the_leader(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, lambda: [Counter()]) as cluster, add_observer(cluster, tmp_path, "web1") as web:
         first = cluster.nodes[0]
         web.propose("counter", "a")
@@ -84,7 +84,7 @@ def test_an_observer_behind_nat_raises_no_alarm_unless_it_votes(tmp_path: Path) 
         eventually(lambda: web.id in sampler.sample().failed_streams)
 
 
-def test_the_only_former_voter_can_be_demoted_before_the_chain_names_the_new_one(
+def test_demotion_of_the_first_voter_retries_until_the_manifest_lists_the_new_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     refusals = []
@@ -122,7 +122,7 @@ def is_up_to_date(node: Node, generation: int) -> bool:
     return not member.asleep_since and request_fingerprint(view.standing[node.id]) not in member.pins
 
 
-def test_an_observer_that_is_down_delays_nothing_and_returns_without_a_generation(tmp_path: Path) -> None:
+def test_stopped_observer_does_not_block_rotations_and_returns_without_a_new_one(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, lambda: [Counter()]) as cluster:
         first = cluster.nodes[0]
         with add_observer(cluster, tmp_path, "web1") as away:

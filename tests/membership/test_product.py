@@ -32,7 +32,7 @@ def test_both_names_are_valid_until_all_members_have_the_new_one() -> None:
     assert log.refused("report", "n3", "mta/1.1", []) == "incompatible"
 
 
-def test_a_second_renaming_waits_for_the_first() -> None:
+def test_second_rename_is_refused_until_the_first_completes() -> None:
     log = three_voters()
     log.apply("product", "gateway")
     report(log, "n1", "gateway/2.0")
@@ -57,7 +57,7 @@ def test_a_renaming_is_in_the_audit_trail_once() -> None:
     assert entries == [("rename", "mta/1.0 to gateway/2.0")]
 
 
-def test_a_node_of_another_product_names_the_remedy() -> None:
+def test_product_mismatch_raises_an_alarm_with_a_remedy() -> None:
     log = three_voters()
     mine = replace(SINGLE_LEADER, product="gateway/2.0")
     alarms = [each for each in decide(log.view, mine) if isinstance(each, Alarm)]

@@ -36,7 +36,7 @@ def test_the_first_program_that_opens_a_cluster_names_its_product(tmp_path: Path
     assert json.loads((tmp_path / "mx0" / "node.json").read_text())["product"] == FORMER
 
 
-def test_a_named_product_is_kept(tmp_path: Path) -> None:
+def test_product_set_at_init_is_not_overwritten_on_open(tmp_path: Path) -> None:
     where = ("127.0.0.1", free_ports(1)[0])
     raftcluster.init(tmp_path / "mx0", cluster="mail", node="mx0", listen=where, product=FORMER)
     with Node.open(tmp_path / "mx0") as node:
@@ -89,7 +89,7 @@ def test_a_renamed_product_is_not_taken_for_a_renamed_member(tmp_path: Path) -> 
 
 
 @pytest.mark.slow
-def test_a_repeated_rename_of_the_product_waits_for_no_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repeated_product_rename_needs_no_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 2) as cluster:
         members = cluster.nodes[0].members
         reads = []

@@ -46,7 +46,7 @@ def two_voters_and_a_named_learner() -> Log:
     return log
 
 
-def test_a_learner_that_the_pending_generation_leaves_out_has_no_vote() -> None:
+def test_learner_excluded_from_the_pending_rotation_gets_no_vote() -> None:
     """Its `awake` came after the generation had begun. With a vote, it would have ended the quorum for good."""
     log = join(joined_by(), "n2", observer=True)
     complete(log)
@@ -60,7 +60,7 @@ def test_a_learner_that_the_pending_generation_leaves_out_has_no_vote() -> None:
     assert promotion.decide(log.view, leader(log, {"n1", "n2"}, {"n2"})) == [RemoveVoter("n2")]
 
 
-def test_no_learner_overtakes_the_one_that_the_chain_names() -> None:
+def test_learner_listed_in_the_manifest_is_promoted_first() -> None:
     log = two_voters_and_a_named_learner()
     behind = leader(log, {"n1", "n2"}, {"n4"})
     behind = replace(behind, links={**behind.links, "n3": behind.presented})
@@ -68,7 +68,7 @@ def test_no_learner_overtakes_the_one_that_the_chain_names() -> None:
     assert decisions.decide(log.view, replace(behind, caught_up={"n3", "n4"})) == [AddVoter("n3")]
 
 
-def test_a_renewal_clears_the_way_if_the_named_learner_is_down() -> None:
+def test_renewal_unblocks_promotion_if_the_listed_learner_is_down() -> None:
     log = two_voters_and_a_named_learner()
     assert decisions.decide(log.view, leader(log, {"n1", "n2"}, set())) == [], "nobody waits"
     assert decisions.decide(log.view, leader(log, {"n1", "n2"}, {"n4"})) == [Renew()]
@@ -77,7 +77,7 @@ def test_a_renewal_clears_the_way_if_the_named_learner_is_down() -> None:
     assert decisions.decide(log.view, leader(log, {"n1", "n2"}, {"n4"})) == [ProposeAmendment("n4")]
 
 
-def test_the_named_learner_waits_for_a_generation_that_will_not_name_it() -> None:
+def test_promotion_waits_for_the_pending_rotation() -> None:
     log = two_voters_and_a_named_learner()
     log.apply("rotate", "x", [], False)
     assert promotion.decide(log.view, leader(log, {"n1", "n2"}, {"n3"})) == []
@@ -85,7 +85,7 @@ def test_the_named_learner_waits_for_a_generation_that_will_not_name_it() -> Non
     assert promotion.decide(log.view, leader(log, {"n1", "n2"}, {"n3"})) == [ProposeAmendment("n3")]
 
 
-def test_a_learner_waits_until_the_chain_has_lost_a_removed_voter() -> None:
+def test_promotion_waits_until_the_manifest_drops_a_removed_voter() -> None:
     log = join(three_voters(), "n4")
     complete(log)
     log.apply("removed", "n3")

@@ -77,7 +77,7 @@ def test_a_member_whose_endorsement_is_needed_is_not_removed() -> None:
     quorum_of(1, "0").check_endorsers("n0", [], ["n0"], NAMES)
 
 
-def test_a_member_that_is_down_is_not_waited_for_to_endorse_its_own_removal() -> None:
+def test_removal_is_refused_if_the_only_endorser_is_down() -> None:
     with pytest.raises(Rejected, match=r"mx0 is down.*raftcluster recover") as caught:
         quorum_of(3, "12").check_endorsers("n0", ["n0"], ["n0", "n1", "n2"], NAMES)
     assert caught.value.code == "endorsement-needed"

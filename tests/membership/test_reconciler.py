@@ -197,6 +197,6 @@ def test_a_stop_that_failed_is_repeated(
     assert founder.ended == [why]
 
 
-def test_a_teardown_without_a_thread_is_unavailable() -> None:
+def test_teardown_raises_unavailable_if_no_thread_can_start() -> None:
     with no_more_threads(), pytest.raises(Unavailable, match="new thread"):
         Node._on_destroyed(Node.__new__(Node))

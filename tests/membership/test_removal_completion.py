@@ -25,7 +25,7 @@ def view_of(node: Node) -> ClusterView:
 
 
 @pytest.mark.parametrize("size", range(3, 8))
-def test_a_removal_waits_for_certificates_only_if_some_quorum_could_not_endorse(size: int) -> None:
+def test_removal_waits_for_a_rotation_only_if_a_quorum_would_lack_endorsers(size: int) -> None:
     log = joined_by(*(f"n{number}" for number in range(2, size + 1)))
     assert len(log.view.chain_voters()) == size
     log.apply("leaving", "n2")
@@ -40,7 +40,7 @@ def test_a_removal_waits_for_certificates_only_if_some_quorum_could_not_endorse(
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
 @pytest.mark.parametrize("how", ["by-another", "by-itself", "demoted"])
-def test_the_chain_has_dropped_the_fourth_voter_when_the_call_returns(
+def test_removal_or_demotion_returns_only_after_the_manifest_drops_the_voter(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     with Cluster(tmp_path, 4) as cluster:
@@ -84,7 +84,7 @@ def test_a_leaving_member_endorses_in_place_of_a_voter_that_dies(victim: str, by
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
-def test_a_node_that_is_removed_before_the_chain_drops_it_does_not_report_success(
+def test_self_removal_reports_in_progress_until_the_manifest_drops_the_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with Cluster(tmp_path, 4) as cluster:

@@ -40,7 +40,7 @@ def with_observer() -> Log:
     return log
 
 
-def test_voters_and_observers_have_limits_of_their_own() -> None:
+def test_voters_and_observers_have_separate_limits() -> None:
     log = joined_by()
     for number in range(100, 100 + limits.OBSERVERS):
         join(log, f"n{number}", observer=True)
@@ -58,7 +58,7 @@ def test_voters_and_observers_have_limits_of_their_own() -> None:
         ClusterMachine().inspect(table, key, row)
 
 
-def test_an_observer_is_neither_promoted_nor_named_and_endorses_nothing() -> None:
+def test_observer_cannot_be_promoted_or_endorse_a_manifest() -> None:
     log = with_observer()
     assert log.refused("promoted", "n4") == "out-of-order"
     assert log.refused("amend", "x", "n4") == "out-of-order"
@@ -84,7 +84,7 @@ def test_a_change_of_role_waits_for_other_changes() -> None:
     assert log.refused("amend-without", "n3") == "out-of-order", "the change was taken back"
 
 
-def test_no_voter_is_demoted_while_the_chain_names_a_learner() -> None:
+def test_demotion_is_refused_while_a_promotion_is_pending() -> None:
     log = join(joined_by("n2"), "n3")
     complete(log)
     log.amend("n3")
@@ -92,7 +92,7 @@ def test_no_voter_is_demoted_while_the_chain_names_a_learner() -> None:
     assert log.apply("role", "n3", "observer") is True
 
 
-def test_the_last_voter_keeps_its_role_and_a_role_must_exist() -> None:
+def test_demoting_the_last_voter_or_setting_an_unknown_role_is_refused() -> None:
     assert joined_by().refused("role", "n1", "observer") == "last-voter"
     assert joined_by().refused("role", "n1", "leader") == "bad-role"
 
@@ -105,20 +105,20 @@ def test_the_last_voter_keeps_its_role_and_a_role_must_exist() -> None:
         ("n4", "voter", {"n1", "n2", "n3"}, "member-down"),
     ],
 )
-def test_a_change_is_refused_while_too_few_are_up(node: str, role: str, up: set[str], code: str) -> None:
+def test_role_change_is_refused_while_too_few_members_are_up(node: str, role: str, up: set[str], code: str) -> None:
     view = with_observer().view
     with pytest.raises(Rejected) as caught:
         roles.check_change(view, Quorum(frozenset({"n1", "n2", "n3"}), frozenset(up)), view.members[node], role)
     assert caught.value.code == code
 
 
-def test_observers_do_not_count_for_isolation() -> None:
+def test_observers_do_not_count_toward_a_majority() -> None:
     view = with_observer().view
     assert decisions.has_majority(view, view.live(), ["n1", "n2"])
     assert not decisions.has_majority(view, ["n1", "n2", "n4"], ["n1", "n4"])
 
 
-def test_a_standing_request_that_a_generation_has_overtaken_is_refused() -> None:
+def test_stale_certificate_request_of_an_observer_is_refused() -> None:
     log = with_observer()
     known = log.view.newest
     log.apply("standing", "n4", known, b"second")
@@ -127,7 +127,7 @@ def test_a_standing_request_that_a_generation_has_overtaken_is_refused() -> None
     assert log.pending().requests == {"n4": b"second"}
 
 
-def test_a_late_awake_leaves_an_observer_the_key_that_it_presents() -> None:
+def test_observer_returning_during_a_rotation_keeps_its_active_key() -> None:
     log = with_observer()
     active = renew(log)
     number = log.apply("rotate", "x", [], True)
@@ -150,7 +150,7 @@ def test_an_observer_that_was_excluded_returns_as_an_observer() -> None:
     assert log.view.standing == {"n4": b"back"}
 
 
-def test_an_observer_that_has_slept_too_long_gets_no_more_certificates() -> None:
+def test_observer_absent_too_long_gets_no_more_certificates() -> None:
     log = with_observer()
     last = renew(log)
     log.time += MAX_ASLEEP_MS + 1

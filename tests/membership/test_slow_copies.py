@@ -22,7 +22,7 @@ from tests.support.helpers import eventually, free_ports
 pytestmark = [pytest.mark.usefixtures("real_nodes", "short_recovery_delays"), pytest.mark.slow]
 
 
-def test_hosts_that_catch_up_do_not_cut_each_other_off(
+def test_readmission_waits_until_another_joiner_has_caught_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     for module in (admission, decisions, generations):

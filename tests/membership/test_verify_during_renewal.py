@@ -16,7 +16,9 @@ from tests.support.helpers import eventually
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
-def test_a_renewal_before_any_read_is_no_problem(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_verify_succeeds_when_a_renewal_happens_between_its_reads(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with Cluster(tmp_path, 1) as cluster:
         path = cluster.path(0)
         folder = path / "certificates"

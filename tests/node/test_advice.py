@@ -63,7 +63,7 @@ def remedies(sample: NodeSample, *down: str) -> dict[str, str]:
 
 @pytest.mark.parametrize("observers", [[], ["web"]], ids=["", "observer"])
 @pytest.mark.parametrize(("size", "away"), [(1, []), (2, []), (2, ["mx1"]), (3, [])])
-def test_in_every_situation_the_steps_are_accepted_and_end_soon(
+def test_advised_steps_are_valid_and_repair_every_situation_within_five_steps(
     size: int, away: list[str], observers: list[str]
 ) -> None:
     endorsers = {f"mx{number}" for number in range(1, size + 1)}
@@ -109,7 +109,7 @@ def after_the_next_step(truth: Situation) -> Situation:
     return replace(truth, standings=rest, voters=rest.keys() & truth.voters, endorsers=rest.keys() & truth.endorsers)
 
 
-def test_the_only_voter_replaces_a_forked_observer_because_it_cannot_be_recovered() -> None:
+def test_single_voter_is_advised_to_replace_a_diverged_observer() -> None:
     standings = {"mx1": MemberStanding.UP, "web": MemberStanding.FORKED}
     keep = alternative_if(advice_for(Situation("mx1", standings, ["mx1"], ["mx1"], ["web"])), "keep mx1")
     assert command_lines(keep) == [
@@ -130,7 +130,7 @@ def test_the_only_voter_replaces_a_forked_observer_because_it_cannot_be_recovere
         ({"mx3": MemberStanding.UP}, False),
     ],
 )
-def test_a_host_without_a_majority_names_the_way_to_a_silent_member_that_went_on(
+def test_rejoining_an_unreachable_member_is_offered_only_without_a_majority(
     others: dict[str, MemberStanding], may_be_left_behind: bool
 ) -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.SILENT, **others}
@@ -147,7 +147,7 @@ def test_a_removed_host_rejoins_only_when_enough_members_run_to_admit_it() -> No
     assert "rejoin --invited" in advice_for(situation.supposing("mx3", MemberStanding.UP))["command"]
 
 
-def test_a_removed_host_that_hears_no_member_has_a_step_whichever_of_them_are_gone() -> None:
+def test_isolated_removed_host_gets_a_fallback_for_each_lost_member() -> None:
     standings = {"mx1": MemberStanding.SILENT, "mx2": MemberStanding.SILENT, "mx3": MemberStanding.REMOVED}
     step = advice_for(Situation("mx3", standings, standings, standings))
     for member in ("mx1", "mx2"):
@@ -157,7 +157,7 @@ def test_a_removed_host_that_hears_no_member_has_a_step_whichever_of_them_are_go
     assert alternative_if(step, "no-member")["commands"][0]["action"] == "restore"
 
 
-def test_the_choice_of_a_minority_moves_every_running_member_in_one_step() -> None:
+def test_keeping_the_minority_rejoins_all_other_members_in_one_step() -> None:
     voters = {"mx1": MemberStanding.UP, "mx2": MemberStanding.FORKED, "mx3": MemberStanding.FOREIGN}
     step = advice_for(Situation("mx1", {**voters, "web": MemberStanding.UP}, voters, voters, ["web"]))
     commands = command_lines(alternative_if(step, "keep mx1"))
@@ -174,7 +174,7 @@ def test_one_step_names_all_hosts_that_need_the_same_repair() -> None:
 
 
 @pytest.mark.parametrize("own", [MemberStanding.DAMAGED, MemberStanding.UNACCEPTED])
-def test_a_host_with_outdated_data_does_not_guess_how_a_silent_member_is(own: MemberStanding) -> None:
+def test_host_with_outdated_data_refers_the_operator_to_a_healthy_member(own: MemberStanding) -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": own, "mx3": MemberStanding.SILENT}
     step = advice_for(Situation("mx2", standings, standings, standings))
     assert (step["host"], step["command"]) == ("mx1", "")
@@ -202,20 +202,20 @@ def test_a_host_that_must_be_stopped_is_not_described_as_gone() -> None:
     assert stops
 
 
-def test_a_partner_with_an_unknown_key_is_not_replaced_without_its_endorsement() -> None:
+def test_recovery_is_advised_if_one_of_two_members_has_an_unknown_key() -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.UNACCEPTED}
     step = advice_for(Situation("mx1", standings, voters=["mx1"], endorsers=standings, away=["mx2"]))
     assert step["command"] == f"ssh mx2 {STOP} && {STOP} && raftcluster recover && {START}"
 
 
-def test_one_of_three_with_an_unknown_key_gets_a_token() -> None:
+def test_replacement_is_advised_if_one_of_three_members_has_an_unknown_key() -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.UNACCEPTED, "mx3": MemberStanding.UP}
     step = advice_for(Situation("mx1", standings, standings, standings))
     assert step["host"] == "mx2"
     assert "ssh mx1 raftcluster members replace mx2 mx2 |" in step["command"]
 
 
-def test_a_host_that_hears_nothing_considers_its_removal_even_if_another_is_gone() -> None:
+def test_advice_for_an_isolated_host_covers_its_possible_removal() -> None:
     standings = {"mx1": MemberStanding.SILENT, "mx2": MemberStanding.UP, "mx3": MemberStanding.SILENT}
     step = advice_for(Situation("mx2", standings, standings, standings))
     assert alternative_if(step, "unlisted mx1", "complete mx1")
@@ -223,7 +223,7 @@ def test_a_host_that_hears_nothing_considers_its_removal_even_if_another_is_gone
     assert alternative_if(step["if_gone"], "unlisted mx3", "complete mx3")
 
 
-def test_no_step_only_waits_for_a_host_that_may_be_out_of_service() -> None:
+def test_advice_has_a_fallback_command_if_the_host_is_gone() -> None:
     for standing in (MemberStanding.EMPTY, MemberStanding.OUTSIDE, MemberStanding.FORKED, MemberStanding.FOREIGN):
         standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.UP, "mx3": standing}
         assert advice_for(Situation("mx1", standings, standings, standings))["if_gone"]["command"], standing
@@ -244,7 +244,7 @@ def test_a_second_recovery_is_advised_only_if_no_host_of_the_first_is_left() -> 
     assert "MEMBER# raftcluster invite mx1" in command_lines(rejoin)
 
 
-def test_a_host_that_has_never_got_the_tables_knows_how_to_join_again_and_is_not_recovered() -> None:
+def test_host_without_data_is_advised_to_rejoin_or_restore() -> None:
     sample = NodeSample("mx2", {}, voters=(), leader=None, links={}, peers={"id1": "mx1"})
     step = advice_for(sample.situation(()))
     assert (step["host"], step["command"]) == ("mx1", START)
@@ -252,7 +252,7 @@ def test_a_host_that_has_never_got_the_tables_knows_how_to_join_again_and_is_not
     assert alternative_if(step, "gone mx1", "no-member")["commands"][0]["action"] == "restore"
 
 
-def test_a_host_that_is_still_joining_follows_a_recovery() -> None:
+def test_joining_host_is_advised_to_join_the_recovered_cluster() -> None:
     sample = NodeSample("mx2", {}, {"id1"}, leader=None, links={}, joining={"id2": "mx2"}, peers={"id1": "mx1"})
     step = advice_for(replace(sample, standings={"id1": MemberStanding.RECOVERED}).situation(()))
     assert "ssh mx1 raftcluster invite mx2" in step["command"]
@@ -263,7 +263,7 @@ def test_a_step_warns_of_a_member_that_is_still_joining() -> None:
     assert alternative_if(first_step(sample_of(1).situation(()), alarms, ["mx2"]).to_value(), "joined mx2")
 
 
-def test_a_silent_observer_is_tried_before_a_recovery() -> None:
+def test_starting_an_unreachable_observer_is_advised_before_recovery() -> None:
     voters = {"mx1": MemberStanding.UP, "mx2": MemberStanding.GONE}
     observers = dict.fromkeys(["web1", "web2"], MemberStanding.SILENT)
     step = advice_for(Situation("mx1", voters | observers, voters, voters, observers))
@@ -282,7 +282,7 @@ def test_without_a_quorum_only_recover_is_advised(size: int, down: list[str]) ->
     assert RECOVER in found["no-quorum"]
 
 
-def test_one_of_two_that_is_down_without_a_vote_cannot_be_removed_either() -> None:
+def test_recovery_is_advised_if_the_nonvoting_member_of_two_is_down() -> None:
     found = remedies(replace(sample_of(2), voters={"id1"}), "id2")
     assert RECOVER in found["member-down"]
 
@@ -312,12 +312,12 @@ def test_recover_is_advised_only_when_the_host_that_has_refused_the_link_is_gone
 
 
 @pytest.mark.parametrize(("code", "advice"), [("firewall", "CAP_NET_ADMIN"), ("maillog", "free space")])
-def test_a_trouble_that_names_only_its_cause_gets_a_remedy(code: str, advice: str) -> None:
+def test_firewall_and_mail_log_alarms_get_a_default_remedy(code: str, advice: str) -> None:
     (found,) = of_node(replace(sample_of(3), troubles={code: "Permission denied"}), ())
     assert advice in found.alarm.remedy
 
 
-def test_no_recovery_is_advised_beside_a_member_that_runs_another_cluster():
+def test_recovery_is_not_advised_while_a_member_runs_another_cluster():
     standings = {"arb": MemberStanding.UP, "mx1": MemberStanding.SILENT, "mx2": MemberStanding.FOREIGN}
     step = advice_for(Situation("arb", standings, voters=standings, endorsers=standings))["if_gone"]
     assert step["command"] == ""
@@ -325,13 +325,13 @@ def test_no_recovery_is_advised_beside_a_member_that_runs_another_cluster():
     assert "raftcluster recover" in step["if_gone"]["command"]
 
 
-def test_a_host_that_may_have_the_later_data_names_the_loss_before_it_rejoins() -> None:
+def test_advice_to_rejoin_states_the_possible_data_loss() -> None:
     standings = {"mx1": MemberStanding.GONE, "mx3": MemberStanding.SILENT, "mx4": MemberStanding.UP}
     step = advice_for(Situation("mx4", standings, standings, standings))
     assert alternative_if(step, "unlisted mx3", "complete mx3")["loss"]["hosts"] == ["mx4"]
 
 
-def test_the_only_survivor_considers_hosts_that_it_has_not_heard_of() -> None:
+def test_advice_for_the_last_survivor_covers_hosts_that_joined_later() -> None:
     standings = {"mx1": MemberStanding.GONE, "mx2": MemberStanding.GONE, "mx3": MemberStanding.UP}
     step = advice_for(Situation("mx3", standings, standings, standings))
     assert "mx3# raftcluster recover" in command_lines(alternative_if(step, "no-later-host mx3"))
@@ -339,7 +339,7 @@ def test_the_only_survivor_considers_hosts_that_it_has_not_heard_of() -> None:
     assert "MEMBER# raftcluster invite mx3" in command_lines(alternative_if(step, "later-host mx3", "complete MEMBER"))
 
 
-def test_a_stopped_host_names_the_members_that_it_knows_before_it_is_recovered() -> None:
+def test_recovery_advice_lists_the_known_members() -> None:
     standings = {"mx1": MemberStanding.EMPTY, "mx2": MemberStanding.DAMAGED}
     step = advice_for(Situation("mx2", standings, standings, standings))
     (condition,) = alternative_if(step, "no-later-host mx2")["conditions"]
@@ -371,20 +371,20 @@ def test_every_step_has_one_sentence_short_commands_and_the_harmless_alternative
         assert missing_on_screen(step, "\n".join(step_lines(step))) == ""
 
 
-def test_every_alternative_that_gives_up_a_cluster_names_its_loss() -> None:
+def test_every_recover_or_remove_alternative_states_its_data_loss() -> None:
     for situation in situations():
         for alternative in advice_for(situation)["alternatives"]:
             if any(line.endswith("recover") or "members remove" in line for line in command_lines(alternative)):
                 assert alternative["loss"], situation
 
 
-def test_a_command_for_another_host_does_not_assume_the_usual_directory_if_this_host_has_another() -> None:
+def test_remote_command_asks_for_the_data_directory_if_the_local_one_is_custom() -> None:
     launcher = Launcher("mx1", "/srv/node")
     assert launcher.run("mx1", "verify").line == "raftcluster -C /srv/node verify"
     assert launcher.run("mx2", "verify").text == "specify the data directory of mx2 with -C"
 
 
-def test_the_screen_shows_the_step_of_a_node_of_release_0_4() -> None:
+def test_advice_from_a_node_of_release_0_4_is_rendered() -> None:
     remove = NextStep(
         cause="mx3 is gone; mail is lost", host="mx1", command="raftcluster members remove mx3", if_gone=None
     )
@@ -416,38 +416,38 @@ def test_a_known_harmless_cause_comes_first_and_nothing_irreversible_is_offered(
     assert not any(re.search("recover|rejoin|remove", each.remedy) for each in alarms)
 
 
-def test_a_name_that_is_missing_explains_only_the_absence_of_its_own_member() -> None:
+def test_dns_failure_of_one_member_is_not_blamed_for_another_members_outage() -> None:
     sample = replace(sample_of(3), peers={"id2": "mx2", "id3": "mx3"}, **KNOWN_CAUSES["lookup"])
     assert advice_for(sample.situation(["id3"]))["code"] == "member-silent"
 
 
-def test_a_lost_address_explains_an_alarm_even_while_the_links_last() -> None:
+def test_lost_address_is_reported_as_the_cause_if_the_node_has_peers() -> None:
     sample = replace(sample_of(2), peers={"id2": "mx2"}, **KNOWN_CAUSES["address-changed"])
     alarms = [ClusterAlarm("quarantine-copies", "mx2", "held messages left to fetch")]
     assert first_step(sample.situation(()), alarms).code == "address-changed"
     assert first_step(replace(sample, peers={}).situation(()), alarms).code == "quarantine-copies"
 
 
-def test_a_host_that_has_lost_its_address_is_not_ok_unless_it_is_alone() -> None:
+def test_lost_address_raises_an_alarm_unless_the_node_has_no_peers() -> None:
     sample = replace(sample_of(2), peers={"id2": "mx2"}, **KNOWN_CAUSES["address-changed"])
     assert [each.alarm.title for each in of_node(sample, ())] == ["lookup mx1"]
     assert list(of_node(replace(sample, peers={}), ())) == []
 
 
-def test_two_hosts_that_both_know_an_obstacle_do_not_send_the_operator_to_each_other() -> None:
+def test_local_fix_is_advised_when_two_hosts_have_the_same_problem() -> None:
     alarms = [ClusterAlarm("lookup", name, f"{name} cannot look up a name", "correct DNS") for name in ("mx1", "mx2")]
     (command,) = first_step(replace(sample_of(2), name="mx2").situation(()), alarms).alternatives[0].commands
     assert (command.host, command.text) == ("mx2", "correct DNS")
 
 
-def test_the_known_cause_of_another_host_comes_before_a_guess() -> None:
+def test_known_cause_on_another_host_takes_priority_over_generic_advice() -> None:
     alarms = [ClusterAlarm("member-down", "mx3", "mx3 is down"), ClusterAlarm("firewall-foreign", "mx2", "it drops")]
     step = first_step(sample_of(3).situation(["id3"]), alarms)
     assert (step.code, step.host, step.if_gone) == ("firewall-foreign", "mx2", None)
     assert first_step(sample_of(3).situation(["id2"]), alarms).code == "member-silent", "that host is down by now"
 
 
-def test_a_damaged_host_is_not_told_to_rejoin_members_that_have_no_leader() -> None:
+def test_damaged_host_is_not_advised_to_rejoin_a_leaderless_cluster() -> None:
     # The certificates of mx2 are from before it became a voter, so mx2 takes mx1 for the only voter.
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.DAMAGED}
     situation = Situation("mx2", standings, ["mx1"], ["mx1"], observers=["mx2"])
@@ -459,7 +459,7 @@ def test_a_damaged_host_is_not_told_to_rejoin_members_that_have_no_leader() -> N
 @pytest.mark.parametrize("own", [MemberStanding.DAMAGED, MemberStanding.UNACCEPTED])
 @pytest.mark.parametrize("other", [MemberStanding.UP, MemberStanding.OUTSIDE])
 @pytest.mark.parametrize("voters", [["mx1"], ["mx1", "mx2"]])
-def test_a_host_with_outdated_data_has_a_step_if_it_has_missed_the_removal_of_the_survivor(
+def test_advice_on_an_outdated_host_covers_a_decommissioned_peer(
     own: MemberStanding, other: MemberStanding, voters: list[str]
 ) -> None:
     standings = {"mx1": own, "mx2": other}
@@ -498,7 +498,7 @@ SIDES = st.integers(0, 2)
 @pytest.mark.slow
 @given(st.lists(SIDES, min_size=1, max_size=limits.VOTERS), st.lists(SIDES, max_size=limits.OBSERVERS), st.booleans())
 @example([0] + [1] * (limits.VOTERS - 1), [2] + [1] * (limits.OBSERVERS - 1), False)
-def test_the_advice_for_any_partition_fits_one_screen_and_leads_to_the_network(
+def test_advice_for_any_partition_fits_one_screen_and_suggests_a_network_repair(
     sides_of_voters: list[int], sides_of_observers: list[int], has_service: bool
 ) -> None:
     voters = {f"mx{number}": side for number, side in enumerate(sides_of_voters, 1)}
@@ -535,7 +535,7 @@ def test_the_advice_for_any_partition_fits_one_screen_and_leads_to_the_network(
                 assert gone >= voters.keys() & missing
 
 
-def test_a_connection_that_fails_comes_before_the_mail_that_it_keeps_away() -> None:
+def test_connection_failure_is_reported_as_the_cause_of_missing_mail_copies() -> None:
     failure = "mx2 at 192.0.2.2:9777 from 192.0.2.9: timed out"
     sample = replace(sample_of(2), links={"id2": 0.001}, failed_streams={"id2": failure})
     alarms = [ClusterAlarm("quarantine-copies", "mx1", "held messages left to fetch")]
@@ -559,7 +559,7 @@ def test_either_of_two_clusters_that_both_accept_changes_can_be_kept() -> None:
     assert other["loss"]["hosts"] == ["mx1", "mx2"]
 
 
-def test_a_host_of_a_cluster_that_gives_way_is_left_to_its_own_advice() -> None:
+def test_advice_about_a_suspended_cluster_refers_the_operator_to_its_host() -> None:
     step = advice_about(Outsider("mx3", "mx3:9777", is_rival=False))
     assert [(each["host"], each["action"]) for each in alternative_if(step)["commands"]] == [("mx3", "look")]
     assert command_lines(alternative_if(step, "gone mx3")) == [f"mx3# {STOP}"]
@@ -575,14 +575,14 @@ def test_held_mail_is_discarded_only_by_an_alternative_that_names_the_loss() -> 
 
 
 @pytest.mark.parametrize("address", ["[2001:db8::1]:9777", "mx;true:9777", "$(id):9777"])
-def test_a_shell_passes_an_advised_argument_on_as_it_is(address):
+def test_advised_arguments_are_quoted_for_the_shell(address):
     line = Launcher("mx1", "/srv/my node").run("mx1", "rejoin", "--invited", address).line
     script = f'shopt -s failglob; printf "%s\\n" {line}'
     words = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=True).stdout.splitlines()
     assert words == ["raftcluster", "-C", "/srv/my node", "rejoin", "--invited", address]
 
 
-def test_a_member_that_the_minted_generation_leaves_out_does_not_count_as_an_endorser() -> None:
+def test_member_excluded_from_a_rotation_does_not_count_as_an_endorser() -> None:
     standings = dict.fromkeys(["mx1", "mx2", "mx3"], MemberStanding.UP) | {"mx4": MemberStanding.SILENT}
     situation = Situation("mx1", standings, ["mx1", "mx2", "mx4"], standings)
     assert "members remove mx4" in advice_for(situation)["if_gone"]["command"]

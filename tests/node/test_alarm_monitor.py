@@ -51,7 +51,7 @@ def test_a_dead_member_is_announced_once_and_by_name(tmp_path, caplog, monkeypat
 
 
 @pytest.mark.slow
-def test_a_dead_member_stays_down_when_it_loses_its_vote(tmp_path, monkeypatch):
+def test_member_down_alarm_persists_when_the_member_loses_its_vote(tmp_path, monkeypatch):
     """As a learner it used to get the grace of a host that has just joined, and its alarm was announced as ended."""
     monkeypatch.setattr(limits, "DOWN_SECONDS", 2.0)
     with Cluster(tmp_path, 3) as cluster:
@@ -66,7 +66,7 @@ def test_a_dead_member_stays_down_when_it_loses_its_vote(tmp_path, monkeypatch):
         assert "alarm-ended" not in events(cluster.path(0), "member-down")
 
 
-def test_a_joining_member_that_has_had_a_link_is_down_without_delay(tmp_path, monkeypatch):
+def test_joining_member_that_disconnects_is_reported_down_immediately(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "DOWN_SECONDS", 0.0)
     monkeypatch.setattr("raftcluster.consensus.snapshot_fetcher.SnapshotFetcher.begin", lambda *arguments: None)
     with Cluster(tmp_path, 1) as cluster:
@@ -81,7 +81,7 @@ def test_a_joining_member_that_has_had_a_link_is_down_without_delay(tmp_path, mo
         eventually(lambda: "member-down" in node.status()["alarms"])
 
 
-def test_a_joining_member_is_down_only_once_it_is_overdue(tmp_path, monkeypatch, caplog):
+def test_joining_member_is_reported_down_only_after_its_grace_period(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(limits, "DOWN_SECONDS", 0.0)
     monkeypatch.setattr(monitor, "STEP_SECONDS", 0.02)
     monkeypatch.setattr(monitor, "RETRY_SECONDS", (0.0, 0.0))

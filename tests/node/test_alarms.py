@@ -90,7 +90,7 @@ def return_without_reports(simulation):
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_returning_node_has_as_long_for_its_first_report_as_for_any_other(seed):
+def test_restarted_node_gets_the_full_timeout_for_its_first_report(seed):
     simulation = AlarmSimulation(seed)
     name = return_without_reports(simulation)
     found = simulation.run(simulation.chance.uniform(3, limits.DOWN_SECONDS))
@@ -99,7 +99,7 @@ def test_a_returning_node_has_as_long_for_its_first_report_as_for_any_other(seed
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_returning_node_whose_reports_stay_away_is_named(seed):
+def test_restarted_node_that_sends_no_reports_is_named_in_an_alarm(seed):
     simulation = AlarmSimulation(seed)
     name = return_without_reports(simulation)
     simulation.run(10)
@@ -121,7 +121,7 @@ def test_a_rolling_restart_neither_raises_nor_repeats_nor_ends_an_alarm(fault):
     assert simulation.run(20) == []
 
 
-def test_new_connections_that_fail_beside_a_link_are_an_alarm_only_while_that_lasts():
+def test_persistent_connection_failures_raise_link_down_until_they_stop():
     simulation = AlarmSimulation()
     fault = {"failed_streams": {"b": "mx2 at mx2:9777 from 192.0.2.1: timed out"}}
     simulation.faults["a"] = fault
@@ -135,7 +135,7 @@ def test_new_connections_that_fail_beside_a_link_are_an_alarm_only_while_that_la
     assert simulation.run(5) == ["-link-down mx1 and mx2"]
 
 
-def test_the_last_node_announces_without_a_quorum():
+def test_last_running_node_announces_alarms_without_a_quorum():
     simulation = AlarmSimulation()
     simulation.up = {"c"}
     alarms = ["member-down mx1", "member-down mx2", "no-quorum"]
@@ -149,7 +149,7 @@ def test_the_last_node_announces_without_a_quorum():
 
 
 @pytest.mark.parametrize("returning", ["", "a", "ab"])
-def test_a_restart_ends_no_quorum_only_if_a_majority_is_back(returning):
+def test_quorum_alarm_survives_a_restart_unless_a_majority_is_back(returning):
     simulation = AlarmSimulation()
     simulation.up = {"c"}
     simulation.run(10)
@@ -172,7 +172,7 @@ def test_a_full_disk_is_announced_by_another_node_and_lasts_while_its_node_is_do
     assert simulation.run(30) == ["+member-down mx1"]
 
 
-def test_the_only_node_with_a_command_announces_also_beside_an_older_version():
+def test_node_with_the_alarm_command_announces_in_a_mixed_version_cluster():
     simulation = AlarmSimulation(commands="c", older="a")
     simulation.up.remove("a")
     assert simulation.run(10) == ["+member-down mx1"]
@@ -191,7 +191,7 @@ def test_both_sides_of_a_partition_announce_and_each_alarm_ends_once(seed):
     assert simulation.run(30) == [f"-{each[1:]}" for each in raised]
 
 
-def test_a_broken_link_is_no_dead_member():
+def test_broken_link_raises_link_down_instead_of_member_down():
     simulation = AlarmSimulation()
     simulation.cut, simulation.faults["b"] = {"ab"}, FULL
     assert simulation.run(30) == ["+link-down mx1 and mx2", "+storage mx2"]
@@ -210,7 +210,7 @@ def test_a_disk_that_hangs_is_announced_by_another_node_and_a_slow_one_is_not():
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_node_that_stood_still_during_a_write_does_not_blame_its_disk(seed):
+def test_process_pause_during_a_write_raises_no_disk_alarm(seed):
     simulation = AlarmSimulation(seed)
     node = simulation.chance.choice("abc")
     pause = simulation.chance.uniform(10, 60)
@@ -223,7 +223,7 @@ def test_a_node_that_stood_still_during_a_write_does_not_blame_its_disk(seed):
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_hanging_disk_is_announced_although_its_node_keeps_standing_still(seed):
+def test_hanging_disk_is_reported_despite_repeated_process_pauses(seed):
     simulation = AlarmSimulation(seed)
     node = simulation.chance.choice("abc")
     began = simulation.now
@@ -236,7 +236,7 @@ def test_a_hanging_disk_is_announced_although_its_node_keeps_standing_still(seed
     assert f"the disk of {NAMES[node]} is not responding" in simulation.text(node)
 
 
-def test_the_alarm_about_a_hanging_disk_outlasts_a_pause_of_its_node():
+def test_hanging_disk_alarm_survives_a_process_pause():
     simulation = AlarmSimulation()
     simulation.faults["a"] = {"disk_wait": 60.0}
     assert simulation.run(2) == ["+storage mx1"]
@@ -246,7 +246,7 @@ def test_the_alarm_about_a_hanging_disk_outlasts_a_pause_of_its_node():
     assert simulation.run(20) == ["-member-down mx1"]
 
 
-def test_a_node_without_its_link_to_the_leader_claims_no_lost_majority():
+def test_node_cut_off_from_the_leader_does_not_report_a_lost_quorum():
     simulation = AlarmSimulation()
     simulation.cut, simulation.faults["c"] = {"ac"}, {"leader": None, "troubles": {"alone": "raftcluster recover"}}
     assert simulation.run(30) == ["+link-down mx1 and mx3", "+no-leader mx3"]
@@ -257,7 +257,7 @@ def test_a_node_without_its_link_to_the_leader_claims_no_lost_majority():
 
 
 @pytest.mark.parametrize(("rate", "words"), [(1, "mx3 is catching up"), (0, "mx3 is not receiving")])
-def test_a_member_behind_a_slow_line_is_called_so_and_calls_nobody_down(rate, words):
+def test_member_on_a_slow_link_raises_only_the_catching_up_alarm(rate, words):
     simulation, found = AlarmSimulation(), []
     simulation.mute = {"ac"}
     for step in range(60):
@@ -278,7 +278,7 @@ def test_a_node_that_is_slow_to_apply_its_own_log_does_not_blame_the_network():
     assert "network" not in simulation.text("a")
 
 
-def test_a_member_that_still_waits_for_its_tables_is_not_chosen_to_announce():
+def test_member_fetching_a_snapshot_is_not_chosen_to_announce_alarms():
     simulation = AlarmSimulation()
     simulation.faults["a"] = {"names": {}, "leader": "b", "is_fetching": True}
     assert simulation.run(15) == ["+catching-up mx1"]
@@ -295,7 +295,7 @@ def test_a_member_keeps_the_alarms_of_a_leader_whose_reports_are_late():
         assert "mx3 is not receiving the log" in simulation.text("c")
 
 
-def test_links_that_keep_ending_and_carry_nothing_are_no_lost_quorum():
+def test_flapping_links_without_traffic_are_not_reported_as_a_lost_quorum():
     simulation = AlarmSimulation()
     simulation.mute = {"ac", "bc"}
     for _ in range(5):
@@ -307,7 +307,7 @@ def test_links_that_keep_ending_and_carry_nothing_are_no_lost_quorum():
         assert "quorum" not in simulation.text("c")
 
 
-def test_a_member_that_trails_a_little_under_load_is_no_alarm():
+def test_small_replication_lag_under_load_raises_no_alarm():
     simulation = AlarmSimulation()
     for index in range(1000, 100_000, 1000):
         simulation.faults["a"] = {"commit_index": index, "indexes": {"a": index, "c": max(0, index - 4000)}}
@@ -315,7 +315,7 @@ def test_a_member_that_trails_a_little_under_load_is_no_alarm():
 
 
 @pytest.mark.parametrize("pause", [0.5, 120])
-def test_checks_that_keep_doing_without_the_cluster_are_an_alarm_whatever_the_cause(pause):
+def test_repeated_degraded_checks_raise_an_alarm(pause):
     simulation, counts = AlarmSimulation(), [0, 0]
 
     def checks(seconds, steps, *, degraded):
@@ -335,7 +335,7 @@ def test_checks_that_keep_doing_without_the_cluster_are_an_alarm_whatever_the_ca
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("period", "expected"), [(10, ["+checks-late mx2"]), (200, [])])
-def test_a_share_of_late_checks_is_a_warning_and_a_rare_election_is_not(period, expected):
+def test_frequent_late_checks_raise_a_warning_and_rare_ones_do_not(period, expected):
     simulation, counts, found = AlarmSimulation(), [0, 0], []
     for second in range(300):
         counts[second % period < 3] += 10
@@ -344,7 +344,7 @@ def test_a_share_of_late_checks_is_a_warning_and_a_rare_election_is_not(period, 
     assert found == expected
 
 
-def test_a_steady_overload_is_an_alarm_within_seconds_until_it_ends():
+def test_steady_overload_raises_an_alarm_that_clears_afterwards():
     simulation = AlarmSimulation()
     found = []
     for second in range(1, 17):
@@ -354,7 +354,7 @@ def test_a_steady_overload_is_an_alarm_within_seconds_until_it_ends():
     assert simulation.run(90) == ["-checks-late mx2"]
 
 
-def test_an_overload_whose_late_answers_come_in_waves_is_one_alarm():
+def test_intermittent_overload_raises_a_single_alarm():
     simulation = AlarmSimulation()
     counts = [0, 0]
     found = []
@@ -366,7 +366,7 @@ def test_an_overload_whose_late_answers_come_in_waves_is_one_alarm():
 
 
 @pytest.mark.slow
-def test_a_link_that_flaps_is_one_alarm():
+def test_flapping_link_raises_a_single_alarm():
     simulation, found = AlarmSimulation(), []
     for _ in range(40):
         simulation.cut ^= {"bc"}
@@ -394,7 +394,7 @@ def test_a_link_that_flaps_is_one_alarm():
         ({"troubles": {"tables-differ": "mx1 and mx3"}}, "tables-differ", "mx1 and mx3"),
     ],
 )
-def test_a_condition_that_lasts_is_one_alarm_on_all_nodes(fault, title, words):
+def test_persistent_fault_raises_one_alarm_visible_on_all_nodes(fault, title, words):
     simulation = AlarmSimulation()
     for seconds, expected in ((1, []), (60, [title])):
         simulation.faults["b"] = fault
@@ -405,7 +405,7 @@ def test_a_condition_that_lasts_is_one_alarm_on_all_nodes(fault, title, words):
 
 
 @pytest.mark.parametrize(("full", "has_outage"), [("b", False), ("bc", True)])
-def test_full_disks_of_a_majority_excuse_the_jobs_of_the_other_members(full, has_outage):
+def test_full_disks_count_as_an_outage_only_on_a_majority(full, has_outage):
     simulation = AlarmSimulation()
     simulation.faults = {node: {"troubles": {"storage": "full: no space"}} for node in full}
     simulation.run(4)
@@ -413,14 +413,14 @@ def test_full_disks_of_a_majority_excuse_the_jobs_of_the_other_members(full, has
     assert simulation.trackers["a"].has_outage(sample) is has_outage
 
 
-def test_a_member_on_another_continent_is_no_alarm():
+def test_steady_long_distance_latency_raises_no_alarm():
     simulation = AlarmSimulation()
     simulation.faults["b"] = {"links": {"a": 0.001, "c": 0.35}, "lines": {"c": 0.33}}
     assert simulation.run(60) == []
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_ledgers_converge_within_their_limit(seed):
+def test_merged_alarm_ledgers_converge_within_the_size_limit(seed):
     chance = random.Random(seed)
     first, second = ledgers = AlarmLedger(), AlarmLedger()
     for ledger in ledgers * 200:
@@ -438,7 +438,7 @@ def test_a_malformed_ledger_is_refused(row):
         messages.check({"type": "alarms", "reports": [], "ledger": [row]}, 0)
 
 
-def test_the_command_gets_texts_as_data_and_its_failures_are_named(tmp_path, monkeypatch):
+def test_alarm_command_gets_unexpanded_text_and_its_failures_are_reported(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     change = AlarmChange(1, True, False, ClusterAlarm("storage", "mx2", "$(echo é)", "mend it"))
     assert outlets.run_command('(echo "$ALARM_SUMMARY $ALARM_TEXT"; cat) >out', change, "mail", "mx1") == ""
@@ -448,7 +448,7 @@ def test_the_command_gets_texts_as_data_and_its_failures_are_named(tmp_path, mon
     assert "killed" in outlets.run_command("sleep 600 | cat", change, "mail", "mx1")
 
 
-def test_health_is_the_line_of_a_plugin():
+def test_health_output_follows_the_monitoring_plugin_format():
     rows = [{"id": node, "name": name, "linked": node != "c"} for node, name in NAMES.items()]
     status = {"name": "mx1", "leader": "b", "members": rows, "commit_index": 5, "applied_index": 4, "alarms": {}}
     status |= {"failure": None, "storage": "ok"}
@@ -460,7 +460,7 @@ def test_health_is_the_line_of_a_plugin():
     assert NodeHealth.from_error(MissingPrivilege("no")).exit_code == 3
 
 
-def test_health_without_a_node_is_critical_and_a_wrong_option_unknown(tmp_path):
+def test_health_exits_critical_without_a_node_and_unknown_on_a_bad_option(tmp_path):
     done = CliRunner().invoke(main, ["-C", str(tmp_path), "health"])
     assert done.exit_code == 2
     assert done.stdout.startswith("RAFTCLUSTER CRITICAL - no node answers")

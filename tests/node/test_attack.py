@@ -77,14 +77,14 @@ CALLS: dict[str, Callable[[Node], Any]] = {
 
 
 @pytest.mark.parametrize("name", CALLS)
-def test_what_a_caller_hands_in_is_refused_and_stops_nothing(node: Node, name: str) -> None:
+def test_invalid_proposal_is_rejected_and_the_node_keeps_running(node: Node, name: str) -> None:
     with pytest.raises(Rejected):
         CALLS[name](node)
     assert node.propose("counter", "a") == 1
     assert node.failure is None
 
 
-def test_a_listener_that_fails_stops_nothing(node: Node) -> None:
+def test_failing_listener_does_not_stop_the_node(node: Node) -> None:
     node.on_apply("counter", fail)
     assert [node.propose("counter", "a") for _ in range(2)] == [1, 2]
     assert node.failure is None
@@ -126,7 +126,7 @@ def test_closing_on_the_tick_thread_is_refused(node: Node) -> None:
     assert node.propose("counter", "a") == 2
 
 
-def test_a_node_that_stops_does_not_call_what_it_took_rejected(node: Node) -> None:
+def test_accepted_command_gets_outcome_unknown_when_the_node_fails(node: Node) -> None:
     set_health(node, "full")
     outcomes: list[RaftclusterError | None] = []
     node.submit("counter", "a", lambda value, error: outcomes.append(error), deadline=30.0)
@@ -136,7 +136,7 @@ def test_a_node_that_stops_does_not_call_what_it_took_rejected(node: Node) -> No
     assert isinstance(outcomes[0], OutcomeUnknown)
 
 
-def test_what_may_have_been_applied_never_becomes_unavailable(node: Node) -> None:
+def test_retry_of_a_possibly_applied_command_raises_outcome_unknown(node: Node) -> None:
     set_health(node, "full")
     with pytest.raises(OutcomeUnknown):
         node.propose("counter", "a", id=IDENT, deadline=0.1)
@@ -151,7 +151,7 @@ def test_what_may_have_been_applied_never_becomes_unavailable(node: Node) -> Non
     assert node.propose("counter", "a", id=IDENT) == 1
 
 
-def test_asking_again_after_the_result_is_forgotten_does_not_count_twice(node: Node) -> None:
+def test_retry_after_the_result_is_evicted_is_not_applied_twice(node: Node) -> None:
     node._replica.applier._ring._capacity = 4
     set_health(node, "full")
     with pytest.raises(OutcomeUnknown):
@@ -171,7 +171,7 @@ def test_the_id_of_the_next_operation_is_unpredictable(node: Node) -> None:
     assert len({ident[:8] for ident in ids}) == len(ids) >= 3
 
 
-def test_a_stopped_node_keeps_nothing_of_those_it_tells(node: Node) -> None:
+def test_failure_traceback_does_not_grow_with_each_refused_call(node: Node) -> None:
     crash_tick_thread(node)
     for _ in range(20):
         with pytest.raises(StorageRefusal):
@@ -182,7 +182,7 @@ def test_a_stopped_node_keeps_nothing_of_those_it_tells(node: Node) -> None:
     assert depth < 10
 
 
-def test_a_call_that_waits_when_the_node_stops_gets_the_reason_at_once(node: Node) -> None:
+def test_pending_call_fails_immediately_when_the_node_stops(node: Node) -> None:
     def fail_before_it() -> None:
         eventually(lambda: node._runtime._posts)
         fail()
@@ -205,13 +205,13 @@ def short_look_ahead(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runtime, "LOOK_AHEAD", 5)
 
 
-def test_a_call_that_is_done_is_forgotten_before_its_deadline(short_look_ahead: None, node: Node) -> None:
+def test_completed_call_is_released_before_its_deadline(short_look_ahead: None, node: Node) -> None:
     for _ in range(5):
         node.propose("counter", "a", deadline=3600.0)
     eventually(lambda: node._runtime.call(lambda replica: not any(node._runtime._wheel.values())))
 
 
-def test_a_fork_closes_nothing(node: Node) -> None:
+def test_close_in_a_forked_child_does_not_affect_the_parent(node: Node) -> None:
     child = os.fork()
     if child == 0:
         try:
@@ -225,9 +225,7 @@ def test_a_fork_closes_nothing(node: Node) -> None:
 
 
 @pytest.mark.parametrize("failure", [StorageFailed("the disk broke"), Removed("it was removed"), ZeroDivisionError()])
-def test_a_node_that_has_stopped_for_good_passes_only_what_the_operator_allowed(
-    node: Node, failure: BaseException
-) -> None:
+def test_failed_node_answers_checks_with_the_on_unavailable_action(node: Node, failure: BaseException) -> None:
     """To Postfix, to who waits, and to who is called: as without a quorum."""
 
     outcomes: list[Any] = []

@@ -62,7 +62,7 @@ def clusters(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterPool]:
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: f"{case.name}-{case.work.__name__}-{case.leads}")
 @pytest.mark.slow
-def test_a_crash_anywhere_costs_nothing_that_was_acknowledged(clusters: ClusterPool, case: Case) -> None:
+def test_crash_at_any_failpoint_loses_no_acknowledged_write(clusters: ClusterPool, case: Case) -> None:
     cluster = clusters.acquire()
     leader = cluster.leader()
     victim = leader if case.leads else next(number for number in range(NODES) if number != leader)

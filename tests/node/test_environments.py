@@ -37,7 +37,7 @@ def default_interpreter() -> Iterator[None]:
     raftcluster.set_interpreter(None)
 
 
-def test_certificates_are_renewed_with_packages_that_the_interpreter_does_not_have(tmp_path: Path) -> None:
+def test_certificates_are_renewed_with_vendored_packages(tmp_path: Path) -> None:
     """As after `pip install --target`."""
     venv.create(tmp_path / "bare", symlinks=True)
     program = f"import sys; sys.path += {sys.path!r}{RENEW}"
@@ -45,7 +45,7 @@ def test_certificates_are_renewed_with_packages_that_the_interpreter_does_not_ha
 
 
 @pytest.mark.parametrize("executable", ["/usr/sbin/gateway", "", None])
-def test_a_program_that_embeds_python_is_not_started_as_one(
+def test_executable_that_embeds_python_is_not_used_as_the_interpreter(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, executable: str | None
 ) -> None:
     monkeypatch.setattr(sys, "executable", executable)
@@ -57,7 +57,7 @@ def test_a_program_that_embeds_python_is_not_started_as_one(
         mint.check_interpreter()
 
 
-def test_an_interpreter_that_fails_is_an_alarm_from_the_start(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_broken_interpreter_raises_an_alarm_at_startup(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     raftcluster.init(tmp_path / "node", cluster="c", node="mx1", listen="127.0.0.1:0", advertise="127.0.0.1:9777")
     script = tmp_path / "python"
     script.touch(0o700)
@@ -75,7 +75,7 @@ def test_an_interpreter_that_fails_is_an_alarm_from_the_start(tmp_path: Path, ca
         assert "interpreter" not in node.status()["alarms"]
 
 
-def test_the_format_of_the_files_is_not_the_applications_default(tmp_path: Path) -> None:
+def test_lmdb_file_format_ignores_the_default_of_the_application(tmp_path: Path) -> None:
     subprocess.run(
         [sys.executable, "-c", RENEW], cwd=tmp_path, env={**os.environ, "LMDB_DEFAULT_LIB_VERSION": "1"}, check=True
     )

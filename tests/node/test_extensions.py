@@ -151,7 +151,7 @@ class Recording(Extension):
         ("close", "open a, open b, start a, start b, ready a, ready b, close b, close a"),
     ],
 )
-def test_all_that_was_opened_is_closed_whichever_step_fails(directory: Path, failing: str, expected: str) -> None:
+def test_opened_extensions_are_closed_whichever_step_fails(directory: Path, failing: str, expected: str) -> None:
     steps: list[str] = []
     first = Recording("a", steps)
     with pytest.raises(ValueError, match="broken"):
@@ -160,7 +160,7 @@ def test_all_that_was_opened_is_closed_whichever_step_fails(directory: Path, fai
     Node.open(directory, extensions=[first]).close()  # The directory, the port and the instance are free again.
 
 
-def test_a_service_serves_between_the_start_and_the_end(directory: Path) -> None:
+def test_service_calls_lifecycle_hooks_in_order_and_unwinds_in_reverse(directory: Path) -> None:
     steps: list[str] = []
     with serve(directory, Recording("a", steps), Recording("b", steps)):
         assert ", ".join(steps) == "open a, open b, start a, start b, ready a, ready b, serve a, serve b"
@@ -212,7 +212,7 @@ def test_a_survivor_is_recovered_with_its_extension(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_every_report_arrives_at_its_reader(directory: Path) -> None:
+def test_hook_results_appear_in_status_metrics_and_web_routes(directory: Path) -> None:
     async def hello() -> str:
         return "hello"
 
@@ -292,7 +292,7 @@ FAULTS = [
 
 
 @pytest.mark.slow
-def test_no_fault_of_a_hook_harms_a_reader_and_each_is_in_the_alarm(directory: Path) -> None:
+def test_faulty_hooks_are_isolated_and_listed_in_the_alarm(directory: Path) -> None:
     first = extension_class(name="first", status=returning({"first": 1}))
     faulty = [extension_class(name=f"e{number}", **{hook: fault}) for number, (hook, fault, _) in enumerate(FAULTS)]
     with serve(directory, first, *faulty) as service, Worker(directory / "workers.sock") as worker:
@@ -313,7 +313,7 @@ def test_no_fault_of_a_hook_harms_a_reader_and_each_is_in_the_alarm(directory: P
 
 
 @pytest.mark.slow
-def test_the_alarm_reaches_another_member_and_ends_though_nobody_asks_the_hook_again() -> None:
+def test_hook_alarm_reaches_other_members_and_clears_by_itself() -> None:
     is_broken = threading.Event()
     extension = extension_class(
         overview_answer=lambda self: fail() if is_broken.is_set() and self.context.node.name == "mx0" else {}
@@ -329,7 +329,7 @@ def test_the_alarm_reaches_another_member_and_ends_though_nobody_asks_the_hook_a
 
 
 @pytest.mark.slow
-def test_hooks_that_wait_for_a_lost_quorum_leave_the_node_visible_to_the_member_beside_it() -> None:
+def test_hooks_blocked_on_a_lost_quorum_do_not_make_the_node_appear_down() -> None:
     def count(self: MinimalExtension) -> int:
         return len(Notes(self.context.node, deadline=600).texts)
 
@@ -465,7 +465,7 @@ async def nothing(*arguments: object) -> str:
         ([extension_class(event_kinds=[event(severity="loud")])], "severity"),
     ],
 )
-def test_a_wrong_declaration_stops_the_start(directory: Path, extensions: list[Any], words: str) -> None:
+def test_invalid_declaration_is_rejected_at_startup(directory: Path, extensions: list[Any], words: str) -> None:
     with pytest.raises(Rejected, match=words), serve(directory, *extensions):
         pytest.fail("the service has started")
 
@@ -480,7 +480,7 @@ def test_a_call_with_an_unknown_right_or_a_coroutine_is_refused() -> None:
 # ---- Calls
 
 
-def test_each_socket_offers_the_calls_of_its_right(directory: Path) -> None:
+def test_each_socket_allows_only_the_calls_of_its_access_level(directory: Path) -> None:
     secret = returning({"name": "db", "password": "secret"})
     extension = extension_class(
         calls=[
@@ -514,7 +514,7 @@ def test_each_socket_offers_the_calls_of_its_right(directory: Path) -> None:
         assert changer.call("mine.change", author="somebody else") not in ("", "somebody else")
 
 
-def test_a_call_that_fails_tells_its_caller_and_the_connection_goes_on(directory: Path) -> None:
+def test_failing_call_returns_an_error_and_keeps_the_connection_usable(directory: Path) -> None:
     calls = [
         Call("mine.fail", run=fail),
         Call("mine.object", run=returning(object())),
@@ -530,7 +530,7 @@ def test_a_call_that_fails_tells_its_caller_and_the_connection_goes_on(directory
         assert worker.call("mine.echo", text="hello") == "hello"
 
 
-def test_a_call_streams_from_any_iterator_and_its_reader_may_leave(directory: Path, caplog: Any) -> None:
+def test_streaming_call_accepts_any_iterator_and_can_be_closed_early(directory: Path, caplog: Any) -> None:
     ended = threading.Event()
     released = threading.Event()
 
@@ -559,7 +559,7 @@ def test_a_call_streams_from_any_iterator_and_its_reader_may_leave(directory: Pa
 
 
 @pytest.mark.slow
-def test_a_member_answers_a_stream_even_after_its_service_has_failed(caplog: Any) -> None:
+def test_stream_service_keeps_working_after_its_handler_raises(caplog: Any) -> None:
     def answer(self: MinimalExtension, stream: Stream) -> None:
         stream.send([self.context.node.name, stream.peer, 10 // stream.receive()])
 
@@ -586,7 +586,7 @@ def events(path: Path, name: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_an_audit_trail_is_in_the_audit_and_in_the_events_of_a_node_that_was_down() -> None:
+def test_restarted_node_catches_up_on_the_audit_trail_of_an_extension() -> None:
     extension = extension_class(machines=[Notes()], audit_trails=[NotesTrail()], event_kinds=[event()])
     with Cluster(3, mail=False, replay=False, extensions=[extension]) as cluster:
         Notes(cluster[0]).add("one")
@@ -607,7 +607,9 @@ def test_an_audit_trail_is_in_the_audit_and_in_the_events_of_a_node_that_was_dow
         (returning([TrailStep(1, "note-added")]), "do not match its kind"),
     ],
 )
-def test_a_faulty_trail_is_an_alarm_and_the_others_go_on(directory: Path, steps_after: Any, words: str) -> None:
+def test_faulty_audit_trail_raises_an_alarm_and_other_trails_keep_working(
+    directory: Path, steps_after: Any, words: str
+) -> None:
     faulty = trail(steps_after=steps_after, newest=fail)
     extension = extension_class(machines=[Notes()], audit_trails=[faulty], event_kinds=[event()])
     with Node.open(directory, extensions=[extension]) as node:
@@ -660,7 +662,7 @@ class Spooling(MinimalExtension):
 
 
 @pytest.mark.slow
-def test_a_folder_and_local_rows_stay_through_a_rejoin() -> None:
+def test_extension_folder_and_local_rows_survive_a_rejoin() -> None:
     with Cluster(3, mail=False, replay=False, extensions=[Spooling]) as cluster:
         old_id = cluster[2].id
         (cluster.path(2) / "spool" / "file").write_text("kept")
@@ -673,7 +675,7 @@ def test_a_folder_and_local_rows_stay_through_a_rejoin() -> None:
         assert extension_of(node).context.local.get(b"mine/row") == b"kept"
 
 
-def test_a_folder_is_in_no_backup_and_goes_with_the_cluster(directory: Path, tmp_path: Path) -> None:
+def test_extension_folder_is_not_backed_up_and_is_deleted_on_destroy(directory: Path, tmp_path: Path) -> None:
     with Node.open(directory, extensions=[Spooling]) as node:
         (directory / "spool" / "file").write_text("of this host")
         extension_of(node).context.local.put(b"mine/row", b"of this host")

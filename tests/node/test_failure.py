@@ -43,7 +43,7 @@ def outcome_after_failure(node: Node, when: Callable[[Replica], bool]) -> tuple[
     return answers.get(timeout=SECONDS)
 
 
-def test_an_operation_that_left_the_node_may_have_been_applied(tmp_path: Path) -> None:
+def test_sent_operation_gets_outcome_unknown_when_the_node_fails(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes[0]
 
@@ -56,7 +56,7 @@ def test_an_operation_that_left_the_node_may_have_been_applied(tmp_path: Path) -
         assert isinstance(node.failure, StorageFailed)
 
 
-def test_an_operation_that_no_node_accepted_was_not_applied(tmp_path: Path) -> None:
+def test_unsent_operation_gets_the_storage_error_when_the_node_fails(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         value, error = outcome_after_failure(cluster.nodes[0], lambda replica: True)
         assert value is None
@@ -74,7 +74,7 @@ class FailedTableStore(LmdbTableStore):
         raise StorageFailed("the disk broke")
 
 
-def test_tables_that_failed_while_the_node_was_opened_stop_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_table_failure_during_open_stops_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Such a failure used to go unnoticed.
 
     Applied changes waited in memory for checkpoints that were never written, until nothing was applied any more.

@@ -66,7 +66,7 @@ def let_catch_up(node: Node) -> None:
 
 
 @pytest.mark.slow
-def test_a_joining_host_without_tables_is_not_ok_and_its_leader_says_so(tmp_path, monkeypatch):
+def test_joining_node_without_data_is_unhealthy_and_reported_by_the_leader(tmp_path, monkeypatch):
     monkeypatch.setattr(monitor, "STEP_SECONDS", 0.05)
     monkeypatch.setattr(progress, "DEGRADED_SECONDS", 0.1)
     monkeypatch.setattr(progress, "DEGRADED_QUIET_SECONDS", 2.0)
@@ -88,7 +88,7 @@ def test_a_joining_host_without_tables_is_not_ok_and_its_leader_says_so(tmp_path
 
 
 @pytest.mark.slow
-def test_a_host_that_returns_is_not_ok_before_it_has_caught_up_and_announces_nothing(tmp_path, monkeypatch):
+def test_restarted_node_is_unhealthy_until_caught_up_but_logs_no_alarm(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "DOWN_SECONDS", 600.0)
     with Cluster(tmp_path, 3) as cluster:
         cluster.stop(2)
@@ -117,7 +117,7 @@ def test_a_node_whose_alarm_monitor_hangs_is_not_ok(tmp_path, monkeypatch):
         eventually(lambda: is_fit(node))
 
 
-def test_the_status_of_a_released_node_is_judged_by_what_it_shows(tmp_path):
+def test_health_is_computed_from_the_status_of_an_older_release(tmp_path):
     with Cluster(tmp_path, 1) as cluster:
         status = cluster.nodes[0].status()
     del status["state_age"], status["alarms_age"]

@@ -48,7 +48,7 @@ def check(node, **how):
 
 
 @pytest.mark.slow
-def test_an_idle_node_names_a_disk_that_hangs_and_does_not_wait_for_it(node, monkeypatch):
+def test_idle_node_reports_a_hanging_disk_without_blocking(node, monkeypatch):
     thawed = threading.Event()
     with monkeypatch.context() as patch:
         for module, name in ((os, "statvfs"), (os, "fsync"), (files, "files")):
@@ -64,7 +64,7 @@ def test_an_idle_node_names_a_disk_that_hangs_and_does_not_wait_for_it(node, mon
 
 
 @pytest.mark.slow
-def test_a_node_that_keeps_answering_without_the_cluster_is_neither_ok_nor_ready(node, monkeypatch):
+def test_node_with_repeated_degraded_checks_is_unhealthy_and_not_ready(node, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(progress, "DEGRADED_SECONDS", 0.1)
         patch.setattr(node._replica, "_route", lambda: None)
@@ -74,13 +74,13 @@ def test_a_node_that_keeps_answering_without_the_cluster_is_neither_ok_nor_ready
     eventually(lambda: not check(node).degraded and health(node).level == "ok" and not obstacle(node.status()))
 
 
-def test_training_is_not_ok(node):
+def test_training_mode_causes_a_health_warning(node):
     node.greylist.configure({"training": True})
     assert "all mail passes" in node.status()["alarms"]["training"]
     assert wait_for_health_text(node, "in training").level == "warning"
 
 
-def test_a_function_that_cannot_apply_the_configuration_is_an_alarm(node):
+def test_failing_configuration_callback_raises_an_alarm(node):
     node.config.set("app/rate", 0)
     node.config.apply("app/", lambda values, revision: 1 / values["app/rate"])
     wait_for_health_text(node, "on mx0: the configuration is not applied: app/: ZeroDivisionError")
@@ -88,7 +88,7 @@ def test_a_function_that_cannot_apply_the_configuration_is_an_alarm(node):
     eventually(lambda: "config" not in node.status()["alarms"])
 
 
-def test_a_tick_is_optional_and_a_failing_one_is_one_alarm_and_one_line(node, machine, caplog):
+def test_tick_is_optional_and_a_failing_tick_is_reported_once(node, machine, caplog):
     assert node.propose("mine", 1) == 1
     assert Migration(new=machine).name == "mine"
     assert "machine" not in node.status()["alarms"]
@@ -109,7 +109,7 @@ def test_a_tick_is_optional_and_a_failing_one_is_one_alarm_and_one_line(node, ma
 
 
 @pytest.mark.parametrize("subject", ["one log entry", "a query"])
-def test_a_slow_machine_is_named_while_it_holds_up_the_node_and_afterwards(node, machine, monkeypatch, subject):
+def test_slow_state_machine_is_reported_during_and_after_the_stall(node, machine, monkeypatch, subject):
     began, go = threading.Event(), threading.Event()
     machine.apply = slow = lambda *_: began.set() or go.wait()
     call, argument = (node.query, slow) if subject == "a query" else (node.propose, 1)

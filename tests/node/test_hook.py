@@ -15,7 +15,7 @@ def raising(kind):
 
 
 @pytest.mark.parametrize("kind", [asyncio.CancelledError, SystemExit, KeyboardInterrupt])
-def test_whatever_the_hook_of_a_program_raises_is_named_and_logged(kind, caplog, monkeypatch):
+def test_base_exception_in_an_application_hook_is_reported_and_logged(kind, caplog, monkeypatch):
     monkeypatch.setattr(hook, "HOOK_SECONDS", 60)
     status = hook.Hook("shop", "status", is_built_in=False)
     assert status.ask(raising(kind)) is None

@@ -217,7 +217,7 @@ def assert_reported_then_recovered(
         eventually(lambda: site.health().level == "ok", what="the recovery")
 
 
-def test_jobs_that_fail_with_an_unknown_exception(site: NodeWithJobs) -> None:
+def test_jobs_failing_with_an_unexpected_exception_are_reported_and_recover(site: NodeWithJobs) -> None:
     def fail(is_over: threading.Event) -> None:
         raise PlantedError
 
@@ -234,7 +234,7 @@ def test_jobs_that_fail_with_an_unknown_exception(site: NodeWithJobs) -> None:
     assert_reported_then_recovered(site, words, fail)
 
 
-def test_jobs_that_fail_with_an_unknown_error_of_the_library(site: NodeWithJobs) -> None:
+def test_jobs_failing_with_an_unexpected_library_error_are_reported_and_recover(site: NodeWithJobs) -> None:
     def fail(is_over: threading.Event) -> None:
         raise PlantedLibraryError("it is planted")
 
@@ -255,7 +255,7 @@ def hang(is_over: threading.Event) -> None:
     is_over.wait()
 
 
-def test_jobs_that_hang(site: NodeWithJobs) -> None:
+def test_hanging_jobs_are_reported_and_recover(site: NodeWithJobs) -> None:
     words = {
         POLICY: "checks from Postfix are not being decided: a step has not advanced",
         WORKERS: "calls on the workers socket are not answered: a step has not advanced",
@@ -269,7 +269,7 @@ def test_jobs_that_hang(site: NodeWithJobs) -> None:
     assert_reported_then_recovered(site, words, hang)
 
 
-def test_jobs_that_hang_at_an_earlier_step(site: NodeWithJobs) -> None:
+def test_hangs_in_mail_reception_and_auditing_are_reported_and_recover(site: NodeWithJobs) -> None:
     words = {
         RECEIVING: "the quarantine is not accepting mail: a step has not advanced",
         AUDIT: "changes are not recorded as events: a step has not advanced",
@@ -329,7 +329,7 @@ def test_a_full_policy_server_is_degraded_until_it_has_room(
     assert site.node.greylist.stats()["records"] == 0
 
 
-def test_each_way_in_counts_a_check_without_a_verdict_once(site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_check_method_counts_a_failed_check_once(site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*arguments: object) -> None:
         raise PlantedLibraryError("it is planted")
 
@@ -352,7 +352,7 @@ def test_each_way_in_counts_a_check_without_a_verdict_once(site: NodeWithJobs, m
         monkeypatch.setattr(Pipeline, "prepare", fail)
 
 
-def test_verdicts_that_do_not_reach_the_mail_log(site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failure_to_log_verdicts_is_reported_until_fixed(site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*arguments: object) -> None:
         raise PlantedError
 
@@ -401,7 +401,7 @@ def test_bad_input_and_a_slow_backup_raise_no_alarm(site: NodeWithJobs, monkeypa
     eventually(lambda: site.node.backups.status()["files"])
 
 
-def test_a_pause_of_the_machine_is_no_hang(site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_pause_is_not_reported_as_a_hang(site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch) -> None:
     track = AlarmMonitor._track
 
     def track_after_a_pause(monitor: AlarmMonitor, sample: Any) -> None:

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_the_time_out_of_the_last_attempt_does_not_hide_the_obstacle(monkeypatch, is_async):
+def test_read_that_times_out_reports_the_error_of_the_earlier_attempt(monkeypatch, is_async):
     answers = [Unavailable("no leader is known")]
 
     def answer_only_once(runtime, read, within):

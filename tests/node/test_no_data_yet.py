@@ -84,7 +84,7 @@ def test_a_read_raises_after_its_deadline(empty: Node, consistency: object) -> N
         asyncio.run(empty.aquery("config", lambda tables, now: None, **how))
 
 
-def test_reads_and_functions_wait_for_the_clusters_values(
+def test_reads_and_callbacks_wait_until_the_node_has_caught_up(
     site: JoinedPair, empty: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     refused = set()
@@ -120,7 +120,7 @@ def test_reads_and_functions_wait_for_the_clusters_values(
     assert applied == [{"gateway/domains": ["example.org"], "gateway/later": True}] * 2
 
 
-def test_the_node_reports_on_itself_and_answers_mail_meanwhile(empty: Node) -> None:
+def test_node_without_data_serves_status_and_degraded_checks(empty: Node) -> None:
     assert empty.status()["reporter_domains"] == []
     assert empty.overview()["node"] == empty.id
     assert empty.greylist.check(**MAIL, deadline=0.05).degraded
@@ -128,7 +128,7 @@ def test_the_node_reports_on_itself_and_answers_mail_meanwhile(empty: Node) -> N
     assert not {"background", "extension"} & empty.status()["alarms"].keys()
 
 
-def test_a_node_that_has_had_data_answers_without_a_quorum(site: JoinedPair) -> None:
+def test_previously_synced_node_serves_local_reads_without_a_quorum(site: JoinedPair) -> None:
     with site.open("mx1"), site.open("mx2", SECONDS):
         pass
     with site.open("mx2") as node:

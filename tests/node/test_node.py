@@ -56,7 +56,7 @@ def init_single_node(tmp_path: Path) -> Path:
     return path
 
 
-def test_a_command_counts_once_and_is_seen_everywhere(cluster: Cluster) -> None:
+def test_command_is_applied_once_and_visible_on_all_nodes(cluster: Cluster) -> None:
     totals = [cluster.nodes[number % 3].propose("counter", "a") for number in range(9)]
     assert totals == list(range(1, 10))
     for node in cluster.nodes.values():
@@ -65,19 +65,19 @@ def test_a_command_counts_once_and_is_seen_everywhere(cluster: Cluster) -> None:
         assert node.query("counter", lambda t, now: t.get("totals", b"a"), consistency=30.0) is not None
 
 
-def test_the_same_request_id_counts_once(cluster: Cluster) -> None:
+def test_duplicate_request_id_is_applied_once(cluster: Cluster) -> None:
     ident = os.urandom(16)
     assert {cluster.nodes[number].propose("counter", "once", id=ident) for number in (0, 1, 2, 0)} == {1}
 
 
-def test_asyncio(cluster: Cluster) -> None:
+def test_concurrent_async_proposals_are_each_applied_once(cluster: Cluster) -> None:
     async def count() -> list[int]:
         return list(await asyncio.gather(*(cluster.nodes[n % 3].apropose("counter", "async") for n in range(60))))
 
     assert sorted(asyncio.run(count())) == list(range(1, 61))
 
 
-def test_what_a_machine_refuses_is_refused_and_undone(cluster: Cluster) -> None:
+def test_rejected_or_failed_command_is_rolled_back(cluster: Cluster) -> None:
     node = cluster.nodes[1]
     with pytest.raises(Rejected, match=r"no \(ask otherwise\)"):
         node.propose("boom", "reject")
@@ -97,12 +97,12 @@ def test_what_a_machine_refuses_is_refused_and_undone(cluster: Cluster) -> None:
         node.query("nobody", lambda t, now: None)
 
 
-def test_too_large_is_rejected(cluster: Cluster) -> None:
+def test_oversized_command_is_rejected(cluster: Cluster) -> None:
     with pytest.raises(Rejected, match="bytes exceed the limit"):
         cluster.nodes[0].propose("counter", "x" * 300_000)
 
 
-def test_commands_that_travel_together_succeed_and_fail_apart(cluster: Cluster) -> None:
+def test_batched_commands_succeed_and_fail_independently(cluster: Cluster) -> None:
     """Asked in one moment they are one operation, until one of them cannot even be sent: then each goes alone."""
     node = cluster.nodes[1]
 
@@ -126,7 +126,7 @@ def test_commands_that_travel_together_succeed_and_fail_apart(cluster: Cluster) 
     ]
 
 
-def test_leadership_moves_when_asked_of_any_node(cluster: Cluster) -> None:
+def test_leadership_transfer_can_be_requested_on_any_node(cluster: Cluster) -> None:
     for target in ("mx1", "mx2", "mx0"):
         asked = next(node for node in cluster.nodes.values() if node.name != target)
         leader = asked.transfer(target)
@@ -135,7 +135,7 @@ def test_leadership_moves_when_asked_of_any_node(cluster: Cluster) -> None:
         cluster.nodes[0].transfer("mx9")
 
 
-def test_status_names_roles(cluster: Cluster) -> None:
+def test_status_reports_the_role_of_each_node(cluster: Cluster) -> None:
     leader = cluster.leader()
     for number, node in cluster.nodes.items():
         status = node.status()
@@ -145,7 +145,7 @@ def test_status_names_roles(cluster: Cluster) -> None:
         assert status["failure"] is None
 
 
-def test_configuration_and_its_watch_survive_the_leader(cluster: Cluster) -> None:
+def test_configuration_and_watch_survive_the_loss_of_the_leader(cluster: Cluster) -> None:
     leader = cluster.leader()
     observer, writer = [number for number in cluster.nodes if number != leader]
     watch = cluster.nodes[observer].config.watch("watched/")
@@ -169,7 +169,7 @@ def test_configuration_and_its_watch_survive_the_leader(cluster: Cluster) -> Non
     assert cluster.nodes[leader].config.get("watched/value", consistency="linearizable") == 19
 
 
-def test_without_a_quorum_nothing_is_taken_and_reads_go_on(tmp_path: Path) -> None:
+def test_without_a_quorum_writes_fail_and_local_reads_succeed(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, lambda: [Counter()]) as cluster:
         assert cluster.nodes[0].propose("counter", "a") == 1
         eventually(cluster.settled)
@@ -198,7 +198,7 @@ def test_without_a_quorum_nothing_is_taken_and_reads_go_on(tmp_path: Path) -> No
         assert cluster.nodes[0].propose("counter", "a") == 2
 
 
-def test_after_a_stop_plain_lmdb_reads_everything(tmp_path: Path) -> None:
+def test_tables_of_a_stopped_node_are_readable_with_plain_lmdb(tmp_path: Path) -> None:
     path = init_single_node(tmp_path)
     with Node.open(path) as node:
         node.config.set("antispam/threshold", 5, reason="holiday wave")
@@ -214,7 +214,7 @@ def test_after_a_stop_plain_lmdb_reads_everything(tmp_path: Path) -> None:
             assert txn.stat(records)["entries"] == 50
 
 
-def test_a_restart_remembers(tmp_path: Path) -> None:
+def test_state_and_request_ids_survive_a_restart(tmp_path: Path) -> None:
     path = init_single_node(tmp_path)
     with Node.open(path, machines=[Counter()]) as node:
         ident = b"0123456789abcdef"
@@ -224,7 +224,7 @@ def test_a_restart_remembers(tmp_path: Path) -> None:
         assert node.propose("counter", "a") == 3
 
 
-def test_a_node_whose_log_is_gone_takes_no_part_any_more(tmp_path: Path) -> None:
+def test_node_with_a_missing_log_refuses_to_start(tmp_path: Path) -> None:
     """It may have voted: under its old id it could vote a second time in the same term."""
     path = init_single_node(tmp_path)
     with Node.open(path) as node:
@@ -235,7 +235,7 @@ def test_a_node_whose_log_is_gone_takes_no_part_any_more(tmp_path: Path) -> None
         Node.open(path)
 
 
-def test_a_node_whose_newest_segment_is_missing_or_an_older_one_takes_no_part_any_more(
+def test_node_with_a_missing_or_stale_last_segment_refuses_to_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What is left is a sound log, of before: the tables know that there was more."""
@@ -259,7 +259,7 @@ def test_a_node_whose_newest_segment_is_missing_or_an_older_one_takes_no_part_an
         Node.open(path)
 
 
-def test_a_port_in_use_names_the_address(tmp_path: Path) -> None:
+def test_address_in_use_error_includes_the_port(tmp_path: Path) -> None:
     path = init_single_node(tmp_path)
     with Node.open(path) as node:
         other = tmp_path / "other"
@@ -285,7 +285,7 @@ def test_a_call_from_a_forked_child_is_rejected(tmp_path: Path) -> None:
         assert node.propose("counter", "a") == 1
 
 
-def test_a_closed_node_says_so(tmp_path: Path) -> None:
+def test_call_on_a_closed_node_raises_unavailable(tmp_path: Path) -> None:
     node = Node.open(init_single_node(tmp_path))
     node.close()
     node.close()
@@ -294,7 +294,7 @@ def test_a_closed_node_says_so(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_good_guest_leaves_nothing_behind(tmp_path: Path) -> None:
+def test_open_and_close_leak_no_threads_descriptors_or_handlers(tmp_path: Path) -> None:
     path = init_single_node(tmp_path)
     handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)}
     root = list(logging.getLogger().handlers)
@@ -311,7 +311,7 @@ def test_a_good_guest_leaves_nothing_behind(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_waiting_callers_get_an_error_when_it_closes(tmp_path: Path) -> None:
+def test_waiting_callers_get_an_error_when_the_node_closes(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2, lambda: [Counter()]) as cluster:
         node = cluster.nodes[0]
         cluster.stop(1)

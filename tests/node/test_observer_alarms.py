@@ -52,7 +52,7 @@ def simulation() -> ObserverAlarmSimulation:
     return ObserverAlarmSimulation()
 
 
-def test_all_observers_down_are_one_warning_that_a_voter_announces(simulation: ObserverAlarmSimulation) -> None:
+def test_stopped_observers_raise_a_single_warning_announced_by_a_voter(simulation: ObserverAlarmSimulation) -> None:
     simulation.up.remove("app7")
     assert simulation.run(10) == ["+observers-down"]
     simulation.up = set(VOTERS)
@@ -77,21 +77,21 @@ def test_a_restart_does_not_end_the_warning_about_observers_that_are_down(simula
     assert simulation.run(4) == ["-observers-down"]
 
 
-def test_a_critical_alarm_of_observers_is_critical_only_there(simulation: ObserverAlarmSimulation) -> None:
+def test_critical_observer_alarm_is_only_a_warning_on_voters(simulation: ObserverAlarmSimulation) -> None:
     simulation.faults = {name: {"troubles": {"storage": "full"}} for name in OBSERVERS}
     assert simulation.run(8) == ["+observers-storage"]
     assert simulation.shown("mx1") == ["warning observers-storage"]
     assert simulation.shown("app3") == ["critical storage app3", "warning observers-storage"]
 
 
-def test_links_between_observers_are_no_alarm_and_those_to_a_voter_are_one(simulation: ObserverAlarmSimulation) -> None:
+def test_broken_observer_links_raise_an_alarm_only_if_they_lead_to_a_voter(simulation: ObserverAlarmSimulation) -> None:
     simulation.cut = set(map(frozenset, combinations(OBSERVERS, 2)))
     assert simulation.run(25) == []
     simulation.cut = {frozenset({"mx3", each}) for each in OBSERVERS}
     assert simulation.run(25) == ["+observers-link-down"]
 
 
-def test_observers_neither_keep_a_quorum_nor_are_blamed_for_its_loss(simulation: ObserverAlarmSimulation) -> None:
+def test_quorum_alarm_ignores_observers(simulation: ObserverAlarmSimulation) -> None:
     simulation.up -= {"mx2", "mx3", "app7"}
     assert simulation.run(14) == ["+member-down mx2", "+member-down mx3", "+no-quorum", "+observers-down"]
     assert "app7" not in simulation.trackers["mx1"].shown["no-quorum", ""].text

@@ -43,7 +43,7 @@ def wait_for_commit_on_disk(node: Node, index: int) -> None:
 
 
 @pytest.mark.slow
-def test_after_a_crash_of_all_a_node_alone_has_what_only_its_log_holds(tmp_path: Path) -> None:
+def test_node_replays_committed_entries_without_a_quorum_after_all_nodes_crash(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, timing=SOON) as cluster:
         nodes = dict(cluster.nodes)
         bases = {number: checkpoint(node) for number, node in nodes.items()}
@@ -80,7 +80,7 @@ def test_the_tables_record_the_end_of_the_log_between_two_checkpoints(
             cluster.start(0)
 
 
-def test_a_checkpoint_is_not_put_off_for_many_large_or_slow_changes_or_the_clusters_record(
+def test_many_large_slow_or_membership_changes_trigger_a_checkpoint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "CHECKPOINT_BYTES", 80_000)
@@ -108,7 +108,7 @@ def test_a_checkpoint_is_not_put_off_for_many_large_or_slow_changes_or_the_clust
         eventually(lambda: has_checkpoint(node, base + 1), SECONDS, "a checkpoint of the invitation")
 
 
-def test_a_single_change_gets_its_checkpoint_in_the_end(tmp_path: Path) -> None:
+def test_single_change_is_eventually_checkpointed(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, timing=Timing(checkpoint=0.02, quiet_checkpoint=0.2)) as cluster:
         node = cluster.nodes[0]
         base = checkpoint(node)
@@ -116,7 +116,7 @@ def test_a_single_change_gets_its_checkpoint_in_the_end(tmp_path: Path) -> None:
         eventually(lambda: has_checkpoint(node, base + 1), SECONDS, "the checkpoint")
 
 
-def test_rows_are_offered_for_comparison_although_no_checkpoint_has_them(tmp_path: Path) -> None:
+def test_rows_not_yet_checkpointed_are_included_in_table_comparison(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, timing=SOON) as cluster:
         node = cluster.nodes[0]
         base = checkpoint(node)
@@ -150,7 +150,7 @@ def test_new_receipts_are_written_in_place(tmp_path: Path) -> None:
             assert json.loads(opened.read())["receipts"][first.id][second.id] == first.status()["applied_index"]
 
 
-def test_every_mixture_of_old_and_new_sectors_has_whole_receipts(tmp_path: Path) -> None:
+def test_torn_write_leaves_each_receipt_intact(tmp_path: Path) -> None:
     old = Evidence({"a": {"b": 9, "c": 9}, "b": {}, "c": {"a": 8}})
     new = Evidence({"a": {"b": 10, "c": 10}, "b": {"a": 10}, "c": {"a": 10, "b": 10}}, {"c": "diverged"}, ["b"])
     path = tmp_path / "receipts.json"

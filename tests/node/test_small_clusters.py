@@ -188,7 +188,7 @@ def test_one_node_grows_to_three_under_load(tmp_path: Path, load: Load) -> None:
 
 
 @pytest.mark.parametrize(("leads", "on_unavailable"), [(True, "pass"), (False, "defer")])
-def test_of_two_nodes_none_may_be_down_and_nothing_is_lost(
+def test_two_node_cluster_is_unavailable_with_one_down_but_loses_nothing(
     tmp_path: Path, load: Load, leads: bool, on_unavailable: str
 ) -> None:
     with ServedCluster(tmp_path, 2) as cluster:
@@ -216,7 +216,7 @@ def test_of_two_nodes_none_may_be_down_and_nothing_is_lost(
         assert logged_errors(cluster) == []
 
 
-def test_of_four_nodes_one_may_be_down_and_two_may_not(tmp_path: Path, load: Load) -> None:
+def test_four_node_cluster_tolerates_one_failure_but_not_two(tmp_path: Path, load: Load) -> None:
     with ServedCluster(tmp_path, 4) as cluster:
         set_long_delay(cluster)
         while len(cluster.nodes) < 4:

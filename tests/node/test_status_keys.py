@@ -50,11 +50,11 @@ def test_a_misspelt_key_of_the_page_is_found() -> None:
     assert unknown_keys(misspelt) == {"days", "rtt"}
 
 
-def test_the_page_has_words_for_each_state_of_a_member() -> None:
+def test_page_has_a_label_for_each_member_state() -> None:
     assert {"up", *re.findall(r'^  (\w+): \["', SCRIPT, re.MULTILINE)} == set(get_args(Presence))
 
 
-def test_the_optional_keys_that_the_source_asks_for_exist() -> None:
+def test_optional_status_keys_used_in_the_source_exist() -> None:
     package = Path(raftcluster.__file__).parent
     source = "".join(file.read_text() for part in ("cli", "node", "server") for file in (package / part).rglob("*.py"))
     asked = {a or b for a, b in re.findall(r'(?:status|status\(\)|before)\.get\("(\w+)"|"(\w+)" in status\b', source)}

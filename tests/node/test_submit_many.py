@@ -57,7 +57,7 @@ def set_health(node: Node, health: str) -> None:
     node._runtime.call(lambda replica: setattr(replica, "health", health))
 
 
-def test_a_node_and_a_host_without_the_method_agree(node: Node) -> None:
+def test_native_and_fallback_implementations_return_the_same_results(node: Node) -> None:
     hosts: list[Host] = [node, LocalHost([Counter()])]
     for host in hosts:
         assert outcomes(submit_batch(host, [])) == []
@@ -71,7 +71,7 @@ def test_a_node_and_a_host_without_the_method_agree(node: Node) -> None:
         assert outcomes(submit_batch(host, ["x"])) == [6]
 
 
-def test_a_long_list_keeps_its_order_in_few_operations(node: Node) -> None:
+def test_long_batch_is_split_into_few_operations_in_order(node: Node) -> None:
     count = 2 * limits.OPERATION_COMMANDS + 2
     ids = [number.to_bytes(16) if number % 3 else None for number in range(count)]
     assert outcomes(submit_batch(node, ["x"] * count, ids)) == list(range(1, count + 1))
@@ -79,7 +79,7 @@ def test_a_long_list_keeps_its_order_in_few_operations(node: Node) -> None:
 
 
 @pytest.mark.parametrize(("is_enabled", "sizes"), [(True, [3]), (False, [1, 1, 1])])
-def test_single_calls_with_ids_share_an_operation_once_all_members_understand_it(
+def test_calls_with_ids_are_batched_once_the_feature_is_enabled(
     node: Node, monkeypatch: pytest.MonkeyPatch, is_enabled: bool, sizes: list[int]
 ) -> None:
     monkeypatch.setattr(node._replica.applier._gate, "is_enabled", lambda _: is_enabled)
@@ -97,13 +97,13 @@ def test_single_calls_with_ids_share_an_operation_once_all_members_understand_it
     assert operation_sizes(node) == sizes
 
 
-def test_a_bad_command_fails_alone(node: Node) -> None:
+def test_invalid_command_does_not_fail_the_rest_of_the_batch(node: Node) -> None:
     commands = ["x", object(), 7, "y" * limits.OPERATION_BYTES, "x"]
     for ids, expected in ((None, [1, 2]), ([A, None, B, None, C], [3, 4])):
         assert outcomes(submit_batch(node, commands, ids)) == [expected[0], Rejected, Rejected, Rejected, expected[1]]
 
 
-def test_ids_that_are_under_way_are_waited_for_with_each_calls_own_deadline(node: Node) -> None:
+def test_calls_that_share_in_flight_ids_keep_their_own_deadlines(node: Node) -> None:
     set_health(node, "full")
     first, second = submit_batch(node, ["x", "x"], [A, B]), submit_batch(node, ["x", "x"], [B, C])
     assert outcomes(submit_batch(node, ["x", "x"], [A, C], deadline=0.05)) == [OutcomeUnknown] * 2
@@ -111,7 +111,7 @@ def test_ids_that_are_under_way_are_waited_for_with_each_calls_own_deadline(node
     assert (outcomes(first), outcomes(second), operation_sizes(node)) == ([1, 2], [2, 3], [2, 1])
 
 
-def test_a_list_that_timed_out_is_not_applied_again_when_its_results_are_forgotten(node: Node) -> None:
+def test_timed_out_batch_is_not_reapplied_after_its_results_are_evicted(node: Node) -> None:
     node._replica.applier._ring._capacity = 4
     set_health(node, "full")
     assert outcomes(submit_batch(node, ["x", "x"], [A, B], deadline=0.05)) == [OutcomeUnknown] * 2
@@ -121,7 +121,7 @@ def test_a_list_that_timed_out_is_not_applied_again_when_its_results_are_forgott
     assert outcomes(submit_batch(node, ["x"] * 3, [A, C, B])) == [OutcomeUnknown, 3, OutcomeUnknown]
 
 
-def test_a_list_that_races_with_close_is_unavailable(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_batch_that_races_with_close_fails_with_unavailable(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     node.close()
     with pytest.raises(Unavailable):
         submit_batch(node, ["x"])

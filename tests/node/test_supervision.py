@@ -96,7 +96,7 @@ def open_with_all_parts(folder: Path, ports: list[int], running: ExitStack) -> r
 
 
 @pytest.mark.slow
-def test_every_part_reports_a_defect_and_recovers(
+def test_every_background_thread_reports_an_exception_and_recovers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     ports = free_ports(4)
@@ -137,7 +137,9 @@ def test_every_part_reports_a_defect_and_recovers(
 
 
 @pytest.mark.slow
-def test_the_members_hear_of_a_defect_and_the_work_is_done_afterwards(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_background_failure_is_visible_on_other_members_and_clears_after_recovery(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     with Cluster(2, mail=False) as cluster:
         node, other = cluster
         with monkeypatch.context() as defects:
@@ -158,7 +160,7 @@ def test_a_failing_alarm_monitor_shows_in_the_health(monkeypatch: pytest.MonkeyP
         eventually(lambda: health(node).level == "ok")
 
 
-def test_a_holder_is_told_when_the_renewal_of_its_lease_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lease_holder_is_notified_when_renewal_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     reasons: list[str] = []
     with Cluster(1, mail=False) as cluster:
         (node,) = cluster
@@ -169,7 +171,7 @@ def test_a_holder_is_told_when_the_renewal_of_its_lease_fails(monkeypatch: pytes
 
 
 @pytest.mark.slow
-def test_the_servers_do_not_fail_in_silence(
+def test_server_thread_failures_are_logged_and_raise_an_alarm(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     own, policy, web, lmtp, release = (f"127.0.0.1:{port}" for port in free_ports(5))

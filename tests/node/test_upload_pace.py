@@ -110,7 +110,7 @@ def record_feature_requests(monkeypatch: pytest.MonkeyPatch, node: Node) -> list
     return requested
 
 
-def test_nothing_waits_for_a_distant_observer(
+def test_uploads_and_imports_do_not_wait_for_a_distant_observer(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     leader, _ = leader_and_follower(cluster)
@@ -124,7 +124,7 @@ def test_nothing_waits_for_a_distant_observer(
     assert PIECES_FEATURE not in requested
 
 
-def test_an_upload_learns_the_distance_while_its_own_node_stalls(cluster: Cluster) -> None:
+def test_peer_latency_is_readable_while_the_node_is_stalled(cluster: Cluster) -> None:
     observer = cluster[3]
     peers = observer.config._peers
     with frozen(observer):
@@ -132,7 +132,9 @@ def test_an_upload_learns_the_distance_while_its_own_node_stalls(cluster: Cluste
 
 
 @pytest.mark.parametrize("cause", ["pause", "earlier release"])
-def test_pieces_are_not_requested_by_accident(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, cause: str) -> None:
+def test_small_chunks_are_not_requested_after_a_pause_or_with_an_older_peer(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, cause: str
+) -> None:
     leader, follower = leader_and_follower(cluster)
     if cause == "pause":
         alter_links(monkeypatch, leader, follower, line_round_trip=0.15)
@@ -144,7 +146,9 @@ def test_pieces_are_not_requested_by_accident(cluster: Cluster, monkeypatch: pyt
     assert requested == []
 
 
-def test_an_upload_at_a_distant_observer_travels_in_pieces(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_upload_from_a_distant_observer_requests_small_chunks(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     observer = cluster[3]
     add_latency(monkeypatch, observer, cluster[0], cluster[1], cluster[2])
     requested = record_feature_requests(monkeypatch, observer)
@@ -153,7 +157,7 @@ def test_an_upload_at_a_distant_observer_travels_in_pieces(cluster: Cluster, mon
 
 
 @pytest.mark.parametrize("is_distant", [False, True])
-def test_uploads_and_imports_go_on_without_a_frozen_follower(
+def test_uploads_and_imports_do_not_wait_for_a_frozen_follower(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, is_distant: bool
 ) -> None:
     leader, follower = leader_and_follower(cluster)
@@ -166,7 +170,7 @@ def test_uploads_and_imports_go_on_without_a_frozen_follower(
         load_list(leader, tmp_path)
 
 
-def test_a_voter_that_is_heard_is_waited_for(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pacing_waits_for_a_slow_but_responsive_voter(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The pings to the follower are held up, as on a full line, while its acknowledgements keep arriving."""
     leader, follower = leader_and_follower(cluster)
     add_latency(monkeypatch, leader, follower)

@@ -33,7 +33,7 @@ def api(host: LocalHost) -> Iterator[Notifications]:
     api.close()
 
 
-def test_publish_list_acknowledge(api: Notifications, host: LocalHost) -> None:
+def test_published_notification_is_listed_until_acknowledged_or_expired(api: Notifications, host: LocalHost) -> None:
     assert api.publish("error", "the update failed", key="update", payload={"code": 7}) == 1
     assert api.publish("error", "the update failed", key="update") == 1
     assert api.publish("info", "done", ttl=60) == api.last() == 2
@@ -157,7 +157,7 @@ def test_invalid_notifications_are_rejected_before_they_are_proposed(api: Notifi
 # --- from asyncio
 
 
-def test_asynchronous_publishing_and_reading(api: Notifications) -> None:
+def test_async_subscriber_receives_published_notifications_in_order(api: Notifications) -> None:
     async def work() -> list[str]:
         got = []
         async with api.asubscribe("pager") as subscription:
@@ -187,7 +187,7 @@ def test_asynchronous_publishing_and_reading(api: Notifications) -> None:
 
 @pytest.mark.slow
 @given(count=st.integers(1, 25), batch=st.integers(1, 5), cancelled=st.lists(st.integers(0, 24), max_size=6))
-def test_a_cancelled_step_neither_loses_nor_repeats_notifications(count: int, batch: int, cancelled: list[int]) -> None:
+def test_cancelled_read_neither_loses_nor_repeats_notifications(count: int, batch: int, cancelled: list[int]) -> None:
     api = Notifications(LocalHost([NotificationsMachine()]))
     for number in range(count):
         api.publish("info", str(number))

@@ -41,7 +41,7 @@ def _publish(node: Node, number: int) -> bool:
     return False
 
 
-def test_no_notification_is_lost_with_the_leader_and_each_is_acknowledged_once(tmp_path: Path) -> None:
+def test_notifications_survive_the_loss_of_the_leader_and_are_acknowledged_once(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         leader = cluster.leader()
         reader, writer = [number for number in cluster.nodes if number != leader]
@@ -80,7 +80,7 @@ def test_no_notification_is_lost_with_the_leader_and_each_is_acknowledged_once(t
         assert next(back.subscribe("pager", since=0)).position == COUNT, "its cursor is the cluster's"
 
 
-def test_a_consumer_at_the_command_line_goes_on_where_it_was(tmp_path: Path) -> None:
+def test_command_line_consumer_resumes_at_its_cursor(tmp_path: Path) -> None:
     """Each once as long as nobody kills it, whichever node it is at; after a kill -9 at most the last one again."""
 
     with Cluster(tmp_path, 2) as cluster:

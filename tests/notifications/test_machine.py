@@ -44,7 +44,7 @@ def cluster() -> NotificationsHost:
     return NotificationsHost()
 
 
-def test_inspect_accepts_written_rows_only(cluster: NotificationsHost) -> None:
+def test_inspect_accepts_valid_rows_and_rejects_corrupt_ones(cluster: NotificationsHost) -> None:
     machine = NotificationsMachine()
     assert all(isinstance(machine, kind) for kind in (StateMachine, Inspectable))
     cluster.publish(key="disk", payload={"free": 5, "of": [1, 2.5, None, b"x"]})
@@ -57,7 +57,7 @@ def test_inspect_accepts_written_rows_only(cluster: NotificationsHost) -> None:
                 machine.inspect(table, b"\xff" + key, value + b"x")
 
 
-def test_an_open_key_is_not_published_twice(cluster: NotificationsHost) -> None:
+def test_unacknowledged_notification_is_deduplicated_by_key(cluster: NotificationsHost) -> None:
     assert cluster.publish("disk full", "disk") == [1, True]
     assert cluster.publish("disk still full", "disk") == [1, False]
     assert cluster.publish("other", "other") == [2, True]
@@ -160,7 +160,7 @@ STEPS = st.lists(
 
 
 @given(STEPS)
-def test_against_a_plain_model_on_two_nodes(steps: list[tuple[str, str, int]]) -> None:
+def test_two_replicas_match_a_reference_model(steps: list[tuple[str, str, int]]) -> None:
     one, other = NotificationsHost(), NotificationsHost()
     model: dict[int, list[Any]] = {}  # position -> [key, expires, acknowledged by]
     for kind, key, number in steps:
