@@ -31,7 +31,7 @@ ENDS = "ends with its node, which has a twin"
 INNER = "is for other parts of the library"
 KEYWORDS = {"wait": "await_"}
 """Twins that cannot be called so."""
-WITHOUT: dict[type, dict[str, str]] = {
+SYNC_ONLY: dict[type, dict[str, str]] = {
     Node: {
         "submit": SIGNALS,
         "on_apply": SIGNALS,
@@ -77,12 +77,12 @@ def methods(api: type) -> dict[str, Any]:
     return {name: call for name, call in found if not name.startswith("_")}
 
 
-@pytest.mark.parametrize("api", WITHOUT, ids=lambda api: api.__name__)
+@pytest.mark.parametrize("api", SYNC_ONLY, ids=lambda api: api.__name__)
 def test_every_blocking_method_has_an_async_version_with_the_same_signature(api: type) -> None:
     found = methods(api)
     twins = {name: KEYWORDS.get(name, f"a{name}") for name in found}
     missing = {name for name, other in twins.items() if other not in found} - set(twins.values())
-    assert missing == set(WITHOUT[api]), "of the others it is known why"
+    assert missing == set(SYNC_ONLY[api]), "of the others it is known why"
     for name, other in twins.items():
         if other in found:
             assert inspect.iscoroutinefunction(found[other]) or other in ("awatch", "asubscribe"), other
@@ -90,26 +90,26 @@ def test_every_blocking_method_has_an_async_version_with_the_same_signature(api:
             assert list(one.values()) == list(two.values()), other
 
 
-class Slow(LocalHost):
+class BlockingHost(LocalHost):
     """It answers when it may."""
 
     def __init__(self) -> None:
         super().__init__([ConfigMachine()])
-        self.may = threading.Event()
+        self.unblocked = threading.Event()
 
     def propose(self, *arguments: Any, **named: Any) -> Any:
-        assert self.may.wait(60)
+        assert self.unblocked.wait(60)
         return super().propose(*arguments, **named)
 
 
 def test_async_call_does_not_block_the_event_loop() -> None:
-    host = Slow()
+    host = BlockingHost()
     config = Config(host, MemoryRows())
 
     async def both() -> tuple[int, Any]:
         setting = asyncio.create_task(config.aset("a/b", 5, reason="so"))
         await asyncio.sleep(0)
-        host.may.set()  # nobody else does
+        host.unblocked.set()  # nobody else does
         return await asyncio.wait_for(setting, 60), await config.aget("a/b")
 
     assert asyncio.run(both()) == (1, 5)

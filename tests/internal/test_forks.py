@@ -35,13 +35,13 @@ with Service(directory, policy=policy, workers=f"{directory}/w.sock") as service
 """
 
 
-def created(tmp_path: Path) -> Path:
+def init_node(tmp_path: Path) -> Path:
     where = {"listen": ("127.0.0.1", free_ports(1)[0])}
     raftcluster.init(tmp_path / "node", cluster="one", node="mx1", **where)
     return tmp_path / "node"
 
 
-def files(process: int | str) -> Iterator[str]:
+def open_files(process: int | str) -> Iterator[str]:
     for each in Path(f"/proc/{process}/fd").iterdir():
         try:
             yield os.readlink(each)
@@ -50,7 +50,7 @@ def files(process: int | str) -> Iterator[str]:
 
 
 def test_surviving_forked_worker_does_not_block_a_node_restart(tmp_path: Path) -> None:
-    path, port = created(tmp_path), free_ports(1)[0]
+    path, port = init_node(tmp_path), free_ports(1)[0]
     policy = f"inet:127.0.0.1:{port}"
     owner = subprocess.Popen(
         [sys.executable, "-c", OWNER, path, policy], cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
@@ -71,7 +71,7 @@ def test_surviving_forked_worker_does_not_block_a_node_restart(tmp_path: Path) -
             # inherited descriptor does no harm.
             assert not [
                 each
-                for each in files(worker)
+                for each in open_files(worker)
                 if each.startswith(f"{path}/") and not each.endswith((".json", ".json.new"))
             ]
             owner.kill()
@@ -104,7 +104,7 @@ def in_fork(work: Callable[[], object]) -> int:
 
 
 def test_closing_the_service_in_a_fork_does_not_affect_the_parent(tmp_path: Path) -> None:
-    path = created(tmp_path)
+    path = init_node(tmp_path)
     sockets = {"policy": f"unix:{tmp_path}/policy", "workers": tmp_path / "w.sock"}
     with Service(path, **sockets) as service, Worker(tmp_path / "w.sock") as worker:
         assert worker.greylist.check(client="192.0.2.7", sender="", recipient="b@example.org").action == "defer"
@@ -124,7 +124,7 @@ def test_closing_the_service_in_a_fork_does_not_affect_the_parent(tmp_path: Path
 
 def test_worker_reconnects_in_a_fork_and_the_parent_keeps_its_lease(tmp_path: Path) -> None:
     with (
-        Service(created(tmp_path), policy=None, workers=tmp_path / "w.sock", ready_seconds=60) as service,
+        Service(init_node(tmp_path), policy=None, workers=tmp_path / "w.sock", ready_seconds=60) as service,
         Worker(tmp_path / "w.sock", timeout=60) as worker,
         worker.lease("scan", seconds=600) as lease,
     ):
@@ -156,7 +156,7 @@ def test_links_to_other_members_survive_forks(tmp_path: Path) -> None:
 
 
 def test_descriptor_reused_by_the_application_stays_open_in_forks(tmp_path: Path) -> None:
-    Node.open(created(tmp_path)).close()
+    Node.open(init_node(tmp_path)).close()
     kept = [os.open(ROOT / "README.md", os.O_RDONLY) for _ in range(40)]
     try:
         assert in_fork(lambda: [os.pread(each, 1, 0)[0] for each in kept]) == 0

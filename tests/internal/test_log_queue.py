@@ -102,7 +102,7 @@ def test_handler_may_call_the_node_and_close_flushes(tmp_path, handler, caplog):
 
 @pytest.mark.slow
 def test_application_handler_receives_records_synchronously_in_a_test_cluster(handler, monkeypatch):
-    def log_and_look():
+    def log_and_read_records():
         log.warning("at once")
         return [each.msg for each in handler.records]
 
@@ -110,7 +110,7 @@ def test_application_handler_receives_records_synchronously_in_a_test_cluster(ha
     handler.thawed.set()
     handler.take_over()
     with testing.Cluster(1, mail=False, replay=False):
-        assert on_library_thread(log_and_look) == ["at once"]
+        assert on_library_thread(log_and_read_records) == ["at once"]
 
 
 def test_record_keeps_its_origin_arguments_and_handlers(handler):

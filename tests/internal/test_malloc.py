@@ -22,7 +22,7 @@ BLOCK_BYTES = 64 * 1024  # from an arena, not mapped by itself
 BLOCKS = 1000
 
 
-def held() -> int:
+def anonymous_bytes() -> int:
     """Anonymous memory of this process in bytes."""
     found = re.search(r"^Anonymous: +(\d+) kB$", Path("/proc/self/smaps_rollup").read_text(), re.MULTILINE)
     assert found
@@ -39,9 +39,9 @@ def test_trim_returns_free_memory_of_every_arena() -> None:
     thread = threading.Thread(target=fill)
     thread.start()
     thread.join()
-    before = held()
+    before = anonymous_bytes()
     malloc.trim()
-    assert before - held() > 0.5 * BLOCKS * BLOCK_BYTES, f"{before / limits.MIB:.0f} MiB"
+    assert before - anonymous_bytes() > 0.5 * BLOCKS * BLOCK_BYTES, f"{before / limits.MIB:.0f} MiB"
     assert all(len(block) == BLOCK_BYTES for blocks in kept for block in blocks)
 
 
@@ -52,9 +52,9 @@ def test_trimmer_returns_free_memory_periodically(monkeypatch):
         trimmer.start()
         for _ in range(2):
             blocks = [os.urandom(BLOCK_BYTES) for _ in range(BLOCKS)]
-            wanted = held() - 0.5 * BLOCKS * BLOCK_BYTES
+            wanted = anonymous_bytes() - 0.5 * BLOCKS * BLOCK_BYTES
             blocks = blocks[::100]  # glibc does not return the gaps between these blocks by itself.
-            eventually(lambda wanted=wanted: held() < wanted, PATIENCE_SECONDS, "the gaps are returned")
+            eventually(lambda wanted=wanted: anonymous_bytes() < wanted, PATIENCE_SECONDS, "the gaps are returned")
 
 
 def test_cyclic_garbage_is_collected_less_often() -> None:
@@ -114,7 +114,7 @@ import os, re, sys
 from raftcluster import heap
 if sys.argv[1] == "lean":
     heap.lean()
-def held():
+def anonymous_bytes():
     return int(re.search(r"^Anonymous: +([0-9]+) kB$", open("/proc/self/smaps_rollup").read(), re.MULTILINE)[1])
 os.urandom(16 << 20)  # the first large block that is freed
 before = held()

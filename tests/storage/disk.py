@@ -23,13 +23,13 @@ import pytest
 PAGE = 4096
 SECTOR = 512
 
-Mood = Literal["well", "full", "broken", "crowded"]
+DiskState = Literal["healthy", "full", "broken", "no descriptors"]
 
 
 FAULTY = ("full", "broken")
 
 
-class Ended(BaseException):
+class ProcessCrashed(BaseException):
     """The process is no more: nothing that it does from now on has an effect."""
 
 
@@ -37,20 +37,20 @@ class Ended(BaseException):
 class _File:
     """An inode."""
 
-    seen: bytearray = field(default_factory=bytearray)
+    visible: bytearray = field(default_factory=bytearray)
     durable: bytearray = field(default_factory=bytearray)
     dirty: set[int] = field(default_factory=set)
     """Numbers of the pages whose content may not be durable. After a sync that failed: none, whatever is durable."""
 
     def flush(self, start: int, stop: int) -> None:
         """These bytes reach the disk."""
-        stop = min(stop, len(self.seen))
+        stop = min(stop, len(self.visible))
         if len(self.durable) < stop:
             self.durable.extend(bytes(stop - len(self.durable)))
-        self.durable[start:stop] = self.seen[start:stop]
+        self.durable[start:stop] = self.visible[start:stop]
 
 
-class _Named(NamedTuple):
+class _NameChange(NamedTuple):
     """A change of names: `new` is made, `old` removed, or both."""
 
     file: _File
@@ -67,20 +67,20 @@ class _Named(NamedTuple):
 class Disk:
     """The directory `folder`, which is empty."""
 
-    def __init__(self, folder: Path, chance: Random) -> None:
-        self.folder, self._chance = folder, chance
-        self.mood: Mood = "well"
+    def __init__(self, folder: Path, rng: Random) -> None:
+        self.folder, self._rng = folder, rng
+        self.state: DiskState = "healthy"
         """The state of the disk. When it is full or broken, a coin decides what becomes of each write and sync. When it
         is crowded, there are no free descriptors.
         """
-        self.left = -1
+        self.calls_until_crash = -1
         """So many calls until the process ends in the middle of one; negative: it does not."""
-        self.ends = 0
-        self.grains: tuple[int, ...] = (SECTOR, PAGE)
+        self.crashes = 0
+        self.tear_sizes: tuple[int, ...] = (SECTOR, PAGE)
         """Where a write may have been cut when the process ended."""
         self._names: dict[str, _File] = {}
         self._durable: dict[str, _File] = {}
-        self._changes: list[_Named] = []
+        self._changes: list[_NameChange] = []
         self._open: dict[int, tuple[_File | None, bool]] = {}
         """Descriptor -> file, None for the directory; whether each write is synced."""
         self._dead = False
@@ -97,52 +97,48 @@ class Disk:
 
     # --- the end
 
-    def end(self, *, power: bool) -> None:
-        """The process ends, if it has not yet; `power`: all of the machine. The next one may begin."""
+    def restart(self, *, power_loss: bool) -> None:
+        """The process ends, if it has not yet; `power_loss`: all of the machine. The next one may begin."""
         for descriptor in list(self._open):
             os.close(descriptor)
-        self._dead, self.left, self.mood = False, -1, "well"
-        if power:
+        self._dead, self.calls_until_crash, self.state = False, -1, "healthy"
+        if power_loss:
             self._lose_names()
             self._lose_pages()
 
     def _lose_names(self) -> None:
-        chance = self._chance
+        rng = self._rng
         names = dict(self._durable)
-        manner = chance.choice(("none", "all", "first", "any"))
-        count = chance.randint(0, len(self._changes))
+        manner = rng.choice(("none", "all", "first", "any"))
+        count = rng.randint(0, len(self._changes))
         for number, change in enumerate(self._changes):
-            if (
-                manner == "none"
-                or (manner == "first" and number < count)
-                or (manner == "any" and chance.random() < 0.5)
-            ):
+            if manner == "none" or (manner == "first" and number < count) or (manner == "any" and rng.random() < 0.5):
                 change.apply(names)
         self._changes.clear()
         self._names, self._durable = names, dict(names)
 
     def _lose_pages(self) -> None:
-        chance = self._chance
+        rng = self._rng
         for each in list(self.folder.iterdir()):
             self._real["unlink"](each)
         for name, file in self._names.items():
-            part = chance.choice((SECTOR, PAGE))
-            share = chance.choice((0.0, 0.2, 0.5, 0.8, 1.0))
+            part = rng.choice((SECTOR, PAGE))
+            share = rng.choice((0.0, 0.2, 0.5, 0.8, 1.0))
             for page in sorted(file.dirty):
                 for start in range(page * PAGE, page * PAGE + PAGE, part):
-                    if start < len(file.seen) and chance.random() < share:
+                    if start < len(file.visible) and rng.random() < share:
                         file.flush(start, start + part)
             file.dirty.clear()
-            file.seen[:] = file.durable
-            (self.folder / name).write_bytes(file.seen)
+            file.visible[:] = file.durable
+            (self.folder / name).write_bytes(file.visible)
 
-    def _reached(self) -> bool:
+    def _crashes_now(self) -> bool:
         """Whether the process ends in this call."""
         if self._dead:
-            raise Ended
-        self.left -= 1
-        self._dead = self.left == 0
-        self.ends += self._dead
+            raise ProcessCrashed
+        self.calls_until_crash -= 1
+        self._dead = self.calls_until_crash == 0
+        self.crashes += self._dead
         return self._dead
 
     def _name(self, path: Any) -> str | None:
@@ -157,10 +153,10 @@ class Disk:
         if Path(path) != self.folder and (name is None or reads):  # who reads changes nothing
             return real(path, flags, mode, **kwargs)  # type: ignore[no-any-return]
         if self._dead:
-            raise Ended
-        if flags & os.O_CREAT and self._reached():
-            raise Ended
-        if self.mood == "crowded" and self._chance.random() < 0.5:
+            raise ProcessCrashed
+        if flags & os.O_CREAT and self._crashes_now():
+            raise ProcessCrashed
+        if self.state == "no descriptors" and self._rng.random() < 0.5:
             raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
         descriptor: int = real(path, flags & ~os.O_DSYNC, mode)
         if name is None:
@@ -168,7 +164,7 @@ class Disk:
             return descriptor
         if name not in self._names:
             self._names[name] = _File()
-            self._changes.append(_Named(self._names[name], None, name))
+            self._changes.append(_NameChange(self._names[name], None, name))
         self._open[descriptor] = self._names[name], bool(flags & os.O_DSYNC)
         return descriptor
 
@@ -181,47 +177,47 @@ class Disk:
             return real(descriptor, data)  # type: ignore[no-any-return]
         file, _ = self._open[descriptor]
         assert file is not None
-        return self._pwrite_(None, descriptor, data, len(file.seen))
+        return self._pwrite_(None, descriptor, data, len(file.visible))
 
     def _pwrite_(self, real: Any, descriptor: int, data: bytes, offset: int) -> int:
         if descriptor not in self._open:
             return real(descriptor, data, offset)  # type: ignore[no-any-return]
         file, synchronous = self._open[descriptor]
         assert file is not None
-        ends = self._reached()
-        failing = not ends and self.mood in FAULTY and self._chance.random() < 0.5
-        taken = self._cut(len(data), offset) if ends or failing else len(data)
+        crashes = self._crashes_now()
+        failing = not crashes and self.state in FAULTY and self._rng.random() < 0.5
+        taken = self._torn_length(len(data), offset) if crashes or failing else len(data)
         if taken:
-            file.seen.extend(bytes(max(0, offset + taken - len(file.seen))))
-            file.seen[offset : offset + taken] = data[:taken]
+            file.visible.extend(bytes(max(0, offset + taken - len(file.visible))))
+            file.visible[offset : offset + taken] = data[:taken]
             file.dirty.update(range(offset // PAGE, (offset + taken - 1) // PAGE + 1))
             with open(descriptor, "r+b", closefd=False, buffering=0) as writing:
                 writing.seek(offset)
                 writing.write(data[:taken])
-        if ends:
-            raise Ended
+        if crashes:
+            raise ProcessCrashed
         if failing and not taken:
             raise self._error()
         if synchronous and taken:
             self._sync(file, offset // PAGE, (offset + taken - 1) // PAGE + 1, failing=failing and taken == len(data))
         return taken
 
-    def _cut(self, length: int, offset: int) -> int:
+    def _torn_length(self, length: int, offset: int) -> int:
         """How much of a write is taken that is not taken as a whole, or not for good."""
-        grain = self._chance.choice(self.grains)
-        if self._chance.random() < 0.4:
-            return self._chance.choice((0, length))
-        end = self._chance.randint(offset, offset + length) // grain * grain
+        grain = self._rng.choice(self.tear_sizes)
+        if self._rng.random() < 0.4:
+            return self._rng.choice((0, length))
+        end = self._rng.randint(offset, offset + length) // grain * grain
         return max(0, end - offset)
 
     def _error(self) -> OSError:
-        number = errno.ENOSPC if self.mood == "full" else errno.EIO
+        number = errno.ENOSPC if self.state == "full" else errno.EIO
         return OSError(number, os.strerror(number))
 
     def _sync(self, file: _File, first: int, last: int, *, failing: bool) -> None:
         for page in sorted(file.dirty & set(range(first, last))):
             for start in range(page * PAGE, page * PAGE + PAGE, SECTOR):
-                if start < len(file.seen) and (not failing or self._chance.random() < 0.5):
+                if start < len(file.visible) and (not failing or self._rng.random() < 0.5):
                     file.flush(start, start + SECTOR)
             file.dirty.discard(page)
         if failing:
@@ -231,12 +227,12 @@ class Disk:
         if descriptor not in self._open:
             real(descriptor)
             return
-        if self._reached():
-            raise Ended
-        failing = self.mood in FAULTY and self._chance.random() < 0.3
+        if self._crashes_now():
+            raise ProcessCrashed
+        failing = self.state in FAULTY and self._rng.random() < 0.3
         file, _ = self._open[descriptor]
         if file is not None:
-            self._sync(file, 0, len(file.seen) // PAGE + 1, failing=failing)
+            self._sync(file, 0, len(file.visible) // PAGE + 1, failing=failing)
         elif failing:
             raise self._error()
         else:
@@ -248,12 +244,12 @@ class Disk:
         if before is None or after is None:
             real(old, new, **kwargs)
             return
-        if self._reached():
-            raise Ended
+        if self._crashes_now():
+            raise ProcessCrashed
         real(old, new)
         file = self._names.pop(before)
         self._names[after] = file
-        self._changes.append(_Named(file, before, after))
+        self._changes.append(_NameChange(file, before, after))
 
     def _unlink_(self, real: Any, path: Any, **kwargs: Any) -> None:
         name = self._name(path)
@@ -261,14 +257,14 @@ class Disk:
             real(path, **kwargs)
             return
         if self._dead:
-            raise Ended
+            raise ProcessCrashed
         real(path)
         file = self._names.pop(name)
-        self._changes.append(_Named(file, name, None))
-        if self._reached():
-            raise Ended
+        self._changes.append(_NameChange(file, name, None))
+        if self._crashes_now():
+            raise ProcessCrashed
 
     def _statvfs_(self, real: Any, path: Any) -> Any:
         if Path(path) == self.folder and self._dead:
-            raise Ended
+            raise ProcessCrashed
         return real(path)

@@ -19,7 +19,7 @@ def image(first: int, last: int, size: int = 0, *, term: int = 0, vote: str | No
     return LogImage([(r[1], r[2], r[3]) for r in appends(first, last, size)], term, vote, commit)  # type: ignore[misc]
 
 
-def written(path: Path, *tickets: list[Record]) -> None:
+def write_log(path: Path, *tickets: list[Record]) -> None:
     """Each ticket in a frame of its own."""
     log = LogStore(path)
     for records in tickets:
@@ -28,7 +28,7 @@ def written(path: Path, *tickets: list[Record]) -> None:
     log.close()
 
 
-def read(path: Path) -> LogImage:
+def load_log(path: Path) -> LogImage:
     log = LogStore(path)
     try:
         return log.load()
@@ -40,10 +40,10 @@ def files(path: Path) -> list[Path]:
     return sorted(path.iterdir())
 
 
-def small(monkeypatch: pytest.MonkeyPatch) -> None:
+def use_small_segments(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "FIRST_SEGMENT_BYTES", 2_048)
     monkeypatch.setattr(limits, "SEGMENT_BYTES", 8_192)
 
 
-def appends_of(*pairs: tuple[int, int]) -> list[tuple[bytes, int, int]]:
+def entries_of(*pairs: tuple[int, int]) -> list[tuple[bytes, int, int]]:
     return [entry for index, size in pairs for entry in image(index, index, size).entries]

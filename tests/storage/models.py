@@ -46,29 +46,29 @@ class LogModel:
 
 def log_history(seed: int) -> Iterator[list[Record]]:
     """An endless sequence of records, a ticket's at a time, as an engine might submit them."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     first, last, term = 1, 0, 1
     while True:
         records: list[Record] = []
-        for _ in range(chance.randint(0, 5)):
-            what = chance.random()
+        for _ in range(rng.randint(0, 5)):
+            what = rng.random()
             if what < 0.70 or last < first:
                 last += 1
-                records.append(("append", chance.randbytes(chance.choice((0, 10, 100, 3000, 9000))), last, term))
+                records.append(("append", rng.randbytes(rng.choice((0, 10, 100, 3000, 9000))), last, term))
             elif what < 0.78:
                 term += 1
-                records.append(("vote", term, chance.choice((None, "a", "node-b"))))
+                records.append(("vote", term, rng.choice((None, "a", "node-b"))))
             elif what < 0.86:
-                bound = chance.randint(first, last + 1)
+                bound = rng.randint(first, last + 1)
                 records.append(("truncate", bound))
                 last = bound - 1
             elif what < 0.94:
-                bound = chance.randint(first, last)
+                bound = rng.randint(first, last)
                 records.append(("cut", bound))
                 first = bound
             elif what < 0.95:
                 records.append(("reset",))
-                first = last + chance.randint(0, 3)
+                first = last + rng.randint(0, 3)
                 last = first - 1
             else:
                 records.append(("commit", last))
@@ -80,22 +80,22 @@ def table_history(seed: int) -> Iterator[Unit]:
 
     Each unit writes its index into every table, so that half a unit cannot look like a whole one.
     """
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     index = 0
     while True:
-        index += chance.randint(1, 3)
+        index += rng.randint(1, 3)
         changes: dict[str, dict[bytes, bytes | None]] = {}
         for table in ("a.one", "a.two", "b.one"):
             rows: dict[bytes, bytes | None] = {}
-            for _ in range(chance.randint(0, 60)):
-                key = b"%04d" % chance.randrange(500)
-                rows[key] = None if chance.random() < 0.3 else chance.randbytes(chance.choice((0, 20, 300)))
+            for _ in range(rng.randint(0, 60)):
+                key = b"%04d" % rng.randrange(500)
+                rows[key] = None if rng.random() < 0.3 else rng.randbytes(rng.choice((0, 20, 300)))
             rows[b"index"] = b"%d" % index
             changes[table] = rows
         yield Unit(index, changes, b"anchor of %d" % index)
 
 
-def change(tables: Tables, unit: Unit) -> None:
+def apply_unit(tables: Tables, unit: Unit) -> None:
     """Apply `unit` to `tables`."""
     for table, rows in unit.changes.items():
         for key, value in rows.items():

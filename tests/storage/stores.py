@@ -23,21 +23,21 @@ from tests.storage.models import TINY
 from tests.support.memory_storage import MemoryDisk, MemoryLog, MemoryTables
 
 
-class Bench(Protocol):
+class Backend(Protocol):
     """A disk that stores are opened on."""
 
     def open_log(self) -> Log: ...
 
     def open_tables(self) -> TableStore: ...
 
-    def full(self) -> None: ...
+    def fill_disk(self) -> None: ...
 
-    def broken(self) -> None: ...
+    def break_disk(self) -> None: ...
 
-    def well(self) -> None: ...
+    def repair_disk(self) -> None: ...
 
 
-class FileBench:
+class FileBackend:
     """Real files."""
 
     def __init__(self, path: Path, bounds: RunBounds) -> None:
@@ -53,13 +53,13 @@ class FileBench:
         self._tables = tables.LmdbTableStore(self.path / "tables", bounds=self._bounds)
         return self._tables
 
-    def full(self) -> None:
+    def fill_disk(self) -> None:
         self._swap("/dev/full")
 
-    def broken(self) -> None:
+    def break_disk(self) -> None:
         self._swap("/dev/null")
 
-    def well(self) -> None:
+    def repair_disk(self) -> None:
         for descriptor, kept in self._kept.items():
             os.dup2(kept, descriptor, inheritable=False)
             os.close(kept)
@@ -95,7 +95,7 @@ class FileBench:
         )  # of a segment that is begun
 
 
-class MemoryBench:
+class MemoryBackend:
     """The in-memory stores, completing everything at once."""
 
     def __init__(self) -> None:
@@ -107,15 +107,15 @@ class MemoryBench:
     def open_tables(self) -> TableStore:
         return MemoryTables(self.disk, auto=True)
 
-    def full(self) -> None:
+    def fill_disk(self) -> None:
         for store in self._open():
             store.fill()
 
-    def broken(self) -> None:
+    def break_disk(self) -> None:
         for store in self._open():
             store.fail()
 
-    def well(self) -> None:
+    def repair_disk(self) -> None:
         for store in self._open():
             store.empty()
 
@@ -130,17 +130,17 @@ TABLES = ("lmdb", "runs", "memory")
 
 
 @contextmanager
-def bench_of(kind: str, path: Path) -> Iterator[Bench]:
+def open_backend(kind: str, path: Path) -> Iterator[Backend]:
     """A fresh disk of the given implementation."""
     if kind == "memory":
-        yield MemoryBench()
+        yield MemoryBackend()
         return
-    bench = FileBench(path, TINY if kind == "runs" else DEFAULT)
+    backend = FileBackend(path, TINY if kind == "runs" else DEFAULT)
     with pytest.MonkeyPatch.context() as patch:
         if kind == "segments":
             for name, value in SMALL_SEGMENTS.items():
                 patch.setattr(limits, name, value)
         try:
-            yield bench
+            yield backend
         finally:
-            bench.well()
+            backend.repair_disk()

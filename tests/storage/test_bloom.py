@@ -25,7 +25,7 @@ def test_there_are_no_false_negatives(keys: list[bytes], room: int, bits: int) -
 
 
 def test_there_are_few_false_positives() -> None:
-    chance = random.Random(SEED)
+    rng = random.Random(SEED)
     found = BloomFilter(KEYS, 16)
-    found.add(chance.randbytes(16) for _ in range(KEYS))
-    assert sum(found.may_have(chance.randbytes(16)) for _ in range(KEYS)) < KEYS / 100
+    found.add(rng.randbytes(16) for _ in range(KEYS))
+    assert sum(found.may_have(rng.randbytes(16)) for _ in range(KEYS)) < KEYS / 100

@@ -117,12 +117,12 @@ def test_begin_reuses_only_an_empty_or_resumable_directory(tmp_path: Path) -> No
 def test_create_is_refused_if_another_process_wins_the_race(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     root = tmp_path / "data"
 
-    def late(path: Path) -> int:
+    def lose_race(path: Path) -> int:
         monkeypatch.undo()
         DataDirectory.create(path).close()
         return directory._take_lock(path)
 
-    monkeypatch.setattr(directory, "_take_lock", late)
+    monkeypatch.setattr(directory, "_take_lock", lose_race)
     with pytest.raises(StorageRefusal, match="is already a data directory"):
         DataDirectory.create(root)
     DataDirectory.open(root).close()
@@ -176,12 +176,12 @@ def test_write_syncs_the_file_and_then_its_directory(tmp_path: Path, monkeypatch
         synced: list[str] = []
         fsync = os.fsync
 
-        def noted(descriptor: int) -> None:
+        def recording_fsync(descriptor: int) -> None:
             names = sorted(path.name for path in directory.path.iterdir() if "node.json" in path.name)
             synced.append(f"{Path(os.readlink(f'/proc/self/fd/{descriptor}')).name} with {names}")
             fsync(descriptor)
 
-        monkeypatch.setattr(os, "fsync", noted)
+        monkeypatch.setattr(os, "fsync", recording_fsync)
         directory.write_node({})
     assert synced == [".node.json.new with ['.node.json.new']", "data with ['node.json']"]
 
@@ -203,10 +203,10 @@ def test_remove_syncs_the_directory_after_unlinking(tmp_path: Path, monkeypatch:
         made.write("restore.json", b"{}")
         synced: list[tuple[str, bool]] = []
 
-        def noted(descriptor: int) -> None:
+        def recording_fsync(descriptor: int) -> None:
             synced.append((os.readlink(f"/proc/self/fd/{descriptor}"), (made.path / "restore.json").exists()))
 
-        monkeypatch.setattr(os, "fsync", noted)
+        monkeypatch.setattr(os, "fsync", recording_fsync)
         made.remove("restore.json")
     assert synced == [(str(made.path), False)]
 
@@ -230,8 +230,8 @@ def test_corrupt_node_file_is_rejected(tmp_path: Path) -> None:
     with DataDirectory.create(tmp_path / "data") as directory:
         with pytest.raises(StorageRefusal, match="does not belong to a node yet"):
             directory.read_node()
-        nowhere = [json.dumps({**NODE, "listen": each}).encode() for each in (["h"], ["h", "1"], [1, 1], "h")]
-        for damaged in (b"", b"{", b"\xff", b"[]", b"{}", b"[" * 100_000, *nowhere):
+        bad_addresses = [json.dumps({**NODE, "listen": each}).encode() for each in (["h"], ["h", "1"], [1, 1], "h")]
+        for damaged in (b"", b"{", b"\xff", b"[]", b"{}", b"[" * 100_000, *bad_addresses):
             directory.write("node.json", damaged)
             with pytest.raises(StorageFailed, match=r"node\.json"):
                 directory.read_node()
@@ -282,8 +282,8 @@ def test_archive_search_skips_shared_directories_symlinks_and_files(tmp_path: Pa
 def test_archive_search_skips_directories_of_other_users(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "gateway-destroyed").mkdir(mode=0o700)
     assert neighbours(tmp_path / "mx") == [tmp_path / "gateway-destroyed"]
-    stranger = os.geteuid() + 1
-    monkeypatch.setattr("raftcluster.storage.directory.os.geteuid", lambda: stranger)
+    other_uid = os.geteuid() + 1
+    monkeypatch.setattr("raftcluster.storage.directory.os.geteuid", lambda: other_uid)
     assert neighbours(tmp_path / "mx") == []
 
 
@@ -295,6 +295,6 @@ def test_an_archive_of_another_user_is_not_written_to(tmp_path: Path, monkeypatc
     beside.chmod(0o777)
     assert archive(tmp_path / "mx") == inside, "whoever can write there could take the record away"
     beside.chmod(0o700)
-    stranger = os.geteuid() + 1
-    monkeypatch.setattr("raftcluster.storage.directory.os.geteuid", lambda: stranger)
+    other_uid = os.geteuid() + 1
+    monkeypatch.setattr("raftcluster.storage.directory.os.geteuid", lambda: other_uid)
     assert archive(tmp_path / "mx") == inside

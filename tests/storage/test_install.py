@@ -44,7 +44,7 @@ store.close()
 """
 
 
-def installed(store: LmdbTableStore, index: int, rows: int, value: bytes = bytes(ROW_BYTES)) -> None:
+def install_snapshot(store: LmdbTableStore, index: int, rows: int, value: bytes = bytes(ROW_BYTES)) -> None:
     answers: list[bool] = []
     store.install(index, b"anchor", chunks(rows, value), answers.append)
     eventually(lambda: answers == [True], what="the install")
@@ -55,17 +55,17 @@ def installed(store: LmdbTableStore, index: int, rows: int, value: bytes = bytes
 def test_snapshot_install_uses_bounded_memory(tmp_path: Path) -> None:
     """LMDB keeps a page in memory for each page that its largest transaction has changed."""
     command = [sys.executable, "-c", MEMORY, str(tmp_path)]
-    told = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout.split()
+    samples = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout.split()
     # The arena of the writing thread may keep its spare bytes, which `malloc.trim` does not return.
     allowed = malloc.SPARE_BYTES + 200_000 * ROW_BYTES // 4
-    assert all(int(kib) * 1024 < allowed for kib in told), told
+    assert all(int(kib) * 1024 < allowed for kib in samples), samples
 
 
 def test_repeated_snapshot_installs_do_not_grow_the_files(tmp_path: Path) -> None:
     sizes = set()
     with closing(LmdbTableStore(tmp_path)) as store:
         for index in (1, 2, 3):
-            installed(store, index, 20_000)
+            install_snapshot(store, index, 20_000)
             sizes.add(sum(file.stat().st_size for file in tmp_path.iterdir()))
     assert len(sizes) == 1
 
@@ -76,7 +76,7 @@ def test_crash_during_install_keeps_the_old_tables_and_leaves_no_temporary_file(
         shutil.copytree(tmp_path / "running", tmp_path / "crashed")
 
     with closing(LmdbTableStore(tmp_path / "running")) as store:
-        installed(store, 1, 1_000, b"old")
+        install_snapshot(store, 1, 1_000, b"old")
         store.install(2, b"anchor", until_the_crash(), lambda is_installed: None)
     with closing(LmdbTableStore(tmp_path / "crashed")) as store:
         assert store.get("a.one", bytes(16)) == b"old"
@@ -93,13 +93,13 @@ def test_snapshot_size_estimate_is_not_skewed_by_a_large_row(tmp_path: Path) -> 
 
 def test_a_snapshot_reader_gets_an_error_when_another_snapshot_is_installed(tmp_path: Path) -> None:
     with closing(LmdbTableStore(tmp_path)) as store:
-        installed(store, 1, 10_000)
+        install_snapshot(store, 1, 10_000)
         begun = store.snapshot()
         untouched = store.snapshot()
         assert begun is not None
         assert untouched is not None
         next(begun.chunks)
-        installed(store, 2, 10_000, b"other")
+        install_snapshot(store, 2, 10_000, b"other")
         for snapshot in (begun, untouched):
             with pytest.raises(Unavailable, match="a snapshot has replaced the tables"):
                 list(snapshot.chunks)
@@ -126,12 +126,12 @@ def test_writes_and_concurrent_reads_stay_consistent_across_installs(tmp_path: P
                 troubles.append((snapshot.index, len(found)))
 
     with closing(LmdbTableStore(tmp_path)) as store:
-        installed(store, 10, 20_000)
+        install_snapshot(store, 10, 20_000)
         readers = [threading.Thread(target=read, args=(store,)) for _ in range(2)]
         for reader in readers:
             reader.start()
         for index in range(20, 120, 10):
-            installed(store, index, 20_000)
+            install_snapshot(store, index, 20_000)
             answers: list[bool] = []
             for more in range(1, 4):
                 changes: dict[bytes, bytes | None] = {b"%d %d" % (more, at): b"x" for at in range(3_000)}

@@ -11,7 +11,7 @@ import pytest
 from raftcluster.storage.log import LogStore
 from raftcluster.storage.runs import DEFAULT, RunBounds
 from raftcluster.storage.tables import LmdbTableStore
-from tests.storage.models import TINY, LogModel, Tables, change, content, log_history, table_history
+from tests.storage.models import TINY, LogModel, Tables, apply_unit, content, log_history, table_history
 from tests.storage.writer import OUTSTANDING
 from tests.support.fork_server import ForkedChild
 from tests.support.helpers import PATIENCE_SECONDS, SEED
@@ -24,13 +24,13 @@ def test_all_durable_writes_survive_sigkill(tmp_path: Path, round_: int) -> None
     seed = 100 * SEED + round_
     after = random.Random(seed).randint(1, 120)
     print(f"seed {seed}: killed after {after} reports")
-    durable = killed(tmp_path, seed, after)
+    durable = run_and_kill_writer(tmp_path, seed, after)
     check_log(tmp_path / "log", seed, durable.get("log", 0))
     check_tables(tmp_path / "tables", seed, durable.get("tables", 0), DEFAULT)
     check_tables(tmp_path / "runs", seed, durable.get("runs", 0), TINY)
 
 
-def killed(path: Path, seed: int, after: int) -> dict[str, int]:
+def run_and_kill_writer(path: Path, seed: int, after: int) -> dict[str, int]:
     """Run a writer until it has reported `after` times, kill it; returns the last number reported of each store."""
     writer = ForkedChild("the writer", ["tests.storage.writer", str(path), str(seed)], path / "errors", pipes=True)
     try:
@@ -71,7 +71,7 @@ def check_tables(path: Path, seed: int, durable: int, bounds: RunBounds) -> None
         if anchor is None or unit.index > anchor[0]:
             break
         number += 1
-        change(tables, unit)
+        apply_unit(tables, unit)
         reached = (unit.index, unit.anchor)
     assert durable <= number <= durable + 2 * OUTSTANDING
     assert found == tables

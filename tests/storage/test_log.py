@@ -22,8 +22,8 @@ from raftcluster.storage.log import NEXT, LogStore, read_log
 from raftcluster.storage.ports import Record
 from raftcluster.storage.runs import DEFAULT
 from raftcluster.storage.segment import Replay, SegmentPosition
-from tests.storage.log_files import appends, appends_of, files, image, read, small, written
-from tests.storage.stores import FileBench
+from tests.storage.log_files import appends, entries_of, files, image, load_log, use_small_segments, write_log
+from tests.storage.stores import FileBackend
 from tests.support.helpers import SEED, eventually, no_more_threads
 
 
@@ -43,7 +43,7 @@ def frames(data: bytes) -> list[tuple[int, int, list[Any]]]:
 
 
 def test_segment_file_matches_the_documented_format(tmp_path: Path) -> None:
-    written(tmp_path / "log", [*appends(258, 259), ("vote", 9, "mx1"), ("commit", 258)], [("cut", 259)])
+    write_log(tmp_path / "log", [*appends(258, 259), ("vote", 9, "mx1"), ("commit", 258)], [("cut", 259)])
     (file,) = files(tmp_path / "log")
     assert file.name == "0000000000000001.segment"
     assert file.stat().st_size == limits.FIRST_SEGMENT_BYTES
@@ -64,17 +64,17 @@ def test_segment_file_matches_the_documented_format(tmp_path: Path) -> None:
 
 
 def test_queued_records_are_batched_into_one_frame(tmp_path: Path) -> None:
-    bench = FileBench(tmp_path, DEFAULT)
-    log = bench.open_log()
+    backend = FileBackend(tmp_path, DEFAULT)
+    log = backend.open_log()
     tickets: list[int] = []
     log.on_durable = tickets.append
     log.submit(appends(1, 1))
     log.block()
-    bench.full()
+    backend.fill_disk()
     for index in range(2, 502):
         log.submit(appends(index, index))
     eventually(lambda: log.health == "full", what="health")
-    bench.well()
+    backend.repair_disk()
     eventually(lambda: tickets[-1] == 501, what="the last ticket")
     assert tickets == [1, 501]
     log.close()
@@ -98,27 +98,27 @@ def test_durability_callback_runs_before_block_returns(tmp_path: Path) -> None:
 def test_segments_grow_in_size_and_start_with_the_preceding_log_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    small(monkeypatch)
-    written(tmp_path, [("vote", 9, "mx1"), ("commit", 3)], *(appends(index, index, 900) for index in range(1, 31)))
+    use_small_segments(monkeypatch)
+    write_log(tmp_path, [("vote", 9, "mx1"), ("commit", 3)], *(appends(index, index, 900) for index in range(1, 31)))
     found = [file for file in files(tmp_path) if file.name != NEXT]
     assert [file.stat().st_size for file in found] == [2_048, 4_096, 8_192, 8_192, 8_192]
-    told = [frames(file.read_bytes()) for file in found]
-    assert [int(file.name[:16], 16) for file in found] == [each[0][0] for each in told]
-    numbers = [number for each in told for number, _, _ in each]
+    frames_by_file = [frames(file.read_bytes()) for file in found]
+    assert [int(file.name[:16], 16) for file in found] == [each[0][0] for each in frames_by_file]
+    numbers = [number for each in frames_by_file for number, _, _ in each]
     assert numbers == list(range(1, len(numbers) + 1))
-    lasts = [[records[-1][2] for _, _, records in each if records[-1][0] == "append"][-1] for each in told]
-    assert [each[0][2] for each in told[1:]] == [[["segment", 1, last, 9, "mx1", 3]] for last in lasts[:-1]]
-    assert read(tmp_path) == image(1, 30, 900, term=9, vote="mx1", commit=3)
+    lasts = [[records[-1][2] for _, _, records in each if records[-1][0] == "append"][-1] for each in frames_by_file]
+    assert [each[0][2] for each in frames_by_file[1:]] == [[["segment", 1, last, 9, "mx1", 3]] for last in lasts[:-1]]
+    assert load_log(tmp_path) == image(1, 30, 900, term=9, vote="mx1", commit=3)
 
 
 def test_frame_larger_than_the_segment_size_is_read_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    small(monkeypatch)
-    written(tmp_path, appends(1, 1), appends(2, 2, 50_000), appends(3, 3))
-    assert read(tmp_path).entries == appends_of((1, 0), (2, 50_000), (3, 0))
+    use_small_segments(monkeypatch)
+    write_log(tmp_path, appends(1, 1), appends(2, 2, 50_000), appends(3, 3))
+    assert load_log(tmp_path).entries == entries_of((1, 0), (2, 50_000), (3, 0))
 
 
 def test_compaction_deletes_segments_without_live_entries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    small(monkeypatch)
+    use_small_segments(monkeypatch)
     log = LogStore(tmp_path)
     for index in range(1, 31):
         log.submit(appends(index, index, 900))
@@ -132,18 +132,18 @@ def test_compaction_deletes_segments_without_live_entries(tmp_path: Path, monkey
     assert log.load() == image(29, 30, 900)
     log.submit([("reset",), *appends(5, 6)])
     log.close()
-    assert read(tmp_path) == image(5, 6)
+    assert load_log(tmp_path) == image(5, 6)
 
 
 def test_deleted_segments_that_reappear_after_a_crash_are_harmless(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One of them, any of them, all of them: names are not durable in any order."""
-    small(monkeypatch)
+    use_small_segments(monkeypatch)
     path = tmp_path / "log"
-    written(path, [("vote", 3, "a")], *(appends(index, index, 900) for index in range(1, 31)))
+    write_log(path, [("vote", 3, "a")], *(appends(index, index, 900) for index in range(1, 31)))
     held = {file: file.read_bytes() for file in files(path)}
-    written(path, [("cut", 30), ("vote", 4, None)])
+    write_log(path, [("cut", 30), ("vote", 4, None)])
     gone = [file for file in held if not file.exists()]
     assert len(gone) == 4
     for number in range(1 << len(gone)):
@@ -152,13 +152,13 @@ def test_deleted_segments_that_reappear_after_a_crash_are_harmless(
                 file.write_bytes(held[file])
             else:
                 file.unlink(missing_ok=True)
-        assert read(path) == image(30, 30, 900, term=4)
+        assert load_log(path) == image(30, 30, 900, term=4)
 
 
 @pytest.mark.parametrize("number", range(4))
 def test_a_missing_segment_is_detected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int) -> None:
-    small(monkeypatch)
-    written(tmp_path, *(appends(index, index, 900) for index in range(1, 31)))
+    use_small_segments(monkeypatch)
+    write_log(tmp_path, *(appends(index, index, 900) for index in range(1, 31)))
     files(tmp_path)[number].unlink()
     with pytest.raises(StorageFailed, match="the segment that holds entry 1 is missing") as caught:
         LogStore(tmp_path)
@@ -167,14 +167,14 @@ def test_a_missing_segment_is_detected(tmp_path: Path, monkeypatch: pytest.Monke
 
 
 def test_partly_preallocated_segment_is_removed_on_open(tmp_path: Path) -> None:
-    written(tmp_path, appends(1, 3))
+    write_log(tmp_path, appends(1, 3))
     (tmp_path / NEXT).write_bytes(b"x" * 700)
-    assert read(tmp_path) == image(1, 3)
+    assert load_log(tmp_path) == image(1, 3)
     assert not (tmp_path / NEXT).exists()
 
 
 def test_segment_is_created_on_demand_if_preallocation_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    small(monkeypatch)
+    use_small_segments(monkeypatch)
     (tmp_path / "log").mkdir()
     log = LogStore(tmp_path / "log")
     (tmp_path / "log" / NEXT / "in the way").mkdir(parents=True)
@@ -187,14 +187,14 @@ def test_segment_is_created_on_demand_if_preallocation_fails(tmp_path: Path, mon
     log.submit(appends(2, 2, 1_500))
     assert log.block() == 2
     log.close()
-    assert read(tmp_path / "log") == image(1, 2, 1_500)
+    assert load_log(tmp_path / "log") == image(1, 2, 1_500)
 
 
 def test_segment_is_created_on_demand_if_no_thread_can_be_started(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The log was failed for good: what had just become durable was not told, and the node stopped."""
-    small(monkeypatch)
+    use_small_segments(monkeypatch)
     log = LogStore(tmp_path)
     with no_more_threads():
         for index in (1, 2, 3):
@@ -207,13 +207,13 @@ def test_segment_is_created_on_demand_if_no_thread_can_be_started(
         log.submit(appends(index, index, 1_500))
         log.block()
     log.close()
-    assert read(tmp_path) == image(1, index, 1_500)
+    assert load_log(tmp_path) == image(1, index, 1_500)
 
 
 # --- torn, damaged
 
 
-def spoil(file: Path, at: int, data: bytes) -> None:
+def overwrite(file: Path, at: int, data: bytes) -> None:
     with file.open("r+b") as writing:
         writing.seek(at)
         writing.write(data)
@@ -232,23 +232,23 @@ def layout(path: Path) -> tuple[Path, bytes, list[int]]:
 @pytest.mark.parametrize("size", [0, 300, 700, 5_000])
 def test_torn_last_frame_is_discarded_on_open(tmp_path: Path, size: int) -> None:
     """Any of its sectors may be missing: what is left is removed, and the log goes on where it was."""
-    chance = random.Random(SEED)
-    written(tmp_path, appends(1, 1, 4_000), [("vote", 8, "a")], appends(2, 3, size))
+    rng = random.Random(SEED)
+    write_log(tmp_path, appends(1, 1, 4_000), [("vote", 8, "a")], appends(2, 3, size))
     file, data, ends = layout(tmp_path)
     start, end = ends[-2:]
     bounds = sorted({start, end, *range(start - start % 512 + 512, end, 512)})
     parts = list(pairwise(bounds))
     for _ in range(30):
-        lost = [part for part in parts if chance.random() < 0.5] or [chance.choice(parts)]
+        lost = [part for part in parts if rng.random() < 0.5] or [rng.choice(parts)]
         file.write_bytes(data)
         for first, last in lost:
-            spoil(file, first, bytes(last - first))
+            overwrite(file, first, bytes(last - first))
         log = LogStore(tmp_path)
         assert log.load() == image(1, 1, 4_000, term=8, vote="a")
         assert not any(file.read_bytes()[start:])
         log.submit(appends(2, 2))
         log.close()
-        assert read(tmp_path).entries == appends_of((1, 4_000), (2, 0))
+        assert load_log(tmp_path).entries == entries_of((1, 4_000), (2, 0))
 
 
 def test_flipped_bit_in_any_frame_is_reported_as_corruption(tmp_path: Path) -> None:
@@ -256,14 +256,14 @@ def test_flipped_bit_in_any_frame_is_reported_as_corruption(tmp_path: Path) -> N
 
     Not even the last frame may be taken for a torn one, and nothing may be removed.
     """
-    chance = random.Random(SEED)
-    written(tmp_path, appends(1, 3), [("vote", 7, "a")], appends(4, 4, 900))
+    rng = random.Random(SEED)
+    write_log(tmp_path, appends(1, 3), [("vote", 7, "a")], appends(4, 4, 900))
     file, data, ends = layout(tmp_path)
     for start, end in pairwise(ends):
-        places = [*range(start, start + segment.HEAD_BYTES), *chance.sample(range(start, end), 10)]
+        places = [*range(start, start + segment.HEAD_BYTES), *rng.sample(range(start, end), 10)]
         for place in places:
             changed = bytearray(data)
-            changed[place] ^= 1 << chance.randrange(8)
+            changed[place] ^= 1 << rng.randrange(8)
             file.write_bytes(changed)
             with pytest.raises(StorageFailed, match=r"is corrupt: frame .* fails its (header )?checksum") as caught:
                 LogStore(tmp_path)
@@ -274,9 +274,9 @@ def test_flipped_bit_in_any_frame_is_reported_as_corruption(tmp_path: Path) -> N
 
 def test_zeroed_frame_before_the_last_is_reported_as_corruption(tmp_path: Path) -> None:
     """The disk said that it had it: a later one was only written after that."""
-    written(tmp_path, appends(1, 3), appends(4, 4, 2_000), appends(5, 5))
+    write_log(tmp_path, appends(1, 3), appends(4, 4, 2_000), appends(5, 5))
     file, _, ends = layout(tmp_path)
-    spoil(file, ends[2], bytes(ends[3] - ends[2]))
+    overwrite(file, ends[2], bytes(ends[3] - ends[2]))
     with pytest.raises(StorageFailed, match="and others follow"):
         LogStore(tmp_path)
 
@@ -288,11 +288,13 @@ def test_overwritten_sector_before_the_last_frame_is_reported_as_corruption(tmp_
     A later frame that has a sector of zeros must not make the damage look like a torn write.
     """
     zeros: list[Record] = [("append", bytes(2_000), 31, 7)]
-    written(tmp_path, *(appends(index, index, 20) for index in range(1, 31)), zeros, *(appends(n, n) for n in (32, 33)))
+    write_log(
+        tmp_path, *(appends(index, index, 20) for index in range(1, 31)), zeros, *(appends(n, n) for n in (32, 33))
+    )
     file, data, ends = layout(tmp_path)
     for start in (each for each in range(0, ends[-2] - 511, 512) if data[each : each + 512] != content):
         file.write_bytes(data)
-        spoil(file, start, content)
+        overwrite(file, start, content)
         with pytest.raises(StorageFailed, match=r"is corrupt: frame .* fails its (header )?checksum"):
             LogStore(tmp_path)
         assert file.read_bytes() == data[:start] + content + data[start + 512 :]
@@ -302,8 +304,8 @@ def test_overwritten_sector_before_the_last_frame_is_reported_as_corruption(tmp_
 def test_truncated_segment_is_reported_as_corruption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, percent: int
 ) -> None:
-    small(monkeypatch)
-    written(tmp_path, *(appends(index, index, 900) for index in range(1, 31)))
+    use_small_segments(monkeypatch)
+    write_log(tmp_path, *(appends(index, index, 900) for index in range(1, 31)))
     middle = files(tmp_path)[2]
     with middle.open("r+b") as file:
         file.truncate(middle.stat().st_size * percent // 100 // 4096 * 4096)
@@ -321,7 +323,7 @@ def test_segment_file_with_invalid_content_is_refused(tmp_path: Path, content: b
 @pytest.mark.parametrize("name", ["first", "-1", "1" * 17, "1", "000000000000000A"])
 def test_segment_file_with_an_invalid_name_is_refused(tmp_path: Path, name: str) -> None:
     """It may be an older copy of a segment, which would be taken for the newest."""
-    written(tmp_path, appends(1, 1))
+    write_log(tmp_path, appends(1, 1))
     (file,) = files(tmp_path)
     (tmp_path / f"{name}.segment").write_bytes(file.read_bytes())
     with pytest.raises(StorageFailed, match=f"is corrupt: {name}.segment is not a valid segment name"):
@@ -374,7 +376,7 @@ def test_replay_rejects_a_segment_that_contradicts_its_predecessor() -> None:
 
 def test_log_at_its_size_limit_queues_writes_until_compaction(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The records that do not fit stand before the cut that makes room for them."""
-    small(monkeypatch)
+    use_small_segments(monkeypatch)
     log = LogStore(tmp_path, most_bytes=100_000)
     tickets: list[int] = []
     health: list[str] = []
@@ -398,7 +400,7 @@ def test_log_at_its_size_limit_queues_writes_until_compaction(tmp_path: Path, mo
     expected = image(5, index + 20, 9000, term=8, vote="a", commit=index)
     assert log.load() == expected
     log.close()
-    assert read(tmp_path) == expected
+    assert load_log(tmp_path) == expected
 
 
 def test_compaction_may_use_the_reserved_disk_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -433,7 +435,7 @@ def test_log_path_that_is_a_file_is_named_in_the_error(tmp_path: Path) -> None:
 
 
 def test_unwritable_log_raises_missing_privilege(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    written(tmp_path, appends(1, 1))
+    write_log(tmp_path, appends(1, 1))
 
     def refuse(self: LogStore, path: Path) -> int:
         raise PermissionError(13, "Permission denied", str(path))

@@ -14,19 +14,19 @@ from hypothesis import strategies as st
 from raftcluster.errors import StorageFailed, StorageFull, Unavailable
 from raftcluster.storage.ports import Health, Log, LogImage, Record
 from tests.storage.models import LogModel, log_history
-from tests.storage.stores import LOGS, Bench, bench_of
+from tests.storage.stores import LOGS, Backend, open_backend
 from tests.support.helpers import eventually, memory
 
 EMPTY = LogImage([], 0, None, 0)
 
 
 @pytest.fixture(params=LOGS)
-def bench(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Bench]:
-    with bench_of(request.param, tmp_path) as found:
+def backend(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Backend]:
+    with open_backend(request.param, tmp_path) as found:
         yield found
 
 
-class Heard:
+class LogReports:
     """The reports of a log."""
 
     def __init__(self, log: Log) -> None:
@@ -35,12 +35,12 @@ class Heard:
         log.on_durable = self.tickets.append
         log.on_health = lambda health, reason: self.health.append(health)
 
-    def durable(self, ticket: int) -> None:
+    def wait_until_durable(self, ticket: int) -> None:
         eventually(lambda: self.tickets and self.tickets[-1] >= ticket, what=f"ticket {ticket}")
 
 
-def reloaded(bench: Bench) -> LogImage:
-    log = bench.open_log()
+def reloaded(backend: Backend) -> LogImage:
+    log = backend.open_log()
     try:
         return log.load()
     finally:
@@ -55,39 +55,39 @@ def entries(*indices: int, term: int = 1) -> list[tuple[bytes, int, int]]:
     return [(b"command %d" % index, index, term) for index in indices]
 
 
-def test_a_new_log_is_empty(bench: Bench) -> None:
-    assert reloaded(bench) == EMPTY
+def test_a_new_log_is_empty(backend: Backend) -> None:
+    assert reloaded(backend) == EMPTY
 
 
-def test_submissions_are_numbered_and_become_durable_in_order(bench: Bench) -> None:
-    log = bench.open_log()
-    heard = Heard(log)
+def test_submissions_are_numbered_and_become_durable_in_order(backend: Backend) -> None:
+    log = backend.open_log()
+    reports = LogReports(log)
     assert [log.submit(appends(index, index)) for index in range(1, 101)] == list(range(1, 101))
     assert log.submit([]) == 101
-    heard.durable(101)
-    assert heard.tickets == sorted(set(heard.tickets))
+    reports.wait_until_durable(101)
+    assert reports.tickets == sorted(set(reports.tickets))
     log.close()
-    log = bench.open_log()
+    log = backend.open_log()
     assert log.submit(appends(101, 101)) == 1, "tickets count per opened log"
     log.close()
 
 
-def test_block_returns_after_all_records_are_durable_and_reported(bench: Bench) -> None:
-    log = bench.open_log()
-    heard = Heard(log)
+def test_block_returns_after_all_records_are_durable_and_reported(backend: Backend) -> None:
+    log = backend.open_log()
+    reports = LogReports(log)
     log.submit(appends(1, 3))
-    assert log.submit([("vote", 2, "b")]) == log.block() == heard.tickets[-1] == 2
+    assert log.submit([("vote", 2, "b")]) == log.block() == reports.tickets[-1] == 2
     assert log.load() == LogImage(entries(1, 2, 3), 2, "b", 0)
     log.close()
 
 
-def test_close_flushes_queued_records_and_is_idempotent(bench: Bench) -> None:
-    log = bench.open_log()
+def test_close_flushes_queued_records_and_is_idempotent(backend: Backend) -> None:
+    log = backend.open_log()
     for index in range(1, 51):
         log.submit([*appends(index, index), ("commit", index - 1)])
     log.close()
     log.close()
-    assert reloaded(bench) == LogImage(entries(*range(1, 51)), 0, None, 49)
+    assert reloaded(backend) == LogImage(entries(*range(1, 51)), 0, None, 49)
 
 
 @pytest.mark.parametrize(
@@ -111,20 +111,20 @@ def test_close_flushes_queued_records_and_is_idempotent(bench: Bench) -> None:
     ],
 )
 def test_truncate_cut_and_reset_remove_the_expected_entries(
-    bench: Bench, records: list[Record], left: list[int]
+    backend: Backend, records: list[Record], left: list[int]
 ) -> None:
-    log = bench.open_log()
+    log = backend.open_log()
     log.submit(appends(5, 9))
     log.submit(records)
     log.close()
-    assert reloaded(bench).entries == entries(*left)
+    assert reloaded(backend).entries == entries(*left)
 
 
-def test_only_the_latest_vote_and_commit_index_are_kept(bench: Bench) -> None:
-    log = bench.open_log()
+def test_only_the_latest_vote_and_commit_index_are_kept(backend: Backend) -> None:
+    log = backend.open_log()
     log.submit([("vote", 3, "node-ä"), ("commit", 7), ("vote", 4, None), ("commit", 8)])
     log.close()
-    assert reloaded(bench) == LogImage([], 4, None, 8)
+    assert reloaded(backend) == LogImage([], 4, None, 8)
 
 
 @pytest.mark.parametrize("kind", LOGS)
@@ -134,90 +134,90 @@ def test_random_history_matches_the_model_after_reopening(kind: str, seed: int, 
     """Each number in `tickets` is one opening of the log."""
     model = LogModel()
     history = log_history(seed)
-    with tempfile.TemporaryDirectory(dir=memory()) as folder, bench_of(kind, Path(folder)) as bench:
+    with tempfile.TemporaryDirectory(dir=memory()) as folder, open_backend(kind, Path(folder)) as backend:
         for count in tickets:
-            log = bench.open_log()
+            log = backend.open_log()
             assert log.load() == model.image()
             for records in islice(history, count):
                 log.submit(records)
                 model.apply(records)
             log.close()
-        assert reloaded(bench) == model.image()
+        assert reloaded(backend) == model.image()
 
 
-def test_append_with_an_index_gap_fails_the_log_permanently(bench: Bench) -> None:
-    log = bench.open_log()
-    heard = Heard(log)
+def test_append_with_an_index_gap_fails_the_log_permanently(backend: Backend) -> None:
+    log = backend.open_log()
+    reports = LogReports(log)
     log.submit(appends(1, 3))
     log.block()
     log.submit(appends(5, 5))
-    eventually(lambda: heard.health == ["failed"], what="health")
+    eventually(lambda: reports.health == ["failed"], what="health")
     assert log.health == "failed"
     log.submit(appends(4, 4))
     log.close()
-    assert heard.tickets == [1]
-    assert reloaded(bench).entries == entries(1, 2, 3)
+    assert reports.tickets == [1]
+    assert reloaded(backend).entries == entries(1, 2, 3)
 
 
-def test_writes_queue_on_a_full_disk_and_resume_in_order(bench: Bench) -> None:
-    log = bench.open_log()
-    heard = Heard(log)
+def test_writes_queue_on_a_full_disk_and_resume_in_order(backend: Backend) -> None:
+    log = backend.open_log()
+    reports = LogReports(log)
     log.submit(appends(1, 1))
     log.block()
-    bench.full()
+    backend.fill_disk()
     for index in range(2, 301):
         log.submit([*appends(index, index), ("commit", index - 1)])
-    eventually(lambda: heard.health == ["full"], what="health")
+    eventually(lambda: reports.health == ["full"], what="health")
     with pytest.raises(StorageFull):
         log.block()
-    assert heard.tickets == [1]
+    assert reports.tickets == [1]
     assert log.load().entries == entries(1), "reads go on"
-    bench.well()
-    heard.durable(300)
-    eventually(lambda: heard.health == ["full", "ok"], what="health")
+    backend.repair_disk()
+    reports.wait_until_durable(300)
+    eventually(lambda: reports.health == ["full", "ok"], what="health")
     assert log.health == "ok"
     assert log.block() == 300
     log.close()
-    assert reloaded(bench) == LogImage(entries(*range(1, 301)), 0, None, 299)
+    assert reloaded(backend) == LogImage(entries(*range(1, 301)), 0, None, 299)
 
 
-def test_close_on_a_full_disk_does_not_report_queued_records_as_durable(bench: Bench) -> None:
-    log = bench.open_log()
-    heard = Heard(log)
+def test_close_on_a_full_disk_does_not_report_queued_records_as_durable(backend: Backend) -> None:
+    log = backend.open_log()
+    reports = LogReports(log)
     log.submit(appends(1, 1))
     log.block()
-    bench.full()
+    backend.fill_disk()
     log.submit(appends(2, 2))
-    eventually(lambda: heard.health == ["full"], what="health")
+    eventually(lambda: reports.health == ["full"], what="health")
     log.close()
-    bench.well()
-    assert heard.tickets == [1]
-    assert reloaded(bench).entries == entries(1)
+    backend.repair_disk()
+    assert reports.tickets == [1]
+    assert reloaded(backend).entries == entries(1)
 
 
-def test_write_error_fails_the_log_permanently(bench: Bench) -> None:
+def test_write_error_fails_the_log_permanently(backend: Backend) -> None:
     """After a failed fsync nothing becomes durable any more, even when the disk seems well again."""
-    log = bench.open_log()
-    heard = Heard(log)
+    log = backend.open_log()
+    reports = LogReports(log)
     log.submit(appends(1, 1))
     log.block()
-    bench.broken()
+    backend.break_disk()
     log.submit(appends(2, 2))
-    eventually(lambda: heard.health == ["failed"], what="health")
-    bench.well()
+    eventually(lambda: reports.health == ["failed"], what="health")
+    backend.repair_disk()
     log.submit(appends(3, 3))
     log.submit([("vote", 9, "a")])
     with pytest.raises(StorageFailed):
         log.block()
     assert log.health == "failed"
     log.close()
-    assert heard.tickets == [1]
-    assert heard.health == ["failed"]
-    assert reloaded(bench) == LogImage(entries(1), 0, None, 0)
+    assert reports.tickets == [1]
+    assert reports.health == ["failed"]
+    assert reloaded(backend) == LogImage(entries(1), 0, None, 0)
 
 
-def test_scrub_counts_durable_entries_and_fails_after_close(bench: Bench) -> None:
-    log = bench.open_log()
+def test_scrub_counts_durable_entries_and_fails_after_close(backend: Backend) -> None:
+    log = backend.open_log()
     assert log.scrub() == 0
     log.submit([*appends(1, 40), ("vote", 2, "b"), ("commit", 30)])
     log.submit([("cut", 11)])

@@ -15,7 +15,7 @@ from raftcluster.errors import MissingPrivilege, StorageFailed, StorageFull
 from raftcluster.internal import limits
 from raftcluster.storage import log as log_module
 from raftcluster.storage.log import NEXT, LogStore
-from tests.storage.log_files import appends, appends_of, files, image, read, small, written
+from tests.storage.log_files import appends, entries_of, files, image, load_log, use_small_segments, write_log
 from tests.support.helpers import eventually
 
 
@@ -26,18 +26,18 @@ def test_partial_frame_from_a_full_disk_is_erased_before_the_retry(
 
     The first attempt may have reached the disk in part or as a whole.
     """
-    small(monkeypatch)
+    use_small_segments(monkeypatch)
     for number, share in enumerate((0.3, 0.9, 1.0)):
         path = tmp_path / str(number)
         log = LogStore(path)
         pwrite = os.pwrite
 
-        def some(file: int, data: bytes, offset: int) -> int:
+        def write_partially(file: int, data: bytes, offset: int) -> int:
             pwrite(file, data[: int(len(data) * share)], offset)  # noqa: B023 -- undone before the next round
             raise OSError(errno.ENOSPC, "No space left on device")
 
         with monkeypatch.context() as patch:
-            patch.setattr(os, "pwrite", some)
+            patch.setattr(os, "pwrite", write_partially)
             log.submit(appends(1, 1, 700))
             eventually(lambda: log.health == "full", what="health")  # noqa: B023 -- called at once
             log.submit(appends(2, 2, 2_000))
@@ -45,21 +45,21 @@ def test_partial_frame_from_a_full_disk_is_erased_before_the_retry(
         assert log.block() == log.scrub() == 2
         log.close()
         assert len([file for file in files(path) if file.name != NEXT]) == 2
-        assert read(path).entries == appends_of((1, 700), (2, 2_000))
+        assert load_log(path).entries == entries_of((1, 700), (2, 2_000))
 
 
 def test_short_writes_are_completed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    small(monkeypatch)
+    use_small_segments(monkeypatch)
     pwrite = os.pwrite
     monkeypatch.setattr(os, "pwrite", lambda file, data, offset: pwrite(file, data[:7], offset))
-    written(tmp_path, *(appends(index, index, 900) for index in range(1, 6)))
-    assert read(tmp_path) == image(1, 5, 900)
+    write_log(tmp_path, *(appends(index, index, 900) for index in range(1, 6)))
+    assert load_log(tmp_path) == image(1, 5, 900)
 
 
 def test_failed_segment_deletion_is_retried_at_the_next_compaction(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    small(monkeypatch)
+    use_small_segments(monkeypatch)
     log = LogStore(tmp_path)
     for index in range(1, 31):
         log.submit(appends(index, index, 900))
@@ -84,7 +84,7 @@ def test_failed_segment_deletion_is_retried_at_the_next_compaction(
 
 
 def test_log_resumes_after_running_out_of_file_descriptors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    small(monkeypatch)
+    use_small_segments(monkeypatch)
     log = LogStore(tmp_path)
 
     def refuse(path: Path, *_: object) -> int:
@@ -99,7 +99,7 @@ def test_log_resumes_after_running_out_of_file_descriptors(tmp_path: Path, monke
         assert caught.value.remedy == "allow this process more open files"
     eventually(lambda: log.health == "ok", what="health")
     log.close()
-    assert read(tmp_path) == image(1, 1, 3_000)
+    assert load_log(tmp_path) == image(1, 1, 3_000)
 
 
 @pytest.mark.parametrize(
@@ -109,7 +109,7 @@ def test_unlistable_directory_is_not_treated_as_an_empty_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int, error: type[Exception]
 ) -> None:
     """`Path.glob` finds nothing where the system refuses: the first segment was replaced by a new one."""
-    written(tmp_path, appends(1, 3))
+    write_log(tmp_path, appends(1, 3))
 
     def refuse(path: object) -> list[str]:
         raise OSError(number, os.strerror(number), str(path))
@@ -119,7 +119,7 @@ def test_unlistable_directory_is_not_treated_as_an_empty_log(
         patch.setattr(os, "scandir", refuse)
         with pytest.raises(error, match=str(tmp_path)):
             LogStore(tmp_path)
-    assert read(tmp_path) == image(1, 3)
+    assert load_log(tmp_path) == image(1, 3)
 
 
 def test_scrub_fails_if_the_log_cannot_be_read(tmp_path: Path) -> None:
@@ -133,7 +133,7 @@ def test_scrub_fails_if_the_log_cannot_be_read(tmp_path: Path) -> None:
 def test_creating_the_log_syncs_its_directory_and_the_parent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     synced: list[Path] = []
     monkeypatch.setattr(log_module, "sync_directory", synced.append)
-    written(tmp_path / "log", appends(1, 1))
+    write_log(tmp_path / "log", appends(1, 1))
     assert synced[0] == tmp_path
     assert tmp_path / "log" in synced
 
@@ -153,7 +153,7 @@ def writing_to(log: LogStore, path: str, flags: int) -> Iterator[None]:
 
 def test_log_resumes_after_enospc(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "DISK_RESERVE_BYTES", 0)
-    written(tmp_path, appends(1, 1))
+    write_log(tmp_path, appends(1, 1))
     with closing(LogStore(tmp_path)) as log:
         with writing_to(log, "/dev/full", os.O_WRONLY):
             log.submit(appends(2, 2))
@@ -163,11 +163,11 @@ def test_log_resumes_after_enospc(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
         eventually(lambda: log.health == "ok", what="health")
         log.submit(appends(4, 4))
         assert log.block() == 3
-    assert read(tmp_path) == image(1, 4)
+    assert load_log(tmp_path) == image(1, 4)
 
 
 def test_failed_write_is_not_retried(tmp_path: Path) -> None:
-    written(tmp_path, appends(1, 1))
+    write_log(tmp_path, appends(1, 1))
     with closing(LogStore(tmp_path)) as log, ExitStack() as broken:
         durable: list[int] = []
         log.on_durable, log.on_health = durable.append, lambda *_: broken.close()
@@ -176,11 +176,11 @@ def test_failed_write_is_not_retried(tmp_path: Path) -> None:
         with pytest.raises(StorageFailed):
             log.block()
         log.close()
-    assert (durable, read(tmp_path)) == ([], image(1, 1))
+    assert (durable, load_log(tmp_path)) == ([], image(1, 1))
 
 
 def test_write_fails_if_the_log_directory_was_removed(tmp_path: Path) -> None:
-    written(tmp_path / "log", appends(1, 1))
+    write_log(tmp_path / "log", appends(1, 1))
     with closing(LogStore(tmp_path / "log")) as log:
         shutil.rmtree(tmp_path / "log")
         log.submit(appends(2, 2))

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftcluster.storage.ports import Record, Unit
-from tests.storage.models import LogModel, Tables, change, content, log_history, table_history
+from tests.storage.models import LogModel, Tables, apply_unit, content, log_history, table_history
 from tests.support.memory_storage import MemoryDisk, MemoryLog, MemoryTables
 
 
@@ -72,8 +72,8 @@ def test_written_records_are_reported_only_on_notify() -> None:
 
 def test_full_log_recovers_but_a_failed_log_does_not() -> None:
     log = MemoryLog(MemoryDisk())
-    heard: list[str] = []
-    log.on_health = lambda health, reason: heard.append(health)
+    reported: list[str] = []
+    log.on_health = lambda health, reason: reported.append(health)
     log.submit([("append", b"1", 1, 1)])
     log.fill()
     log.complete()
@@ -86,7 +86,7 @@ def test_full_log_recovers_but_a_failed_log_does_not() -> None:
     log.empty()
     log.submit([("append", b"2", 2, 1)])
     log.complete()
-    assert heard == ["full", "ok", "failed"]
+    assert reported == ["full", "ok", "failed"]
     assert log.durable == 1
     assert log.health == "failed"
 
@@ -107,7 +107,7 @@ def test_crash_keeps_a_prefix_of_whole_checkpoints(seed: int, units: int, torn: 
     tables: Tables = {"a.one": {}, "a.two": {}, "b.one": {}}
     kept = history[: reached + torn]
     for unit in kept:
-        change(tables, unit)
+        apply_unit(tables, unit)
     store = MemoryTables(disk)
     assert content(store) == tables
     assert store.anchor() == ((kept[-1].index, kept[-1].anchor) if kept else None)

@@ -171,14 +171,14 @@ OverlayAgainstModel.TestCase.settings = settings(max_examples=80, stateful_step_
 TestOverlayAgainstModel = OverlayAgainstModel.TestCase
 
 
-def fresh() -> tuple[MemoryTables, Overlay, TableWriter]:
+def new_overlay() -> tuple[MemoryTables, Overlay, TableWriter]:
     store = MemoryTables(MemoryDisk(), auto=True)
     overlay = Overlay(store)
     return store, overlay, overlay.view("m", ["t"])
 
 
 def test_newer_writes_shadow_frozen_writes_before_and_after_the_checkpoint() -> None:
-    store, overlay, view = fresh()
+    store, overlay, view = new_overlay()
     view.put("t", b"a", b"1")
     view.put("t", b"b", b"1")
     overlay.commit()
@@ -198,7 +198,7 @@ def test_newer_writes_shadow_frozen_writes_before_and_after_the_checkpoint() -> 
 
 
 def test_freeze_is_refused_during_an_operation_or_a_pending_checkpoint() -> None:
-    _, overlay, _ = fresh()
+    _, overlay, _ = new_overlay()
     overlay.begin()
     with pytest.raises(RuntimeError, match="operation is open"):
         overlay.freeze(1, b"")
@@ -214,7 +214,7 @@ def test_freeze_is_refused_during_an_operation_or_a_pending_checkpoint() -> None
 
 @pytest.mark.parametrize("key", [b"", b"k" * (limits.KEY_BYTES + 1), "text", bytearray(b"k"), None])
 def test_keys_that_lmdb_cannot_hold_are_rejected(key: bytes) -> None:
-    _, _, view = fresh()
+    _, _, view = new_overlay()
     with pytest.raises(Rejected, match="a key of"):
         view.put("t", key, b"")
     with pytest.raises(Rejected, match="a key of"):
@@ -225,7 +225,7 @@ def test_keys_that_lmdb_cannot_hold_are_rejected(key: bytes) -> None:
 
 
 def test_the_longest_key_is_accepted() -> None:
-    _, overlay, view = fresh()
+    _, overlay, view = new_overlay()
     key = b"k" * limits.KEY_BYTES
     view.put("t", key, b"v")
     overlay.commit()
@@ -234,7 +234,7 @@ def test_the_longest_key_is_accepted() -> None:
 
 
 def test_non_bytes_values_and_undeclared_tables_are_rejected() -> None:
-    _, overlay, view = fresh()
+    _, overlay, view = new_overlay()
     with pytest.raises(Rejected, match="not bytes"):
         view.put("t", b"k", "text")  # type: ignore[arg-type]
     for call in (
@@ -251,7 +251,7 @@ def test_non_bytes_values_and_undeclared_tables_are_rejected() -> None:
 
 
 def test_read_only_view_sees_the_writes_of_a_writable_view() -> None:
-    _, overlay, view = fresh()
+    _, overlay, view = new_overlay()
     reader = overlay.reader("m", ["t"])
     view.put("t", b"k", b"v")
     assert reader.get("t", b"k") == b"v"
@@ -261,7 +261,7 @@ def test_read_only_view_sees_the_writes_of_a_writable_view() -> None:
 
 def test_forward_scans_do_not_reread_deleted_rows() -> None:
     """With 2,000 removed rows in front, a scan asks the store once for its page, not for all that was removed."""
-    store, overlay, view = fresh()
+    store, overlay, view = new_overlay()
     for number in range(3000):
         view.put("t", b"%04d" % number, b"")
     overlay.commit()
@@ -290,7 +290,7 @@ def test_forward_scans_do_not_reread_deleted_rows() -> None:
 @given(st.lists(st.lists(st.integers(0, 2000), max_size=60), max_size=40))
 @settings(max_examples=50, deadline=None)
 def test_scans_between_writes_see_every_key_in_order(batches: list[list[int]]) -> None:
-    _, overlay, view = fresh()
+    _, overlay, view = new_overlay()
     written: set[bytes] = set()
     for batch in batches:
         for number in batch:
@@ -301,7 +301,7 @@ def test_scans_between_writes_see_every_key_in_order(batches: list[list[int]]) -
 
 
 def test_rollback_restores_deleted_rows_that_a_scan_has_skipped() -> None:
-    _, overlay, view = fresh()
+    _, overlay, view = new_overlay()
     rows = [(b"%04d" % number, b"v") for number in range(4 * GAP_ROWS)]
     for key, value in rows:
         view.put("t", key, value)
@@ -315,7 +315,7 @@ def test_rollback_restores_deleted_rows_that_a_scan_has_skipped() -> None:
 
 
 def test_snapshot_install_discards_pending_deletions() -> None:
-    store, overlay, view = fresh()
+    store, overlay, view = new_overlay()
     rows = [(b"%04d" % number, b"v") for number in range(4 * GAP_ROWS)]
     for key, value in rows:
         view.put("t", key, value)
@@ -330,7 +330,7 @@ def test_snapshot_install_discards_pending_deletions() -> None:
 
 
 def test_backward_scans_do_not_reread_deleted_rows(monkeypatch: pytest.MonkeyPatch) -> None:
-    store, overlay, view = fresh()
+    store, overlay, view = new_overlay()
     for number in range(100):
         view.put("t", b"%02d" % number, b"")
     overlay.commit()

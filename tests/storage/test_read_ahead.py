@@ -72,14 +72,14 @@ def test_range_is_prefetched_unless_it_has_too_many_pages(store, requests):
 
 @pytest.mark.slow
 def test_garbled_page_during_prefetch_does_not_change_scan_results(store, monkeypatch):
-    chance = random.Random(SEED)
+    rng = random.Random(SEED)
     pread = os.pread
 
     def garbled(*arguments):
         page = bytearray(pread(*arguments)).ljust(32)
-        for _ in range(chance.choice((1, 500))):
-            page[chance.randrange(chance.choice((32, len(page))))] = chance.randrange(256)
-        return bytes(page[: chance.choice((10, 100, None, None))])
+        for _ in range(rng.choice((1, 500))):
+            page[rng.randrange(rng.choice((32, len(page))))] = rng.randrange(256)
+        return bytes(page[: rng.choice((10, 100, None, None))])
 
     monkeypatch.setattr(os, "pread", garbled)
     for start in range(0, len(ROWS), 50):

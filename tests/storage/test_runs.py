@@ -62,12 +62,12 @@ def test_generations_survive_encoding(numbers: dict[str, list[list[int]]]) -> No
     assert runs.decode(runs.encode(generations)) == generations
 
 
-class Written:
+class CheckedStore:
     """A store with a table of 1,000 rows, and a model of its content."""
 
     def __init__(self, path: Path, seed: int, bounds: runs.RunBounds = SMALL) -> None:
         print(f"seed {seed}")
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.store = LmdbTableStore(path, bounds=bounds)
         self.rows: dict[bytes, bytes] = {}
         self.index = 0
@@ -77,9 +77,9 @@ class Written:
     def burst(self, keys: int, *, wait: bool = True) -> None:
         """One unit of new, changed and removed rows."""
         index = self.index + 1
-        changes: dict[bytes, bytes | None] = {self.chance.randbytes(8): b"%d" % index for _ in range(keys)}
-        for key in self.chance.sample(sorted(self.rows), min(len(self.rows), keys // 4)):
-            changes[key] = None if self.chance.random() < 0.5 else b"again %d" % index
+        changes: dict[bytes, bytes | None] = {self.rng.randbytes(8): b"%d" % index for _ in range(keys)}
+        for key in self.rng.sample(sorted(self.rows), min(len(self.rows), keys // 4)):
+            changes[key] = None if self.rng.random() < 0.5 else b"again %d" % index
         self.write(changes, wait=wait)
 
     def write(self, changes: dict[bytes, bytes | None], *, wait: bool = True) -> None:
@@ -107,7 +107,7 @@ class Written:
             state = self.store._state
             return [transaction.stat(state.handles[run])["entries"] for run in sorted(self.runs)]
 
-    def filter(self, other_than: object = None) -> Any:
+    def wait_for_filter(self, other_than: object = None) -> Any:
         """Wait for a complete filter of the table, and return it."""
 
         def found() -> Any:
@@ -122,7 +122,7 @@ class Written:
         store = self.store
         wanted = sorted(self.rows.items())
         assert store.scan("a.one", limit=10**6) == wanted
-        some = self.chance.sample(wanted, 100)
+        some = self.rng.sample(wanted, 100)
         assert [store.get("a.one", key) for key, _ in some] == [value for _, value in some]
         assert store.get("a.one", b"absent") is None
         start, stop = sorted(key for key, _ in some[:2])
@@ -139,34 +139,34 @@ class Written:
             assert snapshot.counts["a.one"] == len(wanted)
 
 
-def come_to_rest(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
+def wait_until_swept(checked: CheckedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     """Wait until all runs are swept."""
     with monkeypatch.context() as patch:
         patch.setattr(tables, "IDLE_SECONDS", 0.0)
         patch.setattr(sweep_pace, "MIN_KEYS_PER_SECOND", 20_000)
-        eventually(lambda: not written.runs, what="the table at rest")
+        eventually(lambda: not checked.runs, what="the table at rest")
 
 
 @pytest.fixture
-def written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Written]:
+def checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[CheckedStore]:
     monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))  # runs stay, however long a test takes
-    found = Written(tmp_path, SEED)
+    found = CheckedStore(tmp_path, SEED)
     yield found
     found.store.close()
 
 
 @pytest.mark.slow
-def test_lookups_scans_and_snapshots_include_unmerged_rows(written: Written) -> None:
+def test_lookups_scans_and_snapshots_include_unmerged_rows(checked: CheckedStore) -> None:
     seen: set[int] = set()
     for _ in range(40):
-        written.burst(150)
-        seen.add(len(written.runs))
-        written.check()
+        checked.burst(150)
+        seen.add(len(checked.runs))
+        checked.check()
     assert max(seen) >= SMALL.runs, "runs came and went"
     assert len(seen) > 2, "runs came and went"
 
 
-def test_run_size_stays_bounded_with_uneven_write_batches(written: Written) -> None:
+def test_run_size_stays_bounded_with_uneven_write_batches(checked: CheckedStore) -> None:
     """A sweep that counted planned keys instead of moved ones would fall behind.
 
     The next generation's last run would then grow without bound.
@@ -174,55 +174,55 @@ def test_run_size_stays_bounded_with_uneven_write_batches(written: Written) -> N
     longest = 0
     for _ in range(6):
         for keys in (900, 120, 120, 120):
-            written.burst(keys)
-            longest = max([longest, *written.lengths()])
+            checked.burst(keys)
+            longest = max([longest, *checked.lengths()])
     assert longest <= SMALL.run_keys + 900 * 5 // 4, "a run that was full took more"
 
 
-def test_oversized_runs_trigger_an_early_merge(written: Written) -> None:
+def test_oversized_runs_trigger_an_early_merge(checked: CheckedStore) -> None:
     """Otherwise the generation's index and the table's filter would grow with the size of the checkpoints."""
-    written.burst(400)
-    written.burst(400)
-    eventually(lambda: not written.runs or runs.is_due(written.store._state.generations.get("a.one", ())))
-    written.check()
+    checked.burst(400)
+    checked.burst(400)
+    eventually(lambda: not checked.runs or runs.is_due(checked.store._state.generations.get("a.one", ())))
+    checked.check()
 
 
 @pytest.mark.parametrize("replaced_share", [0, 0.5, 1], ids=["overwritten", "mixed", "replaced"])
 def test_total_run_size_stays_proportional_to_the_table_size(tmp_path, replaced_share):
     """Old versions and removed keys take space, and every scan must pass them."""
-    written = Written(tmp_path, SEED, replace(SMALL, runs=runs.DEFAULT.runs))
+    checked = CheckedStore(tmp_path, SEED, replace(SMALL, runs=runs.DEFAULT.runs))
     most_keys = 0
-    with closing(written.store):
+    with closing(checked.store):
         for unit in range(120):
             changes = {}
-            for key in written.chance.sample(sorted(written.rows), written.chance.randint(100, 250)):
-                if written.chance.random() < replaced_share:
+            for key in checked.rng.sample(sorted(checked.rows), checked.rng.randint(100, 250)):
+                if checked.rng.random() < replaced_share:
                     changes[key] = None
-                    changes[written.chance.randbytes(8)] = b"new"
+                    changes[checked.rng.randbytes(8)] = b"new"
                 else:
                     changes[key] = b"%d" % unit
-            written.write(changes)
-            most_keys = max(most_keys, sum(written.lengths()))
-        written.check()
+            checked.write(changes)
+            most_keys = max(most_keys, sum(checked.lengths()))
+        checked.check()
     # One generation is swept while the next one fills. Each has four keys for a row, and the unit that made it full.
-    assert 0 < most_keys <= 10 * len(written.rows)
+    assert 0 < most_keys <= 10 * len(checked.rows)
 
 
-def test_small_write_does_not_create_a_run_but_can_extend_one(written: Written) -> None:
-    written.burst(10)
-    assert written.runs == set()
-    written.burst(200)
-    written.burst(4)
-    assert written.runs
-    written.check()
+def test_small_write_does_not_create_a_run_but_can_extend_one(checked: CheckedStore) -> None:
+    checked.burst(10)
+    assert checked.runs == set()
+    checked.burst(200)
+    checked.burst(4)
+    assert checked.runs
+    checked.check()
 
 
-def test_close_merges_all_runs_into_the_table(written: Written, tmp_path: Path) -> None:
+def test_close_merges_all_runs_into_the_table(checked: CheckedStore, tmp_path: Path) -> None:
     for _ in range(5):
-        written.burst(150)
-    written.store.close()
+        checked.burst(150)
+    checked.store.close()
     with lmdb.open(str(tmp_path), max_dbs=600, readonly=True) as env, env.begin(env.open_db(b"a.one")) as transaction:
-        assert list(transaction.cursor()) == sorted(written.rows.items())
+        assert list(transaction.cursor()) == sorted(checked.rows.items())
 
 
 def test_a_store_can_be_opened_with_smaller_bounds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -265,13 +265,13 @@ def test_run_count_and_size_limits_scale_with_the_table_size() -> None:
 def test_larger_table_accumulates_more_runs_before_a_merge(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))
     bounds = replace(SMALL, runs=1, most_runs=4, rows_a_run=250)
-    written = Written(tmp_path, SEED, bounds)
+    checked = CheckedStore(tmp_path, SEED, bounds)
     most = 0
-    with closing(written.store):
+    with closing(checked.store):
         for _ in range(20):
-            written.burst(200)
-            most = max(most, *(len(each.runs) for each in written.store._state.generations["a.one"]))
-            written.check()
+            checked.burst(200)
+            most = max(most, *(len(each.runs) for each in checked.store._state.generations["a.one"]))
+            checked.check()
     assert most == 4
 
 
@@ -286,62 +286,62 @@ def test_bloom_filter_built_during_writes_contains_every_key(
     monkeypatch.setattr(
         filters.FilterBuilder, "read_slice", lambda *given: read_slice(*given) if allowed.acquire(timeout=0.001) else {}
     )
-    written = Written(tmp_path, seed)
+    checked = CheckedStore(tmp_path, seed)
     completed = []
 
     def has_three_filters() -> bool:
         allowed.release()  # There is one slice for each unit.
-        written.burst(written.chance.choice((5, 100)))
-        if found := written.store._view.filters.get("a.one"):
-            assert all(map(found.may_have, written.rows))
+        checked.burst(checked.rng.choice((5, 100)))
+        if found := checked.store._view.filters.get("a.one"):
+            assert all(map(found.may_have, checked.rows))
             found.left = -1  # The next filter begins while the table has runs.
             completed.append(found)
         return len(set(completed)) == 3
 
-    with closing(written.store):
+    with closing(checked.store):
         eventually(has_three_filters, 60)
 
 
-def test_bloom_filter_is_built_after_open_and_after_snapshot_install(written: Written, tmp_path: Path) -> None:
-    written.store.close()
-    written.store = LmdbTableStore(tmp_path, bounds=SMALL)
-    after_start = written.filter()
-    assert all(map(after_start.may_have, written.rows))
+def test_bloom_filter_is_built_after_open_and_after_snapshot_install(checked: CheckedStore, tmp_path: Path) -> None:
+    checked.store.close()
+    checked.store = LmdbTableStore(tmp_path, bounds=SMALL)
+    after_start = checked.wait_for_filter()
+    assert all(map(after_start.may_have, checked.rows))
 
     rows = [(b"installed %03d" % number, b"") for number in range(100)]
     answers: list[bool] = []
-    written.store.install(9, b"anchor", [("a.one", rows)], answers.append)
+    checked.store.install(9, b"anchor", [("a.one", rows)], answers.append)
     eventually(lambda: answers)
-    written.store.refresh()
-    assert all(written.filter(other_than=after_start).may_have(key) for key, _ in rows)
+    checked.store.refresh()
+    assert all(checked.wait_for_filter(other_than=after_start).may_have(key) for key, _ in rows)
 
 
-def test_scan_results_do_not_depend_on_earlier_scans(written: Written) -> None:
+def test_scan_results_do_not_depend_on_earlier_scans(checked: CheckedStore) -> None:
     for _ in range(5):
-        written.burst(150)
-        keys = sorted(written.rows)
+        checked.burst(150)
+        keys = sorted(checked.rows)
         bounds = [b"", *(key + more for key in (*keys[:2], *keys[-2:]) for more in (b"", b"\0", b"\1"))]
         for _ in range(300):
-            start, stop = written.chance.choices(bounds, k=2)
-            found = [key for key, _ in written.store.scan("a.one", start, stop, 3)]
+            start, stop = checked.rng.choices(bounds, k=2)
+            found = [key for key, _ in checked.store.scan("a.one", start, stop, 3)]
             assert found == [key for key in keys if start <= key < stop][:3]
 
 
-def test_full_bloom_filter_stays_correct_until_it_is_replaced(written: Written) -> None:
-    full = written.filter()
+def test_full_bloom_filter_stays_correct_until_it_is_replaced(checked: CheckedStore) -> None:
+    full = checked.wait_for_filter()
     full.left = 15
-    written.burst(30)
-    assert all(map(written.store._view.filters["a.one"].may_have, written.rows))
-    new = written.filter(other_than=full)
+    checked.burst(30)
+    assert all(map(checked.store._view.filters["a.one"].may_have, checked.rows))
+    new = checked.wait_for_filter(other_than=full)
     assert new.left > 0
-    assert all(map(new.may_have, written.rows))
-    written.check()
+    assert all(map(new.may_have, checked.rows))
+    checked.check()
 
 
 def test_refresh_immediately_after_a_commit_finds_the_new_keys(
-    written: Written, monkeypatch: pytest.MonkeyPatch
+    checked: CheckedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store, seen, answers = written.store, [], []
+    store, seen, answers = checked.store, [], []
     rows = {b"new %02d" % number: b"v" for number in range(20)}
 
     def read(reached: str) -> None:
@@ -349,50 +349,50 @@ def test_refresh_immediately_after_a_commit_finds_the_new_keys(
             store.refresh()
             seen.append({key: store.get("a.one", key) for key in rows})
 
-    written.filter().left = 0
+    checked.wait_for_filter().left = 0
     monkeypatch.setattr(tables.failpoints, "reach", read)
     store.checkpoint(Unit(2, {"a.one": rows}, b"anchor"), answers.append)
     assert eventually(lambda: answers) == [True]
     assert seen == [rows]
 
 
-def test_runs_survive_a_killed_process(written: Written, tmp_path: Path) -> None:
+def test_runs_survive_a_killed_process(checked: CheckedStore, tmp_path: Path) -> None:
     for _ in range(3):
-        written.burst(150)
-    assert written.runs
+        checked.burst(150)
+    assert checked.runs
     shutil.copytree(tmp_path, tmp_path.with_name("killed"))
-    first, written.store = written.store, LmdbTableStore(tmp_path.with_name("killed"), bounds=SMALL)
+    first, checked.store = checked.store, LmdbTableStore(tmp_path.with_name("killed"), bounds=SMALL)
     first.close()
-    written.check()
-    written.burst(1)
-    written.check()
+    checked.check()
+    checked.burst(1)
+    checked.check()
 
 
 def test_close_stops_merging_at_its_time_limit(
-    written: Written, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    checked: CheckedStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tables, "CLOSE_SECONDS", 0.0)
     for _ in range(3):
-        written.burst(150)
-    written.store.close()
-    written.store = LmdbTableStore(tmp_path, bounds=SMALL)
-    assert written.runs
-    written.check()
+        checked.burst(150)
+    checked.store.close()
+    checked.store = LmdbTableStore(tmp_path, bounds=SMALL)
+    assert checked.runs
+    checked.check()
 
 
 def test_emptied_runs_are_used_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A table's own emptied runs must not count as databases of other tables."""
     monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))
     monkeypatch.setattr(limits, "TABLES", 2 * (len(("checkpoint", "a.one")) + 2 * SMALL.runs))
-    written = Written(tmp_path, SEED)
-    with closing(written.store):
+    checked = CheckedStore(tmp_path, SEED)
+    with closing(checked.store):
         for _ in range(3):
             for _ in range(4):
-                written.burst(150)
-            assert written.runs
-            come_to_rest(written, monkeypatch)
-            written.store.refresh()
-            written.check()
+                checked.burst(150)
+            assert checked.runs
+            wait_until_swept(checked, monkeypatch)
+            checked.store.refresh()
+            checked.check()
 
 
 def test_runs_do_not_exhaust_the_lmdb_database_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -415,16 +415,16 @@ def test_runs_do_not_exhaust_the_lmdb_database_limit(tmp_path: Path, monkeypatch
         eventually(lambda: len(answers) == 30, what="tables of others")
 
 
-def test_idle_store_merges_its_runs(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_store_merges_its_runs(checked: CheckedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tables, "IDLE_SECONDS", 0.0)
     monkeypatch.setattr(sweep_pace, "MIN_KEYS_PER_SECOND", 20_000)
     for _ in range(5):
-        written.burst(150)
-        written.check()
-    eventually(lambda: not written.runs, what="the table at rest")
-    written.check()
-    written.store.refresh()
-    written.check()
+        checked.burst(150)
+        checked.check()
+    eventually(lambda: not checked.runs, what="the table at rest")
+    checked.check()
+    checked.store.refresh()
+    checked.check()
 
 
 def test_merge_steps_are_full_sized_when_runs_do_not_overlap(tmp_path: Path) -> None:
@@ -443,94 +443,94 @@ def test_merge_steps_are_full_sized_when_runs_do_not_overlap(tmp_path: Path) -> 
 
 
 def test_idle_merging_causes_little_file_growth(
-    written: Written, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    checked: CheckedStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def sweep(*arguments: Any, **options: Any) -> int:
-        written.store.renew()  # as the tick thread does between two slices
+        checked.store.renew()  # as the tick thread does between two slices
         return real(*arguments, **options)
 
     monkeypatch.setattr(runs, "is_scattered", lambda *_: True)
     for index in (2, 3):
-        changes = {bytes([index]) + written.chance.randbytes(8): bytes(500) for _ in range(400)}
-        written.store.checkpoint(Unit(index, {"a.one": dict(changes)}, b"anchor"), lambda _: None)
-        written.rows |= changes
-    eventually(lambda: sum(written.lengths()) == 800, what="both units")
-    written.store.refresh()
-    before, real = (tmp_path / "data.mdb").stat().st_size, written.store._sweep
-    monkeypatch.setattr(written.store, "_sweep", sweep)
-    come_to_rest(written, monkeypatch)
-    written.store.close()
+        changes = {bytes([index]) + checked.rng.randbytes(8): bytes(500) for _ in range(400)}
+        checked.store.checkpoint(Unit(index, {"a.one": dict(changes)}, b"anchor"), lambda _: None)
+        checked.rows |= changes
+    eventually(lambda: sum(checked.lengths()) == 800, what="both units")
+    checked.store.refresh()
+    before, real = (tmp_path / "data.mdb").stat().st_size, checked.store._sweep
+    monkeypatch.setattr(checked.store, "_sweep", sweep)
+    wait_until_swept(checked, monkeypatch)
+    checked.store.close()
     assert (tmp_path / "data.mdb").stat().st_size - before < 800 * 500 / 2
-    written.store = LmdbTableStore(tmp_path)
-    written.check()
+    checked.store = LmdbTableStore(tmp_path)
+    checked.check()
 
 
-def test_runs_that_are_partly_drained_survive_a_killed_process(written: Written, tmp_path: Path) -> None:
+def test_runs_that_are_partly_drained_survive_a_killed_process(checked: CheckedStore, tmp_path: Path) -> None:
     for _ in range(3):
-        written.burst(150)
-    rows = sum(written.lengths())
-    assert written.store._sweep("a.one", 64)
-    assert written.store._sweep("a.one", 64, drain=True)
-    assert sum(written.lengths()) < rows
+        checked.burst(150)
+    rows = sum(checked.lengths())
+    assert checked.store._sweep("a.one", 64)
+    assert checked.store._sweep("a.one", 64, drain=True)
+    assert sum(checked.lengths()) < rows
     (tmp_path / "copy").mkdir()
     shutil.copy(tmp_path / "data.mdb", tmp_path / "copy")
-    written.store.close()
-    written.store = LmdbTableStore(tmp_path / "copy", bounds=SMALL)
-    written.check()
-    written.burst(150)
-    written.check()
+    checked.store.close()
+    checked.store = LmdbTableStore(tmp_path / "copy", bounds=SMALL)
+    checked.check()
+    checked.burst(150)
+    checked.check()
 
 
-def test_renewed_view_does_not_show_a_newer_checkpoint(written: Written) -> None:
-    written.burst(150)
-    before = sorted(written.rows.items())
-    written.burst(150, wait=False)
-    eventually(lambda: written.store._state.generations and sum(written.lengths()) > 300, what="the unit")
-    assert written.store._sweep("a.one", 8)
-    written.store.renew()
-    assert written.store.scan("a.one", limit=10**6) == before
+def test_renewed_view_does_not_show_a_newer_checkpoint(checked: CheckedStore) -> None:
+    checked.burst(150)
+    before = sorted(checked.rows.items())
+    checked.burst(150, wait=False)
+    eventually(lambda: checked.store._state.generations and sum(checked.lengths()) > 300, what="the unit")
+    assert checked.store._sweep("a.one", 8)
+    checked.store.renew()
+    assert checked.store.scan("a.one", limit=10**6) == before
 
 
-def test_small_writes_do_not_postpone_idle_merging(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_small_writes_do_not_postpone_idle_merging(checked: CheckedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     """A few changes are no burst, although they go into the run."""
     monkeypatch.setattr(tables, "IDLE_SECONDS", 0.2)
     monkeypatch.setattr(sweep_pace, "MIN_KEYS_PER_SECOND", 20_000)
-    written.burst(200)
+    checked.burst(200)
 
     def moved() -> bool:
-        written.burst(4)
-        return not written.runs
+        checked.burst(4)
+        return not checked.runs
 
     eventually(moved, what="the table at rest")
-    written.check()
+    checked.check()
 
 
-def test_view_is_stable_while_its_runs_are_merged_and_reused(written: Written) -> None:
-    written.burst(150)
-    assert written.runs
-    before, keys = sorted(written.rows.items()), sorted(written.rows)
-    snapshot = written.store.snapshot()
+def test_view_is_stable_while_its_runs_are_merged_and_reused(checked: CheckedStore) -> None:
+    checked.burst(150)
+    assert checked.runs
+    before, keys = sorted(checked.rows.items()), sorted(checked.rows)
+    snapshot = checked.store.snapshot()
     for _ in range(30):
-        written.burst(150, wait=False)
-    eventually(lambda: written.store._queue.empty(), what="all units")
-    assert written.store.scan("a.one", limit=10**6) == before
-    assert [written.store.get("a.one", key) for key in keys] == [value for _, value in before]
+        checked.burst(150, wait=False)
+    eventually(lambda: checked.store._queue.empty(), what="all units")
+    assert checked.store.scan("a.one", limit=10**6) == before
+    assert [checked.store.get("a.one", key) for key in keys] == [value for _, value in before]
     assert snapshot is not None
     assert [row for _, rows in snapshot.chunks for row in rows] == before
-    written.burst(1)
-    written.check()
+    checked.burst(1)
+    checked.check()
 
 
-def test_snapshot_never_mixes_two_checkpoints(written: Written) -> None:
+def test_snapshot_never_mixes_two_checkpoints(checked: CheckedStore) -> None:
     """Every unit writes its index at one key, so a snapshot of index n has n there."""
     over = threading.Event()
     wrong: list[object] = []
     taken = 0
 
-    def look() -> None:
+    def read_snapshots() -> None:
         nonlocal taken
         while not over.is_set():
-            snapshot = written.store.snapshot()
+            snapshot = checked.store.snapshot()
             assert snapshot is not None
             with closing(snapshot.chunks) as chunks:
                 rows = dict(row for _, rows in chunks for row in rows)
@@ -538,48 +538,48 @@ def test_snapshot_never_mixes_two_checkpoints(written: Written) -> None:
                 wrong.append((snapshot.index, rows.get(b"!")))
             taken += 1
 
-    looker = threading.Thread(target=look)
-    looker.start()
+    reader = threading.Thread(target=read_snapshots)
+    reader.start()
     try:
         for _ in range(60):
-            index = written.index + 1
+            index = checked.index + 1
             answers: list[bool] = []
-            changes: dict[bytes, bytes | None] = {written.chance.randbytes(8): b"" for _ in range(120)}
+            changes: dict[bytes, bytes | None] = {checked.rng.randbytes(8): b"" for _ in range(120)}
             changes[b"!"] = b"%d" % index
-            written.index = index
-            written.rows.update((key, value) for key, value in changes.items() if value is not None)
-            written.store.checkpoint(Unit(index, {"a.one": changes}, b"anchor"), answers.append)
+            checked.index = index
+            checked.rows.update((key, value) for key, value in changes.items() if value is not None)
+            checked.store.checkpoint(Unit(index, {"a.one": changes}, b"anchor"), answers.append)
             eventually(lambda answers=answers: answers == [True], what="the unit")  # type: ignore[misc]
-            written.store.refresh()
-            assert written.store.get("a.one", b"!") == b"%d" % index
+            checked.store.refresh()
+            assert checked.store.get("a.one", b"!") == b"%d" % index
         eventually(lambda: taken > 2, what="snapshots")
     finally:
         over.set()
-        looker.join()
+        reader.join()
     assert wrong == []
-    written.check()
+    checked.check()
 
 
 def test_view_does_not_use_stale_filters_when_run_names_are_reused(
-    written: Written, monkeypatch: pytest.MonkeyPatch
+    checked: CheckedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Runs are swept and created again between reading the published state and beginning the transaction."""
     monkeypatch.setattr(runs, "time", SimpleNamespace(time=lambda: 1))  # Both get the same number.
-    written.burst(150)
-    before, read = written.store._state, written.store._env.read
+    checked.burst(150)
+    before, read = checked.store._state, checked.store._env.read
 
     def late() -> object:
-        monkeypatch.setattr(written.store._env, "read", read)
-        come_to_rest(written, monkeypatch)
-        written.burst(150, wait=False)
-        eventually(lambda: written.runs, what="the burst")
+        monkeypatch.setattr(checked.store._env, "read", read)
+        wait_until_swept(checked, monkeypatch)
+        checked.burst(150, wait=False)
+        eventually(lambda: checked.runs, what="the burst")
         return read()
 
-    monkeypatch.setattr(written.store._env, "read", late)
-    written.store.refresh()
-    assert written.store._state.row == before.row
-    assert written.store._state.generations is not before.generations
-    written.check()
+    monkeypatch.setattr(checked.store._env, "read", late)
+    checked.store.refresh()
+    assert checked.store._state.row == before.row
+    assert checked.store._state.generations is not before.generations
+    checked.check()
 
 
 @pytest.mark.parametrize(
@@ -588,7 +588,7 @@ def test_view_does_not_use_stale_filters_when_run_names_are_reused(
     ids="no-msgpack number run type".split(),
 )
 def test_an_invalid_list_of_runs_is_reported_as_damage(tmp_path: Path, row: bytes) -> None:
-    Written(tmp_path, 7).store.close()
+    CheckedStore(tmp_path, 7).store.close()
     with lmdb.open(str(tmp_path), max_dbs=600) as env, env.begin(write=True) as transaction:
         transaction.put(b"runs", row, db=env.open_db(b"checkpoint", txn=transaction))
     with pytest.raises(StorageFailed, match="runs"):
@@ -610,13 +610,13 @@ def test_burst_threshold_falls_as_the_table_grows(rows, keys, unit_keys, is_burs
     assert runs.DEFAULT.is_burst(rows, keys, unit_keys) == is_burst
 
 
-def test_writes_to_contiguous_key_ranges_do_not_create_a_run(written: Written) -> None:
-    taken = dict.fromkeys(sorted(written.rows)[:100])
+def test_writes_to_contiguous_key_ranges_do_not_create_a_run(checked: CheckedStore) -> None:
+    taken = dict.fromkeys(sorted(checked.rows)[:100])
     added = {b"\xf0 job %03d" % number: b"" for number in range(100)}
     answers: list[bool] = []
-    written.store.checkpoint(Unit(2, {"a.one": taken | added}, b"anchor"), answers.append)
+    checked.store.checkpoint(Unit(2, {"a.one": taken | added}, b"anchor"), answers.append)
     assert eventually(lambda: answers) == [True]
-    assert not written.runs
+    assert not checked.runs
 
 
 @pytest.mark.parametrize("days", [1.1, -1.1])
@@ -624,16 +624,16 @@ def test_runs_are_merged_after_a_day_even_across_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, days: float
 ) -> None:
     bounds = replace(SMALL, large_rows=500)
-    written = Written(tmp_path, SEED, bounds)
-    written.burst(20)
-    written.store.close()
-    written.store = LmdbTableStore(tmp_path, bounds=bounds)
-    with closing(written.store):
-        assert not runs.is_due(written.store._state.generations["a.one"])
+    checked = CheckedStore(tmp_path, SEED, bounds)
+    checked.burst(20)
+    checked.store.close()
+    checked.store = LmdbTableStore(tmp_path, bounds=bounds)
+    with closing(checked.store):
+        assert not runs.is_due(checked.store._state.generations["a.one"])
         monkeypatch.setattr(runs, "time", SimpleNamespace(time=lambda: time.time() + days * 86_400))
-        written.store.renew()
-        eventually(lambda: not written.runs)
-        written.check()
+        checked.store.renew()
+        eventually(lambda: not checked.runs)
+        checked.check()
 
 
 @pytest.mark.parametrize("fault", [None, "missing", "empty", "swapped", "run changed by an older release"])
@@ -642,13 +642,13 @@ def test_open_reads_only_the_runs_without_a_valid_key_file(
 ) -> None:
     monkeypatch.setattr(key_files, "WRITE_INTERVAL", 0.0)
     bounds = replace(SMALL, runs=9, large_rows=500)
-    written = Written(tmp_path, SEED, bounds)
+    checked = CheckedStore(tmp_path, SEED, bounds)
     for _ in range(3):
-        written.burst(200)
+        checked.burst(200)
     first = tmp_path / "a.one@0.keys"
     second = tmp_path / "a.one@1.keys"
     eventually(second.exists)
-    written.store.close()
+    checked.store.close()
     if fault == "missing":
         first.unlink()
     elif fault == "empty":
@@ -658,42 +658,42 @@ def test_open_reads_only_the_runs_without_a_valid_key_file(
     elif fault:
         with lmdb.open(str(tmp_path), max_dbs=600) as env, env.begin(env.open_db(b"a.one@0"), write=True) as run:
             run.put(b"other", b"+row")
-        written.rows[b"other"] = b"row"
+        checked.rows[b"other"] = b"row"
 
     read = []
     read_run = key_files._read_run
     monkeypatch.setattr(key_files, "_read_run", lambda *given: read.append(given[-1]) or read_run(*given))
-    written.store = LmdbTableStore(tmp_path, bounds=bounds)
-    with closing(written.store):
+    checked.store = LmdbTableStore(tmp_path, bounds=bounds)
+    with closing(checked.store):
         assert read == (["a.one@0", "a.one@2"] if fault else ["a.one@2"])
-        assert {key: written.store.get("a.one", key) for key in written.rows} == written.rows
-        written.store.renew()
-        come_to_rest(written, monkeypatch)
+        assert {key: checked.store.get("a.one", key) for key in checked.rows} == checked.rows
+        checked.store.renew()
+        wait_until_swept(checked, monkeypatch)
         eventually(lambda: not list(tmp_path.glob("*.keys")))
 
 
-def test_paged_scans_are_correct_from_any_start_key(written: Written, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_paged_scans_are_correct_from_any_start_key(checked: CheckedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.storage.view.PAGING_TABLE_ROWS", 500)
     monkeypatch.setattr("raftcluster.storage.view.PAGING_ROWS", 1)
-    written.burst(200)
-    written.burst(200)
-    rows = sorted(written.rows.items())
+    checked.burst(200)
+    checked.burst(200)
+    rows = sorted(checked.rows.items())
     position = 0
     for _ in range(1_000):
-        limit = written.chance.randint(1, 40)
-        start = rows[position][0] + written.chance.choice((b"", b"\0", b"\1"))
-        assert written.store.scan("a.one", start, None, limit) == [row for row in rows if row[0] >= start][:limit]
-        position = (position + written.chance.choice((limit - 1, limit, limit + 1, limit // 2, -1))) % len(rows)
+        limit = checked.rng.randint(1, 40)
+        start = rows[position][0] + checked.rng.choice((b"", b"\0", b"\1"))
+        assert checked.store.scan("a.one", start, None, limit) == [row for row in rows if row[0] >= start][:limit]
+        position = (position + checked.rng.choice((limit - 1, limit, limit + 1, limit // 2, -1))) % len(rows)
 
 
 def test_rows_deleted_from_the_front_are_scanned_once_and_do_not_postpone_merging(
-    written: Written, monkeypatch: pytest.MonkeyPatch
+    checked: CheckedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tables, "SAMPLE_INTERVAL", 0.0)
-    store = written.store
-    written.burst(100)
+    store = checked.store
+    checked.burst(100)
     last_burst_at = store._last_burst_at["a.one"]
-    rows = sorted(written.rows.items())
+    rows = sorted(checked.rows.items())
     answers: list[bool] = []
     store.checkpoint(Unit(9, {"a.one": {key: None for key, _ in rows[:200]}}, b"anchor"), answers.append)
     eventually(lambda: answers)

@@ -23,7 +23,7 @@ from tests.support.helpers import eventually
 READERS = "sum(line.split()[-1].isdecimal() for line in env.readers().splitlines()[1:])"
 
 
-def outside(path: Path, expression: str) -> str:
+def eval_in_other_process(path: Path, expression: str) -> str:
     """`expression` over `env`, evaluated by another process with nothing but py-lmdb."""
     code = f"import lmdb, sys; env = lmdb.open(sys.argv[1], max_dbs=99, readonly=True); print({expression})"
     return subprocess.run(
@@ -31,7 +31,7 @@ def outside(path: Path, expression: str) -> str:
     ).stdout.strip()
 
 
-def wait_for(store: LmdbTableStore, unit: Unit) -> None:
+def write_unit(store: LmdbTableStore, unit: Unit) -> None:
     answers: list[bool] = []
     store.checkpoint(unit, answers.append)
     eventually(lambda: answers == [True], what="the unit")
@@ -40,17 +40,19 @@ def wait_for(store: LmdbTableStore, unit: Unit) -> None:
 
 def test_plain_lmdb_reads_the_tables_while_they_are_open(tmp_path: Path) -> None:
     store = LmdbTableStore(tmp_path)
-    wait_for(store, Unit(258, {"config.entries": {b"antispam/threshold": b"5"}}, b"anchor"))
+    write_unit(store, Unit(258, {"config.entries": {b"antispam/threshold": b"5"}}, b"anchor"))
     assert (
-        outside(tmp_path, "(lambda db: env.begin(db).get(b'antispam/threshold'))(env.open_db(b'config.entries'))")
+        eval_in_other_process(
+            tmp_path, "(lambda db: env.begin(db).get(b'antispam/threshold'))(env.open_db(b'config.entries'))"
+        )
         == "b'5'"
     )
-    assert outside(tmp_path, "(lambda db: list(env.begin(db).cursor()))(env.open_db(b'checkpoint'))") == str(
-        [(b"anchor", b"anchor"), (b"index", (258).to_bytes(8))]
-    )
+    assert eval_in_other_process(
+        tmp_path, "(lambda db: list(env.begin(db).cursor()))(env.open_db(b'checkpoint'))"
+    ) == str([(b"anchor", b"anchor"), (b"index", (258).to_bytes(8))])
     store.close()
     assert (
-        outside(tmp_path, "(lambda db: list(env.begin(db).cursor()))(env.open_db(b'config.entries'))")
+        eval_in_other_process(tmp_path, "(lambda db: list(env.begin(db).cursor()))(env.open_db(b'config.entries'))")
         == "[(b'antispam/threshold', b'5')]"
     )
     assert {path.stat().st_mode & 0o777 for path in tmp_path.iterdir()} == {0o600}
@@ -66,15 +68,15 @@ def test_new_tables_are_visible_as_soon_as_their_checkpoint_is(tmp_path: Path) -
     finished = threading.Event()
     seen: list[tuple[int, int]] = []
 
-    def look() -> None:
+    def read_snapshots() -> None:
         while not finished.is_set():
             snapshot = store.snapshot()
             if snapshot is not None:
                 with closing(snapshot.chunks) as chunks:
                     seen.append((snapshot.index, len(list(chunks))))
 
-    looking = threading.Thread(target=look)
-    looking.start()
+    reader = threading.Thread(target=read_snapshots)
+    reader.start()
     answers: list[bool] = []
     for last in range(10, count + 1, 10):  # All of them at once might be written before the first look.
         for index in range(last - 9, last + 1):
@@ -88,7 +90,7 @@ def test_new_tables_are_visible_as_soon_as_their_checkpoint_is(tmp_path: Path) -
                 tables = sum(store.get(f"m.t{number}", b"k") == b"v" for number in range(1, count + 1))
                 seen.append((reached[0], tables))
     finished.set()
-    looking.join()
+    reader.join()
     store.close()
     assert len(seen) > 5
     assert all(index == tables for index, tables in seen)
@@ -96,18 +98,18 @@ def test_new_tables_are_visible_as_soon_as_their_checkpoint_is(tmp_path: Path) -
 
 def test_a_closed_or_finished_snapshot_holds_no_reader(tmp_path: Path) -> None:
     store = LmdbTableStore(tmp_path)
-    wait_for(store, Unit(1, {"a.one": {b"k": b"v"}, "b.one": {b"k": b"v"}}, b""))
-    assert outside(tmp_path, READERS) == "1", "the view"
+    write_unit(store, Unit(1, {"a.one": {b"k": b"v"}, "b.one": {b"k": b"v"}}, b""))
+    assert eval_in_other_process(tmp_path, READERS) == "1", "the view"
     snapshots = [store.snapshot() for _ in range(3)]
-    assert outside(tmp_path, READERS) == "4"
+    assert eval_in_other_process(tmp_path, READERS) == "4"
     started, finished, untouched = (snapshot.chunks for snapshot in snapshots if snapshot is not None)
     next(started)
     list(finished)
-    assert outside(tmp_path, READERS) == "3"
+    assert eval_in_other_process(tmp_path, READERS) == "3"
     started.close()
     untouched.close()
     del snapshots, started, finished, untouched
-    assert outside(tmp_path, READERS) == "1"
+    assert eval_in_other_process(tmp_path, READERS) == "1"
     store.close()
 
 
@@ -115,7 +117,7 @@ def test_full_lmdb_map_blocks_checkpoints_and_refuses_a_snapshot_install(tmp_pat
     store = LmdbTableStore(tmp_path, map_bytes=limits.MIB)
     health: list[str] = []
     store.on_health = lambda what, reason: health.append(what)
-    wait_for(store, Unit(1, {"a.one": {b"k": b"v" * 300_000}}, b""))
+    write_unit(store, Unit(1, {"a.one": {b"k": b"v" * 300_000}}, b""))
     before = digest_of(store)
     answers: list[bool] = []
     store.install(9, b"", [("a.one", [(b"%03d" % number, b"v" * 5000) for number in range(300)])], answers.append)
@@ -134,19 +136,19 @@ def test_full_lmdb_map_blocks_checkpoints_and_refuses_a_snapshot_install(tmp_pat
     assert answers == [False, True]
     store = LmdbTableStore(tmp_path, map_bytes=8 * limits.MIB)
     assert store.anchor() == (9, b"")
-    wait_for(store, Unit(10, {"a.one": {b"%03d" % number: b"v" * 5000 for number in range(300)}}, b""))
+    write_unit(store, Unit(10, {"a.one": {b"%03d" % number: b"v" * 5000 for number in range(300)}}, b""))
     store.close()
 
 
 def test_snapshot_with_too_many_tables_is_refused_without_failing_the_store(tmp_path: Path) -> None:
     store = LmdbTableStore(tmp_path)
-    wait_for(store, Unit(1, {"a.one": {b"k": b"v"}}, b""))
+    write_unit(store, Unit(1, {"a.one": {b"k": b"v"}}, b""))
     answers: list[bool] = []
     chunks = [(f"m.t{number}", [(b"k", b"v")]) for number in range(limits.TABLES)]
     store.install(9, b"", chunks, answers.append)
     eventually(lambda: answers == [False], what="the install")
     assert store.health == "ok"
-    wait_for(store, Unit(2, {"a.two": {b"k": b"v"}}, b""))
+    write_unit(store, Unit(2, {"a.two": {b"k": b"v"}}, b""))
     assert store.get("a.one", b"k") == store.get("a.two", b"k") == b"v"
     store.close()
 
@@ -172,7 +174,7 @@ def test_exception_in_a_callback_fails_the_store_and_is_logged(
 @pytest.mark.parametrize("percent", [30, 60, 90])
 def test_truncated_file_raises_an_error_instead_of_crashing(tmp_path: Path, percent: int) -> None:
     store = LmdbTableStore(tmp_path)
-    wait_for(store, Unit(1, {"a.one": {b"%05d" % number: b"v" * 200 for number in range(5000)}}, b""))
+    write_unit(store, Unit(1, {"a.one": {b"%05d" % number: b"v" * 200 for number in range(5000)}}, b""))
     store.close()
     size = (tmp_path / "data.mdb").stat().st_size
     with (tmp_path / "data.mdb").open("r+b") as file:
@@ -203,14 +205,14 @@ def test_checkpoint_records_the_durable_length_of_the_log(tmp_path: Path) -> Non
     frames = 258
     store = LmdbTableStore(tmp_path, log=lambda: frames)
     assert store.log() == 0
-    wait_for(store, Unit(1, {"a.one": {b"k": b"v"}}, b""))
+    write_unit(store, Unit(1, {"a.one": {b"k": b"v"}}, b""))
     frames = 259
     assert store.log() == 258
-    row = outside(tmp_path, "(lambda db: env.begin(db).get(b'log'))(env.open_db(b'checkpoint'))")
+    row = eval_in_other_process(tmp_path, "(lambda db: env.begin(db).get(b'log'))(env.open_db(b'checkpoint'))")
     assert row == str((258).to_bytes(8))
     store.close()
     store = LmdbTableStore(tmp_path)
-    wait_for(store, Unit(2, {"a.one": {b"k": b"w"}}, b""))
+    write_unit(store, Unit(2, {"a.one": {b"k": b"w"}}, b""))
     answers: list[bool] = []
     store.install(9, b"", [("a.one", [(b"k", b"x")])], answers.append)
     eventually(lambda: answers == [True], what="the snapshot")

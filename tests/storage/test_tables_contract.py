@@ -16,31 +16,31 @@ from raftcluster.errors import Unavailable
 from raftcluster.internal import limits
 from raftcluster.storage import tables
 from raftcluster.storage.ports import Chunk, Health, Snapshot, TableStore, Unit
-from tests.storage.models import Tables, change, content, table_history
-from tests.storage.stores import TABLES, Bench, bench_of
+from tests.storage.models import Tables, apply_unit, content, table_history
+from tests.storage.stores import TABLES, Backend, open_backend
 from tests.support.digests import digest
 from tests.support.helpers import eventually, memory
 
 
 @pytest.fixture(params=TABLES)
-def bench(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Bench]:
-    with bench_of(request.param, tmp_path) as found:
+def backend(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Backend]:
+    with open_backend(request.param, tmp_path) as found:
         yield found
 
 
 @pytest.fixture
-def store(bench: Bench) -> Iterator[TableStore]:
-    found = bench.open_tables()
+def store(backend: Backend) -> Iterator[TableStore]:
+    found = backend.open_tables()
     yield found
     found.close()
 
 
-class Answers:
+class StoreDriver:
     """The arguments of each call of `done`, in order."""
 
     def __init__(self, store: TableStore) -> None:
         self.store = store
-        self.given: list[tuple[int, bool]] = []
+        self.results: list[tuple[int, bool]] = []
         self.health: list[Health] = []
         self._asked = 0
         store.on_health = lambda health, reason: self.health.append(health)
@@ -53,13 +53,13 @@ class Answers:
         self._asked += 1
         self.store.install(index, b"anchor of %d" % index, chunks, self._note(index))
 
-    def all(self) -> list[tuple[int, bool]]:
-        eventually(lambda: len(self.given) == self._asked, what="done")
+    def wait_for_results(self) -> list[tuple[int, bool]]:
+        eventually(lambda: len(self.results) == self._asked, what="done")
         self.store.refresh()
-        return self.given
+        return self.results
 
     def _note(self, index: int) -> Callable[[bool], None]:
-        return lambda result: self.given.append((index, result))
+        return lambda result: self.results.append((index, result))
 
 
 def rows_of(snapshot: Snapshot | None) -> Tables:
@@ -89,16 +89,16 @@ def test_new_store_is_empty(store: TableStore) -> None:
 
 
 def test_checkpoint_becomes_visible_only_after_refresh(store: TableStore) -> None:
-    answers = Answers(store)
-    answers.checkpoint(5, {"a.one": {b"k": b"v", b"gone": None}})
-    eventually(lambda: answers.given == [(5, True)], what="done")
+    driver = StoreDriver(store)
+    driver.checkpoint(5, {"a.one": {b"k": b"v", b"gone": None}})
+    eventually(lambda: driver.results == [(5, True)], what="done")
     assert store.get("a.one", b"k") is None
     assert store.anchor() is None
     store.refresh()
     assert store.get("a.one", b"k") == b"v"
     assert store.anchor() == (5, b"anchor of 5")
-    answers.checkpoint(6, {"a.one": {b"k": None, b"l": b""}, "b.one": {b"k": b"w"}})
-    eventually(lambda: len(answers.given) == 2, what="done")
+    driver.checkpoint(6, {"a.one": {b"k": None, b"l": b""}, "b.one": {b"k": b"w"}})
+    eventually(lambda: len(driver.results) == 2, what="done")
     assert store.get("a.one", b"k") == b"v"
     assert store.get("b.one", b"k") is None
     assert store.scan("a.one") == [(b"k", b"v")]
@@ -113,9 +113,9 @@ def test_backward_scan_returns_its_range_in_descending_order(store: TableStore) 
     assert store.scan_back("a.one", b"", b"z", 5) == []
     longest = b"d" * 511
     keys = [b"b", b"c", longest, b"f"]
-    answers = Answers(store)
-    answers.checkpoint(1, {"a.one": dict.fromkeys(keys, b"-")})
-    answers.all()
+    driver = StoreDriver(store)
+    driver.checkpoint(1, {"a.one": dict.fromkeys(keys, b"-")})
+    driver.wait_for_results()
     store.refresh()
     bounds = [b"", b"a", *keys, longest + b"\0", b"e", b"z"]
     for start in bounds:
@@ -124,37 +124,37 @@ def test_backward_scan_returns_its_range_in_descending_order(store: TableStore) 
             assert store.scan_back("a.one", start, stop, 3) == expected[:3]
 
 
-def test_checkpoint_with_a_stale_index_is_refused_and_changes_nothing(bench: Bench) -> None:
-    store = bench.open_tables()
-    answers = Answers(store)
+def test_checkpoint_with_a_stale_index_is_refused_and_changes_nothing(backend: Backend) -> None:
+    store = backend.open_tables()
+    driver = StoreDriver(store)
     for index in (3, 3, 2, 4, 1, 4):
-        answers.checkpoint(index, {"a.one": {b"index": b"%d" % index, b"seen %d" % index: b""}})
-    assert answers.all() == [(3, True), (3, False), (2, False), (4, True), (1, False), (4, False)]
+        driver.checkpoint(index, {"a.one": {b"index": b"%d" % index, b"seen %d" % index: b""}})
+    assert driver.wait_for_results() == [(3, True), (3, False), (2, False), (4, True), (1, False), (4, False)]
     expected = [(b"index", b"4"), (b"seen 3", b""), (b"seen 4", b"")]
     assert store.scan("a.one") == expected
     store.close()
-    store = bench.open_tables()
-    answers = Answers(store)
-    answers.checkpoint(4, {"a.one": {b"index": b"other"}})
-    assert answers.all() == [(4, False)]
+    store = backend.open_tables()
+    driver = StoreDriver(store)
+    driver.checkpoint(4, {"a.one": {b"index": b"other"}})
+    assert driver.wait_for_results() == [(4, False)]
     assert store.scan("a.one") == expected
     assert store.anchor() == (4, b"anchor of 4")
     store.close()
 
 
 def test_empty_checkpoint_advances_the_index(store: TableStore) -> None:
-    answers = Answers(store)
-    answers.checkpoint(1, {})
-    assert answers.all() == [(1, True)]
+    driver = StoreDriver(store)
+    driver.checkpoint(1, {})
+    assert driver.wait_for_results() == [(1, True)]
     assert store.anchor() == (1, b"anchor of 1")
     assert rows_of(store.snapshot()) == {}
 
 
 def test_scan_respects_start_stop_and_limit(store: TableStore) -> None:
-    answers = Answers(store)
+    driver = StoreDriver(store)
     longest = b"9" * limits.KEY_BYTES
-    answers.checkpoint(1, {"a.one": {longest: b""} | {b"%03d" % number: b"" for number in range(500)}})
-    answers.all()
+    driver.checkpoint(1, {"a.one": {longest: b""} | {b"%03d" % number: b"" for number in range(500)}})
+    driver.wait_for_results()
 
     def keys(start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
         return [key for key, _ in store.scan("a.one", start, stop, limit)]
@@ -181,30 +181,30 @@ def test_random_history_matches_the_model_after_reopening(kind: str, seed: int, 
     tables: Tables = {"a.one": {}, "a.two": {}, "b.one": {}}
     history = table_history(seed)
     reached = None
-    with tempfile.TemporaryDirectory(dir=memory()) as folder, bench_of(kind, Path(folder)) as bench:
+    with tempfile.TemporaryDirectory(dir=memory()) as folder, open_backend(kind, Path(folder)) as backend:
         for count in (*units, 0):
-            store = bench.open_tables()
+            store = backend.open_tables()
             assert content(store) == tables
             assert store.anchor() == reached
             for unit in islice(history, count):
                 store.checkpoint(unit, lambda result: None)
-                change(tables, unit)
+                apply_unit(tables, unit)
                 reached = (unit.index, unit.anchor)
             store.close()
 
 
 def test_snapshot_is_isolated_from_concurrent_writes(store: TableStore) -> None:
-    answers = Answers(store)
+    driver = StoreDriver(store)
     first: dict[bytes, bytes | None] = {b"%05d" % number: b"1" * 500 for number in range(4000)}
-    answers.checkpoint(1, {"a.one": first, "b.one": {b"k": b"1"}})
-    answers.all()
+    driver.checkpoint(1, {"a.one": first, "b.one": {b"k": b"1"}})
+    driver.wait_for_results()
     snapshot = store.snapshot()
     assert snapshot is not None
     assert (snapshot.index, snapshot.anchor) == (1, b"anchor of 1")
     with closing(snapshot.chunks) as chunks:
         read = [next(chunks)]
         for index in range(2, 30):
-            answers.checkpoint(
+            driver.checkpoint(
                 index,
                 {
                     "a.one": {b"%05d" % (4000 - index): None, b"x": b""},
@@ -212,7 +212,7 @@ def test_snapshot_is_isolated_from_concurrent_writes(store: TableStore) -> None:
                     "c.one": {b"k": b""},
                 },
             )
-            answers.all()
+            driver.wait_for_results()
         read += chunks
     sizes = [sum(len(key) + len(value) for key, value in rows) for _, rows in read]
     assert len(read) == 5
@@ -229,10 +229,10 @@ def test_snapshot_reports_row_counts(
     store: TableStore, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))  # runs stay, however long this takes
-    answers = Answers(store)
-    answers.checkpoint(1, {"a.one": {b"%d" % number: b"" for number in range(300)}, "b.one": {b"k": b""}})
-    answers.checkpoint(2, {"a.one": {b"7": None, b"new": b""}, "b.one": {b"k": None}})
-    answers.all()
+    driver = StoreDriver(store)
+    driver.checkpoint(1, {"a.one": {b"%d" % number: b"" for number in range(300)}, "b.one": {b"k": b""}})
+    driver.checkpoint(2, {"a.one": {b"7": None, b"new": b""}, "b.one": {b"k": None}})
+    driver.wait_for_results()
     snapshot = store.snapshot()
     at_rest = {} if "runs" in request.node.name else {"a.one": 300, "b.one": 0}
     assert snapshot is not None
@@ -240,50 +240,50 @@ def test_snapshot_reports_row_counts(
     assert {table: len(rows) for table, rows in rows_of(snapshot).items()} == {"a.one": 300}
 
 
-def test_digests_match_only_for_equal_tables(bench: Bench, tmp_path: Path) -> None:
-    store = bench.open_tables()
-    answers = Answers(store)
-    answers.checkpoint(1, {"a.one": {b"k": b"v", b"gone": b""}, "a.two": {b"gone": b""}, "b.one": {b"ab": b"c"}})
-    answers.checkpoint(2, {"a.one": {b"gone": None}, "a.two": {b"gone": None}})
-    answers.all()
+def test_digests_match_only_for_equal_tables(backend: Backend, tmp_path: Path) -> None:
+    store = backend.open_tables()
+    driver = StoreDriver(store)
+    driver.checkpoint(1, {"a.one": {b"k": b"v", b"gone": b""}, "a.two": {b"gone": b""}, "b.one": {b"ab": b"c"}})
+    driver.checkpoint(2, {"a.one": {b"gone": None}, "a.two": {b"gone": None}})
+    driver.wait_for_results()
     found = digest_of(store)
     assert found[2].keys() == {"a.one", "b.one"}, "an emptied table is as one that never was"
-    with bench_of("memory", tmp_path) as other_bench:
-        other = other_bench.open_tables()
-        others = Answers(other)
-        others.checkpoint(2, {"a.one": {b"k": b"v"}, "b.one": {b"a": b"bc"}})
-        others.all()
+    with open_backend("memory", tmp_path) as other_backend:
+        other = other_backend.open_tables()
+        other_driver = StoreDriver(other)
+        other_driver.checkpoint(2, {"a.one": {b"k": b"v"}, "b.one": {b"a": b"bc"}})
+        other_driver.wait_for_results()
         assert digest_of(other)[2]["a.one"] == found[2]["a.one"]
         assert digest_of(other)[2]["b.one"] != found[2]["b.one"]
     store.close()
 
 
-def test_snapshot_install_replaces_all_tables(bench: Bench, store: TableStore, tmp_path: Path) -> None:
-    answers = Answers(store)
-    answers.checkpoint(1, {"a.one": {b"old": b""}, "old.one": {b"old": b""}})
-    with tempfile.TemporaryDirectory() as folder, bench_of("lmdb", Path(folder)) as source_bench:
-        source = source_bench.open_tables()
-        sources = Answers(source)
-        sources.checkpoint(
+def test_snapshot_install_replaces_all_tables(backend: Backend, store: TableStore, tmp_path: Path) -> None:
+    driver = StoreDriver(store)
+    driver.checkpoint(1, {"a.one": {b"old": b""}, "old.one": {b"old": b""}})
+    with tempfile.TemporaryDirectory() as folder, open_backend("lmdb", Path(folder)) as source_backend:
+        source = source_backend.open_tables()
+        source_driver = StoreDriver(source)
+        source_driver.checkpoint(
             9, {"a.one": {b"%05d" % number: b"n" * 300 for number in range(5000)}, "new.one": {b"k": b"v"}}
         )
-        sources.all()
+        source_driver.wait_for_results()
         snapshot = source.snapshot()
         assert snapshot is not None
-        answers.install(9, chunks=snapshot.chunks)
-        assert answers.all() == [(1, True), (9, True)]
+        driver.install(9, chunks=snapshot.chunks)
+        assert driver.wait_for_results() == [(1, True), (9, True)]
         assert digest_of(store) == digest_of(source)
         source.close()
     assert store.anchor() == (9, b"anchor of 9")
     assert store.scan("old.one") == []
     assert store.get("a.one", b"old") is None
     assert store.get("new.one", b"k") == b"v"
-    answers.checkpoint(10, {"old.one": {b"k": b"again"}})
-    assert answers.all()[-1] == (10, True)
+    driver.checkpoint(10, {"old.one": {b"k": b"again"}})
+    assert driver.wait_for_results()[-1] == (10, True)
     assert store.scan("old.one") == [(b"k", b"again")]
 
 
-class Torn:
+class InterruptedChunks:
     """A source that breaks off."""
 
     def __iter__(self) -> Iterator[Chunk]:
@@ -295,7 +295,7 @@ class Torn:
 @pytest.mark.parametrize(
     ("index", "chunks"),
     [
-        (9, Torn()),
+        (9, InterruptedChunks()),
         (9, [("a.one", [(b"b", b""), (b"a", b"")])]),
         (9, [("a.one", [(b"a", b"")]), ("a.one", [(b"a", b"")])]),
         (9, [("a.one", [(b"a", b"")]), ("A.one", [])]),
@@ -311,14 +311,14 @@ class Torn:
     ids="torn unordered repeated name own-name empty-key long-key text row no-row chunk older".split(),
 )
 def test_invalid_snapshot_leaves_the_tables_unchanged(
-    bench: Bench, store: TableStore, index: int, chunks: Iterable[Chunk]
+    backend: Backend, store: TableStore, index: int, chunks: Iterable[Chunk]
 ) -> None:
-    answers = Answers(store)
-    answers.checkpoint(5, {"a.one": {b"old": b"1"}, "b.one": {b"old": b"2"}})
-    answers.all()
+    driver = StoreDriver(store)
+    driver.checkpoint(5, {"a.one": {b"old": b"1"}, "b.one": {b"old": b"2"}})
+    driver.wait_for_results()
     before = digest_of(store)
-    answers.install(index, chunks)
-    assert answers.all() == [(5, True), (index, False)]
+    driver.install(index, chunks)
+    assert driver.wait_for_results() == [(5, True), (index, False)]
     assert digest_of(store) == before
     assert content(store) == {
         "a.one": {b"old": b"1"},
@@ -326,100 +326,100 @@ def test_invalid_snapshot_leaves_the_tables_unchanged(
         "b.one": {b"old": b"2"},
     }
     assert store.health == "ok"
-    assert answers.health == []
-    answers.checkpoint(6, {"new.one": {b"k": b"v"}})
-    assert answers.all()[-1] == (6, True)
+    assert driver.health == []
+    driver.checkpoint(6, {"new.one": {b"k": b"v"}})
+    assert driver.wait_for_results()[-1] == (6, True)
     assert store.get("new.one", b"k") == b"v"
 
 
 def test_older_checkpoint_queued_behind_an_install_is_dropped(store: TableStore) -> None:
-    answers = Answers(store)
-    answers.checkpoint(1, {"a.one": {b"k": b"1"}})
-    answers.install(9, [("a.one", [(b"k", b"9")])])
-    answers.checkpoint(8, {"a.one": {b"k": b"8", b"l": b"8"}})
-    answers.install(9, [("a.one", [(b"k", b"9")])])
-    assert answers.all() == [(1, True), (9, True), (8, False), (9, True)]
+    driver = StoreDriver(store)
+    driver.checkpoint(1, {"a.one": {b"k": b"1"}})
+    driver.install(9, [("a.one", [(b"k", b"9")])])
+    driver.checkpoint(8, {"a.one": {b"k": b"8", b"l": b"8"}})
+    driver.install(9, [("a.one", [(b"k", b"9")])])
+    assert driver.wait_for_results() == [(1, True), (9, True), (8, False), (9, True)]
     assert store.scan("a.one") == [(b"k", b"9")]
     assert store.anchor() == (9, b"anchor of 9")
 
 
-def test_checkpoints_queue_on_a_full_disk_while_reads_continue(bench: Bench, store: TableStore) -> None:
-    answers = Answers(store)
-    answers.checkpoint(1, {"a.one": {b"k": b"1"}})
-    answers.all()
-    bench.full()
+def test_checkpoints_queue_on_a_full_disk_while_reads_continue(backend: Backend, store: TableStore) -> None:
+    driver = StoreDriver(store)
+    driver.checkpoint(1, {"a.one": {b"k": b"1"}})
+    driver.wait_for_results()
+    backend.fill_disk()
     for index in range(2, 6):
-        answers.checkpoint(index, {"a.one": {b"k": b"%d" % index, b"%d" % index: b""}})
-    eventually(lambda: answers.health == ["full"], what="health")
+        driver.checkpoint(index, {"a.one": {b"k": b"%d" % index, b"%d" % index: b""}})
+    eventually(lambda: driver.health == ["full"], what="health")
     store.refresh()
     assert store.get("a.one", b"k") == b"1"
     assert rows_of(store.snapshot()) == {"a.one": {b"k": b"1"}}
-    assert answers.given == [(1, True)]
-    bench.well()
-    assert answers.all() == [(index, True) for index in range(1, 6)]
-    assert answers.health == ["full", "ok"]
+    assert driver.results == [(1, True)]
+    backend.repair_disk()
+    assert driver.wait_for_results() == [(index, True) for index in range(1, 6)]
+    assert driver.health == ["full", "ok"]
     assert store.health == "ok"
     assert store.scan("a.one") == [(b"2", b""), (b"3", b""), (b"4", b""), (b"5", b""), (b"k", b"5")]
 
 
-def test_close_on_a_full_disk_discards_queued_checkpoints(bench: Bench) -> None:
-    store = bench.open_tables()
-    answers = Answers(store)
-    answers.checkpoint(1, {"a.one": {b"k": b"1"}})
-    answers.all()
-    bench.full()
+def test_close_on_a_full_disk_discards_queued_checkpoints(backend: Backend) -> None:
+    store = backend.open_tables()
+    driver = StoreDriver(store)
+    driver.checkpoint(1, {"a.one": {b"k": b"1"}})
+    driver.wait_for_results()
+    backend.fill_disk()
     for index in range(2, 6):
-        answers.checkpoint(index, {"a.one": {b"k": b"%d" % index}})
-    eventually(lambda: answers.health == ["full"], what="health")
+        driver.checkpoint(index, {"a.one": {b"k": b"%d" % index}})
+    eventually(lambda: driver.health == ["full"], what="health")
     store.close()
-    bench.well()
-    assert answers.given == [(1, True)]
-    store = bench.open_tables()
+    backend.repair_disk()
+    assert driver.results == [(1, True)]
+    store = backend.open_tables()
     assert store.anchor() == (1, b"anchor of 1")
     assert store.get("a.one", b"k") == b"1"
     store.close()
 
 
-def test_write_error_stops_all_later_writes_while_reads_continue(bench: Bench) -> None:
-    store = bench.open_tables()
-    answers = Answers(store)
-    answers.checkpoint(1, {"a.one": {b"k": b"1"}})
-    answers.all()
-    bench.broken()
-    answers.checkpoint(2, {"a.one": {b"k": b"2"}})
-    eventually(lambda: answers.health == ["failed"], what="health")
-    bench.well()
-    answers.checkpoint(3, {"a.one": {b"k": b"3"}})
-    answers.install(4, [("a.one", [(b"k", b"4")])])
+def test_write_error_stops_all_later_writes_while_reads_continue(backend: Backend) -> None:
+    store = backend.open_tables()
+    driver = StoreDriver(store)
+    driver.checkpoint(1, {"a.one": {b"k": b"1"}})
+    driver.wait_for_results()
+    backend.break_disk()
+    driver.checkpoint(2, {"a.one": {b"k": b"2"}})
+    eventually(lambda: driver.health == ["failed"], what="health")
+    backend.repair_disk()
+    driver.checkpoint(3, {"a.one": {b"k": b"3"}})
+    driver.install(4, [("a.one", [(b"k", b"4")])])
     assert store.health == "failed"
     assert store.get("a.one", b"k") == b"1"
     store.close()
-    assert answers.given == [(1, True)]
-    store = bench.open_tables()
+    assert driver.results == [(1, True)]
+    store = backend.open_tables()
     assert store.anchor() == (1, b"anchor of 1")
     assert store.get("a.one", b"k") == b"1"
     store.close()
 
 
-def test_close_flushes_queued_checkpoints_and_aborts_open_snapshots(bench: Bench) -> None:
-    store = bench.open_tables()
-    answers = Answers(store)
-    answers.checkpoint(1, {"a.one": {b"k": b"1"}, "b.one": {b"k": b"1"}})
-    answers.all()
+def test_close_flushes_queued_checkpoints_and_aborts_open_snapshots(backend: Backend) -> None:
+    store = backend.open_tables()
+    driver = StoreDriver(store)
+    driver.checkpoint(1, {"a.one": {b"k": b"1"}, "b.one": {b"k": b"1"}})
+    driver.wait_for_results()
     snapshot = store.snapshot()
     unread = store.snapshot()
     assert snapshot is not None
     assert unread is not None
     assert next(snapshot.chunks) == ("a.one", [(b"k", b"1")])
     for index in range(2, 20):
-        answers.checkpoint(index, {"a.one": {b"k": b"%d" % index}})
+        driver.checkpoint(index, {"a.one": {b"k": b"%d" % index}})
     store.close()
     store.close()
-    assert answers.given == [(index, True) for index in range(1, 20)]
+    assert driver.results == [(index, True) for index in range(1, 20)]
     with pytest.raises(Unavailable):
         next(snapshot.chunks)
     unread.chunks.close()
-    store = bench.open_tables()
+    store = backend.open_tables()
     assert store.anchor() == (19, b"anchor of 19")
     assert store.get("a.one", b"k") == b"19"
     store.close()

@@ -15,7 +15,7 @@ HELLO = {"product": "test/1", "schema": {"counter": 1}}
 ANY = ("127.0.0.1", 0)
 
 
-class World(Protocol):
+class LinksBackend(Protocol):
     """The differences between the two: how a node is made, what it shows, and how time passes."""
 
     def make(self, node: str, generation: int, hello: dict[str, Any], listen: Address = ANY) -> Links: ...
@@ -29,7 +29,7 @@ class World(Protocol):
     def step(self) -> None: ...
 
 
-class RealWorld:
+class MeshBackend:
     """Meshes on loopback."""
 
     def __init__(self) -> None:
@@ -51,7 +51,7 @@ class RealWorld:
         """Time passes while the nodes poll."""
 
 
-class MemoryWorld:
+class MemoryBackend:
     """Twins on a network of their own."""
 
     def __init__(self) -> None:
@@ -73,17 +73,17 @@ class MemoryWorld:
         self.network.step()
 
 
-class Bench:
+class LinksCluster:
     """Started nodes and what each has seen."""
 
-    def __init__(self, world: World) -> None:
-        self.world = world
+    def __init__(self, backend: LinksBackend) -> None:
+        self.backend = backend
         self.nodes: dict[str, Links] = {}
         self.seen: dict[str, list[Event]] = {}
 
     def start(self, node: str, generation: int = 1, hello: dict[str, Any] = HELLO) -> Links:
         """Start a node, or start it again after `close`."""
-        self.nodes[node] = links = self.world.make(node, generation, hello)
+        self.nodes[node] = links = self.backend.make(node, generation, hello)
         self.seen[node] = []
         links.start()
         return links
@@ -92,7 +92,7 @@ class Bench:
         """These nodes (a letter each) as they know each other."""
         return {
             node: Peer(
-                node, self.nodes[node].address, frozenset(self.world.pin(node, number) for number in generations)
+                node, self.nodes[node].address, frozenset(self.backend.pin(node, number) for number in generations)
             )
             for node in nodes
         }
@@ -103,10 +103,10 @@ class Bench:
             self.start(node)
         for node in nodes:
             self.nodes[node].configure(self.members(nodes))
-        self.until(lambda: all(len(self.nodes[node].links()) == len(nodes) - 1 for node in nodes), "all linked")
-        self.forget()
+        self.run_until(lambda: all(len(self.nodes[node].links()) == len(nodes) - 1 for node in nodes), "all linked")
+        self.clear_events()
 
-    def until(self, condition: Callable[[], object], what: str) -> None:
+    def run_until(self, condition: Callable[[], object], what: str) -> None:
         """Let the nodes work until it is so."""
 
         def attempt() -> bool:
@@ -117,11 +117,11 @@ class Bench:
 
     def step(self) -> None:
         """One turn of every node."""
-        self.world.step()
+        self.backend.step()
         for node, links in self.nodes.items():
             self.seen[node] += links.poll(0.002)
 
-    def forget(self) -> None:
+    def clear_events(self) -> None:
         """Drop what was seen so far."""
         for events in self.seen.values():
             events.clear()
@@ -135,4 +135,4 @@ class Bench:
             links.close()
 
 
-WORLDS: dict[str, Callable[[], World]] = {"mesh": RealWorld, "memory": MemoryWorld}
+BACKENDS: dict[str, Callable[[], LinksBackend]] = {"mesh": MeshBackend, "memory": MemoryBackend}

@@ -45,7 +45,7 @@ def test_root_certificate_has_the_expected_fields_and_extensions() -> None:
     assert (limits.value.ca, limits.value.path_length) == (True, 0)
     usage = root.extensions.get_extension_for_class(x509.KeyUsage)
     assert usage.critical
-    assert used(usage.value) == {"key_cert_sign"}
+    assert key_usages(usage.value) == {"key_cert_sign"}
     assert dates(root) == (100, 3600)
     assert isinstance(root.signature_hash_algorithm, hashes.SHA256)
     assert {extension.oid for extension in root.extensions} == {
@@ -67,7 +67,7 @@ def test_leaf_certificate_has_the_expected_fields_and_extensions() -> None:
     purposes = leaf.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     assert set(purposes) == {ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH}
     assert leaf.extensions.get_extension_for_class(x509.BasicConstraints).value.ca is False
-    assert used(leaf.extensions.get_extension_for_class(x509.KeyUsage).value) == {"digital_signature"}
+    assert key_usages(leaf.extensions.get_extension_for_class(x509.KeyUsage).value) == {"digital_signature"}
     authority = leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value
     subject = root.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     assert authority.key_identifier == subject.digest
@@ -76,7 +76,7 @@ def test_leaf_certificate_has_the_expected_fields_and_extensions() -> None:
     assert leaf.serial_number != root.serial_number
 
 
-def used(usage: x509.KeyUsage) -> set[str]:
+def key_usages(usage: x509.KeyUsage) -> set[str]:
     names = (
         "digital_signature content_commitment key_encipherment data_encipherment key_agreement key_cert_sign crl_sign"
     )
@@ -323,9 +323,9 @@ def test_starved_signing_process_is_retried_at_normal_priority(
 @pytest.mark.parametrize(("program", "steps"), [(mint.CHILD, 5), (mint.PROMPT, 0)])
 def test_only_the_first_signing_attempt_lowers_its_priority(program: str, steps: int) -> None:
     asked = program.replace("mint.run()", "import os; print(os.nice(0))")
-    told = subprocess.run([sys.executable, "-I", "-c", asked], check=True, capture_output=True, text=True).stdout
+    output = subprocess.run([sys.executable, "-I", "-c", asked], check=True, capture_output=True, text=True).stdout
     assert asked != program
-    assert int(told) == min(19, os.nice(0) + steps)
+    assert int(output) == min(19, os.nice(0) + steps)
 
 
 def test_request_hash_ignores_text_outside_the_pem_block() -> None:
@@ -408,8 +408,8 @@ def test_certificate_with_an_invalid_curve_point_is_rejected() -> None:
     pem = Hierarchy(["n1"]).identity("n1").certificate
     der = base64.b64decode(b"".join(pem.splitlines()[1:-1]))
     place = der.index(b"\x03\x42\x00\x04") + 60
-    spoilt = der[:place] + bytes([der[place] ^ 1]) + der[place + 1 :]
-    again = b"-----BEGIN CERTIFICATE-----\n" + base64.b64encode(spoilt) + b"\n-----END CERTIFICATE-----\n"
+    corrupted = der[:place] + bytes([der[place] ^ 1]) + der[place + 1 :]
+    again = b"-----BEGIN CERTIFICATE-----\n" + base64.b64encode(corrupted) + b"\n-----END CERTIFICATE-----\n"
     for read in (certificates.fingerprint, certificates.certificate_hash, certificates.subject_of):
         assert read(pem)
         with pytest.raises(Rejected, match="not a certificate"):

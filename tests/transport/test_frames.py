@@ -38,7 +38,7 @@ def decoded(decoder: Decoder, data: bytes, piece: int = 1 << 30) -> list[Any]:
     return values
 
 
-def authorised() -> Decoder:
+def member_decoder() -> Decoder:
     decoder = Decoder()
     decoder.lift_limits()
     return decoder
@@ -48,7 +48,7 @@ def authorised() -> Decoder:
 @given(st.lists(VALUES, max_size=8), st.integers(1, 200))
 def test_values_round_trip_with_any_read_size(values: list[Any], piece: int) -> None:
     stream = b"".join(map(frames.encode, values))
-    decoder = authorised()
+    decoder = member_decoder()
     assert decoded(decoder, stream, piece) == values
     assert not decoder.unfinished
 
@@ -58,8 +58,8 @@ def test_mixed_large_and_small_frames_round_trip() -> None:
         {"n": n, "body": bytes(size)} for n, size in enumerate([0, 1, 10_000, 3_900_000, 5, 500_000, 31, 4_000_000])
     ]
     stream = b"".join(map(frames.encode, values * 2))
-    assert decoded(authorised(), stream, 16_384) == values * 2
-    assert decoded(authorised(), stream, 262_144) == values * 2
+    assert decoded(member_decoder(), stream, 16_384) == values * 2
+    assert decoded(member_decoder(), stream, 262_144) == values * 2
 
 
 def test_partial_frame_is_buffered_until_it_is_complete() -> None:
@@ -81,10 +81,10 @@ def test_a_long_frame_of_an_unauthenticated_peer_is_refused_by_its_header(length
 
 
 def test_frames_from_members_are_accepted_up_to_the_size_limit() -> None:
-    decoder = authorised()
+    decoder = member_decoder()
     feed(decoder, struct.pack(">I", limits.FRAME_BYTES))
     assert list(decoder.values()) == []
-    decoder = authorised()
+    decoder = member_decoder()
     feed(decoder, struct.pack(">I", limits.FRAME_BYTES + 1))
     with pytest.raises(FrameError):
         list(decoder.values())
@@ -109,11 +109,11 @@ def nested(depth: int) -> Any:
     ids=["nested", "nested deeply", "nan", "infinity", "minus infinity"],
 )
 def test_deep_nesting_and_non_finite_floats_are_rejected(value: Any) -> None:
-    decoder = authorised()
+    decoder = member_decoder()
     feed(decoder, frames.encode(value))
     with pytest.raises(FrameError):
         list(decoder.values())
-    assert decoded(authorised(), frames.encode(nested(limits.NESTING))) == [nested(limits.NESTING)]
+    assert decoded(member_decoder(), frames.encode(nested(limits.NESTING))) == [nested(limits.NESTING)]
 
 
 @pytest.mark.parametrize(
@@ -147,7 +147,7 @@ def test_deep_nesting_and_non_finite_floats_are_rejected(value: Any) -> None:
         "deep",
     ],
 )
-@pytest.mark.parametrize("decoder", [Decoder, authorised], ids=["stranger", "member"])
+@pytest.mark.parametrize("decoder", [Decoder, member_decoder], ids=["stranger", "member"])
 def test_malformed_frame_bodies_are_rejected(body: bytes, decoder: Any) -> None:
     one: Decoder = decoder()
     feed(one, struct.pack(">I", len(body)) + body)
@@ -180,7 +180,7 @@ def test_list_length_claimed_by_an_unauthenticated_peer_is_not_allocated() -> No
 
 
 def test_decoder_buffer_stays_bounded() -> None:
-    decoder = authorised()
+    decoder = member_decoder()
     frame = frames.encode(bytes(limits.FRAME_BYTES - 5))
     for _ in range(3):
         assert decoded(decoder, frame, 16_384) == [bytes(limits.FRAME_BYTES - 5)]
@@ -202,15 +202,15 @@ def test_decoding_time_is_not_quadratic_in_the_number_of_reads() -> None:
     frame = frames.encode(bytes(4_000_000))
 
     def seconds(piece: int) -> float:
-        return cpu_seconds(lambda: decoded(authorised(), frame, piece))
+        return cpu_seconds(lambda: decoded(member_decoder(), frame, piece))
 
     assert seconds(4_096) < 10 * max(seconds(limits.MIB), 0.005)
 
 
 def test_ten_thousand_small_frames_decode_quickly() -> None:
     stream = frames.encode({"type": "append", "term": 5, "commit": 7}) * 10_000
-    assert len(decoded(authorised(), stream, 65_536)) == 10_000
-    assert cpu_seconds(lambda: decoded(authorised(), stream, 65_536)) < 2.0
+    assert len(decoded(member_decoder(), stream, 65_536)) == 10_000
+    assert cpu_seconds(lambda: decoded(member_decoder(), stream, 65_536)) < 2.0
 
 
 def test_codec_enforces_an_optional_item_limit() -> None:

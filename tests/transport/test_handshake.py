@@ -35,8 +35,15 @@ def test_equal_hellos_are_compatible() -> None:
 
 
 def test_the_embedder_cannot_override_protocol_fields() -> None:
-    said = handshake.hello("mail", RAFT, {**ABOUT, "cluster": "other", "protocol": 99, "kind": JOIN, "zone": "x"})
-    assert (said["cluster"], said["protocol"], said["kind"], said["zone"]) == ("mail", handshake.PROTOCOL, RAFT, "x")
+    hello_frame = handshake.hello(
+        "mail", RAFT, {**ABOUT, "cluster": "other", "protocol": 99, "kind": JOIN, "zone": "x"}
+    )
+    assert (hello_frame["cluster"], hello_frame["protocol"], hello_frame["kind"], hello_frame["zone"]) == (
+        "mail",
+        handshake.PROTOCOL,
+        RAFT,
+        "x",
+    )
 
 
 @pytest.mark.parametrize(
@@ -101,9 +108,9 @@ def test_arbitrary_value_is_refused_as_a_hello(value: Any) -> None:
 
 def test_a_refusal_keeps_its_reason_on_the_wire() -> None:
     sent = refused({**OURS, "cluster": "other"})
-    heard = refused(sent.frame())
-    assert (heard.reason, heard.by_peer, heard.exit_code) == ("cluster", True, 15)
-    assert sent.message in heard.message
+    received = refused(sent.frame())
+    assert (received.reason, received.by_peer, received.exit_code) == ("cluster", True, 15)
+    assert sent.message in received.message
 
 
 def test_the_text_of_a_peers_refusal_is_truncated_and_printable() -> None:

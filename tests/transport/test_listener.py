@@ -22,7 +22,7 @@ SELECTABLE = 1024
 
 
 @pytest.fixture
-def crowded() -> Iterator[None]:
+def high_descriptors() -> Iterator[None]:
     """All small descriptors are taken."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     assert hard == resource.RLIM_INFINITY or hard >= 2 * SELECTABLE
@@ -36,32 +36,32 @@ def crowded() -> Iterator[None]:
 
 
 def test_accepting_continues_after_the_process_had_no_descriptors_left(
-    crowded: None, monkeypatch: pytest.MonkeyPatch
+    high_descriptors: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A process that has run out of descriptors has descriptors with high numbers.
 
     The listener used to pause with `select`, which takes none beyond 1,023, and that ended the accepting thread.
     """
     failures, accept = [OSError(errno.EMFILE, "Too many open files")] * 2, sockets.accept
-    met: SimpleQueue[str] = SimpleQueue()
+    accepted: SimpleQueue[str] = SimpleQueue()
 
-    def scarce(listener: Socket) -> object:
+    def failing_accept(listener: Socket) -> object:
         if failures:
             raise failures.pop()
         return accept(listener)
 
     def receive(sock: Socket, host: str, on_authenticated: Callable[[], None]) -> None:
-        met.put(host)
+        accepted.put(host)
         sock.close()
 
-    monkeypatch.setattr(sockets, "accept", scarce)
+    monkeypatch.setattr(sockets, "accept", failing_accept)
     socket_ = sockets.listen(("127.0.0.1", 0))
     listener = Listener(socket_, receive)
     listener.start()
     try:
         with socket.create_connection(sockets.bound(socket_)):
-            eventually(lambda: not met.empty(), what="the connection is let in")
-            assert met.get() == "127.0.0.1"
+            eventually(lambda: not accepted.empty(), what="the connection is let in")
+            assert accepted.get() == "127.0.0.1"
             assert not failures
     finally:
         listener.close(60)

@@ -39,27 +39,28 @@ class Nodes:
     """Started meshes by name; closes what it has started."""
 
     def __init__(self) -> None:
-        self.turned: dict[str, PolledMesh] = {}
+        self.by_name: dict[str, PolledMesh] = {}
 
     def start(
         self, node: str, handlers: Handlers = MappingProxyType({}), listen: Address = LOOPBACK, about: Any = ABOUT
     ) -> PolledMesh:
         mesh = Mesh(HIERARCHY.identity(node), [HIERARCHY.root], listen, about, seed=ord(node))
-        self.turned[node] = PolledMesh(mesh, handlers)
-        return self.turned[node]
+        self.by_name[node] = PolledMesh(mesh, handlers)
+        return self.by_name[node]
 
-    def introduce(self, **addresses: Address) -> dict[str, Peer]:
+    def configure_all(self, **addresses: Address) -> dict[str, Peer]:
         """Tell each of them of all, at their own or the given addresses."""
         members = {
-            node: HIERARCHY.peer(node, addresses.get(node, turned.mesh.address)) for node, turned in self.turned.items()
+            node: HIERARCHY.peer(node, addresses.get(node, polled.mesh.address))
+            for node, polled in self.by_name.items()
         }
-        for turned in self.turned.values():
-            turned.mesh.configure(members)
+        for polled in self.by_name.values():
+            polled.mesh.configure(members)
         return members
 
-    def linked(self) -> None:
+    def wait_until_linked(self) -> None:
         """Wait until all are linked with all."""
-        everyone = list(self.turned.values())
+        everyone = list(self.by_name.values())
         poll_until(lambda: all(len(one.mesh.links()) == len(everyone) - 1 for one in everyone), "all linked", *everyone)
 
 
@@ -69,8 +70,8 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
     monkeypatch.setattr(limits, "REVERSE_DIAL_SECONDS", PATIENCE_SECONDS)
     made = Nodes()
     yield made
-    for turned in made.turned.values():
-        turned.mesh.close()
+    for polled in made.by_name.values():
+        polled.mesh.close()
 
 
 # --- addresses
@@ -120,7 +121,7 @@ def test_configure_can_be_retried_after_a_dial_thread_fails_to_start(nodes: Node
     The member counted as dialled all the same, so it was never dialled again.
     """
     a, b = nodes.start("a"), nodes.start("b")
-    members = {node: HIERARCHY.peer(node, turned.mesh.address) for node, turned in nodes.turned.items()}
+    members = {node: HIERARCHY.peer(node, polled.mesh.address) for node, polled in nodes.by_name.items()}
     a.mesh.configure(members)
     with no_more_threads(), pytest.raises(Unavailable, match=r"cannot dial a: .*new thread"):
         b.mesh.configure(members)
@@ -152,8 +153,8 @@ def test_listen_failure_starts_no_threads(nodes: Nodes) -> None:
 def test_advertised_address_may_differ_from_the_listen_address(nodes: Nodes) -> None:
     a, b = nodes.start("a"), nodes.start("b")
     with Tap(a.mesh.address) as forwarder:  # like a NAT
-        nodes.introduce(a=forwarder.address)
-        nodes.linked()
+        nodes.configure_all(a=forwarder.address)
+        nodes.wait_until_linked()
         assert b.mesh.links()["a"].address == sockets.text(forwarder.address)
         assert b.mesh.send("a", {"n": 1})
         poll_until(lambda: Message("b", {"n": 1}) in a.seen, "arrival", a, b)
@@ -168,10 +169,10 @@ def test_a_member_that_has_moved_is_dialled_at_its_new_address_at_once(
     a, b = nodes.start("a"), nodes.start("b")
     free = ("127.0.0.1", free_ports(1)[0])
     caplog.set_level(logging.INFO, "raftcluster.transport")
-    nodes.introduce(a=free)
+    nodes.configure_all(a=free)
     poll_until(lambda: any("cannot dial a" in text for text in caplog.messages), "a dial fails", a, b)
-    nodes.introduce()
-    nodes.linked()
+    nodes.configure_all()
+    nodes.wait_until_linked()
 
 
 def test_a_name_is_resolved_at_each_dial(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -187,24 +188,24 @@ def test_a_name_is_resolved_at_each_dial(nodes: Nodes, monkeypatch: pytest.Monke
         return real(host, *rest, **named)
 
     monkeypatch.setattr(socket, "getaddrinfo", resolve)
-    nodes.introduce(a=("mx1.example.org", a.mesh.address[1]))
-    nodes.linked()
+    nodes.configure_all(a=("mx1.example.org", a.mesh.address[1]))
+    nodes.wait_until_linked()
     assert asked.count("mx1.example.org") >= 3
     b.mesh.links()
 
 
 def test_mesh_listens_on_wildcard_and_ipv6_addresses(nodes: Nodes) -> None:
     a, b = nodes.start("a", listen=("0.0.0.0", 0)), nodes.start("b", listen=("::1", 0))
-    nodes.introduce(a=("127.0.0.1", a.mesh.address[1]))
-    nodes.linked()
+    nodes.configure_all(a=("127.0.0.1", a.mesh.address[1]))
+    nodes.wait_until_linked()
     assert sockets.text(b.mesh.address).startswith("[::1]:")
 
 
 def test_outgoing_connections_use_the_listen_address_as_source(nodes: Nodes) -> None:
-    tables = Tables()
+    tables = SnapshotService()
     a, _ = nodes.start("a", tables.handlers), nodes.start("b", listen=("127.0.0.2", 0))
-    nodes.introduce()
-    nodes.linked()
+    nodes.configure_all()
+    nodes.wait_until_linked()
     assert a.mesh.links()["b"].address.startswith("127.0.0.2:")
     for origin, used in (("127.0.0.3", "127.0.0.3"), ("0.0.0.0", "127.0.0.1"), ("::1", "127.0.0.1")):
         stream = connect.dial_rooted(a.mesh.address, HIERARCHY.root, ABOUT, origin=origin)
@@ -220,7 +221,7 @@ def both_dial(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REVERSE_DIAL_SECONDS", 1e-6)
 
 
-def carry_messages(a: PolledMesh, b: PolledMesh) -> None:
+def exchange_messages(a: PolledMesh, b: PolledMesh) -> None:
     marker = {"marker": len(a.seen)}
     assert a.mesh.send("b", marker)
     assert b.mesh.send("a", marker)
@@ -230,29 +231,29 @@ def carry_messages(a: PolledMesh, b: PolledMesh) -> None:
 @pytest.mark.parametrize("hidden", "ab")
 def test_link_comes_up_when_only_one_side_can_dial(nodes: Nodes, both_dial: None, hidden: str) -> None:
     a, b = nodes.start("a"), nodes.start("b")
-    nodes.introduce(**{hidden: ("127.0.0.1", free_ports(1)[0])})
-    nodes.linked()
+    nodes.configure_all(**{hidden: ("127.0.0.1", free_ports(1)[0])})
+    nodes.wait_until_linked()
     assert a.mesh.links()["b"].dialled == (hidden == "a")
     for renew in (lambda: a.mesh.relink("b"), lambda: b.mesh.relink("a"), lambda: b.mesh.drop("a", "a test")):
-        carry_messages(a, b)
+        exchange_messages(a, b)
         a.seen.clear()
         b.seen.clear()
         renew()
         poll_until(lambda: Up("b") in a.seen and Up("a") in b.seen, "a new link", a, b)
-    carry_messages(a, b)
+    exchange_messages(a, b)
 
 
 @pytest.mark.parametrize("first", ["ab", "ba", "aa", "bb"])
 def test_simultaneous_dials_result_in_one_link(nodes: Nodes, both_dial: None, first: str) -> None:
     """`first` names for each end whose connection it sees first."""
     a, b = nodes.start("a"), nodes.start("b")
-    nodes.introduce()
+    nodes.configure_all()
     eventually(lambda: len(a.mesh._arrivals) == len(b.mesh._arrivals) == 2, what="both connections, at both ends")
-    for (node, turned), dialler in zip(nodes.turned.items(), first, strict=True):
-        if turned.mesh._arrivals[0].dialled != (node == dialler):
-            turned.mesh._arrivals.reverse()
-    nodes.linked()
-    carry_messages(a, b)
+    for (node, polled), dialler in zip(nodes.by_name.items(), first, strict=True):
+        if polled.mesh._arrivals[0].dialled != (node == dialler):
+            polled.mesh._arrivals.reverse()
+    nodes.wait_until_linked()
+    exchange_messages(a, b)
     assert (a.mesh.links()["b"].dialled, b.mesh.links()["a"].dialled) == (False, True)
     assert not a.mesh.refusals
     assert not b.mesh.refusals
@@ -264,11 +265,11 @@ def test_reverse_dial_to_an_older_peer_causes_no_refusal_or_warning(
     monkeypatch.setattr(handshake, "is_reverse", lambda theirs: False)
     asked: list[Stream] = []
     a, b = nodes.start("a"), nodes.start("b", {handshake.JOIN: asked.append})
-    nodes.introduce(a=("127.0.0.1", free_ports(1)[0]))
+    nodes.configure_all(a=("127.0.0.1", free_ports(1)[0]))
     poll_until(lambda: len(asked) >= 2, "it tries again, as the peer may be upgraded", a, b)
     assert a.seen == b.seen == []
-    nodes.introduce()
-    nodes.linked()
+    nodes.configure_all()
+    nodes.wait_until_linked()
     assert not a.mesh.refusals
     assert not b.mesh.refusals
     assert [each.getMessage() for each in caplog.records if each.levelno >= logging.WARNING] == []
@@ -280,10 +281,10 @@ def test_cloned_node_is_refused_and_the_original_stays_connected(
 ) -> None:
     monkeypatch.setattr(limits, "PING_SECONDS", 0.05)
     a, b = nodes.start("a"), nodes.start("b")
-    members = nodes.introduce()
-    nodes.linked()
+    members = nodes.configure_all()
+    nodes.wait_until_linked()
     monkeypatch.setattr(limits, "REVERSE_DIAL_SECONDS", 1e-6)
-    copy = nodes.turned["copy"] = PolledMesh(
+    copy = nodes.by_name["copy"] = PolledMesh(
         Mesh(HIERARCHY.identity(copied), [HIERARCHY.root], ("127.0.0.4", 0), ABOUT)
     )
     copy.mesh.configure(members)
@@ -296,9 +297,9 @@ def test_restarted_node_with_a_stale_link_is_not_mistaken_for_a_clone(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a, _ = nodes.start("a"), nodes.start("b")
-    members = nodes.introduce()
-    nodes.linked()
-    again = nodes.turned["again"] = PolledMesh(Mesh(HIERARCHY.identity("b"), [HIERARCHY.root], LOOPBACK, ABOUT))
+    members = nodes.configure_all()
+    nodes.wait_until_linked()
+    again = nodes.by_name["again"] = PolledMesh(Mesh(HIERARCHY.identity("b"), [HIERARCHY.root], LOOPBACK, ABOUT))
     again.mesh.configure(members)
     monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", 0.6)
     poll_until(again.mesh.links, "the new process is linked", a, again)
@@ -310,26 +311,26 @@ def test_restarted_node_with_a_stale_link_is_not_mistaken_for_a_clone(
 
 def test_a_restarted_peer_is_linked_again_whichever_side_dials(nodes: Nodes) -> None:
     a, b = (nodes.start(node, listen=("127.0.0.1", port)) for node, port in zip("ab", free_ports(2), strict=True))
-    nodes.introduce()
-    nodes.linked()
+    nodes.configure_all()
+    nodes.wait_until_linked()
     for node in "ab":
-        address = nodes.turned[node].mesh.address
-        nodes.turned[node].mesh.close()
-        other = nodes.turned["b" if node == "a" else "a"]
+        address = nodes.by_name[node].mesh.address
+        nodes.by_name[node].mesh.close()
+        other = nodes.by_name["b" if node == "a" else "a"]
         poll_until(lambda other=other: not other.mesh.links(), "the end is seen", other)  # type: ignore[misc]
         nodes.start(node, listen=address)
-        nodes.introduce()
-        nodes.linked()
+        nodes.configure_all()
+        nodes.wait_until_linked()
     assert [type(event) for event in a.seen] == [Up]
     assert [type(event) for event in b.seen] == [Up, Down, Up]
-    assert [type(event) for event in nodes.turned["a"].seen] == [Up, Down, Up]
+    assert [type(event) for event in nodes.by_name["a"].seen] == [Up, Down, Up]
 
 
 def test_unresponsive_peer_is_detected_by_the_idle_timeout(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing comes any more, and no end either: as when a plug is pulled, or a process is stopped."""
     a, b = nodes.start("a"), nodes.start("b")
-    nodes.introduce()
-    nodes.linked()
+    nodes.configure_all()
+    nodes.wait_until_linked()
     monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", 0.6)
     poll_until(lambda: any(isinstance(event, Down) and "silent" in event.reason for event in a.seen), "silence", a)
     assert b.seen == [Up("a")]
@@ -340,13 +341,13 @@ def test_idle_link_stays_up_and_measures_its_round_trip_time(nodes: Nodes, monke
     monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", 2.0)
     monkeypatch.setattr(limits, "PING_SECONDS", 0.1)
     a, b = nodes.start("a"), nodes.start("b")
-    nodes.introduce()
-    nodes.linked()
+    nodes.configure_all()
+    nodes.wait_until_linked()
     begin = time.monotonic()
     poll_until(lambda: time.monotonic() - begin > 1.25 * limits.LINK_IDLE_SECONDS, "time passes", a, b)
-    for turned, peer in ((a, "b"), (b, "a")):
-        assert turned.seen == [Up(peer)]
-        info = turned.mesh.links()[peer]
+    for polled, peer in ((a, "b"), (b, "a")):
+        assert polled.seen == [Up(peer)]
+        info = polled.mesh.links()[peer]
         assert info.round_trip is not None
         assert 0 <= info.round_trip < limits.LINK_IDLE_SECONDS
         assert info.age > 2
@@ -356,8 +357,8 @@ def test_idle_link_stays_up_and_measures_its_round_trip_time(nodes: Nodes, monke
 def test_ping_reply_confirms_receipt_of_earlier_messages(nodes: Nodes) -> None:
     a = nodes.start("a")
     b = nodes.start("b")
-    nodes.introduce()
-    nodes.linked()
+    nodes.configure_all()
+    nodes.wait_until_linked()
     a.mesh.send("b", {"type": "first"})
     sent_until = time.monotonic()
     assert not a.mesh.has_received("b", sent_until)
@@ -395,7 +396,7 @@ def test_poll_blocks_until_its_timeout_or_a_wakeup(nodes: Nodes) -> None:
 # --- streams
 
 
-class Tables:
+class SnapshotService:
     """A service that sends `count` chunks, and notes who asked."""
 
     def __init__(self, count: int = 5) -> None:
@@ -422,10 +423,10 @@ class Tables:
 
 
 def test_either_peer_can_stream_a_snapshot_over_a_separate_connection(nodes: Nodes) -> None:
-    services = {node: Tables() for node in "ab"}
+    services = {node: SnapshotService() for node in "ab"}
     a, b = (nodes.start(node, services[node].handlers) for node in "ab")
-    nodes.introduce()
-    nodes.linked()
+    nodes.configure_all()
+    nodes.wait_until_linked()
     for asker, asked in ((a, "b"), (b, "a")):
         stream = asker.mesh.open_stream(asked, handshake.SNAPSHOT)
         assert stream.peer == asked
@@ -440,7 +441,7 @@ def test_either_peer_can_stream_a_snapshot_over_a_separate_connection(nodes: Nod
 def test_snapshot_stream_to_a_non_member_or_a_peer_without_a_handler_is_refused(nodes: Nodes) -> None:
     nodes.start("a")
     b = nodes.start("b")
-    nodes.introduce()
+    nodes.configure_all()
     with pytest.raises(LinkRefused, match="not served here"):
         b.mesh.open_stream("a", handshake.SNAPSHOT)
     with pytest.raises(LinkRefused, match="not a member"):
@@ -449,7 +450,7 @@ def test_snapshot_stream_to_a_non_member_or_a_peer_without_a_handler_is_refused(
 
 def test_stream_to_a_stopped_peer_raises_unavailable(nodes: Nodes) -> None:
     a, b = nodes.start("a"), nodes.start("b")
-    nodes.introduce()
+    nodes.configure_all()
     a.mesh.close()
     with pytest.raises(Unavailable, match="cannot reach a"):
         b.mesh.open_stream("a", handshake.SNAPSHOT)
@@ -458,16 +459,16 @@ def test_stream_to_a_stopped_peer_raises_unavailable(nodes: Nodes) -> None:
 def test_stream_failure_is_recorded_until_the_peer_is_reached_again(nodes: Nodes) -> None:
     nodes.start("a")
     b = nodes.start("b")
-    nodes.introduce()
-    nodes.linked()
+    nodes.configure_all()
+    nodes.wait_until_linked()
     with socket.socket() as closed:
         closed.bind(LOOPBACK)
         host, port = closed.getsockname()
-        nodes.introduce(a=(host, port))
+        nodes.configure_all(a=(host, port))
         with pytest.raises(Unavailable):
             b.mesh.open_stream("a", handshake.SNAPSHOT)
     assert b.mesh.failed_streams()["a"].startswith(f"a at {host}:{port} from {host}: ")
-    nodes.introduce()
+    nodes.configure_all()
     with pytest.raises(LinkRefused, match="not served here"):
         b.mesh.open_stream("a", handshake.SNAPSHOT)
     assert b.mesh.failed_streams() == {}
@@ -475,9 +476,9 @@ def test_stream_failure_is_recorded_until_the_peer_is_reached_again(nodes: Nodes
 
 def test_streams_are_bounded_in_number(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "STREAMS", 1)
-    nodes.start("a", Tables(0).handlers)
+    nodes.start("a", SnapshotService(0).handlers)
     b, c = nodes.start("b"), nodes.start("c")
-    nodes.introduce()
+    nodes.configure_all()
     streams = [b.mesh.open_stream("a", handshake.SNAPSHOT)]
     with pytest.raises(Refused) as caught:
         c.mesh.open_stream("a", handshake.SNAPSHOT)
@@ -498,17 +499,17 @@ def test_streams_are_bounded_in_number(nodes: Nodes, monkeypatch: pytest.MonkeyP
 
 def test_link_is_closed_when_the_key_of_its_peer_is_replaced(nodes: Nodes) -> None:
     a, b = nodes.start("a"), nodes.start("b")
-    members = nodes.introduce()
-    nodes.linked()
+    members = nodes.configure_all()
+    nodes.wait_until_linked()
     a.mesh.configure({**members, "b": replace(members["b"], pins=frozenset([bytes(32)]))})
     poll_until(lambda: Down("b", "its key has been replaced") in a.seen, "the link is down", a)
     poll_until(lambda: "pin" in a.mesh.refusals, "the former key opens no new link", a, b)
 
 
 def test_a_removed_members_streams_end_at_both_ends(nodes: Nodes) -> None:
-    tables = Tables(0)
+    tables = SnapshotService(0)
     a, b = nodes.start("a", tables.handlers), nodes.start("b")
-    members = nodes.introduce()
+    members = nodes.configure_all()
     stream = b.mesh.open_stream("a", handshake.SNAPSHOT)
     assert tables.entered.acquire(timeout=60)
     a.mesh.configure({"a": members["a"]})
@@ -521,8 +522,8 @@ def test_a_removed_members_streams_end_at_both_ends(nodes: Nodes) -> None:
 def test_a_member_removed_in_the_middle_of_its_handshake_gets_no_stream(
     nodes: Nodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    a, b = nodes.start("a", Tables(0).handlers), nodes.start("b")
-    nodes.introduce()
+    a, b = nodes.start("a", SnapshotService(0).handlers), nodes.start("b")
+    nodes.configure_all()
     real, judged = handshake.check_hello, []
 
     def racing(*arguments: Any) -> Any:
@@ -544,9 +545,9 @@ def test_a_member_removed_in_the_middle_of_its_handshake_gets_no_stream(
 
 
 def test_stream_receive_times_out(nodes: Nodes) -> None:
-    nodes.start("a", Tables(0).handlers)
+    nodes.start("a", SnapshotService(0).handlers)
     b = nodes.start("b")
-    nodes.introduce()
+    nodes.configure_all()
     stream = b.mesh.open_stream("a", handshake.SNAPSHOT)
     begin = time.monotonic()
     with pytest.raises(Unavailable, match=r"too slow|timed out"):
@@ -559,7 +560,7 @@ def test_stream_receive_times_out(nodes: Nodes) -> None:
 
 
 def test_joining_node_fetches_the_root_and_then_authenticates_the_member(nodes: Nodes) -> None:
-    a = nodes.start("a", Tables().handlers)
+    a = nodes.start("a", SnapshotService().handlers)
     probe = connect.dial_untrusted(a.mesh.address)
     assert probe.greeting["root"] == HIERARCHY.root
     assert probe.peer_certificate == certificates.pem_of(probe.channel.peer_certificate() or b"")
@@ -577,7 +578,7 @@ def test_joining_node_fetches_the_root_and_then_authenticates_the_member(nodes: 
 
 
 def test_public_requests_work_without_verifying_the_server(nodes: Nodes) -> None:
-    a = nodes.start("a", Tables().handlers)
+    a = nodes.start("a", SnapshotService().handlers)
     stream = connect.dial_untrusted(a.mesh.address, ABOUT)
     stream.send("chain?")
     assert stream.receive()["asked"] == "chain?"
@@ -589,7 +590,7 @@ def test_public_requests_work_without_verifying_the_server(nodes: Nodes) -> None
     [({**ABOUT, "product": "else/1"}, "product"), ({**ABOUT, "schema": {"counter": 2}}, "schema"), ({}, "product")],
 )
 def test_an_incompatible_joiner_is_refused_with_the_reason(nodes: Nodes, about: dict[str, Any], reason: str) -> None:
-    a = nodes.start("a", Tables().handlers)
+    a = nodes.start("a", SnapshotService().handlers)
     with pytest.raises(Refused) as caught:
         connect.dial_rooted(a.mesh.address, HIERARCHY.root, about)
     assert caught.value.reason == reason
@@ -624,23 +625,23 @@ def test_dialing_a_foreign_service_or_a_closed_port_fails() -> None:
 # --- what is left behind
 
 
-def opened_and_closed(members: int) -> None:
+def open_and_close(members: int) -> None:
     nodes = Nodes()
     for node in "abc"[:members]:
         nodes.start(node)
-    nodes.introduce()
-    nodes.linked()
-    for turned in nodes.turned.values():
-        turned.mesh.close()
+    nodes.configure_all()
+    nodes.wait_until_linked()
+    for polled in nodes.by_name.values():
+        polled.mesh.close()
 
 
 @pytest.mark.slow
 def test_repeated_open_and_close_leaks_no_threads_or_descriptors(nodes: Nodes) -> None:
-    opened_and_closed(2)
+    open_and_close(2)
     gc.collect()
     threads, open_before = threading.active_count(), descriptors()
     for _ in range(100):
-        opened_and_closed(2)
+        open_and_close(2)
     gc.collect()
     assert descriptors() <= open_before
     eventually(lambda: threading.active_count() <= threads, what="threads are gone")
@@ -660,9 +661,9 @@ def test_close_does_not_wait_for_an_unresponsive_peer(nodes: Nodes, monkeypatch:
 
 def test_closing_ends_the_streams(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HANDSHAKE_SECONDS", 60.0)
-    tables = Tables(0)
+    tables = SnapshotService(0)
     a, b = nodes.start("a", tables.handlers), nodes.start("b")
-    nodes.introduce()
+    nodes.configure_all()
     stream = b.mesh.open_stream("a", handshake.SNAPSHOT)
     assert tables.entered.acquire(timeout=60)
     begin = time.monotonic()
@@ -677,12 +678,12 @@ def test_closing_ends_the_streams(nodes: Nodes, monkeypatch: pytest.MonkeyPatch)
 def test_link_events_alternate_up_and_down_under_concurrent_reconfiguration(nodes: Nodes) -> None:
     for node in "abc":
         nodes.start(node)
-    members = nodes.introduce()
+    members = nodes.configure_all()
     stop = threading.Event()
 
     def churn(node: str) -> Callable[[], None]:
         def run() -> None:
-            mesh = nodes.turned[node].mesh
+            mesh = nodes.by_name[node].mesh
             while not stop.is_set():
                 mesh.configure({name: peer for name, peer in members.items() if name != "c"})
                 mesh.use(HIERARCHY.identity(node), [HIERARCHY.root])
@@ -695,11 +696,11 @@ def test_link_events_alternate_up_and_down_under_concurrent_reconfiguration(node
     churning = [threading.Thread(target=churn(node)) for node in "ab"]
     for thread in churning:
         thread.start()
-    everyone = list(nodes.turned.values())
+    everyone = list(nodes.by_name.values())
     seen = [0]
 
     def enough() -> bool:
-        seen[0] = sum(isinstance(event, Up) for turned in everyone for event in turned.seen)
+        seen[0] = sum(isinstance(event, Up) for polled in everyone for event in polled.seen)
         return seen[0] >= 20
 
     try:
@@ -708,9 +709,9 @@ def test_link_events_alternate_up_and_down_under_concurrent_reconfiguration(node
         stop.set()
         for thread in churning:
             thread.join(60)
-    nodes.introduce()
-    nodes.linked()
-    for turned in everyone:
+    nodes.configure_all()
+    nodes.wait_until_linked()
+    for polled in everyone:
         for peer in members:
-            kinds = [type(event) for event in turned.seen if event.peer == peer]
+            kinds = [type(event) for event in polled.seen if event.peer == peer]
             assert kinds == [Up, Down] * (len(kinds) // 2) + [Up] * (len(kinds) % 2), "they alternate"

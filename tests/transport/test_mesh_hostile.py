@@ -67,16 +67,16 @@ def echo(stream: Stream) -> None:
 HANDLERS = {handshake.SNAPSHOT: send_tables, handshake.VERIFY: send_digests, handshake.JOIN: echo}
 
 
-class Siege:
+class AttackedCluster:
     """Member `a` under attack, member `b` (the good one), and a member `m` whose certificate the attacker holds."""
 
     def __init__(self, directory: Path, log: pytest.LogCaptureFixture) -> None:
         self.directory = directory
         self.log = log
-        self.forge = CertificateForger()
-        self.identities = {node: self.forge.identity(node) for node in "abm"}
-        self.a = PolledMesh(Mesh(self.identities["a"], [self.forge.root], LOOPBACK, ABOUT, seed=1), HANDLERS)
-        self.b = PolledMesh(Mesh(self.identities["b"], [self.forge.root], LOOPBACK, ABOUT, seed=2))
+        self.forger = CertificateForger()
+        self.identities = {node: self.forger.identity(node) for node in "abm"}
+        self.a = PolledMesh(Mesh(self.identities["a"], [self.forger.root], LOOPBACK, ABOUT, seed=1), HANDLERS)
+        self.b = PolledMesh(Mesh(self.identities["b"], [self.forger.root], LOOPBACK, ABOUT, seed=2))
         self.members = {
             "a": member(self.identities["a"], self.a.mesh.address),
             "b": member(self.identities["b"], self.b.mesh.address),
@@ -84,14 +84,14 @@ class Siege:
         }
         self.a.mesh.configure(self.members)
 
-    def attack(self, identity: Identity | None, **tls: Any) -> contextlib.AbstractContextManager[Client]:
+    def connect_as(self, identity: Identity | None, **tls: Any) -> contextlib.AbstractContextManager[Client]:
         return client(self.a.mesh.address, context(self.directory, identity, **tls))
 
     def member(self) -> contextlib.AbstractContextManager[Client]:
         """A connection that shows m's certificate."""
-        return self.attack(self.identities["m"])
+        return self.connect_as(self.identities["m"])
 
-    def refused(self, reason: str, *who: str) -> None:
+    def wait_for_refusal(self, reason: str, *who: str) -> None:
         """Wait until `a` has refused somebody for this reason, and said so."""
         poll_until(
             lambda: self.a.mesh.refusals.get(reason), f"refusal {reason}, not only {self.a.mesh.refusals}", self.a
@@ -102,7 +102,7 @@ class Siege:
         for text in who or ("127.0.0.1",):
             assert text in line
 
-    def all_is_well(self, deadline_s: float = 60.0) -> None:
+    def assert_healthy(self, deadline_s: float = 60.0) -> None:
         """The good member can be linked, or still is, and messages pass."""
         self.b.mesh.configure({node: self.members[node] for node in "ab"})
 
@@ -116,11 +116,13 @@ class Siege:
 
 
 @pytest.fixture
-def siege(tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> Iterator[Siege]:
+def cluster(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[AttackedCluster]:
     monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", PATIENCE_SECONDS)
     monkeypatch.setattr(limits, "REVERSE_DIAL_SECONDS", PATIENCE_SECONDS)
     caplog.set_level(logging.INFO, "raftcluster.transport")
-    made = Siege(tmp_path, caplog)
+    made = AttackedCluster(tmp_path, caplog)
     yield made
     made.a.mesh.close()
     made.b.mesh.close()
@@ -130,51 +132,53 @@ def siege(tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.
 # --- certificates
 
 
-def test_peer_without_a_certificate_is_refused(siege: Siege) -> None:
+def test_peer_without_a_certificate_is_refused(cluster: AttackedCluster) -> None:
     for kind in handshake.MEMBERS:
-        with siege.attack(None) as attacker:
-            assert attacker.receive()["root"] == siege.forge.root, "the root is public"
+        with cluster.connect_as(None) as attacker:
+            assert attacker.receive()["root"] == cluster.forger.root, "the root is public"
             attacker.hello(kind=kind)
             assert attacker.refusal() == "certificate-required"
-    siege.refused("certificate-required")
-    siege.all_is_well()
+    cluster.wait_for_refusal("certificate-required")
+    cluster.assert_healthy()
 
 
-def test_certificate_from_another_cluster_with_the_same_name_is_refused(siege: Siege) -> None:
-    with siege.attack(CertificateForger().identity("m")) as attacker:
+def test_certificate_from_another_cluster_with_the_same_name_is_refused(cluster: AttackedCluster) -> None:
+    with cluster.connect_as(CertificateForger().identity("m")) as attacker:
         assert attacker.refusal() == "alert"
-    siege.refused("untrusted")
-    siege.all_is_well()
+    cluster.wait_for_refusal("untrusted")
+    cluster.assert_healthy()
 
 
-def test_certificate_from_an_untrusted_generation_is_refused(siege: Siege) -> None:
-    with siege.attack(CertificateForger(generation=2).identity("m")) as attacker:
+def test_certificate_from_an_untrusted_generation_is_refused(cluster: AttackedCluster) -> None:
+    with cluster.connect_as(CertificateForger(generation=2).identity("m")) as attacker:
         assert attacker.refusal() == "alert"
-    siege.refused("untrusted")
-    siege.all_is_well()
+    cluster.wait_for_refusal("untrusted")
+    cluster.assert_healthy()
 
 
 @pytest.mark.parametrize("age", [95 * DAYS, -5 * DAYS])
-def test_unpinned_certificate_outside_its_validity_period_is_refused(siege: Siege, age: datetime.timedelta) -> None:
-    with siege.attack(siege.forge.identity("m", age=age)) as attacker:
+def test_unpinned_certificate_outside_its_validity_period_is_refused(
+    cluster: AttackedCluster, age: datetime.timedelta
+) -> None:
+    with cluster.connect_as(cluster.forger.identity("m", age=age)) as attacker:
         assert attacker.refusal() == "pin"
-    siege.refused("pin")
-    siege.all_is_well()
+    cluster.wait_for_refusal("pin")
+    cluster.assert_healthy()
 
 
-def test_removed_member_is_refused(siege: Siege) -> None:
-    siege.a.mesh.configure({node: siege.members[node] for node in "ab"})
-    with siege.member() as attacker:
+def test_removed_member_is_refused(cluster: AttackedCluster) -> None:
+    cluster.a.mesh.configure({node: cluster.members[node] for node in "ab"})
+    with cluster.member() as attacker:
         assert attacker.refusal() == "not-a-member"
-    siege.refused("not-a-member", "m from 127.0.0.1")
-    siege.all_is_well()
+    cluster.wait_for_refusal("not-a-member", "m from 127.0.0.1")
+    cluster.assert_healthy()
 
 
-def test_valid_chain_with_an_unpinned_key_is_refused(siege: Siege) -> None:
-    with siege.attack(siege.forge.identity("m")) as attacker:
+def test_valid_chain_with_an_unpinned_key_is_refused(cluster: AttackedCluster) -> None:
+    with cluster.connect_as(cluster.forger.identity("m")) as attacker:
         assert attacker.refusal() == "pin"
-    siege.refused("pin", "m from 127.0.0.1")
-    siege.all_is_well()
+    cluster.wait_for_refusal("pin", "m from 127.0.0.1")
+    cluster.assert_healthy()
 
 
 @pytest.mark.parametrize(
@@ -186,11 +190,11 @@ def test_valid_chain_with_an_unpinned_key_is_refused(siege: Siege) -> None:
         ("https://mail/1/m", "certificate"),
     ],
 )
-def test_certificate_with_a_wrong_subject_uri_is_refused(siege: Siege, uri: str, reason: str) -> None:
-    with siege.attack(siege.forge.identity("m", uri=uri)) as attacker:
+def test_certificate_with_a_wrong_subject_uri_is_refused(cluster: AttackedCluster, uri: str, reason: str) -> None:
+    with cluster.connect_as(cluster.forger.identity("m", uri=uri)) as attacker:
         assert attacker.refusal() == reason
-    siege.refused(reason)
-    siege.all_is_well()
+    cluster.wait_for_refusal(reason)
+    cluster.assert_healthy()
 
 
 @pytest.mark.parametrize(
@@ -205,39 +209,41 @@ def test_certificate_with_a_wrong_subject_uri_is_refused(siege: Siege, uri: str,
     ],
     ids=["none", "host name", "two"],
 )
-def test_certificate_without_exactly_one_uri_name_is_refused(siege: Siege, names: list[x509.GeneralName]) -> None:
-    with siege.attack(siege.forge.named("m", names)) as attacker:
+def test_certificate_without_exactly_one_uri_name_is_refused(
+    cluster: AttackedCluster, names: list[x509.GeneralName]
+) -> None:
+    with cluster.connect_as(cluster.forger.named("m", names)) as attacker:
         assert attacker.refusal() == "certificate"
-    siege.refused("certificate")
-    siege.all_is_well()
+    cluster.wait_for_refusal("certificate")
+    cluster.assert_healthy()
 
 
-def test_certificate_signed_by_the_root_of_another_generation_is_refused(siege: Siege) -> None:
+def test_certificate_signed_by_the_root_of_another_generation_is_refused(cluster: AttackedCluster) -> None:
     """Both roots are trusted while a generation changes; each vouches for its own names only."""
-    siege.a.mesh.use(siege.identities["a"], [siege.forge.root, CertificateForger(generation=2).root])
-    crossed = siege.forge.identity("m", uri="raftcluster://mail/2/m")
-    siege.a.mesh.configure({**siege.members, "m": member(crossed)})
-    with siege.attack(crossed) as attacker:
+    cluster.a.mesh.use(cluster.identities["a"], [cluster.forger.root, CertificateForger(generation=2).root])
+    crossed = cluster.forger.identity("m", uri="raftcluster://mail/2/m")
+    cluster.a.mesh.configure({**cluster.members, "m": member(crossed)})
+    with cluster.connect_as(crossed) as attacker:
         assert attacker.refusal() == "certificate"
-    siege.refused("certificate")
+    cluster.wait_for_refusal("certificate")
 
 
-def test_refusal_is_delivered_despite_unread_data_from_the_peer(siege: Siege) -> None:
+def test_refusal_is_delivered_despite_unread_data_from_the_peer(cluster: AttackedCluster) -> None:
     """Closing with unread bytes would reset the connection; a slow network might then lose the refusal."""
-    with siege.attack(siege.forge.identity("m")) as attacker:
+    with cluster.connect_as(cluster.forger.identity("m")) as attacker:
         attacker.hello()
         attacker.send({"body": bytes(40_000)})
         assert attacker.refusal() == "pin"
         assert attacker.refusal() == "end", "a proper end, no reset"
 
 
-def test_peer_identity_comes_from_the_certificate_and_not_the_hello(siege: Siege) -> None:
-    with siege.member() as attacker:
+def test_peer_identity_comes_from_the_certificate_and_not_the_hello(cluster: AttackedCluster) -> None:
+    with cluster.member() as attacker:
         attacker.hello(node="b", node_id="b", peer="b")
         attacker.receive()
         attacker.send({"n": 1})
-        poll_until(lambda: Message("m", {"n": 1}) in siege.a.seen, "it is m who speaks", siege.a)
-        assert set(siege.a.mesh.links()) == {"m"}
+        poll_until(lambda: Message("m", {"n": 1}) in cluster.a.seen, "it is m who speaks", cluster.a)
+        assert set(cluster.a.mesh.links()) == {"m"}
 
 
 # --- bytes before authorisation
@@ -246,39 +252,39 @@ def test_peer_identity_comes_from_the_certificate_and_not_the_hello(siege: Siege
 @pytest.mark.parametrize(
     "data", [b"GET / HTTP/1.0\r\n\r\n", b"EHLO mx.example\r\n" * 9, bytes(500), random.Random(1).randbytes(2000)]
 )
-def test_non_tls_bytes_are_refused(siege: Siege, data: bytes) -> None:
-    with socket.create_connection(siege.a.mesh.address, timeout=60) as plain:
+def test_non_tls_bytes_are_refused(cluster: AttackedCluster, data: bytes) -> None:
+    with socket.create_connection(cluster.a.mesh.address, timeout=60) as plain:
         plain.sendall(data)
         with contextlib.suppress(ConnectionError):
             while plain.recv(1000):
                 pass
-    poll_until(lambda: siege.a.mesh.refusals, "refusal", siege.a)
-    assert set(siege.a.mesh.refusals) <= {"not-tls", "tls", "tls-version"}
-    siege.refused(next(iter(siege.a.mesh.refusals)))
-    siege.all_is_well()
+    poll_until(lambda: cluster.a.mesh.refusals, "refusal", cluster.a)
+    assert set(cluster.a.mesh.refusals) <= {"not-tls", "tls", "tls-version"}
+    cluster.wait_for_refusal(next(iter(cluster.a.mesh.refusals)))
+    cluster.assert_healthy()
 
 
-def test_tls_1_2_is_refused(siege: Siege) -> None:
-    with pytest.raises(ssl.SSLError), siege.attack(siege.identities["m"], newest=ssl.TLSVersion.TLSv1_2):
+def test_tls_1_2_is_refused(cluster: AttackedCluster) -> None:
+    with pytest.raises(ssl.SSLError), cluster.connect_as(cluster.identities["m"], newest=ssl.TLSVersion.TLSv1_2):
         pass
-    siege.refused("tls-version")
-    siege.all_is_well()
+    cluster.wait_for_refusal("tls-version")
+    cluster.assert_healthy()
 
 
-def test_short_lived_connections_leak_no_descriptors(siege: Siege) -> None:
+def test_short_lived_connections_leak_no_descriptors(cluster: AttackedCluster) -> None:
     before = descriptors()
     for _ in range(200):
-        socket.create_connection(siege.a.mesh.address, timeout=60).close()
+        socket.create_connection(cluster.a.mesh.address, timeout=60).close()
     eventually(lambda: descriptors() <= before, what="all are closed")
-    siege.all_is_well()
+    cluster.assert_healthy()
 
 
-def test_stalled_handshakes_do_not_block_a_member(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stalled_handshakes_do_not_block_a_member(cluster: AttackedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HANDSHAKE_SECONDS", 3600.0)  # they do not end by themselves
-    stalled = [socket.create_connection(siege.a.mesh.address, timeout=60) for _ in range(limits.HANDSHAKES + 8)]
+    stalled = [socket.create_connection(cluster.a.mesh.address, timeout=60) for _ in range(limits.HANDSHAKES + 8)]
     for number, sock in enumerate(stalled):
         sock.sendall(b"\x16\x03\x01\x02\x00"[: number % 6])  # some of them begin a ClientHello
-    siege.all_is_well()
+    cluster.assert_healthy()
     eventually(
         lambda: sum(each.name == "raftcluster-handshake" for each in threading.enumerate()) <= limits.HANDSHAKES + 2,
         what="those that gave way have ended",
@@ -289,7 +295,7 @@ def test_stalled_handshakes_do_not_block_a_member(siege: Siege, monkeypatch: pyt
 
 @pytest.mark.slow
 def test_a_flood_of_connections_from_one_address_blocks_no_other_address(
-    siege: Siege, monkeypatch: pytest.MonkeyPatch
+    cluster: AttackedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Connections may come faster than stalled ones give way, and in this test those never do.
 
@@ -306,7 +312,7 @@ def test_a_flood_of_connections_from_one_address_blocks_no_other_address(
         while not stop.is_set():
             with contextlib.suppress(OSError):
                 held.append(
-                    socket.create_connection(siege.a.mesh.address, timeout=0.1, source_address=("127.0.0.2", 0))
+                    socket.create_connection(cluster.a.mesh.address, timeout=0.1, source_address=("127.0.0.2", 0))
                 )
                 made += 1
             if len(held) > 300:
@@ -318,7 +324,7 @@ def test_a_flood_of_connections_from_one_address_blocks_no_other_address(
     flooding.start()
     try:
         eventually(lambda: made > 500, 60, "the flood has begun")
-        siege.all_is_well(60.0)
+        cluster.assert_healthy(60.0)
         eventually(lambda: made > 1_500, 60, "as many as fit no memory, if they were kept")
         alive = [thread for thread in threading.enumerate() if thread.name == "raftcluster-handshake"]
         assert len(alive) <= 2 * limits.HANDSHAKES, "those that gave way end at once"
@@ -328,9 +334,9 @@ def test_a_flood_of_connections_from_one_address_blocks_no_other_address(
         flooding.join(60)
 
 
-def test_handshake_sent_byte_by_byte_times_out(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_handshake_sent_byte_by_byte_times_out(cluster: AttackedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HANDSHAKE_SECONDS", 0.3)
-    with socket.create_connection(siege.a.mesh.address, timeout=60) as sock:
+    with socket.create_connection(cluster.a.mesh.address, timeout=60) as sock:
         hello = b"\x16\x03\x01\x40\x00" + bytes(16_384)
         drops = (hello[i : i + 1] for i in range(len(hello)))
         begin = time.monotonic()
@@ -338,21 +344,21 @@ def test_handshake_sent_byte_by_byte_times_out(siege: Siege, monkeypatch: pytest
         def dripped() -> bool:
             with contextlib.suppress(OSError):
                 sock.send(next(drops))
-            return bool(siege.a.mesh.refusals)
+            return bool(cluster.a.mesh.refusals)
 
         eventually(dripped, what="it is closed")
         assert time.monotonic() - begin < 60, "with a deadline a drop it would be an hour"
-    siege.refused("timeout")
+    cluster.wait_for_refusal("timeout")
     monkeypatch.setattr(limits, "HANDSHAKE_SECONDS", PATIENCE_SECONDS)
-    siege.all_is_well()
+    cluster.assert_healthy()
 
 
 @pytest.mark.slow
-def test_peer_that_sends_no_hello_times_out(siege: Siege) -> None:
-    with siege.member() as attacker:
+def test_peer_that_sends_no_hello_times_out(cluster: AttackedCluster) -> None:
+    with cluster.member() as attacker:
         assert attacker.refusal() in ("end", "reset")
-    siege.refused("timeout", "m from 127.0.0.1")
-    siege.all_is_well()
+    cluster.wait_for_refusal("timeout", "m from 127.0.0.1")
+    cluster.assert_healthy()
 
 
 HOSTILE_BODIES = {
@@ -371,31 +377,31 @@ HOSTILE_BODIES = {
 
 
 @pytest.mark.parametrize("data", HOSTILE_BODIES.values(), ids=HOSTILE_BODIES)
-def test_malformed_first_frame_from_a_member_is_refused(siege: Siege, data: bytes) -> None:
-    with siege.member() as attacker:
+def test_malformed_first_frame_from_a_member_is_refused(cluster: AttackedCluster, data: bytes) -> None:
+    with cluster.member() as attacker:
         attacker.sock.sendall(data)
         assert attacker.refusal() == "frame"
-    siege.refused("frame", "m from 127.0.0.1")
-    siege.all_is_well()
+    cluster.wait_for_refusal("frame", "m from 127.0.0.1")
+    cluster.assert_healthy()
 
 
 @pytest.mark.parametrize("data", HOSTILE_BODIES.values(), ids=HOSTILE_BODIES)
-def test_a_malformed_frame_of_an_unauthenticated_peer_is_refused(siege: Siege, data: bytes) -> None:
-    with siege.attack(None) as attacker:
+def test_a_malformed_frame_of_an_unauthenticated_peer_is_refused(cluster: AttackedCluster, data: bytes) -> None:
+    with cluster.connect_as(None) as attacker:
         attacker.receive()
         attacker.sock.sendall(data)
         assert attacker.refusal() == "frame"
-    siege.refused("frame")
-    siege.all_is_well()
+    cluster.wait_for_refusal("frame")
+    cluster.assert_healthy()
 
 
 @pytest.mark.parametrize("value", [None, 1, "hello", [], {}, {"refused": 7}, {"protocol": 1}])
-def test_first_frame_that_is_not_a_hello_is_refused(siege: Siege, value: Any) -> None:
-    with siege.member() as attacker:
+def test_first_frame_that_is_not_a_hello_is_refused(cluster: AttackedCluster, value: Any) -> None:
+    with cluster.member() as attacker:
         attacker.send(value)
         attacker.refusal()
-    siege.refused("hello", "m from 127.0.0.1")
-    siege.all_is_well()
+    cluster.wait_for_refusal("hello", "m from 127.0.0.1")
+    cluster.assert_healthy()
 
 
 @pytest.mark.parametrize(
@@ -408,124 +414,124 @@ def test_first_frame_that_is_not_a_hello_is_refused(siege: Siege, value: Any) ->
         ({"kind": "shell"}, "kind"),
     ],
 )
-def test_incompatible_hello_is_refused(siege: Siege, change: dict[str, Any], reason: str) -> None:
-    with siege.member() as attacker:
+def test_incompatible_hello_is_refused(cluster: AttackedCluster, change: dict[str, Any], reason: str) -> None:
+    with cluster.member() as attacker:
         attacker.hello(**change)
         assert attacker.refusal() == reason
-    siege.refused(reason, "m from 127.0.0.1")
-    siege.all_is_well()
+    cluster.wait_for_refusal(reason, "m from 127.0.0.1")
+    cluster.assert_healthy()
 
 
-def test_dial_from_the_member_with_the_lower_id_is_refused(siege: Siege) -> None:
-    lesser = siege.forge.identity("0")
-    siege.a.mesh.configure({**siege.members, "0": member(lesser)})
-    with siege.attack(lesser) as attacker:
+def test_dial_from_the_member_with_the_lower_id_is_refused(cluster: AttackedCluster) -> None:
+    lesser = cluster.forger.identity("0")
+    cluster.a.mesh.configure({**cluster.members, "0": member(lesser)})
+    with cluster.connect_as(lesser) as attacker:
         attacker.hello()
         assert attacker.refusal() == "direction"
-    siege.refused("direction", "0 from 127.0.0.1")
+    cluster.wait_for_refusal("direction", "0 from 127.0.0.1")
 
 
 # --- a member that sends nonsense
 
 
 @contextlib.contextmanager
-def linked(siege: Siege) -> Iterator[Client]:
+def linked_attacker(cluster: AttackedCluster) -> Iterator[Client]:
     """The attacker as member m, linked."""
-    with siege.member() as attacker:
+    with cluster.member() as attacker:
         attacker.hello()
         attacker.receive()
-        poll_until(lambda: "m" in siege.a.mesh.links(), "m is linked", siege.a)
+        poll_until(lambda: "m" in cluster.a.mesh.links(), "m is linked", cluster.a)
         yield attacker
 
 
 @pytest.mark.parametrize("data", HOSTILE_BODIES.values(), ids=HOSTILE_BODIES)
-def test_malformed_frame_closes_only_the_link_of_its_sender(siege: Siege, data: bytes) -> None:
-    siege.all_is_well()
-    with linked(siege) as attacker:
+def test_malformed_frame_closes_only_the_link_of_its_sender(cluster: AttackedCluster, data: bytes) -> None:
+    cluster.assert_healthy()
+    with linked_attacker(cluster) as attacker:
         attacker.send({"n": 1})
         attacker.sock.sendall(data)
-        poll_until(lambda: "m" not in siege.a.mesh.links(), "its link is closed", siege.a)
-    events = [event for event in siege.a.seen if event.peer == "m"]
+        poll_until(lambda: "m" not in cluster.a.mesh.links(), "its link is closed", cluster.a)
+    events = [event for event in cluster.a.seen if event.peer == "m"]
     assert [type(event) for event in events] == [Up, Message, Down], "what came before is delivered"
-    assert [event for event in siege.a.seen if event.peer == "b" and isinstance(event, Down)] == []
-    assert any("link to m is down" in text for text in siege.log.messages)
-    siege.all_is_well()
+    assert [event for event in cluster.a.seen if event.peer == "b" and isinstance(event, Down)] == []
+    assert any("link to m is down" in text for text in cluster.log.messages)
+    cluster.assert_healthy()
 
 
 @pytest.mark.parametrize("value", [None, 7, "text", [], [9], [0], [0, "x"], [1, None], [2, 2], [True, 1.0, 2]])
-def test_value_that_is_not_a_message_closes_the_link(siege: Siege, value: Any) -> None:
-    with linked(siege) as attacker:
+def test_value_that_is_not_a_message_closes_the_link(cluster: AttackedCluster, value: Any) -> None:
+    with linked_attacker(cluster) as attacker:
         attacker.send(value)
-        poll_until(lambda: "m" not in siege.a.mesh.links(), "its link is closed", siege.a)
-    siege.all_is_well()
+        poll_until(lambda: "m" not in cluster.a.mesh.links(), "its link is closed", cluster.a)
+    cluster.assert_healthy()
 
 
-def test_a_message_right_behind_the_hello_is_not_lost(siege: Siege) -> None:
-    with siege.member() as attacker:
+def test_a_message_right_behind_the_hello_is_not_lost(cluster: AttackedCluster) -> None:
+    with cluster.member() as attacker:
         values = [handshake.hello("mail", handshake.RAFT, ABOUT), {"n": 1}, {"n": 2}]
         bodies = [codec.pack(value) for value in values]
         attacker.sock.sendall(b"".join(struct.pack(">I", len(body)) + body for body in bodies))
         attacker.receive()
-        poll_until(lambda: len(siege.a.seen) >= 3, "arrival", siege.a)
-    assert siege.a.seen[:3] == [Up("m"), Message("m", {"n": 1}), Message("m", {"n": 2})]
+        poll_until(lambda: len(cluster.a.seen) >= 3, "arrival", cluster.a)
+    assert cluster.a.seen[:3] == [Up("m"), Message("m", {"n": 1}), Message("m", {"n": 2})]
 
 
-def test_each_poll_reads_a_bounded_number_of_bytes(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
-    with linked(siege) as attacker:
+def test_each_poll_reads_a_bounded_number_of_bytes(cluster: AttackedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    with linked_attacker(cluster) as attacker:
         monkeypatch.setattr(limits, "LINK_BURST_BYTES", 8_000)
-        monkeypatch.setattr(siege.a.mesh, "_scratch", memoryview(bytearray(4_000)))
+        monkeypatch.setattr(cluster.a.mesh, "_scratch", memoryview(bytearray(4_000)))
         for number in range(60):
             attacker.send({"n": number, "body": bytes(1_000)})
         turns: list[int] = []
         while sum(turns) < 60:
-            turns.append(len(siege.a.mesh.poll(1)))
+            turns.append(len(cluster.a.mesh.poll(1)))
         assert max(turns) <= 16
         assert len(turns) >= 4
 
 
 def test_each_poll_returns_a_bounded_number_of_messages_and_loses_none(
-    siege: Siege, monkeypatch: pytest.MonkeyPatch
+    cluster: AttackedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Small ones cost more than their bytes: 4 MB were 200,000 of them. What is left needs no new bytes to be taken."""
     monkeypatch.setattr(limits, "LINK_BURST_MESSAGES", 50)
-    siege.all_is_well()
-    with linked(siege) as attacker:
+    cluster.assert_healthy()
+    with linked_attacker(cluster) as attacker:
         bodies = [codec.pack({"n": number}) for number in range(400)]
         attacker.sock.sendall(b"".join(struct.pack(">I", len(body)) + body for body in bodies))
         turns: list[list[Any]] = []
         while sum(map(len, turns)) < 400:
             turns.append(
-                [each.value["n"] for each in siege.a.mesh.poll(10) if isinstance(each, Message) and each.peer == "m"]
+                [each.value["n"] for each in cluster.a.mesh.poll(10) if isinstance(each, Message) and each.peer == "m"]
             )
         assert max(map(len, turns)) <= 50
         assert [n for turn in turns for n in turn] == list(range(400))
-        assert siege.a.mesh.links()["m"].peer == "m"
-    siege.all_is_well()
+        assert cluster.a.mesh.links()["m"].peer == "m"
+    cluster.assert_healthy()
 
 
-def test_one_member_cannot_occupy_all_snapshot_streams(siege: Siege) -> None:
+def test_one_member_cannot_occupy_all_snapshot_streams(cluster: AttackedCluster) -> None:
     """It took all the places for snapshots, and held them by reading slowly."""
     with contextlib.ExitStack() as stack:
         taken = []
         for _ in range(limits.STREAMS + 2):
-            taken.append(stack.enter_context(siege.member()))
+            taken.append(stack.enter_context(cluster.member()))
             taken[-1].hello(kind=handshake.SNAPSHOT)
             assert taken[-1].receive()["kind"] == handshake.SNAPSHOT
             assert taken[-1].receive() == {"tables of": "m"}
         assert taken[0].refusal() in ("end", "reset"), "a newer one has ended it"
-        siege.b.mesh.configure({node: siege.members[node] for node in "ab"})
-        stream = siege.b.mesh.open_stream("a", handshake.SNAPSHOT)
+        cluster.b.mesh.configure({node: cluster.members[node] for node in "ab"})
+        stream = cluster.b.mesh.open_stream("a", handshake.SNAPSHOT)
         assert stream.receive() == {"tables of": "b"}
         stream.close()
-    siege.all_is_well()
+    cluster.assert_healthy()
 
 
-def test_tampered_tls_record_closes_the_link(siege: Siege) -> None:
+def test_tampered_tls_record_closes_the_link(cluster: AttackedCluster) -> None:
     """The attacker sits between m's TLS and a: it changes one byte of a record."""
-    tls = context(siege.directory, siege.identities["m"])
+    tls = context(cluster.directory, cluster.identities["m"])
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     inside = tls.wrap_bio(incoming, outgoing)
-    with socket.create_connection(siege.a.mesh.address, timeout=60) as sock:
+    with socket.create_connection(cluster.a.mesh.address, timeout=60) as sock:
 
         def exchange(step: Callable[[], Any]) -> Any:
             while True:
@@ -542,70 +548,72 @@ def test_tampered_tls_record_closes_the_link(siege: Siege) -> None:
         body = codec.pack(handshake.hello("mail", handshake.RAFT, ABOUT))
         exchange(lambda: inside.write(struct.pack(">I", len(body)) + body))
         exchange(lambda: inside.read(1))
-        poll_until(lambda: "m" in siege.a.mesh.links(), "m is linked", siege.a)
+        poll_until(lambda: "m" in cluster.a.mesh.links(), "m is linked", cluster.a)
         inside.write(struct.pack(">I", 4) + codec.pack({"n": 1}))
         record = bytearray(outgoing.read())
         record[-3] ^= 0x10
         sock.sendall(record)
-        poll_until(lambda: "m" not in siege.a.mesh.links(), "its link is closed", siege.a)
-    assert not any(isinstance(event, Message) for event in siege.a.seen)
-    siege.all_is_well()
+        poll_until(lambda: "m" not in cluster.a.mesh.links(), "its link is closed", cluster.a)
+    assert not any(isinstance(event, Message) for event in cluster.a.seen)
+    cluster.assert_healthy()
 
 
-def test_incomplete_frame_times_out_and_closes_the_link(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_incomplete_frame_times_out_and_closes_the_link(
+    cluster: AttackedCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "FRAME_SECONDS", 0.5)
-    with linked(siege) as attacker:
+    with linked_attacker(cluster) as attacker:
         attacker.sock.sendall(struct.pack(">I", 1000) + b"x")
-        poll_until(lambda: "m" not in siege.a.mesh.links(), "its link is closed", siege.a)
-    assert any("was not complete" in event.reason for event in siege.a.seen if isinstance(event, Down))
+        poll_until(lambda: "m" not in cluster.a.mesh.links(), "its link is closed", cluster.a)
+    assert any("was not complete" in event.reason for event in cluster.a.seen if isinstance(event, Down))
 
 
-def test_frame_timeout_restarts_for_each_frame(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_frame_timeout_restarts_for_each_frame(cluster: AttackedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "STALL_SECONDS", 600.0)
-    frame, mesh = frames.encode({"body": bytes(1_000)}), siege.a.mesh
-    with linked(siege) as member:
+    frame, mesh = frames.encode({"body": bytes(1_000)}), cluster.a.mesh
+    with linked_attacker(cluster) as member:
         link = mesh._links["m"]
         member.sock.sendall(frame[:500])
-        poll_until(mesh.is_receiving, "the first frame has begun", siege.a)
+        poll_until(mesh.is_receiving, "the first frame has begun", cluster.a)
         first = link._begun
         member.sock.sendall(frame[500:] + frame[:500])
-        poll_until(lambda: link._begun != first, "the second frame has begun", siege.a)
+        poll_until(lambda: link._begun != first, "the second frame has begun", cluster.a)
         assert mesh._links["m"] is link
         member.sock.sendall(frame[500:])
-        poll_until(lambda: not mesh.is_receiving(), "both have arrived", siege.a)
+        poll_until(lambda: not mesh.is_receiving(), "both have arrived", cluster.a)
 
 
-def test_silent_member_is_disconnected(siege: Siege, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_silent_member_is_disconnected(cluster: AttackedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", 0.5)
-    with linked(siege):
-        poll_until(lambda: "m" not in siege.a.mesh.links(), "its link is closed", siege.a)
-    assert any("silent" in event.reason for event in siege.a.seen if isinstance(event, Down))
+    with linked_attacker(cluster):
+        poll_until(lambda: "m" not in cluster.a.mesh.links(), "its link is closed", cluster.a)
+    assert any("silent" in event.reason for event in cluster.a.seen if isinstance(event, Down))
 
 
-def test_memory_stays_bounded_when_a_member_stops_reading(siege: Siege) -> None:
-    siege.all_is_well()
+def test_memory_stays_bounded_when_a_member_stops_reading(cluster: AttackedCluster) -> None:
+    cluster.assert_healthy()
     process = psutil.Process()
-    with linked(siege) as attacker:
+    with linked_attacker(cluster) as attacker:
         attacker.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         message = {"body": os.urandom(100_000)}
         before = process.memory_info().rss
         dropped = 0
         while dropped < 500:
-            dropped += not siege.a.mesh.send("m", message)
+            dropped += not cluster.a.mesh.send("m", message)
             if (
                 dropped % 20 == 0
             ):  # it must be over before the kernel gives up a peer that takes nothing for five seconds
-                siege.a.poll()
-        assert siege.a.mesh.links()["m"].queued <= limits.LINK_QUEUE_BYTES
+                cluster.a.poll()
+        assert cluster.a.mesh.links()["m"].queued <= limits.LINK_QUEUE_BYTES
         assert process.memory_info().rss - before < 4 * limits.LINK_QUEUE_BYTES
-        siege.all_is_well()
+        cluster.assert_healthy()
 
 
-def test_message_flood_does_not_starve_other_members(siege: Siege) -> None:
+def test_message_flood_does_not_starve_other_members(cluster: AttackedCluster) -> None:
     """While m sends as fast as it can, b's messages arrive within a few turns."""
-    siege.all_is_well()
+    cluster.assert_healthy()
     stop = threading.Event()
-    with linked(siege) as attacker:
+    with linked_attacker(cluster) as attacker:
 
         def flood() -> None:
             body = codec.pack({"body": bytes(100_000)})
@@ -617,90 +625,90 @@ def test_message_flood_does_not_starve_other_members(siege: Siege) -> None:
         flooding.start()
         try:
             for number in range(20):
-                siege.b.mesh.send("a", {"n": number})
-                poll_until(lambda n=number: Message("b", {"n": n}) in siege.a.seen, "b's turn", siege.b, siege.a)  # type: ignore[misc]
-                siege.a.seen = [event for event in siege.a.seen if event.peer == "b"]
+                cluster.b.mesh.send("a", {"n": number})
+                poll_until(lambda n=number: Message("b", {"n": n}) in cluster.a.seen, "b's turn", cluster.b, cluster.a)  # type: ignore[misc]
+                cluster.a.seen = [event for event in cluster.a.seen if event.peer == "b"]
         finally:
             stop.set()
-            poll_until(lambda: not flooding.is_alive(), "the flood ends", siege.a)
+            poll_until(lambda: not flooding.is_alive(), "the flood ends", cluster.a)
 
 
-def test_a_second_connection_of_the_same_member_replaces_the_first(siege: Siege) -> None:
-    with linked(siege) as first:
+def test_a_second_connection_of_the_same_member_replaces_the_first(cluster: AttackedCluster) -> None:
+    with linked_attacker(cluster) as first:
         first.send({"n": 1})
-        poll_until(lambda: Message("m", {"n": 1}) in siege.a.seen, "arrival", siege.a)
-        with siege.member() as second:
+        poll_until(lambda: Message("m", {"n": 1}) in cluster.a.seen, "arrival", cluster.a)
+        with cluster.member() as second:
             second.hello()
             second.receive()
             poll_until(
-                lambda: siege.a.seen[-2:] == [Down("m", "replaced by a newer link"), Up("m")], "replaced", siege.a
+                lambda: cluster.a.seen[-2:] == [Down("m", "replaced by a newer link"), Up("m")], "replaced", cluster.a
             )
             with contextlib.suppress(OSError):
                 first.send({"n": 2})
             second.send({"n": 3})
-            poll_until(lambda: Message("m", {"n": 3}) in siege.a.seen, "arrival", siege.a)
-            assert Message("m", {"n": 2}) not in siege.a.seen
+            poll_until(lambda: Message("m", {"n": 3}) in cluster.a.seen, "arrival", cluster.a)
+            assert Message("m", {"n": 2}) not in cluster.a.seen
 
 
 # --- joining
 
 
 @pytest.mark.slow
-def test_unauthenticated_peers_are_rate_limited(siege: Siege) -> None:
+def test_unauthenticated_peers_are_rate_limited(cluster: AttackedCluster) -> None:
     reasons = []
     for _ in range(int(limits.JOIN_BURST) + 20):
-        with siege.attack(None) as attacker:
+        with cluster.connect_as(None) as attacker:
             reasons.append(attacker.refusal())
     assert reasons.count("rate") > 0
     assert "rate" not in reasons[: int(limits.JOIN_BURST)]
-    siege.refused("rate")
-    siege.all_is_well()
+    cluster.wait_for_refusal("rate")
+    cluster.assert_healthy()
 
 
-def test_concurrent_public_clients_are_limited(siege: Siege) -> None:
+def test_concurrent_public_clients_are_limited(cluster: AttackedCluster) -> None:
     with contextlib.ExitStack() as stack:
-        waiting = [stack.enter_context(siege.attack(None)) for _ in range(limits.JOIN_STREAMS + 1)]
+        waiting = [stack.enter_context(cluster.connect_as(None)) for _ in range(limits.JOIN_STREAMS + 1)]
         answers = []
         for attacker in waiting:
             attacker.receive()
             attacker.hello(kind=handshake.JOIN)
             answers.append(attacker.receive())
         assert ["refused" in answer for answer in answers] == [False] * limits.JOIN_STREAMS + [True]
-        siege.refused("busy")
+        cluster.wait_for_refusal("busy")
         waiting[0].send("x" * 10)
         assert waiting[0].receive() == {"heard": "x" * 10}
-    siege.all_is_well()
+    cluster.assert_healthy()
 
 
-def test_idle_public_clients_do_not_block_a_member(siege: Siege) -> None:
+def test_idle_public_clients_do_not_block_a_member(cluster: AttackedCluster) -> None:
     """Four who said nothing more held the places over which a member tells that it has moved."""
     with contextlib.ExitStack() as stack:
         for _ in range(limits.JOIN_STREAMS):
-            stranger = stack.enter_context(siege.attack(None))
+            stranger = stack.enter_context(cluster.connect_as(None))
             stranger.receive()
             stranger.hello(kind=handshake.JOIN)
             assert stranger.receive()["kind"] == handshake.JOIN
-        mover = stack.enter_context(siege.member())
+        mover = stack.enter_context(cluster.member())
         mover.hello(kind=handshake.JOIN)
         assert mover.receive()["kind"] == handshake.JOIN
         mover.send("moved")
         assert mover.receive() == {"heard": "moved"}
 
 
-def test_a_public_client_never_sees_the_digest_of_the_roster(siege: Siege) -> None:
+def test_a_public_client_never_sees_the_digest_of_the_roster(cluster: AttackedCluster) -> None:
     """With the digest, it could test guesses of the roster's secret offline."""
-    siege.a.mesh.describe({handshake.ROSTER: b"digest"})
-    with siege.attack(None) as client:
+    cluster.a.mesh.describe({handshake.ROSTER: b"digest"})
+    with cluster.connect_as(None) as client:
         assert handshake.ROSTER not in client.receive()
         client.hello(kind=handshake.JOIN)
         assert handshake.ROSTER not in client.receive()
-    with siege.member() as member:
+    with cluster.member() as member:
         member.hello(kind=handshake.JOIN)
         assert member.receive()[handshake.ROSTER] == b"digest"
 
 
-def test_a_public_client_may_not_send_long_frames(siege: Siege) -> None:
-    with siege.attack(None) as attacker:
+def test_a_public_client_may_not_send_long_frames(cluster: AttackedCluster) -> None:
+    with cluster.connect_as(None) as attacker:
         attacker.receive()
         attacker.hello(kind=handshake.JOIN)
         attacker.receive()
@@ -714,54 +722,56 @@ def test_a_public_client_may_not_send_long_frames(siege: Siege) -> None:
 class Impostor:
     """Listens where `b` expects `a`."""
 
-    def __init__(self, siege: Siege, identity: Identity, roots: list[bytes]) -> None:
+    def __init__(self, cluster: AttackedCluster, identity: Identity, roots: list[bytes]) -> None:
         self.mesh = Mesh(identity, roots, LOOPBACK, ABOUT, seed=3)
         self.mesh.start()
-        self.mesh.configure(siege.members)
+        self.mesh.configure(cluster.members)
         address = self.mesh.address
-        siege.b.mesh.configure({**siege.members, "a": Peer("a", address, siege.members["a"].pins)})
+        cluster.b.mesh.configure({**cluster.members, "a": Peer("a", address, cluster.members["a"].pins)})
 
-    def refused(self, siege: Siege, reason: str) -> None:
+    def wait_for_refusal(self, cluster: AttackedCluster, reason: str) -> None:
         """Wait until b has refused to talk to it."""
 
-        def said() -> bool:
-            return any(f"refused [{reason}] a at 127." in text for text in siege.log.messages)
+        def is_logged() -> bool:
+            return any(f"refused [{reason}] a at 127." in text for text in cluster.log.messages)
 
-        poll_until(said, f"refusal, not {siege.b.mesh.refusals}", siege.b)
+        poll_until(is_logged, f"refusal, not {cluster.b.mesh.refusals}", cluster.b)
         self.mesh.close()
-        assert siege.b.mesh.refusals[reason] >= 1
-        assert [event for event in siege.b.seen if event.peer == "a"] == []
+        assert cluster.b.mesh.refusals[reason] >= 1
+        assert [event for event in cluster.b.seen if event.peer == "a"] == []
 
 
-def test_dialer_refuses_an_impostor_from_another_cluster(siege: Siege) -> None:
+def test_dialer_refuses_an_impostor_from_another_cluster(cluster: AttackedCluster) -> None:
     other = CertificateForger()
-    Impostor(siege, other.identity("a"), [other.root]).refused(siege, "untrusted")
+    Impostor(cluster, other.identity("a"), [other.root]).wait_for_refusal(cluster, "untrusted")
 
 
-def test_dialer_refuses_an_impostor_with_a_valid_chain_but_an_unpinned_key(siege: Siege) -> None:
-    Impostor(siege, siege.forge.identity("a"), [siege.forge.root]).refused(siege, "pin")
+def test_dialer_refuses_an_impostor_with_a_valid_chain_but_an_unpinned_key(cluster: AttackedCluster) -> None:
+    Impostor(cluster, cluster.forger.identity("a"), [cluster.forger.root]).wait_for_refusal(cluster, "pin")
 
 
-def test_stream_to_an_impostor_is_refused(siege: Siege) -> None:
-    impostor = Impostor(siege, siege.forge.identity("a"), [siege.forge.root])
+def test_stream_to_an_impostor_is_refused(cluster: AttackedCluster) -> None:
+    impostor = Impostor(cluster, cluster.forger.identity("a"), [cluster.forger.root])
     with pytest.raises(LinkRefused) as caught:
-        siege.b.mesh.open_stream("a", handshake.SNAPSHOT)
+        cluster.b.mesh.open_stream("a", handshake.SNAPSHOT)
     assert isinstance(caught.value, refusals.Refused)
     assert caught.value.reason == "pin"
-    impostor.refused(siege, "pin")
+    impostor.wait_for_refusal(cluster, "pin")
 
 
-def test_dialer_refuses_a_different_member_at_the_expected_address(siege: Siege) -> None:
-    Impostor(siege, siege.identities["m"], [siege.forge.root]).refused(siege, "other-node")
+def test_dialer_refuses_a_different_member_at_the_expected_address(cluster: AttackedCluster) -> None:
+    Impostor(cluster, cluster.identities["m"], [cluster.forger.root]).wait_for_refusal(cluster, "other-node")
 
 
-def test_dialer_refuses_an_impostor_with_an_expired_certificate(siege: Siege) -> None:
-    Impostor(siege, siege.forge.identity("a", age=95 * DAYS), [siege.forge.root]).refused(siege, "pin")
+def test_dialer_refuses_an_impostor_with_an_expired_certificate(cluster: AttackedCluster) -> None:
+    Impostor(cluster, cluster.forger.identity("a", age=95 * DAYS), [cluster.forger.root]).wait_for_refusal(
+        cluster, "pin"
+    )
 
 
-def test_joining_node_refuses_a_server_signed_by_another_root(siege: Siege) -> None:
+def test_joining_node_refuses_a_server_signed_by_another_root(cluster: AttackedCluster) -> None:
     with pytest.raises(LinkRefused) as caught:
-        connect.dial_rooted(siege.a.mesh.address, CertificateForger().root, ABOUT)
+        connect.dial_rooted(cluster.a.mesh.address, CertificateForger().root, ABOUT)
     assert isinstance(caught.value, refusals.Refused)
     assert caught.value.reason == "untrusted"
 

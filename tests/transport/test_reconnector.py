@@ -43,7 +43,7 @@ class Dials:
             raise ConnectionRefusedError("nobody there")
         return connection(self.generation)
 
-    def lost(self, seconds: float) -> None:
+    def lose_link(self, seconds: float) -> None:
         """The newest link is gone, after so long."""
         self.reconnector.on_lost(self.delivered[-1], seconds)
 
@@ -67,12 +67,12 @@ def dials(monkeypatch: pytest.MonkeyPatch) -> Iterator[Dials]:
 
 
 def test_a_lost_link_is_dialled_again_at_once(dials: Dials) -> None:
-    dials.lost(60.0)
+    dials.lose_link(60.0)
     eventually(lambda: len(dials.delivered) == 2, what="the second dial")
 
 
 def test_a_link_that_fails_at_once_is_dialled_after_a_pause(dials: Dials) -> None:
-    dials.lost(0.01)
+    dials.lose_link(0.01)
     assert dials.pause > 40
     dials.reconnector.replace_link()
     eventually(lambda: len(dials.delivered) == 2, what="a wish ends the pause")
@@ -81,7 +81,7 @@ def test_a_link_that_fails_at_once_is_dialled_after_a_pause(dials: Dials) -> Non
 def test_hurry_skips_the_backoff_but_keeps_a_live_link(dials: Dials) -> None:
     dials.reconnector.hurry()
     assert len(dials.delivered) == 1, "there is a link: nothing to dial for"
-    dials.lost(0.01)
+    dials.lose_link(0.01)
     dials.reconnector.hurry()
     eventually(lambda: len(dials.delivered) == 2, what="the second dial")
 
@@ -95,11 +95,11 @@ def test_hurry_during_a_failing_dial_skips_the_backoff(dials: Dials) -> None:
         raise ConnectionRefusedError("it has moved")
 
     dials.reconnector._dial = fail_with_news
-    dials.lost(60.0)
+    dials.lose_link(60.0)
     eventually(lambda: len(dials.delivered) == 2, what="the dial at the new address")
 
 
-class Held:
+class PausedDial:
     """A dial that is under way until the test lets it continue."""
 
     def __init__(self, dials: Dials) -> None:
@@ -114,12 +114,12 @@ class Held:
         assert self._go.wait(60)
         return self._dials._connect(opened)
 
-    def let_go(self) -> None:
+    def resume(self) -> None:
         self._go.set()
         eventually(lambda: len(self._dials.delivered) >= 2, what="the second dial")
 
 
-def dialled_in_all(dials: Dials) -> int:
+def connection_count(dials: Dials) -> int:
     """The number of connections, once the reconnector is idle."""
     with dials.reconnector._condition:
         assert not dials.reconnector._wanted
@@ -130,16 +130,16 @@ def dialled_in_all(dials: Dials) -> int:
 def test_losing_a_replaced_link_does_not_trigger_another_dial(dials: Dials) -> None:
     """The peer has the new link first and closes the old one, before this node has seen the new one."""
     first = dials.delivered[0]
-    held = Held(dials)
+    held = PausedDial(dials)
     dials.reconnector.on_lost(first, 60.0)
-    held.let_go()
+    held.resume()
     dials.reconnector.on_lost(first, 60.0)
-    assert dialled_in_all(dials) == 2
+    assert connection_count(dials) == 2
 
 
 def test_a_failed_replacement_is_tried_again(dials: Dials) -> None:
     first, dials.fails = dials.delivered[0], True
-    held = Held(dials)
+    held = PausedDial(dials)
     dials.reconnector.on_lost(first, 60.0)
     held._go.set()
     eventually(lambda: len(dials.dialled) >= 2, what="a dial that fails")
@@ -150,15 +150,15 @@ def test_a_failed_replacement_is_tried_again(dials: Dials) -> None:
 
 def test_relink_request_during_a_dial_is_dropped_if_the_dial_gets_a_newer_certificate(dials: Dials) -> None:
     first = dials.delivered[0]
-    held = Held(dials)
+    held = PausedDial(dials)
     dials.reconnector.on_relink(first, 60.0)
     dials.generation = 2
-    held.let_go()
+    held.resume()
     dials.reconnector.on_relink(first, 60.0)  # read from the old link, before the new one is there
-    assert dialled_in_all(dials) == 2
-    held = Held(dials)
+    assert connection_count(dials) == 2
+    held = PausedDial(dials)
     dials.reconnector.on_relink(dials.delivered[-1], 60.0)
-    held.let_go()
+    held.resume()
     eventually(lambda: len(dials.delivered) == 4, what="on the one under way it showed what it did before")
     dials.reconnector.on_relink(dials.delivered[-1], 60.0)
     eventually(lambda: len(dials.delivered) == 5, what="and whoever asks over the newest link is heard")
@@ -176,7 +176,7 @@ def test_backoff_doubles_up_to_its_limit_with_jitter(monkeypatch: pytest.MonkeyP
         pauses = []
         for number in range(8):
             before = time.monotonic()
-            dials.lost(0.0)
+            dials.lose_link(0.0)
             after, bound = time.monotonic(), min(0.04, 0.01 * 2**number)
             assert before + bound / 2 <= dials.reconnector._not_before <= after + bound
             pauses.append(round(dials.reconnector._not_before - before, 3))
@@ -189,7 +189,7 @@ def test_failed_dials_are_repeated_until_stop(monkeypatch: pytest.MonkeyPatch) -
     dials = Dials()
     eventually(lambda: dials.delivered, what="the first dial")
     dials.fails = True
-    dials.lost(5.0)
+    dials.lose_link(5.0)
     eventually(lambda: len(dials.dialled) >= 6, what="more dials")
     assert len(dials.delivered) == 1
     dials.reconnector.stop()
@@ -206,7 +206,7 @@ def test_an_unreachable_peer_is_dialled_more_often_than_one_that_refuses(monkeyp
     dials = Dials()
     eventually(lambda: dials.delivered, what="the first dial")
     dials.fails = True
-    dials.lost(5.0)
+    dials.lose_link(5.0)
     eventually(lambda: len(dials.dialled) >= 30, what="many dials: their pauses have doubled up to the shorter bound")
     dials.reconnector.stop()
     dials.reconnector.join(60)

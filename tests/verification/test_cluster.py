@@ -130,10 +130,10 @@ def test_verify_identifies_corrupted_rows_and_their_node(cluster: Cluster, tmp_p
         assert shown.stderr.splitlines()[-1].startswith(
             "error: config.values, greylist.expiry, greylist.records of mx2"
         )
-        told = json.loads(CliRunner().invoke(main, ["-C", str(tmp_path), "verify", "--json"]).stdout)
-        assert told["verdict"] == "damaged"
-        assert told["error"]["code"] == "damaged"
-        assert {"table": RECORDS, "key": changed.hex(), "odd": ["mx2"]}.items() <= told["rows"][2].items()
+        document = json.loads(CliRunner().invoke(main, ["-C", str(tmp_path), "verify", "--json"]).stdout)
+        assert document["verdict"] == "damaged"
+        assert document["error"]["code"] == "damaged"
+        assert {"table": RECORDS, "key": changed.hex(), "odd": ["mx2"]}.items() <= document["rows"][2].items()
     finally:
         server.close()
 
@@ -171,7 +171,7 @@ def test_verify_reports_a_stopped_member_and_fails_without_a_quorum(
 
 def test_verify_identifies_the_row_written_by_a_nondeterministic_state_machine(tmp_path: Path) -> None:
     machines: list[NondeterministicMachine] = []
-    with Cluster(tmp_path, 3, machines=lambda: [made(machines)], timing=NO_TABLE_COMPARISON) as cluster:
+    with Cluster(tmp_path, 3, machines=lambda: [add_machine(machines)], timing=NO_TABLE_COMPARISON) as cluster:
         for number in range(1000):
             cluster.nodes[0].submit("own", f"row {number}", lambda value, error: None)
         cluster.nodes[0].propose("own", "same", deadline=60.0)
@@ -183,7 +183,7 @@ def test_verify_identifies_the_row_written_by_a_nondeterministic_state_machine(t
         assert {each.table for each in report.tables if DIFFERENT in each.nodes.values()} == {"own.rows"}
 
 
-def made(machines: list[NondeterministicMachine]) -> NondeterministicMachine:
+def add_machine(machines: list[NondeterministicMachine]) -> NondeterministicMachine:
     machines.append(NondeterministicMachine())
     return machines[-1]
 
@@ -219,11 +219,11 @@ def test_offline_verify_checks_the_directory_of_a_stopped_node(tmp_path: Path) -
         online = cluster.nodes[0].verify()
     sound = CliRunner().invoke(main, ["-C", str(path), "verify", "--offline", "--json"])
     assert sound.exit_code == 0, sound.output
-    told = json.loads(sound.stdout)
-    assert told["nodes"][0]["name"] == "mx0"
-    assert told["nodes"][0]["log_entries"] > 0
+    document = json.loads(sound.stdout)
+    assert document["nodes"][0]["name"] == "mx0"
+    assert document["nodes"][0]["log_entries"] > 0
     before = {each.table: each.digests["mx0"] for each in online.tables}
-    after = {each["table"]: each["digests"]["mx0"] for each in told["tables"]}
+    after = {each["table"]: each["digests"]["mx0"] for each in document["tables"]}
     assert before[RECORDS] == after[RECORDS]
     planted = rewrite_first_row(path, RECORDS, lambda _, value: flip_bit(value, len(value) - 1))
     report = raftcluster.scrub(path)

@@ -140,12 +140,12 @@ def test_answers_are_compared_at_the_most_frequent_index() -> None:
 def test_serialized_report_includes_the_verdict_and_all_findings() -> None:
     answers = {"mx1": answer(t=ROWS), "mx2": answer(t={})}
     answers["mx2"].add({"entries": 7, "troubles": [["log", None, "entry 3 fails its checksum"]], "more": 2})
-    told: Any = report(answers).values()
-    assert told["verdict"] == "damaged"
-    assert told["error"]["code"] == "damaged"
-    assert told["nodes"][1]["troubles"] == [{"where": "log", "key": None, "text": "entry 3 fails its checksum"}]
-    assert told["nodes"][1]["more_troubles"] == 2
-    assert told["nodes"][1]["log_entries"] == 7
+    document: Any = report(answers).values()
+    assert document["verdict"] == "damaged"
+    assert document["error"]["code"] == "damaged"
+    assert document["nodes"][1]["troubles"] == [{"where": "log", "key": None, "text": "entry 3 fails its checksum"}]
+    assert document["nodes"][1]["more_troubles"] == 2
+    assert document["nodes"][1]["log_entries"] == 7
 
 
 RANGE = [b"key", 1, bytes(32)]

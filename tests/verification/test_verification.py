@@ -35,7 +35,7 @@ MARK = bytes(range(MARK_BYTES))
 def no_rest(seconds: float) -> None: ...
 
 
-class Trio:
+class ThreeReplicas:
     """Three replicas with their checkers; n1 leads."""
 
     def __init__(self) -> None:
@@ -89,14 +89,16 @@ class Trio:
 
 
 def test_replicas_are_compared_at_the_same_index_despite_different_checkpoints() -> None:
-    trio = Trio()
-    trio.cluster.compact("n2")
-    trio.commands(10)
-    trio.cluster.compact("n3")
-    trio.cluster.nodes["n3"].checkpoint_now()  # durable, and not yet released
-    answers = trio.round()
+    replicas = ThreeReplicas()
+    replicas.cluster.compact("n2")
+    replicas.commands(10)
+    replicas.cluster.compact("n3")
+    replicas.cluster.nodes["n3"].checkpoint_now()  # durable, and not yet released
+    answers = replicas.round()
     (index,) = {answer.index for answer in answers.values()}
-    assert all(replica.engine.applied > index for replica in trio.cluster.nodes.values()), "they have gone on meanwhile"
+    assert all(replica.engine.applied > index for replica in replicas.cluster.nodes.values()), (
+        "they have gone on meanwhile"
+    )
     assert {each.table: set(each.nodes.values()) for each in compare_tables(answers, [])} == {
         "engine.ring": {"equal"},
         "history.rows": {"equal"},
@@ -106,22 +108,22 @@ def test_replicas_are_compared_at_the_same_index_despite_different_checkpoints()
 
 
 def test_a_row_damaged_on_one_disk_is_found() -> None:
-    trio = Trio()
+    replicas = ThreeReplicas()
     for node in NODES:
-        trio.cluster.compact(node)
+        replicas.cluster.compact(node)
     key = (7).to_bytes(4)
-    trio.cluster.disks["n2"].tables["history.rows"][key] = b"decayed"
-    ring = trio.cluster.disks["n3"].tables["engine.ring"]
+    replicas.cluster.disks["n2"].tables["history.rows"][key] = b"decayed"
+    ring = replicas.cluster.disks["n3"].tables["engine.ring"]
     cut = min(ring)
     ring[cut] = ring[cut][:-1]
-    answers = trio.round()
+    answers = replicas.round()
     odd = {
         each.table: [n for n, state in each.nodes.items() if state != "equal"] for each in compare_tables(answers, [])
     }
     assert odd == {"engine.ring": ["n3"], "history.rows": ["n2"]}
     assert [(each.where, each.key) for each in answers["n3"].troubles] == [("engine.ring", cut)]
     wanted = differing(list(answers.values()))
-    rows = compare_rows(wanted, trio.round(wanted, MARK[::-1]), 4_096)
+    rows = compare_rows(wanted, replicas.round(wanted, MARK[::-1]), 4_096)
     assert [(each.table, each.key, each.odd) for each in rows] == [
         ("engine.ring", cut, ["n3"]),
         ("history.rows", key, ["n2"]),
@@ -129,26 +131,26 @@ def test_a_row_damaged_on_one_disk_is_found() -> None:
 
 
 def test_check_times_out_and_cleans_up_if_its_marker_entry_is_never_applied() -> None:
-    trio = Trio()
-    frames = trio.checkers["n1"].check(MARK, None, seconds=0.01)
+    replicas = ThreeReplicas()
+    frames = replicas.checkers["n1"].check(MARK, None, seconds=0.01)
     assert next(frames) == {"armed": True}
     with pytest.raises(Unavailable, match="did not apply"):
         next(frames)
-    trio.mark()
-    assert trio.checkers["n1"]._armed == {}
+    replicas.mark()
+    assert replicas.checkers["n1"]._armed == {}
 
 
-class Asking:
+class ScriptedStream:
     """A stream from a member that sends these values."""
 
-    def __init__(self, *said: Any) -> None:
-        self.said, self.heard = list(said), []  # type: ignore[var-annotated]
+    def __init__(self, *incoming: Any) -> None:
+        self.incoming, self.sent = list(incoming), []  # type: ignore[var-annotated]
 
     def send(self, value: Any) -> None:
-        self.heard.append(value)
+        self.sent.append(value)
 
     def receive(self, timeout: float) -> Any:
-        return self.said.pop(0)
+        return self.incoming.pop(0)
 
     def close(self) -> None: ...
 
@@ -156,7 +158,7 @@ class Asking:
 
 
 @pytest.mark.parametrize(
-    "said",
+    "incoming",
     [
         None,
         {},
@@ -168,15 +170,15 @@ class Asking:
     ],
     ids=repr,
 )
-def test_a_malformed_verification_request_is_refused(said: Any) -> None:
-    asking = Asking(said)
-    verifier = Verifier("n2", Trio().checkers["n2"], dict, lambda peer: asking, lambda mark, seconds: None)
+def test_a_malformed_verification_request_is_refused(incoming: Any) -> None:
+    stream = ScriptedStream(incoming)
+    verifier = Verifier("n2", ThreeReplicas().checkers["n2"], dict, lambda peer: stream, lambda mark, seconds: None)
     with pytest.raises(FrameError):
-        verifier.serve(asking)
-    assert asking.heard == []
+        verifier.serve(stream)
+    assert stream.sent == []
 
 
-class Silent:
+class SilentStream:
     """A member that does not answer until its connection is aborted."""
 
     def __init__(self) -> None:
@@ -195,8 +197,10 @@ class Silent:
 
 
 def test_failure_to_start_a_thread_aborts_all_requests() -> None:
-    members, silent = {"mx1": "n1", "mx3": "n3"}, Silent()
-    verifier = Verifier("n2", Trio().checkers["n2"], lambda: members, lambda peer: silent, lambda mark, seconds: None)
+    members, silent = {"mx1": "n1", "mx3": "n3"}, SilentStream()
+    verifier = Verifier(
+        "n2", ThreeReplicas().checkers["n2"], lambda: members, lambda peer: silent, lambda mark, seconds: None
+    )
     with no_more_threads(left=1), pytest.raises(RuntimeError):
         list(verifier.steps(60.0))
     eventually(lambda: not [each for each in threading.enumerate() if each.name == "raftcluster-verify"])
@@ -212,7 +216,9 @@ def test_closing_one_check_does_not_affect_a_concurrent_check() -> None:
         leaving.close()
         raise Unavailable("there is none")
 
-    checker = TableChecker(lambda index: (MARK + other, index, 1), image, Trio().cluster.logs["n1"], {}, no_rest)
+    checker = TableChecker(
+        lambda index: (MARK + other, index, 1), image, ThreeReplicas().cluster.logs["n1"], {}, no_rest
+    )
     staying, leaving = checker.check(MARK, None), checker.check(other, None)
     assert next(staying) == next(leaving) == {"armed": True}
     checker.on_applied(7)
@@ -225,7 +231,7 @@ def test_closing_one_check_does_not_affect_a_concurrent_check() -> None:
 
 
 @contextmanager
-def used() -> Iterator[LocalHost]:
+def populated_host() -> Iterator[LocalHost]:
     """A host with rows in every table of its machines."""
     host = LocalHost([ConfigMachine(), GreylistMachine(), ListsMachine()])
     greylist = Greylist(host)
@@ -263,7 +269,7 @@ def rows_of(host: LocalHost) -> list[tuple[Inspectable, str, bytes, bytes]]:
 
 
 def test_rows_written_by_machines_pass_inspection() -> None:
-    with used() as host:
+    with populated_host() as host:
         rows = rows_of(host)
         assert {(machine.name, table) for machine, table, _, _ in rows} == {  # type: ignore[attr-defined]
             (name, table) for name, machine in host.machines.items() for table in machine.tables
@@ -274,7 +280,7 @@ def test_rows_written_by_machines_pass_inspection() -> None:
 
 def test_truncated_and_empty_rows_fail_inspection() -> None:
     """Exceptions are parts of large values, which have a digest, and index rows, which have no value."""
-    with used() as host:
+    with populated_host() as host:
         for machine, table, key, value in rows_of(host):
             for damaged in (b"", value[:-1]):
                 if table != "uploads" and (table != "parts" or not damaged):
@@ -283,7 +289,7 @@ def test_truncated_and_empty_rows_fail_inspection() -> None:
 
 
 def test_greylist_record_under_the_wrong_key_fails_inspection() -> None:
-    with used() as host:
+    with populated_host() as host:
         records = host.tables["greylist"].rows["records"]
         machine = host.machines["greylist"]
         assert isinstance(machine, Inspectable)
@@ -302,8 +308,8 @@ def test_invalid_rows_of_the_cluster_machine_fail_inspection(table: str) -> None
 
 def test_verification_without_a_time_limit_ends_when_all_answers_stall(monkeypatch) -> None:
     monkeypatch.setattr(limits, "VERIFY_SECONDS", 0)
-    verifier = Verifier("n2", Trio().checkers["n2"], lambda: {"mx1": "n1"}, lambda peer: None, lambda *_: None)
-    silent = Silent()
+    verifier = Verifier("n2", ThreeReplicas().checkers["n2"], lambda: {"mx1": "n1"}, lambda peer: None, lambda *_: None)
+    silent = SilentStream()
 
     def frames(node_id, mark, wanted, on_stream):
         on_stream(silent)
