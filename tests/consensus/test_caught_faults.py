@@ -91,12 +91,17 @@ def test_storage_fault_fails_a_query_and_defers_a_command_until_restart(monkeypa
                 raise StorageFailed("a damaged page")
             return real_get(table, key)
 
+        # A query that hits the fault fails, and the node keeps running.
         monkeypatch.setattr(store, "get", get)
         with pytest.raises(StorageFailed, match="a damaged page"):
             node.query("tally", read)
         assert Tally(node).add("sound")
+
+        # A command that hits it stops the node.
         with pytest.raises(OutcomeUnknown):
             Tally(node).add("damaged")
         assert isinstance(node.failure, StorageFailed)
+
+        # After a restart without the fault, that command is applied.
         cluster.stop(0)
         assert dict(Tally(cluster.start(0)).rows.items()) == {"damaged": 1, "sound": 1}

@@ -26,6 +26,8 @@ def with_learner(voters: list[str], learner: str) -> GuardedCluster:
 @pytest.mark.parametrize("reader", ["n1", "n2"])
 def test_a_read_is_confirmed_by_a_second_voter_that_is_added_meanwhile(reader: str) -> None:
     cluster = with_learner(["n1"], "n2")
+
+    # n2 becomes a voter while the read is pending.
     outcome = start_read(cluster, reader)
     assert cluster.add_voter("n1", "n2")
     cluster.run_rounds(["n1"])
@@ -62,8 +64,12 @@ def test_a_voter_gets_each_probe_once() -> None:
 
 def test_a_restarted_voter_confirms_a_probe_that_arrives_before_it_knows_the_leader() -> None:
     cluster = with_learner(["n1", "n2"], "n3")
+
+    # The read starts while the only other voter is down.
     cluster.crash("n2")
     outcome = start_read(cluster, "n1")
+
+    # n2 gets the probe before any append.
     cluster.start("n2")
     cluster.run_rounds(["n1", "n2"], rounds=8)
     assert outcome == ["read"]
@@ -71,9 +77,13 @@ def test_a_restarted_voter_confirms_a_probe_that_arrives_before_it_knows_the_lea
 
 def test_voter_that_missed_the_election_confirms_a_read() -> None:
     cluster = GuardedCluster(["n1", "n2", "n3"])
+
+    # n1 is elected while n3 is down.
     cluster.crash("n3")
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(["n1", "n2"], rounds=8)
+
+    # Only n3 can confirm the read, and it gets the probe before any append.
     cluster.crash("n2")
     outcome = start_read(cluster, "n1")
     cluster.start("n3")
@@ -83,9 +93,13 @@ def test_voter_that_missed_the_election_confirms_a_read() -> None:
 
 def test_a_probe_of_an_earlier_term_is_never_confirmed() -> None:
     cluster = with_learner(["n1", "n2", "n3"], "n4")
+
+    # Hold back n1's probe.
     start_read(cluster, "n1")
     (probe,) = [message for message in cluster.take_queued("n1", "n3") if message["type"] == "read_probe"]
     cluster.drop_queued("n1", "n2")
+
+    # It reaches n3 after n2 has been elected.
     cluster.elect("n2", ["n3"])
     cluster.deliver("n1", "n3", probe)
     cluster.run_rounds(["n2", "n3"], rounds=8)
@@ -96,11 +110,15 @@ def test_voter_that_missed_a_reelection_confirms_a_read() -> None:
     cluster = GuardedCluster(["n1", "n2", "n3"])
     cluster.elect("n1", ["n2", "n3"])
     cluster.run_rounds(["n1", "n2", "n3"], rounds=8)
+
+    # n1 restarts, and wins a new term without n3.
     cluster.crash("n1")
     cluster.start("n1")
     cluster.disconnect("n1", "n3")
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(["n1", "n2"], rounds=8)
+
+    # Only n3 can confirm the read, and it gets the probe while it is still in the old term.
     cluster.crash("n2")
     outcome = start_read(cluster, "n1")
     cluster.connect("n1", "n3")

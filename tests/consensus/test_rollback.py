@@ -75,12 +75,15 @@ def assert_stops(cluster, number, *, may_refer=False):
 @pytest.mark.parametrize("parts", [(), ("log", "tables")], ids=["directory", "stores"])
 def test_rolled_back_member_stops_and_raises_an_alarm_until_removed(tmp_path, parts, monkeypatch):
     with Cluster(tmp_path, 3) as cluster:
+        # Roll mx2 back to before three changes.
         copy_directories(cluster, 2)
         change(cluster, 1, 3)
         cluster.stop(2)
         roll_back(cluster, 2, *parts)
         if parts:  # It knows at its start, and has only this time to link with the others and tell them.
             monkeypatch.setattr(limits, "ROLL_CALL_SECONDS", SECONDS)
+
+        # At its return it stops, and both peers raise an alarm.
         rollback_detector = cluster.start(2, ready_seconds=0)._exclusions.rollback_detector
         eventually(lambda: alarm_names(cluster, 0, 2) and alarm_names(cluster, 1, 2), SECONDS, "alarms")
         if parts:
@@ -89,6 +92,8 @@ def test_rolled_back_member_stops_and_raises_an_alarm_until_removed(tmp_path, pa
         assert alarm_names(cluster, 0, 2)
         assert alarm_names(cluster, 1, 2)
         eventually(lambda: "member-excluded" in (cluster.path(1) / "events.log").read_text(), SECONDS, "an event")
+
+        # Removing the member ends the alarm.
         cluster.nodes[0].members.remove("mx2")
         assert "rolled-back" not in cluster.nodes[0].status()["alarms"]
 
@@ -96,18 +101,25 @@ def test_rolled_back_member_stops_and_raises_an_alarm_until_removed(tmp_path, pa
 @pytest.mark.parametrize(("lost", "since"), [(5, 1), (1, 8)])
 def test_rolled_back_majority_stops_and_both_histories_are_recoverable(tmp_path, lost, since):
     with Cluster(tmp_path, 3) as cluster:
+        # Copy two of the three nodes, and make changes that the copies lack.
         copy_directories(cluster, 1, 2)
         change(cluster, "before", lost)
         for number in range(3):
             cluster.stop(number)
+
+        # Roll those two back. As a majority, they begin a second history.
         for number in (1, 2):
             roll_back(cluster, number)
             cluster.start(number, ready_seconds=0)
         change(cluster, "after", since)
+
+        # The intact node returns, and both stop.
         cluster.start(0, ready_seconds=0)
         assert_stops(cluster, 1, may_refer=True)
         assert_stops(cluster, 2, may_refer=True)
         eventually(lambda: alarm_names(cluster, 0, 1, 2), SECONDS, "the alarm")
+
+    # Either history can be recovered.
     for number, value in ((0, "before"), (1, "after")):
         recover(cluster.path(number), confirm="test")
         with Node.open(cluster.path(number)) as node:
@@ -149,6 +161,8 @@ def test_table_comparison_excludes_a_node_that_diverges_from_a_rolled_back_major
         # Without pre-votes only `elect` starts an election, so both histories have the same term.
         monkeypatch.setattr(Election, "start_pre_vote", lambda election: False)
         start_without_leader(cluster, leader, follower, third)
+
+        # First history: the third node stores a change, but never learns that it was committed.
         withhold_commits_and_receipts(cluster.nodes[third])
         elect(cluster.nodes[leader])
         cluster.nodes[leader].config.set("a/lost", 1)
@@ -157,6 +171,7 @@ def test_table_comparison_excludes_a_node_that_diverges_from_a_rolled_back_major
         for number in (third, follower, leader):
             cluster.stop(number)
 
+        # Second history: the other two are rolled back, and write until the log digests no longer cover that entry.
         roll_back(cluster, leader)
         roll_back(cluster, follower)
         start_without_leader(cluster, leader, follower)
@@ -164,10 +179,13 @@ def test_table_comparison_excludes_a_node_that_diverges_from_a_rolled_back_major
         while cluster.nodes[leader].status()["applied_index"] < journal.last_index + limits.EVIDENCE_DIGESTS:
             cluster.nodes[leader].config.set("a/later", cluster.nodes[leader].status()["applied_index"])
 
+        # The third node returns and applies its own entry. Only its tables reveal the difference.
         returned = cluster.start(third, ready_seconds=0, timing=LASTING_LEADER)
         assert_excluded(cluster, third)
         assert not returned._exclusions.rollback_detector.evidence.forked, "the digests of the log have noticed it"
         assert cluster.nodes[leader].config.get("a/lost", None) is None
+
+    # The lost change can still be recovered from that node.
     recover(cluster.path(third), confirm="test")
     with Node.open(cluster.path(third)) as node:
         assert node.config.get("a/lost") == 1

@@ -25,6 +25,7 @@ ENTRIES = 600  # more than twice `LOG_KEEP_ENTRIES`
 
 def test_lagging_node_catches_up_from_a_snapshot(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     with Cluster(tmp_path, 3, bounds=Bounds(checkpoint_keys=100, absent_seconds=0)) as cluster:
+        # Stop a follower, and write until the others have compacted the entries that it needs.
         sleeper = next(number for number in cluster.nodes if number != cluster.leader())
         last = cluster.nodes[sleeper].status()["last_index"]
         cluster.stop(sleeper)
@@ -37,6 +38,8 @@ def test_lagging_node_catches_up_from_a_snapshot(tmp_path: Path, caplog: pytest.
             ),
             what="the log is cut beyond what the sleeper has",
         )
+
+        # It returns and gets a snapshot.
         with caplog.at_level(logging.INFO, "raftcluster.node"):
             cluster.start(sleeper)
             eventually(cluster.settled, what="all have the same")
@@ -75,6 +78,8 @@ def test_restarted_leader_catches_up_without_a_snapshot(tmp_path: Path, caplog: 
     caplog.set_level(logging.INFO, "raftcluster.node")
     with Cluster(tmp_path, 3, bounds=Bounds(checkpoint_keys=10, keep_entries=2)) as cluster:
         write(cluster, 1)
+
+        # The leader misses 40 entries, and returns.
         absent = cluster.leader()
         cluster.stop(absent)
         write(cluster, 40)
@@ -86,6 +91,7 @@ def test_restarted_leader_catches_up_without_a_snapshot(tmp_path: Path, caplog: 
             write(cluster, 3)
             return all(node.status()["log_entries"] < 40 for node in cluster.nodes.values())
 
+        # The retained entries are then compacted, and no snapshot was sent.
         eventually(are_logs_short)
     assert "rows as of entry" not in caplog.text
 
@@ -97,6 +103,7 @@ def test_slow_transfer_shows_progress_and_raises_an_alarm_when_the_log_outruns_i
     with Cluster(
         tmp_path, 3, bounds=Bounds(checkpoint_keys=10, keep_entries=2, absent_seconds=0, hold_bytes=200_000)
     ) as cluster:
+        # Stop a follower until it needs a snapshot.
         absent = next(number for number in cluster.nodes if number != cluster.leader())
         cluster.stop(absent)
         last = cluster.nodes[cluster.leader()].status()["last_index"]
@@ -106,9 +113,13 @@ def test_slow_transfer_shows_progress_and_raises_an_alarm_when_the_log_outruns_i
             return all(node._replication._first_index > last for node in cluster.nodes.values())
 
         eventually(are_logs_cut)
+
+        # It returns, and the transfer stalls.
         monkeypatch.setattr(snapshots.failpoints, "reach", lambda at: at == "snapshot.send" and line_is_free.wait(60))
         cluster.start(absent, ready_seconds=0)
         receiver = cluster.nodes[absent]
+
+        # Both ends show the progress.
         (copy,) = eventually(lambda: [each for each in receiver.status()["copies"] if each["bytes"]])
         (sender,) = (node for node in cluster.nodes.values() if node.name == copy["member"])
         eventually(lambda: sender.status()["copies"][0]["bytes"])
@@ -116,11 +127,15 @@ def test_slow_transfer_shows_progress_and_raises_an_alarm_when_the_log_outruns_i
             _show_status(node.status())
             assert re.search(f"{line}.* MB, .* left", capsys.readouterr().out)
 
+        # Greylist checks at the receiver do not wait for the transfer.
         greylist = receiver.greylist
         eventually(lambda: greylist._decider.seconds_to_wait(greylist._settings.refresh(), 2.0) == LEAST_SECONDS)
 
+        # The log outgrows what the sender may retain, which raises an alarm.
         write(cluster, 30, "x" * 10_000)
         assert receiver.name in eventually(lambda: sender.status()["alarms"].get("copy-outrun"))
+
+        # The transfer resumes, the node catches up, and the alarm ends.
         line_is_free.set()
         eventually(cluster.settled)
         eventually(lambda: "copy-outrun" not in sender.status()["alarms"])

@@ -303,17 +303,23 @@ def test_two_fetches_do_not_write_over_each_other(stores: list[LmdbTableStore], 
     whole = Pipe()
     snapshots.serve(source, whole, CopyProgress("n2"))
     values = [whole.queue.get() for _ in range(whole.queue.qsize())]
+
+    # The first fetch stalls after its first chunk.
     slow, done = Pipe(), list[bool]()
     slow.queue.put(values[0])
     slow.queue.put(values[1])
     fetching = threading.Thread(target=snapshots.fetch, args=(slow, tmp_path / "spool", target, done.append))
     fetching.start()
     eventually(slow.queue.empty)
+
+    # A second fetch writes another chunk to the same spool path, and fails.
     other, failed = Pipe(), list[bool]()
     other.queue.put(values[0])
     other.queue.put(values[2])
     other.send({"bytes": 0, "sha256": b""})
     snapshots.fetch(other, tmp_path / "spool", target, failed.append)
+
+    # The first fetch must still install the right data.
     for value in values[2:]:
         slow.queue.put(value)
     fetching.join(60)

@@ -32,11 +32,15 @@ def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
     random, is_recent = scheduler.random, profile == "clone_recent"
     cluster = LightCluster(scheduler, random.choice((3, 3, 5)), random.choice((0, 2, 256)), disabled)
     network, members = cluster.network, list(cluster.nodes.values())
+
+    # Start the cluster, and build some history.
     for node in members:
         node.start()
     if not all(cluster.write(PATIENCE) for _ in range(random.randint(1, 3))):
         return ["liveness: nothing is acknowledged before the copy"]
     cluster.wait(RECEIPT_SECONDS if is_recent else 0)
+
+    # Copy one member's disk.
     leaders = [node for node in members if node.replica.engine.is_leader]
     original = random.choice(leaders if leaders and scheduler.chance(0.5) else members)
     others = [node for node in members if node is not original]
@@ -56,9 +60,12 @@ def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
         (peer,), (rival,) = {one, other} - ends, {original.name, copy.name} - ends
         return not network.is_connected(peer, rival)
 
+    # Let the copy become outdated.
     if not is_recent:
         write_some(4)
         cluster.wait(RECEIPT_SECONDS)
+
+    # Start the copy, and cut the original off from some peers so that the copy takes its place there.
     network.admits = admits
     scheduler.counts["clones"] += 1
     copy.start()
@@ -68,6 +75,8 @@ def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
         if is_recent:
             network.drop(peer.name, original.name)
     cluster.wait(2.0 if is_recent else 0)
+
+    # Write through the other members, and through the original and its copy. Then heal the partition.
     end = scheduler.time + 8.0
     while scheduler.time < end and not found:
         write_some(2)
@@ -80,9 +89,12 @@ def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
         unaware = [node for node in others if original.id not in node.rollback_detector.evidence.excluded]
         return running + [f"unnoticed: {node.name} does not know" for node in unaware]
 
+    # An outdated copy must be detected.
     if not is_recent:
         cluster.wait(PATIENCE, lambda: not unnoticed())
         found += unnoticed()
+
+    # The other members must agree and have all acknowledged commands, unless they report a fork.
     write_some(1)
     cluster.wait(PATIENCE, lambda: all({*cluster.acknowledged} <= {*node.ledger()} for node in others))
     forks = [

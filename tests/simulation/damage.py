@@ -163,6 +163,8 @@ def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
     cluster = DamageableCluster(scheduler, random.choice(CASES[case]), disabled, rows=3000 if case is new_rows else 12)
     cluster.is_busy = random.random() < 0.5
     scheduler.counts[case.__name__] += 1
+
+    # First inject a fault that damages no table. It must raise no alarm.
     node = random.choice(cluster.followers if fault == "lag" else cluster.running)
     if fault == "transfer":
         node.run(node.replica.leadership.transfer)
@@ -183,12 +185,16 @@ def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
         return ["liveness: tables are not compared"]
     if cluster.reports:
         return [f"false alarm: {cluster.reports[0]}"]
+
+    # Damage the tables. That must be detected, and no intact node may be excluded.
     victims, is_noticed = case(cluster)
     scheduler.counts["stopped"] += len(cluster.excluded)
     if innocent := cluster.excluded - {victim.name for victim in victims}:
         return [f"false exclusion: {sorted(innocent)} in {case.__name__}"]
     if not is_noticed:
         return [f"unnoticed: {case.__name__}"]
+
+    # The remaining nodes must make progress, and the alarm must end after an exclusion.
     if not cluster.write(PATIENCE):
         return ["liveness: the cluster does not go on"]
     if victims and not cluster.run_until(lambda: not any(node.table_comparer.undecided for node in cluster.running)):

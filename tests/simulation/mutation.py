@@ -92,6 +92,8 @@ def ack_from_an_old_term(disabled: list[str]) -> bool:
     cluster = GuardedCluster(FIVE, disabled=disabled)
     cluster.elect("n1", ["n2", "n3"])
     cluster.run_rounds(FIVE)
+
+    # In term 1, n1 replicates six commands to n2 alone. Hold back n2's acks.
     for _ in range(6):
         cluster.propose("n1")
         cluster.tick("n1")
@@ -100,6 +102,8 @@ def ack_from_an_old_term(disabled: list[str]) -> bool:
     stale = cluster.take_queued("n2", "n1")
     for node in ("n3", "n4", "n5"):
         cluster.drop_queued("n1", node)
+
+    # n4 becomes leader and overwrites those entries on n1. n2 hears nothing of it.
     cluster.elect("n4", ["n3", "n5"])
     cluster.drop_queued("n4", "n2")
     for _ in range(4):
@@ -108,6 +112,8 @@ def ack_from_an_old_term(disabled: list[str]) -> bool:
             cluster.deliver_queued("n4", node)
             cluster.deliver_queued(node, "n4")
             cluster.drop_queued("n4", "n2")
+
+    # n1 is elected again, and appends new commands at the indexes that the old acks cover.
     cluster.queues.clear()
     cluster.elect("n1", ["n3", "n5"])
     for _ in range(8):
@@ -116,6 +122,8 @@ def ack_from_an_old_term(disabled: list[str]) -> bool:
     for node in ("n2", "n4", "n5"):
         cluster.drop_queued("n1", node)
         cluster.drop_queued(node, "n1")
+
+    # The old acks arrive, and n3 stores the new commands. None of them may commit.
     cluster.queues["n2", "n1"].extend(stale)
     cluster.deliver_queued("n2", "n1")
     cluster.deliver_queued("n1", "n3")
@@ -131,6 +139,8 @@ def leader_heard_by_all_but_one(disabled: list[str]) -> bool:
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
     term = cluster.term("n1")
+
+    # n3 times out again and again, and asks n2 for its vote.
     cluster.disconnect("n1", "n3")
     cluster.run_rounds(THREE, rounds=120, seconds=0.1)
     return cluster.term("n2") > term
@@ -141,8 +151,12 @@ def simultaneous_pre_votes(disabled: list[str]) -> bool:
     cluster = GuardedCluster(THREE, disabled=disabled)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
+
+    # The leader crashes, and both followers time out before either hears from the other.
     cluster.crash("n1")
     cluster.heartbeat("n2", "n3", seconds=20.0)
+
+    # Deliver the messages, but leave no time for a second election.
     cluster.run_rounds(["n2", "n3"], rounds=3, seconds=0.001)
     return not (cluster.is_leader("n2") or cluster.is_leader("n3"))
 
@@ -153,6 +167,8 @@ def isolated_node_rejoins(disabled: list[str]) -> bool:
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
     term = cluster.term("n1")
+
+    # All messages to and from n3 are lost for ten seconds.
     for _ in range(100):
         cluster.heartbeat(*THREE, seconds=0.1)
         cluster.deliver_queued("n1", "n2")
@@ -160,6 +176,8 @@ def isolated_node_rejoins(disabled: list[str]) -> bool:
         for other in ("n1", "n2"):
             cluster.drop_queued("n3", other)
             cluster.drop_queued(other, "n3")
+
+    # n3 rejoins.
     cluster.run_rounds(THREE, rounds=20, seconds=0.1)
     return cluster.term("n1") > term
 
@@ -170,11 +188,15 @@ def removal_before_an_entry_of_the_term(disabled: list[str]) -> bool:
     cluster = GuardedCluster(FIVE, boot=FOUR, disabled=disabled)
     cluster.elect("n1", ["n2", "n3", "n4"])
     cluster.run_rounds(FIVE)
+
+    # n1 and n5 are partitioned from the others, and n1 appends a change that adds n5.
     for node in ("n2", "n3", "n4"):
         cluster.disconnect("n1", node)
         cluster.disconnect("n5", node)
     cluster.add_voter("n1", "n5")
     cluster.run_rounds(["n1", "n5"])
+
+    # n3 and n4 elect n2, which has not committed an entry of its term yet.
     cluster.clock.now += 1.5
     cluster.nodes["n2"].engine.campaign()
     cluster.tick("n2")
@@ -182,6 +204,8 @@ def removal_before_an_entry_of_the_term(disabled: list[str]) -> bool:
         cluster.deliver_queued("n2", voter)
         cluster.deliver_queued(voter, "n2")
     assert cluster.is_leader("n2")
+
+    # n2 tries to remove n1 at once. In that configuration, n2 and n3 would be a majority.
     cluster.nodes["n2"].change_voters(VoterChange("rem", "n1"), lambda done: None)
     cluster.drop_queued("n2", "n4")
     cluster.disconnect("n2", "n4")
@@ -190,6 +214,8 @@ def removal_before_an_entry_of_the_term(disabled: list[str]) -> bool:
         cluster.deliver_queued("n2", "n3")
         cluster.deliver_queued("n3", "n2")
     committed = cluster.log("n2")[: cluster.commit_index("n2")]
+
+    # n2 crashes, and n1 wins with three of its five voters. It must have all that n2 committed.
     cluster.crash("n2")
     cluster.connect("n1", "n4")
     cluster.elect("n1", ["n4", "n5"])
@@ -200,11 +226,15 @@ def removal_before_an_entry_of_the_term(disabled: list[str]) -> bool:
 def voter_that_is_far_behind(disabled: list[str]) -> bool:
     """A new voter that has nothing yet counts for the majority at once."""
     cluster = GuardedCluster(FOUR, boot=THREE, disabled=disabled)
+
+    # Commit five commands without n4.
     cluster.disconnect("n1", "n4")
     cluster.elect("n1", ["n2"])
     for _ in range(5):
         cluster.propose("n1")
         cluster.run_rounds(THREE, rounds=1)
+
+    # n4 connects. The leader must refuse to promote it before it has caught up.
     cluster.connect("n1", "n4")
     return cluster.add_voter("n1", "n4")
 
@@ -214,10 +244,14 @@ def removal_stored_only_on_the_removed_node(disabled: list[str]) -> bool:
     cluster = GuardedCluster(["n1", "n2"], disabled=disabled)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(["n1", "n2"])
+
+    # n1 appends the removal of n2, and replicates before the entry is on its own disk.
     stall_log_writes(cluster, "n1")
     assert cluster.nodes["n1"].change_voters(VoterChange("rem", "n2"), lambda done: None)
     cluster.heartbeat("n1")
     cluster.deliver_queued("n1", "n2")
+
+    # n1 restarts without the entry. If n2 has it, n2 neither campaigns nor votes for n1's shorter log.
     cluster.crash("n1")
     cluster.start("n1")
     cluster.run_rounds(["n1", "n2"], rounds=200)
@@ -235,6 +269,8 @@ def acks_before_the_leader_has_synced(disabled: list[str]) -> bool:
     cluster = GuardedCluster(THREE, disabled=disabled)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
+
+    # Both followers acknowledge a command before it is on the leader's disk, and then disconnect.
     stall_log_writes(cluster, "n1")
     command = cluster.propose("n1")
     cluster.heartbeat("n1")
@@ -242,6 +278,8 @@ def acks_before_the_leader_has_synced(disabled: list[str]) -> bool:
         cluster.deliver_queued("n1", node)
         cluster.deliver_queued(node, "n1")
         cluster.disconnect("n1", node)
+
+    # The leader's write completes. The earlier acks must now commit the command.
     cluster.logs["n1"].complete()
     cluster.run_callbacks("n1")
     cluster.tick("n1")
@@ -253,11 +291,15 @@ def heartbeats_to_a_follower_with_a_slow_disk(disabled: list[str]) -> bool:
     cluster = GuardedCluster(THREE, disabled=disabled)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
+
+    # n2 receives an entry that it cannot sync. Discard its first reply.
     stall_log_writes(cluster, "n2")
     cluster.propose("n1")
     cluster.heartbeat("n1")
     cluster.deliver_queued("n1", "n2")
     cluster.take_queued("n2", "n1")
+
+    # Count its replies to the next five heartbeats.
     answers = 0
     for _ in range(5):
         cluster.heartbeat("n1")
@@ -285,15 +327,21 @@ def catch_up_over_a_slow_link(disabled: list[str]) -> tuple[int, int]:
     cluster = GuardedCluster(THREE, batch_bytes=100, disabled=disabled)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
+
+    # n1 appends ten commands that no follower gets.
     for _ in range(10):
         cluster.propose("n1")
         cluster.tick("n1")
     cluster.queues.clear()
+
+    # n2 becomes leader, and commits ten other commands without n1.
     cluster.elect("n2", ["n3"])
     for _ in range(10):
         cluster.propose("n2")
         cluster.run_rounds(["n2", "n3"], rounds=1)
     cluster.drop_queued("n2", "n1")
+
+    # Let n1 catch up, with a delay of five rounds in each direction.
     outbound: deque[list[Message]] = deque([[] for _ in range(5)])
     inbound: deque[list[Message]] = deque([[] for _ in range(5)])
     sent = 0

@@ -59,6 +59,7 @@ def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
     def write_some(most):
         return all(cluster.write(PATIENCE) for _ in range(random.randint(1, most)))
 
+    # Start the cluster, and build some history.
     for node in nodes:
         node.start()
     write_some(3)
@@ -67,11 +68,15 @@ def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
         cluster.wait(random.uniform(0, 0.1))
         (node := random.choice(nodes)).crash()
         node.start()
+
+    # A minority may be down until the rollback.
     sleepers = random.sample(nodes, random.choice((0, spare)))
     for node in sleepers:
         node.crash()
     awake = cluster.running
     cluster.wait(PATIENCE, lambda: all({n.name for n in awake} == {*a.replica.guard.linked, a.name} for a in awake))
+
+    # Choose the nodes to roll back, and copy their disks.
     count = len(awake) - max(1, spare) if profile != "rollback" else random.randint(0, len(awake))
     victims = random.sample(awake, count)
     intact = [node for node in awake if node not in victims]
@@ -84,11 +89,14 @@ def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
     if random.random() < 0.4:  # The silent case: both histories will have a term of the same number.
         random.choice(awake).replica.leadership.transfer()
         cluster.wait(0.2)
+
+    # Commit the commands that the rollback will lose.
     if not write_some(6):
         return ["liveness: nothing is acknowledged before the rollback"]
     cluster.wait(0 if is_recent else RECEIPT_SECONDS)
     held = {node: node.ledger() for node in intact}
 
+    # The intact nodes may be partitioned or down during the rollback.
     are_away = profile != "rollback" or random.random() < 0.3
     if are_away and (is_recent or random.random() < 0.3):
         for one in intact:
@@ -98,6 +106,8 @@ def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
     elif are_away or random.random() < 0.5:
         for node in intact:
             node.crash()
+
+    # Restore the old disks, and restart. Without the intact nodes, a second history may begin.
     for node, (image, evidence) in zip(victims, snapshots, strict=True):
         node.crash()
         scheduler.trace(node.name, "is put back")
@@ -122,6 +132,8 @@ def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
         cluster.write(0.62, victims)
     misled = {node: node.ledger() for node in sleepers}
     unheard = [node for node in victims if are_away and node.name in node.rollback_detector.evidence.excluded]
+
+    # Bring all nodes together again.
     before_meeting = {node: node.ledger() for node in nodes}
     cluster.compare_tables(limits.COMPARE_SECONDS)
     cluster.network.unblock()
@@ -144,6 +156,7 @@ def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
             names & {*node.rollback_detector.evidence.forked} for node in cluster.running
         )
 
+    # The rollback must be detected, and a majority that agrees must make progress.
     found = unnoticed()
     goes_on = cluster.write(PATIENCE if has_quorum() else 1.0)
     if not goes_on and diverged(nodes):  # The change may have gone to the node that has stopped since.
@@ -171,6 +184,7 @@ def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
     scheduler.counts["untold"] += not intact and len(cluster.running) == size
     scheduler.counts["stopped"] += size - len(cluster.running)
 
+    # The nodes that were not rolled back must have lost nothing.
     for node, numbers in (held | misled).items():
         # After a crash without a quorum, the last commands are in the log and wait to be applied again.
         now, journal = node.ledger(), node.replica.journal
@@ -184,6 +198,8 @@ def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
                 node.ledger(), held[intact[0]]
             ):
                 found.append(f"too late: {node.name} has decided by old data")
+
+    # Every exclusion and every reported fork must be justified.
     outvoted = [node for node in diverged(nodes) if sum(have_forked(node, other) for other in nodes) > size // 2]
     may_be_excluded = {node.name for node in victims + (outvoted if is_recent else [])}
     for node in nodes:

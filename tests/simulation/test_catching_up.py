@@ -46,6 +46,8 @@ def test_returning_member_catches_up_from_the_log_of_any_leader(leader, voter, i
     cluster.nodes["n1"].leadership.transfer(leader)
     cluster.run_rounds(TWO)
     assert cluster.is_leader(leader)
+
+    # n3 returns to the old or the new leader, and must not need a snapshot.
     cluster.connect(leader, "n3")
     cluster.run_rounds(THREE)
     assert cluster.fetches == []
@@ -56,6 +58,8 @@ def test_retained_log_stays_within_its_size_limit_and_is_compacted_after_a_timeo
     cluster = without_n3(hold_bytes=4_000)
     leader = cluster.nodes["n1"]
     assert 3_500 < leader.journal.bytes + ENTRY_OVERHEAD_BYTES * len(leader.journal) <= 4_000
+
+    # The retained entries no longer reach back to n3's log, so they are dropped after the timeout.
     cluster.clock.now += limits.LOG_HOLD_SECONDS
     leader.retention.cut(leader.bounds)
     assert len(leader.journal) < 10
@@ -67,6 +71,8 @@ def test_log_is_compacted_when_no_member_will_request_it(cause):
     cluster = without_n3()
     node = cluster.nodes["n2"]
     assert len(node.journal) > 30
+
+    # Take away n2's reason to retain the entries that n3 lacks.
     if cause == "removed":
         node.retention.set_members(TWO)
     elif cause == "long gone":
@@ -81,16 +87,22 @@ def test_log_is_compacted_when_no_member_will_request_it(cause):
 @pytest.mark.parametrize("is_released", [False, True])
 def test_member_gets_no_entries_during_a_snapshot_transfer_and_needs_only_one_snapshot(is_released):
     cluster = without_n3(is_released=is_released, absent_seconds=0)
+
+    # n3 returns, and starts to fetch a snapshot.
     cluster.connect("n1", "n3")
     cluster.run_rounds(THREE)
     assert cluster.fetches.pop() == ("n3", "n1")
     copy = cluster.nodes["n1"].store.snapshot()
+
+    # The leader keeps committing and compacting during the transfer, and sends n3 no entries.
     for _ in range(20):
         commit(cluster, 1)
         for message in cluster.take_queued("n1", "n3"):
             assert not message.get("entries")
             cluster.deliver("n1", "n3", message)
         cluster.deliver_queued("n3", "n1")
+
+    # After the install, n3 gets the rest from the log.
     cluster.nodes["n3"].store.install(copy.index, copy.anchor, copy.chunks, cluster.nodes["n3"].on_snapshot_done)
     cluster.run_callbacks("n3")
     cluster.run_rounds(THREE)
@@ -102,10 +114,14 @@ def test_unacknowledged_entries_sent_to_a_returning_member_are_limited(monkeypat
     monkeypatch.setattr(limits, "APPEND_ENTRIES", 2)
     monkeypatch.setattr(limits, "CATCH_UP_ENTRIES", 8)
     cluster = without_n3()
+
+    # Without acks, the leader stops after one window of entries.
     cluster.connect("n1", "n3")
     for _ in range(3):
         cluster.heartbeat("n1")
     assert sum(len(message.get("entries", ())) for message in cluster.take_queued("n1", "n3")) == 8
+
+    # With acks, n3 catches up.
     cluster.run_rounds(THREE, rounds=12)  # The messages that were taken are lost.
     assert cluster.history("n3") == cluster.history("n1")
 
@@ -114,12 +130,18 @@ def test_catch_up_applies_a_limited_number_of_bytes_per_step(monkeypatch):
     cluster = without_n3()
     monkeypatch.setattr(limits, "CATCH_UP_STEP_BYTES", 300)
     returning = cluster.nodes["n3"]
+
+    # n3 receives all that it has missed.
     cluster.connect("n1", "n3")
     cluster.heartbeat("n1")
     cluster.deliver_queued("n1", "n3")
+
+    # One tick applies only a part of it.
     before = returning.engine.applied
     cluster.tick("n3")
     assert before < returning.engine.applied < returning.engine.commit_index
+
+    # The rest follows without a sleep between the ticks.
     while returning.pause() == 0:
         cluster.tick("n3")
     assert cluster.history("n3") == cluster.history("n1")
@@ -128,9 +150,13 @@ def test_catch_up_applies_a_limited_number_of_bytes_per_step(monkeypatch):
 def test_catch_up_step_ends_at_its_time_limit_when_applying_is_slow():
     cluster = without_n3()
     returning = cluster.nodes["n3"]
+
+    # n3 receives all that it has missed.
     cluster.connect("n1", "n3")
     cluster.heartbeat("n1")
     cluster.deliver_queued("n1", "n3")
+
+    # Each entry takes 60 % of the step's time limit, so the step ends after two.
     now = returning.ports.now
     apply = returning.applier.apply
     waits = []
@@ -138,6 +164,8 @@ def test_catch_up_step_ends_at_its_time_limit_when_applying_is_slow():
     returning.applier.apply = lambda entry: waits.append(0.6 * limits.CATCH_UP_STEP_SECONDS) or apply(entry)
     returning.step()
     assert len(waits) == 2
+
+    # The rest follows without a sleep between the ticks.
     while returning.pause() == 0:
         cluster.tick("n3")
     assert cluster.history("n3") == cluster.history("n1")

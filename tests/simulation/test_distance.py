@@ -131,8 +131,12 @@ def test_requests_are_pipelined_over_high_latency_links():
 def test_a_far_voter_gets_few_appends_and_its_callers_wait_one_round_trip():
     run = DistantRun(0, 0, FAR)
     messages = run.count_messages()
+
+    # While only the near nodes have callers, appends to n3 are batched.
     run.load(["n1", "n2"], rate=20, seconds=5)
     assert messages["n3", "append_entries"] < messages["n2", "append_entries"] / 3
+
+    # That must not slow down callers at n3.
     run.load(["n3"], rate=5, seconds=5)
     assert median(run.seconds["n3"]) < 1.2 * FAR
 
@@ -182,6 +186,8 @@ def test_far_followers_replace_a_killed_leader_promptly_and_in_one_election(vote
     run = DistantRun(*[FAR / 2] * voters, seed=seed)
     run.load(["n1", "n2"], rate=10, seconds=1)
     term = run.processes["n1"].replica.engine.term
+
+    # The leader crashes, and its connections close one network delay later.
     run.processes["n1"].crash()
     for follower in sorted(run.processes.keys() - {"n1"}):
         run.scheduler.after(FAR / 2, partial(run.network.drop, follower, "n1"))
@@ -198,9 +204,13 @@ def test_brief_reconnects_do_not_trigger_an_election(is_replaced, seed):
     run = DistantRun(FAR / 2, FAR / 2, FAR / 2, seed=seed)
     network = run.network
     term = run.processes["n1"].replica.engine.term
+
+    # Record every attempt to start an election.
     rounds = []
     for name in ("n2", "n3"):
         run.processes[name].replica.guard.start_pre_vote = partial(rounds.append, name)
+
+    # Replace both of the leader's links, or break one for two round trips.
     for follower in ("n2", "n3") * 2:
         if is_replaced:
             network._connect("n1", "n2")

@@ -62,11 +62,15 @@ HOSTILE: dict[str, Message] = {
 @pytest.mark.parametrize("victim", ["n1", "n2"])
 def test_cluster_keeps_working_after_a_hostile_message(name: str, victim: str) -> None:
     cluster = cluster_with_leader()
+
+    # n3 sends the hostile message.
     try:
         cluster.nodes[victim].deliver("n3", dict(HOSTILE[name]))
     except FrameError:
         pass  # the caller closes that link
     cluster.tick(victim)
+
+    # The cluster must still have a leader, commit a command, and agree on its history.
     for _ in range(20):  # long enough for an election
         cluster.run_rounds(NODES, 10)
     leader = next(node for node in NODES if cluster.is_leader(node))
@@ -110,9 +114,13 @@ def test_read_index_from_a_non_leader_is_ignored() -> None:
     reader.queries.ask(lambda: outcomes.append("read"), lambda error: outcomes.append("failed"), within=None)
     question = cluster.queues["n2", "n1"][-1]
     assert question["type"] == "read_index"
+
+    # n3 answers in the leader's place.
     reader.deliver("n3", {"type": "read_at", "number": question["number"], "index": 0})
     cluster.tick("n2")
     assert outcomes == [], "n3 is no leader, and has answered for it"
+
+    # The leader's own answer completes the read.
     cluster.run_rounds(NODES)
     assert outcomes == ["read"]
 
@@ -129,9 +137,13 @@ def test_pending_read_fails_when_the_leader_disconnects() -> None:
 def test_a_read_whose_probe_is_lost_is_confirmed_by_the_next_one() -> None:
     cluster = cluster_with_leader()
     leader, outcomes = cluster.nodes["n1"], []
+
+    # The probes of the first read are lost.
     leader.queries.ask(lambda: outcomes.append(1), lambda error: outcomes.append(-1), within=None)
     cluster.drop_queued("n1", "n2")
     cluster.drop_queued("n1", "n3")
+
+    # Those of the second read confirm both.
     leader.queries.ask(lambda: outcomes.append(2), lambda error: outcomes.append(-2), within=None)
     cluster.run_rounds(NODES)
     assert outcomes == [1, 2]
@@ -164,7 +176,11 @@ def test_queue_of_forwarded_operations_is_bounded_in_bytes() -> None:
     cluster = cluster_with_leader()
     leader = cluster.nodes["n1"]
     leader.bounds = replace(leader.bounds, queue_bytes=10_000)
+
+    # n3 forwards ten times what the queue holds, twice.
     flood = [b"%04d" % number + b"x" * 1_000 for number in range(100)]
+
+    # The queue drains, and the leader accepts commands again.
     for _ in range(2):
         leader.deliver("n3", {"type": "forward", "operations": flood})
     assert sum(map(len, leader._queue)) == leader._queue_bytes < 11_004
@@ -226,12 +242,16 @@ def test_memory_error_while_decoding_an_operation_is_propagated(monkeypatch: pyt
 def test_node_is_healthy_only_if_both_log_and_table_storage_are_healthy() -> None:
     cluster = cluster_with_leader()
     node = cluster.nodes["n2"]
+
+    # The log is full. The recovery of the tables must not hide that.
     cluster.logs["n2"].on_health("full", "no space")
     for health in ("full", "ok"):
         node.store.on_health(health, "")
     cluster.run_callbacks("n2")
     assert node.health == "full"
     assert node.guard.is_disk_full
+
+    # The log recovers too.
     cluster.logs["n2"].on_health("ok", "")
     cluster.run_callbacks("n2")
     assert node.health == "ok"
@@ -242,16 +262,22 @@ def test_cached_results_are_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) ->
     """Results are kept on every node: 65,536 refusals that quote 250 kB each were 16 GB."""
     monkeypatch.setattr(limits, "RING_BYTES", 20_000)
     cluster = cluster_with_leader()
+
+    # n3 forwards operations for an unknown state machine with a huge name.
     for number in range(100, 160):
         packed = operations.encode_operation(Operation("é" * 100_000, number.to_bytes(16, "big"), 0, [None]))
         cluster.nodes["n1"].deliver("n3", {"type": "forward", "operations": [packed]})
         cluster.tick("n1")
     cluster.run_rounds(NODES)
+
+    # Every node bounds both the size of each rejection and their total.
     for node in NODES:
         ring = cluster.nodes[node].applier._ring
         kept = ring._results.values()
         assert sum(map(len, kept)) == ring._bytes <= 20_000 + limits.RESULT_BYTES
         assert max(map(len, kept)) < sum(machine_parts.TEXT_BYTES) + 100
+
+    # The cluster still commits.
     number = cluster.propose("n1")
     cluster.run_rounds(NODES)
     assert cluster.acknowledged[number]
@@ -274,9 +300,13 @@ def test_oversized_result_rolls_back_its_operation() -> None:
         operations.encode_operation(Operation("history", bytes([n] * 16), 0, [limits.RESULT_BYTES + n * 9 - 9]))
         for n in range(2)
     ]
+
+    # A result just over the limit is rejected, and its write is undone.
     results, _ = applier.apply((b"\x00" + operations.encode_entry(1, packed[1:]), 2, 1))
     assert results[0][1][0][0] == operations.REJECTED
     assert applier.tables("history").scan("rows") == []
+
+    # A result just under the limit is accepted.
     results, _ = applier.apply((b"\x00" + operations.encode_entry(1, packed[:1]), 3, 1))
     assert results[0][1][0][0] == operations.DONE
     assert applier.tables("history").scan("rows") != []

@@ -160,9 +160,13 @@ def test_manual_transfer_suspends_automatic_leader_placement():
 
 def test_nearest_preferred_host_becomes_leader():
     sites = TwoSiteCluster(far=["n3"])
+
+    # The only preferred host leads, although it is distant.
     sites.prefer("n3")
     assert sites.wait_for_leader("n3")
     assert sites.leader_is_stable()
+
+    # Of two preferred hosts, the nearer one leads.
     sites.prefer("n2", "n3")
     assert sites.wait_for_leader("n2")
 
@@ -202,12 +206,18 @@ def test_backoff_for_a_crashing_preferred_host_grows_until_the_preference_is_set
     sites.prefer("n2")
     assert sites.wait_for_leader("n2")
     sites.wait(1)
+
+    # After its first crash, n2 is passed over for the first backoff.
     sites.restart("n2")
     assert not sites.wait_for_leader("n2", seconds=first_wait)
     assert sites.wait_for_leader("n2")
     sites.wait(1)
+
+    # After its second crash, the backoff is longer.
     sites.restart("n2")
     assert not sites.wait_for_leader("n2", seconds=min(second_wait, first_wait + MOVE_SECONDS))
+
+    # Setting the preference again ends the backoff.
     sites.prefer("n2")
     assert sites.wait_for_leader("n2")
 

@@ -38,6 +38,8 @@ def test_leader_retries_local_operations_when_its_queue_is_full() -> None:
     replica = cluster.nodes["n1"]
     replica.bounds = replace(replica.bounds, queue=2, in_flight=1)
     cluster.elect("n1", [])
+
+    # Submit more operations than the queue holds. All must be applied, in order.
     callers = [Caller() for _ in range(10)]
     for number, caller in enumerate(callers):
         replica.submit(operation(number), caller)
@@ -60,6 +62,7 @@ def test_follower_retries_forwarding_after_a_failed_send() -> None:
             return False
         return send(peer, message)
 
+    # The link refuses the first forwarded message. The operation must be applied anyway.
     follower.ports = replace(follower.ports, send=full_once)
     follower.submit(operation(1), caller)
     cluster.run_rounds(THREE, rounds=8)
@@ -71,9 +74,13 @@ def test_abandoned_operation_stays_pending_for_a_second_caller() -> None:
     """The first of two callers was told 'not applied' of what the second one's wait then had applied."""
     cluster = GuardedCluster(["n1"])
     replica, first, second = cluster.nodes["n1"], Caller(), Caller()
+
+    # Two callers wait for one operation while there is no leader, and the first gives up.
     replica.submit(operation(1), first)
     replica.submit(operation(1), second)
     assert replica.outbox.give_up(operation(1).id, first) is False
+
+    # Once there is a leader, only the second caller gets the result.
     cluster.elect("n1", [])
     cluster.run_rounds(["n1"])
     assert (first.results, second.results) == ([], [[0, 1]])
@@ -82,8 +89,12 @@ def test_abandoned_operation_stays_pending_for_a_second_caller() -> None:
 def test_unsent_operation_is_canceled_when_its_only_caller_gives_up() -> None:
     cluster = GuardedCluster(["n1"])
     replica, caller = cluster.nodes["n1"], Caller()
+
+    # The only caller gives up while there is no leader.
     replica.submit(operation(1), caller)
     assert replica.outbox.give_up(operation(1).id, caller) is True
+
+    # The operation must not be applied after the election.
     cluster.elect("n1", [])
     cluster.run_rounds(["n1"])
     assert caller.results == []
@@ -105,6 +116,7 @@ def test_read_index_reply_from_before_a_restart_is_ignored() -> None:
         (number,) = [m["number"] for m in cluster.take_queued("n2", "n1") if m["type"] == "read_index"]
         return number, outcomes
 
+    # n2 requests a read index, restarts, and requests another.
     first, _ = ask()
     cluster.crash("n2")
     cluster.start("n2")
@@ -112,9 +124,13 @@ def test_read_index_reply_from_before_a_restart_is_ignored() -> None:
     cluster.deliver_queued("n1", "n2")  # now n2 knows the leader
     cluster.take_queued("n2", "n1")
     second, outcomes = ask()
+
+    # A command commits without n2, whose state is now stale.
     command = cluster.propose("n1")
     cluster.run_rounds(["n1", "n3"], seconds=0.05)  # In all, less than n2's election time-out.
     assert cluster.acknowledged[command]
+
+    # Only the reply with the second request's number may complete the read.
     for number, expected in ((first, []), (second, ["read"])):
         cluster.nodes["n2"].deliver("n1", {"type": "read_at", "number": number, "index": 1})
         cluster.tick("n2")
@@ -132,6 +148,8 @@ def test_isolated_learner_reports_no_leader() -> None:
     learner = cluster.nodes["n4"]
     assert (learner.engine.leader, learner.has_leader) == ("n1", True)
     assert "n4" not in learner.journal.voters()
+
+    # Isolate the learner for longer than an election timeout.
     for peer in THREE:
         cluster.disconnect("n4", peer)
     cluster.run_rounds(["n4"], rounds=30)
@@ -143,12 +161,16 @@ def test_apply_hook_gets_the_snapshot_index_after_an_install() -> None:
     cluster = GuardedCluster(THREE, keep_entries=0)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
+
+    # n3 misses five commands, and the leader compacts them away.
     cluster.disconnect("n1", "n3")
     cluster.disconnect("n2", "n3")
     for _ in range(5):
         cluster.propose("n1")
         cluster.run_rounds(["n1", "n2"], rounds=2)
     cluster.compact("n1")
+
+    # Record the calls of n3's hook while it installs the snapshot.
     outcomes: list[tuple[int, int]] = []
     n3 = cluster.nodes["n3"]
     n3.observer = Observer(on_applied=lambda entry, machines: outcomes.append((entry[1], n3.engine.applied)))
@@ -167,12 +189,16 @@ def test_partitioned_leader_refuses_a_bounded_staleness_read() -> None:
     cluster.run_rounds(THREE)
     assert cluster.nodes["n1"].queries.staleness() < 1.0
     assert cluster.nodes["n2"].queries.staleness() < 1.0
+
+    # Partition n1. The majority elects n2 and commits a command.
     cluster.disconnect("n1", "n2")
     cluster.disconnect("n1", "n3")
     cluster.elect("n2", ["n3"])
     command = cluster.propose("n2")
     cluster.run_rounds(["n2", "n3"])
     assert cluster.acknowledged[command]
+
+    # n1 still considers itself the leader, but must refuse a read that may be at most a second stale.
     assert cluster.is_leader("n1")
     answers: list[str] = []
     cluster.nodes["n1"].queries.ask(lambda: answers.append("read"), lambda error: answers.append("refused"), within=1.0)
@@ -185,9 +211,13 @@ def test_follower_of_a_partitioned_leader_reports_stale_state() -> None:
     cluster = GuardedCluster(five)
     cluster.elect("n1", five[1:])
     cluster.run_rounds(five)
+
+    # Partition the leader and n2 from the majority.
     for node in ("n1", "n2"):
         for other in ("n3", "n4", "n5"):
             cluster.disconnect(node, other)
+
+    # n2 keeps getting heartbeats, but they must not make its state count as fresh.
     cluster.run_rounds(["n1", "n2"], rounds=20)
     assert cluster.is_leader("n1")
     assert cluster.nodes["n2"].queries.staleness() > 2.0
@@ -198,10 +228,14 @@ def test_leader_stops_appending_while_it_cannot_apply() -> None:
     cluster = GuardedCluster(["n1"])
     replica = cluster.nodes["n1"]
     cluster.elect("n1", [])
+
+    # Submit enough operations to fill the overlay, which stops the leader from applying.
     replica.bounds = replace(replica.bounds, overlay_keys=10, in_flight=2)
     for number in range(100):
         replica.submit(operation(number), Caller())
     cluster.run_rounds(["n1"], rounds=60)
+
+    # Only the two entries that may be in flight are appended beyond that point.
     assert replica.applier.overlay.keys >= 10
     assert replica.journal.last[1] == replica.engine.applied + 2
 
@@ -219,6 +253,8 @@ def test_under_load_the_second_entry_in_flight_is_no_smaller_than_the_first() ->
     callers = [Caller() for _ in range(13)]
     before = leader.journal.last[1]
     assert before == leader.engine.applied
+
+    # Submit groups of 4, 1, 4 and 4 operations while the followers do not answer.
     appended = []
     for numbers in (range(4), range(4, 5), range(5, 9), range(9, 13)):
         for number in numbers:
@@ -226,6 +262,8 @@ def test_under_load_the_second_entry_in_flight_is_no_smaller_than_the_first() ->
         cluster.run_rounds(["n1"], rounds=3)
         appended.append(leader.journal.last[1] - before)
     assert appended == [1, 1, 2, 2], "4 alone; 1 waits; 5 follow; the rest waits"
+
+    # Once they answer, all operations are applied in order.
     cluster.run_rounds(THREE, rounds=20)
     assert [caller.results for caller in callers] == [[[0, number]] for number in range(13)]
 
@@ -238,12 +276,18 @@ def test_compaction_keeps_the_entry_before_the_checkpoint() -> None:
     replica.bounds = replace(replica.bounds, keep_entries=5, keep_bytes=10)
     cluster.elect("n1", [])
     assert replica.engine.applied == 2
+
+    # Take a checkpoint while the log is over its size limit. Entry 1 must stay.
     cluster.compact("n1")
     assert (replica.journal.base_index, replica.journal.first_index) == (2, 1)
+
+    # Commit three commands after the checkpoint.
     for _ in range(3):
         cluster.propose("n1")
         cluster.run_rounds(["n1"], rounds=2)
     history = cluster.history("n1")
+
+    # They must survive a restart.
     cluster.crash("n1")
     cluster.start("n1")
     cluster.elect("n1", [])
@@ -256,9 +300,13 @@ def test_duplicates_of_a_queued_operation_are_appended_once() -> None:
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
+
+    # n2 forwards the same three operations five times before the leader's next tick.
     frame = {"type": "forward", "operations": [encode_operation(operation(n)) for n in range(3)]}
     for _ in range(5):
         cluster.nodes["n1"].deliver("n2", frame)
+
+    # Each operation gets one entry.
     before = cluster.nodes["n1"].journal.last[1]
     cluster.run_rounds(THREE, rounds=8)
     assert cluster.nodes["n1"].journal.last[1] == before + 3
@@ -274,12 +322,16 @@ def test_leader_paused_during_a_tick_still_appends_its_entry() -> None:
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
+
+    # n1 handles an operation during a tick in which each clock reading takes two heartbeats.
     before = cluster.nodes["n1"].journal.last[1]
     cluster.nodes["n1"].submit(operation(1), Caller())
     cluster.clock.reading_seconds = 0.2
     cluster.tick("n1")
     cluster.clock.reading_seconds = 1e-6
     written = cluster.nodes["n1"].journal.last[1] - before
+
+    # n2 takes over. n1 must step down without an error, and the operation must be applied once.
     cluster.elect("n2", ["n3"])
     cluster.deliver_queued("n2", "n1")
     cluster.run_rounds(THREE, rounds=8)
@@ -295,10 +347,14 @@ def test_forwarded_operation_is_resent_immediately_after_a_reconnect() -> None:
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
+
+    # n2 forwards an operation, which is lost.
     caller = Caller()
     cluster.nodes["n2"].submit(operation(1), caller)
     cluster.tick("n2")
     assert [message["type"] for message in cluster.take_queued("n2", "n1")] == ["forward"], "it is lost with the link"
+
+    # The link is replaced. n2 must resend in its next tick, without waiting for a timer.
     cluster.disconnect("n1", "n2")
     cluster.connect("n1", "n2")
     cluster.tick("n2")
@@ -312,10 +368,14 @@ def test_pending_follower_read_fails_immediately_on_a_reconnect() -> None:
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
+
+    # n2 asks the leader for a read index.
     outcomes: list[str] = []
     cluster.nodes["n2"].queries.ask(
         lambda: outcomes.append("read"), lambda error: outcomes.append("failed"), within=None
     )
+
+    # The link is replaced. The read must fail at once, so that the caller can retry.
     cluster.disconnect("n1", "n2")
     cluster.connect("n1", "n2")
     assert outcomes == ["failed"]
@@ -327,10 +387,14 @@ def test_leader_resends_a_read_probe_after_a_reconnect() -> None:
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
     outcomes: list[str] = []
+
+    # The leader starts a read that only n2 can confirm.
     cluster.disconnect("n1", "n3")
     cluster.nodes["n1"].queries.ask(
         lambda: outcomes.append("read"), lambda error: outcomes.append("failed"), within=None
     )
+
+    # The probe is lost with the link, and must be sent again over the new one.
     cluster.disconnect("n1", "n2")
     cluster.connect("n1", "n2")
     cluster.run_rounds(["n1", "n2"])
@@ -343,11 +407,15 @@ def test_single_node_does_not_busy_wait_on_a_slow_disk() -> None:
     cluster.elect("n1", [])
     cluster.run_rounds(["n1"])
     replica, caller = cluster.nodes["n1"], Caller()
+
+    # A heartbeat becomes due while a write is pending. The node must sleep for a full tick.
     cluster.logs["n1"]._auto = False
     replica.submit(operation(1), caller)
     cluster.tick("n1")
     cluster.heartbeat("n1", seconds=1.0)
     assert (replica.pause(), caller.results) == (limits.TICK_SECONDS, [])
+
+    # The write completes, and the operation is answered.
     cluster.logs["n1"].complete()
     cluster.run_callbacks("n1")
     cluster.tick("n1")
@@ -362,9 +430,13 @@ def test_append_cancels_a_campaign_unless_the_leader_is_slow(is_late: bool, term
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
     term = cluster.term("n2")
+
+    # n2 gets an append which shows that the leader last heard from a majority either ten seconds ago or just now.
     cluster.heartbeat("n1")
     append = cluster.take_queued("n1", "n2")[-1] | {"time": 10_000.0, "fresh": 0.0 if is_late else 10_000.0}
     cluster.deliver("n1", "n2", append)
+
+    # n2 is about to campaign when the same append arrives again. It goes ahead only if the leader is slow.
     cluster.clock.now += 2 * limits.STALL_SECONDS
     cluster.nodes["n2"].engine.campaign()
     cluster.deliver("n1", "n2", append)
@@ -377,10 +449,14 @@ def test_concurrent_transfer_requests_start_only_one_campaign() -> None:
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
+
+    # Both followers ask for the leadership.
     for node in ("n2", "n3"):
         assert cluster.nodes[node].leadership.transfer(node)
         cluster.deliver_queued(node, "n1")
         cluster.tick("n1")
+
+    # Only the first is told to campaign.
     asked = [
         node for node in ("n2", "n3") for message in cluster.take_queued("n1", node) if message["type"] == "timeout_now"
     ]
@@ -392,11 +468,14 @@ def test_follower_with_a_full_disk_gets_no_resends_and_catches_up_later() -> Non
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
+
+    # n3's disk fills up, so it cannot store the next command.
     cluster.logs["n3"].on_health("full", "no space")
     cluster.run_callbacks("n3")
     cluster.propose("n1")
     cluster.run_rounds(THREE)
 
+    # Later heartbeats must not carry that entry again.
     for _ in range(10):
         cluster.heartbeat("n1")
         for message in cluster.take_queued("n1", "n3"):
@@ -406,6 +485,7 @@ def test_follower_with_a_full_disk_gets_no_resends_and_catches_up_later() -> Non
         cluster.run_rounds(["n1", "n2"], rounds=1)
     assert cluster.history("n3") != cluster.history("n1")
 
+    # Once there is space, n3 catches up.
     cluster.logs["n3"].on_health("ok", "")
     cluster.run_callbacks("n3")
     cluster.run_rounds(THREE)
@@ -417,12 +497,16 @@ def test_follower_is_not_offered_a_snapshot_until_it_has_disk_space() -> None:
     cluster = GuardedCluster(THREE, keep_entries=5)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
+
+    # n3 misses twenty commands, and the leader compacts its log.
     cluster.disconnect("n1", "n3")
     cluster.disconnect("n2", "n3")
     for _ in range(20):
         cluster.propose("n1")
         cluster.run_rounds(["n1", "n2"], rounds=2)
     cluster.compact("n1")
+
+    # n3 returns without space for a snapshot. The leader must then send it neither offers nor entries.
     cluster.nodes["n3"].guard.no_room_until = float("inf")
     cluster.connect("n1", "n3")
     cluster.run_rounds(THREE)
@@ -431,6 +515,7 @@ def test_follower_is_not_offered_a_snapshot_until_it_has_disk_space() -> None:
         assert "offer" not in message
         assert not message.get("entries")
 
+    # Once there is space, n3 catches up with a single snapshot.
     cluster.nodes["n3"].guard.no_room_until = 0.0
     cluster.run_rounds(THREE)
     assert cluster.complete_snapshot_fetches() == 1

@@ -40,11 +40,15 @@ def test_simulation_fails_when_a_comparison_check_is_disabled(check):
 def test_damaged_node_is_excluded_once_a_third_node_breaks_the_tie():
     cluster = running()
     away, victim = cluster.followers
+
+    # With one node down, the other two differ and neither has a majority.
     away.crash()
     victim.damage()
     assert cluster.run_until(lambda: cluster.has_alarm(victim))
     assert cluster.compare(5)
     assert not cluster.excluded
+
+    # The third node breaks the tie.
     away.start()
     assert cluster.run_until(lambda: cluster.has_stopped([victim]))
     assert cluster.run_until(lambda: not any(node.table_comparer.undecided for node in cluster.running))
@@ -53,13 +57,19 @@ def test_damaged_node_is_excluded_once_a_third_node_breaks_the_tie():
 def test_alarm_persists_while_the_damaged_node_is_down_and_clears_after_repair():
     cluster = running()
     away, victim = cluster.followers
+
+    # With one node down, the damage raises an alarm but excludes no node.
     away.crash()
     victim.damage("altered", cluster.old[3])
     assert cluster.run_until(lambda: cluster.has_alarm(victim))
+
+    # The two intact nodes agree, but the alarm stays while the damaged node is down.
     victim.crash()
     away.start()
     assert cluster.compare(5)
     assert cluster.has_alarm(victim)
+
+    # The node returns with its row repaired.
     victim.image.tables[TABLE][cluster.old[3]] = b"old"
     victim.start()
     assert cluster.run_until(lambda: not any(node.table_comparer.undecided for node in cluster.running))
@@ -69,8 +79,12 @@ def test_alarm_persists_while_the_damaged_node_is_down_and_clears_after_repair()
 def test_damaged_node_is_not_excluded_if_the_quorum_needs_it():
     cluster = running()
     first, second = cluster.followers
+
+    # The first damaged node is excluded.
     first.damage()
     assert cluster.run_until(lambda: cluster.has_stopped([first]))
+
+    # The second only raises an alarm, and the cluster stays writable.
     second.damage()
     assert cluster.run_until(lambda: cluster.has_alarm(second))
     assert cluster.compare(5)

@@ -134,20 +134,27 @@ def check_all_pairs(happening: str, moment: str, delay: int, seed: int = 1) -> N
         run.scheduler.run(until, lambda: bool(run.checker.violations))
         assert not run.checker.violations, f"{run.profile}/{run.seed}: {run.checker.violations[0]}"
 
+    # Wait until the delay is configured.
     run_until(run.scheduler.time + SETTLED_SECONDS)
     while run.workload.clients[0].results is None:  # the waits
         run_until(run.scheduler.time + SETTLED_SECONDS)
     assert run.workload.clients[0].results == [[0, 1]], "the waits are set"
+
+    # Make a first attempt for each pair of nodes, and schedule the fault.
     began = run.scheduler.time
     pairs = list(product(run.processes.values(), repeat=2))
     first = [Check(run, 1_000 + number, one) for number, (one, _) in enumerate(pairs)]
     run.scheduler.at(began + MOMENTS[moment], lambda: HAPPENINGS[happening](run, current_leader(run)))
     run_until(began + DELAY - 1)
     assert all(check.deferred for check in first)
+
+    # Retry at the pair's other node a second before the delay ends, and a second after.
     early = [Check(run, 1_000 + number, other) for number, (_, other) in enumerate(pairs)]
     run_until(max(check.answered for check in first) + DELAY + 1)
     late = [Check(run, 1_000 + number, other) for number, (_, other) in enumerate(pairs)]
     run_until(run.scheduler.time + AWAY_SECONDS + 6)
+
+    # Early retries that were answered in time must be deferred. Late retries must pass.
     in_time = 0
     for (one, other), begin, before, after in zip(pairs, first, early, late, strict=True):
         pair = f"{one.name} -> {other.name}"
