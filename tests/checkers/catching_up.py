@@ -17,7 +17,7 @@ class Positions(NamedTuple):
 
 
 def violations(samples: Iterable[Positions], seconds: float) -> list[str]:
-    """Take looks until all members have caught up. Return a text for each member that has not within `seconds`."""
+    """Consume samples until all members have caught up. Describe each member that has not within `seconds`."""
     taken: list[Positions] = []
     for sample in samples:
         taken.append(sample)

@@ -20,9 +20,9 @@ class Change(NamedTuple):
 
 
 def violations(changes: Iterable[Change], final: Collection[str], who: str) -> list[str]:
-    """`final`: the names that `who` holds in the end."""
+    """Return the violations in `final`, the names that node `who` holds at the end."""
     may: dict[str, set[bool]] = {}
-    """Name -> whether it may be there, must be, or must not."""
+    """Maps each name to its allowed final states: True for present, False for absent."""
     for change in changes:
         now = may.setdefault(change.name, {False})
         after = change.action == "add"

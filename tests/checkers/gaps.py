@@ -21,9 +21,9 @@ class Gap(NamedTuple):
 
 
 def worst(losses: Iterable[Loss], writes: Sequence[tuple[float, float]]) -> Gap | None:
-    """The longest one. `writes` are (call, answer) of acknowledged writes. None when no leader was lost.
+    """Return the longest outage, or None if no leader was lost.
 
-    A loss after which nobody wrote any more counts from then to infinity.
+    `writes` has the (call, answer) times of acknowledged writes. A loss with no later write is an infinite outage.
     """
     gaps = [
         Gap(min((ret for call, ret in writes if call > loss.at), default=float("inf")) - loss.at, loss)

@@ -29,7 +29,7 @@ class Check(NamedTuple):
 
 
 class RecordRead(NamedTuple):
-    """A linearizable look at a triplet's record; `first_ms` is None when there was none."""
+    """A linearizable read of a triplet's record. `first_ms` is None if there was no record."""
 
     triplet: str
     call: float
@@ -38,7 +38,7 @@ class RecordRead(NamedTuple):
 
 
 class Rules(NamedTuple):
-    """Seconds; the run must be shorter than window and life, so that nothing is forgotten in it."""
+    """The greylist's timing, in seconds. A run must be shorter than window and life, so that no record expires."""
 
     delay: float
     tolerance: float = 1.0
@@ -114,7 +114,7 @@ def _same_request(checks: list[Check]) -> Iterable[str]:
 
 
 def _first_seen(checks: list[Check], reads: list[RecordRead]) -> Iterable[str]:
-    """The earliest time seen so far holds for all who ask later; what was acknowledged is remembered."""
+    """Check that a triplet's first-seen time never moves forward, and that an acknowledged record is not lost."""
     settled = min((check.ret for check in checks if check.action is not None), default=None)
     answered = sorted(reads, key=lambda read: read.ret)
     least: int | None = None
@@ -133,7 +133,7 @@ def _first_seen(checks: list[Check], reads: list[RecordRead]) -> Iterable[str]:
 
 
 def count_violations(decided: int, undecided: int, counted: int) -> list[str]:
-    """Exactly once in the counters: every check that was answered counts once, of the others nobody can say."""
+    """Check that each answered check was counted once. An unanswered one may or may not have been counted."""
     if decided <= counted <= decided + undecided:
         return []
     return [f"the cluster counted {counted} checks; {decided} were answered, of {undecided} nobody can say"]

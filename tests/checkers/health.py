@@ -11,7 +11,7 @@ GAP_SECONDS: Final = 5.0
 
 
 class HealthSample(NamedTuple):
-    """What a process has shown at one time: an answer with or without the cluster, or its judgement of its health."""
+    """One observation of a process: an answer with or without the cluster, or its reported health."""
 
     at: float
     process: str

@@ -1,4 +1,4 @@
-"""At most one leader in a term, and terms that never go back -- from samples of what nodes say of themselves.
+"""Checks samples of the nodes' status: each term has at most one leader, and terms never decrease.
 
 The term of a running process never goes back, but it may after a restart. A term is durable before the node asks for
 votes or gives one, but need not be when the node has only heard of it. So after a restart a node is held only to the
@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 
 class Sample(NamedTuple):
-    """One look at one node; `leader` is whom it believes to lead in `term`, or None."""
+    """One node's status at one time. `leader` is the leader that it knows for `term`, or None."""
 
     at: float
     node: str
@@ -41,6 +41,6 @@ def violations(samples: Iterable[Sample]) -> list[str]:
 
 
 def changes(samples: Iterable[Sample]) -> int:
-    """How often another node led than before."""
+    """Return the number of leader changes."""
     ordered = [sample.node for sample in sorted(samples, key=lambda sample: sample.term) if sample.leads]
     return sum(before != after for before, after in pairwise(ordered))

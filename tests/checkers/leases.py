@@ -30,7 +30,7 @@ class Belief(NamedTuple):
 
 
 def violations(grants: Iterable[Grant], beliefs: Iterable[Belief]) -> list[str]:
-    """Tokens of all names rise with real time. Who believes must not do so after a successor has got its answer."""
+    """Check that tokens rise with real time, and that no holder relies on a lease after its successor has it."""
     rows = list(grants)
     found = order.violations(
         NumberedChange(g.call, g.ret, g.token, f"{g.who}'s {g.name} of {g.call:.3f}") for g in rows

@@ -50,13 +50,13 @@ class Undecided(Exception):
 
 
 def search(history: Iterable[T], model: Model[S, T], initial: S, states: int = STATES) -> str | None:
-    """None when the history is linearizable, else where it ceases to be. Raises `Undecided`."""
+    """Return None if the history is linearizable, or else describe where it fails. May raise `Undecided`."""
     steps = sorted(history, key=lambda step: (step.call, step.ret))
     known = sum(1 << i for i, step in enumerate(steps) if step.ret < math.inf)
     is_observation = [model.is_observation(step) for step in steps]
 
     def settle(done: int, state: S) -> tuple[int, list[int]]:
-        """Take all observations that fit, which never is a mistake; then the changes that may come next."""
+        """Take all observations that match the state, which is always safe, and find the writes that may follow."""
         while True:
             candidates = _candidates(steps, done)
             fitting = sum(1 << i for i in candidates if is_observation[i] and state in model.after(state, steps[i]))

@@ -1,4 +1,4 @@
-"""Notifications: what was acknowledged as published is there once, consumers miss nothing, one has seen to each."""
+"""Checks that each published notification is stored once, reaches its consumers, and is first acknowledged once."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Publication(NamedTuple):
 
 
 class Received(NamedTuple):
-    """A subscription of `consumer` was handed this one. In the order of time."""
+    """A notification that a subscription of `consumer` has received. These are listed in order of time."""
 
     consumer: str
     subscription: str
@@ -38,7 +38,7 @@ class Acknowledgement(NamedTuple):
 def violations(
     publications: Iterable[Publication], seen: Iterable[Acknowledgement], final: Mapping[int, str]
 ) -> list[str]:
-    """`final`: position -> text, of all that is there in the end, when nothing has expired and nothing was dropped."""
+    """Return the violations. `final` maps each stored position to its text; none may have expired or been dropped."""
     found: list[str] = []
     places: dict[str, list[int]] = defaultdict(list)
     for position, text in final.items():

@@ -17,7 +17,7 @@ class Attempt(NamedTuple):
     name: str
     outcome: Outcome
     position: int | None = None
-    """The result when it was done: the place that the operation has among all."""
+    """The result of a successful operation: its position in the order of all operations."""
 
 
 def violations(attempts: Iterable[Attempt], counts: Mapping[str, int], positions: Mapping[str, int]) -> list[str]:

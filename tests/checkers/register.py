@@ -46,7 +46,7 @@ class Register:
 
 
 def violation(history: Sequence[Step], initial: Value = None, states: int = STATES) -> str | None:
-    """None when the history is linearizable, else where it ceases to be. Raises `Undecided`."""
+    """Return None if the history is linearizable, or else describe where it fails. May raise `Undecided`."""
     seen = {step.value for step in history if step.kind == "read"}
     seen |= {step.expected for step in history if step.kind == "cas"}
     # A write of unknown outcome whose value nobody saw most likely did not happen: without it the search is short.

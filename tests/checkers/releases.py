@@ -1,4 +1,4 @@
-"""Held messages: two that release at once are told apart, and what was delivered is delivered no more.
+"""Checks that held messages are not released twice, either concurrently or after a delivery.
 
 A node delivers a claimed message within 0.9 of the claim's term, counted from its request by its own clock. The cluster
 gives the message to no other node before 0.952 of the term. A message may be delivered twice only if the outcome of the
@@ -21,9 +21,9 @@ class Delivery(NamedTuple):
     message: str
     at: float
     call: float
-    """When its releaser asked."""
+    """When the client requested the release."""
     confirmed_at: float = math.inf
-    """When he was told that it is delivered; infinite when he never was."""
+    """When the client learned of the delivery, or infinity if it never did."""
     who: str = ""
 
 

@@ -25,7 +25,7 @@ def violations(digests: Iterable[Digest]) -> list[str]:
 
 
 def compared(digests: Iterable[Digest]) -> int:
-    """After how many entries at least two nodes were compared."""
+    """Return the number of log indexes at which at least two nodes were compared."""
     nodes: dict[int, set[str]] = {}
     for digest in digests:
         nodes.setdefault(digest.entry, set()).add(digest.node)

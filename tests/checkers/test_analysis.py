@@ -1,4 +1,4 @@
-"""Records reach the checkers: a history as drivers write it, good first, then with one thing planted."""
+"""The analysis of chaos histories accepts a valid recording, and detects each injected violation."""
 
 from __future__ import annotations
 

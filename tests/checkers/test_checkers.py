@@ -1,4 +1,4 @@
-"""Each checker accepts a good history and finds the violation that was planted in it."""
+"""Each checker accepts a valid history and detects an injected violation."""
 
 from __future__ import annotations
 

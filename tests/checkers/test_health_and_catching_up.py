@@ -1,4 +1,4 @@
-"""The rules about health and about catching up find what is planted, and nothing else."""
+"""The health and catch-up checkers detect injected violations, and accept valid histories."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The models of the dict, the counter and the queue accept what these do, and nothing else."""
+"""The models of the dict, the counter and the queue accept valid histories and reject invalid ones."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The register checker accepts what registers do and nothing else."""
+"""The register checker accepts linearizable histories and rejects all others."""
 
 from __future__ import annotations
 

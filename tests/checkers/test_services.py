@@ -1,4 +1,4 @@
-"""The checkers of leases, notifications and entries: what is well passes, what is planted is found."""
+"""The checkers of leases, releases, notifications and entries accept valid histories and detect violations."""
 
 from __future__ import annotations
 

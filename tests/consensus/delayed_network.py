@@ -1,4 +1,4 @@
-"""A lab cluster that advances in small steps of time, for tests of the pacing of replication."""
+"""A scripted cluster with delayed replies, for tests of the pacing of replication."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Many changed keys begin a checkpoint before its time. Large entries get larger checkpoints, up to a limit."""
+"""Many changed keys trigger an early checkpoint. Large entries get larger checkpoints, up to a limit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Commit notices: a busy leader spares them the followers without callers, and reads stay prompt all the same."""
+"""A busy leader defers commit notices to followers without callers, and that does not delay reads."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def busy(quiet: GuardedCluster) -> GuardedCluster:
 
 
 def commit_unnoticed(cluster: GuardedCluster, node: str) -> None:
-    """As `commit`. The lab's clock moves a little with each reading, so one commit may still get its notices."""
+    """Commit until a notice is deferred. The clock advances with each reading, so that may take two commits."""
     commit(cluster, node)
     if not lagging(cluster):
         commit(cluster, node)

@@ -1,4 +1,7 @@
-"""A busy leader serves a majority first, and a follower that is slow, frozen or dead hardly delays a commit."""
+"""A busy leader replicates to a majority first, and defers its appends to the other ("spared") followers.
+
+A follower that is slow, frozen or dead hardly delays a commit.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an embedder's state machine returns, raises or is sent affects that command alone."""
+"""A bad command, a bad result or an exception in an application's state machine affects only that command."""
 
 from __future__ import annotations
 

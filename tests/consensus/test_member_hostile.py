@@ -40,7 +40,7 @@ PATIENT = Timing(election_min=4.0, election_max=6.0, check_quorum=6.0)
 
 
 class AttackedCluster:
-    """Two nodes that go on, and the certificate of the third, whose id is the greatest: it dials both."""
+    """Two running nodes, and the certificate of the third. That one has the greatest id, so it dials both."""
 
     def __init__(self, folder: Path, cluster: Cluster) -> None:
         self.folder, self.cluster = folder, cluster
@@ -60,22 +60,22 @@ class AttackedCluster:
 
     @property
     def leader(self) -> Node:
-        """The one that leads now."""
+        """The current leader."""
         return self.cluster.nodes[self.cluster.leader()]
 
     @property
     def follower(self) -> Node:
-        """The other one."""
+        """The running node that does not lead."""
         leader = self.leader
         return next(node for node in self.nodes if node is not leader)
 
     def term(self) -> int:
-        """Of the leader."""
+        """Return the leader's term."""
         return self.leader._replica.engine.term
 
     @contextlib.contextmanager
     def linked(self, node: Node) -> Iterator[Client]:
-        """The enemy, linked to this node."""
+        """Connect to `node` as the attacker."""
         with client(node.mesh.address, context(self.folder, self.identity)) as attacker:
             attacker.sock.settimeout(20)
             attacker.send(node.mesh._trust.hello("raft") | {"messages": []})  # so it needs no evidence to be heard
@@ -84,7 +84,7 @@ class AttackedCluster:
             yield attacker
 
     def assert_healthy(self) -> None:
-        """Both take a change, both hold it, none has stopped."""
+        """Assert that both nodes run, accept a write, and see each other's."""
         self.count += 1
         for node in self.nodes:
             key = f"well/{self.count}-{node.name}"
@@ -114,7 +114,7 @@ def attacked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AttackedClust
 
 
 def wait_until_closed(attacker: Client) -> bool:
-    """Whether the other side has closed, once all it had said is heard."""
+    """Read until the other side closes the connection, and then return True."""
     try:
         while True:
             attacker.receive()
@@ -132,7 +132,7 @@ def append(**fields: Any) -> dict[str, Any]:
 
 
 Forgery = Callable[[int, int], dict[str, Any]]
-"""A message, made of the term and the last index."""
+"""Builds a message from the term and the last index."""
 
 INVALID: dict[str, Forgery] = {
     "a type that there is not": lambda term, last: {"type": "shutdown"},
@@ -256,8 +256,10 @@ FLOODS: dict[str, bytes] = {
 
 @pytest.mark.parametrize("name", FLOODS)
 def test_message_flood_neither_starves_writes_nor_exhausts_memory(attacked: AttackedCluster, name: str) -> None:
-    """While the enemy sends as fast as it can, changes are taken at both nodes, and nobody is deposed. Without a bound
-    for messages a turn took in 200,000 of them: seconds in which the node did nothing else, and 80 MB."""
+    """While the attacker sends as fast as it can, both nodes accept writes and the leader stays.
+
+    Without a limit, one turn of the loop read 200,000 messages, which blocked the node for seconds and took 80 MB.
+    """
     term, process = attacked.term(), psutil.Process()
     frame = struct.pack(">I", len(FLOODS[name])) + FLOODS[name]
     burst = frame * (200_000 // len(frame) + 1)

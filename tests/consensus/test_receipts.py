@@ -1,4 +1,4 @@
-"""What a stopped member can tell from the receipt of a running one."""
+"""A stopped member can tell from a running member's receipt whether that member has lost entries."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Real nodes whose directories are put back to an earlier copy."""
+"""Real nodes whose directories are rolled back to an earlier copy."""
 
 import json
 import re

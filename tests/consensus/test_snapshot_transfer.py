@@ -48,7 +48,7 @@ def test_lagging_node_catches_up_from_a_snapshot(tmp_path: Path, caplog: pytest.
         assert cluster.nodes[sleeper].config.get("away/49") == ENTRIES - 1
 
         def same() -> bool:
-            """The same tables at the same index on every disk."""
+            """Return whether all disks have the same tables at the same index."""
             found = []
             for node in cluster.nodes.values():
                 node._runtime.call(Replica.checkpoint_now)

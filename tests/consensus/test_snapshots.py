@@ -1,4 +1,4 @@
-"""Snapshots between two stores: what fits no frame, what a hostile peer sends, two at once over one spool file."""
+"""Snapshot transfer between two stores: large rows, hostile peers, full disks and concurrent fetches."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ def test_malformed_stream_fails_the_fetch_and_leaves_the_store_unchanged(
 
 
 def test_fetch_reports_failure_when_no_thread_can_be_started(stores: list[LmdbTableStore], tmp_path: Path) -> None:
-    """It begins on the tick thread: what was raised there stopped the node for good."""
+    """A fetch starts on the tick thread, where the exception used to stop the node."""
     posted: list[Callable[[], None]] = []
     done: list[bool] = []
     with no_more_threads():
@@ -135,7 +135,7 @@ def test_fetch_reports_failure_when_no_thread_can_be_started(stores: list[LmdbTa
 
 
 class EndlessPipe(Pipe):
-    """A head, and the same piece for ever."""
+    """Sends a header, and then the same chunk forever."""
 
     def __init__(self, piece: bytes) -> None:
         super().__init__()
@@ -153,7 +153,7 @@ def endless_fetch_error(
     target: LmdbTableStore,
     log: pytest.LogCaptureFixture,
 ) -> str:
-    """What is said of a fetch that would never end."""
+    """Fetch from an endless stream, assert that this fails, and return the logged error."""
     done: list[bool] = []
     snapshots.fetch(EndlessPipe(piece), directory / "spool", target, done.append)
     assert done == [False]
@@ -252,7 +252,7 @@ def test_full_disk_on_the_sender_is_reported_to_the_receiver(
 
 
 def pipe_with_blocks(*blocks: bytes) -> Pipe:
-    """A snapshot of these blocks, with a right sum."""
+    """Return a stream with these blocks and a correct checksum."""
     pipe, body = Pipe(), b"".join(len(block).to_bytes(4, "big") + block for block in blocks)
     pipe.send(HEAD)
     for start in range(0, len(body), limits.MIB):

@@ -1,4 +1,4 @@
-"""Real nodes whose tables differ: found without being asked, named, and mended."""
+"""Differences between the tables of real nodes are detected in the background, reported, and repaired by a rejoin."""
 
 import pytest
 

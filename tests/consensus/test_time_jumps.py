@@ -1,4 +1,4 @@
-"""One wrong clock never takes cluster time far ahead, and two right clocks make up for any absence."""
+"""One wrong clock never moves cluster time far ahead, and two correct clocks let it catch up after any downtime."""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@
     python -m tests.simulation --profile power --seed 17 --without ack_gate
         Run one seed with a guard switched off, which should make it fail.
     python -m tests.simulation --long DONE.txt --seeds 1000:11000
-        Run many seeds in portions, and note the finished portions in DONE.txt.
+        Run many seeds in batches, and note the finished batches in DONE.txt.
     python -m tests.simulation --mutation
         Switch off each guard in turn, and show what fails without it.
     python -m tests.simulation --mutation --profile observers
@@ -17,12 +17,12 @@
     python -m tests.simulation --kills 200
         Kill the leader 200 times while checks are counted.
     python -m tests.simulation --targets
-        Test each promise that has a figure, in 200 runs each.
+        Test each quantitative guarantee, in 200 runs each.
     python -m tests.simulation --soak 24
         Run for 24 hours of virtual time, and check that nothing bounded grows.
 
 The exit code is 1 if a run has violated anything; each such run is named, with the command that repeats it. With `--ci`
-it is also 1 if some kind of fault never came about.
+it is also 1 if some kind of fault never occurred.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ from tests.simulation.reconciler import DATE_CHECKS
 from tests.simulation.simulation import LIGHT, Outcome, simulate
 
 CI_SEEDS: Final = 1_000
-GC_THRESHOLD: Final = 20_000  # objects made and not freed between two looks for cycles
+GC_THRESHOLD: Final = 20_000  # net allocations between two garbage collections
 BATCH_SEEDS: Final = 10  # seeds that a worker takes at once
 LONG_BATCH_SEEDS: Final = 100  # seeds per line of the list of those done
 SHOWN: Final = (
@@ -77,12 +77,12 @@ SeedBatch = tuple[str, int, int]
 
 
 def seed_batches(profiles: Iterable[str], first: int, end: int, size: int) -> list[SeedBatch]:
-    """The same seeds of each profile, in portions; the profiles take turns."""
+    """Split the range of seeds into batches, alternating between the profiles."""
     return [(p, at, min(at + size, end)) for at in range(first, end, size) for p in profiles]
 
 
 def run_batch(batch: SeedBatch, disabled: Collection[str] = ()) -> list[Outcome]:
-    """The runs of a portion, in a worker."""
+    """Run the seeds of one batch. This is called in a worker process."""
     profile, first, end = batch
     return [simulate(profile, seed, disabled) for seed in range(first, end)]
 
@@ -99,7 +99,7 @@ def reduce_garbage_collection() -> None:
 def run_batches(
     work: list[SeedBatch], workers: int, disabled: Collection[str]
 ) -> Iterator[tuple[SeedBatch, list[Outcome]]]:
-    """Carry out all portions."""
+    """Run all batches, and yield each with its outcomes."""
     if workers == 1:
         reduce_garbage_collection()
         yield from ((batch, run_batch(batch, disabled)) for batch in work)
@@ -112,7 +112,7 @@ def run_batches(
 
 
 class Summary:
-    """Counts by profile, and what went wrong."""
+    """Event counts by profile, and the number of failed runs."""
 
     def __init__(self, disabled: Collection[str]) -> None:
         self._without = f" --without {' '.join(disabled)}" if disabled else ""
@@ -120,7 +120,7 @@ class Summary:
         self.bad = 0
 
     def add(self, outcome: Outcome) -> None:
-        """Count it; say at once what was violated."""
+        """Count the outcome, and print its first violation at once."""
         counts = self._counts.setdefault(outcome.profile, Counter())
         counts.update(outcome.counts)
         counts["seeds"] += 1
@@ -135,7 +135,7 @@ class Summary:
             )
 
     def show(self) -> None:
-        """One line a profile."""
+        """Print one line for each profile."""
         for profile, counts in self._counts.items():
             shown = ", ".join(
                 f"{counts[name]} {name}"
@@ -145,14 +145,14 @@ class Summary:
             print(f"{profile:20} {counts['seeds']:5} seeds, {counts['bad']} bad: {shown}")
 
     def show_faults(self) -> list[str]:
-        """What went wrong, by kind, in all runs; the kinds that never came about."""
+        """Print how often each kind of fault occurred, and return the kinds that never did."""
         total = sum(self._counts.values(), Counter[str]())
         print("faults: " + ", ".join(f"{total[kind]} {kind}" for kind in KINDS))
         return [kind for kind in KINDS if not total[kind]]
 
 
 def parse_range(text: str) -> tuple[int, int]:
-    """`A:B`"""
+    """Parse `A:B`."""
     first, _, end = text.partition(":")
     return int(first), int(end)
 
@@ -197,7 +197,7 @@ def arguments() -> argparse.Namespace:
 
 
 def mutate(guards: Collection[str]) -> int:
-    """The mutation score."""
+    """Disable each guard in turn, and print what fails. Return 1 if a mutant survives."""
     killed = 0
     for guard in guards:
         killer = killed_by(guard)

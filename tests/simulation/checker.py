@@ -1,11 +1,10 @@
-"""Raft's promises, watched from outside: through records, messages, hooks and public state.
+"""Checks Raft's safety properties from outside the replica, with which it shares no code.
 
-The checker shares no code with the replica. It learns about a process from the records that the process submits to its
-log (`on_log_submit`), from what it sends (`on_send`), from its hooks (`on_apply`, `on_role_change`),
-from its disk, and from its public state after everything it does (`check_step`).
+The checker observes the records that a process submits to its log (`on_log_submit`), its messages (`on_send`), its
+hooks (`on_apply`, `on_role_change`), its disk, and its public state after every step (`check_step`).
 
-The names are those of the Raft paper: *election safety*, *leader append-only*, *log matching*, *leader completeness*,
-*state machine safety*. What is durable, and when, is added here.
+Violations are named as in the Raft paper: *election safety*, *leader append-only*, *log matching*, *leader
+completeness*, *state machine safety*. Durability is checked as well.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ class ObservedProcess(Protocol):
 
 
 class _Log:
-    """A process's log, from its records alone."""
+    """A process's log, rebuilt from the records that it has submitted."""
 
     def __init__(self, image: MemoryDisk) -> None:
         self.entries: list[Entry] = list(image.entries)
@@ -66,7 +65,7 @@ def _entry_at(entries: Sequence[Entry], index: int) -> Entry | None:
 
 
 class Checker:
-    """See the module's text. The first violation of each kind is kept, and the run stops at the first."""
+    """Collects the violations of one run. The simulation stops as soon as there is one."""
 
     def __init__(
         self,
@@ -78,8 +77,11 @@ class Checker:
         compare_seconds: float = 0.0,
         notifications: int = notifications_machine.NOTIFICATIONS,
     ) -> None:
-        """`compare_seconds`: how long to wait between two comparisons of all that a process's disk holds; 0 for none.
-        `notifications`: how many are kept."""
+        """Create the checker.
+
+        `compare_seconds` is the least interval between two full comparisons of a process's disk, or 0 to compare at
+        every checkpoint. `notifications` is the number of notifications that the cluster retains.
+        """
         self._scheduler, self._processes = scheduler, processes
         self.violations: list[str] = []
         self.reference = Reference(machines, founders, ring, self._on_command)
@@ -93,7 +95,7 @@ class Checker:
         self._stamped = 0
         """The last term of which a stamped entry is committed."""
         self._applying = 0
-        """The term of the entry that the history takes up."""
+        """The term of the entry that the reference model is applying."""
         self._logs: dict[str, _Log] = {}
         self._written: dict[tuple[int, int], tuple[bytes, int]] = {}
         """(index, term) -> (command, term of the entry before)."""
@@ -110,14 +112,14 @@ class Checker:
         self._terms: dict[str, int] = {}
         self._unverified: list[tuple[bytes, list[Any]]] = []
         self._numbers: set[int] = set()
-        """What the ledger was told, each once."""
+        """The numbers that were added to the ledger. Each may be added only once."""
         self._not_applied: dict[int, str] = {}
         self.revision = 0
         self.on_cluster_command: Callable[[ReadTables, frozenset[str]], None] | None = None
-        """Wants to see the cluster's tables, and who votes, after each command to them."""
+        """Called with the cluster's tables and the voters after each command of the `cluster` state machine."""
 
     def violate(self, kind: str, detail: str) -> None:
-        """Something that must never happen did."""
+        """Record the violation of an invariant."""
         self._scheduler.trace("!!!!", f"{kind}: {detail}")
         self.violations.append(f"{kind}: {detail}")
 
@@ -132,7 +134,7 @@ class Checker:
             self.violate("durability", f"{process.name} forgets term {self._terms[process.name]}")
 
     def on_log_submit(self, process: ObservedProcess, records: Sequence[Record]) -> None:
-        """A process hands records to its log."""
+        """Check the records that a process submits to its log."""
         log = self._logs[process.name]
         for record in records:
             if record[0] == "append":
@@ -201,7 +203,7 @@ class Checker:
     # ---- messages
 
     def on_send(self, process: ObservedProcess, peer: str, message: Mapping[str, Any]) -> object:
-        """What shall travel with the message, for `on_receive`."""
+        """Check an outgoing message, and return the metadata to pass to `on_receive`."""
         kind = message["type"]
         if kind == "response_vote":
             self._check_vote(process.name, message["term"], peer)
@@ -243,7 +245,7 @@ class Checker:
     # ---- hooks
 
     def on_role_change(self, process: ObservedProcess) -> None:
-        """A process says that its role, or its leader, has changed."""
+        """Check election safety and leader completeness if the process has become leader."""
         replica = process.replica
         assert replica is not None
         term = replica.engine.term
@@ -267,7 +269,7 @@ class Checker:
                 return
 
     def on_apply(self, process: ObservedProcess, entry: Entry) -> None:
-        """A process says that it has applied an entry, or installed a snapshot up to it."""
+        """Check an entry that the process has applied, or up to which it has installed a snapshot."""
         replica, log = process.replica, self._logs[process.name]
         assert replica is not None
         command, index, term = entry
@@ -315,10 +317,10 @@ class Checker:
                 self.violate("config", f"revision {result[1]} follows {self.revision}")
             self.revision = result[1]
 
-    # ---- after everything a process does
+    # ---- checks after each step
 
     def check_step(self, process: ObservedProcess) -> None:
-        """Look at a process's public state."""
+        """Check a process's commit index, applied index and durable index after a step."""
         replica = process.replica
         if replica is None:
             return
@@ -371,7 +373,7 @@ class Checker:
         self._lost[process.name] = process.image
 
     def _holders(self, index: int, term: int, voters: Collection[str]) -> list[str]:
-        """Who of `voters` has that entry on the disk."""
+        """Return the voters that have this entry on disk."""
         found = []
         for name in sorted(voters):
             image = self._lost.get(name) or self._processes[name].image
@@ -381,7 +383,7 @@ class Checker:
         return found
 
     def on_checkpoint(self, process: ObservedProcess) -> None:
-        """A process's tables have reached the disk: they are exactly what the log's prefix makes of nothing."""
+        """Check that the tables on a process's disk equal the reference model's at the same index."""
         image, reference = process.image, self.reference
         index = image.index
         if index == self._units.get(process.name, 0):
@@ -406,10 +408,10 @@ class Checker:
         if stamp != reference.stamps[index]:
             self.violate("checkpoint", f"{process.name}'s anchor at {index} has the stamp {stamp}")
 
-    # ---- now and then, and at the end
+    # ---- periodic and final checks
 
     def check_periodic(self) -> None:
-        """What is too dear to look at after every step."""
+        """Run the checks that are too expensive for every step."""
         random = self._scheduler.random
         places = sorted(self.committed)
         if places:
@@ -431,7 +433,7 @@ class Checker:
                     )
 
     def check_tables(self, process: ObservedProcess) -> None:
-        """A process's tables in memory are those of the history at the index that it has applied."""
+        """Check that a process's tables in memory equal the reference model's at its applied index."""
         replica = process.replica
         if replica is None:
             return
@@ -441,7 +443,7 @@ class Checker:
             self.violate("state machine safety", f"{process.name}'s state at {index} is not that of the log's prefix")
 
     def finish(self) -> None:
-        """The checks on the whole history."""
+        """Run the final checks on the whole history."""
         self.time.check([(i, t) for i, (_, t) in sorted(self.committed.items())])
         tables, stamp = self.reference.tables, self.reference.stamps[-1]
         self.notifications.finish({int.from_bytes(key, "big") for key in tables["notifications.items"]})
@@ -453,14 +455,14 @@ class Checker:
         for process in self._processes.values():
             self.check_tables(process)
 
-    # ---- what clients are told
+    # ---- client results
 
     def on_client_result(self, ident: bytes, result: list[Any]) -> None:
-        """A client got `result` for its operation; it must be in the history when the process has done its step."""
+        """Record a client's result, to be compared with the reference model at the end of the step."""
         self._unverified.append((ident, result))
 
     def on_not_applied(self, number: int, who: str) -> None:
-        """A client was told that its operation was not applied, and never will be."""
+        """Record that a client was told that its operation will never be applied."""
         self._not_applied[number] = who
         if number in self._numbers:
             self.violate("exactly once", f"operation {number} was applied; {who} says that it was not")

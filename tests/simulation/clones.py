@@ -28,7 +28,7 @@ PROFILES = ("clone", "clone_recent")
 
 
 def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
-    """The violations of one run."""
+    """Run one seed, and return its violations."""
     random, is_recent = scheduler.random, profile == "clone_recent"
     cluster = LightCluster(scheduler, random.choice((3, 3, 5)), random.choice((0, 2, 256)), disabled)
     network, members = cluster.network, list(cluster.nodes.values())

@@ -12,7 +12,7 @@ from raftcluster.notifications import machine as notifications_machine
 
 @pytest.fixture(autouse=True)
 def restore_global_state() -> Iterator[None]:
-    """Limits are what they were, and logs are written again."""
+    """Restore the notification limit and the log levels."""
     kept = notifications_machine.NOTIFICATIONS
     yield
     notifications_machine.NOTIFICATIONS = kept  # type: ignore[misc]

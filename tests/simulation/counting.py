@@ -33,9 +33,9 @@ class CountingResult(NamedTuple):
     kills: int
     events: int
     asked: int
-    """How often something was asked, repetitions among it."""
+    """The number of requests, including retries."""
     counted: int
-    """What the totals of all nodes say together."""
+    """The sum of all nodes' counters."""
     wrong: list[str]
 
 
@@ -51,7 +51,7 @@ class Event:
         self.ask()
 
     def ask(self) -> None:
-        """Ask, and if nothing comes, again."""
+        """Submit the check, and retry until it is answered."""
         scheduler, replica = self._run.scheduler, self._at.replica
         if replica is not None:
             self._run.asked += 1
@@ -80,7 +80,7 @@ class Event:
 
 
 class CountingRun:
-    """One run."""
+    """A run that submits checks while the leader is killed repeatedly."""
 
     def __init__(self, kills: int, seed: int) -> None:
         options = Options(
@@ -94,15 +94,15 @@ class CountingRun:
         self._killed = 0
 
     def run(self) -> CountingResult:
-        """Kill, count, heal, compare."""
+        """Kill leaders under load, wait for all answers, and compare the counters with the events."""
         run, scheduler = self.simulation, self.scheduler
         run.begin()
         run.workload.begin()
         self._advance(SETTLED_SECONDS)
-        while run.workload.clients[0].results is None:  # the waits
+        while run.workload.clients[0].results is None:  # The first operation configures the greylist.
             self._advance(SETTLED_SECONDS)
         run.workload.is_healed = True  # its own checks would be counted, too
-        while run.workload.open:  # those that are under way still are
+        while run.workload.open:  # Pending operations would be counted as well.
             self._advance(1.0)
         before = self._totals()
         self._next()
@@ -132,7 +132,7 @@ class CountingRun:
         self.scheduler.after(self.scheduler.random.expovariate(EVENTS_PER_SECOND), self._next)
 
     def _kill(self) -> None:
-        """The leader, in the middle of what it does; the next one when all are up and one of them leads."""
+        """Crash the leader if all nodes are up, and schedule the next attempt."""
         processes = list(self.simulation.processes.values())
         leaders = [p for p in processes if p.replica is not None and p.replica.engine.is_leader]
         if leaders and all(p.up for p in processes):
@@ -178,7 +178,7 @@ class CountingRun:
 
 
 def report(kills: int, seed: int) -> int:
-    """Carry it out and print; 1 when a counter is wrong."""
+    """Run the simulation and print its result. Return 1 if a counter is wrong."""
     found = CountingRun(kills, seed).run()
     print(
         f"counting/{seed}: the leader was killed {found.kills} times; {found.events} distinct events, "

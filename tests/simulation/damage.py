@@ -34,7 +34,7 @@ class DamageableNode(LightNode):
         self.start()
 
     def misapply(self):
-        """Write lines of its own from now on."""
+        """Make this node write different ledger rows than the others from now on."""
         ledger = self.replica.applier._machines["ledger"][0]
         apply = ledger.apply
 
@@ -47,7 +47,7 @@ class DamageableNode(LightNode):
 
 
 class DamageableCluster(LightCluster):
-    """Running, with `rows` old rows that come first in the ledger."""
+    """A running cluster whose ledger starts with `rows` existing rows."""
 
     def __init__(self, scheduler, size, disabled=(), *, rows=12, value=b"old", compare_rows=24):
         super().__init__(scheduler, size, 256, disabled, DamageableNode)
@@ -75,7 +75,7 @@ class DamageableCluster(LightCluster):
         return {name for node in self.nodes.values() for name in node.rollback_detector.evidence.excluded}
 
     def run_until(self, until):
-        """Wait, and write meanwhile if the cluster is busy. True if `until` came about in time."""
+        """Run until `until` is true, with writes if the cluster is busy. Return False on a timeout."""
         end = self.scheduler.time + PATIENCE
         while not until() and self.scheduler.time < end:
             if self.is_busy and not self.excluded:
@@ -90,7 +90,7 @@ class DamageableCluster(LightCluster):
         )
 
     def return_by_snapshot(self, away):
-        """Cut the logs of the running nodes behind that of `away`, and start it."""
+        """Compact the running nodes' logs until `away` needs a snapshot, and start it."""
         for node in self.running:
             node.replica.bounds = replace(self.bounds, keep_entries=0)
         for _ in range(4):
@@ -118,7 +118,7 @@ class DamageableCluster(LightCluster):
 
 
 def old_rows(cluster):
-    """A minority has damaged rows: it is stopped."""
+    """Damage rows on a minority, which must then be stopped."""
     random = cluster.scheduler.random
     victims = random.sample(cluster.running, random.randint(1, (len(cluster.nodes) - 1) // 2))
     for victim in victims:
@@ -127,7 +127,7 @@ def old_rows(cluster):
 
 
 def new_rows(cluster):
-    """One node applies differently, in a table whose pass takes too long: it is stopped."""
+    """Let one node apply differently, in a table that is too large to scan in time. It must be stopped."""
     victim = cluster.scheduler.random.choice(cluster.running)
     victim.misapply()
     cluster.write(PATIENCE)
@@ -135,7 +135,7 @@ def new_rows(cluster):
 
 
 def no_majority(cluster):
-    """Half of the nodes or more have rows of their own: there is an alarm, and all stay."""
+    """Damage at least half of the nodes, each differently. That must raise an alarm and exclude no node."""
     victims = cluster.scheduler.random.sample(cluster.running, (len(cluster.nodes) + 1) // 2)
     for victim in victims:
         victim.damage("altered", cluster.old[0])
@@ -143,7 +143,7 @@ def no_majority(cluster):
 
 
 def copied(cluster):
-    """The leader passes its damage on with a snapshot: there is an alarm, and the sound third stays."""
+    """Spread the leader's damage with a snapshot. That must raise an alarm, and the intact node must stay."""
     leader, (away, sound) = cluster.leader, cluster.followers
     away.crash()
     leader.image.tables[TABLE][cluster.old[0]] = b"decayed"
@@ -153,11 +153,11 @@ def copied(cluster):
 
 
 CASES = {old_rows: (3, 3, 3, 3, 3, 3, 4, 5), new_rows: (3,), no_majority: (2, 2, 3, 3, 4), copied: (3,)}
-"""With the sizes of their clusters. Each returns the nodes that may be excluded, and whether its outcome came about."""
+"""Maps each case to its cluster sizes. A case returns the nodes that may be excluded, and whether it was detected."""
 
 
 def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
-    """The violations of one run."""
+    """Run one seed, and return its violations."""
     random = scheduler.random
     case, fault = random.choice([*CASES, old_rows]), random.choice(("crash", "transfer", "snapshot", "lag", None))
     cluster = DamageableCluster(scheduler, random.choice(CASES[case]), disabled, rows=3000 if case is new_rows else 12)

@@ -1,4 +1,4 @@
-"""The disk of a process: a log writer and a checkpoint thread that take their time, and what a crash leaves of it.
+"""A simulated disk: a log writer and a checkpoint thread with random latency, and partial writes at a crash.
 
 The writer takes all tickets that wait into one transaction, as the real one does; they become durable after the disk's
 delay, and the process hears of it later still, through its own queue. A crash keeps any prefix of the records and units
@@ -54,7 +54,7 @@ class Disk:
         self._hung: set[str] = set()
 
     def start_writes(self) -> None:
-        """Begin to write what waits."""
+        """Start the pending writes."""
         log, tables = self.log, self.tables
         if not self._logging and log.ticket > log.durable and log.health == "ok" and "log" not in self._hung:
             self._logging = True
@@ -83,7 +83,7 @@ class Disk:
             self._scheduler.time += self._log_seconds()
 
     def crash(self) -> None:
-        """Power loss, in the middle of whatever was being written."""
+        """Lose power: keep a random prefix of the pending writes."""
         random = self._scheduler.random
         records, units = self.log.records, self.tables.units
         kept = random.choice((0, random.randint(0, records), records))
@@ -92,7 +92,7 @@ class Disk:
         self._image.crash(kept, random.choice((0, random.randint(0, units), units)))
 
     def fail(self) -> None:
-        """A write of one of the stores fails, for good; what was in it may be there or not."""
+        """Make one of the stores fail permanently. Its pending writes may or may not be on disk."""
         if self._scheduler.chance(0.3):
             self.tables.fail()
         else:

@@ -57,11 +57,11 @@ KINDS: Final = (
     "runs with 7 voters",
     "runs healed in part",
 )
-"""These are counted when they come about, not when they are tried. A run with `--ci` fails if one never has."""
+"""Faults are counted when they occur, not when they are attempted. `--ci` fails if a kind never occurs."""
 
 
 class Faults:
-    """Lets something happen now and then, as the options say; `heal` ends it all."""
+    """Injects the faults of the options at random times, until `heal` is called."""
 
     def __init__(
         self,
@@ -106,7 +106,7 @@ class Faults:
                 self._scheduler.after(self._scheduler.random.expovariate(self._options.faults_per_second), self._next)
 
     def heal(self) -> None:
-        """From now on nothing goes wrong any more, and everybody is there."""
+        """Stop injecting faults, repair the network and the disks, and restart crashed processes."""
         self._over = True
         self._scheduler.trace("", "-- healing")
         if self._cluster_membership is not None and self._options.destroyed:
@@ -128,7 +128,7 @@ class Faults:
                 self._scheduler.after(0.1, process.start)
 
     def heal_majority(self, voters: list[str]) -> list[str]:
-        """Heal a majority of the voters for good, and return their names.
+        """Heal a majority of the voters permanently, and return their names.
 
         Each other process crashes, or is cut off in one direction or in both.
         """
@@ -150,10 +150,10 @@ class Faults:
 
     @property
     def replacing(self) -> list[str]:
-        """Members whose replacement has not come about yet."""
+        """The members whose replacement is not finished."""
         return [each.outgoing.name for each in self._replacements if not each.done]
 
-    # ---- who
+    # ---- choosing a process
 
     def _up(self) -> list[Process]:
         return [p for p in self._processes.values() if p.up]
@@ -163,7 +163,7 @@ class Faults:
         return self._scheduler.random.choice(leaders) if leaders else None
 
     def _victim(self) -> Process:
-        """Mostly the leader."""
+        """Choose a process, usually the leader, and mark it as faulty."""
         leader = self._leader() if self._scheduler.chance(0.7) else None
         victim = leader or self._processes[self._scheduler.random.choice(self._names)]
         self._scheduler.trace(victim.name, "is harmed")
@@ -192,7 +192,7 @@ class Faults:
             self._scheduler.after(self._options.stretch * seconds, self._end_partitions)
 
     def _end_partitions(self) -> None:
-        if not self._over:  # what is cut then is cut by `heal_majority`
+        if not self._over:  # Later partitions are those of `heal_majority`, and must stay.
             self._scheduler.trace("", "-- partitions end")
             self._network.unblock()
 
@@ -228,7 +228,7 @@ class Faults:
             self._end_partitions_later()
 
     def _half_broken(self, harm: Callable[[str, str], object]) -> None:
-        """One process's links in one direction."""
+        """Apply `harm` to all inbound or all outbound links of one process."""
         name, is_outbound = self._victim().name, self._scheduler.chance(0.5)
         for other in self._names:
             if other != name:
@@ -279,7 +279,7 @@ class Faults:
             self._scheduler.random.choice(up).crash_soon()
 
     def _power(self) -> None:
-        """All at once."""
+        """Crash all processes at once."""
         self._count("power cuts")
         for process in self._up():
             process.crash(self._restart_delay())
@@ -332,7 +332,7 @@ class Faults:
             disk.fail()
 
     def _jump(self) -> None:
-        """A minority of wall clocks goes wrong; the others are about right."""
+        """Set a minority of the wall clocks wrong, and the others about right."""
         if self._over:
             return
         random, founders = self._scheduler.random, [p for p in self._processes.values() if p.name[0] == "n"]
@@ -389,7 +389,7 @@ class Faults:
             leader.wake()
 
     def _membership(self) -> None:
-        """Add somebody who is no voter, or remove a voter."""
+        """Add or remove a voter."""
         random, leader = self._scheduler.random, self._leader()
         if leader is None or leader.replica is None:
             return
@@ -406,19 +406,19 @@ class Faults:
                 self._change(VoterChange("rem", random.choice(removable)))
 
     def _newcomer(self) -> Process | None:
-        """Somebody who has never been here, unless a replacement is under way already."""
+        """Return a spare process that has never run, or None if there is none or a replacement is in progress."""
         new = [p for p in self._processes.values() if not p.incarnation and p.name[0] == "s"]
         return new[0] if new and not self.replacing else None
 
     def _replace(self) -> None:
-        """Another host takes a voter's seat, be that well, down or the leader."""
+        """Replace a random voter, which may be down or the leader, with a new host."""
         leader, newcomer = self._leader(), self._newcomer()
         if leader is not None and leader.replica is not None and newcomer is not None:
             outgoing = self._scheduler.random.choice(sorted(leader.replica.journal.voters()))
             self._replacements.append(Replacement(self._scheduler, self._processes[outgoing], newcomer, self._leader))
 
     def _empty_disk(self) -> None:
-        """A voter loses its stores. It must not come back as if nothing had been; another host takes its seat."""
+        """Wipe a voter's stores and replace it with a new host. Its restart under the old id must be refused."""
         leader, newcomer = self._leader(), self._newcomer()
         if leader is not None and leader.replica is not None and newcomer is not None:
             voters = leader.replica.journal.voters()
@@ -427,7 +427,7 @@ class Faults:
             self._replacements.append(Replacement(self._scheduler, process, newcomer, self._leader))
 
     def _add(self, name: str, patience: int) -> None:
-        """Start it as a learner, wait until it has caught up, make it a voter. Little patience is no harm."""
+        """Start a learner, and promote it when it has caught up. The last attempt does not wait, which must be safe."""
         process = self._processes[name]
         if not process.incarnation:
             process.start()

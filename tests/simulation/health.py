@@ -1,4 +1,4 @@
-"""Asks each process for its health, by the product's own alarm tracker and judgement.
+"""Samples each process's health, using the product's own alarm tracker and health rules.
 
 This only watches: it draws no random number, sends nothing and takes no time, so a seed's run is the same without it.
 """
@@ -72,7 +72,7 @@ class _Monitor:
 
 
 class HealthWatch:
-    """Collects the signs for `tests.checkers.health`. Every operation of a client stands for a check."""
+    """Collects samples for `tests.checkers.health`. Every client operation counts as a check."""
 
     def __init__(self, scheduler: Scheduler, processes: Mapping[str, Process]) -> None:
         self._scheduler = scheduler

@@ -1,4 +1,4 @@
-"""A light cluster of replicas behind their rollback detectors, for faults that break Raft's own promises.
+"""A light cluster of replicas with rollback detectors, for faults that break Raft's assumptions.
 
 Network and disks are those of the full simulation. The only state machine is the ledger, and nothing is checked here.
 """
@@ -99,11 +99,11 @@ class LightNode:
             self.cluster.network.on_process_down(self.name)
 
     def ledger(self):
-        """The numbers that it has applied, in order; also after it has stopped."""
+        """Return the applied numbers in order. This also works on a stopped node."""
         return [int.from_bytes(value) for _, value in self.replica.applier.tables("ledger").scan(LINES)]
 
     def later(self, seconds, work):
-        """Do `work` then, unless this process has ended."""
+        """Schedule `work`, which is skipped if this process has ended by then."""
         incarnation = self.incarnation
         self.scheduler.after(seconds, lambda: self.up and self.incarnation == incarnation and work())
 
@@ -171,7 +171,7 @@ class LightNode:
 
 
 class LightCluster:
-    """Its nodes are not started yet. One at a time in a process: the engine has one clock."""
+    """A cluster whose nodes are not started yet. Only one can run at a time, because the engine's clock is global."""
 
     def __init__(self, scheduler: Scheduler, size, keep_entries, disabled, kind=LightNode):
         logging.getLogger("raftcluster").setLevel(logging.CRITICAL + 1)
@@ -202,7 +202,7 @@ class LightCluster:
         return [node for node in self.nodes.values() if node.up]
 
     def wait(self, seconds, until=lambda: False):
-        """True if `until` came about in time."""
+        """Run until `until` is true, or for `seconds`. Return False on a timeout."""
         end = self.scheduler.time + seconds
         while not until() and self.scheduler.time < end:
             self.scheduler.run(min(end, self.scheduler.time + 0.02), bool)

@@ -1,4 +1,4 @@
-"""The ledger: the state machine of the simulation. What it holds shows order, repetition, loss and undone writes."""
+"""The ledger, a state machine whose contents reveal reordered, repeated, lost and undone writes."""
 
 from __future__ import annotations
 
@@ -40,5 +40,5 @@ class Ledger:
 
 
 def count(tables: ReadTables) -> int:
-    """How many lines there are."""
+    """Return the number of lines in the ledger."""
     return int.from_bytes(tables.get(STATE, b"count") or b"", "big")

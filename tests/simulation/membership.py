@@ -1,4 +1,4 @@
-"""All nodes' parts of the cluster's record, and the administrator who lets hosts in and takes them out, or ends it all.
+"""The reconcilers of all nodes, and an operator who adds and removes hosts or destroys the cluster.
 
 These rules are checked here:
 
@@ -43,16 +43,16 @@ REFUSALS: Final = (
     "nothing-to-amend",
     "endorsement-needed",
 )
-"""Of commands that were right when they were decided upon."""
+"""The error codes that a command may get although it was valid when it was proposed."""
 TRY_SECONDS: Final = 0.5
 UNKNOWN: Final = [3]
 
 ResultCallback = Callable[[list[Any] | None], None]
-"""Gets the result of a command, None when there is none in time."""
+"""Called with the result of a command, or with None if the outcome is unknown."""
 
 
 class Membership:
-    """See the module's text."""
+    """Holds the reconcilers, acts as the operator, and checks the membership invariants."""
 
     def __init__(
         self,
@@ -89,18 +89,18 @@ class Membership:
         return [name, f"mx-{name}", f"{name}.example.org", 9777, "mta/1"]
 
     def begin(self) -> None:
-        """The founder's reconciler runs."""
+        """Start the founder's reconciler."""
         self._scheduler.after(0.1, self.reconcilers[self.founder].run)
 
-    # ---- what residents need
+    # ---- services for the reconcilers
 
     def check(self, good: bool, text: str) -> None:
-        """Something that must be so."""
+        """Report `text` as a violation unless `good` is true."""
         if not good:
             self._checker.violate("members", text)
 
     def set_clocks(self, names: Collection[str], offset: float) -> None:
-        """The wall clocks of these hosts are off by about so many seconds from now on."""
+        """Offset the wall clocks of these hosts by about `offset` seconds."""
         self._scheduler.trace("", f"-- the clocks of {list(names)} are off by {offset} s")
         for name in names:
             process = self.reconcilers[name].process
@@ -120,16 +120,16 @@ class Membership:
         self._scheduler.counts["renewals by a wrong clock"] += 1000 * abs(minter.wall_offset) > BACKDATED_MS
 
     def expects(self, code: str) -> bool:
-        """Whether a command may meet this refusal."""
+        """Return whether this error code is an expected one."""
         return code in REFUSALS
 
     def admits(self, one: str, other: str) -> bool:
-        """Whether the two can link."""
+        """Return whether the two hosts accept each other's certificates."""
         a, b = self.reconcilers[one], self.reconcilers[other]
         return a.admits(b) and b.admits(a)
 
     def reachable(self, asking: Reconciler) -> list[Reconciler]:
-        """Who answers a stranger: who is up, and hosts that keep a tombstone."""
+        """Return the reachable hosts that answer a non-member: running members, and hosts with a tombstone."""
         network = asking.process.network
         return [
             each
@@ -140,14 +140,14 @@ class Membership:
         ]
 
     def submit(self, process: Process, command: list[Any], on_result: ResultCallback, patience: float) -> None:
-        """A command through this process; what it has come to follows once."""
+        """Submit a command through `process`, and call `on_result` exactly once."""
         replica = process.replica
         self._asked += 1
         ident = self._asked.to_bytes(16, "big")
         done: list[bool] = []
 
         def answer(results: list[Any] | None, _error: object) -> None:
-            """In the middle of a step."""
+            """Defer the callback, because this is called in the middle of a step."""
             if not done:
                 done.append(True)
                 self._scheduler.after(
@@ -172,7 +172,7 @@ class Membership:
         return self._scheduler.random.choice(up) if up else None
 
     def view(self) -> ClusterView | None:
-        """Of the process that has applied most."""
+        """Return the newest view that any running member has."""
         up = [each for each in self.reconcilers.values() if each.process.replica is not None and each.member]
         views = [each.view() for each in up]
         return max(views, key=lambda view: view.revision, default=None)
@@ -215,7 +215,7 @@ class Membership:
         self.submit(process, [verb, token, b"k" * 32, f"mx-{host.name}", 3600, []], on_result, 2.0)
 
     def _begin(self, host: Reconciler) -> None:
-        """Over a stranger's connection; the same request again is answered as before."""
+        """Request a certificate for an invited host. The request is idempotent."""
         process, csr = self._random_member(), b"csr-" + host.name.encode()
         again = partial(self._scheduler.after, TRY_SECONDS, partial(self._begin, host))
         if self.destroying:
@@ -240,7 +240,7 @@ class Membership:
             self.submit(process, ["begin", "x", who], on_result, 2.0)
 
     def _finish_join(self, host: Reconciler, number: int) -> None:
-        """Its bundle, once it is minted; the generation may also be given up."""
+        """Install the host's certificate once it is issued, or start over if the generation was abandoned."""
         view = self.view()
         if self.destroying:
             self._joining.discard(host.name)
@@ -264,13 +264,13 @@ class Membership:
             self._scheduler.after(0.2, partial(self._finish_join, host, number))
 
     def command(self, command: list[Any]) -> None:
-        """Asked for once, somewhere."""
+        """Submit a command through a random member, without retries."""
         process = self._random_member()
         if process is not None and not self.destroying:
             self.submit(process, command, lambda result: None, 2.0)
 
     def remove(self) -> None:
-        """Take a member out, be it up, down or the leader."""
+        """Remove a random member, which may be down or the leader."""
         view = self.view()
         if view is not None and len(view.live()) > 1:
             victim = self._scheduler.random.choice(sorted(view.live()))
@@ -279,7 +279,7 @@ class Membership:
             self.command(["leaving", victim])
 
     def change_role(self) -> None:
-        """Make a voter an observer or an observer a voter, be it up, down or the leader. Or take such a change back."""
+        """Switch a random member between voter and observer, or cancel its demotion."""
         view = self.view()
         if view is not None and view.live():
             name = self._scheduler.random.choice(sorted(view.live()))
@@ -297,10 +297,10 @@ class Membership:
             self.destroying = True
             self.submit(process, ["destroy", "event-1", "mail", True, "the end", False], on_result, 2.0)
 
-    # ---- what must be so
+    # ---- invariants
 
     def committed(self, tables: ReadTables, voters: frozenset[str]) -> None:
-        """The history's tables, after an entry with a command of this machine."""
+        """Check the reference model's tables after a command of the `cluster` state machine."""
         shut_out = {name for name, member in ClusterTables(tables).members().items() if member.role == "removed"}
         self.check(not shut_out & voters, f"{sorted(shut_out & voters)} are shut out, and vote")
         for text in observers.violations(ClusterTables(tables), voters):
@@ -316,7 +316,7 @@ class Membership:
         self._checked = max(0, len(chain) - 1)
 
     def unmet_condition(self) -> str:
-        """What is missing of a cluster in which nothing is to be done any more; empty when nothing is."""
+        """Return why the membership has not converged yet, or an empty string if it has."""
         here = [each for each in self.reconcilers.values() if each.member and not each.left]
         if self.destroying:
             return f"{[each.name for each in here]} are not dismantled" if here else ""

@@ -1,9 +1,9 @@
-"""The guards' own test: without each of them something breaks, by a seed of the simulation or in a schedule by hand.
+"""Mutation tests of the guards: with any one disabled, a simulation seed or a scripted schedule must fail.
 
     python -m tests.simulation --mutation
 
-A guard that no test misses is not known to work. `killed_by` carries out what misses a guard and says
-what it was; a guard that is missed by nothing is dead, and must go, or untested.
+`killed_by` runs the test of a guard and describes the failure. If nothing fails, the guard is either untested or
+unnecessary.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ PROFILES: Final = {
     "slow_leader": "half_broken",
     "bridge": "half_broken",
 }
-"""guard -> a profile that misses it within the first `SEEDS` seeds; most do at once."""
+"""Maps a guard to a profile that fails without it within the first `SEEDS` seeds."""
 
 OBSERVER_SEEDS: Final = {
     "unawaited": (0, "waits for observers"),
@@ -65,11 +65,11 @@ STOP_SEEDS: Final = {
 """Maps each of the `STOP_RULES` to a seed of the profile `stops`, and to the violation that shows without the rule."""
 
 Schedule = Callable[[list[str]], bool]
-"""Carries something out without these guards; whether it went wrong."""
+"""Runs a scenario with the given guards disabled, and returns True if the fault occurred."""
 
 
 def from_hazard_test(test: Callable[[str, Callable[..., GuardedCluster]], None]) -> Schedule:
-    """A schedule of `test_hazards` as one of ours."""
+    """Wrap a test of `test_hazards` as a `Schedule`."""
 
     def fails(disabled: list[str]) -> bool:
         def make(ids: list[str] = THREE, **options: object) -> GuardedCluster:
@@ -88,7 +88,7 @@ def from_hazard_test(test: Callable[[str, Callable[..., GuardedCluster]], None])
 
 
 def ack_from_an_old_term(disabled: list[str]) -> bool:
-    """n2's acknowledgements of term 1 arrive when n1 leads again, in term 3, and has written as far once more."""
+    """n2's acks of term 1 arrive when n1 leads again in term 3, with other entries at those indexes."""
     cluster = GuardedCluster(FIVE, disabled=disabled)
     cluster.elect("n1", ["n2", "n3"])
     cluster.run_rounds(FIVE)
@@ -134,7 +134,7 @@ def ack_from_an_old_term(disabled: list[str]) -> bool:
 
 
 def leader_heard_by_all_but_one(disabled: list[str]) -> bool:
-    """n3 has no link to the leader and one to n2, which hears it well: n3 must not depose it."""
+    """n3 is disconnected from the leader, but n2 is connected to both. n3 must not depose the leader."""
     cluster = GuardedCluster(THREE, disabled=[*disabled, "bridge"])
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -162,7 +162,7 @@ def simultaneous_pre_votes(disabled: list[str]) -> bool:
 
 
 def isolated_node_rejoins(disabled: list[str]) -> bool:
-    """n3 hears nobody for ten seconds, and is back: the term must not have risen for that."""
+    """n3 is isolated for ten seconds and rejoins. The leader's term must not rise."""
     cluster = GuardedCluster(THREE, disabled=disabled)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -183,8 +183,7 @@ def isolated_node_rejoins(disabled: list[str]) -> bool:
 
 
 def removal_before_an_entry_of_the_term(disabled: list[str]) -> bool:
-    """n1 adds n5 and is cut off with it; n2, elected, removes n1 at once, committed by n3 alone; n2 dies. By its own
-    configuration n1 wins with n4 and n5, and overwrites what was committed (Ongaro, raft-dev, July 2015)."""
+    """Membership changes of two terms must not create disjoint majorities (Ongaro, raft-dev, July 2015)."""
     cluster = GuardedCluster(FIVE, boot=FOUR, disabled=disabled)
     cluster.elect("n1", ["n2", "n3", "n4"])
     cluster.run_rounds(FIVE)
@@ -224,7 +223,7 @@ def removal_before_an_entry_of_the_term(disabled: list[str]) -> bool:
 
 
 def voter_that_is_far_behind(disabled: list[str]) -> bool:
-    """A new voter that has nothing yet counts for the majority at once."""
+    """A node with an empty log must not become a voter, since it would count toward the quorum at once."""
     cluster = GuardedCluster(FOUR, boot=THREE, disabled=disabled)
 
     # Commit five commands without n4.
@@ -264,8 +263,7 @@ def stall_log_writes(cluster: GuardedCluster, node: str) -> None:
 
 
 def acks_before_the_leader_has_synced(disabled: list[str]) -> bool:
-    """The leader's disk is the slowest: all have acknowledged when its own ticket is done. It must not take one more
-    round trip, and, should the links be gone, not for ever."""
+    """Acks that arrive before the leader's own write is durable must count without another round trip."""
     cluster = GuardedCluster(THREE, disabled=disabled)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -287,7 +285,7 @@ def acks_before_the_leader_has_synced(disabled: list[str]) -> bool:
 
 
 def heartbeats_to_a_follower_with_a_slow_disk(disabled: list[str]) -> bool:
-    """A follower whose disk is slow must still answer, or a healthy leader steps down for want of answers."""
+    """A follower with a slow disk must still answer heartbeats, or a healthy leader would step down."""
     cluster = GuardedCluster(THREE, disabled=disabled)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -309,7 +307,7 @@ def heartbeats_to_a_follower_with_a_slow_disk(disabled: list[str]) -> bool:
 
 
 def cluster_time_from_an_older_term(disabled: list[str]) -> bool:
-    """A leader that has restarted asks a majority for the time; they know it from a term before its last entry's."""
+    """A restarted leader learns a cluster time that is older than its last entry. Its stamps must not go back."""
     boot = [1_000.0]
     clock = ClusterTime(lambda: boot[0], lambda: 9_000.0, disabled)
     clock.note_clocks("n2", 3, 9_000.0, Known(4_000.0, 1))
@@ -362,12 +360,12 @@ def catch_up_over_a_slow_link(disabled: list[str]) -> tuple[int, int]:
 
 
 def repeated_resends_after_rejections(disabled: list[str]) -> bool:
-    """Each append that is under way is refused, and each refusal has all of it sent once more."""
+    """Every append in flight is rejected. The leader must not resend the log for each rejection."""
     return catch_up_over_a_slow_link(disabled)[1] > 60
 
 
 def divergent_tail_is_found_one_by_one(disabled: list[str]) -> bool:
-    """A refusal that names only the entry before: one round trip for each entry of the tail."""
+    """Finding the start of a divergent tail must not take one round trip for each entry."""
     return catch_up_over_a_slow_link(disabled)[0] > 60
 
 
@@ -389,11 +387,11 @@ SCHEDULES: Final[dict[str, Schedule]] = {
     "time_floor": cluster_time_from_an_older_term,
     "ack_copy": heartbeats_to_a_follower_with_a_slow_disk,
 }
-"""guard -> a schedule that goes wrong without it."""
+"""Maps a guard to a schedule that fails without it."""
 
 
 def killed_by(guard: str) -> str | None:
-    """What fails without this guard: the seed or the schedule, and how. None when nothing does."""
+    """Describe the seed or the schedule that fails without this guard. Return None if nothing fails."""
     schedule = SCHEDULES.get(guard)
     if schedule is not None:
         return f"schedule {schedule.__name__}" if schedule([guard]) and not schedule([]) else None

@@ -1,4 +1,4 @@
-"""Connections between processes, as TCP gives them: ordered, until they break; breaking is noticed late or never told.
+"""Simulated TCP connections: messages arrive in order until a break, which an end may notice late or never.
 
 Of each pair, the process with the greater name dials. The two ends learn at different moments that a connection has
 begun or ended, and what an end sends into a dead connection is lost. A new connection replaces the old one at an end
@@ -25,7 +25,7 @@ NEVER: Final = float("inf")
 NARROW_BYTES: Final = 400
 """Heartbeats and acknowledgements are shorter."""
 FETCH_FAILS: Final = 0.1
-"""How often a snapshot's connection cannot be made at all."""
+"""The probability that the connection for a snapshot cannot be opened."""
 LEAST_RTO_SECONDS: Final = 0.2
 """Linux waits this much longer than a round trip before a timer has a lost packet sent again."""
 
@@ -48,16 +48,16 @@ class Endpoint(Protocol):
 
 
 class InFlightMessage(NamedTuple):
-    """A message under way."""
+    """A message in transit."""
 
     arrival: float
     payload: bytes
     note: object
-    """What the checker wants to know at the other end; the processes never see it."""
+    """Metadata for the checker at the receiving end. The processes never see it."""
 
 
 class Connection:
-    """See the module's text. `flights` and `last` are by receiver."""
+    """One connection between two processes. `flights` and `last` are keyed by receiver."""
 
     __slots__ = ("alive", "blocked_since", "bytes", "closed", "draining", "ends", "flights", "last", "stuck")
 
@@ -79,14 +79,14 @@ class Connection:
 
 
 class Network:
-    """All connections, and how long everything takes on them."""
+    """All connections, with their delays and faults."""
 
     def __init__(self, scheduler: Scheduler, options: Options, endpoints: Mapping[str, Endpoint]) -> None:
         self._scheduler, self._options, self._endpoints = scheduler, options, endpoints
         self.delays = "lan"
         self.healing = False
         self.admits: Callable[[str, str], bool] = lambda one, other: True
-        """Whether the two let each other in."""
+        """Returns whether two processes accept each other."""
         self._blocked: set[tuple[str, str]] = set()
         self.lag: dict[str, Callable[[], float]] = {}
         """Process -> seconds that its links add at present, in each direction."""
@@ -99,7 +99,7 @@ class Network:
         """(end, peer) -> the connection that this end uses."""
         self._dialling: set[tuple[str, str]] = set()
         self._newest: dict[frozenset[str], Connection] = {}
-        """By its ends, also before they know of it."""
+        """The newest connection of each pair, even if its ends do not know of it yet."""
 
     # ---- sending
 
@@ -205,7 +205,7 @@ class Network:
     # ---- connecting
 
     def on_process_up(self, name: str) -> None:
-        """A process is there: it dials, and is dialled by those who have noticed that it was gone."""
+        """Schedule the connection attempts between a started process and its peers."""
         for peer in self._endpoints:
             if peer != name:
                 self._dial_soon(max(name, peer), min(name, peer), self._scheduler.random.uniform(0.0, 0.05))
@@ -228,7 +228,7 @@ class Network:
         self._connect(dialler, acceptor)
 
     def open_second_connection(self) -> None:
-        """Two that are linked are linked once more: a dialler that knows nothing of a connection which is well."""
+        """Open another connection between a random pair whose current connection is healthy."""
         healthy = sorted(
             {c.ends for (end, peer), c in self._links.items() if c.alive and self._links.get((peer, end)) is c}
         )
@@ -287,7 +287,7 @@ class Network:
     # ---- breaking
 
     def reset(self, quickly: bool) -> None:
-        """Some connection breaks."""
+        """Break a random connection."""
         alive = sorted({c.ends for c in self._links.values() if c.alive})
         if alive:
             self._scheduler.counts["resets"] += 1
@@ -296,7 +296,7 @@ class Network:
                 self._break(connection, 0.05 if quickly else 3.5)
 
     def on_process_down(self, name: str) -> None:
-        """A process died: its ends are no more, the others notice at once or late."""
+        """Break the connections of a crashed process. Its peers notice at once or after a delay."""
         mine = [c for (end, _), c in self._links.items() if end == name]
         for connection in mine:
             del self._links[name, connection.other(name)]
@@ -331,7 +331,7 @@ class Network:
     # ---- partitions
 
     def is_unblocked(self, one: str, other: str) -> bool:
-        """Whether a new connection can be made, be it a stranger's."""
+        """Return whether packets pass in both directions, regardless of certificates."""
         return (one, other) not in self._blocked and (other, one) not in self._blocked
 
     def reachable(self, one: str, other: str) -> bool:
@@ -352,7 +352,7 @@ class Network:
             self._break(connection, 0.05)
 
     def block(self, source: str, target: str) -> None:
-        """From now on nothing goes from `source` to `target`; after a while both give the connection up."""
+        """Hold back all messages from `source` to `target`. After a while the connection times out."""
         self._blocked.add((source, target))
         for connection in {id(c): c for c in self._links.values() if set(c.ends) == {source, target}}.values():
             if connection.blocked_since is None:
@@ -365,7 +365,7 @@ class Network:
             self._break(connection, 1.0)
 
     def unblock(self) -> None:
-        """Everything goes everywhere again, what was parked first."""
+        """End all partitions and link faults. The messages that were held back arrive first."""
         self._blocked.clear()
         self.lag.clear()
         self.narrow.clear()

@@ -1,4 +1,4 @@
-"""What the profile `observers` adds to `membership`: rules about observers, a trial without them, and their mutations.
+"""The `observers` profile: its invariants, a renewal while the observers are down, and its mutations.
 
 * No observer is a voter of the engine or of the chain, or endorses anything.
 * While a voter is made an observer, a majority that can decide can also endorse.
@@ -74,7 +74,7 @@ def violations(tables: ClusterTables, voters: frozenset[str]) -> Iterator[str]:
 def renew_without_observers(scheduler: Scheduler, membership: Membership, on_returned: Callable[[], None]) -> None:
     """In a healthy cluster, stop all observers, renew the certificates, and let the observers return.
 
-    `on_returned` runs the world until the cluster is healthy again.
+    `on_returned` runs the simulation until the cluster is healthy again.
     """
     view = membership.view()
     assert view is not None

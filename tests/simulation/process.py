@@ -1,4 +1,4 @@
-"""One node: a replica, its two stores, its clocks, and the duties of a replica's driver."""
+"""One simulated node: a replica, its two stores, its clocks, and the loop that drives it."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ CRASH_CHANCE_AFTER_SEND: Final = {
     "next_node_idx": 0.01,
     "append_entries": 0.01,
 }
-"""How often a process dies soon after it has sent such a message while its disk is behind."""
+"""By message type, the probability of a crash soon after sending it while writes are not yet durable."""
 
 
 def machines(options: Options) -> list[StateMachine]:
-    """What every node of the simulation runs."""
+    """Return the state machines of a simulated node."""
     return [Ledger(), *all_machines(), *(object_machines() if options.objects else ())]
 
 
@@ -54,7 +54,7 @@ class Reconciler(Protocol):
 
 
 class Process:
-    """See the module's text. `up` from `start` to `crash`; each start is one incarnation."""
+    """A simulated node. It is `up` from `start` to `crash`, and each start begins a new incarnation."""
 
     def __init__(
         self,
@@ -85,7 +85,7 @@ class Process:
         self.slow_until = 0.0
         self.paused_until = 0.0
         self.began = 0.0
-        """When the work at hand began."""
+        """The true time at which the current step began."""
         self._booted = 0.0
         self._offset = 0.0
         self._step_at = NEVER
@@ -93,16 +93,16 @@ class Process:
         self._posts: deque[tuple[float, Callable[[], None]]] = deque()
         self._is_crash_scheduled = False
         self.retired = False
-        """It was replaced, or refused: it never comes back."""
+        """True once the node was replaced or refused. It then never starts again."""
         self._has_run = False
         self._wiped = False
         self.reconciler: Reconciler | None = None
-        """Its part of the cluster's record, in runs that have one."""
+        """The node's membership reconciler, in runs that have them."""
         self.make_planned_stop: Callable[[Replica], PlannedStop] | None = None
         """This is set in runs with planned stops."""
         self.planned_stop: PlannedStop | None = None
 
-    # ---- life
+    # ---- lifecycle
 
     @property
     def up(self) -> bool:
@@ -190,7 +190,7 @@ class Process:
         self.wake()
 
     def crash(self, back_after: float | None = None) -> None:
-        """Lose what is not durable. With `back_after`, start again so many seconds later."""
+        """Stop, and lose what is not durable. With `back_after`, restart that many seconds later."""
         if self.disk is None or not self.up:
             return
         self.scheduler.counts["crashes"] += 1
@@ -206,13 +206,13 @@ class Process:
             self.scheduler.after(back_after, self.start)
 
     def resume(self) -> None:
-        """End a pause that has no end of its own, and take up what the storage threads have posted meanwhile."""
+        """End an indefinite pause, and run the callbacks that the storage threads have posted meanwhile."""
         self.paused_until = 0.0
         self.scheduler.after(0.0, partial(self._take_posts, self.incarnation))
         self.wake()
 
     def retire(self) -> None:
-        """Stop for good."""
+        """Stop permanently."""
         self.crash()
         self.retired = True
 
@@ -224,7 +224,7 @@ class Process:
         self._wiped = True
 
     def crash_soon(self) -> None:
-        """Crash within a moment, and be back at once: before the disk has caught up with what was said."""
+        """Crash within 0.1 s, ahead of a slow disk's pending writes, and restart at once."""
         if self._is_crash_scheduled:
             return
         random, incarnation = self.scheduler.random, self.incarnation
@@ -240,7 +240,7 @@ class Process:
     # ---- driving the replica
 
     def run(self, work: Callable[[], object]) -> None:
-        """Let the process do something, then look at what it did. Whatever it raises stops it (fail-stop)."""
+        """Run `work` in this process, and then the checker. Any exception stops the process."""
         if self.replica is None or self.disk is None:
             return
         scheduler = self.scheduler
@@ -276,7 +276,7 @@ class Process:
         scheduler.time, scheduler.rate, scheduler.offset = before
 
     def wake(self) -> None:
-        """Something happened: step soon."""
+        """Schedule a step soon."""
         scheduler = self.scheduler
         self._step_within(
             scheduler.random.uniform(0.1, 1.0)
@@ -307,7 +307,7 @@ class Process:
             self._step_within(seconds * self.options.stretch)
 
     def _post(self, incarnation: int, work: Callable[[], None]) -> None:
-        """From a storage thread: in order, and maybe a moment later."""
+        """Queue a callback from a storage thread. Callbacks run in order, some after a short delay."""
         if incarnation == self.incarnation:
             random, now = self.scheduler.random, self.scheduler.time
             self._post_at = max(self._post_at, now + (0.0 if random.random() < 0.5 else random.uniform(0, 0.03)))
@@ -359,7 +359,7 @@ class Process:
         return sent
 
     def _fetch(self, incarnation: int, peer: str) -> None:
-        """A snapshot over a connection of its own: it may not come about, break, or arrive late."""
+        """Fetch a snapshot over a separate connection, which may fail to open, break, or be slow."""
         scheduler, random = self.scheduler, self.scheduler.random
 
         def is_same_incarnation() -> bool:
@@ -400,7 +400,7 @@ class Process:
 
         scheduler.after(random.uniform(0.005, 0.05 if self.network.healing else 0.5), begin)
 
-    # ---- what the replica tells
+    # ---- the replica's hooks
 
     def _applied(self, entry: Entry, touched: Collection[str]) -> None:
         if self.replica is not None:
@@ -427,7 +427,7 @@ class Process:
 
 
 def _stream(chunks: Sequence[Chunk], broken: bool) -> Iterator[Chunk]:
-    """What arrives of a snapshot."""
+    """Yield a snapshot's chunks. A broken stream fails after half of them."""
     if broken:
         yield from chunks[: len(chunks) // 2]
         raise ConnectionError("the stream broke")

@@ -1,4 +1,4 @@
-"""The kinds of runs: which of all that can happen does. Within a kind, the seed decides on everything else."""
+"""The simulation's profiles. A profile selects the faults and the workload, and the seed decides the rest."""
 
 from __future__ import annotations
 
@@ -28,8 +28,10 @@ FROZEN_STOP: Final = "stop beside a frozen host"
 
 
 HEALED_SECONDS: Final = 40.0
-"""Within this a healed cluster must have a leader and must have answered everything: thrice the slowest disk's delay
-that an election may still wait for, and some rounds of it."""
+"""The time within which a healed cluster must have a leader and must have answered every request.
+
+It allows for several elections, each of which may wait for three times the slowest disk's latency.
+"""
 
 PROMPT_CHECKPOINTS: Final = Timing(quiet_checkpoint=0.0)
 """These are the product's time-outs, except that no checkpoint is put off: a short run would otherwise have none."""
@@ -37,26 +39,26 @@ PROMPT_CHECKPOINTS: Final = Timing(quiet_checkpoint=0.0)
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """One run's circumstances. Times are in seconds of virtual time."""
+    """The parameters of one run. Times are in seconds of virtual time."""
 
     voters: int
     spares: int = 0
     least_voters: int = 2
-    """The administrator leaves at least so many."""
+    """The number of voters below which the operator removes none."""
     seconds: float = 8.0
-    """How long there is trouble."""
+    """The duration of the fault phase."""
     operations_per_second: float = 10.0
     faults_per_second: float = 1.0
     faults: tuple[str, ...] = PARTITIONS + CRASHES + SLOWNESS + ("transfer",)
     disks: tuple[str, ...] = ("fast", "mixed", "mixed", "slow")
     strikes: bool = False
-    """Processes crash when something that they promise is not durable yet."""
+    """Whether processes tend to crash right after sending a message while their writes are not yet durable."""
     duplicates: float = 0.0
     """How often a message arrives a second time, out of order; and whether broken connections still deliver."""
     wall_jumps: bool = False
     """A minority of wall clocks is off by a day or half a minute, again and again."""
     part: bool = False
-    """Whether only a majority is well at first, when the trouble is over: it must do."""
+    """Whether only a majority is healed at first. It must make progress on its own."""
     lasting: bool = False
     """Whether there is a single fault that lasts until the healing. The processes that it spares must make progress
     meanwhile.
@@ -76,7 +78,7 @@ class Options:
     batches: bool = False
     """Whether commands of several clients share an operation, with an id each."""
     healed: float = HEALED_SECONDS
-    """Within this all must be well after the trouble."""
+    """The deadline for recovery after the fault phase."""
     heals_under_load: bool = False
     """Whether the load goes on after the trouble until all members have caught up. With an odd seed it always does."""
     copy_seconds: float = 0.0
@@ -87,9 +89,9 @@ class Options:
     stretch: float = 1.0
     """The factor by which faults, patience and idle steps last longer, to match time-outs that are that much longer."""
     sweep: float = 0.5
-    """Seconds between two looks at what is too dear to look at after every step."""
+    """The interval of the checks that are too expensive for every step."""
     compare: float = 0.0
-    """Seconds between two comparisons of all that a disk holds with the history, at a checkpoint; 0: at each."""
+    """The least interval between full comparisons of a disk with the reference model. 0 means every checkpoint."""
     keys: int = 6
     """How many triplets there are."""
     waits: tuple[int, int, int] = (1, 4, 6)
@@ -148,12 +150,12 @@ def _common(random: Random, *, cut: bool = False) -> Options:
 
 
 def _static(random: Random) -> Options:
-    """Three or five members, a log that is never cut."""
+    """Three or five members, without log compaction."""
     return _common(random)
 
 
 def _snapshot(random: Random) -> Options:
-    """A log that is cut at once: whoever was away needs a snapshot."""
+    """Eager log compaction, so that a member that was down needs a snapshot."""
     return _common(random, cut=True)
 
 
@@ -202,33 +204,33 @@ def _replaced(random: Random) -> Options:
 
 
 def _part(random: Random) -> Options:
-    """A majority is well in the end, the others are not: a liveness run, after little trouble."""
+    """A liveness run: after a short fault phase, only a majority is healed."""
     options = _common(random, cut=random.random() < 0.5)
     return replace(options, voters=random.choice((3, 5, 7)), part=True, seconds=4.0)
 
 
 def _power(random: Random) -> Options:
-    """Power goes, for one or for all at once, in the middle of writes."""
+    """One node or all nodes lose power in the middle of writes."""
     options = _common(random, cut=random.random() < 0.5)
     faults = (*CRASHES, *CRASHES, "strike", "power", "power", "power", *PARTITIONS, "transfer")
     return replace(options, faults=faults, strikes=True, disks=("mixed", "slow", "crawl"))
 
 
 def _clocks(random: Random) -> Options:
-    """Wall clocks jump, leaders change, processes stand still."""
+    """Wall clocks jump, leaders change, and processes pause."""
     options = _common(random, cut=random.random() < 0.5)
     faults = (*CRASHES, "power", *PARTITIONS, *SLOWNESS, "transfer", "transfer")
     return replace(options, faults=faults, wall_jumps=True, seconds=12.0)
 
 
 def _full_disk(random: Random) -> Options:
-    """Disks fill up and empty again, or fail for good."""
+    """Disks fill up and are freed again, or fail permanently."""
     options = _common(random, cut=random.random() < 0.5)
     return replace(options, faults=options.faults + ("full disk",) * 8 + ("failed disk",) * 2, seconds=10.0)
 
 
 def _slow_disks(random: Random) -> Options:
-    """Every write takes a second, for good. All that is promised must come about nonetheless."""
+    """Every write takes a second, even after the healing. All guarantees must still hold."""
     options = _common(random, cut=random.random() < 0.5)
     faults = ("crash", "crash the leader", "reset", "transfer")
     bounds = replace(options.bounds, entry_operations=100, entry_bytes=2_000, append_bytes=4_000)
@@ -257,7 +259,7 @@ def _half_broken(random: Random) -> Options:
 
 
 def _lame(random: Random) -> Options:
-    """Such faults come and go among all others."""
+    """Disks hang and links degrade temporarily, in addition to the usual faults."""
     options = _common(random, cut=random.random() < 0.5)
     lame = ("hung disk", "hung disk", "slow links", "one way links", "narrow links")
     return replace(options, faults=options.faults + lame * 3, seconds=10.0)
@@ -433,5 +435,5 @@ PROFILES: Final[dict[str, Callable[[Random], Options]]] = {
 
 
 def options_of(profile: str, seed: int) -> Options:
-    """The circumstances of one run."""
+    """Return the options of one run."""
     return PROFILES[profile](Random(f"{profile}/{seed}/options"))

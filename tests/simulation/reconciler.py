@@ -1,4 +1,4 @@
-"""One node's part of the cluster's record, over the real replica: the real decisions, and stand-ins for keys and files.
+"""One node's membership reconciler: the product's decisions and replica, with stand-ins for keys and files.
 
 The product's reconciler works with threads, a keystore and TLS. Here the same is done in virtual time: `step` reads the
 tables that this process has applied, asks `membership.reconciliation.decisions.decide`, and carries out the answer,
@@ -58,14 +58,14 @@ ASK_SECONDS: Final = 1.0
 SEEK_SECONDS: Final = 5.0
 PATIENCE_SECONDS: Final = 2.0
 CRASHES: Final = 0.01
-"""How often a process dies after it has done something, and before it has done the next."""
+"""The probability of a crash between two actions."""
 BACKDATED_MS: Final = 1000 * BACKDATED.total_seconds()
 DATE_CHECKS: Final = {
     "expired": "certificates that have expired are renewed, whatever cluster time has passed",
     "postdated": "so are certificates that are not valid yet",
     "clock_ahead": "a leader whose clock is ahead of a quorum's mints nothing",
 }
-"""The fields of `NodeState` by which the product meets wrong clocks. One that is switched off is never true."""
+"""The fields of `NodeState` with which the product handles wrong clocks. A disabled one is never true."""
 
 
 def date_of(root: bytes) -> float:
@@ -74,7 +74,7 @@ def date_of(root: bytes) -> float:
 
 
 class Reconciler:
-    """See the module's text. The fields of the first part are on its disk, those of the second end with the process."""
+    """The fields that `__init__` sets are persistent. Those that `started` sets are lost in a crash."""
 
     def __init__(self, process: Process, membership: Membership, disabled: Collection[str]) -> None:
         self.process, self._membership, self._scheduler = process, membership, process.scheduler
@@ -85,7 +85,7 @@ class Reconciler:
         self.on_disk: set[int] = set()
         self.endorsed: dict[int, bytes] = {}
         self.asked: set[int] = set()
-        """Generations that it was let into with the key of its way back."""
+        """The generations for which this node has requested readmission."""
         self.keys: dict[int, bytes] = {}
         """Maps each stored generation to the request that stands for its key."""
         self.spare = b""
@@ -93,11 +93,11 @@ class Reconciler:
         self.presented, self.revision = 0, 0
         self.trusted: tuple[int, ...] = ()
         self.pins: dict[str, frozenset[bytes]] = {}
-        """Who may link, and what they may show."""
+        """Maps each peer that may connect to the pins of its certificates."""
         self.member = False
-        """It has been let in, or has founded the cluster."""
+        """True once the node has joined or founded the cluster."""
         self.left = ""
-        """Why it has stopped for good: removed, or destroyed."""
+        """The reason for a permanent stop: `removed` or `destroyed`."""
         self.recorded = False
         self.started()
 
@@ -143,7 +143,7 @@ class Reconciler:
     # ---- links
 
     def admits(self, other: Reconciler) -> bool:
-        """Whether it takes what the other presents."""
+        """Return whether this node accepts the other's certificate."""
         return other.presented in self.trusted and pin(other.presented, other.name) in self.pins.get(other.name, ())
 
     def link_up(self, peer: str) -> None:
@@ -155,7 +155,7 @@ class Reconciler:
     # ---- the reconciler
 
     def run(self) -> None:
-        """Look, act, and look again; for as long as the process is up."""
+        """Reconcile periodically while the process is up, until the node leaves the cluster."""
         if self.process.up and not self.left and not self._waits and self.process.paused_until <= self._scheduler.time:
             self._find_tombstone()
             if not self.left:
@@ -164,13 +164,13 @@ class Reconciler:
             self._scheduler.after(self._scheduler.random.uniform(0.3, 1.0) * POLL_SECONDS, self.run)
 
     def view(self) -> ClusterView:
-        """What this process has applied."""
+        """Return the cluster's record as this process has applied it."""
         replica = self.process.replica
         assert replica is not None
         return ClusterView.read(replica.applier.tables("cluster"), replica.time())
 
     def step(self) -> None:
-        """Compare, and act until something has to be waited for."""
+        """Perform the actions that the product decides on, until one has to wait for a result."""
         view = self.view()
         self._configure(view)
         assert self.process.replica is not None
@@ -186,7 +186,7 @@ class Reconciler:
                 return
 
     def _configure(self, view: ClusterView) -> None:
-        """Let exactly those link that the record names."""
+        """Accept connections from exactly the peers that the record lists."""
         if view.facts is None or view.revision < self.revision or self.name not in view.live():
             return
         self.revision = view.revision
@@ -314,12 +314,12 @@ class Reconciler:
         self._propose(command)
 
     def _endorse(self, sequence: int, digest: bytes) -> None:
-        """On the disk, before it is said."""
+        """Persist an endorsement before it is proposed, and check that it contradicts no earlier one."""
         known = self.endorsed.setdefault(sequence, digest)
         self._membership.check(known == digest, f"{self.name} endorses two manifests number {sequence}")
 
     def _propose(self, command: list[Any]) -> None:
-        """Into the log, and wait for what it says."""
+        """Submit a command, and suspend reconciliation until it has a result or times out."""
         self._waits = True
         incarnation = self.process.incarnation
 
@@ -359,10 +359,10 @@ class Reconciler:
         self._scheduler.trace(self.name, f"stops for good: {why}")
         self.process.retire()
 
-    # ---- the way back
+    # ---- readmission
 
     def _find_tombstone(self) -> None:
-        """While nobody leads: the tombstone, where its peers were."""
+        """While there is no leader, ask the former peers whether the cluster was destroyed."""
         replica, now = self.process.replica, self._scheduler.time
         assert replica is not None
         if not replica.has_leader and now - self._sought_at >= SEEK_SECONDS:
@@ -372,7 +372,7 @@ class Reconciler:
                 self._leave("destroyed")
 
     def _catch_up(self) -> None:
-        """Over a stranger's connection to somebody: what it has slept through."""
+        """Ask a peer, as a non-member would, for the certificate generations that this node has missed."""
         if self._scheduler.time - self._asked_at < ASK_SECONDS:
             return
         self._asked_at = self._scheduler.time
@@ -415,7 +415,7 @@ class Reconciler:
             self.asked.add(result[1])
 
     def install_bundle(self, number: int, roots: tuple[int, ...], view: ClusterView) -> None:
-        """A certificate, and the roots that are trusted with it, from somebody else: a bundle."""
+        """Install a certificate and its trusted roots, as received from another node."""
         self._store(number)
         self.rooted.update(roots)
         self._membership.dates |= {

@@ -1,4 +1,4 @@
-"""The one history that all nodes must have: every committed entry, carried out once, by a plain reading of the rules.
+"""The reference model: an independent implementation that applies every committed entry once.
 
 Written from docs/contributing/architecture.md and the descriptions of the formats, without the engine's code:
 dictionaries for tables, a list for the ring of results. The machines are the nodes' own. Their own tests show that they
@@ -28,7 +28,7 @@ CommandCallback = Callable[[int, str, bytes, Value, list[Any], int], None]
 
 
 def digest(tables: Mapping[str, Mapping[bytes, bytes]]) -> int:
-    """Of full table names and their rows."""
+    """Return the digest of all rows. `tables` is keyed by full table name."""
     return sum(hash((name, key, value)) for name, rows in tables.items() for key, value in rows.items()) & MASK
 
 
@@ -85,7 +85,7 @@ class _Rows:
 
 
 class Reference:
-    """Fed with each committed entry once, in order. Everything by index; index 1 is the empty beginning."""
+    """Applies each committed entry once, in order. Its lists are indexed by log index, and 1 is the empty state."""
 
     def __init__(
         self, machines: Iterable[StateMachine], founders: Iterable[str], ring: int, on_command: CommandCallback
@@ -106,7 +106,7 @@ class Reference:
         self.stamps = [0, 0]
         self.voters = [frozenset(founders)] * 2
         self.results: dict[bytes, list[list[Any]]] = {}
-        """All results there ever were, the last ones of each id."""
+        """The latest results of every request id, including those evicted from the ring."""
 
     @property
     def head(self) -> int:
@@ -117,7 +117,7 @@ class Reference:
         return self._views[machine]
 
     def apply(self, entry: Entry) -> None:
-        """Carry out the entry after the head."""
+        """Apply the entry after the head."""
         command, index, _ = entry
         assert index == self.head + 1
         stamp, voters, change = self.stamps[-1], self.voters[-1], 0
@@ -159,7 +159,7 @@ class Reference:
         return change
 
     def _with_one_id(self, operations: list[bytes]) -> list[Any]:
-        """One with an id per command stands for as many operations, if an earlier entry has enabled that."""
+        """Decode the operations, and split those with an id per command if an earlier entry has enabled that."""
         enabled = self.tables.get("cluster.facts", {}).get(b"enabled", pack([]))
         found = []
         for machine, ident, submit_index, commands in map(unpack, operations):
@@ -182,7 +182,7 @@ class Reference:
         return result, view.commit()
 
     def _remember(self, index: int, new: list[tuple[bytes, list[list[Any]]]]) -> int:
-        """A row per entry; the oldest rows go as long as there are more results than the ring takes."""
+        """Store an entry's results as one row, and evict the oldest rows while the ring is over capacity."""
         view = self._views["engine"]
         rows = [(ident, len(results), pack(results)) for ident, results in new]
         view.put("ring", index.to_bytes(8, "big"), pack(rows))

@@ -1,4 +1,4 @@
-"""One member for another, the way the product's reconciler does it: the current leader takes the next step.
+"""Replaces one member with another as the product's reconciler does: the current leader takes each step.
 
 The newcomer starts as a learner, becomes a voter once it has caught up, and only then does the old member lose its
 vote. A leader that is to go hands over first. What is refused or lost is tried again, for as long as it takes.
@@ -17,7 +17,7 @@ POLL_SECONDS = 0.3
 
 
 class Replacement:
-    """One such change. `done` once the voters are as wanted; the one that went does not come back."""
+    """One replacement. It is `done` when both changes are committed, and the old member then stops permanently."""
 
     def __init__(
         self, scheduler: Scheduler, outgoing: Process, incoming: Process, leader: Callable[[], Process | None]

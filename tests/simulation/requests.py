@@ -28,22 +28,22 @@ ENTRIES: Final = (
 
 
 class Requests:
-    """The clients of these machines. They know what they were told, and no more."""
+    """Generates commands for these state machines, using only what clients have learned from results."""
 
     def __init__(self, scheduler: Scheduler, checker: Checker) -> None:
         self._scheduler, self._checker = scheduler, checker
         self._tokens: dict[str, int] = {}
-        """Name -> the newest token that anybody was given."""
+        """Maps a lease's name to the newest token that a client has received."""
         self._captured = 0
         self._claims: list[tuple[bytes, int, int]] = []
-        """(id, number, token) of those that anybody was given."""
+        """The (id, number, token) of each claim that a client has received."""
         self._last = 0
         self._texts = 0
         self._read: dict[str, int] = dict.fromkeys(CONSUMERS, 0)
-        """Consumer -> up to where it has read."""
+        """Maps a consumer to its read position."""
 
     def lease(self) -> list[Any]:
-        """Get one, keep one, or let one go."""
+        """Return a command that acquires, renews or releases a lease."""
         random = self._scheduler.random
         name = random.choice(NAMES)
         token, kind = self._tokens.get(name), random.random()
@@ -52,17 +52,17 @@ class Requests:
             return ["acquire", name, node, f"{node}.test", random.choice(TERMS_MS), random.choice(KEPT_MS)]
         if kind < 0.8:
             return ["renew", name, token, random.choice(TERMS_MS)]
-        if kind < 0.9:  # somebody asks for what it never had
+        if kind < 0.9:  # Use a token that this client was never given.
             verb, other = random.choice(("renew", "release")), token + random.choice((-1, 1))
             if verb == "release":
-                # The next one may be somebody's when this comes: it is let go behind its holder's back.
+                # That token may be valid when the command arrives, which releases another client's lease.
                 self._checker.leases.on_holder_gave_up(name, other)
             return [verb, name, other, 1_000][: 4 - (kind > 0.85)]
         self._checker.leases.on_holder_gave_up(name, token)
         return ["release", name, token]
 
     def notification(self) -> list[Any]:
-        """Publish, mostly; see to one, move a cursor, forget a consumer."""
+        """Return a command that publishes or acknowledges a notification, moves a cursor, or forgets a consumer."""
         random = self._scheduler.random
         kind = random.random()
         if kind < 0.6 or not self._last:
@@ -85,7 +85,7 @@ class Requests:
         return ["seek", consumer, position] if kind < 0.98 else ["forget", consumer]
 
     def entry(self) -> list[Any]:
-        """Add one or two to the lists, or take one out."""
+        """Return a command that adds one or two list entries, or removes one."""
         random = self._scheduler.random
         effect, kind, pattern = random.choice(ENTRIES)
         if random.random() < 0.3:
@@ -95,7 +95,7 @@ class Requests:
         return ["add", items, "admin", "n1", "new", random.random() < 0.5]
 
     def release(self) -> list[Any]:
-        """Hold a message, claim a recipient's, say what became of it, discard one."""
+        """Return a command that captures, claims, finishes or discards a held message."""
         random = self._scheduler.random
         kind = random.random()
         if kind < 0.2 or not self._captured:
@@ -119,7 +119,7 @@ class Requests:
         return ["discard", ident, "admin", "n1.test"]
 
     def answered(self, machine: str, asked: float, command: list[Any], result: list[Any]) -> None:
-        """A client was told `result`; it had asked at `asked`, in true time."""
+        """Record the result of a command that was first sent at the true time `asked`."""
         if result[0] != 0:
             return
         match machine, command:
@@ -137,7 +137,7 @@ class Requests:
                 self._last = max(self._last, result[1][0])
 
     def read(self, process: Process) -> None:
-        """A consumer reads on at this process, from what that holds itself."""
+        """Read a page of notifications from this process's local tables, and check it."""
         random, replica = self._scheduler.random, process.replica
         assert replica is not None
         consumer = random.choice(CONSUMERS)

@@ -1,4 +1,4 @@
-"""Runs in which any subset of the nodes is put back to an earlier disk.
+"""Runs in which any subset of the nodes is rolled back to an earlier copy of its disk.
 
 Snapshots are taken of running nodes, the cluster goes on, some nodes are put back, and all return in some order. A
 minority may be down during all that, and be misled later. In the end:
@@ -39,7 +39,7 @@ from tests.support.memory_storage import MemoryDisk
 
 PROFILES = ("rollback", "rollback_majority", "rollback_recent")
 RECEIPT_SECONDS = 2 * limits.EVIDENCE_SECONDS + 0.5
-"""Two saves, and the steps and disks of the simulation."""
+"""The time for two saves of the receipts, plus a margin for simulated steps and disks."""
 PATIENCE = 15.0
 
 
@@ -50,7 +50,7 @@ def copy_disk(node):
 
 
 def run(profile: str, scheduler: Scheduler, disabled) -> list[str]:
-    """The violations of one run."""
+    """Run one seed, and return its violations."""
     random, is_recent = scheduler.random, profile == "rollback_recent"
     size = random.choice((2, 3, 3, 3, 3, 5))
     cluster = LightCluster(scheduler, size, 256 if is_recent else random.choice((0, 2, 256)), disabled)
@@ -243,7 +243,7 @@ def have_forked(one, other):
 
 
 def have_all_reconnected(nodes):
-    """True once each node is stopped for good, or has admitted or refused all others."""
+    """True once each node has stopped permanently, or has admitted or refused all others."""
     left = [node for node in nodes if node.up or node.name not in node.evidence["excluded"]]
     return all(
         one.up

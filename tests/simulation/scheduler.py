@@ -1,4 +1,4 @@
-"""Virtual time, and everything that happens in it, in order."""
+"""The discrete-event scheduler: virtual time, the event queue, and the seeded random generator."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ Event = Callable[[], None]
 
 
 class Scheduler:
-    """The only source of time and of chance. Two runs of one seed are the same, in any process.
+    """The only source of time and randomness. Two runs of one seed are identical, in any process.
 
-    Invariant: `time` never decreases. Events of one moment happen in the order in which they were planned.
+    Invariant: `time` never decreases. Simultaneous events run in the order in which they were scheduled.
     """
 
     def __init__(self, seed: str, story: Callable[[str], None] | None = None) -> None:
         self.random = Random(seed)
         self.time = 100.0
         self.read_seconds = READ_SECONDS
-        """What a reading of the clock costs; more of it is a slow processor."""
+        """The time that reading the clock takes. A larger value simulates a slow processor."""
         self.rate, self.offset = 1.0, 0.0
-        """The clock of the process that runs at the moment, against true time."""
+        """The rate and offset of the running process's clock, relative to true time."""
         self.counts: Counter[str] = Counter()
         self.fingerprint = 0
-        """Of all that was said on the network: equal for equal runs."""
+        """A checksum of all delivered messages. Identical runs have the same fingerprint."""
         self._story = story
         self._events: list[tuple[float, int, Event]] = []
         self._scheduled = 0
@@ -40,16 +40,16 @@ class Scheduler:
         return self.time * self.rate + self.offset
 
     def at(self, time: float, event: Event) -> None:
-        """Plan `event`."""
+        """Schedule `event` at `time`."""
         self._scheduled += 1
         heappush(self._events, (time, self._scheduled, event))
 
     def after(self, seconds: float, event: Event) -> None:
-        """Plan `event` for so many seconds from now."""
+        """Schedule `event` for `seconds` from now."""
         self.at(self.time + seconds, event)
 
     def run(self, until: float, stop: Callable[[], bool]) -> None:
-        """Let happen what is planned before `until`, or before `stop` is true."""
+        """Run events up to the time `until`, or until `stop` returns True."""
         events = self._events
         while events and events[0][0] <= until and not stop():
             time, _, event = heappop(events)
@@ -59,14 +59,14 @@ class Scheduler:
             self.time = max(self.time, until)
 
     def chance(self, probability: float) -> bool:
-        """True so often."""
+        """Return True with the given probability."""
         return self.random.random() < probability
 
     def record_delivery(self, payload: bytes) -> None:
-        """A message has arrived."""
+        """Add a delivered message to the fingerprint."""
         self.fingerprint = zlib.crc32(payload, self.fingerprint)
 
     def trace(self, who: str, text: str) -> None:
-        """One line of the story."""
+        """Write one line of the trace that `--story` prints."""
         if self._story is not None:
             self._story(f"{self.time - 100:8.3f} {who:>4} {text}")

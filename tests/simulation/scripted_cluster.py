@@ -1,15 +1,19 @@
-"""A bench for schedules written by hand: the stock engine or ours, and every message in the hand of the test.
+"""Clusters for scripted schedules, in which the test delivers or drops every message.
 
-Both labs speak the same words, so that one schedule runs on either::
+`StockCluster` runs unmodified pysyncobj, and `GuardedCluster` runs our replica. They have the same methods, so one
+schedule runs on either::
 
-    lab.elect("n1", ["n2"])      n1 campaigns, the named voters answer
-    lab.command("n1")            a command at n1; its number
-    lab.tick("n1")               one tick
-    lab.give("n1", "n2")         deliver what n1 has sent n2
-    lab.drop("n1", "n2")         lose it
-    lab.flow(["n1", "n2"])       let those talk for a while
+    cluster.elect("n1", ["n2"])           n1 campaigns, and the listed voters answer
+    cluster.propose("n1")                 submit a command at n1, and return its number
+    cluster.tick("n1")                    run one step of n1
+    cluster.heartbeat("n1")               advance the clock by a heartbeat interval, and tick n1
+    cluster.deliver_queued("n1", "n2")    deliver the messages that n1 has sent to n2
+    cluster.drop_queued("n1", "n2")       discard them
+    cluster.take_queued("n1", "n2")       remove and return them, to deliver them later
+    cluster.disconnect("n1", "n2")        close the link, and lose its messages in both directions
+    cluster.run_rounds(["n1", "n2"])      tick these nodes and deliver their messages, several times
 
-Disks are perfect and links ordered, unless a schedule says otherwise: what goes wrong is the engine's.
+Disks are reliable and links are ordered unless a schedule changes that, so any failure is the engine's.
 """
 
 from __future__ import annotations
@@ -36,12 +40,12 @@ ROUND_SECONDS = 0.11
 
 
 class Clock:
-    """The virtual clock of one lab."""
+    """The virtual clock of one cluster."""
 
     def __init__(self) -> None:
         self.now = 100.0
         self.reading_seconds = 1e-6
-        """What a reading takes; a heartbeat is 0.1 s."""
+        """The time that reading the clock takes. For comparison, the heartbeat interval is 0.1 s."""
 
     def __call__(self) -> float:
         self.now += self.reading_seconds
@@ -49,7 +53,7 @@ class Clock:
 
 
 class ScriptedCluster(ABC):
-    """The base of both labs: queues of messages between nodes."""
+    """The base of both clusters: a message queue for each direction between two nodes."""
 
     def __init__(self, ids: Iterable[str]) -> None:
         self.ids = list(ids)
@@ -57,7 +61,7 @@ class ScriptedCluster(ABC):
         self.queues: dict[tuple[str, str], deque[Message]] = defaultdict(deque)
         self.links: set[tuple[str, str]] = set()
         self.acknowledged: dict[int, bool] = {}
-        """command -> whether its caller was told of success."""
+        """Maps the number of each answered command to whether it succeeded."""
         self.commands = 0
         self.errors: list[str] = []
         """Exceptions that a tick or a delivery has raised."""
@@ -72,7 +76,7 @@ class ScriptedCluster(ABC):
         return True
 
     def deliver_queued(self, source: str, target: str, count: int | None = None) -> int:
-        """Deliver the next `count` messages (all by default); how many there were."""
+        """Deliver the next `count` messages, or all by default. Return how many were delivered."""
         queue = self.queues[source, target]
         delivered = 0
         while queue and (count is None or delivered < count):
@@ -84,7 +88,7 @@ class ScriptedCluster(ABC):
         self.queues[source, target].clear()
 
     def take_queued(self, source: str, target: str) -> list[Message]:
-        """What is under way, taken out."""
+        """Remove and return the queued messages."""
         taken = list(self.queues[source, target])
         self.queues[source, target].clear()
         return taken
@@ -115,7 +119,7 @@ class ScriptedCluster(ABC):
                             self.deliver_queued(a, b)
 
     def heartbeat(self, *ids: str, seconds: float = ROUND_SECONDS) -> None:
-        """Time passes, then each ticks."""
+        """Advance the clock, and tick each of these nodes. No message is delivered."""
         self.clock.now += seconds
         for node in ids:
             self.tick(node)
@@ -126,7 +130,7 @@ class ScriptedCluster(ABC):
         except Exception as error:  # noqa: BLE001 - the schedule goes on, as the engine's own thread would
             self.errors.append(f"{type(error).__name__}: {error}")
 
-    # what differs
+    # ---- implemented by each engine
 
     @abstractmethod
     def deliver(self, source: str, target: str, message: Message) -> None: ...
@@ -244,7 +248,7 @@ class _StockTransport:
 
 
 class StockCluster(ScriptedCluster):
-    """pysyncobj 0.3.17 as published: its class, its dumps, its pickles; our links and disks."""
+    """Unmodified pysyncobj 0.3.17 with its own snapshots and serialization, on simulated links and journals."""
 
     def __init__(
         self,
@@ -399,7 +403,7 @@ class StockCluster(ScriptedCluster):
 
 
 class History:
-    """The state machine of the guarded lab: which commands were carried out, in order."""
+    """The state machine of `GuardedCluster`. It records the applied commands in order."""
 
     name = "history"
     schema = 1
@@ -421,7 +425,7 @@ class History:
 
 
 class GuardedCluster(ScriptedCluster):
-    """Our replica, driven by hand."""
+    """A cluster of our replicas, with all guards except the `disabled` ones."""
 
     def __init__(
         self,
@@ -442,7 +446,7 @@ class GuardedCluster(ScriptedCluster):
         self.nodes: dict[str, Replica] = {}
         self.posts: dict[str, deque[Callable[[], None]]] = defaultdict(deque)
         self.fetches: list[tuple[str, str]] = []
-        """(node, peer): snapshots that were asked for and not brought yet."""
+        """The (node, peer) of each pending snapshot fetch."""
         self.executed: dict[str, list[int]] = {}
         self.failing_commands: set[int] = set()
         for node in self.ids:
@@ -510,7 +514,7 @@ class GuardedCluster(ScriptedCluster):
     def elect(self, node: str, voters: Iterable[str]) -> None:
         voters = list(voters)
         for _ in range(30):
-            self.clock.now += 1.5  # whoever heard a leader has forgotten it
+            self.clock.now += 1.5  # Long enough for the voters to stop backing the old leader.
             self.nodes[node].engine.campaign()
             self.tick(node)
             for _ in range(2):
@@ -556,12 +560,12 @@ class GuardedCluster(ScriptedCluster):
         return self.nodes[node].change_voters(VoterChange("add", member), lambda done: None)
 
     def compact(self, node: str) -> None:
-        """A checkpoint, and the log cut behind it."""
+        """Take a checkpoint, and compact the log."""
         self.nodes[node].checkpoint_now()
         self.run_callbacks(node)
 
     def complete_snapshot_fetches(self) -> int:
-        """Carry out the fetches that wait; how many there were."""
+        """Complete the pending snapshot fetches, and return their number."""
         fetches, self.fetches = self.fetches, []
         for node, peer in fetches:
             snapshot = self.nodes[peer].store.snapshot() if peer in self.nodes else None

@@ -1,4 +1,4 @@
-"""One run: trouble for some seconds, then healing, then all that must be true of a healthy cluster."""
+"""One simulation run: a fault phase, a healing phase, and the final checks."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ LIGHT: Final = {profile: kind.run for kind in (rollbacks, clones, damage) for pr
 """Profiles with checks of their own, on the cluster of `light_cluster`."""
 
 NOTIFICATIONS: Final = 12
-"""So many are kept: few enough for the oldest to be dropped in a run of some seconds."""
+"""The number of retained notifications. It is small enough that a short run drops the oldest."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +49,7 @@ class Outcome:
 
 
 class Simulation:
-    """One seed's run. There is one at a time in a process: the engine has one clock."""
+    """The run of one seed. Only one can run at a time, because the engine's clock is global."""
 
     def __init__(
         self,
@@ -94,7 +94,7 @@ class Simulation:
         self._founders = founders
 
     def begin(self) -> None:
-        """Take the engine's clock, let few notifications be kept, and start the founders."""
+        """Install the virtual clock, lower the notification limit, and start the founders."""
         logging.getLogger("raftcluster").setLevel(logging.CRITICAL + 1)
         logging.getLogger("raftcluster.consensus.pysyncobj").setLevel(logging.CRITICAL + 1)
         pysyncobj_adapter.use_clock(self.scheduler.monotonic)
@@ -106,7 +106,7 @@ class Simulation:
         self._sweep()
 
     def run(self) -> Outcome:
-        """Carry it out, up to the first violation."""
+        """Run all phases, and stop at the first violation."""
         scheduler = self.scheduler
         self.begin()
         if self.membership is not None:
@@ -155,7 +155,7 @@ class Simulation:
         self.scheduler.after(self.options.sweep, self._sweep)
 
     def heal(self, *, under_load: bool = False) -> float:
-        """Liveness: runs apart from the trouble, so that it may ask for more."""
+        """End the faults, check that the cluster recovers, and return how long that took."""
         began = self.scheduler.time
         self.workload.is_healed = True
         if self.membership is not None:
@@ -192,7 +192,7 @@ class Simulation:
                 yield catching_up.Positions(scheduler.time, {name: up[name].engine.applied for name in members})
 
     def _until_healthy(self, healthy: list[str]) -> None:
-        """Until those have a leader, and all clients their answers."""
+        """Run until the `healthy` nodes have converged under a leader, and all clients have their results."""
         scheduler = self.scheduler
         began = scheduler.time
         for _ in range(3):
@@ -208,7 +208,7 @@ class Simulation:
                 self.checker.violate("liveness", f"{unmet_condition} {self.options.healed} s after the last fault")
 
     def _unmet_condition(self, healthy: list[str]) -> str:
-        """What these are missing of a healthy cluster; empty when nothing is."""
+        """Return why the `healthy` nodes have not converged yet, or an empty string if they have."""
         if self.faults.stops is not None and (unfinished := self.faults.stops.unfinished()):
             return f"{unfinished} have not stopped"
         if self.membership is not None and (
@@ -245,7 +245,7 @@ class Simulation:
 def simulate(
     profile: str, seed: int, disabled: Collection[str] = (), story: Callable[[str], None] | None = None
 ) -> Outcome:
-    """The run of one seed."""
+    """Run one seed of a profile."""
     if profile in LIGHT:
         scheduler = Scheduler(f"{profile}/{seed}", story)
         return Outcome(

@@ -1,4 +1,4 @@
-"""Hours of virtual time: is everything flat that is bounded?
+"""A soak test over hours of virtual time, which checks that bounded data structures stop growing.
 
     python -m tests.simulation --soak 24
 
@@ -52,14 +52,14 @@ HIGH_BOUNDS: Final = {
     "rows of config.changes": config_machine.CONFIG_CHANGES,
     "disk: bytes of tables, in hundreds": 10_000,
 }
-"""What is bounded too high to be full within hours, and its bound."""
+"""The limits of the quantities that do not reach their limit within hours."""
 PEAK_SHARE: Final = 1.25
 PEAK_SLACK: Final = 40
-"""The last third of the hours may peak at so much more than the one before: what is bounded by chance is not exact."""
+"""The margin by which the last third's peak may exceed the second third's, since peaks vary at random."""
 
 
 def container_sizes(replica: Replica) -> dict[str, int]:
-    """Attribute path -> how many items it holds, those of containers within it included."""
+    """Return the number of items in each container, including nested ones, by attribute path."""
     found: Counter[str] = Counter()
     seen: set[int] = set()
     waiting: list[tuple[str, object]] = [("", replica)]
@@ -70,7 +70,7 @@ def container_sizes(replica: Replica) -> dict[str, int]:
         seen.add(id(thing))
         for name, value in _attributes(thing):
             if name in ("store", "_store", "_log", "_disk", "ports", "observer", "timing", "bounds"):
-                continue  # the world's; what is on the disk is measured apart
+                continue  # These belong to the simulator. The disk is measured separately.
             inner = f"{path}.{name}".lstrip(".")
             if (
                 isinstance(value, Sized)
@@ -122,7 +122,7 @@ def disk_usage(process: Process) -> dict[str, int]:
 
 
 class Soak:
-    """One run. Peaks by quantity and virtual hour."""
+    """One soak run. It records each quantity's peak in every virtual hour."""
 
     def __init__(self, hours: float, seed: int, waits: tuple[int, int, int] = OPTIONS.waits) -> None:
         self.hours = hours
@@ -132,7 +132,7 @@ class Soak:
         self._slots = max(3, round(hours))
 
     def run(self) -> list[str]:
-        """Violations of the checker, and what has grown."""
+        """Run the soak, and return the checker's violations, or else those about growth."""
         run = self.simulation
         run.begin()
         run.workload.begin()
@@ -158,7 +158,7 @@ class Soak:
         scheduler.after(SAMPLE_SECONDS, self._sample)
 
     def growth_violations(self) -> list[str]:
-        """What peaks higher in the last third of the time than the third before allows."""
+        """Describe each quantity whose peak in the last third is too far above that in the second."""
         third = self._slots // 3
         found = []
         for name, peaks in sorted(self.peaks.items()):
@@ -168,7 +168,7 @@ class Soak:
         return found
 
     def figures(self) -> str:
-        """The peaks by third, of all that ever held more than a few items."""
+        """Return a table of the peaks in each third, for the quantities that exceeded five."""
         third = self._slots // 3
         lines = [f"{'peak of':52} {'first':>8} {'second':>8} {'last':>8}  third of the time"]
         for name, peaks in sorted(self.peaks.items(), key=lambda each: -max(each[1])):
@@ -179,7 +179,7 @@ class Soak:
 
 
 def report(hours: float, seed: int) -> int:
-    """Run it, print the figures; 1 when anything was violated or has grown."""
+    """Run the soak and print its figures. Return 1 on a violation or on growth."""
     began = time.process_time()
     soak = Soak(hours, seed)
     wrong = soak.run()

@@ -1,4 +1,4 @@
-"""Two promises with a figure, each measured in 200 runs at the product's own time-outs.
+"""Two quantitative guarantees, each measured in 200 runs with the product's default timeouts.
 
 * A node that was cut off from all others, or removed, deposes no healthy leader.
 * A leader that loses its majority ceases to be one within two election time-outs.
@@ -20,12 +20,12 @@ from tests.simulation.simulation import Simulation
 
 RUNS: Final = 200
 SETTLED_SECONDS: Final = 3.0
-"""Within this a leader was elected and has been one for a while."""
+"""Enough time for a stable leader to emerge."""
 WITHIN_SECONDS: Final = 2 * limits.ELECTION_MAX_SECONDS
 
 
 class UnexpectedFailure(AssertionError):
-    """A run in which something else went wrong than what is measured."""
+    """A run has failed for a reason other than the property that is measured."""
 
 
 def _cluster(kind: str, seed: int, disabled: Collection[str]) -> tuple[Simulation, Process]:
@@ -46,7 +46,7 @@ def _advance(run: Simulation, seconds: float, stop: Callable[[], bool] = lambda:
 
 
 def follower_deposes_leader(seed: int, disabled: Collection[str] = ()) -> bool:
-    """Whether a follower deposes the leader: by being cut off and back again, several times, or by being removed."""
+    """Return whether a follower deposes the leader after repeated partitions, or after its removal."""
     run, leader = _cluster("deposed", seed, disabled)
     random, network = run.scheduler.random, run.network
     assert leader.replica is not None
@@ -76,7 +76,7 @@ def follower_deposes_leader(seed: int, disabled: Collection[str] = ()) -> bool:
 
 
 def seconds_to_step_down(seed: int, disabled: Collection[str] = ()) -> float:
-    """Seconds from the loss of its majority until a leader is none any more."""
+    """Return the seconds from the loss of its majority until the leader steps down."""
     run, leader = _cluster("without a quorum", seed, disabled)
     random, replica = run.scheduler.random, leader.replica
     assert replica is not None
@@ -95,7 +95,7 @@ def seconds_to_step_down(seed: int, disabled: Collection[str] = ()) -> float:
 
 
 def report() -> int:
-    """Measure and print both; 1 when one is missed."""
+    """Measure and print both guarantees. Return 1 if one is not met."""
     deposed = sum(follower_deposes_leader(seed) for seed in range(RUNS))
     print(f"a node that was cut off or removed deposed a healthy leader {deposed} times in {RUNS}")
     unguarded = sum(follower_deposes_leader(seed, ["pre_vote", "sticky"]) for seed in range(RUNS // 10))

@@ -1,4 +1,4 @@
-"""The log is kept for a member that lacks it, within its bounds, and is sent no faster than the member takes it."""
+"""The log is retained for a lagging member, within limits, and is sent no faster than it is acknowledged."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The checker sees what it is there for: each lie is told once, by a node or to the checker itself."""
+"""The simulation's checkers detect violations that are injected into a node or into a history."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ DEFECTS = {
     "attempts have no limit": (Queue, "_Queue__is_last_attempt", lambda *_: False, 0, "none of these can follow"),
     "reasons are lost": (Queue, "_Queue__reason", lambda *_: "", 0, "none of these can follow"),
 }
-"""What is replaced and by what, a seed that shows it, and the finding."""
+"""For each defect: the attribute to patch, its replacement, a seed that reveals it, and the expected violation."""
 
 
 @pytest.mark.slow

@@ -26,5 +26,5 @@ def test_counting_run_fails_when_deduplication_is_disabled(monkeypatch: pytest.M
     try:
         found = counting.run()
     except AssertionError:
-        return  # the simulation's own checker was first
+        return  # The simulation's own checker has detected it first.
     assert found.wrong

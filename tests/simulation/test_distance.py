@@ -1,4 +1,4 @@
-"""What callers see of a cluster whose hosts are far apart, with the product's own time-outs and a virtual clock."""
+"""Latency and elections in a cluster of distant hosts, with the product's timeouts and a virtual clock."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Each fault of pysyncobj as a schedule: it shows on the published class, and not on ours.
+"""Scripted schedules for the known faults of pysyncobj. Each fault must occur on the stock engine, and not on ours.
 
-A schedule returns whether the hazard showed. Running it on the published class proves that our guard is still needed:
-that test fails as soon as the engine is mended, or the schedule no longer reaches the hazard.
+The run on the stock engine proves that our guard is still needed: it fails as soon as the engine is fixed, or the
+schedule no longer triggers the fault. Docstrings describe what goes wrong on the stock engine.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def engine(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture
 def make_cluster(engine: str, tmp_path: Path) -> Iterator[Callable[..., AnyCluster]]:
-    """Makes a lab of the kind under test."""
+    """Yield a factory for clusters of the engine under test."""
     stock: list[StockCluster] = []
 
     def make(
@@ -66,13 +66,13 @@ def assert_only_on_stock(engine: str, occurred: bool) -> None:
 
 
 def lost_commands(cluster: AnyCluster, node: str, commands: list[int]) -> list[int]:
-    """Commands whose caller was told of success and that `node`, the survivor, has not."""
+    """Return the commands that were reported as successful, but that `node` has not applied."""
     history = cluster.history(node)
     return [c for c in commands if cluster.acknowledged.get(c) and c not in history]
 
 
 def deliver_snapshot(cluster: AnyCluster, leader: str, node: str) -> None:
-    """Deliver up to the last part of the snapshot (stock), or to the offer and what it leads to (ours)."""
+    """Deliver messages up to the snapshot's last chunk (stock), or up to the offer and then the snapshot (ours)."""
     queue = cluster.queues[leader, node]
     while queue and not ((part := queue[0].get("serialized")) and part[2]) and "offer" not in queue[0]:
         cluster.deliver_queued(leader, node, 1)
@@ -83,8 +83,7 @@ def deliver_snapshot(cluster: AnyCluster, leader: str, node: str) -> None:
 
 @pytest.mark.slow
 def test_snapshot_offer_does_not_commit_divergent_entries(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
-    """An isolated old leader holds a command; the majority went on and compacted; the first message of the snapshot
-    carries the new commit index, and the old leader answers its caller: success."""
+    """A deposed leader takes the commit index from a snapshot's first message, and reports a lost command as done."""
     cluster = make_cluster(snapshot_bytes=60, compact_entries=8, keep_entries=0)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -123,8 +122,7 @@ def test_snapshot_offer_does_not_commit_divergent_entries(engine: str, make_clus
 def test_delayed_ack_does_not_truncate_acknowledged_entries(
     engine: str, make_cluster: Callable[..., AnyCluster]
 ) -> None:
-    """Several batches are under way, the first acknowledgement moves nextIndex back, what is sent again truncates
-    entries that the leader then counts; it acknowledges them to its callers, and dies."""
+    """A resent batch truncates entries on a follower, although the leader counts them toward a commit."""
     cluster = make_cluster(batch_bytes=120)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -167,7 +165,7 @@ def test_delayed_ack_does_not_truncate_acknowledged_entries(
 def test_ack_from_an_old_term_does_not_count_toward_commit(
     engine: str, make_cluster: Callable[..., AnyCluster]
 ) -> None:
-    """n2's acknowledgements of term 1 arrive when n1 leads again, in term 3, with another entry at that index."""
+    """n2's acks of term 1 arrive when n1 leads again in term 3, with other entries at those indexes."""
     five = ["n1", "n2", "n3", "n4", "n5"]
     cluster = make_cluster(five)
     cluster.elect("n1", ["n2", "n3"])
@@ -217,7 +215,7 @@ def test_ack_from_an_old_term_does_not_count_toward_commit(
 
 
 def test_incomplete_snapshot_is_not_acknowledged(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
-    """n1 has a long divergent tail; one chunk of the snapshot is lost; the leader believes that n1 has it all."""
+    """One chunk of a snapshot is lost, yet the leader takes the follower's divergent log to match its own."""
     cluster = make_cluster(snapshot_bytes=60, compact_entries=8, keep_entries=0)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -249,7 +247,7 @@ def test_incomplete_snapshot_is_not_acknowledged(engine: str, make_cluster: Call
                 cluster.queues["n2", "n1"].remove(middle[0])
                 removed = True
         else:
-            cluster.fetches.clear()  # the second connection brings nothing
+            cluster.fetches.clear()  # The fetch never completes.
         cluster.deliver_queued("n2", "n1")
         cluster.deliver_queued("n1", "n2")
         if match_index(cluster, "n2", "n1"):
@@ -270,7 +268,7 @@ def match_index(cluster: AnyCluster, leader: str, peer: str) -> int:
 def test_snapshot_install_keeps_later_acknowledged_entries(
     engine: str, make_cluster: Callable[..., AnyCluster]
 ) -> None:
-    """A late reset makes the leader send its snapshot to a follower that has more, and has acknowledged it."""
+    """A follower installs an old snapshot, and discards later entries that it has acknowledged."""
     cluster = make_cluster(snapshot_bytes=10**6, keep_entries=0)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -325,7 +323,7 @@ def test_snapshot_install_keeps_later_acknowledged_entries(
 def test_compaction_during_a_snapshot_install_does_not_empty_the_log(
     engine: str, make_cluster: Callable[..., AnyCluster]
 ) -> None:
-    """n3 compacts at 21; before it cuts, an older snapshot of the leader replaces its log by entries 11 and 12."""
+    """While n3 compacts up to index 21, an older snapshot replaces its log with entries 11 and 12."""
     cluster = make_cluster(keep_entries=0)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -363,7 +361,7 @@ def test_compaction_during_a_snapshot_install_does_not_empty_the_log(
 def test_crash_between_snapshot_and_compaction_keeps_acknowledged_entries(
     engine: str, make_cluster: Callable[..., AnyCluster]
 ) -> None:
-    """n2 holds five entries that it has acknowledged; it crashes when its dump is written and its log not yet cut."""
+    """A follower that crashes between its snapshot and the compaction loses the entries after the snapshot."""
     cluster = make_cluster(keep_entries=0)
     cluster.elect("n1", ["n2"])
 
@@ -387,9 +385,7 @@ def test_crash_between_snapshot_and_compaction_keeps_acknowledged_entries(
         cluster.compact("n2")
         cluster.tick("n2")
     else:
-        cluster.nodes[
-            "n2"
-        ].checkpoint_now()  # durable; what would cut the log waits in the posts, and dies with the crash
+        cluster.nodes["n2"].checkpoint_now()  # The callback that would compact the log is lost in the crash.
 
     # n2's acks let n1 commit the five commands.
     cluster.deliver_queued("n2", "n1")
@@ -411,7 +407,7 @@ def test_crash_between_snapshot_and_compaction_keeps_acknowledged_entries(
 def test_concurrent_membership_changes_cannot_create_two_majorities(
     engine: str, make_cluster: Callable[..., AnyCluster]
 ) -> None:
-    """Two nodes are added at once at a leader that is cut off: two disjoint majorities acknowledge."""
+    """A partitioned leader adds two voters at once, and two disjoint majorities commit."""
     cluster = make_cluster([*THREE, "s1", "s2"], boot=THREE, membership=True)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -442,7 +438,7 @@ def test_concurrent_membership_changes_cannot_create_two_majorities(
 
 
 def test_membership_changes_survive_a_restart(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
-    """Two changes are committed; two old voters restart before they have applied them: they form the old majority."""
+    """Two voters restart without two committed membership changes, and form a majority of the old configuration."""
     all_nodes = [*THREE, "s1", "s2"]
     cluster = make_cluster(all_nodes, boot=THREE, membership=True)
     cluster.elect("n1", ["n2"])
@@ -605,7 +601,7 @@ def test_restart_does_not_reapply_entries(engine: str, make_cluster: Callable[..
 def test_stored_commit_index_beyond_the_log_does_not_commit_new_entries(
     engine: str, make_cluster: Callable[..., AnyCluster]
 ) -> None:
-    """All lose power: the commit index survived, the log's end did not. The next leader applies at once what is new."""
+    """After a power cut the commit index is beyond the log's end, so new entries are applied without replication."""
     cluster = make_cluster()
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -708,7 +704,7 @@ def test_a_leader_without_a_snapshot_does_not_spin(engine: str, make_cluster: Ca
 
 
 def test_rejoining_node_does_not_depose_a_healthy_leader(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
-    """n3 hears nobody for a while; back again, its inflated term ends a leadership that nothing was wrong with."""
+    """An isolated node keeps raising its term, and deposes a healthy leader when it rejoins."""
     cluster = make_cluster()
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -729,7 +725,7 @@ def test_rejoining_node_does_not_depose_a_healthy_leader(engine: str, make_clust
 
 
 def test_a_deposed_leader_learns_the_new_term(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
-    """An append of an old term is answered by silence: its sender believes that it leads until a time-out of 30 s."""
+    """An append of an old term gets no reply, so its sender remains leader until a timeout of 30 s."""
     cluster = make_cluster()
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -774,7 +770,7 @@ def test_duplicate_and_non_voter_votes_are_ignored(engine: str, make_cluster: Ca
 
 
 def test_crash_during_log_compaction_loses_no_entries(engine: str, tmp_path: Path) -> None:
-    """The stock journal rewrites itself entry by entry; ours cuts in the transaction that the crash undoes."""
+    """The stock journal compacts by rewriting itself entry by entry. Ours compacts in one transaction."""
     if engine == "stock":
         from pysyncobj.journal import FileJournal  # the class under test
 
@@ -798,7 +794,7 @@ def test_crash_during_log_compaction_loses_no_entries(engine: str, tmp_path: Pat
         left = len(journal)
         journal._destroy()
         with pytest.raises(struct.error):
-            struct.pack("<I", 2**32)  # what a journal of 4 GiB meets
+            struct.pack("<I", 2**32)  # A stock journal of 4 GiB overflows its offset in this way.
     else:
         # Write 100 entries, and crash before the removal of the first 50 is durable.
         disk = MemoryDisk()
@@ -822,7 +818,7 @@ def test_crash_during_log_compaction_loses_no_entries(engine: str, tmp_path: Pat
 
 
 def test_large_entry_is_sent_in_one_message(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
-    """For more than a third of the sizes the stock class ends a transmission twice."""
+    """The stock engine splits large entries, and for over a third of the sizes marks two parts as the last."""
     twice = 0
     for size in range(300, 420, 6):
         cluster = make_cluster(["n1", "n2"], batch_bytes=100 if engine == "stock" else 1000)
@@ -854,7 +850,7 @@ def test_oversized_operation_is_rejected() -> None:
 
 
 def test_forwarded_command_is_answered_after_a_reconnect(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
-    """n2's forwarded command is lost with its connection; the leader stays: nobody ever calls back."""
+    """A forwarded command is lost with its connection. The leader does not change, so the callback never runs."""
     cluster = make_cluster()
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)

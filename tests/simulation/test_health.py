@@ -1,4 +1,4 @@
-"""The rules about health and about catching up, in a run with a joining host whose copy of the tables never arrives."""
+"""The health and catch-up checkers, in a run with a joining host whose snapshot never arrives."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_host_stuck_on_a_snapshot_is_detected_as_lagging_and_does_not_report_ok(
 
 
 def test_health_checker_detects_the_false_ok_of_release_0_3(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It asked for no evidence, and a joining host looked neither at its log nor at its checks."""
+    """That release reported OK without evidence of progress, and a joining host ignored its log and its checks."""
     find_progress = AlarmTracker._find_progress
 
     def unless_joining(tracker: AlarmTracker, sample: NodeSample, *others: Any) -> Iterable[AlarmCondition]:

@@ -1,8 +1,7 @@
-"""A member with a valid certificate sends what no node of ours would.
+"""A member with a valid certificate sends messages that no correct node would.
 
-No node may stop, nothing may be lost, and nothing may be believed that only the leader may say.
-
-Most of these failed before what they guard against was mended; some rows of the tables always held.
+No node may stop, lose data, or accept from a follower a message that only the leader may send. Most of these are
+regression tests.
 """
 
 from __future__ import annotations
@@ -259,7 +258,7 @@ def test_node_is_healthy_only_if_both_log_and_table_storage_are_healthy() -> Non
 
 
 def test_cached_results_are_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Results are kept on every node: 65,536 refusals that quote 250 kB each were 16 GB."""
+    """Every node caches results. Without a limit, 65,536 rejections that quote 250 kB each took 16 GB."""
     monkeypatch.setattr(limits, "RING_BYTES", 20_000)
     cluster = cluster_with_leader()
 
@@ -285,7 +284,7 @@ def test_cached_results_are_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) ->
 
 
 class SizedResults(History):
-    """Answers as long as it is asked to, or refuses at that length."""
+    """Returns a result of the requested length, or a rejection of that length if the command is negative."""
 
     def apply(self, command: Any, tables: Tables, time: int) -> Any:
         tables.put("rows", b"key", b"value")
@@ -313,7 +312,7 @@ def test_oversized_result_rolls_back_its_operation() -> None:
 
 
 def test_total_result_size_of_one_entry_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """4,096 operations of 256 commands each: what does not fit is undone, what is refused at length is not kept."""
+    """An entry can hold 4,096 * 256 commands. Beyond the limit, commands are undone and rejections are not cached."""
     monkeypatch.setattr(limits, "ENTRY_RESULT_BYTES", 1_000)
     cluster = cluster_with_leader()
     applier = Applier([SizedResults(cluster, "n1")], MemoryTables(MemoryDisk(), auto=True), 10, 0)
@@ -344,7 +343,7 @@ def test_rejection_with_invalid_fields_can_still_be_serialized() -> None:
 
 
 def test_greylist_check_succeeds_at_the_maximum_timestamp() -> None:
-    """At a stamp beyond what its rows hold every check failed, and so did every tick."""
+    """Every check and every tick used to fail at a stamp that was too large for the greylist's rows."""
     applier = Applier([GreylistMachine()], MemoryTables(MemoryDisk(), auto=True), 10, 0)
     asked = check.command(0, bytes(16), bytes(8), False, b"")
     packed = operations.encode_operation(Operation("greylist", bytes(16), 0, [asked]))

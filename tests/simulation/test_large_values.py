@@ -75,7 +75,7 @@ def verify_chain(tables: ReadTables) -> ProofPosition:
 
 
 def check_values(tables: ReadTables, known: set[bytes]) -> dict[bytes, int]:
-    """All versions are whole, and values that somebody has set; how many of them have which large value."""
+    """Check that each stored version is complete and was set by a client. Return the reference counts by digest."""
     references: dict[bytes, int] = {}
     for name, row in tables.scan(HISTORY):
         entry = entry_of(tables, name.partition(b"\0")[0].decode(), row)

@@ -1,4 +1,4 @@
-"""Each guard earns its place: without it a named seed or a named schedule fails, with it none does."""
+"""Each guard is necessary: a known seed or schedule fails without it, and passes with it."""
 
 from __future__ import annotations
 

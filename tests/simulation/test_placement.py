@@ -1,4 +1,4 @@
-"""Where the leadership goes in clusters whose links have unequal delays, and that it stays there."""
+"""Leader placement in clusters with unequal link delays: the leadership moves to the best host, and stays there."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ FAR = 0.040
 
 
 class PlacedNode(LightNode):
-    """Has a placement, and plays the kernel: it remembers the least of the round trips that it draws for each link."""
+    """A node with leader placement. Like the kernel, it tracks the minimum round trip of each link."""
 
     def start(self):
         super().start()

@@ -1,4 +1,4 @@
-"""Defects of the engine that were found with the simulation, each as a schedule of its own."""
+"""Regression tests for defects that the simulation found, each as a scripted schedule."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ FOUR = [*THREE, "n4"]
 
 
 class Caller:
-    """Notes what it is told."""
+    """A callback that collects results, and fails on an error."""
 
     def __init__(self) -> None:
         self.results: list[Result] = []
@@ -33,7 +33,7 @@ def operation(number: int) -> Operation:
 
 
 def test_leader_retries_local_operations_when_its_queue_is_full() -> None:
-    """The leader marked what found no room in its queue as sent, and as its own leader never sent it again."""
+    """The leader used to mark operations as sent although its queue was full, and never retried them."""
     cluster = GuardedCluster(["n1"])
     replica = cluster.nodes["n1"]
     replica.bounds = replace(replica.bounds, queue=2, in_flight=1)
@@ -48,7 +48,7 @@ def test_leader_retries_local_operations_when_its_queue_is_full() -> None:
 
 
 def test_follower_retries_forwarding_after_a_failed_send() -> None:
-    """The operations of a frame that the link refused were neither unsent nor sent any more: nobody sent them again."""
+    """The operations of a frame that the link refused used to be neither sent nor queued for a retry."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -71,7 +71,7 @@ def test_follower_retries_forwarding_after_a_failed_send() -> None:
 
 
 def test_abandoned_operation_stays_pending_for_a_second_caller() -> None:
-    """The first of two callers was told 'not applied' of what the second one's wait then had applied."""
+    """The first caller used to be told 'not applied', although the operation was then applied for the second."""
     cluster = GuardedCluster(["n1"])
     replica, first, second = cluster.nodes["n1"], Caller(), Caller()
 
@@ -102,8 +102,7 @@ def test_unsent_operation_is_canceled_when_its_only_caller_gives_up() -> None:
 
 
 def test_read_index_reply_from_before_a_restart_is_ignored() -> None:
-    """Read requests were numbered from 1 with each start. n2 asks, dies, is back and asks again; between the two a
-    command is acknowledged. The leader's answer to the first request must not release the second read."""
+    """Read requests used to be numbered from 1 at each start, so an old reply could complete a new read."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -157,7 +156,7 @@ def test_isolated_learner_reports_no_leader() -> None:
 
 
 def test_apply_hook_gets_the_snapshot_index_after_an_install() -> None:
-    """It was given the last entry of the log, which may be one that is not even committed."""
+    """The hook used to get the log's last entry, which may not even be committed."""
     cluster = GuardedCluster(THREE, keep_entries=0)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -183,7 +182,7 @@ def test_apply_hook_gets_the_snapshot_index_after_an_install() -> None:
 
 
 def test_partitioned_leader_refuses_a_bounded_staleness_read() -> None:
-    """It said 'not stale at all' until it stepped down, while its successor acknowledged writes."""
+    """The old leader used to report no staleness until it stepped down, while its successor acknowledged writes."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -206,7 +205,7 @@ def test_partitioned_leader_refuses_a_bounded_staleness_read() -> None:
 
 
 def test_follower_of_a_partitioned_leader_reports_stale_state() -> None:
-    """n1 leads n2 and is cut off from the others; what it sends n2 is no newer than its own last majority."""
+    """A follower's state is only as fresh as its leader's last contact with a majority."""
     five = ["n1", "n2", "n3", "n4", "n5"]
     cluster = GuardedCluster(five)
     cluster.elect("n1", five[1:])
@@ -224,7 +223,7 @@ def test_follower_of_a_partitioned_leader_reports_stale_state() -> None:
 
 
 def test_leader_stops_appending_while_it_cannot_apply() -> None:
-    """With the overlay full behind a slow disk it went on appending, and with it all that was sent again meanwhile."""
+    """When a slow disk had filled the overlay, the leader used to keep appending, including every retry."""
     cluster = GuardedCluster(["n1"])
     replica = cluster.nodes["n1"]
     cluster.elect("n1", [])
@@ -269,8 +268,10 @@ def test_under_load_the_second_entry_in_flight_is_no_smaller_than_the_first() ->
 
 
 def test_compaction_keeps_the_entry_before_the_checkpoint() -> None:
-    """Over its bound of bytes the log was cut at the checkpoint itself when there was nothing to cut; recovery, which
-    looks for the entry before, then took the whole log for another one: committed entries were gone."""
+    """A log over its size limit used to be compacted right up to the checkpoint.
+
+    Recovery looks for the entry before the checkpoint. Without it, it discarded the log with its committed entries.
+    """
     cluster = GuardedCluster(["n1"])
     replica = cluster.nodes["n1"]
     replica.bounds = replace(replica.bounds, keep_entries=5, keep_bytes=10)
@@ -296,7 +297,7 @@ def test_compaction_keeps_the_entry_before_the_checkpoint() -> None:
 
 
 def test_duplicates_of_a_queued_operation_are_appended_once() -> None:
-    """Behind a slow disk the leader's queue filled with copies of what its followers sent again, and grew for ever."""
+    """With a slow disk, the leader's queue used to grow without bound from its followers' retries."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -314,7 +315,7 @@ def test_duplicates_of_a_queued_operation_are_appended_once() -> None:
 
 
 def test_leader_paused_during_a_tick_still_appends_its_entry() -> None:
-    """The process stands still for longer than a heartbeat between two readings of the clock.
+    """The process pauses for longer than a heartbeat between two readings of the clock.
 
     The entry used to stay in the engine's own queue then. Once it was deposed, the engine forwarded the entry to the
     next leader by itself, which the replica forbids, and so the node stopped.
@@ -364,7 +365,7 @@ def test_forwarded_operation_is_resent_immediately_after_a_reconnect() -> None:
 
 
 def test_pending_follower_read_fails_immediately_on_a_reconnect() -> None:
-    """The follower saw its leader linked before and after, and the read waited for an answer until its deadline."""
+    """The follower used to miss that the link was replaced, so the read waited until its deadline."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -382,7 +383,7 @@ def test_pending_follower_read_fails_immediately_on_a_reconnect() -> None:
 
 
 def test_leader_resends_a_read_probe_after_a_reconnect() -> None:
-    """Only the next read's probe confirmed it; on a leader that is asked once it waited until its deadline."""
+    """Only the next read's probe used to confirm such a read, so a single read waited until its deadline."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -445,7 +446,7 @@ def test_append_cancels_a_campaign_unless_the_leader_is_slow(is_late: bool, term
 
 
 def test_concurrent_transfer_requests_start_only_one_campaign() -> None:
-    """Each was asked to campaign, they split the vote, and the former leader was elected again."""
+    """Each requester used to be told to campaign. They split the vote, and the former leader was elected again."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -464,7 +465,7 @@ def test_concurrent_transfer_requests_start_only_one_campaign() -> None:
 
 
 def test_follower_with_a_full_disk_gets_no_resends_and_catches_up_later() -> None:
-    """It used to ask for what it lacked after every heartbeat, and the leader sent all of that again."""
+    """The follower used to request its missing entries after every heartbeat, and the leader resent them all."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -493,7 +494,7 @@ def test_follower_with_a_full_disk_gets_no_resends_and_catches_up_later() -> Non
 
 
 def test_follower_is_not_offered_a_snapshot_until_it_has_disk_space() -> None:
-    """Each offer is followed by the leader's whole log, which the follower refused, and so it got the next offer."""
+    """Each offer used to be followed by the leader's whole log, whose rejection caused the next offer."""
     cluster = GuardedCluster(THREE, keep_entries=5)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)

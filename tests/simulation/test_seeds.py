@@ -1,4 +1,4 @@
-"""Seeds of the long run that were bad, each once and for its reason: they stay good."""
+"""Regression seeds from long runs, each listed with the cause of its former failure."""
 
 from __future__ import annotations
 

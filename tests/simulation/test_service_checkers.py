@@ -1,4 +1,4 @@
-"""The accounts of leases, notifications, lists and held messages find what must not be: each lie is told once."""
+"""The checkers of leases, notifications, lists and held messages each detect an injected violation."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Violations(list[str]):
 
 
 def check_leases(*committed: tuple[list[Any], list[Any], int]) -> Violations:
-    """What is said of (command, result, stamp), each in an entry of its own."""
+    """Return the violations in a history of (command, result, stamp), each in its own entry."""
     found = Violations()
     checker = LeaseChecker(found, lambda: 0.0, lambda _: TimelinePosition(1, 0.0))
     for index, (command, result, stamp) in enumerate(committed):
@@ -54,7 +54,7 @@ def test_lease_checker_accepts_a_valid_history() -> None:
 
 
 def test_lease_checker_accepts_a_result_reported_before_its_entry_is_checked() -> None:
-    """Seed small/300315: all of an entry's results are told before the entry itself."""
+    """In seed small/300315, clients get all of an entry's results before the checker sees the entry."""
     found = Violations()
     checker = LeaseChecker(found, lambda: 0.0, lambda _: TimelinePosition(1, 0.0))
     checker.on_holder_informed("job", 2, 0.0, 10.0)
@@ -97,7 +97,7 @@ def test_forbidden_lease_results_are_detected(committed: tuple[list[Any], list[A
 def test_overlapping_lease_holders_are_detected(
     now: float, courses: tuple[TimelinePosition, TimelinePosition], found: int, is_informed_first: bool
 ) -> None:
-    """The second gets it when the first one, who asked at 0 for 10 s, believes for another moment; in either order."""
+    """A lease is granted again while its first holder relies on it, whether that holder was informed early or late."""
     violations, time = Violations(), [0.0]
     checker = LeaseChecker(violations, lambda: time[0], lambda place: courses[place[0]])
     checker.on_commit(ACQUIRE, [0, [1, 10_000]], 0, (0, 1))
@@ -322,7 +322,7 @@ def test_reclaimed_or_lost_delivered_message_is_detected() -> None:
     ]
 
 
-# ---- whole runs with a machine, or a holder, that is wrong
+# ---- full simulations with a defective state machine or lease holder
 
 
 def first_violation(seeds: int, profile: str = "static") -> str:
@@ -341,7 +341,7 @@ def test_simulation_detects_a_lease_used_past_its_expiry(monkeypatch: pytest.Mon
 
 @pytest.mark.slow
 def test_simulation_detects_a_reused_fencing_token(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On all nodes alike: equal tables show nothing."""
+    """The defect is the same on all nodes, so comparing their tables cannot reveal it."""
     applied = LeaseMachine.apply
 
     def forgetful(self: LeaseMachine, command: Any, tables: Any, time: int) -> Any:
@@ -355,7 +355,7 @@ def test_simulation_detects_a_reused_fencing_token(monkeypatch: pytest.MonkeyPat
 
 @pytest.mark.slow
 def test_simulation_detects_a_message_claimed_twice(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On all nodes alike, and only when both ask within half a second."""
+    """On all nodes, a message can be claimed again during the last half second of a claim."""
 
     def lax(message: HeldMessage, release: Release, time: int) -> None:
         if release.state == "claimed" and time < release.until - 500:

@@ -1,4 +1,4 @@
-"""The simulation itself: every profile runs clean, and a seed is one run wherever and whenever it is run."""
+"""Tests of the simulator itself: every profile passes, and a seed always gives the same run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The day of virtual time, for some minutes: that it runs, and what it takes for growth."""
+"""A short run of the virtual soak test, and tests of how it measures growth."""
 
 from __future__ import annotations
 

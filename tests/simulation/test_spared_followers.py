@@ -1,4 +1,4 @@
-"""All promises hold under faults while leaders spare followers entries.
+"""All invariants hold under faults while leaders defer appends to some followers.
 
 Simulated clients are too few to keep a leader busy. So here a leader counts as busy from its third entry on.
 """

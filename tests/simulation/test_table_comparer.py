@@ -1,4 +1,4 @@
-"""The table comparer in scripted situations, and its counted work. `damage.py` has the random ones."""
+"""The table comparer's behavior and cost in scripted scenarios. `damage.py` has the random ones."""
 
 import sys
 from collections import Counter

@@ -1,4 +1,4 @@
-"""The promises with a figure hold in a few runs, and are missed without what keeps them; `--targets` has all 200."""
+"""Short runs of the quantitative guarantees and of the soak test. `--targets` does all 200 runs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The account of cluster time: what a change of leader may do to it, and what not."""
+"""The cluster time checker allows a jump at a change of leader only if there is a reason for it."""
 
 from __future__ import annotations
 

@@ -4,7 +4,7 @@ A triplet that one node saw first is deferred at every other node a second befor
 after.
 
 Real replicas, guard and machines, at the product's own time-outs, under a virtual clock and network: seconds here are
-true seconds of that world, no node's clock is right (each runs at its own rate, up to half a second off).
+true simulated seconds, and no node's clock is right (each runs at its own rate, up to half a second off).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ Happening = Callable[[Simulation, Process], None]
 
 
 class Check:
-    """One check at one node, asked again under its id until it is answered. Times in seconds of the world."""
+    """One check at one node, retried under its id until it is answered. Times are true seconds of the simulation."""
 
     def __init__(self, run: Simulation, key: int, at: Process) -> None:
         self._run, self._at = run, at
@@ -119,12 +119,12 @@ def test_delay_that_is_off_by_three_seconds_is_detected(delay: int) -> None:
     ("happening", "seed"), [("leader killed", 2), ("leader's clock a day behind", 5), ("partition", 6)]
 )
 def test_workload_configures_the_delay_before_its_first_check(happening: str, seed: int) -> None:
-    """In these a check of the load was there first, and the cluster refused, as it must, to become one for tests."""
+    """With these seeds a check used to come first, after which the cluster rightly refused the test settings."""
     check_all_pairs(happening, "between the two nodes", DELAY, seed)
 
 
 def check_all_pairs(happening: str, moment: str, delay: int, seed: int = 1) -> None:
-    """All pairs of nodes, with one thing that happens at one moment; the cluster's delay should be DELAY."""
+    """Check for all pairs of nodes that a triplet waits for `DELAY`, with one fault at the given moment."""
     options = Options(voters=3, disks=("fast",), operations_per_second=2.0, waits=(delay, 120, 240))
     run = Simulation(f"timing: {happening}, {moment}", seed, options=options)
     run.begin()
@@ -136,7 +136,7 @@ def check_all_pairs(happening: str, moment: str, delay: int, seed: int = 1) -> N
 
     # Wait until the delay is configured.
     run_until(run.scheduler.time + SETTLED_SECONDS)
-    while run.workload.clients[0].results is None:  # the waits
+    while run.workload.clients[0].results is None:  # The first operation configures the greylist.
         run_until(run.scheduler.time + SETTLED_SECONDS)
     assert run.workload.clients[0].results == [[0, 1]], "the waits are set"
 

@@ -1,7 +1,7 @@
-"""Clients. Each operation keeps its id until its client knows the result, however often and wherever it is sent.
+"""Simulated clients. An operation keeps its id across retries, at any node, until its client has a result.
 
-What clients are told is held against the history by the checker; what they may conclude from it (exactly once, never
-applied, linearizable reads) is noted here.
+The checker compares the results with the reference model. This module tracks what clients may conclude from them:
+exactly-once execution, operations that were never applied, and linearizable reads.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ TRIES: Final = 6
 TOGETHER: Final = (1, 1, 1, 2, 5)
 """How many commands an operation holds."""
 OVERHEAD_BYTES: Final = 150
-"""What an append has beside the commands of one operation, which is never split."""
+"""The size of an append beyond the commands of one operation, which is never split."""
 UNKNOWN: Final = [3]
 
 
@@ -53,7 +53,7 @@ class Client:
 
 
 class Workload:
-    """Makes clients, and has them ask until they know."""
+    """Creates clients, and retries their operations."""
 
     def __init__(
         self, scheduler: Scheduler, options: Options, processes: Mapping[str, Process], checker: Checker
@@ -62,11 +62,11 @@ class Workload:
         self.clients: list[Client] = []
         self.open: dict[int, Client] = {}
         self.is_healed = False
-        """Everything is healed: nobody gives up any more."""
+        """True once the faults have ended. Clients then no longer give up."""
         self.is_steady = False
         """New clients keep coming, although everything is healed."""
         self.on_answer: Callable[[Process, bool], None] = lambda process, is_decided: None
-        """Is told of each attempt at a process whether it has had its result in time."""
+        """Called for each attempt with the process, and with whether the result came in time."""
         self._requests = Requests(scheduler, checker)
         self._lines = 0
         self._settings: tuple[int, Any] = (0, None)
@@ -79,7 +79,7 @@ class Workload:
             ("lists", 0.92, self._requests.entry),
             ("quarantine", 1.0, self._requests.release),
         )
-        """(machine, up to which of all operations it has, what makes a command)."""
+        """Each row is (state machine, cumulative probability, command factory)."""
         self._highest = 0
         """The greatest position in the ledger that any client knows of, from a result or from a linearizable read."""
         self._heights: list[tuple[float, int]] = [(0.0, 0)]
@@ -117,12 +117,12 @@ class Workload:
         self._scheduler.after(self._scheduler.random.expovariate(self._options.operations_per_second), self._next)
 
     def finish(self) -> None:
-        """The clients' last checks, in a healthy cluster. These have made theirs with each answer."""
+        """Run the final checks in a healthy cluster. This workload has none, since it checks each result at once."""
 
     # ---- operations
 
     def operation(self) -> Client:
-        """One operation of any kind."""
+        """Submit one random operation."""
         random = self._scheduler.random
         kind = random.random()
         machine, make = next((name, make) for name, share, make in self._kinds if kind < share)
@@ -151,13 +151,13 @@ class Workload:
         return ["set", name, len(self.clients), "admin", "because", "n1", expected]
 
     def burst(self, process: Process) -> None:
-        """Some operations and reads at `process`, which may be a leader that nobody hears any more."""
+        """Schedule some operations and reads at `process`, which may be a partitioned leader."""
         for _ in range(self._scheduler.random.randint(2, 8)):
             self._scheduler.after(self._scheduler.random.uniform(0, 0.8), partial(self._add_at, process))
             self._scheduler.after(self._scheduler.random.uniform(0, 2.0), partial(self.read, process))
 
     def probe(self, process: Process, on_result: Callable[[], None]) -> None:
-        """A change at `process` and nowhere else, whose client waits however long it takes."""
+        """Submit one write at `process`, without a timeout or retries elsewhere."""
         replica = process.replica
         assert replica is not None
         self._lines += 1
@@ -222,7 +222,7 @@ class Workload:
         def on_timeout() -> None:
             if client.settled:
                 return
-            must_retry = self.is_healed or client.number == 0  # the waits must be set, or all others are about nothing
+            must_retry = self.is_healed or client.number == 0  # The first operation configures the greylist.
             if process.up and process.incarnation == incarnation:
                 self.on_answer(process, False)
                 never: list[bool] = []
@@ -426,7 +426,7 @@ class BatchWorkload(Workload):
 
 
 def _made_at(node: str, check: Any) -> Any:
-    """A check as this node makes it."""
+    """Return the check with this node's label."""
     if type(check) is not bytes:
         return check
     revision, key, _, flags = HEAD.unpack_from(check)

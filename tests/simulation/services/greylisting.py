@@ -19,7 +19,7 @@ class _Seen(NamedTuple):
 
 
 class GreylistChecker:
-    """Reads the committed checks and their verdicts in order, and keeps its own account of every triplet."""
+    """Checks the committed verdicts in order against its own model of every triplet."""
 
     def __init__(self, violate: Callable[[str, str], None]) -> None:
         self._violate = violate
@@ -28,7 +28,7 @@ class GreylistChecker:
         self.passed = 0
 
     def on_commit(self, command: Value, result: list[Any], stamp: int) -> None:
-        """`command` was committed at `stamp` with `result`."""
+        """Check the `result` of a `command` that was committed at `stamp`."""
         if result[0] != 0:
             return
         if type(command) is not bytes:

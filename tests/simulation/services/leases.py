@@ -1,6 +1,6 @@
-"""Leases: at most one holder at any cluster time, tokens that only rise, and no two clients who both believe.
+"""Invariants of leases: one holder at any cluster time, rising tokens, and no two clients relying on one lease.
 
-The checker reads the committed commands and their results in order, and keeps its own account in plain tuples. The
+The checker reads the committed commands and their results in order, and keeps its own model in plain tuples. The
 workload tells it what clients believe, in true time. Stamps are milliseconds of cluster time; all other times are
 seconds of true time.
 """
@@ -15,7 +15,7 @@ from raftcluster.internal import limits
 from tests.simulation.timekeeping import TimelinePosition
 
 CLOCKS: Final = 2e-4
-"""What a host's own clock may be slow, so that it believes for longer."""
+"""The rate by which a host's clock may be slow, which makes it rely on a lease for longer."""
 
 Place = tuple[int, int]
 """(index, term) of an entry."""
@@ -27,7 +27,7 @@ class _Tenure(NamedTuple):
     kept_until: int
     released: bool
     place: Place
-    """Of the entry that granted it, or renewed it last."""
+    """The position of the entry that granted or last renewed the lease."""
 
     def owned(self, token: Value, stamp: int) -> bool:
         return self.token == token and not self.released and stamp < self.expires
@@ -37,7 +37,7 @@ class _Tenure(NamedTuple):
 
 
 class LeaseChecker:
-    """See the module's text. `timeline_position` is the one of the stamp of an entry, None when it is not known."""
+    """Checks lease results. `timeline_position` looks up an entry's stamp, and returns None if it is unknown."""
 
     def __init__(
         self,
@@ -49,7 +49,7 @@ class LeaseChecker:
         self._tenures: dict[str, _Tenure] = {}
         self._highest = 0
         self._beliefs: dict[tuple[str, int], float] = {}
-        """(name, token) -> until when its holder believes in it."""
+        """Maps (name, token) to the true time until which the holder relies on the lease."""
         self._places: dict[int, Place] = {}
         """Token -> where it was granted, or renewed last."""
         self._given_up: set[int] = set()
@@ -58,7 +58,7 @@ class LeaseChecker:
     # ---- what is committed
 
     def on_commit(self, command: Value, result: list[Any], stamp: int, place: Place) -> None:
-        """`command` was committed at `stamp` with `result`."""
+        """Check the `result` of a `command` that was committed at `stamp`."""
         match command:
             case ["acquire", name, _, _, term, at_least]:
                 self._acquire(name, term, at_least, result, stamp, place)
@@ -86,7 +86,7 @@ class LeaseChecker:
         self._places[token] = place
         self.granted += 1
         for (known, other), until in list(self._beliefs.items()):
-            if known == name and other < token:  # who has it later may have been told already, of the same entry
+            if known == name and other < token:  # A later holder from the same entry may be known already.
                 self._overlap(name, other, until, token)
 
     def _renew(self, name: str, token: int, term: int, result: list[Any], stamp: int, place: Place) -> None:
@@ -109,10 +109,10 @@ class LeaseChecker:
         elif owned and held is not None:
             self._tenures[name] = held._replace(released=True)
 
-    # ---- what its holders believe
+    # ---- the holders' view
 
     def on_holder_informed(self, name: str, token: int, asked: float, seconds: float) -> None:
-        """Its holder was told that it has it; it had asked at `asked` for so many seconds."""
+        """Record that a client has learned that it holds the lease, which it requested at `asked` for `seconds`."""
         until = asked + seconds * limits.LEASE_BELIEF * (1 + CLOCKS)
         if token in self._given_up or until <= self._now():
             return
@@ -122,19 +122,19 @@ class LeaseChecker:
             self._overlap(name, token, self._beliefs[name, token], held.token)
 
     def on_holder_gave_up(self, name: str, token: int) -> None:
-        """Its holder believes no more, and is about to release it."""
+        """Record that the holder no longer relies on the lease, and is about to release it."""
         self._given_up.add(token)
         self._beliefs.pop((name, token), None)
 
     def _overlap(self, name: str, token: int, until: float, successor: int) -> None:
-        """Another has it from now on, at the latest."""
+        """Report a violation if the holder of `token` still relies on a lease that `successor` now has."""
         overlap = until - self._now()
         if overlap <= 0:
             self._beliefs.pop((name, token), None)
             return
         before, after = self._timeline_position(self._places[token]), self._timeline_position(self._places[successor])
         if before is None or after is None or before.timeline != after.timeline:
-            return  # all who knew the time have restarted at once: what remains is the token
+            return  # Cluster time was lost in a full restart, so only the fencing token protects.
         if overlap > after.leapt - before.leapt:
             self._violate(
                 "lease", f"{name}: the holder of {token} believes for {overlap:.3f} s yet, and {successor} has it"

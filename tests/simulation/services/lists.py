@@ -1,6 +1,6 @@
 """The greylist's lists: what was added is there until it was removed or has expired, and nothing else is.
 
-The checker reads the committed commands and their results in order, and keeps its own account. Times are milliseconds
+The checker reads the committed commands and their results in order, and keeps its own model. Times are milliseconds
 of cluster time.
 """
 
@@ -25,7 +25,7 @@ Key = tuple[str, str, str]
 
 
 class ListChecker:
-    """See the module's text."""
+    """Checks the results of list commands against its own model of the lists."""
 
     def __init__(self, violate: Callable[[str, str], None]) -> None:
         self._violate = violate
@@ -33,7 +33,7 @@ class ListChecker:
         self._revision = 0
 
     def on_commit(self, command: Value, result: list[Any], stamp: int) -> None:
-        """`command` was committed at `stamp` with `result`."""
+        """Check the `result` of a `command` that was committed at `stamp`."""
         entries = dict(self._entries)
         match command:
             case ["add", items, _, _, _, replace]:
@@ -66,7 +66,7 @@ class ListChecker:
         return True
 
     def finish(self, held: Mapping[Key, tuple[str, int | None]], stamp: int) -> None:
-        """At the end, what the history's tables hold: (list, kind, pattern) -> (effect, expires)."""
+        """Check the final tables. `held` maps (list, kind, pattern) to (effect, expires)."""
         kept = {key: tuple(entry) for key, entry in self._entries.items() if entry.alive(stamp)}
         alive = {key: entry for key, entry in held.items() if _Entry(*entry).alive(stamp)}
         if kept != alive:

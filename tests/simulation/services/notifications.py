@@ -1,7 +1,7 @@
-"""Notifications: each is published once, in order, is there as long as it is kept, and is seen to by one.
+"""Invariants of notifications: each is published once, in order, is readable while kept, and is acknowledged once.
 
-The checker reads the committed commands and their results in order, and keeps its own account. It compares the pages
-that processes read from their own tables with that account. Times are milliseconds of cluster time.
+The checker reads the committed commands and their results in order, and keeps its own model. It compares the pages
+that processes read from their own tables with that model. Times are milliseconds of cluster time.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ class _Item(NamedTuple):
 
 
 class NotificationChecker:
-    """See the module's text. `most` is how many are kept."""
+    """Checks notification results and pages. `most` is the number that the cluster retains."""
 
     def __init__(self, violate: Callable[[str, str], None], most: int) -> None:
         self._violate, self._most = violate, most
         self.items: dict[int, _Item] = {}
-        """What is kept, by position: expired ones, too, until they are dropped or `expire` forgets them."""
+        """The retained items by position, including expired ones that `expire` has not removed yet."""
         self._open: dict[str, int] = {}
         self._texts: dict[str, int] = {}
         """Text -> position: every publication of the workload has a text of its own."""
@@ -33,13 +33,13 @@ class NotificationChecker:
         self._cursors: dict[str, int] = {}
         self._last = 0
         self.dropped = 0
-        """The greatest position that went before its time."""
+        """The highest position that was dropped before it expired."""
         self.published = self.read = 0
 
     # ---- what is committed
 
     def on_commit(self, command: Value, result: list[Any], stamp: int) -> None:
-        """`command` was committed at `stamp` with `result`."""
+        """Check the `result` of a `command` that was committed at `stamp`."""
         if result[0] != 0:
             self._refused(command, result, stamp)
             return
@@ -62,7 +62,7 @@ class NotificationChecker:
         self._violate("notifications", f"{command} at {stamp} is refused: {result}")
 
     def expire(self, stamp: int) -> None:
-        """An entry of `stamp` was carried out: what has expired then is gone."""
+        """Remove the items that have expired by `stamp`."""
         for position in [p for p, item in self.items.items() if item.expires <= stamp]:
             self._forget(position)
 
@@ -118,7 +118,7 @@ class NotificationChecker:
     # ---- what is read
 
     def check_page(self, who: str, after: int, page: NotificationPage | None, time: int) -> None:
-        """`who` has read what comes after `after`, at its `time`, from the tables that it holds itself."""
+        """Check the page after position `after`, which process `who` has read from its local tables at `time`."""
         self.read += 1
         if page is None:
             if self.dropped <= after:
@@ -135,7 +135,7 @@ class NotificationChecker:
                 )
 
     def finish(self, positions: set[int]) -> None:
-        """At the end, the positions of all that the history's tables hold, be it expired or not."""
+        """Check that no item is lost. `positions` are those in the final tables, expired or not."""
         lost = sorted(set(self.items) - positions)
         if lost:
             self._violate("notifications", f"{[self.items[each].text for each in lost]} are lost")

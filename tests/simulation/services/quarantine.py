@@ -3,8 +3,8 @@
 A release is handed out to one claimer at a time, a delivered message is not handed out again, and each message is known
 for as long as it lives.
 
-The checker reads the committed commands and their results in order, and keeps its own account. Who may have a claim,
-and what its claimer believes in true time, follows the rules of a lease: see `leasing`. Stamps are milliseconds of
+The checker reads the committed commands and their results in order, and keeps its own model. Who may have a claim,
+and what its claimer believes in true time, follows the rules of a lease: see `leases`. Stamps are milliseconds of
 cluster time.
 """
 
@@ -28,7 +28,7 @@ LOST: Final = [1, "quarantine-claim-lost"]
 class _Recipient:
     state: str = "held"
     token: int = 0
-    """The last claim's."""
+    """The token of the latest claim."""
     until: int = 0
     by: int = 0
     """The claim under which it was delivered."""
@@ -40,20 +40,20 @@ class _Message:
     expires: int
     recipients: list[_Recipient]
     captured: list[Value] = field(default_factory=list)
-    """What the capture was told."""
+    """The result of the capture."""
 
 
 class QuarantineChecker:
-    """See the module's text. `claims` is an account of leases, of its own."""
+    """Checks quarantine results. `claims` is a separate lease checker, for the claims."""
 
     def __init__(self, violate: Callable[[str, str], None], claims: LeaseChecker) -> None:
         self._violate, self.claims = violate, claims
         self._messages: dict[bytes, _Message] = {}
         self.delivered = 0
-        """To so many recipients."""
+        """The number of recipients with a delivery."""
 
     def on_commit(self, command: Value, result: list[Any], stamp: int, place: Place) -> None:
-        """`command` was committed at `stamp` with `result`."""
+        """Check the `result` of a `command` that was committed at `stamp`."""
         match command:
             case ["capture", ident, envelope, _, _, _, _, lifetime, *_]:
                 self._capture(ident, len(envelope[-1]), lifetime, result, stamp)
@@ -69,7 +69,7 @@ class QuarantineChecker:
         return message if message is not None and stamp < message.expires else None
 
     def _expect_result(self, expected: Any, result: list[Any], what: str) -> bool:
-        """Whether it was done, as it had to be."""
+        """Report a violation unless the result is as expected. Return whether the command succeeded."""
         returned = result[:2] if result[0] == 1 else result
         if returned != expected:
             self._violate("quarantine", f"{what} is told {result}, not {expected}")
@@ -79,7 +79,7 @@ class QuarantineChecker:
         known = self._unexpired(ident, stamp)
         expected = [stamp, stamp + lifetime] if known is None else known.captured
         if known is None and ident in self._messages and result[0] == 1:
-            return  # it has expired and is not swept yet: under its id comes nothing new
+            return  # The id of an expired message cannot be reused until it is swept.
         if self._expect_result([0, expected], result, f"the capture of {ident.hex()} at {stamp}") and known is None:
             self._messages[ident] = _Message(
                 stamp + lifetime, [_Recipient() for _ in range(recipients)], [stamp, stamp + lifetime]
@@ -149,8 +149,11 @@ class QuarantineChecker:
             del self._messages[ident]
 
     def finish(self, held: dict[tuple[bytes, int], tuple[str, int]], ids: set[bytes], stamp: int) -> None:
-        """At the end, what the history's tables hold: (id, number) -> (state, deliveries), without those who were never
-        claimed; and the ids of all messages, be they expired or not."""
+        """Check the final tables.
+
+        `held` maps (id, number) to (state, deliveries) for each recipient that was ever claimed. `ids` has all
+        messages, expired or not.
+        """
         for ident, message in self._messages.items():
             if stamp >= message.expires:
                 continue
