@@ -31,7 +31,7 @@ def is_held_mail_found(typed, sender, *, by_words, from_header=""):
     return is_indexed and bool(terms.found_recipients(envelope, from_header, ""))
 
 
-def finders(typed, sender):
+def results_by_search(typed, sender):
     """Return for each kind of search whether it finds the sender's mail."""
     entry = {"client": "192.0.2.7", "sender": sender, "recipient": RECIPIENT}
     (batch,) = select_logs([{"entries": [("mx1", entry)]}], sender=typed)
@@ -57,14 +57,14 @@ def test_every_search_matches_rewritten_forms_of_an_address_but_no_other_address
 
     sender = draw(FORWARDS).format(user=draw(TAGS).format(user + draw(["", "+shop"])), domain=draw(domains))
     typed = draw(["{}", "mailto:{}", "mailto:{}?subject=Hi"]).format(draw([f"{user}@{draw(domains)}", sender]))
-    assert [name for name, is_found in finders(typed, sender).items() if not is_found] == []
-    assert not any(finders(f"bob@{domains[0]}", sender).values())
-    assert not any(finders(f"{user}@other.example", sender).values())
+    assert [name for name, is_found in results_by_search(typed, sender).items() if not is_found] == []
+    assert not any(results_by_search(f"bob@{domains[0]}", sender).values())
+    assert not any(results_by_search(f"{user}@other.example", sender).values())
 
 
 @pytest.mark.parametrize("sender", ["prvs=ann=1234abcdef@163.example", "SRS0=hQ2x=T7=163.example=ann@one.example"])
 def test_address_that_normalization_mangles_is_found_by_all_but_the_record_search(sender):
-    found = finders("ann@163.example", sender)
+    found = results_by_search("ann@163.example", sender)
     assert [name for name in found if not found[name]] == ["records at the desk"]
 
 
@@ -92,7 +92,7 @@ def test_address_pattern_does_not_match_rewritten_senders(sender):
     ],
 )
 def test_sender_is_found_by_its_raw_and_its_normalized_form(sender):
-    assert all(finders(sender, sender).values())
-    found = finders(normal_sender(sender).decode(), sender)
+    assert all(results_by_search(sender, sender).values())
+    found = results_by_search(normal_sender(sender).decode(), sender)
     assert found["logs"]
     assert found["records at the desk"]

@@ -68,7 +68,7 @@ def check(node: raftcluster.Node, sender: str, recipient: str, client: str = "19
     return verdict.action
 
 
-def found(web: WebClient, kind: str, address: str) -> list[Any]:
+def search_all(web: WebClient, kind: str, address: str) -> list[Any]:
     mails, after = [], ""
     while True:
         part = web.desk(kind, address=address, after=after)
@@ -120,10 +120,10 @@ def test_malformed_requests_are_refused(web: WebClient) -> None:
 def test_desk_finds_and_allowlists_a_deferred_sender(service: Service, web: WebClient) -> None:
     node, mail = service.node, ("Order-4711@xn--bcher-kva.example", "bea@example.org")
     assert [check(node, *mail), check(node, *mail)] == ["defer", "defer"]
-    [row] = found(web, "waiting", "BEA@")
+    [row] = search_all(web, "waiting", "BEA@")
     for text in (mail[0], "Bücher.example", "Bea Lind <bea@example.org>"):
-        assert found(web, "waiting", text) == [row]
-    assert (row["attempts"], row["state"], found(web, "waiting", "192.0.2")) == (2, "", [])
+        assert search_all(web, "waiting", text) == [row]
+    assert (row["attempts"], row["state"], search_all(web, "waiting", "192.0.2")) == (2, "", [])
     assert web.desk("let-through", key=row["key"]) == web.desk("let-through", key=row["key"])
     [entry] = [each for each in node.greylist.lists.show()["entries"] if each["pattern"] == row["sender"]]
     assert (entry["effect"], entry["author"], entry["expires_ms"] - entry["added_ms"]) == (
@@ -131,7 +131,7 @@ def test_desk_finds_and_allowlists_a_deferred_sender(service: Service, web: WebC
         "Ann Müller",
         86_400_000,
     )
-    assert found(web, "waiting", "bea@")[0]["state"] == "Sender is let through"
+    assert search_all(web, "waiting", "bea@")[0]["state"] == "Sender is let through"
     assert check(node, *mail, client="198.51.100.1") == "pass"
 
 
@@ -141,7 +141,7 @@ def test_desk_refuses_to_allowlist_an_empty_or_pattern_like_sender(
 ) -> None:
     recipient, revision = f"odd{sender.encode().hex()}@example.org", service.node.greylist.lists.revision()
     check(service.node, sender, recipient)
-    [row] = found(web, "waiting", recipient)
+    [row] = search_all(web, "waiting", recipient)
     assert "no ordinary sender" in web.desk("let-through", key=row["key"])
     assert service.node.greylist.lists.revision() == revision
 
@@ -151,21 +151,21 @@ def test_search_omits_mail_that_was_never_deferred(service: Service, web: WebCli
     now, triplet = int(time.time() * 1000), Triplet(b"198.51.100.0/24", b"pool@example.net", b"hal@example.org").pack()
     record = Record(now - 9000, now - 9000, now + 3_600_000, True, ((b"mx1", 0, 1),), triplet)
     service.node.greylist.records.put([[key_of(triplet), 0, record.pack()]])
-    assert [row["network"] for row in found(web, "waiting", "hal@")] == ["192.0.2.0/24"]
+    assert [row["network"] for row in search_all(web, "waiting", "hal@")] == ["192.0.2.0/24"]
 
 
 def test_desk_cannot_override_an_administrators_greylist_rule(service: Service, web: WebClient) -> None:
     service.node.greylist.lists.add("greylist", "sender", "news@bulk.example")
     check(service.node, "news@bulk.example", "cy@example.org")
-    [row] = found(web, "waiting", "bulk.example")
+    [row] = search_all(web, "waiting", "bulk.example")
     assert "Must wait" in row["state"]
     assert "A rule makes" in web.desk("let-through", key=row["key"])
 
 
 def test_a_held_mail_is_found_and_released_once(web: WebClient, smtp: SmtpServer, lmtp: int) -> None:
     hold(lmtp, "eve@spam.example", ["dan@example.org", "fay@example.org"], "<b>Invoice</b> \u202efdp.exe")
-    assert [each["number"] for each in found(web, "held", "SPAM.example")] == [1, 2]
-    [row] = found(web, "held", "fay@")
+    assert [each["number"] for each in search_all(web, "held", "SPAM.example")] == [1, 2]
+    [row] = search_all(web, "held", "fay@")
     assert (row["recipient"], row["state"]) == ("fay@example.org", "")
     assert row["subject"] == r"<b>Invoice</b> \u202efdp.exe"
     headers = web.desk("headers", id=row["id"])["text"]
@@ -180,7 +180,7 @@ def test_a_held_mail_is_found_and_released_once(web: WebClient, smtp: SmtpServer
     assert "already released" in web.desk("release", id=row["id"], number=2)["text"]
     [session] = smtp.taken
     assert b"RCPT TO:<fay@example.org>" in session.commands
-    assert [each["state"] for each in found(web, "held", "eve@")] == ["", "Released by Ann Müller"]
+    assert [each["state"] for each in search_all(web, "held", "eve@")] == ["", "Released by Ann Müller"]
     web.control.quarantine.discard(row["id"])
     assert "no longer held" in web.desk("release", id=row["id"], number=1)
 
@@ -188,12 +188,12 @@ def test_a_held_mail_is_found_and_released_once(web: WebClient, smtp: SmtpServer
 def test_held_mail_is_found_by_from_header_subject_or_address(web: WebClient, lmtp: int) -> None:
     shown = "Supplier Ltd <billing@supplier.example>"
     hold(lmtp, "0a1b2c@bounces.example", ["dora+shop@example.org"], "Your order of May", shown=shown)
-    [row] = found(web, "held", "billing@supplier.example")
+    [row] = search_all(web, "held", "billing@supplier.example")
     assert row["from_header"] == shown
     assert row["sender"] == "0a1b2c@bounces.example"
     assert row["why"] == "X-Spam: Yes"
     for typed in (shown, "supplier ltd", "bounces.example", "dora@example.org", "dora+other@example.org"):
-        assert found(web, "held", typed) == [row]
+        assert search_all(web, "held", typed) == [row]
     assert web.desk("held", subject="ORDER of")["mails"] == [row]
     assert web.desk("held", address="dora@", subject="June")["mails"] == []
     assert row in web.desk("held")["mails"]
@@ -209,11 +209,11 @@ def test_the_desk_finds_words_in_any_order_and_the_api_only_phrases(web: WebClie
     )
     hold(lmtp, "ty@far.example", ["ute@example.org"], "Rechnung 4712", shown="山田 太郎 <ty@far.example>")
     for typed in ("Jörg Müller", "jörg, MÜLLER"):
-        assert [each["sender"] for each in found(web, "held", typed)] == ["jm@far.example"] * 2
+        assert [each["sender"] for each in search_all(web, "held", typed)] == ["jm@far.example"] * 2
     for typed in ("山田", "太郎\u3000山田"):
-        assert [each["sender"] for each in found(web, "held", typed)] == ["ty@far.example"]
-    assert [each["recipient"] for each in found(web, "held", "wim@ Müller")] == ["wim@example.org"]
-    assert found(web, "held", "Jörg 山田") == []
+        assert [each["sender"] for each in search_all(web, "held", typed)] == ["ty@far.example"]
+    assert [each["recipient"] for each in search_all(web, "held", "wim@ Müller")] == ["wim@example.org"]
+    assert search_all(web, "held", "Jörg 山田") == []
     assert len(web.desk("held", subject="4711 Rechnung")["mails"]) == 2
     quarantine = web.control.quarantine
     assert quarantine.search(subject="Rechnung 4711")["messages"] == []
@@ -224,35 +224,35 @@ def test_the_desk_finds_words_in_any_order_and_the_api_only_phrases(web: WebClie
 def test_a_forwarded_mail_and_a_bounce_are_found_by_their_from_header(web: WebClient, lmtp: int) -> None:
     hold(lmtp, "uli+caf_=uli=example.org@webmail.example", ["uli@example.org"], "", shown="Club <news@club.example>")
     hold(lmtp, "", ["uli@example.org"], "Undelivered", shown="MAILER-DAEMON@relay.example")
-    assert len(found(web, "held", "news@club.example")) == 1
-    assert len(found(web, "held", "uli@webmail.example")) == 1
-    assert [each["sender"] for each in found(web, "held", "mailer-daemon")] == [""]
+    assert len(search_all(web, "held", "news@club.example")) == 1
+    assert len(search_all(web, "held", "uli@webmail.example")) == 1
+    assert [each["sender"] for each in search_all(web, "held", "mailer-daemon")] == [""]
 
 
 def test_a_rewritten_sender_is_found_in_both_forms(web: WebClient, lmtp: int) -> None:
     rewritten = "SRS0=x+Yz=TQ=srs.example=carl@forwarder.example"
     hold(lmtp, rewritten, ["vic@example.org"], "Forwarded", shown="Carl <private@other.example>")
     for typed in (rewritten, "carl@srs.example"):
-        assert [each["sender"] for each in found(web, "held", typed)] == [rewritten]
+        assert [each["sender"] for each in search_all(web, "held", typed)] == [rewritten]
 
 
 def test_waiting_mail_is_found_without_its_extension(service: Service, web: WebClient) -> None:
     check(service.node, "shop@example.net", "nora+shop@example.org")
     for typed in ("nora@example.org", "nora+shop@example.org", "nora+shop"):
-        assert [each["recipient"] for each in found(web, "waiting", typed)] == ["nora+shop@example.org"]
-    assert found(web, "waiting", "nor@example.org") == []
+        assert [each["recipient"] for each in search_all(web, "waiting", typed)] == ["nora+shop@example.org"]
+    assert search_all(web, "waiting", "nor@example.org") == []
 
 
 def test_unicode_subject_is_shown_unchanged(web: WebClient, lmtp: int) -> None:
     subject = "Facture\xa0: 1\u202f200 € 請求書\u3000می\u200cخواهم 👩\u200d💻"
     hold(lmtp, "a@example.net", ["zoe@example.org"], subject)
-    assert [each["subject"] for each in found(web, "held", "zoe@")] == [subject]
+    assert [each["subject"] for each in search_all(web, "held", "zoe@")] == [subject]
 
 
 def test_only_an_administrator_releases_malware(web: WebClient, smtp: SmtpServer, lmtp: int) -> None:
     mark = "X-Virus-Status: Clean\r\nX-Virus-Status: Infected (Test-Signature)"
     hold(lmtp, "a@example.net", ["max@example.org"], "Scan", mark=mark)
-    [row] = found(web, "held", "max@")
+    [row] = search_all(web, "held", "max@")
     assert row["malware"] is True
     assert row["why"] == "X-Virus-Status: Infected (Test-Signature)"
     before = len(smtp.sessions)
@@ -269,7 +269,7 @@ def test_held_mail_with_several_recipients_is_paginated_without_duplicates(
         hold(lmtp, "round@letter.example", ["a@example.org", "b@example.org"], f"To all, part {n}")
     monkeypatch.setattr(desk, "DESK_ROWS", 2)
     assert len(web.desk("held", address="letter.example")["mails"]) == 2
-    mails = [each["mail"] for each in found(web, "held", "letter.example")]
+    mails = [each["mail"] for each in search_all(web, "held", "letter.example")]
     assert len(mails) == len(set(mails)) == 6
 
 
@@ -282,7 +282,7 @@ def test_search_results_are_paginated(service: Service, web: WebClient, monkeypa
             patch.setattr(desk, limit, 0)
             part = web.desk("waiting", address="many@")
             assert part["next"]
-            assert len({each["recipient"] for each in found(web, "waiting", "many@")}) == 6
+            assert len({each["recipient"] for each in search_all(web, "waiting", "many@")}) == 6
 
 
 def test_held_mail_of_any_age_is_listed_once_newest_first(service: Service, web: WebClient) -> None:
@@ -291,7 +291,7 @@ def test_held_mail_of_any_age_is_listed_once_newest_first(service: Service, web:
     for hours in (-5, 0, 1.5, 30, 700, 400_000):
         ids.append(f"{int((time.time() - hours * 3600) * 1000):012x}".ljust(32, "1"))
         service.node.quarantine.capture(envelope, digest=bytes(32), size=1, reference="none", id=ids[-1])
-    rows = found(web, "held", "sales+north")
+    rows = search_all(web, "held", "sales+north")
     assert [each["id"] for each in rows] == ids
     assert rows[0]["original"] == "sales+north@example.org"
 
@@ -321,7 +321,7 @@ def test_desk_finds_remote_mail_and_reports_privacy_mode_and_quorum_loss(
         with Service(cluster.path(0), policy=None, web="127.0.0.1:0", ready_seconds=60) as first:
             web = WebClient(cluster.path(0))
             check(cluster.nodes[1], "a@example.net", "b@example.org")
-            [row] = eventually(lambda: found(web, "waiting", "a@example.net"))
+            [row] = eventually(lambda: search_all(web, "waiting", "a@example.net"))
             first.node.greylist.configure({"privacy": True}, deadline=30)
             assert "the setting privacy is on" in web.desk("waiting", address="a@example.net")
             first.node.greylist.configure({"privacy": False, "on_unavailable": "local"}, deadline=30)
@@ -331,7 +331,7 @@ def test_desk_finds_remote_mail_and_reports_privacy_mode_and_quorum_loss(
             eventually(lambda: "cut off" in web.desk("waiting", address="a@example.net")["warning"])
             assert web.desk("let-through", key=row["key"]).startswith("503 Too few mail servers")
             first.node.greylist.check(client="192.0.2.1", sender="alone@else.example", recipient="c@example.org")
-            [row] = eventually(lambda: found(web, "waiting", "alone@"))
+            [row] = eventually(lambda: search_all(web, "waiting", "alone@"))
             assert (row["outcome"], row["state"]) == ("Waiting", "")
             assert "Nothing can be let through" in web.desk("waiting", address="alone@")["warning"]
             assert web.desk("let-through", key=row["key"]).startswith("503 Too few mail servers")

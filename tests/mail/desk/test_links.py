@@ -20,7 +20,7 @@ from tests.support.web_client import WebClient
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
-class Pair:
+class WebPair:
     """Two members with web servers, which need each other for a quorum."""
 
     def __init__(self, paths: list[Path]) -> None:
@@ -45,14 +45,14 @@ class Pair:
         """Return the status with which each member answers, once it has all changes."""
         for service in self.services:
             service.node.config.revision(consistency="linearizable")
-        return [opens(web, token) for web in self.webs]
+        return [session_status(web, token) for web in self.webs]
 
 
 def serve(path: Path) -> Service:
     return Service(path, policy=None, web="127.0.0.1:0", nameservers="none", ready_seconds=0).__enter__()
 
 
-def opens(web: WebClient, token: str) -> int:
+def session_status(web: WebClient, token: str) -> int:
     return web.get("/desk/session", token, "POST", "{}")[0]
 
 
@@ -65,18 +65,18 @@ def issue(path: Path, name: str) -> str:
 
 
 @pytest.fixture(scope="module")
-def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
+def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WebPair]:
     with Cluster(tmp_path_factory.mktemp("links"), 2) as cluster:
         cluster.stop(0)
         cluster.stop(1)
-        pair = Pair([cluster.path(0), cluster.path(1)])
+        pair = WebPair([cluster.path(0), cluster.path(1)])
         yield pair
         pair.stop(0)
         pair.stop(1)
 
 
 def test_link_works_on_every_host_and_can_be_withdrawn_individually(
-    pair: Pair, caplog: pytest.LogCaptureFixture
+    pair: WebPair, caplog: pytest.LogCaptureFixture
 ) -> None:
     first, second = pair.paths
     ann = issue(first, "Ann")
@@ -100,7 +100,7 @@ def test_link_works_on_every_host_and_can_be_withdrawn_individually(
     assert secret not in caplog.text
 
 
-def test_config_rollback_does_not_restore_a_withdrawn_link(pair: Pair) -> None:
+def test_config_rollback_does_not_restore_a_withdrawn_link(pair: WebPair) -> None:
     config = pair.services[0].node.config
     link = pair.webs[0].control.web_token(desk="Cy")
     before = config.revision()
@@ -109,7 +109,7 @@ def test_config_rollback_does_not_restore_a_withdrawn_link(pair: Pair) -> None:
     assert pair.answers(link["token"]) == [401, 401]
 
 
-def test_a_rollback_of_the_configuration_keeps_newer_links(pair: Pair) -> None:
+def test_a_rollback_of_the_configuration_keeps_newer_links(pair: WebPair) -> None:
     config = pair.services[0].node.config
     config.set("colour", "red")
     before = config.revision()
@@ -121,7 +121,7 @@ def test_a_rollback_of_the_configuration_keeps_newer_links(pair: Pair) -> None:
     pair.webs[0].control.withdraw_desk_link(link["id"])
 
 
-def test_an_expired_link_is_refused_and_then_removed(pair: Pair) -> None:
+def test_an_expired_link_is_refused_and_then_removed(pair: WebPair) -> None:
     control = pair.webs[0].control
     link = control.web_token(desk="Dee", lifetime=0.01)
     eventually(lambda: pair.answers(link["token"]) == [401, 401])
@@ -130,26 +130,26 @@ def test_an_expired_link_is_refused_and_then_removed(pair: Pair) -> None:
     assert pair.services[0].node.config.entry(desk_links.PREFIX + link["id"]) is None
 
 
-def test_revoke_invalidates_all_links_on_every_host(pair: Pair) -> None:
+def test_revoke_invalidates_all_links_on_every_host(pair: WebPair) -> None:
     tokens = [issue(path, "Fay") for path in pair.paths]
     assert "withdrawn on every host" in command(pair.paths[0], "revoke").stdout
     assert [pair.answers(token) for token in tokens] == [[401, 401], [401, 401]]
     assert pair.answers(issue(pair.paths[1], "Fay")) == [200, 200]
 
 
-def test_links_are_issued_and_revoked_locally_without_a_quorum(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_links_are_issued_and_revoked_locally_without_a_quorum(pair: WebPair, monkeypatch: pytest.MonkeyPatch) -> None:
     first = pair.paths[0]
     shared = issue(first, "Gus")
     pair.stop(1)
     eventually(lambda: pair.services[0].node.status()["leader"] is None)
-    assert opens(pair.webs[0], shared) == 200
+    assert session_status(pair.webs[0], shared) == 200
     with monkeypatch.context() as patch:
         patch.setattr(desk_links, "LINK_CHANGE_SECONDS", 0.2)
         revoked = command(first, "revoke")
         issued = command(first, "token", "--desk", "Hal")
     assert revoked.exit_code == 0
     assert "the other hosts still accept" in revoked.stderr
-    assert opens(pair.webs[0], shared) == 401
+    assert session_status(pair.webs[0], shared) == 401
     assert "only this node accepts the link" in issued.stderr
 
     pair.restart(1)
@@ -162,12 +162,12 @@ def test_links_are_issued_and_revoked_locally_without_a_quorum(pair: Pair, monke
     assert pair.answers(shared) == [401, 401]
 
 
-def test_links_are_invalid_after_a_restore_from_backup(pair: Pair, tmp_path: Path) -> None:
+def test_links_are_invalid_after_a_restore_from_backup(pair: WebPair, tmp_path: Path) -> None:
     token = issue(pair.paths[0], "Jo")
     pair.webs[0].control.backup(tmp_path / "backup")
     raftcluster.restore(tmp_path / "new", tmp_path / "backup", node="mx9", listen=("127.0.0.1", free_ports(1)[0]))
     with Service(tmp_path / "new", policy=None, web="127.0.0.1:0", nameservers="none", ready_seconds=60):
-        assert opens(WebClient(tmp_path / "new"), token) == 401
+        assert session_status(WebClient(tmp_path / "new"), token) == 401
 
 
 def test_invalid_stored_links_are_not_listed(pair):

@@ -56,10 +56,10 @@ def ask(greylist: Greylist, how: str, **mail: Any) -> Verdict:
     return verdict
 
 
-WAYS = pytest.mark.parametrize("how", ["check", "acheck", "submit"])
+CHECK_METHODS = pytest.mark.parametrize("how", ["check", "acheck", "submit"])
 
 
-@WAYS
+@CHECK_METHODS
 def test_triplet_is_deferred_until_the_delay_has_elapsed(host: LocalHost, greylist: Greylist, how: str) -> None:
     assert ask(greylist, how, **MAIL) == Verdict(
         action="defer", reason="new", seconds_left=180, text="Greylisted, retry in 180 s"
@@ -99,7 +99,7 @@ def test_mail_extends_the_record_lifetime_except_for_the_null_sender(
     assert greylist.check(**mail).reason == reason
 
 
-@WAYS
+@CHECK_METHODS
 @pytest.mark.parametrize("wrong", [{"client": "unknown"}, {"recipient": ""}])
 def test_invalid_addresses_are_rejected_before_anything_is_submitted(
     host: LocalHost, greylist: Greylist, how: str, wrong: dict[str, str]
@@ -109,7 +109,7 @@ def test_invalid_addresses_are_rejected_before_anything_is_submitted(
     assert host.proposals == 0
 
 
-@WAYS
+@CHECK_METHODS
 def test_repeated_check_in_a_transaction_gets_the_same_verdict_and_counts_once(
     host: LocalHost, greylist: Greylist, how: str
 ) -> None:
@@ -151,7 +151,7 @@ def test_header_text_is_configurable(host: LocalHost, greylist: Greylist) -> Non
     assert greylist.check(**MAIL).header == "X-Greylist: node-1.example.org held it for 180 s"
 
 
-@WAYS
+@CHECK_METHODS
 def test_in_training_all_mail_passes_and_deferrals_are_reported_and_counted(
     host: LocalHost, greylist: Greylist, how: str
 ) -> None:
@@ -174,7 +174,7 @@ def test_in_training_all_mail_passes_and_deferrals_are_reported_and_counted(
 # --- without the cluster
 
 
-@WAYS
+@CHECK_METHODS
 @pytest.mark.parametrize("error", [Unavailable("no quorum"), OutcomeUnknown("who knows"), StorageFailed("disk")])
 def test_cluster_errors_fall_back_to_the_on_unavailable_setting(
     host: LocalHost, greylist: Greylist, how: str, error: RaftclusterError
@@ -193,13 +193,13 @@ def test_cluster_errors_fall_back_to_the_on_unavailable_setting(
     assert greylist.explain(**MAIL)["degraded_here"] == 2
 
 
-@WAYS
+@CHECK_METHODS
 def test_checks_of_a_closed_node_are_degraded(host: LocalHost, greylist: Greylist, how: str) -> None:
     host.failure = Unavailable("the node is closed")
     assert ask(greylist, how, **MAIL).degraded
 
 
-@WAYS
+@CHECK_METHODS
 def test_refusal_is_raised_to_the_caller(host: LocalHost, greylist: Greylist, how: str) -> None:
     host.failure = Refusal("the caller may not use this node")
     with pytest.raises(Refusal):
@@ -264,7 +264,7 @@ def test_a_check_with_the_flag_answered_counts_as_deferred(host: LocalHost, grey
 # --- settings
 
 
-@WAYS
+@CHECK_METHODS
 def test_check_uses_settings_changed_by_another_node(host: LocalHost, how: str) -> None:
     here, there = Greylist(host), Greylist(host)
     ask(here, how, **MAIL)
@@ -393,8 +393,8 @@ def test_explain_predicts_the_verdict(host: LocalHost, greylist: Greylist) -> No
         host.now += pause
         explanation = greylist.explain(**MAIL)
         verdict = greylist.check(**MAIL)
-        told = (verdict.action, verdict.reason, verdict.seconds_left)
-        assert told == (explanation["action"], explanation["rule"], explanation["seconds_left"])
+        actual = (verdict.action, verdict.reason, verdict.seconds_left)
+        assert actual == (explanation["action"], explanation["rule"], explanation["seconds_left"])
 
 
 def test_stats_count_records_clients_and_verdicts(host: LocalHost, greylist: Greylist) -> None:

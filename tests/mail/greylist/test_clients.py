@@ -47,7 +47,7 @@ def mail(number: int, client: str = "192.0.2.7") -> dict[str, Any]:
     return {"client": client, "sender": f"s{number}x@example.net", "recipient": "b@example.org"}
 
 
-def earn(greylist: Greylist, host: LocalHost, passes: int, apart: int = HOUR, first: int = 0) -> None:
+def accumulate_passes(greylist: Greylist, host: LocalHost, passes: int, apart: int = HOUR, first: int = 0) -> None:
     """So many triplets of the client pass after a wait, `apart` milliseconds after each other."""
     for number in range(first, first + passes):
         assert greylist.check(**mail(number)).reason == "new"
@@ -57,7 +57,7 @@ def earn(greylist: Greylist, host: LocalHost, passes: int, apart: int = HOUR, fi
 
 
 def test_client_is_auto_allowed_after_five_passes(host: LocalHost, greylist: Greylist) -> None:
-    earn(greylist, host, 5)
+    accumulate_passes(greylist, host, 5)
     verdict = greylist.check(**mail(100, "192.0.2.200"))
     assert (verdict.action, verdict.reason, verdict.header) == ("pass", "client", None)
     assert greylist.check(**mail(100, "192.0.3.7")).reason == "new"
@@ -67,7 +67,7 @@ def test_client_is_auto_allowed_after_five_passes(host: LocalHost, greylist: Gre
 
 
 def test_at_most_one_pass_per_hour_counts_toward_auto_allow(host: LocalHost, greylist: Greylist) -> None:
-    earn(greylist, host, 9, apart=HOUR // 2)  # at 0, 1, 2, 3 and 4 hours
+    accumulate_passes(greylist, host, 9, apart=HOUR // 2)  # at 0, 1, 2, 3 and 4 hours
     assert greylist.check(**mail(100)).reason == "client"
     other = read_client(host.tables["greylist"], NETWORK)
     assert other is not None
@@ -75,7 +75,7 @@ def test_at_most_one_pass_per_hour_counts_toward_auto_allow(host: LocalHost, gre
 
 
 def test_repeated_passes_of_a_triplet_do_not_count_toward_auto_allow(host: LocalHost, greylist: Greylist) -> None:
-    earn(greylist, host, 1)
+    accumulate_passes(greylist, host, 1)
     for _ in range(10):
         host.now += HOUR
         assert greylist.check(**mail(0)).reason == "known"
@@ -83,7 +83,7 @@ def test_repeated_passes_of_a_triplet_do_not_count_toward_auto_allow(host: Local
 
 
 def test_allowed_client_expires_one_lifetime_after_its_last_mail(host: LocalHost, greylist: Greylist) -> None:
-    earn(greylist, host, 5)
+    accumulate_passes(greylist, host, 5)
     greylist.check(**mail(99))
     for number in range(3):
         host.now += LIFE - 1
@@ -97,7 +97,7 @@ def test_allowed_client_expires_one_lifetime_after_its_last_mail(host: LocalHost
 
 
 def test_expired_clients_are_deleted_from_all_tables(host: LocalHost, greylist: Greylist) -> None:
-    earn(greylist, host, 5)
+    accumulate_passes(greylist, host, 5)
     host.now += LIFE + 2 * HOUR
     host.entry("greylist", [])
     rows = host.tables["greylist"].rows
@@ -110,10 +110,10 @@ def test_expired_clients_are_deleted_from_all_tables(host: LocalHost, greylist: 
 
 def test_auto_allow_threshold_is_configurable(host: LocalHost, greylist: Greylist) -> None:
     greylist.configure({"auto_allow": 2})
-    earn(greylist, host, 2)
+    accumulate_passes(greylist, host, 2)
     assert greylist.check(**mail(100)).reason == "client"
     greylist.configure({"auto_allow": 3})
-    earn(greylist, host, 1, first=200)
+    accumulate_passes(greylist, host, 1, first=200)
     assert greylist.check(**mail(101)).reason == "client", "three are enough again"
     greylist.configure({"auto_allow": 0})
     assert greylist.check(**mail(102)).reason == "new"
@@ -122,32 +122,32 @@ def test_auto_allow_threshold_is_configurable(host: LocalHost, greylist: Greylis
 
 
 def test_lowered_threshold_allows_a_client_at_its_next_counted_pass(host: LocalHost, greylist: Greylist) -> None:
-    earn(greylist, host, 5)
+    accumulate_passes(greylist, host, 5)
     greylist.configure({"auto_allow": 10})
     assert greylist.check(**mail(100)).reason == "new", "so the node believes it no more"
     greylist.configure({"auto_allow": 5})
-    earn(greylist, host, 1, first=200)
+    accumulate_passes(greylist, host, 1, first=200)
     assert greylist.check(**mail(101)).reason == "client"
     assert len(host.tables["greylist"].rows[ALLOWED]) == 1
 
 
 def test_greylist_entry_overrides_auto_allow(host: LocalHost, greylist: Greylist) -> None:
-    earn(greylist, host, 5)
+    accumulate_passes(greylist, host, 5)
     greylist.lists.add("greylist", "client", "192.0.2.0/24")
     assert greylist.check(**mail(100)).reason == "new"
-    told = greylist.explain(**mail(101))
-    assert (told["rule"], told["lists"], told["client"]["allowed"]) == ("new", "listed", True)
-    assert "(entry: greylist client 192.0.2.0/24)" in told["text"]
+    explanation = greylist.explain(**mail(101))
+    assert (explanation["rule"], explanation["lists"], explanation["client"]["allowed"]) == ("new", "listed", True)
+    assert "(entry: greylist client 192.0.2.0/24)" in explanation["text"]
 
 
 def test_explain_shows_an_allowed_client(host: LocalHost, greylist: Greylist) -> None:
-    earn(greylist, host, 5)
+    accumulate_passes(greylist, host, 5)
     greylist.check(**mail(100))
-    told = greylist.explain(**mail(101))
-    assert (told["action"], told["rule"], told["seconds_left"]) == ("pass", "client", 0)
-    assert told["text"] == "no wait: 5 triplets of this client have passed after waiting, and 5 are enough"
+    explanation = greylist.explain(**mail(101))
+    assert (explanation["action"], explanation["rule"], explanation["seconds_left"]) == ("pass", "client", 0)
+    assert explanation["text"] == "no wait: 5 triplets of this client have passed after waiting, and 5 are enough"
     expires = host.now + LIFE
-    assert told["client"] == {"allowed": True, "passes": 5, "needed": 5, "served": 1, "expires_ms": expires}
+    assert explanation["client"] == {"allowed": True, "passes": 5, "needed": 5, "served": 1, "expires_ms": expires}
     assert greylist.check(**mail(101)).reason == "client"
 
 
@@ -157,22 +157,22 @@ def test_explain_shows_an_allowed_client(host: LocalHost, greylist: Greylist) ->
 )
 def test_explain_reports_the_matching_list_entry(greylist: Greylist, entry: tuple[str, str, str], rule: str) -> None:
     greylist.lists.add(*entry)
-    told = greylist.explain(**mail(1))
-    assert (told["action"], told["rule"], told["seconds_left"]) == ("pass", rule, 0)
-    assert f"(entry: {' '.join(entry)})" in told["text"]
+    explanation = greylist.explain(**mail(1))
+    assert (explanation["action"], explanation["rule"], explanation["seconds_left"]) == ("pass", rule, 0)
+    assert f"(entry: {' '.join(entry)})" in explanation["text"]
     assert greylist.check(**mail(1)).reason == rule
 
 
 def test_explain_reports_a_pass_in_training_mode(greylist: Greylist) -> None:
     greylist.configure({"training": True})
-    told = greylist.explain(**mail(1))
-    assert (told["action"], told["rule"], told["seconds_left"]) == ("pass", "new", 180)
-    assert told["text"].endswith("in training it passes anyway")
+    explanation = greylist.explain(**mail(1))
+    assert (explanation["action"], explanation["rule"], explanation["seconds_left"]) == ("pass", "new", 180)
+    assert explanation["text"].endswith("in training it passes anyway")
 
 
 def test_clients_are_allowed_under_privacy_without_a_stored_network(host: LocalHost, greylist: Greylist) -> None:
     greylist.configure({"privacy": True})
-    earn(greylist, host, 5)
+    accumulate_passes(greylist, host, 5)
     assert greylist.check(**mail(100)).reason == "client"
     assert b"192.0.2" not in host.tables["greylist"].image()
     greylist.configure({"privacy": False})
@@ -182,7 +182,7 @@ def test_clients_are_allowed_under_privacy_without_a_stored_network(host: LocalH
 def test_other_nodes_pick_up_allowed_clients_and_drop_expired_ones(host: LocalHost, greylist: Greylist) -> None:
     other = Greylist(host)
     assert other.check(**mail(50, "198.51.100.1")).reason == "new"
-    earn(greylist, host, 5)
+    accumulate_passes(greylist, host, 5)
     other.check(**mail(51, "198.51.100.1"))
     assert other.check(**mail(100)).reason == "client"
     host.now += LIFE
@@ -194,7 +194,7 @@ def test_other_nodes_pick_up_allowed_clients_and_drop_expired_ones(host: LocalHo
 def test_allowed_client_cache_survives_a_failed_refresh(
     host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    earn(greylist, host, 5)
+    accumulate_passes(greylist, host, 5)
     assert greylist.check(**mail(100)).reason == "client"
 
     def busy(*_: object, **__: object) -> None:
@@ -207,7 +207,7 @@ def test_allowed_client_cache_survives_a_failed_refresh(
 
 
 def test_a_restarted_node_reads_allowed_clients_before_its_first_check(host: LocalHost, greylist: Greylist) -> None:
-    earn(greylist, host, 5)
+    accumulate_passes(greylist, host, 5)
     host.machines["greylist"] = GreylistMachine()
     assert Greylist(host).check(**mail(100)).reason == "client"
 
@@ -244,7 +244,7 @@ def test_check_of_an_unknown_client_does_not_read_the_clients_table(
 
     Each entry also reads the settings, the index's cursor, the counters, and whether something is being forgotten.
     """
-    earn(greylist, host, 5)
+    accumulate_passes(greylist, host, 5)
     host.entry("greylist", [])  # The first entry of a minute also looks for expired records.
     read: Counter[str] = Counter()
     tables = host.tables["greylist"]

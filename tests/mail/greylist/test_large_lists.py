@@ -29,12 +29,12 @@ _senders = count()
 @contextmanager
 def hanging_compiler() -> Iterator[threading.Event]:
     """Hold up each thread that compiles expressions. The event is set once there is one."""
-    hangs, goes_on = threading.Event(), threading.Event()
+    hangs, resume = threading.Event(), threading.Event()
     compile_set = re2.Set.Compile
 
     def hang(automaton: Any) -> None:
         hangs.set()
-        assert goes_on.wait(PATIENCE_SECONDS), "a check has waited for the compiler"
+        assert resume.wait(PATIENCE_SECONDS), "a check has waited for the compiler"
         compile_set(automaton)
 
     with pytest.MonkeyPatch.context() as patch:
@@ -42,7 +42,7 @@ def hanging_compiler() -> Iterator[threading.Event]:
         try:
             yield hangs
         finally:
-            goes_on.set()
+            resume.set()
 
 
 def firms(folder: Path, name: str) -> Path:

@@ -24,7 +24,7 @@ from raftcluster.mail.greylist.lists.networks import by_prefix, is_plain_network
 from raftcluster.mail.greylist.lists.patterns import to_pattern
 from tests.support.local_host import LocalHost, LocalTables
 
-TAKEN = [
+VALID_LINES = [
     ("client", "  Example.ORG.  # slow", "allow client-name example.org slow"),
     ("client", "*.example.org", "allow client-name example.org"),
     ("client", "163.example", "allow client-name 163.example"),
@@ -48,7 +48,7 @@ TAKEN = [
     ("recipient", "postmaster@", "allow recipient postmaster@"),
     ("recipient", "example.org", "allow recipient-domain example.org"),
 ]
-SKIPPED = [
+INVALID_LINES = [
     ("client", "192.0.2.7 REJECT spam", "leave other actions to Postfix"),
     ("client", "192.0.2.7\n  554 spam", "leave other actions to Postfix"),
     ("client", "192.0.2.7 no_greylist", "leave other actions to Postfix"),
@@ -90,14 +90,14 @@ def allowed(lists: GreylistLists) -> str:
     return "".join(letter for letter, ruling in rulings.items() if ruling and ruling.rule == "allowed")
 
 
-@pytest.mark.parametrize(("about", "line", "entry"), TAKEN)
+@pytest.mark.parametrize(("about", "line", "entry"), VALID_LINES)
 def test_valid_line_is_parsed_into_a_normalized_entry(about: str, line: str, entry: str) -> None:
     entries, skipped = parse(line, about, "allow")
     (((_, kind, pattern), (effect, comment)),) = entries.items()
     assert (f"{effect} {kind} {pattern} {comment}".strip(), skipped) == (entry, [])
 
 
-@pytest.mark.parametrize(("about", "line", "why"), SKIPPED)
+@pytest.mark.parametrize(("about", "line", "why"), INVALID_LINES)
 def test_invalid_line_is_reported_and_the_other_lines_are_parsed(about: str, line: str, why: str) -> None:
     entries, skipped = parse(f"# first\n\n{line}\nnext.example", about, "allow")
     assert [pattern for _, _, pattern in entries] == ["next.example"]

@@ -26,10 +26,10 @@ MEANINGS = {
 NOTES = ["", "Newsletter", "Müller GmbH", "#4711", "a, b; c", 'the "old" one', "two\nlines", "n/a", "7", "OK"]
 
 
-def named_and_taken(text, effect="allow"):
+def reported_and_parsed(text, effect="allow"):
     warnings = []
     entries, skipped = parse(text, "client", effect, warnings.append)
-    return [each.line for each in warnings + skipped], {key[2]: taken for key, (taken, _) in entries.items()}
+    return [each.line for each in warnings + skipped], {key[2]: parsed for key, (parsed, _) in entries.items()}
 
 
 @pytest.mark.slow
@@ -46,41 +46,41 @@ def test_csv_row_is_parsed_correctly_or_reported(data, pattern, meant, default):
         delimiter=data.draw(st.sampled_from(";,\t")),
         quoting=data.draw(st.sampled_from([csv.QUOTE_MINIMAL, csv.QUOTE_ALL])),
     ).writerow(data.draw(padding).format(cell) for cell in [*before, pattern, *others])
-    named, taken = named_and_taken(file.getvalue(), default)
-    assert 1 in named or taken == {pattern: meant}, file.getvalue()
+    reported, parsed = reported_and_parsed(file.getvalue(), default)
+    assert 1 in reported or parsed == {pattern: meant}, file.getvalue()
 
 
 @pytest.mark.parametrize("row", ["{};greylist", "{};Newsletter;greylist", "{} ;greylist", '{},"a, b",greylist'])
 @pytest.mark.parametrize("pattern", PATTERNS)
 def test_unambiguous_row_is_parsed_without_a_warning(row, pattern):
-    assert named_and_taken(row.format(pattern)) == ([], {pattern: "greylist"})
+    assert reported_and_parsed(row.format(pattern)) == ([], {pattern: "greylist"})
 
 
 @pytest.mark.parametrize(
     "line", ["{} ; SBL123", "{};Holding AG;OK", "{}\tOK", "{}\t# greylisting fails, blocked", "{} # a;greylist", "{};;"]
 )
 def test_a_comment_gets_no_warning(line):
-    assert named_and_taken(line.format("a.example")) == ([], {"a.example": "allow"})
+    assert reported_and_parsed(line.format("a.example")) == ([], {"a.example": "allow"})
 
 
 def test_row_with_a_reject_action_is_skipped():
-    assert named_and_taken("spam.example;REJECT too much spam") == ([1], {})
+    assert reported_and_parsed("spam.example;REJECT too much spam") == ([1], {})
 
 
 def test_unknown_word_in_the_action_column_is_reported():
-    named, _ = named_and_taken("a.example;A;sperren\nb.example;B;greylist\nc.example;C;\nd.example;D;OK")
-    assert named == [1]
+    reported, _ = reported_and_parsed("a.example;A;sperren\nb.example;B;greylist\nc.example;C;\nd.example;D;OK")
+    assert reported == [1]
 
 
 @pytest.mark.parametrize("row", ["a.example;{}, since May", "a.example,{} ; since May", 'a.example,"{}";since May'])
 def test_comma_or_semicolon_terminates_the_action(row):
-    assert named_and_taken(row.format("greylist")) == ([], {"a.example": "greylist"})
-    assert named_and_taken(row.format("OK"), "greylist") == ([], {"a.example": "allow"})
-    assert named_and_taken(row.format("reject")) == ([1], {})
+    assert reported_and_parsed(row.format("greylist")) == ([], {"a.example": "greylist"})
+    assert reported_and_parsed(row.format("OK"), "greylist") == ([], {"a.example": "allow"})
+    assert reported_and_parsed(row.format("reject")) == ([1], {})
 
 
 def test_second_pattern_in_a_row_is_reported():
-    assert named_and_taken("a.example,b.example,greylist") == ([1], {"a.example": "greylist"})
+    assert reported_and_parsed("a.example,b.example,greylist") == ([1], {"a.example": "greylist"})
 
 
 @pytest.mark.parametrize("rest", ["Orders", " Orders and bills", '"Orders, bills"', "Orders,28.12.2026", ","])
@@ -113,7 +113,7 @@ def test_a_comma_starts_a_comment_as_a_semicolon_does(about, pattern, rest):
     ],
 )
 def test_ambiguous_comma_separated_row_is_skipped(line):
-    assert named_and_taken(line) == ([1], {})
+    assert reported_and_parsed(line) == ([1], {})
 
 
 @pytest.mark.parametrize("line", ["anna@a.example,bob@b.example", "Orders,anna@a.example"])
@@ -124,8 +124,8 @@ def test_address_that_contains_a_comma_gets_a_warning(line):
 
 
 def test_a_comma_within_a_pattern_or_before_an_action_starts_no_comment():
-    assert named_and_taken("a.example, check_greylist")[1] == {"a.example": "greylist"}
-    assert named_and_taken("/a/,b/")[1] == {"/a/,b/": "allow"}
+    assert reported_and_parsed("a.example, check_greylist")[1] == {"a.example": "greylist"}
+    assert reported_and_parsed("/a/,b/")[1] == {"/a/,b/": "allow"}
 
 
 @pytest.mark.parametrize("answer", ["yes", "no", '"No"', " TRUE", "off", "0", "1"])
@@ -141,4 +141,4 @@ def test_a_row_with_yes_or_no_instead_of_an_action_is_loaded_with_a_warning(cell
 
 @pytest.mark.parametrize("line", ["a.example,OK,yes", "a.example,no retries", "a.example\tOK\t1", "a.example # no"])
 def test_yes_or_no_beside_an_action_or_in_a_comment_is_accepted(line):
-    assert named_and_taken(line) == ([], {"a.example": "allow"})
+    assert reported_and_parsed(line) == ([], {"a.example": "allow"})

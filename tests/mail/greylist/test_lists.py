@@ -44,7 +44,7 @@ PATTERNS = [
     ("recipient-domain", "müller.example", "müller.example"),
 ]
 
-WRONG = [
+INVALID_PATTERNS = [
     ("client", "192.0.2.1/24", "did you mean 192.0.2.0/24"),
     ("client", "192.0.2.7/0", "everybody"),
     ("client", "/^192/", "use the kind client-name"),
@@ -96,13 +96,13 @@ def test_patterns_are_stored_in_normal_form(kind: str, written: str, kept: str) 
     assert normal_pattern(kind, kept) == kept
 
 
-@pytest.mark.parametrize(("kind", "pattern", "said"), WRONG)
+@pytest.mark.parametrize(("kind", "pattern", "expected_text"), INVALID_PATTERNS)
 def test_patterns_that_never_match_are_rejected_with_a_remedy(
-    host: LocalHost, greylist: Greylist, kind: str, pattern: Any, said: str
+    host: LocalHost, greylist: Greylist, kind: str, pattern: Any, expected_text: str
 ) -> None:
     with pytest.raises(Rejected) as caught:
         greylist.lists.add("allow", kind, pattern)
-    assert said in f"{caught.value}"
+    assert expected_text in f"{caught.value}"
     assert host.proposals == 0
 
 
@@ -403,9 +403,9 @@ def test_list_test_returns_the_deciding_entry_and_reasons_for_the_others(greylis
     greylist.lists.add("allow", "client-name", "example.net")
     greylist.lists.add("allow", "recipient-domain", "a.example.org")
     greylist.lists.add("allow", "client", "2001:db8::/32")
-    told = greylist.lists.test(**MAIL)
-    assert told["rule"] == "listed"
-    why = {(each["kind"], each["pattern"]): (each["matches"], each["why"]) for each in told["entries"]}
+    result = greylist.lists.test(**MAIL)
+    assert result["rule"] == "listed"
+    why = {(each["kind"], each["pattern"]): (each["matches"], each["why"]) for each in result["entries"]}
     assert why == {
         ("sender-domain", "example.net"): (True, "it decides"),
         ("client", "192.0.2.0/24"): (True, "greylist sender-domain example.net takes precedence over allow entries"),
@@ -415,7 +415,7 @@ def test_list_test_returns_the_deciding_entry_and_reasons_for_the_others(greylis
         ("recipient-domain", "a.example.org"): (False, "example.org is above a.example.org, not below it"),
         ("client", "2001:db8::/32"): (False, "the client's address is IPv4"),
     }
-    assert [each["decides"] for each in told["entries"]] == [True] + 6 * [False]
+    assert [each["decides"] for each in result["entries"]] == [True] + 6 * [False]
 
 
 LABELS = st.sampled_from(["a", "ü", "xn--tda", "org"])

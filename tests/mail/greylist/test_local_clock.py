@@ -29,7 +29,7 @@ DELAY = 300
 DAY = 86_400
 YEAR = 365 * DAY
 SENDERS = ("anna", "bert", "cleo")
-WRONG = (-50 * YEAR, -3 * DAY, -100, 100, 3 * DAY, YEAR)
+CLOCK_ERRORS = (-50 * YEAR, -3 * DAY, -100, 100, 3 * DAY, YEAR)
 """Errors of a clock. All durations in this file are seconds."""
 
 
@@ -130,10 +130,10 @@ def test_restarts_and_merges_preserve_the_remaining_delay(story: list[Any], repl
 @pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(
-    wall_error=st.sampled_from((0, *WRONG)),
+    wall_error=st.sampled_from((0, *CLOCK_ERRORS)),
     downtime=st.sampled_from((60, 4 * DAY, 50 * DAY)),
-    alone=stories(set_wall_clock=(0, *WRONG)),
-    cluster_error=st.sampled_from((0, *WRONG)),
+    alone=stories(set_wall_clock=(0, *CLOCK_ERRORS)),
+    cluster_error=st.sampled_from((0, *CLOCK_ERRORS)),
     afterwards=stories(),
     replicate=st.booleans(),
 )
@@ -149,7 +149,7 @@ def test_wrong_wall_clock_does_not_affect_delays_that_begin_after_startup(
         node.play(afterwards)
 
 
-@pytest.mark.parametrize("wall_error", WRONG)
+@pytest.mark.parametrize("wall_error", CLOCK_ERRORS)
 def test_remaining_delay_survives_restarts_with_a_wrong_clock(wall_error: int) -> None:
     with restarting_node() as node:
         node.set_wall_clock(wall_error)
@@ -183,7 +183,7 @@ def test_records_expire_on_a_node_started_without_a_quorum() -> None:
         eventually(lambda: node.greylist.stats()["alone"] == 0, what="the record is deleted")
 
 
-@pytest.mark.parametrize("wall_error", WRONG)
+@pytest.mark.parametrize("wall_error", CLOCK_ERRORS)
 def test_client_allowed_under_a_wrong_clock_is_kept_and_expires_normally(wall_error: int) -> None:
     with restarting_node(replicate=False, auto_allow=1) as node:
         node.set_wall_clock(wall_error)

@@ -23,7 +23,7 @@ from tests.support.local_host import LocalHost, MemoryRows
 DELAY, WINDOW, LIFE = Settings().waits()
 MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
 KEY = bytes.fromhex("60f8c2d327e0326b92d55b72882a61d2")
-CUT = Unavailable("no quorum")
+NO_QUORUM = Unavailable("no quorum")
 
 
 class Node:
@@ -41,7 +41,7 @@ class Node:
     def record(self) -> Record | None:
         return read_record(self.host.tables["greylist"], KEY)
 
-    def healed(self) -> None:
+    def heal_and_wait_for_merge(self) -> None:
         """The cluster decides again, and has taken over what the node kept."""
         self.host.failure = None
         eventually(
@@ -57,28 +57,32 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
     made.greylist.close()
 
 
-def told(verdict: Verdict) -> tuple[str, str, bool]:
+def summary(verdict: Verdict) -> tuple[str, str, bool]:
     return verdict.action, verdict.reason, verdict.degraded
 
 
 def test_local_decisions_follow_the_same_rules_and_are_marked_degraded(node: Node) -> None:
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     began = node.host.now
     first = node.check()
-    assert (told(first), first.seconds_left, first.text) == (("defer", "new", True), 180, "Greylisted, retry in 180 s")
+    assert (summary(first), first.seconds_left, first.text) == (
+        ("defer", "new", True),
+        180,
+        "Greylisted, retry in 180 s",
+    )
     node.host.now += DELAY - 1
-    assert told(node.check()) == ("defer", "early", True)
+    assert summary(node.check()) == ("defer", "early", True)
     node.host.now += 1
     waited = node.check()
-    assert told(waited) == ("pass", "waited", True)
+    assert summary(waited) == ("pass", "waited", True)
     assert waited.header is not None
-    assert told(node.check()) == ("pass", "known", True)
+    assert summary(node.check()) == ("pass", "known", True)
     assert node.greylist.stats()["degraded"] == {"pass": 2, "defer": 2}
     explained = node.greylist.explain(**MAIL)
     assert (explained["degraded_here"], explained["alone_first_seen_ms"]) == (4, began)
     assert node.record() is None
-    node.healed()
-    assert told(node.check()) == ("pass", "known", False)
+    node.heal_and_wait_for_merge()
+    assert summary(node.check()) == ("pass", "known", False)
     record = node.record()
     assert record is not None
     assert (record.first, record.passed) == (began, True)
@@ -97,12 +101,12 @@ def test_a_check_is_answered_while_the_disk_hangs(
     node: Node, monkeypatch: pytest.MonkeyPatch, settings: dict[str, Any], action: str
 ) -> None:
     node.greylist.configure(settings)
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     thawed = threading.Event()
     monkeypatch.setattr("raftcluster.mail.greylist.stages.overdue.GRACE_SECONDS", 0.01)
     monkeypatch.setattr(node.rows, "write", lambda rows: thawed.wait(30))
     try:
-        assert told(node.check(deadline=0.05)) == (action, "outcome-unknown", True)
+        assert summary(node.check(deadline=0.05)) == (action, "outcome-unknown", True)
     finally:
         thawed.set()
 
@@ -110,10 +114,10 @@ def test_a_check_is_answered_while_the_disk_hangs(
 def test_local_decisions_use_replicated_records(node: Node) -> None:
     began = node.host.now
     node.check()
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     node.host.now += DELAY
-    assert told(node.check()) == ("pass", "waited", True)
-    node.healed()
+    assert summary(node.check()) == ("pass", "waited", True)
+    node.heal_and_wait_for_merge()
     record = node.record()
     assert record is not None, "no wait begins anew"
     assert record.first == began, "no wait begins anew"
@@ -121,18 +125,18 @@ def test_local_decisions_use_replicated_records(node: Node) -> None:
 
 
 def test_delay_started_locally_continues_after_the_merge(node: Node) -> None:
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     node.check()
     node.host.now += DELAY - 1000
-    node.healed()
-    assert told(node.check()) == ("defer", "early", False)
+    node.heal_and_wait_for_merge()
+    assert summary(node.check()) == ("defer", "early", False)
     node.host.now += 1000
-    assert told(node.check()) == ("pass", "waited", False)
+    assert summary(node.check()) == ("pass", "waited", False)
 
 
 def test_local_records_of_two_nodes_are_merged_into_one(node: Node) -> None:
     """The cluster goes on without the node: both see the triplet, the earlier first attempt holds."""
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     began = node.host.now
     node.check()
     node.host.now += 60_000
@@ -140,7 +144,7 @@ def test_local_records_of_two_nodes_are_merged_into_one(node: Node) -> None:
     node.host.failure = None
     node.host.id = "node-2"
     assert other.check(**MAIL).reason in ("new", "early")
-    node.healed()
+    node.heal_and_wait_for_merge()
     node.host.now = began + DELAY
     assert other.check(**MAIL).reason == "waited"
 
@@ -149,48 +153,48 @@ def test_a_merge_does_not_restore_forgotten_records(node: Node) -> None:
     node.check()
     node.host.now += DELAY
     node.check()
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     node.host.now += 1000
     assert node.check().reason == "known"
     node.host.now += 1000
     command = ["forget", {"triplet": KEY}, "admin", "elsewhere", ""]
     node.host.entry("greylist", [command])  # on the other side
-    node.healed()
-    assert told(node.check()) == ("defer", "new", False)
+    node.heal_and_wait_for_merge()
+    assert summary(node.check()) == ("defer", "new", False)
 
 
 def test_a_merge_does_not_restore_expired_records(node: Node) -> None:
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     node.check()
     node.host.now += WINDOW
-    node.healed()
+    node.heal_and_wait_for_merge()
     assert node.record() is None
-    assert told(node.check()) == ("defer", "new", False)
+    assert summary(node.check()) == ("defer", "new", False)
 
 
 def test_local_records_are_merged_after_a_restart(node: Node) -> None:
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     node.check()
     node.greylist.close()
     assert node.rows.keys(b"greylist/") == [b"greylist/" + KEY]
     node.greylist = Greylist(node.host, node.rows)
     assert node.greylist.stats()["alone"] == 1
-    node.healed()
+    node.heal_and_wait_for_merge()
     assert node.record() is not None
 
 
 def test_merge_commands_are_bounded(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(local_decisions, "ROWS_MAX", 7)
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     for number in range(40):
         node.check(sender=f"s{number}x@example.net")
     assert node.greylist.stats()["alone"] == 40
-    node.healed()
+    node.heal_and_wait_for_merge()
     assert node.greylist.stats()["records"] == 40
 
 
 def test_a_record_that_changes_during_its_merge_is_merged_again(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     node.check()
     held: list[Callable[[], None]] = []
     submit = node.host.submit
@@ -206,7 +210,7 @@ def test_a_record_that_changes_during_its_merge_is_merged_again(node: Node, monk
     node.host.failure = None
     monkeypatch.setattr(node.host, "submit", submit)
     held[0]()
-    node.healed()
+    node.heal_and_wait_for_merge()
     record = node.record()
     assert record is not None
     assert record.counters == ((b"node-1*\0", 2, 0),)
@@ -214,9 +218,9 @@ def test_a_record_that_changes_during_its_merge_is_merged_again(node: Node, monk
 
 @pytest.mark.parametrize("how", ["acheck", "submit"])
 def test_acheck_and_submit_decide_locally(node: Node, how: str) -> None:
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     if how == "acheck":
-        assert told(asyncio.run(node.greylist.acheck(**MAIL))) == ("defer", "new", True)
+        assert summary(asyncio.run(node.greylist.acheck(**MAIL))) == ("defer", "new", True)
         return
     answers: list[tuple[Verdict | None, RaftclusterError | None, str]] = []
     node.greylist.submit(lambda v, e: answers.append((v, e, threading.current_thread().name)), **MAIL)
@@ -224,12 +228,12 @@ def test_acheck_and_submit_decide_locally(node: Node, how: str) -> None:
     ((verdict, error, thread),) = answers
     assert verdict is not None
     assert error is None
-    assert told(verdict) == ("defer", "new", True)
+    assert summary(verdict) == ("defer", "new", True)
     assert thread == "raftcluster-greylist", "no disk is waited for on the tick thread"
 
 
 def test_local_decisions_batch_their_disk_writes(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     node.check()
     writes: list[int] = []
     entered, leave = threading.Event(), threading.Event()
@@ -263,16 +267,16 @@ def test_mail_is_deferred_when_the_disk_is_full(
 
     with monkeypatch.context() as patched:
         patched.setattr(node.rows, "write", full)
-        node.host.failure = CUT
+        node.host.failure = NO_QUORUM
         for _ in range(3):
-            assert told(node.check()) == ("defer", "unavailable", True)
+            assert summary(node.check()) == ("defer", "unavailable", True)
     assert caplog.text.count("cannot decide locally") == 1
-    assert told(node.check()) == ("pass", "waited", True)
+    assert summary(node.check()) == ("pass", "waited", True)
 
 
 def test_the_local_table_is_bounded(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(local_decisions, "KEPT_MAX", 3)
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     verdicts = [node.check(sender=f"s{number}x@example.net") for number in range(5)]
     assert [verdict.reason for verdict in verdicts] == ["new", "new", "new", "unavailable", "unavailable"]
     node.host.now += DELAY
@@ -280,27 +284,27 @@ def test_the_local_table_is_bounded(node: Node, monkeypatch: pytest.MonkeyPatch)
 
 
 def test_without_a_store_and_after_close_mail_is_deferred(node: Node) -> None:
-    node.host.failure = CUT
-    assert told(Greylist(node.host).check(**MAIL)) == ("defer", "unavailable", True)
+    node.host.failure = NO_QUORUM
+    assert summary(Greylist(node.host).check(**MAIL)) == ("defer", "unavailable", True)
     node.greylist.close()
-    assert told(node.check()) == ("defer", "unavailable", True)
+    assert summary(node.check()) == ("defer", "unavailable", True)
 
 
 def test_under_privacy_local_rows_have_no_address(node: Node) -> None:
     node.greylist.configure({"privacy": True})
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     node.check()
     assert b"example" not in b"".join(node.rows.rows.values())
     node.host.now += 1000
-    node.healed()
-    assert told(node.check()) == ("defer", "early", False)
+    node.heal_and_wait_for_merge()
+    assert summary(node.check()) == ("defer", "early", False)
 
 
 def test_training_mode_applies_to_local_decisions(node: Node) -> None:
     node.greylist.configure({"training": True})
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     verdict = node.check()
-    assert (told(verdict), verdict.training) == (("pass", "new", True), True)
+    assert (summary(verdict), verdict.training) == (("pass", "new", True), True)
 
 
 def test_an_allowed_client_passes_locally(node: Node) -> None:
@@ -309,8 +313,8 @@ def test_an_allowed_client_passes_locally(node: Node) -> None:
     node.host.now += DELAY
     node.check()
     node.greylist._allowed_clients.refresh()
-    node.host.failure = CUT
-    assert told(node.check(sender="new@example.net")) == ("pass", "client", True)
+    node.host.failure = NO_QUORUM
+    assert summary(node.check(sender="new@example.net")) == ("pass", "client", True)
 
 
 @pytest.mark.parametrize(
@@ -326,25 +330,25 @@ def test_store_errors_defer_mail_and_do_not_stop_the_worker(
 
     with monkeypatch.context() as patched:
         patched.setattr(node.rows, "write", refuse)
-        assert told(node.check()) == told(node.check()) == ("defer", "unavailable", True)
-    assert told(node.check()) == ("defer", "new", False)
+        assert summary(node.check()) == summary(node.check()) == ("defer", "unavailable", True)
+    assert summary(node.check()) == ("defer", "new", False)
 
 
 def test_a_stopped_node_keeps_its_local_records(node: Node) -> None:
     """It could not be merged, but is no worse for that: another start brings it."""
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     node.check()
     for error in (StorageFailed("the disk broke"), Removed("gone")):
         node.host.failure = error
         before = node.host.proposals
         eventually(lambda before=before: node.host.proposals > before + 1, what="merging is tried")  # type: ignore[misc]
         assert len(node.rows.keys(b"greylist/")) == 1, "only what the cluster itself refuses is dropped"
-    node.healed()
+    node.heal_and_wait_for_merge()
     assert node.record() is not None
 
 
 def test_only_the_damaged_local_row_is_dropped(node: Node, caplog: pytest.LogCaptureFixture) -> None:
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     for number in range(3):
         node.check(sender=f"s{number}x@example.net")
     node.greylist.close()  # No merge is under way that has read the rows whole.
@@ -352,7 +356,7 @@ def test_only_the_damaged_local_row_is_dropped(node: Node, caplog: pytest.LogCap
     node.rows.rows[cut] = node.rows.rows[cut][:20]
     node.rows.rows[odd] = node.rows.rows[odd][:-3] + b"xxx"
     node.greylist = Greylist(node.host, node.rows)
-    node.healed()
+    node.heal_and_wait_for_merge()
     assert caplog.text.count("is damaged; dropping it") == 2
     records = node.host.tables["greylist"].scan("records")
     assert [key for key, _ in records] == [keys[2].removeprefix(b"greylist/")], "the others are merged"
@@ -371,14 +375,14 @@ def test_a_failing_callback_does_not_end_the_worker(node: Node, caplog: pytest.L
 
 def test_without_free_threads_checks_are_answered_and_the_worker_starts_later(node: Node) -> None:
     """The first who asked was told what the system said; whoever asked then waited for ever."""
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     with no_more_threads():
-        assert told(node.check()) == ("defer", "unavailable", True)
+        assert summary(node.check()) == ("defer", "unavailable", True)
     answers: list[Verdict | None] = []
     node.greylist.submit(lambda verdict, _: answers.append(verdict), **MAIL)
     eventually(lambda: answers, what="it is decided")
     assert answers[0] is not None
-    assert told(answers[0]) == ("defer", "new", True)
+    assert summary(answers[0]) == ("defer", "new", True)
 
 
 def test_a_damaged_row_of_the_cluster_does_not_block_local_decisions(node: Node) -> None:
@@ -386,10 +390,10 @@ def test_a_damaged_row_of_the_cluster_does_not_block_local_decisions(node: Node)
     node.check()
     rows = node.host.tables["greylist"].rows["records"]
     rows[KEY] = rows[KEY][:20]
-    node.host.failure = CUT
+    node.host.failure = NO_QUORUM
     for sender, reason in (("a@example.net", "unavailable"), ("other@example.net", "new")):
         answers: list[Verdict | None] = []
         node.greylist.submit(lambda verdict, _: answers.append(verdict), **{**MAIL, "sender": sender})  # noqa: B023
         eventually(lambda: answers, what="it is answered")  # noqa: B023
         assert answers[0] is not None
-        assert told(answers[0]) == ("defer", reason, True)
+        assert summary(answers[0]) == ("defer", reason, True)

@@ -31,7 +31,7 @@ def check(node: Node, mail: dict[str, Any]) -> Verdict:
     return node.greylist.check(**mail, deadline=1.0)
 
 
-def knows(node: Node) -> bool:
+def is_known_to_cluster(node: Node) -> bool:
     """Whether the cluster says so."""
     verdict = check(node, OTHER)
     return not verdict.degraded and verdict.reason == "known"
@@ -44,11 +44,11 @@ def test_local_decisions_are_merged_when_the_quorum_returns(tmp_path: Path) -> N
         assert check(first, MAIL).reason == "new"
         cluster.stop(1)
         cluster.stop(2)
-        told = eventually(lambda: [v for v in [check(first, OTHER)] if v.degraded], SECONDS, "the node decides alone")[
-            0
-        ]
-        assert told.action == "defer"
-        assert told.reason in ("new", "early")
+        first_verdict = eventually(
+            lambda: [v for v in [check(first, OTHER)] if v.degraded], SECONDS, "the node decides alone"
+        )[0]
+        assert first_verdict.action == "defer"
+        assert first_verdict.reason in ("new", "early")
 
         def waited(mail: dict[str, Any]) -> bool:
             verdict = check(first, mail)
@@ -71,7 +71,7 @@ def test_local_decisions_are_merged_when_the_quorum_returns(tmp_path: Path) -> N
         eventually(lambda: check(cluster.nodes[0], MAIL).degraded is False, SECONDS, "the cluster decides again")
         eventually(lambda: cluster.nodes[0].greylist.stats()["alone"] == 0, SECONDS, "it has taken over what was kept")
         for node in nodes:
-            eventually(partial(knows, node), SECONDS, f"{node.name} knows what was seen alone")
+            eventually(partial(is_known_to_cluster, node), SECONDS, f"{node.name} knows what was seen alone")
         seen = {each["node"]: each for each in cluster.nodes[1].greylist.explain(**OTHER)["seen_by"]}
         alone = seen[cluster.nodes[0].id[:7] + "*"]
         assert alone["deferred"] >= 1, "counted apart"

@@ -53,7 +53,7 @@ CONFIGS = {
 }
 
 
-class Successor:
+class ImportTarget:
     """A greylist, so long after the recording that it is in the past in every time zone."""
 
     def __init__(self, folder: Path) -> None:
@@ -77,14 +77,14 @@ class Successor:
 
 
 @pytest.fixture
-def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Successor:
+def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ImportTarget:
     monkeypatch.setattr(postgrey_options, "ETC", tmp_path)
-    return Successor(tmp_path)
+    return ImportTarget(tmp_path)
 
 
 @pytest.mark.parametrize("own", [{}, {"network4": 32, "network6": 128}, {"network4": 16}, {"privacy": True}])
 @pytest.mark.parametrize("name", CONFIGS)
-def test_imported_senders_pass_without_a_delay(site: Successor, name: str, own: dict[str, Any]) -> None:
+def test_imported_senders_pass_without_a_delay(site: ImportTarget, name: str, own: dict[str, Any]) -> None:
     site.greylist.configure({"auto_allow": 0, **own})
     assert site.reason("198.18.0.1", "before@the.move", "box@example.org") == "new"
     assert site.move(name, keep_settings=bool(own))["skipped"] == []
@@ -96,7 +96,7 @@ def test_imported_senders_pass_without_a_delay(site: Successor, name: str, own: 
     assert {site.reason(*mail) for mail in PASSED if mail[1] != "<>"} == {"known"}, "they have records of their own"
 
 
-def test_first_check_after_an_import_finds_the_imported_record(site: Successor) -> None:
+def test_first_check_after_an_import_finds_the_imported_record(site: ImportTarget) -> None:
     other_node = Greylist(site.host)
     other_node.check(client="198.18.0.1", sender="before@the.move", recipient="box@example.org")
     site.move("rspamd.rdb")
@@ -106,13 +106,13 @@ def test_first_check_after_an_import_finds_the_imported_record(site: Successor) 
 
 
 @pytest.mark.parametrize("name", ["postgrey.txt", "postgrey-privacy.txt", "rspamd.rdb"])
-def test_imported_pending_triplet_expires_without_a_retry(site: Successor, name: str) -> None:
+def test_imported_pending_triplet_expires_without_a_retry(site: ImportTarget, name: str) -> None:
     site.move(name)
     site.host.now += 2 * DAY * 1000
     assert site.reason(*WAITING) == "new"
 
 
-def test_triplets_are_imported_while_a_member_runs_an_older_release(site: Successor) -> None:
+def test_triplets_are_imported_while_a_member_runs_an_older_release(site: ImportTarget) -> None:
     def enable_feature(name: str) -> None:
         raise Rejected(f"mx2 lacks {name}")
 
@@ -122,21 +122,21 @@ def test_triplets_are_imported_while_a_member_runs_an_older_release(site: Succes
     assert site.reason(*ANNA) == "known"
 
 
-def test_large_import_creates_one_audit_entry(site: Successor) -> None:
+def test_large_import_creates_one_audit_entry(site: ImportTarget) -> None:
     rows = "".join(f"192.0.2.7,s{number}x@example.net,box@example.org\n" for number in range(3_000))
     move_in(site.greylist, "csv", site.file("known.csv", rows), author="admin")
     (act,) = site.greylist.records.acts()
     assert (act.detail, act.author, site.greylist.stats()["records"]) == ("3000 records of csv", "admin", 3_000)
 
 
-def test_imported_pending_triplet_does_not_skip_the_delay(site: Successor) -> None:
+def test_imported_pending_triplet_does_not_skip_the_delay(site: ImportTarget) -> None:
     site.move("rspamd.rdb")
     site.greylist.configure({"delay": DAY})
     assert site.reason(*WAITING) == "new"
 
 
 @pytest.mark.parametrize("name", ["postgrey.txt", "rspamd.rdb"])
-def test_reimport_does_not_restore_a_forgotten_sender(site: Successor, name: str) -> None:
+def test_reimport_does_not_restore_a_forgotten_sender(site: ImportTarget, name: str) -> None:
     site.move(name)
     site.greylist.records.forget(sender="anna@example.net")
     assert site.move(name)["forgotten"] > 0
@@ -144,7 +144,7 @@ def test_reimport_does_not_restore_a_forgotten_sender(site: Successor, name: str
 
 
 @pytest.mark.parametrize(("name", "reason"), [("postgrey.txt", "client"), ("postgrey-privacy.txt", "inherited")])
-def test_exempt_clients_stay_exempt_unless_listed(site: Successor, name: str, reason: str) -> None:
+def test_exempt_clients_stay_exempt_unless_listed(site: ImportTarget, name: str, reason: str) -> None:
     site.move(name, "--auto-whitelist-clients=1", keep_settings=True)
     for client in ("192.0.2.7", "2001:db8:0:1::25"):
         assert site.reason(client, "new@example.com", "box@example.org") == reason
@@ -153,7 +153,7 @@ def test_exempt_clients_stay_exempt_unless_listed(site: Successor, name: str, re
 
 
 @pytest.mark.parametrize("name", ["postgrey.txt", "sqlgrey-mysql.sql"])
-def test_dry_run_matches_the_import_and_reimport_is_idempotent(site: Successor, name: str) -> None:
+def test_dry_run_matches_the_import_and_reimport_is_idempotent(site: ImportTarget, name: str) -> None:
     site.file("whitelist_clients", "partner.example\n")
     dry = site.move(name, dry_run=True)
     assert site.host.proposals == 0
@@ -181,13 +181,13 @@ def test_dry_run_matches_the_import_and_reimport_is_idempotent(site: Successor, 
         ),
     ],
 )
-def test_postgreys_options_become_settings(site: Successor, config: str) -> None:
+def test_postgreys_options_become_settings(site: ImportTarget, config: str) -> None:
     found = move_in(site.greylist, "postgrey", RECORDED / "postgrey.txt", config=site.file("options", config))
     now = site.greylist.settings()
     assert (now.delay, now.window, now.life, now.text, found["skipped"]) == (60, 6 * 3_600, 9 * DAY, "Wait %s s", [])
 
 
-def test_unsupported_options_and_invalid_lines_are_reported(site: Successor) -> None:
+def test_unsupported_options_and_invalid_lines_are_reported(site: ImportTarget) -> None:
     site.file("whitelist_clients.local", "198.18.7\n/(/\n")
     site.file("whitelist_recipients", "sales@\n")
     found = site.move("postgrey.txt", "--greylist-action=451 --auto-whitelist-clients=5000")
@@ -209,13 +209,13 @@ def test_unsupported_options_and_invalid_lines_are_reported(site: Successor) -> 
     ],
     ids=["postgrey", "sqlgrey"],
 )
-def test_local_copy_is_used_for_an_unreachable_whitelist(site: Successor, name: str, option: str, file: str) -> None:
+def test_local_copy_is_used_for_an_unreachable_whitelist(site: ImportTarget, name: str, option: str, file: str) -> None:
     site.file(file, "198.18.7\n")
     assert site.move(name, option)["skipped"] == []
     assert site.reason("198.18.7.1", "a@b.example", "box@example.org") == "allowed"
 
 
-def test_sqlgrey_import_includes_domains_opt_outs_and_whitelists(site: Successor) -> None:
+def test_sqlgrey_import_includes_domains_opt_outs_and_whitelists(site: ImportTarget) -> None:
     with closing(sqlite3.connect(site.folder / "sqlgrey")) as database:
         database.executescript((RECORDED / "sqlgrey-sqlite.sql").read_text("utf-8"))
     site.file("clients_ip_whitelist.local", "198.18.7\n")
@@ -230,11 +230,11 @@ def test_sqlgrey_import_includes_domains_opt_outs_and_whitelists(site: Successor
     ]
 
 
-def test_rspamd_import_suggests_selective_greylisting(site: Successor) -> None:
+def test_rspamd_import_suggests_selective_greylisting(site: ImportTarget) -> None:
     assert "clients=suspicious" in str(site.move("rspamd.rdb", dry_run=True)["notes"])
 
 
-def test_rspamd_whitelists_are_imported(site: Successor) -> None:
+def test_rspamd_whitelists_are_imported(site: ImportTarget) -> None:
     file = site.file("addresses.map", "198.18.7.0/24 # a partner\n")
     site.move("rspamd.rdb", f'whitelisted_ip = [\n"{file}",\n"198.18.8.1"]; # timeout = 9min;')
     assert site.greylist.settings().delay == 1
@@ -254,12 +254,12 @@ def test_rspamd_whitelists_are_imported(site: Successor) -> None:
         b"ipnet,host,sender,receiver,blocked,passed\n192.0.2.0/24,7,anna@example.net,box@example.org,1,4\n",
     ],
 )
-def test_csv_is_imported_in_common_dialects_and_encodings(site: Successor, content: bytes) -> None:
+def test_csv_is_imported_in_common_dialects_and_encodings(site: ImportTarget, content: bytes) -> None:
     found = move_in(site.greylist, "csv", site.file("known.csv", content))
     assert (found["passed"], found["skipped"], site.reason(*ANNA)) == (1, [], "known")
 
 
-def test_invalid_csv_rows_are_reported_by_line(site: Successor) -> None:
+def test_invalid_csv_rows_are_reported_by_line(site: ImportTarget) -> None:
     rows = [
         "192.0.2.7,a@b,c@d,,,no",
         "mx.example,a@b,c@d",
@@ -276,7 +276,7 @@ def test_invalid_csv_rows_are_reported_by_line(site: Successor) -> None:
 
 
 @pytest.mark.parametrize("predecessor", ["postgrey", "sqlgrey", "rspamd", "csv"])
-def test_invalid_source_is_rejected_and_changes_nothing(site: Successor, predecessor: str) -> None:
+def test_invalid_source_is_rejected_and_changes_nothing(site: ImportTarget, predecessor: str) -> None:
     for source in (
         site.folder,
         site.folder / "absent",
@@ -293,7 +293,7 @@ def test_invalid_source_is_rejected_and_changes_nothing(site: Successor, predece
 
 
 @pytest.mark.parametrize("name", ["postgrey.txt", "sqlgrey-mysql.sql", "sqlgrey-postgresql.sql", "rspamd.rdb"])
-def test_intact_records_of_a_truncated_database_are_imported(site: Successor, name: str) -> None:
+def test_intact_records_of_a_truncated_database_are_imported(site: ImportTarget, name: str) -> None:
     whole = (RECORDED / name).read_bytes()
     found = site.move(name, source=site.file("cut", whole[: max(whole.rfind(b"brien"), whole.rfind(b"rgm"))]))
     assert found["passed"] + found["inherited"] > 0
@@ -327,7 +327,7 @@ def test_berkeley_db_dump_parser_decodes_arbitrary_bytes(key: bytes) -> None:
     assert list(berkeley_db.from_dump(text.splitlines(True), lambda what, _: pytest.fail(what))) == [(key, b"1")]
 
 
-def test_csv_import_reads_status_and_serial_dates_and_ignores_unknown_columns(site: Successor) -> None:
+def test_csv_import_reads_status_and_serial_dates_and_ignores_unknown_columns(site: ImportTarget) -> None:
     days = int(NOW / 86_400) + 25_569 - 5
     rows = [
         "client;sender;recipient;status;last;score",
@@ -345,26 +345,26 @@ def test_csv_import_reads_status_and_serial_dates_and_ignores_unknown_columns(si
     assert site.reason("192.0.9.7", "bot@example.net", "b@example.org") == "early"
 
 
-def test_postgrey_socket_or_port_is_read_from_its_options(site: Successor, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_postgrey_socket_or_port_is_read_from_its_options(site: ImportTarget, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(move, "move_lines", lambda predecessor, port, restriction: ([port], []))
     config = 'POSTGREY_TYPE="unix"\nPOSTGREY_PORT="10030"\nPOSTGREY_SOCKET="/var/spool/postfix/private/postgrey"'
     for options, port in ((config, "postgrey"), (config.replace('"unix"', '"inet"'), "10030")):
         assert site.move("postgrey.txt", options, dry_run=True, restriction="NEW")["main_cf"] == [port]
 
 
-def test_dry_run_does_not_report_whitelists_as_copied(site: Successor) -> None:
+def test_dry_run_does_not_report_whitelists_as_copied(site: ImportTarget) -> None:
     site.file("whitelist_clients", "partner.example\n")
     assert "A move copies the whitelists" in str(site.move("postgrey.txt", dry_run=True)["notes"])
 
 
 @pytest.mark.parametrize(("days", "is_taken"), [(365, True), (3, False)])
-def test_rspamd_expiry_is_reported_and_adopted_only_if_longer(site: Successor, days: int, is_taken: bool) -> None:
+def test_rspamd_expiry_is_reported_and_adopted_only_if_longer(site: ImportTarget, days: int, is_taken: bool) -> None:
     found = site.move("rspamd.rdb", f"expire = {days}d;")
     assert {each["setting"]: each["there"] for each in found["settings"]}["life"] == days * DAY
     assert (site.greylist.settings().life == days * DAY) == is_taken
 
 
-def test_redis_module_data_is_skipped(site: Successor) -> None:
+def test_redis_module_data_is_skipped(site: ImportTarget) -> None:
     whole = (RECORDED / "rspamd.rdb").read_bytes()
     module, fields = b"\x81" + b"moduleid", b"\x01\x09\x03ffff\x04dddddddd\x05\x03abc\x00"
     added = b"\xf7" + module + b"\x02\x01" + fields + b"\x07\x03key" + module + fields
@@ -374,7 +374,7 @@ def test_redis_module_data_is_skipped(site: Successor) -> None:
 
 @pytest.mark.parametrize("name", CONFIGS)
 def test_import_result_is_independent_of_the_block_size(
-    site: Successor, name: str, monkeypatch: pytest.MonkeyPatch
+    site: ImportTarget, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     whole = site.move(name, dry_run=True)
     monkeypatch.setattr(sources, "BLOCK_BYTES", 7)
@@ -408,7 +408,7 @@ def test_blockwise_decoding_equals_decoding_the_whole_file(text: str, encoding: 
     ids=lambda each: each if isinstance(each, str) else "",
 )
 def test_import_does_not_load_all_rows_into_memory(
-    site: Successor, predecessor: str, head: bytes, row: bytes, monkeypatch: pytest.MonkeyPatch
+    site: ImportTarget, predecessor: str, head: bytes, row: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """150 bytes a row are 150 MB for a million."""
     for module, name in ((sources, "BLOCK_BYTES"), (spool, "_PART_BYTES"), (sql_dump, "_LOOKAHEAD")):
@@ -430,7 +430,7 @@ def test_import_does_not_load_all_rows_into_memory(
 
 
 @pytest.mark.parametrize("predecessor", ["postgrey", "sqlgrey", "rspamd", "csv"])
-def test_oversized_sources_are_rejected(site: Successor, predecessor: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_sources_are_rejected(site: ImportTarget, predecessor: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, limit in (("BYTES", 2 * limits.MIB), ("LINE_BYTES", limits.MIB), ("LINES", 1_000)):
         monkeypatch.setattr(sources, f"MOVE_IN_{name}", limit)
     os.truncate(site.file("sparse", ""), 5 * 2**30)
@@ -448,7 +448,7 @@ def test_oversized_sources_are_rejected(site: Successor, predecessor: str, monke
 
 
 def test_import_reads_from_a_pipe_and_caps_the_list_of_invalid_rows(
-    site: Successor, monkeypatch: pytest.MonkeyPatch
+    site: ImportTarget, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(inventory, "MOVE_IN_SKIPPED", 3)
     reading, writing = os.pipe()
@@ -461,7 +461,7 @@ def test_import_reads_from_a_pipe_and_caps_the_list_of_invalid_rows(
 
 
 def test_full_temporary_folder_aborts_the_import_before_any_change(
-    site: Successor, monkeypatch: pytest.MonkeyPatch
+    site: ImportTarget, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(**_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
@@ -474,7 +474,7 @@ def test_full_temporary_folder_aborts_the_import_before_any_change(
     assert "TMPDIR" in caught.value.remedy
 
 
-def test_suggested_import_command_keeps_another_hosts_whitelist_entries(site: Successor) -> None:
+def test_suggested_import_command_keeps_another_hosts_whitelist_entries(site: ImportTarget) -> None:
     site.file("whitelist_clients.local", "two.example")
     site.move("postgrey.txt")
     site.file("whitelist_clients.local", "one.example")

@@ -22,14 +22,14 @@ MAIL: Final[dict[str, Any]] = {"client": "192.0.2.7", "sender": "a@example.net",
 Step = tuple[str, Any, str]
 
 
-def after(seconds: float, told: str, **mail: Any) -> Step:
+def after(seconds: float, expected: str, **mail: Any) -> Step:
     """So many seconds later a mail comes, and this is what it is told: the action and the reason."""
-    return "mail", (seconds, mail), told
+    return "mail", (seconds, mail), expected
 
 
-def mail(told: str, **changes: Any) -> Step:
+def mail(expected: str, **changes: Any) -> Step:
     """A mail comes."""
-    return after(0, told, **changes)
+    return after(0, expected, **changes)
 
 
 def settings(**changes: Any) -> Step:
@@ -206,7 +206,7 @@ def test_each_option_gives_the_expected_verdicts_without_replication(option: str
 
 
 def play(host: LocalHost, greylist: Greylist, option: str) -> None:
-    for number, (what, given, told) in enumerate(ROWS[option]):
+    for number, (what, given, expected) in enumerate(ROWS[option]):
         if what == "settings":
             greylist.configure(given)
         elif what == "entry":
@@ -215,7 +215,7 @@ def play(host: LocalHost, greylist: Greylist, option: str) -> None:
             seconds, changes = given
             host.now += round(seconds * 1000)
             verdict = greylist.check(**{**MAIL, **changes})
-            assert f"{verdict.action} {verdict.reason}" == told, f"step {number + 1}"
+            assert f"{verdict.action} {verdict.reason}" == expected, f"step {number + 1}"
 
 
 def test_reply_and_header_use_the_configured_texts() -> None:

@@ -122,14 +122,18 @@ def test_explain_matches_check_and_mentions_the_outage(site: OutageHost, setting
     site.decides, site.outage = False, Outage(time.monotonic() - 20, False)
     for number in (0, 1, 1):  # a known triplet, a new one, and its early retry
         site.now += 1_000
-        said = explain(site, number)
+        explanation = explain(site, number)
         verdict = site.check(number)
-        assert (said["action"], said["rule"], said["reply"]) == (verdict.action, verdict.reason, verdict.text)
-        assert f"no quorum, so on_unavailable={setting} applies" in said["text"]
+        assert (explanation["action"], explanation["rule"], explanation["reply"]) == (
+            verdict.action,
+            verdict.reason,
+            verdict.text,
+        )
+        assert f"no quorum, so on_unavailable={setting} applies" in explanation["text"]
     site.decides, site.outage = True, None
-    said = explain(site, 0)
-    assert said["rule"] == "known"
-    assert "quorum" not in said["text"]
+    explanation = explain(site, 0)
+    assert explanation["rule"] == "known"
+    assert "quorum" not in explanation["text"]
 
 
 def test_explain_ignores_an_outage_that_does_not_affect_the_mail(site: OutageHost) -> None:
@@ -144,9 +148,9 @@ def test_explain_ignores_an_outage_that_does_not_affect_the_mail(site: OutageHos
     assert "quorum" not in unshared["text"]
 
 
-@pytest.mark.parametrize(("looks", "rule"), [(3, "new"), (1_000, "unavailable")])
-def test_explain_waits_for_an_election_but_not_forever(looks: int, rule: str) -> None:
-    outages = iter([Outage(time.monotonic(), True)] * looks)
+@pytest.mark.parametrize(("polls", "rule"), [(3, "new"), (1_000, "unavailable")])
+def test_explain_waits_for_an_election_but_not_forever(polls: int, rule: str) -> None:
+    outages = iter([Outage(time.monotonic(), True)] * polls)
     with closing(
         Greylist(LocalHost([GreylistMachine(), ListsMachine()]), outage=lambda: next(outages, None))
     ) as greylist:

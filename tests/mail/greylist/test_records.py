@@ -59,7 +59,7 @@ def mail(number: int, **changes: Any) -> dict[str, Any]:
     }
 
 
-def shown(greylist: Greylist, limit: int = limits.SCAN_ROWS, **named: Any) -> list[dict[str, Any]]:
+def list_records(greylist: Greylist, limit: int = limits.SCAN_ROWS, **named: Any) -> list[dict[str, Any]]:
     found: list[dict[str, Any]] = []
     after = ""
     while True:
@@ -78,11 +78,11 @@ def shown(greylist: Greylist, limit: int = limits.SCAN_ROWS, **named: Any) -> li
 def test_pagination_lists_each_unexpired_record_once(host: LocalHost, greylist: Greylist) -> None:
     for number in range(2_300):
         greylist.check(**mail(number))
-    everything = shown(greylist, 7)
+    everything = list_records(greylist, 7)
     assert len({record["key"] for record in everything}) == len(everything) == 2_300
-    assert everything == shown(greylist)
+    assert everything == list_records(greylist)
     host.now += WINDOW
-    assert shown(greylist) == []
+    assert list_records(greylist) == []
 
 
 @pytest.mark.parametrize(
@@ -106,11 +106,11 @@ def test_records_are_selected_by_their_fields(
     for number in range(200):
         greylist.check(**mail(number))
     wanted = {f"s{number}x" for number in range(200) if matches(number)}
-    found = shown(greylist, 9, **named)
+    found = list_records(greylist, 9, **named)
     assert sorted(record["sender"].partition("@")[0] for record in found) == sorted(wanted)
     host.now += 1
     assert greylist.records.forget(**named)["forgotten"] == len(wanted)
-    assert len(shown(greylist)) == 200 - len(wanted)
+    assert len(list_records(greylist)) == 200 - len(wanted)
 
 
 @pytest.mark.parametrize(
@@ -181,7 +181,7 @@ def test_forgetting_a_client_revokes_auto_allow(host: LocalHost, greylist: Greyl
 
 def test_a_sweep_is_bounded_per_command_and_finishes_without_its_caller(host: LocalHost, greylist: Greylist) -> None:
     for start in range(0, 3_000, 500):
-        commands = [["merge", [[key_of(t.pack()), 0, copy(host.now, t)]]] for t in triplets(start, 500)]
+        commands = [["merge", [[key_of(t.pack()), 0, packed_record(host.now, t)]]] for t in triplets(start, 500)]
         host.entry("greylist", commands)
     host.now += 1
     writes = host.tables["greylist"].writes
@@ -190,7 +190,7 @@ def test_a_sweep_is_bounded_per_command_and_finishes_without_its_caller(host: Lo
     for _ in range(3_000 // tombstones.ENTRY_ROWS):
         host.now += pace.SHORTEST_STEP_MS
         host.entry("greylist", [])
-    assert shown(greylist) == []
+    assert list_records(greylist) == []
 
 
 def test_sweep_keeps_records_created_after_it_started(host: LocalHost, greylist: Greylist) -> None:
@@ -202,7 +202,7 @@ def test_sweep_keeps_records_created_after_it_started(host: LocalHost, greylist:
     for number in range(1000, 1200):
         greylist.check(**mail(number))
     assert greylist.records.forget(sender_domain="nowhere.example")["forgotten"] == 0
-    assert len(shown(greylist)) == 200
+    assert len(list_records(greylist)) == 200
 
 
 def test_a_sweep_continues_after_the_deadline(
@@ -217,7 +217,7 @@ def test_a_sweep_continues_after_the_deadline(
     for _ in range(9):
         host.now += pace.SHORTEST_STEP_MS
         host.entry("greylist", [])
-    assert shown(greylist) == []
+    assert list_records(greylist) == []
 
 
 @pytest.mark.parametrize(
@@ -233,11 +233,11 @@ def test_malformed_triplets_do_not_break_sweeping_or_listing(
     host.propose("greylist", check_command(0, key_of(packed), node_label("n"), False, packed))
     greylist.check(**MAIL)
     host.now += 1
-    assert len(shown(greylist)) == 2
+    assert len(list_records(greylist)) == 2
     assert greylist.records.forget(client="192.0.2.7")["forgotten"] == 1
     assert greylist.records.forget(sender_domain="nobody.example")["forgotten"] == 0
-    (left,) = shown(greylist)
-    assert greylist.records.load(written(tmp_path, greylist, "jsonl"))["records"] == 1
+    (left,) = list_records(greylist)
+    assert greylist.records.load(write_export(tmp_path, greylist, "jsonl"))["records"] == 1
     host.now += WINDOW + 2 * HOUR
     host.entry("greylist", [])
     assert left["key"] == key_of(packed).hex()
@@ -280,7 +280,7 @@ def form(request: pytest.FixtureRequest) -> Any:
     return request.param
 
 
-def filled(host: LocalHost, greylist: Greylist) -> None:
+def add_records(host: LocalHost, greylist: Greylist) -> None:
     for number in range(30):
         greylist.check(**mail(number))
     greylist.check(client="2001:db8::1", sender=b'\xff\xfe,"x"@example.net', recipient="ü;'@example.org")
@@ -289,7 +289,7 @@ def filled(host: LocalHost, greylist: Greylist) -> None:
         greylist.check(**mail(number))
 
 
-def written(tmp_path: Path, greylist: Greylist, form: Any) -> Path:
+def write_export(tmp_path: Path, greylist: Greylist, form: Any) -> Path:
     path = tmp_path / f"records.{form}"
     with open(path, "w", encoding="utf-8", errors="surrogateescape", newline="\n") as file:
         file.writelines(greylist.records.export(form))
@@ -303,8 +303,8 @@ def image(host: LocalHost) -> dict[bytes, bytes]:
 def test_an_export_is_imported_and_importing_again_changes_nothing(
     host: LocalHost, greylist: Greylist, tmp_path: Path, form: Any
 ) -> None:
-    filled(host, greylist)
-    path = written(tmp_path, greylist, form)
+    add_records(host, greylist)
+    path = write_export(tmp_path, greylist, form)
     there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
     other = Greylist(there)
     assert other.records.load(path, **WHY) == {"records": 31, "joined": 31, "expired": 0, "forgotten": 0}
@@ -322,8 +322,8 @@ def test_an_export_is_imported_and_importing_again_changes_nothing(
 def test_import_of_a_damaged_export_loads_intact_records_and_reports_the_rest(
     host: LocalHost, greylist: Greylist, tmp_path: Path, form: Any
 ) -> None:
-    filled(host, greylist)
-    path = written(tmp_path, greylist, form)
+    add_records(host, greylist)
+    path = write_export(tmp_path, greylist, form)
     lines = path.read_bytes().splitlines(True)
     lines[4:7] = [lines[4][:40] + b"\n", b"x" * 200_000 + b"\n"]
     path.write_bytes(b"".join(lines))
@@ -337,7 +337,7 @@ def test_import_of_a_damaged_export_loads_intact_records_and_reports_the_rest(
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_reencoded_export_passes_a_strict_import(greylist: Greylist, tmp_path: Path, form: Any, encoding: str) -> None:
     greylist.check(**MAIL)
-    path = written(tmp_path, greylist, form)
+    path = write_export(tmp_path, greylist, form)
     path.write_text("# of mx1\n\n" + path.read_text().rstrip(), encoding, newline="\r\n")
     assert greylist.records.load(path, strict=True)["joined"] == 1
 
@@ -345,8 +345,8 @@ def test_reencoded_export_passes_a_strict_import(greylist: Greylist, tmp_path: P
 def test_strict_import_rejects_a_damaged_file_with_the_line_number(
     host: LocalHost, greylist: Greylist, tmp_path: Path, form: Any
 ) -> None:
-    filled(host, greylist)
-    path = written(tmp_path, greylist, form)
+    add_records(host, greylist)
+    path = write_export(tmp_path, greylist, form)
     whole = path.read_bytes()
     there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
     other, bad = Greylist(there), tmp_path / "bad"
@@ -407,7 +407,7 @@ def test_unreadable_and_endless_files_are_rejected(greylist: Greylist, tmp_path:
 
 def test_records_with_other_prefix_lengths_are_rejected(host: LocalHost, greylist: Greylist, tmp_path: Path) -> None:
     greylist.check(**MAIL)
-    path = written(tmp_path, greylist, "jsonl")
+    path = write_export(tmp_path, greylist, "jsonl")
     greylist.configure({"network4": 32})
     before = image(host)
     with pytest.raises(Rejected, match="use /24 networks, but this cluster uses /32"):
@@ -421,7 +421,7 @@ def test_large_import_is_split_into_bounded_commands(
     for number in range(700):
         greylist.check(**mail(number, recipient="x" * 400 + "@example.org"))
     monkeypatch.setattr(records_api, "PAGE_BYTES", 20_000)
-    path = written(tmp_path, greylist, "jsonl")
+    path = write_export(tmp_path, greylist, "jsonl")
     there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
     sizes: list[int] = []
     propose = there.propose
@@ -440,9 +440,9 @@ def test_large_import_is_split_into_bounded_commands(
 def test_an_interrupted_import_can_be_repeated(
     host: LocalHost, greylist: Greylist, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    filled(host, greylist)
+    add_records(host, greylist)
     monkeypatch.setattr(record_file, "BATCH_ROWS", 10)
-    path = written(tmp_path, greylist, "jsonl")
+    path = write_export(tmp_path, greylist, "jsonl")
     there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
     other = Greylist(there)
     put, left = other.records.put, [2]
@@ -463,12 +463,12 @@ def test_an_interrupted_import_can_be_repeated(
 
 
 def test_an_import_does_not_restore_forgotten_records(host: LocalHost, greylist: Greylist, tmp_path: Path) -> None:
-    filled(host, greylist)
-    path = written(tmp_path, greylist, "jsonl")
+    add_records(host, greylist)
+    path = write_export(tmp_path, greylist, "jsonl")
     greylist.records.forget(**mail(1))
     greylist.records.forget(sender_domain="d0.example.net")
     assert greylist.records.load(path) == {"records": 31, "joined": 20, "expired": 0, "forgotten": 11}
-    assert len(shown(greylist)) == 20
+    assert len(list_records(greylist)) == 20
     host.now += WINDOW
     assert greylist.records.load(path) == {"records": 31, "joined": 10, "expired": 16, "forgotten": 5}
 
@@ -477,8 +477,8 @@ def test_import_does_not_restore_forgotten_records_after_the_lifetime_is_shorten
     host: LocalHost, greylist: Greylist, tmp_path: Path
 ) -> None:
     """The tombstone is kept for one life, and that of the copy in the file was longer."""
-    filled(host, greylist)
-    path = written(tmp_path, greylist, "jsonl")
+    add_records(host, greylist)
+    path = write_export(tmp_path, greylist, "jsonl")
     greylist.configure({"life": 3 * 86_400})
     host.now += 1
     greylist.records.forget(**mail(0))
@@ -539,7 +539,9 @@ def triplets(start: int, count: int) -> list[Triplet]:
     ]
 
 
-def copy(first: int, triplet: Triplet, last: int = 0, passed: bool = False, *nodes: tuple[bytes, int, int]) -> bytes:
+def packed_record(
+    first: int, triplet: Triplet, last: int = 0, passed: bool = False, *nodes: tuple[bytes, int, int]
+) -> bytes:
     last = max(first, last)
     expires = last + LIFE if passed else first + WINDOW
     return Record(first, last, max(last, expires), passed, nodes or ((node_label("n"), 1, 0),), triplet.pack()).pack()
@@ -591,7 +593,7 @@ FORGETS = st.lists(
 CHECKED = st.lists(st.tuples(st.integers(0, 4), st.integers(0, LIFE)), max_size=6)
 
 
-def world(checks: list[tuple[int, int]], forgets: list[tuple[Any, int]]) -> LocalHost:
+def host_with_history(checks: list[tuple[int, int]], forgets: list[tuple[Any, int]]) -> LocalHost:
     """A greylist at NOW with a history of checks and of what was forgotten."""
     host = LocalHost([GreylistMachine()], now=NOW - 3 * LIFE)
     steps: list[tuple[int, Any]] = [(NOW - ago, number) for number, ago in checks]
@@ -600,7 +602,7 @@ def world(checks: list[tuple[int, int]], forgets: list[tuple[Any, int]]) -> Loca
         host.now = max(host.now, when)
         if isinstance(what, int):
             triplet = triplets(what, 1)[0]
-            host.propose("greylist", ["merge", [[key_of(triplet.pack()), 0, copy(host.now, triplet)]]])
+            host.propose("greylist", ["merge", [[key_of(triplet.pack()), 0, packed_record(host.now, triplet)]]])
         else:
             host.propose("greylist", ["forget", what, "", "", ""])
             host.propose("greylist", ["sweep"])
@@ -609,7 +611,7 @@ def world(checks: list[tuple[int, int]], forgets: list[tuple[Any, int]]) -> Loca
     return host
 
 
-def kept(host: LocalHost) -> dict[bytes, Record]:
+def live_records(host: LocalHost) -> dict[bytes, Record]:
     """What a check could see."""
     rows = host.tables["greylist"].rows[RECORDS]
     found = {key: Record.unpack(row) for key, row in rows.items()}
@@ -623,7 +625,7 @@ def merged(host: LocalHost, batches: list[list[Any]]) -> dict[bytes, Record]:
     index = host.tables["greylist"].rows[EXPIRY]
     keys = [row[at : at + 16] for row in index.values() for at in range(0, len(row), 16)]
     assert sorted(keys) == sorted(host.tables["greylist"].rows[RECORDS]), "every record is in the index once"
-    return kept(host)
+    return live_records(host)
 
 
 @pytest.mark.slow
@@ -633,13 +635,13 @@ def test_the_merge_is_commutative_associative_and_idempotent(
     checks: list[tuple[int, int]], forgets: list[tuple[Any, int]], copies: list[Any], cut: int, again: int, random: Any
 ) -> None:
     """On the machine itself, with expired and forgotten records among the table's and the copies."""
-    once = merged(world(checks, forgets), [copies])
+    once = merged(host_with_history(checks, forgets), [copies])
     shuffled = copies[:]
     random.shuffle(shuffled)
-    assert merged(world(checks, forgets), [shuffled]) == once, "commutative"
-    assert merged(world(checks, forgets), [copies[:cut], copies[cut:]]) == once, "associative"
-    assert merged(world(checks, forgets), [copies[cut:], copies[:cut]]) == once
-    assert merged(world(checks, forgets), [copies, copies[:again], copies]) == once, "idempotent"
+    assert merged(host_with_history(checks, forgets), [shuffled]) == once, "commutative"
+    assert merged(host_with_history(checks, forgets), [copies[:cut], copies[cut:]]) == once, "associative"
+    assert merged(host_with_history(checks, forgets), [copies[cut:], copies[:cut]]) == once
+    assert merged(host_with_history(checks, forgets), [copies, copies[:again], copies]) == once, "idempotent"
 
 
 @pytest.mark.slow
@@ -648,8 +650,8 @@ def test_the_merge_is_commutative_associative_and_idempotent(
 def test_merge_preserves_live_records_and_does_not_restore_forgotten_or_expired_ones(
     checks: list[tuple[int, int]], forgets: list[tuple[Any, int]], copies: list[Any]
 ) -> None:
-    host = world(checks, forgets)
-    before = kept(host)
+    host = host_with_history(checks, forgets)
+    before = live_records(host)
     after = merged(host, [copies])
     last = {str(named): NOW - ago for named, ago in sorted(forgets, key=lambda each: -each[1])}
     for key, record in after.items():
@@ -678,19 +680,19 @@ def test_forgetting_and_merging_commute(host: LocalHost) -> None:
     names: list[Any] = [{TRIPLET: key_of(triplets(1, 1)[0].pack())}, {"client": "192.0.1.0/24"}]
     for named, order in itertools.product(names, ("merge first", "forget first")):
         there = LocalHost([GreylistMachine()], now=NOW)
-        rows = [[key_of(t.pack()), NOW - 5, copy(NOW - 10, t)] for t in triplets(0, 3)]
+        rows = [[key_of(t.pack()), NOW - 5, packed_record(NOW - 10, t)] for t in triplets(0, 3)]
         there.now += 1
         steps: list[Any] = [["merge", rows], ["forget", named, "", "", ""]]
         ordered = steps if order == "merge first" else reversed(steps)
         for step in ordered:
             there.propose("greylist", step)
         there.propose("greylist", ["sweep"])
-        assert sorted(kept(there)) == sorted(key_of(t.pack()) for t in triplets(0, 3) if t != triplets(1, 1)[0])
+        assert sorted(live_records(there)) == sorted(key_of(t.pack()) for t in triplets(0, 3) if t != triplets(1, 1)[0])
 
 
 def test_merge_drops_copies_older_than_the_record_lifetime(host: LocalHost) -> None:
     (triplet,) = triplets(0, 1)
-    row = copy(host.now - 2 * LIFE, triplet, host.now, True)
+    row = packed_record(host.now - 2 * LIFE, triplet, host.now, True)
     assert host.propose("greylist", ["merge", [[key_of(triplet.pack()), host.now - LIFE, row]]]) == [0, 1, 0]
 
 
@@ -718,7 +720,7 @@ def test_csv_export_escapes_spreadsheet_formulas(
         greylist.check(client="192.0.2.7", sender=f"{text}@x.example", recipient=f"{text}@example.org")
     if not is_guarded:
         monkeypatch.setattr(record_file, "_FORMULA", re.compile("(?!)"))
-    path = written(tmp_path, greylist, "csv")
+    path = write_export(tmp_path, greylist, "csv")
     cells = [cell for sign in ",;" for row in csv.reader(path.read_text().splitlines(), delimiter=sign) for cell in row]
     assert any(cell.lstrip().startswith(tuple("=+-@")) for cell in cells) != is_guarded
     there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
@@ -727,8 +729,8 @@ def test_csv_export_escapes_spreadsheet_formulas(
 
 
 def test_number_in_scientific_notation_is_rejected_with_its_column(host, greylist, tmp_path):
-    filled(host, greylist)
-    path = written(tmp_path, greylist, "csv")
+    add_records(host, greylist)
+    path = write_export(tmp_path, greylist, "csv")
     lines = path.read_bytes().splitlines(True)
     lines[2] = re.sub(rb",\d+,", b",1.79E+12,", lines[2], count=1)
     path.write_bytes(b"".join(lines))
@@ -753,7 +755,7 @@ def test_selection_prefilter_has_no_false_negatives(sender, recipient):
 
 
 def test_pagination_with_a_scan_limit_returns_the_same_records(host, greylist, monkeypatch):
-    filled(host, greylist)
+    add_records(host, greylist)
     domain = greylist.records.show()["records"][0]["recipient"].rpartition("@")[2]
     whole = greylist.records.show(recipient_domain=domain)["records"]
     monkeypatch.setattr(records_api, "LOOK_ROWS", 3)
@@ -766,7 +768,7 @@ def test_pagination_with_a_scan_limit_returns_the_same_records(host, greylist, m
 
 
 def test_incremental_forget_advances_only_when_iterated(host, greylist, monkeypatch):
-    filled(host, greylist)
+    add_records(host, greylist)
     host.now += 1
     domain = greylist.records.show()["records"][0]["recipient"].rpartition("@")[2]
     selected = len(greylist.records.show(recipient_domain=domain)["records"])
@@ -784,7 +786,7 @@ def test_incremental_forget_advances_only_when_iterated(host, greylist, monkeypa
 
 
 def test_incremental_forget_does_not_consume_a_request_id(host, greylist):
-    filled(host, greylist)
+    add_records(host, greylist)
     with once(bytes(16)):
         list(greylist.records.forgetting(recipient_domain="example.org"))
         assert request_id(None) == bytes(16)

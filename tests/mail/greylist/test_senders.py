@@ -26,7 +26,7 @@ from tests.support.local_host import LocalHost, LocalTables, MemoryRows
 DELAY, WINDOW, LIFE = Settings().waits()
 HOUR = 3_600_000
 LONG = Settings().access_line_waits().delay
-LINE = "dsl-7.isp.example"
+ACCESS_LINE_NAME = "dsl-7.isp.example"
 ANNA, BOX = "anna@example.net", "box@example.org"
 
 
@@ -97,9 +97,13 @@ def test_explain_shows_the_first_attempt_for_a_retry_from_the_same_pool(site: Ex
     first = site.host.now
     site.host.now += DELAY
     client, name = pool(2)
-    told = site.greylist.explain(client, ANNA, BOX, client_name=name)
-    assert (told["first_seen_ms"], told["last_seen_ms"], told["expires_ms"]) == (first, first, first + WINDOW)
-    assert [each["deferred"] for each in told["seen_by"]] == [1]
+    explanation = site.greylist.explain(client, ANNA, BOX, client_name=name)
+    assert (explanation["first_seen_ms"], explanation["last_seen_ms"], explanation["expires_ms"]) == (
+        first,
+        first,
+        first + WINDOW,
+    )
+    assert [each["deferred"] for each in explanation["seen_by"]] == [1]
 
 
 @pytest.mark.parametrize("name", ["unknown", "dsl{}.isp.example", "198-18-{}-9.isp.example", "vps{}.cloud.example"])
@@ -121,14 +125,14 @@ def test_pool_retry_is_new_after_the_window_or_with_pools_disabled(site: Explain
 
 @MODES
 def test_residential_client_gets_the_longer_delay_once(site: ExplainedGreylist) -> None:
-    assert site.ask(name=LINE) == "new"
-    told = site.greylist.explain("192.0.2.7", ANNA, BOX, client_name=LINE)
-    assert told["seconds_left"] == told["delay_seconds"] == 1500
-    assert "access_line_delay" in told["text"]
+    assert site.ask(name=ACCESS_LINE_NAME) == "new"
+    explanation = site.greylist.explain("192.0.2.7", ANNA, BOX, client_name=ACCESS_LINE_NAME)
+    assert explanation["seconds_left"] == explanation["delay_seconds"] == 1500
+    assert "access_line_delay" in explanation["text"]
     site.host.now += LONG - 1
-    assert site.ask(name=LINE) == "early"
+    assert site.ask(name=ACCESS_LINE_NAME) == "early"
     site.host.now += 1
-    assert [site.ask(name=LINE), site.ask(name=LINE)] == ["waited", "known"]
+    assert [site.ask(name=ACCESS_LINE_NAME), site.ask(name=ACCESS_LINE_NAME)] == ["waited", "known"]
 
 
 @pytest.mark.parametrize(
@@ -150,17 +154,17 @@ def test_possible_mail_server_gets_the_normal_delay(site: ExplainedGreylist, nam
     indirect=["site"],
 )
 def test_residential_delay_follows_the_settings(site: ExplainedGreylist, seconds: int) -> None:
-    verdict = site.greylist.check(client="192.0.2.7", client_name=LINE, sender=ANNA, recipient=BOX)
+    verdict = site.greylist.check(client="192.0.2.7", client_name=ACCESS_LINE_NAME, sender=ANNA, recipient=BOX)
     assert (verdict.reason, verdict.seconds_left) == ("new", seconds)
 
 
 def test_residential_client_gets_the_normal_delay_until_the_feature_is_enabled(site: ExplainedGreylist) -> None:
     site.facts.delete("facts", b"enabled")
-    site.wait_out(name=LINE)
+    site.wait_out(name=ACCESS_LINE_NAME)
     with pytest.raises(Rejected, match="malformed check"):
-        site.host.propose("greylist", command(Mail("192.0.2.7", LINE, ANNA, BOX, None)))
+        site.host.propose("greylist", command(Mail("192.0.2.7", ACCESS_LINE_NAME, ANNA, BOX, None)))
     site.facts.put("facts", b"enabled", pack([aliases.FEATURE]))
-    assert site.ask(name=LINE) == "known"
+    assert site.ask(name=ACCESS_LINE_NAME) == "known"
 
 
 def test_a_check_that_is_repeated_with_a_pool_counts_once(site: ExplainedGreylist) -> None:

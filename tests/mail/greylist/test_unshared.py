@@ -30,7 +30,7 @@ MAIL: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recip
 KEY = bytes.fromhex("60f8c2d327e0326b92d55b72882a61d2")
 
 
-class Pair:
+class NodePair:
     """Two nodes of one cluster. Each has applied what the other has; each has a store of its own."""
 
     def __init__(self) -> None:
@@ -40,7 +40,7 @@ class Pair:
         self.host.id = "node-2"
         self.nodes.append(Greylist(self.host, self.stores[1]))
 
-    def switch(self, on: bool) -> None:
+    def set_replication(self, on: bool) -> None:
         self.nodes[0].configure({"replicate": on})
 
     def check(self, node: int = 0, **changes: Any) -> Verdict:
@@ -49,13 +49,13 @@ class Pair:
     def record(self) -> Record | None:
         return read_record(self.host.tables["greylist"], KEY)
 
-    def merged(self) -> None:
-        def all_of_it() -> bool:
+    def wait_for_merge(self) -> None:
+        def is_merged() -> bool:
             return not any(node.stats()["alone"] for node in self.nodes) and not any(
                 rows.keys(b"greylist/") for rows in self.stores
             )
 
-        eventually(all_of_it, what="all is merged")
+        eventually(is_merged, what="all is merged")
 
     def close(self) -> None:
         for node in self.nodes:
@@ -63,9 +63,9 @@ class Pair:
 
 
 @pytest.fixture
-def pair(monkeypatch: pytest.MonkeyPatch) -> Iterator[Pair]:
+def pair(monkeypatch: pytest.MonkeyPatch) -> Iterator[NodePair]:
     monkeypatch.setattr(local_decisions, "RETRY_SECONDS", 0.01)
-    made = Pair()
+    made = NodePair()
     yield made
     made.close()
 
@@ -85,8 +85,8 @@ def ask(greylist: Greylist, how: str, mail: dict[str, Any]) -> Verdict:
 
 
 @pytest.mark.parametrize("how", ["check", "acheck", "submit"])
-def test_unreplicated_checks_are_decided_without_proposals(pair: Pair, how: str) -> None:
-    pair.switch(False)
+def test_unreplicated_checks_are_decided_without_proposals(pair: NodePair, how: str) -> None:
+    pair.set_replication(False)
     before = pair.host.proposals
     greylist = pair.nodes[0]
     assert ask(greylist, how, MAIL) == Verdict(
@@ -106,8 +106,8 @@ def test_unreplicated_checks_are_decided_without_proposals(pair: Pair, how: str)
     assert greylist.stats()["degraded"] == {"pass": 0, "defer": 0}
 
 
-def test_unreplicated_checks_need_no_quorum(pair: Pair) -> None:
-    pair.switch(False)
+def test_unreplicated_checks_need_no_quorum(pair: NodePair) -> None:
+    pair.set_replication(False)
     pair.check()
     pair.host.failure = Unavailable("no quorum")
     pair.host.now += DELAY
@@ -115,9 +115,9 @@ def test_unreplicated_checks_need_no_quorum(pair: Pair) -> None:
     assert (verdict.reason, verdict.degraded) == ("waited", False)
 
 
-def test_new_records_are_per_node_and_replicated_records_apply_on_all_nodes(pair: Pair) -> None:
+def test_new_records_are_per_node_and_replicated_records_apply_on_all_nodes(pair: NodePair) -> None:
     pair.check(sender="shared@example.net")
-    pair.switch(False)
+    pair.set_replication(False)
     pair.check()
     pair.host.now += DELAY
     assert pair.check(1).reason == "new", "the other one's first attempt is the other one's"
@@ -125,15 +125,15 @@ def test_new_records_are_per_node_and_replicated_records_apply_on_all_nodes(pair
     assert [pair.check(node, sender="shared@example.net").reason for node in (0, 1)] == ["waited", "waited"]
 
 
-def test_reenabling_replication_keeps_the_earliest_attempt_and_all_counts(pair: Pair) -> None:
-    pair.switch(False)
+def test_reenabling_replication_keeps_the_earliest_attempt_and_all_counts(pair: NodePair) -> None:
+    pair.set_replication(False)
     began = pair.host.now
     pair.check(0)
     pair.host.now += 60_000
     pair.check(1)
     pair.host.now = began + DELAY - 1
-    pair.switch(True)
-    pair.merged()
+    pair.set_replication(True)
+    pair.wait_for_merge()
     assert pair.check(1).reason == "early"
     pair.host.now += 1
     assert pair.check(1).reason == "waited"
@@ -144,36 +144,36 @@ def test_reenabling_replication_keeps_the_earliest_attempt_and_all_counts(pair: 
 
 
 def test_local_record_applies_to_the_first_check_after_replication_is_enabled(
-    pair: Pair, monkeypatch: pytest.MonkeyPatch
+    pair: NodePair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It goes to the cluster before the check does; the rest, here a hundred records, takes its time."""
     monkeypatch.setattr(local_decisions, "ROWS_MAX", 3)
-    pair.switch(False)
+    pair.set_replication(False)
     for number in range(100):
         pair.check(sender=f"s{number}x@example.net")
     pair.host.now += DELAY
     assert pair.check(sender="s99x@example.net").reason == "waited"
-    pair.switch(True)
+    pair.set_replication(True)
     assert pair.check(sender="s99x@example.net").reason == "known"
     assert pair.check(sender="s98x@example.net").reason == "waited"
-    pair.merged()
+    pair.wait_for_merge()
     assert pair.nodes[0].stats()["records"] == 100
 
 
-def test_toggling_replication_does_not_restart_the_delay(pair: Pair) -> None:
+def test_toggling_replication_does_not_restart_the_delay(pair: NodePair) -> None:
     pair.check()
     began = pair.host.now
     for number in range(6):
-        pair.switch(number % 2 == 1)
+        pair.set_replication(number % 2 == 1)
         pair.host.now += 1_000
         assert pair.check(0).reason == "early"
     pair.host.now = began + DELAY
     assert pair.check(0).reason == "waited"
-    pair.switch(False)
+    pair.set_replication(False)
     assert pair.check(0).reason == "known"
 
 
-def test_check_in_flight_when_replication_is_disabled_is_decided_once(pair: Pair) -> None:
+def test_check_in_flight_when_replication_is_disabled_is_decided_once(pair: NodePair) -> None:
     """It was sent while triplets were shared; its place in the log is behind the switch."""
     held: list[Callable[[], None]] = []
     submit = pair.host.submit
@@ -186,7 +186,7 @@ def test_check_in_flight_when_replication_is_disabled_is_decided_once(pair: Pair
     pair.host.submit = late  # type: ignore[method-assign]
     pair.nodes[0].submit(lambda verdict, _: answers.append(verdict), **MAIL)
     pair.host.submit = submit  # type: ignore[method-assign]
-    pair.switch(False)
+    pair.set_replication(False)
     held[0]()
     eventually(lambda: len(answers) == 1)
     assert answers[0] is not None
@@ -195,16 +195,16 @@ def test_check_in_flight_when_replication_is_disabled_is_decided_once(pair: Pair
     assert pair.nodes[0].stats()["alone"] == 1
 
 
-def test_repeated_check_in_a_transaction_gets_the_same_verdict_and_counts_once(pair: Pair) -> None:
-    pair.switch(False)
+def test_repeated_check_in_a_transaction_gets_the_same_verdict_and_counts_once(pair: NodePair) -> None:
+    pair.set_replication(False)
     first = pair.check(instance="i1")
     pair.host.now += 1_000
     assert pair.check(instance="i1") == first
     assert pair.check(instance="i2").reason == "early"
     pair.host.now += DELAY
     assert pair.check(instance="i3").header == pair.check(instance="i3").header is not None
-    pair.switch(True)
-    pair.merged()
+    pair.set_replication(True)
+    pair.wait_for_merge()
     record = pair.record()
     assert record is not None
     assert record.counters == ((b"node-1*\0", 2, 1),)
@@ -212,8 +212,10 @@ def test_repeated_check_in_a_transaction_gets_the_same_verdict_and_counts_once(p
 
 @pytest.mark.parametrize("shared", [True, False])
 @pytest.mark.parametrize("change", [{"replicate": False}, {"replicate": True}, {"replicate": False, "delay": 100}])
-def test_repeated_check_after_a_settings_change_counts_once(pair: Pair, shared: bool, change: dict[str, Any]) -> None:
-    pair.switch(shared)
+def test_repeated_check_after_a_settings_change_counts_once(
+    pair: NodePair, shared: bool, change: dict[str, Any]
+) -> None:
+    pair.set_replication(shared)
     pair.check()
     pair.host.now += DELAY
     pair.nodes[1].configure(change)
@@ -221,16 +223,16 @@ def test_repeated_check_after_a_settings_change_counts_once(pair: Pair, shared: 
     assert first.reason == "waited"
     assert first.header is not None
     assert pair.check(instance="i1") == first
-    pair.switch(True)
-    pair.merged()
+    pair.set_replication(True)
+    pair.wait_for_merge()
     record = pair.record()
     assert record is not None
     assert sum(deferred + passed for _, deferred, passed in record.counters) == 2
 
 
 @pytest.mark.parametrize("named", [MAIL, {"sender_domain": "example.net"}])
-def test_forgotten_records_stay_forgotten_at_every_node(pair: Pair, named: dict[str, Any]) -> None:
-    pair.switch(False)
+def test_forgotten_records_stay_forgotten_at_every_node(pair: NodePair, named: dict[str, Any]) -> None:
+    pair.set_replication(False)
     for node in (0, 1):
         pair.check(node)
     pair.host.now += DELAY
@@ -240,25 +242,25 @@ def test_forgotten_records_stay_forgotten_at_every_node(pair: Pair, named: dict[
     pair.host.now += 1
     assert pair.nodes[0].explain(**MAIL)["rule"] == "new"
     assert [pair.check(node).reason for node in (0, 1)] == ["new", "new"]
-    pair.switch(True)
-    pair.merged()
+    pair.set_replication(True)
+    pair.wait_for_merge()
     pair.host.now += 1
     assert pair.check(0).reason == "early"
 
 
-def test_explain_includes_the_local_record(pair: Pair) -> None:
-    pair.switch(False)
+def test_explain_includes_the_local_record(pair: NodePair) -> None:
+    pair.set_replication(False)
     for pause in (0, 1, DELAY - 2, 1, 1, WINDOW, LIFE - 1, LIFE):
         pair.host.now += pause
         explanation = pair.nodes[0].explain(**MAIL)
         verdict = pair.check(0)
-        told = (verdict.action, verdict.reason, verdict.seconds_left)
-        assert told == (explanation["action"], explanation["rule"], explanation["seconds_left"])
+        actual = (verdict.action, verdict.reason, verdict.seconds_left)
+        assert actual == (explanation["action"], explanation["rule"], explanation["seconds_left"])
     assert pair.nodes[1].explain(**MAIL)["rule"] == "new"
 
 
-def test_expired_local_rows_are_deleted_step_by_step(pair: Pair) -> None:
-    pair.switch(False)
+def test_expired_local_rows_are_deleted_step_by_step(pair: NodePair) -> None:
+    pair.set_replication(False)
     for number in range(200):
         pair.check(sender=f"s{number}x@example.net")
     pair.host.now += WINDOW
@@ -267,20 +269,20 @@ def test_expired_local_rows_are_deleted_step_by_step(pair: Pair) -> None:
     assert len(pair.stores[0].keys(b"greylist/")) == 1
 
 
-def test_long_lived_local_record_is_merged_when_replication_is_reenabled(pair: Pair) -> None:
-    pair.switch(False)
+def test_long_lived_local_record_is_merged_when_replication_is_reenabled(pair: NodePair) -> None:
+    pair.set_replication(False)
     pair.check()
     pair.host.now += DELAY
     for _ in range(5):
         assert pair.check().action == "pass"
         pair.host.now += LIFE - 1
-    pair.switch(True)
-    pair.merged()
+    pair.set_replication(True)
+    pair.wait_for_merge()
     assert pair.check(1).reason == "known"
 
 
-def test_mail_is_deferred_when_the_disk_is_full(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    pair.switch(False)
+def test_mail_is_deferred_when_the_disk_is_full(pair: NodePair, monkeypatch: pytest.MonkeyPatch) -> None:
+    pair.set_replication(False)
 
     def full(_: Any) -> None:
         raise StorageFull("no space")
@@ -292,19 +294,19 @@ def test_mail_is_deferred_when_the_disk_is_full(pair: Pair, monkeypatch: pytest.
     assert pair.check().reason == "new"
 
 
-def test_local_record_survives_an_outage_after_replication_is_reenabled(pair: Pair) -> None:
+def test_local_record_survives_an_outage_after_replication_is_reenabled(pair: NodePair) -> None:
     """It would not know what this node does."""
-    pair.switch(False)
+    pair.set_replication(False)
     pair.check()
     pair.host.now += DELAY
-    pair.switch(True)
+    pair.set_replication(True)
     pair.host.failure = Unavailable("no quorum")
     assert pair.check().degraded
     pair.host.failure = None
     assert pair.check().reason == "waited"
 
 
-def earn(pair: Pair, node: int, passes: int, apart: int = 3_600_000) -> None:
+def accumulate_passes(pair: NodePair, node: int, passes: int, apart: int = 3_600_000) -> None:
     for number in range(passes):
         sender = f"earner@at{pair.host.now}x{number}.example"
         assert pair.check(node, sender=sender).reason == "new"
@@ -313,21 +315,21 @@ def earn(pair: Pair, node: int, passes: int, apart: int = 3_600_000) -> None:
         pair.host.now += apart
 
 
-def clients(pair: Pair) -> dict[str, Any]:
+def clients(pair: NodePair) -> dict[str, Any]:
     return {name: pair.nodes[0].stats()[name] for name in ("clients", "allowed_clients")}
 
 
-def test_locally_allowed_client_is_allowed_on_all_nodes_after_the_merge(pair: Pair) -> None:
-    earn(pair, 0, 3)
-    pair.switch(False)
-    earn(pair, 0, 2)
+def test_locally_allowed_client_is_allowed_on_all_nodes_after_the_merge(pair: NodePair) -> None:
+    accumulate_passes(pair, 0, 3)
+    pair.set_replication(False)
+    accumulate_passes(pair, 0, 2)
     stranger = {**MAIL, "sender": "stranger@example.net"}
     assert [node.explain(**stranger)["rule"] for node in pair.nodes] == ["client", "new"]
     assert pair.check(0, sender="stranger@example.net").reason == "client", "three passes were the cluster's"
     assert pair.check(1, sender="stranger@example.net").reason == "new"
     assert clients(pair) == {"clients": 1, "allowed_clients": 0}
-    pair.switch(True)
-    pair.merged()
+    pair.set_replication(True)
+    pair.wait_for_merge()
     eventually(lambda: clients(pair) == {"clients": 1, "allowed_clients": 1}, what="clients are brought, too")
     eventually(lambda: not pair.stores[0].keys(b"greylist-clients/"), what="and not kept here any more")
     for node in pair.nodes:
@@ -335,37 +337,37 @@ def test_locally_allowed_client_is_allowed_on_all_nodes_after_the_merge(pair: Pa
     assert pair.check(1, sender="another@example.net").reason == "client"
 
 
-def test_a_merged_client_with_more_passes_is_allowed_again(pair: Pair) -> None:
+def test_a_merged_client_with_more_passes_is_allowed_again(pair: NodePair) -> None:
     """The client used to keep its old place in the order of allowed clients.
 
     Other nodes had read past that place before the number of required passes was raised, so they missed the client.
     """
     pair.nodes[0].configure({"auto_allow": 2})
-    earn(pair, 0, 2)
+    accumulate_passes(pair, 0, 2)
     pair.nodes[1]._allowed_clients.refresh()
     assert pair.check(1, sender="other@example.net").reason == "client"
     pair.nodes[0].configure({"auto_allow": 4})
     assert pair.check(1, sender="another@example.net").reason == "new"
-    pair.switch(False)
-    earn(pair, 0, 2)
-    pair.switch(True)
-    pair.merged()
+    pair.set_replication(False)
+    accumulate_passes(pair, 0, 2)
+    pair.set_replication(True)
+    pair.wait_for_merge()
     eventually(lambda: not pair.stores[0].keys(b"greylist-clients/"))
     pair.nodes[1]._allowed_clients.refresh()
     assert pair.check(1, sender="third@example.net").reason == "client"
     assert clients(pair) == {"clients": 1, "allowed_clients": 1}
 
 
-def test_forgetting_a_client_revokes_auto_allow_on_all_nodes(pair: Pair) -> None:
-    pair.switch(False)
-    earn(pair, 0, 5)
+def test_forgetting_a_client_revokes_auto_allow_on_all_nodes(pair: NodePair) -> None:
+    pair.set_replication(False)
+    accumulate_passes(pair, 0, 5)
     assert pair.check(0, sender="stranger@example.net").reason == "client"
     pair.host.now += 1
     pair.nodes[1].records.forget(client="192.0.2.7")
     pair.host.now += 1
     assert pair.check(0, sender="one@example.net").reason == "new"
-    pair.switch(True)
-    pair.merged()
+    pair.set_replication(True)
+    pair.wait_for_merge()
     eventually(lambda: not pair.stores[0].keys(b"greylist-clients/"))
     assert clients(pair) == {"clients": 0, "allowed_clients": 0}
 
@@ -373,23 +375,23 @@ def test_forgetting_a_client_revokes_auto_allow_on_all_nodes(pair: Pair) -> None
 @pytest.mark.parametrize("damaged", [lambda row: row[:20], lambda row: row[:-3] + b"xxx"], ids=["cut", "odd"])
 @pytest.mark.parametrize("shared", [False, True])
 def test_only_the_damaged_client_row_is_dropped(
-    pair: Pair, caplog: pytest.LogCaptureFixture, damaged: Callable[[bytes], bytes], shared: bool
+    pair: NodePair, caplog: pytest.LogCaptureFixture, damaged: Callable[[bytes], bytes], shared: bool
 ) -> None:
     """Reading it ended the thread that decides, and from then on whoever asked waited for ever."""
-    pair.switch(False)
-    earn(pair, 0, 5)
+    pair.set_replication(False)
+    accumulate_passes(pair, 0, 5)
     (name,) = pair.stores[0].keys(b"greylist-clients/")
     assert pair.check(0, client="198.51.100.7").reason == "new"
     pair.host.now += DELAY
     assert pair.check(0, client="198.51.100.7").reason == "waited"
     pair.stores[0].rows[name] = damaged(pair.stores[0].rows[name])
     if shared:
-        pair.switch(True)
-    told: list[Verdict | None] = []
-    pair.nodes[0].submit(lambda verdict, _: told.append(verdict), **{**MAIL, "sender": "stranger@example.net"})
-    eventually(lambda: told, what="it is decided")
-    assert told[0] is not None, "what it had earned is lost"
-    assert told[0].reason == "new", "what it had earned is lost"
+        pair.set_replication(True)
+    actual: list[Verdict | None] = []
+    pair.nodes[0].submit(lambda verdict, _: actual.append(verdict), **{**MAIL, "sender": "stranger@example.net"})
+    eventually(lambda: actual, what="it is decided")
+    assert actual[0] is not None, "what it had earned is lost"
+    assert actual[0].reason == "new", "what it had earned is lost"
     eventually(lambda: name not in pair.stores[0].rows, what="it is removed")
     assert caplog.text.count("is damaged; dropping it") == 1
     if shared:
@@ -398,9 +400,9 @@ def test_only_the_damaged_client_row_is_dropped(
 
 
 @pytest.mark.parametrize("begun", [True, False])
-def test_forget_applies_to_a_client_that_a_lagging_node_still_allowed(pair: Pair, begun: bool) -> None:
-    earn(pair, 0, 5)
-    pair.switch(False)
+def test_forget_applies_to_a_client_that_a_lagging_node_still_allowed(pair: NodePair, begun: bool) -> None:
+    accumulate_passes(pair, 0, 5)
+    pair.set_replication(False)
     assert pair.check(0, client="192.0.2.8" if begun else "203.0.113.7").reason == ("client" if begun else "new")
     applied = copy.deepcopy(pair.host.tables)
     pair.host.now += 1
@@ -410,25 +412,25 @@ def test_forget_applies_to_a_client_that_a_lagging_node_still_allowed(pair: Pair
     assert pair.check(0, sender="two@example.net").reason == "client", "it has not heard of it"
     pair.host.tables = reached
     assert pair.check(0, sender="three@example.net").reason == "new"
-    pair.switch(True)
-    pair.merged()
+    pair.set_replication(True)
+    pair.wait_for_merge()
     eventually(lambda: not pair.stores[0].keys(b"greylist-clients/"))
     assert clients(pair)["allowed_clients"] == 0
 
 
-def test_client_rows_of_earlier_versions_are_merged(pair: Pair) -> None:
+def test_client_rows_of_earlier_versions_are_merged(pair: NodePair) -> None:
     """Rows of earlier versions say 0, until the client is allowed."""
-    pair.switch(False)
-    earn(pair, 0, 4)
+    pair.set_replication(False)
+    accumulate_passes(pair, 0, 4)
     (name,) = pair.stores[0].keys(b"greylist-clients/")
     pair.stores[0].rows[name] = ClientRecord.unpack(pair.stores[0].rows[name])._replace(sequence=0).pack()
-    earn(pair, 0, 1)
+    accumulate_passes(pair, 0, 1)
     assert pair.check(0, sender="stranger@example.net").reason == "client"
 
 
-def test_clients_that_have_expired_are_removed(pair: Pair) -> None:
-    pair.switch(False)
-    earn(pair, 0, 1)
+def test_clients_that_have_expired_are_removed(pair: NodePair) -> None:
+    pair.set_replication(False)
+    accumulate_passes(pair, 0, 1)
     assert len(pair.stores[0].keys(b"greylist-clients/")) == 1
     pair.host.now += LIFE
     pair.check(0)
@@ -481,14 +483,14 @@ def test_merging_clients_is_commutative_associative_and_idempotent(
         assert sorted(index) == sorted(found), "each is in the index once"
         return {key: client._replace(sequence=0) for key, client in living.items()}
 
-    all_of_them = rows(brought)
-    once = merged(all_of_them)
-    shuffled = all_of_them[:]
+    all_rows = rows(brought)
+    once = merged(all_rows)
+    shuffled = all_rows[:]
     random.shuffle(shuffled)
-    cut = random.randint(0, len(all_of_them))
+    cut = random.randint(0, len(all_rows))
     assert merged(shuffled) == once, "commutative"
-    assert merged(all_of_them[:cut], all_of_them[cut:]) == once, "associative"
-    assert merged(all_of_them, shuffled) == once, "idempotent"
+    assert merged(all_rows[:cut], all_rows[cut:]) == once, "associative"
+    assert merged(all_rows, shuffled) == once, "idempotent"
     if forget:
         for client in once.values():
             assert client.network != b"192.0.1.0/24" or client.last >= now - 2, "a forgotten one came back"
@@ -497,7 +499,7 @@ def test_merging_clients_is_commutative_associative_and_idempotent(
 @pytest.mark.parametrize(
     "rows", [[], [[b"x" * 16, b""]], [[1, b""]], [[client_key(b"a"), ClientRecord(1, 2, 3, 0, 1, 0, b"a").pack()]]]
 )
-def test_invalid_client_rows_are_rejected(pair: Pair, rows: Any) -> None:
+def test_invalid_client_rows_are_rejected(pair: NodePair, rows: Any) -> None:
     with pytest.raises(Rejected):
         pair.host.propose("greylist", ["clients", rows])
 
@@ -524,19 +526,19 @@ def test_random_replication_toggles_keep_verdicts_correct_and_counted_once(steps
     """
     before = local_decisions.RETRY_SECONDS
     local_decisions.RETRY_SECONDS = 0.002  # type: ignore[misc]
-    pair = Pair()
+    pair = NodePair()
     try:
-        pair.switch(True)  # revision 1
+        pair.set_replication(True)  # revision 1
         shared, counted = True, 0
         firsts: dict[tuple[int, int], tuple[int, bool]] = {}  # node, triplet -> first attempt of this wait, passed
         for what, which, triplet in steps:
             if what == "pause":
                 pair.host.now += which
             elif what == "switch":
-                pair.switch(which)
+                pair.set_replication(which)
                 shared = which
             elif what == "merged" and shared:
-                pair.merged()
+                pair.wait_for_merge()
             elif what == "check":
                 verdict = pair.check(which, sender=f"s{triplet}x@example.net")
                 counted += 1
@@ -554,8 +556,8 @@ def test_random_replication_toggles_keep_verdicts_correct_and_counted_once(steps
                     firsts[which, triplet] = now, False
                 if verdict.action == "pass":
                     firsts[which, triplet] = min(*waits, now), True
-        pair.switch(True)
-        pair.merged()
+        pair.set_replication(True)
+        pair.wait_for_merge()
         stats = [node.stats() for node in pair.nodes]
         by_cluster = sum(each["deferred"] + each["passed"] for each in stats[0]["nodes"].values())
         by_nodes = sum(sum(each["unshared"].values()) for each in stats)
@@ -565,16 +567,16 @@ def test_random_replication_toggles_keep_verdicts_correct_and_counted_once(steps
         local_decisions.RETRY_SECONDS = before  # type: ignore[misc]
 
 
-def test_record_at_the_node_limit_is_decided_locally(pair: Pair) -> None:
+def test_record_at_the_node_limit_is_decided_locally(pair: NodePair) -> None:
     """One more did not fit into its row: what decides alone ended with that, and nobody was answered any more."""
     pair.check()
     record = pair.record()
     assert record is not None
     labels = tuple((f"{number:03}".encode().ljust(8, b"\0"), 1, 0) for number in range(NODES_MAX))
     pair.host.tables["greylist"].put(RECORDS, KEY, record._replace(counters=labels).pack())
-    pair.switch(False)
+    pair.set_replication(False)
     pair.host.now += DELAY
     assert pair.check().reason == "waited"
-    pair.switch(True)
-    pair.merged()
+    pair.set_replication(True)
+    pair.wait_for_merge()
     assert pair.check(1).reason == "known"

@@ -49,13 +49,13 @@ class Client(threading.Thread):
                 for name in names:
                     self.seen.setdefault(name, time.monotonic())
                     asked = time.monotonic()
-                    self.judge(name, asked, self.node.greylist.check(**mail(name), deadline=60.0))
+                    self.check_verdict(name, asked, self.node.greylist.check(**mail(name), deadline=60.0))
             self.round += 1
 
     def waiting(self) -> bool:
         return len(self.passed) < len(self.seen)
 
-    def judge(self, name: str, asked: float, verdict: Verdict) -> None:
+    def check_verdict(self, name: str, asked: float, verdict: Verdict) -> None:
         self.checks += 1
         waited = time.monotonic() - self.seen[name]
         story = f"{name}: {verdict.action} {verdict.reason} {waited:.3f} s after its first attempt"
@@ -78,7 +78,7 @@ class Client(threading.Thread):
         assert not self.is_alive(), f"{self.name} is held up"
 
 
-def alone(node: Node) -> int:
+def local_record_count(node: Node) -> int:
     return int(node.greylist.stats()["alone"])
 
 
@@ -103,7 +103,11 @@ def test_toggling_replication_under_load_keeps_verdicts_and_records_correct(tmp_
             client.end()
         assert [wrong for client in clients for wrong in client.wrong] == []
         nodes = list(cluster.nodes.values())
-        eventually(lambda: [alone(node) for node in nodes] == [0, 0, 0], SECONDS, "the cluster has what they learnt")
+        eventually(
+            lambda: [local_record_count(node) for node in nodes] == [0, 0, 0],
+            SECONDS,
+            "the cluster has what they learnt",
+        )
         eventually(cluster.settled, SECONDS, "all have applied all")
         everything = {name for client in clients for name in client.seen}
         for node in nodes:
@@ -128,7 +132,7 @@ def test_local_decisions_survive_a_restart_and_need_no_peer(tmp_path: Path) -> N
         cluster.stop(1)
         cluster.stop(0)
         first = cluster.start(0, ready_seconds=0)
-        assert alone(first) == 1
+        assert local_record_count(first) == 1
         eventually(lambda: first.greylist.check(**mail("a")).reason == "waited", SECONDS, "it has waited")
         cluster.start(1)
         cluster.start(2).greylist.configure({"replicate": True}, deadline=60.0)

@@ -72,9 +72,9 @@ def test_follow_continues_across_a_node_restart(cluster: Cluster) -> None:
     gathering = node.logs(0.0, follow=True)
 
     def read() -> None:
-        for entries, told in gathering:
+        for entries, new_notices in gathering:
             seen.extend(each.entry.sender for each in entries)
-            notices.extend((each.node, bool(each.reason)) for each in told)
+            notices.extend((each.node, bool(each.reason)) for each in new_notices)
 
     reading = threading.Thread(target=read)
     reading.start()

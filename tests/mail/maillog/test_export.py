@@ -66,7 +66,7 @@ class Sender:
         assert isinstance(found, dict)
         return found
 
-    def connected(self) -> None:
+    def wait_until_connected(self) -> None:
         eventually(lambda: self.state()["state"] == "connected", what="the export is connected")
 
 
@@ -188,10 +188,10 @@ def test_entries_deleted_before_export_are_reported_as_a_gap(sender: Sender, tra
     transport.start()
     eventually(lambda: 5_000 in transport.sequences())
     assert transport.sequences() == list(range(first - 1, 5_001)), "what is kept, and who tells of the rest"
-    told = transport.messages[0].decode()
-    assert "|log-dropped|" in told
-    assert f"cn2={first - 1} cn2Label=Entries lost" in told
-    assert f'sequence="{first - 1}"' in told
+    gap_message = transport.messages[0].decode()
+    assert "|log-dropped|" in gap_message
+    assert f"cn2={first - 1} cn2Label=Entries lost" in gap_message
+    assert f'sequence="{first - 1}"' in gap_message
     assert sender.state()["lost"] == first - 1
 
 
@@ -253,7 +253,7 @@ def test_unread_entries_are_repeated_after_a_receivers_crash(sender: Sender) -> 
     (port,) = free_ports(1)
     with StreamReceiver(port) as receiver:
         sender.set(export=f"tcp://127.0.0.1:{port}")
-        sender.connected()
+        sender.wait_until_connected()
         receiver.reading.clear()
         sender.decide(2_000)
         eventually(lambda: sender.state()["sent"] == 2_000)
@@ -274,7 +274,7 @@ def test_entries_without_a_tcp_ack_are_resent(sender: Sender, monkeypatch: pytes
     (port,) = free_ports(1)
     with StreamReceiver(port) as receiver:
         sender.set(export=f"tcp://127.0.0.1:{port}")
-        sender.connected()
+        sender.wait_until_connected()
         receiver.reading.clear()
         sender.decide(2_000)  # many times its buffer
         eventually(lambda: sender.state()["sent"] == 2_000 and sender.state()["position"] > 0)
@@ -296,23 +296,23 @@ def test_an_unfinished_tls_handshake_does_not_delay_close(sender: Sender, pem: P
             assert time.monotonic() < began + target.DIAL_SECONDS / 2
 
 
-class Talker:
+class EndlessSender:
     """A server that sends endlessly."""
 
-    said = 0
+    reads = 0
 
     def settimeout(self, seconds: float) -> None:
         pass
 
     def recv(self, count: int) -> bytes:
-        self.said += 1
-        assert self.said < 1_000, "nobody listens to it for ever"
+        self.reads += 1
+        assert self.reads < 1_000, "nobody listens to it for ever"
         return b"x"
 
 
 def test_a_receiver_that_sends_endlessly_does_not_block() -> None:
-    talker: Any = Talker()
-    assert Outbound(talker).ended() is None
+    endless: Any = EndlessSender()
+    assert Outbound(endless).ended() is None
 
 
 def test_numbering_continues_after_the_files_were_deleted(sender: Sender) -> None:
@@ -382,7 +382,7 @@ def test_the_first_export_begins_with_new_entries(sender: Sender) -> None:
     sender.decide(50)
     with StreamReceiver(port) as receiver:
         sender.set(export=f"tcp://127.0.0.1:{port}")
-        sender.connected()
+        sender.wait_until_connected()
         sender.decide(1)
         eventually(lambda: receiver.sequences() == [51])
         sender.set(export="")
@@ -411,7 +411,7 @@ def test_export_failing_for_a_minute_raises_an_alarm(sender: Sender) -> None:
 
 
 @contextmanager
-def system(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> Iterator[Callable[[], bytes]]:
+def system_log_socket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> Iterator[Callable[[], bytes]]:
     """A log daemon's socket instead of the system's. Yields a function that returns the next datagram."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:
         sock.settimeout(20)
@@ -423,11 +423,11 @@ def system(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> Iterat
 
 @pytest.mark.slow
 def test_system_export_writes_to_the_journal(sender: Sender, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    with system(tmp_path, monkeypatch, "journal") as heard:
+    with system_log_socket(tmp_path, monkeypatch, "journal") as receive:
         sender.set(export="system")
         sender.decide(500)  # more than its queue holds
         for number in range(1, 501):
-            data = heard()
+            data = receive()
             assert f"RAFTCLUSTER_SEQUENCE={number}\n".encode() in data
             assert b"RAFTCLUSTER_EVENT=mail-rejected\n" in data
         eventually(lambda: sender.state()["position"] == 500)
@@ -436,11 +436,11 @@ def test_system_export_writes_to_the_journal(sender: Sender, tmp_path: Path, mon
 def test_system_export_falls_back_to_syslog_without_a_journal(
     sender: Sender, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with system(tmp_path, monkeypatch, "log") as heard:
+    with system_log_socket(tmp_path, monkeypatch, "log") as receive:
         sender.set(export="system")
         sender.decide(3)
         for number in range(1, 4):
-            data = heard().decode()
+            data = receive().decode()
             assert data.startswith("<21>")
             assert f'sequence="{number}"' in data
             assert 'event="mail-rejected"' in data
@@ -465,10 +465,10 @@ POSTGREY = (
 def test_system_export_supports_the_postgrey_format(
     sender: Sender, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, form: bytes
 ) -> None:
-    with system(tmp_path, monkeypatch, name) as heard:
+    with system_log_socket(tmp_path, monkeypatch, name) as receive:
         sender.set(export_format="postgrey", export="system")
         sender.decide(1)
-        assert re.fullmatch(form % POSTGREY, heard())
+        assert re.fullmatch(form % POSTGREY, receive())
 
 
 def test_udp_export_supports_the_postgrey_format(sender: Sender) -> None:

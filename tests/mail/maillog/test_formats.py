@@ -68,9 +68,9 @@ def test_export_is_byte_identical_to_release_0_5_2() -> None:
 
 def test_the_sequence_id_wraps_at_the_limit_of_the_standard() -> None:
     most = formats.SEQUENCE_MAX
-    for number, told in ((most, most), (most + 1, 1), (2 * most + 5, 5)):
+    for number, sequence_id in ((most, most), (most + 1, 1), (2 * most + 5, 5)):
         message = formats.syslog_message(ENTRY._replace(sequence=number), DEVICE, 1).decode()
-        assert f'[meta sequenceId="{told}"]' in message
+        assert f'[meta sequenceId="{sequence_id}"]' in message
         assert f'sequence="{number}"' in message
 
 

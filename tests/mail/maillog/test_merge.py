@@ -21,7 +21,7 @@ from raftcluster.mail.maillog.settings import MailLogSettings
 from tests.support.helpers import eventually, no_more_threads
 
 
-class Log:
+class LogSource:
     """A node's log as a source that can stop answering."""
 
     def __init__(self, folder: Path) -> None:
@@ -42,14 +42,14 @@ class Log:
 
 
 @pytest.fixture
-def logs(tmp_path: Path) -> Iterator[dict[str, Log]]:
-    made = {name: Log(tmp_path / name) for name in ("mx1", "mx2", "mx3")}
+def logs(tmp_path: Path) -> Iterator[dict[str, LogSource]]:
+    made = {name: LogSource(tmp_path / name) for name in ("mx1", "mx2", "mx3")}
     yield made
     for each in made.values():
         each.appender.close()
 
 
-class Reading:
+class BackgroundReader:
     """The batches of a merged log so far, read on a thread."""
 
     def __init__(self, gathered: MergedLog) -> None:
@@ -66,12 +66,12 @@ class Reading:
 
 
 @pytest.fixture
-def read() -> Iterator[Callable[..., Reading]]:
-    begun: list[Reading] = []
+def read() -> Iterator[Callable[..., BackgroundReader]]:
+    begun: list[BackgroundReader] = []
     ending = threading.Event()
 
-    def begin(logs: dict[str, Log], since: float | None = None, follow: bool = False) -> Reading:
-        begun.append(Reading(MergedLog(logs, since, follow, ending)))
+    def begin(logs: dict[str, LogSource], since: float | None = None, follow: bool = False) -> BackgroundReader:
+        begun.append(BackgroundReader(MergedLog(logs, since, follow, ending)))
         return begun[-1]
 
     yield begin
@@ -81,7 +81,9 @@ def read() -> Iterator[Callable[..., Reading]]:
         assert not each.thread.is_alive()
 
 
-def test_entries_of_all_nodes_are_merged_in_time_order(logs: dict[str, Log], read: Callable[..., Reading]) -> None:
+def test_entries_of_all_nodes_are_merged_in_time_order(
+    logs: dict[str, LogSource], read: Callable[..., BackgroundReader]
+) -> None:
     for number, log in enumerate(logs.values()):
         log.write(*(3.0 * each + number for each in range(1, 301)))
     reading = read(logs)
@@ -92,7 +94,7 @@ def test_entries_of_all_nodes_are_merged_in_time_order(logs: dict[str, Log], rea
     assert (first.node, first.entry.subject, first.entry.sequence) == ("mx1", "mx1 3.0", 1)
 
 
-def test_since_applies_to_all_nodes(logs: dict[str, Log], read: Callable[..., Reading]) -> None:
+def test_since_applies_to_all_nodes(logs: dict[str, LogSource], read: Callable[..., BackgroundReader]) -> None:
     for log in logs.values():
         log.write(1.0, 2.0, 3.0)
     reading = read(logs, since=3.0)
@@ -100,7 +102,9 @@ def test_since_applies_to_all_nodes(logs: dict[str, Log], read: Callable[..., Re
     assert reading.times() == [3.0, 3.0, 3.0]
 
 
-def test_a_silent_node_is_reported_and_the_others_are_read(logs: dict[str, Log], read: Callable[..., Reading]) -> None:
+def test_a_silent_node_is_reported_and_the_others_are_read(
+    logs: dict[str, LogSource], read: Callable[..., BackgroundReader]
+) -> None:
     for log in logs.values():
         log.write(1.0)
     logs["mx2"].silent = "connection refused"
@@ -111,7 +115,7 @@ def test_a_silent_node_is_reported_and_the_others_are_read(logs: dict[str, Log],
 
 
 def test_new_entries_are_followed_across_an_outage_of_a_node(
-    logs: dict[str, Log], read: Callable[..., Reading], monkeypatch: pytest.MonkeyPatch
+    logs: dict[str, LogSource], read: Callable[..., BackgroundReader], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(merge, "RETRY_SECONDS", 0.01)
     monkeypatch.setattr(merge, "HOLD_SECONDS", 0.02)
@@ -132,7 +136,7 @@ def test_new_entries_are_followed_across_an_outage_of_a_node(
 
 
 def test_following_without_since_begins_with_new_entries(
-    logs: dict[str, Log], read: Callable[..., Reading], monkeypatch: pytest.MonkeyPatch
+    logs: dict[str, LogSource], read: Callable[..., BackgroundReader], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(merge, "HOLD_SECONDS", 0.02)
     logs["mx1"].write(1.0, 2.0)
@@ -143,7 +147,7 @@ def test_following_without_since_begins_with_new_entries(
 
 
 def test_entries_written_before_a_nodes_first_answer_are_included(
-    logs: dict[str, Log], read: Callable[..., Reading], monkeypatch: pytest.MonkeyPatch
+    logs: dict[str, LogSource], read: Callable[..., BackgroundReader], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(merge, "RETRY_SECONDS", 0.01)
     monkeypatch.setattr(merge, "HOLD_SECONDS", 0.02)
@@ -166,10 +170,10 @@ def test_entries_written_before_a_nodes_first_answer_are_included(
 # --- on the way between two nodes
 
 
-class Wire:
+class FakeConnection:
     """Both ends of a connection: `serve` answers each request at once."""
 
-    def __init__(self, log: Log) -> None:
+    def __init__(self, log: LogSource) -> None:
         self.log, self.closed = log, False
         self.asked: deque[Any] = deque()
         self.answers: deque[Any] = deque()
@@ -178,7 +182,7 @@ class Wire:
     def send(self, value: Any) -> None:
         self.asked.append(value)
         try:
-            serve(_End(self), self.log)
+            serve(_ServerEnd(self), self.log)
         except Unavailable:
             pass
 
@@ -191,10 +195,10 @@ class Wire:
     abort = close
 
 
-class _End:
+class _ServerEnd:
     """The serving end."""
 
-    def __init__(self, wire: Wire) -> None:
+    def __init__(self, wire: FakeConnection) -> None:
         self._wire = wire
 
     def send(self, value: Any) -> None:
@@ -210,12 +214,12 @@ class _End:
     def abort(self) -> None: ...
 
 
-def test_member_connection_is_reused_until_it_fails(logs: dict[str, Log]) -> None:
-    log, wires = logs["mx1"], list[Wire]()
+def test_member_connection_is_reused_until_it_fails(logs: dict[str, LogSource]) -> None:
+    log, wires = logs["mx1"], list[FakeConnection]()
     log.write(1.0, 2.0)
 
-    def dial() -> Wire:
-        wires.append(Wire(log))
+    def dial() -> FakeConnection:
+        wires.append(FakeConnection(log))
         return wires[-1]
 
     member = MemberSource(dial)
@@ -234,15 +238,15 @@ def test_member_connection_is_reused_until_it_fails(logs: dict[str, Log]) -> Non
 @pytest.mark.parametrize(
     "answer", [None, {}, {"lines": ["text"], "last": 1, "end": True, "oldest": 1}, {"lines": b"", "last": 1}]
 )
-def test_a_malformed_answer_of_a_member_is_refused(logs: dict[str, Log], answer: Any) -> None:
-    wire = Wire(logs["mx1"])
+def test_a_malformed_answer_of_a_member_is_refused(logs: dict[str, LogSource], answer: Any) -> None:
+    wire = FakeConnection(logs["mx1"])
     wire.broken = {"nothing": True} if answer is None else answer
     with pytest.raises(FrameError):
         MemberSource(lambda: wire)(0, 0.0, 0.0)
     assert wire.closed
 
 
-def test_dropping_the_iterator_ends_its_threads(logs: dict[str, Log]) -> None:
+def test_dropping_the_iterator_ends_its_threads(logs: dict[str, LogSource]) -> None:
     logs["mx1"].write(*range(20))
     for _ in MergedLog(logs, 0.0, True, threading.Event()):
         break
@@ -252,7 +256,7 @@ def test_dropping_the_iterator_ends_its_threads(logs: dict[str, Log]) -> None:
     )
 
 
-def test_failure_to_start_a_reader_thread_leaks_no_threads(logs: dict[str, Log]) -> None:
+def test_failure_to_start_a_reader_thread_leaks_no_threads(logs: dict[str, LogSource]) -> None:
     with no_more_threads(left=2), pytest.raises(RuntimeError):
         MergedLog(logs, None, True, threading.Event())
     eventually(
@@ -262,9 +266,9 @@ def test_failure_to_start_a_reader_thread_leaks_no_threads(logs: dict[str, Log])
 
 
 @pytest.mark.parametrize("asked", [None, {"after": "1"}, {"after": 1, "since": None, "wait": 0.0}, [1]])
-def test_a_malformed_request_is_refused(logs: dict[str, Log], asked: Any) -> None:
-    wire = Wire(logs["mx1"])
+def test_a_malformed_request_is_refused(logs: dict[str, LogSource], asked: Any) -> None:
+    wire = FakeConnection(logs["mx1"])
     wire.asked.append(asked)
     with pytest.raises(FrameError):
-        serve(_End(wire), logs["mx1"])
+        serve(_ServerEnd(wire), logs["mx1"])
     assert not wire.answers

@@ -35,7 +35,7 @@ def service(tmp_path: Path) -> Iterator[raftcluster.Service]:
         yield running
 
 
-def holds(folder: Path, what: bytes) -> list[str]:
+def files_containing(folder: Path, what: bytes) -> list[str]:
     """The files below `folder` that contain these bytes."""
     return [str(path) for path in folder.rglob("*") if path.is_file() and what in path.read_bytes()]
 
@@ -48,15 +48,15 @@ def test_each_decision_is_logged_for_every_kind_of_caller(service: raftcluster.S
         client.ask(helo_name=MARK, instance="1")
         client.ask(protocol_state="DATA")
 
-    def a_moment_ago() -> bool:
+    def has_time_advanced() -> bool:
         seen = node.greylist.explain(**mail)
         return bool(seen["first_seen_ms"] < seen["cluster_time_ms"])
 
-    eventually(a_moment_ago, what="another millisecond: an attempt in the same one is told as a new one")
+    eventually(has_time_advanced, what="another millisecond: an attempt in the same one is told as a new one")
     node.greylist.check(**mail, helo=MARK)
-    heard: list[object] = []
-    node.greylist.submit(lambda *both: heard.append(both), **mail, helo=MARK)
-    eventually(lambda: heard)
+    answers: list[object] = []
+    node.greylist.submit(lambda *both: answers.append(both), **mail, helo=MARK)
+    eventually(lambda: answers)
     node.greylist.check(**mail, authenticated=True)
     with Worker(tmp_path / "workers.sock") as worker:
         worker.greylist.check(**mail, helo=MARK)
@@ -138,7 +138,7 @@ def test_mail_log_is_not_stored_in_replicated_state(service: raftcluster.Service
     node.config.local.set("local/maillog/keep_days", 7)
     path = node.directory.path
     node.close()
-    assert holds(path / "maillog", MARK.encode()) != []
-    assert holds(path / "log", MARK.encode()) == holds(path / "tables", MARK.encode()) == []
-    assert holds(path / "log", b"maillog") == holds(path / "tables", b"maillog") == []
+    assert files_containing(path / "maillog", MARK.encode()) != []
+    assert files_containing(path / "log", MARK.encode()) == files_containing(path / "tables", MARK.encode()) == []
+    assert files_containing(path / "log", b"maillog") == files_containing(path / "tables", b"maillog") == []
     assert {file.stat().st_mode & 0o777 for file in (path / "maillog").iterdir()} == {0o600}

@@ -31,7 +31,7 @@ FACTS = {"name": "mx1", "node_id": "n1", "cluster": "mail", "cluster_id": "c1"}
 VERDICT = Verdict(action="defer", reason="new", seconds_left=300, text="wait")
 
 
-class Blocking:
+class BlockingEntry:
     """An entry that waits, when it is written, until the disk is free."""
 
     def __init__(self, disk: Disk, number: int) -> None:
@@ -53,7 +53,7 @@ class Disk:
         self.writer = MailLogWriter(folder, MailLogSettings(), free_bytes=lambda _: self.space)
 
     def put(self, number: int) -> None:
-        entry: Any = Blocking(self, number)
+        entry: Any = BlockingEntry(self, number)
         self.writer.put(entry)
 
     def entries(self) -> list[MailLogEntry]:
@@ -61,7 +61,7 @@ class Disk:
 
 
 @pytest.fixture(autouse=True)
-def at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_batching_delay(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer, "GATHER_SECONDS", 0.005)
 
 
@@ -101,9 +101,9 @@ def test_a_blocked_disk_does_not_delay_checks_and_dropped_entries_are_counted(
     disk.free.set()
     assert disk.writer.flush()
     found = disk.entries()
-    told = [each for each in found if each.action == "Dropped"]
-    assert sum(each.lost for each in told) == 51
-    assert {each.category for each in told} == {"log"}
+    gap = [each for each in found if each.action == "Dropped"]
+    assert sum(each.lost for each in gap) == 51
+    assert {each.category for each in gap} == {"log"}
     sequences = [each.sequence for each in found]
     assert sequences[-1] - len(sequences) == 51, "and so many numbers are left out"
     assert [each.subject for each in found if each.subject] == [str(number) for number in range(100)]
@@ -123,9 +123,9 @@ def test_entries_are_dropped_on_low_disk_space_and_the_gap_is_logged(
     assert disk.writer.flush(), "it has noticed the space"
     disk.put(10)
     assert disk.writer.flush()
-    told, last = disk.entries()
-    assert (told.action, told.lost, told.sequence) == ("Dropped", 10, 11)
-    assert "free" in told.reason
+    gap, last = disk.entries()
+    assert (gap.action, gap.lost, gap.sequence) == ("Dropped", 10, 11)
+    assert "free" in gap.reason
     assert (last.subject, last.sequence) == ("10", 12)
     assert disk.writer.trouble == ""
 
@@ -206,7 +206,7 @@ def test_closing_writes_the_queued_entries(disk: Disk) -> None:
 # --- the log of a node
 
 
-class World:
+class LoggingNode:
     """A node's log and its settings."""
 
     def __init__(self, folder: Path) -> None:
@@ -219,80 +219,82 @@ class World:
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> Iterator[World]:
-    made = World(tmp_path)
+def node(tmp_path: Path) -> Iterator[LoggingNode]:
+    made = LoggingNode(tmp_path)
     yield made
     made.log.close()
 
 
-def test_greylist_and_application_entries_share_one_log(world: World) -> None:
-    world.decided()
-    world.log.write(
+def test_greylist_and_application_entries_share_one_log(node: LoggingNode) -> None:
+    node.decided()
+    node.log.write(
         "antispam", "Marked", sender=b"a@x", recipient="b@y", subject="caf\u00e9", message_id="<1@x>", reason="score 7"
     )
-    assert world.log.flush()
-    first, second = world.log.read()
+    assert node.log.flush()
+    first, second = node.log.read()
     assert (first.category, first.action, first.helo, first.source) == ("greylisting", "Rejected", "mx", "policy")
     assert (second.category, second.sender, second.subject) == ("antispam", "a@x", "caf\u00e9")
     assert second.source == "product"
     assert second.message_id == "<1@x>"
     assert second.sequence == 2
-    status = world.log.status()
+    status = node.log.status()
     assert status["last"] == 2
     assert status["bytes"] > 0
     assert status["dropped"] == 0
     assert status["enabled"] is True
-    assert list(world.log.read(since=second.time)) == [second]
+    assert list(node.log.read(since=second.time)) == [second]
 
 
 @pytest.mark.parametrize(("category", "action"), [("", "x"), ("x", ""), ("log", "Dropped")])
-def test_entry_with_empty_fields_or_a_reserved_category_is_rejected(world: World, category: str, action: str) -> None:
+def test_entry_with_empty_fields_or_a_reserved_category_is_rejected(
+    node: LoggingNode, category: str, action: str
+) -> None:
     with pytest.raises(Rejected):
-        world.log.write(category, action)
+        node.log.write(category, action)
 
 
-def test_writing_in_a_fork_is_rejected(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_writing_in_a_fork_is_rejected(node: LoggingNode, monkeypatch: pytest.MonkeyPatch) -> None:
     mine = os.getpid()
     monkeypatch.setattr(os, "getpid", lambda: mine + 1)
     with pytest.raises(Rejected, match="fork"):
-        world.log.write("antispam", "Marked")
+        node.log.write("antispam", "Marked")
     monkeypatch.undo()
-    assert world.log.status()["last"] == 0
+    assert node.log.status()["last"] == 0
 
 
-def test_numbering_continues_after_the_log_was_disabled(world: World) -> None:
-    world.decided(3)
-    world.local.set("local/maillog/enabled", False)
-    world.decided(5)
-    assert len(list(world.log.read())) == 3
-    assert world.log.status()["enabled"] is False
-    assert world.log.status()["last"] == 3
-    world.local.delete("local/maillog/enabled")
-    world.decided(2)
-    assert world.log.flush()
-    assert [each.sequence for each in world.log.read()] == [1, 2, 3, 4, 5]
+def test_numbering_continues_after_the_log_was_disabled(node: LoggingNode) -> None:
+    node.decided(3)
+    node.local.set("local/maillog/enabled", False)
+    node.decided(5)
+    assert len(list(node.log.read())) == 3
+    assert node.log.status()["enabled"] is False
+    assert node.log.status()["last"] == 3
+    node.local.delete("local/maillog/enabled")
+    node.decided(2)
+    assert node.log.flush()
+    assert [each.sequence for each in node.log.read()] == [1, 2, 3, 4, 5]
 
 
-def test_settings_are_validated_before_they_are_stored(world: World) -> None:
-    world.local.set("local/maillog/keep_bytes", 1024**2 * 64)
+def test_settings_are_validated_before_they_are_stored(node: LoggingNode) -> None:
+    node.local.set("local/maillog/keep_bytes", 1024**2 * 64)
     for key, value in (("keep_bytes", 5), ("file_bytes", 1024**2 * 33), ("colour", 1), ("enabled", "no")):
         with pytest.raises(Rejected):
-            world.local.set(f"local/maillog/{key}", value)
-        assert world.local.get(f"local/maillog/{key}") != value
-    world.local.set("local/ui/theme", "dark")
-    assert world.log.settings == MailLogSettings(keep_bytes=1024**2 * 64)
+            node.local.set(f"local/maillog/{key}", value)
+        assert node.local.get(f"local/maillog/{key}") != value
+    node.local.set("local/ui/theme", "dark")
+    assert node.log.settings == MailLogSettings(keep_bytes=1024**2 * 64)
     with pytest.raises(Rejected, match="not set"):
-        world.local.delete("local/maillog/keep_days")
+        node.local.delete("local/maillog/keep_days")
 
 
-def test_settings_apply_at_once(world: World) -> None:
-    world.local.set("local/maillog/file_bytes", 64 * 1024)
-    world.local.set("local/maillog/keep_bytes", 128 * 1024)
+def test_settings_apply_at_once(node: LoggingNode) -> None:
+    node.local.set("local/maillog/file_bytes", 64 * 1024)
+    node.local.set("local/maillog/keep_bytes", 128 * 1024)
     for _ in range(20):
-        world.decided(100)
-        assert world.log.flush()
-    assert len(files.files(world.log.folder)) >= 2
-    assert int(str(world.log.status()["bytes"])) < 3 * 64 * 1024 + 40_000
+        node.decided(100)
+        assert node.log.flush()
+    assert len(files.files(node.log.folder)) >= 2
+    assert int(str(node.log.status()["bytes"])) < 3 * 64 * 1024 + 40_000
 
 
 def test_settings_of_another_version_are_ignored(tmp_path: Path) -> None:
@@ -325,43 +327,43 @@ def test_open_failure_alarm_is_active_only_while_the_log_is_enabled(tmp_path: Pa
     log.close()
 
 
-def test_status_tolerates_a_concurrently_deleted_file(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_status_tolerates_a_concurrently_deleted_file(node: LoggingNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each rotation deletes the oldest file."""
-    world.decided(3)
-    assert world.log.flush()
+    node.decided(3)
+    assert node.log.flush()
     found = files.files
     monkeypatch.setattr(files, "files", lambda folder: [files.LogFile(1, folder / "gone.jsonl"), *found(folder)])
-    assert world.log.status()["last"] == 3
+    assert node.log.status()["last"] == 3
 
 
 def test_closing_leaves_no_threads(tmp_path: Path) -> None:
     before = set(threading.enumerate())
-    worlds = []
+    nodes = []
     for _ in range(3):
-        worlds.append(World(tmp_path))
-        worlds[-1].decided()
-        worlds[-1].log.close()
-        worlds[-1].log.close()
-        worlds[-1].decided()
+        nodes.append(LoggingNode(tmp_path))
+        nodes[-1].decided()
+        nodes[-1].log.close()
+        nodes[-1].log.close()
+        nodes[-1].decided()
     assert set(threading.enumerate()) <= before
-    assert [each.sequence for each in worlds[0].log.read()] == [1, 2, 3]
+    assert [each.sequence for each in nodes[0].log.read()] == [1, 2, 3]
 
 
-def test_concurrent_decisions_are_all_logged(world: World) -> None:
-    work: Callable[[], None] = lambda: world.decided(200)  # noqa: E731
+def test_concurrent_decisions_are_all_logged(node: LoggingNode) -> None:
+    work: Callable[[], None] = lambda: node.decided(200)  # noqa: E731
     threads = [threading.Thread(target=work) for _ in range(8)]
     for each in threads:
         each.start()
     for each in threads:
         each.join()
-    assert world.log.flush()
-    assert [each.sequence for each in world.log.read()] == list(range(1, 1_601))
+    assert node.log.flush()
+    assert [each.sequence for each in node.log.read()] == list(range(1, 1_601))
 
 
-def test_other_nodes_read_only_durable_entries(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_other_nodes_read_only_durable_entries(node: LoggingNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """After a power failure the numbers of later entries are used again."""
     others: Any = None  # only this node's log is read
-    logs = ClusterLogs("n1", world.log, others, others, threading.Event())
+    logs = ClusterLogs("n1", node.log, others, others, threading.Event())
     sync, power = os.fdatasync, threading.Event()
 
     def slow(descriptor: int) -> None:
@@ -369,19 +371,19 @@ def test_other_nodes_read_only_durable_entries(world: World, monkeypatch: pytest
         sync(descriptor)
 
     monkeypatch.setattr(os, "fdatasync", slow)
-    world.decided()
+    node.decided()
     try:
-        eventually(lambda: list(world.log.read()))
+        eventually(lambda: list(node.log.read()))
         assert logs._page(0, 0.0, 0.0).lines == []
         assert logs._page(FROM_THE_END, 0.0, 0.0).last == 0
     finally:
         power.set()
-    assert world.log.flush()
+    assert node.log.flush()
     assert len(logs._page(0, 0.0, 0.0).lines) == 1
 
 
 def test_only_durable_entries_are_exported_while_the_log_is_disabled(
-    world: World, monkeypatch: pytest.MonkeyPatch
+    node: LoggingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sync, power, reached = os.fdatasync, threading.Event(), threading.Event()
 
@@ -391,17 +393,17 @@ def test_only_durable_entries_are_exported_while_the_log_is_disabled(
         sync(descriptor)
 
     monkeypatch.setattr(os, "fdatasync", slow)
-    world.decided()
-    off = threading.Thread(target=lambda: world.local.set("local/maillog/enabled", False))
+    node.decided()
+    off = threading.Thread(target=lambda: node.local.set("local/maillog/enabled", False))
     try:
         off.start()
         assert reached.wait(60)
-        eventually(lambda: world.log._writer is None or world.log._writer._closed.is_set())
-        assert world.log.durable() == 0
+        eventually(lambda: node.log._writer is None or node.log._writer._closed.is_set())
+        assert node.log.durable() == 0
     finally:
         power.set()
         off.join(60)
-    assert world.log.durable() == 1
+    assert node.log.durable() == 1
 
 
 def test_batch_is_truncated_to_the_queue_capacity(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -414,7 +416,7 @@ def test_batch_is_truncated_to_the_queue_capacity(disk: Disk, monkeypatch: pytes
     assert [(each.time, each.helo) for each in disk.entries() if each.helo] == [(1.5, "0"), (1.5, "1"), (2.5, "2")]
 
 
-class Shared(deque[Any]):
+class MutatingQueue(deque[Any]):
     """A queue that another thread changes between any two steps of an iterator."""
 
     def __iter__(self) -> Iterator[Any]:
@@ -422,7 +424,7 @@ class Shared(deque[Any]):
 
 
 def test_the_queue_may_grow_while_it_is_written(disk: Disk) -> None:
-    disk.writer._queue = Shared()
+    disk.writer._queue = MutatingQueue()
     for number in range(500):
         disk.put(number)
     assert disk.writer.flush()

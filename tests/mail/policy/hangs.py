@@ -15,15 +15,15 @@ UNDECIDED: Final = "DEFER_IF_PERMIT 4.3.0"
 @contextmanager
 def hanging_tick_thread(node: Node) -> Iterator[None]:
     hangs = threading.Event()
-    goes_on = threading.Event()
+    resume = threading.Event()
 
     def hang() -> None:
         hangs.set()
-        goes_on.wait()
+        resume.wait()
 
     node._runtime.post(hang)
     try:
         assert hangs.wait(60)
         yield
     finally:
-        goes_on.set()
+        resume.set()

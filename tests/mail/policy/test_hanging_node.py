@@ -35,11 +35,11 @@ MAILS: Final = (
 
 @contextmanager
 def hanging_disk(node: Node) -> Iterator[None]:
-    goes_on = threading.Event()
+    resume = threading.Event()
     write = LogStore._write
 
     def hang(*arguments: Any) -> Any:
-        goes_on.wait()
+        resume.wait()
         return write(*arguments)
 
     with pytest.MonkeyPatch.context() as patch:
@@ -47,7 +47,7 @@ def hanging_disk(node: Node) -> Iterator[None]:
         try:
             yield
         finally:
-            goes_on.set()
+            resume.set()
 
 
 @pytest.mark.parametrize(
@@ -103,13 +103,13 @@ def test_only_one_read_waits_for_a_hanging_tick_thread(monkeypatch: pytest.Monke
 
 def test_slow_request_does_not_block_the_tick_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     hangs = threading.Event()
-    goes_on = threading.Event()
+    resume = threading.Event()
     pack = Packer.pack
 
     def hang(*arguments: Any) -> Any:
         if threading.current_thread() is not threading.main_thread():
             hangs.set()
-            goes_on.wait()
+            resume.wait()
         return pack(*arguments)
 
     monkeypatch.setattr(Packer, "pack", hang)
@@ -117,10 +117,10 @@ def test_slow_request_does_not_block_the_tick_thread(monkeypatch: pytest.MonkeyP
         greylist = cluster[0].greylist
         server = stack.enter_context(closing(PolicyServer(greylist, "inet:127.0.0.1:0", deadline=60)))
         server.start()
-        stack.callback(goes_on.set)
+        stack.callback(resume.set)
         client = stack.enter_context(PolicyClient(server.address))
         client.send(request())
         assert hangs.wait(60)
         assert greylist.check(client="192.0.2.8", sender="c@example.net", recipient="d@example.org").reason == "new"
-        goes_on.set()
+        resume.set()
         assert client.answer().startswith("DEFER_IF_PERMIT 4.2.0")

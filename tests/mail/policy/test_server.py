@@ -208,10 +208,10 @@ def test_a_hanging_node_does_not_delay_the_answer(
 
 
 def test_each_answer_is_logged_once_even_if_the_verdict_is_late(slow: SlowHost, serve: Serve) -> None:
-    told: list[tuple[str, str, str, str, bool]] = []
+    decisions: list[tuple[str, str, str, str, bool]] = []
 
     def decided(asked: Any, verdict: Verdict, source: str) -> None:
-        told.append((asked.instance, asked.helo, source, verdict.reason, verdict.degraded))
+        decisions.append((asked.instance, asked.helo, source, verdict.reason, verdict.degraded))
 
     server = serve(slow, deadline=0.2, decided=decided)
     with PolicyClient(server.address) as client:
@@ -225,7 +225,7 @@ def test_each_answer_is_logged_once_even_if_the_verdict_is_late(slow: SlowHost, 
         slow.release()
         assert client.answer().startswith("DEFER_IF_PERMIT")
         assert client.ask(protocol_state="DATA") == "DUNNO"
-    assert told == [
+    assert decisions == [
         ("1", "mx.example.net", "policy", "overdue", True),
         ("2", "", "policy", "rejected", True),
         ("3", "", "policy", "new", False),
@@ -516,19 +516,19 @@ def test_an_unexpected_error_ends_only_its_connection(host: LocalHost, serve: Se
 def in_one_turn(server: PolicyServer, clients: list[PolicyClient], requests: list[bytes]) -> None:
     """Send the requests while the server's thread stands still."""
     eventually(lambda: server.stats()["connections"] == len(clients))
-    stands, goes_on, wait = threading.Event(), threading.Event(), server._poller.wait
+    paused, resume, wait = threading.Event(), threading.Event(), server._poller.wait
 
     def held(seconds: float) -> Any:
-        stands.set()
-        assert goes_on.wait(60)
+        paused.set()
+        assert resume.wait(60)
         return wait(seconds)
 
     server._poller.wait = held
     server._poller.wake()
-    assert stands.wait(60)
+    assert paused.wait(60)
     for client, data in zip(clients, requests, strict=True):
         client.send(data)
-    goes_on.set()
+    resume.set()
 
 
 def test_simultaneous_requests_are_batched_and_answered_individually(

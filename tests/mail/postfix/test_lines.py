@@ -170,8 +170,8 @@ def test_relay_recipient_table_is_supported_only_if_limited_to_own_domains(table
 
 def test_manual_advice_for_an_unsupported_config_passes_the_check(tmp_path):
     main = f"{RELAYING} = permit_auth_destination, {PARTNERS}, reject"
-    said = PostfixDirectory(tmp_path, main).command("lines", *POLICY).stderr
-    addition, setting = re.search(r"add `(.*?)` by hand at the end of (\w+)", said).groups()
+    output = PostfixDirectory(tmp_path, main).command("lines", *POLICY).stderr
+    addition, setting = re.search(r"add `(.*?)` by hand at the end of (\w+)", output).groups()
     assert PostfixDirectory(tmp_path, f"{main}\n{setting} = {addition}").findings(*POLICY) == []
 
 

@@ -87,6 +87,6 @@ def test_outgoing_check_is_allowed_on_a_port_25_restricted_to_own_clients(tmp_pa
 
 def test_advice_keeps_reject_unauth_destination(tmp_path):
     master = f"2525 inet n - n - - smtpd -o {{ {RELAYING} = {PARTNERS}, reject }}"
-    said = " ".join(PostfixDirectory(tmp_path, CORRESPONDENTS, master).command("check", *POLICY).stdout.split())
-    assert f"Keep {BARRIER}, which the outgoing check needs. Put `{PARTNERS}` before it." in said
-    assert "remove it" not in said
+    output = " ".join(PostfixDirectory(tmp_path, CORRESPONDENTS, master).command("check", *POLICY).stdout.split())
+    assert f"Keep {BARRIER}, which the outgoing check needs. Put `{PARTNERS}` before it." in output
+    assert "remove it" not in output

@@ -310,14 +310,14 @@ def test_problems_in_config_generated_by_0_3_are_detected(tmp_path):
 {RECIPIENTS} = {OWN_CLIENTS}, reject_unauth_destination, {ASK}
 {MAIN_LINES.replace("X-Spam: ", "X-Spam(-Flag)?:[[:space:]]*")}"""
     partners = f"2525 inet n - n - - smtpd -o {{ {RELAYING} = {PARTNERS}, reject }}\n"
-    said = (
+    output = (
         PostfixDirectory(tmp_path, main, partners + RETURN_PORT + MASTER_LINES)
         .command("check", *POLICY, *QUARANTINE)
         .stdout
     )
-    assert "2525/inet lets clients relay" in said
-    assert "also applies at submission/inet" in said
-    assert "never scanned" in said
+    assert "2525/inet lets clients relay" in output
+    assert "also applies at submission/inet" in output
+    assert "never scanned" in output
 
 
 def test_relay_warning_mentions_a_table_that_may_permit_the_clients(tmp_path):

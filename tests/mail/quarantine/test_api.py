@@ -39,7 +39,7 @@ KEY = b"a key that is nowhere but here.."
 MESSAGE = b"To: other@example.com\r\nResent-To: x@example.com\r\n\r\nhello\r\n"
 
 
-class Product:
+class MailApplication:
     """A mail product on one host that stores messages and records deliveries."""
 
     def __init__(self, host: LocalHost, key: bytes | list[bytes] = KEY, alone: AloneReleases | None = None) -> None:
@@ -56,12 +56,12 @@ class Product:
 
     def deliver(self, envelope: Envelope, to: Recipient, message: bytes, left: Callable[[], float]) -> str:
         assert 0 < left() <= quarantine_limits.QUARANTINE_CLAIM_SECONDS * limits.LEASE_BELIEF
-        said = self.on_delivery()
+        reply = self.on_delivery()
         self.delivered.append((to.address, message))
-        return said
+        return reply
 
     def capture(self, **more: Any) -> str:
-        return self.quarantine.capture(envelope(), **{**about(), **more})
+        return self.quarantine.capture(envelope(), **{**capture_arguments(), **more})
 
 
 def envelope() -> Envelope:
@@ -71,7 +71,7 @@ def envelope() -> Envelope:
     return made
 
 
-def about() -> dict[str, Any]:
+def capture_arguments() -> dict[str, Any]:
     return {"digest": hashlib.sha256(MESSAGE).digest(), "size": len(MESSAGE), "reference": "ref/1", "reason": "virus"}
 
 
@@ -81,13 +81,13 @@ def host() -> LocalHost:
 
 
 @pytest.fixture
-def product(host: LocalHost) -> Product:
-    return Product(host)
+def application(host: LocalHost) -> MailApplication:
+    return MailApplication(host)
 
 
-def test_a_message_is_released_on_another_node(host: LocalHost, product: Product) -> None:
-    other = Product(host)
-    ident = product.capture()
+def test_a_message_is_released_on_another_node(host: LocalHost, application: MailApplication) -> None:
+    other = MailApplication(host)
+    ident = application.capture()
     (row,) = other.quarantine.list().messages
     assert (row.id, row.sender, row.first, row.recipients, row.delivered) == (
         ident,
@@ -104,19 +104,21 @@ def test_a_message_is_released_on_another_node(host: LocalHost, product: Product
         "250 taken",
     )
     assert other.delivered == [(b"box@example.test", MESSAGE)]
-    assert product.delivered == []
+    assert application.delivered == []
     with pytest.raises(AlreadyDelivered, match="released by root"):
-        product.quarantine.release(ident, 1)
-    details = product.quarantine.show(ident)
+        application.quarantine.release(ident, 1)
+    details = application.quarantine.show(ident)
     assert [each.state for each in details.recipients] == ["delivered", "held"]
     assert details.intact
     assert details.recipients[0].orcpt == "rfc822;alias@example.test"
-    assert product.delivered == []
+    assert application.delivered == []
 
 
-def test_release_retried_with_the_same_request_id_takes_a_new_claim(host: LocalHost, product: Product) -> None:
-    other = Product(host)
-    ident = product.capture()
+def test_release_retried_with_the_same_request_id_takes_a_new_claim(
+    host: LocalHost, application: MailApplication
+) -> None:
+    other = MailApplication(host)
+    ident = application.capture()
 
     def refuse() -> str:
         raise DeliveryFailed("451 try later")
@@ -126,48 +128,48 @@ def test_release_retried_with_the_same_request_id_takes_a_new_claim(host: LocalH
             other.quarantine.release(ident, 1)
         return "250 taken"
 
-    product.on_delivery = refuse
+    application.on_delivery = refuse
     with once(bytes(16)), pytest.raises(DeliveryFailed):
-        product.quarantine.release(ident, 1)
-    product.on_delivery = release_at_the_other_node
+        application.quarantine.release(ident, 1)
+    application.on_delivery = release_at_the_other_node
     with once(bytes(16)):
-        product.quarantine.release(ident, 1)
-    assert product.delivered == [(b"box@example.test", MESSAGE)]
+        application.quarantine.release(ident, 1)
+    assert application.delivered == [(b"box@example.test", MESSAGE)]
     assert other.delivered == []
 
 
-def test_a_refused_release_does_not_change_the_ids_of_later_commands(product: Product) -> None:
-    ident = product.capture()
-    spam = product.capture()
+def test_a_refused_release_does_not_change_the_ids_of_later_commands(application: MailApplication) -> None:
+    ident = application.capture()
+    spam = application.capture()
     with once(bytes(16)):
-        product.quarantine.release(ident, 1)
-        assert product.quarantine.discard(spam)
+        application.quarantine.release(ident, 1)
+        assert application.quarantine.discard(spam)
     with once(bytes(16)):
         with pytest.raises(AlreadyDelivered):
-            product.quarantine.release(ident, 1)
-        assert product.quarantine.discard(spam), "this is the stored answer of the first attempt"
+            application.quarantine.release(ident, 1)
+        assert application.quarantine.discard(spam), "this is the stored answer of the first attempt"
 
 
-def test_concurrent_releases_deliver_once(host: LocalHost, product: Product) -> None:
-    other = Product(host)
-    ident = product.capture()
-    at_it, go_on = threading.Event(), threading.Event()
+def test_concurrent_releases_deliver_once(host: LocalHost, application: MailApplication) -> None:
+    other = MailApplication(host)
+    ident = application.capture()
+    started, resume = threading.Event(), threading.Event()
 
     def slowly() -> str:
-        at_it.set()
-        assert go_on.wait(60)
+        started.set()
+        assert resume.wait(60)
         return "250 taken"
 
-    product.on_delivery = slowly
-    first = threading.Thread(target=product.quarantine.release, args=(ident, 1))
+    application.on_delivery = slowly
+    first = threading.Thread(target=application.quarantine.release, args=(ident, 1))
     first.start()
-    assert at_it.wait(60)
+    assert started.wait(60)
     with pytest.raises(Claimed, match=r"until \d+ ms of cluster time, for 120 s yet"):
         other.quarantine.release(ident, 1)
     assert other.quarantine.release(ident, 2).state == "delivered", "the other recipient is nobody's yet"
-    go_on.set()
+    resume.set()
     first.join(60)
-    assert [to for to, _ in product.delivered + other.delivered] == [b"box@example.test", b"second@example.test"]
+    assert [to for to, _ in application.delivered + other.delivered] == [b"box@example.test", b"second@example.test"]
 
 
 def test_release_accepts_no_address_parameter() -> None:
@@ -177,24 +179,24 @@ def test_release_accepts_no_address_parameter() -> None:
         assert list(parameters) == ["self", "id", "number", "author", "again", "claim", "deadline"]
 
 
-def test_a_failed_release_can_be_repeated(product: Product) -> None:
-    ident = product.capture()
+def test_a_failed_release_can_be_repeated(application: MailApplication) -> None:
+    ident = application.capture()
 
     def fail() -> str:
         raise DeliveryFailed("the server did not accept the message: 450 later", subject="smtp")
 
-    product.on_delivery = fail
+    application.on_delivery = fail
     with pytest.raises(DeliveryFailed, match="450 later"):
-        product.quarantine.release(ident, 1)
-    failed = product.quarantine.show(ident).recipients[0]
+        application.quarantine.release(ident, 1)
+    failed = application.quarantine.show(ident).recipients[0]
     assert (failed.state, failed.detail) == ("failed", "the server did not accept the message: 450 later")
-    product.on_delivery = lambda: "250 now"
-    assert product.quarantine.release(ident, 1).claims == 2
+    application.on_delivery = lambda: "250 now"
+    assert application.quarantine.release(ident, 1).claims == 2
 
 
 @pytest.mark.parametrize("field", range(8))
-def test_an_altered_record_is_not_released(host: LocalHost, product: Product, field: int) -> None:
-    ident = product.capture()
+def test_an_altered_record_is_not_released(host: LocalHost, application: MailApplication, field: int) -> None:
+    ident = application.capture()
     rows = host.tables["quarantine"].rows[MESSAGES]
     ((key, row),) = rows.items()
     kept = codec.unpack(row)
@@ -206,57 +208,59 @@ def test_an_altered_record_is_not_released(host: LocalHost, product: Product, fi
         kept[field] = kept[field] + 1 if isinstance(kept[field], int) else kept[field] + "x"
     rows[key] = codec.pack(kept)
     with pytest.raises(Tampered, match="seal does not match"):
-        product.quarantine.release(ident, 1)
-    assert product.quarantine.show(ident).intact is False
-    assert product.delivered == []
-    assert product.quarantine.show(ident).recipients[0].state == "held", "nothing was claimed"
+        application.quarantine.release(ident, 1)
+    assert application.quarantine.show(ident).intact is False
+    assert application.delivered == []
+    assert application.quarantine.show(ident).recipients[0].state == "held", "nothing was claimed"
 
 
-def test_a_record_under_another_id_is_not_released(host: LocalHost, product: Product) -> None:
-    ids = [product.capture(reason=reason) for reason in ("one", "two")]
+def test_a_record_under_another_id_is_not_released(host: LocalHost, application: MailApplication) -> None:
+    ids = [application.capture(reason=reason) for reason in ("one", "two")]
     rows = host.tables["quarantine"].rows[MESSAGES]
     first, second = (bytes.fromhex(ident) for ident in ids)
     rows[first], rows[second] = rows[second], rows[first]
     for ident in ids:
         with pytest.raises(Tampered):
-            product.quarantine.release(ident, 1)
+            application.quarantine.release(ident, 1)
 
 
 @pytest.mark.parametrize("message", [MESSAGE + b"x", MESSAGE[:-1], MESSAGE.replace(b"hello", b"hullo"), b""])
-def test_an_altered_message_is_not_released(product: Product, message: bytes) -> None:
-    ident = product.capture()
-    product.store["ref/1"] = message
+def test_an_altered_message_is_not_released(application: MailApplication, message: bytes) -> None:
+    ident = application.capture()
+    application.store["ref/1"] = message
     with pytest.raises(Tampered, match="message is not what was captured"):
-        product.quarantine.release(ident, 1)
-    assert product.delivered == []
+        application.quarantine.release(ident, 1)
+    assert application.delivered == []
 
 
-def test_release_times_out_when_the_store_hangs(product: Product, monkeypatch: pytest.MonkeyPatch) -> None:
-    ident = product.capture()
+def test_release_times_out_when_the_store_hangs(application: MailApplication, monkeypatch: pytest.MonkeyPatch) -> None:
+    ident = application.capture()
     monkeypatch.setattr("raftcluster.mail.quarantine.release._boot_seconds", iter([0.0, 121.0]).__next__)
     with pytest.raises(Unavailable, match="nothing was delivered: reading"):
-        product.quarantine.release(ident, 1)
+        application.quarantine.release(ident, 1)
     monkeypatch.undo()
-    assert product.delivered == []
-    assert product.quarantine.show(ident).recipients[0].state == "held"
-    assert product.quarantine.release(ident, 1).state == "delivered"
+    assert application.delivered == []
+    assert application.quarantine.show(ident).recipients[0].state == "held"
+    assert application.quarantine.release(ident, 1).state == "delivered"
 
 
-def test_keys_can_be_rotated(host: LocalHost, product: Product) -> None:
-    ident = product.capture()
+def test_keys_can_be_rotated(host: LocalHost, application: MailApplication) -> None:
+    ident = application.capture()
     new = b"another key, of the same length."
-    assert Product(host, [new, KEY]).quarantine.show(ident).intact is True
-    stranger = Product(host, new)
+    assert MailApplication(host, [new, KEY]).quarantine.show(ident).intact is True
+    stranger = MailApplication(host, new)
     with pytest.raises(Tampered):
         stranger.quarantine.release(ident, 1)
-    assert Product(host, [new, KEY]).quarantine.release(ident, 1).state == "delivered"
+    assert MailApplication(host, [new, KEY]).quarantine.release(ident, 1).state == "delivered"
     for keys in (b"short", [], [new, b"short"], "text" * 10):
         with pytest.raises(Rejected, match="at least 32 bytes") as caught:
-            Product(host, keys)  # type: ignore[arg-type]
+            MailApplication(host, keys)  # type: ignore[arg-type]
         assert "short" not in str(caught.value)
 
 
-def test_the_key_is_never_stored_or_logged(host: LocalHost, product: Product, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_key_is_never_stored_or_logged(
+    host: LocalHost, application: MailApplication, caplog: pytest.LogCaptureFixture
+) -> None:
     commands: list[Any] = []
     propose = host.propose
 
@@ -266,76 +270,78 @@ def test_the_key_is_never_stored_or_logged(host: LocalHost, product: Product, ca
 
     host.propose = listening  # type: ignore[method-assign]
     with caplog.at_level(logging.DEBUG):
-        product.quarantine.release(product.capture(), 1)
+        application.quarantine.release(application.capture(), 1)
     assert len(commands) == 3
     assert KEY not in codec.pack(commands)
     assert KEY not in host.tables["quarantine"].image()
     assert KEY.decode() not in caplog.text
 
 
-def test_unknown_ids_and_recipients_raise_descriptive_errors(product: Product) -> None:
-    ident = product.capture()
+def test_unknown_ids_and_recipients_raise_descriptive_errors(application: MailApplication) -> None:
+    ident = application.capture()
     with pytest.raises(UnknownMessage, match="it may have expired"):
-        product.quarantine.release("00" * 16, 1)
+        application.quarantine.release("00" * 16, 1)
     for number in (0, 3, -1):
         with pytest.raises(NoSuchRecipient, match="recipients 1 to 2"):
-            product.quarantine.release(ident, number)
+            application.quarantine.release(ident, number)
     for wrong in ("", "xyz", ident + "00", None):
         with pytest.raises(Rejected, match="not a message id"):
-            product.quarantine.show(wrong)  # type: ignore[arg-type]
+            application.quarantine.show(wrong)  # type: ignore[arg-type]
     with pytest.raises(Rejected, match="a claim lasts"):
-        product.quarantine.release(ident, 1, claim=0.0)
-    product.store.clear()
+        application.quarantine.release(ident, 1, claim=0.0)
+    application.store.clear()
     with pytest.raises(DeliveryFailed, match="cannot read the message"):
-        product.quarantine.release(ident, 1)
-    assert product.quarantine.show(ident).recipients[0].claims == 0
+        application.quarantine.release(ident, 1)
+    assert application.quarantine.show(ident).recipients[0].claims == 0
 
 
-def test_too_large_messages_are_rejected_before_they_are_proposed(host: LocalHost, product: Product) -> None:
+def test_too_large_messages_are_rejected_before_they_are_proposed(
+    host: LocalHost, application: MailApplication
+) -> None:
     for wrong in (
         {"size": quarantine_limits.QUARANTINE_MESSAGE_BYTES + 1},
         {"reference": "x" * 2_000},
         {"lifetime": 1e300},
     ):
         with pytest.raises(Rejected):
-            product.capture(**wrong)
+            application.capture(**wrong)
     crowd = Envelope("a@example.net")
     for number in range(quarantine_limits.QUARANTINE_RECIPIENTS):
         crowd.rcpt(f"{number:0800}@example.org")
     with pytest.raises(Rejected, match=r"an envelope of \d+ bytes, at most"):
-        product.quarantine.capture(crowd, **about())
+        application.quarantine.capture(crowd, **capture_arguments())
     assert host.proposals == 0
 
 
 def test_missing_key_or_delivery_function_is_reported(host: LocalHost) -> None:
     bare = Quarantine(host)
     with pytest.raises(Rejected, match="no key"):
-        bare.capture(envelope(), **about())
+        bare.capture(envelope(), **capture_arguments())
     bare.attach(KEY)
-    ident = bare.capture(envelope(), **about())
+    ident = bare.capture(envelope(), **capture_arguments())
     assert Quarantine(host).show(ident).intact is None
     with pytest.raises(Rejected, match="reading or delivering"):
         bare.release(ident, 1)
 
 
 def test_capture_is_idempotent_and_rejected_when_the_quarantine_is_full(
-    host: LocalHost, product: Product, monkeypatch: pytest.MonkeyPatch
+    host: LocalHost, application: MailApplication, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    ident = product.quarantine.new_id()
-    assert product.capture(id=ident) == product.capture(id=ident) == ident
+    ident = application.quarantine.new_id()
+    assert application.capture(id=ident) == application.capture(id=ident) == ident
     with pytest.raises(Rejected, match="another message"):
-        product.capture(id=ident, reason="other")
-    assert product.quarantine.usage()["messages"] == 1
+        application.capture(id=ident, reason="other")
+    assert application.quarantine.usage()["messages"] == 1
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_MESSAGES", 1)
     with pytest.raises(QuarantineFull):
-        product.capture()
-    assert product.quarantine.discard(ident)
-    assert not product.quarantine.discard(ident)
-    assert product.capture()
+        application.capture()
+    assert application.quarantine.discard(ident)
+    assert not application.quarantine.discard(ident)
+    assert application.capture()
 
 
-def test_a_claim_with_an_unknown_outcome_delivers_nothing(host: LocalHost, product: Product) -> None:
-    ident = product.capture()
+def test_a_claim_with_an_unknown_outcome_delivers_nothing(host: LocalHost, application: MailApplication) -> None:
+    ident = application.capture()
     propose = host.propose
 
     def lost(machine: str, command: Any, **more: Any) -> Any:
@@ -344,40 +350,42 @@ def test_a_claim_with_an_unknown_outcome_delivers_nothing(host: LocalHost, produ
 
     host.propose = lost  # type: ignore[method-assign]
     with pytest.raises(OutcomeUnknown, match="nothing was delivered, but it may be claimed"):
-        product.quarantine.release(ident, 1, claim=1.0)
+        application.quarantine.release(ident, 1, claim=1.0)
     host.propose = propose  # type: ignore[method-assign]
-    assert product.delivered == []
+    assert application.delivered == []
     with pytest.raises(Claimed):
-        product.quarantine.release(ident, 1)
+        application.quarantine.release(ident, 1)
     host.now += 1_000
-    assert product.quarantine.release(ident, 1).state == "delivered"
+    assert application.quarantine.release(ident, 1).state == "delivered"
 
 
-def test_delivery_result_is_retried_until_committed(host: LocalHost, product: Product) -> None:
-    ident = product.capture()
+def test_delivery_result_is_retried_until_committed(host: LocalHost, application: MailApplication) -> None:
+    ident = application.capture()
 
     def no_quorum() -> str:
         host.failure = Unavailable("no leader")
         threading.Timer(0.5, lambda: setattr(host, "failure", None)).start()
         return "250 taken"
 
-    product.on_delivery = no_quorum
-    assert product.quarantine.release(ident, 1).state == "delivered"
+    application.on_delivery = no_quorum
+    assert application.quarantine.release(ident, 1).state == "delivered"
 
 
-def test_an_outcome_that_is_never_committed_raises_outcome_unknown(host: LocalHost, product: Product) -> None:
-    ident = product.capture()
+def test_an_outcome_that_is_never_committed_raises_outcome_unknown(
+    host: LocalHost, application: MailApplication
+) -> None:
+    ident = application.capture()
 
     def no_quorum() -> str:
         host.failure = Unavailable("no leader")
-        product.quarantine.close()
+        application.quarantine.close()
         return "250 taken"
 
-    product.on_delivery = no_quorum
+    application.on_delivery = no_quorum
     with pytest.raises(OutcomeUnknown, match="the mail server accepted it, but the cluster has not confirmed"):
-        product.quarantine.release(ident, 1)
+        application.quarantine.release(ident, 1)
     host.failure = None
-    assert product.quarantine.show(ident).recipients[0].state == "claimed"
+    assert application.quarantine.show(ident).recipients[0].state == "claimed"
 
 
 @pytest.mark.parametrize("fault", ["the message expires", "the node stops answering"])
@@ -389,7 +397,7 @@ def test_a_delivery_is_reported_even_if_the_new_state_cannot_be_read(
         raise Unavailable("the node does not answer")
 
     def accept(envelope: Envelope, to: Recipient, message: bytes, left: Callable[[], float]) -> str:
-        product.delivered.append((to.address, message))
+        application.delivered.append((to.address, message))
         if fault == "the message expires":
             host.now += 3_600_000
         else:
@@ -397,38 +405,38 @@ def test_a_delivery_is_reported_even_if_the_new_state_cannot_be_read(
         return "250 taken"
 
     with closing(AloneReleases(host, cast(LocalStore, MemoryRows()), lambda name: None)) as alone:
-        product = Product(host, alone=alone)
-        product.quarantine.attach(KEY, product.open, accept)
-        ident = product.capture(lifetime=60.0)
+        application = MailApplication(host, alone=alone)
+        application.quarantine.attach(KEY, application.open, accept)
+        ident = application.capture(lifetime=60.0)
         if call == "release_many":
-            (outcome,) = product.quarantine.release_many([ident], recipient="box@example.test")
+            (outcome,) = application.quarantine.release_many([ident], recipient="box@example.test")
             assert (outcome.outcome, outcome.detail) == ("delivered", "250 taken")
         else:
             if call == "release_alone":
                 host.failure = Unavailable("no leader")
-            done = getattr(product.quarantine, call)(ident, 1, author="root")
+            done = getattr(application.quarantine, call)(ident, 1, author="root")
             assert (done.state, done.deliveries, done.author, done.node) == ("delivered", 1, "root", host.name)
             assert done.detail.endswith("250 taken")
-    assert product.delivered == [(b"box@example.test", MESSAGE)]
+    assert application.delivered == [(b"box@example.test", MESSAGE)]
 
 
-def test_async_api_captures_lists_and_releases(product: Product) -> None:
+def test_async_api_captures_lists_and_releases(application: MailApplication) -> None:
     async def work() -> None:
-        ident = await product.quarantine.acapture(envelope(), **about())
-        assert [each.id for each in (await product.quarantine.alist()).messages] == [ident]
-        assert (await product.quarantine.arelease(ident, 2)).state == "delivered"
-        assert (await product.quarantine.ashow(ident)).recipients[1].state == "delivered"
+        ident = await application.quarantine.acapture(envelope(), **capture_arguments())
+        assert [each.id for each in (await application.quarantine.alist()).messages] == [ident]
+        assert (await application.quarantine.arelease(ident, 2)).state == "delivered"
+        assert (await application.quarantine.ashow(ident)).recipients[1].state == "delivered"
         with pytest.raises(Rejected, match="another message"):
-            await product.quarantine.acapture(envelope(), **{**about(), "reason": "x"}, id=ident)
+            await application.quarantine.acapture(envelope(), **{**capture_arguments(), "reason": "x"}, id=ident)
 
     asyncio.run(work())
 
 
-def test_list_pagination_returns_every_message_once(product: Product) -> None:
-    ids = [product.capture(reason=str(number)) for number in range(7)]
+def test_list_pagination_returns_every_message_once(application: MailApplication) -> None:
+    ids = [application.capture(reason=str(number)) for number in range(7)]
     found, after = list[str](), ""
     while True:
-        page = product.quarantine.list(after=after, limit=3)
+        page = application.quarantine.list(after=after, limit=3)
         found += [each.id for each in page.messages]
         if not (after := page.next):
             break

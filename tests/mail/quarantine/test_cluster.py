@@ -64,11 +64,11 @@ def test_concurrent_releases_on_all_nodes_deliver_once_through_a_change_of_leade
     cluster: Cluster, server: SmtpServer, tmp_path: Path
 ) -> None:
     ident = captured(cluster.nodes[0])
-    at_it, go_on = threading.Event(), threading.Event()
+    started, resume = threading.Event(), threading.Event()
 
     def hold() -> None:
-        at_it.set()
-        go_on.wait(SECONDS)
+        started.set()
+        resume.wait(SECONDS)
 
     server.before["."] = hold
     outcomes: list[object] = []
@@ -82,14 +82,14 @@ def test_concurrent_releases_on_all_nodes_deliver_once_through_a_change_of_leade
     threads = [threading.Thread(target=release, args=(node,)) for node in cluster.nodes.values()]
     for thread in threads:
         thread.start()
-    assert at_it.wait(SECONDS)
+    assert started.wait(SECONDS)
     eventually(lambda: len(outcomes) == 2, SECONDS, "the others are told")
     assert all(type(each) is Claimed for each in outcomes), outcomes
     claimed = cluster.nodes[0].quarantine.show(ident, consistency="linearizable").recipients[0].node
     leader = cluster.leader()
     if cluster.nodes[leader].name != claimed:  # the claim outlives its leader
         cluster.stop(leader)
-    go_on.set()
+    resume.set()
     for thread in threads:
         thread.join(SECONDS)
     (session,) = server.taken
@@ -108,9 +108,9 @@ def test_concurrent_releases_on_all_nodes_deliver_once_through_a_change_of_leade
         )
     for number, node in cluster.nodes.items():
         path = cluster.path(number)
-        (told,) = eventually(partial(events, path, "quarantine-delivered"), SECONDS, f"{node.name} tells it")
-        assert (told["author"], told["origin"], told["message_id"]) == (claimed, claimed, ident)
-        assert (told["number"], told["recipient"], told["deliveries"]) == (1, "box@example.test", 1)
+        (event,) = eventually(partial(events, path, "quarantine-delivered"), SECONDS, f"{node.name} tells it")
+        assert (event["author"], event["origin"], event["message_id"]) == (claimed, claimed, ident)
+        assert (event["number"], event["recipient"], event["deliveries"]) == (1, "box@example.test", 1)
         (begun,) = events(path, "quarantine-claimed")
         assert (begun["author"], begun["recipient"]) == (claimed, "box@example.test")
     report = cluster.nodes[0].verify()
@@ -149,10 +149,10 @@ def released(node: Node, ident: str) -> str:
 def gateways(server: SmtpServer, tmp_path: Path) -> Iterator[ServedCluster]:
     """Three processes of tests/support/mail_gateway.py that share a folder of messages."""
 
-    class Here(Gateway):
+    class LocalGateway(Gateway):
         smtp = f"127.0.0.1:{server.port}"
 
-    with ServedCluster(tmp_path, 3, Here, lab=True) as cluster:
+    with ServedCluster(tmp_path, 3, LocalGateway, lab=True) as cluster:
         for _ in range(2):
             cluster.grow()
         eventually(cluster.settled, SECONDS, "they agree")

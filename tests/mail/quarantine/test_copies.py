@@ -77,7 +77,7 @@ def wait_until_ready(*nodes: Node) -> None:
     eventually(lambda: not any(obstacle(node.status()) for node in nodes), what="the hosts are ready")
 
 
-def break_the_line(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+def fail_transfers(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Make every transfer of a message fail. The returned list grows with each attempt."""
     attempts: list[int] = []
 
@@ -160,7 +160,7 @@ def test_uncopied_or_lost_message_raises_an_alarm(
 
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_COPY_SECONDS", 0.0)
     with monkeypatch.context() as broken:
-        break_the_line(broken)
+        fail_transfers(broken)
         ident = hold(cluster[0], "not copied")
         if cause == "loss":
             (store(cluster[0]).folder / ident).unlink()
@@ -359,7 +359,7 @@ def test_copy_in_progress_does_not_affect_readiness(cluster: Cluster, monkeypatc
         return True
 
     with monkeypatch.context() as broken:
-        attempts = break_the_line(broken)
+        attempts = fail_transfers(broken)
         ident = hold(cluster[0], "on its way")
         eventually(lambda: stay_ready() and len(attempts) > 20, what="the others have asked for it")
     eventually(lambda: stay_ready() and all(ident in store(node) for node in cluster), what="the copies")
@@ -370,7 +370,7 @@ def test_a_running_host_that_falls_behind_is_not_ready(cluster: Cluster, monkeyp
     wait_until_ready(*cluster)
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_COPY_SECONDS", 0.3)
     with monkeypatch.context() as broken:
-        break_the_line(broken)
+        fail_transfers(broken)
         ident = hold(cluster[0], "late")
         eventually(lambda: obstacle(cluster[1].status()) == "held messages left to fetch: 1", what="it is not ready")
     wait_until_ready(*cluster)
@@ -404,7 +404,7 @@ def test_unreachable_message_blocks_readiness_only_if_it_predates_the_join(
     if is_older:
         monkeypatch.setattr(cluster[0].quarantine, "new_id", lambda: "0" * 32)
     with monkeypatch.context() as broken:
-        break_the_line(broken)
+        fail_transfers(broken)
         ident = hold(cluster[0], "on one disk")
         cluster.stop(0)
     cluster.stop(1)

@@ -125,8 +125,8 @@ def test_any_message_is_transmitted_unchanged(lines: list[bytes]) -> None:
     with SmtpServer() as server:
         deliver(server, envelope(), 1, message)
         stuffed = server.sessions[0].data.removesuffix(b".\r\n")
-        heard = [line.removeprefix(b".") for line in stuffed.split(b"\r\n")]
-        assert b"\r\n".join(heard) == message
+        received = [line.removeprefix(b".") for line in stuffed.split(b"\r\n")]
+        assert b"\r\n".join(received) == message
 
 
 @pytest.mark.parametrize("command", ["MAIL", "RCPT", "."])

@@ -86,14 +86,14 @@ def stuffed(message: bytes) -> bytes:
     return (b"\r\n" + message).replace(b"\r\n.", b"\r\n..")[2:]
 
 
-def any_message(dice: random.Random) -> bytes:
-    return b"".join(dice.choices(PIECES, k=dice.randrange(30))) + b"\r\n"
+def any_message(rng: random.Random) -> bytes:
+    return b"".join(rng.choices(PIECES, k=rng.randrange(30))) + b"\r\n"
 
 
-def any_blocks(dice: random.Random, data: bytes) -> list[bytes]:
+def any_blocks(rng: random.Random, data: bytes) -> list[bytes]:
     """Cut the data at random, and mostly beside the bytes that mean something to SMTP."""
-    share = dice.random()
-    cuts = [place for place in range(1, len(data)) if data[place - 1 : place + 1] != b"xx" and dice.random() < share]
+    share = rng.random()
+    cuts = [place for place in range(1, len(data)) if data[place - 1 : place + 1] != b"xx" and rng.random() < share]
     return [data[start:end] for start, end in itertools.pairwise([0, *cuts, len(data)])]
 
 
@@ -109,11 +109,11 @@ def decoded(blocks: list[bytes]) -> tuple[bytes, bytes]:
 
 @pytest.mark.slow
 def test_message_is_decoded_byte_for_byte_regardless_of_chunking() -> None:
-    dice = random.Random(SEED)
+    rng = random.Random(SEED)
     for _ in range(2_000):
-        message = any_message(dice)
-        following = dice.choice([b"", b"QUIT\r\n", b"\r\n.\r\n"])
-        assert decoded(any_blocks(dice, stuffed(message) + END + following)) == (message, following)
+        message = any_message(rng)
+        following = rng.choice([b"", b"QUIT\r\n", b"\r\n.\r\n"])
+        assert decoded(any_blocks(rng, stuffed(message) + END + following)) == (message, following)
 
 
 @pytest.mark.slow
@@ -131,13 +131,13 @@ def test_decoder_matches_a_line_by_line_reference_on_all_short_inputs() -> None:
 
 
 def test_any_message_arrives_byte_for_byte_and_the_next_command_is_answered(receiver: Receiver) -> None:
-    dice = random.Random(SEED)
+    rng = random.Random(SEED)
     client = receiver.connect()
-    messages = [any_message(dice) * dice.choice([1, 1, 1, 200]) for _ in range(40)]
+    messages = [any_message(rng) * rng.choice([1, 1, 1, 200]) for _ in range(40)]
     for message in messages:
         assert begin(client) == 354
         data = stuffed(message) + END + b"NOOP\r\n"
-        cut = dice.randrange(len(data))
+        cut = rng.randrange(len(data))
         client.send(data[:cut])
         client.send(data[cut:])
         assert client.getreply() == (250, b"2.0.0 held as an-id")
@@ -148,10 +148,10 @@ def test_any_message_arrives_byte_for_byte_and_the_next_command_is_answered(rece
 def test_message_is_released_byte_for_byte_regardless_of_block_size(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    dice = random.Random(SEED)
-    messages = [any_message(dice).replace(b"x" * 1_200, b"x") for _ in range(20)]
+    rng = random.Random(SEED)
+    messages = [any_message(rng).replace(b"x" * 1_200, b"x") for _ in range(20)]
     for message in messages:
-        monkeypatch.setattr(delivery, "_BLOCK", dice.randint(1, 7))
+        monkeypatch.setattr(delivery, "_BLOCK", rng.randint(1, 7))
         release(receiver, message)
     assert receiver.held == messages
 

@@ -28,7 +28,7 @@ from tests.support.commands import run
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
-def acts(host: Host) -> list[str]:
+def audited_actions(host: Host) -> list[str]:
     """Return the audited acts on held messages, the oldest first."""
     return [each.action for each in host.node.audit() if each.log == "quarantine"][::-1]
 
@@ -48,7 +48,7 @@ def test_repeat_release_requires_the_again_flag_and_is_audited(host: Host) -> No
     assert (second["state"], second["deliveries"]) == ("delivered", 2)
     assert len(host.server.taken) == 2
     assert host.node.quarantine.list().messages[0].delivered == 1
-    assert acts(host) == ["claimed", "delivered", "reopened", "claimed", "delivered"]
+    assert audited_actions(host) == ["claimed", "delivered", "reopened", "claimed", "delivered"]
 
     host.server.answers["RCPT"] = "450 later"
     with pytest.raises(DeliveryFailed):
@@ -65,7 +65,7 @@ def test_export_of_a_large_message_is_byte_exact_and_audited(host: Host) -> None
     ident = host.hold(message)
     command = [str(Path(sys.executable).with_name("raftcluster")), "-C", str(host.path), "quarantine", "export", ident]
     assert subprocess.run(command, check=True, capture_output=True).stdout == message
-    assert acts(host) == ["exported"]
+    assert audited_actions(host) == ["exported"]
     as_json = json.loads(run(host.path, "quarantine", "export", ident, "--json").stdout)
     assert base64.b64decode(as_json["base64"]) == message
 
@@ -74,7 +74,7 @@ def test_export_of_a_large_message_is_byte_exact_and_audited(host: Host) -> None
     os.close(its_end)
     os.close(terminal)
     assert "refusing to write a message to a terminal" in at_a_terminal.stderr
-    assert acts(host) == ["exported", "exported"]
+    assert audited_actions(host) == ["exported", "exported"]
 
 
 def test_export_fails_if_it_cannot_be_audited(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -87,7 +87,7 @@ def test_export_fails_if_it_cannot_be_audited(host: Host, monkeypatch: pytest.Mo
     monkeypatch.setattr("raftcluster.mail.quarantine.api.propose", failing(Unavailable("no quorum")))
     with pytest.raises(Unavailable):
         client.quarantine.export(ident)
-    assert acts(host) == []
+    assert audited_actions(host) == []
 
 
 def test_export_is_denied_to_workers_and_groups() -> None:

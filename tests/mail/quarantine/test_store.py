@@ -18,27 +18,27 @@ from raftcluster.mail.quarantine.store import MessageStore
 from tests.support.helpers import SEED
 
 
-def any_ids(dice: random.Random, count: int) -> list[str]:
+def any_ids(rng: random.Random, count: int) -> list[str]:
     """Return ids of few different bytes, so that one is often found across the border of two others."""
-    return [bytes(dice.choices([0, 0, 0, 0, 0, 0, 1, 255], k=16)).hex() for _ in range(count)]
+    return [bytes(rng.choices([0, 0, 0, 0, 0, 0, 1, 255], k=16)).hex() for _ in range(count)]
 
 
 def test_id_set_behaves_like_a_sorted_set(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(id_set, "_PAGE_IDS", 2)
-    dice = random.Random(SEED)
-    pool = any_ids(dice, 80)
+    rng = random.Random(SEED)
+    pool = any_ids(rng, 80)
     packed = IdSet()
     plain: set[str] = set()
     for _ in range(300):
-        ids = dice.sample(pool, dice.choice([0, 1, 5, 60]))
+        ids = rng.sample(pool, rng.choice([0, 1, 5, 60]))
         assert packed.among(ids) == sorted(plain.intersection(ids))
-        if dice.random() < 0.5:
+        if rng.random() < 0.5:
             packed.add(ids)
             plain.update(ids)
         else:
             packed.remove(ids)
             plain.difference_update(ids)
-        border = dice.choice(pool)
+        border = rng.choice(pool)
         assert len(packed) == len(plain)
         assert {ident for ident in pool if ident in packed} == plain
         assert packed.after(border, 7) == sorted(ident for ident in plain if ident > border)[:7]
@@ -46,8 +46,8 @@ def test_id_set_behaves_like_a_sorted_set(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def memory_of_messages(count: int) -> int:
-    dice = random.Random(SEED)
-    ids = [dice.randbytes(16).hex() for _ in range(count)]
+    rng = random.Random(SEED)
+    ids = [rng.randbytes(16).hex() for _ in range(count)]
     sizes = FileSizes()
     tracemalloc.start()
     try:
@@ -90,8 +90,8 @@ def test_folder_is_scanned_incrementally_and_external_changes_are_detected(
 
 
 def test_checksums_identify_the_groups_in_which_two_stores_differ(tmp_path: Path) -> None:
-    dice = random.Random(SEED)
-    extra, removed, *common = (dice.randbytes(16).hex() for _ in range(10))
+    rng = random.Random(SEED)
+    extra, removed, *common = (rng.randbytes(16).hex() for _ in range(10))
     one = MessageStore(tmp_path / "one", 1_000)
     other = MessageStore(tmp_path / "other", 1_000)
     for ident in (*common, extra):

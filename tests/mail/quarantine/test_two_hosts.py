@@ -58,7 +58,7 @@ def start_alone(hosts: Hosts, name: str) -> None:
     eventually(lambda: run(hosts.folder / name, "quarantine", "list").returncode == 0, what=f"{name} answers")
 
 
-def acts(hosts: Hosts, name: str) -> list[tuple[str, str]]:
+def audited_actions(hosts: Hosts, name: str) -> list[tuple[str, str]]:
     """Return the audited acts on held messages with their recipients, the oldest first."""
     audited = [each for each in hosts.node(name).audit() if each.log == "quarantine"]
     return [(each.action, each.subject.split()[-1].partition("@")[0]) for each in reversed(audited)]
@@ -124,7 +124,7 @@ def test_release_without_a_quorum_is_delivered_once_and_recorded_after_a_restart
     with pytest.raises((AlreadyDelivered, Claimed)):
         quarantine.release(ident, 1)
     wanted = [("claimed", "ann"), ("delivered", "ann"), ("claimed", "bob"), ("failed", "bob")]
-    eventually(lambda: acts(hosts, "mx2") == wanted, what="the other host has the acts")
+    eventually(lambda: audited_actions(hosts, "mx2") == wanted, what="the other host has the acts")
     with pytest.raises(AlreadyDelivered):
         hosts.node("mx2").quarantine.release(ident, 1)
     assert len(hosts.postfix.taken) == 2
@@ -146,7 +146,9 @@ def test_independent_releases_on_both_hosts_are_delivered_and_counted_twice(
     hosts.node("mx2").quarantine.release_alone(ident, 1, author="bob")
     hosts.start("mx1")
     hosts.wait_until_all_are_ready()
-    eventually(lambda: acts(hosts, "mx1").count(("delivered", "ann")) == 2, what="both releases are recorded")
+    eventually(
+        lambda: audited_actions(hosts, "mx1").count(("delivered", "ann")) == 2, what="both releases are recorded"
+    )
     eventually(lambda: hosts.node("mx1").quarantine.show(ident).recipients[0].deliveries == 2, what="both count")
     assert len(hosts.postfix.taken) == 2
 
@@ -169,5 +171,7 @@ def test_release_without_a_quorum_is_recorded_after_recovery(hosts: Hosts, monke
     recovered = run(path, "recover", "--confirm", "mail")
     assert recovered.returncode == 0, recovered.stderr
     start_alone(hosts, "mx1")
-    eventually(lambda: acts(hosts, "mx1") == [("claimed", "ann"), ("delivered", "ann")], what="the act is recorded")
+    eventually(
+        lambda: audited_actions(hosts, "mx1") == [("claimed", "ann"), ("delivered", "ann")], what="the act is recorded"
+    )
     assert len(hosts.postfix.taken) == 1

@@ -235,7 +235,7 @@ class Markup(HTMLParser):
         self.text += data
 
 
-def written(text: str) -> list[Logged]:
+def entries_containing(text: str) -> list[Logged]:
     fields = dict.fromkeys(("client", "client_name", "helo", "sender", "recipient"), text)
     return [at(300 * n, reason, text, **fields) for n, reason in enumerate(("new", "waited", text, "new"))]
 
@@ -243,8 +243,8 @@ def written(text: str) -> list[Logged]:
 @pytest.mark.parametrize("fragment", [False, True])
 def test_values_are_html_escaped(fragment: bool) -> None:
     text = "\"'></td></style><script>x</script>&amp;ü<!--"
-    page = report_html(report(*written(text + "\u202e\udcff\x1b")), fragment=fragment)
-    assert Markup(page).tags == Markup(report_html(report(*written("x" * 60)), fragment=fragment)).tags
+    page = report_html(report(*entries_containing(text + "\u202e\udcff\x1b")), fragment=fragment)
+    assert Markup(page).tags == Markup(report_html(report(*entries_containing("x" * 60)), fragment=fragment)).tags
     assert text + r"\u202e\udcff\x1b" in Markup(page).text
     assert page.isascii()
     assert not any(each in page for each in ("<script", "src=", "href=", "url("))
@@ -252,7 +252,7 @@ def test_values_are_html_escaped(fragment: bool) -> None:
 
 
 def test_values_cannot_inject_fields_or_lines_into_postgrey_output() -> None:
-    batches = [Batch(written("a, recipient=c> to=<d\n\udcff"), [])]
+    batches = [Batch(entries_containing("a, recipient=c> to=<d\n\udcff"), [])]
     assert [(line.count(", recipient="), line.isprintable()) for line in postgrey_lines(batches)] == [(1, True)] * 4
     assert [(line.count(" to=<"), line.isprintable()) for line in postgreyreport_lines(batches)] == [(1, True)]
 

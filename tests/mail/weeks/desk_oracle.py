@@ -33,7 +33,7 @@ def judge_rows(
     for row, (sessions, has_server_name) in zip(rows, sorted(waits), strict=False):
         listed = [sessions[0], *sessions[1:][1 - LISTED_ATTEMPTS :]]
         shown = [(each["host"], each["client"], each["client_name"], each["answer"]) for each in row["history"]]
-        true = [(hosts[each.at], each.client, each.name, ANSWERS[each.told]) for each in listed]
+        true = [(hosts[each.at], each.client, each.name, ANSWERS[each.answer]) for each in listed]
         expect(shown == true, "a row lists the attempts of its mail, and no others")
         times = zip(row["history"], listed, strict=False)
         expect(all(abs(one["time"] - other.time) < MARGIN_MS for one, other in times), "an attempt has its true time")
@@ -42,7 +42,7 @@ def judge_rows(
         kind = "server" if has_server_name else "unknown" if set(results) - {""} == {"pass"} else "bot"
         expect(row["client_kind"] == kind, "bots are marked, and servers and clients that pass SPF are not")
         last = sessions[-1]
-        if last.told == "pass":
+        if last.answer == "pass":
             expect(abs(row["passed"] - last.time) < MARGIN_MS, "mail that has waited is shown as passed, at its time")
             continue
         if abs(now - last.time - NO_RETRY_MS) > MARGIN_MS:
@@ -54,7 +54,7 @@ def judge_rows(
 
 def _true_spf(sender: str, session: Session) -> str:
     """Return what the sender's domain says about a deferred client. See `SPF_TERMS`."""
-    if session.told == "pass":
+    if session.answer == "pass":
         return ""
     result = sender.rpartition("@spf-")[2].removesuffix(".example")
     return "fail" if result == "pass" and not session.client.startswith("198.18.") else result
@@ -63,6 +63,6 @@ def _true_spf(sender: str, session: Session) -> str:
 def judge_deferrals(rows: list[Any], waits: list[TrueWait], expect: Callable[[object, str], None]) -> None:
     """Expect each deferral once, in any row. That is all that a log allows which does not link a retry to its mail."""
     shown = Counter(each["client"] for row in rows for each in row["history"] if each["answer"] == "Deferred")
-    true = Counter(each.client for wait in waits for each in wait.sessions if each.told == "defer")
+    true = Counter(each.client for wait in waits for each in wait.sessions if each.answer == "defer")
     expect(shown == true or any(row["omitted"] for row in rows), "each deferral is shown once")
     expect(len(rows) <= len(waits), "only mail that has waited is shown")

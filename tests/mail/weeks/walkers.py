@@ -27,7 +27,7 @@ class Session(NamedTuple):
     at: int
     client: str
     name: str
-    told: str
+    answer: str
     rule: str
 
 
@@ -59,7 +59,7 @@ class TrueMail:
 
     @property
     def has_passed(self) -> bool:
-        return self.sessions[-1].told == "pass"
+        return self.sessions[-1].answer == "pass"
 
 
 class Walkers:
@@ -105,7 +105,7 @@ class Walkers:
             if walk:
                 self._site.advance(chance.choice(PAUSES))
             walk.append(self._connect(mail, at, client, name))
-            if walk[-1].told == "pass":
+            if walk[-1].answer == "pass":
                 break
         mail.attempts.append(walk)
         if not mail.has_passed and machine.backoff:
@@ -116,12 +116,12 @@ class Walkers:
                 self._plan(chance.choice([10, HOUR, DAY]), partial(self._forge, mail))
 
     def _connect(self, mail: TrueMail, at: int, client: str, name: str) -> Session:
-        told = self._site.send(Attempt(client, name, mail.sender, mail.recipient), at, helo=mail.machine.helo)
+        answer = self._site.send(Attempt(client, name, mail.sender, mail.recipient), at, helo=mail.machine.helo)
         # `explain` cannot supply the rule, because the delay may end between that call and this session.
         log = self._site.cluster[at].maillog
         assert log.flush(60)
         *_, entry = log.read()
-        session = Session(self._site.now(at), at, client, name, told, entry.reason)
+        session = Session(self._site.now(at), at, client, name, answer, entry.reason)
         self._record(mail, session)
         return session
 

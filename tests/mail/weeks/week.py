@@ -1,7 +1,7 @@
 """Generates a week of mail, and judges it by a book of what Postfix was told.
 
 All attempts of one mail come from one network or one pool. A retry from an unrelated host is another mail to the
-greylist; `test_cases.py` has such senders. `walkers.py` adds senders that try several MX hosts, and bots that forge
+greylist; `test_scenarios.py` has such senders. `walkers.py` adds senders that try several MX hosts, and bots that forge
 them. Their mail is not in the book, but in `Walkers.mails`.
 """
 
@@ -80,7 +80,7 @@ class Wait:
 
 
 @dataclass
-class Page:
+class EnvelopeHistory:
     """What the book has about the mail of one sender address to one recipient."""
 
     sender: Sender
@@ -99,8 +99,8 @@ class Week:
         self._chance = Random(seed)
         self._domain = f"site{seed}.example"
         self._window = self._chance.choice([8 * HOUR, 48 * HOUR]) * 1000
-        self._book: dict[tuple[str, str], Page] = {}
-        self._told: tuple[list[Any], ...] = ([], [])
+        self._histories: dict[tuple[str, str], EnvelopeHistory] = {}
+        self._answers: tuple[list[Any], ...] = ([], [])
         self._events: list[tuple[int, int, Callable[[], object]]] = []
         self._order = count()
         self._second = 0
@@ -147,60 +147,60 @@ class Week:
     def _write(self, sender: Sender) -> None:
         user = self._chance.choices(["ann", "bob", "postmaster"], [12, 7, 1])[0]
         envelope = (self._address_of(sender), f"{user}@{self._domain}")
-        self._book.setdefault(envelope, Page(sender))
+        self._histories.setdefault(envelope, EnvelopeHistory(sender))
         if self._chance.random() < 0.1:
             self._intervene(envelope)
         self._attempt(envelope)
 
     def _attempt(self, envelope: tuple[str, str]) -> None:
         chance = self._chance
-        page = self._book[envelope]
-        attempt = Attempt(*chance.choice(page.sender.hosts), *envelope)
+        history = self._histories[envelope]
+        attempt = Attempt(*chance.choice(history.sender.hosts), *envelope)
         at = chance.randrange(2)
         before = self._site.now(at)
-        said = self._site.explain(attempt, at)
-        wait = page.waits[-1] if page.waits and not page.waits[-1].passed else None
-        changes = [said["seconds_left"] * 1000, (said["expires_ms"] or 0) - before]
+        explanation = self._site.explain(attempt, at)
+        wait = history.waits[-1] if history.waits and not history.waits[-1].passed else None
+        changes = [explanation["seconds_left"] * 1000, (explanation["expires_ms"] or 0) - before]
         if wait:
             changes.append(abs(wait.deferred + SAME_MAIL_MS - before))
         if any(0 < left < MARGIN_MS for left in changes):
             self._plan(61, partial(self._attempt, envelope))
             return
-        told = self._site.send(attempt, at)
-        self._note(f"{page.sender.kind} {tuple(attempt)} at {at}: {told}, {said['rule']}")
-        self.counts[f"{told} {said['rule']}"] += 1
-        self._told[at].append((*envelope, told, said["rule"]))
-        self._expect(said["action"] == told, "explain says what Postfix is told", attempt)
-        session = Session(before, at, attempt.client, attempt.name, told, said["rule"])
+        answer = self._site.send(attempt, at)
+        self._note(f"{history.sender.kind} {tuple(attempt)} at {at}: {answer}, {explanation['rule']}")
+        self.counts[f"{answer} {explanation['rule']}"] += 1
+        self._answers[at].append((*envelope, answer, explanation["rule"]))
+        self._expect(explanation["action"] == answer, "explain says what Postfix is told", attempt)
+        session = Session(before, at, attempt.client, attempt.name, answer, explanation["rule"])
         if wait and before > wait.deferred + SAME_MAIL_MS:
             wait = None
-        if told == "pass":
+        if answer == "pass":
             if wait:
                 wait.passed = before
                 wait.sessions.append(session)
-                is_linked = page.sender.kind != "spf pool" or said["rule"] == "waited"
+                is_linked = history.sender.kind != "spf pool" or explanation["rule"] == "waited"
                 wait.is_retry_plain = is_linked or attempt.client == wait.client
             if chance.random() < 0.3:
                 self._judge_desk()
             return
-        self._expect(not page.is_helped, "a helped sender does not wait again", attempt)
+        self._expect(not history.is_helped, "a helped sender does not wait again", attempt)
         if wait:
-            page.waits.pop()
-        page.waits.append(Wait(before, attempt.client, [*wait.sessions, session] if wait else [session]))
+            history.waits.pop()
+        history.waits.append(Wait(before, attempt.client, [*wait.sessions, session] if wait else [session]))
         if chance.random() < 0.3:
             self._plan(chance.choice([3 * HOUR, 5 * HOUR, 29 * HOUR, 3 * DAY]), self._judge_desk)
         if chance.random() < 0.3:
             self._plan(chance.choice([10, 10, 5 * HOUR, 3 * DAY]), partial(self._click, envelope))
         if chance.random() < 0.4:
             self._plan(chance.choice([5, 15]), partial(self._intervene, envelope))
-        if page.sender.retries:
+        if history.sender.retries:
             self._plan(chance.choice([40, 40, 400, 400, HOUR, 30 * HOUR]), partial(self._attempt, envelope))
 
     def _record_session(self, mail: TrueMail, session: Session) -> None:
         kind = "forger" if mail.is_forged else "walker"
         self._note(f"{kind} {mail.sender} to {mail.recipient}: {session}")
-        self.counts[f"{kind} {session.told} {session.rule}"] += 1
-        self._told[session.at].append((mail.sender, mail.recipient, session.told, session.rule))
+        self.counts[f"{kind} {session.answer} {session.rule}"] += 1
+        self._answers[session.at].append((mail.sender, mail.recipient, session.answer, session.rule))
 
     def _configure(self, name: str, value: object) -> None:
         self._note(f"{name}={value}")
@@ -211,7 +211,7 @@ class Week:
         """Have the administrator or the recipient do something that bears on this mail."""
         chance = self._chance
         sender, recipient = envelope
-        client, _ = chance.choice(self._book[envelope].sender.hosts)
+        client, _ = chance.choice(self._histories[envelope].sender.hosts)
         draw = chance.random()
         if draw < 0.4:
             name = chance.choice(["training", "training", *SETTINGS])
@@ -230,10 +230,10 @@ class Week:
         row = next(iter(self._judge_desk()[envelope]), None)
         if row is None or row["passed"] or row["state"]:
             return
-        page = self._book[envelope]
+        history = self._histories[envelope]
         # Only SPF can tell a forger of the very same address from another host of the sender.
-        is_protected = page.sender.spf in ("pass", "fail", "softfail") or page.sender.kind == "changing"
-        forged = Attempt("203.0.113.9", "unknown", self._address_of(page.sender), envelope[1])
+        is_protected = history.sender.spf in ("pass", "fail", "softfail") or history.sender.kind == "changing"
+        forged = Attempt("203.0.113.9", "unknown", self._address_of(history.sender), envelope[1])
         before = self._site.explain(forged)["action"]
         try:
             text = self._site.desk("let-through", key=row["key"])["text"]
@@ -242,7 +242,7 @@ class Week:
             return
         self._note(f"click on {envelope}")
         self.counts["click"] += 1
-        page.is_helped = True
+        history.is_helped = True
         if self._site.now() > row["time"] + NO_RETRY_MS + MARGIN_MS:
             self._expect("sent again" in text, "a click promises no mail that never came back", text)
         if is_protected:
@@ -261,8 +261,8 @@ class Week:
         waits = self._true_waits()
         for envelope in sorted(rows.keys() | waits.keys()):
             expect = partial(self._expect, example=(rows[envelope], waits[envelope], now))
-            page = self._book.get(envelope)
-            if page is None or all(wait.is_retry_plain for wait in page.waits):
+            history = self._histories.get(envelope)
+            if history is None or all(wait.is_retry_plain for wait in history.waits):
                 self.counts["row"] += len(rows[envelope])
                 judge_rows(rows[envelope], waits[envelope], hosts, now, expect)
             else:
@@ -272,21 +272,23 @@ class Week:
 
     def _true_waits(self) -> defaultdict[tuple[str, str], list[TrueWait]]:
         waits = defaultdict[tuple[str, str], list[TrueWait]](list)
-        for envelope, page in self._book.items():
-            waits[envelope] = [TrueWait(wait.sessions, page.sender.kind in NAMED_KINDS) for wait in page.waits]
+        for envelope, history in self._histories.items():
+            waits[envelope] = [TrueWait(wait.sessions, history.sender.kind in NAMED_KINDS) for wait in history.waits]
         for mail in self._walkers.mails:
-            if mail.sessions[0].told == "defer":
+            if mail.sessions[0].answer == "defer":
                 # A real server may have used only its nameless IPv6 address. The rule for bots goes by the name.
                 has_server_name = not mail.is_forged and any(each.name != "unknown" for each in mail.sessions)
                 waits[mail.sender, mail.recipient].append(TrueWait(mail.sessions, has_server_name))
         return waits
 
     def _judge_logs(self) -> None:
-        for node, told in zip(self._site.cluster, self._told, strict=True):
+        for node, answers in zip(self._site.cluster, self._answers, strict=True):
             assert node.maillog.flush(60)
             logged = [
                 (entry.sender, entry.recipient, "defer" if "Rejected" in entry.action else "pass", entry.reason)
                 for entry in node.maillog.read()
                 if entry.recipient.endswith(self._domain)
             ]
-            self._expect(logged == told, "the log has each answer, with the reason of explain", {*logged} ^ {*told})
+            self._expect(
+                logged == answers, "the log has each answer, with the reason of explain", {*logged} ^ {*answers}
+            )

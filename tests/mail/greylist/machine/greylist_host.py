@@ -29,7 +29,7 @@ def check(number: int, *, node: bytes = NODE, flags: int = 0, triplet: bytes = b
     return command(revision, key(number), node, flags == NULL_SENDER, triplet)
 
 
-def spoken(result: Any) -> Any:
+def decode_result(result: Any) -> Any:
     """The result of a check in words."""
     if type(result) is not bytes:
         return result
@@ -48,7 +48,7 @@ class GreylistHost(MachineHost):
         super().__init__(GreylistMachine())
 
     def check(self, number: int, **arguments: Any) -> Any:
-        return spoken(self.propose("greylist", check(number, **arguments)))
+        return decode_result(self.propose("greylist", check(number, **arguments)))
 
     def record(self, number: int) -> Record:
         record = read_record(self.rows, key(number))

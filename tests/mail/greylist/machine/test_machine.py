@@ -37,8 +37,8 @@ from tests.mail.greylist.machine.greylist_host import (
     GreylistHost,
     change,
     check,
+    decode_result,
     key,
-    spoken,
 )
 from tests.support.local_host import LocalTables
 
@@ -205,7 +205,7 @@ def test_a_check_under_older_settings_changes_nothing_and_returns_the_new_ones(c
 
 def test_settings_change_applies_to_later_commands_in_the_same_entry(cluster: GreylistHost) -> None:
     commands = [check(1), change({"delay": 300}), check(2, revision=1)]
-    first, revision, second = map(spoken, cluster.entry("greylist", commands))
+    first, revision, second = map(decode_result, cluster.entry("greylist", commands))
     assert (first[3], revision, second[3]) == (DELAY, 1, 300_000)
 
 
@@ -347,7 +347,7 @@ STEPS = st.lists(
 SETTINGS_OF_THE_MODEL = {"delay": 60, "window": 3600, "life": 3 * 86_400}
 
 
-class Naive:
+class ReferenceGreylist:
     """A reference model of the greylist, without an index, a clean-up or bytes."""
 
     def __init__(self) -> None:
@@ -368,29 +368,29 @@ class Naive:
         return ["pass", record["first"], before, 0, 0 if before else waited]
 
 
-def play(cluster: GreylistHost, steps: list[Step], seen: Callable[[list[Any], Step], None]) -> None:
+def play(cluster: GreylistHost, steps: list[Step], on_results: Callable[[list[Any], Step], None]) -> None:
     cluster.propose("greylist", change(SETTINGS_OF_THE_MODEL))
     for step in steps:
         cluster.now += step[0]
         commands = [
             check(number, node=node_label(f"node-{node}"), flags=flags, revision=1) for number, node, flags in step[1]
         ]
-        seen(cluster.entry("greylist", commands), step)
+        on_results(cluster.entry("greylist", commands), step)
 
 
 @pytest.mark.slow
 @given(STEPS)
 def test_results_match_a_reference_model(steps: list[Step]) -> None:
-    cluster, naive = GreylistHost(), Naive()
+    cluster, reference = GreylistHost(), ReferenceGreylist()
 
-    def seen(results: list[Any], step: Step) -> None:
-        assert [spoken(each) for each in results] == [
-            naive.check(number, cluster.now, bool(flags)) for number, _, flags in step[1]
+    def on_results(results: list[Any], step: Step) -> None:
+        assert [decode_result(each) for each in results] == [
+            reference.check(number, cluster.now, bool(flags)) for number, _, flags in step[1]
         ]
         rows = cluster.rows.rows[RECORDS]
         assert sorted(cluster.indexed()) == sorted(rows), "every record is in the index once"
         assert read_record_count(cluster.rows) == len(rows)
-        for number, known in naive.known.items():
+        for number, known in reference.known.items():
             if cluster.now < known["expires"]:
                 record = cluster.record(number)
                 assert (record.first, record.expires, record.passed) == (
@@ -399,7 +399,7 @@ def test_results_match_a_reference_model(steps: list[Step]) -> None:
                     known["passed"],
                 )
 
-    play(cluster, steps, seen)
+    play(cluster, steps, on_results)
     cluster.now += 3 * DAY + 2 * HOUR
     cluster.idle()
     assert not cluster.rows.rows[RECORDS], "what expired is gone"

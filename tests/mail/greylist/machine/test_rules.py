@@ -227,8 +227,8 @@ def test_delay_and_window_boundaries_are_exact_to_the_millisecond(
     after: int, action: str, left: int, delayed: int, first: int, null_sender: bool
 ) -> None:
     now = FIRST + after
-    told, began, expires, before, remaining, waited = decide(FIRST, FIRST + WINDOW, False, now, WAITS, null_sender)
-    assert (told, remaining, waited, began, before) == (action, left, delayed, first, False)
+    decision, began, expires, before, remaining, waited = decide(FIRST, FIRST + WINDOW, False, now, WAITS, null_sender)
+    assert (decision, remaining, waited, began, before) == (action, left, delayed, first, False)
     assert expires == (now + LIFE if action == PASS else first + WINDOW)
 
 
@@ -237,8 +237,8 @@ def test_delay_and_window_boundaries_are_exact_to_the_millisecond(
 def test_lifetime_restarts_with_each_mail_except_for_the_null_sender(null_sender: bool, after: int) -> None:
     passed_at = FIRST + DELAY
     now = passed_at + after
-    told, began, expires, before, _, _ = decide(FIRST, passed_at + LIFE, True, now, WAITS, null_sender)
-    assert (told, began, before) == (PASS, FIRST, True)
+    decision, began, expires, before, _, _ = decide(FIRST, passed_at + LIFE, True, now, WAITS, null_sender)
+    assert (decision, began, before) == (PASS, FIRST, True)
     assert expires == (passed_at + LIFE if null_sender else now + LIFE)
 
 

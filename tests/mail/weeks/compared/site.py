@@ -215,7 +215,7 @@ class ComparedSite(DeskSite):
         names = (node.name + "*" * text.endswith("*") for node in self.cluster if text[:7] == node.id[:7])
         return next(names, text)
 
-    def look(self, at: int) -> dict[str, Any]:
+    def snapshot(self, at: int) -> dict[str, Any]:
         """Return the settings, the counts of checks, and the rows that have changed since the last look."""
         stats = self.cluster[at].greylist.stats()
         settings, rows = self.cluster[at if self.has_quorum(at) else 0].query("greylist", _read_living)

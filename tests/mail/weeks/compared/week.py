@@ -48,7 +48,7 @@ Step = dict[str, Any]
 
 
 class Week:
-    """`play` returns the steps. Each has what was done, its `outcomes`, and what the site's `look` and `logs` show."""
+    """`play` returns the steps. Each has what was done, its `outcomes`, and the site's `snapshot` and `logs`."""
 
     def __init__(self, site: ComparedSite, seed: int) -> None:
         self._site = site
@@ -140,7 +140,7 @@ class Week:
         self._steps.append(step)
         action()
         site.end_waits(self._at)
-        step |= site.look(self._at)
+        step |= site.snapshot(self._at)
         self._settings = step["settings"]
 
     def _note(self, what: str, outcome: object = None) -> None:

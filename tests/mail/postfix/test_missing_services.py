@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 @pytest.fixture(autouse=True)
-def has_a_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def node_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(extension, "POLL_INTERVAL", 0.05)
     monkeypatch.setattr(extension, "CHECK_INTERVAL", 0.05)
     monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
@@ -42,7 +42,7 @@ def alarm(node: raftcluster.Node) -> str:
     return node.status()["alarms"].get("postfix", "")
 
 
-def asking(address: str, attributes: str = ", timeout=5s, default_action=DUNNO") -> str:
+def policy_restrictions(address: str, attributes: str = ", timeout=5s, default_action=DUNNO") -> str:
     return f"{RECIPIENTS} = {OWN_CLIENTS}, reject_unauth_destination, check_policy_service {{ {address}{attributes} }}"
 
 
@@ -67,19 +67,23 @@ def test_alarm_is_raised_when_the_configured_policy_server_is_not_running(
     tmp_path: Path, has_another_address: bool
 ) -> None:
     (port,) = free_ports(1)
-    PostfixDirectory(tmp_path, asking(f"inet:127.0.0.1:{port}"))
+    PostfixDirectory(tmp_path, policy_restrictions(f"inet:127.0.0.1:{port}"))
     with serving(tmp_path, policy=f"unix:{tmp_path}/policy" if has_another_address else None) as node:
         assert f"Give the node --policy inet:127.0.0.1:{port}" in alarm(node)
         with socket.create_server(("127.0.0.1", port)):
             assert alarm(node) == "", "another program does the job"
-        PostfixDirectory(tmp_path, asking(f"unix:{tmp_path}/missing"))
+        PostfixDirectory(tmp_path, policy_restrictions(f"unix:{tmp_path}/missing"))
         assert f"Give the node --policy unix:{tmp_path}/missing" in alarm(node)
-        PostfixDirectory(tmp_path, asking(f"inet:127.0.0.1:{port}", attributes=""))
+        PostfixDirectory(tmp_path, policy_restrictions(f"inet:127.0.0.1:{port}", attributes=""))
         assert alarm(node) == "", "this is the line of another policy service"
-        PostfixDirectory(tmp_path, asking(f"inet:127.0.0.1:{port}", attributes=", timeout=10s, default_action=DUNNO"))
+        PostfixDirectory(
+            tmp_path, policy_restrictions(f"inet:127.0.0.1:{port}", attributes=", timeout=10s, default_action=DUNNO")
+        )
         assert alarm(node) == "", "a node prints another timeout"
         PostfixDirectory(
-            tmp_path, asking("unix:private/spf"), "spf unix - n n - 0 spawn user=nobody argv=/usr/bin/policyd-spf"
+            tmp_path,
+            policy_restrictions("unix:private/spf"),
+            "spf unix - n n - 0 spawn user=nobody argv=/usr/bin/policyd-spf",
         )
         assert alarm(node) == "", "Postfix starts this service"
 

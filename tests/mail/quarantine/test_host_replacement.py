@@ -44,7 +44,7 @@ def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
                 three.stop(name)
 
 
-class SlowLine:
+class ThrottledLink:
     """Lets only so many messages reach the hosts that fetch them as the test has allowed."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -62,7 +62,7 @@ class SlowLine:
         return self._receive(stream, size)
 
 
-def replace(hosts: Hosts, name: str, line: SlowLine) -> None:
+def replace(hosts: Hosts, name: str, link: ThrottledLink) -> None:
     """Empty a host, and see that it says what it lacks until it has all messages."""
     hosts.stop(name)
     shutil.rmtree(hosts.folder / name)
@@ -74,13 +74,13 @@ def replace(hosts: Hosts, name: str, line: SlowLine) -> None:
         return text.removeprefix("not ready: ")
 
     eventually(lambda: reason() == f"held messages left to fetch: {MESSAGES}", what="the host has counted")
-    line.allow(MESSAGES - 1)
+    link.allow(MESSAGES - 1)
     left = "held messages left to fetch: 1"
     eventually(lambda: reason() == left, what="one message is left")
     assert hosts.node(name).status()["quarantine"]["to_fetch"] == 1
     eventually(lambda: left in run(hosts.folder / name, "status").stdout, what="the status has the number")
     eventually(lambda: f"on {name}: {left}" in run(hosts.folder / name, "health").stdout, what="health has the number")
-    line.allow(1)
+    link.allow(1)
 
 
 @pytest.mark.slow
@@ -93,9 +93,9 @@ def test_no_message_is_lost_when_each_host_is_wiped_in_turn(hosts: Hosts, monkey
     ids = [keeper.hold(envelope, message) for message in messages]
     eventually(lambda: all(set(os.listdir(hosts.folder / name / "quarantine")) == set(ids) for name in NAMES))
 
-    line = SlowLine(monkeypatch)
+    link = ThrottledLink(monkeypatch)
     for name in reversed(NAMES):
-        replace(hosts, name, line)
+        replace(hosts, name, link)
         hosts.wait_until_all_are_ready()
         assert set(os.listdir(hosts.folder / name / "quarantine")) == set(ids)
 

@@ -44,7 +44,7 @@ def site(shared_site: DeskSite) -> DeskSite:
     return shared_site
 
 
-def defer_and_click(site: DeskSite, attempt: Attempt) -> str:
+def defer_and_allow(site: DeskSite, attempt: Attempt) -> str:
     assert site.send(attempt) == "defer"
     [row] = site.search(attempt.recipient, at=1)
     site.desk("let-through", at=1, key=row["key"])
@@ -57,7 +57,7 @@ def defer_and_click(site: DeskSite, attempt: Attempt) -> str:
     [MAIL, MAIL._replace(client="198.18.2.7", name="mail.two.com"), MAIL._replace(recipient="bob@other.example")],
 )
 def test_desk_allowed_sender_still_passes_a_week_later(site: DeskSite, retry: Attempt) -> None:
-    defer_and_click(site, MAIL)
+    defer_and_allow(site, MAIL)
     assert site.send(retry) == "pass"
     site.advance(7 * DAY)
     assert site.send(retry, at=1) == "pass"
@@ -65,13 +65,13 @@ def test_desk_allowed_sender_still_passes_a_week_later(site: DeskSite, retry: At
 
 
 def test_desk_allowed_retry_counts_toward_client_auto_allow(site: DeskSite) -> None:
-    defer_and_click(site, MAIL)
+    defer_and_allow(site, MAIL)
     site.send(MAIL)
     assert site.explain(MAIL)["client"]["passes"] == 1
 
 
 def test_desk_allow_does_not_make_a_forging_bot_known(site: DeskSite) -> None:
-    defer_and_click(site, MAIL)
+    defer_and_allow(site, MAIL)
     site.send(MAIL._replace(**BOT))
     site.advance(DAY + HOUR)
     assert site.explain(MAIL._replace(**BOT))["rule"] == "new"
@@ -79,7 +79,7 @@ def test_desk_allow_does_not_make_a_forging_bot_known(site: DeskSite) -> None:
 
 @pytest.mark.parametrize("retry", [MAIL, MAIL._replace(client="198.18.2.7", name="unknown")])
 def test_desk_shows_when_allowed_mail_has_passed(site: DeskSite, retry: Attempt) -> None:
-    key = defer_and_click(site, MAIL)
+    key = defer_and_allow(site, MAIL)
     assert [row["passed"] for row in site.search("boss@")] == [0]
     site.advance(HOUR)
     site.send(retry)
@@ -105,7 +105,7 @@ def test_desk_allow_overrides_spf_softfail_but_not_for_forgers(site: DeskSite, i
     mail = MAIL._replace(sender="boss@spf-softfail.example")
     if is_allowed_already:
         site.greylist.lists.add("allow", "sender", mail.sender)
-    defer_and_click(site, mail)
+    defer_and_allow(site, mail)
     # Weeks pass between the tests, so the cluster may be renewing its certificates meanwhile.
     latest = next(change for change in site.cluster[1].audit() if change.log != "cluster")
     assert latest.author == "carla"
@@ -119,7 +119,7 @@ def test_desk_allow_covers_a_sender_with_changing_identifiers(site: DeskSite) ->
         MAIL._replace(sender=f"0100018f2a7b3c4{letter}-1a2b3c4d-1234-4abc-9def-0123456789ab-000000@spf-none.example")
         for letter in "de"
     )
-    defer_and_click(site, first)
+    defer_and_allow(site, first)
     assert site.send(second._replace(**BOT)) == "defer"
     assert site.send(MAIL) == "defer"
     assert site.greylist.lists.test(second.client, second.sender, second.recipient)["entries"][0]["decides"]
@@ -203,7 +203,7 @@ def test_exempt_retry_from_the_same_pool_marks_the_mail_as_passed(site: DeskSite
 )
 def test_desk_allow_is_overridden_only_by_a_rule_matching_the_client(site: DeskSite, kind, pattern, answer) -> None:
     site.greylist.lists.add("greylist", kind, pattern)
-    defer_and_click(site, MAIL)
+    defer_and_allow(site, MAIL)
     assert site.send(MAIL) == answer
     site.advance(7 * DAY)
     assert site.send(MAIL) == answer
@@ -212,12 +212,12 @@ def test_desk_allow_is_overridden_only_by_a_rule_matching_the_client(site: DeskS
 def test_desk_allow_is_refused_if_the_client_address_is_greylisted(site: DeskSite) -> None:
     site.greylist.lists.add("greylist", "client", MAIL.client)
     with pytest.raises(Rejected, match="A rule makes this mail wait"):
-        defer_and_click(site, MAIL)
+        defer_and_allow(site, MAIL)
 
 
 def test_desk_allow_works_without_replication(site: DeskSite) -> None:
     site.greylist.configure({"replicate": False})
-    defer_and_click(site, MAIL)
+    defer_and_allow(site, MAIL)
     assert site.send(MAIL) == "pass"
     site.greylist.configure({"replicate": None})
 
@@ -269,7 +269,7 @@ def test_desk_allow_applies_to_the_senders_pool(site: DeskSite, sender: str, nam
 
 
 def test_repeated_desk_allow_is_not_shown_as_a_delivery_attempt(site: DeskSite) -> None:
-    defer_and_click(site, MAIL)
+    defer_and_allow(site, MAIL)
     site.advance(3 * DAY)
     [before] = site.search_all_logs("boss@", at=0)
     site.desk("let-through", key=before["key"])

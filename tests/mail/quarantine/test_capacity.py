@@ -32,7 +32,7 @@ def alarm(host: Host) -> str:
     return host.node.status()["alarms"].get("quarantine-full", "")
 
 
-def follow_the_alarm(host: Host) -> None:
+def run_suggested_command(host: Host) -> None:
     """Run the command that the alarm names."""
     command = eventually(lambda: alarm(host), what="the alarm").split("`")[1].split()
     assert run(host.path, *command[1:]).returncode == 0
@@ -51,14 +51,14 @@ def test_command_suggested_by_the_full_alarm_resolves_each_limit(host: Host, cap
     assert offer(host, "<b@example.net>") == REFUSED
     assert offer(host, "<b@example.net>") == REFUSED
     assert caplog.text.count("not held: 451 4.3.0 the quarantine is full: 1 messages") == 1
-    follow_the_alarm(host)
+    run_suggested_command(host)
     host.hold(MESSAGE, "<b@example.net>", ANN)
     eventually(lambda: not alarm(host), what="the alarm ends")
 
     for sender in "cde":
         host.hold(MESSAGE, f"<{sender}@example.net>")
     assert offer(host, "<f@example.net>") == REFUSED
-    follow_the_alarm(host)
+    run_suggested_command(host)
     host.hold(MESSAGE, "<f@example.net>", ANN)
     eventually(lambda: not alarm(host), what="the alarm ends")
     assert len(host.listed()) == 5
