@@ -1,4 +1,4 @@
-"""The rule: an address finds its mail at the desk, in the mail log and in the quarantine, whatever rewrote it."""
+"""Searches at the desk, in the mail log and in the quarantine find mail whose address was rewritten."""
 
 import json
 

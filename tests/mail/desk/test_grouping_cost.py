@@ -1,4 +1,4 @@
-"""The cost of grouping the attempts of an envelope that a botnet uses, too."""
+"""The cost of grouping delivery attempts when a botnet forges the same sender and recipient."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The help desk's links, at real nodes."""
+"""Issuing, withdrawing and revoking the help desk's access links, on real nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A table means what its author meant, or its line is named. tests/e2e/mail_hosts/test_tables.py asks Postfix."""
+"""Lines that Postfix would misread are rejected. tests/e2e/mail_hosts/test_tables.py uses a real Postfix."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The folder of one host, and the rules for names and text."""
+"""Writing shared files to one host's folder, and validating their names and contents."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rates and waiting senders."""
+"""Recent activity: the rates of checks, and the list of senders that are waiting to retry."""
 
 from __future__ import annotations
 

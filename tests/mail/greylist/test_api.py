@@ -1,4 +1,4 @@
-"""The greylist's API over a host of one process."""
+"""The greylist's API on an in-process host."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def greylist(host: LocalHost) -> Greylist:
 
 
 def ask(greylist: Greylist, how: str, **mail: Any) -> Verdict:
-    """One check by each of the three ways."""
+    """Run one check through the method that `how` names: `check`, `acheck` or `submit`."""
     if how == "check":
         return greylist.check(**mail)
     if how == "acheck":

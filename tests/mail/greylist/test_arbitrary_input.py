@@ -1,4 +1,4 @@
-"""Whatever a mail server hands on gets a verdict, and no address, HELO or DNS answer costs much work."""
+"""Any input from a mail server gets a verdict, with bounded work for any address, HELO or DNS answer."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`check_many`, its twins, and single checks that are collected."""
+"""`check_many`, `acheck_many`, `submit_many`, and the automatic batching of single checks."""
 
 import asyncio
 import sys
@@ -26,7 +26,7 @@ Check = Callable[[Greylist, Any], list[Verdict]]
 
 
 class BatchHost(LocalHost):
-    """Notes the size of each list, and calls `between` after each of its commands. While it `hangs` it answers none."""
+    """Records each batch's size and calls `between` after each command. Answers nothing while `hangs` is set."""
 
     def __init__(self) -> None:
         super().__init__([GreylistMachine(), ListsMachine()])

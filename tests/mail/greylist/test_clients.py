@@ -48,7 +48,7 @@ def mail(number: int, client: str = "192.0.2.7") -> dict[str, Any]:
 
 
 def accumulate_passes(greylist: Greylist, host: LocalHost, passes: int, apart: int = HOUR, first: int = 0) -> None:
-    """So many triplets of the client pass after a wait, `apart` milliseconds after each other."""
+    """Defer and then pass `passes` triplets of one client, `apart` milliseconds apart."""
     for number in range(first, first + passes):
         assert greylist.check(**mail(number)).reason == "new"
         host.now += DELAY

@@ -62,7 +62,7 @@ Ask = Callable[..., str]
 
 @pytest.fixture
 def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[NameServer]:
-    # A busy machine is no silent server.
+    # Long timeouts keep a loaded machine from looking like an unresponsive name server.
     monkeypatch.setattr(greylist_limits, "DNS_WAIT_SECONDS", 60.0)
     monkeypatch.setattr(greylist_limits, "SPF_SECONDS", 60.0)
     monkeypatch.setattr(dns_resolver, "DNS_QUERY_SECONDS", 60.0)
@@ -88,7 +88,7 @@ def ask(request: pytest.FixtureRequest, greylist: Greylist) -> Ask:
 
 
 def reason(greylist: Greylist, how: str = "check", **changes: Any) -> str:
-    """The reason of a verdict, which `explain` has foretold."""
+    """Run a check, assert that `explain` predicted its verdict, and return the reason."""
     mail = MAIL | changes
     explanation = greylist.explain(**{name: mail[name] for name in MAIL})
     verdicts: SimpleQueue[Any] = SimpleQueue()
@@ -811,7 +811,7 @@ def test_close_answers_checks_that_are_waiting_for_dns(server: NameServer, greyl
 
 @pytest.fixture
 def resolv_conf(server: NameServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The system's file, which names `server`."""
+    """A replacement for /etc/resolv.conf that points to `server`."""
     path = tmp_path / "resolv.conf"
     path.write_text("# nameserver 127.0.0.9\nnameserver what\nnameserver 127.0.0.1 # local\n")
     monkeypatch.setattr(system, "RESOLV_CONF", str(path))

@@ -1,4 +1,4 @@
-"""Real nodes delete records at a pace that suits the slowest member and the mail."""
+"""Real nodes throttle the deletion of records for the slowest member and for incoming mail."""
 
 import threading
 
@@ -43,7 +43,7 @@ def test_forget_is_throttled_to_the_slowest_member(tmp_path, monkeypatch, at_lea
             return probe(since)
 
         def apply_slowly(index):
-            """Take so long for each entry that the asked node looks for an answer several times."""
+            """Delay each entry until the calling node has probed its peers several times."""
             enough = len(probes) + 4
             eventually(lambda: len(probes) >= enough or is_over.is_set())
             reached_by_slow.append(index)

@@ -1,4 +1,4 @@
-"""Inherited records, on each way that a check takes."""
+"""Every check path finds inherited records, which were imported under another greylister's keys."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Checks are answered while a real node compiles its lists, and none gets a verdict that the lists contradict.
 
-The tests hold up RE2's compiler, which stands for the seconds that the largest lists take.
+The tests block RE2's compiler to simulate the seconds that the largest lists take to compile.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _senders = count()
 
 @contextmanager
 def hanging_compiler() -> Iterator[threading.Event]:
-    """Hold up each thread that compiles expressions. The event is set once there is one."""
+    """Block each thread that compiles expressions. The event is set once a thread is blocked."""
     hangs, resume = threading.Event(), threading.Event()
     compile_set = re2.Set.Compile
 

@@ -1,4 +1,4 @@
-"""Lists as files: their syntax, and imports as one change."""
+"""The syntax of list files, and their atomic import."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def file(tmp_path: Path) -> Path:
 
 
 def allowed(lists: GreylistLists) -> str:
-    """The letters of those among a.example to d.example that pass."""
+    """Return the first letters of the allowed domains among a.example to d.example."""
     rulings = {letter: lists.rule("192.0.2.7", f"mx.{letter}.example", b"", b"r@d", False) for letter in "abcd"}
     return "".join(letter for letter, ruling in rulings.items() if ruling and ruling.rule == "allowed")
 

@@ -1,4 +1,4 @@
-"""Lists as spreadsheets save them. The rule: a row is taken as it was meant, or it is named."""
+"""Lists exported from spreadsheets. Each row is either parsed as intended or reported."""
 
 import csv
 import io

@@ -1,4 +1,4 @@
-"""The parts of a list file follow the line that they cross. The clock is simulated."""
+"""The chunk size of a list upload adapts to the speed of the link. The clock is simulated."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from raftcluster.mail.greylist.lists.file_tables import LIST_FILE_PARTS
 
 
 class SlowLists:
-    """Takes the parts of a file at the speed of a line."""
+    """Accepts the chunks of a file over a simulated link of the given speed."""
 
     def __init__(self, bytes_per_second: int) -> None:
         self.bytes_per_second = bytes_per_second

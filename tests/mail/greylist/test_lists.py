@@ -85,7 +85,7 @@ def greylist(host: LocalHost) -> Greylist:
 
 
 def reason(greylist: Greylist, **mail: Any) -> str:
-    """Why it passes, or that it waits."""
+    """Return the reason for a pass, or `waits` for a deferral."""
     verdict = greylist.check(**{**MAIL, "client_name": NAME, **mail})
     return "waits" if verdict.action == "defer" else verdict.reason
 
@@ -238,7 +238,7 @@ def test_precedence_is_exact_name_then_regex_then_domain(greylist: Greylist) -> 
 
 
 def test_pathological_regex_does_not_stall_a_check(greylist: Greylist) -> None:
-    """An engine that backtracks would not end."""
+    """A backtracking regex engine would not terminate on this input."""
     largest = [f"/a[ab]{{950}}c{number}/" for number in range(60)]
     greylist.lists.add_all({"effect": "allow", "kind": "sender", "pattern": each} for each in ["/^(a+)+$/", *largest])
     assert reason(greylist, sender=f"{200 * 'a'}@example.net") == "waits"
@@ -392,7 +392,7 @@ def test_entries_in_the_normal_form_of_an_earlier_version_can_be_removed(
     assert list(rows) == [key]
 
 
-# --- test: what decides, and why nothing else does
+# --- `lists.test`: the deciding entry, and why the others do not apply
 
 
 def test_list_test_returns_the_deciding_entry_and_reasons_for_the_others(greylist: Greylist) -> None:

@@ -1,4 +1,4 @@
-"""A node that starts without a quorum greylists by a clock that runs, and the cluster takes its waits over.
+"""A node that starts without a quorum greylists by a local clock, and the cluster later continues its delays.
 
 The rule: a sender is deferred for exactly the rest of the delay since its first attempt, and passes from then on.
 """
@@ -38,7 +38,7 @@ def mail(sender: str) -> dict[str, Any]:
 
 
 class RestartingNode:
-    """A node whose clocks the test moves. The time of its reads stands still from a start until a quorum is back."""
+    """A node with simulated clocks. Its cluster time is frozen from a restart until it regains a quorum."""
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self.host = LocalHost([GreylistMachine(), ListsMachine()])

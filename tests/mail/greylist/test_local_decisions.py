@@ -42,7 +42,7 @@ class Node:
         return read_record(self.host.tables["greylist"], KEY)
 
     def heal_and_wait_for_merge(self) -> None:
-        """The cluster decides again, and has taken over what the node kept."""
+        """End the outage, and wait until the node's local records are merged into the cluster."""
         self.host.failure = None
         eventually(
             lambda: self.greylist.stats()["alone"] == 0 and not self.rows.keys(b"greylist/"), what="all is merged"
@@ -135,7 +135,7 @@ def test_delay_started_locally_continues_after_the_merge(node: Node) -> None:
 
 
 def test_local_records_of_two_nodes_are_merged_into_one(node: Node) -> None:
-    """The cluster goes on without the node: both see the triplet, the earlier first attempt holds."""
+    """Both the isolated node and the cluster see the triplet. The earlier first attempt wins."""
     node.host.failure = NO_QUORUM
     began = node.host.now
     node.check()
@@ -335,7 +335,7 @@ def test_store_errors_defer_mail_and_do_not_stop_the_worker(
 
 
 def test_a_stopped_node_keeps_its_local_records(node: Node) -> None:
-    """It could not be merged, but is no worse for that: another start brings it."""
+    """A record that cannot be merged now is still valid, and is merged after the next start."""
     node.host.failure = NO_QUORUM
     node.check()
     for error in (StorageFailed("the disk broke"), Removed("gone")):
@@ -351,7 +351,7 @@ def test_only_the_damaged_local_row_is_dropped(node: Node, caplog: pytest.LogCap
     node.host.failure = NO_QUORUM
     for number in range(3):
         node.check(sender=f"s{number}x@example.net")
-    node.greylist.close()  # No merge is under way that has read the rows whole.
+    node.greylist.close()  # Ensures that no running merge has read the intact rows.
     cut, odd, _ = keys = node.rows.keys(b"greylist/")
     node.rows.rows[cut] = node.rows.rows[cut][:20]
     node.rows.rows[odd] = node.rows.rows[odd][:-3] + b"xxx"
@@ -374,7 +374,7 @@ def test_a_failing_callback_does_not_end_the_worker(node: Node, caplog: pytest.L
 
 
 def test_without_free_threads_checks_are_answered_and_the_worker_starts_later(node: Node) -> None:
-    """The first who asked was told what the system said; whoever asked then waited for ever."""
+    """Regression: the first caller got the system's error, and later callers blocked forever."""
     node.host.failure = NO_QUORUM
     with no_more_threads():
         assert summary(node.check()) == ("defer", "unavailable", True)
@@ -386,7 +386,7 @@ def test_without_free_threads_checks_are_answered_and_the_worker_starts_later(no
 
 
 def test_a_damaged_row_of_the_cluster_does_not_block_local_decisions(node: Node) -> None:
-    """Reading it ended the thread that decides, and from then on whoever asked waited for ever."""
+    """Regression: reading the row killed the decision thread, and later callers blocked forever."""
     node.check()
     rows = node.host.tables["greylist"].rows["records"]
     rows[KEY] = rows[KEY][:20]

@@ -27,12 +27,12 @@ OTHER: dict[str, Any] = {**MAIL, "sender": "new@example.net"}
 
 
 def check(node: Node, mail: dict[str, Any]) -> Verdict:
-    """By its record: many retries of one client would allow it otherwise."""
+    """Check with a short deadline. The tests disable auto-allow, so the triplet's record decides."""
     return node.greylist.check(**mail, deadline=1.0)
 
 
 def is_known_to_cluster(node: Node) -> bool:
-    """Whether the cluster says so."""
+    """Return whether the cluster, rather than the local fallback, reports the triplet as known."""
     verdict = check(node, OTHER)
     return not verdict.degraded and verdict.reason == "known"
 

@@ -1,4 +1,4 @@
-"""Moving in from other greylisters. The real programs have written the databases in tests/mail/greylist/importers."""
+"""Migration from other greylisters. The real programs wrote the databases in tests/mail/greylist/importers."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ CONFIGS = {
 
 
 class ImportTarget:
-    """A greylist, so long after the recording that it is in the past in every time zone."""
+    """The greylist to import into. Its clock is later than the recorded databases in every time zone."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder

@@ -1,6 +1,6 @@
 """The usual options of greylisters: one row per option, set as an operator sets it and observed in the verdicts.
 
-A row is a story: steps that are done one after the other, and what each check is told.
+Each row is a scenario: a sequence of steps, with the expected verdict of each check.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ Step = tuple[str, Any, str]
 
 
 def after(seconds: float, expected: str, **mail: Any) -> Step:
-    """So many seconds later a mail comes, and this is what it is told: the action and the reason."""
+    """A mail arrives after `seconds`. `expected` is the action and the reason of its verdict."""
     return "mail", (seconds, mail), expected
 
 
 def mail(expected: str, **changes: Any) -> Step:
-    """A mail comes."""
+    """A mail arrives immediately."""
     return after(0, expected, **changes)
 
 
@@ -47,7 +47,7 @@ WAITED, KNOWN = "pass waited", "pass known"
 
 
 def earned(passes: int, apart: int = 3600) -> list[Step]:
-    """So many new senders of the client wait and pass, so many seconds after each other."""
+    """Return steps in which `passes` new senders of one client wait and pass, `apart` seconds apart."""
     steps: list[Step] = []
     for number in range(passes):
         sender = f"earner{number}x@example.net"
@@ -190,7 +190,7 @@ ROWS: Final[dict[str, list[Step]]] = {
 def test_each_option_gives_the_expected_verdicts(option: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         allowed_clients, "LOOK_SECONDS", 0.0
-    )  # the node looks after each answer, where a real one does once a second
+    )  # Refresh after each answer. A real node refreshes once a second.
     host = LocalHost([GreylistMachine(), ListsMachine()])
     play(host, Greylist(host), option)
 

@@ -30,7 +30,7 @@ from tests.support.local_host import LocalHost
 
 
 class OutageHost(LocalHost):
-    """Notes the deadlines of checks that would wait in vain."""
+    """Records the deadlines of checks that would time out waiting for the cluster."""
 
     def __init__(self, way: str, store: LocalStore) -> None:
         super().__init__([GreylistMachine(), ListsMachine()])
@@ -158,7 +158,7 @@ def test_explain_waits_for_an_election_but_not_forever(polls: int, rule: str) ->
 
 
 def follower(election: Any, linked: set[str]) -> Any:
-    """Return what the watch reads of a replica that has applied all five entries."""
+    """Return a stub replica for `OutageWatch` that has applied all five of its entries."""
     return SimpleNamespace(
         me="a",
         engine=SimpleNamespace(is_leader=False, commit_index=5, applied=5, timeouts=derive(Timing(), 3, {}, 0.0)),

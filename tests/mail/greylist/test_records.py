@@ -364,7 +364,7 @@ def test_strict_import_rejects_a_damaged_file_with_the_line_number(
 
 
 def first_line(fields: dict[str, Any]) -> str:
-    """A file that begins well, and whose first record has these fields instead of sound ones."""
+    """Return an export with a valid header, whose first record has these fields overridden."""
     times = {"first_ms": 1, "last_ms": 1, "expires_ms": 1}
     sound = {"key": "00", "network": "", "sender": "", "recipient": "", **times, "passed": True, "counters": []}
     header = {"raftcluster-greylist": 1, "node": "", "time_ms": 0, "network4": 24, "network6": 64}
@@ -476,7 +476,7 @@ def test_an_import_does_not_restore_forgotten_records(host: LocalHost, greylist:
 def test_import_does_not_restore_forgotten_records_after_the_lifetime_is_shortened(
     host: LocalHost, greylist: Greylist, tmp_path: Path
 ) -> None:
-    """The tombstone is kept for one life, and that of the copy in the file was longer."""
+    """The tombstone lasts for the new lifetime, which is shorter than that of the exported record."""
     add_records(host, greylist)
     path = write_export(tmp_path, greylist, "jsonl")
     greylist.configure({"life": 3 * 86_400})
@@ -594,7 +594,7 @@ CHECKED = st.lists(st.tuples(st.integers(0, 4), st.integers(0, LIFE)), max_size=
 
 
 def host_with_history(checks: list[tuple[int, int]], forgets: list[tuple[Any, int]]) -> LocalHost:
-    """A greylist at NOW with a history of checks and of what was forgotten."""
+    """Return a greylist at time NOW that has applied these checks and `forget` commands."""
     host = LocalHost([GreylistMachine()], now=NOW - 3 * LIFE)
     steps: list[tuple[int, Any]] = [(NOW - ago, number) for number, ago in checks]
     steps += [(NOW - ago, named) for named, ago in forgets]
@@ -612,7 +612,7 @@ def host_with_history(checks: list[tuple[int, int]], forgets: list[tuple[Any, in
 
 
 def live_records(host: LocalHost) -> dict[bytes, Record]:
-    """What a check could see."""
+    """Return the records that have not expired."""
     rows = host.tables["greylist"].rows[RECORDS]
     found = {key: Record.unpack(row) for key, row in rows.items()}
     return {key: record for key, record in found.items() if host.now < record.expires}
@@ -634,7 +634,7 @@ def merged(host: LocalHost, batches: list[list[Any]]) -> dict[bytes, Record]:
 def test_the_merge_is_commutative_associative_and_idempotent(
     checks: list[tuple[int, int]], forgets: list[tuple[Any, int]], copies: list[Any], cut: int, again: int, random: Any
 ) -> None:
-    """On the machine itself, with expired and forgotten records among the table's and the copies."""
+    """Runs on the state machine. Both the table and the copies include expired and forgotten records."""
     once = merged(host_with_history(checks, forgets), [copies])
     shuffled = copies[:]
     random.shuffle(shuffled)
@@ -676,7 +676,7 @@ def test_merge_preserves_live_records_and_does_not_restore_forgotten_or_expired_
 
 
 def test_forgetting_and_merging_commute(host: LocalHost) -> None:
-    """A copy of before the forgetting, brought before or after it, ends the same."""
+    """A copy that predates a `forget` is dropped, whether it is merged before or after that command."""
     names: list[Any] = [{TRIPLET: key_of(triplets(1, 1)[0].pack())}, {"client": "192.0.1.0/24"}]
     for named, order in itertools.product(names, ("merge first", "forget first")):
         there = LocalHost([GreylistMachine()], now=NOW)
@@ -700,7 +700,7 @@ def test_merge_drops_copies_older_than_the_record_lifetime(host: LocalHost) -> N
 def test_tombstones_in_the_normal_form_of_an_earlier_version_are_read(
     host: LocalHost, greylist: Greylist, named: dict[str, Any]
 ) -> None:
-    """Whoever reads one reads all: else nothing could be forgotten or merged for a life."""
+    """Tombstones are read together, so an unreadable one would block `forget` and merges until it expires."""
     greylist.records.forget(sender="b@example.org")
     rows = host.tables["greylist"].rows[FORGOTTEN]
     ((_, row),) = rows.items()
@@ -744,7 +744,7 @@ ADDRESSES = st.lists(PIECES, min_size=1, max_size=6).map(b"".join)
 
 @given(ADDRESSES, ADDRESSES)
 def test_selection_prefilter_has_no_false_negatives(sender, recipient):
-    """`forget` looks so, too, and must forget the same records as a node that decodes every row."""
+    """`forget` uses this prefilter too, and must delete the same records as a node that decodes every row."""
     packed = Triplet(b"192.0.2.0/24", sender, recipient).pack()
     rows = [(b"key", packed)]
     for kind, address in (("sender", sender), ("recipient", recipient)):

@@ -1,6 +1,6 @@
-"""The greylist recognises senders instead of networks, in each way that a node decides.
+"""The greylist recognizes senders across networks, in replicated, private and unreplicated mode.
 
-The tests cover pools, former widths of networks, known senders and correspondents.
+The tests cover pools, changes of the prefix length, known senders and correspondents.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Text in any encoding, and domains in either spelling."""
+"""Decoding of text files, and conversion of Unicode domains to punycode."""
 
 from __future__ import annotations
 

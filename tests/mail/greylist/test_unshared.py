@@ -1,4 +1,4 @@
-"""`replicate = off`: decisions by each node's own table, and sharing again."""
+"""`replicate = off`: each node decides from its own table, which is merged when replication is enabled again."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ KEY = bytes.fromhex("60f8c2d327e0326b92d55b72882a61d2")
 
 
 class NodePair:
-    """Two nodes of one cluster. Each has applied what the other has; each has a store of its own."""
+    """Two nodes with the same replicated state and separate local stores."""
 
     def __init__(self) -> None:
         self.host = LocalHost([GreylistMachine(), ListsMachine()])
@@ -146,7 +146,7 @@ def test_reenabling_replication_keeps_the_earliest_attempt_and_all_counts(pair: 
 def test_local_record_applies_to_the_first_check_after_replication_is_enabled(
     pair: NodePair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It goes to the cluster before the check does; the rest, here a hundred records, takes its time."""
+    """The record is merged ahead of its check. The other records are merged in the background."""
     monkeypatch.setattr(local_decisions, "ROWS_MAX", 3)
     pair.set_replication(False)
     for number in range(100):
@@ -174,7 +174,7 @@ def test_toggling_replication_does_not_restart_the_delay(pair: NodePair) -> None
 
 
 def test_check_in_flight_when_replication_is_disabled_is_decided_once(pair: NodePair) -> None:
-    """It was sent while triplets were shared; its place in the log is behind the switch."""
+    """The check is submitted with replication on, but follows the change of the setting in the log."""
     held: list[Callable[[], None]] = []
     submit = pair.host.submit
 
@@ -295,7 +295,7 @@ def test_mail_is_deferred_when_the_disk_is_full(pair: NodePair, monkeypatch: pyt
 
 
 def test_local_record_survives_an_outage_after_replication_is_reenabled(pair: NodePair) -> None:
-    """It would not know what this node does."""
+    """The cluster has no record of the first attempt until the node has merged it."""
     pair.set_replication(False)
     pair.check()
     pair.host.now += DELAY
@@ -377,7 +377,7 @@ def test_forgetting_a_client_revokes_auto_allow_on_all_nodes(pair: NodePair) -> 
 def test_only_the_damaged_client_row_is_dropped(
     pair: NodePair, caplog: pytest.LogCaptureFixture, damaged: Callable[[bytes], bytes], shared: bool
 ) -> None:
-    """Reading it ended the thread that decides, and from then on whoever asked waited for ever."""
+    """Regression: reading the row killed the decision thread, and later callers blocked forever."""
     pair.set_replication(False)
     accumulate_passes(pair, 0, 5)
     (name,) = pair.stores[0].keys(b"greylist-clients/")
@@ -419,7 +419,7 @@ def test_forget_applies_to_a_client_that_a_lagging_node_still_allowed(pair: Node
 
 
 def test_client_rows_of_earlier_versions_are_merged(pair: NodePair) -> None:
-    """Rows of earlier versions say 0, until the client is allowed."""
+    """Rows of earlier versions have the sequence number 0 until the client is allowed."""
     pair.set_replication(False)
     accumulate_passes(pair, 0, 4)
     (name,) = pair.stores[0].keys(b"greylist-clients/")
@@ -450,7 +450,7 @@ CLIENTS: Any = st.lists(
 def test_merging_clients_is_commutative_associative_and_idempotent(
     there: list[Any], brought: list[Any], forget: bool, random: Any
 ) -> None:
-    """On the machine itself, with expired and forgotten ones among them."""
+    """Runs on the state machine, and includes expired and forgotten clients."""
     now = 1_750_000_000_000
 
     def rows(clients: list[Any]) -> list[Any]:
@@ -568,7 +568,7 @@ def test_random_replication_toggles_keep_verdicts_correct_and_counted_once(steps
 
 
 def test_record_at_the_node_limit_is_decided_locally(pair: NodePair) -> None:
-    """One more did not fit into its row: what decides alone ended with that, and nobody was answered any more."""
+    """Regression: one more counter overflowed the row and killed the decision thread, so no check was answered."""
     pair.check()
     record = pair.record()
     assert record is not None

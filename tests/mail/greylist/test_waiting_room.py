@@ -1,4 +1,4 @@
-"""Under overload, checks wait for room, and those that find none are degraded once and never submitted."""
+"""Under overload, checks are queued. Those that time out there get one degraded verdict and are never submitted."""
 
 from __future__ import annotations
 

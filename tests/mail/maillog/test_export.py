@@ -201,7 +201,7 @@ def test_unconfirmed_entries_are_repeated_after_a_crash(sender: Sender, monkeypa
         sender.set(export=f"tcp://127.0.0.1:{port}")
         sender.decide(100)
         eventually(lambda: len(receiver.messages) == 100)
-        monkeypatch.setattr(target.SyslogReceiver, "finish", lambda self: False)  # as when nobody was asked
+        monkeypatch.setattr(target.SyslogReceiver, "finish", lambda self: False)  # simulates a crash
         sender.log.close()
         monkeypatch.undo()
         sender.open()

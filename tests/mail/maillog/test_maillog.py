@@ -231,7 +231,7 @@ def test_append_after_a_partial_write_stays_readable(
 
 @pytest.mark.parametrize("again", [False, True])
 def test_appender_starts_a_new_file_after_a_rename(tmp_path: Path, again: bool) -> None:
-    """logrotate does so, and may create an empty file in its place."""
+    """logrotate renames the file, and may create an empty one in its place."""
     appender = Appender(tmp_path, SMALL)
     appender.append([entry(1)])
     path = files.files(tmp_path)[0].path
@@ -262,7 +262,7 @@ def test_failed_close_does_not_close_the_descriptor_twice(tmp_path: Path, monkey
 
     def late(descriptor: int) -> None:
         close(descriptor)
-        raise OSError(5, "Input/output error")  # as of a network's file system: the descriptor is gone all the same
+        raise OSError(5, "Input/output error")  # as on a network file system, the descriptor is still closed
 
     with monkeypatch.context() as patch:
         patch.setattr(os, "close", late)

@@ -167,7 +167,7 @@ def test_entries_written_before_a_nodes_first_answer_are_included(
     assert reading.times() == [now + 60.0, now - 30.0]
 
 
-# --- on the way between two nodes
+# --- the protocol between two nodes
 
 
 class FakeConnection:

@@ -32,7 +32,7 @@ VERDICT = Verdict(action="defer", reason="new", seconds_left=300, text="wait")
 
 
 class BlockingEntry:
-    """An entry that waits, when it is written, until the disk is free."""
+    """An entry whose write blocks until the disk is unblocked."""
 
     def __init__(self, disk: Disk, number: int) -> None:
         self.disk, self.number = disk, number

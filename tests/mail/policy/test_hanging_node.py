@@ -1,4 +1,4 @@
-"""Postfix gets its answers from a real node whose tick thread or disk hangs, and no request holds the node up."""
+"""A real node answers Postfix even if its tick thread or disk hangs, and no request blocks the node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A node that cannot keep up answers in time all the same, shows that in its health, and recovers."""
+"""An overloaded node still answers in time, reports the overload in its health, and recovers."""
 
 from __future__ import annotations
 

@@ -197,7 +197,7 @@ def test_a_hanging_node_does_not_delay_the_answer(
     server = serve(slow, deadline=0.2)
     with PolicyClient(server.address) as client:
         assert client.ask().startswith(action)
-        slow.release()  # too late: nobody is told
+        slow.release()  # The late verdict is discarded.
         slow.held.clear()
         server._batch_timeout = 30.0
         client.send(request(instance="2"))
@@ -289,7 +289,7 @@ def test_malformed_requests_are_logged_and_disconnected(
 
 
 FIRST = "DEFER_IF_PERMIT 4.2.0 Greylisted, retry in 180 s"
-PASSED = "DUNNO"  # it never will be decided: deferring it would defer it for ever
+PASSED = "DUNNO"  # Such a request can never be decided, so a deferral would be permanent.
 HOSTILE: dict[str, tuple[bytes, bytes, bytes, str]] = {
     "any byte but the line's end in the sender": (b"192.0.2.1", bytes({*range(256)} - {10}), b"b@c", FIRST),
     "every byte above ASCII": (b"192.0.2.1", bytes(range(128, 256)) + b"@c", bytes(range(128, 256)) + b"@c", FIRST),
@@ -316,7 +316,7 @@ HOSTILE: dict[str, tuple[bytes, bytes, bytes, str]] = {
 
 @pytest.mark.parametrize("name", HOSTILE)
 def test_hostile_attribute_values_get_the_documented_response(host: LocalHost, serve: Serve, name: str) -> None:
-    """Empty: too long for an attribute, so the client is disconnected."""
+    """An empty expected answer means that the value is too long, and the client is disconnected."""
     client_address, sender, recipient, answer = HOSTILE[name]
     server = serve(host)
     with PolicyClient(server.address) as client, PolicyClient(server.address) as other:
@@ -514,7 +514,7 @@ def test_an_unexpected_error_ends_only_its_connection(host: LocalHost, serve: Se
 
 
 def in_one_turn(server: PolicyServer, clients: list[PolicyClient], requests: list[bytes]) -> None:
-    """Send the requests while the server's thread stands still."""
+    """Send the requests while the server's thread is paused, so that one poll returns them all."""
     eventually(lambda: server.stats()["connections"] == len(clients))
     paused, resume, wait = threading.Event(), threading.Event(), server._poller.wait
 

@@ -1,4 +1,4 @@
-"""What `postfix check` calls an error, and what it merely remarks on."""
+"""Errors and informational remarks of `postfix check`."""
 
 from __future__ import annotations
 

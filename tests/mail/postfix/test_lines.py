@@ -1,4 +1,4 @@
-"""What `postfix lines` adds to a site, and what it leaves as it is."""
+"""The configuration changes that `postfix lines` generates, and the settings that it preserves."""
 
 from __future__ import annotations
 

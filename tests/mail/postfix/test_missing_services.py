@@ -1,4 +1,4 @@
-"""A node is not OK if the Postfix of its host relies on something that the node was started without."""
+"""A node raises an alarm if the local Postfix depends on a service that the node does not run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`postfix check` objects if outsiders reach the check that reports outgoing mail, and only then."""
+"""`postfix check` warns exactly when external clients can reach the policy check for outgoing mail."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`postfix check` finds the clients that the line of a former README keeps from relaying."""
+"""`postfix check` detects relay clients that are refused by the restrictions from an earlier README."""
 
 from __future__ import annotations
 

@@ -58,7 +58,7 @@ class Hosts:
         self._clients.pop(name, None)
 
     def fail(self, name: str) -> None:
-        """End a host's node without a word to the others."""
+        """Stop a host's node without notifying the others."""
         self.node(name).close()
         self.stop(name)
 

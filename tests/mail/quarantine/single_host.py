@@ -59,7 +59,7 @@ class Host:
 def send(
     client: smtplib.LMTP, message: bytes = MESSAGE, sender: str = "<a@example.net>", *recipients: str
 ) -> list[str]:
-    """One transaction; the replies to the message."""
+    """Run one LMTP transaction, and return the reply for each recipient."""
     recipients = recipients or (ANN, BOB)
     for command in (f"MAIL FROM:{sender}", *(f"RCPT TO:{each}" for each in recipients)):
         assert client.docmd(command)[0] == 250, command

@@ -1,4 +1,4 @@
-"""Held mail in backups: it comes back whole, and what a backup or a restored cluster lacks is said."""
+"""Held mail is restored intact from backups, and mail missing from a backup or a restored cluster is reported."""
 
 from __future__ import annotations
 

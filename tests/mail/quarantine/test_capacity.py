@@ -1,4 +1,4 @@
-"""A full quarantine at a real node: the alarm, its remedies, and the commands that take many messages."""
+"""A full quarantine on a real node: the alarm, its remedies, and bulk release and discard."""
 
 from __future__ import annotations
 

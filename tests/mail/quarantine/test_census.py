@@ -1,4 +1,4 @@
-"""`verify`, `quarantine show` and a release tell the truth about the copies of held messages."""
+"""`verify`, `quarantine show` and `quarantine release` report the actual state of each message's copies."""
 
 from __future__ import annotations
 

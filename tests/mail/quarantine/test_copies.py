@@ -1,4 +1,4 @@
-"""Held messages reach every host that has a quarantine, and leave it when their record has gone."""
+"""Held messages are copied to every host with a quarantine, and deleted there when their record is removed."""
 
 from __future__ import annotations
 

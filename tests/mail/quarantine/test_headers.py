@@ -1,4 +1,4 @@
-"""What is read from the header of a held message: its texts as a mail client shows them, and the filters' verdict."""
+"""Parsing the headers of a held message: decoded text, and the verdict of spam and virus filters."""
 
 from __future__ import annotations
 

@@ -45,7 +45,7 @@ def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
 
 
 class ThrottledLink:
-    """Lets only so many messages reach the hosts that fetch them as the test has allowed."""
+    """Lets hosts fetch only as many messages as the test has allowed."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self._allowed = threading.Semaphore(0)
@@ -63,7 +63,7 @@ class ThrottledLink:
 
 
 def replace(hosts: Hosts, name: str, link: ThrottledLink) -> None:
-    """Empty a host, and see that it says what it lacks until it has all messages."""
+    """Wipe a host, and assert that it reports the number of missing messages while it fetches them."""
     hosts.stop(name)
     shutil.rmtree(hosts.folder / name)
     hosts.start(name)

@@ -1,4 +1,4 @@
-"""The search index: it saves the reading of messages, and no state of it changes what a search finds."""
+"""The search index avoids reading messages, and search results never depend on its state."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.held_messages import MemoryQuarantine
 
 
 class IndexedShelf(MemoryQuarantine):
-    """A shelf with an index whose thread does not run, so that the test says when it keeps up."""
+    """Held messages with an index whose thread is not started, so that the test controls its updates."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__()

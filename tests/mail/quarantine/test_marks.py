@@ -1,4 +1,4 @@
-"""The renaming of a filter's marks in a released message."""
+"""The headers that mark a message as spam are renamed when it is released."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Releasing a message again, and giving an administrator the message itself, at a real node."""
+"""Repeated releases and exports of a held message, on a real node."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
 def audited_actions(host: Host) -> list[str]:
-    """Return the audited acts on held messages, the oldest first."""
+    """Return the audited actions on held messages, oldest first."""
     return [each.action for each in host.node.audit() if each.log == "quarantine"][::-1]
 
 

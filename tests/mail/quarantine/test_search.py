@@ -1,4 +1,4 @@
-"""`Quarantine.search` for an embedding program: what finds a message, and what is said about it."""
+"""`Quarantine.search` in an embedding program: matching, pagination and the fields of results."""
 
 from __future__ import annotations
 

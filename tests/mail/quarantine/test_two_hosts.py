@@ -1,4 +1,4 @@
-"""One of two hosts fails: what docs/cluster/two-hosts.md says that the other one can do."""
+"""When one of two hosts fails, the other behaves as docs/cluster/two-hosts.md describes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Mail that Postfix still has is not called held in a new cluster, and mail that was acknowledged always is."""
+"""After a recovery or restore, acknowledged mail is preserved, and mail that Postfix will resend is not."""
 
 from __future__ import annotations
 
@@ -198,7 +198,7 @@ def test_file_is_marked_until_its_first_acknowledgement(steps: list[str]) -> Non
                     is_acknowledged = True
                 case "hold by an old release":
                     store.put(IDENT, b"mail")
-                    # A change of the release takes longer than a tick of the file system's clock, but this test not.
+                    # A real upgrade outlasts a tick of the file system's clock, but this step does not.
                     os.utime(store.folder / IDENT, (number, number))
                     is_acknowledged = True
                 case "expire":

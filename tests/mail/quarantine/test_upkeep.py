@@ -1,4 +1,4 @@
-"""The rules of the quarantine's settings, of eviction, and of discarding and releasing many, without nodes."""
+"""The quarantine's settings, eviction, and bulk discard and release, without real nodes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One host's clock deletes no held mail, and there is a way to the right date from either side."""
+"""A wrong clock on one host deletes no held mail, and cluster time can be corrected in both directions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The report on mail logs whose stories are known."""
+"""The greylist report, computed from handwritten mail logs with known outcomes."""
 
 from __future__ import annotations
 
@@ -267,7 +267,7 @@ def test_maximum_number_of_tracked_deferrals_fits_in_80_mb() -> None:
             waits.add(
                 *at(number, "new", client=client, client_name="unknown", sender=f"first.last{number}@example.net")
             )
-        # Only what goes with them: a table of the whole process may have grown meanwhile.
+        # Count only the memory freed with `waits`, since a process-wide table may have grown meanwhile.
         gc.collect()
         size, _ = tracemalloc.get_traced_memory()
         del waits
@@ -311,7 +311,7 @@ def test_unknown_fields_in_a_batch_are_ignored() -> None:
 
 @pytest.mark.parametrize("field", ["client_name", "seconds_left", "delayed_seconds", "helo", "instance"])
 def test_records_may_use_none_for_unknown_values(field: str) -> None:
-    """Rows of a database have it for NULL."""
+    """Database rows have None for NULL."""
     plain = Batch([at(0, "new"), at(60, "early"), at(300, "waited"), at(400, "new", sender="b@example.net")], [])
     records = plain.to_value()
     for _, record in records["entries"]:

@@ -1,4 +1,4 @@
-"""Judges the help desk's rows for one envelope by what its senders really did."""
+"""Checks the help desk's rows for one envelope against the actual delivery attempts."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def _true_spf(sender: str, session: Session) -> str:
 
 
 def judge_deferrals(rows: list[Any], waits: list[TrueWait], expect: Callable[[object, str], None]) -> None:
-    """Expect each deferral once, in any row. That is all that a log allows which does not link a retry to its mail."""
+    """Expect each deferral once, in any row. No more can be checked if the log does not link a retry to its mail."""
     shown = Counter(each["client"] for row in rows for each in row["history"] if each["answer"] == "Deferred")
     true = Counter(each.client for wait in waits for each in wait.sessions if each.answer == "defer")
     expect(shown == true or any(row["omitted"] for row in rows), "each deferral is shown once")

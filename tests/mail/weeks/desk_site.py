@@ -95,7 +95,7 @@ class DeskSite:
         return self.cluster[at].greylist.explain(client, sender, recipient, client_name=name)
 
     def send(self, attempt: Attempt, at: int = 0, helo: str = "") -> str:
-        """Return what Postfix is told, `pass` or `defer`."""
+        """Return the policy server's response, `pass` or `defer`."""
         client, name, sender, recipient = attempt
         instance = str(next(self._instances))
         self._catch_up(at)

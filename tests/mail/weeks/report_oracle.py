@@ -1,4 +1,4 @@
-"""Judges the report by what the senders of `walkers.py` really did."""
+"""Checks the report against the actual delivery attempts of the senders in `walkers.py`."""
 
 from __future__ import annotations
 

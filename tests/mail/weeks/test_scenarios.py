@@ -1,4 +1,4 @@
-"""Single stories about the help desk, members and training, told at one node and checked at the other."""
+"""Two-node scenarios for the help desk, members and training. "Desk allow" is the desk's `let-through` call."""
 
 from __future__ import annotations
 

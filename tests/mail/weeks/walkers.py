@@ -1,4 +1,4 @@
-"""Senders that walk over the MX hosts as Postfix does, bots that forge them, and the truth about their mail.
+"""Senders that try the MX hosts in turn (a "walk") as Postfix does, bots that forge them, and their actual outcomes.
 
 After a 450, Postfix connects to the next MX address at once, for up to `smtp_mx_session_limit` sessions (2 by default).
 It shuffles addresses of equal preference, IPv4 and IPv6 alike, so it may reach the same host twice. The mail then stays
@@ -20,7 +20,7 @@ PAUSES = (0.3, 0.3, 0.3, 6, 20, 36)
 
 
 class Session(NamedTuple):
-    """One question from Postfix, and its answer."""
+    """One policy request from Postfix, and its answer."""
 
     time: int
     """Cluster time in milliseconds."""

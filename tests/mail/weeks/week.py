@@ -1,8 +1,8 @@
-"""Generates a week of mail, and judges it by a book of what Postfix was told.
+"""Generates a week of mail, and checks the desk, logs and report against the recorded responses to Postfix.
 
 All attempts of one mail come from one network or one pool. A retry from an unrelated host is another mail to the
 greylist; `test_scenarios.py` has such senders. `walkers.py` adds senders that try several MX hosts, and bots that forge
-them. Their mail is not in the book, but in `Walkers.mails`.
+them. Their mail is recorded separately, in `Walkers.mails`.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class Wait:
 
 @dataclass
 class EnvelopeHistory:
-    """What the book has about the mail of one sender address to one recipient."""
+    """The recorded deferrals of mail from one sender address to one recipient."""
 
     sender: Sender
     waits: list[Wait] = field(default_factory=list)
@@ -139,7 +139,7 @@ class Week:
             self._note(f"BROKEN: {rule}")
             self.faults.setdefault(rule, str(example))
 
-    # --- What happens
+    # --- Events
 
     def _address_of(self, sender: Sender) -> str:
         return f"a{self._chance.getrandbits(64):016x}-{sender.address}" if sender.kind == "changing" else sender.address
@@ -248,7 +248,7 @@ class Week:
         if is_protected:
             self._expect(self._site.explain(forged)["action"] == before, "a forger gains nothing", forged)
 
-    # --- The judge
+    # --- Checks
 
     def _judge_desk(self) -> dict[tuple[str, str], list[Any]]:
         at = self._chance.randrange(2)

@@ -30,7 +30,7 @@ def check(number: int, *, node: bytes = NODE, flags: int = 0, triplet: bytes = b
 
 
 def decode_result(result: Any) -> Any:
-    """The result of a check in words."""
+    """Unpack a check's binary result into a readable list. Other results are returned unchanged."""
     if type(result) is not bytes:
         return result
     passes, *rest = CheckOutcome.unpack(result)
@@ -42,7 +42,7 @@ def change(changes: Any, expected: Any = None, author: Any = "me", reason: Any =
 
 
 class GreylistHost(MachineHost):
-    """One greylist, and what the tests look at."""
+    """Hosts one greylist machine, with accessors for its records and its expiry index."""
 
     def __init__(self) -> None:
         super().__init__(GreylistMachine())
@@ -56,11 +56,11 @@ class GreylistHost(MachineHost):
         return record
 
     def idle(self) -> None:
-        """An entry of other machines' operations."""
+        """Apply a log entry that has no greylist commands."""
         self.entry("greylist", [])
 
     def indexed(self) -> list[bytes]:
-        """The records' keys in the expiry index; every client's is in it once, too."""
+        """Return the record keys in the expiry index, and assert that each client is indexed exactly once."""
         found = [row[at : at + 16] for row in self.rows.rows[EXPIRY].values() for at in range(0, len(row), 16)]
         clients = [key for key in found if key in self.rows.rows[CLIENTS]]
         assert sorted(clients) == sorted(self.rows.rows[CLIENTS])

@@ -317,7 +317,7 @@ def test_cleanup_per_entry_is_bounded_by_its_number_of_checks(cluster: GreylistH
 
 @pytest.mark.usefixtures("unpaced")
 def test_clean_up_keeps_up_with_a_steady_load(cluster: GreylistHost) -> None:
-    """500 new triplets an hour, none ever comes back: the table stays as large as a window and an hour of them."""
+    """With 500 new triplets an hour and no retries, the table holds little more than one retry window of them."""
     for hour in range(24 * 3):
         for part in range(5):
             start = hour * 500 + part * 100
@@ -411,7 +411,7 @@ def test_results_match_a_reference_model(steps: list[Step]) -> None:
 @pytest.mark.slow
 @given(STEPS, st.integers(0, 39))
 def test_replicas_stay_byte_identical_when_one_restarts(steps: list[Step], restart: int) -> None:
-    """The second one restarts, with a snapshot of the first one's tables, between two entries."""
+    """The second replica's machine is recreated between two entries and keeps only its tables."""
     one, other = GreylistHost(), GreylistHost()
     images: list[bytes] = []
     play(one, steps, lambda *_: images.append(one.rows.image()))

@@ -1,4 +1,4 @@
-"""Expiry and `forget` take an even share of cluster time, and expiry keeps up at every kind of site."""
+"""Expiry and `forget` are rate-limited by cluster time, and expiry keeps up with any traffic pattern."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rows of records, and the join of copies."""
+"""Serialization of records, and merging two copies of a record with `join`."""
 
 from __future__ import annotations
 

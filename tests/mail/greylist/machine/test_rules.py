@@ -1,4 +1,4 @@
-"""Normal forms of triplets, and the decision."""
+"""Normalization of triplets (network, sender, recipient), and the decision to pass or defer."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ SENDERS = [
     ("mail2you@lists.org", b"mail2you@lists.org"),
     ("4711@qq.example", b"4711@qq.example"),
     ("+49301234@sms.example", b"+#@sms.example"),
-    # strange, but with one meaning
+    # unusual but unambiguous
     ('"a@b"@example.org', b'"a@b"@example.org'),
     ("a@b@example.org", b"a@b@example.org"),
     ("user@", b"user@"),
@@ -194,7 +194,7 @@ def test_triplet_packing_is_reversible_and_collision_free(
 
 
 def test_record_key_matches_its_golden_value() -> None:
-    """Records outlive versions: a changed key would make every sender a stranger."""
+    """Records survive upgrades, so a change of the key would make every known sender new again."""
     packed = Triplet(b"192.0.2.0/24", b"a@example.net", b"b@example.org").pack()
     assert packed == b"\x00\x0c192.0.2.0/24\x00\x0da@example.net\x00\x0db@example.org"
     assert key_of(packed).hex() == KEY_HEX

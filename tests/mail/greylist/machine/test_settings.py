@@ -50,10 +50,10 @@ def test_default_settings_have_the_expected_values() -> None:
         ({"header": 5}, ["header"]),
         ({"recipients": "some"}, ["recipients", "all or opted-in"]),
         ({"skip_spf": "yes"}, ["skip_spf"]),
-        ({"delay": 60, "window": 60.0004}, ["window", "60.0004", "delay", "60"]),  # equal when time is counted
+        ({"delay": 60, "window": 60.0004}, ["window", "60.0004", "delay", "60"]),  # equal in whole milliseconds
         ({"window": 172800, "life": 172800.0004}, ["life", "172800.0004", "window", "172800"]),
         ({"colour": "grey"}, ["colour", "there are"]),
-        ({"ack": "fr\u00fch"}, ["'fr\\xfch'"]),  # kept in the ring: the same text with every Python
+        ({"ack": "fr\u00fch"}, ["'fr\\xfch'"]),  # the error is stored, so its text must not depend on Python
     ],
 )
 def test_invalid_settings_are_rejected_by_name(values: dict[str, Any], named: list[str]) -> None:

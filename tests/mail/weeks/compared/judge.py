@@ -23,7 +23,7 @@ from tests.support.checkout import ROOT
 from tests.support.helpers import SEED
 
 RELEASE = "0.5.2"
-"""The checks of this release are the measure."""
+"""The reference release, whose verdicts the checkout must match."""
 CACHE = ROOT / "build" / "weeks"
 PLAYER_FILES = ("tests/mail/weeks", "tests/mail/greylist/importers")
 """The player needs these folders, besides `tests/support`."""
@@ -93,7 +93,7 @@ def compare(
 
 
 def _digest_of_player() -> str:
-    """Return a name for all that decides what a transcript of the release holds."""
+    """Return a digest of all files that affect the release's transcripts."""
     digest = hashlib.sha256()
     support = [ROOT / "tests/support" / name for name in ("name_server.py", "policy_client.py")]
     for path in sorted([*support, *(path for each in PLAYER_FILES for path in (ROOT / each).rglob("*"))]):

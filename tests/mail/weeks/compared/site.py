@@ -1,4 +1,4 @@
-"""The two nodes at which a compared week is played, with every way in, and with all that is compared of them.
+"""The two nodes that run a compared week, with all their entry points and the state that is compared.
 
 Node 0 is the only voter and node 1 an observer. So node 1 loses its quorum, and gets it back, without an election.
 """
@@ -86,7 +86,7 @@ class ComparedSite(DeskSite):
         self._parts = parts
         self._workers = [running.enter_context(closing(Worker(self.cluster.worker(at).path))) for at in (0, 1)]
         self._rows: dict[tuple[str, bytes], bytes] = {}
-        """The living rows at the last look."""
+        """The unexpired rows at the last snapshot."""
         self._step_times: list[float] = []
         for own in parts:
             own[surroundings.MEMBER_ADDRESSES].await_step()
@@ -125,7 +125,7 @@ class ComparedSite(DeskSite):
         self._parts[at][surroundings.LOCAL_DECISIONS].await_step()
 
     def end_waits(self, at: int) -> None:
-        """Have the node bring the records of mail up to date that has passed without a look at them."""
+        """Have the node update the records of mail that passed without a record lookup."""
         if self.has_quorum(at):
             self._parts[at][surroundings.WAIT_ENDINGS].work_off()
 
@@ -216,7 +216,7 @@ class ComparedSite(DeskSite):
         return next(names, text)
 
     def snapshot(self, at: int) -> dict[str, Any]:
-        """Return the settings, the counts of checks, and the rows that have changed since the last look."""
+        """Return the settings, the counts of checks, and the rows that have changed since the last snapshot."""
         stats = self.cluster[at].greylist.stats()
         settings, rows = self.cluster[at if self.has_quorum(at) else 0].query("greylist", _read_living)
         changed = {

@@ -329,7 +329,7 @@ class Week:
         return said
 
     def _conclude(self, sent: list[tuple[Sender, Mail]], said: list[Any], answers: list[Any]) -> None:
-        """Hold each answer against its explanation, and note which mail has to come again."""
+        """Compare each answer with its explanation, and record which mail must be retried."""
         for (sender, mail), explanation, answer in zip(sent, said, answers, strict=True):
             is_policy = isinstance(answer, str)
             if explanation and _can_be_explained(mail) and not _agrees(explanation, answer):
