@@ -180,12 +180,12 @@ class Node:
         match action:
             case RequestCertificate(number):
                 if number not in self.requests:
-                    self.requests[number] = f"csr-{number}-{self.id}-{self.world.random.random()}".encode()
+                    self.requests[number] = f"csr-{number}-{self.id}-{self.simulator.random.random()}".encode()
                     self.on_disk.add(number)
                 yield
                 self.propose("csr", number, self.id, self.requests[number])
             case RequestStanding():
-                self.spare = self.spare or f"spare-{self.id}-{self.world.random.random()}".encode()
+                self.spare = self.spare or f"spare-{self.id}-{self.simulator.random.random()}".encode()
                 yield
                 self.propose("standing", self.id, view.newest, self.spare)
             case Mint():
