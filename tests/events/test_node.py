@@ -1,4 +1,4 @@
-"""The events of a real node's life; `raftcluster events` prints them whether or not the node runs."""
+"""The lifecycle events of a real node. `raftcluster events` prints them even if the node is stopped."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every place that takes an address reads it in the same way, and an error gives the right spelling."""
+"""All address parsers agree, and their errors show the correct format."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whatever waits has a twin for asyncio, which takes the same and does not hold up the loop."""
+"""Every blocking method has an asyncio version, which has the same parameters and does not block the loop."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ SIGNALS = "does not wait"
 ENDS = "ends with its node, which has a twin"
 INNER = "is for other parts of the library"
 KEYWORDS = {"wait": "await_"}
-"""Twins that cannot be called so."""
+"""The async versions whose regular name would be a Python keyword."""
 SYNC_ONLY: dict[type, dict[str, str]] = {
     Node: {
         "submit": SIGNALS,
@@ -72,7 +72,7 @@ SYNC_ONLY: dict[type, dict[str, str]] = {
 
 
 def methods(api: type) -> dict[str, Any]:
-    """The public ones."""
+    """Return the public methods, by name."""
     found = inspect.getmembers(api, inspect.isroutine)
     return {name: call for name, call in found if not name.startswith("_")}
 
@@ -91,7 +91,7 @@ def test_every_blocking_method_has_an_async_version_with_the_same_signature(api:
 
 
 class BlockingHost(LocalHost):
-    """It answers when it may."""
+    """A host whose proposals block until `unblocked` is set."""
 
     def __init__(self) -> None:
         super().__init__([ConfigMachine()])
@@ -109,7 +109,7 @@ def test_async_call_does_not_block_the_event_loop() -> None:
     async def both() -> tuple[int, Any]:
         setting = asyncio.create_task(config.aset("a/b", 5, reason="so"))
         await asyncio.sleep(0)
-        host.unblocked.set()  # nobody else does
+        host.unblocked.set()  # This is reached only if the loop is not blocked.
         return await asyncio.wait_for(setting, 60), await config.aget("a/b")
 
     assert asyncio.run(both()) == (1, 5)

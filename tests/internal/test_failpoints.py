@@ -1,4 +1,4 @@
-"""Failpoints: what arms one, and that nothing does by itself."""
+"""Failpoints fire only when they are armed, by a call or by an environment variable."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PASSING = (
 
 
 def run(program: str, setting: str | None) -> tuple[int, list[str]]:
-    """Exit status and lines of a Python program with the variable set so."""
+    """Run a Python program with the failpoint variable set to `setting`. Return its exit status and output."""
     env = {name: value for name, value in os.environ.items() if name != failpoints.VARIABLE}
     if setting is not None:
         env[failpoints.VARIABLE] = setting

@@ -1,4 +1,4 @@
-"""Members are asked at the same time, and neither a late nor a failing one costs the answers of the others."""
+"""Members are queried concurrently, and a slow or failing one does not affect the answers of the others."""
 
 import math
 import threading

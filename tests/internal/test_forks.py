@@ -1,4 +1,4 @@
-"""Processes that are forked from a node's process hold nothing of the node, and disturb nothing."""
+"""A process that is forked from a node's process holds none of the node's resources, and does not disturb it."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def test_surviving_forked_worker_does_not_block_a_node_restart(tmp_path: Path) -
 
 
 def in_fork(work: Callable[[], object]) -> int:
-    """Call `work` in a forked process that ends as programs do; its exit status."""
+    """Call `work` in a forked process, and return its exit status."""
     program = os.fork()
     if program == 0:
         status = 1

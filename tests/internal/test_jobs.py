@@ -1,4 +1,4 @@
-"""The rule by which a job is judged: it is in trouble if, and only if, it keeps failing or its step hangs."""
+"""A background job raises an alarm if, and only if, it keeps failing or its step hangs."""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ def test_trim_returns_free_memory_of_every_arena() -> None:
 
     def fill() -> None:
         blocks = [os.urandom(BLOCK_BYTES) for _ in range(BLOCKS)]
-        kept.append(blocks[::100])  # so that nothing can be given back but what lies between
+        kept.append(blocks[::100])  # Only the gaps between these blocks can be returned.
 
     thread = threading.Thread(target=fill)
     thread.start()

@@ -1,4 +1,4 @@
-"""A wait for a queue ends, however short its time is."""
+"""`get_within` does not hang, however short its timeout is."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whatever ends a call on another thread reaches only the caller that waits for it."""
+"""An exception in a call on another thread reaches only the caller that waits for it."""
 
 import asyncio
 import sys

@@ -297,9 +297,8 @@ def test_recover_is_advised_only_when_the_host_that_has_refused_the_link_is_gone
 
     with Cluster(2, Rows, mail=False) as cluster:
         cluster.stop(1)
-        request.getfixturevalue(
-            "default_call_deadlines"
-        )  # A node without a leader closes only after the deadline of a call.
+        # A node without a leader closes only after the deadline of a call.
+        request.getfixturevalue("default_call_deadlines")
         monkeypatch.setattr(limits, "DOWN_SECONDS", 1.0)
         with Node.open(cluster.path(1), machines=[Rows2()], ready_seconds=0, **SETTINGS) as node:
             for each in (node, cluster[0]):

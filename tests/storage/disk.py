@@ -30,7 +30,7 @@ FAULTY = ("full", "broken")
 
 
 class ProcessCrashed(BaseException):
-    """The process is no more: nothing that it does from now on has an effect."""
+    """The simulated process has crashed. None of its later calls has any effect."""
 
 
 @dataclass(eq=False)
@@ -40,10 +40,10 @@ class _File:
     visible: bytearray = field(default_factory=bytearray)
     durable: bytearray = field(default_factory=bytearray)
     dirty: set[int] = field(default_factory=set)
-    """Numbers of the pages whose content may not be durable. After a sync that failed: none, whatever is durable."""
+    """The pages that may not be durable. A failed sync marks pages as clean even if they were not written."""
 
     def flush(self, start: int, stop: int) -> None:
-        """These bytes reach the disk."""
+        """Make this range of bytes durable."""
         stop = min(stop, len(self.visible))
         if len(self.durable) < stop:
             self.durable.extend(bytes(stop - len(self.durable)))
@@ -51,7 +51,7 @@ class _File:
 
 
 class _NameChange(NamedTuple):
-    """A change of names: `new` is made, `old` removed, or both."""
+    """A change to the directory: `new` is created, `old` is removed, or both."""
 
     file: _File
     old: str | None
@@ -65,24 +65,22 @@ class _NameChange(NamedTuple):
 
 
 class Disk:
-    """The directory `folder`, which is empty."""
+    """Simulates the disk under `folder`, which must be empty at first."""
 
     def __init__(self, folder: Path, rng: Random) -> None:
         self.folder, self._rng = folder, rng
         self.state: DiskState = "healthy"
-        """The state of the disk. When it is full or broken, a coin decides what becomes of each write and sync. When it
-        is crowded, there are no free descriptors.
-        """
+        """When the disk is full or broken, writes and syncs fail at random. Without descriptors, opens do."""
         self.calls_until_crash = -1
-        """So many calls until the process ends in the middle of one; negative: it does not."""
+        """The process crashes during the call that counts this down to zero. If it is negative, there is no crash."""
         self.crashes = 0
         self.tear_sizes: tuple[int, ...] = (SECTOR, PAGE)
-        """Where a write may have been cut when the process ended."""
+        """An interrupted write is torn at a multiple of one of these sizes."""
         self._names: dict[str, _File] = {}
         self._durable: dict[str, _File] = {}
         self._changes: list[_NameChange] = []
         self._open: dict[int, tuple[_File | None, bool]] = {}
-        """Descriptor -> file, None for the directory; whether each write is synced."""
+        """For each descriptor, its file (None for the directory) and whether it has `O_DSYNC`."""
         self._dead = False
         self._real: dict[str, Callable[..., Any]] = {}
 
@@ -95,10 +93,10 @@ class Disk:
         real = self._real[name] = getattr(os, name)
         patch.setattr(os, name, lambda *args, **kwargs: function(real, *args, **kwargs))
 
-    # --- the end
+    # --- crashes
 
     def restart(self, *, power_loss: bool) -> None:
-        """The process ends, if it has not yet; `power_loss`: all of the machine. The next one may begin."""
+        """End the current process, so that another can start. With `power_loss`, unsynced changes may be lost."""
         for descriptor in list(self._open):
             os.close(descriptor)
         self._dead, self.calls_until_crash, self.state = False, -1, "healthy"
@@ -133,7 +131,7 @@ class Disk:
             (self.folder / name).write_bytes(file.visible)
 
     def _crashes_now(self) -> bool:
-        """Whether the process ends in this call."""
+        """Count a call, and return whether the process crashes during it."""
         if self._dead:
             raise ProcessCrashed
         self.calls_until_crash -= 1
@@ -145,12 +143,12 @@ class Disk:
         path = Path(path)
         return path.name if path.parent == self.folder else None
 
-    # --- what is called
+    # --- replacements for the functions of `os`
 
     def _open_(self, real: Any, path: Any, flags: int, mode: int = 0o777, **kwargs: Any) -> int:
         name = self._name(path)
         reads = flags & os.O_ACCMODE == os.O_RDONLY
-        if Path(path) != self.folder and (name is None or reads):  # who reads changes nothing
+        if Path(path) != self.folder and (name is None or reads):  # Reads change nothing.
             return real(path, flags, mode, **kwargs)  # type: ignore[no-any-return]
         if self._dead:
             raise ProcessCrashed
@@ -203,7 +201,7 @@ class Disk:
         return taken
 
     def _torn_length(self, length: int, offset: int) -> int:
-        """How much of a write is taken that is not taken as a whole, or not for good."""
+        """Return how many bytes of a failed or interrupted write reach the file."""
         grain = self._rng.choice(self.tear_sizes)
         if self._rng.random() < 0.4:
             return self._rng.choice((0, length))

@@ -20,7 +20,7 @@ def image(first: int, last: int, size: int = 0, *, term: int = 0, vote: str | No
 
 
 def write_log(path: Path, *tickets: list[Record]) -> None:
-    """Each ticket in a frame of its own."""
+    """Write each batch of records as a separate frame, and close the log."""
     log = LogStore(path)
     for records in tickets:
         log.submit(records)

@@ -1,4 +1,4 @@
-"""Reference models of the stores, written as plainly as possible; and the sequences that are tried on both."""
+"""Simple reference models of the stores, and random histories to apply to both a model and a store."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from raftcluster.storage.ports import LogImage, Record, TableStore, Unit
 from raftcluster.storage.runs import RunBounds
 
 TINY = RunBounds(burst_keys=1, burst_share=0, run_keys=5, runs=2, slice_keys=3, sample_keys=0)
-"""Every unit is a burst, and some generation of runs is always being swept."""
+"""With these bounds, every unit goes into a run, and a sweep is always in progress."""
 
 Tables = dict[str, dict[bytes, bytes]]
 
@@ -45,7 +45,7 @@ class LogModel:
 
 
 def log_history(seed: int) -> Iterator[list[Record]]:
-    """An endless sequence of records, a ticket's at a time, as an engine might submit them."""
+    """Yield batches of records without end, as Raft might submit them."""
     rng = random.Random(seed)
     first, last, term = 1, 0, 1
     while True:
@@ -106,5 +106,5 @@ def apply_unit(tables: Tables, unit: Unit) -> None:
 
 
 def content(store: TableStore, tables: Sequence[str] = ("a.one", "a.two", "b.one")) -> Tables:
-    """Everything that reads see."""
+    """Return all rows that are visible to reads."""
     return {table: dict(store.scan(table, limit=10_000_000)) for table in tables}

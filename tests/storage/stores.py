@@ -1,6 +1,6 @@
-"""Both implementations of each port, and how their disks are filled and broken, under one interface.
+"""One interface to the file-based and the in-memory stores, with fault injection.
 
-The real stores are broken for real, by replacing the descriptor that they write through and putting it back later. For
+Faults are injected into real stores by replacing the descriptor that they write through and putting it back later. For
 a full disk it becomes one of /dev/full, where every write fails with ENOSPC. For a broken disk LMDB's becomes one of
 /dev/null, where writes succeed and fdatasync fails, and the log's becomes one that cannot be written to.
 """
@@ -80,7 +80,7 @@ class FileBackend:
             try:
                 target = Path(os.readlink(f"/proc/self/fd/{name}"))
             except FileNotFoundError:
-                continue  # the listing's own
+                continue  # This was the descriptor of the listing itself.
             mine = target.name == "data.mdb" or target.suffix == log.SUFFIX
             if mine and self.path in target.parents and descriptor not in self._kept.values():
                 self._kept[descriptor] = os.dup(descriptor)
@@ -90,9 +90,8 @@ class FileBackend:
                 os.close(replacement)
         assert self._kept
         mode = os.O_RDONLY if device == "/dev/null" else os.O_RDWR
-        self._patch.setattr(
-            log.LogStore, "_open", lambda store, path: os.open(device, mode)
-        )  # of a segment that is begun
+        # New segments must fail too.
+        self._patch.setattr(log.LogStore, "_open", lambda store, path: os.open(device, mode))
 
 
 class MemoryBackend:
@@ -125,7 +124,7 @@ class MemoryBackend:
 
 LOGS = ("files", "segments", "memory")
 SMALL_SEGMENTS = {"FIRST_SEGMENT_BYTES": 1_024, "SEGMENT_BYTES": 4_096}
-"""Nearly every frame begins a segment."""
+"""With these limits, nearly every frame starts a new segment."""
 TABLES = ("lmdb", "runs", "memory")
 
 

@@ -1,4 +1,4 @@
-"""Digests of ranges: where a row differs, there and nowhere else the ranges do."""
+"""Range digests differ only around the rows that differ."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The data directory: what it refuses, and that a file in it is the old one or the new one."""
+"""The data directory: validation, locking, permissions, and atomic and durable file updates."""
 
 from __future__ import annotations
 
@@ -100,10 +100,13 @@ def test_creating_twice_is_refused_but_an_interrupted_creation_is_finished(tmp_p
 
 
 def test_begin_reuses_only_an_empty_or_resumable_directory(tmp_path: Path) -> None:
+    # A directory with only a temporary file counts as empty.
     root = tmp_path / "data"
     DataDirectory.begin(root, lambda _: False).close()
     (root / ".join.json.new").touch()
     DataDirectory.begin(root, lambda _: False).close()
+
+    # With other content, the callback decides whether it may be reused. The lock still applies.
     for name in ("join.json", "certificates/1/node.key"):
         with DataDirectory.open(root) as opened:
             opened.write(name, b"{}")
@@ -129,12 +132,15 @@ def test_create_is_refused_if_another_process_wins_the_race(tmp_path: Path, monk
 
 
 def test_opening_a_locked_directory_reports_the_pid_of_the_holder(tmp_path: Path) -> None:
+    # This process holds the lock.
     root = tmp_path / "data"
     directory = DataDirectory.create(root)
     with pytest.raises(Refusal, match=f"already used by process {os.getpid()}"):
         DataDirectory.open(root)
     directory.close()
     directory.close()
+
+    # Another process holds the lock, which is released when that process is killed.
     with subprocess.Popen(
         [sys.executable, "-c", HOLDER, str(root)], stdin=subprocess.PIPE, stdout=subprocess.PIPE
     ) as holder:
@@ -150,7 +156,7 @@ def test_opening_a_locked_directory_reports_the_pid_of_the_holder(tmp_path: Path
 def test_write_errors_are_mapped_to_library_errors_that_name_the_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The tests may run as root, who is refused nothing: the operating system's answer is put in its mouth."""
+    """The errors are injected, because the tests may run as root, for whom permission checks always pass."""
     root = tmp_path / "data"
     with DataDirectory.create(root) as directory:
         for number, kind in (
@@ -187,7 +193,7 @@ def test_write_syncs_the_file_and_then_its_directory(tmp_path: Path, monkeypatch
 
 
 def test_create_syncs_the_parent_directories(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also those of an attempt that broke off before it came to that."""
+    """This includes directories that an interrupted attempt created but did not sync."""
     root, synced = tmp_path / "srv" / "mail" / "data", set[str]()
     for _ in range(2):
         with monkeypatch.context() as patched:
@@ -259,10 +265,8 @@ def test_os_errors_in_an_open_directory_become_library_errors_with_a_remedy(tmp_
             raise OSError(number, os.strerror(number), str(root / "certificates"))
         assert caught.value.subject == str(root / "certificates")
         assert caught.value.remedy
-    for other in (
-        BrokenPipeError(errno.EPIPE, "Broken pipe"),
-        InterruptedError("enough"),
-    ):  # who is told the progress raises it
+    # A progress callback may raise these, and they pass through unchanged.
+    for other in (BrokenPipeError(errno.EPIPE, "Broken pipe"), InterruptedError("enough")):
         with pytest.raises(type(other)), DataDirectory.open(root):
             raise other
 

@@ -111,7 +111,7 @@ def test_a_snapshot_reader_gets_an_error_when_another_snapshot_is_installed(tmp_
 
 @pytest.mark.slow
 def test_writes_and_concurrent_reads_stay_consistent_across_installs(tmp_path: Path) -> None:
-    """Units, bursts that make runs, and snapshots from other threads, while snapshots are installed again and again."""
+    """An install replaces the LMDB environment, so writers and readers must switch to the new handles."""
     ending, troubles = threading.Event(), []
 
     def read(store: LmdbTableStore) -> None:
@@ -126,10 +126,13 @@ def test_writes_and_concurrent_reads_stay_consistent_across_installs(tmp_path: P
                 troubles.append((snapshot.index, len(found)))
 
     with closing(LmdbTableStore(tmp_path)) as store:
+        # Two threads keep checking that each snapshot has the number of rows that its index implies.
         install_snapshot(store, 10, 20_000)
         readers = [threading.Thread(target=read, args=(store,)) for _ in range(2)]
         for reader in readers:
             reader.start()
+
+        # Alternate installs with checkpoints that are large enough to create runs.
         for index in range(20, 120, 10):
             install_snapshot(store, index, 20_000)
             answers: list[bool] = []

@@ -1,4 +1,4 @@
-"""A killed process: whatever it was told is durable is there, and the rest is a prefix of what it had submitted."""
+"""After SIGKILL, a store holds a prefix of the submitted writes, which includes all that were reported durable."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_all_durable_writes_survive_sigkill(tmp_path: Path, round_: int) -> None
 
 
 def run_and_kill_writer(path: Path, seed: int, after: int) -> dict[str, int]:
-    """Run a writer until it has reported `after` times, kill it; returns the last number reported of each store."""
+    """Kill a writer after it has made `after` reports. Return the last number reported for each store."""
     writer = ForkedChild("the writer", ["tests.storage.writer", str(path), str(seed)], path / "errors", pipes=True)
     try:
         lines = [writer.line(2 * PATIENCE_SECONDS) for _ in range(after)]
@@ -45,6 +45,8 @@ def check_log(path: Path, seed: int, durable: int) -> None:
     log = LogStore(path)
     image = log.load()
     log.close()
+
+    # The log must equal the model at the last reported batch, or at one that was still in flight.
     model = LogModel()
     history = log_history(seed)
     for records in islice(history, durable):
@@ -60,10 +62,14 @@ def check_tables(path: Path, seed: int, durable: int, bounds: RunBounds) -> None
     store = LmdbTableStore(path, bounds=bounds)
     found, anchor = content(store), store.anchor()
     store.close()
+
+    # Closing sweeps the runs, which must not change the content.
     at_rest = LmdbTableStore(path)
     assert content(at_rest) == found
     assert at_rest.anchor() == anchor
     at_rest.close()
+
+    # Replay the history in the model, up to the recovered index.
     tables: Tables = {"a.one": {}, "a.two": {}, "b.one": {}}
     number = 0
     reached = None

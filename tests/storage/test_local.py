@@ -1,4 +1,4 @@
-"""A node's local data survives restarts, and is nowhere else."""
+"""A node's local data survives restarts, and is not replicated."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The log in files, beyond what its port promises.
+"""The file-based log, beyond the contract of `Log`.
 
 The tests cover its format, its frames and segments, torn and damaged frames, and a full disk.
 """
@@ -28,7 +28,7 @@ from tests.support.helpers import SEED, eventually, no_more_threads
 
 
 def frames(data: bytes) -> list[tuple[int, int, list[Any]]]:
-    """Number, length and records of each frame, read with nothing but what the format says."""
+    """Return the number, length and records of each frame. This parser is independent of the product's."""
     found, at = [], 0
     while any(data[at : at + 21]):
         begin, length, checksum, number, check = struct.unpack_from(">BIIQI", data, at)
@@ -70,10 +70,14 @@ def test_queued_records_are_batched_into_one_frame(tmp_path: Path) -> None:
     log.on_durable = tickets.append
     log.submit(appends(1, 1))
     log.block()
+
+    # A full disk makes 500 submissions queue up.
     backend.fill_disk()
     for index in range(2, 502):
         log.submit(appends(index, index))
     eventually(lambda: log.health == "full", what="health")
+
+    # Once there is space, they are written as one frame and reported once.
     backend.repair_disk()
     eventually(lambda: tickets[-1] == 501, what="the last ticket")
     assert tickets == [1, 501]
@@ -124,12 +128,16 @@ def test_compaction_deletes_segments_without_live_entries(tmp_path: Path, monkey
         log.submit(appends(index, index, 900))
         log.block()
     before = {file.name for file in files(tmp_path)} - {NEXT}
+
+    # Only the newest segment has entries that survive this cut.
     log.submit([("cut", 29)])
     log.block()
     left = {file.name for file in files(tmp_path)} - {NEXT}
     assert len(before) == 5
     assert left == {max(before)}
     assert log.load() == image(29, 30, 900)
+
+    # After a reset, the log may continue at a lower index.
     log.submit([("reset",), *appends(5, 6)])
     log.close()
     assert load_log(tmp_path) == image(5, 6)
@@ -138,7 +146,7 @@ def test_compaction_deletes_segments_without_live_entries(tmp_path: Path, monkey
 def test_deleted_segments_that_reappear_after_a_crash_are_harmless(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """One of them, any of them, all of them: names are not durable in any order."""
+    """Deletions can become durable in any order, so every subset of the deleted segments is restored."""
     use_small_segments(monkeypatch)
     path = tmp_path / "log"
     write_log(path, [("vote", 3, "a")], *(appends(index, index, 900) for index in range(1, 31)))
@@ -177,11 +185,15 @@ def test_segment_is_created_on_demand_if_preallocation_fails(tmp_path: Path, mon
     use_small_segments(monkeypatch)
     (tmp_path / "log").mkdir()
     log = LogStore(tmp_path / "log")
+
+    # A directory at the path of the next segment makes the preallocation fail.
     (tmp_path / "log" / NEXT / "in the way").mkdir(parents=True)
     log.submit(appends(1, 1, 1_500))
     log.block()
     assert log._ahead is not None
     log._ahead.join()
+
+    # Remove the obstacle. The next append needs a new segment.
     (tmp_path / "log" / NEXT / "in the way").rmdir()
     (tmp_path / "log" / NEXT).rmdir()
     log.submit(appends(2, 2, 1_500))
@@ -193,7 +205,7 @@ def test_segment_is_created_on_demand_if_preallocation_fails(tmp_path: Path, mon
 def test_segment_is_created_on_demand_if_no_thread_can_be_started(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The log was failed for good: what had just become durable was not told, and the node stopped."""
+    """Regression test: the log failed permanently without reporting its last write, and the node stopped."""
     use_small_segments(monkeypatch)
     log = LogStore(tmp_path)
     with no_more_threads():
@@ -201,6 +213,8 @@ def test_segment_is_created_on_demand_if_no_thread_can_be_started(
             log.submit(appends(index, index, 1_500))
             assert log.block() == index
     assert log.health == "ok"
+
+    # Preallocation resumes once threads are available.
     while log._ahead is None:
         index += 1
         assert index < 20, "the next segment is made ahead again"
@@ -210,7 +224,7 @@ def test_segment_is_created_on_demand_if_no_thread_can_be_started(
     assert load_log(tmp_path) == image(1, index, 1_500)
 
 
-# --- torn, damaged
+# --- torn writes and corruption
 
 
 def overwrite(file: Path, at: int, data: bytes) -> None:
@@ -231,7 +245,7 @@ def layout(path: Path) -> tuple[Path, bytes, list[int]]:
 
 @pytest.mark.parametrize("size", [0, 300, 700, 5_000])
 def test_torn_last_frame_is_discarded_on_open(tmp_path: Path, size: int) -> None:
-    """Any of its sectors may be missing: what is left is removed, and the log goes on where it was."""
+    """Any sectors of the frame may be missing. The rest is erased, and the log continues after the previous frame."""
     rng = random.Random(SEED)
     write_log(tmp_path, appends(1, 1, 4_000), [("vote", 8, "a")], appends(2, 3, size))
     file, data, ends = layout(tmp_path)
@@ -239,10 +253,13 @@ def test_torn_last_frame_is_discarded_on_open(tmp_path: Path, size: int) -> None
     bounds = sorted({start, end, *range(start - start % 512 + 512, end, 512)})
     parts = list(pairwise(bounds))
     for _ in range(30):
+        # Zero a random subset of the last frame's sectors.
         lost = [part for part in parts if rng.random() < 0.5] or [rng.choice(parts)]
         file.write_bytes(data)
         for first, last in lost:
             overwrite(file, first, bytes(last - first))
+
+        # Opening erases the rest of the frame, and appends work again.
         log = LogStore(tmp_path)
         assert log.load() == image(1, 1, 4_000, term=8, vote="a")
         assert not any(file.read_bytes()[start:])
@@ -273,7 +290,7 @@ def test_flipped_bit_in_any_frame_is_reported_as_corruption(tmp_path: Path) -> N
 
 
 def test_zeroed_frame_before_the_last_is_reported_as_corruption(tmp_path: Path) -> None:
-    """The disk said that it had it: a later one was only written after that."""
+    """A frame is written only after its predecessor is durable, so this cannot be a torn write."""
     write_log(tmp_path, appends(1, 3), appends(4, 4, 2_000), appends(5, 5))
     file, _, ends = layout(tmp_path)
     overwrite(file, ends[2], bytes(ends[3] - ends[2]))
@@ -371,17 +388,19 @@ def test_replay_rejects_a_segment_that_contradicts_its_predecessor() -> None:
         replay.add(segment.frame(3, [["segment", 3, 4, 0, None, 0]]), 3)
 
 
-# --- full, not allowed
+# --- full disks and access errors
 
 
 def test_log_at_its_size_limit_queues_writes_until_compaction(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The records that do not fit stand before the cut that makes room for them."""
+    """The records that do not fit are queued ahead of the cut that makes room for them."""
     use_small_segments(monkeypatch)
     log = LogStore(tmp_path, most_bytes=100_000)
     tickets: list[int] = []
     health: list[str] = []
     log.on_durable = tickets.append
     log.on_health = lambda what, reason: health.append(what)
+
+    # Append until the log reaches its limit.
     index = 0
     while not health:
         index += 1
@@ -392,8 +411,12 @@ def test_log_at_its_size_limit_queues_writes_until_compaction(tmp_path: Path, mo
     assert 5 < index < 12
     with pytest.raises(StorageFull, match="100000 bytes"):
         log.block()
+
+    # Further appends are queued, and not reported as durable.
     log.submit(appends(index + 1, index + 20, size=9000))
     assert tickets[-1] == index - 1
+
+    # A cut makes room, and everything in the queue is written in order.
     log.submit([("cut", 5), ("vote", 8, "a")])
     eventually(lambda: health == ["full", "ok"], what="health")
     assert tickets[-1] == log.block() == index + 2

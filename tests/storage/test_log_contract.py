@@ -27,7 +27,7 @@ def backend(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Backend]
 
 
 class LogReports:
-    """The reports of a log."""
+    """Records a log's durability and health callbacks."""
 
     def __init__(self, log: Log) -> None:
         self.tickets: list[int] = []
@@ -131,7 +131,7 @@ def test_only_the_latest_vote_and_commit_index_are_kept(backend: Backend) -> Non
 @given(seed=st.integers(0, 2**32), tickets=st.lists(st.integers(0, 40), min_size=1, max_size=5))
 @settings(max_examples=40)
 def test_random_history_matches_the_model_after_reopening(kind: str, seed: int, tickets: list[int]) -> None:
-    """Each number in `tickets` is one opening of the log."""
+    """For each number in `tickets`, the log is reopened and that many batches are submitted."""
     model = LogModel()
     history = log_history(seed)
     with tempfile.TemporaryDirectory(dir=memory()) as folder, open_backend(kind, Path(folder)) as backend:
@@ -164,6 +164,8 @@ def test_writes_queue_on_a_full_disk_and_resume_in_order(backend: Backend) -> No
     reports = LogReports(log)
     log.submit(appends(1, 1))
     log.block()
+
+    # While the disk is full, nothing becomes durable, but reads work.
     backend.fill_disk()
     for index in range(2, 301):
         log.submit([*appends(index, index), ("commit", index - 1)])
@@ -172,6 +174,8 @@ def test_writes_queue_on_a_full_disk_and_resume_in_order(backend: Backend) -> No
         log.block()
     assert reports.tickets == [1]
     assert log.load().entries == entries(1), "reads go on"
+
+    # Once there is space, the queued writes complete without being resubmitted.
     backend.repair_disk()
     reports.wait_until_durable(300)
     eventually(lambda: reports.health == ["full", "ok"], what="health")
@@ -196,14 +200,18 @@ def test_close_on_a_full_disk_does_not_report_queued_records_as_durable(backend:
 
 
 def test_write_error_fails_the_log_permanently(backend: Backend) -> None:
-    """After a failed fsync nothing becomes durable any more, even when the disk seems well again."""
+    """After a failed fsync nothing becomes durable any more, even when the disk seems to have recovered."""
     log = backend.open_log()
     reports = LogReports(log)
     log.submit(appends(1, 1))
     log.block()
+
+    # One write fails.
     backend.break_disk()
     log.submit(appends(2, 2))
     eventually(lambda: reports.health == ["failed"], what="health")
+
+    # The disk recovers, but the log accepts neither entries nor votes.
     backend.repair_disk()
     log.submit(appends(3, 3))
     log.submit([("vote", 9, "a")])

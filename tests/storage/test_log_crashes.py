@@ -1,6 +1,6 @@
 """The log's files under repeated faults.
 
-The process ends in the middle of any call, the power fails, or the disk is full or broken.
+The process crashes in the middle of any call, the power fails, or the disk is full or broken.
 
 However often that happens, an opened log is the result of some prefix of what was submitted. Nothing is missing that
 was once durable, which means that it was reported so or was read by an earlier opening. `RAFTCLUSTER_LOG_LIVES` sets
@@ -61,7 +61,7 @@ class Thread:
         self._target: Callable[[], None] | None = target
 
     def start(self) -> None:
-        """It has not got its turn yet."""
+        """Do nothing. The target runs in `join`."""
 
     def join(self) -> None:
         target, self._target = self._target, None
@@ -70,7 +70,7 @@ class Thread:
 
 
 class CrashScenario:
-    """One directory, through several processes."""
+    """A series of simulated processes that open, write and crash on the same log directory."""
 
     def __init__(self, folder: Path, seed: int, patch: pytest.MonkeyPatch, tear_sizes: tuple[int, ...]) -> None:
         self._rng = Random(seed)
@@ -80,9 +80,9 @@ class CrashScenario:
         patch.setattr(log, "threading", self._threads)
         self.disk.install(patch)
         self._durable = LogModel()
-        """What must be there."""
+        """The state that must survive."""
         self._submitted: list[Sequence[Record]] = []
-        """What may be there, a ticket each, behind that."""
+        """The later batches, of which any prefix may survive."""
         self.opened = 0
 
     def run(self) -> None:
@@ -114,6 +114,7 @@ class CrashScenario:
         store.close()
 
     def _check_recovered(self, image: LogImage) -> None:
+        # The recovered log must equal the durable state plus some prefix of the later batches.
         model = self._durable
         while model.image() != image:
             assert self._submitted, f"{describe(image)} is no state behind {describe(self._durable.image())}"
@@ -127,12 +128,15 @@ class CrashScenario:
         waiting: list[tuple[int, Sequence[Record]]] = []
         newest, ticket = deepcopy(self._durable), 0
         for _ in range(rng.randint(1, 25)):
+            # Queue some batches.
             for _ in range(rng.choice((1, 1, 2, 5))):
                 records = random_records(rng, newest)
                 newest.apply(records)
                 ticket += 1
                 self._submitted.append(records)
                 waiting.append((ticket, records))
+
+            # Attempt the write, sometimes after the next segment has been preallocated.
             if self._threads.ahead and rng.random() < 0.5:
                 self._threads.ahead.pop().join()
             store._attempt(waiting)
@@ -141,6 +145,8 @@ class CrashScenario:
                 break
             if not waiting:
                 self._durable, self._submitted = deepcopy(newest), []
+
+            # Occasionally read the log back, or let a transient fault end.
             if rng.random() < 0.1:
                 assert store._read() == self._durable.image()
             if rng.random() < 0.1:
@@ -148,7 +154,7 @@ class CrashScenario:
 
 
 def random_records(rng: Random, model: LogModel) -> list[Record]:
-    """A ticket's records, odd ones among them, which follow those of `model`."""
+    """Return a random batch of records that is valid after `model`, including edge cases."""
     model = deepcopy(model)
     records: list[Record] = []
     for _ in range(rng.randint(0, 4)):
@@ -184,7 +190,7 @@ def describe(image: LogImage) -> str:
 
 
 def run_scenarios(seeds: Sequence[int], tear_sizes: tuple[int, ...]) -> tuple[int, int]:
-    """How often a process ended in the middle of a call, and how often the log was opened."""
+    """Run a scenario for each seed. Return the numbers of crashes during a call and of successful opens."""
     crashes = opened = 0
     for seed in seeds:
         first, most = SEGMENTS[seed % len(SEGMENTS)]

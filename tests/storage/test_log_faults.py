@@ -1,4 +1,4 @@
-"""The log in files when the system refuses, or does less than it was asked for."""
+"""The file-based log under failing system calls and short writes."""
 
 from __future__ import annotations
 
@@ -68,6 +68,7 @@ def test_failed_segment_deletion_is_retried_at_the_next_compaction(
     def refuse(path: str) -> None:
         raise OSError(errno.ENOSPC, "No space left on device", path)
 
+    # A failed deletion affects neither the log's health nor its content.
     first = files(tmp_path)[0]
     with monkeypatch.context() as patch:
         patch.setattr(os, "unlink", refuse)
@@ -76,6 +77,8 @@ def test_failed_segment_deletion_is_retried_at_the_next_compaction(
         assert log.health == "ok"
     assert first.exists()
     assert log.load() == image(29, 30, 900)
+
+    # The next cut deletes the segment.
     log.submit([("cut", 30)])
     log.block()
     assert not first.exists()
@@ -108,7 +111,7 @@ def test_log_resumes_after_running_out_of_file_descriptors(tmp_path: Path, monke
 def test_unlistable_directory_is_not_treated_as_an_empty_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int, error: type[Exception]
 ) -> None:
-    """`Path.glob` finds nothing where the system refuses: the first segment was replaced by a new one."""
+    """Regression test: `Path.glob` hides errors, so the first segment was overwritten with a new one."""
     write_log(tmp_path, appends(1, 3))
 
     def refuse(path: object) -> list[str]:
@@ -140,7 +143,7 @@ def test_creating_the_log_syncs_its_directory_and_the_parent(tmp_path: Path, mon
 
 @contextmanager
 def writing_to(log: LogStore, path: str, flags: int) -> Iterator[None]:
-    """The kernel itself refuses the writes."""
+    """Redirect the log's descriptor to `path`, so that write errors come from the kernel."""
     segment, other = os.dup(log._file), os.open(path, flags)
     os.dup2(other, log._file)
     try:

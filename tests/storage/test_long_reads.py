@@ -1,4 +1,4 @@
-"""No reader of the tables fills the disk, a harmless one is left alone, and free pages count as room."""
+"""Long reads pin LMDB pages. They are aborted before they fill the disk, and free pages count as free space."""
 
 from __future__ import annotations
 
@@ -94,6 +94,7 @@ def test_read_is_aborted_when_it_pins_half_of_the_free_space(tables: TablesOnDis
 
 
 def test_repeated_long_reads_are_aborted_until_space_is_freed(tables: TablesOnDisk) -> None:
+    # Each long read is aborted, and together they use no more space than one would.
     tables.leave_free(DISK_RESERVE_BYTES + 8 * MIB)
     for _ in range(5):
         chunks = tables.read()
@@ -101,9 +102,13 @@ def test_repeated_long_reads_are_aborted_until_space_is_freed(tables: TablesOnDi
         with pytest.raises(StorageFull):
             next(chunks)
     assert tables.free_bytes() > DISK_RESERVE_BYTES + 3 * MIB
+
+    # A short read still completes.
     quick = tables.read()
     tables.rewrite(5)
     assert len(list(quick)) == ROWS
+
+    # With enough space, so does a long one.
     tables.leave_free(GIB)
     slow = tables.read()
     tables.rewrite(40)

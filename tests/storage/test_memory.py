@@ -1,4 +1,4 @@
-"""The faults of the in-memory stores: delay, tear, lose, fill, break."""
+"""Fault injection in the in-memory stores: delayed, torn and lost writes, a full disk, and I/O errors."""
 
 from __future__ import annotations
 
@@ -25,16 +25,22 @@ def test_a_crash_keeps_a_prefix_of_the_records(seed: int, tickets: int, durable:
         assert log.submit(records) == number
         submitted += records
         ends.append(len(submitted))
+
+    # Complete the first `durable` batches.
     certain = ends[min(durable, tickets) - 1] if durable and tickets else 0
     log.complete(durable)
     known = sum(end <= certain for end in ends)  # a ticket without records is durable once those before it are
     assert reported == ([known] if known else [])
     assert log.records == len(submitted) - certain
     assert log.outstanding == tickets - known
+
+    # During the crash, up to `torn` more records reach the disk.
     disk.crash(records=torn)
     model = LogModel()
     model.apply(submitted[: certain + torn])
     assert MemoryLog(disk).load() == model.image()
+
+    # The crashed process can neither write nor get callbacks.
     log.submit([("vote", 99, "dead")])
     log.complete()
     assert len(reported) <= 1, "the old process is cut off"
@@ -48,6 +54,8 @@ def test_written_records_are_reported_only_on_notify() -> None:
     log.on_durable = reported.append
     log.submit([("append", b"1", 1, 1), ("commit", 1)])
     log.submit([("append", b"2", 2, 1)])
+
+    # A batch is durable once all its records are written, but it is not yet reported.
     log.write(1)
     assert log.durable == 0
     assert disk.entries == [(b"1", 1, 1)]
@@ -59,9 +67,13 @@ def test_written_records_are_reported_only_on_notify() -> None:
     log.write()
     assert log.durable == 2
     assert reported == []
+
+    # Only the newest durable ticket is reported, and only once.
     log.notify()
     log.notify()
     assert reported == [2]
+
+    # A crash between the write and the report keeps the entry, and loses the report.
     log.submit([("append", b"3", 3, 1)])
     log.write()
     disk.crash()
@@ -118,6 +130,8 @@ def test_crash_keeps_a_prefix_of_whole_checkpoints(seed: int, units: int, torn: 
 def test_views_and_snapshots_are_isolated_from_later_writes() -> None:
     store = MemoryTables(MemoryDisk())
     answers: list[bool] = []
+
+    # Take a checkpoint through its stages: queued, written, reported and visible.
     store.checkpoint(Unit(1, {"a.one": {b"b": b"1", b"a": b"1"}}, b""), answers.append)
     assert store.units == store.outstanding == 1
     store.write()
@@ -129,6 +143,8 @@ def test_views_and_snapshots_are_isolated_from_later_writes() -> None:
     store.refresh()
     assert answers == [True]
     assert store.scan("a.one") == [(b"a", b"1"), (b"b", b"1")]
+
+    # The next checkpoint reaches the view at `refresh`, and never reaches an earlier snapshot.
     snapshot = store.snapshot()
     store.checkpoint(Unit(2, {"a.one": {b"a": None, b"c": b"2", b"b": b"2"}}, b""), answers.append)
     store.complete()

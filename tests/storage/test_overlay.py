@@ -23,7 +23,7 @@ def rows_of(model: dict[bytes, bytes], start: bytes, stop: bytes | None, limit: 
 
 
 class OverlayAgainstModel(RuleBasedStateMachine):
-    """Writes go to the overlay and to a plain dictionary; every read must say the same."""
+    """Writes go to the overlay and to a plain dictionary; every read must agree."""
 
     @initialize()
     def build(self) -> None:
@@ -68,7 +68,7 @@ class OverlayAgainstModel(RuleBasedStateMachine):
 
     @rule(count=st.integers(1, 40))
     def remove_from_the_front(self, count: int) -> None:
-        """What expiry does; it is what gaps are for."""
+        """Delete the first rows, as expiry does. The overlay's gaps optimize this pattern."""
         self.overlay.begin()
         for key, _ in self.view.scan("t", limit=count):
             self.view.delete("t", key)
@@ -128,7 +128,7 @@ class OverlayAgainstModel(RuleBasedStateMachine):
 
     @rule(writes=WRITES)
     def image(self, writes: list[tuple[bytes, bytes | None]]) -> None:
-        """It holds what was applied by then, whatever is written and checkpointed before it is read."""
+        """An image is not affected by later writes and checkpoints."""
         before = sorted(self.model.items())
         image = self.overlay.image(self.index)
         self.operation(writes)
@@ -152,7 +152,7 @@ class OverlayAgainstModel(RuleBasedStateMachine):
 
     @rule(start=KEYS, stop=KEYS, writes=WRITES)
     def pinned_scan(self, start: bytes, stop: bytes, writes: list[tuple[bytes, bytes | None]]) -> None:
-        """What a pinned scan hands back hides no row that was written in the meantime."""
+        """The gaps that a pinned scan finds must not hide rows that were written in the meantime."""
         with self.view.pin() as tables:
             tables.scan("t", start, stop)
             self.operation(writes)
@@ -184,11 +184,15 @@ def test_newer_writes_shadow_frozen_writes_before_and_after_the_checkpoint() -> 
     overlay.commit()
     unit = overlay.freeze(7, b"anchor")
     assert (unit.index, unit.anchor, unit.changes) == (7, b"anchor", {"m.t": {b"a": b"1", b"b": b"1"}})
+
+    # Change both rows while the checkpoint is pending.
     view.put("t", b"a", b"2")
     view.delete("t", b"b")
     overlay.commit()
     assert overlay.keys == 4
     assert view.scan("t") == [(b"a", b"2")]
+
+    # The store gets the frozen rows, and the view still shows the newer ones.
     store.checkpoint(unit, lambda result: None)
     overlay.release()
     assert overlay.keys == 2
@@ -275,6 +279,8 @@ def test_forward_scans_do_not_reread_deleted_rows() -> None:
         return scan(table, start, stop, limit)
 
     store.scan = counted  # type: ignore[method-assign]
+
+    # Delete 2,000 rows from the front, one page at a time.
     for _ in range(100):
         rows = view.scan("t", stop=b"2500", limit=20)
         assert len(rows) == 20 >= GAP_ROWS
@@ -283,6 +289,8 @@ def test_forward_scans_do_not_reread_deleted_rows() -> None:
         overlay.commit()
     assert len(asked) <= 300
     assert view.scan("t", limit=1) == [(b"2000", b"")]
+
+    # A new row within the deleted range must not be skipped.
     view.put("t", b"0500", b"again")
     assert view.scan("t", limit=1) == [(b"0500", b"again")]
 
@@ -336,9 +344,13 @@ def test_backward_scans_do_not_reread_deleted_rows(monkeypatch: pytest.MonkeyPat
     overlay.commit()
     store.checkpoint(overlay.freeze(1, b""), lambda result: None)
     overlay.release()
+
+    # Delete the upper half, and scan across it once.
     for number in range(50, 100):
         view.delete("t", b"%02d" % number)
     assert view.scan_back("t", b"", b"z", 1) == [(b"49", b"")]
+
+    # The next scan starts below the deleted range.
     stops = []
     scan_back = store.scan_back
     monkeypatch.setattr(store, "scan_back", lambda *given: stops.append(given[2]) or scan_back(*given))
@@ -346,5 +358,7 @@ def test_backward_scans_do_not_reread_deleted_rows(monkeypatch: pytest.MonkeyPat
     assert view.scan_back("t", b"", b"z", 1) == [(b"48", b"")]
     assert max(stops) < b"50"
     assert view.scan("t", b"48") == [(b"48", b"")]
+
+    # A new row within the deleted range must not be skipped.
     view.put("t", b"70", b"")
     assert view.scan_back("t", b"", b"z", 2) == [(b"70", b""), (b"48", b"")]

@@ -1,4 +1,4 @@
-"""A file that LMDB has left short is healthy, and one that lacks a page in use, or has a damaged one, is not."""
+"""An LMDB file may end before its unwritten pages. It is corrupt if a page in use is missing or damaged."""
 
 from __future__ import annotations
 

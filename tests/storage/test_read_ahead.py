@@ -1,4 +1,4 @@
-"""A long scan asks the kernel for its pages before it needs them, and for few others. The file itself is the judge."""
+"""A long scan prefetches its own pages and few others. The requests are checked against the file's content."""
 
 import os
 import random

@@ -1,4 +1,7 @@
-"""Bursts of changes go through sorted runs into their table. The bounds are small, so that it happens often."""
+"""Large batches of changes (bursts) are written to sorted runs, which a sweep later merges into their table.
+
+A unit is the set of changes in one checkpoint. The tests use small bounds, so that runs and sweeps are frequent.
+"""
 
 from __future__ import annotations
 
@@ -75,7 +78,7 @@ class CheckedStore:
         assert self.runs == set(), "an empty table is filled without a detour"
 
     def burst(self, keys: int, *, wait: bool = True) -> None:
-        """One unit of new, changed and removed rows."""
+        """Write one unit with `keys` new rows, and some updates and deletions."""
         index = self.index + 1
         changes: dict[bytes, bytes | None] = {self.rng.randbytes(8): b"%d" % index for _ in range(keys)}
         for key in self.rng.sample(sorted(self.rows), min(len(self.rows), keys // 4)):
@@ -98,11 +101,11 @@ class CheckedStore:
 
     @property
     def runs(self) -> set[str]:
-        """The runs that there are."""
+        """The names of the current runs."""
         return {run for found in self.store._state.generations.values() for each in found for run in each.runs}
 
     def lengths(self) -> list[int]:
-        """The rows of each run."""
+        """Return the number of rows in each run."""
         with self.store._env.reading() as transaction:
             state = self.store._state
             return [transaction.stat(state.handles[run])["entries"] for run in sorted(self.runs)]
@@ -118,7 +121,7 @@ class CheckedStore:
         return eventually(found, what="the filter")
 
     def check(self) -> None:
-        """By all ways to read."""
+        """Compare lookups, scans in both directions and a snapshot with the model."""
         store = self.store
         wanted = sorted(self.rows.items())
         assert store.scan("a.one", limit=10**6) == wanted
@@ -228,6 +231,8 @@ def test_close_merges_all_runs_into_the_table(checked: CheckedStore, tmp_path: P
 def test_a_store_can_be_opened_with_smaller_bounds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The stored generations have more runs than the new bounds allow, and so more names are taken."""
     monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))
+
+    # Accumulate runs under large bounds.
     store = LmdbTableStore(
         tmp_path / "old",
         bounds=runs.RunBounds(burst_keys=1, burst_share=0, run_keys=1, runs=9, slice_keys=1, sample_keys=0),
@@ -240,6 +245,8 @@ def test_a_store_can_be_opened_with_smaller_bounds(tmp_path: Path, monkeypatch: 
         eventually(lambda index=index: len(answers) == index, what="the unit")  # type: ignore[misc]
     shutil.copytree(tmp_path / "old", tmp_path / "new")  # as after a crash
     store.close()
+
+    # Open the copy with one run per generation, and keep writing.
     store = LmdbTableStore(
         tmp_path / "new",
         bounds=runs.RunBounds(burst_keys=1, burst_share=0, run_keys=1, runs=1, slice_keys=1, sample_keys=0),
@@ -308,6 +315,7 @@ def test_bloom_filter_is_built_after_open_and_after_snapshot_install(checked: Ch
     after_start = checked.wait_for_filter()
     assert all(map(after_start.may_have, checked.rows))
 
+    # An install replaces all keys, so it needs a new filter.
     rows = [(b"installed %03d" % number, b"") for number in range(100)]
     answers: list[bool] = []
     checked.store.install(9, b"anchor", [("a.one", rows)], answers.append)
@@ -405,12 +413,16 @@ def test_runs_do_not_exhaust_the_lmdb_database_limit(tmp_path: Path, monkeypatch
     )
     with closing(LmdbTableStore(tmp_path, bounds=bounds)) as store:
         answers: list[bool] = []
+
+        # Eight tables compete for databases for their runs.
         for index in range(1, 30):
             changes = {name: {b"%d" % index: b"v"} for name in names}
             store.checkpoint(Unit(index, changes, b"anchor"), answers.append)
             eventually(lambda index=index: len(answers) == index or store.health != "ok", what="the unit")  # type: ignore[misc]
             assert store.health == "ok"
         assert len({run.partition("@")[0] for run in store._state.handles if "@" in run}) > 1
+
+        # Enough databases remain for seven new tables.
         store.checkpoint(Unit(30, {f"b.t{number}": {b"k": b"v"} for number in range(7)}, b"anchor"), answers.append)
         eventually(lambda: len(answers) == 30, what="tables of others")
 
@@ -449,6 +461,7 @@ def test_idle_merging_causes_little_file_growth(
         checked.store.renew()  # as the tick thread does between two slices
         return real(*arguments, **options)
 
+    # Put 800 rows of 500 bytes into runs.
     monkeypatch.setattr(runs, "is_scattered", lambda *_: True)
     for index in (2, 3):
         changes = {bytes([index]) + checked.rng.randbytes(8): bytes(500) for _ in range(400)}
@@ -456,6 +469,8 @@ def test_idle_merging_causes_little_file_growth(
         checked.rows |= changes
     eventually(lambda: sum(checked.lengths()) == 800, what="both units")
     checked.store.refresh()
+
+    # The sweep reuses the pages that it frees, so the file grows by less than half of that.
     before, real = (tmp_path / "data.mdb").stat().st_size, checked.store._sweep
     monkeypatch.setattr(checked.store, "_sweep", sweep)
     wait_until_swept(checked, monkeypatch)
@@ -468,10 +483,14 @@ def test_idle_merging_causes_little_file_growth(
 def test_runs_that_are_partly_drained_survive_a_killed_process(checked: CheckedStore, tmp_path: Path) -> None:
     for _ in range(3):
         checked.burst(150)
+
+    # Merge only a part of the runs.
     rows = sum(checked.lengths())
     assert checked.store._sweep("a.one", 64)
     assert checked.store._sweep("a.one", 64, drain=True)
     assert sum(checked.lengths()) < rows
+
+    # A copy of the open file is what a crash would leave.
     (tmp_path / "copy").mkdir()
     shutil.copy(tmp_path / "data.mdb", tmp_path / "copy")
     checked.store.close()
@@ -492,7 +511,7 @@ def test_renewed_view_does_not_show_a_newer_checkpoint(checked: CheckedStore) ->
 
 
 def test_small_writes_do_not_postpone_idle_merging(checked: CheckedStore, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A few changes are no burst, although they go into the run."""
+    """A small write does not count as a burst, although it goes into the run."""
     monkeypatch.setattr(tables, "IDLE_SECONDS", 0.2)
     monkeypatch.setattr(sweep_pace, "MIN_KEYS_PER_SECOND", 20_000)
     checked.burst(200)
@@ -510,6 +529,8 @@ def test_view_is_stable_while_its_runs_are_merged_and_reused(checked: CheckedSto
     assert checked.runs
     before, keys = sorted(checked.rows.items()), sorted(checked.rows)
     snapshot = checked.store.snapshot()
+
+    # Without a refresh, the view and the snapshot keep their rows through many sweeps.
     for _ in range(30):
         checked.burst(150, wait=False)
     eventually(lambda: checked.store._queue.empty(), what="all units")
@@ -517,6 +538,8 @@ def test_view_is_stable_while_its_runs_are_merged_and_reused(checked: CheckedSto
     assert [checked.store.get("a.one", key) for key in keys] == [value for _, value in before]
     assert snapshot is not None
     assert [row for _, rows in snapshot.chunks for row in rows] == before
+
+    # This write refreshes the view.
     checked.burst(1)
     checked.check()
 
@@ -642,6 +665,8 @@ def test_open_reads_only_the_runs_without_a_valid_key_file(
 ) -> None:
     monkeypatch.setattr(key_files, "WRITE_INTERVAL", 0.0)
     bounds = replace(SMALL, runs=9, large_rows=500)
+
+    # Create three runs, of which the first two get key files.
     checked = CheckedStore(tmp_path, SEED, bounds)
     for _ in range(3):
         checked.burst(200)
@@ -649,6 +674,8 @@ def test_open_reads_only_the_runs_without_a_valid_key_file(
     second = tmp_path / "a.one@1.keys"
     eventually(second.exists)
     checked.store.close()
+
+    # Invalidate the first key file.
     if fault == "missing":
         first.unlink()
     elif fault == "empty":
@@ -660,6 +687,7 @@ def test_open_reads_only_the_runs_without_a_valid_key_file(
             run.put(b"other", b"+row")
         checked.rows[b"other"] = b"row"
 
+    # Reopen the store, and record which runs it reads.
     read = []
     read_run = key_files._read_run
     monkeypatch.setattr(key_files, "_read_run", lambda *given: read.append(given[-1]) or read_run(*given))
@@ -667,6 +695,8 @@ def test_open_reads_only_the_runs_without_a_valid_key_file(
     with closing(checked.store):
         assert read == (["a.one@0", "a.one@2"] if fault else ["a.one@2"])
         assert {key: checked.store.get("a.one", key) for key in checked.rows} == checked.rows
+
+        # The key files are deleted with their runs.
         checked.store.renew()
         wait_until_swept(checked, monkeypatch)
         eventually(lambda: not list(tmp_path.glob("*.keys")))
@@ -693,6 +723,8 @@ def test_rows_deleted_from_the_front_are_scanned_once_and_do_not_postpone_mergin
     store = checked.store
     checked.burst(100)
     last_burst_at = store._last_burst_at["a.one"]
+
+    # Delete the first 200 rows, as the consumer of a queue does. That does not count as a burst.
     rows = sorted(checked.rows.items())
     answers: list[bool] = []
     store.checkpoint(Unit(9, {"a.one": {key: None for key, _ in rows[:200]}}, b"anchor"), answers.append)
@@ -701,6 +733,8 @@ def test_rows_deleted_from_the_front_are_scanned_once_and_do_not_postpone_mergin
 
     store.refresh()
     assert store.scan("a.one", limit=1) == [rows[200]]
+
+    # The second scan starts directly at the first live row.
     starts = set()
     rows_from = runs.rows_from
     monkeypatch.setattr(runs, "rows_from", lambda *given, **named: starts.add(given[2]) or rows_from(*given, **named))

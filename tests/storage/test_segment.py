@@ -25,7 +25,7 @@ RECORDS: tuple[list[Record], ...] = (
 
 
 def file_with_frame(begin: int, number: int) -> tuple[bytes, list[tuple[int, int]]]:
-    """A file with one frame at `begin`, and the frame's parts of sectors."""
+    """Return a file with one frame at `begin`, and the frame's byte ranges, split at sector boundaries."""
     frame = segment.frame(SEQUENCE, RECORDS[number])
     end = begin + len(frame)
     bounds = sorted({begin, end, *range(begin - begin % 512 + 512, end, 512)})
@@ -90,7 +90,7 @@ def test_frame_longer_than_its_file_is_reported_as_corrupt() -> None:
 
 
 def test_payload_of_a_torn_frame_is_not_mistaken_for_a_later_frame() -> None:
-    """A command may hold anything, also what looks like a frame."""
+    """A command may contain any bytes, including a valid frame."""
     inner = segment.frame(SEQUENCE + 1, [("commit", 3)])
     data = segment.frame(SEQUENCE, [("append", inner + b"x" * 2_000, 1, 1)]) + bytes(512)
     assert segment.torn_length(zeroed(data, [(1024, 1536)]), SegmentPosition(0, SEQUENCE)) == len(data) - 512
@@ -112,7 +112,7 @@ def test_corrupt_frame_is_detected_despite_trailing_garbage() -> None:
 
 
 def test_incomplete_frame_followed_by_data_is_reported_as_corrupt() -> None:
-    """What follows it need not be whole: the frame was durable before that was written."""
+    """Any later data, even if it is incomplete, proves that the frame was once durable."""
     data, parts = file_with_frame(100, 3)
     changed = bytearray(zeroed(data, [parts[1]]))
     assert segment.torn_length(bytes(changed), SegmentPosition(100, SEQUENCE)) == parts[-1][1] - 100

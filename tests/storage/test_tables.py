@@ -1,4 +1,4 @@
-"""The LMDB tables beyond their port: what others read, handles of new tables, readers, a full map."""
+"""The LMDB store beyond the contract of `TableStore`: external readers, new tables, and resource limits."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ READERS = "sum(line.split()[-1].isdecimal() for line in env.readers().splitlines
 
 
 def eval_in_other_process(path: Path, expression: str) -> str:
-    """`expression` over `env`, evaluated by another process with nothing but py-lmdb."""
+    """Evaluate `expression` in another process, which opens the store as `env` with plain py-lmdb."""
     code = f"import lmdb, sys; env = lmdb.open(sys.argv[1], max_dbs=99, readonly=True); print({expression})"
     return subprocess.run(
         [sys.executable, "-c", code, str(path)], check=True, capture_output=True, text=True
@@ -78,7 +78,7 @@ def test_new_tables_are_visible_as_soon_as_their_checkpoint_is(tmp_path: Path) -
     reader = threading.Thread(target=read_snapshots)
     reader.start()
     answers: list[bool] = []
-    for last in range(10, count + 1, 10):  # All of them at once might be written before the first look.
+    for last in range(10, count + 1, 10):  # All of them at once might be written before the first read.
         for index in range(last - 9, last + 1):
             store.checkpoint(Unit(index, {f"m.t{index}": {b"k": b"v"}}, b""), answers.append)
         is_written = False
@@ -119,6 +119,8 @@ def test_full_lmdb_map_blocks_checkpoints_and_refuses_a_snapshot_install(tmp_pat
     store.on_health = lambda what, reason: health.append(what)
     write_unit(store, Unit(1, {"a.one": {b"k": b"v" * 300_000}}, b""))
     before = digest_of(store)
+
+    # A snapshot that does not fit is refused, and changes nothing. A smaller one is installed.
     answers: list[bool] = []
     store.install(9, b"", [("a.one", [(b"%03d" % number, b"v" * 5000) for number in range(300)])], answers.append)
     eventually(lambda: health == ["full", "ok"], what="health")
@@ -126,6 +128,8 @@ def test_full_lmdb_map_blocks_checkpoints_and_refuses_a_snapshot_install(tmp_pat
     assert digest_of(store) == before
     store.install(9, b"", [("a.one", [(b"k", b"v")])], answers.append)
     eventually(lambda: answers == [False, True], what="the install that fits")
+
+    # A checkpoint that does not fit waits, and a later one does not overtake it.
     store.checkpoint(Unit(10, {"a.one": {b"%03d" % number: b"v" * 5000 for number in range(300)}}, b""), answers.append)
     store.checkpoint(Unit(11, {"a.one": {b"small": b""}}, b""), answers.append)
     eventually(lambda: health == ["full", "ok", "full"], what="health")
@@ -134,6 +138,8 @@ def test_full_lmdb_map_blocks_checkpoints_and_refuses_a_snapshot_install(tmp_pat
     assert store.anchor() == (9, b"")
     store.close()
     assert answers == [False, True]
+
+    # With a larger map, the same checkpoint succeeds.
     store = LmdbTableStore(tmp_path, map_bytes=8 * limits.MIB)
     assert store.anchor() == (9, b"")
     write_unit(store, Unit(10, {"a.one": {b"%03d" % number: b"v" * 5000 for number in range(300)}}, b""))
@@ -201,7 +207,7 @@ def digest_of(store: LmdbTableStore) -> dict[str, str]:
 
 
 def test_checkpoint_records_the_durable_length_of_the_log(tmp_path: Path) -> None:
-    """Whoever does not write to the log leaves that as it was, as does a snapshot that was made elsewhere."""
+    """A store that is opened without a log keeps the recorded length, even when it installs a snapshot."""
     frames = 258
     store = LmdbTableStore(tmp_path, log=lambda: frames)
     assert store.log() == 0

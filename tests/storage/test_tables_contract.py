@@ -36,7 +36,7 @@ def store(backend: Backend) -> Iterator[TableStore]:
 
 
 class StoreDriver:
-    """The arguments of each call of `done`, in order."""
+    """Submits checkpoints and installs to a store, and records their results in order."""
 
     def __init__(self, store: TableStore) -> None:
         self.store = store
@@ -97,6 +97,8 @@ def test_checkpoint_becomes_visible_only_after_refresh(store: TableStore) -> Non
     store.refresh()
     assert store.get("a.one", b"k") == b"v"
     assert store.anchor() == (5, b"anchor of 5")
+
+    # The same holds for deletions and new tables.
     driver.checkpoint(6, {"a.one": {b"k": None, b"l": b""}, "b.one": {b"k": b"w"}})
     eventually(lambda: len(driver.results) == 2, what="done")
     assert store.get("a.one", b"k") == b"v"
@@ -127,12 +129,16 @@ def test_backward_scan_returns_its_range_in_descending_order(store: TableStore) 
 def test_checkpoint_with_a_stale_index_is_refused_and_changes_nothing(backend: Backend) -> None:
     store = backend.open_tables()
     driver = StoreDriver(store)
+
+    # Only a checkpoint with a higher index than the last is accepted.
     for index in (3, 3, 2, 4, 1, 4):
         driver.checkpoint(index, {"a.one": {b"index": b"%d" % index, b"seen %d" % index: b""}})
     assert driver.wait_for_results() == [(3, True), (3, False), (2, False), (4, True), (1, False), (4, False)]
     expected = [(b"index", b"4"), (b"seen 3", b""), (b"seen 4", b"")]
     assert store.scan("a.one") == expected
     store.close()
+
+    # The rule also holds after reopening.
     store = backend.open_tables()
     driver = StoreDriver(store)
     driver.checkpoint(4, {"a.one": {b"index": b"other"}})
@@ -177,7 +183,7 @@ def test_scan_respects_start_stop_and_limit(store: TableStore) -> None:
 @given(seed=st.integers(0, 2**32), units=st.lists(st.integers(0, 12), min_size=1, max_size=4))
 @settings(max_examples=30)
 def test_random_history_matches_the_model_after_reopening(kind: str, seed: int, units: list[int]) -> None:
-    """Each number in `units` is one opening of the tables."""
+    """For each number in `units`, the store is reopened and that many units are written."""
     tables: Tables = {"a.one": {}, "a.two": {}, "b.one": {}}
     history = table_history(seed)
     reached = None
@@ -198,6 +204,8 @@ def test_snapshot_is_isolated_from_concurrent_writes(store: TableStore) -> None:
     first: dict[bytes, bytes | None] = {b"%05d" % number: b"1" * 500 for number in range(4000)}
     driver.checkpoint(1, {"a.one": first, "b.one": {b"k": b"1"}})
     driver.wait_for_results()
+
+    # Read one chunk, write many checkpoints, and then read the rest.
     snapshot = store.snapshot()
     assert snapshot is not None
     assert (snapshot.index, snapshot.anchor) == (1, b"anchor of 1")
@@ -214,11 +222,15 @@ def test_snapshot_is_isolated_from_concurrent_writes(store: TableStore) -> None:
             )
             driver.wait_for_results()
         read += chunks
+
+    # The snapshot has the original rows, in chunks of bounded size.
     sizes = [sum(len(key) + len(value) for key, value in rows) for _, rows in read]
     assert len(read) == 5
     assert max(sizes) < 1.2 * limits.SNAPSHOT_CHUNK_BYTES
     assert [row for table, rows in read if table == "a.one" for row in rows] == sorted(first.items())
     assert read[-1] == ("b.one", [(b"k", b"1")])
+
+    # A new snapshot has the later writes.
     newer = rows_of(store.snapshot())
     assert newer["b.one"] == {b"k": b"29"}
     assert len(newer["a.one"]) == 4000 - 28 + 1
@@ -261,6 +273,8 @@ def test_digests_match_only_for_equal_tables(backend: Backend, tmp_path: Path) -
 def test_snapshot_install_replaces_all_tables(backend: Backend, store: TableStore, tmp_path: Path) -> None:
     driver = StoreDriver(store)
     driver.checkpoint(1, {"a.one": {b"old": b""}, "old.one": {b"old": b""}})
+
+    # Install a snapshot from another store.
     with tempfile.TemporaryDirectory() as folder, open_backend("lmdb", Path(folder)) as source_backend:
         source = source_backend.open_tables()
         source_driver = StoreDriver(source)
@@ -274,6 +288,8 @@ def test_snapshot_install_replaces_all_tables(backend: Backend, store: TableStor
         assert driver.wait_for_results() == [(1, True), (9, True)]
         assert digest_of(store) == digest_of(source)
         source.close()
+
+    # The old rows are gone, and a dropped table can be created again.
     assert store.anchor() == (9, b"anchor of 9")
     assert store.scan("old.one") == []
     assert store.get("a.one", b"old") is None
@@ -284,7 +300,7 @@ def test_snapshot_install_replaces_all_tables(backend: Backend, store: TableStor
 
 
 class InterruptedChunks:
-    """A source that breaks off."""
+    """A snapshot source that fails midway."""
 
     def __iter__(self) -> Iterator[Chunk]:
         yield "a.one", [(b"new", b"")]
@@ -325,6 +341,8 @@ def test_invalid_snapshot_leaves_the_tables_unchanged(
         "a.two": {},
         "b.one": {b"old": b"2"},
     }
+
+    # The store remains usable.
     assert store.health == "ok"
     assert driver.health == []
     driver.checkpoint(6, {"new.one": {b"k": b"v"}})
@@ -347,6 +365,8 @@ def test_checkpoints_queue_on_a_full_disk_while_reads_continue(backend: Backend,
     driver = StoreDriver(store)
     driver.checkpoint(1, {"a.one": {b"k": b"1"}})
     driver.wait_for_results()
+
+    # While the disk is full, reads see the last durable checkpoint.
     backend.fill_disk()
     for index in range(2, 6):
         driver.checkpoint(index, {"a.one": {b"k": b"%d" % index, b"%d" % index: b""}})
@@ -355,6 +375,8 @@ def test_checkpoints_queue_on_a_full_disk_while_reads_continue(backend: Backend,
     assert store.get("a.one", b"k") == b"1"
     assert rows_of(store.snapshot()) == {"a.one": {b"k": b"1"}}
     assert driver.results == [(1, True)]
+
+    # Once there is space, the queued checkpoints complete in order.
     backend.repair_disk()
     assert driver.wait_for_results() == [(index, True) for index in range(1, 6)]
     assert driver.health == ["full", "ok"]
@@ -385,9 +407,13 @@ def test_write_error_stops_all_later_writes_while_reads_continue(backend: Backen
     driver = StoreDriver(store)
     driver.checkpoint(1, {"a.one": {b"k": b"1"}})
     driver.wait_for_results()
+
+    # One write fails.
     backend.break_disk()
     driver.checkpoint(2, {"a.one": {b"k": b"2"}})
     eventually(lambda: driver.health == ["failed"], what="health")
+
+    # The disk recovers, but the store accepts neither checkpoints nor installs.
     backend.repair_disk()
     driver.checkpoint(3, {"a.one": {b"k": b"3"}})
     driver.install(4, [("a.one", [(b"k", b"4")])])
@@ -395,6 +421,8 @@ def test_write_error_stops_all_later_writes_while_reads_continue(backend: Backen
     assert store.get("a.one", b"k") == b"1"
     store.close()
     assert driver.results == [(1, True)]
+
+    # Only the first checkpoint is on the disk.
     store = backend.open_tables()
     assert store.anchor() == (1, b"anchor of 1")
     assert store.get("a.one", b"k") == b"1"
@@ -406,6 +434,8 @@ def test_close_flushes_queued_checkpoints_and_aborts_open_snapshots(backend: Bac
     driver = StoreDriver(store)
     driver.checkpoint(1, {"a.one": {b"k": b"1"}, "b.one": {b"k": b"1"}})
     driver.wait_for_results()
+
+    # Close the store with queued checkpoints, a partly read snapshot and an unread one.
     snapshot = store.snapshot()
     unread = store.snapshot()
     assert snapshot is not None
@@ -419,6 +449,8 @@ def test_close_flushes_queued_checkpoints_and_aborts_open_snapshots(backend: Bac
     with pytest.raises(Unavailable):
         next(snapshot.chunks)
     unread.chunks.close()
+
+    # The last queued checkpoint is on the disk.
     store = backend.open_tables()
     assert store.anchor() == (19, b"anchor of 19")
     assert store.get("a.one", b"k") == b"19"

@@ -1,4 +1,4 @@
-"""The warm-up takes a third of a cloud volume while changes arrive, however fast that answers."""
+"""While writes arrive, the warm-up uses a third of a cloud volume's I/O budget, however fast the disk responds."""
 
 import pytest
 

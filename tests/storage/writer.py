@@ -1,4 +1,4 @@
-"""A process to be killed: writes a history into an LMDB store and prints what it is told is durable.
+"""Writes random histories to a log and two table stores, and prints each durability report, until it is killed.
 
 It is started as a `ForkedChild`, with the arguments PATH and SEED.
 """

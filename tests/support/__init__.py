@@ -7,6 +7,9 @@ A test takes the cheapest of these that can show its point:
 * `raftcluster.testing.Cluster` has real nodes in the test's process. Its variant `clusters.Cluster` has a real site's
   timing, and lets a test break them.
 * `served.ServedCluster` has a process of `raftcluster serve` for each node.
-* `crashes.cluster.CrashingCluster` has processes that end at failpoints.
+* `crashes.cluster.CrashingCluster` has processes that crash at failpoints.
 * `tests.chaos.cluster.ChaosCluster` gives each process a network namespace and a disk that can fail. It needs root.
+
+The example tests of earlier releases also run with these helpers (see tests/released/programs/own_tests.py), so the
+names that they use, such as `Child.tell` and `gateways.started`, must stay.
 """

@@ -9,7 +9,7 @@ from raftcluster.node.node import CoreNode
 
 
 def recording_codes(function, codes):
-    """Return a function that does the same, and adds the keys of each result to `codes`."""
+    """Wrap `function`, so that the keys of each result are added to `codes`."""
 
     def call(*arguments):
         troubles = function(*arguments)
@@ -21,7 +21,7 @@ def recording_codes(function, codes):
 
 @pytest.fixture(scope="session")
 def reported_codes():
-    """Yield the codes that the parts of nodes report, and those of errors and of extensions, which need no row."""
+    """Yield two sets: all reported codes, and those of errors and extensions, which need no catalogue entry."""
     reported = set()
     free = set()
     with pytest.MonkeyPatch.context() as patch:

@@ -12,7 +12,7 @@ UNTRACKED = {"__pycache__", "build", "dist", "node_modules"}
 
 
 def files() -> list[Path]:
-    """The tracked files, relative to `ROOT`; without git, or outside a clone, those that lie there."""
+    """Return the tracked files, relative to `ROOT`. Without git, or outside a clone, list the directory instead."""
     if (ROOT / ".git").exists() and shutil.which("git"):
         command = ["git", "-c", "safe.directory=*", "ls-files", "-z"]
         listed = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True).stdout

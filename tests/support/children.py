@@ -1,4 +1,4 @@
-"""Child processes of tests and measurements: bounded, and ended by their own pid however their parent ends."""
+"""Child processes for tests and benchmarks. Reads have timeouts, and no child outlives its parent."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ TAIL_BYTES = 4000
 
 
 class Child:
-    """A started program, whose output goes to `log`.
+    """A running program, whose output goes to `log`.
 
-    With `pipes` only its errors go there, and its standard output is read with `line`.
+    With `pipes`, only its standard error goes there, and its standard output is read with `line`.
 
-    The kernel ends it when the parent dies first (`setpriv --pdeathsig`), so that nothing stays behind.
-    Start it from a thread that lives as long as the child shall.
+    The kernel kills the child when the thread that started it exits (`setpriv --pdeathsig`). Start it from a thread
+    that lives as long as the child is needed.
     """
 
     def __init__(
@@ -39,7 +39,7 @@ class Child:
         self.log = log
         with log.open("ab") as output:
             self.process = self._start(arguments, output, env, pipes)
-        self._lines: queue.Queue[str | None] = queue.Queue()  # None: there will be no more
+        self._lines: queue.Queue[str | None] = queue.Queue()  # None marks the end of the output.
         self._reader = threading.Thread(target=self._read, daemon=True, name=f"output of {name}")
         if pipes:
             self._reader.start()
@@ -65,7 +65,7 @@ class Child:
         self._lines.put(None)
 
     def line(self, timeout: float) -> str:
-        """The next line it printed; AssertionError with the end of its log when none comes within `timeout` seconds."""
+        """Return the next line of output. Fail with the end of the log if none arrives within `timeout` seconds."""
         try:
             line = self._lines.get(timeout=timeout)
         except queue.Empty:
@@ -76,7 +76,7 @@ class Child:
         return line
 
     def rest(self) -> list[str]:
-        """The lines that it printed before it ended and that nobody has read. It must have ended."""
+        """Return the unread lines of output. The process must have exited."""
         assert self.process.poll() is not None, f"{self.name} still runs"
         return list(iter(self._lines.get, None))
 
@@ -87,17 +87,20 @@ class Child:
         self.process.stdin.flush()
 
     def tail(self) -> str:
-        """The end of its log."""
+        """Return the end of the log."""
         return self.log.read_bytes()[-TAIL_BYTES:].decode(errors="replace")
 
     def alive(self) -> bool:
-        """True; AssertionError with the end of its log when it has ended."""
+        """Return True if the process is running. Otherwise fail with the end of its log."""
         status = self.process.poll()
         assert status is None, f"{self.name} ended with {status}:\n{self.tail()}"
         return True
 
     def stop(self, seconds: float = STOP_SECONDS) -> int:
-        """End it politely, after `seconds` not; may be called twice. Returns its exit status (negative: the signal)."""
+        """Send SIGTERM, and SIGKILL after `seconds`. Return the exit status, which is negative for a signal.
+
+        This may be called more than once.
+        """
         if self.process.poll() is None:
             self.process.terminate()
             try:
@@ -107,7 +110,7 @@ class Child:
         return self._release()
 
     def kill(self) -> int:
-        """End it with SIGKILL, as a crash would."""
+        """Send SIGKILL to simulate a crash, and return the exit status."""
         self.process.kill()
         self.process.wait()
         return self._release()
@@ -117,22 +120,22 @@ class Child:
             self._reader.join(STOP_SECONDS)
         for pipe in (self.process.stdin, self.process.stdout):
             if pipe is not None:
-                with suppress(BrokenPipeError):  # nobody reads what was not written yet
+                with suppress(BrokenPipeError):  # Closing flushes buffered input, which has no reader now.
                     pipe.close()
         return int(self.process.returncode)
 
 
 class LoadGenerator(Protocol):
-    """Asks on a thread of its own."""
+    """Sends requests on its own thread."""
 
     def start(self) -> None: ...
 
     def end(self) -> None:
-        """Have it end, and wait until it has."""
+        """Stop the thread, and wait for it."""
 
 
 def run_until_input(generators: Iterable[LoadGenerator]) -> None:
-    """What a child does: all ask until standard input says something, or ends. "begun" is said before."""
+    """In a child process: start the generators, print "begun", and stop them at a line or EOF on standard input."""
     generators = list(generators)
     for generator in generators:
         generator.start()

@@ -1,4 +1,4 @@
-"""The cluster machine alone, replicated twice, without a node: for the unit tests of the cluster room."""
+"""Two replicas of `ClusterMachine` without nodes, for unit tests of membership."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from raftcluster.membership.trust.manifests import MANIFEST, Manifest
 
 
 def key(number: int, node: str) -> bytes:
-    """What stands for the public key of a node's certificate of a generation."""
+    """Return a fake public key for the node's certificate in generation `number`."""
     return f"key of {node} in {number}".encode()
 
 
 def pin(number: int, node: str) -> bytes:
-    """Its fingerprint."""
+    """Return the fingerprint of `key(number, node)`."""
     return sha256(key(number, node)).digest()
 
 
@@ -54,7 +54,7 @@ def mint_command(view: ClusterView, *nodes: str, number: int | None = None) -> l
 
 
 def trust_command(view: ClusterView, node: str) -> list[Any]:
-    """The command with which a node says that it trusts the generation under way; a voter endorses it."""
+    """Return the command by which `node` trusts the pending generation. A voter also endorses it."""
     assert view.pending is not None
     assert view.head is not None
     assert view.active is not None
@@ -102,14 +102,14 @@ class Rows:
 
 
 class Log:
-    """Two replicas of the machine, fed with the same commands as they travel; a refusal undoes its writes."""
+    """Applies each serialized command to two replicas, and asserts that they agree. A rejection is rolled back."""
 
     def __init__(self) -> None:
         self.replicas = [(ClusterMachine(), Rows()), (ClusterMachine(), Rows())]
         self.time = 1_000_000
         self.commands: list[bytes] = []
         self.times: list[int] = []
-        """Of each command, in milliseconds."""
+        """The cluster time of each command, in milliseconds."""
 
     def apply(self, *command: Any) -> Any:
         packed = pack(list(command))
@@ -142,21 +142,21 @@ class Log:
         return caught.value.code
 
     def mint(self, *nodes: str) -> None:
-        """The leader's hierarchy is accepted."""
+        """Apply the leader's proposal of certificates for the pending generation."""
         self.apply(*mint_command(self.view, *nodes))
 
     def trust(self, *nodes: str) -> None:
-        """These nodes trust it, and endorse it when they are voters."""
+        """Make `nodes` trust the pending generation. Voters also endorse it."""
         for node in nodes:
             self.apply(*trust_command(self.view, node))
 
     def switch(self, *nodes: str) -> None:
-        """These nodes present it."""
+        """Make `nodes` switch to their certificates of the pending generation."""
         for node in nodes:
             self.apply("switched", self.pending().number, node)
 
     def amend(self, candidate: str = "") -> None:
-        """The chain's voters are brought up to date, endorsed by all that must."""
+        """Update the voters in the manifest chain, with all required endorsements."""
         number = self.apply("amend", "x", candidate)
         head = self.view.head
         assert head is not None

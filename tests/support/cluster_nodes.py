@@ -1,6 +1,6 @@
-"""Nodes of a cluster as far as the cluster room reaches: real directories, certificates, TLS and links, one shared log.
+"""Nodes that run only the membership layer, with real directories, certificates, TLS and links.
 
-`FakeRaft` stands in for Raft: what is proposed anywhere is applied at once, and everybody reads the same tables.
+`FakeRaft` replaces Raft: every proposal is applied immediately, and all nodes read the same tables.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ PRODUCT = "mta/1.0"
 
 
 class FakeRaft(LocalHost):
-    """The log, and who leads and votes."""
+    """The shared log, with the current leader and the set of voters."""
 
     def __init__(self) -> None:
         super().__init__([ClusterMachine()])
@@ -51,20 +51,20 @@ class FakeRaft(LocalHost):
 
 
 class FakeRaftHost(LocalHost):
-    """One node's access to the engine."""
+    """One node's interface to the shared `FakeRaft`."""
 
     def __init__(self, engine: FakeRaft, node_id: str) -> None:
         self.engine = engine
         self.id = node_id
         self.lagging = False
-        """No learner ever catches up."""
+        """While this is true, no learner catches up."""
         self.name = f"{node_id[:8]}.example.org"
         self.propose = engine.propose  # type: ignore[method-assign]
         self.query = engine.query  # type: ignore[method-assign]
         self.on_apply = engine.on_apply  # type: ignore[method-assign]
 
     def freeze(self, linked: Callable[[], bool]) -> None:
-        """From now on this node has applied nothing new, and can have nothing decided, as long as it has no link."""
+        """Simulate isolation: while `linked()` is false, reads see the tables as they are now, and proposals fail."""
         old = copy.deepcopy(self.engine.tables["cluster"])
 
         def query(machine: str, read: Callable[[Any, int], Any], **options: Any) -> Any:
@@ -137,7 +137,7 @@ class MembershipNode:
         self.directory.close()
 
     def reconcile_again(self) -> None:
-        """A new reconciler, as after a restart."""
+        """Replace the reconciler, as a restart would."""
         self.reconciler.close()
         self.reconciler = self._reconciler()
         self.reconciler.start()
@@ -195,7 +195,7 @@ class MembershipCluster:
         return self.engine.query("cluster", ClusterView.read)
 
     def settled(self, number: int) -> bool:
-        """Whether every node presents and trusts this generation alone, and is linked with it to all others."""
+        """Return whether all nodes present and trust only generation `number`, and are fully linked with it."""
         view = self.view()
         if view.pending is not None or view.active is None or view.active.number != number:
             return False

@@ -1,4 +1,4 @@
-"""`raftcluster.testing.Cluster` for tests of the library itself, which damage nodes and look between their steps."""
+"""A variant of `raftcluster.testing.Cluster` for tests that damage nodes and inspect intermediate states."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ NO_TABLE_COMPARISON = Timing(compare=float("inf"))
 
 
 def join_with_retries(path: Path, **how: Any) -> None:
-    """Have a node join, with the same token and directory as often as the cluster does not answer in time."""
+    """Join a node to a cluster. After a timeout, retry with the same token and directory."""
 
     def attempt() -> bool:
         try:
@@ -35,7 +35,11 @@ def join_with_retries(path: Path, **how: Any) -> None:
 
 
 class Cluster(testing.Cluster):
-    """The table comparer runs, `start` is `Node.open`, `stop` waits for no leader, and the end compares nothing."""
+    """A cluster that leaves waiting and checking to the test.
+
+    Unlike in the base class, the table comparer runs, `start` only calls `Node.open`, `stop` does not wait for a
+    leader, and closing does not compare the nodes.
+    """
 
     def __init__(
         self,
@@ -77,7 +81,7 @@ class Cluster(testing.Cluster):
             return False
 
     def leader(self) -> int:
-        """The number of the node that all open ones take for the leader, also without a quorum."""
+        """Wait until all open nodes agree on a leader, even without a quorum, and return its number."""
         return agreed_leader(lambda: {number: node.status() for number, node in self.nodes.items()}, SECONDS)
 
     def start(self, number: int, **settings: Any) -> Node:  # type: ignore[override]

@@ -1,4 +1,4 @@
-"""The command `raftcluster`, for tests that need many commands and no process for each."""
+"""Runs the `raftcluster` command in the test's process."""
 
 from __future__ import annotations
 

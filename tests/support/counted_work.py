@@ -1,7 +1,7 @@
-"""`./run bench --counted`: what 1,000 checks cost in counted work, by number of nodes and of checks in flight.
+"""`./run bench --counted`: the work done per 1,000 checks, by cluster size and number of checks in flight.
 
-The counts are of entries, fsyncs, messages and bytes. They hardly depend on the machine's speed or on what else runs.
-All nodes are in this process, as in the test that compares the same counts with recorded bounds.
+It counts entries, fsyncs, messages and bytes, which hardly depend on the machine's speed or load. All nodes run in this
+process, as in the test that compares these counts with recorded bounds.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 
 ATTEMPTS: Final = 5
-"""A slow machine may cost the leader its reign; what an election costs is not what is counted here."""
+"""A slow machine can cause an election, whose work must not be counted. The run is then repeated."""
 SIZES: Final = (1, 3, 5, 7)
 IN_FLIGHT: Final = {1: 200, 8: 800, 64: 3_000, 256: 6_000, 1024: 20_000}
-"""In flight -> checks that are counted."""
+"""The number of checks to run at each level of concurrency."""
 
 
 class TrafficCounter:
@@ -38,7 +38,7 @@ class TrafficCounter:
 
     @contextmanager
     def counting(self) -> Iterator[None]:
-        """Links count while it is open."""
+        """Count the traffic of all links within the `with` block."""
         send = Link.send
 
         def counted(link: Link, frame: bytes) -> bool:
@@ -54,7 +54,7 @@ class TrafficCounter:
 
 
 def count(cluster: Cluster, sent: TrafficCounter, checks: int, in_flight: int) -> dict[str, float]:
-    """Per 1,000 checks, after some to warm up. AssertionError when the leader changes in each of `ATTEMPTS` runs."""
+    """Warm up, and return the work per 1,000 checks. Fail if the leader changes in each of `ATTEMPTS` runs."""
     nodes = list(cluster.nodes.values())
     for attempt in ascii_lowercase[:ATTEMPTS]:
         warm = run(cluster, checks // 10, in_flight, f"warm{attempt}")
@@ -80,7 +80,7 @@ def count(cluster: Cluster, sent: TrafficCounter, checks: int, in_flight: int) -
 
 
 def run(cluster: Cluster, checks: int, in_flight: int, name: str) -> bool:
-    """A closed loop over all nodes; whether all were decided by the cluster."""
+    """Submit checks to all nodes in a closed loop. Return whether the cluster decided all of them."""
     answered: queue.SimpleQueue[tuple[int, Verdict | None, RaftclusterError | None]] = queue.SimpleQueue()
     nodes = list(cluster.nodes.values())
     step = max(in_flight // len(nodes) * len(nodes), in_flight)
@@ -107,7 +107,7 @@ def run(cluster: Cluster, checks: int, in_flight: int, name: str) -> bool:
 
 
 def read_totals(cluster: Cluster) -> dict[str, int]:
-    """Entries, and durable transactions of all nodes so far, when all have applied the same."""
+    """Wait until all nodes have applied the same index. Return the numbers of entries and of durable commits."""
 
     def settled() -> bool:
         return len({node.status()["applied_index"] for node in cluster.nodes.values()}) == 1
@@ -121,7 +121,7 @@ def read_totals(cluster: Cluster) -> dict[str, int]:
 
 
 def show(directory: Path) -> None:
-    """Count and print all."""
+    """Measure and print the counts for every cluster size and level of concurrency."""
     print(
         f"{'per 1,000 checks':>16}{'in flight':>10}{'entries':>9}{'fsyncs a node':>15}{'messages':>10}{'kB sent':>9}"
         f"{'kB in log':>10}"

@@ -8,5 +8,5 @@ from tests.support.program import BY_DEFAULT
 
 
 def requested_features(node: Node) -> list[Feature]:
-    """Without those that every cluster has."""
+    """Return the cluster's features, except those that are enabled by default."""
     return [each for each in node.members.features() if each.name not in BY_DEFAULT]

@@ -1,4 +1,4 @@
-"""Feeding a frame decoder with bytes that a test has already."""
+"""Feeds bytes to a frame decoder without a socket."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An embedding product on hosts of the loopback: main processes that may be killed, and the workers of examples/."""
+"""Runs an application that embeds the library on loopback: its main processes, and the workers in examples/."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SECONDS = 60.0
 
 
 class Gateway(Served):
-    """Runs mail_gateway.py; the folder of the messages is `messages` beside its directory, `smtp` is where they go."""
+    """Runs mail_gateway.py, which keeps messages in the folder `messages` and releases them to the server `smtp`."""
 
     smtp = "127.0.0.1:1"
 
@@ -40,7 +40,7 @@ class Gateway(Served):
         ]
 
     def worker(self) -> Worker:
-        """Ask it as a worker process does."""
+        """Return a client of the gateway's worker socket."""
         return Worker(self.socket, timeout=SECONDS, patience=SECONDS)
 
     def _serves(self) -> bool:
@@ -56,7 +56,7 @@ def example(name: str, *arguments: str) -> list[str]:
 
 
 def started(name: str, folder: Path, *arguments: str) -> Child:
-    """An example that runs, and says so on its first line."""
+    """Start an example, and wait for the first line, in which it reports that it is ready."""
     environment = {**os.environ, "PYTHONPATH": str(ROOT)}
     child = Child(name, example(name, *arguments), folder / f"{name}.log", env=environment, pipes=True)
     assert child.line(SECONDS).startswith(f"{name} at ")

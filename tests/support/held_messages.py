@@ -15,7 +15,7 @@ from tests.support.local_host import LocalHost
 
 
 class MemoryQuarantine:
-    """An embedding program that holds a message each second, and counts how often one is opened."""
+    """Quarantines one message per simulated second, and counts how often messages are opened."""
 
     def __init__(self) -> None:
         self.host = LocalHost([QuarantineMachine()])

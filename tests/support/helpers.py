@@ -82,7 +82,7 @@ def cpu_seconds(work: Callable[[], object]) -> float:
 
 @contextmanager
 def no_more_threads(left: int = 0) -> Iterator[None]:
-    """The system gives this process so many threads, and no more."""
+    """Let only `left` more threads start within the `with` block. Further starts raise `RuntimeError`."""
     places, real = iter(range(left)), threading.Thread.start
 
     def start(thread: threading.Thread) -> None:
@@ -100,13 +100,13 @@ def no_more_threads(left: int = 0) -> Iterator[None]:
 def memory() -> str | None:
     """Return a directory whose files stay in memory, or None if there is none.
 
-    It serves tests of what is written, not of whether it lasts.
+    Use it to test the content of files, but not their durability.
     """
     return "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 
 
 def free_ports(count: int) -> list[int]:
-    """Different unused ports of the loopback, for servers that must come back to theirs.
+    """Return `count` distinct unused loopback ports, for servers that must keep their port across restarts.
 
     A port looks free until its server has started, so it is claimed against other workers and runs until this process
     ends.

@@ -43,20 +43,20 @@ class Hierarchy:
         self.root = self.minted.root_pem
 
     def identity(self, node: str) -> Identity:
-        """What the node shows."""
+        """Return the node's certificate and private key."""
         return Identity(self.cluster_id, node, self.generation, self.minted.certificates[node], self.keys[node])
 
     def pin(self, node: str) -> bytes:
-        """What the others know it by."""
+        """Return the fingerprint by which other members recognize the node."""
         return certificates.fingerprint(self.minted.certificates[node])
 
     def peer(self, node: str, address: Address) -> Peer:
-        """The node as a member."""
+        """Return the node's entry for a table of peers."""
         return Peer(node, address, frozenset([self.pin(node)]))
 
 
 class CertificateForger:
-    """A hierarchy whose root key is kept, so that it can issue what no minting child would."""
+    """A certificate authority that keeps its root key, so that it can issue certificates that the product would not."""
 
     def __init__(self, *, cluster_id: str = "mail", generation: int = 1) -> None:
         self.cluster_id = cluster_id
@@ -94,7 +94,7 @@ class CertificateForger:
 
 
 def member(identity: Identity, address: Address = ("127.0.0.1", 1)) -> Peer:
-    """The node that shows this identity, as the others know it."""
+    """Return the entry for a table of peers that pins this identity."""
     return Peer(identity.node_id, address, frozenset([certificates.fingerprint(identity.certificate)]))
 
 

@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 def agreed_leader(statuses: Callable[[], Mapping[T, Mapping[str, Any]]], seconds: float) -> T:
-    """Wait until all nodes in `statuses()` take the same one among them for the leader, and return its key."""
+    """Wait until all nodes in `statuses()` agree that one of them is the leader, and return its key."""
 
     def agreed() -> list[T]:
         found = statuses()

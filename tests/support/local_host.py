@@ -1,7 +1,7 @@
-"""A `Host` of one process: every command is applied at once on tables in memory, one log entry each.
+"""An in-process `Host` that applies each command immediately, as one log entry, to tables in memory.
 
-As strict as the real one where it matters to an API: commands and results go through the codec, a rejected command's
-writes are undone, a result is remembered by request id, and callbacks run on the applying thread.
+It behaves like the real host wherever an API could notice: commands and results go through the codec, a rejected
+command is rolled back, results are cached by request id, and callbacks run on the applying thread.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Rows = dict[str, dict[bytes, bytes]]
 
 
 class LocalTables:
-    """One machine's tables, which remember how to take an operation back."""
+    """The tables of one state machine, with an undo log for the current operation."""
 
     def __init__(self, names: Sequence[str]) -> None:
         self.rows: Rows = {name: {} for name in names}
@@ -67,7 +67,7 @@ class LocalTables:
         del self._undo[kept:]
 
     def image(self) -> bytes:
-        """All rows of all tables as bytes: equal images, equal tables."""
+        """Serialize all rows. Two images are equal exactly if the tables are."""
         return codec.pack([[name, *([key, rows[key]] for key in sorted(rows))] for name, rows in self.rows.items()])
 
     def _set(self, table: str, key: bytes, value: bytes | None) -> None:
@@ -115,7 +115,7 @@ class MemoryRows:
 
 
 class LocalHost:
-    """See the head of the file. `now` is the cluster time in milliseconds; set it at will, forwards."""
+    """A `Host` without Raft. `now` is the cluster time in milliseconds, which a test may advance."""
 
     def __init__(self, machines: Iterable[StateMachine], now: int = 1_750_000_000_000, id: str = "node-1") -> None:
         self.id = id
@@ -125,14 +125,14 @@ class LocalHost:
         self.machines = {machine.name: machine for machine in machines}
         self.tables = {name: LocalTables(machine.tables) for name, machine in self.machines.items()}
         self.failure: RaftclusterError | None = None
-        """When set: what every way to propose fails with, as if there were no quorum."""
+        """If set, every proposal fails with this error, as if there were no quorum."""
         self.proposals = 0
         self._results: OrderedDict[bytes, tuple[Value, RaftclusterError | None]] = OrderedDict()
         self._listeners: dict[str, list[Callable[[int], None]]] = {}
         self._lock = threading.RLock()
 
     def entry(self, machine: str, commands: Sequence[Value]) -> list[Value | Rejected]:
-        """One log entry of several operations."""
+        """Apply several commands as one log entry, and return their outcomes."""
         with self._lock:
             tables, state_machine = self.tables[machine], self.machines[machine]
             self.index += 1
@@ -214,7 +214,7 @@ class LocalHost:
             return codec.unpack(codec.pack(machine.apply(codec.unpack(codec.pack(command)), tables, self.now)))
         except Rejected as error:
             tables.rollback()
-            again = Rejected(error.message, subject=error.subject, remedy=error.remedy)  # as it comes out of the ring
+            again = Rejected(error.message, subject=error.subject, remedy=error.remedy)  # like a stored result
             again.code = error.code
             return again
 

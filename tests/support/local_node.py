@@ -1,4 +1,4 @@
-"""The APIs of a node on a host of one process, for what is written against a node's control socket."""
+"""A node's APIs on top of `LocalHost`, for tests of the control socket and its clients."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from tests.support.program import AUDIT_TRAILS, all_machines
 
 
 class LocalTeardown:
-    """Of a node that destroys nothing."""
+    """A fake teardown API that destroys nothing."""
 
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id
@@ -46,7 +46,7 @@ class LocalTeardown:
 
 
 class LocalNode:
-    """A single node that leads; `held` is set when a transfer may end, `broken` makes `status` fail as a bug would."""
+    """A fake leader. `transfer` blocks until `held` is set, and `broken` makes `status` fail as a bug would."""
 
     def __init__(self) -> None:
         self.host = LocalHost(all_machines())
@@ -71,7 +71,7 @@ class LocalNode:
         self._mail.files.files = self.files
         self._mail.greylist.greylist = self.greylist
         self._mail.quarantine.quarantine = self.quarantine
-        no_links: Any = None  # Nobody is asked about the messages of an embedding program.
+        no_links: Any = None  # Peers are not queried about the messages of an embedding program.
         self._mail.quarantine.census = Census(self.host, no_links, dict, None)
         self.extensions = Extensions([self._mail.files, self._mail.greylist, self._mail.quarantine], self)
         self.extensions._is_running = True

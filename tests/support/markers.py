@@ -1,6 +1,6 @@
 """Keeps a plain `pytest` safe and short: tests that are marked `root` or `long` run only when they are asked for.
 
-They are collected all the same, so that a file which can no longer be imported fails the next run.
+They are still collected, so that a file which can no longer be imported fails the next run.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ def pytest_report_header() -> str:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark by the place, so that a new file cannot forget it."""
+    """Derive markers from the file's path, so that a new file cannot omit them."""
     if item.path.is_relative_to(NEEDS_ROOT):
         item.add_marker("root")
     if not item.path.name.startswith("test_"):

@@ -26,17 +26,17 @@ from raftcluster.transport.refusals import Refused
 
 
 def root(cluster_id: str, generation: int) -> bytes:
-    """What stands for a root certificate."""
+    """Return a fake root certificate."""
     return f"{cluster_id} {generation}".encode()
 
 
 def pin_of(identity: Identity) -> bytes:
-    """What stands for the fingerprint of its public key."""
+    """Return a fake fingerprint of the identity's public key."""
     return hashlib.sha256(identity.certificate).digest()
 
 
 class Network:
-    """Where memory meshes find each other. Not thread-safe."""
+    """A simulated network that connects `MemoryMesh` instances. Not thread-safe."""
 
     def __init__(self) -> None:
         self._meshes: dict[Address, MemoryMesh] = {}
@@ -45,13 +45,13 @@ class Network:
         self._port = 49_152
 
     def step(self) -> bool:
-        """Dial once whoever wants to, then deliver all that was flushed, in order; whether anything has happened."""
+        """Attempt each pending dial, and deliver all flushed messages in order. Return whether anything happened."""
         meshes = sorted(self._meshes.values(), key=lambda mesh: mesh.node_id)
         dialled = [mesh.dial() for mesh in meshes]
         return any([*dialled, *(mesh.deliver() for mesh in meshes)])
 
     def cut(self, one: str, other: str) -> None:
-        """Take their link down, and let them not be linked until `heal`."""
+        """Partition the two nodes from each other until `heal` is called."""
         self._cut.add(frozenset((one, other)))
         for mesh in list(self._meshes.values()):
             for peer in (one, other):
@@ -63,7 +63,7 @@ class Network:
         self._cut.discard(frozenset((one, other)))
 
     def hold(self, sender: str, receiver: str) -> None:
-        """Carry nothing in this direction until `release`: the link stays up."""
+        """Delay all messages in this direction until `release` is called. The link stays up."""
         self._held.add((sender, receiver))
 
     def release(self, sender: str, receiver: str) -> None:
@@ -75,7 +75,7 @@ class Network:
         return (sender, receiver) not in self._held
 
     def bind(self, address: Address, mesh: MemoryMesh) -> Address:
-        """Let `mesh` be found there; port 0 takes a free one. Raises `AddressInUse`."""
+        """Register `mesh` at `address`. Port 0 picks a free port. Raises `AddressInUse`."""
         if address[1] == 0:
             self._port += 1
             address = (address[0], self._port)
@@ -85,11 +85,11 @@ class Network:
         return address
 
     def unbind(self, mesh: MemoryMesh) -> None:
-        """Forget it."""
+        """Release the address of `mesh`."""
         self._meshes = {address: other for address, other in self._meshes.items() if other is not mesh}
 
     def find(self, address: Address, caller: str) -> MemoryMesh | None:
-        """Who listens there, unless the way is cut."""
+        """Return the mesh at `address`, or None if there is none or it is partitioned from `caller`."""
         mesh = self._meshes.get(address)
         return None if mesh is None or frozenset((mesh.node_id, caller)) in self._cut else mesh
 
@@ -110,7 +110,7 @@ class _End:
 
 
 class MemoryMesh:
-    """See `ports.Links`. One thread for everything."""
+    """Implements `ports.Links`. All calls must come from one thread."""
 
     def __init__(
         self, identity: Identity, roots: Sequence[bytes], listen: Address, hello: Mapping[str, Any], network: Network
@@ -129,19 +129,19 @@ class MemoryMesh:
 
     @property
     def node_id(self) -> str:
-        """This node's."""
+        """The id of this node."""
         return self.identity.node_id
 
     @property
     def address(self) -> Address:
-        """The address that is listened at."""
+        """The listen address."""
         if self._address is None:
             raise Unavailable("not started", subject=self.node_id)
         return self._address
 
     @property
     def refusals(self) -> dict[str, int]:
-        """How many connections were refused for which reason."""
+        """The number of refused connections, by reason."""
         return dict(self.refused)
 
     def start(self) -> None:
@@ -149,12 +149,12 @@ class MemoryMesh:
         self._address = self._network.bind(self._listen, self)
 
     def configure(self, peers: Mapping[str, Peer]) -> None:
-        """Set who may link and is dialled."""
+        """Set the peers to accept and to dial."""
         self._peers = {node_id: peer for node_id, peer in peers.items() if node_id != self.node_id}
         self._drop_unauthorized()
 
     def use(self, identity: Identity, roots: Sequence[bytes]) -> None:
-        """Show and trust these from now on. Raises `Rejected`, then nothing has changed."""
+        """Present `identity` and trust `roots` from now on. If this raises `Rejected`, nothing has changed."""
         if (identity.cluster_id, identity.node_id) != (self.identity.cluster_id, self.node_id):
             raise Rejected(f"{identity} is not of {self.node_id}", subject=identity.node_id)
         self._generations, self.identity = _generations(identity, roots), identity
@@ -174,7 +174,7 @@ class MemoryMesh:
                 self.ends[peer].remote.wanted.add(self.node_id)
 
     def poll(self, timeout: float) -> list[Event]:
-        """Flush, and what has arrived; never waits."""
+        """Flush, and return the pending events without waiting."""
         self.flush()
         events, self.events = self.events, []
         return events
@@ -193,13 +193,13 @@ class MemoryMesh:
         return []  # These links have no pings.
 
     def flush(self) -> None:
-        """Let the network carry what is queued."""
+        """Hand the queued messages to the network."""
         for end in self.ends.values():
             end.travelling.extend(end.unsent)
             end.unsent.clear()
 
     def wake(self) -> None:
-        """Nobody waits."""
+        """Do nothing, because `poll` never waits."""
 
     def links(self) -> dict[str, LinkInfo]:
         """The links that are up."""
@@ -219,7 +219,7 @@ class MemoryMesh:
         }
 
     def close(self) -> None:
-        """Take all links down and be found no more. Idempotent."""
+        """Close all links, and stop listening. Idempotent."""
         self._network.unbind(self)
         for peer in list(self.ends):
             self.drop(peer, "closed")
@@ -228,14 +228,14 @@ class MemoryMesh:
     # --- for the network
 
     def dial(self) -> bool:
-        """Link to the peers that this node dials; whether a link came up."""
+        """Connect to the peers that this node dials. Return whether a link came up."""
         peers = [peer for peer in sorted(self._peers) if peer < self.node_id]
         wanted = [peer for peer in peers if peer not in self.ends or peer in self.wanted]
         linked = [self._dial(peer) for peer in wanted]  # all of them: `any` alone would stop at the first
         return any(linked)
 
     def deliver(self) -> bool:
-        """Carry what this node has flushed; whether there was any."""
+        """Deliver this node's flushed messages. Return whether there were any."""
         moved = False
         for end in list(self.ends.values()):
             if not self._network.carries(self.node_id, end.peer.node_id):
@@ -249,7 +249,7 @@ class MemoryMesh:
         return moved
 
     def drop(self, peer: str, reason: str) -> None:
-        """Take the link to `peer` down, at both ends and with what was under way; nothing when there is none."""
+        """Close the link to `peer`, if any, at both ends. Messages in flight are lost."""
         end = self.ends.pop(peer, None)
         if end is None:
             return
@@ -288,11 +288,11 @@ class MemoryMesh:
         return True
 
     def hello(self) -> dict[str, Value]:
-        """What it says to who dials."""
+        """Return the hello that this node sends to a dialing peer."""
         return handshake.hello(self.identity.cluster_id, RAFT, self._about)
 
     def admit(self, identity: Identity) -> None:
-        """Raise `Refused` unless a member shows itself."""
+        """Raise `Refused` unless `identity` is that of a trusted member."""
         subject = SubjectId(identity.cluster_id, identity.generation, identity.node_id)
         if identity.cluster_id == self.identity.cluster_id and identity.generation not in self._generations:
             raise Refused("untrusted", f"generation {identity.generation} is not trusted", subject=identity.node_id)

@@ -65,7 +65,7 @@ class MemoryDisk:
         self.store: MemoryTables | None = None
 
     def crash(self, records: int = 0, units: int = 0) -> None:
-        """Power loss: up to `records` waiting records and `units` waiting units or installs reached the disk."""
+        """Simulate a power loss. Of the queued work, only `records` records and `units` units or installs persist."""
         if self.log is not None:
             self.log.write(records)
             self.log.detach()
@@ -95,7 +95,7 @@ class MemoryDisk:
 
 
 class _Health:
-    """ok, full, failed, and how they change."""
+    """The health of a store ("ok", "full" or "failed"), and its transitions."""
 
     def __init__(self) -> None:
         self.health: Health = "ok"
@@ -108,15 +108,15 @@ class _Health:
             self.on_health(health, reason)
 
     def fill(self) -> None:
-        """From now on the disk is full."""
+        """Simulate a full disk."""
         self._become("full", "no space left")
 
     def fail(self) -> None:
-        """A write failed: latched."""
+        """Simulate an I/O error. The store stays failed."""
         self._become("failed", "input/output error")
 
     def detach(self) -> None:
-        """The process is gone: nothing reaches the disk and no callback is called any more."""
+        """Simulate the death of the process: there are no more writes or callbacks."""
         self.closed = True
 
 
@@ -131,19 +131,19 @@ class MemoryLog(_Health):
         self._ends: deque[tuple[int, int]] = deque()  # (ticket, records submitted up to its end), not yet durable
         self._submitted = 0
         self._written = 0
-        self.ticket = 0  # the last one given out
+        self.ticket = 0  # the last ticket issued
         self.durable = 0  # the last one whose records are all on the disk
         self.notified = 0  # the last one reported
         self.on_durable: Callable[[int], None] = lambda ticket: None
         disk.log = self
 
     def load(self) -> LogImage:
-        """What is durable now."""
+        """Return the durable state."""
         disk = self._disk
         return LogImage(disk.entries.copy(), disk.term, disk.vote, disk.commit)
 
     def scrub(self) -> int:
-        """Check that entries follow each other: there are no checksums."""
+        """Check that the indexes are consecutive, and return the number of entries. There are no checksums."""
         if self.closed:
             raise Unavailable("the log is closed", subject="log")
         entries = self._disk.entries
@@ -177,20 +177,20 @@ class MemoryLog(_Health):
         self.complete()
         self.detach()
 
-    # --- what the owner of the disk decides
+    # --- controls for tests
 
     @property
     def records(self) -> int:
-        """Records submitted that are not on the disk."""
+        """The number of submitted records that are not yet on the disk."""
         return len(self._waiting)
 
     @property
     def outstanding(self) -> int:
-        """Tickets given out and not yet reported."""
+        """The number of issued tickets that are not yet reported."""
         return self.ticket - self.notified
 
     def write(self, records: int | None = None) -> None:
-        """The next `records` waiting records (None: all) reach the disk."""
+        """Write the next `records` queued records to the disk, by default all."""
         if self.health != "ok" or self.closed:
             return
         waiting, apply = self._waiting, self._disk.apply
@@ -206,13 +206,13 @@ class MemoryLog(_Health):
             self.durable = ends.popleft()[0]
 
     def notify(self) -> None:
-        """Report the last durable ticket, if it was not yet."""
+        """Report the last durable ticket, unless it has been reported."""
         if self.durable > self.notified and not self.closed:
             self.notified = self.durable
             self.on_durable(self.durable)
 
     def complete(self, ticket: int | None = None) -> None:
-        """All records up to `ticket` (None: the last) reach the disk and are reported."""
+        """Write and report the records up to `ticket`, by default all."""
         if ticket is None:
             self.write()
         else:
@@ -221,7 +221,7 @@ class MemoryLog(_Health):
         self.notify()
 
     def empty(self) -> None:
-        """There is space again; with `auto`, what waits is written."""
+        """Undo `fill`. With `auto`, also complete the queued writes."""
         self._become("ok", "")
         if self._auto:
             self.complete()
@@ -326,17 +326,17 @@ class MemoryTables(_Health):
         self._unseen.clear()
 
     def renew(self) -> None:
-        """Reads hold no space here."""
+        """Do nothing, because readers pin no pages in memory."""
 
     def record_log_end(self) -> None:
-        """A log in memory does not lose its end."""
+        """Do nothing, because a log in memory cannot be truncated by accident."""
 
     def checkpoint(self, unit: Unit, done: Callable[[bool], None]) -> None:
         """Queue `unit`."""
         self._queue(unit, done)
 
     def install(self, index: int, anchor: bytes, chunks: Iterable[Chunk], done: Callable[[bool], None]) -> None:
-        """Queue a replacement of everything."""
+        """Queue a snapshot that replaces all tables."""
         self._queue((index, anchor, chunks), done)
 
     def estimate_snapshot_bytes(self) -> int:
@@ -345,7 +345,7 @@ class MemoryTables(_Health):
         return 0 if snapshot is None else sum(size_of(rows) for _, rows in snapshot.chunks)
 
     def snapshot(self, chunk_bytes: int = limits.SNAPSHOT_CHUNK_BYTES) -> Snapshot | None:
-        """The newest durable unit's tables, copied."""
+        """Return a copy of the tables as of the newest durable unit."""
         disk = self._disk
         if disk.anchor is None:
             return None
@@ -358,20 +358,20 @@ class MemoryTables(_Health):
         self.complete()
         self.detach()
 
-    # --- what the owner of the disk decides
+    # --- controls for tests
 
     @property
     def units(self) -> int:
-        """Units and installs submitted that are not on the disk."""
+        """The number of submitted units and installs that are not yet on the disk."""
         return len(self._waiting)
 
     @property
     def outstanding(self) -> int:
-        """Units and installs not yet reported."""
+        """The number of units and installs that are not yet reported."""
         return len(self._waiting) + len(self._results)
 
     def write(self, units: int | None = None) -> None:
-        """The next `units` waiting units or installs (None: all) reach the disk."""
+        """Write the next `units` queued units or installs to the disk, by default all."""
         if self.health != "ok" or self.closed:
             return
         for _ in range(len(self._waiting) if units is None else min(units, len(self._waiting))):
@@ -379,24 +379,24 @@ class MemoryTables(_Health):
             self._results.append((done, self._write(job) if isinstance(job, Unit) else self._replace(*job)))
 
     def notify(self, units: int | None = None) -> None:
-        """Report the next `units` (None: all) written ones."""
+        """Report the next `units` written units or installs, by default all."""
         for _ in range(len(self._results) if units is None else min(units, len(self._results))):
             done, result = self._results.popleft()
             if not self.closed:
                 done(result)
 
     def complete(self, units: int | None = None) -> None:
-        """The next `units` (None: all) reach the disk; all that did are reported."""
+        """Call `write(units)`, and report everything that has been written."""
         self.write(units)
         self.notify()
 
     def empty(self) -> None:
-        """There is space again; with `auto`, what waits is written."""
+        """Undo `fill`. With `auto`, also complete the queued writes."""
         self._become("ok", "")
         if self._auto:
             self.complete()
 
-    # --- parts
+    # --- internals
 
     def _queue(self, job: Unit | _Install, done: Callable[[bool], None]) -> None:
         if self.health != "failed" and not self.closed:

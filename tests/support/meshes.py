@@ -1,4 +1,4 @@
-"""Meshes on loopback that a test turns by hand, and a client that may say anything to them."""
+"""Meshes on loopback that the test polls itself, and a TLS client that can send them arbitrary frames."""
 
 from __future__ import annotations
 
@@ -24,13 +24,11 @@ LOOPBACK: Address = ("127.0.0.1", 0)
 
 
 PATIENCE_SECONDS = 60.0
-"""This replaces `limits.LINK_IDLE_SECONDS`. On a slow machine, a mesh that is turned by hand or a client that says only
-what a test tells it to stays silent for a long time.
-"""
+"""Replaces `limits.LINK_IDLE_SECONDS`, because a peer that a test drives can be silent for long on a slow machine."""
 
 
 class PolledMesh:
-    """A started mesh; the test is its tick thread."""
+    """A started mesh, which the test polls in place of the tick thread."""
 
     def __init__(self, mesh: Mesh, handlers: Handlers = MappingProxyType({})) -> None:
         self.mesh = mesh
@@ -38,12 +36,12 @@ class PolledMesh:
         mesh.start(handlers)
 
     def poll(self) -> None:
-        """One poll."""
+        """Poll once, and append the events to `seen`."""
         self.seen += self.mesh.poll(0.002)
 
 
 def poll_until(condition: Callable[[], object], what: str, *meshes: PolledMesh, deadline_s: float = 60.0) -> None:
-    """Turn these meshes until it is so."""
+    """Poll the meshes until `condition` is true."""
 
     def attempt() -> bool:
         for one in meshes:
@@ -56,7 +54,7 @@ def poll_until(condition: Callable[[], object], what: str, *meshes: PolledMesh, 
 def context(
     directory: Path, identity: Identity | None, *, newest: ssl.TLSVersion = ssl.TLSVersion.TLSv1_3
 ) -> ssl.SSLContext:
-    """A client that believes everything and shows `identity`."""
+    """Return a client context that presents `identity` and does not verify the server."""
     made = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     made.check_hostname = False
     made.verify_mode = ssl.CERT_NONE
@@ -75,12 +73,12 @@ class Client:
         self.sock = sock
 
     def send(self, value: Any) -> None:
-        """Send a well-formed frame, whatever is in it."""
+        """Send any value in a well-formed frame."""
         body = codec.pack(value)
         self.sock.sendall(struct.pack(">I", len(body)) + body)
 
     def receive(self) -> Any:
-        """The next value. Raises `EOFError` or `OSError` at the end."""
+        """Return the next value. Raises `EOFError` or `OSError` if the connection is closed."""
         return codec.unpack(self._exactly(struct.unpack(">I", self._exactly(4))[0]))
 
     def refusal(self) -> str:
@@ -99,7 +97,7 @@ class Client:
         return str(value.get("refused", value))
 
     def hello(self, cluster_id: str = "mail", kind: str = handshake.RAFT, **other: Any) -> None:
-        """Say hello, by default a proper one."""
+        """Send a hello, which is valid unless the arguments override its fields."""
         self.send({**handshake.hello(cluster_id, kind, ABOUT), **other})
 
     def _exactly(self, count: int) -> bytes:
@@ -114,11 +112,11 @@ class Client:
 
 @contextmanager
 def client(address: Address, tls: ssl.SSLContext) -> Iterator[Client]:
-    """A connection after its TLS handshake, as far as the client can tell."""
+    """Connect, and complete the client's side of the TLS handshake. The server may still refuse it."""
     with socket.create_connection(address, timeout=60) as raw, tls.wrap_socket(raw) as wrapped:
         yield Client(wrapped)
 
 
 def descriptors() -> int:
-    """How many this process has open."""
+    """Return the number of open file descriptors in this process."""
     return len(os.listdir("/proc/self/fd"))

@@ -18,7 +18,7 @@ from raftcluster.transport import sockets
 
 
 class NameServer:
-    """Answers from the records that were added: by UDP, and by TCP if that is too small."""
+    """Serves the added records over UDP, and over TCP for responses that are too large for UDP."""
 
     def __init__(self, port: int = 0, host: str = "127.0.0.1") -> None:
         self._records: dict[tuple[str, str], dns.rrset.RRset] = {}
@@ -29,7 +29,7 @@ class NameServer:
         self.asked: list[str] = []
         """The names of all questions."""
         self.codes: dict[str, dns.rcode.Rcode | None] = {}
-        """The end of a name -> the error for it; None for no answer."""
+        """The response code for each name suffix. None drops the query."""
         self.absent_ttl = 3600
         self.only_refers = False
         """While it is set, the server names the root's servers instead of an answer, as one without recursion does."""

@@ -40,7 +40,7 @@ def object_machines() -> list[StateMachine]:
 
 
 def perform(request: Request, host: ObjectHost, deadline: float = limits.CALL_SECONDS) -> Any:
-    """Call the method at a handle. Returns its result as JSON would hold it."""
+    """Call the request's method on a handle, and return the result as JSON-compatible data."""
     handle: Any = CLASSES[request.kind](host, deadline=deadline)
     try:
         result = _call(handle, request)

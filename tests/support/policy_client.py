@@ -1,4 +1,4 @@
-"""A client of the policy protocol over a real socket, as blunt as a test needs it."""
+"""A low-level client of the Postfix policy protocol, over a real socket."""
 
 from __future__ import annotations
 
@@ -49,21 +49,21 @@ class PolicyClient:
         self.close()
 
     def ask(self, **attributes: str) -> str:
-        """The action for one request."""
+        """Send one request, and return the action in its response."""
         self.send(request(**attributes))
         return self.answer()
 
     def send(self, data: bytes) -> None:
-        """Send bytes, all of them."""
+        """Send all of `data`."""
         self._socket.sendall(data)
 
     def trickle(self, data: bytes) -> None:
-        """Send what fits at once, if anything, to whoever is still there."""
+        """Send as much as fits without blocking, and ignore socket errors."""
         with contextlib.suppress(OSError):
             self._socket.send(data, socket.MSG_DONTWAIT)
 
     def answer(self) -> str:
-        """The next action. Raises `EOFError` when the server hung up instead."""
+        """Return the next action. Raises `EOFError` if the server has closed the connection."""
         while b"\n\n" not in self._received:
             if not (data := self._socket.recv(65_536)):
                 raise EOFError("hung up")
@@ -73,11 +73,11 @@ class PolicyClient:
         return answer.removeprefix(b"action=").decode()
 
     def end(self) -> None:
-        """Say that nothing more will be sent."""
+        """Shut down the sending side of the connection."""
         self._socket.shutdown(socket.SHUT_WR)
 
     def hung_up(self, within_s: float = PATIENCE_SECONDS) -> bool:
-        """Whether the server hangs up within that time, having sent nothing more."""
+        """Return whether the server closes the connection within `within_s` seconds, without sending more data."""
         self._socket.settimeout(within_s)
         try:
             return self._socket.recv(1) == b""
@@ -89,5 +89,5 @@ class PolicyClient:
             self._socket.settimeout(PATIENCE_SECONDS)
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         self._socket.close()

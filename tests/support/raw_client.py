@@ -1,4 +1,4 @@
-"""A client of a node's sockets that knows only frames."""
+"""A frame-level client of a node's Unix sockets."""
 
 from __future__ import annotations
 

@@ -30,10 +30,10 @@ from tests.support.helpers import PATIENCE_SECONDS
 
 @pytest.fixture(scope="module")
 def frequent_reconciliation() -> Iterator[None]:
-    """Have the reconcilers of this process look at the cluster's record every fifth of a second.
+    """Run the reconcilers of this process every 0.2 seconds.
 
-    Nothing wakes a reconciler for the last step of a generation, so that step waits for the next look, and making any
-    cluster takes some generations.
+    Nothing wakes a reconciler for the last step of a certificate generation, so that step waits for the next periodic
+    run. Forming a cluster takes several generations.
     """
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("raftcluster.node.membership.Reconciler", partial(Reconciler, interval_s=0.2))
@@ -53,7 +53,7 @@ def polls_less_often() -> Iterator[None]:
 
 @pytest.fixture(scope="module")
 def enough_disk_space() -> Iterator[None]:
-    """The free space of the host that runs the tests raises no alarm."""
+    """Disable the alarm for low disk space, which would depend on the host that runs the tests."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(limits, "DISK_ALARM_BYTES", 0)
         yield
@@ -61,14 +61,14 @@ def enough_disk_space() -> Iterator[None]:
 
 USUAL_SECONDS = limits.CALL_SECONDS
 PROMPT = ("raftcluster.mail.policy.", "raftcluster.assembly.service")
-"""Postfix is answered within the product's deadline, unless a test names another."""
+"""The modules that keep the product's default deadline, because they answer Postfix."""
 
 
 def with_the_usual_deadline() -> set[Callable[..., Any]]:
     """The calls of the API that wait for `CALL_SECONDS` when their caller names no deadline."""
     load_mail()
     for name in raftcluster.__all__:
-        getattr(raftcluster, name)  # A module that is first imported under the patch would keep its deadline for good.
+        getattr(raftcluster, name)  # A module that is first imported under the patch would keep its deadline forever.
     modules = [m for name, m in sys.modules.items() if name.startswith("raftcluster.") and not name.startswith(PROMPT)]
     kinds = {kind for module in modules for kind in vars(module).values() if inspect.isclass(kind)}
     calls = {call for kind in kinds for call in vars(kind).values() if inspect.isfunction(call)}
@@ -179,7 +179,7 @@ def real_nodes(
 
 @pytest.fixture
 def default_call_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
-    """For those that are about calls which nobody answers: from now on they wait as in the product, or shorter."""
+    """Undo `long_call_deadlines`, for tests of calls that time out. Calls wait at most as long as in the product."""
     for call in with_the_usual_deadline():
         monkeypatch.setitem(call.__kwdefaults__, "deadline", USUAL_SECONDS)  # type: ignore[arg-type]
     for call in (Members.remove, Members.replace, Members.move):
@@ -189,11 +189,11 @@ def default_call_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def short_recovery_delays(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Shorten the waits of nodes, for tests in one process about nodes that were away.
+    """Shorten the nodes' delays, for in-process tests of nodes that return after an absence.
 
-    No network between these nodes could be slow. They wait less for each other, and when they are cut off they ask
-    sooner what they have missed, or for a tombstone. The limit on such requests is raised, because all come from one
-    address. `./run e2e` waits as long as the product does.
+    There is no slow network between these nodes. They wait less for each other, and an isolated node asks sooner for
+    readmission or for a tombstone. The rate limit on such requests is raised, because all come from one address. `./run
+    e2e` uses the product's delays.
     """
     monkeypatch.setattr(decisions, "READMISSION_DELAY", 1.0)
     monkeypatch.setattr(reconciler, "READMISSION_INTERVAL", 1.0)

@@ -1,4 +1,4 @@
-"""Syslog receivers of a test: real sockets of the three transports, which can be stopped, stalled and started again."""
+"""Syslog receivers on real UDP, TCP and TLS sockets, which a test can stop, stall and restart."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ SECONDS: Final = 20.0
 
 
 class StreamReceiver:
-    """TCP, or TLS with a context: octet counting, RFC 6587. `messages` are those that were whole."""
+    """Receives octet-counted messages (RFC 6587) over TCP, or over TLS with `context`. Keeps the complete ones."""
 
     def __init__(self, port: int, context: ssl.SSLContext | None = None) -> None:
         self.port, self._context = port, context
@@ -27,7 +27,7 @@ class StreamReceiver:
 
     def start(self) -> None:
         self._listener = socket.create_server(("127.0.0.1", self.port))
-        self._listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)  # the sessions' as well
+        self._listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)  # Accepted sockets inherit it.
         self._begin(self._accept, self._listener)
 
     def _begin(self, work: object, *arguments: object) -> None:
@@ -68,7 +68,7 @@ class StreamReceiver:
                 data = data[end:]
 
     def stop(self) -> None:
-        """As a process that is killed: what it has not read is lost."""
+        """Stop as if killed, so that unread data is lost."""
         if self._listener is not None:
             self._listener.shutdown(socket.SHUT_RDWR)
             self._threads[0].join(SECONDS)  # No session begins after it.
@@ -94,7 +94,7 @@ class StreamReceiver:
 
 
 class DatagramReceiver:
-    """UDP, RFC 5426."""
+    """Receives messages over UDP (RFC 5426)."""
 
     def __init__(self, port: int) -> None:
         self.port = port
@@ -134,5 +134,5 @@ class DatagramReceiver:
 
 
 def sequences(messages: list[bytes]) -> list[int]:
-    """The numbers of these messages, in the order in which they came."""
+    """Return the sequence numbers of the messages, in order of arrival."""
     return [int(found[1]) for each in list(messages) if (found := re.search(rb' sequence="(\d+)"', each))]

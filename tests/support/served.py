@@ -34,7 +34,7 @@ PREPARED = (
     "import sys, raftcluster.cli.serve, raftcluster.server.service, raftcluster.cli.main as cli; "
     "print('ready', flush=True); sys.stdin.readline(); cli.main(prog_name='raftcluster')"
 )
-"""What a process runs whose start shall not be measured: the command, once it is told to go on."""
+"""Imports everything, and runs the command after a line of input. This keeps the imports out of measurements."""
 
 
 def program(script: Path | None = None, **other_limits: float) -> list[str]:
@@ -67,14 +67,14 @@ class Served:
     """
 
     deadline: float = limits.CALL_SECONDS
-    """Within which its policy server answers, in seconds."""
+    """The deadline of the node's policy server, in seconds."""
 
     def __init__(self, name: str, folder: Path, port: int, policy_port: int) -> None:
         self.name, self.directory = name, folder / name
         self.place = ("127.0.0.1", port)
         self.policy = f"inet:127.0.0.1:{policy_port}"
         self.code: Path = ROOT
-        """Where the version lies that it runs from its next start on."""
+        """The source tree that the node runs from its next start on."""
         self.client = Client(self.directory / "control.sock", timeout=SECONDS)
         self._child: Child | None = None
         self._prepared: Child | None = None
@@ -83,18 +83,18 @@ class Served:
         raftcluster.init(self.directory, cluster="test", node=self.name, listen=self.place, product=PRODUCT, **options)
 
     def join(self, member: Served) -> None:
-        """Have `member` let it in; it does not run yet."""
+        """Join the cluster through `member`, without starting the node."""
         token = retried(lambda: str(member.client.members.invite(self.name)["token"]), "an invitation")
         how = {"address": member.place, "token": token, "node": self.name, "listen": self.place, "product": PRODUCT}
         join_with_retries(self.directory, **how)
 
     def command(self) -> list[str]:
-        """What is launched."""
+        """Return the command line that `launch` runs."""
         options = ["--policy", self.policy, "--deadline", f"{self.deadline:g}s"]
         return [*program(), "-C", str(self.directory), "serve", *options]
 
     def prepare(self) -> None:
-        """Start its program, which imports everything and then waits for `launch`; returns when it waits."""
+        """Start a process that imports everything and then waits for `launch`. Return once it is waiting."""
         arguments = [sys.executable, "-P", "-c", PREPARED, *self.command()[4:]]
         log = self.directory.with_suffix(".log")
         self._prepared = Child(self.name, arguments, log, env={**os.environ, "PYTHONPATH": str(self.code)}, pipes=True)
@@ -110,7 +110,7 @@ class Served:
         self._child = started(self.name, self.command(), log, pipes=False, **other_version)
 
     def start(self) -> None:
-        """Launch it; returns when it has its policy server, which waits for a leader, but not for long."""
+        """Launch the node, and wait for its policy server, which itself waits briefly for a leader."""
         self.launch()
         eventually(self._serves, SECONDS, f"{self.name} serves")
 
@@ -131,7 +131,7 @@ class Served:
         return self.child.process.pid
 
     def pause(self) -> None:
-        """SIGSTOP; returns when the kernel says that it stands still."""
+        """Send SIGSTOP, and wait until the process has stopped."""
         self._signal(signal.SIGSTOP, True)
 
     def resume(self) -> None:
@@ -146,11 +146,11 @@ class Served:
         self.child.kill()
 
     def stop(self) -> int:
-        """SIGTERM; its exit status."""
+        """Send SIGTERM, and return the exit status."""
         return self.child.stop(SECONDS)
 
     def log(self) -> str:
-        """All that it has logged."""
+        """Return the node's whole log."""
         return self.directory.with_suffix(".log").read_text()
 
 
@@ -179,10 +179,10 @@ class Downgradable(Served):
 
 
 class ServedCluster:
-    """`nodes` run unless they were ended. Use as a context manager; leaving kills what runs."""
+    """A cluster of `Served` nodes. Leaving the `with` block kills those that are still running."""
 
     def __init__(self, folder: Path, size: int, kind: type[Served] = Served, **options: Any) -> None:
-        """A cluster of one with room for `size`; see `grow`. `options` are those of `raftcluster.init`."""
+        """Start one node, and reserve ports to `grow` to `size` nodes. `options` are passed to `raftcluster.init`."""
         ports = free_ports(2 * size)
         self._planned_nodes = [kind(f"mx{n + 1}", folder, ports[2 * n], ports[2 * n + 1]) for n in range(size)]
         self.nodes = [self._planned_nodes[0]]
@@ -190,11 +190,11 @@ class ServedCluster:
         self.nodes[0].start()
 
     def next_node(self) -> Served:
-        """The one that `admit` takes next."""
+        """Return the node that `admit` will add next."""
         return self._planned_nodes[len(self.nodes)]
 
     def admit(self) -> Served:
-        """One more node joins and starts."""
+        """Join and start the next node."""
         node = self.next_node()
         node.join(self.nodes[0])
         self.nodes.append(node)
@@ -202,23 +202,23 @@ class ServedCluster:
         return node
 
     def forget(self, node: Served) -> None:
-        """It is no member any more: end it, and use neither it nor its directory again."""
+        """Kill a removed member. Neither it nor its directory is used again."""
         node.kill()
         self.nodes.remove(node)
         self._planned_nodes.remove(node)
 
     def grow(self) -> Served:
-        """One more node joins and starts; returns when it votes."""
+        """Join and start the next node, and wait until it is a voter."""
         node = self.admit()
         eventually(lambda: len(self.voters()) == len(self.nodes), SECONDS, f"{node.name} votes")
         return node
 
     def voters(self) -> list[str]:
-        """As the first node knows them."""
+        """Return the voters according to the first node."""
         return list(self.nodes[0].client.status()["voters"])
 
     def leader(self) -> Served:
-        """The one that all nodes that answer take for the leader, once they agree and it is among them."""
+        """Wait until all reachable nodes agree that one of them is the leader, and return it."""
 
         def statuses() -> dict[int, Any]:
             found = {}
@@ -230,14 +230,14 @@ class ServedCluster:
         return self.nodes[agreed_leader(statuses, SECONDS)]
 
     def settings_agree(self) -> bool:
-        """All nodes have the same greylist settings."""
+        """Return whether all nodes have the same greylist settings."""
         with suppress(RaftclusterError):
             found = [node.client.greylist.settings() for node in self.nodes]
             return all(each == found[0] for each in found)
         return False
 
     def settled(self) -> bool:
-        """One leader everywhere, everything applied everywhere, no certificates on their way."""
+        """Return whether all nodes agree on the leader and the log indexes, and no certificate rotation is pending."""
         try:
             states = [node.client.status() for node in self.nodes]
             pending = [node.client.certs.show()["pending"] for node in self.nodes]
@@ -247,7 +247,7 @@ class ServedCluster:
         return len(agreed) == 1 and states[0]["leader"] is not None and pending == [None] * len(pending)
 
     def settled_but_for_load(self) -> bool:
-        """One leader everywhere, and nobody is far behind."""
+        """Return whether all nodes agree on the leader, and none lags by more than `NEAR_ENTRIES` entries."""
         try:
             states = [node.client.status() for node in self.nodes]
         except RaftclusterError:
@@ -268,7 +268,7 @@ class ServedCluster:
 
 
 def retried(act: Callable[[], T], what: str, seconds: float = SECONDS) -> T:
-    """What an administrator does: when the cluster cannot do it now, ask again."""
+    """Call `act` until the cluster accepts the request, as an administrator would, and return its result."""
     end = time.monotonic() + seconds
     while True:
         try:

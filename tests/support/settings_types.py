@@ -12,7 +12,7 @@ import pytest
 
 LIBRARIES = ("msgspec", "pydantic")
 REQUIRED = ...
-"""This stands in place of the default of a field that has none."""
+"""Marks a field that has no default."""
 
 
 def define(library: str, fields: Mapping[str, tuple[Any, Any]], *, doc: str = "", is_strict: bool = False) -> Any:
@@ -48,7 +48,7 @@ def _check_order(settings: Any) -> Any:
 
 
 def _word_tersely(schema: dict[str, Any]) -> None:
-    """Leave out what msgspec 0.19 and pydantic 2.10 do not say, and use their order and their kind of numbers."""
+    """Imitate msgspec 0.19 and pydantic 2.10: omit the keywords that they lack, and use their order and numbers."""
     schema.pop("propertyNames", None)
     if schema.get("additionalProperties") is True:
         del schema["additionalProperties"]
@@ -59,7 +59,7 @@ def _word_tersely(schema: dict[str, Any]) -> None:
 
 
 def _word_fully(schema: dict[str, Any]) -> None:
-    """Say what follows from the other keywords, too."""
+    """Add the redundant keywords that the others imply."""
     if "const" in schema:
         schema["enum"] = [schema["const"]]
     if "enum" in schema and all(isinstance(choice, str) for choice in schema["enum"]):

@@ -1,4 +1,4 @@
-"""`ScriptedShell`: a host in unit tests, whose facts are given. Tests of `LocalShell` and ssh run the real script."""
+"""A fake remote shell that reports fixed host facts. Tests of `LocalShell` and ssh run the real script."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A small SMTP server that keeps every line as it came, and answers as it is told."""
+"""A small SMTP server that records every line verbatim, and sends configurable replies."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ class Session:
     """One connection."""
 
     commands: list[bytes] = field(default_factory=list)
-    """Without their line ends."""
+    """The command lines, without line endings."""
     data: bytes = b""
-    """All that came between DATA and the line with the dot, as it was on the wire."""
+    """The raw bytes that followed DATA, including the final dot."""
 
 
 class SmtpServer:
@@ -39,12 +39,12 @@ class SmtpServer:
         self.port: int = self._server.sockets[0].getsockname()[1]
 
     def connect(self) -> smtplib.SMTP:
-        """As `SmtpDelivery` wants it."""
+        """Open a client connection. This can be passed to `SmtpDelivery`."""
         return smtplib.SMTP("127.0.0.1", self.port, local_hostname="client.test", timeout=60)
 
     @property
     def taken(self) -> list[Session]:
-        """Those whose message came to its end."""
+        """The sessions whose message was received completely."""
         return [each for each in self.sessions if each.data.endswith(b"\r\n.\r\n")]
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -91,4 +91,4 @@ class SmtpServer:
 
 
 def _nothing() -> None:
-    """Before most commands."""
+    """The default hook for commands that are not in `before`."""

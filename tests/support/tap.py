@@ -1,4 +1,4 @@
-"""A TCP proxy that records all that passes, both ways: the view of an eavesdropper."""
+"""A TCP proxy that records the traffic in both directions, as an eavesdropper would see it."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Tap:
             far = socket.socket()
             try:
                 far.connect(self.target)
-            except OSError:  # nobody listens there now: nor does anybody here
+            except OSError:  # The target is down, so drop the client's connection too.
                 near.close()
                 far.close()
                 continue

@@ -42,7 +42,7 @@ class WebClient:
         return self.control.web_token(desk="Ann Müller")["token"]
 
     def desk(self, call: str, /, **arguments: object) -> Any:
-        """The result of a call of the help desk, made by Ann Müller; or the status and text of its refusal."""
+        """Call the help desk as Ann Müller. Return the result, or the status and text of a refusal."""
         status, text = self.get(f"/desk/{call}", self.desk_token, "POST", json.dumps(arguments))
         return json.loads(text) if status == 200 else f"{status} {text}"
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 BERLIN = "CET-1CEST,M3.5.0,M10.5.0/3"
-"""As a rule, because a host need not have the database of zones."""
+"""A POSIX TZ rule instead of a name, because the host may lack the time zone database."""
 
 
 @contextmanager

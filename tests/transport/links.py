@@ -16,7 +16,7 @@ ANY = ("127.0.0.1", 0)
 
 
 class LinksBackend(Protocol):
-    """The differences between the two: how a node is made, what it shows, and how time passes."""
+    """The operations in which the implementations differ: creating a node, its credentials, and advancing time."""
 
     def make(self, node: str, generation: int, hello: dict[str, Any], listen: Address = ANY) -> Links: ...
 
@@ -52,7 +52,7 @@ class MeshBackend:
 
 
 class MemoryBackend:
-    """Twins on a network of their own."""
+    """In-memory meshes on their own simulated network."""
 
     def __init__(self) -> None:
         self.network = Network()
@@ -74,7 +74,7 @@ class MemoryBackend:
 
 
 class LinksCluster:
-    """Started nodes and what each has seen."""
+    """Started nodes, and the events that each has received."""
 
     def __init__(self, backend: LinksBackend) -> None:
         self.backend = backend
@@ -89,7 +89,7 @@ class LinksCluster:
         return links
 
     def members(self, nodes: str, generations: Sequence[int] = (1,)) -> dict[str, Peer]:
-        """These nodes (a letter each) as they know each other."""
+        """Return the table of peers for `nodes`, which has one letter per node."""
         return {
             node: Peer(
                 node, self.nodes[node].address, frozenset(self.backend.pin(node, number) for number in generations)
@@ -98,7 +98,7 @@ class LinksCluster:
         }
 
     def link(self, nodes: str) -> None:
-        """Start these nodes and let all of them be linked."""
+        """Start these nodes, and wait until they are fully linked."""
         for node in nodes:
             self.start(node)
         for node in nodes:
@@ -107,7 +107,7 @@ class LinksCluster:
         self.clear_events()
 
     def run_until(self, condition: Callable[[], object], what: str) -> None:
-        """Let the nodes work until it is so."""
+        """Poll all nodes until `condition` is true."""
 
         def attempt() -> bool:
             self.step()
@@ -116,18 +116,18 @@ class LinksCluster:
         eventually(attempt, what=what)
 
     def step(self) -> None:
-        """One turn of every node."""
+        """Poll every node once."""
         self.backend.step()
         for node, links in self.nodes.items():
             self.seen[node] += links.poll(0.002)
 
     def clear_events(self) -> None:
-        """Drop what was seen so far."""
+        """Discard the events received so far."""
         for events in self.seen.values():
             events.clear()
 
     def messages(self, node: str) -> list[Any]:
-        """The values that it has received."""
+        """Return the messages that `node` has received."""
         return [event.value for event in self.seen[node] if isinstance(event, Message)]
 
     def close(self) -> None:

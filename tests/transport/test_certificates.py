@@ -84,7 +84,7 @@ def key_usages(usage: x509.KeyUsage) -> set[str]:
 
 
 def dates(certificate: x509.Certificate) -> tuple[int, int]:
-    """(days of life from now, seconds backdated), checked against the clock."""
+    """Return the remaining lifetime in days and the backdating in seconds, after checking both against the clock."""
     backdated = (now() - certificate.not_valid_before_utc).total_seconds()
     days = (certificate.not_valid_after_utc - now()) / DAY
     assert abs(backdated - 3600) < 120
@@ -404,7 +404,7 @@ def test_token_encoding_is_canonical(secret: bytes, root_hash: bytes) -> None:
 
 
 def test_certificate_with_an_invalid_curve_point_is_rejected() -> None:
-    """`cryptography` looks at the key only when it is asked for; that raised an error of its own."""
+    """`cryptography` parses the key lazily, and its exception used to escape to the caller."""
     pem = Hierarchy(["n1"]).identity("n1").certificate
     der = base64.b64decode(b"".join(pem.splitlines()[1:-1]))
     place = der.index(b"\x03\x42\x00\x04") + 60
@@ -417,9 +417,9 @@ def test_certificate_with_an_invalid_curve_point_is_rejected() -> None:
 
 
 def test_invalid_x509_version_is_rejected() -> None:
-    """A stranger's certificate is parsed before anybody is trusted, and TLS accepts this one.
+    """A peer's certificate is parsed before the peer is authenticated, and TLS accepts this one.
 
-    The error that `cryptography` raises for it used to end the threads on which a node looks for its way back.
+    The exception from `cryptography` used to kill the threads on which a node requests readmission.
     """
     root = Hierarchy(["n1"]).root
     der = ssl.PEM_cert_to_DER_cert(root.decode()).replace(b"\xa0\x03\x02\x01\x02", b"\xa0\x03\x02\x01\x04", 1)

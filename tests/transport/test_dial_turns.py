@@ -1,4 +1,4 @@
-"""The dials that nothing waits for take turns, and all others begin at once."""
+"""Low-priority dials are staggered, and all others start immediately."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Frames: what goes in comes out, whatever the pieces; what is no frame is refused before it costs anything."""
+"""Frames round-trip however the stream is split, and invalid ones are rejected before they use up resources."""
 
 from __future__ import annotations
 

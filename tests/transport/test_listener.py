@@ -23,7 +23,7 @@ SELECTABLE = 1024
 
 @pytest.fixture
 def high_descriptors() -> Iterator[None]:
-    """All small descriptors are taken."""
+    """Occupy all descriptors below `SELECTABLE`."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     assert hard == resource.RLIM_INFINITY or hard >= 2 * SELECTABLE
     with ExitStack() as undo:

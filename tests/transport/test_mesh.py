@@ -1,4 +1,4 @@
-"""The mesh on loopback among friends: addresses, restarts, streams, joining, and what it leaves behind."""
+"""The mesh on loopback with well-behaved peers: addresses, restarts, streams, joining and cleanup."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ HIERARCHY = Hierarchy(["a", "b", "c"])
 
 
 class Nodes:
-    """Started meshes by name; closes what it has started."""
+    """Started meshes, by node name."""
 
     def __init__(self) -> None:
         self.by_name: dict[str, PolledMesh] = {}
@@ -49,7 +49,7 @@ class Nodes:
         return self.by_name[node]
 
     def configure_all(self, **addresses: Address) -> dict[str, Peer]:
-        """Tell each of them of all, at their own or the given addresses."""
+        """Configure every node with all peers. `addresses` overrides their listen addresses."""
         members = {
             node: HIERARCHY.peer(node, addresses.get(node, polled.mesh.address))
             for node, polled in self.by_name.items()
@@ -102,7 +102,7 @@ def test_out_of_range_port_is_rejected(port: int) -> None:
 
 
 def test_privileged_port_raises_missing_privilege() -> None:
-    sockets.listen(LOOPBACK).close()  # codecs are loaded now: nobody else may read this interpreter's library
+    sockets.listen(LOOPBACK).close()  # Load the codecs now, because other users may be unable to read them.
     user = os.geteuid()
     if user == 0:
         os.seteuid(65_534)
@@ -118,7 +118,7 @@ def test_privileged_port_raises_missing_privilege() -> None:
 def test_configure_can_be_retried_after_a_dial_thread_fails_to_start(nodes: Nodes) -> None:
     """The failure to start a thread used to end the reconciler's thread, which had asked for it.
 
-    The member counted as dialled all the same, so it was never dialled again.
+    The member still counted as dialled, so it was never dialled again.
     """
     a, b = nodes.start("a"), nodes.start("b")
     members = {node: HIERARCHY.peer(node, polled.mesh.address) for node, polled in nodes.by_name.items()}
@@ -213,7 +213,7 @@ def test_outgoing_connections_use_the_listen_address_as_source(nodes: Nodes) -> 
         stream.close()
 
 
-# --- who dials
+# --- dial direction
 
 
 @pytest.fixture
@@ -327,7 +327,7 @@ def test_a_restarted_peer_is_linked_again_whichever_side_dials(nodes: Nodes) -> 
 
 
 def test_unresponsive_peer_is_detected_by_the_idle_timeout(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing comes any more, and no end either: as when a plug is pulled, or a process is stopped."""
+    """The peer sends nothing and does not close the connection, as after a power loss or SIGSTOP."""
     a, b = nodes.start("a"), nodes.start("b")
     nodes.configure_all()
     nodes.wait_until_linked()
@@ -397,7 +397,7 @@ def test_poll_blocks_until_its_timeout_or_a_wakeup(nodes: Nodes) -> None:
 
 
 class SnapshotService:
-    """A service that sends `count` chunks, and notes who asked."""
+    """Stream handlers that send `count` snapshot chunks, and record the requesting peers."""
 
     def __init__(self, count: int = 5) -> None:
         self.count = count
@@ -622,7 +622,7 @@ def test_dialing_a_foreign_service_or_a_closed_port_fails() -> None:
         connect.dial_untrusted(address)
 
 
-# --- what is left behind
+# --- cleanup
 
 
 def open_and_close(members: int) -> None:

@@ -1,4 +1,4 @@
-"""Peers that mean no good, on loopback. After each of them: a log line says who and why, and members still talk."""
+"""Hostile peers on loopback. Each refusal is logged with its peer and reason, and members can still communicate."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ DAYS = datetime.timedelta(days=1)
 
 
 def send_tables(stream: Stream) -> None:
-    """They go on until the member says something."""
+    """Keep the stream open until the member sends a message."""
     stream.send({"tables of": stream.peer})
     stream.receive()
 
@@ -92,7 +92,7 @@ class AttackedCluster:
         return self.connect_as(self.identities["m"])
 
     def wait_for_refusal(self, reason: str, *who: str) -> None:
-        """Wait until `a` has refused somebody for this reason, and said so."""
+        """Wait until `a` has refused a connection for this reason, and has logged it."""
         poll_until(
             lambda: self.a.mesh.refusals.get(reason), f"refusal {reason}, not only {self.a.mesh.refusals}", self.a
         )
@@ -103,7 +103,7 @@ class AttackedCluster:
             assert text in line
 
     def assert_healthy(self, deadline_s: float = 60.0) -> None:
-        """The good member can be linked, or still is, and messages pass."""
+        """Assert that the honest member `b` can link to `a` and deliver a message."""
         self.b.mesh.configure({node: self.members[node] for node in "ab"})
 
         def linked() -> bool:
@@ -492,7 +492,7 @@ def test_each_poll_reads_a_bounded_number_of_bytes(cluster: AttackedCluster, mon
 def test_each_poll_returns_a_bounded_number_of_messages_and_loses_none(
     cluster: AttackedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Small ones cost more than their bytes: 4 MB were 200,000 of them. What is left needs no new bytes to be taken."""
+    """Small messages are costly, and 4 MB can hold 200,000. Buffered ones are delivered without further input."""
     monkeypatch.setattr(limits, "LINK_BURST_MESSAGES", 50)
     cluster.assert_healthy()
     with linked_attacker(cluster) as attacker:
@@ -510,7 +510,7 @@ def test_each_poll_returns_a_bounded_number_of_messages_and_loses_none(
 
 
 def test_one_member_cannot_occupy_all_snapshot_streams(cluster: AttackedCluster) -> None:
-    """It took all the places for snapshots, and held them by reading slowly."""
+    """Regression test: one member took all snapshot slots, and held them by reading slowly."""
     with contextlib.ExitStack() as stack:
         taken = []
         for _ in range(limits.STREAMS + 2):
@@ -600,9 +600,8 @@ def test_memory_stays_bounded_when_a_member_stops_reading(cluster: AttackedClust
         dropped = 0
         while dropped < 500:
             dropped += not cluster.a.mesh.send("m", message)
-            if (
-                dropped % 20 == 0
-            ):  # it must be over before the kernel gives up a peer that takes nothing for five seconds
+            # Poll rarely, to finish before the kernel drops a peer that reads nothing for five seconds.
+            if dropped % 20 == 0:
                 cluster.a.poll()
         assert cluster.a.mesh.links()["m"].queued <= limits.LINK_QUEUE_BYTES
         assert process.memory_info().rss - before < 4 * limits.LINK_QUEUE_BYTES
@@ -681,7 +680,7 @@ def test_concurrent_public_clients_are_limited(cluster: AttackedCluster) -> None
 
 
 def test_idle_public_clients_do_not_block_a_member(cluster: AttackedCluster) -> None:
-    """Four who said nothing more held the places over which a member tells that it has moved."""
+    """Regression test: four idle clients held all the slots through which a member announces its new address."""
     with contextlib.ExitStack() as stack:
         for _ in range(limits.JOIN_STREAMS):
             stranger = stack.enter_context(cluster.connect_as(None))
@@ -778,7 +777,7 @@ def test_joining_node_refuses_a_server_signed_by_another_root(cluster: AttackedC
 
 @pytest.mark.parametrize("greeting", [{}, {"root": b"x"}, {"root": 7, "cluster": "mail"}, {"root": b"x", "cluster": 7}])
 def test_a_malformed_greeting_to_a_public_request_counts_as_a_refusal(tmp_path: Path, greeting: dict[str, Any]) -> None:
-    """Whoever asks is prepared for a refusal: anything else ended the thread on which a node looks for its way back."""
+    """Callers handle only refusals. Any other exception killed the thread on which a node requests readmission."""
     identity = CertificateForger().identity("a")
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     (tmp_path / "identity.pem").write_bytes(identity.certificate + identity.key)

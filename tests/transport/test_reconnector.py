@@ -44,7 +44,7 @@ class Dials:
         return connection(self.generation)
 
     def lose_link(self, seconds: float) -> None:
-        """The newest link is gone, after so long."""
+        """Report that the newest link was lost after being up for `seconds`."""
         self.reconnector.on_lost(self.delivered[-1], seconds)
 
     @property

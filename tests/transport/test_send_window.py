@@ -1,4 +1,4 @@
-"""A stream uses its line well, and keeps the line's queue short."""
+"""A stream saturates the network path without building a long queue."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ from raftcluster.transport import sockets
 
 
 def test_dial_skips_an_unsupported_address_family(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A host without IPv6, and a peer whose name has such an address first: it was never reached."""
+    """Regression test: a host without IPv6 never reached a peer whose first address was an IPv6 address."""
     made, resolved = socket.socket, socket.getaddrinfo
 
     def without_ipv6(family: int = -1, *rest: Any, **named: Any) -> socket.socket:

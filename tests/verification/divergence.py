@@ -24,7 +24,7 @@ def check(node: Node, number: int) -> None:
 
 
 def rewrite_first_row(path: Path, table: str, change: Callable[[bytes, bytes], bytes | None]) -> bytes:
-    """Plant another value for a row of a node that does not run, None for no row; the row's key."""
+    """Replace the table's first row on a stopped node, or delete it if `change` returns None. Return its key."""
     env = lmdb.open(str(path / "tables"), max_dbs=64)
     try:
         with env.begin(write=True) as transaction:
@@ -75,7 +75,7 @@ def flip_bit(value: bytes, at: int) -> bytes:
 
 
 class NondeterministicMachine:
-    """A state machine that breaks its first duty: what it writes depends on who runs it."""
+    """Writes a different value on the nodes where `odd` is set."""
 
     name, schema, tables = "own", 1, ("rows",)
 

@@ -1,4 +1,4 @@
-"""`verify` on real clusters: equal where nodes are equal, also under load; what was planted is found and named."""
+"""`verify` on real clusters: it passes on healthy nodes, even under load, and locates injected corruption."""
 
 from __future__ import annotations
 
@@ -90,12 +90,16 @@ def test_verify_identifies_corrupted_rows_and_their_node(cluster: Cluster, tmp_p
         check(cluster.nodes[number % 3], number)
         cluster.nodes[0].config.set(f"key/{number}", number)
     eventually(cluster.settled, what="no entry is left to write over what is planted")
+
+    # On mx2, flip a bit in one row, truncate another, and delete a third.
     cluster.stop(2)
     counter = HEAD.size + NODE_BYTES + 3
     changed = rewrite_first_row(cluster.path(2), RECORDS, lambda _, value: flip_bit(value, counter))
     cut = rewrite_first_row(cluster.path(2), "greylist.expiry", lambda _, value: value[:-1])
     gone = rewrite_first_row(cluster.path(2), "config.values", lambda _, value: None)
     cluster.start(2)
+
+    # Every node reports the same three rows.
     for node in cluster.nodes.values():
         report = node.verify()
         assert report.verdict == "damaged"
@@ -115,6 +119,7 @@ def test_verify_identifies_corrupted_rows_and_their_node(cluster: Cluster, tmp_p
         with pytest.raises(Damaged, match=r"config\.values, greylist\.expiry, greylist\.records of mx2"):
             report.check()
 
+    # So does the command, as text and as JSON.
     follower = next(number for number in cluster.nodes if number != cluster.leader())
     server = ControlServer(cluster.nodes[follower], tmp_path / "control.sock")
     server.start()
@@ -149,6 +154,8 @@ def test_verify_reports_a_stopped_member_and_fails_without_a_quorum(
         sound = CliRunner().invoke(main, ["-C", str(tmp_path), "verify", "--json"])
         assert sound.exit_code == 0, sound.output
         assert json.loads(sound.stdout)["verdict"] == "sound", sound.output
+
+        # With one member down, the report is incomplete.
         cluster.stop(down)
         cluster.leader()
         shown = CliRunner().invoke(main, ["-C", str(tmp_path), "verify"])
@@ -160,6 +167,8 @@ def test_verify_reports_a_stopped_member_and_fails_without_a_quorum(
         assert states(report, "cluster.members") == {f"mx{asked}": EQUAL, f"mx{last}": EQUAL, f"mx{down}": SILENT}
         with pytest.raises(Unavailable, match=f"no answer from mx{down}"):
             report.check()
+
+        # Without a quorum, there is no report.
         cluster.stop(last)
         monkeypatch.setattr(verifier, "PROPOSE_SECONDS", 2.0)
         alone = CliRunner().invoke(main, ["-C", str(tmp_path), "verify", "--json"])

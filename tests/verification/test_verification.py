@@ -227,7 +227,7 @@ def test_closing_one_check_does_not_affect_a_concurrent_check() -> None:
         next(staying)
 
 
-# --- what a sound row is
+# --- row inspection
 
 
 @contextmanager

@@ -1,1 +1,1 @@
-"""Real node processes that write, end at any moment, and come back: what they acknowledged must be there, once."""
+"""Crash tests with real node processes: every acknowledged write must survive, and be applied exactly once."""

@@ -12,9 +12,9 @@ TWICE = "one was applied twice"
 
 
 class Account:
-    """The account of rounds of writing, which take place one at a time.
+    """Tracks the writes of consecutive rounds.
 
-    For each round call `begin`, then `acknowledge`, then `compare` as often as wanted, and then `settle`.
+    For each round call `begin`, then `acknowledge`, then `compare` any number of times, and then `settle`.
     """
 
     def __init__(self, seed: int, nodes: int) -> None:
@@ -23,12 +23,12 @@ class Account:
         self.total = 0
         """Checks acknowledged in all rounds."""
         self._before: Counter[int] = Counter()
-        """triplet -> checks, of all rounds that are over."""
+        """The number of checks per triplet in all completed rounds."""
         self._acknowledged: list[set[int]] = [set() for _ in range(nodes)]
         self._stopped: set[int] = set()
 
     def begin(self) -> int:
-        """A new round; its number."""
+        """Start a round, and return its number."""
         self.round += 1
         self._acknowledged = [set() for _ in self._acknowledged]
         self._stopped = set()
@@ -39,21 +39,21 @@ class Account:
         self._acknowledged[node].add(number)
 
     def stopped(self, node: int) -> None:
-        """Nothing was asked there that is not acknowledged by now."""
+        """Record that the node has no unacknowledged checks."""
         self._stopped.add(node)
 
     def acknowledged(self, node: int) -> list[int]:
-        """The numbers of this round, ascending."""
+        """Return the numbers of the checks that the node acknowledged in this round, in ascending order."""
         return sorted(self._acknowledged[node])
 
     def unknown(self, node: int) -> list[int]:
-        """The numbers of this round that were asked, and not acknowledged: they may have been counted."""
+        """Return this round's checks that were submitted but not acknowledged. They may have been applied."""
         numbers = self._acknowledged[node]
         asked = 0 if node in self._stopped else len(numbers) + IN_FLIGHT
         return sorted(set(range(asked)) - numbers)
 
     def compare(self, counts: Sequence[int]) -> list[str]:
-        """What is wrong with the numbers of checks that a node has counted, per triplet."""
+        """Return a message for each triplet whose count shows a lost or a duplicated check."""
         least = self._before + Counter(
             triplet_of(self.seed, self.round, node, number)
             for node, numbers in enumerate(self._acknowledged)
@@ -74,7 +74,7 @@ class Account:
         ]
 
     def settle(self) -> None:
-        """The end of the round: everything that was asked in it has been acknowledged by now, some when asked again."""
+        """Complete the round. Every submitted check must have been acknowledged, possibly after a retry."""
         assert not any(self.unknown(node) for node in range(len(self._acknowledged)))
         self._before += Counter(
             triplet_of(self.seed, self.round, node, number)

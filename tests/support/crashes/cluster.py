@@ -1,4 +1,4 @@
-"""A cluster of writing processes on loopback, as a test sees it: crashed, started again, asked, checked."""
+"""A cluster of `writer` processes on loopback, which a test can crash, restart, query and check."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ from tests.support.leaders import agreed_leader
 ANSWER_SECONDS = 60.0
 CRASH_SECONDS = 60.0
 TRANSIENT_ERRORS = ("unavailable", "outcome-unknown", "generation-under-way")
-"""Errors that say: ask again."""
+"""The codes of errors after which a request is retried."""
 REPEATED = 20
-"""Checks of a node and a round that are asked again although they were acknowledged."""
+"""How many acknowledged checks each node resubmits after a round, to test deduplication."""
 SMALL = {
     "bounds": {"keep_entries": 8, "absent_seconds": 0},
     "timing": {"checkpoint": 0.1, "quiet_checkpoint": 0.3},
     "limits": {"FIRST_SEGMENT_BYTES": 2_048, "SEGMENT_BYTES": 16_384},
 }
-"""Options of a node whose log is cut all the time, so that a short absence needs a snapshot."""
+"""Options that make a node compact its log constantly, so that even a short absence requires a snapshot."""
 
 
 class Refused(Exception):
@@ -47,10 +47,10 @@ class Refused(Exception):
 
 
 class CrashingCluster:
-    """Nodes 0, 1, ... by number. Use as a context manager: leaving ends all processes. Not thread-safe.
+    """Node processes, numbered from 0. Leaving the `with` block kills them all. Not thread-safe.
 
-    `places` are directories that exist, for a node's data each; `addresses` are any free ones, unless the
-    places hold nodes already. `histories`: whether votes are noted.
+    `places` has an existing directory for each node's data. `addresses` defaults to free ports, and must be given if
+    the directories already hold nodes. With `histories`, the nodes record votes and leaders for `check_votes`.
     """
 
     def __init__(
@@ -67,12 +67,12 @@ class CrashingCluster:
         self.account = Account(seed, self.size)
         self.random = Random(f"crashes {seed}")
         self.nodes: dict[int, Child] = {}
-        """The processes that run, as far as it is known."""
+        """The processes that have not been reaped."""
         self.ids: dict[int, str] = {}
         self._replaced: set[int] = set()
-        """Who is another node than when this round was written: the same instances would be other checks there."""
+        """The nodes that were replaced in this round. They have new ids, so a resubmitted check would count again."""
         self.writing: set[int] = set()
-        """Who writes in this round, of those that run."""
+        """The running nodes that are writing in this round."""
         self._directory, self._places = directory, list(places)
         self.options, self._histories = dict(options or {}), histories
         self._names = [f"node{number}" for number in range(self.size)]
@@ -91,7 +91,7 @@ class CrashingCluster:
     # ---- processes
 
     def bootstrap(self) -> None:
-        """A new cluster of all nodes."""
+        """Create the cluster, and wait until all nodes are voters."""
         raftcluster.init(self.path(0), cluster="crashes", node=self._names[0], listen=self.addresses[0])
         self.start([0])
         for number in range(1, self.size):
@@ -99,12 +99,12 @@ class CrashingCluster:
         eventually(lambda: self.settled() and self.voters() == self.size, ANSWER_SECONDS, "the cluster is complete")
 
     def admit(self, number: int) -> None:
-        """Have it join, in an empty place, and start it."""
+        """Join the node to the cluster, and start it. Its directory must be empty."""
         self.start_join(number, next(each for each in sorted(self.nodes) if each != number))()
         self.start([number])
 
     def start_join(self, number: int, member: int) -> Callable[[], None]:
-        """Have it ask a member, on a thread of its own; what is returned waits until its directory is complete."""
+        """Start a join through `member` on another thread. Return a function that waits for it to succeed."""
         self._replaced.add(number)
         token = self.ask_with_retries(member, "invite", self._names[number])
         failures: list[RaftclusterError] = []
@@ -138,7 +138,7 @@ class CrashingCluster:
         return self._directory / f"node{number}.log"
 
     def launch(self, number: int, failpoint: str | None = None) -> Child:
-        """Start its process, with a failpoint in its environment; it will say "open" """
+        """Start the node's process, optionally with an armed failpoint. Its first answer will be "open"."""
         history = self._directory / f"node{number}.votes"
         options = {**self.options, **({"history": str(history)} if self._histories else {})}
         words = [writer.__name__, str(self.path(number)), json.dumps(options)]
@@ -147,7 +147,7 @@ class CrashingCluster:
         return child
 
     def start(self, numbers: Iterable[int]) -> None:
-        """Start them together, and wait until each can answer for the cluster."""
+        """Start the nodes concurrently, and wait until each is ready."""
         numbers = list(numbers)
         for number in numbers:
             self.launch(number)
@@ -156,11 +156,11 @@ class CrashingCluster:
             self.fetch_id(number)
 
     def fetch_id(self, number: int) -> None:
-        """Ask for its id: it is open."""
+        """Query an open node for its id, and store that in `ids`."""
         self.ids[number] = self.ask(number, "status")["id"]
 
     def crash(self, numbers: Iterable[int]) -> None:
-        """SIGKILL, one right after the other, in a random order. A killed process acknowledges nothing more."""
+        """Send SIGKILL to the nodes in quick succession and in random order, and reap them."""
         numbers = [number for number in numbers if number in self.nodes]
         self.random.shuffle(numbers)
         for number in numbers:
@@ -169,7 +169,7 @@ class CrashingCluster:
             self.reap(number)
 
     def reap(self, number: int) -> int:
-        """A process that has been killed or kills itself: count what it still said. Its exit status."""
+        """Wait for a dying process, record its remaining acknowledgements, and return its exit status."""
         child = self.nodes[number]
         self.writing.discard(number)
         child.process.wait(CRASH_SECONDS)
@@ -181,10 +181,10 @@ class CrashingCluster:
                 self.account.acknowledge(number, message)
         return status
 
-    # ---- questions
+    # ---- requests
 
     def receive(self, number: int) -> Any:
-        """Its next answer. Raises `Refused`."""
+        """Return the node's next answer, and record the acknowledgements before it. Raises `Refused`."""
         while type(message := json.loads(self.nodes[number].line(ANSWER_SECONDS))) is int:
             self.account.acknowledge(number, message)
         if "error" in message:
@@ -195,18 +195,18 @@ class CrashingCluster:
         self.nodes[number].tell(json.dumps(request))
 
     def ask(self, number: int, *request: object) -> Any:
-        """The answer to a command. Raises `Refused`."""
+        """Send a command, and return its answer. Raises `Refused`."""
         self.send(number, *request)
         return self.receive(number)
 
     def arm(self, number: int, failpoint: str, count: int = 1) -> None:
-        """Return once the failpoint is armed, or the node has died there before it could say so."""
+        """Return once the failpoint is armed, or the node has crashed at it before answering."""
         with suppress(AssertionError):
             self.ask(number, "arm", failpoint, count)
 
     @contextmanager
     def led_by(self, leader: int) -> Iterator[None]:
-        """This node leads until it dies or hands over, however slow the machine is."""
+        """Keep `leader` in office until it crashes or transfers leadership, however slow the machine is."""
         for number in self.nodes.keys() - {leader}:
             self.ask(number, "defer_to", self.nodes[leader].process.pid)
         self.ask_with_retries(leader, "transfer", self.ids[leader])
@@ -215,12 +215,12 @@ class CrashingCluster:
             self.ask(number, "defer_to", None)
 
     def discard_answer(self, number: int) -> None:
-        """It owes an answer, and may say whatever it wants."""
+        """Read and ignore the node's outstanding answer, even if that is an error."""
         with suppress(Refused):
             self.receive(number)
 
     def ask_with_retries(self, number: int, *request: object, seconds: float = ANSWER_SECONDS) -> Any:
-        """What an administrator does: when it cannot be done now, ask again."""
+        """Like `ask`, but retry after transient errors, as an administrator would."""
         found: list[Any] = []
 
         def attempt() -> bool:
@@ -235,7 +235,7 @@ class CrashingCluster:
         return found[0]
 
     def settled(self) -> bool:
-        """All that run agree: one leader, everything applied, no certificates on their way."""
+        """Return whether the running nodes agree on a leader, have applied everything, and have no pending rotation."""
         try:
             states = [self.ask(number, "settled") for number in self.nodes]
         except Refused:
@@ -244,18 +244,18 @@ class CrashingCluster:
         return leader is not None and last == applied and stable and all(state == states[0] for state in states)
 
     def voters(self) -> int:
-        """How many there are, once all that run agree; else 0."""
+        """Return the number of voters, or 0 if the running nodes disagree about them."""
         found = {tuple(self.ask(number, "status")["voters"]) for number in self.nodes}
         return len(found.pop()) if len(found) == 1 else 0
 
     def leader(self) -> int:
-        """Who leads, once all that run agree."""
+        """Wait until the running nodes agree on a leader, and return its number."""
         return agreed_leader(lambda: {number: self.ask(number, "status") for number in self.nodes}, ANSWER_SECONDS)
 
     # ---- rounds of writing
 
     def start_writing(self, numbers: Iterable[int] | None = None) -> None:
-        """A new round: these nodes (all that run) write."""
+        """Start a round of writes on the given nodes, by default on all running ones."""
         round_ = self.account.begin()
         self._replaced.clear()
         numbers = list(self.nodes if numbers is None else numbers)
@@ -266,7 +266,7 @@ class CrashingCluster:
         self.writing = set(numbers)
 
     def wait_for_acks(self, number: int, count: int) -> None:
-        """Wait until this node has so many more acknowledgements."""
+        """Wait until the node has acknowledged `count` more checks."""
         end = time.monotonic() + ANSWER_SECONDS
         while count > 0:
             message = json.loads(self.nodes[number].line(max(0.0, end - time.monotonic())))
@@ -275,7 +275,7 @@ class CrashingCluster:
             count -= 1
 
     def stop_writing(self) -> None:
-        """Those that run stop writing, and have answers to all that they asked."""
+        """Stop the writers, and wait until all their checks are acknowledged."""
         for number in self.writing:
             self.send(number, "stop")
         for number in self.writing:
@@ -289,13 +289,15 @@ class CrashingCluster:
         return counts
 
     def check(self, reader: int | None = None) -> list[str]:
-        """The end of a round, and the final checks: what is wrong. All nodes run, and none writes any more.
+        """Complete the round, and return the violations found. All nodes must be running, and none may be writing.
 
-        One node reads the records, `reader` or any; that the others have the same is seen by the hashes of all tables.
+        Only `reader`, by default a random node, reads the records. The others are compared with it by table hashes.
         """
         account = self.account
         reader = self.random.choice(sorted(self.nodes)) if reader is None else reader
         problems = account.compare(self.read(reader))
+
+        # Resubmit all checks with an unknown outcome, and some acknowledged ones. Each must then count exactly once.
         for number in self.nodes:
             kept = [] if number in self._replaced else account.acknowledged(number)
             again = self.random.sample(kept, min(REPEATED, len(kept)))
@@ -308,7 +310,7 @@ class CrashingCluster:
         return problems + self.compare_tables()
 
     def compare_tables(self) -> list[str]:
-        """Whether all have the same tables at the same entry: what is wrong."""
+        """Compare the tables of all nodes at the same log index, and return the differences."""
         found: dict[int, Any] = {}
 
         def equal_indices() -> bool:
@@ -324,7 +326,7 @@ class CrashingCluster:
         ]
 
     def check_votes(self) -> list[str]:
-        """What is wrong with the votes and leaders that were noted."""
+        """Return the recorded violations of election safety: a double vote, or two leaders in one term."""
         votes: dict[tuple[int, str], str] = {}
         leaders: dict[int, str] = {}
         problems = set()
@@ -340,12 +342,12 @@ class CrashingCluster:
         return sorted(problems)
 
     def votes_seen(self) -> int:
-        """How many votes were noted, each once per node that heard of it."""
+        """Return the number of recorded votes. A vote counts once for each node that saw it."""
         return sum(path.read_text().count('"vote"') for path in self._directory.glob("node*.votes"))
 
 
 def places(directory: Path, count: int) -> list[Path]:
-    """So many new directories on the machine's own disk."""
+    """Create and return `count` directories in `directory`."""
     made = [directory / f"place{number}" for number in range(count)]
     for place in made:
         place.mkdir()

@@ -1,7 +1,7 @@
-"""The workloads that bring a node to each failpoint, where it dies.
+"""Workloads that drive a node to a failpoint, where it crashes.
 
-Each takes (cluster, victim, failpoint, count) while all write, and returns when the victim has died; the result is who
-still owes an answer to a command, if anybody does.
+Each is called with (cluster, victim, failpoint, count) while all nodes are writing, and returns once the victim has
+crashed. The result is the node whose answer to a command is still unread, or None.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ def expect_crash(cluster: CrashingCluster, victim: int) -> None:
 
 
 def other_node(cluster: CrashingCluster, victim: int) -> int:
-    """Another one that runs."""
+    """Return a running node other than the victim."""
     return next(number for number in sorted(cluster.nodes) if number != victim)
 
 
 def write(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) -> int | None:
-    """Nothing but writing."""
+    """Let the ongoing writes reach the failpoint."""
     cluster.arm(victim, failpoint, count)
     expect_crash(cluster, victim)
     return None
 
 
 def campaign(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) -> int | None:
-    """Leadership is handed to the victim."""
+    """Transfer leadership to the victim, so that it starts an election."""
     asked = other_node(cluster, victim)
     cluster.ask_with_retries(asked, "transfer", cluster.ids[asked])
     process = cluster.nodes[victim].process
@@ -70,7 +70,7 @@ def vote(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) 
 
 
 def fall_behind(cluster: CrashingCluster, node: int) -> None:
-    """It is away until no other node has the entries that it lacks."""
+    """Crash the node, and wait until all others have compacted the entries that it lacks."""
     cluster.crash([node])
     leader = cluster.leader()
     held = cluster.ask(leader, "status")["last_index"]
@@ -83,7 +83,7 @@ def fall_behind(cluster: CrashingCluster, node: int) -> None:
 
 
 def receive(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) -> int | None:
-    """The victim gets a snapshot."""
+    """Make the victim receive a snapshot."""
     fall_behind(cluster, victim)
     cluster.launch(victim, f"{failpoint}:{count}")
     expect_crash(cluster, victim)
@@ -91,7 +91,7 @@ def receive(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 
 
 
 def send(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) -> int | None:
-    """Another node gets a snapshot from the victim."""
+    """Make the victim send a snapshot to another node."""
     behind = other_node(cluster, victim)
     fall_behind(cluster, behind)
     cluster.arm(victim, failpoint, count)
@@ -103,7 +103,7 @@ def send(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) 
 
 
 def rotate(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) -> int | None:
-    """A new certificate hierarchy."""
+    """Start a certificate rotation."""
     asked = other_node(cluster, victim)
     cluster.arm(victim, failpoint, count)
     cluster.send(asked, "rotate")

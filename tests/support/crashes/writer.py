@@ -3,12 +3,12 @@
 Its arguments are DIRECTORY and OPTIONS.
 
 A line that is a number says that the cluster has acknowledged this check; every other line answers a command, with
-{"answer": ...} or with what the library says when it refuses, {"error": code, "text": ...}. The first one is "open".
+{"answer": ...} or with an error of the library, {"error": code, "text": ...}. The first one is "open".
 
-    ["status"] ["settled"]        -> the node's status; leader, last and applied entry, whether certificates will stay
+    ["status"] ["settled"]        -> the node's status; leader, last and applied entry, whether no rotation is pending
     ["invite", name]              -> a token
-    ["write", seed, round, node]  -> "writing"; from then on the number of each check, until killed or told to
-    ["stop"]                      -> "stopped", when all that was asked is acknowledged
+    ["write", seed, round, node]  -> "writing"; from then on the number of each check, until it is killed or stopped
+    ["stop"]                      -> "stopped", once all submitted checks are acknowledged
     ["repeat", seed, round, node, [number, ...]]  -> "repeated", after the same checks again under the same instances
     ["read", [triplet, ...]]      -> per triplet the number of checks that its record has counted, on this node
     ["hashes"]                    -> [index, {table: hash}] of the newest checkpoint, or null; a later one is begun
@@ -16,10 +16,10 @@ A line that is a number says that the cluster has acknowledged this check; every
     ["begin_transfer", id]        -> whether leadership is being handed to that node
     ["defer_to", pid or null]     -> null; it starts no election while that process lives
     ["generation"] ["root_keys"]  -> the certificate generation in force; files that hold a root's private key
-    ["rotate"] ["remove", name] ["transfer", node or null] ["destroy", cluster]  -> what the node says to it
+    ["rotate"] ["remove", name] ["transfer", node or null] ["destroy", cluster]  -> the result of that call
 
 OPTIONS is a JSON object. `bounds`, `timing` and `ready_seconds` are passed to the node, `limits` gives other values to
-limits, and `history` names a file for the votes and leaders that the node hears of.
+limits, and `history` names a file for the votes and leaders that the node observes.
 
 A check is known by (seed, round, node, number): from these follow its triplet and its instance, so the test can compute
 what every record must have counted.
@@ -55,7 +55,7 @@ from raftcluster.node.node import READY_SECONDS
 from tests.support.digests import digest
 
 IN_FLIGHT = 32
-TRIPLETS = 150  # few, so that records are counted up again and again, by all nodes
+TRIPLETS = 150  # Few, so that all nodes update the same records repeatedly.
 DEADLINE_SECONDS = 15.0
 _print_lock = threading.Lock()
 RECIPIENT = "box@example.test"
@@ -63,7 +63,7 @@ CLIENT = "192.0.2.7"
 
 
 def triplet_of(seed: int, number_of_round: int, node: int, number: int) -> int:
-    """Which triplet the check is about."""
+    """Return the number of the triplet that a check uses."""
     return random.Random(f"{seed}/{number_of_round}/{node}/{number}").randrange(TRIPLETS)
 
 
@@ -72,13 +72,13 @@ def sender_of(triplet: int) -> str:
 
 
 def print_json(value: object) -> None:
-    """One line. Thread: any."""
+    """Print `value` as one line of JSON. Thread-safe."""
     with _print_lock:
         print(json.dumps(value, default=str), flush=True)
 
 
 class Writer:
-    """Submits checks and tells which of them the cluster has decided."""
+    """Submits checks, and prints the number of each one that the cluster acknowledges."""
 
     def __init__(self, node: Node, seed: int, number_of_round: int, number_of_node: int) -> None:
         self._node = node
@@ -88,16 +88,16 @@ class Writer:
         self._thread = threading.Thread(target=self._write, daemon=True, name="writer")
 
     def start(self) -> None:
-        """Write without end."""
+        """Submit checks continuously, until `stop` is called."""
         self._thread.start()
 
     def stop(self) -> None:
-        """Ask for nothing more, and return when all that was asked is decided."""
+        """Stop submitting, and wait until all submitted checks are acknowledged."""
         self._ending.set()
         self._thread.join()
 
     def repeat(self, numbers: list[int]) -> None:
-        """These checks, once more."""
+        """Resubmit these checks, and wait for their acknowledgements."""
         for number in numbers:
             self._submit(number)
         for _ in numbers:
@@ -128,7 +128,7 @@ class Writer:
         )
 
     def _next(self) -> int:
-        """The next number that was acknowledged. What was not decided in time is asked again, as the same check."""
+        """Return the number of the next acknowledged check. A check that times out is retried as the same instance."""
         while True:
             number, decided = self._answered.get(timeout=DEADLINE_SECONDS + 1)
             if decided:
@@ -137,14 +137,14 @@ class Writer:
 
 
 class Driver:
-    """One node, and the commands it is given."""
+    """Executes the test's commands on one node."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._writer: Writer | None = None
 
     def execute(self, request: Any) -> Any:
-        """The answer to one command. Raises `RaftclusterError`."""
+        """Execute one command, and return its result. Raises `RaftclusterError`."""
         node = self._node
         match request:
             case ["status"]:
@@ -211,7 +211,7 @@ class Driver:
         return keystore.root_keys()
 
     def _count(self, triplet: int, consistency: Consistency) -> int:
-        """How many checks the record of the triplet has counted; 0 without a record."""
+        """Return the number of checks that the triplet's record has counted, or 0 if there is no record."""
         explained = self._node.greylist.explain(
             client=CLIENT, sender=sender_of(triplet), recipient=RECIPIENT, consistency=consistency
         )
@@ -219,7 +219,7 @@ class Driver:
 
 
 def record_votes(history: Path) -> None:
-    """Have every vote and every leader that a node of this process hears of written to the file at once.
+    """Append every vote and every leader that this process observes to `history`, without buffering.
 
     Each is one JSON line, ["vote", term, voter, candidate] or ["leader", term, node]. A request for votes counts as the
     candidate's vote for itself.
