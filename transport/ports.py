@@ -212,7 +212,7 @@ class Links(Protocol):
         another ping.
         """
 
-    def send(self, peer: str, message: dict[str, Value]) -> bool:
+    def send(self, peer: str, message: Mapping[str, Value]) -> bool:
         """Queue a message. Returns False, and drops the message, if there is no link or its queue is full.
 
         Even a queued message is lost if the link fails. Raises `FrameError` if the message does not fit into a frame.

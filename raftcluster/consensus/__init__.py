@@ -1,6 +1,6 @@
 """Raft consensus: replicates a log among the members of a cluster, and applies it to state machines on each of them.
 
-`DESIGN.md` explains why an acknowledged write survives.
+`DESIGN.md` explains why an acknowledged write survives. `messages` defines the protocol between the nodes.
 
 Start with `replica`, which is one node without threads, sockets or disks. `runtime` is the thread that drives it,
 through the `dispatcher`, which routes messages and steps to the replica and to the parts around it. `pysyncobj_adapter`

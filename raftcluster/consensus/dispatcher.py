@@ -4,18 +4,21 @@
                             -> handlers            the message types of other parts, such as `compare` or `alarms`
                             -> replica             all other messages
 
-Parts that run next to the replica, such as `placement` and `table_comparer`, attach through `handlers` and `on_step`.
+Parts that run next to the replica, such as `placement` and `table_comparer`, attach through `register` and `on_step`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, TypeVar
 
 from raftcluster.consensus import messages
 from raftcluster.consensus.messages import Message
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.rollback_detector import RollbackDetector
 from raftcluster.internal import limits
+
+_M = TypeVar("_M", bound=Message)
 
 
 class Dispatcher:
@@ -27,8 +30,8 @@ class Dispatcher:
     def __init__(self, replica: Replica, rollback_detector: RollbackDetector) -> None:
         self._replica = replica
         self.rollback_detector = rollback_detector
-        self.handlers: dict[str, Callable[[str, Message], None]] = {}
-        """Handlers by message type. Such messages from admitted peers go to the handler, not to the replica."""
+        # Handlers by message type. `register` ensures that each one takes the class of its type.
+        self._handlers: dict[str, Callable[[str, Any], None]] = {}
         self.on_step: list[Callable[[], None]] = []
         """Callbacks that run after each step of the replica."""
         self.on_link_down: Callable[[str], None] = lambda peer: None
@@ -38,6 +41,10 @@ class Dispatcher:
         # The optional message types that each linked peer supports. Includes peers that are not admitted yet.
         self._kinds: dict[str, Collection[str]] = {}
         replica.retention.can_send = self.can_send
+
+    def register(self, message_class: type[_M], handler: Callable[[str, _M], None]) -> None:
+        """Route the messages of this class from admitted peers to `handler`, instead of the replica."""
+        self._handlers[messages.kind_of(message_class)] = handler
 
     def link_up(self, peer: str, kinds: Collection[str]) -> None:
         """Register a new link. The replica learns of it once the rollback detector admits the peer.
@@ -59,7 +66,7 @@ class Dispatcher:
         """Return True if `peer` is linked and supports the message type `kind`, which is one of `messages.ADDED`."""
         return kind in self._kinds.get(peer, ())
 
-    def deliver(self, peer: str, message: Message) -> None:
+    def deliver(self, peer: str, message: Mapping[str, object]) -> None:
         """Route a message to the rollback detector, a handler or the replica, or drop it if the detector bars it.
 
         Raises `FrameError` for a malformed message, as `Replica.deliver` does.
@@ -68,14 +75,15 @@ class Dispatcher:
         if peer not in self._kinds:
             return
         if kind == "evidence":
-            messages.check(message, self._replica.engine.term)
-            self.rollback_detector.examine(peer, message)
+            evidence = messages.check(message, self._replica.engine.term)
+            assert evidence["type"] == "evidence"
+            self.rollback_detector.examine(peer, evidence)
         elif self.rollback_detector.bars(peer, kind):
             # The message is ignored, but a malformed one still closes its link.
             messages.check(message, self._replica.engine.term)
-        elif isinstance(kind, str) and kind in self.handlers:
+        elif isinstance(kind, str) and kind in self._handlers:
             messages.check(message, self._replica.engine.term)
-            self.handlers[kind](peer, message)
+            self._handlers[kind](peer, message)
         else:
             self._replica.deliver(peer, message)
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftcluster.consensus.messages import Message
+from raftcluster.consensus.messages import PreVote, PreVoteGrant, RequestVote
 from raftcluster.consensus.ports import Ports
 from raftcluster.consensus.pysyncobj_adapter import Engine
 from raftcluster.internal import limits
@@ -137,7 +137,7 @@ class Election:
     def _is_refusing_votes(self) -> bool:
         return self._is_sticky and (self._engine.is_leader or self._is_leader_heard())
 
-    def on_vote_request(self, peer: str, message: Message) -> None:
+    def on_vote_request(self, peer: str, message: RequestVote) -> None:
         """Pass a candidate's vote request to the engine, which decides on the vote.
 
         While a leader is heard, the request is ignored, unless that leader asked the candidate to take over.
@@ -166,7 +166,7 @@ class Election:
 
     def _ask(self, peer: str, round_number: int) -> None:
         _, last_index, last_term = self._engine.journal.last
-        request = {
+        request: PreVote = {
             "type": "pre_vote",
             "term": self._engine.term + 1,
             "index": last_index,
@@ -181,7 +181,7 @@ class Election:
         voters = len(self._engine.others) + 1
         return 2 * votes > voters
 
-    def on_pre_vote(self, peer: str, message: Message) -> None:
+    def on_pre_vote(self, peer: str, message: PreVote) -> None:
         """Handle a pre-vote request or a `PROBE`. It is granted only if `peer` would get this node's vote."""
         engine = self._engine
         if message["term"] <= engine.term:
@@ -217,7 +217,7 @@ class Election:
             self._withdrawn_at = self._now()
             self._round += 1
 
-    def on_pre_vote_grant(self, peer: str, message: Message) -> None:
+    def on_pre_vote_grant(self, peer: str, message: PreVoteGrant) -> None:
         """Count a granted pre-vote, and start the election once a majority has granted one."""
         engine = self._engine
         if message["term"] != engine.term + 1 or engine.is_leader or peer not in engine.others:

@@ -5,11 +5,7 @@ a bug or enforces a rule of the package's contract. Tests disable one guard at a
 (tests/simulation/mutation.py), and reproduce the bugs as schedules against the unmodified engine (test_hazards.py).
 Bugs that need no guard are fixed in `pysyncobj_adapter`. Numbers in parentheses are lines of pysyncobj's `syncobj.py`.
 
-Messages are dicts. The engine's own are `append_entries` (an *append*), `next_node_idx` (an *acknowledgment*),
-`request_vote`, `response_vote` and `timeout_now`. The guard adds `term`, `pre_vote` and `pre_vote_grant`.
-
-An acknowledgment carries the next index that the follower wants, which is one more than its last. If it is marked as a
-*reset*, the append failed the follower's consistency check, and the leader moves nextIndex back to that index.
+`messages` defines the messages, and the terms *append*, *acknowledgment* and *reset*.
 """
 
 from __future__ import annotations
@@ -22,7 +18,17 @@ from raftcluster.consensus.cluster_time import ClusterTime, Known
 from raftcluster.consensus.election import NEVER, Election
 from raftcluster.consensus.entry_fields import INDEX, TERM
 from raftcluster.consensus.flow_control import FlowControl
-from raftcluster.consensus.messages import Message
+from raftcluster.consensus.messages import (
+    Acknowledgment,
+    Append,
+    AppendEntries,
+    EngineAcknowledgment,
+    EngineAppend,
+    EngineMessage,
+    Message,
+    RequestVote,
+    Vote,
+)
 from raftcluster.consensus.ports import Ports, Timing
 from raftcluster.consensus.pysyncobj_adapter import Engine
 from raftcluster.errors import FrameError
@@ -178,47 +184,68 @@ class Guard:
 
     # Outgoing messages, from the engine.
 
-    def on_engine_message(self, peer: str, message: Message) -> None:
+    def on_engine_message(self, peer: str, message: EngineMessage) -> None:
         """Correct a message from the engine to `peer`, then send, hold or drop it.
 
         A message that promises something about this node's disk is held until those journal records are durable.
         """
-        kind = message["type"]
-        if kind == "append_entries":
+        outgoing: Message
+        if message["type"] == "append_entries":
             # Operations are bounded so that an entry always fits: the engine would send a split entry twice (1281).
             assert "transmission" not in message, "an entry beyond APPEND_BYTES reached the engine"
             if peer in self._blocked:
                 return
-            if message.get("entries") and self._flow.is_paused(peer, message["prevLogIdx"]):
-                self._block(peer, message["prevLogIdx"] + 1)
-                if not self._flow.take_turn(peer):
-                    return
-                message = dict(message, entries=[])
+            if "serialized" not in message and message["entries"]:
+                previous_index = message["prevLogIdx"]
+                assert previous_index is not None
+                if self._flow.is_paused(peer, previous_index):
+                    self._block(peer, previous_index + 1)
+                    if not self._flow.take_turn(peer):
+                        return
+                    heartbeat: EngineAppend = {**message, "entries": []}
+                    message = heartbeat
             sequence = self._sequence.get(peer, 0) + 1
             self._sequence[peer] = sequence
             self._record_sent(peer, sequence)
-            message = dict(message, seq=sequence)
-            if message.pop("serialized", None) is not None:
+            if "serialized" in message:
                 # The engine wants to send a snapshot. The peer gets an offer instead, and fetches the snapshot itself.
                 # The offer names the log's second entry, because the first one may be a placeholder.
                 _, index, term = self._engine.journal[1]
-                message["offer"] = [index, term]
+                outgoing = {
+                    "type": "append_entries",
+                    "term": message["term"],
+                    "commit_index": message["commit_index"],
+                    "seq": sequence,
+                    "offer": (index, term),
+                }
                 self._flow.on_offer(peer)
-            elif self.is_on("withhold"):
-                message = self._without_removal(peer, message)
-        elif kind == "next_node_idx":
-            message = self._clamp_acknowledgment(message)
-        elif kind == "request_vote":
+            else:
+                append: AppendEntries = {
+                    "type": "append_entries",
+                    "term": message["term"],
+                    "commit_index": message["commit_index"],
+                    "entries": message["entries"],
+                    "prevLogIdx": message["prevLogIdx"],
+                    "prevLogTerm": message["prevLogTerm"],
+                    "seq": sequence,
+                }
+                outgoing = self._without_removal(peer, append) if self.is_on("withhold") else append
+        elif message["type"] == "next_node_idx":
+            outgoing = self._clamp_acknowledgment(message)
+        elif message["type"] == "request_vote":
             self._votes.clear()
             if self.election.transfer_term == message["term"] - 1:
-                message = dict(message, transfer=True)
+                message = message.copy()
+                message["transfer"] = True
+            outgoing = message
         else:
             # The engine forwards no operations, because the replica does that itself. The engine's request ids restart
             # at 1, so a late reply would complete the wrong call (271, 562, 1046).
-            assert kind in ("response_vote", "timeout_now"), f"the engine sent {kind}"
-        self._send_or_hold(peer, message)
+            assert message["type"] in ("response_vote", "timeout_now"), f"the engine sent {message['type']}"
+            outgoing = message
+        self._send_or_hold(peer, outgoing)
 
-    def _without_removal(self, peer: str, message: Message) -> Message:
+    def _without_removal(self, peer: str, message: AppendEntries) -> AppendEntries:
         """Return the append, truncated before any uncommitted entry that removes `peer`.
 
         A node that holds its own removal entry no longer campaigns, and does not vote for nodes that lack the entry.
@@ -228,12 +255,18 @@ class Guard:
         for position, (command, index, _) in enumerate(message["entries"]):
             if index > commit and voter_set.decode(command) == voter_set.VoterChange("rem", peer):
                 self._block(peer, index)
-                return dict(message, entries=message["entries"][:position])
+                return {**message, "entries": message["entries"][:position]}
         return message
 
-    def _clamp_acknowledgment(self, message: Message) -> Message:
+    def _clamp_acknowledgment(self, original: EngineAcknowledgment) -> Acknowledgment:
         """Return the engine's acknowledgment with the term added, clamped to the index that the append verified."""
-        message = dict(message, term=self._engine.term)
+        message: Acknowledgment = {
+            "type": "next_node_idx",
+            "next_node_idx": original["next_node_idx"],
+            "reset": original["reset"],
+            "success": original["success"],
+            "term": self._engine.term,
+        }
         reply = self._reply
         if reply is None:
             return message
@@ -253,18 +286,18 @@ class Guard:
         if peer not in self.linked:
             return
         journal = self._engine.journal
-        kind = message["type"]
         awaited_ticket = 0
-        if kind == "request_vote":
+        if message["type"] == "request_vote":
             awaited_ticket = journal.ticket if self.is_on("vote_request_gate") else 0
-        elif kind == "response_vote":
+        elif message["type"] == "response_vote":
             awaited_ticket = journal.ticket if self.is_on("vote_grant_gate") else 0
-        elif kind == "next_node_idx" and message["success"]:
+        elif message["type"] == "next_node_idx" and message["success"]:
             acknowledged = message["next_node_idx"] - 1
             if acknowledged > journal.durable_index and self.is_on("ack_gate"):
                 awaited_ticket = journal.ticket
                 if self.is_on("ack_copy") and not self._has_acknowledged_recently(peer):
-                    self._send_now(peer, dict(message, next_node_idx=journal.durable_index + 1))
+                    clamped: Acknowledgment = {**message, "next_node_idx": journal.durable_index + 1}
+                    self._send_now(peer, clamped)
             if self._reply is not None and self._reply.is_empty and self._has_acknowledged_recently(peer):
                 return  # The acknowledgment carries nothing new, and one sign of life per heartbeat is enough.
         if awaited_ticket > journal.done:
@@ -277,8 +310,7 @@ class Guard:
 
     def _send_now(self, peer: str, message: Message) -> None:
         """Send a message now. Clock readings are added here, because they must be taken at the time of sending."""
-        kind = message["type"]
-        if kind == "append_entries":
+        if message["type"] == "append_entries":
             failpoints.reach("append_entries.send.before")
             time = self._clock.now()
             if time is not None:
@@ -287,19 +319,19 @@ class Guard:
                 if age != float("inf"):
                     # The cluster time at which a quorum last knew of no later leader.
                     message["fresh"] = max(0.0, time - 1000 * age)
-        elif kind == "next_node_idx":
+        elif message["type"] == "next_node_idx":
             self._acknowledged_at[peer] = self._now()
             self._add_clocks(peer, message)
-        elif kind in ("request_vote", "response_vote"):
+        elif message["type"] in ("request_vote", "response_vote"):
             failpoints.reach("vote.persist.after")
         is_queued = self._send(peer, message)
-        if kind == "append_entries":
+        if message["type"] == "append_entries":
             failpoints.reach("append_entries.send.after")
-            if not is_queued and message.get("entries"):
+            if not is_queued and "entries" in message and message["entries"]:
                 first_entry = message["entries"][0]
                 self._block(peer, first_entry[INDEX])
 
-    def _add_clocks(self, peer: str, acknowledgement: Message) -> None:
+    def _add_clocks(self, peer: str, acknowledgement: Acknowledgment) -> None:
         """Add this node's clock readings to an acknowledgment, if they are due.
 
         They are due for the first acknowledgment of a term, and then at most twice per heartbeat interval.
@@ -311,7 +343,7 @@ class Guard:
             self._clocks_sent_at = now
             known = self._clock.known()
             acknowledgement["wall"] = self._clock.wall()
-            acknowledgement["time"] = None if known is None else list(known)
+            acknowledgement["time"] = None if known is None else (known.time, known.term)
 
     def _block(self, peer: str, index: int) -> None:
         """End this round of appends for `peer`, and make the next round start at `index`."""
@@ -365,31 +397,35 @@ class Guard:
         if peer not in self.linked:
             return None
         engine = self._engine
-        kind = message["type"]
-        if kind == "append_entries":
+        if message["type"] == "append_entries":
             return self._on_append(peer, message)
-        if kind == "next_node_idx":
+        if message["type"] == "next_node_idx":
             self._on_acknowledgment(peer, message)
-        elif kind == "request_vote":
+        elif message["type"] == "request_vote":
             self.election.on_vote_request(peer, message)
-        elif kind == "response_vote":
+        elif message["type"] == "response_vote":
             self._on_vote(peer, message)
-        elif kind == "timeout_now":
+        elif message["type"] == "timeout_now":
             if message["term"] == engine.term and peer in engine.others and peer == engine.leader:
                 self.election.transfer_term = engine.term
                 engine.receive(peer, message)
-        elif kind == "term":
+        elif message["type"] == "term":
             if message["term"] > engine.term:
                 # A vote request that cannot be granted makes the engine adopt the term and step down.
-                request = {"type": "request_vote", "term": message["term"], "last_log_term": -1, "last_log_index": 0}
+                request: RequestVote = {
+                    "type": "request_vote",
+                    "term": message["term"],
+                    "last_log_term": -1,
+                    "last_log_index": 0,
+                }
                 engine.receive(peer, request)
-        elif kind == "pre_vote":
+        elif message["type"] == "pre_vote":
             self.election.on_pre_vote(peer, message)
-        elif kind == "pre_vote_grant":
+        elif message["type"] == "pre_vote_grant":
             self.election.on_pre_vote_grant(peer, message)
         return None
 
-    def _on_vote(self, peer: str, message: Message) -> None:
+    def _on_vote(self, peer: str, message: Vote) -> None:
         """Pass a vote to the engine if it is a voter's first one in the current term."""
         engine = self._engine
         if self.is_on("vote_check"):
@@ -403,7 +439,7 @@ class Guard:
         if self.is_on("tell_term"):
             self._send(peer, {"type": "term", "term": self._engine.term})
 
-    def _on_append(self, peer: str, message: Message) -> tuple[int, int] | None:
+    def _on_append(self, peer: str, message: Append) -> tuple[int, int] | None:
         """Handle an append, which carries either entries or a snapshot offer. Returns the same as `on_peer_message`."""
         engine = self._engine
         if message["term"] < engine.term:
@@ -430,7 +466,7 @@ class Guard:
         self._pass_append(peer, message, engine.journal.last, [], message["commit_index"], reply)
         return index, term
 
-    def _on_entries(self, peer: str, message: Message, reply: _AppendReply) -> None:
+    def _on_entries(self, peer: str, message: AppendEntries, reply: _AppendReply) -> None:
         """Give the engine only the entries that the log lacks, and record in `reply` how far the logs match."""
         engine = self._engine
         journal = engine.journal
@@ -439,7 +475,9 @@ class Guard:
         previous_index = message.get("prevLogIdx")
         if previous_index is None:
             return  # The leader has compacted away the entries that this node needs, so a snapshot offer follows.
-        previous: Entry = (b"", previous_index, message["prevLogTerm"])
+        previous_term = message["prevLogTerm"]
+        assert previous_term is not None
+        previous: Entry = (b"", previous_index, previous_term)
         last_index = previous_index + len(entries)
         commit = message["commit_index"]
         # Do not request entries that this node cannot use, or the leader would keep resending them.
@@ -489,17 +527,17 @@ class Guard:
         reply.verified = entries[-1][INDEX]
         self._pass_append(peer, message, previous, entries, min(commit, reply.verified), reply)
 
-    def _pass_heartbeat(self, peer: str, message: Message, reply: _AppendReply, verified: int) -> None:
+    def _pass_heartbeat(self, peer: str, message: Append, reply: _AppendReply, verified: int) -> None:
         """Give the engine `message` without entries, clamping its commit index and the reply to `verified`."""
         reply.verified = verified
         commit = min(message["commit_index"], verified)
         self._pass_append(peer, message, self._engine.journal.last, [], commit, reply)
 
     def _pass_append(
-        self, peer: str, message: Message, previous: Entry, entries: list[Entry], commit: int, reply: _AppendReply
+        self, peer: str, message: Append, previous: Entry, entries: list[Entry], commit: int, reply: _AppendReply
     ) -> None:
         """Give the engine an append of `entries` after the entry `previous`, whose command is ignored."""
-        append = {
+        append: EngineAppend = {
             "type": "append_entries",
             "term": message["term"],
             "commit_index": commit,
@@ -513,15 +551,15 @@ class Guard:
         finally:
             self._reply = None
 
-    def _on_acknowledgment(self, peer: str, message: Message) -> None:
+    def _on_acknowledgment(self, peer: str, message: Acknowledgment) -> None:
         """On the leader, pass a follower's acknowledgment to the engine, clamped to the local durable index."""
         engine = self._engine
-        if not engine.is_leader or (message.get("term") != engine.term and self.is_on("ack_term")):
+        if not engine.is_leader or (message["term"] != engine.term and self.is_on("ack_term")):
             return
         sequence = int(message.get("seq", 0))
         self._record_answered(peer, sequence)
-        if message.get("wall") is not None:
-            self._record_clocks(peer, message)
+        if (wall := message.get("wall")) is not None:
+            self._record_clocks(peer, wall, message.get("time"))
         next_index = message["next_node_idx"]
         acknowledged = next_index - 1
         if acknowledged > engine.journal.last_index:
@@ -534,14 +572,14 @@ class Guard:
             if earlier_term == engine.term:
                 next_index = max(next_index, earlier_next_index)
             self._deferred_acks[peer] = (engine.term, next_index)
-            message = dict(message, next_node_idx=durable + 1)
+            message = {**message, "next_node_idx": durable + 1}
 
         # All appends that were in flight at a reset are rejected as well. Their resets must not count again.
         if message["reset"] and self.is_on("barrier"):
             if sequence > self._barrier.get(peer, 0):
                 self._barrier[peer] = self._sequence.get(peer, 0)
             elif not message["success"]:
-                message = dict(message, reset=False)  # The message still counts as a sign of life.
+                message = {**message, "reset": False}  # The message still counts as a sign of life.
 
         before = engine.next_index(peer)
         if before is None:
@@ -551,13 +589,13 @@ class Guard:
         if not message["reset"] and after is not None and after < before:
             engine.set_next_index(peer, before)  # Only a reset may move nextIndex back.
 
-    def _record_clocks(self, peer: str, acknowledgement: Message) -> None:
+    def _record_clocks(self, peer: str, wall: float, estimate: tuple[float, int] | None) -> None:
         """Pass the clock readings in an acknowledgment from `peer` to `ClusterTime`."""
         known = None
-        if acknowledgement.get("time") is not None:
-            time, term = acknowledgement["time"]
+        if estimate is not None:
+            time, term = estimate
             known = Known(float(time), int(term))
-        self._clock.note_clocks(peer, self._engine.term, float(acknowledgement["wall"]), known)
+        self._clock.note_clocks(peer, self._engine.term, float(wall), known)
 
     # Leader health.
 

@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 
 from raftcluster.consensus.dispatcher import Dispatcher
 from raftcluster.consensus.leadership import is_clearly_nearer
-from raftcluster.consensus.messages import Message
+from raftcluster.consensus.messages import Prospect
 from raftcluster.consensus.replica import Replica
 from raftcluster.internal import limits
 from raftcluster.internal.reporting.loggers import get_logger
@@ -111,7 +111,7 @@ class Placement:
         # Until this time, the last change of leader may still turn out to be part of a planned stop.
         self._stop_expected_until = -math.inf
         self._named_at = 0
-        dispatcher.handlers["prospect"] = self._on_prospect
+        dispatcher.register(Prospect, self._on_prospect)
         dispatcher.on_step.append(self._step)
 
     def _step(self) -> None:
@@ -193,10 +193,10 @@ class Placement:
             return
         if self._dispatcher.can_send(leader, "prospect"):
             own = self._own_prospect(now)
-            rows = [[voter, None if math.isinf(seconds) else seconds] for voter, seconds in own.distances.items()]
+            rows = [(voter, None if math.isinf(seconds) else seconds) for voter, seconds in own.distances.items()]
             replica.ports.send(leader, {"type": "prospect", "fit": own.is_fit, "distances": rows})
 
-    def _on_prospect(self, peer: str, message: Message) -> None:
+    def _on_prospect(self, peer: str, message: Prospect) -> None:
         distances = {voter: math.inf if seconds is None else seconds for voter, seconds in message["distances"]}
         self._prospects[peer] = _Prospect(message["fit"], distances, self._replica.ports.now())
 

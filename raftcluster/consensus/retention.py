@@ -23,7 +23,6 @@ from raftcluster.consensus.ports import Bounds, Ports
 from raftcluster.consensus.pysyncobj_adapter import Engine
 from raftcluster.internal import limits
 
-MESSAGE: Final = "position"
 ENTRY_OVERHEAD_BYTES: Final = 160
 """Memory that an entry uses in addition to its command."""
 
@@ -72,8 +71,8 @@ class Retention:
     def tell_position(self, peers: Iterable[str]) -> None:
         """Send the index of this node's last checkpoint to each of the linked `peers` that may become leader."""
         for peer in sorted(peers):
-            if peer in self._members and self.can_send(peer, MESSAGE) and not self._engine.is_observer(peer):
-                self._ports.send(peer, {"type": MESSAGE, "index": self._journal.base_index})
+            if peer in self._members and self.can_send(peer, "position") and not self._engine.is_observer(peer):
+                self._ports.send(peer, {"type": "position", "index": self._journal.base_index})
 
     def on_position(self, peer: str, index: int) -> None:
         """Record that `peer` needs only the entries after `index`."""
@@ -133,7 +132,7 @@ class Retention:
         now = self._ports.now()
         for peer, member in self._members.items():
             if peer in self._linked:
-                if not self.can_send(peer, MESSAGE):
+                if not self.can_send(peer, "position"):
                     self.on_position(peer, self._guess_position(peer))
             else:
                 grace_period = bounds.absent_seconds

@@ -30,7 +30,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from raftcluster.consensus.messages import Message
+from raftcluster.consensus.messages import DiskEvidence
 from raftcluster.consensus.receipts import ROLLED_BACK, Evidence, is_covered
 from raftcluster.consensus.replica import Replica
 from raftcluster.internal import limits
@@ -78,8 +78,8 @@ class _Link:
     """
     term: int = 0
     """The peer's term when it sent `digests`."""
-    digests: list[list[int]] = field(default_factory=list)
-    """[index, digest] of the peer's committed entries that we have not compared yet."""
+    digests: list[tuple[int, int]] = field(default_factory=list)
+    """(index, digest) of the peer's committed entries that we have not compared yet."""
 
 
 class RollbackDetector:
@@ -173,7 +173,7 @@ class RollbackDetector:
         evidence = self.evidence.to_value()
         if "saved_first" not in self._disabled:
             evidence["receipts"][self._me] = self._saved_receipt
-        message = {
+        message: DiskEvidence = {
             "type": "evidence",
             "term": self._replica.engine.term,
             "evidence": evidence,
@@ -185,19 +185,19 @@ class RollbackDetector:
         else:
             self._unsent.add(peer)
 
-    def _last_digests(self) -> list[list[int]]:
-        """Return [index, digest] for each of the last committed entries, except for the first entry of the log."""
+    def _last_digests(self) -> list[tuple[int, int]]:
+        """Return (index, digest) for each of the last committed entries, except for the first entry of the log."""
         journal = self._replica.journal
         commit_index = self._replica.engine.commit_index
         digests = []
         for index in range(commit_index - limits.EVIDENCE_DIGESTS + 1, commit_index + 1):
             if index > journal.first_index and (entry := journal.get(index)):
-                digests.append([index, _digest(entry)])
+                digests.append((index, _digest(entry)))
         return digests
 
     # Evaluation of a peer's evidence.
 
-    def examine(self, peer: str, message: Message) -> None:
+    def examine(self, peer: str, message: DiskEvidence) -> None:
         """Compare a peer's evidence with this node's, adopt what is new, and admit the peer if nothing is wrong."""
         link = self._links[peer]
         theirs = Evidence.from_value(message["evidence"])

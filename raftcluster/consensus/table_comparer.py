@@ -30,7 +30,7 @@ from typing import Final, NamedTuple
 from raftcluster.codec import pack
 from raftcluster.consensus.dispatcher import Dispatcher
 from raftcluster.consensus.entry_fields import INDEX
-from raftcluster.consensus.messages import Message
+from raftcluster.consensus.messages import Compare, Digests, Span
 from raftcluster.consensus.operations import Ring
 from raftcluster.consensus.replica import Replica
 from raftcluster.errors import FrameError
@@ -121,7 +121,7 @@ class TableComparer:
         # The copied tables. A value is True if all voters have agreed since a pass through that table started.
         self._copied: dict[str, bool] = {}
         # The leader and its `compare` message, kept until this node has applied the message's index.
-        self._request: tuple[str, Message] | None = None
+        self._request: tuple[str, Compare] | None = None
 
         # Leader state.
         self._round: _Round | None = None
@@ -131,8 +131,8 @@ class TableComparer:
         # Whether all voters took part in the last round and agreed.
         self._is_unanimous = False
 
-        dispatcher.handlers["compare"] = self._on_compare
-        dispatcher.handlers["digests"] = self._on_digests
+        dispatcher.register(Compare, self._on_compare)
+        dispatcher.register(Digests, self._on_digests)
         dispatcher.on_step.append(self._step)
         observer = replica.observer
         self._next_on_applied = observer.on_applied
@@ -155,7 +155,7 @@ class TableComparer:
         if "copies" not in self._disabled:
             self._copied = dict.fromkeys(self._replica.applier.table_names, False)
 
-    def _on_compare(self, peer: str, message: Message) -> None:
+    def _on_compare(self, peer: str, message: Compare) -> None:
         """Handle a `compare` message: adopt the leader's findings and scan position.
 
         The reply is sent once this node has applied the message's index. A sender that is not the leader immediately
@@ -178,7 +178,7 @@ class TableComparer:
         if tables.keys() != self._cursors.keys():
             self._cursors = tables
 
-    def _advance(self, spans: Iterable[KeySpan], was_unanimous: bool) -> None:
+    def _advance(self, spans: Iterable[Span], was_unanimous: bool) -> None:
         """Move the scan cursors past `spans`. `was_unanimous` is whether all voters agreed in the previous round."""
         if not was_unanimous:
             self._copied = dict.fromkeys(self._copied, False)
@@ -212,10 +212,15 @@ class TableComparer:
             self._update_tables()
             spans = [*request["slice"], *request["extra"]]
             digests = [self._digest(KeySpan(*span)) for span in spans]
-        answer = {"type": "digests", "number": request["number"], "digests": digests, "copied": list(self._copied)}
+        answer: Digests = {
+            "type": "digests",
+            "number": request["number"],
+            "digests": digests,
+            "copied": list(self._copied),
+        }
         self._send(leader, answer)
 
-    def _send(self, peer: str, message: Message) -> bool:
+    def _send(self, peer: str, message: Compare | Digests) -> bool:
         """Send `message` if `peer` supports its type. Returns True if it was queued."""
         return self._dispatcher.can_send(peer, message["type"]) and self._replica.ports.send(peer, message)
 
@@ -280,13 +285,13 @@ class TableComparer:
         self._round = _Round(number, [*sliced, *extra], deadline)
         self._round.digests[replica.me] = [*sliced.values(), *extra.values()]
         self._round.copied[replica.me] = list(self._copied)
-        request = {
+        request: Compare = {
             "type": "compare",
             "number": number,
             "index": replica.engine.applied,
-            "slice": list(map(list, sliced)),
-            "extra": list(map(list, extra)),
-            "undecided": [[list(each.span), each.groups, each.copies] for each in self.undecided],
+            "slice": list(sliced),
+            "extra": list(extra),
+            "undecided": list(self.undecided),
             "unanimous": self._is_unanimous,
         }
         for peer in peers:
@@ -332,7 +337,7 @@ class TableComparer:
             found[span] = _digest_of(rows)
         return found
 
-    def _on_digests(self, peer: str, message: Message) -> None:
+    def _on_digests(self, peer: str, message: Digests) -> None:
         """Record a peer's reply in the current round. Raises `FrameError` if it has the wrong number of digests."""
         current = self._round
         digests = message.get("digests")

@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 from raftcluster.consensus.dispatcher import Dispatcher
+from raftcluster.consensus.messages import StopNotice
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.errors import RaftclusterError
@@ -32,7 +33,7 @@ class OwnVote:
         """Hook into the messages and steps of `dispatcher`. The tick thread must not have started yet."""
         self._runtime = runtime
         self._stop = PlannedStop(replica, lambda peer: dispatcher.can_send(peer, MESSAGE))
-        dispatcher.handlers[MESSAGE] = self._stop.on_message
+        dispatcher.register(StopNotice, self._stop.on_message)
         dispatcher.on_link_down = self._stop.on_link_down
         dispatcher.on_step.append(self._stop.step)
 

@@ -23,14 +23,14 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 
-from raftcluster.consensus.messages import Message
+from raftcluster.consensus.messages import StopNotice, StopStep
 from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.voter_set import VoterChange
 from raftcluster.membership.state.records import Member
 from raftcluster.membership.state.tables import ClusterTables
 
 MESSAGE: Final = "planned_stop"
-"""The message type of this protocol. Its `step` field is `stopping`, `confirmed` or `back`."""
+"""The message type of this protocol. `StopNotice` has its fields."""
 GIVE_UP_SECONDS: Final = 10.0
 """Timeout after which a node stops even if it may still have its vote. The systemd unit allows 60 s for a stop."""
 LOOK_SECONDS: Final = 0.05
@@ -84,7 +84,7 @@ class PlannedStop:
         self._on_done = on_done
         self._next_step_at = 0.0
 
-    def on_message(self, peer: str, message: Message) -> None:
+    def on_message(self, peer: str, message: StopNotice) -> None:
         """Record a peer's request, or the leader's confirmation of this node's request."""
         if message["step"] == "confirmed":
             self._is_confirmed = self._deadline is not None
@@ -129,13 +129,13 @@ class PlannedStop:
             return False
         return tables.removing() != node_id or not self._is_on("not_leaving")
 
-    def _send_to_voters(self, step: str) -> None:
+    def _send_to_voters(self, step: StopStep) -> None:
         """Send `step` to all linked voters, since any of them may become the next leader."""
         replica = self._replica
         for peer in sorted(replica.journal.voters() & replica.guard.linked):
             self._send(peer, step)
 
-    def _send(self, peer: str, step: str) -> None:
+    def _send(self, peer: str, step: StopStep) -> None:
         if self._can_send(peer):
             self._replica.ports.send(peer, {"type": MESSAGE, "step": step})
 

@@ -10,7 +10,8 @@ import zlib
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from raftcluster.codec import Value, pack
+from raftcluster.codec import pack
+from raftcluster.consensus.messages import LedgerRow
 from raftcluster.internal import limits
 from raftcluster.node.alarms.alarm import ClusterAlarm, Key
 
@@ -33,12 +34,12 @@ class AlarmChange(NamedTuple):
             return str(self.alarm)
         return f"{self.alarm.title} has ended; it was: {self.alarm.text}"
 
-    def to_value(self) -> list[Value]:
-        """Return the change as plain values."""
-        return [self.number, self.is_raised, self.is_published, list(self.alarm)]
+    def to_value(self) -> LedgerRow:
+        """Return the change as a row of a message or of the file."""
+        return self.number, self.is_raised, self.is_published, self.alarm
 
     @classmethod
-    def from_value(cls, row: Value) -> AlarmChange:
+    def from_value(cls, row: LedgerRow) -> AlarmChange:
         """Create a change from the result of `to_value`."""
         number, is_raised, is_published, alarm = row
         return cls(number, is_raised, is_published, ClusterAlarm(*alarm))
@@ -76,6 +77,6 @@ class AlarmLedger:
         """Return the alarms that were announced as raised and not yet as cleared."""
         return {key: each.alarm for key, each in self.changes.items() if each.is_raised}
 
-    def to_value(self) -> list[Value]:
-        """Return the changes as plain values, for messages and for the file."""
+    def to_value(self) -> list[LedgerRow]:
+        """Return the changes as rows, for messages and for the file."""
         return [each.to_value() for each in self.changes.values()]

@@ -16,7 +16,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from raftcluster.codec import Value
 from raftcluster.consensus import messages
 from raftcluster.consensus.dispatcher import Dispatcher
 from raftcluster.consensus.runtime import Runtime
@@ -102,9 +101,9 @@ class AlarmMonitor(Background):
         # The ledger as last written to the file.
         self._saved = self._tracker.ledger.to_value()
         # Arrival time and content of each peer's newest unread message.
-        self._received: dict[str, tuple[float, messages.Message]] = {}
+        self._received: dict[str, tuple[float, messages.Alarms]] = {}
         # Time and content of the last message sent to each linked peer.
-        self._sent: dict[str, tuple[float, messages.Message]] = {}
+        self._sent: dict[str, tuple[float, messages.Alarms | None]] = {}
         # Changes for which the operator's command has yet to run.
         self._announced: deque[AlarmChange] = deque(maxlen=limits.ALARMS)
         # Published changes that are not yet marked as such in the ledger.
@@ -115,7 +114,7 @@ class AlarmMonitor(Background):
         self._last_dial_at = -math.inf
         # The latest helper thread for each kind of blocking work.
         self._jobs: dict[str, BackgroundTask] = {}
-        dispatcher.handlers["alarms"] = self._on_message
+        dispatcher.register(messages.Alarms, self._on_message)
 
     def start(self) -> None:
         """Start the thread. The time that the node took to open does not count as a stall."""
@@ -173,7 +172,7 @@ class AlarmMonitor(Background):
         """Return the ids of the peers that have a link, or lost it too recently to count as down."""
         return self._tracker.lately_linked()
 
-    def _on_message(self, peer: str, message: messages.Message) -> None:
+    def _on_message(self, peer: str, message: messages.Alarms) -> None:
         """Store a peer's message for the next step. Runs on the tick thread."""
         self._received[peer] = (time.monotonic(), message)
 
@@ -251,14 +250,14 @@ class AlarmMonitor(Background):
 
     def _send_reports(self, now: float, sample: NodeSample) -> None:
         """Send the alarm report to each linked peer that supports it, if it has changed or a heartbeat is due."""
-        self._sent = {peer: self._sent.get(peer, (now, {})) for peer in sample.links if peer not in sample.older}
+        self._sent = {peer: self._sent.get(peer, (now, None)) for peer in sample.links if peer not in sample.older}
         for peer, (at, last) in self._sent.items():
             message = self._tracker.message(peer)
             if message != last or now - at >= ALARM_REPORT_SECONDS:
                 self._sent[peer] = (now, message)
                 self._host.post(partial(self._send, peer, message))
 
-    def _send(self, peer: str, message: messages.Message) -> None:
+    def _send(self, peer: str, message: messages.Alarms) -> None:
         """Send a message if the peer is allowed to receive it. Runs on the tick thread."""
         if self._dispatcher.can_send(peer, "alarms"):
             self._host.replica.ports.send(peer, message)
@@ -293,7 +292,7 @@ class AlarmMonitor(Background):
             log.debug("notification postponed: %s", error)
             self._closed.wait(RETRY_SECONDS[0])
 
-    def _save(self, ledger: list[Value]) -> None:
+    def _save(self, ledger: list[messages.LedgerRow]) -> None:
         content = {"cluster_id": self._facts["cluster_id"], "ledger": ledger}
         try:
             self._directory.write(FILE, json.dumps(content).encode())

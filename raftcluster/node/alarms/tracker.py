@@ -19,8 +19,9 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from raftcluster.consensus.messages import AlarmFields, AlarmReport, Alarms
 from raftcluster.internal import limits
 from raftcluster.node.alarms import conditions
 from raftcluster.node.alarms.alarm import ClusterAlarm, Key
@@ -47,9 +48,9 @@ LATE_CHECKS_SHARE: Final = 0.1
 
 
 class _Report(NamedTuple):
-    """What one member tells the others about itself. The field order is part of the wire format."""
+    """What one member tells the others about itself."""
 
-    alarms: list[list[str]]
+    alarms: list[AlarmFields]
     """The alarms that the sender has detected, each as the fields of a `ClusterAlarm`."""
     links: list[str]
     """The peers whose reports reach the sender over a direct link."""
@@ -64,6 +65,10 @@ class _Report(NamedTuple):
     def is_full(self) -> bool:
         """True if the sender has a `storage` alarm: it cannot write, because its disk is full, has failed or hangs."""
         return any(code == "storage" for code, *_ in self.alarms)
+
+    def to_row(self, member: str, age: float) -> AlarmReport:
+        """Return the report, which `member` made `age` seconds ago, as a row of a message."""
+        return member, age, self.alarms, self.links, self.has_command, self.announcer, self.digest
 
     def has_alarm(self, key: Key) -> bool:
         """Return True if the sender has detected the alarm with this key."""
@@ -126,20 +131,20 @@ class AlarmTracker:
         # A voter with a full disk still answers heartbeats, so the state stays fresh although nothing is committed.
         return bool(self.full) and conditions.spare_voters(sample, {*self.full, *sample.unlinked - self.reached}) < 0
 
-    def receive(self, now: float, message: Mapping[str, Any]) -> None:
+    def receive(self, now: float, message: Alarms) -> None:
         """Process a peer's message, which arrived at `now` and has passed `messages.check`."""
         for member, *_ in message["reports"][:1]:  # The first report is the sender's own.
             self._direct[member] = now
-        for member, age, *fields in message["reports"]:
+        for member, age, alarms, links, has_command, announcer, digest in message["reports"]:
             made_at = now - age
             is_newest = member not in self._reports or made_at >= self._heard[member]
             if member != self._me and is_newest:
-                self._reports[member] = _Report(*fields)
+                self._reports[member] = _Report(alarms, links, has_command, announcer, digest)
                 self._heard[member] = made_at
         if message["ledger"]:
             self.ledger.merge(map(AlarmChange.from_value, message["ledger"]))
 
-    def message(self, peer: str) -> dict[str, Any]:
+    def message(self, peer: str) -> Alarms:
         """Return the message to send to a linked peer.
 
         It contains this node's report, and the ledger if it differs from the peer's. It also relays the reports of
@@ -147,13 +152,13 @@ class AlarmTracker:
         and its age in seconds.
         """
         theirs = self._reports.get(peer)
-        reports = [[self._me, 0.0, *self.report]]
+        reports = [self.report.to_row(self._me, 0.0)]
         if theirs is not None:
             heard_here = self._reports.keys() & self.report.links
             heard_there = {peer, *theirs.links}
             for member in sorted(heard_here - heard_there):
                 age = max(0.0, self._now - self._heard[member])
-                reports.append([member, age, *self._reports[member]])
+                reports.append(self._reports[member].to_row(member, age))
         has_ledger = theirs is not None and theirs.digest == self.ledger.digest
         return {"type": "alarms", "reports": reports, "ledger": [] if has_ledger else self.ledger.to_value()}
 
@@ -192,7 +197,7 @@ class AlarmTracker:
         found += self._find_progress(sample, reports, down, full)
         reported = self._reported.step(now, found, self.alarms)
         heard = sorted(sample.links.keys() & self._direct.keys())
-        self.report = self.report._replace(alarms=[list(each) for each in reported], links=heard)
+        self.report = self.report._replace(alarms=list(reported), links=heard)
         reports[self._me] = self.report
 
         # Every node derives these alarms for itself. If they were relayed, they would be stale after a partition.

@@ -123,8 +123,11 @@ def _message(victim: Victim, source: Source) -> Any:
         return _wired(source.value())
     kind = source.choice(KINDS)
     near = _near(victim)
-    fields = dict.fromkeys((*messages._REQUIRED[kind], *(f for f in messages._OPTIONAL.get(kind, {}) if source.flag())))
-    message: Message = {"type": kind} | {field: _field(victim, field, near, source) for field in fields}
+    required = messages._REQUIRED[kind]
+    optional = [field for field in messages._KNOWN[kind] if field not in ("type", *required)]
+    optional.sort(key=lambda field: field in ("time", "fresh"))  # The stored corpus depends on this order.
+    fields = [*required, *(field for field in optional if source.flag())]
+    message: dict[str, Any] = {"type": kind} | {field: _field(victim, field, near, source) for field in fields}
     if kind == "append_entries" and "offer" not in message:
         previous = message.get("prevLogIdx")
         held = victim.replica.journal.get(previous) if type(previous) is int else None
