@@ -11,6 +11,7 @@ from raftcluster.codec import pack, unpack
 from raftcluster.consensus import field_checks, messages
 from raftcluster.consensus.receipts import Evidence
 from raftcluster.errors import FrameError
+from tests.simulation.scripted_cluster import GuardedCluster
 
 CLASSES = get_args(messages.Message)
 SAMPLES = {bool: True, int: 1, float: 1.5, str: "a", bytes: b"a" * field_checks.LEAST_BYTES}
@@ -71,3 +72,25 @@ def test_hello_announces_every_added_message() -> None:
 def test_field_type_without_a_check_raises_type_error(field_type: object) -> None:
     with pytest.raises(TypeError, match="has no check"):
         field_checks.derive(field_type)
+
+
+@pytest.fixture
+def cluster() -> GuardedCluster:
+    cluster = GuardedCluster(["n1", "n2"])
+    cluster.elect("n1", ["n2"])
+    cluster.run_rounds(["n1", "n2"], rounds=8)
+    return cluster
+
+
+def test_transfer_without_a_target_lets_the_leader_choose(cluster: GuardedCluster) -> None:
+    cluster.nodes["n1"].deliver("n2", {"type": "transfer"})
+    assert cluster.nodes["n1"].leadership.is_transferring
+
+
+def test_read_reply_without_an_index_fails_the_read(cluster: GuardedCluster) -> None:
+    follower = cluster.nodes["n2"]
+    outcome: list[str] = []
+    follower.queries.ask(lambda: outcome.append("read"), lambda _: outcome.append("failed"), within=None)
+    request = cluster.queues["n2", "n1"][-1]
+    follower.deliver("n1", {"type": "read_at", "number": request["number"]})
+    assert outcome == ["failed"]
