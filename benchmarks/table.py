@@ -62,7 +62,7 @@ class Load:
     def _ask(self) -> None:
         number, began = next(self._number), time.monotonic()
 
-        def told(verdict: Verdict | None, error: RaftclusterError | None) -> None:
+        def on_verdict(verdict: Verdict | None, error: RaftclusterError | None) -> None:
             now = time.monotonic()
             if verdict is None or verdict.reason != "new":
                 self.errors += 1
@@ -74,7 +74,9 @@ class Load:
                 self._out.put(None)
 
         client = f"10.{number >> 16 & 255}.{number >> 8 & 255}.7"
-        self._node.greylist.submit(told, client=client, sender=f"s{number}x@example.net", recipient="r@example.org")
+        self._node.greylist.submit(
+            on_verdict, client=client, sender=f"s{number}x@example.net", recipient="r@example.org"
+        )
 
 
 def run(directory: Path, triplets: int, seconds: float) -> int:

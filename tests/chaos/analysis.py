@@ -376,7 +376,7 @@ def _check(operation: Operation) -> Check:
     return Check(str(asked["triplet"]), operation.call, operation.ret, action, reason, delayed, request)
 
 
-def told(verdict: Verdict, faults: Mapping[str, int]) -> list[str]:
+def report_lines(verdict: Verdict, faults: Mapping[str, int]) -> list[str]:
     """Return the lines of the report."""
     lines = [f"faults: {sum(faults.values())}"]
     lines += [f"  {name:24} {count}" for name, count in faults.items()]

@@ -11,7 +11,7 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
-from tests.chaos.analysis import Final, History, Verdict, judge, told
+from tests.chaos.analysis import Final, History, Verdict, judge, report_lines
 from tests.chaos.cluster import RULES, SETTLE_SECONDS, ChaosCluster
 from tests.chaos.faults import KINDS, Kind
 from tests.checkers.gaps import Loss
@@ -164,7 +164,7 @@ def campaign(directory: Path, plan: Plan) -> bool:
     elif not plan.only:
         problems += shortcomings(verdict, faults)
     verdict.violations += violations
-    for line in (*told(verdict, faults), *(f"PROBLEM: {text}" for text in problems)):
+    for line in (*report_lines(verdict, faults), *(f"PROBLEM: {text}" for text in problems)):
         print(line)
     for text in verdict.violations[:50]:
         print(f"VIOLATION: {text[:1000]}")

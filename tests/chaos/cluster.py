@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from tests.chaos.clients import epoch
 from tests.chaos.network import Network
-from tests.chaos.nodes import PORT, NodeProcess, Refused, Silent
+from tests.chaos.nodes import PORT, DriverTimeout, NodeProcess, Refused
 from tests.chaos.volumes import FaultyVolume, Volume
 from tests.checkers import catching_up
 from tests.checkers.gaps import Loss
@@ -136,7 +136,7 @@ class ChaosCluster:
 
     # ---- what the nodes say
 
-    def able(self) -> list[NodeProcess]:
+    def active_nodes(self) -> list[NodeProcess]:
         """Return the members that are running and not paused."""
         return [node for node in self.nodes if node.running and not node.paused]
 
@@ -147,10 +147,10 @@ class ChaosCluster:
     def states(self) -> dict[int, dict[str, Any]]:
         """Return the status of each node that answers, by its number."""
         found = {}
-        for node in self.able():
+        for node in self.active_nodes():
             try:
                 found[node.number] = node.ask("status", timeout=STATUS_SECONDS)
-            except (Refused, Silent):
+            except (Refused, DriverTimeout):
                 continue
         return found
 
@@ -172,11 +172,11 @@ class ChaosCluster:
 
     def settled(self) -> bool:
         """Return True if all members run, agree on a leader, have applied everything and rotate no certificates."""
-        if len(self.able()) < len(self.nodes):
+        if len(self.active_nodes()) < len(self.nodes):
             return False
         try:
             states = [node.ask("settled", timeout=STATUS_SECONDS) for node in self.nodes]
-        except (Refused, Silent):
+        except (Refused, DriverTimeout):
             return False
         leader, last, applied, stable = states[0]
         return leader is not None and last == applied and stable and all(state == states[0] for state in states)
@@ -187,7 +187,7 @@ class ChaosCluster:
         behind = catching_up.violations(self._positions(), SETTLE_SECONDS)
         self.violations += [f"catching up: {text}" for text in behind]
         assert not behind, "a member does not catch up"
-        for node in self.able():
+        for node in self.active_nodes():
             self.retried(partial(node.ask, "ready"), f"{node.name} answers again", SETTLE_SECONDS)
         return time.monotonic() - began
 
@@ -195,7 +195,7 @@ class ChaosCluster:
         """Yield again and again how far the members that run have got. One that does not answer counts as behind."""
         while True:
             states = self.states()
-            applied = {node.name: states.get(node.number, {}).get("applied_index", 0) for node in self.able()}
+            applied = {node.name: states.get(node.number, {}).get("applied_index", 0) for node in self.active_nodes()}
             yield catching_up.Positions(time.monotonic(), applied)
             self.wait(0.05)
 

@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 from tests.chaos.analysis import History
 from tests.chaos.cluster import SETTLE_SECONDS, ChaosCluster
 from tests.chaos.failover import Kill, led
-from tests.chaos.nodes import NodeProcess, Refused, Silent
+from tests.chaos.nodes import DriverTimeout, NodeProcess, Refused
 from tests.support.helpers import eventually
 
 TRIPLETS: Final = 40
@@ -96,7 +96,7 @@ class Counted(threading.Thread):
         try:
             told = self.node.ask("checks", [event.mail for event in asked])
             self.status = self.node.ask("status")
-        except (Refused, Silent):
+        except (Refused, DriverTimeout):
             return
         except (AssertionError, BrokenPipeError):  # it was killed
             self._back()
@@ -143,7 +143,7 @@ def kill_leaders(cluster: ChaosCluster, directory: Path, counted: list[Counted],
         tries += 1
         began = time.monotonic()
         each.status = {}
-        each.node.strike()
+        each.node.send_sigkill()
         kills += led(History(directory.glob("*.history")), Kill(each.node.name, began, time.monotonic()))
         if kills % 20 == 0:
             print(f"  {kills} leaders killed, {sum(one.asked for one in counted)} checks asked", flush=True)

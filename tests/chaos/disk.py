@@ -169,7 +169,7 @@ class Disk(mfusepy.Operations):  # type: ignore[misc]
                 self._unsynced.pop(grave, None)
         self._named = kept
 
-    def _bury(self, path: str) -> str:
+    def _save_removed(self, path: str) -> str:
         """Save a file that is about to be removed, and return the path of the saved file."""
         grave = str(self._graves / str(next(self._buried)))
         os.rename(path, grave)
@@ -250,13 +250,13 @@ class Disk(mfusepy.Operations):  # type: ignore[misc]
 
     def unlink(self, path: str) -> None:
         with self._lock:
-            grave = self._bury(self._real(path))
+            grave = self._save_removed(self._real(path))
             self._named.append(_Named("remove", self._real(path), grave))
 
     def rename(self, old: str, new: str) -> None:
         real, other = self._real(old), self._real(new)
         with self._lock:
-            replaced = self._bury(other) if os.path.exists(other) else ""
+            replaced = self._save_removed(other) if os.path.exists(other) else ""
             os.rename(real, other)
             self._follow(real, other)
             self._named.append(_Named("move", real, other, replaced))

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from raftcluster.internal import limits
-from tests.chaos.analysis import History, Operation, judge, told
+from tests.chaos.analysis import History, Operation, judge, report_lines
 from tests.chaos.campaign import finish
 from tests.chaos.cluster import RULES, ChaosCluster
 from tests.checkers.gaps import Loss
@@ -127,7 +127,7 @@ def failover(directory: Path, seed: int, size: int, wanted: int) -> bool:
     history = History(directory.glob("*.history"))
     verdict = judge(history, final, RULES, [Loss(kill.began, f"SIGKILL of {kill.name}") for kill in kills])
     found = figures(history, kills)
-    for line in told(verdict, {"kill -9 of the leader": len(kills)}):
+    for line in report_lines(verdict, {"kill -9 of the leader": len(kills)}):
         print(line)
     print("elected after (s):  " + " ".join(f"{gap.elected:.3f}" for gap in found.gaps))
     print("answered after (s): " + " ".join(f"{gap.answered:.3f}" for gap in found.gaps))

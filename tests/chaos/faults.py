@@ -223,7 +223,7 @@ def _set_clocks(cluster: ChaosCluster, days: int) -> None:
     for node in cluster.nodes:
         node.set_clock(f"+{days}d")
     eventually(
-        lambda: all(off_by(node, days * DAY_SECONDS) for node in cluster.able()),
+        lambda: all(off_by(node, days * DAY_SECONDS) for node in cluster.active_nodes()),
         FELT_SECONDS,
         f"all clocks are {days} days ahead",
     )
@@ -402,7 +402,7 @@ def snapshot(cluster: ChaosCluster) -> Iterator[None]:
     held = cluster.ask(cluster.leader(), "status")["last_index"]
 
     def forgotten() -> bool:
-        states = [cluster.ask(other, "status") for other in cluster.able()]
+        states = [cluster.ask(other, "status") for other in cluster.active_nodes()]
         return all(each["last_index"] - each["log_entries"] > held for each in states)
 
     eventually(forgotten, 4 * START_SECONDS, "the log is cut")

@@ -52,7 +52,7 @@ class Refused(Exception):
         self.code = code
 
 
-class Silent(AssertionError):
+class DriverTimeout(AssertionError):
     """The driver has not answered in time. It may be the machine that is slow, so callers retry where they can."""
 
 
@@ -105,8 +105,8 @@ class NodeProcess:
     def ask(self, command: str, *arguments: Any, timeout: float = ANSWER_SECONDS) -> Any:
         """Send a command to the node's driver, and return its result.
 
-        Raise `Refused` if the driver answers with an error, `Silent` if it does not answer in time, and AssertionError
-        if it has ended.
+        Raise `Refused` if the driver answers with an error, `DriverTimeout` if it does not answer in time, and
+        AssertionError if it has ended.
         """
         assert self._child is not None, f"{self.name} does not run"
         assert self.running, f"{self.name} does not run"
@@ -117,7 +117,7 @@ class NodeProcess:
                 line = self._child.line(timeout)
             except AssertionError as error:
                 self._child.alive()
-                raise Silent(str(error)) from error
+                raise DriverTimeout(str(error)) from error
             answered, kind, *rest = json.loads(line)
             if answered != number:
                 continue  # a late answer to an abandoned request
@@ -132,7 +132,7 @@ class NodeProcess:
         self._network.kill_all(self.number)
         self.running = self.paused = False
 
-    def strike(self) -> None:
+    def send_sigkill(self) -> None:
         """Send SIGKILL to the node alone, from any thread. The next caller notices, and must call `kill`."""
         assert self._child is not None
         with suppress(ProcessLookupError):

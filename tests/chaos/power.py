@@ -5,7 +5,7 @@ in one of them, or comes after some acknowledgements. When they are back, everyt
 counted once, and all nodes must have equal tables. Over all rounds no node may have voted twice in a term, and no term
 may have had two leaders.
 
-`lying` proves that this check can fail: its volumes only pretend to sync, and the check must notice the loss.
+`run_with_ignored_syncs` proves that this check can fail: its volumes only pretend to sync, which must show as a loss.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class Outcome:
     """By the number of nodes."""
     problems: list[str] = field(default_factory=list)
 
-    def told(self) -> Iterator[str]:
+    def report_lines(self) -> Iterator[str]:
         yield (
             f"power: seed {self.seed}: {self.rounds} cuts, {self.acknowledged} checks acknowledged, "
             f"{self.votes} votes heard of"
@@ -97,7 +97,7 @@ class Outcome:
         return found
 
 
-class Plant:
+class PowerRig:
     """The cluster, its volumes, and the switch. Use as a context manager; root only."""
 
     def __init__(self, directory: Path, seed: int) -> None:
@@ -106,7 +106,7 @@ class Plant:
         self._directory, self._seed = directory, seed
         self.volumes: list[FaultyVolume] = []
 
-    def __enter__(self) -> Plant:
+    def __enter__(self) -> PowerRig:
         with ExitStack() as starting:
             for number in range(NODES):
                 volume = FaultyVolume(self._directory / f"disk{number}", self._seed + number)
@@ -177,45 +177,45 @@ def run(directory: Path, seed: int, seconds: float, tell: Callable[[str], None] 
     """
     outcome = Outcome(seed)
     end = time.monotonic() + seconds
-    with Plant(directory, seed) as plant:
-        for numbers, moment, manner in rounds(plant.random):
+    with PowerRig(directory, seed) as rig:
+        for numbers, moment, manner in rounds(rig.random):
             if outcome.rounds >= len(MOMENTS) and time.monotonic() >= end:
-                outcome.lost = plant.lost()
+                outcome.lost = rig.lost()
                 if not outcome.shortcomings() or outcome.rounds >= PATIENCE * len(MOMENTS):
                     break
             began = time.monotonic()
-            found = plant.round(numbers, moment, manner)
+            found = rig.round(numbers, moment, manner)
             outcome.rounds += 1
             outcome.moments[moment.name] += 1
             outcome.subsets[len(numbers)] += 1
             names = " and ".join(f"node{number}" for number in numbers)
             tell(f"  {names} at {moment.name}, losing {manner}: {time.monotonic() - began:.1f} s")
             outcome.problems += [f"cut {outcome.rounds}, {names} at {moment.name}: {text}" for text in found]
-        outcome.problems += plant.cluster.check_votes()
-        outcome.votes = plant.cluster.votes_seen()
-        outcome.acknowledged = plant.cluster.account.total
-        outcome.lost = plant.lost()
+        outcome.problems += rig.cluster.check_votes()
+        outcome.votes = rig.cluster.votes_seen()
+        outcome.acknowledged = rig.cluster.account.total
+        outcome.lost = rig.lost()
     return outcome
 
 
-def lying(directory: Path, seed: int) -> list[str]:
+def run_with_ignored_syncs(directory: Path, seed: int) -> list[str]:
     """Make all disks ignore syncs, cut the power, and return the findings, which must include a loss."""
-    with Plant(directory, seed) as plant:
-        cluster = plant.cluster
+    with PowerRig(directory, seed) as rig:
+        cluster = rig.cluster
         cluster.start_writing()
         for child in cluster.nodes.values():  # All from one moment: else the nodes themselves notice a rollback.
             child.process.send_signal(signal.SIGSTOP)
-        for volume in plant.volumes:
+        for volume in rig.volumes:
             volume.command(lie=True)
         for child in cluster.nodes.values():
             child.process.send_signal(signal.SIGCONT)
         for number in range(NODES):
             cluster.wait_for_acks(number, BEFORE[1])
-        plant.cut(tuple(range(NODES)), "all")
-        for volume in plant.volumes:
+        rig.cut(tuple(range(NODES)), "all")
+        for volume in rig.volumes:
             volume.command()
         cluster.start(range(NODES))
-        read = partial(cluster.read, plant.random.randrange(NODES))
+        read = partial(cluster.read, rig.random.randrange(NODES))
         return cluster.account.compare(read()) + cluster.check_votes()
 
 
@@ -223,12 +223,15 @@ def power(directory: Path, seed: int, seconds: float) -> bool:
     """What `./run chaos --power` does; True when all is well. `directory` exists, and keeps logs and data."""
     began = time.monotonic()
     problems: list[str] = []
-    for name, act in (("cuts", partial(run, seconds=seconds, tell=partial(print, flush=True))), ("lies", lying)):
+    for name, act in (
+        ("cuts", partial(run, seconds=seconds, tell=partial(print, flush=True))),
+        ("lies", run_with_ignored_syncs),
+    ):
         place = directory / name
         place.mkdir()
         found = act(place, seed)
         if isinstance(found, Outcome):
-            print(*found.told(), sep="\n")
+            print(*found.report_lines(), sep="\n")
             problems += found.problems + found.shortcomings()
         else:
             print(f"power: on disks that lie the checks find {len(found)} losses")

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 
 from tests.chaos.cluster import SETTLE_SECONDS, ChaosCluster
 from tests.chaos.faults import DAY_SECONDS, off_by
-from tests.chaos.nodes import NodeProcess, Refused, Silent
+from tests.chaos.nodes import DriverTimeout, NodeProcess, Refused
 from tests.checkers.greylisting import Rules
 from tests.support.helpers import eventually
 
@@ -87,7 +87,7 @@ def judge(pairs: Iterable[Pair], rules: Rules) -> Judgement:
     return Judgement(wrong, in_time)
 
 
-class Hands:
+class NodeThreads:
     """One thread for each node, which carries out its tasks in order and is the only one to ask that node.
 
     Use it as a context manager around the cluster, because a node's process ends with the thread that started it.
@@ -97,13 +97,13 @@ class Hands:
         self._running = ExitStack()
         self._threads: dict[int, ThreadPoolExecutor] = {}
 
-    def __enter__(self) -> Hands:
+    def __enter__(self) -> NodeThreads:
         return self
 
     def __exit__(self, *_: object) -> None:
         self._running.close()
 
-    def give(self, node: NodeProcess, act: Callable[[], Any]) -> Future[Any]:
+    def submit(self, node: NodeProcess, act: Callable[[], Any]) -> Future[Any]:
         """Run `act` on the node's thread."""
         if node.number not in self._threads:
             self._threads[node.number] = self._running.enter_context(ThreadPoolExecutor(1, f"hand of {node.name}"))
@@ -117,7 +117,7 @@ def ask(node: NodeProcess, asked: list[dict[str, Any]]) -> list[Answer]:
     while len(found) < len(asked):
         assert time.monotonic() < began + PATIENCE_SECONDS, f"{node.name} does not decide"
         open_ = [number for number in range(len(asked)) if number not in found]
-        with suppress(Refused, Silent):
+        with suppress(Refused, DriverTimeout):
             told = node.ask("checks", [asked[number] for number in open_])
             ret = time.monotonic()
             for number, (action, _, degraded) in zip(open_, told, strict=True):
@@ -130,7 +130,7 @@ def ask(node: NodeProcess, asked: list[dict[str, Any]]) -> list[Answer]:
 
 
 @contextmanager
-def steady(cluster: ChaosCluster, leader: NodeProcess, hands: Hands) -> Iterator[None]:
+def steady(cluster: ChaosCluster, leader: NodeProcess, node_threads: NodeThreads) -> Iterator[None]:
     yield
 
 
@@ -141,15 +141,15 @@ def start(node: NodeProcess) -> None:
 
 
 @contextmanager
-def killed(cluster: ChaosCluster, leader: NodeProcess, hands: Hands) -> Iterator[None]:
+def killed(cluster: ChaosCluster, leader: NodeProcess, node_threads: NodeThreads) -> Iterator[None]:
     leader.kill()
-    back = hands.give(leader, partial(start, leader))
+    back = node_threads.submit(leader, partial(start, leader))
     yield
     back.result()
 
 
 @contextmanager
-def cut_off(cluster: ChaosCluster, leader: NodeProcess, hands: Hands) -> Iterator[None]:
+def cut_off(cluster: ChaosCluster, leader: NodeProcess, node_threads: NodeThreads) -> Iterator[None]:
     others = [node.number for node in cluster.nodes if node is not leader]
     links = [link for other in others for link in ((leader.number, other), (other, leader.number))]
     cluster.network.rules({link: {"cut": True} for link in links})
@@ -177,13 +177,13 @@ HAPPENINGS: dict[str, Any] = {
     "steady": steady,
     "leader killed": killed,
     "partition": cut_off,
-    "leader's clock a day ahead": lambda cluster, leader, hands: _jumps(1, leader),
-    "leader's clock a day behind": lambda cluster, leader, hands: _jumps(-1, leader),
+    "leader's clock a day ahead": lambda cluster, leader, node_threads: _jumps(1, leader),
+    "leader's clock a day behind": lambda cluster, leader, node_threads: _jumps(-1, leader),
 }
 UNDISTURBED = ("steady", "leader's clock a day ahead", "leader's clock a day behind")
 
 
-def play(cluster: ChaosCluster, hands: Hands, happening: str, moment: str, number: int) -> list[Pair]:
+def play(cluster: ChaosCluster, node_threads: NodeThreads, happening: str, moment: str, number: int) -> list[Pair]:
     """Run one round with all pairs of nodes."""
     pairs = list(product(cluster.nodes, repeat=2))
 
@@ -200,7 +200,9 @@ def play(cluster: ChaosCluster, hands: Hands, happening: str, moment: str, numbe
             node.number: [place for place, pair in enumerate(pairs) if pair[side] is node] for node in cluster.nodes
         }
         return {
-            node.number: hands.give(node, partial(ask, node, [mail(place, when) for place in places[node.number]]))
+            node.number: node_threads.submit(
+                node, partial(ask, node, [mail(place, when) for place in places[node.number]])
+            )
             for node in cluster.nodes
         }
 
@@ -219,7 +221,7 @@ def play(cluster: ChaosCluster, hands: Hands, happening: str, moment: str, numbe
         def happens() -> None:
             at(began + MOMENTS[moment] - CLOCK_SECONDS * ("clock" in happening))
             leader = cluster.leader()
-            undoing.enter_context(HAPPENINGS[happening](cluster, leader, hands))
+            undoing.enter_context(HAPPENINGS[happening](cluster, leader, node_threads))
 
         early_first = MOMENTS[moment] > RULES.delay
         if not early_first:
@@ -244,12 +246,12 @@ def matrix(directory: Path, seed: int, size: int) -> bool:
     rounds = verdicts = 0
     try:
         with (
-            Hands() as hands,
+            NodeThreads() as node_threads,
             ChaosCluster(size, directory, seed, faulty_disks=False, load=False, settings=SETTINGS) as cluster,
         ):
             for number, (happening, moment) in enumerate(product(HAPPENINGS, MOMENTS)):
                 eventually(cluster.settled, SETTLE_SECONDS, "all is well before the round")
-                pairs = play(cluster, hands, happening, moment, number)
+                pairs = play(cluster, node_threads, happening, moment, number)
                 found = judge(pairs, RULES)
                 rounds, verdicts = rounds + 1, verdicts + 3 * len(pairs)
                 print(f"  {happening}, {moment}: {len(pairs)} pairs, {found.in_time} early ones in time", flush=True)

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.chaos.analysis import Final, History, Verdict, judge, told
+from tests.chaos.analysis import Final, History, Verdict, judge, report_lines
 from tests.checkers.gaps import Loss
 from tests.checkers.greylisting import Rules
 from tests.checkers.tables import Digest
@@ -143,7 +143,9 @@ def test_valid_history_passes_and_exercises_the_checkers(tmp_path: Path) -> None
     assert verdict.gap is not None
     assert verdict.gap.seconds < 1
     assert verdict.verdicts == {"pass": 1, "defer": 2, "degraded": 1}
-    assert any("1 passed and 2 deferred by the cluster; 1 degraded" in line for line in told(verdict, {"kill -9": 1}))
+    assert any(
+        "1 passed and 2 deferred by the cluster; 1 degraded" in line for line in report_lines(verdict, {"kill -9": 1})
+    )
 
 
 INJECTIONS: dict[str, Callable[[Recording], None]] = {

@@ -35,7 +35,7 @@ LONGEST = (
     "test_live_benchmark.py",
     "test_released_programs.py",
     "test_replay.py",
-    "test_slow_line.py",
+    "test_slow_link.py",
     "test_web_service.py",
 )
 

@@ -23,12 +23,12 @@ head -n 1 <&3
 
 def check_libraries(machine: Machine, prefix: str) -> None:
     """Every module loads, with the native libraries and the data files."""
-    machine.said(f"{prefix}/current/venv/bin/python", "-I", "-c", EVERYTHING, timeout=300)
+    machine.output_of(f"{prefix}/current/venv/bin/python", "-I", "-c", EVERYTHING, timeout=300)
 
 
 def is_deferred(machine: Machine, recipient: str = "box") -> bool:
-    return machine.said("bash", "-c", REQUEST, recipient).startswith("action=DEFER")
+    return machine.output_of("bash", "-c", REQUEST, recipient).startswith("action=DEFER")
 
 
 def unit_property(machine: Machine, name: str, unit: str = "raftcluster") -> str:
-    return machine.said("systemctl", "show", "-P", name, unit).strip()
+    return machine.output_of("systemctl", "show", "-P", name, unit).strip()

@@ -102,7 +102,7 @@ def test_mixed_version_cluster_is_as_fast_as_the_release_on_high_latency_links(
     for number in upgraded:
         providers.nodes[number].wrapper = ()
     providers.move(all_apart(FAR_SECONDS))
-    assert {host for host in ALL if RELEASE not in providers.nodes[host].said("--version")} == set(upgraded)
+    assert {host for host in ALL if RELEASE not in providers.nodes[host].output_of("--version")} == set(upgraded)
     term = providers.term(1)
     mixed = providers.check(ALL, per_second=10, count=600)
     ratios = [median_seconds(mixed, host) / median_seconds(released, host) for host in ALL]

@@ -127,7 +127,7 @@ class Machine:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.pull()
+        self.power_off()
 
     def _booted(self) -> int:
         assert self._plug is not None
@@ -140,7 +140,7 @@ class Machine:
     def _settled(self) -> bool:
         return self.run("systemctl", "is-active", "basic.target").stdout.strip() == "active"
 
-    def pull(self) -> None:
+    def power_off(self) -> None:
         """End all of the machine's processes at once. This may be called twice."""
         if self._plug is not None:
             self._plug.kill()
@@ -161,7 +161,7 @@ class Machine:
         command = self.command(arguments)
         return subprocess.run(command, capture_output=True, text=True, timeout=timeout, input=stdin or "")
 
-    def said(self, *arguments: str, stdin: str | None = None, timeout: float = COMMAND_SECONDS) -> str:
+    def output_of(self, *arguments: str, stdin: str | None = None, timeout: float = COMMAND_SECONDS) -> str:
         """The standard output of a command that succeeds."""
         done = self.run(*arguments, stdin=stdin, timeout=timeout)
         assert done.returncode == 0, f"{self.name}: {' '.join(arguments)}: {done.stderr}"
@@ -183,7 +183,7 @@ class Machine:
 
     def write(self, path: str, text: str, mode: str = "644") -> None:
         """Write a file on the machine, creating its folders."""
-        self.said("install", "-D", "-m", mode, "/dev/stdin", path, stdin=text)
+        self.output_of("install", "-D", "-m", mode, "/dev/stdin", path, stdin=text)
 
     def copy(self, file: Path, path: str) -> None:
         """Copy a local file to `path` on the machine."""

@@ -54,25 +54,25 @@ class RaftNode:
         """The command line of `raftcluster -C DIRECTORY ...`."""
         return [*self.wrapper, COMMAND, "-C", str(self.directory), *arguments]
 
-    def said(self, *arguments: str, stdin: str | None = None) -> str:
+    def output_of(self, *arguments: str, stdin: str | None = None) -> str:
         """The standard output of a command that succeeds."""
         done = self.command(*arguments, stdin=stdin)
         assert done.returncode == 0, f"raftcluster {' '.join(arguments)}: {done.stderr}\n{self.tail()}"
         return done.stdout
 
-    def asked(self, *arguments: str) -> Any:
+    def json_of(self, *arguments: str) -> Any:
         """Run a command with `--json`, assert that it succeeds, and return the parsed output."""
-        return json.loads(self.said(*arguments, "--json"))
+        return json.loads(self.output_of(*arguments, "--json"))
 
     def init(self) -> None:
         place = ("--node", self.name, "--listen", self.address, "--advertise", self.address)
-        self.said("init", "--name", "e2e", "--lab", *place)
+        self.output_of("init", "--name", "e2e", "--lab", *place)
 
     def join(self, member: RaftNode) -> None:
         """Join the cluster of `member` with a token that it gives."""
-        token = member.said("invite", self.name, "--address", self._hosts.address(self._number))
+        token = member.output_of("invite", self.name, "--address", self._hosts.address(self._number))
         place = ("--node", self.name, "--listen", self.address, "--advertise", self.address)
-        self.said("join", member.address, *place, stdin=token)
+        self.output_of("join", member.address, *place, stdin=token)
 
     def launch(self, *options: str) -> None:
         """Start it with these options of `serve`; waits for nothing."""
@@ -109,7 +109,7 @@ class RaftNode:
         return _leader(self.status())
 
     def explain(self, client: str, sender: str, recipient: str) -> Any:
-        return self.asked("greylist", "explain", client, sender, recipient)
+        return self.json_of("greylist", "explain", client, sender, recipient)
 
     def tail(self) -> str:
         """The end of its log."""

@@ -66,4 +66,4 @@ def files(machine: Machine, *patterns: str, since: str) -> list[str]:
     found = ["find", *PLACES, "-xdev", *map(repr, apart), "-type", "f", "-cnewer", since, "-print0"]
     grep = ["xargs", "-0", "-r", "grep", "-lEa", "--", "|".join(patterns)]
     script = f'{" ".join(found)} 2>/dev/null | {" ".join(grep[:-1])} "$1" || :'
-    return machine.said("sh", "-c", script, "sh", grep[-1]).split()
+    return machine.output_of("sh", "-c", script, "sh", grep[-1]).split()

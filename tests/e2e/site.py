@@ -54,16 +54,16 @@ class SshSite:
 
     def status(self) -> Any:
         """Return the status of the first node."""
-        return json.loads(self.machines[0].said(f"{PREFIX}/bin/raftcluster", "status", "--json"))
+        return json.loads(self.machines[0].output_of(f"{PREFIX}/bin/raftcluster", "status", "--json"))
 
     def leader(self) -> str:
         """Wait for a leader, and return its name."""
 
-        def said() -> str:
+        def leader_name() -> str:
             status = self.status()
             return next((each["name"] for each in status["members"] if each["id"] == status["leader"]), "")
 
-        return eventually(said, what="somebody leads")
+        return eventually(leader_name, what="somebody leads")
 
     def words(self, verb: str, *arguments: str) -> list[str]:
         return [COMMAND, verb, "--known-hosts", f"{KEYS}/known_hosts", *arguments]
@@ -105,7 +105,7 @@ def traces(machine: Machine) -> str:
 
     That is each file with its owner and mode, the accounts, what systemd knows, and the firewall's tables.
     """
-    return machine.said("sh", "-c", TRACES)
+    return machine.output_of("sh", "-c", TRACES)
 
 
 def changed(artefact: Path, to: Path, file: str, old: str, new: str) -> Path:
@@ -146,8 +146,8 @@ def bare(folder: Path, count: int, known: int, *, systemd: int = 0, roots: Seque
             if machine is not found.admin:
                 _, found.keys[f"mx{number}.test"] = ssh.serve(machine, folder, passwords=True)
                 ssh.admit(machine, public)
-                machine.said("useradd", "--create-home", "--shell", "/bin/sh", "--groups", "sudo", USER)
-                machine.said("chpasswd", stdin=f"{USER}:{PASSWORD}\n")
+                machine.output_of("useradd", "--create-home", "--shell", "/bin/sh", "--groups", "sudo", USER)
+                machine.output_of("chpasswd", stdin=f"{USER}:{PASSWORD}\n")
         found.admin.write(f"{KEYS}/id", (folder / "id").read_text(), "600")
         shown = {name: found.keys[name] for name in found.names[:known]}
         found.admin.write(f"{KEYS}/known_hosts", ssh.known(shown), "600")

@@ -46,7 +46,7 @@ class Node:
         self.address = f"127.0.0.1:{PORTS[name]}"
         self.child: Child | None = None
 
-    def said(self, *arguments: str, given: str = "") -> str:
+    def output_of(self, *arguments: str, given: str = "") -> str:
         done = forked.run(self.host, 1, "-C", str(self.directory), *arguments, stdin=given, timeout=SECONDS)
         assert done.returncode == 0, f"{self.name}: {arguments}: {done.stderr}"
         return done.stdout
@@ -78,20 +78,20 @@ def test_a_sniffer_sees_no_secret_and_no_configuration(host: Hosts, tmp_path: Pa
     keys: set[bytes] = set()
     tokens: list[str] = []
     with Capture(host.namespace(1)) as capture:
-        first.said("init", "--name", "mail", "--node", first.name, "--listen", first.address)
+        first.output_of("init", "--name", "mail", "--node", first.name, "--listen", first.address)
         first.serve()
         keys |= first.private()
         for count, node in enumerate(others, 2):
-            tokens.append(first.said("invite", node.name).strip())
-            node.said("join", first.address, "--node", node.name, "--listen", node.address, given=tokens[-1])
+            tokens.append(first.output_of("invite", node.name).strip())
+            node.output_of("join", first.address, "--node", node.name, "--listen", node.address, given=tokens[-1])
             node.serve()
             settle(each.directory for each in nodes[:count])
             keys |= {key for each in nodes for key in each.private()}
-        others[0].said("config", "set", f"key/{marker.lower()}", f"value-{marker}", "--reason", f"reason-{marker}")
-        others[1].said("certs", "rotate", "--reason", f"rotation-{marker}")
+        others[0].output_of("config", "set", f"key/{marker.lower()}", f"value-{marker}", "--reason", f"reason-{marker}")
+        others[1].output_of("certs", "rotate", "--reason", f"rotation-{marker}")
         settle(each.directory for each in nodes)
         keys |= {key for each in nodes for key in each.private()}
-        assert f"value-{marker}" in others[1].said("config", "get", f"key/{marker.lower()}")
+        assert f"value-{marker}" in others[1].output_of("config", "get", f"key/{marker.lower()}")
         assert len(keys) == 1 + 2 + 3 + 3, "a key for each node and generation"
 
         secrets = {f"configuration: {part}": f"{part}-{marker}".encode() for part in ("value", "reason", "rotation")}

@@ -51,8 +51,8 @@ def tables(hosts: Hosts, number: int) -> str:
     return hosts.run(number, "nft", "list", "tables").stdout
 
 
-def told(node: RaftNode) -> list[dict[str, Any]]:
-    return [json.loads(line) for line in node.said("events", "--json").splitlines()]
+def events_of(node: RaftNode) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in node.output_of("events", "--json").splitlines()]
 
 
 def test_destroy_succeeds_and_leaves_an_archive_of_another_user_untouched(hosts: Hosts, tmp_path: Path) -> None:
@@ -63,7 +63,7 @@ def test_destroy_succeeds_and_leaves_an_archive_of_another_user_untouched(hosts:
     (theirs / "0.tombstone").write_bytes(b"theirs")
     os.chown(theirs, 65534, 65534)
     init = ("init", "--name", "e2e", "--listen", "127.0.0.1:9777", "--node", "mx1")
-    node.said(*init)
+    node.output_of(*init)
     words = node.words("serve", "--policy", "inet:127.0.0.1:9778")
     serving = hosts.start(1, "raftcluster mx1", words, tmp_path / "mx1.log")
     try:
@@ -77,7 +77,7 @@ def test_destroy_succeeds_and_leaves_an_archive_of_another_user_untouched(hosts:
     assert kept == ["events.log", "tombstone"]
     assert [each.name for each in node.directory.iterdir()] == ["destroyed"]
     assert [each.name for each in theirs.iterdir()] == ["0.tombstone"]
-    names = [each["event"] for each in told(node)]
+    names = [each["event"] for each in events_of(node)]
     assert "cluster-destroyed" in names
     assert names[-1] == "teardown-finished"
 
@@ -94,7 +94,7 @@ def test_destroy_cleans_up_all_hosts_including_one_that_was_down(hosts: Hosts, p
     assert all("raftcluster_" in tables(hosts, number) for number in nodes)
     nodes[3].kill()
 
-    plan = nodes[2].asked("destroy", "--dry-run")
+    plan = nodes[2].json_of("destroy", "--dry-run")
     assert [row["reached"] for row in plan] == [True, True, False]
     assert all(any("delete the nftables table" in step for step in row["steps"]) for row in plan[:2])
     done = nodes[2].command("destroy", "--confirm", "e2e", "--every-node", "--reason", "over", "--json", timeout=120)
@@ -106,12 +106,15 @@ def test_destroy_cleans_up_all_hosts_including_one_that_was_down(hosts: Hosts, p
         nodes[number].forget()
         assert not nodes[number].directory.exists()
         assert ruleset(hosts, number) == before[number], "foreign rules are there, ours is gone, counters aside"
-        names = [each["event"] for each in told(nodes[number])]
+        names = [each["event"] for each in events_of(nodes[number])]
         assert names.index("cluster-destroyed") < names.index("firewall-removed") < names.index("teardown-step")
-        (removed,) = [each for each in told(nodes[number]) if each["event"] == "firewall-removed"]
+        (removed,) = [each for each in events_of(nodes[number]) if each["event"] == "firewall-removed"]
         assert removed["fields"]["restored"] is True
     ids = {
-        each["fields"]["event_id"] for n in (1, 2) for each in told(nodes[n]) if each["event"] == "cluster-destroyed"
+        each["fields"]["event_id"]
+        for n in (1, 2)
+        for each in events_of(nodes[n])
+        if each["event"] == "cluster-destroyed"
     }
     assert ids == {said["event_id"]}
 
@@ -122,7 +125,7 @@ def test_destroy_cleans_up_all_hosts_including_one_that_was_down(hosts: Hosts, p
     eventually(lambda: not nodes[3].directory.exists(), 90, "it has met the tombstone")
     eventually(lambda: not nodes[3].running, what="its process ends")
     assert ruleset(hosts, 3) == before[3]
-    (accepted,) = [each for each in told(nodes[3]) if each["event"] == "tombstone-accepted"]
+    (accepted,) = [each for each in events_of(nodes[3]) if each["event"] == "tombstone-accepted"]
     assert accepted["fields"] == {"event_id": said["event_id"], "source": nodes[1].address}
     left = [path.name for path in nodes[3].directory.parent.glob(f"{nodes[3].name}*") if path not in files[3]]
     assert sorted(left) == ["mx3-destroyed", "mx3.log"], "the archive, and the log that the test has made"
@@ -142,18 +145,18 @@ def test_local_destroy_deletes_data_and_firewall_of_a_host_removed_while_down(
     before = ruleset(hosts, 2)
     member.init()
     member.serve()
-    token = member.said("invite", leaver.name, "--observer", "--address", hosts.address(2))
-    leaver.said("join", member.address, "--node", leaver.name, "--listen", leaver.address, stdin=token)
-    assert "raftcluster destroy --this-host" in member.said("members", "remove", leaver.name)
+    token = member.output_of("invite", leaver.name, "--observer", "--address", hosts.address(2))
+    leaver.output_of("join", member.address, "--node", leaver.name, "--listen", leaver.address, stdin=token)
+    assert "raftcluster destroy --this-host" in member.output_of("members", "remove", leaver.name)
     eventually(lambda: hosts.address(2) not in hosts.run(1, "nft", "list", "ruleset").stdout, what="it is shut out")
 
     leaver.launch()
     eventually((leaver.directory / "control.sock").exists, READY_SECONDS, "it runs, unaware of its removal")
     assert "raftcluster_" in tables(hosts, 2)
-    assert leaver.asked("destroy", "--this-host", "--confirm", "e2e")["changed"]
+    assert leaver.json_of("destroy", "--this-host", "--confirm", "e2e")["changed"]
     eventually(lambda: not leaver.running, what="its process ends")
     leaver.forget()
     assert not leaver.directory.exists()
     assert ruleset(hosts, 2) == before
-    member.said("config", "set", "still", "working")
+    member.output_of("config", "set", "still", "working")
     leaver.init()

@@ -94,7 +94,7 @@ def machines(tmp_path: Path) -> Iterator[dict[int, Machine]]:
 
 def discovered(machine: Machine, *options: str) -> dict[str, Any]:
     """What `raftcluster discover` says there."""
-    return dict(json.loads(machine.said(COMMAND, "discover", "--json", *options)))
+    return dict(json.loads(machine.output_of(COMMAND, "discover", "--json", *options)))
 
 
 def states(found: dict[str, Any]) -> dict[str, str]:
@@ -114,8 +114,10 @@ def test_discovery_reports_running_stopped_and_removed_pacemaker_members(machine
     for machine in machines.values():
         machine.names({f"mx{number}": f"10.77.0.{number}" for number in NUMBERS})
         machine.write("/etc/corosync/corosync.conf", corosync_conf(*NUMBERS))
-        machine.said("mkdir", "-p", "/run/corosync", "/var/lib/corosync", "/var/log/corosync", "/var/log/pacemaker")
-        machine.said("install", "-d", "-o", "hacluster", "-g", "haclient", "/run/crm")
+        machine.output_of(
+            "mkdir", "-p", "/run/corosync", "/var/lib/corosync", "/var/log/corosync", "/var/log/pacemaker"
+        )
+        machine.output_of("install", "-d", "-o", "hacluster", "-g", "haclient", "/run/crm")
     first = machines[1]
 
     # Before anything runs, only the file is available, which has no member states.
@@ -137,16 +139,16 @@ def test_discovery_reports_running_stopped_and_removed_pacemaker_members(machine
     assert found["candidates"][1]["ssh"] == "refused", "the host answers, and no sshd listens"
     assert found["remarks"] == {}
 
-    machines[3].pull()
+    machines[3].power_off()
     eventually(lambda: partition(first) == {"mx1", "mx2"}, what="mx3 is missed")
     assert states(discovered(first, "--provider", "pacemaker", "--no-reach"))["mx3"] == "down"
 
     # It is taken out of the configuration: pacemaker goes on remembering it.
     for number in (1, 2):
         machines[number].write("/etc/corosync/corosync.conf", corosync_conf(1, 2))
-    first.said("corosync-cfgtool", "-R")
-    eventually(lambda: "mx3" not in first.said("corosync-cmapctl", "nodelist."), what="corosync has read it")
-    assert "3 mx3" in first.said("crm_node", "--list")
+    first.output_of("corosync-cfgtool", "-R")
+    eventually(lambda: "mx3" not in first.output_of("corosync-cmapctl", "nodelist."), what="corosync has read it")
+    assert "3 mx3" in first.output_of("crm_node", "--list")
     found = discovered(first, "--provider", "pacemaker", "--no-reach")
     assert states(found) == {"mx1": "member", "mx2": "member", "mx3": "past"}
     assert found["candidates"][2]["provenance"] == ["pacemaker: crm_node, corosync-cmapctl, node 3, past member"]
@@ -167,7 +169,7 @@ def test_discovery_finds_keepalived_peers(machines: dict[int, Machine]) -> None:
         machine.start("keepalived", words)
 
     def holders() -> list[int]:
-        return [number for number, each in machines.items() if "10.77.0.100" in each.said("ip", "-4", "address")]
+        return [number for number, each in machines.items() if "10.77.0.100" in each.output_of("ip", "-4", "address")]
 
     # The real one takes the same peers from the file: one host holds the address, so all hear each other.
     eventually(lambda: holders() == [1], what="mx1 holds the virtual address")

@@ -43,7 +43,7 @@ def leave_free(volume: Path, size: int) -> None:
     mount("-o", f"remount,size={shutil.disk_usage(volume).used + size}", str(volume))
 
 
-def said(node: Served, *words: str) -> str:
+def output_of(node: Served, *words: str) -> str:
     done = run(node.directory, *words)
     assert done.returncode == 0, done.stderr
     return done.stdout.strip()
@@ -78,14 +78,14 @@ def test_stalled_backup_fails_and_the_node_keeps_running(volume: Path, tmp_path:
         with subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE, bufsize=0) as backup:
             beginning = backup.stdout.read(1)
             eventually(lambda: rewrite(node) or "was aborted" in node.log())
-            said(node, "config", "set", "a", "1")
+            output_of(node, "config", "set", "a", "1")
             rest, error = backup.communicate(timeout=PATIENCE_SECONDS)
         assert backup.returncode == StorageFull.exit_code
         assert str(node.directory / "tables") in error.decode()
         assert "free space on that disk" in error.decode()
         (tmp_path / "cut").write_bytes(beginning + rest)
         assert run(node.directory, "backup", "verify", str(tmp_path / "cut")).returncode != 0
-        said(node, "backup", str(tmp_path / "whole"))
+        output_of(node, "backup", str(tmp_path / "whole"))
 
 
 def test_single_node_reuses_free_pages_and_restore_reclaims_disk_space(volume: Path, tmp_path: Path) -> None:
@@ -94,13 +94,13 @@ def test_single_node_reuses_free_pages_and_restore_reclaims_disk_space(volume: P
         (node,) = cluster.nodes
         bloat(node, volume)
         rewrite(node)
-        said(node, "config", "set", "a", "1")
-        said(node, "backup", "--with-mail", backup)
+        output_of(node, "config", "set", "a", "1")
+        output_of(node, "backup", "--with-mail", backup)
         node.stop()
         shutil.move(node.directory, tmp_path / "old")
-        said(node, "restore", backup, "--node", node.name, "--listen", f"127.0.0.1:{node.place[1]}")
+        output_of(node, "restore", backup, "--node", node.name, "--listen", f"127.0.0.1:{node.place[1]}")
         node.start()
-        assert said(node, "config", "get", "a") == "1"
+        assert output_of(node, "config", "get", "a") == "1"
         assert shutil.disk_usage(volume).free > BLOAT_BYTES - 8 * MIB
 
 
@@ -113,11 +113,11 @@ def test_rejoin_reclaims_disk_space(volume: Path) -> None:
         cluster.grow()
         eventually(cluster.settled)
         bloat(node, volume)
-        said(node, "config", "set", "a", "1")
+        output_of(node, "config", "set", "a", "1")
         node.stop()
-        said(node, "rejoin")
+        output_of(node, "rejoin")
         shutil.rmtree(node.directory / "former")
         node.start()
         eventually(lambda: len(cluster.voters()) == 3)
-        assert said(node, "config", "get", "a") == "1"
+        assert output_of(node, "config", "get", "a") == "1"
         assert shutil.disk_usage(volume).free > BLOAT_BYTES

@@ -52,22 +52,22 @@ def test_setup_works_on_debian_and_on_simulated_ubuntu_and_red_hat(tmp_path: Pat
     roots = [debian(suite) for suite in ("bookworm", "trixie", "bookworm", "bookworm")]
     with bare(tmp_path, 4, 4, systemd=4, roots=roots) as site:
         _, trixie, ubuntu, red_hat = site.machines
-        trixie.said("usermod", "--shell", "/usr/bin/tcsh", USER)
+        trixie.output_of("usermod", "--shell", "/usr/bin/tcsh", USER)
         ubuntu.copy(tmp_path / "python.tar", "/root/python.tar")
-        ubuntu.said("sh", "-ec", UBUNTU_LAYOUT)
-        red_hat.said("sh", "-ec", RED_HAT_LAYOUT)
+        ubuntu.output_of("sh", "-ec", UBUNTU_LAYOUT)
+        red_hat.output_of("sh", "-ec", RED_HAT_LAYOUT)
         words = ["setup", "--user", USER, "--ask-pass", "--artefact", str(artefact), "--name", "mail"]
 
         code, result, errors = site.command(*words, "mx4.test", given=PASSWORD)
         remedies = [row["remedy"] for row in result["checks"]["rows"] if row["remedy"]]
         assert (code, remedies) == (16, ["dnf install -y python3.11-pip-wheel"]), errors
-        red_hat.said("mv", "/root/python3.11-wheels", "/usr/share")
+        red_hat.output_of("mv", "/root/python3.11-wheels", "/usr/share")
 
         code, result, errors = site.command(*words, *site.names, given=PASSWORD)
         assert code == 0, errors
         assert len(result["members"]) == 4, errors
         for machine, version in zip(site.machines, ("3.11", "3.13", "3.12", "3.11"), strict=True):
-            assert machine.said("ls", f"{PREFIX}/current/venv/lib") == f"python{version}\n"
+            assert machine.output_of("ls", f"{PREFIX}/current/venv/lib") == f"python{version}\n"
             assert unit_property(machine, "Type") == "notify"
             check_libraries(machine, PREFIX)
             eventually(partial(is_deferred, machine))

@@ -54,7 +54,7 @@ def test_greylisting_honors_spf_and_dnswl(
         postfix = Postfix(hosts, 1, system_log, f"{dnswl}, {node.serve()}")
         stack.callback(postfix.close)
         postfix.launch()
-        node.said("greylist", "lists", "add", "allow", "sender-domain", "partner.test")
+        node.output_of("greylist", "lists", "add", "allow", "sender-domain", "partner.test")
         postfix.wait()
 
         assert [answer(f"198.18.0.{host}", "a@far.test") for host in (1, 2, 3, 4)] == [250, 450, 450, 450]
@@ -67,9 +67,9 @@ def test_greylisting_honors_spf_and_dnswl(
         assert [answer(client, "a@partner.test") for client in ("192.0.2.7", "203.0.113.7")] == [250, 450]
 
         assert answer("192.0.2.7", "a@pool.test") == 450
-        node.said("greylist", "settings", "delay=1")
+        node.output_of("greylist", "settings", "delay=1")
         retry = ("greylist", "explain", "198.51.100.7", "a@pool.test", BOX, "--name", "mail.other.test")
-        told = eventually(lambda: re.search("(?s).*waited.*", node.said(*retry)), 60, "the pool's wait is over")[0]
+        told = eventually(lambda: re.search("(?s).*waited.*", node.output_of(*retry)), 60, "the pool's wait is over")[0]
         assert re.search(r"^first seen +\d", told, re.MULTILINE)
         assert re.search("^pool +pool.test", told, re.MULTILINE)
         assert [answer(client, "a@pool.test") for client in ("198.51.100.7", "203.0.113.7")] == [250, 450]

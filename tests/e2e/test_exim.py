@@ -119,12 +119,12 @@ def test_documented_exim_configuration_greylists_mail(
         assert send("127.0.2.1", "friend@far.test", BOX) == [accepted]
         assert send("127.0.5.1", "friend@far.test", BOX) == [deferred], "a client without a name"
 
-        node.said("greylist", "settings", "delay=1", "known_senders=none", "header=waited %s s")
+        node.output_of("greylist", "settings", "delay=1", "known_senders=none", "header=waited %s s")
         eventually(lambda: reason("a@far.test", COLLEAGUE) == "waited")
         assert send("127.0.1.1", "a@far.test", BOX, COLLEAGUE) == [accepted] * 2
         headers = "".join(each.read_text() for each in queue.glob("*-H"))
         assert len(re.findall(r"X-Greylist: waited \d+ s\n", headers)) == 1
-        logged = node.said("logs", "--json")
+        logged = node.output_of("logs", "--json")
         assert len(set(re.findall(r'"instance": ?"([0-9.]+)"', logged))) > 5, "each message has its own"
 
 

@@ -45,7 +45,7 @@ def options(artefact: Path) -> list[str]:
 
 def install_package(machine: Machine, package: Path) -> str:
     machine.copy(package, "/root/package.deb")
-    return machine.said("sh", "-c", "dpkg --force-confold -i /root/package.deb 2>&1", timeout=600)
+    return machine.output_of("sh", "-c", "dpkg --force-confold -i /root/package.deb 2>&1", timeout=600)
 
 
 def exists(machine: Machine, path: str) -> bool:
@@ -57,7 +57,7 @@ def test_setup_reuses_existing_debian_and_pip_installations(tmp_path: Path, arte
         without_systemd, packaged, by_pip = site.machines
         install_package(without_systemd, package)
         install_package(packaged, package)
-        by_pip.said("sh", "-ec", BY_PIP, str(artefact), timeout=600)
+        by_pip.output_of("sh", "-ec", BY_PIP, str(artefact), timeout=600)
         by_pip.write(UNIT, unit_file.text())
         by_pip.write(OPTIONS, "RAFTCLUSTER_NAMESERVERS=none\n")
         setup = ["setup", *options(artefact), "--name", "mail", "--policy", "inet:0.0.0.0:10023", *site.names]
@@ -68,15 +68,15 @@ def test_setup_reuses_existing_debian_and_pip_installations(tmp_path: Path, arte
         assert code == 17, said
         assert "give -C /srv/other" in said
         assert [each["done"] for each in told["hosts"]] == [[]] * 3
-        by_pip.said("rm", "-r", f"{UNIT}.d")
+        by_pip.output_of("rm", "-r", f"{UNIT}.d")
 
         code, told, said = site.command(*setup)
         assert code == 0, said
         assert [each["done"] for each in told["hosts"]] == [["join", "start", "verify"]] * 3
-        assert told["hosts"][1]["artefact"] in packaged.said(PACKAGE_COMMAND, "version")
+        assert told["hosts"][1]["artefact"] in packaged.output_of(PACKAGE_COMMAND, "version")
         assert told["hosts"][2]["artefact"] is None
         assert "mx3.test  warning: it keeps the settings" in said
-        assert "--policy inet:0.0.0.0:10023" in packaged.said("cat", OPTIONS)
+        assert "--policy inet:0.0.0.0:10023" in packaged.output_of("cat", OPTIONS)
         assert [is_deferred(each) for each in site.machines] == [True] * 3
 
         # Neither a repetition nor an upgrade touches the nodes.
@@ -94,7 +94,7 @@ def test_setup_reuses_existing_debian_and_pip_installations(tmp_path: Path, arte
         assert [exists(each, PREFIX) for each in site.machines] == [False] * 3
         assert not exists(packaged, UNIT)
 
-        packaged.said(PACKAGE_COMMAND, "destroy", "--every-node", "--confirm", "mail", timeout=120)
+        packaged.output_of(PACKAGE_COMMAND, "destroy", "--every-node", "--confirm", "mail", timeout=120)
         eventually(lambda: not exists(packaged, f"{DIRECTORY}/VERSION"))
         code, told, said = site.command("push", *options(artefact), "--remove", "mx2.test")
         assert "the Debian package stays" in said
@@ -104,7 +104,7 @@ def test_setup_reuses_existing_debian_and_pip_installations(tmp_path: Path, arte
 def test_a_host_with_two_installations_keeps_working(tmp_path: Path, artefact: Path, package: Path) -> None:
     with bare(tmp_path, 2, 2, systemd=2, roots=[debian("bookworm")] * 2) as site:
         first, second = site.machines
-        second.said("sh", "-ec", f"mkdir -m 750 /srv/data; ln -s /srv/data {DIRECTORY}")
+        second.output_of("sh", "-ec", f"mkdir -m 750 /srv/data; ln -s /srv/data {DIRECTORY}")
         setup = ["setup", *options(artefact), "--name", "mail", "--policy", "inet:0.0.0.0:10023", *site.names]
         code, _, said = site.command(*setup)
         assert code == 0, said
@@ -115,29 +115,29 @@ def test_a_host_with_two_installations_keeps_working(tmp_path: Path, artefact: P
         assert "upgrading the Debian package does not upgrade it" in said
 
         # A purge of the unused package leaves the node alone.
-        first.said("dpkg", "--purge", "raftcluster", timeout=120)
+        first.output_of("dpkg", "--purge", "raftcluster", timeout=120)
         assert unit_property(first, "ActiveState") == "active"
         assert exists(first, f"{DIRECTORY}/node.json")
-        assert "--policy" in first.said("cat", OPTIONS)
+        assert "--policy" in first.output_of("cat", OPTIONS)
         install_package(first, package)
 
         # The manual's commands hand the node over to the package.
         section = (ROOT / "docs/cluster/upgrade.md").read_text().partition("## Hosts with two installations")[2]
-        second.said("sh", "-ec", "\n".join(re.findall("mx1# (.*)", section)), timeout=240)
+        second.output_of("sh", "-ec", "\n".join(re.findall("mx1# (.*)", section)), timeout=240)
         code, _, said = site.command(*setup)
         assert code == 0, said
         assert "mx2.test  uses the Debian package" in said
 
         # A purge deletes the node behind a link, and keeps the owner of the backups.
-        second.said("install", "-d", "-o", "raftcluster", "-m", "700", "/var/backups/raftcluster")
-        second.said("dpkg", "--purge", "raftcluster", timeout=120)
-        assert second.said("find", "/srv/data", "-printf", "%p %u %m") == "/srv/data root 750"
-        assert second.said("stat", "-c", "%U", "/var/backups/raftcluster") == "raftcluster\n"
+        second.output_of("install", "-d", "-o", "raftcluster", "-m", "700", "/var/backups/raftcluster")
+        second.output_of("dpkg", "--purge", "raftcluster", timeout=120)
+        assert second.output_of("find", "/srv/data", "-printf", "%p %u %m") == "/srv/data root 750"
+        assert second.output_of("stat", "-c", "%U", "/var/backups/raftcluster") == "raftcluster\n"
 
         # The removal of the pushed program leaves the package complete.
-        first.said("systemctl", "stop", "raftcluster", timeout=120)
-        first.said(COMMAND, "destroy", "--this-host", "--confirm", "mail", timeout=120)
+        first.output_of("systemctl", "stop", "raftcluster", timeout=120)
+        first.output_of(COMMAND, "destroy", "--this-host", "--confirm", "mail", timeout=120)
         eventually(lambda: not exists(first, PREFIX))
         assert unit_property(first, "UnitFileState") == "enabled"
         assert exists(first, OPTIONS)
-        first.said("id", "raftcluster")
+        first.output_of("id", "raftcluster")

@@ -59,7 +59,7 @@ def dropped(node: RaftNode) -> int:
 
 
 def members(node: RaftNode) -> list[str]:
-    return sorted(row["name"] for row in node.asked("members"))
+    return sorted(row["name"] for row in node.json_of("members"))
 
 
 def test_firewall_admits_only_members_and_preserves_other_rules(four: Hosts, tmp_path: Path) -> None:
@@ -80,7 +80,7 @@ def test_firewall_admits_only_members_and_preserves_other_rules(four: Hosts, tmp
     assert not connects(four, 2, 1)
     assert four.run(1, *MEND.split()).returncode == 0
     eventually(lambda: "firewall-foreign" not in first.status()["alarms"])
-    table = first.asked("status")["firewall"]["table"]
+    table = first.json_of("status")["firewall"]["table"]
     before = lasting_rules(ruleset(four, 1), table)
 
     # Nobody is invited: a stranger's packets are dropped and counted.
@@ -97,9 +97,9 @@ def test_firewall_admits_only_members_and_preserves_other_rules(four: Hosts, tmp
     eventually(lambda: connects(four, 2, 1) and connects(four, 1, 2))
     assert not connects(four, UNINVITED, 1)
     assert not connects(four, UNINVITED, 2)
-    token = first.said("invite", newcomer.name, "--address", four.address(NEWCOMER))
+    token = first.output_of("invite", newcomer.name, "--address", four.address(NEWCOMER))
     eventually(lambda: connects(four, NEWCOMER, 1) and connects(four, NEWCOMER, 2), what="both let the invited one in")
-    first.said("tokens", "revoke", token.split(".")[1])
+    first.output_of("tokens", "revoke", token.split(".")[1])
     eventually(lambda: not connects(four, NEWCOMER, 1) and not connects(four, NEWCOMER, 2), what="and no more")
 
     # After a flush of the rule set, the node soon restores its own table, but no others.
@@ -108,15 +108,15 @@ def test_firewall_admits_only_members_and_preserves_other_rules(four: Hosts, tmp
     eventually(lambda: connects(four, 1, 2))
 
     # A removed member is a stranger.
-    first.said("members", "remove", "mx2")
+    first.output_of("members", "remove", "mx2")
     eventually(lambda: not connects(four, 2, 1))
     ours = lasting_rules(ruleset(four, 1), table)
     assert ours == before, "foreign tables are as they were, counts aside"
     assert obstacles(ruleset(four, 1), PORT, table) == []
-    names = [json.loads(line)["event"] for line in first.said("events", "--json").splitlines()]
+    names = [json.loads(line)["event"] for line in first.output_of("events", "--json").splitlines()]
     assert names.count("firewall-created") == 1
     assert "firewall-changed" in names
-    assert second.said("events").count("firewall-created") == 2
+    assert second.output_of("events").count("firewall-created") == 2
     for node in (first, second):
         node.stop()
 
@@ -128,7 +128,7 @@ def test_firewall_of_an_existing_node_can_be_disabled_and_enabled(four: Hosts, t
     for options, is_open in starts:
         node.serve(*options)
         assert connects(four, UNINVITED, 1) == is_open, options
-        assert ("firewall" in node.asked("status")) != is_open, options
+        assert ("firewall" in node.json_of("status")) != is_open, options
         node.stop()
     assert node.command("serve", "--firewall", "--no-firewall").returncode == 2
 
@@ -142,7 +142,7 @@ def test_undeletable_firewall_table_raises_an_alarm_until_it_is_removed(four: Ho
     node.wrapper = WITHOUT_NET_ADMIN
     node.serve("--no-firewall")
     assert not connects(four, UNINVITED, 1)
-    assert "firewall" in node.asked("status")["alarms"]
+    assert "firewall" in node.json_of("status")["alarms"]
     assert "the firewall stays on" in (tmp_path / "mx1.log").read_text()
     node.stop()
 
@@ -151,7 +151,7 @@ def test_undeletable_firewall_table_raises_an_alarm_until_it_is_removed(four: Ho
         node.wrapper = ("env", f"RAFTCLUSTER_{variable}")
         node.serve()
         assert connects(four, UNINVITED, 1) == is_open
-        assert "firewall" not in node.asked("status")["alarms"]
+        assert "firewall" not in node.json_of("status")["alarms"]
         node.stop()
 
 
@@ -159,7 +159,7 @@ def test_node_starts_with_a_warning_if_the_environment_requests_an_unusable_fire
     four: Hosts, tmp_path: Path
 ) -> None:
     node = RaftNode(four, 1, tmp_path)
-    node.said("init", "--name", "e2e", "--node", node.name, "--listen", node.address, "--no-firewall")
+    node.output_of("init", "--name", "e2e", "--node", node.name, "--listen", node.address, "--no-firewall")
     node.wrapper = (*WITHOUT_NET_ADMIN, "env", "RAFTCLUSTER_NO_FIREWALL=0")
     node.serve()
     assert "asks for the firewall, which cannot be turned on" in (tmp_path / "mx1.log").read_text()
@@ -168,14 +168,16 @@ def test_node_starts_with_a_warning_if_the_environment_requests_an_unusable_fire
 
 def test_host_excluded_by_recovery_detects_it_through_the_firewall(four: Hosts, tmp_path: Path) -> None:
     first, second = (RaftNode(four, number, tmp_path) for number in (1, 2))
-    first.said("init", "--name", "e2e", "--node", first.name, "--listen", first.address, "--advertise", first.address)
+    first.output_of(
+        "init", "--name", "e2e", "--node", first.name, "--listen", first.address, "--advertise", first.address
+    )
     first.serve()
     second.join(first)
     second.serve()
     settle([first.directory, second.directory])
     first.stop()
     second.stop()
-    first.said("recover", "--confirm", "e2e")
+    first.output_of("recover", "--confirm", "e2e")
     first.serve()
     eventually(lambda: first.status()["firewall"], what="the table is that of the new cluster")
     second.serve()
@@ -245,10 +247,10 @@ def test_a_member_at_a_new_address_is_admitted_once_one_member_knows_it(four: Ho
         assert moved.returncode == 0, moved.stderr
         settle([first.directory, second.directory])
         eventually(lambda: alarms(second) == {} == alarms(first), what="and all is well")
-        (row,) = [each for each in first.asked("members") if each["name"] == "mx2"]
+        (row,) = [each for each in first.json_of("members") if each["name"] == "mx2"]
         assert row["host"] == elsewhere
         eventually(lambda: elsewhere in first.status()["firewall"]["members"])
-        moves = [each for each in second.asked("audit") if each["action"] == "move"]
+        moves = [each for each in second.json_of("audit") if each["action"] == "move"]
         assert "a new rack" in [each["reason"] for each in moves]
     finally:
         serving.stop()

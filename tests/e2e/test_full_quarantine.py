@@ -48,13 +48,13 @@ def test_deferred_mail_is_quarantined_once_a_discard_frees_capacity(site: tuple[
             deferred = postfix.log().count("status=deferred")
             host.send(marked(subject, kilobytes), ANN)
             eventually(lambda: postfix.log().count("status=deferred") > deferred, what="the message waits")
-            assert node.asked("quarantine", "discard", "--sender", SENDER, "--yes")["discarded"] == 1
+            assert node.json_of("quarantine", "discard", "--sender", SENDER, "--yes")["discarded"] == 1
 
         host.send(marked("first", 30), ANN)
         wait_until_held(1)
         refuse_then_discard("beyond the size", 30)
         wait_until_held(2)
-        node.said("quarantine", "settings", "messages=1")
+        node.output_of("quarantine", "settings", "messages=1")
         refuse_then_discard("beyond the count", 1)
         wait_until_held(3)
         assert host.release("beyond the count") == [ANN]

@@ -38,10 +38,10 @@ class Mail:
             self.postfix[number].launch()
         for postfix in self.postfix.values():
             postfix.wait()
-        self.mend()
+        self.heal_all()
         self.configure(delay=DELAY_SECONDS)
 
-    def mend(self) -> None:
+    def heal_all(self) -> None:
         """Undo the faults: no host is cut off, all nodes run, three voters know one leader."""
         for number, node in self.nodes.items():
             self.hosts.heal(number)
@@ -52,14 +52,14 @@ class Mail:
     def configure(self, **settings: Any) -> None:
         """Change settings; returns when every node has them."""
         changes = [f"{name}={value}" for name, value in settings.items()]
-        wanted = self.nodes[1].asked("greylist", "settings", *changes)
+        wanted = self.nodes[1].json_of("greylist", "settings", *changes)
         for node in self.nodes.values():
             has_them = partial(self._has, node, wanted)
             eventually(has_them, ELECTION_SECONDS, f"{node.name} has {settings}")
 
     @staticmethod
     def _has(node: RaftNode, settings: Any) -> bool:
-        return bool(node.asked("greylist", "settings") == settings)
+        return bool(node.json_of("greylist", "settings") == settings)
 
     def lead(self, number: int) -> None:
         """Make the node of this host the leader."""
@@ -87,7 +87,7 @@ def three_hosts(system_log: SystemLog, tmp_path_factory: pytest.TempPathFactory)
 @pytest.fixture
 def mail(three_hosts: Mail) -> Mail:
     """The shared hosts, with all faults undone. Each test uses a triplet of its own."""
-    three_hosts.mend()
+    three_hosts.heal_all()
     return three_hosts
 
 
@@ -146,7 +146,7 @@ def test_mail_passes_or_is_deferred_as_configured_without_a_quorum(mail: Mail) -
     assert passed.recipient.code == 250, passed.transcript
     assert "X-Greylist" not in mail.postfix[1].delivered("failed open"), "nothing was waited for"
 
-    mail.mend()
+    mail.heal_all()
     assert mail.nodes[2].explain(*triplet)["rule"] == "new", "what was answered without the cluster is in no record"
     mail.configure(on_unavailable="defer")
     mail.hosts.cut(1)

@@ -50,7 +50,7 @@ class Served:
     def words(self, *arguments: str) -> list[str]:
         return self.journal.command([COMMAND, "-C", str(self.directory), *arguments])
 
-    def said(self, *arguments: str) -> str:
+    def output_of(self, *arguments: str) -> str:
         done = subprocess.run(self.words(*arguments), capture_output=True, text=True, timeout=60, check=False)
         assert done.returncode == 0, done.stderr
         return done.stdout
@@ -63,20 +63,20 @@ class Served:
 
     def export(self) -> dict[str, Any]:
         """How far the mail log's export is."""
-        found: dict[str, Any] = json.loads(self.said("status", "--json"))["maillog"]["export"]
+        found: dict[str, Any] = json.loads(self.output_of("status", "--json"))["maillog"]["export"]
         return found
 
     def events(self) -> list[dict[str, Any]]:
-        return [json.loads(line) for line in self.said("events", "--json").splitlines()]
+        return [json.loads(line) for line in self.output_of("events", "--json").splitlines()]
 
 
 def test_the_mail_log_is_in_the_journal_when_it_is_exported_there(journal: Journal, tmp_path: Path) -> None:
     node = Served(journal, tmp_path)
-    node.said("init", "--name", "mail", "--node", "mx1", "--listen", f"127.0.0.1:{free_ports(1)[0]}")
+    node.output_of("init", "--name", "mail", "--node", "mx1", "--listen", f"127.0.0.1:{free_ports(1)[0]}")
     node.serve()
     assert node.child is not None
     try:
-        node.said("config", "set", "--local", "local/maillog/export", "system")
+        node.output_of("config", "set", "--local", "local/maillog/export", "system")
         with PolicyClient(node.policy) as client:
             for number in range(50):
                 client.ask(recipient=f"b{number}@example.org", instance=str(number), helo_name="mx.example.net")
@@ -101,13 +101,13 @@ def text(value: Any) -> str:
 
 def test_node_events_reach_the_journal_with_all_fields(journal: Journal, tmp_path: Path) -> None:
     node = Served(journal, tmp_path)
-    node.said("init", "--name", "mail", "--node", "mx1", "--listen", f"127.0.0.1:{free_ports(1)[0]}")
+    node.output_of("init", "--name", "mail", "--node", "mx1", "--listen", f"127.0.0.1:{free_ports(1)[0]}")
     node.serve()
     assert node.child is not None
     try:
-        node.said("invite", "mx2.example.org", "--reason", "a new host")
+        node.output_of("invite", "mx2.example.org", "--reason", "a new host")
         eventually(lambda: any(each["event"] == "cluster-changed" for each in node.events()))
-        node.said("destroy", "--confirm", "mail", "--reason", "over")
+        node.output_of("destroy", "--confirm", "mail", "--reason", "over")
         assert node.child.process.wait(60) == 0
     finally:
         node.child.stop()

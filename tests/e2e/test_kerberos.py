@@ -45,13 +45,13 @@ def test_kerberos_only_host_is_accessible_with_a_ticket(tmp_path: Path, artefact
         one, admin = site.machines[0], site.admin
         for machine in (one, admin):
             machine.write("/etc/krb5.conf", CONFIG)
-        admin.said("sh", "-c", DATABASE)
+        admin.output_of("sh", "-c", DATABASE)
         kdc = admin.start("krb5kdc", ["/usr/sbin/krb5kdc", "-n"])
-        one.said("sh", "-c", "base64 -d >/etc/krb5.keytab", stdin=admin.said("cat", "/root/keytab.text"))
+        one.output_of("sh", "-c", "base64 -d >/etc/krb5.keytab", stdin=admin.output_of("cat", "/root/keytab.text"))
         one.write("/etc/sudoers.d/keeper", f"{USER} ALL=(ALL:ALL) NOPASSWD: ALL\n", "440")
-        config = one.said("cat", "/etc/ssh/test_sshd_config").replace("PasswordAuthentication yes", "")
+        config = one.output_of("cat", "/etc/ssh/test_sshd_config").replace("PasswordAuthentication yes", "")
         one.write("/etc/ssh/test_sshd_config", f"{SSHD}{config}")
-        one.said("pkill", "-HUP", "-o", "sshd")
+        one.output_of("pkill", "-HUP", "-o", "sshd")
 
         push = ["--no-join", "--user", USER, "--artefact", str(artefact), "mx1.test"]
         refused = admin.run(*site.words("push", *push))
@@ -64,5 +64,5 @@ def test_kerberos_only_host_is_accessible_with_a_ticket(tmp_path: Path, artefact
         code, told, said = site.command("push", *push)
         assert code == 0, said
         assert told["hosts"][0]["error"] is None, said
-        assert told["artefact"] in one.said(f"{PREFIX}/bin/raftcluster", "version")
-        assert f"host/mx1.test@{REALM}" in admin.said("klist")
+        assert told["artefact"] in one.output_of(f"{PREFIX}/bin/raftcluster", "version")
+        assert f"host/mx1.test@{REALM}" in admin.output_of("klist")

@@ -60,7 +60,7 @@ def login(site: SshSite, shell: str = "", config: str = "") -> Ssh:
     """As root, or as a new account with that shell."""
     if shell:
         ssh.admit(site.machines[0], (site.folder / "id.pub").read_text(), shell)
-        site.machines[0].said("sh", "-c", 'usermod --shell "$(command -v $0)" $0', shell)
+        site.machines[0].output_of("sh", "-c", 'usermod --shell "$(command -v $0)" $0', shell)
     site.admin.write("/root/.ssh/config", config)
     how = Login(shell or "root", None, Path(KEYS, "id"), Path(KEYS, "known_hosts"))
     return AdminSsh("mx1.test", how, tuple(site.admin.command([])))
@@ -110,9 +110,9 @@ def test_unknown_jump_host_key_fails_without_a_prompt(site: SshSite) -> None:
 
 def test_password_login_works_with_a_noexec_temporary_directory(site: SshSite) -> None:
     login(site)
-    site.admin.said("mount", "-t", "tmpfs", "-o", "noexec", "tmpfs", "/mnt")
+    site.admin.output_of("mount", "-t", "tmpfs", "-o", "noexec", "tmpfs", "/mnt")
     env, program = ["env", "-u", "XDG_RUNTIME_DIR", "TMPDIR=/mnt"], [sys.executable, "-c", WITH_PASSWORD]
-    assert site.admin.said(*env, "HOME=/root", *program, stdin=PASSWORD).strip() == USER
+    assert site.admin.output_of(*env, "HOME=/root", *program, stdin=PASSWORD).strip() == USER
     assert (
         "no program can be written and run in /mnt"
         in site.admin.run(*env, "HOME=/mnt", *program, stdin=PASSWORD).stderr
@@ -122,5 +122,5 @@ def test_password_login_works_with_a_noexec_temporary_directory(site: SshSite) -
 def test_busybox_tools_are_reported_as_missing(site: SshSite) -> None:
     assert query(login(site), "/d").lacks == ()
     for name in ("sha256sum", "setsid", "setpriv"):
-        site.machines[0].said("ln", "-sf", "/bin/busybox", f"/usr/bin/{name}")
+        site.machines[0].output_of("ln", "-sf", "/bin/busybox", f"/usr/bin/{name}")
     assert query(login(site), "/d").lacks == ("sha256sum", "setsid", "setpriv")

@@ -81,12 +81,12 @@ def test_migration_imports_the_state_and_settings_of_a_running_postgrey(
         run(*node.words("postfix", "check"))
         assert send(*UNKNOWN) == 450
         assert [send(*mail) for mail in (KNOWN, SAME_CLIENT, WAITING, WHITELISTED)] == [250] * 4
-        assert node.asked("greylist", "settings")["text"] == "Come back in %s s"
-        print(f"# raftcluster logs\n{node.said('logs')}")
+        assert node.json_of("greylist", "settings")["text"] == "Come back in %s s"
+        print(f"# raftcluster logs\n{node.output_of('logs')}")
 
         files = {path: path.read_bytes() for path in Path(database).iterdir()}
         (tmp_path / "options").write_text(" ".join(options))
-        stopped = node.asked("greylist", "move-in", "postgrey", database, "--config", str(tmp_path / "options"))
+        stopped = node.json_of("greylist", "move-in", "postgrey", database, "--config", str(tmp_path / "options"))
         assert (stopped["passed"], stopped["waiting"], stopped["allowed_clients"]) == (1, 1, 1)
         assert {path: path.read_bytes() for path in Path(database).iterdir()} == files
 

@@ -39,13 +39,13 @@ def test_blocked_connections_raise_an_alarm_until_the_floating_address_works(hos
         root(hosts, 2, "nft", f"add rule ip provider out {rule}")
 
     def link_alarm() -> str:
-        return str(second.asked("status")["alarms"].get("link-down", ""))
+        return str(second.json_of("status")["alarms"].get("link-down", ""))
 
     try:
         first.init()
         first.serve()
-        token = first.said("invite", "mx2", "--address", fixed)
-        second.said("join", first.address, "--node", "mx2", "--advertise", f"{floating}:{PORT}", stdin=token)
+        token = first.output_of("invite", "mx2", "--address", fixed)
+        second.output_of("join", first.address, "--node", "mx2", "--advertise", f"{floating}:{PORT}", stdin=token)
         eventually(
             lambda: {fixed, floating} <= {*first.status()["firewall"]["members"]},
             what="both addresses are admitted for good, before any link has shown them",
@@ -85,20 +85,22 @@ def test_cluster_forms_despite_secondary_addresses_nat_and_a_stale_firewall_tabl
 
         first.init()
         first.serve()
-        token = first.said("invite", "mx2", "--address", "10.77.0.12")
-        second.said("join", first.address, "--node", "mx2", "--listen", second.address, stdin=token)
+        token = first.output_of("invite", "mx2", "--address", "10.77.0.12")
+        second.output_of("join", first.address, "--node", "mx2", "--listen", second.address, stdin=token)
         second.serve()
         settle([first.directory, second.directory])
         table = eventually(lambda: second.status()["firewall"].get("table"))
         assert root(hosts, 2, "nft", "list", "tables") == f"table inet {table}\n"
-        assert second.asked("status")["firewall"]["members"] == ["10.77.0.11"]
+        assert second.json_of("status")["firewall"]["members"] == ["10.77.0.11"]
 
-        token = first.said("invite", "mx3", "--address", ROUTER)
-        hidden.said("join", first.address, "--node", "mx3", "--arbiter", "--advertise", hidden.address, stdin=token)
+        token = first.output_of("invite", "mx3", "--address", ROUTER)
+        hidden.output_of(
+            "join", first.address, "--node", "mx3", "--arbiter", "--advertise", hidden.address, stdin=token
+        )
         hidden.launch()
         eventually(lambda: hidden.command("status").returncode == 0)
         settle(each.directory for each in nodes)
-        first.said("certs", "rotate")
+        first.output_of("certs", "rotate")
         settle(each.directory for each in nodes)
         first.kill()
         eventually(

@@ -80,7 +80,7 @@ def test_package_can_be_installed_upgraded_and_purged(suite: str, package: Path,
     with Hosts(1) as hosts, Machine(hosts, 1, tmp_path, systemd=True, root=debian(suite)) as machine:
 
         def run(script: str) -> str:
-            return machine.said("sh", "-ec", script, timeout=600)
+            return machine.output_of("sh", "-ec", script, timeout=600)
 
         def install() -> tuple[str, str]:
             run("dpkg -i /root/package.deb")

@@ -160,7 +160,7 @@ def ours(host: LocalHost, row: Row) -> Iterator[PolicyClient]:
         server.close()
 
 
-def said(action: str) -> str:
+def classify(action: str) -> str:
     """Classify a policy action as "pass", "defer" or "header"."""
     if action.startswith("PREPEND X-Greylist: delayed "):
         return "header"
@@ -177,7 +177,7 @@ def test_verdicts_match_postgrey_except_for_listed_differences(option: str, monk
             host.now += round(each.seconds * 1000)
             mail = {"instance": str(number), **each.mail}
             now = str(host.now // 1000)
-            told.append((said(theirs.ask(**mail, policy_test_time=now)), said(mine.ask(**mail))))
+            told.append((classify(theirs.ask(**mail, policy_test_time=now)), classify(mine.ask(**mail))))
     print(
         f"\n{option:45} postgrey: {' '.join(one for one, _ in told)}\n"
         f"{'':45} ours:     {' '.join(own for _, own in told)}"

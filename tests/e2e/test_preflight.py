@@ -102,9 +102,9 @@ def test_preflight_detects_host_problems_and_its_suggested_commands_fix_them(sit
     assert two.run("nft", FIREWALL).returncode == 0
     two.write("/etc/hosts", "127.0.0.1 localhost\n")
     three.write("/root/.ssh/environment", f"LD_PRELOAD={faketime()}\nFAKETIME=+90s\nFAKETIME_DONT_FAKE_MONOTONIC=1\n")
-    three.said("mount", "-t", "tmpfs", "tmpfs", "/var/lib")
-    four.said("sh", "-c", "rm -rf /usr/bin/python3*")
-    four.said("rm", "/root/.ssh/authorized_keys")
+    three.output_of("mount", "-t", "tmpfs", "tmpfs", "/var/lib")
+    four.output_of("sh", "-c", "rm -rf /usr/bin/python3*")
+    four.output_of("rm", "/root/.ssh/authorized_keys")
     code, report, said = site.command("preflight", *hosts)
     assert code == 16
     found = failed(report)
@@ -127,21 +127,21 @@ def test_preflight_detects_host_problems_and_its_suggested_commands_fix_them(sit
     mend = found["mx2.test", "firewall"]["remedy"]
     assert found["mx3.test", "it reaches others' ports"]["remedy"] == f"at mx2.test: {mend}"
     assert mend == "nft insert rule inet filter input tcp dport 9777 accept"
-    two.said("sh", "-c", mend)
+    two.output_of("sh", "-c", mend)
     assert (
         found["mx3.test", "others reach its port"]["remedy"] == "echo '10.77.0.3 mx3.test' >> /etc/hosts, at mx2.test"
     )
     entry = found["mx2.test", "it reaches others' ports"]["remedy"]
     assert entry == "echo '10.77.0.3 mx3.test' >> /etc/hosts"
-    two.said("sh", "-c", entry)
-    three.said("umount", "/var/lib")
-    three.said("rm", "/root/.ssh/environment")
+    two.output_of("sh", "-c", entry)
+    three.output_of("umount", "/var/lib")
+    three.output_of("rm", "/root/.ssh/environment")
     code, report, said = site.command("preflight", "root@mx2.test", "mx3.test", "mx4.test", user="admin")
     found = failed(report)
     show(found)
     assert set(found) == {("mx3.test", "privilege"), ("mx4.test", "privilege"), ("mx4.test", "Python")}, said
     assert found["mx4.test", "Python"]["remedy"] == "apt-get install -y python3 python3-venv"
-    three.said("sh", "-c", found["mx3.test", "privilege"]["remedy"])
+    three.output_of("sh", "-c", found["mx3.test", "privilege"]["remedy"])
 
     # The key may be an agent's: the file is nowhere but there.
     one = site.machines[1]
@@ -149,21 +149,21 @@ def test_preflight_detects_host_problems_and_its_suggested_commands_fix_them(sit
     eventually(
         lambda: one.run("env", f"SSH_AUTH_SOCK={AGENT}", "ssh-add", f"{KEYS}/id").returncode == 0, what="an agent"
     )
-    one.said("rm", f"{KEYS}/id")
+    one.output_of("rm", f"{KEYS}/id")
     code, report, said = site.command("preflight", "admin@mx3.test", agent=AGENT)
     assert code == 0, said
     assert {each["said"] for each in report["rows"] if each["check"] == "privilege"} == {"sudo without a password"}
 
 
 def test_stale_firewall_table_of_a_former_node_does_not_fail_preflight(site: PreflightMachines) -> None:
-    site.machines[2].said("nft", FIREWALL.replace("inet filter", "inet raftcluster_0123456789ab"))
+    site.machines[2].output_of("nft", FIREWALL.replace("inet filter", "inet raftcluster_0123456789ab"))
     code, report, said = site.command("preflight", "mx2.test", "mx3.test")
     assert (code, failed(report)) == (0, {}), said
     rows = {(each["host"], each["check"]): each["said"] for each in report["rows"]}
     assert "raftcluster_0123456789ab closes the port" in rows["mx2.test", "others reach its port"]
 
     # The host's own rules still count.
-    site.machines[2].said("nft", FIREWALL)
+    site.machines[2].output_of("nft", FIREWALL)
     code, report, said = site.command("preflight", "mx2.test", "mx3.test")
     assert (code, list(failed(report))) == (16, [("mx2.test", "firewall")]), said
 
@@ -197,25 +197,25 @@ def test_explicit_and_discovered_hosts_are_merged(site: PreflightMachines) -> No
     one.write(
         f"{KEYS}/known_hosts", ssh.known({"mx3.test": site.keys["mx3.test"], "other.test": site.keys["mx3.test"]})
     )
-    three.said("ip", "address", "add", "10.77.0.34/24", "dev", "eth0")
+    three.output_of("ip", "address", "add", "10.77.0.34/24", "dev", "eth0")
     one.names({**{f"mx{number}.test": f"10.77.0.{number}" for number in NUMBERS}, "other.test": "10.77.0.34"})
     code, report, said = site.command("preflight", "mx3.test", "other.test", "mx4.test")
     assert {each["host"] for each in report["rows"]} == {"mx3.test", "mx4.test"}
     unknown = failed(report)["mx4.test", "SSH reachable"]
-    fingerprint = one.said("ssh-keygen", "-l", "-f", "-", stdin=f"{site.keys['mx4.test']}\n").split()[1]
+    fingerprint = one.output_of("ssh-keygen", "-l", "-f", "-", stdin=f"{site.keys['mx4.test']}\n").split()[1]
     assert fingerprint in unknown["said"], "to be compared"
-    one.said("sh", "-c", unknown["remedy"].partition(",")[0])
-    assert site.keys["mx4.test"] in one.said("cat", f"{KEYS}/known_hosts")
+    one.output_of("sh", "-c", unknown["remedy"].partition(",")[0])
+    assert site.keys["mx4.test"] in one.output_of("cat", f"{KEYS}/known_hosts")
     one.write(f"{KEYS}/known_hosts", ssh.known(site.keys))
 
     # Hosts of another realm are refused by name.
-    three.said("sh", "-c", "base64 -d > /etc/krb5.keytab", stdin=KEYTAB)
+    three.output_of("sh", "-c", "base64 -d > /etc/krb5.keytab", stdin=KEYTAB)
     code, listed, said = site.command("add", "mx2.test", "mx3.test")
     assert (code, listed["error"]["code"]) == (16, "mixed-realms")
     assert "mx3.test: EXAMPLE.ORG; mx2.test: standalone" in said
 
     # A member of another cluster is reported, and this host is skipped. The checks have rows for both.
-    two.said(COMMAND, "init", "--name", "lab", "--node", "mx2.test", "--no-firewall", "--lab")
+    two.output_of(COMMAND, "init", "--name", "lab", "--node", "mx2.test", "--no-firewall", "--lab")
     one.write(f"{KEYS}/known_hosts", ssh.known({name: site.keys[name] for name in ("mx2.test", "mx3.test")}))
     code, report, said = site.command("preflight", "mx2.test", "mx3.test", "mx4.test", "nowhere.test")
     found = failed(report)

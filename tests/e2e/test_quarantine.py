@@ -82,7 +82,7 @@ class Mail:
             self.postfix[number] = Postfix(self.hosts, number, self._log, policy, main=MILTERS, master=MASTER_LINES)
             self.postfix[number].launch()
         self.settle()
-        self.nodes[1].said("greylist", "settings", "recipients=opted-in")
+        self.nodes[1].output_of("greylist", "settings", "recipients=opted-in")
         for number, postfix in self.postfix.items():
             postfix.wait()
             eventually(lambda n=number: self.hosts.listens(n, MILTER_PORT, at="127.0.0.1"), READY_SECONDS, "the milter")  # type: ignore[misc]
@@ -104,14 +104,14 @@ class Mail:
         """What the node there shows of the one message that is held besides `but`."""
 
         def found() -> list[Any]:
-            return [row for row in self.nodes[number].asked("quarantine", "list") if row["id"] not in but]
+            return [row for row in self.nodes[number].json_of("quarantine", "list") if row["id"] not in but]
 
         (row,) = eventually(found, READY_SECONDS, "it is held")
-        shown: dict[str, Any] = self.nodes[number].asked("quarantine", "show", row["id"])
+        shown: dict[str, Any] = self.nodes[number].json_of("quarantine", "show", row["id"])
         return shown
 
     def ids(self) -> set[str]:
-        return {row["id"] for row in self.nodes[1].asked("quarantine", "list")}
+        return {row["id"] for row in self.nodes[1].json_of("quarantine", "list")}
 
     def release(self, number: int, ident: str, recipient: int = 1) -> subprocess.CompletedProcess[str]:
         return self.nodes[number].command("quarantine", "release", ident, str(recipient), "--json")
@@ -145,7 +145,7 @@ def mail(system_log: SystemLog, tmp_path_factory: pytest.TempPathFactory) -> Ite
             mail.close()
 
 
-def told_to(message: str) -> list[str]:
+def recipients_of(message: str) -> list[str]:
     """Return the recipients to which Postfix has delivered the message."""
     return re.findall(r"^Delivered-To: (.*)$", message, re.MULTILINE)
 
@@ -163,7 +163,7 @@ def test_mail_released_at_another_host_reaches_only_the_envelope_recipient(mail:
     released = mail.release(2, shown["id"])
     assert released.returncode == 0, released.stderr
     message = mail.postfix[2].delivered("held")
-    assert told_to(message) == [RECIPIENT]
+    assert recipients_of(message) == [RECIPIENT]
     assert "\n.a line with a dot\n..two\nlast\n" in message, "byte for byte"
     assert "\nTo: boss@example.com\n" in message, "the header is as it was"
     assert "\nResent-To: trudy@" in message, "the header is as it was"
@@ -172,7 +172,7 @@ def test_mail_released_at_another_host_reaches_only_the_envelope_recipient(mail:
     assert json.loads(again.stdout)["error"]["code"] == "quarantine-delivered"
     assert mail.release(3, shown["id"], 3).returncode == 4, "there is no third recipient, whatever the header says"
     assert mail.release(3, shown["id"], 2).returncode == 0
-    assert told_to(mail.postfix[3].delivered("held")) == [f"second@{DOMAIN}"]
+    assert recipients_of(mail.postfix[3].delivered("held")) == [f"second@{DOMAIN}"]
     assert len(mail.found("held")) == 2
     for spoofed in ("boss@", "eve@", "mallory@", "trudy@", "oscar@"):
         assert not [log for postfix in mail.postfix.values() for log in [postfix.log()] if f"to=<{spoofed}" in log]
@@ -190,11 +190,11 @@ def test_concurrent_release_at_two_hosts_delivers_once(mail: Mail) -> None:
         assert set(codes) <= {"quarantine-claimed", "quarantine-delivered"}
         eventually(lambda: mail.found(subject), READY_SECONDS, "it is delivered")  # noqa: B023
         mail.settle()
-        (row,) = mail.nodes[2].asked("quarantine", "show", ident)["recipients"]
+        (row,) = mail.nodes[2].json_of("quarantine", "show", ident)["recipients"]
         assert (row["state"], row["claims"], row["deliveries"]) == ("delivered", 1, 1)
     raced = [each for attempt in range(3) for each in mail.found(f"raced {attempt}")]
     assert len(raced) == 3
-    assert all(told_to(each) == [RECIPIENT] for each in raced)
+    assert all(recipients_of(each) == [RECIPIENT] for each in raced)
     delivered = len(raced) + len(mail.found("held"))
     eventually(lambda: len(mail.sent()) >= delivered, what="the log has come so far")
     assert len(mail.sent()) == delivered
@@ -205,5 +205,5 @@ def test_clean_mail_is_delivered_without_quarantine(mail: Mail) -> None:
     done = mail.postfix[2].send("192.0.2.77", SENDER, RECIPIENT, subject="harmless")
     assert done.message is not None, done.transcript
     assert done.message.code == 250, done.transcript
-    assert told_to(mail.postfix[2].delivered("harmless")) == [RECIPIENT]
+    assert recipients_of(mail.postfix[2].delivered("harmless")) == [RECIPIENT]
     assert mail.ids() == before

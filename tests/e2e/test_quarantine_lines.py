@@ -169,7 +169,7 @@ def test_missing_header_rule_or_quarantine_raises_an_alarm_with_advice(system_lo
         node.wrapper = ("env", f"MAIL_CONFIG={postfix.configuration}")
         stack.callback(node.stop)
         node.serve("--quarantine", "127.0.0.1:9779")
-        run(node.said("postfix", "lines", "--policy", "none"))
+        run(node.output_of("postfix", "lines", "--policy", "none"))
 
         # A new value of header_checks drops the generated rule.
         other_checks = "header_checks = regexp:{ {/^User-Agent:/ IGNORE} }"
@@ -186,7 +186,7 @@ def test_missing_header_rule_or_quarantine_raises_an_alarm_with_advice(system_lo
 
         # The advice restores the generated rule, but now the node runs without its quarantine.
         run(f"postconf -e '{other_checks}'")
-        run(node.said("postfix", "lines", "--policy", "none"))
+        run(node.output_of("postfix", "lines", "--policy", "none"))
         postfix.reload()
         node.stop()
         node.serve()

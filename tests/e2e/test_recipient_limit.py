@@ -103,7 +103,7 @@ def site(hosts: Hosts, system_log: SystemLog, tmp_path: Path) -> Iterator[list[M
         first.serve()
         eventually((first.node.directory / "workers.sock").exists, SECONDS, "the first node runs")
         for mx in others:
-            token = first.node.said("invite", mx.node.name, "--address", mx.node.address.partition(":")[0])
+            token = first.node.output_of("invite", mx.node.name, "--address", mx.node.address.partition(":")[0])
             mx.run("join", first.node.address, "--node", mx.node.name, "--listen", mx.node.address, stdin=token)
             mx.serve()
         for mx in site:

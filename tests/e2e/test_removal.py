@@ -43,10 +43,10 @@ echo a-tombstone >$3/destroyed/1.tombstone
 def installed(machine: Machine) -> None:
     """Put the machine in the state after a push and the destruction of its cluster."""
     files, here = PLACE.files(), [PLACE.prefix, PLACE.directory, ID]
-    machine.said("sh", "-c", scripts.HEAD + "lock\n" + RELEASE, "sh", *here)
+    machine.output_of("sh", "-c", scripts.HEAD + "lock\n" + RELEASE, "sh", *here)
     words = [PLACE.digest, files["unit"], files["supervise"], files["uninstall"], ""]
-    machine.said("sh", "-c", scripts.HEAD + scripts.ARRANGE, "sh", *here, *words)
-    machine.said("sh", "-c", ENDED, "sh", ID, PLACE.prefix, PLACE.directory)
+    machine.output_of("sh", "-c", scripts.HEAD + scripts.ARRANGE, "sh", *here, *words)
+    machine.output_of("sh", "-c", ENDED, "sh", ID, PLACE.prefix, PLACE.directory)
     machine.write(f"{PLACE.directory}/{MARKER}", json.dumps({"software": PLACE.prefix}, indent=2))
     machine.write(f"{MARKS}/raftcluster.member", json.dumps({"cluster": "mail"}))
 
@@ -60,7 +60,7 @@ def resumed(machine: Machine, systemd: bool) -> None:
     else:
         machine.run("sh", "-c", '[ ! -x "$1" ] || "$1"', "sh", f"{PLACE.prefix}/supervise")
     if machine.run("test", "-e", PLACE.prefix).returncode == 0:
-        machine.said("sh", "-c", PLACE.files()["uninstall"], "sh")
+        machine.output_of("sh", "-c", PLACE.files()["uninstall"], "sh")
 
 
 def ended(machine: Machine) -> bool:
@@ -82,13 +82,15 @@ def test_uninstall_can_resume_after_an_interruption_at_any_command(tmp_path: Pat
                 installed(machine)
                 cut = "\n".join([*lines[:number], "kill -9 $$", *lines[number:]])
                 machine.run("sh", "-c", cut, "sh", "destroyed")
-                look = machine.said("sh", "-c", scripts.HEAD + scripts.LOOK, "sh", PLACE.prefix, PLACE.directory, ID)
+                look = machine.output_of(
+                    "sh", "-c", scripts.HEAD + scripts.LOOK, "sh", PLACE.prefix, PLACE.directory, ID
+                )
                 whole = re.search("^(arranged|installed|copied)=", look, re.MULTILINE) is not None
                 assert whole is (number == first), f"what is begun to be removed is no release: {lines[number]}"
                 resumed(machine, systemd)
-                kept = machine.said("find", PLACE.directory, "-mindepth", "1").split()
+                kept = machine.output_of("find", PLACE.directory, "-mindepth", "1").split()
                 assert [Path(each).name for each in kept] == ["destroyed", "1.tombstone"], lines[number]
-                machine.said("rm", "-r", PLACE.directory)
+                machine.output_of("rm", "-r", PLACE.directory)
                 assert traces(machine) == before, lines[number]
 
 
@@ -97,11 +99,11 @@ def test_uninstall_keeps_shared_tables(tmp_path: Path) -> None:
         (machine,) = site.machines
         machine.run("rm", "-rf", PLACE.directory)
         installed(machine)
-        assert machine.said("stat", "-c", "%U %a", FILES) == "raftcluster 755\n"
-        machine.said("install", "-o", "raftcluster", "-m", "644", "/dev/null", f"{FILES}/recipients.table")
+        assert machine.output_of("stat", "-c", "%U %a", FILES) == "raftcluster 755\n"
+        machine.output_of("install", "-o", "raftcluster", "-m", "644", "/dev/null", f"{FILES}/recipients.table")
         done = machine.run(f"{PLACE.prefix}/uninstall", "destroyed")
         assert (done.returncode, f"the tables in {FILES} stay" in done.stderr) == (0, True)
-        assert machine.said("stat", "-c", "%U %a", FILES, f"{FILES}/recipients.table") == "root 755\nroot 644\n"
+        assert machine.output_of("stat", "-c", "%U %a", FILES, f"{FILES}/recipients.table") == "root 755\nroot 644\n"
         assert machine.run("id", "raftcluster").returncode != 0
 
 
@@ -113,24 +115,26 @@ def test_uninstall_keeps_the_service_user_if_it_still_owns_files(tmp_path: Path)
             ("/etc/raftcluster.secret", "-g", "raftcluster", "-m", "640", "/dev/null"),
         ):
             installed(machine)
-            machine.said("install", *kind, path)
+            machine.output_of("install", *kind, path)
             assert f"no later user gets {path}" in machine.run(f"{PLACE.prefix}/uninstall", "destroyed").stderr
-            machine.said("useradd", "--system", "successor")
-            assert "successor" not in machine.said("stat", "-c", "%U %G", path)
-            machine.said("sh", "-ec", f"test ! -e {PLACE.prefix}; rm -r {path}; userdel successor; userdel raftcluster")
+            machine.output_of("useradd", "--system", "successor")
+            assert "successor" not in machine.output_of("stat", "-c", "%U %G", path)
+            machine.output_of(
+                "sh", "-ec", f"test ! -e {PLACE.prefix}; rm -r {path}; userdel successor; userdel raftcluster"
+            )
 
 
 @pytest.mark.parametrize("is_from_0_7", [False, True])
 def test_the_target_of_a_linked_data_directory_keeps_its_mode(tmp_path: Path, is_from_0_7: bool) -> None:
     with bare(tmp_path, 1, 0) as site:
         (machine,) = site.machines
-        machine.said("sh", "-ec", f"mkdir -m 750 /srv/data; ln -sT /srv/data {PLACE.directory}")
+        machine.output_of("sh", "-ec", f"mkdir -m 750 /srv/data; ln -sT /srv/data {PLACE.directory}")
         installed(machine)
         if is_from_0_7:
-            machine.said("sed", "-i", "s/^was .*/was 0:0 777/", f"{PLACE.prefix}/before")
-        machine.said("chown", "-R", "raftcluster:", "/srv/data")
-        machine.said(f"{PLACE.prefix}/uninstall", "destroyed")
-        assert machine.said("stat", "-c", "%U:%G %a", "/srv/data") == "root:root 750\n"
+            machine.output_of("sed", "-i", "s/^was .*/was 0:0 777/", f"{PLACE.prefix}/before")
+        machine.output_of("chown", "-R", "raftcluster:", "/srv/data")
+        machine.output_of(f"{PLACE.prefix}/uninstall", "destroyed")
+        assert machine.output_of("stat", "-c", "%U:%G %a", "/srv/data") == "root:root 750\n"
 
 
 def test_a_broken_installation_by_pip_does_not_fail_the_removal(tmp_path: Path) -> None:
@@ -163,20 +167,20 @@ def test_uninstall_deletes_the_marker_file_of_a_former_member(tmp_path: Path, ar
         code, told, said = site.command("push", *login, "--no-join", *site.names)
         assert code == 0, (told, said)
         machine.write("/etc/raftcluster.secret", bytes(range(32)).hex(), "640")
-        machine.said("chgrp", "raftcluster", "/etc/raftcluster.secret")
+        machine.output_of("chgrp", "raftcluster", "/etc/raftcluster.secret")
         settings = (
             "RAFTCLUSTER_NAME=mail\nRAFTCLUSTER_PEERS=mx1.test\nRAFTCLUSTER_SECRET_FILE=/etc/raftcluster.secret\n"
         )
         machine.write(OPTIONS, settings)
-        machine.said("systemctl", "start", "raftcluster")
+        machine.output_of("systemctl", "start", "raftcluster")
         eventually(lambda: machine.run(PLACE.program, "health").returncode == 0, what="the host is a member")
-        assert machine.said("find", MARKS, "-name", "*.member") != ""
+        assert machine.output_of("find", MARKS, "-name", "*.member") != ""
 
         refused = machine.run(f"{PLACE.prefix}/uninstall")
         assert "a node is in" in refused.stderr
-        assert machine.said("find", MARKS, "-name", "*.member") != ""
+        assert machine.output_of("find", MARKS, "-name", "*.member") != ""
 
-        machine.said("systemctl", "stop", "raftcluster")
-        machine.said("rm", "-r", PLACE.directory)
-        machine.said(f"{PLACE.prefix}/uninstall")
+        machine.output_of("systemctl", "stop", "raftcluster")
+        machine.output_of("rm", "-r", PLACE.directory)
+        machine.output_of(f"{PLACE.prefix}/uninstall")
         assert machine.run("test", "-e", MARKS).returncode != 0

@@ -44,7 +44,7 @@ Host jump
 """
 
 
-def keyed(artefact: Path, *words: str) -> list[str]:
+def key_login_options(artefact: Path, *words: str) -> list[str]:
     return ["--identity", f"{KEYS}/id", "--user", "root", "--artefact", str(artefact), *words]
 
 
@@ -65,7 +65,7 @@ def test_setup_resumes_after_being_killed_at_each_step(tmp_path: Path, artefact:
 @pytest.mark.timeout(900)
 def test_setup_recovers_when_a_host_crashes_before_persisting_its_join(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 2, 2) as site:
-        two, asked = site.machines[1], keyed(artefact, "--name", "mail", "--lab", *site.names)
+        two, asked = site.machines[1], key_login_options(artefact, "--name", "mail", "--lab", *site.names)
         # The joiner writes before.json, VERSION, join.json, its key and its request before it asks to join. The next
         # file holds a part of the answer.
         two.write("/root/.ssh/environment", f"RAFTCLUSTER_FAILPOINT=file.rename.before:{FILES_OF_A_JOINER + 1}\n")
@@ -75,10 +75,10 @@ def test_setup_recovers_when_a_host_crashes_before_persisting_its_join(tmp_path:
         assert [bool(each["error"]) for each in told["hosts"]] == [False, True], said
         half = {each["name"]: each["node_id"] for each in members(site)}
         assert set(half) == set(site.names), "the cluster has let it in"
-        left = two.said("ls", "/var/lib/raftcluster").split()
+        left = two.output_of("ls", "/var/lib/raftcluster").split()
         assert "join.json" in left
         assert "node.json" not in left
-        two.said("rm", "/root/.ssh/environment")
+        two.output_of("rm", "/root/.ssh/environment")
 
         code, told, said = site.command("setup", *asked)
         assert code == 0, (told, said)
@@ -91,13 +91,15 @@ def test_setup_recovers_when_a_host_crashes_before_persisting_its_join(tmp_path:
 @pytest.mark.timeout(900)
 def test_a_cluster_without_mail_is_set_up(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 2, 2, systemd=2) as site:
-        code, told, said = site.command("setup", *keyed(artefact, "--name", "jobs", "--no-mail", *site.names))
+        code, told, said = site.command(
+            "setup", *key_login_options(artefact, "--name", "jobs", "--no-mail", *site.names)
+        )
         assert code == 0, (told, said)
         assert "two hosts: if one host fails, the other answers local reads" in said
         assert "on_unavailable" not in said
         assert {each["role"] for each in told["hosts"]} == {"leader", "voter"}
         for machine in site.machines:
-            status = json.loads(machine.said(f"{PREFIX}/bin/raftcluster", "status", "--json"))
+            status = json.loads(machine.output_of(f"{PREFIX}/bin/raftcluster", "status", "--json"))
             assert status["mail"] is False
             assert "policy" not in status
 
@@ -105,16 +107,18 @@ def test_a_cluster_without_mail_is_set_up(tmp_path: Path, artefact: Path) -> Non
 @pytest.mark.timeout(900)
 def test_a_voter_and_an_observer_are_set_up_and_upgraded(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 2, 2) as site:
-        code, told, said = site.command("setup", *keyed(artefact, "--name", "mail", "--observer", "mx1.test"))
+        code, told, said = site.command(
+            "setup", *key_login_options(artefact, "--name", "mail", "--observer", "mx1.test")
+        )
         assert "a new cluster needs a voter" in said, (code, told)
 
-        asked = keyed(artefact, "--name", "mail", "--observer", "mx1.test", *site.names)
+        asked = key_login_options(artefact, "--name", "mail", "--observer", "mx1.test", *site.names)
         code, told, said = site.command("setup", *asked)
         assert code == 0, (told, said)
         assert {each["host"]: each["role"] for each in told["hosts"]} == {"mx1.test": "observer", "mx2.test": "leader"}
 
         newer = changed(artefact, tmp_path / "newer", "raftcluster/internal/version.py", VERSION, NEWER_VERSION)
-        code, told, said = site.command("push", *keyed(newer, "--upgrade", *site.names))
+        code, told, said = site.command("push", *key_login_options(newer, "--upgrade", *site.names))
         assert code == 0, (told, said)
         assert [line.split()[0] for line in said.splitlines() if line.endswith("  verify")] == ["mx1.test", "mx2.test"]
 
@@ -128,7 +132,7 @@ def test_setup_honors_ssh_config_copies_quarantine_options_and_rejects_a_clone(t
         site.admin.write("/root/.ssh/config", SSH_CONFIG)
         site.admin.write("/root/jump_hosts", f"mx1.test {site.keys['mx1.test']}\n")
         keys = [HostKey(*key.split()).fingerprint for key in site.keys.values()]
-        asked = keyed(artefact, *(f"--accept-host-key={key}" for key in keys))
+        asked = key_login_options(artefact, *(f"--accept-host-key={key}" for key in keys))
         first.write(OPTIONS, "RAFTCLUSTER_OPTIONS='--quarantine 127.0.0.1:9779 --quarantine-size 1G'\n")
 
         code, told, said = site.command("setup", *asked, "--name", "mail", "--lab", "First")
@@ -138,23 +142,26 @@ def test_setup_honors_ssh_config_copies_quarantine_options_and_rejects_a_clone(t
         addresses = {each["name"]: each["address"] for each in told["members"]}
         assert addresses == {"first": "10.77.0.1:9777", "mx2.test": "mx2.test:9777"}
         assert "mx2.test  runs the quarantine" in said
-        assert json.loads(second.said(f"{PREFIX}/bin/raftcluster", "status", "--json"))["quarantine"]["limit"] == 2**30
+        assert (
+            json.loads(second.output_of(f"{PREFIX}/bin/raftcluster", "status", "--json"))["quarantine"]["limit"]
+            == 2**30
+        )
 
-        third.write(f"{DIRECTORY}/node.json", second.said("cat", f"{DIRECTORY}/node.json"))
+        third.write(f"{DIRECTORY}/node.json", second.output_of("cat", f"{DIRECTORY}/node.json"))
         for others in (["First", "mx2.test"], ["First"]):
             code, told, said = site.command("setup", *asked, "behind", *others)
             assert code == 17, (told, said)
             (error,) = filter(None, (each["error"] for each in told["hosts"]))
             assert error.startswith("behind is a clone: it has the data and the identity of the member mx2.test")
-        third.said("rm", "-r", DIRECTORY)
+        third.output_of("rm", "-r", DIRECTORY)
         code, told, said = site.command("setup", *asked, "behind", "First", "mx2.test")
         assert code == 0, (told, said)
-        pinned = {line.split()[0] for line in site.admin.said("cat", f"{KEYS}/known_hosts").splitlines()}
+        pinned = {line.split()[0] for line in site.admin.output_of("cat", f"{KEYS}/known_hosts").splitlines()}
         assert pinned == {"10.77.0.1", "[mx2.test]:2222", "the-third"}
 
 
 def members(site: SshSite) -> list[dict[str, Any]]:
-    said = site.machines[0].said(f"{PREFIX}/bin/raftcluster", "members", "--json")
+    said = site.machines[0].output_of(f"{PREFIX}/bin/raftcluster", "members", "--json")
     return list(json.loads(said))
 
 
@@ -169,27 +176,27 @@ def test_push_installs_and_upgrades_hosts_one_at_a_time(tmp_path: Path, artefact
             "ls /etc/systemd/system"
         )
         bare_host = two.run("sh", "-c", there).stdout
-        code, told, said = site.command("push", *keyed(artefact, "--no-join", "--check", "mx2.test"))
+        code, told, said = site.command("push", *key_login_options(artefact, "--no-join", "--check", "mx2.test"))
         steps = ["copy", "install", "arrange", "switch"]
         assert (code, told["hosts"][0]["done"], told["hosts"][0]["left"]) == (0, [], steps), said
         assert two.run("sh", "-c", there).stdout == bare_host
-        code, told, said = site.command("push", *keyed(artefact, "--no-join", "mx2.test"))
+        code, told, said = site.command("push", *key_login_options(artefact, "--no-join", "mx2.test"))
         assert (code, told["hosts"][0]["done"]) == (0, steps), said
-        assert told["artefact"] in two.said(f"{PREFIX}/bin/raftcluster", "version")
+        assert told["artefact"] in two.output_of(f"{PREFIX}/bin/raftcluster", "version")
         assert two.run("sh", "-c", there).stdout != bare_host
-        code, told, said = site.command("push", *keyed(artefact, "--remove", "mx2.test"))
+        code, told, said = site.command("push", *key_login_options(artefact, "--remove", "mx2.test"))
         assert code == 0, said
         assert two.run("sh", "-c", there).stdout == bare_host, said
 
-        code, told, said = site.command("setup", *keyed(artefact, "--name", "mail", "--lab", "mx1.test"))
+        code, told, said = site.command("setup", *key_login_options(artefact, "--name", "mail", "--lab", "mx1.test"))
         assert code == 0, (told, said)
         before = told["artefact"][:16]
         for name in ("id", "known_hosts"):
-            site.machines[0].write(f"{KEYS}/{name}", site.admin.said("cat", f"{KEYS}/{name}"), "600")
-        code, told, said = site.at(site.machines[0], "push", *keyed(artefact, "mx2.test"))
+            site.machines[0].write(f"{KEYS}/{name}", site.admin.output_of("cat", f"{KEYS}/{name}"), "600")
+        code, told, said = site.at(site.machines[0], "push", *key_login_options(artefact, "mx2.test"))
         assert code == 0, (told, said)
         assert [each["role"] for each in told["members"]] == ["leader", "voter"], (told, said)
-        code, told, said = site.command("push", *keyed(artefact, "--remove", "mx2.test"))
+        code, told, said = site.command("push", *key_login_options(artefact, "--remove", "mx2.test"))
         assert code == 17, "what runs is not taken away"
         assert "a node is in" in told["hosts"][0]["error"], "what runs is not taken away"
 
@@ -197,7 +204,7 @@ def test_push_installs_and_upgrades_hosts_one_at_a_time(tmp_path: Path, artefact
         broken = changed(
             artefact, tmp_path / "broken", "raftcluster/cli/serve.py", "    with service:\n", "    with 0:\n"
         )
-        code, told, said = site.command("push", *keyed(broken, "--upgrade", *site.names))
+        code, told, said = site.command("push", *key_login_options(broken, "--upgrade", *site.names))
         wrong = [each for each in told["hosts"] if each["error"]]
         assert code == 17, (told, said)
         assert [each["undone"] for each in wrong] == [True], (told, said)
@@ -207,30 +214,30 @@ def test_push_installs_and_upgrades_hosts_one_at_a_time(tmp_path: Path, artefact
         # The next release, the leader last.
         newer = changed(artefact, tmp_path / "newer", "raftcluster/internal/version.py", VERSION, NEWER_VERSION)
         leader = site.leader()
-        code, told, said = site.command("push", *keyed(newer, "--upgrade", *site.names))
+        code, told, said = site.command("push", *key_login_options(newer, "--upgrade", *site.names))
         assert code == 0, (told, said)
         order = [line.split()[0] for line in said.splitlines() if line.endswith("  verify")]
         assert len(order) == 2, (order, leader)
         assert order[-1] == leader, (order, leader)
         assert [each["product"] for each in site.status()["members"]] == [NEWER] * 2
-        code, told, said = site.command("push", *keyed(newer, "--upgrade", *site.names))
+        code, told, said = site.command("push", *key_login_options(newer, "--upgrade", *site.names))
         assert code == 0, said
         assert [each["done"] for each in told["hosts"]] == [[], []], said
 
         # The cluster ends and the program stays; then another one is begun with what is there, and ends with all of it.
         destroy = [f"{PREFIX}/bin/raftcluster", "destroy", "--every-node", "--confirm"]
-        site.machines[0].said(*destroy, "mail", "--keep-software", timeout=120)
+        site.machines[0].output_of(*destroy, "mail", "--keep-software", timeout=120)
         eventually(lambda: two.run("test", "-e", "/var/lib/raftcluster/VERSION").returncode != 0, what="mx2 has ended")
-        there_still = two.said(f"{PREFIX}/bin/raftcluster", "version")
+        there_still = two.output_of(f"{PREFIX}/bin/raftcluster", "version")
         assert told["artefact"] in there_still
         assert two.run("id", "raftcluster").returncode == 0
-        code, told, said = site.command("setup", *keyed(newer, "--name", "next", "--lab", *site.names))
+        code, told, said = site.command("setup", *key_login_options(newer, "--name", "next", "--lab", *site.names))
         assert code == 0, (told, said)
         assert {str(each["done"]) for each in told["hosts"]} == {"['join', 'start', 'verify']"}
         assert "two hosts: if one host fails, the other greylists, passes or defers mail" in said
-        settings = json.loads(site.machines[0].said(f"{PREFIX}/bin/raftcluster", "greylist", "settings", "--json"))
+        settings = json.loads(site.machines[0].output_of(f"{PREFIX}/bin/raftcluster", "greylist", "settings", "--json"))
         assert settings["on_unavailable"] == "local"
-        two.said(*destroy, "next", timeout=120)
+        two.output_of(*destroy, "next", timeout=120)
         eventually(lambda: two.run("sh", "-c", there).stdout == bare_host, what="mx2 is as it was before")
         eventually(lambda: site.machines[0].run("test", "-e", PREFIX).returncode != 0, what="and so is mx1")
 
@@ -252,7 +259,7 @@ def upgrade_under_traffic(site: SshSite, newer: Path) -> Upgrade:
     traffic = Child("traffic", site.admin.command(words), site.folder / "traffic.log", pipes=True)
     try:
         assert traffic.line(60.0) == "begun"
-        code, told, said = site.command("push", *keyed(newer, "--upgrade", *site.names))
+        code, told, said = site.command("push", *key_login_options(newer, "--upgrade", *site.names))
         print(said)
         traffic.tell("end")
         answers, wrong, moved = json.loads(traffic.line(60.0))
@@ -271,12 +278,12 @@ def test_greylisting_stays_active_while_two_hosts_are_upgraded(tmp_path: Path, a
     program = f"{PREFIX}/bin/raftcluster"
     with bare(tmp_path, 2, 2, systemd=2) as site:
         setup = ["--name", "mail", "--lab", "--policy", f"inet:0.0.0.0:{POLICY_PORT}", *site.names]
-        code, told, said = site.command("setup", *keyed(artefact, *setup))
+        code, told, said = site.command("setup", *key_login_options(artefact, *setup))
         print(said)
         assert code == 0, (told, said)
         # With `pass`, each moment without a quorum would let a stranger through.
         wanted = [f"delay={DELAY_SECONDS}", "on_unavailable=pass", "auto_allow=0"]
-        site.machines[0].said(program, "greylist", "settings", *wanted)
+        site.machines[0].output_of(program, "greylist", "settings", *wanted)
 
         upgrade = upgrade_under_traffic(site, newer)
         assert upgrade.wrong == []
@@ -301,10 +308,10 @@ def test_three_nodes_are_upgraded_while_mail_comes_in(tmp_path: Path, artefact: 
     with bare(tmp_path, 3, 3) as site:
         before = {machine.name: traces(machine) for machine in site.machines}
         setup = ["--name", "mail", "--lab", "--policy", f"inet:0.0.0.0:{POLICY_PORT}", *site.names]
-        code, told, said = site.command("setup", *keyed(artefact, *setup))
+        code, told, said = site.command("setup", *key_login_options(artefact, *setup))
         assert code == 0, (told, said)
         wanted = [f"delay={DELAY_SECONDS}", "on_unavailable=defer", "auto_allow=0"]
-        site.machines[0].said(f"{PREFIX}/bin/raftcluster", "greylist", "settings", *wanted)
+        site.machines[0].output_of(f"{PREFIX}/bin/raftcluster", "greylist", "settings", *wanted)
         leader = site.leader()
         said, answers, wrong, moved = upgrade_under_traffic(site, newer)
         order = [line.split()[0] for line in said.splitlines() if line.endswith("  verify")]
@@ -317,12 +324,12 @@ def test_three_nodes_are_upgraded_while_mail_comes_in(tmp_path: Path, artefact: 
 
         # The cluster ends while one is down, and goes there as well when it is shown the tombstone.
         one, _, three = site.machines
-        three.said("sh", "-c", "kill $(cat /var/lib/raftcluster/LOCK)")
+        three.output_of("sh", "-c", "kill $(cat /var/lib/raftcluster/LOCK)")
         eventually(lambda: three.run(f"{PREFIX}/bin/raftcluster", "status").returncode != 0, what="mx3 is down")
-        one.said(f"{PREFIX}/bin/raftcluster", "destroy", "--every-node", "--confirm", "mail", timeout=120)
-        (stone,) = one.said("find", "/var/lib/raftcluster", "-name", "*.tombstone").split()
-        three.said("sh", "-c", "base64 -d >/root/stone", stdin=one.said("base64", stone))
-        three.said(f"{PREFIX}/bin/raftcluster", "destroy", "--tombstone", "/root/stone", timeout=120)
+        one.output_of(f"{PREFIX}/bin/raftcluster", "destroy", "--every-node", "--confirm", "mail", timeout=120)
+        (stone,) = one.output_of("find", "/var/lib/raftcluster", "-name", "*.tombstone").split()
+        three.output_of("sh", "-c", "base64 -d >/root/stone", stdin=one.output_of("base64", stone))
+        three.output_of(f"{PREFIX}/bin/raftcluster", "destroy", "--tombstone", "/root/stone", timeout=120)
         for machine in site.machines:
             eventually(partial(as_before, machine, before[machine.name]), what=f"{machine.name} is as it was")
 
@@ -334,4 +341,4 @@ def as_before(machine: Machine, before: str) -> bool:
 
 def running(site: SshSite, number: int) -> str:
     """The release that runs on a machine."""
-    return site.machines[number].said("readlink", f"{PREFIX}/current").strip().removeprefix("releases/")
+    return site.machines[number].output_of("readlink", f"{PREFIX}/current").strip().removeprefix("releases/")

@@ -52,12 +52,12 @@ def test_known_correspondents_skip_greylisting_and_server_pools_are_delayed_once
         for name in "login", "script":
             eventually(lambda: re.search(f"to=<{name}@.*status=sent", postfix.log()), 60, "it is sent")  # noqa: B023
         assert answer("script@far.test") == 450
-        node.said("greylist", "learn", "-", stdin=postfix.log())
+        node.output_of("greylist", "learn", "-", stdin=postfix.log())
         assert answer("script@far.test") == 250
         (rotated := tmp_path / "mail.log.2.gz").write_bytes(gzip.compress(postfix.log().encode()))
-        assert node.asked("greylist", "learn", str(rotated)) == {"correspondents": 2}
+        assert node.json_of("greylist", "learn", str(rotated)) == {"correspondents": 2}
 
-        node.said("greylist", "settings", "delay=1")
+        node.output_of("greylist", "settings", "delay=1")
         assert answer("news@far.test") == 450
         eventually(
             lambda: node.explain("203.0.113.7", "news@far.test", BOX)["rule"] == "waited", 60, "the wait is over"

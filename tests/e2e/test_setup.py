@@ -33,9 +33,9 @@ def test_setup_creates_a_cluster_on_fresh_hosts(tmp_path: Path, artefact: Path, 
     with bare(tmp_path, 3, 1, systemd=1) as site, secrets.Watch(PASSWORD, secrets.TOKEN) as watch:
         asked = ["--user", USER, "--ask-pass", "--artefact", str(artefact), "--name", "mail", "--lab", *site.names]
 
-        site.machines[0].said("usermod", "--shell", "/usr/bin/tcsh", USER)
+        site.machines[0].output_of("usermod", "--shell", "/usr/bin/tcsh", USER)
         site.machines[0].write(f"/home/{USER}/.cshrc", "echo Welcome\n")
-        site.machines[2].said("usermod", "--shell", "/bin/bash", USER)
+        site.machines[2].output_of("usermod", "--shell", "/bin/bash", USER)
         site.machines[2].write(f"/home/{USER}/.bashrc", "printf Welcome\n")
         before = [traces(site.machines[number]) for number in range(3)]
 
@@ -71,13 +71,15 @@ def test_setup_creates_a_cluster_on_fresh_hosts(tmp_path: Path, artefact: Path, 
         assert {each["artefact"] for each in told["hosts"]} == {told["artefact"]}
         assert {each["generation"] for each in told["hosts"]} == {2}
         for machine in site.machines:
-            assert f"installed from artifact {told['artefact']}" in machine.said(f"{PREFIX}/bin/raftcluster", "events")
+            assert f"installed from artifact {told['artefact']}" in machine.output_of(
+                f"{PREFIX}/bin/raftcluster", "events"
+            )
 
-        assert site.machines[2].said("systemctl", "show", "-P", "Type", "raftcluster") == "notify\n"
+        assert site.machines[2].output_of("systemctl", "show", "-P", "Type", "raftcluster") == "notify\n"
 
         # Each host defers a new sender. A mail that one Postfix has deferred passes at another host.
         for machine in site.machines:
-            assert machine.said("bash", "-c", ASK, timeout=60).startswith("action=DEFER"), machine.name
+            assert machine.output_of("bash", "-c", ASK, timeout=60).startswith("action=DEFER"), machine.name
         deferred_and_passed(site, system_log)
 
         # Again: there is nothing to do.
@@ -92,12 +94,14 @@ def test_setup_creates_a_cluster_on_fresh_hosts(tmp_path: Path, artefact: Path, 
 
         # The end of the cluster: what the push has made goes from each host, also where systemd runs the node.
         first = site.machines[0]
-        plan = json.loads(first.said(f"{PREFIX}/bin/raftcluster", "destroy", "--dry-run", "--json"))
+        plan = json.loads(first.output_of(f"{PREFIX}/bin/raftcluster", "destroy", "--dry-run", "--json"))
         assert [f"remove what a push installed here: {PREFIX}," in row["steps"][-1] for row in plan] == [True] * 3
-        kept = json.loads(first.said(f"{PREFIX}/bin/raftcluster", "destroy", "--dry-run", "--keep-software", "--json"))
+        kept = json.loads(
+            first.output_of(f"{PREFIX}/bin/raftcluster", "destroy", "--dry-run", "--keep-software", "--json")
+        )
         assert {row["steps"][-1] for row in kept} == {f"leave the program in {PREFIX}, as asked"}
         assert [traces(site.machines[number]) == before[number] for number in range(3)] == [False] * 3
-        first.said(f"{PREFIX}/bin/raftcluster", "destroy", "--confirm", "mail", "--every-node", timeout=120)
+        first.output_of(f"{PREFIX}/bin/raftcluster", "destroy", "--confirm", "mail", "--every-node", timeout=120)
         for number in range(3):
             eventually(partial(as_before, site, number, before[number]), what=f"mx{number + 1} is as it was before")
 
@@ -110,7 +114,7 @@ def deferred_and_passed(site: SshSite, log: SystemLog) -> None:
             mail.launch()
         for mail in mails:
             mail.wait()
-        site.machines[1].said(f"{PREFIX}/bin/raftcluster", "greylist", "settings", f"delay={DELAY_SECONDS}")
+        site.machines[1].output_of(f"{PREFIX}/bin/raftcluster", "greylist", "settings", f"delay={DELAY_SECONDS}")
         triplet = ("192.0.2.77", "first@example.org", f"box@{DOMAIN}")
         first = mails[0].send(*triplet)
         assert first.recipient.code == 450, first.transcript
@@ -134,8 +138,8 @@ def test_leak_scanner_finds_secrets_in_arguments_environment_and_files(tmp_path:
     with bare(tmp_path, 0, 0) as site, secrets.Watch(PASSWORD, secrets.TOKEN) as watch:
 
         def shown() -> bool:
-            site.admin.said("sh", "-c", "sleep 0.5; : $0", PASSWORD)
-            site.admin.said("env", "TOKEN=rc1.0123456789abcdef.0123456789abcdef.x", "sleep", "0.5")
+            site.admin.output_of("sh", "-c", "sleep 0.5; : $0", PASSWORD)
+            site.admin.output_of("env", "TOKEN=rc1.0123456789abcdef.0123456789abcdef.x", "sleep", "0.5")
             return {each.split(":")[0] for each in watch.seen} == {"cmdline", "environ"}
 
         eventually(shown, what="a process that shows it for half a second is looked at")

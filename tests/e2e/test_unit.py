@@ -58,7 +58,7 @@ def machine(tmp_path_factory: pytest.TempPathFactory, artefact: Path) -> Iterato
         host.write("/etc/postfix/main.cf", MAIN_CF)
         host.write(OPTIONS, SETTINGS)
         host.write("/etc/systemd/system/boot.target", "[Unit]\nWants=postfix.service raftcluster.service\n")
-        host.said("sh", "-ec", PREPARE, timeout=240)
+        host.output_of("sh", "-ec", PREPARE, timeout=240)
         yield host
 
 
@@ -71,28 +71,28 @@ def test_postfix_starts_when_the_policy_server_listens(machine: Machine) -> None
 
 
 def test_service_is_sandboxed_and_can_restore_its_firewall(machine: Machine) -> None:
-    status = machine.said("cat", f"/proc/{unit_property(machine, 'MainPID')}/status").splitlines()
+    status = machine.output_of("cat", f"/proc/{unit_property(machine, 'MainPID')}/status").splitlines()
     assert {"NoNewPrivs:\t1", "Seccomp:\t2", "CapBnd:\t0000000000001000"} <= set(status)
-    machine.said("nft", "flush", "ruleset")
-    eventually(lambda: "raftcluster_" in machine.said("nft", "list", "tables"))
+    machine.output_of("nft", "flush", "ruleset")
+    eventually(lambda: "raftcluster_" in machine.output_of("nft", "list", "tables"))
 
 
 def test_unit_requires_the_data_mount_and_provides_a_writable_marker_directory(machine: Machine) -> None:
     assert DIRECTORY in unit_property(machine, "RequiresMountsFor").split()
     assert f"RAFTCLUSTER_MARKS={MARKS}" in unit_property(machine, "Environment").split()
     as_the_node_sees_it = f"/proc/{unit_property(machine, 'MainPID')}/root{MARKS}"
-    assert machine.said("stat", "-c", "%U %a", as_the_node_sees_it) == "raftcluster 755\n"
-    machine.said("touch", as_the_node_sees_it)  # It is not mounted read-only.
+    assert machine.output_of("stat", "-c", "%U %a", as_the_node_sees_it) == "raftcluster 755\n"
+    machine.output_of("touch", as_the_node_sees_it)  # It is not mounted read-only.
 
 
 def test_group_members_can_access_the_sockets(machine: Machine) -> None:
-    machine.said("runuser", "-u", USER, "--", "test", "-w", "/run/raftcluster/workers")
-    assert '"leader": "' in machine.said("runuser", "-u", USER, "--", PROGRAM, "-C", DIRECTORY, "status", "--json")
+    machine.output_of("runuser", "-u", USER, "--", "test", "-w", "/run/raftcluster/workers")
+    assert '"leader": "' in machine.output_of("runuser", "-u", USER, "--", PROGRAM, "-C", DIRECTORY, "status", "--json")
 
 
 def test_scheduled_backups_are_written(machine: Machine) -> None:
-    machine.said(PROGRAM, "backup", "schedule", "/var/backups/raftcluster")
-    eventually(lambda: machine.said("ls", "/var/backups/raftcluster"))
+    machine.output_of(PROGRAM, "backup", "schedule", "/var/backups/raftcluster")
+    eventually(lambda: machine.output_of("ls", "/var/backups/raftcluster"))
 
 
 def test_backups_are_not_scheduled_into_the_private_folders_of_the_service(machine: Machine) -> None:
@@ -101,15 +101,17 @@ def test_backups_are_not_scheduled_into_the_private_folders_of_the_service(machi
 
 
 def test_an_alarm_is_mailed_by_a_command_that_cannot_write_to_etc(machine: Machine) -> None:
-    machine.said("nft", "table inet other { chain in { type filter hook input priority 0; tcp dport 9777 drop; }; }")
+    machine.output_of(
+        "nft", "table inet other { chain in { type filter hook input priority 0; tcp dport 9777 drop; }; }"
+    )
     eventually(lambda: "Read-only file system" in machine.run("cat", f"/var/mail/{USER}").stdout)
 
 
 def test_unit_uses_type_exec_for_a_release_without_readiness_notification(machine: Machine) -> None:
-    current = Path(machine.said("readlink", f"{PREFIX}/current").strip()).name
+    current = Path(machine.output_of("readlink", f"{PREFIX}/current").strip()).name
     machine.write(f"{PREFIX}/releases/older/installed", "")
     for release, kind in (("older", "exec"), (current, "notify")):
-        machine.said("sh", "-c", scripts.HEAD + scripts.SWITCH, "sh", PREFIX, DIRECTORY, release)
+        machine.output_of("sh", "-c", scripts.HEAD + scripts.SWITCH, "sh", PREFIX, DIRECTORY, release)
         assert unit_property(machine, "Type") == kind
 
 
@@ -117,27 +119,31 @@ def test_status_explains_why_the_service_does_not_answer(machine: Machine) -> No
     def screen() -> str:
         return machine.run(PROGRAM, "status").stdout
 
-    machine.said("kill", "-STOP", unit_property(machine, "MainPID"))
+    machine.output_of("kill", "-STOP", unit_property(machine, "MainPID"))
     assert re.search("hangs.*\n1. +mx1.test# systemctl restart raftcluster", screen())
-    machine.said("systemctl", "stop", "raftcluster")
+    machine.output_of("systemctl", "stop", "raftcluster")
     assert re.search("is stopped\n1. +mx1.test# systemctl start raftcluster", screen())
 
     # The program does not even begin, so only systemd knows of the failure.
-    machine.said("systemctl", "restart", "systemd-journald")  # The host has got its machine id after the journal began.
+    machine.output_of(
+        "systemctl", "restart", "systemd-journald"
+    )  # The host has got its machine id after the journal began.
     drop_in = "/etc/systemd/system/raftcluster.service.d/broken.conf"
     machine.write(drop_in, "[Service]\nRestart=no\nExecStartPre=/bin/sh -c 'echo no licence; sleep 1; exit 3'\n")
-    machine.said("systemctl", "daemon-reload")
+    machine.output_of("systemctl", "daemon-reload")
     assert machine.run("systemctl", "start", "raftcluster").returncode
     eventually(lambda: re.search("cannot run.*exit-code.*no licence", screen()))
-    machine.said("sh", "-c", f"rm {drop_in} && systemctl daemon-reload && systemctl start raftcluster")
+    machine.output_of("sh", "-c", f"rm {drop_in} && systemctl daemon-reload && systemctl start raftcluster")
 
 
 def test_host_with_a_peer_list_starts_after_its_data_directory_was_moved(machine: Machine) -> None:
-    machine.said("systemctl", "stop", "raftcluster")
-    machine.said("mv", DIRECTORY, f"{DIRECTORY}.moved")
+    machine.output_of("systemctl", "stop", "raftcluster")
+    machine.output_of("mv", DIRECTORY, f"{DIRECTORY}.moved")
     machine.write(OPTIONS, "RAFTCLUSTER_NAME=mail\nRAFTCLUSTER_PEERS=mx1.test\nRAFTCLUSTER_SECRET_FILE=/etc/secret\n")
-    machine.said("sh", "-c", "head -c 32 /dev/urandom | base64 | install -o raftcluster -m 600 /dev/stdin /etc/secret")
-    machine.said("systemctl", "start", "--no-block", "raftcluster")
+    machine.output_of(
+        "sh", "-c", "head -c 32 /dev/urandom | base64 | install -o raftcluster -m 600 /dev/stdin /etc/secret"
+    )
+    machine.output_of("systemctl", "start", "--no-block", "raftcluster")
     eventually(lambda: machine.run("test", "-e", f"{DIRECTORY}/VERSION").returncode == 0)
 
 
@@ -151,25 +157,25 @@ def test_documented_pip_installation_sets_up_the_sandboxed_service(tmp_path: Pat
         (host,) = site.machines
         host.write("/etc/resolv.conf", "")
         host.write("/usr/src/raftcluster/examples/raftcluster.service", unit_file.FILE.read_text())
-        host.said("sh", "-ec", commands, timeout=240)
+        host.output_of("sh", "-ec", commands, timeout=240)
         roster = (Path(__file__).parents[2] / "docs/cluster/roster.md").read_text()
         (installation,) = re.findall(r"(?m)^ +(install .*secret)$", roster)
-        host.said("sh", "-ec", f"cd /root; head -c 32 /dev/urandom | base64 >raftcluster.secret; {installation}")
+        host.output_of("sh", "-ec", f"cd /root; head -c 32 /dev/urandom | base64 >raftcluster.secret; {installation}")
         secret = installation.split()[-1]
         host.write(OPTIONS, f"RAFTCLUSTER_NAME=mail\nRAFTCLUSTER_PEERS=mx1.test\nRAFTCLUSTER_SECRET_FILE={secret}\n")
-        host.said("systemctl", "start", "raftcluster")
+        host.output_of("systemctl", "start", "raftcluster")
         eventually(lambda: host.run(COMMAND, "health").returncode == 0)
-        assert host.said("stat", "-c", "%U", f"/proc/{unit_property(host, 'MainPID')}") == "raftcluster\n"
-        assert "raftcluster_" in host.said("nft", "list", "tables")
+        assert host.output_of("stat", "-c", "%U", f"/proc/{unit_property(host, 'MainPID')}") == "raftcluster\n"
+        assert "raftcluster_" in host.output_of("nft", "list", "tables")
 
         # A service that cannot read its secret logs the command that lets it.
-        host.said("chgrp", "root", secret)
+        host.output_of("chgrp", "root", secret)
         assert host.run("systemctl", "restart", "raftcluster").returncode != 0
         remedy = f"chgrp raftcluster {secret} && chmod 640 {secret}"
         journal = ["journalctl", "--merge", "-o", "cat"]  # The host has got its machine id after the journal began.
-        eventually(lambda: "cannot be read" in host.said(*journal), what="the service has logged its error")
-        assert f"`{remedy}`" in host.said(*journal)
-        host.said("sh", "-ec", f"{remedy}; systemctl reset-failed raftcluster; systemctl restart raftcluster")
+        eventually(lambda: "cannot be read" in host.output_of(*journal), what="the service has logged its error")
+        assert f"`{remedy}`" in host.output_of(*journal)
+        host.output_of("sh", "-ec", f"{remedy}; systemctl reset-failed raftcluster; systemctl restart raftcluster")
         eventually(lambda: host.run(COMMAND, "health").returncode == 0)
 
 
@@ -179,7 +185,7 @@ def test_unit_is_inactive_rather_than_failed_after_removal_or_cleanup(tmp_path: 
         code, _, errors = site.command("setup", *login, "--name", "mail", *site.names)
         assert code == 0, errors
         member, removed = site.machines
-        member.said(PROGRAM, "members", "remove", "mx2.test", timeout=120)
+        member.output_of(PROGRAM, "members", "remove", "mx2.test", timeout=120)
         eventually(lambda: unit_property(removed, "ActiveState") in ("inactive", "failed"))
         assert unit_property(removed, "ActiveState") == "inactive"
 
@@ -187,5 +193,5 @@ def test_unit_is_inactive_rather_than_failed_after_removal_or_cleanup(tmp_path: 
         assert removed.run("systemctl", "start", "raftcluster").returncode != 0
         assert unit_property(removed, "ActiveState") == "failed"
         assert "was removed" in removed.run(PROGRAM, "status").stdout
-        removed.said(PROGRAM, "destroy", "--this-host", "--keep-software", "--confirm", "mail")
+        removed.output_of(PROGRAM, "destroy", "--this-host", "--keep-software", "--confirm", "mail")
         assert unit_property(removed, "ActiveState") == "inactive"

@@ -531,19 +531,19 @@ def test_without_nft_init_is_refused_unless_the_firewall_is_off(
 
 
 def test_errors_of_nft_have_remedies(tmp_path: Path) -> None:
-    def saying(text: str, status: int = 1) -> Nft:
+    def nft_printing(text: str, status: int = 1) -> Nft:
         command = tmp_path / f"nft{len(list(tmp_path.iterdir()))}"
         command.write_text(f"#!/bin/sh\necho '{text}' >&2\nexit {status}\n")
         command.chmod(0o755)
         return Nft(str(command))
 
     with pytest.raises(MissingPrivilege, match="CAP_NET_ADMIN"):
-        saying("Operation not permitted (you must be root)").ruleset()
+        nft_printing("Operation not permitted (you must be root)").ruleset()
     with pytest.raises(Refusal, match="syntax error"):
-        saying("internal:0:0-0: syntax error").apply([])
-    assert saying("Error: No such file or directory").table(NAME) == []
+        nft_printing("internal:0:0-0: syntax error").apply([])
+    assert nft_printing("Error: No such file or directory").table(NAME) == []
     with pytest.raises(Refusal, match="invalid JSON"):
-        saying("", 0).ruleset()
+        nft_printing("", 0).ruleset()
     with pytest.raises(Refusal, match="did not run"):
         Nft("/nonexistent/nft").ruleset()
 

@@ -48,11 +48,11 @@ def examined(*shells: ScriptedShell, addresses: bool = True) -> Report:
     """The report of scripted hosts. Without Python on them there are no port tests."""
     by_name = {each.host: each for each in shells}
     found = [candidate(each.host, "127.0.0.1" if addresses else "") for each in shells]
-    checked = looked(found, by_name)
+    checked = check_candidates(found, by_name)
     return examine(checked, lambda each: by_name[each.name], None, login=Login("admin"), directory="/d")
 
 
-def looked(found: list[Candidate], by_name: dict[str, ScriptedShell]) -> Checked:
+def check_candidates(found: list[Candidate], by_name: dict[str, ScriptedShell]) -> Checked:
     return check(found, lambda each: by_name[each.name], None, directory="/d", product="p", strict=False)
 
 
@@ -240,7 +240,7 @@ def party(name: str, port: int, *others: str, at: str = "127.0.0.1", closed: str
     return PortHost(name, LocalShell(name), sys.executable, port, dict.fromkeys(others, at), closed)
 
 
-def met(meetings: PortResults) -> dict[str, Reach]:
+def reachability(meetings: PortResults) -> dict[str, Reach]:
     return {f"{caller}->{other}": each for (caller, other), each in meetings.reached.items()}
 
 
@@ -262,7 +262,7 @@ def test_all_hosts_connect_to_all_and_no_listener_is_left(foreign: int) -> None:
         party("e", nowhere, "a", "b", "c", "d", at="no-such-name.invalid"),
     ]
     found = connect_all(parties)
-    ways = met(found)
+    ways = reachability(found)
     assert ways["a->b"] is ways["b->a"] is ways["d->a"] is Reach.OPEN
     assert ways["a->c"] is Reach.OPEN, "another program accepts the connection"
     assert ways["a->d"] is Reach.UNTRIED
@@ -280,7 +280,7 @@ def test_an_invalid_name_is_unresolved(name: str) -> None:
     """Python raises `UnicodeError` for such names."""
     one, two = free_ports(2)
     found = connect_all([party("a", one, "b"), party("b", two, "a", at=name)])
-    assert met(found) == {"a->b": Reach.UNRESOLVED, "b->a": Reach.OPEN}
+    assert reachability(found) == {"a->b": Reach.UNRESOLVED, "b->a": Reach.OPEN}
     assert found.errors == {}
 
 
@@ -296,7 +296,7 @@ class Elsewhere(LocalShell):
 def test_port_check_detects_an_answer_from_the_wrong_host(foreign: int) -> None:
     (port,) = free_ports(1)
     impostor = PortHost("b", Elsewhere("b"), sys.executable, foreign, {"a": "127.0.0.1"})
-    ways = met(connect_all([party("a", port, "b"), impostor]))
+    ways = reachability(connect_all([party("a", port, "b"), impostor]))
     assert ways == {"a->b": Reach.ANOTHER, "b->a": Reach.OPEN}
 
 
@@ -325,4 +325,4 @@ def test_a_host_that_cannot_listen_has_an_error() -> None:
     broken = PortHost("b", LocalShell("b"), "/nowhere/python3", port, {"a": "127.0.0.1"})
     found = connect_all([party("a", port, "b"), broken])
     assert "did not run" in found.errors["b"]
-    assert met(found) == {"a->b": Reach.UNTRIED, "b->a": Reach.UNTRIED}
+    assert reachability(found) == {"a->b": Reach.UNTRIED, "b->a": Reach.UNTRIED}

@@ -11,7 +11,7 @@ from tests.chaos.histories.terminal import SIGNALS, Terminal
 from tests.chaos.histories.view import POLL_SECONDS
 from tests.chaos.stories.hosts import Host, Outcome
 from tests.chaos.stories.rules import Rule, Violation
-from tests.chaos.stories.site import CLUSTER, StorySite, looks, pause
+from tests.chaos.stories.site import CLUSTER, StorySite, pause, poll_for
 
 CLEAR = "destroy --this-host"
 DESTROY = f"destroy --every-node --confirm {CLUSTER}"
@@ -88,7 +88,7 @@ class Clearing:
 
     def check(self, host: Host) -> None:
         """Wait until the host is as it was before."""
-        for _ in looks(CLEARING_SECONDS, 2 * POLL_SECONDS):
+        for _ in poll_for(CLEARING_SECONDS, 2 * POLL_SECONDS):
             if not (left := self.differences(host)):
                 return
         raise Violation(Rule.CLEARED, f"{host.name} differs from its previous state in {left}")

@@ -16,7 +16,7 @@ from tests.chaos.histories.view import View, committed_view, local_view, wait_fo
 from tests.chaos.stories.hosts import COMMAND_SECONDS, START, Host, Outcome
 from tests.chaos.stories.operator import Operator
 from tests.chaos.stories.rules import Rule, Violation
-from tests.chaos.stories.site import StorySite, looks, pause
+from tests.chaos.stories.site import StorySite, pause, poll_for
 from tests.chaos.stories.traffic import Traffic, is_ok
 
 WRITE_SECONDS = 0.2
@@ -200,7 +200,7 @@ class Player:
     def _wait_for_moment(self, command: Command, member: Host, before: View | None) -> None:
         """Wait for a random time. Mostly count it from the command's first effect, which a busy machine delays."""
         if self._dice.random() < 0.7:
-            for _ in looks(COMMAND_SECONDS, WATCH_SECONDS):
+            for _ in poll_for(COMMAND_SECONDS, WATCH_SECONDS):
                 view = local_view(member)
                 if not command.is_running or view != before or (view and view.is_renewing):
                     break
@@ -221,7 +221,7 @@ class Player:
         if claim is Claim.IN_PROGRESS:
             wait_for(lambda: goal.is_applied(committed_view(member)), Rule.TRUE_ERROR, f"nothing is done, but {said}")
         if claim in (Claim.REFUSED, Claim.TRY_AGAIN) and step.manner != "together":
-            for _ in looks(LATE_EFFECT_SECONDS):
+            for _ in poll_for(LATE_EFFECT_SECONDS):
                 view = committed_view(member)
                 if goal.is_applied(view) or (view != before and step.manner != "against"):
                     raise Violation(Rule.TRUE_ERROR, f"{said}, but {before} has become {view}")

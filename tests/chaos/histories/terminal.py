@@ -12,7 +12,7 @@ from raftcluster.errors import InProgress, OutcomeUnknown, RaftclusterError, Una
 from tests.chaos.stories.hosts import COMMAND_SECONDS, Host, Outcome, outcome_of
 from tests.chaos.stories.operator import PATIENCE_SECONDS
 from tests.chaos.stories.rules import Rule, Violation
-from tests.chaos.stories.site import CLUSTER, StorySite, looks
+from tests.chaos.stories.site import CLUSTER, StorySite, poll_for
 
 SIGNALS = {"ctrl-c": signal.SIGINT, "killed": signal.SIGKILL}
 SHOWN_CHARACTERS = 120
@@ -82,7 +82,7 @@ class Terminal:
 
     def finish(self, host: Host, line: str, answer: str = CLUSTER, rule: Rule = Rule.GOAL) -> Outcome:
         """Run a valid command until it succeeds, as long as its errors allow a retry."""
-        for _ in looks(PATIENCE_SECONDS):
+        for _ in poll_for(PATIENCE_SECONDS):
             done = self.run(host, line, answer)
             if done.code == 0:
                 return done

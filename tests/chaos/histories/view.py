@@ -12,7 +12,7 @@ from raftcluster.status import MemberRow
 from tests.chaos.stories.hosts import Host
 from tests.chaos.stories.operator import PATIENCE_SECONDS
 from tests.chaos.stories.rules import Rule, Violation
-from tests.chaos.stories.site import looks
+from tests.chaos.stories.site import poll_for
 
 POLL_SECONDS = 0.3
 T = TypeVar("T")
@@ -80,7 +80,7 @@ def committed_view(host: Host) -> View:
 
 def wait_for(find: Callable[[], T | None], rule: Rule, complaint: str) -> T:
     """Return the first true result of `find`. If there is none in time, the rule is broken."""
-    for _ in looks(PATIENCE_SECONDS, POLL_SECONDS):
+    for _ in poll_for(PATIENCE_SECONDS, POLL_SECONDS):
         if found := find():
             return found
     raise Violation(rule, f"after {PATIENCE_SECONDS:g} s, {complaint}")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tests.chaos.stories.hosts import START, Host
 from tests.chaos.stories.operator import PATIENCE_SECONDS, Operator
-from tests.chaos.stories.site import StorySite, looks, pause
+from tests.chaos.stories.site import StorySite, pause, poll_for
 from tests.chaos.stories.story import Story
 from tests.chaos.stories.traffic import Traffic, is_ok
 
@@ -56,7 +56,7 @@ class Events:
     def _begin(self, story: Story) -> None:
         """Form the cluster, and give it some data, a backup, and the snapshots that the story needs."""
         self._site.form(story.founders)
-        is_formed = any(all(map(is_ok, self._site.in_service)) for _ in looks(PATIENCE_SECONDS))
+        is_formed = any(all(map(is_ok, self._site.in_service)) for _ in poll_for(PATIENCE_SECONDS))
         assert is_formed, "the new cluster does not say OK"
         first = self._site.in_service[0]
         if "distant" in story.traits or any(event.kind == "slow" for event in story.events):

@@ -12,7 +12,7 @@ from tests.chaos.stories.hosts import LMTP_PORT, START, Host, Outcome
 from tests.chaos.stories.round import Round
 from tests.chaos.stories.rules import Rule, Violation
 from tests.chaos.stories.screen import check_screen
-from tests.chaos.stories.site import StorySite, looks
+from tests.chaos.stories.site import StorySite, poll_for
 from tests.chaos.stories.story import HOSTS
 from tests.chaos.stories.traffic import Traffic
 
@@ -105,13 +105,13 @@ class Operator:
     def _check_known_causes(self) -> None:
         """A node that can know a harmless cause of its missing links must soon offer nothing that loses data."""
         for host in self._site.in_service:
-            if self._site.can_know_obstacle(host) and all(_offers_loss(host) for _ in looks(KNOWING_SECONDS)):
+            if self._site.can_know_obstacle(host) and all(_offers_loss(host) for _ in poll_for(KNOWING_SECONDS)):
                 raise Violation(Rule.KNOWN_CAUSE, f"{host.name} offers a loss: {host.next_step()}")
 
     def _wait_for_advice(self, taken: Choice | None) -> Choice | None:
         """Return what to do next, or None if all is OK."""
         seen: list[object] = []
-        for _ in looks(PATIENCE_SECONDS):
+        for _ in poll_for(PATIENCE_SECONDS):
             found = Round(self._site, self._traffic)
             troubled = found.troubled_hosts()
             choices = [choice for host in troubled for choice in self._choices(found, host)]

@@ -25,7 +25,7 @@ def pause(seconds: float) -> None:
         raise KeyboardInterrupt
 
 
-def looks(seconds: float, interval: float = LOOK_SECONDS) -> Iterator[None]:
+def poll_for(seconds: float, interval: float = LOOK_SECONDS) -> Iterator[None]:
     """Yield at once, and then after each `interval` until `seconds` have passed."""
     end = time.monotonic() + seconds
     while time.monotonic() < end:
@@ -110,7 +110,7 @@ class StorySite:
         self.type(first, "systemctl start raftcluster")
         for host in self.in_service:
             if host is not first:
-                has_joined = any(self.join(host, first) for _ in looks(JOIN_SECONDS))
+                has_joined = any(self.join(host, first) for _ in poll_for(JOIN_SECONDS))
                 assert has_joined, f"{host.name} cannot join a new cluster"
 
     def join(self, host: Host, member: Host) -> bool:
@@ -127,7 +127,7 @@ class StorySite:
 
     def wait_for_role(self, host: Host) -> None:
         """Give a host that has just started some time to find a leader, and to get its vote if it is to have one."""
-        for _ in looks(JOIN_SECONDS, LOOK_SECONDS / 3):
+        for _ in poll_for(JOIN_SECONDS, LOOK_SECONDS / 3):
             if (status := host.status()) and status["leader"] and status["role"] != "learner":
                 return
 

@@ -15,7 +15,7 @@ from raftcluster import NodeHealth
 from raftcluster.errors import RaftclusterError
 from tests.chaos.stories.hosts import LMTP_PORT, Host
 from tests.chaos.stories.rules import Rule, Violation
-from tests.chaos.stories.site import StorySite, looks
+from tests.chaos.stories.site import StorySite, poll_for
 from tests.support.policy_client import PolicyClient
 
 CHANGE_SECONDS = 4.0
@@ -54,7 +54,7 @@ class Traffic:
         accepting = [host for host in self._site.hosts.values() if host.status() and self._use(host)]
         self._site.note(f"# traffic is accepted by: {', '.join(each.name for each in accepting) or 'no host'}")
         for one, other in itertools.combinations([each for each in accepting if each.line != "cut"], 2):
-            if all(self._are_split(one, other) for _ in looks(SPLIT_SECONDS)):
+            if all(self._are_split(one, other) for _ in poll_for(SPLIT_SECONDS)):
                 raise Violation(Rule.ONE_HISTORY, f"{one.name} and {other.name} accept changes that the other lacks")
 
     def take_stock(self) -> None:
@@ -116,7 +116,7 @@ class Traffic:
 
     def check_survival(self) -> None:
         """All hosts in service say OK, so each must have all that is owed."""
-        for _ in looks(COPY_SECONDS):
+        for _ in poll_for(COPY_SECONDS):
             found = {host: self.found_on(host) for host in self._site.in_service}
             unavoidable = self._unavoidable_losses(set().union(*found.values()))
             owed = set().union(*self.owed.values()) - unavoidable
@@ -177,7 +177,7 @@ class Traffic:
 
     def _use(self, host: Host) -> bool:
         """Return True if the host accepts a change. It must accept all traffic, or stop saying OK."""
-        for _ in looks(FALSE_OK_SECONDS):
+        for _ in poll_for(FALSE_OK_SECONDS):
             is_changed = self.change(host) is not None
             done = {"change": is_changed}
             if host.handles_mail:

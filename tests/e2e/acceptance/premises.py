@@ -47,8 +47,8 @@ class Premises:
         public = origin.type("cat .ssh/id_ed25519.pub")
         host_keys = {}
         for host in self.mail_hosts:
-            host.machine.said("sh", "-ec", "mkdir -p /root/.ssh; cat >>/root/.ssh/authorized_keys", stdin=public)
-            host_keys[full_name(host)] = host.machine.said("cat", f"{HOST_KEY}.pub").strip()
+            host.machine.output_of("sh", "-ec", "mkdir -p /root/.ssh; cat >>/root/.ssh/authorized_keys", stdin=public)
+            host_keys[full_name(host)] = host.machine.output_of("cat", f"{HOST_KEY}.pub").strip()
         origin.machine.write("/etc/ssh/ssh_known_hosts", ssh.known(host_keys))
 
 
@@ -71,7 +71,7 @@ def booted(folder: Path, host_root: str, workstation_root: str) -> Iterator[Prem
             machine.write("/etc/resolv.conf", "")
         for machine in mail_hosts:
             stack.callback(_save_journal, machine, folder)
-            machine.said("sh", "-ec", FIRST_BOOT, stdin=f"{ADMIN}:{PASSWORD}\n", timeout=240)
+            machine.output_of("sh", "-ec", FIRST_BOOT, stdin=f"{ADMIN}:{PASSWORD}\n", timeout=240)
 
         hosts.run(WORKSTATION, "nft", ONLY_SSH).check_returncode()
         assert hosts.listens(1, 22, origin=WORKSTATION), "the workstation cannot reach sshd"

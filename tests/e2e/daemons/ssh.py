@@ -38,7 +38,7 @@ def serve(machine: Machine, folder: Path, *, passwords: bool = False) -> tuple[C
     machine.write("/etc/ssh/test_host_key", (folder / f"{machine.name}-host-key").read_text(), "600")
     config = CONFIG.replace("PasswordAuthentication no", "PasswordAuthentication yes") if passwords else CONFIG
     machine.write("/etc/ssh/test_sshd_config", config)
-    machine.said("mkdir", "-p", "/run/sshd")
+    machine.output_of("mkdir", "-p", "/run/sshd")
     child = machine.start("sshd", ["/usr/sbin/sshd", "-D", "-e", "-f", "/etc/ssh/test_sshd_config"])
     eventually(lambda: child.alive() and machine.listens(22), SECONDS, f"sshd on {machine.name} listens")
     return child, " ".join(public.split()[:2])
@@ -47,8 +47,8 @@ def serve(machine: Machine, folder: Path, *, passwords: bool = False) -> tuple[C
 def admit(machine: Machine, public: str, user: str = "root") -> None:
     """Authorize the key for `user`, creating the account if necessary."""
     if user != "root":
-        machine.said("useradd", "--create-home", "--shell", "/bin/sh", "--password", "*", user)
-    home = machine.said("sh", "-c", f"echo ~{user}").strip()
+        machine.output_of("useradd", "--create-home", "--shell", "/bin/sh", "--password", "*", user)
+    home = machine.output_of("sh", "-c", f"echo ~{user}").strip()
     machine.write(f"{home}/.ssh/authorized_keys", public, "644")
 
 

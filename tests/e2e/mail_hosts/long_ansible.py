@@ -91,40 +91,40 @@ def test_playbook_is_idempotent_and_postfix_works_after_cluster_teardown(package
         first, _, last = site.machines
         for machine in site.machines:
             machine.write("/etc/resolv.conf", "")
-            machine.said("rm", "-f", "/var/lib/man-db/auto-update")  # The index of manual pages takes long.
+            machine.output_of("rm", "-f", "/var/lib/man-db/auto-update")  # The index of manual pages takes long.
             machine.write("/etc/postfix/main.cf", MAIN_CF + MARKED_BY_SENDER)
-            machine.said("tee", "--append", "/etc/postfix/master.cf", stdin=MASTER_LINES)
-            machine.said("systemctl", "start", "postfix@-", timeout=240)
+            machine.output_of("tee", "--append", "/etc/postfix/master.cf", stdin=MASTER_LINES)
+            machine.output_of("systemctl", "start", "postfix@-", timeout=240)
         site.admin.write(f"{FOLDER}/{play.name}", play.read_text())
         site.admin.write(f"{FOLDER}/inventory", INVENTORY)
         site.admin.write(f"{FOLDER}/recipients", "ann@example.org OK\n")
         site.admin.copy(package, f"{FOLDER}/raftcluster.deb")
-        site.admin.said("sh", "-c", f"cd {FOLDER} && {make_secret}")
+        site.admin.output_of("sh", "-c", f"cd {FOLDER} && {make_secret}")
 
         assert [each > 0 for each in changes(site, command)] == [True] * 3
-        statuses = [json.loads(each.said("raftcluster", "status", "--json")) for each in site.machines]
+        statuses = [json.loads(each.output_of("raftcluster", "status", "--json")) for each in site.machines]
         assert len({each["cluster_id"] for each in statuses}) == 1
-        assert json.loads(last.said("raftcluster", "version", "--json"))["extension"] == "in use"
-        assert last.said("stat", "-c", "%U %a", FILES) == "raftcluster 755\n"
+        assert json.loads(last.output_of("raftcluster", "version", "--json"))["extension"] == "in use"
+        assert last.output_of("stat", "-c", "%U %a", FILES) == "raftcluster 755\n"
         check_tables(site, "ann")
 
         processes = [unit_property(each, "MainPID") for each in site.machines]
-        audit = first.said("raftcluster", "audit", "--json")
+        audit = first.output_of("raftcluster", "audit", "--json")
         assert changes(site, command) == [0] * 3
         assert [unit_property(each, "MainPID") for each in site.machines] == processes
-        assert first.said("raftcluster", "audit", "--json") == audit
+        assert first.output_of("raftcluster", "audit", "--json") == audit
 
         assert answer(first, "ann", "--header=X-Spam: Yes") == "250"
-        eventually(lambda: "a@example.net" in last.said("raftcluster", "quarantine", "list"))
-        assert first.said("ls", f"{DIRECTORY}/quarantine")
-        assert FILES in first.said("raftcluster", "destroy", "--dry-run")
-        first.said("raftcluster", "destroy", "--confirm", "mail", "--every-node", timeout=240)
+        eventually(lambda: "a@example.net" in last.output_of("raftcluster", "quarantine", "list"))
+        assert first.output_of("ls", f"{DIRECTORY}/quarantine")
+        assert FILES in first.output_of("raftcluster", "destroy", "--dry-run")
+        first.output_of("raftcluster", "destroy", "--confirm", "mail", "--every-node", timeout=240)
         for machine in site.machines:
             eventually(lambda m=machine: unit_property(m, "ActiveState") == "inactive")  # type: ignore[misc]
-            assert machine.said("ls", DIRECTORY) == "destroyed\n"
+            assert machine.output_of("ls", DIRECTORY) == "destroyed\n"
         check_tables(site, "ann")
 
         for machine in site.machines:
-            assert FILES in machine.said("sh", "-c", "dpkg --purge raftcluster 2>&1", timeout=240)
-            assert machine.said("find", FILES, "!", "-user", "root") == ""
+            assert FILES in machine.output_of("sh", "-c", "dpkg --purge raftcluster 2>&1", timeout=240)
+            assert machine.output_of("find", FILES, "!", "-user", "root") == ""
         check_tables(site, "ann")

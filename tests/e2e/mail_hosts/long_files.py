@@ -79,8 +79,8 @@ def test_no_valid_recipient_is_refused_while_the_table_changes(system_log: Syste
 
         with traffic(hosts, users) as codes:
             assert hosts[0].put("recipients.table", staff + "no-value\n").returncode == 4
-            hosts[0].said("config", "set", "files/recipients.table", "no-value")
-            eventually(lambda: hosts[0].said("files", "list").count("recipients.table, line 1") == 3, 60)
+            hosts[0].output_of("config", "set", "files/recipients.table", "no-value")
+            eventually(lambda: hosts[0].output_of("files", "list").count("recipients.table, line 1") == 3, 60)
             for each in hosts:
                 each.kill()
             for each in hosts:

@@ -24,7 +24,7 @@ def test_new_cluster_shares_a_table_and_releases_mail_at_another_host(system_log
         site = QuarantineHosts(forming.hosts, {each: RaftNode(forming.hosts, each, tmp_path) for each in LISTED}, {})
 
         def type_at(number, *words):
-            output = site.nodes[number].said(*words)
+            output = site.nodes[number].output_of(*words)
             print(f"mx{number}# raftcluster {' '.join(words)}\n{output}", end="")
             return output
 
@@ -57,4 +57,4 @@ def test_new_cluster_shares_a_table_and_releases_mail_at_another_host(system_log
         type_at(1, "quarantine", "release", row["id"], "1")
         site.postfix[1].delivered("Invoice")
         assert site.deliveries() == [("Invoice", ANN)]
-        eventually(lambda: row["id"] in site.nodes[2].said("audit"), what="the release is audited")
+        eventually(lambda: row["id"] in site.nodes[2].output_of("audit"), what="the release is audited")

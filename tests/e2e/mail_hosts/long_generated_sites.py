@@ -8,36 +8,36 @@ import pytest
 
 from tests.e2e.mail_hosts.sites import public
 from tests.e2e.mail_hosts.sites.generator import generate
+from tests.e2e.mail_hosts.sites.mx_pair import running_mx_pair
 from tests.e2e.mail_hosts.sites.recipes import RECIPES, RecipeTrial
 from tests.e2e.mail_hosts.sites.trial import Trial, judge_declines
-from tests.e2e.mail_hosts.sites.world import running_world
 
 FIRST = int(os.environ.get("SEED", "1"))
 COUNT = int(os.environ.get("SITES", "500"))
 
 
 @pytest.fixture(scope="module")
-def world():
-    with running_world() as running:
+def mx_pair():
+    with running_mx_pair() as running:
         yield running
 
 
 @pytest.mark.parametrize("name", public.SITES)
-def test_postfix_setup_works_with_configurations_of_public_projects(world, name):
-    assert Trial(world, public.SITES[name], FIRST).run() == set()
+def test_postfix_setup_works_with_configurations_of_public_projects(mx_pair, name):
+    assert Trial(mx_pair, public.SITES[name], FIRST).run() == set()
 
 
-def test_postfix_setup_declines_at_most_a_tenth_of_generated_sites(world):
-    judge_declines(world, range(FIRST, FIRST + COUNT))
+def test_postfix_setup_declines_at_most_a_tenth_of_generated_sites(mx_pair):
+    judge_declines(mx_pair, range(FIRST, FIRST + COUNT))
 
 
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + COUNT))
-def test_postfix_setup_preserves_mail_handling_at_a_generated_site(world, seed):
-    declined = Trial(world, generate(seed), seed).run()
+def test_postfix_setup_preserves_mail_handling_at_a_generated_site(mx_pair, seed):
+    declined = Trial(mx_pair, generate(seed), seed).run()
     print(f"site {seed} is declined for: {', '.join(sorted(declined)) or 'nothing'}")
 
 
 @pytest.mark.parametrize("name", RECIPES)
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + max(COUNT // 25, 1)))
-def test_documented_recipe_preserves_mail_handling(world, name, seed):
-    RecipeTrial(world, RECIPES[name], seed).run()
+def test_documented_recipe_preserves_mail_handling(mx_pair, name, seed):
+    RecipeTrial(mx_pair, RECIPES[name], seed).run()

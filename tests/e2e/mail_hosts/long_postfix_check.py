@@ -60,7 +60,7 @@ class CheckedMailHost:
         return [(each["level"], each["setting"]) for each in json.loads(done.stdout)["findings"]]
 
     def run_lines(self, *options: str) -> None:
-        lines = self._node.said("postfix", "lines", "-c", str(self._link), *options)
+        lines = self._node.output_of("postfix", "lines", "-c", str(self._link), *options)
         done = self._hosts.run(1, "sh", "-e", stdin=lines)
         assert done.returncode == 0, done.stderr
         self._postfix.reload()

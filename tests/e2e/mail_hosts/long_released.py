@@ -53,20 +53,20 @@ def test_shared_tables_and_quarantine_work_under_a_leader_of_an_old_release(
                 node.join(old)
                 start_new(number)
         site.settle()
-        assert "0.1.0" in old.said("version")
-        second.said("transfer", "mx1")
+        assert "0.1.0" in old.output_of("version")
+        second.output_of("transfer", "mx1")
 
         staff = table(*recipients(100_000))
-        put = second.said("files", "put", "recipients.table", "-", "--wait", "60", stdin=staff)
+        put = second.output_of("files", "put", "recipients.table", "-", "--wait", "60", stdin=staff)
         assert (put.count("written"), put.count("no folder")) == (2, 1), put
         site.send(2, "held", ANN)
         (row,) = eventually(lambda: site.held(1), what="the released node lists the message")
         eventually(lambda: site.files(3), what="the third host has a copy")
         assert old.command("quarantine", "release", row["id"], "1").returncode != 0
-        third.said("quarantine", "release", row["id"], "1")
+        third.output_of("quarantine", "release", row["id"], "1")
         site.postfix[3].delivered("held")
         assert second.leader() == "mx1"
-        assert second.asked("status")["cluster_alarms"] == []
+        assert second.json_of("status")["cluster_alarms"] == []
 
         old.stop()
         old.installed = ""
@@ -75,5 +75,5 @@ def test_shared_tables_and_quarantine_work_under_a_leader_of_an_old_release(
         eventually((tmp_path / "shared1/recipients.table").exists, what="the upgraded host has the table")
         assert (tmp_path / "shared1/recipients.table").read_text() == staff
         site.settle()
-        second.said("verify")
+        second.output_of("verify")
         assert site.deliveries() == [("held", ANN)]

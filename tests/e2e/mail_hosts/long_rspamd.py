@@ -33,7 +33,7 @@ def test_mail_marked_by_rspamd_is_held_and_released_without_a_second_scan(
         site.nodes[1].kill()
 
         (row,) = site.held(2)
-        site.nodes[2].said("quarantine", "release", row["id"], "1")
+        site.nodes[2].output_of("quarantine", "release", row["id"], "1")
         assert site.postfix[2].delivered("your lottery prize").count("\nX-Released-Spam: Yes\n") == 1
         eventually(lambda: not site.queued(), what="the queues are empty")
         assert site.deliveries() == [("minutes", BOB), ("your lottery prize", ANN)]

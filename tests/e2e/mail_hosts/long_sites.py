@@ -233,8 +233,8 @@ def test_a_released_mail_that_has_bounced_is_released_again(site: MailSite) -> N
         site.send(BULK, [ANN], MESSAGE)
         (ident,) = site.held()
         site.postfix.change("virtual_transport = error:5.2.2 the mailbox is full")
-        assert site.arrived(site.node.said("quarantine", "release", ident, "1")) == []
+        assert site.arrived(site.node.output_of("quarantine", "release", ident, "1")) == []
         assert "status=bounced (the mailbox is full)" in site.postfix.log()
         site.postfix.change(f"virtual_transport = lmtp:inet:127.0.0.1:{dovecot.PORT}")
-        (stored,) = site.arrived(site.node.said("quarantine", "release", ident, "1", "--again"))
+        (stored,) = site.arrived(site.node.output_of("quarantine", "release", ident, "1", "--again"))
     assert (stored.user, stored.folder) == (ANN, "INBOX")

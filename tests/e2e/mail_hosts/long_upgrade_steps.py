@@ -7,9 +7,9 @@ from random import Random
 import pytest
 
 from tests.e2e.mail_hosts.sites import upgrades
+from tests.e2e.mail_hosts.sites.mx_pair import running_mx_pair
 from tests.e2e.mail_hosts.sites.recipes import PRINTED, RECIPIENTS, RELAYING, set_lines
 from tests.e2e.mail_hosts.sites.site import PARTNER
-from tests.e2e.mail_hosts.sites.world import running_world
 from tests.support.helpers import SEED
 
 RELEASED = upgrades.released_recipes()
@@ -18,22 +18,22 @@ REPORT = PRINTED.replace(" }", ", policy_context=outgoing }")
 
 
 @pytest.fixture(scope="module")
-def world():
-    with running_world() as running:
+def mx_pair():
+    with running_mx_pair() as running:
         yield running
 
 
 @pytest.mark.parametrize("site", SITES)
 @pytest.mark.parametrize("recipe", RELEASED)
-def test_upgrade_steps_preserve_mail_handling_of_older_configurations(world, recipe, site):
-    trial = upgrades.UpgradeTrial(world, SITES[site], RELEASED[recipe])
+def test_upgrade_steps_preserve_mail_handling_of_older_configurations(mx_pair, recipe, site):
+    trial = upgrades.UpgradeTrial(mx_pair, SITES[site], RELEASED[recipe])
     assert not any("outsiders" in each for each in trial.before.findings)
     for step in (*upgrades.STEPS, upgrades.all_steps_in_turn):
         trial.take(step)
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + 30))
-def test_postfix_check_warns_exactly_when_outsiders_can_bypass_greylisting(world, seed):
+def test_postfix_check_warns_exactly_when_outsiders_can_bypass_greylisting(mx_pair, seed):
     random = Random(seed)
     own = "permit_mynetworks, permit_sasl_authenticated"
     barriers = ["reject_unauth_destination", "defer_unauth_destination", "warn_if_reject reject_unauth_destination"]
@@ -47,5 +47,5 @@ def test_postfix_check_warns_exactly_when_outsiders_can_bypass_greylisting(world
     ]
     print(*lines, sep="\n")
     site = random.choice(list(SITES.values()))
-    conduct = upgrades.UpgradeTrial(world, site, lambda trial: set_lines(trial, "\n".join(lines))).before
+    conduct = upgrades.UpgradeTrial(mx_pair, site, lambda trial: set_lines(trial, "\n".join(lines))).before
     assert any("outsiders" in each for each in conduct.findings) == conduct.outsiders_skip_greylisting

@@ -63,7 +63,7 @@ class MailSite:
             stack.callback(self.postfix.close)
             self.postfix.start()
             folder = str(self.postfix.configuration)
-            lines = self.node.said("postfix", "lines", "-c", folder, "--policy", "none", "--files", "none")
+            lines = self.node.output_of("postfix", "lines", "-c", folder, "--policy", "none", "--files", "none")
             done = self.hosts.run(1, "env", f"MAIL_CONFIG={folder}", "sh", "-e", stdin=lines)
             assert done.returncode == 0, done.stderr
             self.postfix.reload()

@@ -77,7 +77,7 @@ class QuarantineHosts:
 
     def held(self, number: int) -> list[dict[str, Any]]:
         """The list as the node there shows it."""
-        return list(self.nodes[number].asked("quarantine", "list"))
+        return list(self.nodes[number].json_of("quarantine", "list"))
 
     def files(self, number: int) -> set[str]:
         """The names of the messages on a host's disk."""

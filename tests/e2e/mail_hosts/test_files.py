@@ -14,14 +14,14 @@ def test_postfix_uses_remote_table_updates_and_works_without_the_node(system_log
         assert (second.answer("ann"), second.answer("ben")) == (250, 250)
         assert {each.owner() for each in second.shared.iterdir()} == {USER}
 
-        before = str(first.asked("status")["config_revision"])
+        before = str(first.json_of("status")["config_revision"])
         assert first.put("clients.cidr", "10.77.0.0/24 REJECT\n").returncode == 0
         assert second.answer("ann") == 554
-        first.said("files", "rollback", before)
+        first.output_of("files", "rollback", before)
         assert second.answer("ben") == 250
 
         assert "clients.cidr, line 1: non-null host address bits" in first.put("clients.cidr", "10.0.0.1/8 OK").stderr
-        first.said("config", "set", "files/recipients.table", table("eve") + "no-value\n")
+        first.output_of("config", "set", "files/recipients.table", table("eve") + "no-value\n")
         eventually(lambda: "recipients.table, line 2" in second.status()["alarms"].get("config", ""))
 
         with (second.postfix.configuration / "master.cf").open("a") as master:

@@ -27,9 +27,9 @@ def test_held_mail_can_be_released_at_another_host_after_the_receiving_node_dies
 
         (row,) = site.held(2)
         assert (row["node"], row["first"], row["recipients"]) == ("mx1", ANN, 2)
-        assert f"To: boss@{DOMAIN}" in site.nodes[3].said("quarantine", "show", row["id"], "--headers")
-        assert RECEIVER in site.nodes[2].said("status")
-        site.nodes[2].said("quarantine", "release", row["id"], "1")
+        assert f"To: boss@{DOMAIN}" in site.nodes[3].output_of("quarantine", "show", row["id"], "--headers")
+        assert RECEIVER in site.nodes[2].output_of("status")
+        site.nodes[2].output_of("quarantine", "release", row["id"], "1")
         assert BODY.replace("\r", "") in site.postfix[2].delivered("held")
 
         site.start(1)

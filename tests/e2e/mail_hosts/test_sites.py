@@ -14,10 +14,10 @@ from raftcluster.mail.quarantine.handing_back import differences, to_outline
 from tests.e2e.mail_hosts.sites import site as names
 from tests.e2e.mail_hosts.sites import upgrades
 from tests.e2e.mail_hosts.sites.generator import generate
+from tests.e2e.mail_hosts.sites.mx_pair import GREYLISTED, SERVE, running_mx_pair
 from tests.e2e.mail_hosts.sites.recipes import RECIPES, Recipe, RecipeTrial, has_no_restrictions, set_lines
 from tests.e2e.mail_hosts.sites.site import ANN, BOB, INFO, PARTNER, UNKNOWN, SiteSettings, smtpd
 from tests.e2e.mail_hosts.sites.trial import Trial, backup_mx, judge_declines
-from tests.e2e.mail_hosts.sites.world import GREYLISTED, SERVE, running_world
 from tests.e2e.node import settle
 from tests.e2e.quarantine_lines import MAIN_LINES
 from tests.support.helpers import SEED, eventually
@@ -50,34 +50,34 @@ CHOSEN = {
 
 
 @pytest.fixture(scope="module")
-def world():
-    with running_world() as running:
+def mx_pair():
+    with running_mx_pair() as running:
         yield running
 
 
-def set_up(world, instance, site):
+def set_up(mx_pair, instance, site):
     instance.configure(site)
-    instance.run(world.command(instance, "lines").stdout)
+    instance.run(mx_pair.command(instance, "lines").stdout)
     assert instance.start()
 
 
-def hold(world, recipient, text, host=1):
-    subject = world.new_word()
+def hold(mx_pair, recipient, text, host=1):
+    subject = mx_pair.new_word()
     mail = (25, "outsider", subject, [recipient], f"Subject: {subject} {text}\r\n", host)
-    eventually(lambda: world.talk(*mail) == (250,))
-    return subject, eventually(lambda: world.held().get(subject))
+    eventually(lambda: mx_pair.talk(*mail) == (250,))
+    return subject, eventually(lambda: mx_pair.held().get(subject))
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + 3))
-def test_postfix_setup_preserves_mail_handling_at_a_generated_site(world, seed):
-    assert "quarantine" not in Trial(world, generate(seed), seed).run()
+def test_postfix_setup_preserves_mail_handling_at_a_generated_site(mx_pair, seed):
+    assert "quarantine" not in Trial(mx_pair, generate(seed), seed).run()
 
 
-def test_postfix_setup_declines_at_most_a_tenth_of_generated_sites(world):
-    judge_declines(world, range(1, 51))  # The seeds are fixed, because the share among so few varies by chance.
+def test_postfix_setup_declines_at_most_a_tenth_of_generated_sites(mx_pair):
+    judge_declines(mx_pair, range(1, 51))  # The seeds are fixed, because the share among so few varies by chance.
 
 
-def test_postfix_setup_accepts_a_relay_partner_permitted_by_two_tables(world):
+def test_postfix_setup_accepts_a_relay_partner_permitted_by_two_tables(mx_pair):
     partner = f"inline:{{ {PARTNER}=OK }}"
     own_clients = "permit_mynetworks, permit_sasl_authenticated"
     main = {
@@ -86,61 +86,61 @@ def test_postfix_setup_accepts_a_relay_partner_permitted_by_two_tables(world):
     }
     relaying = f"{own_clients}, check_client_access pipemap:{{{partner}}}, reject_unauth_destination"
     assert (
-        Trial(world, SiteSettings(main, {smtpd("smtp"): {"smtpd_relay_restrictions": relaying}}), SEED).run() == set()
+        Trial(mx_pair, SiteSettings(main, {smtpd("smtp"): {"smtpd_relay_restrictions": relaying}}), SEED).run() == set()
     )
 
 
 @pytest.mark.parametrize("name", CHOSEN)
-def test_postfix_setup_works_with_handwritten_configurations(world, name):
-    assert Trial(world, CHOSEN[name], SEED, typing_errors=0).run() == set()
+def test_postfix_setup_works_with_handwritten_configurations(mx_pair, name):
+    assert Trial(mx_pair, CHOSEN[name], SEED, typing_errors=0).run() == set()
 
 
-def test_mail_held_before_the_virus_scanner_is_scanned_on_release(world):
-    world.clear()
+def test_mail_held_before_the_virus_scanner_is_scanned_on_release(mx_pair):
+    mx_pair.clear()
     rule = dict(line.split(" = ") for line in MAIN_LINES.splitlines())
-    set_up(world, world.primary, SiteSettings(MILTER_AND_SCANNER | rule, SMTP | SCANNED))
+    set_up(mx_pair, mx_pair.primary, SiteSettings(MILTER_AND_SCANNER | rule, SMTP | SCANNED))
     for body, recipients in (("Hello", [ANN]), ("PRETEND-VIRUS", [])):
-        subject, ids = hold(world, ANN, f"for the milter\r\n\r\n{body}")
-        world.release(ids, 1)
-        assert [each.recipient for each in world.take_arrivals(subject)] == recipients
-    assert not world.held()
+        subject, ids = hold(mx_pair, ANN, f"for the milter\r\n\r\n{body}")
+        mx_pair.release(ids, 1)
+        assert [each.recipient for each in mx_pair.take_arrivals(subject)] == recipients
+    assert not mx_pair.held()
 
 
-def test_the_check_finds_a_dead_port_and_a_dead_policy_service(world, monkeypatch):
+def test_the_check_finds_a_dead_port_and_a_dead_policy_service(mx_pair, monkeypatch):
     dead = {smtpd(2525): {"smtpd_tls_security_level": "mey"}}
     set_up(
-        world,
-        world.primary,
+        mx_pair,
+        mx_pair.primary,
         SiteSettings({"smtpd_data_restrictions": "check_policy_service inet:127.0.0.1:1"}, SMTP | dead),
     )
-    assert world.talk(25, "outsider", world.new_word(), [ANN, UNKNOWN]) == (GREYLISTED, 550)
+    assert mx_pair.talk(25, "outsider", mx_pair.new_word(), [ANN, UNKNOWN]) == (GREYLISTED, 550)
     monkeypatch.setattr(probes, "GREETING_TIMEOUT", 3)
-    said = world.command(world.primary, "check").stdout
+    said = mx_pair.command(mx_pair.primary, "check").stdout
     assert "error: greylisting: 2525/inet\n  This port does not answer" in said
     assert "error: greylisting: smtpd_data_restrictions\n  No program listens at inet:127.0.0.1:1," in said
     assert "policy server was last asked at" in said
 
 
-def test_opt_out_honors_the_recipient_delimiters_of_postfix(world):
-    set_up(world, world.primary, SiteSettings({"recipient_delimiter": "+-"}, SMTP))
-    world.nodes[1].said("greylist", "lists", "add", "opt-out", "recipient", BOB)
+def test_opt_out_honors_the_recipient_delimiters_of_postfix(mx_pair):
+    set_up(mx_pair, mx_pair.primary, SiteSettings({"recipient_delimiter": "+-"}, SMTP))
+    mx_pair.nodes[1].output_of("greylist", "lists", "add", "opt-out", "recipient", BOB)
     recipients = [each.replace("@", "-shop@") for each in (ANN, BOB)]
-    eventually(lambda: world.talk(25, "outsider", world.new_word(), recipients) == (GREYLISTED, 250))
+    eventually(lambda: mx_pair.talk(25, "outsider", mx_pair.new_word(), recipients) == (GREYLISTED, 250))
 
 
-def test_put_rejects_a_network_entry_that_makes_postfix_defer_mail(world):
+def test_put_rejects_a_network_entry_that_makes_postfix_defer_mail(mx_pair):
     text = "127.0.0.0/8\n198.19.5.1/24\n"
-    world.primary.configure(SiteSettings({"mynetworks": "$tables/nets"}, SMTP, {"nets": text}))
-    assert world.primary.start()
-    assert world.talk(25, "outsider", "any", [ANN])[0] >= 400
-    world.primary.configure(SiteSettings({"mynetworks": f"{world.shared}/nets.txt"}, SMTP))
-    done = world.nodes[1].command("files", "put", "nets.txt", "-", "--force", stdin=text)
+    mx_pair.primary.configure(SiteSettings({"mynetworks": "$tables/nets"}, SMTP, {"nets": text}))
+    assert mx_pair.primary.start()
+    assert mx_pair.talk(25, "outsider", "any", [ANN])[0] >= 400
+    mx_pair.primary.configure(SiteSettings({"mynetworks": f"{mx_pair.shared}/nets.txt"}, SMTP))
+    done = mx_pair.nodes[1].command("files", "put", "nets.txt", "-", "--force", stdin=text)
     assert done.returncode == 4
     assert "line 2" in done.stderr
     assert "198.19.5.0" in done.stderr
 
 
-def test_access_table_validation_agrees_with_postfix(world):
+def test_access_table_validation_agrees_with_postfix(mx_pair):
     words = ["OK", "dunno", "REJECT", "permit", "250", "554", "warn", "strict", "lax", "permit_mynetworks", "rejetc"]
     tails = ["", " # since May", ", a partner", " OK", ",reject", "\tstrict", " why: spam", ", sleep 0, lax junk", ","]
     actions = [word + tail for word in words for tail in tails]
@@ -154,10 +154,10 @@ def test_access_table_validation_agrees_with_postfix(world):
         "smtpd_soft_error_limit": "1000",
         "smtpd_hard_error_limit": "1000",
     }
-    world.primary.configure(SiteSettings(main, SMTP, {"access": table}))
-    assert world.primary.start()
-    codes = world.talk(25, "outsider", "any", [line.split()[0] for line in table.splitlines()])
-    configuration = read_configuration(world.primary.directory)
+    mx_pair.primary.configure(SiteSettings(main, SMTP, {"access": table}))
+    assert mx_pair.primary.start()
+    codes = mx_pair.talk(25, "outsider", "any", [line.split()[0] for line in table.splitlines()])
+    configuration = read_configuration(mx_pair.primary.directory)
     faults = partial(unusable_lines, configuration, "smtpd_recipient_restrictions", "texthash")
     deferred = {action for action, code in zip(actions, codes, strict=True) if code == 451}
     assert {"strict # since May", "OK, a partner", "250 OK"} <= deferred
@@ -173,73 +173,73 @@ def test_access_table_validation_agrees_with_postfix(world):
         ("$mydestination, a.example", "$mydestination", False),
     ],
 )
-def test_host_configurations_compare_equal_if_they_relay_the_same_domains(world, first, second, are_equal):
+def test_host_configurations_compare_equal_if_they_relay_the_same_domains(mx_pair, first, second, are_equal):
     outlines = []
-    for instance, relayed in ((world.primary, first), (world.backup, second)):
+    for instance, relayed in ((mx_pair.primary, first), (mx_pair.backup, second)):
         instance.configure(SiteSettings({"mydestination": "$myhostname, localhost", "relay_domains": relayed}, SMTP))
         outlines.append(to_outline(read_configuration(instance.directory)))
     assert (differences(*outlines) == []) == are_equal
 
 
-def test_mail_held_by_the_backup_mx_is_released_there_unless_overridden(world):
-    world.clear()
-    set_up(world, world.primary, SiteSettings({"virtual_alias_maps": names.ALIASES}, SMTP))
-    set_up(world, world.backup, backup_mx(world))
-    subject, ids = hold(world, INFO, "\r\nX-Spam: Yes\r\n\r\nHello", host=2)
-    urgent, urgent_ids = hold(world, ANN, "\r\nX-Spam: Yes\r\n\r\nHello", host=2)
-    world.backup.stop()
+def test_mail_held_by_the_backup_mx_is_released_there_unless_overridden(mx_pair):
+    mx_pair.clear()
+    set_up(mx_pair, mx_pair.primary, SiteSettings({"virtual_alias_maps": names.ALIASES}, SMTP))
+    set_up(mx_pair, mx_pair.backup, backup_mx(mx_pair))
+    subject, ids = hold(mx_pair, INFO, "\r\nX-Spam: Yes\r\n\r\nHello", host=2)
+    urgent, urgent_ids = hold(mx_pair, ANN, "\r\nX-Spam: Yes\r\n\r\nHello", host=2)
+    mx_pair.backup.stop()
     with pytest.raises(RaftclusterError, match="at mx2, cannot connect"):
-        world.release(ids, 1)
-    world.nodes[2].stop()
+        mx_pair.release(ids, 1)
+    mx_pair.nodes[2].stop()
     with pytest.raises(RaftclusterError, match=r"mx2 held this mail .* virtual_alias_maps"):
-        world.quarantine(1).release(ids[0], 1)
-    world.quarantine(1).release_alone(urgent_ids[0], 1)
-    world.wait_for_queues()
-    assert [each.recipient for each in world.take_arrivals(urgent)] == [ANN]
-    world.nodes[2].launch(*SERVE)
-    eventually(lambda: world.hosts.listens(2, 10023, at="127.0.0.1"))
-    settle(each.directory for each in world.nodes.values())
-    assert world.backup.start()
-    world.release(ids, 1)
-    assert [each.recipient for each in world.take_arrivals(subject)] == [BOB]
+        mx_pair.quarantine(1).release(ids[0], 1)
+    mx_pair.quarantine(1).release_alone(urgent_ids[0], 1)
+    mx_pair.wait_for_queues()
+    assert [each.recipient for each in mx_pair.take_arrivals(urgent)] == [ANN]
+    mx_pair.nodes[2].launch(*SERVE)
+    eventually(lambda: mx_pair.hosts.listens(2, 10023, at="127.0.0.1"))
+    settle(each.directory for each in mx_pair.nodes.values())
+    assert mx_pair.backup.start()
+    mx_pair.release(ids, 1)
+    assert [each.recipient for each in mx_pair.take_arrivals(subject)] == [BOB]
 
 
-def test_force_overrides_an_access_table_warning_but_not_an_error(world, tmp_path):
+def test_force_overrides_an_access_table_warning_but_not_an_error(mx_pair, tmp_path):
     def put(action, *options):
         (tmp_path / "senders").write_text(f"far.example {action}\n")
-        return world.nodes[1].command("files", "put", "senders.table", str(tmp_path / "senders"), *options)
+        return mx_pair.nodes[1].command("files", "put", "senders.table", str(tmp_path / "senders"), *options)
 
-    world.clear()
-    world.primary.configure(SiteSettings(services=SMTP))
+    mx_pair.clear()
+    mx_pair.primary.configure(SiteSettings(services=SMTP))
     assert put("REJECT").returncode == 0
-    checks = f"reject_unauth_destination, check_sender_access ${{default_database_type}}:{world.shared}/senders.table"
-    world.primary.configure(SiteSettings({"smtpd_recipient_restrictions": checks}, SMTP))
+    checks = f"reject_unauth_destination, check_sender_access ${{default_database_type}}:{mx_pair.shared}/senders.table"
+    mx_pair.primary.configure(SiteSettings({"smtpd_recipient_restrictions": checks}, SMTP))
     assert "--force" in put("permit_auth_destination # since May").stderr
     assert "would defer mail" in put("permit_auth_destinaton", "--force").stderr
     assert put("permit_auth_destination # since May", "--force").returncode == 0
-    assert world.primary.start()
-    assert world.talk(25, "outsider", "pal", [ANN]) == (250,)
+    assert mx_pair.primary.start()
+    assert mx_pair.talk(25, "outsider", "pal", [ANN]) == (250,)
 
 
 @pytest.mark.parametrize("name", ["readme", "quick start", "first list", "quarantine"])
-def test_documented_recipe_preserves_mail_handling(world, name):
-    RecipeTrial(world, RECIPES[name], SEED).run()
+def test_documented_recipe_preserves_mail_handling(mx_pair, name):
+    RecipeTrial(mx_pair, RECIPES[name], SEED).run()
 
 
-def test_checker_detects_a_recipe_that_rejects_authenticated_clients(world):
+def test_checker_detects_a_recipe_that_rejects_authenticated_clients(mx_pair):
     line = RECIPES["readme"].pieces[0].text.replace("permit_sasl_authenticated", "reject_unauth_destination")
-    trial = RecipeTrial(world, Recipe([], partial(set_lines, lines=line), [has_no_restrictions]), SEED)
+    trial = RecipeTrial(mx_pair, Recipe([], partial(set_lines, lines=line), [has_no_restrictions]), SEED)
     trial.callers.sort(key=lambda caller: caller.client != "login")
     with pytest.raises(AssertionError, match=r"rule 1: .*'login'.* gets .*554"):
         trial.run()
 
 
-def test_upgrade_steps_do_not_let_outsiders_bypass_greylisting(world):
+def test_upgrade_steps_do_not_let_outsiders_bypass_greylisting(mx_pair):
     recipe = RECIPES["correspondents"].pieces[0].text
-    trial = upgrades.UpgradeTrial(world, upgrades.PLAIN_SITE, lambda trial: set_lines(trial, recipe))
+    trial = upgrades.UpgradeTrial(mx_pair, upgrades.PLAIN_SITE, lambda trial: set_lines(trial, recipe))
     trial.take(upgrades.drop_barrier)
 
     upgrades.drop_barrier_as_0_6_said(trial)
     assert trial.conduct().outsiders_skip_greylisting
-    assert world.command(world.primary, "check", "--quarantine", "none").returncode == 16
+    assert mx_pair.command(mx_pair.primary, "check", "--quarantine", "none").returncode == 16
     trial.take(upgrades.restore_barrier)

@@ -43,30 +43,30 @@ def found(folder: Path, moment: str) -> Found:
     return Pacemaker().find(Inquiry(site(folder, moment)))
 
 
-def told(said: Found) -> list[tuple[str, tuple[str, ...], State]]:
+def members_of(said: Found) -> list[tuple[str, tuple[str, ...], State]]:
     return [(each.name, each.addresses, each.state) for each in said.sightings]
 
 
 def test_running_members_are_discovered(tmp_path: Path) -> None:
     said = found(tmp_path, "all")
-    assert told(said) == MEMBERS
+    assert members_of(said) == MEMBERS
     assert said.remarks == ()
     assert said.sightings[0].origin == "crm_node, corosync-cmapctl, node 1"
 
 
 def test_stopped_member_is_reported_as_down(tmp_path: Path) -> None:
-    assert told(found(tmp_path, "down")) == [*MEMBERS[:2], ("mx3", ("10.77.0.3",), State.DOWN)]
+    assert members_of(found(tmp_path, "down")) == [*MEMBERS[:2], ("mx3", ("10.77.0.3",), State.DOWN)]
 
 
 def test_removed_member_is_reported_as_former_although_pacemaker_lists_it(tmp_path: Path) -> None:
     said = found(tmp_path, "past")
-    assert told(said) == [*MEMBERS[:2], ("mx3", ("10.77.0.3",), State.PAST)]
+    assert members_of(said) == [*MEMBERS[:2], ("mx3", ("10.77.0.3",), State.PAST)]
     assert said.sightings[2].origin.endswith("node 3, past member")
 
 
 def test_members_are_read_from_corosync_when_pacemaker_is_down(tmp_path: Path) -> None:
     said = found(tmp_path, "corosync")
-    assert told(said) == MEMBERS
+    assert members_of(said) == MEMBERS
     assert said.sightings[0].origin == "corosync-cmapctl, node 1"
     assert "Could not connect to controller" in said.remarks[0], "the reason for pacemaker's failure is a remark"
 
@@ -76,7 +76,7 @@ def test_without_running_cluster_software_the_file_is_read(tmp_path: Path) -> No
     conf.parent.mkdir(parents=True)
     conf.write_text(CONF)
     said = found(tmp_path, "stopped")
-    assert told(said) == [("mx1", ("10.77.0.1",), State.LISTED)]
+    assert members_of(said) == [("mx1", ("10.77.0.1",), State.LISTED)]
     assert len(said.remarks) == 4
     assert "CS_ERR_LIBRARY" in said.remarks[3]
 

@@ -20,12 +20,12 @@ MEMORY_BYTES: Final = 24 * 1024 * 1024
 MEMORY_PER_BYTE: Final = 200
 
 
-class TooMuch(AssertionError):
+class CallLimitExceeded(AssertionError):
     """An input has exceeded its limit of function calls."""
 
 
 def counted(run: Callable[[bytes], object], data: bytes, bound: int = 0) -> int:
-    """Run `run(data)` and return its number of calls, built-ins included. Abort with `TooMuch`."""
+    """Run `run(data)` and return its number of calls, built-ins included. Abort with `CallLimitExceeded`."""
     bound = bound or CALLS + CALLS_PER_BYTE * len(data)
     calls = 0
 
@@ -34,7 +34,7 @@ def counted(run: Callable[[bytes], object], data: bytes, bound: int = 0) -> int:
         if event == "call" or (event == "c_call" and "atheris" not in (argument.__module__ or "")):
             calls += 1
             if calls == bound:
-                raise TooMuch(f"more than {bound} calls for {len(data)} bytes")
+                raise CallLimitExceeded(f"more than {bound} calls for {len(data)} bytes")
 
     before = sys.getprofile()
     sys.setprofile(count)

@@ -75,7 +75,7 @@ def endless(data: bytes) -> None:
 
 
 def test_input_that_exceeds_the_call_limit_is_detected() -> None:
-    with pytest.raises(bounds.TooMuch, match="more than"):
+    with pytest.raises(bounds.CallLimitExceeded, match="more than"):
         bounds.counted(endless, b"x")
     assert bounds.counted(bytes.hex, b"x") < 10
 

@@ -46,7 +46,7 @@ SHARE, SLACK_OBJECTS, SLACK_BYTES = 0.05, 500, 100_000
 """By how much a replica's last quarter may exceed its second one."""
 
 
-class Bystander(Checker):
+class NullChecker(Checker):
     """A checker that keeps no history."""
 
     def _nothing(self, *_arguments: Any) -> Any: ...
@@ -82,7 +82,7 @@ class VirtualSoak:
         self.scheduler = scheduler = Scheduler(f"soak/{seed}")
         names = [f"n{number}" for number in range(1, NODES + 1)]
         self.processes: dict[str, Process] = {}
-        checker = Bystander(scheduler, self.processes, names, machines(OPTIONS), BOUNDS.ring)
+        checker = NullChecker(scheduler, self.processes, names, machines(OPTIONS), BOUNDS.ring)
         for name in names:
             self.processes[name] = Process(name, names, scheduler, OPTIONS, checker, ())
         self._network = network = Network(scheduler, OPTIONS, self.processes)

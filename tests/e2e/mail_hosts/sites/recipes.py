@@ -19,10 +19,10 @@ from raftcluster.mail.postfix import moving_in
 from tests.e2e.mail_hosts.sites import site as names
 from tests.e2e.mail_hosts.sites.generator import generate
 from tests.e2e.mail_hosts.sites.instance import Instance
+from tests.e2e.mail_hosts.sites.mx_pair import MxPair
 from tests.e2e.mail_hosts.sites.pieces import Piece
 from tests.e2e.mail_hosts.sites.site import SiteSettings
 from tests.e2e.mail_hosts.sites.trial import FEATURES, Caller, Observation, Trial
-from tests.e2e.mail_hosts.sites.world import World
 
 RECIPIENTS = "smtpd_recipient_restrictions"
 RELAYING = "smtpd_relay_restrictions"
@@ -45,10 +45,10 @@ class Recipe:
 class RecipeTrial(Trial):
     """Applies the first two rules of `Trial` to a recipe, at a generated site that it addresses."""
 
-    def __init__(self, world: World, recipe: Recipe, seed: int) -> None:
+    def __init__(self, mx_pair: MxPair, recipe: Recipe, seed: int) -> None:
         sites = map(generate, itertools.count(seed * 1000))
         site = next(each for each in sites if all(condition(each) for condition in recipe.conditions))
-        super().__init__(world, replace(site, has_backup=False, has_second_instance=False), seed)
+        super().__init__(mx_pair, replace(site, has_backup=False, has_second_instance=False), seed)
         self.recipe = recipe
         self.declined = set(FEATURES) - {recipe.feature}
         self.changed_ports = site.ports  # A line in main.cf acts at every port.
@@ -146,7 +146,7 @@ def _assignments(lines: str) -> dict[str, str]:
 
 def set_lines(trial: RecipeTrial, lines: str) -> None:
     words = [f"{name} = {value}".replace("\n", "") for name, value in _assignments(lines).items()]
-    trial.world.primary.run(shlex.join(["postconf", "-c", ".", "-e", *words]))
+    trial.mx_pair.primary.run(shlex.join(["postconf", "-c", ".", "-e", *words]))
 
 
 def put_first(trial: RecipeTrial, lines: str) -> None:
@@ -156,7 +156,7 @@ def put_first(trial: RecipeTrial, lines: str) -> None:
 
 def run_commands(trial: RecipeTrial, *blocks: str) -> None:
     commands = re.findall(r"(?m)^mx1# (postconf .*)", "".join(blocks))
-    trial.world.primary.run("\n".join(["export MAIL_CONFIG=$PWD", *commands]).replace("/root/", ""))
+    trial.mx_pair.primary.run("\n".join(["export MAIL_CONFIG=$PWD", *commands]).replace("/root/", ""))
 
 
 def put_last(trial: RecipeTrial, shown: str = PRINTED) -> None:
@@ -176,7 +176,7 @@ def put_before_the_check(trial: RecipeTrial, restriction: str) -> None:
 
 def share_tables(trial: RecipeTrial, *blocks: str) -> None:
     """Store the tables, and name them. These instances of Postfix have `regexp` in the place of `pcre`."""
-    world = trial.world
+    mx_pair = trial.mx_pair
     tables = {
         "recipients.table": "ann@branch.example OK",
         "clients.cidr": "203.0.113.0/24 REJECT",
@@ -185,15 +185,17 @@ def share_tables(trial: RecipeTrial, *blocks: str) -> None:
         "virtual.table": "info@branch.example ann@branch.example",
     }
     for name, line in tables.items():
-        if not (world.shared / name).exists():
-            world.primary.write({name: f"{line}\n"})
-            world.nodes[1].said("files", "put", name, str(world.primary.directory / name))
-    put_first(trial, "".join(blocks).replace("/var/lib/raftcluster-files", str(world.shared)).replace("pcre", "regexp"))
+        if not (mx_pair.shared / name).exists():
+            mx_pair.primary.write({name: f"{line}\n"})
+            mx_pair.nodes[1].output_of("files", "put", name, str(mx_pair.primary.directory / name))
+    put_first(
+        trial, "".join(blocks).replace("/var/lib/raftcluster-files", str(mx_pair.shared)).replace("pcre", "regexp")
+    )
 
 
 def add_quarantine(trial: RecipeTrial, main: str, master: str) -> None:
     set_lines(trial, main)
-    trial.world.primary.write({"master.cf": trial.world.primary.texts()["master.cf"] + master})
+    trial.mx_pair.primary.write({"master.cf": trial.mx_pair.primary.texts()["master.cf"] + master})
 
 
 def limit_recipients(trial: RecipeTrial, lines: str) -> None:
@@ -208,7 +210,7 @@ def add_milter(trial: RecipeTrial, line: str) -> None:
 def move_in_elsewhere(trial: RecipeTrial) -> None:
     """Set the line that `move-in` prints on a host without Postfix."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("MAIL_CONFIG", str(trial.world.primary.directory / "missing"))
+        patch.setenv("MAIL_CONFIG", str(trial.mx_pair.primary.directory / "missing"))
         (line,) = moving_in.move_lines("postgrey", "60000", PRINTED).main_cf
     set_lines(trial, line)
 
@@ -217,7 +219,7 @@ def move_in(trial: RecipeTrial) -> None:
     """Give the site a postgrey, and replace it by the lines of `move-in`."""
     put_last(trial, "check_policy_service inet:127.0.0.1:60000")
     with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("MAIL_CONFIG", str(trial.world.primary.directory))
+        patch.setenv("MAIL_CONFIG", str(trial.mx_pair.primary.directory))
         lines = moving_in.move_lines("postgrey", "60000", PRINTED).main_cf
     set_lines(trial, "\n".join(lines))
 

@@ -24,6 +24,7 @@ from raftcluster import PostfixUse, check_postfix
 from raftcluster.errors import Refusal
 from tests.e2e.mail_hosts.sites.generator import generate
 from tests.e2e.mail_hosts.sites.instance import Instance
+from tests.e2e.mail_hosts.sites.mx_pair import GREYLISTED, MxPair
 from tests.e2e.mail_hosts.sites.site import (
     ABROAD,
     ANN,
@@ -37,7 +38,6 @@ from tests.e2e.mail_hosts.sites.site import (
     smtpd,
 )
 from tests.e2e.mail_hosts.sites.stand_ins import VIRUS, Arrival
-from tests.e2e.mail_hosts.sites.world import GREYLISTED, World
 from tests.support.helpers import eventually
 
 RECIPIENTS = (ANN, INFO, ABROAD, UNKNOWN)
@@ -64,9 +64,9 @@ class Observation(NamedTuple):
 
 
 class Trial:
-    def __init__(self, world: World, site: SiteSettings, seed: int, typing_errors: int = 2) -> None:
+    def __init__(self, mx_pair: MxPair, site: SiteSettings, seed: int, typing_errors: int = 2) -> None:
         self.typing_errors = typing_errors
-        self.world = world
+        self.mx_pair = mx_pair
         self.site = site
         self.random = Random(seed)
         self.options = ("--marked-by", site.marker) if site.names_marker else ()
@@ -80,7 +80,7 @@ class Trial:
 
     def run(self) -> set[str]:
         """Return the features that `lines` has declined."""
-        self.world.clear()
+        self.mx_pair.clear()
         instances = self.configure()
         try:
             self.judge(instances)
@@ -91,8 +91,8 @@ class Trial:
         return self.declined
 
     def judge(self, instances: list[Instance]) -> None:
-        world = self.world
-        original = world.primary.texts()
+        mx_pair = self.mx_pair
+        original = mx_pair.primary.texts()
         assert all(each.start() for each in instances)
         self.before = self.observe(self.callers, None)
         assert self.before.arrivals[Mail(self.outsider, False)], "the site takes no mail even before the lines"
@@ -106,36 +106,38 @@ class Trial:
         findings = [each for each in self.findings() if not self.was_refused(each["problem"])]
         assert {each["feature"] for each in findings} == self.declined, f"rule 3: {findings}"
         if self.is_exempted:
-            assert "that may be all mail" in world.command(world.primary, "check", *self.options).stdout, "rule 3"
+            assert "that may be all mail" in mx_pair.command(mx_pair.primary, "check", *self.options).stdout, "rule 3"
         elif not findings:
             self.plant_typing_errors(original)
 
     def configure(self) -> list[Instance]:
-        world, site = self.world, self.site
-        instances = [world.primary]
+        mx_pair, site = self.mx_pair, self.site
+        instances = [mx_pair.primary]
         if site.has_second_instance:
-            site = replace(site, main={**site.main, "multi_instance_directories": str(world.second.directory)})
+            site = replace(site, main={**site.main, "multi_instance_directories": str(mx_pair.second.directory)})
             main = {"virtual_transport": f"smtp:[127.0.0.1]:{OTHER_SINK}"}
-            world.second.configure(SiteSettings(main, {smtpd(2600): {}}))
-            instances.append(world.second)
-        world.primary.configure(site)
-        world.backup.configure(backup_mx(world))
-        return instances + [world.backup] * site.has_backup
+            mx_pair.second.configure(SiteSettings(main, {smtpd(2600): {}}))
+            instances.append(mx_pair.second)
+        mx_pair.primary.configure(site)
+        mx_pair.backup.configure(backup_mx(mx_pair))
+        return instances + [mx_pair.backup] * site.has_backup
 
     def run_lines(self, instance: Instance) -> None:
-        options = self.options if instance is self.world.primary else ()
-        done = self.world.command(instance, "lines", *options)
+        options = self.options if instance is self.mx_pair.primary else ()
+        done = self.mx_pair.command(instance, "lines", *options)
         print(done.stdout, done.stderr)
         assert done.returncode in (0, 4)
         instance.run(done.stdout)
-        if instance is self.world.primary:
+        if instance is self.mx_pair.primary:
             self.declined = _declined(done.stdout)
             self.is_exempted = _is_exempted(self.site, done.stdout)
             assert bool(self.declined) == bool(done.returncode)
-            assert self.world.command(instance, "lines", *options).stdout == "", "the lines leave something to do"
+            assert self.mx_pair.command(instance, "lines", *options).stdout == "", "the lines leave something to do"
 
     def findings(self) -> list[dict[str, str]]:
-        return json.loads(self.world.command(self.world.primary, "check", "--json", *self.options).stdout)["findings"]
+        return json.loads(self.mx_pair.command(self.mx_pair.primary, "check", "--json", *self.options).stdout)[
+            "findings"
+        ]
 
     def was_refused(self, problem: str) -> bool:
         """Return True if a finding names clients that Postfix did not let relay even before the lines."""
@@ -146,11 +148,11 @@ class Trial:
         return not _relays(self.before.first[Caller(1, port, "login" if "sasl" in found[2] else "partner")])
 
     def observe(self, callers: list[Caller], before: Observation | None) -> Observation:
-        world = self.world
-        senders = {each: world.new_word() for each in callers}
+        mx_pair = self.mx_pair
+        senders = {each: mx_pair.new_word() for each in callers}
 
         def talk(caller: Caller, recipients: tuple[str, ...] = RECIPIENTS, text: str = "") -> tuple[int, ...]:
-            return world.talk(caller.port, caller.client, senders[caller], recipients, text, caller.host)
+            return mx_pair.talk(caller.port, caller.client, senders[caller], recipients, text, caller.host)
 
         def retry(caller: Caller) -> tuple[int, ...]:
             return eventually(lambda: GREYLISTED not in (codes := talk(caller)) and codes, what="the retry passes")
@@ -158,12 +160,12 @@ class Trial:
         first = {each: talk(each) for each in callers}
         retried = {each: retry(each) if GREYLISTED in codes else codes for each, codes in first.items()}
         mails = [each for each in before.subjects if each.caller in callers] if before else self.choose_mails(first)
-        subjects = {each: world.new_word() for each in mails}
+        subjects = {each: mx_pair.new_word() for each in mails}
         for mail, subject in subjects.items():
             recipients = (ANN, INFO) if "virtual_alias_maps" in self.site.main else (ANN,)
             talk(mail.caller, recipients if mail.caller.client == "outsider" else (ABROAD,), self.text(mail, subject))
-        world.wait_for_queues()
-        return Observation(first, retried, subjects, {each: world.take_arrivals(subjects[each]) for each in mails})
+        mx_pair.wait_for_queues()
+        return Observation(first, retried, subjects, {each: mx_pair.take_arrivals(subjects[each]) for each in mails})
 
     def choose_mails(self, replies: dict[Caller, tuple[int, ...]]) -> list[Mail]:
         incoming = [each for each in replies if each == self.outsider or each.host == 2]
@@ -199,7 +201,7 @@ class Trial:
         )
 
     def judge_mail(self, after: Observation) -> None:
-        held = self.world.held()
+        held = self.mx_pair.held()
         for mail, subject in after.subjects.items():
             former = self.before.arrivals[mail]
             if subject not in held:
@@ -214,13 +216,13 @@ class Trial:
             assert takes_incoming_way, f"rule 1: {mail} is held"
             assert after.arrivals[mail] == [], f"rule 1: {mail} is held and delivered"
             number = self.random.choice([1, 2])
-            self.world.release(held[subject], number)
-            released = self.world.take_arrivals(subject)
+            self.mx_pair.release(held[subject], number)
+            released = self.mx_pair.take_arrivals(subject)
             unmarked = self.before.arrivals[mail._replace(is_marked=False)]
             if mail.caller.host == 2:  # Each recipient is released alone, so two aliases of Bob are no longer merged.
                 released, unmarked = sorted(set(released)), sorted(set(unmarked))
             assert self.comparable(released) == self.comparable(unmarked), f"rule 2: {mail}, released at mx{number}"
-        assert not self.world.held(), "rule 2: a released mail is held again"
+        assert not self.mx_pair.held(), "rule 2: a released mail is held again"
 
     def comparable(self, arrivals: list[Arrival]) -> list[Arrival]:
         if "always_bcc" not in self.site.main:
@@ -229,7 +231,7 @@ class Trial:
         return [each for each in arrivals if each not in archived] + sorted(archived)
 
     def plant_typing_errors(self, original: dict[str, str]) -> None:
-        primary = self.world.primary
+        primary = self.mx_pair.primary
         right = primary.texts()
         marked_by = self.site.marker if self.site.names_marker else None
         use = PostfixUse(policy="127.0.0.1:10023", quarantine="127.0.0.1:9779", marked_by=marked_by)
@@ -243,21 +245,21 @@ class Trial:
             except Refusal:
                 continue
             if not primary.start():
-                assert "Postfix is not running" in self.world.command(primary, "check", *self.options).stdout
+                assert "Postfix is not running" in self.mx_pair.command(primary, "check", *self.options).stdout
             elif not self.findings():
                 after = self.observe([self.outsider], self.before)
                 self.judge_replies(after)
                 self.judge_mail(after)
 
 
-def judge_declines(world: World, seeds: range) -> None:
+def judge_declines(mx_pair: MxPair, seeds: range) -> None:
     """Fail if `lines` declines a feature at more than a tenth of these generated sites."""
-    world.clear()
+    mx_pair.clear()
     declined = []
     for seed in seeds:
-        trial = Trial(world, generate(seed), seed)
+        trial = Trial(mx_pair, generate(seed), seed)
         trial.configure()
-        lines = world.command(world.primary, "lines", *trial.options).stdout
+        lines = mx_pair.command(mx_pair.primary, "lines", *trial.options).stdout
         if _declined(lines) or _is_exempted(trial.site, lines):
             declined.append(seed)
     summary = f"{len(declined)} of {len(seeds)} sites are declined: {declined}"
@@ -273,10 +275,10 @@ def _is_exempted(site: SiteSettings, lines: str) -> bool:
     return f"{site.mailbox_table} accepts are not greylisted" in lines and bool(site.mailbox_table)
 
 
-def backup_mx(world: World) -> SiteSettings:
+def backup_mx(mx_pair: MxPair) -> SiteSettings:
     main = {"virtual_mailbox_domains": "", "virtual_mailbox_maps": "", "relay_domains": DOMAIN}
     main["smtp_tls_security_level"] = "may"
-    return SiteSettings(main | {"relay_transport": f"relay:[{world.hosts.address(1)}]"}, {smtpd("smtp"): {}})
+    return SiteSettings(main | {"relay_transport": f"relay:[{mx_pair.hosts.address(1)}]"}, {smtpd("smtp"): {}})
 
 
 def _relays(codes: tuple[int, ...]) -> bool:

@@ -15,10 +15,10 @@ from typing import NamedTuple
 
 from tests.e2e.mail_hosts.sites import recipes
 from tests.e2e.mail_hosts.sites import site as names
+from tests.e2e.mail_hosts.sites.mx_pair import GREYLISTED, MxPair
 from tests.e2e.mail_hosts.sites.pieces import Piece, pieces_in
 from tests.e2e.mail_hosts.sites.recipes import PRINTED, RECIPIENTS, set_lines
 from tests.e2e.mail_hosts.sites.site import ABROAD, ANN, CLIENTS, SiteSettings, smtpd
-from tests.e2e.mail_hosts.sites.world import GREYLISTED, World
 from tests.released.releases import RELEASES, extract
 from tests.support.commands import run
 from tests.support.helpers import eventually
@@ -49,15 +49,15 @@ class Conduct(NamedTuple):
 
 
 class UpgradeTrial:
-    def __init__(self, world: World, site: SiteSettings, recipe: Action) -> None:
-        self.world = world
+    def __init__(self, mx_pair: MxPair, site: SiteSettings, recipe: Action) -> None:
+        self.mx_pair = mx_pair
         self.site = site
-        world.clear()
-        world.primary.configure(site)
-        assert world.primary.start()
+        mx_pair.clear()
+        mx_pair.primary.configure(site)
+        assert mx_pair.primary.start()
         self.may_relay = {each for each in self._accepted() if each[2] == ABROAD}
         recipe(self)
-        self.texts = world.primary.texts()
+        self.texts = mx_pair.primary.texts()
         self.before = self.conduct()
 
     def take(self, step: Action) -> None:
@@ -72,47 +72,47 @@ class UpgradeTrial:
         assert not after.outsiders_skip_greylisting, story
         assert after.marked_mail == [ANN], story
         assert after.findings <= before.findings, story
-        self.world.primary.write(self.texts)
+        self.mx_pair.primary.write(self.texts)
 
     def conduct(self) -> Conduct:
-        world = self.world
-        assert world.primary.start()
-        greylists = world.talk(25, "outsider", world.new_word(), [ANN]) == (GREYLISTED,)
-        outsider, pal = (f"{world.new_word()}@far.example" for _ in range(2))
+        mx_pair = self.mx_pair
+        assert mx_pair.primary.start()
+        greylists = mx_pair.talk(25, "outsider", mx_pair.new_word(), [ANN]) == (GREYLISTED,)
+        outsider, pal = (f"{mx_pair.new_word()}@far.example" for _ in range(2))
         for port in self.site.ports:
-            assert world.talk(port, "outsider", ANN, [outsider])[0] != 250
-        learns = "policy_context" in world.primary.texts()["main.cf"]
+            assert mx_pair.talk(port, "outsider", ANN, [outsider])[0] != 250
+        learns = "policy_context" in mx_pair.primary.texts()["main.cf"]
         if learns:
             # The node stores correspondents in the order in which it hears of them, so the outsider would be first.
-            world.talk(25, "own", ANN, [pal])
+            mx_pair.talk(25, "own", ANN, [pal])
             listing = ("greylist", "list", "--sender", pal)
-            eventually(lambda: pal in run(world.nodes[1].directory, *listing).stdout, what="the node has learned")
-        skips = greylists and world.talk(25, "outsider", outsider, [ANN]) != (GREYLISTED,)
+            eventually(lambda: pal in run(mx_pair.nodes[1].directory, *listing).stdout, what="the node has learned")
+        skips = greylists and mx_pair.talk(25, "outsider", outsider, [ANN]) != (GREYLISTED,)
         return Conduct(self._accepted(), greylists, learns, skips, self._marked_mail(), self.findings())
 
     def findings(self) -> set[str]:
-        report = json.loads(self.world.command(self.world.primary, "check", "--json").stdout)
+        report = json.loads(self.mx_pair.command(self.mx_pair.primary, "check", "--json").stdout)
         return {each["problem"] for each in report["findings"]}
 
     def written(self, name: str) -> str:
-        command = ["postconf", "-c", self.world.primary.directory, "-nh", name]
+        command = ["postconf", "-c", self.mx_pair.primary.directory, "-nh", name]
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
 
     def _accepted(self) -> set[tuple[int, str, str]]:
         accepted = set()
         for port in self.site.ports:
             for client in CLIENTS:
-                codes = self.world.talk(port, client, self.world.new_word(), [ANN, ABROAD])
+                codes = self.mx_pair.talk(port, client, self.mx_pair.new_word(), [ANN, ABROAD])
                 accepted |= {(port, client, to) for to, code in zip((ANN, ABROAD), codes, strict=True) if code == 250}
         return accepted
 
     def _marked_mail(self) -> list[str]:
-        world = self.world
-        subject = world.new_word()
-        assert world.talk(25, "own", subject, [ANN], f"Subject: {subject} for the milter\r\n\r\nHello\r\n") == (250,)
-        world.wait_for_queues()
-        world.release(world.held().get(subject, []), 1)
-        return [each.recipient for each in world.take_arrivals(subject)]
+        mx_pair = self.mx_pair
+        subject = mx_pair.new_word()
+        assert mx_pair.talk(25, "own", subject, [ANN], f"Subject: {subject} for the milter\r\n\r\nHello\r\n") == (250,)
+        mx_pair.wait_for_queues()
+        mx_pair.release(mx_pair.held().get(subject, []), 1)
+        return [each.recipient for each in mx_pair.take_arrivals(subject)]
 
 
 # The upgrade steps of CHANGELOG.md, newest first
@@ -136,18 +136,18 @@ def repair_after_0_6(trial: UpgradeTrial) -> None:
 def drop_barrier(trial: UpgradeTrial) -> None:
     command = Piece("CHANGELOG.md", "grep policy_context").text.removeprefix("mx1# ")
     script = f"export MAIL_CONFIG=$PWD\n{command}"
-    if not subprocess.run(["sh", "-c", script], cwd=trial.world.primary.directory, capture_output=True).stdout:
+    if not subprocess.run(["sh", "-c", script], cwd=trial.mx_pair.primary.directory, capture_output=True).stdout:
         drop_barrier_as_0_6_said(trial)
 
 
 def turn_sasl_off_for_released_mail(trial: UpgradeTrial) -> None:
-    if "127.0.0.1:9780" in trial.world.primary.texts()["master.cf"]:
-        trial.world.primary.run("postconf -c . -P 127.0.0.1:9780/inet/smtpd_sasl_auth_enable=no")
+    if "127.0.0.1:9780" in trial.mx_pair.primary.texts()["master.cf"]:
+        trial.mx_pair.primary.run("postconf -c . -P 127.0.0.1:9780/inet/smtpd_sasl_auth_enable=no")
 
 
 def run_lines_again(trial: UpgradeTrial) -> None:
-    primary = trial.world.primary
-    primary.run(trial.world.command(primary, "lines").stdout)
+    primary = trial.mx_pair.primary
+    primary.run(trial.mx_pair.command(primary, "lines").stdout)
 
 
 def place_the_check_again(trial: UpgradeTrial) -> None:
@@ -158,7 +158,7 @@ def place_the_check_again(trial: UpgradeTrial) -> None:
 
 def replace_quarantine_lines(trial: UpgradeTrial) -> None:
     run_lines_again(trial)
-    trial.world.primary.run("postconf -c . -X lmtp_destination_recipient_limit")
+    trial.mx_pair.primary.run("postconf -c . -X lmtp_destination_recipient_limit")
 
 
 STEPS = (

@@ -129,7 +129,7 @@ def _certificate(source: Source) -> None:
 def _chain(source: Source) -> None:
     """Any chain is either followed or refused, and is never accepted unless the first root vouches for it."""
     try:
-        links = [ManifestLink.check(_wired(values)) for values in _spoilt_links(source)]
+        links = [ManifestLink.check(_as_received(values)) for values in _spoilt_links(source)]
         head = manifest_chain.verify(manifest_chain.first_of(links, TOKEN.root_hash), cluster_id="c1")
     except Rejected:
         return
@@ -143,7 +143,9 @@ def _chain(source: Source) -> None:
 
 def _statement(source: Source) -> None:
     data = source.spoilt(source.damaged(SAID) if source.flag(4) else SAID, 4)
-    found = RecoveryStatement.checked(_wired(data), source.choice(("c1", "c2")), source.choice((FOUNDER, NODE)), {PIN})
+    found = RecoveryStatement.checked(
+        _as_received(data), source.choice(("c1", "c2")), source.choice((FOUNDER, NODE)), {PIN}
+    )
     assert found is None or found.cluster_id == "c2"
 
 
@@ -162,7 +164,7 @@ def _spoilt_links(source: Source) -> list[Any]:
                 unpack(link[0]) if isinstance(link[0], bytes) and link[0] in (LINK_1.manifest, LINK_2.manifest) else [0]
             )
             content[source.below(len(content))] = source.value()
-            link[0] = pack(_wired(content))
+            link[0] = pack(_as_received(content))
         elif place == 3 and isinstance(link[3], dict):
             link[3][source.choice((FOUNDER, NODE))] = source.spoilt([source.damaged(each) for each in ENDORSEMENT], 4)
         else:
@@ -170,7 +172,7 @@ def _spoilt_links(source: Source) -> list[Any]:
     return source.choice((links, links[:1], links[::-1], links * 2, [source.spoilt(each, 4) for each in links]))
 
 
-class _Talk:
+class _ScriptedStream:
     """A stream that delivers the given values and then closes."""
 
     address = "192.0.2.9:1"
@@ -188,7 +190,7 @@ class _Talk:
 
     def receive(self, timeout: float = 0.0) -> Any:
         for value in self.answers:
-            return _wired(value)
+            return _as_received(value)
         raise Unavailable("gone")
 
     def close_with(self, value: Any = None) -> None:
@@ -204,7 +206,7 @@ def _request(source: Source) -> None:
     host.propose("cluster", ["invite", TOKEN.id, TOKEN.public_key(), "mx2.example.org", 3600, []])
     if source.flag():
         host.propose("cluster", ["rotate", "tx", [], True])
-    talk = _Talk([])
+    talk = _ScriptedStream([])
     talk.answers = iter(_asked(source, talk))
     Admission(host, clock=lambda: NOW_MS / 1000).join(cast("Stream", talk))
     assert "nonce" in talk.heard[0]
@@ -212,7 +214,7 @@ def _request(source: Source) -> None:
     assert all(set(answer) & {"nonce", "refused", "progress", "bundle", "chain"} for answer in talk.heard)
 
 
-def _asked(source: Source, talk: _Talk) -> Iterable[Any]:
+def _asked(source: Source, talk: _ScriptedStream) -> Iterable[Any]:
     nonces, kind = (talk.heard[0]["nonce"], NONCE), source.below(4)
     made: dict[Any, Any]
     if kind == 0:
@@ -266,7 +268,7 @@ def _bundle(source: Source) -> None:
         keystore = Keystore(directory, "c1", NODE)
         node = own_fields("mx2.example.org", ("192.0.2.2", 9777), "mta/1", None)
         try:
-            taken = receive_bundle(cast("Stream", _Talk(answers)), lambda text: None)
+            taken = receive_bundle(cast("Stream", _ScriptedStream(answers)), lambda text: None)
             joined = join.store_member(
                 taken, directory, keystore, NODE, node, lambda links: manifest_chain.first_of(links, TOKEN.root_hash)
             )
@@ -278,7 +280,7 @@ def _bundle(source: Source) -> None:
         assert directory.read_node()["node_id"] == NODE
 
 
-def _wired(value: Any) -> Any:
+def _as_received(value: Any) -> Any:
     """Return the value as a receiver would get it, limited to what msgpack can encode."""
     try:
         return unpack(pack(value))

@@ -120,7 +120,7 @@ def _bring(victim: Victim, source: Source) -> None:
 def _message(victim: Victim, source: Source) -> Any:
     """Generate a message of a known type whose fields are nearly right, boundary values or garbage."""
     if source.flag(32):
-        return _wired(source.value())
+        return _as_received(source.value())
     kind = source.choice(KINDS)
     near = _near(victim)
     required = messages._REQUIRED[kind]
@@ -139,7 +139,7 @@ def _message(victim: Victim, source: Source) -> Any:
             message["entries"] = [[command(source), held[1] + 1 + n, term] for n in range(count)]
     if source.flag(32):
         message[source.choice(("type", "term", "else"))] = source.value(2)
-    return _wired(message)
+    return _as_received(message)
 
 
 def _near(victim: Victim) -> list[int]:
@@ -155,7 +155,7 @@ def _field(victim: Victim, field: str, near: list[int], source: Source) -> Any:
         return [[command(source), source.choice(near), source.choice(near)] for _ in range(source.below(3))]
     if field == "operations":
         operation = ["config", source.byte().to_bytes(16, "big"), 0, [source.value(2)]]
-        return [pack(_wired(operation)), source.take(4)][: source.below(3)]
+        return [pack(_as_received(operation)), source.take(4)][: source.below(3)]
     if field in ("reset", "success", "transfer"):
         return source.flag()
     if field == "offer":
@@ -171,7 +171,7 @@ def _field(victim: Victim, field: str, near: list[int], source: Source) -> Any:
     return source.choice(near) if source.byte() < 220 else source.choice(EDGES)
 
 
-def _wired(value: Any) -> Any:
+def _as_received(value: Any) -> Any:
     """Return the value as a receiver would get it, limited to what msgpack can encode."""
     try:
         return unpack(pack(value))

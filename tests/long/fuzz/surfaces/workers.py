@@ -38,7 +38,7 @@ def run(data: bytes) -> None:
     assert repr(whole) == repr(cut)
     assert refused == refused_cut
     for message in whole:
-        _as_said(message)
+        _check_message(message)
 
 
 def _read(pieces: Iterable[bytes]) -> tuple[list[Any], str]:
@@ -53,7 +53,7 @@ def _read(pieces: Iterable[bytes]) -> tuple[list[Any], str]:
     return messages, ""
 
 
-def _as_said(message: Any) -> None:
+def _check_message(message: Any) -> None:
     """Any message must parse as a request or an answer, or be refused."""
     with suppress(FrameError):
         asked = protocol.request(message)

@@ -28,7 +28,7 @@ GREYLISTED = 0
 SERVE = ("--quarantine", "127.0.0.1:9779", "--nameserver", "none")
 
 
-class World:
+class MxPair:
     """mx1 is the primary MX, and may have a second instance. mx2 is the backup MX."""
 
     def __init__(self, hosts: Hosts, home: Path, arrivals: dict[str, list[Arrival]]) -> None:
@@ -110,26 +110,26 @@ class World:
 
 
 @contextmanager
-def running_world() -> Iterator[World]:
+def running_mx_pair() -> Iterator[MxPair]:
     with Hosts(2) as hosts, ExitStack() as stack:
         # pytest's own folders are closed to Postfix's daemons.
         home = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="sites-")))
         home.chmod(0o755)
         (home / "nodes").mkdir()
         with hosts.inside(1):
-            world = World(hosts, home, stack.enter_context(stand_ins()))
+            mx_pair = MxPair(hosts, home, stack.enter_context(stand_ins()))
         for number in hosts.numbers:
             etc = Path("/etc/netns", hosts.namespace(number))  # `ip netns exec` mounts its content over that of /etc.
             etc.mkdir(parents=True)
             stack.callback(shutil.rmtree, etc)
             (etc / "resolv.conf").write_text(f"nameserver {hosts.address(1)}\n")
-            (etc / "postfix").symlink_to(world.instances[number - 1].directory)
+            (etc / "postfix").symlink_to(mx_pair.instances[number - 1].directory)
         stack.callback(hosts.start(1, "dnsmasq", _name_server(hosts), home / "dnsmasq.log").stop)
-        for instance in world.instances:
+        for instance in mx_pair.instances:
             stack.callback(instance.stop)
-        first, second = world.nodes.values()
+        first, second = mx_pair.nodes.values()
         first.init()
-        first.launch(*SERVE, "--files", str(world.shared))
+        first.launch(*SERVE, "--files", str(mx_pair.shared))
         stack.callback(first.stop)
         first.wait_for_leader()
         second.join(first)
@@ -137,8 +137,8 @@ def running_world() -> Iterator[World]:
         stack.callback(second.stop)
         eventually(lambda: hosts.listens(2, 10023, at="127.0.0.1"), READY_SECONDS, "mx2 serves")
         settle([first.directory, second.directory])
-        first.said("greylist", "settings", "delay=1", "auto_allow=0")
-        yield world
+        first.output_of("greylist", "settings", "delay=1", "auto_allow=0")
+        yield mx_pair
 
 
 def _name_server(hosts: Hosts) -> list[str]:
