@@ -198,7 +198,7 @@ def test_malformed_changes_are_not_proposed(host: LocalHost, config: Config, cha
     assert host.proposals == 0
 
 
-# --- values that a program can make and no configuration holds
+# --- cyclic and oversized values
 
 
 def test_cyclic_and_too_large_values_have_different_errors(host: LocalHost, config: Config) -> None:
@@ -217,7 +217,7 @@ def test_cyclic_and_too_large_values_have_different_errors(host: LocalHost, conf
     assert config.set("a", [twice, twice]) == 1
 
 
-# --- what it was
+# --- past revisions
 
 
 def test_past_revisions_can_be_listed_read_compared_and_restored(host: LocalHost, config: Config) -> None:

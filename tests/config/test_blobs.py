@@ -26,7 +26,7 @@ from raftcluster.internal.machines.machine_parts import STATE
 from tests.support.local_host import LocalHost, MemoryRows
 
 LARGE = 600_000
-"""Bytes: more than a whole log entry may have."""
+"""A size in bytes that exceeds the limit of a log entry."""
 
 
 def text(salt: int, size: int = LARGE) -> str:
@@ -186,7 +186,7 @@ def test_a_schema_validates_a_large_value(host: FaultyHost, config: Config) -> N
     for value in ({"body": text(2), "limit": "x"}, text(2)):
         with pytest.raises(InvalidValue):
             bystander.set("filter/rules", value)
-        packed = codec.pack(value)  # whatever a client leaves out, the state machine does not
+        packed = codec.pack(value)  # The state machine validates even if a client does not.
         for number, part in enumerate(parts_of(packed)):
             host.propose("config", ["part", sha256(packed).digest(), len(packed), number, part])
         change = ["blob", "filter/rules", sha256(packed).digest()]
@@ -195,7 +195,7 @@ def test_a_schema_validates_a_large_value(host: FaultyHost, config: Config) -> N
         assert caught.value.code == "invalid-value"
 
 
-# --- what goes wrong
+# --- failures
 
 
 def test_an_abandoned_upload_is_removed(host: FaultyHost, config: Config) -> None:
@@ -221,7 +221,7 @@ def test_parts_with_an_unknown_outcome_are_sent_again(host: FaultyHost, config: 
     assert config.get("a") == text(1)
     assert host.sent.count("transact") == 1
     host.faults = [None] * 5 + [("after", lost)]
-    with pytest.raises(OutcomeUnknown):  # of the change itself: it may have been made
+    with pytest.raises(OutcomeUnknown):  # The change itself may have been applied.
         config.set("a", text(2))
     assert config.get("a") == text(2)
 

@@ -57,7 +57,7 @@ def put(node: Node, number: int) -> None:
 
 
 def abandon_upload(node: Node, salt: int) -> bytes:
-    """Upload all parts but the last; the digest."""
+    """Upload all parts but the last, and return the value's digest."""
     packed = pack(document(1_000 + salt))
     digest = sha256(packed).digest()
     for number, part in enumerate(parts_of(packed)[:-1]):
@@ -175,7 +175,7 @@ def test_a_client_reads_and_sets_large_values_over_the_control_socket(tmp_path: 
 
 
 def flip_bit(path: Path, table: str, key: bytes, at: int) -> bytes:
-    """Flip one bit in a row of a stopped node; the original row."""
+    """Flip one bit in a row of a stopped node, and return the original row."""
     env = lmdb.open(str(path / "tables"), max_dbs=64)
     try:
         with env.begin(write=True) as transaction:

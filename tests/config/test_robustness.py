@@ -55,7 +55,7 @@ def nested(depth: int) -> Any:
     return value
 
 
-# --- what is none is refused with a typed error, before anything is sent
+# --- invalid arguments raise a typed error before anything is sent
 
 INVALID_CALLS: dict[str, Callable[[Config], object]] = {
     "a change without its key": lambda c: c.transact([], [("set",)]),

@@ -17,7 +17,7 @@ from tests.support.local_host import LocalHost, MemoryRows
 
 
 class Rule(msgspec.Struct, forbid_unknown_fields=True):
-    """An alternative."""
+    """A nested type."""
 
     name: Annotated[str, msgspec.Meta(min_length=1, pattern="^[a-z]+$")]
     score: float = 1.0
@@ -84,7 +84,7 @@ def test_values_out_of_range_are_rejected_before_and_in_apply(host: LocalHost, c
             with pytest.raises(InvalidValue):
                 each.set(key, value)
         assert host.index == before
-        with pytest.raises(Rejected) as caught:  # whatever a client leaves out, the state machine does not
+        with pytest.raises(Rejected) as caught:  # The state machine validates even if a client does not.
             host.propose("config", ["set", key, value, "", "", "mx1", None])
         assert caught.value.code == "invalid-value"
         before = host.index

@@ -1,4 +1,4 @@
-"""Large values leave room on a thin line, and fail only when they stall. The clock is simulated."""
+"""Uploads of large values do not saturate a slow link, and fail only when they stall. The clock is simulated."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ VALUE = random.Random(1).randbytes(700_000)
 
 
 class SlowLinkHost(LocalHost):
-    """A host whose commands cross a line, either before their commit or, to a member that is not needed, after it."""
+    """A host whose commands cross a simulated link. A commit waits for the link only if `is_needed` is true."""
 
     def __init__(self, bytes_per_second: float, round_trip: float, *, is_needed: bool = True) -> None:
         super().__init__([ConfigMachine()])

@@ -17,7 +17,7 @@ from tests.support.helpers import eventually
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
-BURST = 600  # more than twice `LOG_KEEP_ENTRIES`: who was away for so long needs a snapshot
+BURST = 600  # More than twice `LOG_KEEP_ENTRIES`, so a node that misses these needs a snapshot.
 
 
 def change(node: Node, number: int) -> None:

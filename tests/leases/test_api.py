@@ -131,7 +131,7 @@ def test_a_lease_is_renewed_at_a_third_of_its_term(host: LocalHost) -> None:
 
 
 def test_a_loss_is_notified_before_another_node_can_hold_the_lease(host: LocalHost) -> None:
-    """With the fastest cluster time the term ends after the holder has stopped believing in it."""
+    """Even if cluster time runs at its fastest, the holder gives the lease up before it expires in the cluster."""
     clock, loss_reasons = Clock(host), list[str]()
     lease = lease_with_clock(host, clock, loss_reasons)
     assert lease.acquire()
@@ -296,7 +296,7 @@ def test_a_strict_block_whose_lease_was_lost_raises(host: LocalHost, leases: Lea
 
 
 def test_a_strict_block_raises_even_before_the_loss_is_notified(host: LocalHost) -> None:
-    """So it is after the process has stood still."""
+    """This happens after the process has been paused."""
     clock = Clock(host)
     with pytest.raises(LeaseLost), Lease(host, "job", 10.0, 0.0, 0.0, None, clock, strict=True):
         clock.advance(9.5)

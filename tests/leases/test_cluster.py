@@ -47,7 +47,7 @@ class Resource:
 
 
 class Partition:
-    """The isolated nodes."""
+    """Drops all messages to and from the isolated nodes."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.nodes: set[str] = set()

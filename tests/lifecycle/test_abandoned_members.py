@@ -1,4 +1,4 @@
-"""A member is not given up while data exists only there, and one that was given up does not go on unnoticed."""
+"""Removal and recovery protect data that only one member has, and detect an abandoned member that still runs."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ def test_recovery_is_refused_if_another_member_was_already_recovered(tmp_path: P
 
 @pytest.fixture
 def split(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    """mx0 has stopped first, and is recovered. mx1, which went on alone and held a message, is back."""
+    """mx0 stopped first and was recovered. mx1, which had continued alone and held a message, is running again."""
     monkeypatch.setattr("raftcluster.node.membership.RecoveryInquiry", partial(RecoveryInquiry, look_s=0.1))
     monkeypatch.setattr("raftcluster.membership.trust.recovery_statement.RETRY_INTERVAL", 0.5)
     with Cluster(tmp_path, 2, **HOLDING) as cluster:

@@ -1,4 +1,4 @@
-"""Backups of running nodes, and new clusters from them: with real nodes, disks and certificates."""
+"""Backing up running nodes and restoring new clusters, with real nodes, disks and certificates."""
 
 from __future__ import annotations
 

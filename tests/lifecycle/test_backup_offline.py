@@ -15,7 +15,7 @@ from tests.support.helpers import eventually
 
 
 def test_a_write_to_failed_tables_raises(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The tables' thread has ended and reports its failure no more."""
+    """The writer thread has already ended, so it cannot report the failure again."""
 
     def fails(unit: Unit) -> bool:
         raise StorageFailed("the disk has failed")

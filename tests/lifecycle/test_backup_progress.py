@@ -1,4 +1,4 @@
-"""A backup and a restore that take long say how far they have come."""
+"""A long backup or restore reports its progress."""
 
 from __future__ import annotations
 

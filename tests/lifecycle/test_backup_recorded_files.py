@@ -20,7 +20,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
 class Portraits(RecordedFiles):
-    """Each member has one, of which the nearest copy is damaged."""
+    """One file per member. Its first copy is damaged."""
 
     name = "portraits"
     table = "cluster.members"

@@ -37,7 +37,7 @@ def events(path: Path) -> list[dict[str, Any]]:
 
 
 def wait_until_wiped(cluster: Cluster, *numbers: int) -> None:
-    """Wait until nothing of these nodes is left but what is kept outside their directories."""
+    """Wait until the data directories of these nodes are deleted."""
     for number in numbers:
         path = cluster.path(number)
         eventually(lambda path=path: not path.exists(), SECONDS, f"{path} is removed")  # type: ignore[misc]
@@ -161,7 +161,7 @@ def test_returning_node_fetches_the_tombstone_from_another_product_in_another_di
 
 
 def test_returning_node_skips_invalid_tombstones_and_accepts_the_valid_one(three: Cluster) -> None:
-    """Its own archive holds rubbish, one host's a tombstone with too few signatures; the other host's is good."""
+    """The node's own tombstone is truncated, one peer's has too few signatures, and the other peer's is valid."""
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
     event_id = three.nodes[0].destroy("test", every_node=True)
@@ -188,7 +188,7 @@ def test_returning_node_skips_invalid_tombstones_and_accepts_the_valid_one(three
 def test_returning_node_that_reaches_no_member_raises_an_alarm_with_a_remedy(
     three: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The other hosts have begun anew at another port: nothing leads there, so it has to be told."""
+    """The new cluster listens on another port, so the operator must give the tombstone to the node."""
     monkeypatch.setattr(decisions, "ISOLATED_ALARM_DELAY", 0.5)
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
@@ -277,7 +277,7 @@ def test_archive_stays_in_the_data_directory_if_the_parent_is_not_writable(
 
 
 def test_interrupted_wipe_is_finished_at_the_next_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whatever removal fails: what is left is marked, is no node's any more, and the next start goes on."""
+    """If a deletion fails, the directory stays marked and cannot be opened. The next start resumes the wipe."""
     path = tmp_path / "mx0"
     where = ("127.0.0.1", free_ports(1)[0])
     raftcluster.init(path, cluster="one", node="mx0", listen=where)

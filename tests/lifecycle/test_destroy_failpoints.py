@@ -1,6 +1,6 @@
-"""A node dies at each step of its cluster's destruction.
+"""A node crashes at each step of its cluster's destruction.
 
-Everything that gives access is removed all the same, and the record is kept.
+All credentials are still removed, and the record of the destruction is kept.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 NODES = 3
 GONE_SECONDS = 100.0
-"""A node that waits for one that does not come back gives up before."""
+"""Longer than a node waits for a peer that does not return."""
 
 
 class ClusterTemplate:
@@ -38,7 +38,7 @@ class ClusterTemplate:
             cluster.crash(range(NODES))
 
     def copy(self, directory: Path) -> CrashingCluster:
-        """One at a time: it has the same addresses. Its nodes run."""
+        """Return a copy of the cluster. All copies have the same addresses, so only one can run at a time."""
         made = places(directory, NODES)
         for old, new in zip(self._places, made, strict=True):
             shutil.copytree(old, new, dirs_exist_ok=True)
@@ -71,7 +71,7 @@ def test_destroy_wipes_every_node_although_one_crashes(
     with template.copy(tmp_path) as cluster:
         victim = cluster.random.randrange(NODES)
         destroy(cluster, victim, failpoint)
-        cluster.options["ready_seconds"] = 0  # it may come back when nobody else is left
+        cluster.options["ready_seconds"] = 0  # It may restart after all the others are wiped.
         cluster.launch(victim)
         for number in range(NODES):
             eventually(lambda n=number: not cluster.path(n).exists(), GONE_SECONDS, f"node{number} is wiped")  # type: ignore[misc]

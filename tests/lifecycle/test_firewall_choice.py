@@ -1,4 +1,4 @@
-"""A choice of the firewall that is not carried out gives a warning. The tests with nftables are in tests/e2e."""
+"""A firewall setting that has no effect causes a warning. The tests with nftables are in tests/e2e."""
 
 import raftcluster
 from tests.support.helpers import free_ports

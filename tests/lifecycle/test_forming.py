@@ -1,4 +1,4 @@
-"""Forming from a list and a secret, with real services on the loopback."""
+"""Forming a cluster from a list of peers and a shared secret, with real services on loopback."""
 
 from __future__ import annotations
 

@@ -69,7 +69,7 @@ def killed(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def path(killed: Path, tmp_path: Path) -> Path:
-    """A copy of it."""
+    """Return a copy of the directory `killed`."""
     return Path(shutil.copytree(killed, tmp_path / "node"))
 
 
@@ -86,7 +86,7 @@ def recover_without(path: Path) -> None:
 def test_a_directory_is_refused_without_one_of_its_state_machines(
     path: Path, use: Callable[[Path], object], recorded: bool
 ) -> None:
-    """Also a directory without a record, of an earlier version: its log names the state machine."""
+    """An earlier version's directory has no record, but its log names the state machine."""
     if not recorded:
         (path / FILE).unlink()
     with pytest.raises(DataVersion, match=r"state machine 'counter'.*machines=\[\.\.\.\]"):

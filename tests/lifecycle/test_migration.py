@@ -1,4 +1,4 @@
-"""State machines are added, upgraded and removed node by node; a program with less than the data holds is refused."""
+"""State machines are added, upgraded and removed node by node. A program that does not match the data is refused."""
 
 from __future__ import annotations
 
@@ -173,7 +173,7 @@ def is_compacted_past(cluster: Cluster, index: int) -> bool:
 def test_node_that_missed_a_migration_starts_only_with_the_migration_code(
     tmp_path: Path, by_snapshot: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """So does one that missed a feature, which it learns of only from a peer's entries or snapshot."""
+    """The same holds for a missed feature, which the node discovers only in a peer's entries or snapshot."""
     new: dict[str, Any] = {
         "features": ["test.new"],
         "bounds": Bounds(checkpoint_keys=1, keep_entries=0, absent_seconds=0) if by_snapshot else None,
@@ -238,7 +238,7 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def survivor(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The same of a node that needs `recover`."""
+    """Like `stored`, but for one of two nodes, which needs `recover`."""
     return migrated(tmp_path_factory.mktemp("pair"), 2)
 
 

@@ -30,7 +30,7 @@ PER_SECOND = 100.0
 
 @pytest.fixture(scope="module")
 def newer(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Where the newer version lies."""
+    """Return the root of a copy of the source that acts as the newer version."""
     root = tmp_path_factory.mktemp("newer")
     shutil.copytree(ROOT / "raftcluster", root / "raftcluster")  # The bytecode of unchanged files stays valid.
     for name, old, new in (
@@ -91,7 +91,7 @@ def test_rolling_upgrade_of_three_nodes_succeeds_under_load(tmp_path: Path, newe
 
 
 def _refused_to_start(node: Served) -> None:
-    """The older version, at the directory of a cluster that has gone on."""
+    """Assert that the older version refuses the directory of the upgraded cluster."""
     node.stop()
     done = subprocess.run(Served.command(node), capture_output=True, text=True, timeout=SECONDS, check=False)
     assert done.returncode == DataVersion.exit_code

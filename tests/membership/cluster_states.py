@@ -61,7 +61,7 @@ def voter_and_learner() -> Log:
 
 
 def complete_generation(log: Log, number: int) -> None:
-    """From begun to in force, by all who take part."""
+    """Take the pending generation through all phases, with every participant responding."""
     coming = log.pending()
     assert coming.number == number
     for node in coming.members:

@@ -154,5 +154,5 @@ def test_removing_a_live_voter_is_refused_while_one_of_four_is_down() -> None:
     with pytest.raises(Rejected, match="must endorse the next certificates") as caught:
         members.remove("mx3")
     assert code(caught) == "would-lose-quorum"
-    with pytest.raises(Unavailable, match="the removal of mx4 did not finish"):  # nobody carries it out here
+    with pytest.raises(Unavailable, match="the removal of mx4 did not finish"):  # No reconciler runs here.
         members.remove("mx4", wait_s=0)

@@ -1,4 +1,4 @@
-"""Author, origin and reason of changes to members and certificates: kept with each decision, for no other command."""
+"""Decisions about members and certificates are recorded with author, origin and reason. Other commands are not."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def founded() -> AuditedLog:
 
 
 def joined() -> AuditedLog:
-    """Two members, of which one has just been let in: nothing is under way."""
+    """Return a cluster of two members, just after the second one's join has completed."""
     log = founded()
     log.apply_attributed("invite", "t2", b"k" * 32, "mx2", 60, [])
     log.apply_attributed("begin", "x", JOINER, author="mx2", origin="192.0.2.2")
@@ -50,7 +50,7 @@ def joined() -> AuditedLog:
 
 
 def complete_generation(log: AuditedLog, number: int) -> None:
-    """The generation under way, by n1 alone."""
+    """Complete the pending generation, with n1 as the only member that acts."""
     log.apply("csr", number, "n1", b"csr-n1")
     log.mint()
     log.trust("n1")

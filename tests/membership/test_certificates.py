@@ -82,14 +82,14 @@ def cluster(tmp_path: Path) -> Iterator[MembershipCluster]:
 
 
 def stop_last_node(cluster: MembershipCluster) -> Path:
-    """The last node is down."""
+    """Stop the last node, and return its directory."""
     node = cluster.nodes.pop()
     node.stop()
     return node.path
 
 
 def restart_node(cluster: MembershipCluster, path: Path) -> MembershipNode:
-    """It is up again: with the tables of before, until somebody links with it."""
+    """Restart a node. It sees a frozen copy of the tables until a peer connects to it."""
     node = MembershipNode(path, cluster.engine)
     node.host.freeze(lambda: bool(node.mesh.links()))
     cluster.nodes.append(node)
@@ -221,7 +221,7 @@ def test_removal_notice_is_accepted_only_after_the_manifest_chain_confirms_it(
 @pytest.mark.usefixtures("short_recovery_delays")
 def test_removal_notice_with_an_untrusted_certificate_is_ignored(cluster: MembershipCluster) -> None:
     node = MembershipNode(stop_last_node(cluster), cluster.engine)
-    for _ in range(2):  # all are down, and somebody has the address of one of them
+    for _ in range(2):  # Stop all members, so that an impostor can take the address of one.
         stop_last_node(cluster)
     asked: list[object] = []
 
@@ -394,7 +394,7 @@ def test_malformed_request_file_is_rejected(cluster: MembershipCluster, tmp_path
 def test_verify_reports_a_readable_key_and_a_broken_manifest_chain(cluster: MembershipCluster) -> None:
     number, node = rotate_and_wait(cluster), cluster.nodes[1]
     eventually(lambda: cluster.settled(number), SECONDS, "each has done its part")
-    node.reconciler.close()  # else it may keep the chain again, that is damaged below
+    node.reconciler.close()  # Otherwise it could rewrite the chain that is damaged below.
     report = cluster.certs.verify()
     assert report.problems == []
     assert report.manifests >= 3

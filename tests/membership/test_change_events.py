@@ -1,4 +1,4 @@
-"""The events that two looks at the cluster's tables make, and what the auditor does about crashes and falling back."""
+"""Events derived from changes in the cluster's tables, and how the auditor handles restarts and missed history."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ from tests.support.program import AUDIT_TRAILS, EVENT_KINDS
 
 
 class WatchedCluster:
-    """A founded cluster; `new_events` is what has happened since it was asked last."""
+    """A cluster of one node. `new_events` returns the events since its previous call."""
 
     def __init__(self, folder: Path) -> None:
         init(folder / "mx1", "mx1", ("127.0.0.1", 9777), ("192.0.2.1", 9777), "mta/1", cluster="mail")
@@ -54,7 +54,7 @@ class WatchedCluster:
         self.seen = self.observe()
         founder = (folder / "mx1" / "certificates" / "1" / "node.key").read_bytes()
         self.keys = [{self.founder_id: public_key(founder)}]
-        """Of each generation: node id -> its public key."""
+        """For each generation, the public keys by node id."""
 
     def observe(self) -> ObservedCluster:
         return self.host.query(
@@ -107,7 +107,7 @@ class WatchedCluster:
 
 @pytest.fixture(autouse=True)
 def frequent_reconciliation(monkeypatch: pytest.MonkeyPatch) -> None:
-    """There is no load here that an auditor would have to spare."""
+    """Let the auditor poll often, since there is no load to protect here."""
     monkeypatch.setattr(auditor, "INTERVAL_SECONDS", 0.05)
     monkeypatch.setattr(auditor, "LEADERLESS_SECONDS", 0.2)
 
@@ -166,7 +166,7 @@ def test_observed_state_and_events_contain_no_secrets(cluster: WatchedCluster) -
 
 
 class RunningAuditor:
-    """An auditor over a host of one process; `leaders` is what it hears, one by one."""
+    """An auditor on an in-process host. `leaders` is the queue of leadership states that it will observe."""
 
     def __init__(self, cluster: WatchedCluster, folder: Path) -> None:
         self.directory = DataDirectory.open(folder / "mx1")
@@ -193,7 +193,7 @@ class RunningAuditor:
         return now  # type: ignore[no-any-return]
 
     def names(self) -> list[str]:
-        """Of what has happened; who has decided it is told beside: `audit_entries`."""
+        """Return the names of the logged events, except those that `audit_entries` returns."""
         return [each["event"] for each in log.read(self.directory.events) if not each["event"].startswith("cluster-")]
 
     def audit_entries(self) -> list[dict[str, Any]]:
@@ -443,7 +443,7 @@ def test_repeated_join_refusals_are_logged_once_per_host(cluster: WatchedCluster
 
 
 def test_concurrent_join_refusals_are_both_logged(cluster: WatchedCluster, tmp_path: Path) -> None:
-    """Each on a thread of its own: both found the same oldest one to forget, and who came second failed."""
+    """Two threads used to pick the same oldest entry for eviction, and the second one failed."""
     audited = RunningAuditor(cluster, tmp_path)
     auditor, others = audited.auditor, list[threading.Thread]()
 

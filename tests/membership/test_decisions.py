@@ -1,4 +1,4 @@
-"""The next actions of a node, decision by decision. `test_generations` has whole generations."""
+"""The actions that `decide` returns in each state. `test_generations` covers complete rotations."""
 
 from __future__ import annotations
 

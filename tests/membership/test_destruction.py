@@ -1,4 +1,4 @@
-"""The end of a cluster, decision by decision; what a tombstone proves; what is removed and what is kept."""
+"""Destroying a cluster: the reconciler's decisions, the verification of tombstones, and the archive."""
 
 from __future__ import annotations
 
@@ -200,7 +200,7 @@ def test_archive_ignores_damaged_tombstones(
     archive.keep("0" * 36, good)
     assert archive.find("0" * 36) is None, "it is another cluster's"
     archive.tombstone(cluster_id).unlink()
-    archive.tombstone(cluster_id).mkdir()  # it cannot be read, whoever asks
+    archive.tombstone(cluster_id).mkdir()  # Not even root can read a directory as a file.
     assert archive.find(cluster_id) is None
     assert len(list(archive.statements(60))) == 1
     (tmp_path / "file").write_bytes(b"")
@@ -231,7 +231,7 @@ def test_tombstone_search_continues_until_it_finds_a_valid_one(monkeypatch: pyte
 
 
 def test_tombstone_search_survives_a_disk_read_error(destroyed: DestroyedNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where its peers were is read from the disk: without a descriptor left that raises, and it ended the thread."""
+    """The peers' addresses are read from disk. Running out of file descriptors there used to end the thread."""
     keystore = Keystore(destroyed.directory, destroyed.node["cluster_id"], destroyed.node["node_id"])
     trust, failures = keystore.trust(), [OSError(errno.EMFILE, "Too many open files")]
     accepted: list[str] = []
@@ -261,7 +261,7 @@ def test_tombstone_search_survives_a_disk_read_error(destroyed: DestroyedNode, m
 def test_teardown_fails_on_a_full_archive_disk_and_can_be_resumed(
     destroyed: DestroyedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Where it runs on a thread of its own, what was raised was told nobody."""
+    """When the teardown ran on its own thread, this error used to go unreported."""
     destroyed.directory.events.write_bytes(b"")
     cleanup.mark(destroyed.directory, "e1")
     destroyed.directory.close()

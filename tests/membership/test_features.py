@@ -1,4 +1,4 @@
-"""Features are enabled by the entry with which the last live member reports them, and for good."""
+"""A feature is enabled permanently by the log entry in which the last live member reports it."""
 
 from __future__ import annotations
 

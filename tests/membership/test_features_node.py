@@ -1,4 +1,4 @@
-"""A program without a feature that the cluster has enabled does not use the cluster's data, however it comes by it."""
+"""A program that lacks an enabled feature refuses the cluster's data, whether from disk, a backup or a peer."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ ENTRIES = 600  # more than twice `LOG_KEEP_ENTRIES`
 
 @pytest.fixture
 def path(tmp_path: Path) -> Path:
-    """The stopped only node of a cluster with `FEATURE`."""
+    """Return the directory of a stopped single-node cluster in which `FEATURE` is enabled."""
     raftcluster.init(tmp_path / "mx0", cluster="mail", node="mx0", listen=("127.0.0.1", free_ports(1)[0]))
     with Node.open(tmp_path / "mx0", features=[FEATURE]) as node:
         eventually(lambda: [each.enabled for each in requested_features(node)] == [True])

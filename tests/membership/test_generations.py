@@ -1,4 +1,4 @@
-"""Whole generations under an adversary: any node crashes at any step, is down in any phase, leads or leads no more."""
+"""Simulated certificate rotations with crashes at any step, outages in any phase, and leader changes."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_joins_and_renewal_complete_despite_random_crashes(seed: int) -> None:
 @pytest.mark.parametrize("victim", ["the leader", "a follower"])
 @pytest.mark.parametrize("seed", range(3))
 def test_rotation_completes_after_a_node_restarts_in_any_phase(phase: str, victim: str, seed: int) -> None:
-    """Time stands still: nobody is left out, the generation waits."""
+    """The clock is frozen, so the rotation waits for the node instead of excluding it."""
     world = cluster_of(seed, 3)
     world.log.apply("rotate", "x", [], True)
     world.run_until_phase(phase)
@@ -58,7 +58,7 @@ def test_rotation_completes_after_a_node_restarts_in_any_phase(phase: str, victi
 @pytest.mark.parametrize("victim", ["the leader", "a follower"])
 @pytest.mark.parametrize("seed", range(3))
 def test_node_that_goes_down_in_any_phase_does_not_block_rotations(phase: str, victim: str, seed: int) -> None:
-    """Its deadline passes; the others go on, three generations further; it comes back by itself."""
+    """The node misses its deadline, the others rotate three more times, and it is then readmitted automatically."""
     world = cluster_of(seed, 3)
     world.time = True
     world.log.apply("rotate", "x", [], False)
@@ -100,7 +100,7 @@ def test_rotation_that_requires_all_members_aborts_when_one_is_down(seed: int) -
 
 @pytest.mark.parametrize("seed", range(3))
 def test_cluster_shrinks_from_five_members_to_one(seed: int) -> None:
-    """Succession goes on to the last: each link is endorsed by a majority of the voters before."""
+    """The manifest chain stays valid throughout: a majority of the previous voters endorses each link."""
     world = cluster_of(seed, 5)
     for left in (4, 3, 2, 1):
         view = world.log.view
@@ -108,7 +108,7 @@ def test_cluster_shrinks_from_five_members_to_one(seed: int) -> None:
         if victim == world.leader:
             world.elect()
         world.log.apply("removed", victim)
-        world.time = True  # who is removed is cut off at once
+        world.time = True  # A removed member is disconnected at once.
         world.drop_invalid_links()
         world.run(0.05)
         assert victim not in world.log.view.live()

@@ -137,14 +137,14 @@ def test_two_joins_complete_when_the_leader_is_killed_during_a_rotation(tmp_path
 
 
 def reached_phase(host: Host, phase: str) -> str:
-    """The generation under way and its phase, once that is this one or a later one."""
+    """Describe the pending generation once it has reached `phase`. Until then, return an empty string."""
     pending = Client(host.directory / "control.sock").certs.show()["pending"]
     late = pending is not None and PHASES.index(pending["phase"]) >= PHASES.index(phase)
     return f"generation {pending['number']} in {pending['phase']}" if late else ""
 
 
 class RetryingJoiners:
-    """Hosts that ask to be let in, again and again with the same token and directory, and are started when they are."""
+    """Hosts that retry `join` with the same token and directory, and are started once it succeeds."""
 
     def __init__(self, folder: Path, via: dict[Host, Host], tokens: dict[str, str]) -> None:
         self.folder, self.via, self.tokens = folder, via, tokens
@@ -163,7 +163,7 @@ class RetryingJoiners:
         return "all had joined before" if all(each.process.poll() is not None for each in self.asking.values()) else ""
 
     def done(self) -> bool:
-        """Whether all are in and running."""
+        """Return whether all hosts have joined and are running."""
         for host, child in list(self.asking.items()):
             if child.process.poll() is None:
                 continue

@@ -1,4 +1,4 @@
-"""Joining over real TLS on loopback: what is let in, and everything that is not."""
+"""Joining over real TLS on loopback: which requests are admitted, and which are refused."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
 def command_count(cluster: MembershipCluster) -> int:
-    """How many there were, but for what members report of themselves, whenever it is."""
+    """Count the proposed commands, except the members' version reports, which may come at any time."""
     said = cluster.engine.commands
     return sum(not (each[0] == "attributed" and each[2][0] == "report") for each in said)
 
@@ -433,7 +433,7 @@ def test_removal_disconnects_the_member_and_rotates_certificates(cluster: Member
 
 @pytest.mark.slow
 def test_member_resumes_a_rotation_after_a_restart_in_any_phase(cluster: MembershipCluster) -> None:
-    """Every phase, with real files: whoever stops is opened again from its directory."""
+    """Covers every phase with real files. The stopped node is reopened from its directory."""
     join_host(cluster, cluster.members.invite("mx2.example.org"))
     cluster.add(cluster.folder / "mx2").start()
     eventually(partial(cluster.settled, 2), what="generation 2")
@@ -442,7 +442,7 @@ def test_member_resumes_a_rotation_after_a_restart_in_any_phase(cluster: Members
         second.stop()
         cluster.certs.rotate()
         if phase != "collect":
-            # the founder alone cannot get past the request of the one that is down: let that one answer and stop again
+            # The rotation needs the stopped node's certificate request, so start that node and stop it again.
             again = cluster.add(second.path)
             again.start()
             eventually(partial(reached_phase, cluster, number, phase), what=f"generation {number}, {phase}")

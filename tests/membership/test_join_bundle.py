@@ -1,4 +1,4 @@
-"""A joiner's validation of a member's answers: a hostile member's bundle is a typed error, and makes no node."""
+"""A joiner validates the bundle that it receives. A malformed one raises a typed error and creates no node."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ NODE = "id-2"
 
 
 class OneValueStream:
-    """A stream that brings one value."""
+    """A stream that always returns the same value."""
 
     address = "192.0.2.1:9777"
 
@@ -53,7 +53,7 @@ def valid_bundle(request: bytes) -> dict[str, Any]:
 
 
 def put(value: Any, *path: Any) -> Callable[[dict[str, Any]], None]:
-    """A change of a bundle: `value` at this place."""
+    """Return a function that sets `value` at `path` in a bundle."""
 
     def change(bundle: dict[str, Any]) -> None:
         inner: Any = bundle

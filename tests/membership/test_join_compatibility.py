@@ -1,8 +1,7 @@
-"""A joiner with another product, protocol, schema or trust realm is told the difference and the allowed values.
+"""A joiner with another product, protocol, schema or trust realm is refused.
 
-Once it has corrected the difference, it may join.
-
-The member is a process of its own: what is changed in this one is the joiner's alone.
+The error names the difference and the allowed values. Once the joiner has corrected the difference, it may join.
+The member runs in a separate process, so patches in this process affect only the joiner.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ def members_and_generation(cluster: ServedCluster) -> Any:
 
 
 def joiner(cluster: ServedCluster, path: Path, token: str, **other: Any) -> partial[Any]:
-    """A call that joins, with something else than what the cluster has."""
+    """Return a call of `join` whose arguments match the cluster, except for those in `other`."""
     where = ("127.0.0.1", free_ports(1)[0])
     schema = other.pop("schema", {each.name: each.schema for each in all_machines()})
     offer = join.Offer(schema, other.pop("features", FEATURES))
@@ -142,7 +141,7 @@ def test_incompatible_request_file_is_refused_with_the_difference(
 
 
 def test_corrected_joiner_can_reuse_its_token_after_a_refusal(tmp_path: Path) -> None:
-    """Another version of the same product, which was another product by mistake first."""
+    """The host first joins with the wrong product, and then with another version of the right one."""
     with ServedCluster(tmp_path, 1) as cluster:
         eventually(cluster.settled, SECONDS)
         path, token = tmp_path / "other", str(cluster.nodes[0].client.members.invite("mx2")["token"])

@@ -1,4 +1,4 @@
-"""Keys and trust on the disk, the making of a first node, and the unmaking of one."""
+"""Keys and trust data on disk, the initialization of the first node, and the wiping of a node."""
 
 from __future__ import annotations
 
@@ -274,7 +274,7 @@ def test_damaged_files_of_an_interrupted_join_raise_storage_errors(tmp_path: Pat
     path = tmp_path / "mx1"
     request()
     (path / "join.json").write_bytes(content)
-    with suppress(StorageFailed):  # an object is another attempt
+    with suppress(StorageFailed):  # A valid JSON object counts as a different attempt.
         request()
     (path / "join.json").write_bytes(content)
     bundle = tmp_path / "bundle"
@@ -302,7 +302,7 @@ def test_a_missing_key_is_reported(tmp_path: Path) -> None:
 def test_error_for_an_unreadable_file_includes_its_path_and_a_remedy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
-    """As for another user: the tests may run as root, who is refused nothing."""
+    """The error is injected because the tests may run as root, which can read any file."""
     path, real = tmp_path / "mx1", os.stat
     init(path)
 

@@ -1,4 +1,4 @@
-"""The cluster machine: every transition that is allowed, and every one that is refused, by its code."""
+"""The cluster state machine: every allowed transition, and the error code of every refused one."""
 
 from __future__ import annotations
 
@@ -158,7 +158,7 @@ def test_invitations_are_bounded_and_deleted_a_day_after_expiry() -> None:
 
 
 def test_removal_of_a_voter_in_the_pending_manifest_waits_for_its_next_endorsement() -> None:
-    """The simulation, members/28: the chain's voters were then two, of whom one was gone: no generation ever again."""
+    """In the simulation members/28, the chain was left with two voters, one removed, which blocked all rotations."""
     log = voter_and_learner()
     log.apply("promoted", "n2")
     log.apply("rotate", "x", [], True)
@@ -278,7 +278,7 @@ def test_removal_revokes_the_member_keys_immediately() -> None:
 
 
 def test_one_of_two_voters_is_removed_only_after_it_endorses_the_rotation() -> None:
-    """Two voters: the chain needs both for the next manifest, also for the one that names one of them only."""
+    """Both voters must endorse the next manifest, even if it lists only one of them."""
     log = voter_and_learner()
     log.apply("promoted", "n2")
     log.amend()
@@ -427,7 +427,7 @@ def test_an_obsolete_amendment_is_dropped() -> None:
 
 
 def test_removal_cancels_the_pending_manifest_amendment() -> None:
-    """It may name the removed one; in the chain, that one would be missing from every majority of two."""
+    """The amendment may list the removed member, which would make a majority of two voters impossible."""
     log = voter_and_learner()
     log.apply("promoted", "n2")
     number = log.apply("amend", "x", "")
@@ -624,7 +624,7 @@ def test_removed_joiner_is_dropped_from_the_pending_rotation() -> None:
 
 
 def test_promotion_is_refused_while_a_manifest_is_being_endorsed() -> None:
-    """Else whoever has not endorsed it yet finds another manifest than follows from the members, and never does."""
+    """Otherwise a member that has yet to endorse the manifest would expect a different one, and never endorse it."""
     log = voter_and_learner()
     log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])
     log.apply("begin", "x", joiner("n3", "t3", csr=b"csr-n3"))

@@ -1,4 +1,4 @@
-"""Members that go, in clusters of real nodes: the leader under load, the dead, and those that may not."""
+"""Removing, replacing and moving members in clusters of real nodes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 class Load:
-    """Counts at one node until it is stopped; records acknowledged and unknown outcomes."""
+    """Sends commands to one node until stopped, and counts acknowledged and unknown outcomes."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
@@ -217,7 +217,7 @@ def test_two_node_cluster_shrinks_to_one_and_the_last_voter_cannot_be_removed(tm
 
 
 def test_readdressed_node_announces_its_address_and_keeps_its_id(tmp_path: Path) -> None:
-    """Both of them in turn: one is dialled, and must make itself known; the other one dials."""
+    """Both nodes move in turn, because one dials its peer, while the other is dialed and must announce itself."""
     with cluster_of(tmp_path, 2) as cluster:
         for number in (0, 1):
             who = cluster.nodes[number].id

@@ -1,4 +1,4 @@
-"""A renewal is minted at low priority, which a change of the members cannot wait for on a busy host."""
+"""Renewals are signed at low priority. Membership changes are not, because that is too slow on a busy host."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Mishaps of the members of real clusters.
-
-The tests cover wrong clocks, copies, emptied hosts, and hosts that are started late or together.
-"""
+"""Operational faults in real clusters: wrong clocks, cloned or wiped hosts, and hosts that start late or together."""
 
 from __future__ import annotations
 
@@ -35,7 +32,7 @@ HERE = "127.0.0.1"
 
 
 class WallClock:
-    """That of all nodes in this process."""
+    """Shifts the wall clock of all nodes in this process by `days`."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.days = 0

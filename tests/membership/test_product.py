@@ -1,4 +1,4 @@
-"""The product's name is changed while nodes with the former one go on."""
+"""The product is renamed while nodes with the former name keep running."""
 
 from __future__ import annotations
 

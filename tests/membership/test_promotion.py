@@ -13,7 +13,7 @@ from tests.support.cluster_log import Log
 
 
 def complete(log: Log, *silent: str) -> None:
-    """Put the pending generation in force, without a word from the `silent` members."""
+    """Complete the pending generation without any response from the `silent` members."""
     number = log.pending().number
     members = [each for each in log.pending().members if each not in silent]
     for each in members:

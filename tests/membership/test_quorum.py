@@ -58,7 +58,7 @@ def test_every_allowed_removal_leaves_a_quorum() -> None:
 
 
 def test_a_member_whose_endorsement_is_needed_is_not_removed() -> None:
-    """Of four voters one is down. Without another one two can decide, but three must endorse the next generation."""
+    """One of four voters is down. After a removal two could commit, but three must endorse the next generation."""
     four = ["n0", "n1", "n2", "n3"]
     quorum_of(4, "012").check_removal("n2", NAMES)
     with pytest.raises(Rejected) as caught:
@@ -71,7 +71,7 @@ def test_a_member_whose_endorsement_is_needed_is_not_removed() -> None:
     quorum_of(4, "0123").check_endorsers("n2", four, four, NAMES)
     quorum_of(4, "012").check_endorsers(
         "n2", four, four[:3], NAMES
-    )  # who sleeps is not counted on: n2 endorses, then goes
+    )  # n3 has missed a generation and is not counted, so n2 endorses before it leaves.
     quorum_of(4, "012").check_endorsers("n7", four, four, NAMES)
     quorum_of(2, "01").check_endorsers("n1", four[:2], four[:2], NAMES)
     quorum_of(1, "0").check_endorsers("n0", [], ["n0"], NAMES)

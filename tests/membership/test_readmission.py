@@ -44,7 +44,7 @@ class ScriptedStream:
 
 @pytest.mark.parametrize("presented", [1, 2])
 def test_a_joiner_waits_for_the_endorsement_of_its_generation(monkeypatch: pytest.MonkeyPatch, presented: int) -> None:
-    """A joiner has a certificate of it before the chain names it, so the chain has no root after the joiner's own."""
+    """A joiner gets its certificate before the chain lists that generation, so the chain has no later root."""
     dialled: list[bytes] = []
     answer: dict[str, Any] = {"member": True}
 

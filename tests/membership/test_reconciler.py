@@ -38,7 +38,7 @@ class RecordedLinks:
         self.generation = 1
         self.trusted = 1
         self.outcomes: list[Exception | None] = []
-        """What comes of the next changes."""
+        """The outcomes of the next calls: an exception to raise, or None for success."""
 
     def configure(self, peers: Mapping[str, Peer]) -> None:
         self._fail()
@@ -85,7 +85,7 @@ class Founder:
         self.step_until(lambda: self.view().active is not None)
 
     def end(self, why: str) -> None:
-        """The node is to stop; `trouble` keeps it from that once."""
+        """Record a request to stop the node. If `trouble` is set, raise it once instead."""
         trouble, self.trouble = self.trouble, None
         if trouble is not None:
             raise trouble
@@ -95,7 +95,7 @@ class Founder:
         return self.engine.query("cluster", ClusterView.read)
 
     def step_until(self, condition: Callable[[], object]) -> None:
-        """Step until it is so."""
+        """Step the reconciler until the condition holds."""
         for _ in range(50):
             if condition():
                 return
@@ -103,7 +103,7 @@ class Founder:
         raise AssertionError(f"not so after 50 steps: {self.reconciler.troubles()}")
 
     def admit(self, node: str) -> None:
-        """A host has used its invitation, and has its certificate: the next step is to find it."""
+        """Admit a host and issue its certificate, so that the next step adds it as a peer."""
         self.engine.propose("cluster", ["invite", "t2", b"k" * 32, node, 60, []])
         request = make_request(new_key(), node)
         joiner = [node, node, "192.0.2.2", 9777, PRODUCT, 1, "standalone", "t2", request_hash(request), request]

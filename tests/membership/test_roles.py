@@ -16,7 +16,7 @@ from tests.support.cluster_log import Log, pin
 
 
 def complete(log: Log) -> None:
-    """Put the pending generation in force, without a word from any observer."""
+    """Complete the pending generation without any response from the observers."""
     number = log.pending().number
     awaited = sorted(log.view.awaited())
     for each in awaited:

@@ -15,17 +15,17 @@ NODES = 3
 
 
 class Case(NamedTuple):
-    """One crash: where, at what work, and who dies."""
+    """One crash: the failpoint, the operation that reaches it, and the victim's role."""
 
     name: str
     work: Callable[[CrashingCluster, int, str], int | None]
-    """Has the victim die: (cluster, victim, failpoint); who still owes an answer."""
+    """Crashes the victim, given (cluster, victim, failpoint). Returns the node with an unanswered request, if any."""
     leads: bool
     """Whether the victim is the leader."""
 
 
 def rotate(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
-    """A new certificate hierarchy, which is complete in the end."""
+    """Crash the victim during a certificate rotation, and wait until the rotation completes."""
     generation = cluster.ask(victim, "generation")
     owing = deaths.rotate(cluster, victim, failpoint)
     assert owing is not None
@@ -43,7 +43,7 @@ def wait_for_rotation(cluster: CrashingCluster, generation: int) -> None:
 
 
 def mint(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
-    """The victim's minting child dies, again and again; the victim does not."""
+    """Repeatedly crash the child process that signs certificates, while the victim keeps running."""
     generation = cluster.ask(victim, "generation")
     assert cluster.ask(victim, "arm", failpoint, 1) == "armed"
     cluster.ask_with_retries(victim, "rotate")
@@ -58,7 +58,7 @@ def mint(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
 
 
 def remove(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
-    """A member is removed; afterwards its host joins as a new one."""
+    """Crash the victim during the removal of a member, whose host then joins as a new member."""
     cluster.stop_writing()
     leader = cluster.leader()
     gone = next(number for number in range(1, NODES) if number not in (victim, leader))
@@ -74,7 +74,7 @@ def remove(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
 
 
 def remove_and_wipe(cluster: CrashingCluster, gone: int, asked: int) -> None:
-    """It is removed, if it is not yet, and its directory is empty."""
+    """Remove the member unless it is already removed, and delete its directory."""
 
     def removed() -> bool:
         try:
@@ -91,7 +91,7 @@ def remove_and_wipe(cluster: CrashingCluster, gone: int, asked: int) -> None:
 
 
 def make_room(cluster: CrashingCluster, victim: int) -> int:
-    """Another one than the victim is removed, so that its host can join as a new one; its number."""
+    """Remove a member other than the victim, so that its host can join again. Return its number."""
     cluster.stop_writing()
     leader = cluster.leader()
     gone = next(number for number in range(1, NODES) if number not in (victim, leader))
@@ -100,7 +100,7 @@ def make_room(cluster: CrashingCluster, victim: int) -> int:
 
 
 def join(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
-    """A host joins."""
+    """Crash the victim while a host joins."""
     new = make_room(cluster, victim)
     cluster.arm(victim, failpoint)
     joined = cluster.start_join(new, deaths.other_node(cluster, victim))
@@ -112,7 +112,7 @@ def join(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
 
 
 def promote(cluster: CrashingCluster, victim: int, failpoint: str) -> None:
-    """A new member becomes a voter."""
+    """Crash the victim while a new member is promoted to voter."""
     new = make_room(cluster, victim)
     cluster.start_join(new, victim)()
     cluster.arm(victim, failpoint)

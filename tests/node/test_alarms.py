@@ -40,7 +40,7 @@ class AlarmSimulation:
         self.up.add(node)
 
     def run(self, seconds):
-        """The announcements meanwhile, sorted; `announcers` has the nodes that made them."""
+        """Advance the clock and return the sorted announcements. `announcers` has the nodes that made them."""
         found, self.announcers = [], set()
         for _ in range(int(2 * seconds)):
             self.now += 0.5
@@ -74,7 +74,7 @@ def test_each_failure_and_return_is_announced_once_within_ten_seconds(seed):
         assert all(
             "2 of 3 voters left, one more failure loses the quorum" in simulation.text(each) for each in simulation.up
         )
-        simulation.chance.choice([simulation.start, simulation.up.add])(node)  # It had crashed, or stood still.
+        simulation.chance.choice([simulation.start, simulation.up.add])(node)  # It had crashed, or was paused.
         assert simulation.run(4) == [f"-member-down {NAMES[node]}"]
         assert not any(map(simulation.text, NAMES))
 

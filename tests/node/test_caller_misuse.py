@@ -1,8 +1,6 @@
-"""Callers hand in what they should not, or call at the worst moment.
+"""Callers pass invalid arguments, or call at the worst moment.
 
-No node may stop because of that, and none may tell them anything untrue.
-
-Most of these failed before what they guard against was mended; some rows of the tables always held.
+The node must neither stop nor report a wrong outcome. Most of these are regression tests.
 """
 
 from __future__ import annotations
@@ -53,12 +51,12 @@ def fail(*_: Any) -> None:
 
 
 def set_health(node: Node, health: str) -> None:
-    """With "full" the leader takes operations and makes no entries of them; with "ok" it goes on."""
+    """With "full" the leader accepts operations but appends no entries. With "ok" it resumes."""
     node._runtime.call(lambda replica: setattr(replica, "health", health))
 
 
 def crash_tick_thread(node: Node) -> None:
-    """The tick thread ends as it would with a defect."""
+    """End the tick thread with an unexpected exception."""
     node._runtime.post(fail)
     eventually(lambda: node.failure is not None and not node._runtime._thread.is_alive())
 
@@ -201,7 +199,7 @@ def test_a_call_that_races_with_close_raises_unavailable(node: Node, monkeypatch
 
 @pytest.fixture
 def short_look_ahead(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also what a node has asked itself since it was opened: else that is in the way for ten seconds."""
+    """Also covers the node's own calls since it was opened, which would otherwise linger for ten seconds."""
     monkeypatch.setattr(runtime, "LOOK_AHEAD", 5)
 
 
@@ -226,7 +224,7 @@ def test_close_in_a_forked_child_does_not_affect_the_parent(node: Node) -> None:
 
 @pytest.mark.parametrize("failure", [StorageFailed("the disk broke"), Removed("it was removed"), ZeroDivisionError()])
 def test_failed_node_answers_checks_with_the_on_unavailable_action(node: Node, failure: BaseException) -> None:
-    """To Postfix, to who waits, and to who is called: as without a quorum."""
+    """Postfix, waiting callers and callbacks all get the same answer as without a quorum."""
 
     outcomes: list[Any] = []
     asked = threading.Event()

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 BEFORE = 20
 """Acknowledgements of each node before the crash."""
 AFTER = 5
-"""And of each survivor after it."""
+"""Acknowledgements of each survivor after the crash."""
 
 
 class ClusterPool:
@@ -35,7 +35,7 @@ class ClusterPool:
         self._free: CrashingCluster | None = None
 
     def acquire(self) -> CrashingCluster:
-        """Whoever takes it gives it back when all is well with it."""
+        """Return a running cluster. The caller releases it only if its case has passed."""
         if self._free is None:
             self.close()
             directory = self._directories()

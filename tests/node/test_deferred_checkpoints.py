@@ -1,4 +1,4 @@
-"""A node puts its checkpoints off and overwrites its receipts in place, and loses nothing by that."""
+"""A node defers its checkpoints and overwrites its receipts in place, without losing data."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def has_checkpoint(node: Node, index: int) -> bool:
 
 
 def checkpoint(node: Node) -> int:
-    """Have all that the node has applied in a checkpoint, and return that index."""
+    """Checkpoint everything that the node has applied, and return that index."""
     index = node.status()["applied_index"]
     node._runtime.call(lambda replica: replica.request_checkpoint(index))
     eventually(lambda: has_checkpoint(node, index), SECONDS, "the requested checkpoint")

@@ -109,7 +109,7 @@ def fail(*arguments: object) -> Any:
 
 
 class Recording(Extension):
-    """Notes the steps of its life, and fails in one of them."""
+    """Records the calls of its lifecycle hooks, and fails in one of them."""
 
     def __init__(self, name: str, steps: list[str], failing: str = "") -> None:
         self.name = name

@@ -1,4 +1,4 @@
-"""The errors that callers get from a node that stops for good while their operations are under way."""
+"""The errors that callers get when a node fails permanently while their operations are in flight."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Answers = SimpleQueue[tuple[Value | None, RaftclusterError | None]]
 
 
 def outcome_after_failure(node: Node, when: Callable[[Replica], bool]) -> tuple[Value | None, RaftclusterError | None]:
-    """The answer to an operation of a node that fails as soon as `when` holds; looked at in every step."""
+    """Submit an operation, fail the node at the first step in which `when` holds, and return the outcome."""
     runtime, replica = node._runtime, node._replica
     answers: Answers = SimpleQueue()
 
@@ -34,7 +34,7 @@ def outcome_after_failure(node: Node, when: Callable[[Replica], bool]) -> tuple[
             raise StorageFailed("the disk broke", subject=node.name)
         runtime.post(fail)
 
-    def begin() -> None:  # on the tick thread: the first look comes right after the step that takes the operation
+    def begin() -> None:  # Runs on the tick thread, so the first check follows the step that takes the operation.
         command = ["set", "a/key", 1, "", "", node.name, None]
         node.submit("config", command, lambda value, error: answers.put((value, error)), deadline=SECONDS)
         fail()
@@ -47,7 +47,7 @@ def test_sent_operation_gets_outcome_unknown_when_the_node_fails(tmp_path: Path)
     with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes[0]
 
-        def is_sent(replica: Replica) -> bool:  # this one, not another that the new cluster begins with
+        def is_sent(replica: Replica) -> bool:  # Ignores the new cluster's own operations.
             return any(p.sent_at is not None and b"a/key" in p.packed for p in replica.outbox._pending.values())
 
         value, error = outcome_after_failure(node, is_sent)
@@ -64,7 +64,7 @@ def test_unsent_operation_gets_the_storage_error_when_the_node_fails(tmp_path: P
 
 
 class FailedTableStore(LmdbTableStore):
-    """Tables whose disk has failed before anybody listens: what is left of runs is moved from the first moment on."""
+    """Tables that fail before a listener is attached, as they can because leftover runs are moved from the start."""
 
     def __init__(self, path: Path, *, log: Callable[[], int]) -> None:
         super().__init__(path, log=log)

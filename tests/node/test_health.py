@@ -1,4 +1,4 @@
-"""A real node that is slow or half broken is neither OK nor silent about the cause."""
+"""A real node that is slow or partly broken reports itself as unhealthy, with the cause."""
 
 import logging
 import os
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 @pytest.fixture
 def machine():
-    """Without `tick`."""
+    """Return a state machine that has no `tick`."""
     return SimpleNamespace(name="mine", schema=1, tables=["rows"], apply=lambda command, tables, time: command)
 
 

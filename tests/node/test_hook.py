@@ -1,4 +1,4 @@
-"""A hook's trouble names its cause, even if that is no `Exception`."""
+"""A hook's failure is reported with its cause, even if that is not a subclass of `Exception`."""
 
 import asyncio
 

@@ -1,4 +1,4 @@
-"""A node without mail."""
+"""An idle node releases the pages of its swept tables."""
 
 from __future__ import annotations
 

@@ -59,11 +59,11 @@ BACKUP = (schedule, "save")
 
 
 class PlantedError(Exception):
-    """No part expects this."""
+    """An injected exception that no component handles specifically."""
 
 
 class PlantedLibraryError(RaftclusterError):
-    """This is no defect to the parts that catch the library's errors, yet none of them knows it."""
+    """An injected error that components catch as a library error, but whose code none of them knows."""
 
     code = "planted"
 
@@ -193,7 +193,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[NodeWithJo
 def assert_reported_then_recovered(
     site: NodeWithJobs, words: Mapping[PatchTarget, str], fault: Callable[[threading.Event], None]
 ) -> None:
-    """Have `fault` precede each of these functions, until the health has the words of each, and then end it."""
+    """Inject `fault` into each function, wait until the health has each text, then end it and wait for recovery."""
     is_over = threading.Event()
 
     def faulty(function: Callable[..., Any]) -> Callable[..., Any]:

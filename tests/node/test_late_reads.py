@@ -1,4 +1,4 @@
-"""A read that fails until its deadline names the obstacle, however late its last attempt is answered."""
+"""A read that fails until its deadline reports the cause, even if its last attempt merely times out."""
 
 from __future__ import annotations
 

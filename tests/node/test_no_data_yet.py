@@ -1,4 +1,4 @@
-"""Until a directory has caught up for the first time, nothing takes its empty tables for the cluster's."""
+"""Until a node has caught up for the first time, its empty tables are not served as the cluster's data."""
 
 from __future__ import annotations
 

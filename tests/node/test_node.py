@@ -1,4 +1,4 @@
-"""The facade with everything real beneath it."""
+"""The `Node` API, with real storage, transport and consensus."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def test_oversized_command_is_rejected(cluster: Cluster) -> None:
 
 
 def test_batched_commands_succeed_and_fail_independently(cluster: Cluster) -> None:
-    """Asked in one moment they are one operation, until one of them cannot even be sent: then each goes alone."""
+    """Simultaneous commands share one operation. If one of them cannot be sent, each is sent separately."""
     node = cluster.nodes[1]
 
     def ask(commands: list[Any]) -> list[Any]:
@@ -238,7 +238,7 @@ def test_node_with_a_missing_log_refuses_to_start(tmp_path: Path) -> None:
 def test_node_with_a_missing_or_stale_last_segment_refuses_to_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What is left is a sound log, of before: the tables know that there was more."""
+    """The remaining log is valid but outdated. The tables record that it was longer."""
     monkeypatch.setattr(limits, "FIRST_SEGMENT_BYTES", 16 * limits.KIB)
     monkeypatch.setattr(limits, "SEGMENT_BYTES", 16 * limits.KIB)
     path = init_single_node(tmp_path)

@@ -1,4 +1,4 @@
-"""A node knows that its host has lost the address at which the others dial it, and does not take NAT for that."""
+"""A node detects that its host has lost the advertised address, and does not mistake NAT for such a loss."""
 
 from __future__ import annotations
 

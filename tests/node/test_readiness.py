@@ -1,4 +1,4 @@
-"""A real node says OK only with recent evidence, and the health check, the probe and the metrics agree about it."""
+"""A real node reports OK only with recent evidence, and the health check, the probe and the metrics agree."""
 
 from __future__ import annotations
 

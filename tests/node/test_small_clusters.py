@@ -25,11 +25,11 @@ pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 DECIDED = "DEFER_IF_PERMIT 4.2.0 Greylisted, retry in "
 UNDECIDED = {"pass": "DUNNO", "defer": "DEFER_IF_PERMIT 4.3.0 "}
-"""By `on_unavailable`."""
+"""The answer without a quorum, for each value of `on_unavailable`."""
 CLIENT, RECIPIENT = "192.0.2.7", "box@example.org"
 TRIPLETS = 20  # few, so that records are counted up again and again, by all nodes
 PAUSE_SECONDS = 0.01
-STEADY = 100  # more answers of everybody, and things have gone on
+STEADY = 100  # This many further decisions for each client count as progress.
 
 
 def sender_of(triplet: int) -> str:
@@ -46,11 +46,11 @@ class LoadClient(threading.Thread):
         super().__init__(name=name, daemon=True)
         self.node = node
         self.decided: dict[str, int] = {}
-        """Instance -> triplet of what the cluster has acknowledged."""
+        """The triplets of the acknowledged checks, by instance."""
         self.open: dict[str, int] = {}
-        """The same of what it may have carried out."""
+        """The triplets of the checks with an unknown outcome, by instance."""
         self.unexpected: list[str] = []
-        """Answers that are neither."""
+        """Answers that match neither `DECIDED` nor `UNDECIDED`."""
         self._ending = threading.Event()
 
     def run(self) -> None:
@@ -75,7 +75,7 @@ class LoadClient(threading.Thread):
         self.join()
 
     def finish(self) -> int:
-        """Ask what is open again, as the same checks, until the cluster has decided them; how many they were."""
+        """Repeat the checks with an unknown outcome until all are decided, and return their number."""
         self.end()
         count = len(self.open)
         with PolicyClient(self.node.policy) as client:
@@ -89,7 +89,7 @@ class LoadClient(threading.Thread):
 
 
 class Load:
-    """Askers at nodes, and what must be true of what they were told."""
+    """The clients that load the nodes, and the assertions about their answers."""
 
     def __init__(self) -> None:
         self.load_clients: list[LoadClient] = []
@@ -100,7 +100,7 @@ class Load:
         load_client.start()
 
     def wait_for_progress(self, *nodes: Served) -> None:
-        """Returns when everybody who asks has had many more decisions, or those who ask at `nodes`."""
+        """Wait until each running client, or each one at `nodes`, has had `STEADY` more decisions."""
         load_clients = [each for each in self.load_clients if each.is_alive() and (not nodes or each.node in nodes)]
         assert load_clients, "somebody asks"
         before = [len(each.decided) for each in load_clients]
@@ -134,7 +134,7 @@ class Load:
 
 
 def set_long_delay(cluster: ServedCluster) -> None:
-    """Within a test, however slow the machine."""
+    """Set a delay so long that no sender passes during a test, however slow the machine is."""
     retried(lambda: cluster.nodes[0].client.greylist.configure({"delay": 3600}), "the delay")
 
 
@@ -148,19 +148,19 @@ def counts(node: Served) -> Counter[int]:
 
 
 def logged_errors(cluster: ServedCluster) -> list[str]:
-    """What the nodes have logged that is worse than a warning."""
+    """Return the nodes' log lines that are more severe than a warning."""
     signs = (" ERROR ", " CRITICAL ", "Traceback")
     return [line for node in cluster.nodes for line in node.log().splitlines() if any(sign in line for sign in signs)]
 
 
 def check_new_sender(node: Served, name: str) -> str:
-    """What a stranger is told."""
+    """Return the policy server's action for a new sender."""
     with PolicyClient(node.policy) as client:
         return client.ask(client_address=CLIENT, sender=f"{name}@stranger.example", recipient=RECIPIENT, instance=name)
 
 
 def has_record(node: Served, name: str) -> bool:
-    """Whether this node has applied that somebody of that name asked."""
+    """Return whether this node has applied a check for the sender `name`."""
     return bool(node.client.greylist.explain(CLIENT, f"{name}@stranger.example", RECIPIENT)["seen_by"])
 
 

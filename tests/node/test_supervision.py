@@ -1,4 +1,4 @@
-"""A defect in any background part of a real node is logged, raises that node's alarm, and is got over."""
+"""An exception in any background thread of a real node is logged and raises an alarm, and the thread recovers."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
 class PlantedError(Exception):
-    """No part expects this."""
+    """An injected exception that no component handles specifically."""
 
 
 def fail(*arguments: object) -> None:

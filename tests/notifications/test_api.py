@@ -1,4 +1,4 @@
-"""The notifications' API, and what a crash repeats."""
+"""The notifications' API, including redelivery after a consumer's crash."""
 
 from __future__ import annotations
 

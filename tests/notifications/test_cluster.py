@@ -35,7 +35,7 @@ def no_alarms(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _publish(node: Node, number: int) -> bool:
-    """With a key it is safe to ask again."""
+    """Try to publish a notification. Its key makes a retry safe."""
     with suppress(Unavailable, OutcomeUnknown):
         return bool(node.notifications.publish("info", str(number), key=f"number {number}"))
     return False
@@ -81,7 +81,7 @@ def test_notifications_survive_the_loss_of_the_leader_and_are_acknowledged_once(
 
 
 def test_command_line_consumer_resumes_at_its_cursor(tmp_path: Path) -> None:
-    """Each once as long as nobody kills it, whichever node it is at; after a kill -9 at most the last one again."""
+    """Each notification is delivered once, on either node. After a kill -9, at most the last one is repeated."""
 
     with Cluster(tmp_path, 2) as cluster:
         servers = {n: ControlServer(node, cluster.path(n) / "control.sock") for n, node in cluster.nodes.items()}

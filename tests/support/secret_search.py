@@ -41,5 +41,5 @@ def token_encodings(token: str) -> dict[str, bytes]:
 
 
 def find_secrets(secrets: dict[str, bytes], flows: list[bytes]) -> list[str]:
-    """Names of those that are in what has passed."""
+    """Return the names of the secrets that occur in the recorded traffic."""
     return sorted(name for name, secret in secrets.items() if any(secret in flow for flow in flows))
