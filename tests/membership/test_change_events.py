@@ -106,7 +106,7 @@ class WatchedCluster:
 
 
 @pytest.fixture(autouse=True)
-def frequent_reconciliation(monkeypatch: pytest.MonkeyPatch) -> None:
+def short_audit_interval(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the auditor poll often, since there is no load to protect here."""
     monkeypatch.setattr(auditor, "INTERVAL_SECONDS", 0.05)
     monkeypatch.setattr(auditor, "LEADERLESS_SECONDS", 0.2)
