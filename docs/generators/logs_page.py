@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from docs.generators.settings_page import meanings
+from raftcluster.mail.greylist.reasons import REASONS
 from raftcluster.mail.maillog import formats
 from raftcluster.mail.maillog.entry import (
     DROPPED,
@@ -51,22 +52,7 @@ rules. A *triplet* is the combination of the client's network, the sender and th
 
 | `reason` | meaning |
 |---|---|
-| `new` | This is the first attempt of the triplet. |
-| `early` | The sender has tried again before the end of the wait. |
-| `waited` | The triplet passes for the first time, after its wait. |
-| `known` | The triplet has passed before. |
-| `inherited` | Your previous greylisting program knew the triplet. |
-| `client` | Enough triplets of the client's network have passed (the setting `auto_allow`). |
-| `sender` | Other mail of this sender has passed. |
-| `correspondent` | The recipient has written to the sender. |
-| `authenticated` | The client has logged in. |
-| `opted-out`, `not-opted-in` | Greylisting is off for the recipient. |
-| `allowed` | An entry of your [allow lists](../mail/lists.md) matches. |
-| `role` | The recipient is a role address, such as `postmaster@`. |
-| `provider` | The client belongs to a known mail provider. |
-| `member` | The client is another member of the cluster, such as a backup MX. |
-| `unsuspicious` | Only suspicious clients are greylisted, and this client is not suspicious. |
-| `spf` | The mail is exempt because of its [SPF result](../mail/greylisting.md#spf). |
+{reasons}
 | the code of an error | This error has kept the cluster from deciding. |
 
 The setting `training` has no reason of its own. A mail that passes only because of that setting has the action
@@ -134,6 +120,7 @@ def page() -> str:
     tables = {
         "fields": [f"| `{name}` | {fields[name]} |" for name in field_names],
         "actions": [f"| `{action}` | `{category}` | {text} |" for (category, action), text in MEANINGS.items()],
+        "reasons": [f"| `{reason}` | {wording.meaning} |" for reason, wording in REASONS.items()],
         "settings": [
             f"| `{name}` | {_shown(defaults[name])} | {meaning} |"
             for name, meaning in meanings(MailLogSettings).items()

@@ -25,6 +25,7 @@ from raftcluster.mail.greylist.dns.facts import DnsFacts, SpfResult
 from raftcluster.mail.greylist.dns.nameservers import Nameservers
 from raftcluster.storage.runs import RunBounds
 from raftcluster.storage.tables import LmdbTableStore
+from tests.native.settings import draw_changes
 from tests.support.helpers import memory
 from tests.support.program import FEATURE_OF, GREYLIST_FEATURES, all_machines
 
@@ -56,19 +57,8 @@ ODD = {
     "spf_pass": [True, None],
     "deadline": [5, "1", float("nan"), 1e6],
 }
-SETTINGS = {
-    "delay": [60, 600],
-    "network4": [16, 32],
-    "auto_allow": [0, 1],
-    "pools": [False],
-    "known_senders": ["domain", "none"],
-    "correspondents": [False],
-    "privacy": [True],
-    "training": [True],
-    "text": ["%r waits %s"],
-    "clients": ["suspicious"],
-    "on_unavailable": ["defer"],
-}
+SHORT_LIVED = ("clients", "recipients", "replicate", "inherited")
+"""Settings that divert mail from the usual path, and so last only for a few entries."""
 LISTED = [
     ("client", "192.0.3.0/24"),
     ("client-name", "example.com"),
@@ -174,8 +164,7 @@ def act(log, greylist, mails, chance):
         mail[name] = chance.choice(ODD[name])
     log.is_closed, lot = chance.random() < 0.005, chance.random()
     if lot < 0.003:
-        name = chance.choice(list(SETTINGS))
-        print(greylist.configure({"clients": None, name: chance.choice([*SETTINGS[name], None])}))
+        print(greylist.configure(draw_changes(chance, 3)))
     elif lot < 0.004:
         print(greylist.lists.add(chance.choice(["allow", "greylist"]), *chance.choice(LISTED), lifetime=7_200))
     elif lot < 0.006:
@@ -229,6 +218,10 @@ def live(seed, entries, store):
                 act(log, chance.choice(greylists), mails, chance)
             except RaftclusterError as error:
                 print("raised", ascii(error))
+        changed = greylists[0]._settings.fresh().changes
+        if entry % 4 == 0 and (restored := {name: None for name in SHORT_LIVED if name in changed}):
+            log.is_closed = False
+            print(greylists[0].configure(restored))
         if chance.random() < 0.02:
             burst(log, greylists[0])
         log.apply()

@@ -16,6 +16,7 @@ from raftcluster.consensus.applier import Applier
 from raftcluster.mail.greylist.machine import batch, check, clients, record, rules
 from raftcluster.native import extension
 from raftcluster.storage.tables import LmdbTableStore
+from tests.native.settings import draw_changes
 from tests.support.helpers import SEED, eventually
 from tests.support.program import FEATURE_OF, all_machines
 
@@ -24,14 +25,6 @@ pytestmark = pytest.mark.slow
 SCALE = int(os.environ.get("SCALE", "1"))
 NODES = [b"node-one", b"node-two", b"another\0"]
 PAUSES_MS = [0, 1, 1_000, 30_000, 60_000, 180_000, 3_600_000]
-SETTINGS = {
-    "delay": [60, 600, None],
-    "training": [True, None],
-    "auto_allow": [0, 1, 2, 3, None],
-    "access_line_delay": [900, None],
-    "window": [7_200, None],
-    "life": [200_000, None],
-}
 FLAGS = {check.NULL_SENDER: 0.1, check.HASHED: 0.1, check.CLIENT: 0.2, check.ANSWERED: 0.01, check.ALIASED: 0.8}
 
 
@@ -107,8 +100,7 @@ def new_check(chance, revision, newest):
 def new_command(chance, revision, newest):
     lot = chance.random()
     if lot < 0.001:
-        name = chance.choice(list(SETTINGS))
-        return ["configure", {name: chance.choice(SETTINGS[name])}, "", "", None, ""]
+        return ["configure", draw_changes(chance, 4), "", "", None, ""]
     if lot < 0.003:
         named = {"client": f"192.0.{newest % 90}.1", "sender": f"sender{newest}@example.com"}
         return ["forget", named | chance.choice([{}, {"recipient": "box@example.org"}]), "", "", ""]

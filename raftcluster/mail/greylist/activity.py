@@ -19,6 +19,7 @@ from raftcluster.errors import Rejected
 from raftcluster.mail.greylist.envelope.addresses import plain_address
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import DEFER, normal_recipient, normal_sender
+from raftcluster.mail.greylist.reasons import EARLY, KNOWN, NEW, WAITED
 from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.text import printable
 from raftcluster.status import Deferral, Rates, WaitingRow
@@ -37,7 +38,7 @@ NO_VERDICT: Final = "none"
 """The action label for requests that received no verdict."""
 _NOT_FAILURES: Final = (Rejected.code, "unended")
 """Reasons for a missing verdict that say nothing about the node: an invalid argument, and an unfinished request."""
-_BY_RECORD = ("new", "early", "waited", "known")
+_BY_RECORD = (NEW, EARLY, WAITED, KNOWN)
 """Verdict reasons that come from a record, and therefore show that the cluster is working."""
 
 

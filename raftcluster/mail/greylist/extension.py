@@ -28,6 +28,7 @@ from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.machine import NAME, GreylistMachine, read_settings
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.probe import CheckProbe
+from raftcluster.mail.greylist.reasons import AUTHENTICATED, EARLY, KNOWN, NEW, WAITED
 from raftcluster.mail.greylist.records import remote as remote_records
 from raftcluster.mail.greylist.records.idle_expiry import IdleExpiry
 from raftcluster.mail.greylist.records.rewind import rewind_greylist
@@ -43,7 +44,7 @@ TRAINING: Final = (
 GREYLIST_ALONE: Final = "raftcluster greylist settings on_unavailable=local"
 """The command that lets each of two hosts keep greylisting while the other is down."""
 NEW_SENDERS_PASS: Final = f"if one of the two hosts fails, the other lets every new sender pass ({GREYLIST_ALONE})"
-_USUAL_VERDICTS: Final = (("defer", "new"), ("defer", "early"), ("pass", "waited"), ("pass", "known"))
+_USUAL_VERDICTS: Final = (("defer", NEW), ("defer", EARLY), ("pass", WAITED), ("pass", KNOWN))
 """Verdicts whose counters are exported even while 0, because `rate()` misses a new series' first increment."""
 _WORKER_ERRORS: Final = (
     errors.Unavailable,
@@ -56,7 +57,7 @@ _WORKER_ERRORS: Final = (
     errors.Removed,
     errors.Excluded,
 )
-_WORKER_REASONS: Final = frozenset(["authenticated", *(error.code for error in _WORKER_ERRORS)])
+_WORKER_REASONS: Final = frozenset([AUTHENTICATED, *(error.code for error in _WORKER_ERRORS)])
 """The verdict reasons that workers may report.
 
 Any other reason counts as `unavailable`, because each distinct reason creates a metric series.
@@ -206,7 +207,7 @@ class GreylistExtension(Extension, Rewindable):
         return self.probe.counts()
 
     def metrics(self) -> Iterator[Metric | Histogram]:
-        checks = dict.fromkeys(_USUAL_VERDICTS, 0)
+        checks: dict[tuple[str, str], int] = dict.fromkeys(_USUAL_VERDICTS, 0)
         degraded = 0
         for (action, reason, is_degraded), count in self.activity.counts().items():
             checks[action, reason] = checks.get((action, reason), 0) + count

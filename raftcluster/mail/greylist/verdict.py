@@ -25,11 +25,9 @@ class Verdict:
     """The reason for the action, as one word.
 
     A triplet is deferred as `new`, or as `early` if it was retried too soon. It passes as `waited` the first time, and
-    as `known` afterward. Mail also passes if its network is allowed (`client`), if other mail from the sender has
-    passed (`sender`), if the recipient has written to the sender (`correspondent`), or if the previous greylister knew
-    it (`inherited`). Exempt mail has one of the reasons `authenticated`, `opted-out`, `not-opted-in`, `allowed`,
-    `role`, `provider`, `member`, `unsuspicious` and `spf`. If neither the cluster nor the node's own table could
-    decide, the reason is the code of the error that prevented a decision.
+    as `known` afterward. Other reasons name what spared the mail its wait, such as `allowed` for an entry of the lists.
+    docs/reference/mail-log.md lists them all. If neither the cluster nor the node's own table could decide, the reason
+    is the code of the error that prevented a decision.
     """
     seconds_left: int = 0
     """The remaining wait in seconds, rounded up. It is 0 if the mail passes, except when `training` is true."""

@@ -32,6 +32,7 @@ from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action
 from raftcluster.mail.greylist.machine.settings import Settings
+from raftcluster.mail.greylist.reasons import AUTHENTICATED
 from raftcluster.mail.greylist.remote import CHECK, COUNT_UNDECIDED, RemoteGreylist, is_check
 from raftcluster.mail.greylist.stages.answer_sheet import (
     Answer,
@@ -57,7 +58,7 @@ _RELEASE_MAILS: Final = 256
 """Number of answers for which the caller of a long list is woken once."""
 _LEAST_SECONDS: Final = 0.001
 """Deadline of a check whose caller has no time left."""
-_AUTHENTICATED: Final = Verdict(action=PASS, reason="authenticated")
+_AUTHENTICATED: Final = Verdict(action=PASS, reason=AUTHENTICATED)
 _DEFAULTS: Final = Settings()
 _warnings: Final = QuietLog(get_logger("raftcluster.workers"))
 

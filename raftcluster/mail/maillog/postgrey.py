@@ -13,18 +13,14 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftcluster.events.system_log import syslog_time
+from raftcluster.mail.greylist.reasons import REASONS
 from raftcluster.mail.maillog.entry import NOT_VERIFIED, REJECTED, MailLogEntry
 from raftcluster.mail.maillog.merge import Batches, greylist_entries
 
 PROGRAM: Final = "postgrey"
 """The program name by which log analyzers find the lines."""
 _WORD_CHARACTERS: Final = 320  # the longest address; four of them fit in a syslog message
-_REASONS: Final = {
-    **dict.fromkeys(("known", "waited"), "triplet found"),
-    **dict.fromkeys(("client", "sender"), "client AWL"),
-    **dict.fromkeys(("allowed", "provider", "member"), "client whitelist"),
-    **dict.fromkeys(("opted-out", "not-opted-in", "role"), "recipient whitelist"),
-}
+_REASONS: Final = {reason: wording.postgrey for reason, wording in REASONS.items()}
 """postgrey's wording for each reason. Reasons that postgrey has no word for are logged unchanged."""
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
+from raftcluster.mail.greylist import reasons
 from raftcluster.mail.maillog.waits import RETRY_HOURS
 from raftcluster.mail.report.figures import local
 from raftcluster.mail.report.rows import OUTCOMES, Counts, FirstAttempt, GreylistReport, StoppedRow
@@ -18,20 +19,7 @@ CAUSES: Final = {
     "unavailable": "waited for the cluster",
 }
 REASONS: Final = {
-    "known": "the triplet has passed before",
-    "client": "the client has proved that it retries",
-    "sender": "other mail from the sender has passed",
-    "correspondent": "the recipient has written to the sender",
-    "inherited": "the previous greylister knew it",
-    "waited": "the log has no deferral of it",
-    "allowed": "a list allows it",
-    "opted-out": "the recipient has opted out",
-    "not-opted-in": "the recipient has not opted in",
-    "spf": "SPF passed",
-    "provider": "it comes from a large provider",
-    "member": "it comes from another member",
-    "role": "it is for a role address",
-    "unsuspicious": "the client is not suspicious",
+    **{reason: wording.label for reason, wording in reasons.REASONS.items()},
     "training": "it would have been deferred",
     "unavailable": "the cluster did not decide",
 }

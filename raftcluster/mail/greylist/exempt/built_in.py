@@ -1,30 +1,20 @@
-"""The built-in exemptions listed in `exemptions.toml`, and the test for suspicious clients.
+"""The built-in exemptions, with their data from `exemptions.toml`, and the test for suspicious clients.
 
-None of these tests needs a DNS lookup.
+None of these tests needs a DNS lookup. To add an exemption, see docs/contributing/greylist-rules.md.
 """
 
 from __future__ import annotations
 
 import tomllib
+from collections.abc import Iterator
 from importlib.resources import files
 from typing import Final
 
+from raftcluster.mail.greylist import reasons
 from raftcluster.mail.greylist.envelope.client_names import is_generic_name
+from raftcluster.mail.greylist.exempt.exemption import Exemption
+from raftcluster.mail.greylist.machine.settings import Settings
 
-AUTHENTICATED: Final = "authenticated"
-ROLE: Final = "role"
-PROVIDER: Final = "provider"
-MEMBER: Final = "member"
-SPF: Final = "spf"
-UNSUSPICIOUS: Final = "unsuspicious"
-
-EXPLANATIONS: Final = {
-    ROLE: "the recipient is a role address (setting exempt_roles)",
-    PROVIDER: "the client's verified name belongs to a large provider (setting exempt_providers)",
-    MEMBER: "the client is another member of the cluster",
-    SPF: "the SPF record of the sender's domain lists the client (setting skip_spf)",
-    UNSUSPICIOUS: "only suspicious clients are greylisted (setting clients)",
-}
 NO_NAME: Final = "the client has no verified name"
 GENERIC_NAME: Final = "the client has a generic name, like that of an access line or a rented host"
 
@@ -39,14 +29,22 @@ PROVIDER_DOMAINS: Final[tuple[str, ...]] = tuple(name for each in _FILE["provide
 _PROVIDER_RECORDS: Final = tuple(f".{each}" for each in PROVIDER_DOMAINS)
 
 
+def exemptions(settings: Settings) -> Iterator[Exemption]:
+    """Yield the exemptions that are on under these settings. The first one that matches a mail gives the reason."""
+    if settings.exempt_roles:
+        yield Exemption(reasons.ROLE, recipient=is_role)
+    if settings.exempt_providers:
+        yield Exemption(reasons.PROVIDER, name_ending=is_provider)
+
+
 def is_role(recipient: bytes) -> bool:
     """Return True if a recipient in normal form is a role address, such as postmaster@."""
     return recipient.startswith(_ROLES)
 
 
-def is_provider(client_name: str | None) -> bool:
-    """Return True if a verified name belongs to a large provider."""
-    return bool(client_name and client_name.lower().endswith(_PROVIDER_NAMES))
+def is_provider(client_name: str) -> bool:
+    """Return True if a verified name in lower case, or its ending, belongs to a large provider."""
+    return client_name.endswith(_PROVIDER_NAMES)
 
 
 def is_provider_record(domain: str) -> bool:

@@ -16,13 +16,13 @@ from raftcluster.mail.greylist.dns.facts import DnsFacts
 from raftcluster.mail.greylist.dns.rules import objection
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
+from raftcluster.mail.greylist.reasons import CORRESPONDENT
 from raftcluster.mail.greylist.request import CheckRequest
 from raftcluster.mail.greylist.stages.answer_sheet import Answer
 from raftcluster.mail.greylist.stages.batch import MailBatch, OnDecided
 from raftcluster.mail.greylist.stages.pipeline import Pipeline
 from raftcluster.mail.greylist.stages.stage1_screen import ConditionalExemption, Screen
 from raftcluster.mail.greylist.stages.stage2_pack import Packer
-from raftcluster.mail.greylist.stages.verdicts import CORRESPONDENT
 from raftcluster.mail.greylist.verdict import Verdict
 
 

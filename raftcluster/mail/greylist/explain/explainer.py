@@ -14,11 +14,11 @@ from raftcluster.internal.machines.feature_gate import FeatureGate
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.dns.checks import DnsChecks
 from raftcluster.mail.greylist.dns.facts import DnsFacts
-from raftcluster.mail.greylist.exempt.built_in import UNSUSPICIOUS, suspicion
+from raftcluster.mail.greylist.exempt.built_in import suspicion
 from raftcluster.mail.greylist.explain.dry_run import DryRun
 from raftcluster.mail.greylist.explain.explanation import as_exempt, as_undecided, explain
 from raftcluster.mail.greylist.lists.api import GreylistLists
-from raftcluster.mail.greylist.lists.index import ALLOWED, SILENT
+from raftcluster.mail.greylist.lists.index import SILENT
 from raftcluster.mail.greylist.local.clock import LocalClock
 from raftcluster.mail.greylist.local.decisions import LocalDecisions
 from raftcluster.mail.greylist.local.records import Own
@@ -27,6 +27,7 @@ from raftcluster.mail.greylist.machine.machine import NAME
 from raftcluster.mail.greylist.machine.rules import PASS
 from raftcluster.mail.greylist.machine.settings import Settings
 from raftcluster.mail.greylist.machine.training import with_training_window
+from raftcluster.mail.greylist.reasons import ALLOWED, UNSUSPICIOUS
 from raftcluster.mail.greylist.reply import to_reply
 from raftcluster.mail.greylist.request import CheckRequest
 from raftcluster.mail.greylist.settings.known import KnownSettings

@@ -12,14 +12,11 @@ In addition to the keys that `Greylist.explain` describes, its result has these:
 
 from __future__ import annotations
 
-from typing import Final
-
 from raftcluster.codec import Value
 from raftcluster.errors import Unavailable
 from raftcluster.machine import ReadTables
-from raftcluster.mail.greylist.exempt.built_in import EXPLANATIONS
-from raftcluster.mail.greylist.inherited.records import INHERITED, read_inherited
-from raftcluster.mail.greylist.lists.index import ALLOWED, NOT_OPTED_IN, OPTED_OUT
+from raftcluster.mail.greylist import reasons
+from raftcluster.mail.greylist.inherited.records import read_inherited
 from raftcluster.mail.greylist.local.records import Own, living_client, living_record, living_related
 from raftcluster.mail.greylist.machine.aliases import ATTEMPT, CORRESPONDENT, FORMER, SENDER, standing_of
 from raftcluster.mail.greylist.machine.record import node_text
@@ -30,23 +27,16 @@ from raftcluster.mail.greylist.records.wait_states import ENDED
 from raftcluster.mail.greylist.request import CheckRequest
 from raftcluster.mail.greylist.verdict import undecided
 
-_EXEMPTIONS: Final = {
-    **EXPLANATIONS,
-    ALLOWED: "the lists allow it",
-    OPTED_OUT: "the recipient has opted out",
-    NOT_OPTED_IN: "the recipient has not opted in, and only those who have are greylisted",
-}
-
 
 def as_exempt(explanation: dict[str, Value], reason: str) -> dict[str, Value]:
     """Rewrite an explanation for a mail that is exempt for `reason`, regardless of its records."""
-    verdict = {"action": PASS, "rule": reason, "text": f"no wait: {_EXEMPTIONS[reason]}", "seconds_left": 0}
+    verdict = {"action": PASS, "rule": reason, "text": f"no wait: {_text(reason)}", "seconds_left": 0}
     return {**explanation, **verdict, "passes_at_ms": explanation["cluster_time_ms"]}
 
 
 def as_undecided(explanation: dict[str, Value], settings: Settings) -> dict[str, Value]:
     """Rewrite a record-based explanation for a mail that the cluster cannot decide."""
-    if explanation["rule"] == INHERITED.reason:  # Each node looks up these records locally.
+    if explanation["rule"] == reasons.INHERITED:  # Each node looks up these records locally.
         return explanation
     verdict = undecided(settings.without_cluster(), Unavailable.code, settings.delay, settings.text, b"")
     by_records = f"{explanation['action']} ({explanation['rule']}: {explanation['text']})"
@@ -82,23 +72,23 @@ def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int, *, is
             each for _, each in related if (each.first, each.expires, each.passed) == (first, expires, passed)
         )
     if kind == SENDER:
-        rule = "sender"
-        text = "no wait: mail from this sender and client has passed for the recipient's domain"
+        rule = reasons.SENDER
+        text = f"no wait: {_text(rule)}"
     elif kind == CORRESPONDENT:
-        rule = "correspondent"
-        text = "no wait: the recipient has written to the sender"
+        rule = reasons.CORRESPONDENT
+        text = f"no wait: {_text(rule)}"
     elif not expires:
-        rule = "new"
-        text = f"not seen, or forgotten since: a wait of {delay} s would begin"
+        rule = reasons.NEW
+        text = _text(rule).format(delay=delay)
     elif action == DEFER:
-        rule = "early"
-        text = f"first seen {(now - first) // 1000} s ago, which is less than the delay of {delay} s"
+        rule = reasons.EARLY
+        text = _text(rule).format(age=(now - first) // 1000, delay=delay)
     elif before:
-        rule = "known"
-        text = "it has passed before and is remembered"
+        rule = reasons.KNOWN
+        text = _text(rule)
     else:
-        rule = "waited"
-        text = f"first seen {delayed // 1000} s ago, within the window: it would pass for the first time"
+        rule = reasons.WAITED
+        text = _text(rule).format(age=delayed // 1000)
     if is_longer and action == DEFER:
         text += " (access_line_delay: the client's name is that of an access line)"
     if kind == ATTEMPT:
@@ -108,16 +98,13 @@ def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int, *, is
     if read_inherited(request, tables, now):
         action = PASS
         left = 0
-        rule = INHERITED.reason
-        text = "no wait: the previous greylister knew it"
+        rule = reasons.INHERITED
+        text = f"no wait: {_text(rule)}"
     elif (request.may_be_allowed if is_alone else request.hinted) and known is not None and is_allowed:
         action = PASS
         left = 0
-        rule = "client"
-        text = (
-            f"no wait: {known.passes} triplets of this client have passed after waiting, "
-            f"and {settings.auto_allow} are enough"
-        )
+        rule = reasons.CLIENT
+        text = "no wait: " + _text(rule).format(passes=known.passes, needed=settings.auto_allow)
     if settings.training and action == DEFER:
         action = PASS
         text = f"{text}; in training it passes anyway"
@@ -154,3 +141,7 @@ def explain(request: CheckRequest, own: Own, tables: ReadTables, now: int, *, is
         "life_seconds": settings.life,
         "settings_revision": current.revision,
     }
+
+
+def _text(reason: str) -> str:
+    return reasons.REASONS[reason].explanation

@@ -22,6 +22,7 @@ from raftcluster.internal.host import Host
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system import forks
 from raftcluster.machine import ReadTables
+from raftcluster.mail.greylist import reasons
 from raftcluster.mail.greylist.inherited.key_schemes import from_setting
 from raftcluster.mail.greylist.machine.check import KEY_AT, Mail
 from raftcluster.mail.greylist.machine.machine import NAME, read_record, read_settings
@@ -32,7 +33,7 @@ from raftcluster.mail.greylist.machine.tombstones import ActiveTombstones
 from raftcluster.mail.greylist.request import CheckRequest, Findings
 from raftcluster.mail.greylist.verdict import Verdict
 
-INHERITED: Final = Verdict(action=PASS, reason="inherited")
+INHERITED: Final = Verdict(action=PASS, reason=reasons.INHERITED)
 INHERITED_LOOK_UPS: Final = 256
 """Maximum number of mails looked up in one go on the tick thread, so that a flood does not delay heartbeats."""
 

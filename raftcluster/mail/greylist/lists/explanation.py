@@ -7,9 +7,10 @@ from typing import NamedTuple
 from raftcluster.mail.greylist.lists import rules
 from raftcluster.mail.greylist.lists.desk_entries import desk_networks
 from raftcluster.mail.greylist.lists.expressions import is_match
-from raftcluster.mail.greylist.lists.index import NOT_OPTED_IN, Ruling
+from raftcluster.mail.greylist.lists.index import Ruling
 from raftcluster.mail.greylist.lists.patterns import covering_addresses, to_ascii
 from raftcluster.mail.greylist.lists.rules import ListEntry, ListQuery
+from raftcluster.mail.greylist.reasons import NOT_OPTED_IN
 
 _PARTS = {
     rules.CLIENT: rules.CLIENT,

@@ -17,14 +17,11 @@ from raftcluster.mail.greylist.lists.file_tables import ListFile
 from raftcluster.mail.greylist.lists.networks import BITS, by_prefix
 from raftcluster.mail.greylist.lists.patterns import NUMBERS, covering_addresses, to_ascii, to_number
 from raftcluster.mail.greylist.lists.rules import ListEntry, ListQuery
+from raftcluster.mail.greylist.reasons import ALLOWED, NOT_OPTED_IN, OPTED_OUT
 
 LIST_LOOKUPS: Final = 4_096
 """Capacity of each of the two negative caches, for clients and for recipients that are on no list."""
 
-
-OPTED_OUT: Final = "opted-out"
-NOT_OPTED_IN: Final = "not-opted-in"
-ALLOWED: Final = "allowed"
 LISTED: Final = "listed"
 """Ruling: the mail is greylisted, even if SPF or a built-in exemption other than authentication would let it pass."""
 SILENT: Final = ""

@@ -41,11 +41,11 @@ from raftcluster.errors import Rejected
 from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
 from raftcluster.internal.host import Host
 from raftcluster.machine import ReadTables
+from raftcluster.mail.greylist import reasons
 from raftcluster.mail.greylist.dns.checks import DnsChecks, spf_sender
 from raftcluster.mail.greylist.dns.rules import spf_pool
 from raftcluster.mail.greylist.exempt.built_in import suspicion
 from raftcluster.mail.greylist.lists.api import GreylistLists
-from raftcluster.mail.greylist.lists.index import ALLOWED
 from raftcluster.mail.greylist.machine.aliases import ALIAS, ALIASES, ATTEMPT, FORMER, earned
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.clients import client_key, count_pass, read_client
@@ -72,7 +72,17 @@ _CLOCK_MARGIN_MS: Final = 1_000
 
 If a record's last deferral came more than this long after the pass, it belongs to a later mail, which is still waiting.
 """
-_IGNORED_REASONS: Final = frozenset(("new", "early", "waited", "known", "sender", "inherited", "authenticated"))
+_IGNORED_REASONS: Final = frozenset(
+    (
+        reasons.NEW,
+        reasons.EARLY,
+        reasons.WAITED,
+        reasons.KNOWN,
+        reasons.SENDER,
+        reasons.INHERITED,
+        reasons.AUTHENTICATED,
+    )
+)
 """Verdict reasons that need no follow-up: the check already updated the record, or such mail never waits."""
 
 
@@ -174,7 +184,7 @@ class WaitEndings(Background):
         request = make_request(Findings(pool=spf_sender(mail)[1].lower()))
         desk_entries = self._lists.index().desk_entries
         networks = desk_entries.networks(request.sender)
-        if networks and passed.reason == ALLOWED:
+        if networks and passed.reason == reasons.ALLOWED:
             pool = self._confirmed_pool(current, mail)
             is_credible = (
                 pool

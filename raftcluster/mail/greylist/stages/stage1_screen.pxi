@@ -1,13 +1,14 @@
-# `Sieve` of stage1_screen.py. It contains no rules: it splits a mail into parts, and passes them to `Rules`.
+# `Sieve` of stage1_screen.py. It contains no rules: it splits a mail into parts, and tests them as `SieveConditions` says.
 
 from cpython.tuple cimport PyTuple_GetItem
 
 cdef enum:
     MAILS_AHEAD = 4  # Prefetch distance for a mail's strings, in mails.
+    FLAGS_MAX = 16  # More than `Mail` has fields.
     PART_BYTES = 255  # SMTP allows no longer address or name. Longer ones are left to Python.
 
-cdef enum:  # Field indexes of `Mail`.
-    CLIENT, CLIENT_NAME, SENDER, RECIPIENT, INSTANCE, AUTHENTICATED, SPF_PASS, HELO, MAIL_POOL
+cdef enum:  # Indexes of the first fields of `Mail`.
+    CLIENT, CLIENT_NAME, SENDER, RECIPIENT, INSTANCE
 
 
 cdef inline field(fields, Py_ssize_t at):
@@ -76,24 +77,30 @@ cdef keep(dict parts, key, part, Py_ssize_t most):
 
 @cython.final
 cdef class Sieve:
-    cdef object rules, mail_class
-    cdef frozenset members
+    cdef object conditions, mail_class
+    cdef frozenset clients
     cdef bytes blocks
     cdef dict names, senders, recipients
-    cdef int block_shift, kept
+    cdef int[FLAGS_MAX] flags
+    cdef int flag_count, block_shift, kept
     cdef bint has_senders
 
-    def __cinit__(self, rules, mail_class, int block_shift, int kept):
-        self.rules = rules
+    def __cinit__(self, conditions, mail_class, int block_shift, int kept):
+        self.conditions = conditions
         self.mail_class = mail_class
-        self.members = rules.members
-        self.blocks = rules.index.blocks
-        self.has_senders = rules.index.has_senders
+        self.clients = conditions.clients
+        self.blocks = conditions.blocks
+        self.has_senders = conditions.has_senders
         self.block_shift = block_shift
         self.kept = kept
         self.names = {}
         self.senders = {}
         self.recipients = {}
+        if len(conditions.flags) > FLAGS_MAX:
+            raise OverflowError("there are too many flags")
+        for flag in conditions.flags:
+            self.flags[self.flag_count] = flag
+            self.flag_count += 1
 
     def concerned(self, mails):
         cdef list places = []
@@ -115,7 +122,11 @@ cdef class Sieve:
                 prefetch(<const uint8_t*>PyTuple_GetItem(mail, at) + 64)
 
     cdef bint concerns(self, mail) except -1:
-        if field(mail, AUTHENTICATED) or field(mail, SPF_PASS) or field(mail, MAIL_POOL) or not has_plain_fields(mail):
+        cdef int at
+        for at in range(self.flag_count):
+            if field(mail, self.flags[at]):
+                return True
+        if not has_plain_fields(mail):
             return True
         if self.concerns_name(field(mail, CLIENT_NAME)) or self.concerns_client(field(mail, CLIENT)):
             return True
@@ -123,16 +134,16 @@ cdef class Sieve:
             return True
         recipient = field(mail, RECIPIENT)
         if (answer := self.recipients.get(recipient)) is None:
-            answer = keep(self.recipients, recipient, self.rules.concerns_recipient(recipient), self.kept)
+            answer = keep(self.recipients, recipient, self.conditions.concerns_recipient(recipient), self.kept)
         return answer
 
     cdef bint concerns_client(self, client) except -1:
-        if self.members and client in self.members:
+        if self.clients and client in self.clients:
             return True
         cdef int64_t address = read_ipv4(ascii_text(client)), block = address >> self.block_shift
         if address >= 0 and not (block < len(self.blocks) and data_of(self.blocks)[block]):
             return False
-        return self.rules.concerns_client(client)
+        return self.conditions.concerns_client(client)
 
     cdef bint concerns_name(self, name) except -1:
         cdef Span text = ascii_text(name)
@@ -141,7 +152,7 @@ cdef class Sieve:
             dot = text.data
         ending = new_bytes(dot, text.data + text.size - dot)
         if (answer := self.names.get(ending)) is None:
-            answer = keep(self.names, ending, self.rules.concerns_names(ending.decode()), self.kept)
+            answer = keep(self.names, ending, self.conditions.concerns_names(ending.decode()), self.kept)
         return answer
 
     cdef bint concerns_sender(self, sender) except -1:
@@ -153,5 +164,5 @@ cdef class Sieve:
             return True
         domain = new_bytes(text.data + at, text.size - at)
         if (answer := self.senders.get(domain)) is None:
-            answer = keep(self.senders, domain, self.rules.concerns_senders(domain), self.kept)
+            answer = keep(self.senders, domain, self.conditions.concerns_senders(domain), self.kept)
         return answer

@@ -39,22 +39,21 @@ from raftcluster.mail.greylist.dns.checks import DnsChecks
 from raftcluster.mail.greylist.dns.facts import DnsFacts, DnsQuestion
 from raftcluster.mail.greylist.dns.rules import is_exempt, may_be_correspondent, objection, spf_pool
 from raftcluster.mail.greylist.dns.service import OnFacts
-from raftcluster.mail.greylist.exempt.built_in import SPF
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
+from raftcluster.mail.greylist.reasons import CORRESPONDENT, EARLY, NEW, SPF
 from raftcluster.mail.greylist.request import NO_FINDINGS, Findings, next_request_id
 from raftcluster.mail.greylist.stages.answer_sheet import Answer
 from raftcluster.mail.greylist.stages.batch import MailBatch, Outcome, Outdated
 from raftcluster.mail.greylist.stages.overdue import seconds_until
 from raftcluster.mail.greylist.stages.stage1_screen import ConditionalExemption, exempt
-from raftcluster.mail.greylist.stages.verdicts import CORRESPONDENT
 from raftcluster.mail.greylist.verdict import Verdict
 
 DNS_SHARE: Final = 0.5
 """Fraction of a check's remaining time that DNS may use. The cluster needs the rest."""
 _END_STEP_SECONDS: Final = 0.05
 """Maximum difference between the deadlines of mails that are re-run together, since they share the earliest one."""
-_DEFERRALS: Final = ("new", "early")
+_DEFERRALS: Final = (NEW, EARLY)
 """Verdict reasons for a deferral that is based on the triplet's record, rather than on a cluster failure."""
 
 OnAnswer = Callable[[Answer], None]
@@ -227,7 +226,7 @@ class _DnsReview:
 
     def _record_late_pool(self, waiting: _Waiting, deferral: Verdict, facts: DnsFacts) -> None:
         """Record a first attempt's pool when DNS answers after the verdict, so that the retry can still be matched."""
-        if deferral.reason == "new" and (pool := _pool_of(waiting, facts)):
+        if deferral.reason == NEW and (pool := _pool_of(waiting, facts)):
             with_new_deadline = waiting._replace(end=time.monotonic() + limits.CALL_SECONDS)
             self._repeat(with_new_deadline, waiting.findings._replace(pool=pool), lambda _: None)
 

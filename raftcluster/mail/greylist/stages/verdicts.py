@@ -14,6 +14,7 @@ from raftcluster.mail.greylist.machine import check
 from raftcluster.mail.greylist.machine.check import ACCESS_LINE, FLAGS_AT, RESULT, CheckOutcome, Mail
 from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action, normal_recipient
 from raftcluster.mail.greylist.machine.settings import Settings, SettingsRevision
+from raftcluster.mail.greylist.reasons import CLIENT, CORRESPONDENT, EARLY, KNOWN, NEW, SENDER, WAITED
 from raftcluster.mail.greylist.reply import to_reply
 from raftcluster.mail.greylist.stages.batch import MailBatch
 from raftcluster.mail.greylist.verdict import Verdict, undecided
@@ -26,13 +27,10 @@ VERDICTS_KEPT: Final = 4_096
 They are cached because creating a verdict costs as much as packing its check.
 """
 
-CORRESPONDENT: Final = "correspondent"
-"""Verdict reason for a mail that passes because the recipient has written to its sender."""
-
-_KNOWN: Final = Verdict(action=PASS, reason="known")
+_KNOWN: Final = Verdict(action=PASS, reason=KNOWN)
 _WITHOUT_WAIT: Final = {
     passes: Verdict(action=PASS, reason=reason)
-    for passes, reason in {check.SERVED: "client", check.KNOWN_SENDER: "sender", check.ANSWER: CORRESPONDENT}.items()
+    for passes, reason in {check.SERVED: CLIENT, check.KNOWN_SENDER: SENDER, check.ANSWER: CORRESPONDENT}.items()
 }
 
 
@@ -91,7 +89,7 @@ class Verdicts:
             header = settings.header if self._has_header(settings, mail) else ""
             return _first_pass(delayed // 1000, header, self._node_name)
         waits = current.access_line_waits if command[FLAGS_AT] & ACCESS_LINE else current.waits
-        reason = "new" if left == waits.delay else "early"
+        reason = NEW if left == waits.delay else EARLY
         recipient = _recipient_of(mail) if "%r" in settings.text else b""
         return _deferral(reason, -(-left // 1000), settings.training, settings.text, recipient)
 
@@ -120,7 +118,7 @@ def _recipient_of(mail: Mail) -> bytes:
 @lru_cache(maxsize=VERDICTS_KEPT)
 def _first_pass(seconds: int, header: str, node: str) -> Verdict:
     line = "X-Greylist: " + header.replace("%s", str(seconds)).replace("%h", node) if header else None
-    return Verdict(action=PASS, reason="waited", delayed_seconds=seconds, header=line)
+    return Verdict(action=PASS, reason=WAITED, delayed_seconds=seconds, header=line)
 
 
 @lru_cache(maxsize=VERDICTS_KEPT)
