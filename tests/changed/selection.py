@@ -1,7 +1,8 @@
-"""Chooses the test files for some changed files. This module does no input or output.
+"""Chooses the test files for some changed files.
 
-A change gets the tests that are nearest to it. Some tests judge code that they do not import: those of the contracts,
-the replay of released logs, the simulation and others. `CALLED_FOR` says which changes get these.
+A change gets the tests that are nearest to it, and those of the commands that it affects. Some tests check code that
+they do not import: those of the contracts, the replay of released logs, the simulation and others. `CALLED_FOR` says
+which changes get these.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.changed.commands import affected_commands, command_tests
 from tests.support.checkout import LIBRARY, module_name
 
 
@@ -50,7 +52,7 @@ CALLED_FOR = {
     ),
     "greylist in C": Rule(
         places="raftcluster/mail/greylist",
-        tests="tests/native/test_check_batch.py tests/native/test_packing.py",
+        tests="tests/mail/greylist/test_exemptions.py tests/native/test_check_batch.py tests/native/test_packing.py",
     ),
     "policy server in C": Rule(places="raftcluster/mail/policy", tests="tests/native/test_policy.py"),
     "storage in C": Rule(places="storage", tests="tests/native/test_rows.py"),
@@ -80,7 +82,7 @@ def _nearest(file: Path, tests: Mapping[Path, str]) -> set[Path]:
     if file in tests:
         return {file}
     if file.parts[0] in LIBRARY and file.suffix != ".md":
-        return _of_source(file, tests)
+        return _of_source(file, tests).union(*(command_tests(each, tests) for each in affected_commands(file)))
     if file.suffix == ".py":
         return _importers(file, tests) | _readers(file, tests)
     return {CONVENTIONS / "test_docs.py"} | _readers(file, tests)

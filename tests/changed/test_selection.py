@@ -60,6 +60,28 @@ def test_no_simulation_runs_for_a_change_that_cannot_affect_it(changed: str) -> 
     assert Path("tests/simulation/test_simulation.py") not in selection.tests_of([Path(changed)], OF_THE_CHECKOUT)
 
 
+@pytest.mark.parametrize(
+    ("changed", "expected"),
+    [
+        ("raftcluster/status.py", ["test_running", "test_status"]),
+        ("raftcluster/node/status.py", ["test_running", "test_status"]),
+        ("cli/status_screen.py", ["test_running", "test_status"]),
+        ("raftcluster/mail/greylist/explain/explanation.py", ["test_explaining"]),
+        ("raftcluster/mail/report/tables.py", ["test_explaining"]),
+        ("raftcluster/mail/maillog/postgrey.py", ["test_importing"]),
+        ("storage/segment.py", []),
+    ],
+)
+def test_change_selects_the_tests_of_the_commands_it_affects(changed: str, expected: list[str]) -> None:
+    tests = {
+        Path("tests/cli/test_status.py"): "from raftcluster.cli.status_screen import watch_screen",
+        Path("tests/cli/test_running.py"): 'run("status", "--json")',
+        Path("tests/cli/test_explaining.py"): 'run(["greylist", "explain"])["status"]',
+        Path("tests/cli/test_importing.py"): "from raftcluster.cli.records import logs",
+    }
+    assert [each.stem for each in selection.tests_of([Path(changed)], tests)] == expected
+
+
 @pytest.mark.parametrize("name", selection.CALLED_FOR)
 def test_the_places_and_tests_of_a_rule_exist(name: str) -> None:
     rule = selection.CALLED_FOR[name]
