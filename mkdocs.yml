@@ -182,4 +182,5 @@ nav:
       - repository/CONTRIBUTING.md
       - repository/SECURITY.md
       - contributing/architecture.md
+      - contributing/greylist-rules.md
       - contributing/compatibility.md

@@ -1,4 +1,4 @@
-"""A contributor who follows the example of a new setting in the manual passes the contract tests."""
+"""The manual's example of a new greylist rule changes a verdict, and passes the contract tests."""
 
 import ast
 import re
@@ -8,12 +8,13 @@ import sys
 
 import pytest
 
-from raftcluster.mail.greylist.stages.verdicts import Verdicts
+from raftcluster import native
 from tests.changed.selection import CALLED_FOR
 from tests.released.releases import environment
 from tests.support import checkout
 
-GUIDE = (checkout.ROOT / "docs/contributing/compatibility.md").read_text()
+GUIDE = (checkout.ROOT / "docs/contributing/greylist-rules.md").read_text()
+EXAMPLE_TESTS = "tests/mail/greylist/test_exemptions.py"
 UNAFFECTED = (
     "tests/conventions/test_failpoints.py",
     "tests/conventions/test_imports.py",
@@ -26,32 +27,40 @@ UNAFFECTED = (
 
 
 def additions():
-    """Return the file, the class or table, and the new lines of each part of the example."""
+    """Return the file, the definition in it (if any), and the new lines of each part of the example."""
     (example,) = re.findall(r"^```python\n(.*?)^```", GUIDE, re.MULTILINE | re.DOTALL)
-    return re.findall(r"^# (\S+\.py), (?:class )?(\w+).*\n((?: .*\n)+)", example, re.MULTILINE)
+    return re.findall(r"^# (\S+\.py)(?:, (\w+))?\n((?:.+\n)+)", example, re.MULTILINE)
 
 
 def end_of_entries(source, name):
-    """Return the number of the last line of a class's fields, or of the entries in a table of features."""
+    """Return the number of the last line of a module, a function, a class's fields, or a table's entries."""
+    if not name:
+        return len(source.splitlines())
     for statement in ast.parse(source).body:
         match statement:
             case ast.ClassDef() if statement.name == name:
                 return max(each.end_lineno for each in statement.body if not isinstance(each, ast.FunctionDef))
+            case ast.FunctionDef() if statement.name == name:
+                return statement.end_lineno
+            case ast.Assign(targets=[ast.Name() as target], value=ast.List() as table) if target.id == name:
+                return table.elts[-1].end_lineno
             case ast.AnnAssign(value=ast.Call(args=[ast.Dict() as table])) if statement.target.id == name:
                 return table.values[-1].end_lineno
-    pytest.fail(f"docs/contributing/compatibility.md names {name}, which is not in its file")
+    pytest.fail(f"docs/contributing/greylist-rules.md names {name}, which is not in its file")
 
 
 def run_python(folder, *arguments):
     command = [sys.executable, *arguments]
     done = subprocess.run(command, cwd=folder, env=environment(folder), capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
 
 
 @pytest.fixture
 def copy(tmp_path):
     links = [f"raftcluster/{name}" for name in ("storage", "transport", "cli")]
-    for file in [*checkout.files(), *links]:
+    built = [file.relative_to(checkout.ROOT) for file in checkout.ROOT.glob("raftcluster/native/*.so")]
+    for file in [*checkout.files(), *links, *built]:
         (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy2(checkout.ROOT / file, tmp_path / file, follow_symlinks=False)
     # The files have kept their times, so only those that the test changes need to be compiled again.
@@ -62,9 +71,10 @@ def copy(tmp_path):
     return tmp_path
 
 
-def test_the_method_in_which_the_setting_acts_exists():
-    (method,) = re.findall(r"here in `Verdicts\.(\w+)`", GUIDE)
-    assert hasattr(Verdicts, method)
+def test_places_named_in_the_example_exist():
+    assert additions()
+    for file, name, _ in additions():
+        assert end_of_entries((checkout.ROOT / file).read_text(), name) > 0
 
 
 @pytest.mark.slow
@@ -80,8 +90,13 @@ def test_the_example_of_a_new_setting_passes_the_contract_tests(copy):
 from docs.generators.reference import committed_pages
 for file, text in committed_pages().items():
     file.write_text(text)
+from raftcluster import EXTENSION_STATE
+print(EXTENSION_STATE)
 """
-    run_python(copy, "-c", write_pages)
-    assert "### `quiet`" in (copy / "docs/reference/settings.md").read_text()
-    options = ["--quiet", "--tb=short", *(f"--deselect={each}" for each in UNAFFECTED)]
-    run_python(copy, "-m", "pytest", *options, *CALLED_FOR["contracts"].tests.split())
+    assert run_python(copy, "-c", write_pages).strip() == native.EXTENSION_STATE
+    assert "### `exempt_universities`" in (copy / "docs/reference/settings.md").read_text()
+    assert "| `university` |" in (copy / "docs/reference/mail-log.md").read_text()
+    options = ["--quiet", "--tb=short", "-rfp", *(f"--deselect={each}" for each in UNAFFECTED)]
+    contracts = [file for file in CALLED_FOR["contracts"].tests.split() if file not in UNAFFECTED]
+    output = run_python(copy, "-m", "pytest", *options, EXAMPLE_TESTS, *contracts)
+    assert f"PASSED {EXAMPLE_TESTS}::test_check_passes_the_example[university" in output
