@@ -1,4 +1,4 @@
-"""`./run check` chooses the tests that are nearest to a change, and those that judge it from afar."""
+"""`./run check` chooses the tests that are nearest to a change, and those that cover it indirectly."""
 
 from pathlib import Path
 
@@ -31,7 +31,7 @@ OF_THE_CHECKOUT = {file.relative_to(ROOT): "" for file in ROOT.glob("tests/**/te
         ("docs/mail/lists.md", ["test_docs", "test_lists"]),
     ],
 )
-def test_the_nearest_tests_are_chosen(changed, expected):
+def test_change_selects_the_tests_that_import_or_name_the_file(changed, expected):
     chosen = selection.tests_of([Path(changed)], {Path(name): text for name, text in TESTS.items()})
     assert [each.stem for each in chosen] == expected
 
@@ -49,7 +49,7 @@ def test_the_nearest_tests_are_chosen(changed, expected):
         ("cli/serve.py", "released/test_surface.py"),
     ],
 )
-def test_a_change_gets_the_tests_that_judge_it_from_afar(changed: str, expected: str) -> None:
+def test_change_selects_the_tests_that_cover_it_indirectly(changed: str, expected: str) -> None:
     assert Path("tests", expected) in selection.tests_of([Path(changed)], OF_THE_CHECKOUT)
 
 
@@ -83,6 +83,6 @@ def test_change_selects_the_tests_of_the_commands_it_affects(changed: str, expec
 
 
 @pytest.mark.parametrize("name", selection.CALLED_FOR)
-def test_the_places_and_tests_of_a_rule_exist(name: str) -> None:
+def test_paths_in_selection_rules_exist(name: str) -> None:
     rule = selection.CALLED_FOR[name]
     assert [path for path in f"{rule.places} {rule.tests}".split() if not (ROOT / path).exists()] == []

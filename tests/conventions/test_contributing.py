@@ -79,7 +79,7 @@ def test_places_named_in_the_example_exist():
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_the_example_of_a_new_setting_passes_the_contract_tests(copy):
+def test_example_rule_changes_a_verdict_and_passes_the_contract_tests(copy):
     for file, name, added in additions():
         source = (copy / file).read_text()
         lines = source.splitlines(keepends=True)

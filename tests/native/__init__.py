@@ -1,1 +1,1 @@
-"""The C extension against the Python that it stands for."""
+"""Differential tests of the C extension and its Python equivalents."""

@@ -1,6 +1,6 @@
-"""A seeded life of a greylist, printed line by line: `python -m tests.native.checks FIRST_SEED SEEDS ENTRIES`.
+"""A seeded run of a greylist, printed line by line: `python -m tests.native.checks FIRST_SEED SEEDS ENTRIES`.
 
-The APIs of two nodes share an applier over real tables. The life has checks of usual and odd mails, damaged commands,
+The APIs of two nodes share an applier over real tables. The run has checks of usual and odd mails, damaged commands,
 changes of settings and lists, expiry, and checkpoints that go through runs. The output must be the same with and
 without the C extension.
 """
@@ -71,7 +71,7 @@ PAUSES_MS = [0, 1, 1, 10, 1_000, 30_000, 60_000, 180_000, 3_600_000]
 
 
 class Log:
-    """Makes one entry of all that waits, and applies it."""
+    """A log that applies all pending commands as one entry."""
 
     def __init__(self, store):
         self.store, self.applier = store, Applier(all_machines(), store, 300, 0)
@@ -97,7 +97,7 @@ class Log:
                 callback(None if result[0] else result[1], operations.error_of(result))
 
     def checkpoint(self):
-        """Begin or end one."""
+        """Start a checkpoint, or finish the one in progress."""
         overlay, done = self.applier.overlay, threading.Event()
         if overlay.frozen:
             overlay.release()
@@ -140,7 +140,7 @@ class Host:
 
 
 def damaged(data, chance):
-    """With a byte changed, added or removed, or cut short."""
+    """Return the data with a byte changed, added or removed, or cut short."""
     at, byte = (
         chance.choice([32, len(data) - 1, chance.randrange(len(data) + 1)]),
         chance.randrange(chance.choice([128, 256])),
@@ -184,7 +184,7 @@ def act(log, greylist, mails, chance):
 
 
 def burst(log, greylist):
-    """An entry of first attempts alone."""
+    """Fill one entry with first attempts only."""
     log.apply()
     for number in range(150):
         mail = {
@@ -195,7 +195,7 @@ def burst(log, greylist):
         greylist.submit(lambda *answer: print("verdict", ascii(answer)), **mail)
 
 
-def live(seed, entries, store):
+def run_scenario(seed, entries, store):
     chance, log, mails = Random(seed), Log(store), []
     time.monotonic = lambda: log.now / 1000
     activity, gate = Activity(time.monotonic), FeatureGate(log.applier.tables("cluster"), GREYLIST_FEATURES)
@@ -241,5 +241,5 @@ if __name__ == "__main__":
         print("seed", seed)
         with tempfile.TemporaryDirectory(dir=memory()) as folder:
             store = LmdbTableStore(Path(folder, "tables"), bounds=RunBounds(8, 1, 64, 3, 3, slice_keys=32))
-            live(seed, entries, store)
+            run_scenario(seed, entries, store)
             store.close()

@@ -29,7 +29,7 @@ FLAGS = {check.NULL_SENDER: 0.1, check.HASHED: 0.1, check.CLIENT: 0.2, check.ANS
 
 
 def damaged(data, chance):
-    """With a byte changed, added or removed, or cut short."""
+    """Return the data with a byte changed, added or removed, or cut short."""
     at = chance.choice([24, 25, 32, len(data) - 1, chance.randrange(len(data) + 1)])
     byte = bytes([chance.choice([0, 1, 2, 17, 255, chance.randrange(256)])])
     return data[:at] + chance.choice([byte + data[at + 1 :]] * 3 + [byte + data[at:], data[at + 1 :], b""])
@@ -58,7 +58,7 @@ class Node:
         self.overlay.commit()
 
     def checkpoint(self, index):
-        """Begin or end one."""
+        """Start a checkpoint, or finish the one in progress."""
         if self.overlay.frozen:
             eventually(lambda: self.done)
             self.overlay.release()
@@ -75,7 +75,7 @@ def triplet(number):
 
 
 def new_check(chance, revision, newest):
-    """Of a recent triplet, whose aliases it shares with its neighbours."""
+    """Return a check of a recent triplet, which shares aliases with its neighbors."""
     number = newest - int(chance.expovariate(1 / 40))
     flags = sum(flag for flag, share in FLAGS.items() if chance.random() < share)
     rest = clients.client_key(rules.network_in(triplet(number))) if flags & check.HASHED else triplet(number)
@@ -126,7 +126,7 @@ def odd_row(chance, node, newest, now):
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + 4 * SCALE))
-def test_a_batch_gives_the_results_and_rows_of_single_checks(seed, tmp_path, monkeypatch, caplog):
+def test_batch_gives_the_same_results_and_rows_as_single_checks(seed, tmp_path, monkeypatch, caplog):
     caplog.set_level(logging.CRITICAL, "raftcluster.engine")
     monkeypatch.setattr(batch, "CheckBatch", extension.CheckBatch)
     nodes = ours, plain = Node(tmp_path / "batch", True), Node(tmp_path / "single", False)

@@ -34,7 +34,7 @@ def common_lines(module, *arguments):
 
 
 @pytest.mark.parametrize(("extension", "state"), [("on", "in use"), ("Off", "off (RAFTCLUSTER_EXTENSION)")])
-def test_version_says_which_one_runs(extension, state):
+def test_version_command_shows_whether_the_extension_is_in_use(extension, state):
     with start(extension, "-c", "from raftcluster.cli.main import main; main()", "version") as command:
         assert state in command.stdout.read()
 
@@ -50,7 +50,7 @@ def test_an_outdated_build_is_not_used(tmp_path):
 
 
 @pytest.mark.slow
-def test_checks_have_equal_commands_verdicts_and_tables():
+def test_c_and_python_produce_equal_commands_verdicts_and_tables():
     kinds, reasons = Counter(), set()
     for line in common_lines("tests.native.checks", SEED, 8 * SCALE, 200):
         kinds[line.split()[0].strip("0123456789")] += 1

@@ -52,7 +52,7 @@ def request(chance):
 
 
 @pytest.mark.slow
-def test_requests_are_read_as_the_parser_reads_them():
+def test_c_and_python_parse_policy_requests_identically():
     print("seed", SEED)
     chance, kinds = Random(SEED), Counter()
     for _ in range(500):
@@ -87,7 +87,7 @@ def exchange(send, receive, states, messages):
         return ascii((send([near for near, _ in pairs], messages), receive([far for _, far in pairs], 2_048)))
 
 
-def test_sockets_have_equal_results_and_errors():
+def test_c_and_python_socket_calls_give_equal_results_and_errors():
     print("seed", SEED)
     chance, plain = Random(SEED), (native.PLAIN["send_to_each"], native.PLAIN["receive_from_each"])
     for _ in range(300):

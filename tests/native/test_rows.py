@@ -20,7 +20,7 @@ def new_changes(chance, most):
     return {key: chance.choice([None, b"", b"-", b"value", key]) for key in keys}
 
 
-def test_rows_are_sorted_and_merged_alike():
+def test_c_and_python_sort_and_merge_rows_identically():
     chance = Random(SEED)
     for _ in range(300):
         found = []
@@ -35,14 +35,14 @@ def test_rows_are_sorted_and_merged_alike():
 
 
 @pytest.mark.parametrize("row", [None, b"key", (), (None, b""), ("text", b""), (b"key", 1), (b"key",)])
-def test_what_is_no_row_is_an_error(row):
+def test_malformed_row_raises_an_error(row):
     with pytest.raises((TypeError, ValueError, IndexError)):
         list(extension.merged_rows([iter([(b"a", b"+"), row or [], (b"z", b"+")])], iter(()), runs.REMOVED))
     with pytest.raises(TypeError):
         list(extension.sorted_rows({b"a": b"", row: 1}, b"+", runs.REMOVED))
 
 
-def test_look_ups_read_the_same_runs_and_find_the_same_rows():
+def test_c_and_python_lookups_read_the_same_runs_and_find_the_same_rows():
     chance = Random(SEED)
     for _ in range(100):
         table, *layers = [new_changes(chance, 60) for _ in range(chance.randint(1, 7))]
@@ -68,7 +68,7 @@ def test_look_ups_read_the_same_runs_and_find_the_same_rows():
 
 
 @pytest.mark.parametrize("finder", both("RowFinder"))
-def test_a_failed_read_is_translated(finder):
+def test_row_finder_converts_a_read_error_to_the_given_exception(finder):
     def read(*_):
         raise OSError("damaged")
 
