@@ -20,10 +20,11 @@ UNAFFECTED = (
     "tests/conventions/test_imports.py",
     "tests/conventions/test_rules.py",
     "tests/conventions/test_threads.py",
+    "tests/server/test_rights.py",
     "tests/released/test_replicated.py::test_released_logs_of_objects",
     "tests/released/test_replicated.py::test_the_logs_have_every_released_command",
 )
-"""Contract tests that a new setting cannot fail: those of the code's structure, of objects, and of recorded files."""
+"""Contract tests that a new rule cannot fail: those of the code's structure, rights, objects and recorded files."""
 
 
 def additions():

@@ -7,13 +7,17 @@ two cannot disagree.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import KW_ONLY, dataclass
-from typing import NamedTuple
+from dataclasses import KW_ONLY, dataclass, replace
+from functools import lru_cache
+from typing import Final, NamedTuple
 
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import normal_sender, to_bytes
 from raftcluster.mail.greylist.reasons import Reason
 from raftcluster.mail.text import cut
+
+_RESULTS_KEPT: Final = 4_096
+"""Size of the cache of each condition."""
 
 
 class Envelope(NamedTuple):
@@ -52,6 +56,13 @@ class Exemption:
     """A condition on the sender's domain in lower case, such as `b"example.net"`. The domain may be empty."""
     envelope: Callable[[Envelope], bool] | None = None
     """A condition on anything else. If it is the only one, every mail is screened in Python, which is slower."""
+
+    def cached(self) -> Exemption:
+        """Return a copy that caches its results for recipients and name endings, which recur."""
+        cache = lru_cache(_RESULTS_KEPT)
+        recipient = None if self.recipient is None else cache(self.recipient)
+        name_ending = None if self.name_ending is None else cache(self.name_ending)
+        return replace(self, recipient=recipient, name_ending=name_ending)
 
 
 def ending_of(client_name: str | None) -> str:
