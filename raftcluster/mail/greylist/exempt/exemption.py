@@ -20,7 +20,7 @@ _RESULTS_KEPT: Final = 4_096
 """Size of the cache of each condition."""
 
 
-class Envelope(NamedTuple):
+class NormalMail(NamedTuple):
     """A valid mail, with one type for each field, whichever the caller has used."""
 
     client: str
@@ -54,7 +54,7 @@ class Exemption:
     """
     sender_domain: Callable[[bytes], bool] | None = None
     """A condition on the sender's domain in lower case, such as `b"example.net"`. The domain may be empty."""
-    envelope: Callable[[Envelope], bool] | None = None
+    envelope: Callable[[NormalMail], bool] | None = None
     """A condition on anything else. If it is the only one, every mail is screened in Python, which is slower."""
 
     def cached(self) -> Exemption:
@@ -79,7 +79,7 @@ def domain_of(sender: str | bytes) -> bytes:
     return domain.lower().rstrip(b".") if at else b""
 
 
-def envelope_of(mail: Mail, recipient: bytes) -> Envelope:
+def envelope_of(mail: Mail, recipient: bytes) -> NormalMail:
     """Return the argument for `Exemption.envelope`. `recipient` is in normal form."""
     sender = bytes(normal_sender(mail.sender))
-    return Envelope(mail.client, (mail.client_name or "").lower(), sender, recipient, cut(mail.helo).lower())
+    return NormalMail(mail.client, (mail.client_name or "").lower(), sender, recipient, cut(mail.helo).lower())
