@@ -52,7 +52,7 @@ def _variables(frame: FrameType) -> Iterator[str]:
     for name, value in frame.f_locals.items():
         if not name.isidentifier() or callable(value):
             continue
-        if type(value).__repr__ is not object.__repr__:
+        if any("__repr__" in vars(base) for base in type(value).__mro__ if base is not object):
             yield f"{name} = {_format(value, code)}"
         attributes = getattr(value, "__dict__", {})
         for attribute in code.co_names:
