@@ -298,7 +298,7 @@ class Prospect(TypedDict):
     """Each voter that is linked to the sender, with the round-trip time in seconds if that is known."""
 
 
-class LogPosition(TypedDict):
+class PositionReport(TypedDict):
     """A member's notice of which entries it may still need; see `retention`."""
 
     type: Literal["position"]
@@ -336,7 +336,7 @@ class StopNotice(TypedDict):
 
 ElectionMessage = RequestVote | Vote | PreVote | PreVoteGrant | CurrentTerm | Transfer | TimeoutNow
 ReadMessage = ReadIndex | ReadAt | ReadProbe | ReadAck
-AddedMessage = DiskEvidence | Compare | Digests | Prospect | LogPosition | Alarms | LogEnd | StopNotice
+AddedMessage = DiskEvidence | Compare | Digests | Prospect | PositionReport | Alarms | LogEnd | StopNotice
 Message = Append | Acknowledgment | ElectionMessage | Forward | ReadMessage | AddedMessage
 """Any message on a link."""
 
