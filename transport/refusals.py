@@ -75,22 +75,24 @@ class HungUp(Refused):
 
 
 class RefusalCounter:
-    """Counts refusals, and reports them to a `QuietLog`. Thread-safe."""
+    """Counts refusals, and logs those that a `QuietLog` admits. Thread-safe."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self.counts: Counter[str] = Counter()
         """Number of refusals for each reason since startup, including those that were not logged."""
         self._lock = threading.Lock()
-        self._log = QuietLog(
-            LOGGER, clock, seconds=limits.REFUSAL_LOG_SECONDS, suffix="; {} more like this since the last line"
-        )
+        self._log = QuietLog(LOGGER, clock, seconds=limits.REFUSAL_LOG_SECONDS)
 
     def note(self, peer: str, refused: Refused) -> None:
         """Count a refusal, and log it unless the same reason and peer were logged within `REFUSAL_LOG_SECONDS`."""
         with self._lock:
             self.counts[refused.reason] += 1
         level = logging.INFO if isinstance(refused, HungUp) else logging.WARNING
-        remedy = f" ({refused.remedy})" if refused.remedy else ""
         # The level is part of the kind, so that a hang-up does not suppress the warning about a real TLS error.
-        kind = (level, refused.reason, peer)
-        self._log.log(level, f"refused [{refused.reason}] {peer}: {refused.message}{remedy}", kind)
+        suppressed = self._log.admit((level, refused.reason, peer))
+        if suppressed is None:
+            return
+        remedy = f" ({refused.remedy})" if refused.remedy else ""
+        count = f"; {suppressed} more like this since the last line" if suppressed else ""
+        # Applications' log filters read the template and its arguments, and error trackers group by the template.
+        LOGGER.log(level, "refused [%s] %s: %s%s%s", refused.reason, peer, refused.message, remedy, count)

@@ -181,6 +181,14 @@ def test_peer_disconnect_is_logged_as_info_and_does_not_suppress_warnings(caplog
     assert ([record.levelname for record in caplog.records], log.counts) == (["INFO", "WARNING"], {"tls": 2})
 
 
+def test_a_refusal_is_logged_with_its_template_and_arguments(caplog: pytest.LogCaptureFixture) -> None:
+    RefusalCounter().note("192.0.2.7", Refused("pin", "wrong key", remedy="join again"))
+    (record,) = caplog.records
+    assert record.msg == "refused [%s] %s: %s%s%s"
+    assert record.args == ("pin", "192.0.2.7", "wrong key", " (join again)", "")
+    assert record.module == "refusals"
+
+
 def test_the_refusal_log_is_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     clock = [100.0]
     log = RefusalCounter(lambda: clock[0])
