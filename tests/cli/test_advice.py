@@ -92,7 +92,9 @@ def test_destroy_prompt_lists_the_files_and_software_to_remove(path: Path, progr
         assert "leave the program" in run(path, "destroy", "--keep-software", given="no\n").stderr
 
 
-def test_plan_does_not_show_an_unreadable_folder_as_empty(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_destroy_plan_does_not_list_an_unreadable_directory_as_empty(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     folder = path / "backups"
     folder.mkdir()
     scandir = os.scandir
@@ -107,7 +109,7 @@ def test_plan_does_not_show_an_unreadable_folder_as_empty(path: Path, monkeypatc
         assert f"remove {folder} (size unknown" in run(path, "destroy", "--this-host", "--dry-run").stdout
 
 
-def test_advice_of_a_failed_destroy_repeats_keep_software(path: Path, program: Path) -> None:
+def test_retry_command_suggested_by_a_failed_destroy_retains_the_keep_software_flag(path: Path, program: Path) -> None:
     destroy_as_advised(path, run(path, "destroy", "--keep-software").stderr)
     assert program.exists()
     assert not path.exists()
@@ -124,7 +126,9 @@ def test_backup_warns_about_a_path_in_the_data_directory(path: Path, tmp_path: P
 
 
 @pytest.mark.parametrize("state", ["member", "REMOVED", "DESTROYED", "only the backup"])
-def test_restore_advice_keeps_a_backup_in_the_data_directory(path: Path, backup: Path, state: str) -> None:
+def test_cleanup_suggested_by_restore_preserves_a_backup_stored_in_the_data_directory(
+    path: Path, backup: Path, state: str
+) -> None:
     if state == "only the backup":
         shutil.rmtree(path)
         path.mkdir()
@@ -140,7 +144,9 @@ def test_restore_advice_keeps_a_backup_in_the_data_directory(path: Path, backup:
     assert run(path, "restore", moved, *ADDRESS).returncode == 0
 
 
-def test_restore_advice_leaves_a_symlink_in_place(path: Path, backup: Path, tmp_path: Path) -> None:
+def test_restore_suggests_moving_the_contents_of_a_symlinked_data_directory(
+    path: Path, backup: Path, tmp_path: Path
+) -> None:
     link = tmp_path / "link"
     link.symlink_to(path)
     assert f"move everything in {link} " in run(link, "restore", str(backup), *ADDRESS).stderr
@@ -148,7 +154,7 @@ def test_restore_advice_leaves_a_symlink_in_place(path: Path, backup: Path, tmp_
 
 @pytest.mark.parametrize("state", ["member", "removed", "interrupted teardown"])
 @pytest.mark.parametrize("command", ["init", "certs request"])
-def test_following_the_cleanup_advice_keeps_the_software_installed(
+def test_suggested_cleanup_command_keeps_the_software_installed(
     path: Path, program: Path, state: str, command: str
 ) -> None:
     if state == "removed":
@@ -161,7 +167,7 @@ def test_following_the_cleanup_advice_keeps_the_software_installed(
     assert run(path, *arguments, *ADDRESS).returncode == 0
 
 
-def test_advice_to_restore_again_clears_the_restored_directory(path: Path, program: Path, backup: Path) -> None:
+def test_restore_can_be_repeated_after_running_the_suggested_cleanup(path: Path, program: Path, backup: Path) -> None:
     shutil.rmtree(path)
     destroy_as_advised(path, run(path, "restore", str(backup), *ADDRESS).stderr)
     assert program.exists()
@@ -170,7 +176,7 @@ def test_advice_to_restore_again_clears_the_restored_directory(path: Path, progr
 
 @pytest.mark.parametrize("was_kept", [False, True])
 @pytest.mark.parametrize("options", [(), ("--keep-software",)])
-def test_resumed_teardown_keeps_the_program_if_either_run_asks(
+def test_resumed_teardown_honors_keep_software_from_either_run(
     path: Path, program: Path, was_kept: bool, options: tuple[str, ...]
 ) -> None:
     interrupt_teardown(path, "" if was_kept else str(program))

@@ -180,7 +180,7 @@ def test_schema_mismatch_on_join_or_restore_suggests_the_app_option(folder: Path
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
 @pytest.mark.parametrize("machines", [(), (Visits,)], ids=["plain", "own classes"])
-def test_rejoin_advice_mentions_the_app_option_only_for_custom_machines(machines: tuple[type, ...]) -> None:
+def test_rejoin_hint_mentions_the_app_option_only_for_custom_state_machines(machines: tuple[type, ...]) -> None:
     with Cluster(3, *machines, mail=False) as cluster:
         node = cluster[0]
         node._on_health("failed", REBUILD)
@@ -199,7 +199,7 @@ def test_rejoin_advice_mentions_the_app_option_only_for_custom_machines(machines
 
 
 @pytest.mark.slow
-def test_the_installed_command_does_not_import_from_the_current_directory(folder: Path) -> None:
+def test_installed_cli_does_not_import_from_the_current_directory(folder: Path) -> None:
     command = [str(Path(sys.executable).with_name("raftcluster")), "-C", "a", "recover", "--app", "shop:app"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=SECONDS, check=False)
     assert done.returncode == 4
@@ -207,7 +207,7 @@ def test_the_installed_command_does_not_import_from_the_current_directory(folder
     assert "the shop is imported" not in done.stderr
 
 
-def test_a_class_and_a_list_are_sorted_into_machines_and_extensions(folder: Path) -> None:
+def test_load_app_separates_state_machines_from_extensions(folder: Path) -> None:
     assert [each.name for each in load_app("shop.py:Visits")["machines"]] == ["visits"]
     assert [each.name for each in load_app("shop.py:Till")["extensions"]] == ["till"]
     listed = load_app("shop.py:parts")
@@ -215,7 +215,7 @@ def test_a_class_and_a_list_are_sorted_into_machines_and_extensions(folder: Path
     assert [each.name for each in listed["extensions"]] == ["till"]
 
 
-def test_an_installed_module_is_found_by_its_name(folder: Path) -> None:
+def test_app_can_be_loaded_by_module_name(folder: Path) -> None:
     sys.path.append(str(folder))
     assert load_app("shop:app")["product"] == "shop/1.0"
 
@@ -267,7 +267,7 @@ MISTAKES = {
 
 
 @pytest.mark.parametrize("app", MISTAKES)
-def test_invalid_app_option_fails_with_a_remedy_and_creates_nothing(folder: Path, app: str) -> None:
+def test_invalid_app_option_fails_with_a_hint_and_creates_no_files(folder: Path, app: str) -> None:
     for name, source in FAULTY.items():
         (folder / name).write_text(source)
     done = commands.run(folder / "a", "certs", "request", "request", "--listen", "127.0.0.1:1", "--app", app, "--json")
@@ -278,7 +278,7 @@ def test_invalid_app_option_fails_with_a_remedy_and_creates_nothing(folder: Path
 
 
 @pytest.mark.parametrize("changeable", ["", "opt", "opt/shop.py", "opt/other.py", "opt/__pycache__", "opt/store/a.py"])
-def test_root_refuses_to_import_from_paths_writable_by_other_users(
+def test_app_writable_by_other_users_is_not_imported_as_root(
     folder: Path, monkeypatch: pytest.MonkeyPatch, changeable: str
 ) -> None:
     for name in ("opt/shop.py", "opt/other.py", "opt/__pycache__/a.pyc", "opt/store/__init__.py", "opt/store/a.py"):
@@ -294,7 +294,7 @@ def test_root_refuses_to_import_from_paths_writable_by_other_users(
     assert "shop" not in sys.modules
 
 
-def test_root_does_not_import_the_file_of_another_user(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_app_owned_by_another_user_is_not_imported_as_root(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     if os.geteuid() == 0:
         os.chown(folder / "shop.py", 65534, -1)
     monkeypatch.setattr(os, "geteuid", lambda: 0)

@@ -93,9 +93,7 @@ def test_restore_creates_a_new_cluster_and_rejects_a_truncated_backup(served: Pa
     assert run(tmp_path / "other", "backup", "verify").exit_code == 2
 
 
-def test_recover_shows_a_preview_requires_confirmation_and_rejects_needless_recovery(
-    served: Path, tmp_path: Path
-) -> None:
+def test_recover_shows_a_preview_and_requires_confirmation(served: Path, tmp_path: Path) -> None:
     held = run(served, "recover", "--preview")
     assert held.exit_code == 8
     assert "is already used by process" in held.stderr

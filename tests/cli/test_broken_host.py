@@ -171,7 +171,7 @@ def test_single_node_rebuilds_corrupt_tables_from_an_intact_log(path: Path) -> N
         assert service.node.config.get("kept", consistency="linearizable") == 1
 
 
-def test_status_suggests_moving_corrupt_local_settings_away(tmp_path: Path) -> None:
+def test_status_suggests_moving_a_corrupt_local_settings_file(tmp_path: Path) -> None:
     path = tmp_path / "data"  # A node with mail reads these settings at its start.
     raftcluster.init(path, cluster="test", node="mx1", listen=("127.0.0.1", *free_ports(1)))
     (path / "local/data.mdb").write_bytes(bytes(8192))

@@ -108,7 +108,7 @@ def test_watch_on_a_follower_sees_a_change_made_on_the_leader(cluster: CommandLi
     changes.close()
 
 
-def test_a_sender_deferred_at_one_node_passes_at_another(cluster: CommandLineCluster) -> None:
+def test_sender_greylisted_on_one_node_passes_on_another(cluster: CommandLineCluster) -> None:
     cli(cluster.follower(), "greylist", "settings", "delay=1")
     addresses = [client(each).status()["policy"]["address"] for each in cluster.directories]
     with PolicyClient(addresses[0]) as first, PolicyClient(addresses[2]) as last:

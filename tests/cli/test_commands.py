@@ -149,7 +149,7 @@ def test_revision_mismatch_exits_4_with_a_json_error_code(run: Run) -> None:
     assert result.stderr.startswith("error: ")
 
 
-def test_greylist_settings_are_shown_changed_and_cross_validated(run: Run) -> None:
+def test_greylist_settings_command_shows_updates_and_validates_settings(run: Run) -> None:
     assert value(run("greylist", "settings", "--json"))["delay"] == 180
     assert "240" in run("greylist", "settings", "delay=240", "text=Wait %s s", "--reason", "slow").stdout
     refused = run("greylist", "settings", "window=100")
@@ -173,7 +173,7 @@ def test_exemptions_show_reports_disabled_exemptions(run: Run, off: tuple[str, .
     assert value(run("greylist", "exemptions", "show", "--json")) == before
 
 
-def test_explain_shows_the_reply_and_no_internal_rows(run: Run, node: LocalNode) -> None:
+def test_greylist_explain_shows_the_reply_and_hides_internal_fields(run: Run, node: LocalNode) -> None:
     shown = run("greylist", "explain", "192.0.2.7", "a@example.net", "b@example.org").stdout
     verdict = node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
     assert verdict.text in shown
@@ -187,7 +187,7 @@ def test_explain_suggests_the_name_option_when_it_is_omitted(run: Run) -> None:
     assert not run(*explain, "--name", "mx.example.net").stderr
 
 
-def test_an_export_to_standard_output_can_be_imported(run: Run, node: LocalNode, tmp_path: Path) -> None:
+def test_greylist_export_to_stdout_can_be_imported(run: Run, node: LocalNode, tmp_path: Path) -> None:
     node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
     file = tmp_path / "piped"
     file.write_text(run("greylist", "export", "-").stdout)
@@ -204,7 +204,9 @@ def test_greylist_explain_and_stats_report_a_recorded_triplet(run: Run, node: Lo
     assert "records" in run("greylist", "stats").stdout
 
 
-def test_greylist_records_are_listed_exported_forgotten_and_imported(run: Run, node: LocalNode, tmp_path: Path) -> None:
+def test_greylist_records_can_be_listed_exported_deleted_and_imported(
+    run: Run, node: LocalNode, tmp_path: Path
+) -> None:
     for number in range(3):
         node.greylist.check(client=f"192.0.{number}.7", sender=f"s{number}x@example.net", recipient="b@example.org")
     node.host.now += 1
@@ -255,7 +257,7 @@ def test_failed_greylist_export_keeps_an_existing_file(
     assert "No such file" in refused.stderr
 
 
-def test_leases_are_listed(run: Run, node: LocalNode) -> None:
+def test_leases_command_lists_held_leases(run: Run, node: LocalNode) -> None:
     assert value(run("lease", "list", "--json")) == []
     with node.lease("nightly-scan"):
         (row,) = value(run("lease", "list", "--json"))
@@ -263,7 +265,7 @@ def test_leases_are_listed(run: Run, node: LocalNode) -> None:
         assert "nightly-scan" in run("lease", "list").stdout
 
 
-def test_the_quarantine_is_listed_shown_released_and_discarded(run: Run, node: LocalNode) -> None:
+def test_quarantined_mail_can_be_inspected_released_and_discarded(run: Run, node: LocalNode) -> None:
     message = b"To: spoofed@example.com\r\n\r\nhello\r\n"
     delivered: list[bytes] = []
 
@@ -302,7 +304,7 @@ def test_the_quarantine_is_listed_shown_released_and_discarded(run: Run, node: L
     assert run("quarantine", "show", "17").exit_code == 4
 
 
-def test_greylist_lists_are_changed_shown_and_tested(run: Run) -> None:
+def test_greylist_lists_can_be_edited_shown_and_tested(run: Run) -> None:
     assert run("greylist", "lists", "show").stdout == "no entries\n"
     assert "revision 1" in run("greylist", "lists", "add", "allow", "client", "192.0.2.7", "--comment", "ours").stdout
     made = run("greylist", "lists", "add", "greylist", "sender-domain", "example.net", "--expires", "30d", "--json")
@@ -352,7 +354,9 @@ def test_notifications_are_published_listed_and_acknowledged(run: Run) -> None:
     assert run("notifications", "publish", "loud", "x").exit_code == 4
 
 
-def test_members_are_listed_and_moved_and_invalid_removals_are_rejected(run: Run, initialized_node: LocalNode) -> None:
+def test_members_commands_list_and_move_members_and_reject_invalid_removals(
+    run: Run, initialized_node: LocalNode
+) -> None:
     assert "127.0.0.1:9777" in run("members").stdout
     assert value(run("members", "--json"))[0]["name"] == "mx1"
     moved = run("members", "move", "mx1", "[2001:db8::1]:9777")
@@ -386,7 +390,7 @@ def test_invite_prints_only_the_token_on_stdout(run: Run, initialized_node: Loca
 
 
 @pytest.mark.parametrize(("count", "repeats"), [(16, 1), (16, 2), (18, 1)])
-def test_invite_warns_about_addresses_beyond_the_limit(
+def test_invite_warns_if_given_too_many_addresses(
     run: Run, initialized_node: LocalNode, count: int, repeats: int
 ) -> None:
     addresses = [f"192.0.2.{number}" for number in range(1, count + 1)]
@@ -398,7 +402,7 @@ def test_invite_warns_about_addresses_beyond_the_limit(
         assert "warning" not in invited.stderr
 
 
-def test_invite_warns_if_a_name_has_too_many_addresses(
+def test_invite_warns_if_a_hostname_resolves_to_too_many_addresses(
     run: Run, initialized_node: LocalNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
@@ -458,7 +462,7 @@ def test_destroy_requires_the_cluster_name_as_confirmation(run: Run, initialized
     assert initialized_node.host.query("cluster", ClusterView.read).destruction is None
 
 
-def test_transfer_prints_the_leader_and_rejects_a_non_voter(run: Run, initialized_node: LocalNode) -> None:
+def test_leadership_transfer_prints_the_leader_and_rejects_a_non_voter(run: Run, initialized_node: LocalNode) -> None:
     initialized_node.held.set()
     assert run("transfer").stdout == "mx1 is the leader\n"
     refused = run("transfer", "mx9")

@@ -64,7 +64,7 @@ def _sample_value(kind: click.ParamType[object]) -> str:
 @pytest.mark.parametrize(
     "path", [each for each in LEAVES if " ".join(each[0]) not in WITHOUT_A_NODE], ids=lambda each: str(each)
 )
-def test_commands_that_need_a_node_exit_7_without_one(
+def test_node_commands_exit_7_if_no_node_is_running(
     path: tuple[tuple[str, ...], click.Command], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     words, command = path
@@ -133,7 +133,7 @@ def test_invalid_address_is_rejected(text: str) -> None:
 @pytest.mark.parametrize(
     ("text", "value"), [("5", 5), ("true", True), ('"5"', "5"), ("[1]", [1]), ("text", "text"), ("", "")]
 )
-def test_value_is_parsed_as_json_with_fallback_to_text(text: str, value: object) -> None:
+def test_value_is_parsed_as_json_if_valid_and_as_text_otherwise(text: str, value: object) -> None:
     assert json_or_text(text) == value
 
 
@@ -154,7 +154,7 @@ def test_tables_are_not_wrapped_without_a_terminal_or_without_rich(
     assert lines == [["name", "n"], ["x" * 300, "1"], ["[bold]y[/bold]", "22"]]
 
 
-def test_bytes_are_hexadecimal_in_json(capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_output_encodes_bytes_as_hex(capsys: pytest.CaptureFixture[str]) -> None:
     output.as_json({"pins": [b"\x01\x02"], "text": "\ud800é"})
     assert json.loads(capsys.readouterr().out) == {"pins": ["0102"], "text": "\ud800é"}
 

@@ -141,7 +141,7 @@ def test_dry_run_lists_quarantined_mail_and_changes_nothing(tmp_path: Path) -> N
     assert sorted(tmp_path.rglob("*")) == before
 
 
-def test_a_directory_without_a_node_is_left_alone(tmp_path: Path) -> None:
+def test_destroy_does_not_modify_a_directory_without_a_node(tmp_path: Path) -> None:
     (tmp_path / "letter").touch()
     assert not succeeds(tmp_path, *CLEAR)["changed"]
     (tmp_path / "VERSION").write_text("1.0\n")
@@ -180,7 +180,7 @@ def test_destroy_refuses_a_directory_locked_by_an_unresponsive_process(
 
 
 @pytest.mark.slow
-def test_an_interrupted_teardown_is_finished_by_the_next_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rerunning_destroy_completes_an_interrupted_teardown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     template = tmp_path / "template"
     init(template)
     steps_left = 0
@@ -207,7 +207,7 @@ def test_an_interrupted_teardown_is_finished_by_the_next_run(tmp_path: Path, mon
     assert 10 < steps < 99
 
 
-def test_concurrent_runs_finish_one_teardown(tmp_path: Path) -> None:
+def test_concurrent_destroy_commands_complete_the_same_teardown(tmp_path: Path) -> None:
     path = tmp_path / "mx0"
     init(path)
     with DataDirectory.open(path) as directory:
@@ -274,7 +274,7 @@ def test_replace_suggests_running_destroy_on_the_old_host(tmp_path: Path, runnin
 
 
 @pytest.mark.slow
-def test_a_destruction_that_cannot_be_signed_neither_hangs_nor_blocks_recovery(
+def test_signing_failure_during_destroy_does_not_hang_or_block_recovery(
     tmp_path: Path, running: ExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def signer_is_gone(*_: object) -> None:

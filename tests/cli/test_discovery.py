@@ -21,14 +21,14 @@ def run(*words: str, given: str = "") -> Result:
 
 
 @pytest.mark.parametrize("verb", ["add", "preflight"])
-def test_a_command_without_hosts_is_a_usage_error(verb: str) -> None:
+def test_omitting_the_host_list_is_a_usage_error(verb: str) -> None:
     result = run(verb)
     assert result.exit_code == 2
     assert "--autodetect" in result.stderr
 
 
 @pytest.mark.parametrize("verb", ["add", "preflight"])
-def test_a_malformed_host_is_refused_from_every_source(verb: str, tmp_path: Path) -> None:
+def test_malformed_hostname_is_rejected_from_every_input_source(verb: str, tmp_path: Path) -> None:
     file = tmp_path / "hosts.txt"
     file.write_text("# none\n\nmx2;reboot\n")
     for words, given in ((["mx2;reboot"], ""), (["--from", str(file)], ""), (["-"], file.read_text())):
@@ -37,7 +37,7 @@ def test_a_malformed_host_is_refused_from_every_source(verb: str, tmp_path: Path
         assert "is not a valid host" in result.stderr
 
 
-def test_add_skips_the_local_host() -> None:
+def test_add_command_skips_the_local_host() -> None:
     result = run("add", "127.0.0.1", "--json")
     report = json.loads(result.stdout)
     assert (result.exit_code, report["hosts"], report["error"]) == (0, [], None)
@@ -46,7 +46,7 @@ def test_add_skips_the_local_host() -> None:
 
 
 @pytest.mark.slow
-def test_unresolvable_host_fails_add_and_preflight() -> None:
+def test_add_and_preflight_fail_for_an_unresolvable_host() -> None:
     result = run("add", NOWHERE)
     assert result.exit_code == 4
     assert f"no address is known for {NOWHERE}" in result.stderr

@@ -82,7 +82,7 @@ def test_bracketed_non_json_value_is_stored_as_text(directory: Path, text: str) 
 
 
 @pytest.mark.parametrize("content", [b"\x89PNG\r\n\x1a\n\0\0", b"[" * 100_000], ids=["binary", "deep"])
-def test_an_unreadable_value_is_refused(directory: Path, content: bytes) -> None:
+def test_undecodable_value_file_is_rejected(directory: Path, content: bytes) -> None:
     assert set_value(directory, content)[0] is None
 
 
@@ -147,7 +147,7 @@ for command in sys.argv[2:]:
 
 
 @pytest.mark.slow
-def test_commands_reject_oversized_input_within_a_gigabyte_of_memory(directory: Path, tmp_path: Path) -> None:
+def test_commands_reject_oversized_input_without_exhausting_memory(directory: Path, tmp_path: Path) -> None:
     (tmp_path / "lines").write_bytes(b"ab\r" * (greylist_limits.LIST_FILES_BYTES // 3))
     for name in ("block", BUNDLE):
         (tmp_path / name).write_bytes(b"raftcluster backup 1\n\xff\xff\xff\xff")

@@ -32,7 +32,7 @@ def assert_exists(usage: str) -> None:
             command = command.commands[word]
 
 
-def test_the_help_and_the_next_prompt_fit_one_screen() -> None:
+def test_help_output_fits_on_one_screen() -> None:
     lines = invoke("--help").stdout.splitlines()
     assert len(lines) <= 23
     assert max(map(len, lines)) <= 80
@@ -48,7 +48,7 @@ def test_help_lists_the_common_commands_with_valid_usage() -> None:
         assert any(usage.startswith(wanted) for usage in usages), wanted
 
 
-def test_the_full_help_lists_every_command_and_option() -> None:
+def test_full_help_lists_every_command_and_option() -> None:
     text = invoke("--help-all").stdout
     assert re.findall(r"^  ([a-z]+)  +[A-Z]", text, re.MULTILINE) == NAMES
     assert "--dir" in text
@@ -73,7 +73,7 @@ def test_registered_commands_match_the_help_sections() -> None:
         ("help", "--help-all"),
     ],
 )
-def test_unknown_command_suggests_the_right_one(guess: str, advice: str) -> None:
+def test_unknown_command_error_suggests_the_intended_command(guess: str, advice: str) -> None:
     done = invoke(guess, "mx3")
     assert done.exit_code == 2
     assert f"`raftcluster {advice}" in done.output
@@ -96,13 +96,13 @@ def extended() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("extended")
-def test_a_program_can_add_a_command() -> None:
+def test_application_can_add_a_cli_command() -> None:
     assert invoke("leave").stdout == "left\n"
     assert "A product's own command." in invoke("--help-all").stdout
     assert list(main.commands.copy()) == [*NAMES, "leave"]
 
 
-def test_a_program_can_offer_the_commands_in_its_own_group() -> None:
+def test_application_can_embed_the_cli_in_its_own_command_group() -> None:
     product = click.Group(commands={"cluster": main, "flat": click.Group(commands=main.commands)})
     assert CliRunner().invoke(product, ["cluster", "--help"], prog_name="gw").stdout.startswith("Usage: gw cluster ")
     assert CliRunner().invoke(product, ["flat", "completion"]).exit_code == 0

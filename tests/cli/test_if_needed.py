@@ -77,7 +77,7 @@ def test_repeated_command_creates_no_new_revision(node: Path) -> None:
         assert revisions() == before, line
 
 
-def test_if_needed_still_rejects_conflicts_and_invalid_arguments(node: Path) -> None:
+def test_if_needed_flag_does_not_suppress_conflict_or_argument_errors(node: Path) -> None:
     assert is_changed(node, "greylist lists add greylist client 192.0.2.1")
     assert not is_changed(node, "greylist lists remove allow client 192.0.2.1")
     for line in (

@@ -57,7 +57,9 @@ def directory(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     ],
     ids=["version", "help", "health", "members", "status", "config"],
 )
-def test_a_command_imports_only_what_it_uses(directory: Path, command: str, own_modules: str, unused: str) -> None:
+def test_cli_commands_do_not_import_unneeded_modules(
+    directory: Path, command: str, own_modules: str, unused: str
+) -> None:
     words = [sys.executable, "-c", LIST_MODULES, "-C", str(directory), *command.split()]
     done = subprocess.run(words, capture_output=True, text=True, timeout=60, check=True)
     code, *modules = done.stderr.split()
@@ -68,6 +70,6 @@ def test_a_command_imports_only_what_it_uses(directory: Path, command: str, own_
     assert {each.removeprefix(prefix) for each in modules if each.startswith(prefix)} == {*SHARED, *own_modules.split()}
 
 
-def test_basic_modules_are_attributes_of_the_package() -> None:
+def test_core_submodules_are_accessible_as_package_attributes() -> None:
     program = "import raftcluster as r; r.status.NodeStatus, r.codec.pack, r.machine.Tables, r.migration.Migration"
     subprocess.run([sys.executable, "-c", program], timeout=60, check=True)

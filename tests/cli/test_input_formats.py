@@ -70,7 +70,7 @@ def test_worker_uses_the_configured_reply_text_while_its_node_is_down(tmp_path: 
 
 
 @pytest.mark.parametrize("text", ["later", "in %s s", "100% %r", "%%s%", "a%20b"])
-def test_reply_text_converts_to_the_format_string_of_older_workers(text: str) -> None:
+def test_reply_text_is_converted_to_a_format_string_for_older_workers(text: str) -> None:
     assert to_format(text) % 7 == to_reply(text, 7, "")
 
 
@@ -79,7 +79,7 @@ def test_invalid_recipient_domain_is_omitted_from_the_reply(recipient: bytes) ->
     assert to_reply("<%r>", 7, recipient) == "<>"
 
 
-def test_settings_parse_durations_and_warn_about_a_short_delay(service: Service) -> None:
+def test_settings_command_parses_durations_and_warns_about_a_short_delay(service: Service) -> None:
     short = run(service, "greylist", "settings", "delay=30")
     assert short.exit_code == 0
     assert "below a minute" in short.stderr

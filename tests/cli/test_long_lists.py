@@ -12,7 +12,7 @@ from raftcluster.cli.main import main
 
 
 @pytest.mark.parametrize("pages", [0, 1, 6])
-def test_triplets_are_printed_while_they_are_read(
+def test_greylist_triplet_output_is_streamed(
     pages: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     lines: list[str] = []

@@ -177,7 +177,7 @@ def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
         hosts.stop(name)
 
 
-def test_rollback_in_a_two_node_cluster_suggests_recovery_on_the_intact_host(hosts: Hosts) -> None:
+def test_status_suggests_recovering_on_the_intact_host_after_its_peer_is_rolled_back(hosts: Hosts) -> None:
     hosts.form(2)
     hosts.snapshot("mx1")
     hosts["mx1"].config.set("kept", 1)
@@ -254,7 +254,7 @@ def test_recovery_is_suggested_on_an_observer_with_newer_data_than_the_voter(hos
     assert hosts["mx3"].config.get("kept") == 1
 
 
-def test_next_step_for_an_observer_alarm_targets_that_observer(hosts: Hosts) -> None:
+def test_suggested_fix_for_an_observer_alarm_targets_that_observer(hosts: Hosts) -> None:
     hosts.form(1)
     hosts.add("mx2", observer=True)
     hosts["mx2"]._alarms["postfix"] = "Postfix does not ask the node"
@@ -262,7 +262,7 @@ def test_next_step_for_an_observer_alarm_targets_that_observer(hosts: Hosts) -> 
     assert (step["host"], step["command"]) == ("mx2", "raftcluster postfix check")
 
 
-def test_removed_host_rejoins_by_following_the_next_step(hosts: Hosts) -> None:
+def test_removed_host_rejoins_with_the_suggested_command(hosts: Hosts) -> None:
     hosts.form(2)
     hosts["mx2"].members.remove("mx1")
     failure = eventually(lambda: hosts["mx1"].failure)
@@ -273,7 +273,7 @@ def test_removed_host_rejoins_by_following_the_next_step(hosts: Hosts) -> None:
     hosts.wait_for_ok()
 
 
-def test_host_rolled_back_past_a_certificate_rotation_is_replaced_by_the_next_step(hosts: Hosts) -> None:
+def test_suggested_fix_replaces_a_host_rolled_back_past_a_certificate_rotation(hosts: Hosts) -> None:
     hosts.form(3)
     hosts.snapshot("mx3")
     hosts["mx1"].certs.wait(hosts["mx1"].certs.rotate())
@@ -282,7 +282,7 @@ def test_host_rolled_back_past_a_certificate_rotation_is_replaced_by_the_next_st
     hosts.wait_for_ok()
 
 
-def test_data_can_be_kept_when_the_founder_rolls_back_to_before_its_peer_joined(hosts: Hosts) -> None:
+def test_data_is_recoverable_after_the_first_node_is_rolled_back_to_a_single_node_snapshot(hosts: Hosts) -> None:
     hosts.form(1)
     hosts.snapshot("mx1")
     hosts.add("mx2")
@@ -381,7 +381,7 @@ def test_reinitialized_member_rejoins_without_a_recovery(hosts: Hosts) -> None:
     assert hosts["mx3"].status()["cluster_id"] == cluster_id
 
 
-def test_next_step_for_an_empty_host_with_a_marker_file_is_to_start_the_service(
+def test_status_suggests_starting_the_service_on_an_empty_host_with_a_marker_file(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftcluster.lifecycle.stopped_host.MARKS", str(hosts.folder))

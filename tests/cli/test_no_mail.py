@@ -121,14 +121,14 @@ def test_local_mail_command_reports_disabled_mail_without_a_running_node(tmp_pat
         ("--policy=unix:{folder}/policy", "policy server"),
     ],
 )
-def test_serve_refuses_options_for_mail(tmp_path: Path, option: str, feature: str) -> None:
+def test_serve_rejects_mail_options(tmp_path: Path, option: str, feature: str) -> None:
     node = new_node(tmp_path, "app1")
     node.init(mail=False)
     errors = failed_start_log(node, option.format(port=free_ports(1)[0], folder=tmp_path), code=4)
     assert f"error: cluster test was created without mail, so it has no {feature} (" in errors
 
 
-def test_serve_ignores_the_default_files_variable_of_the_systemd_unit(tmp_path: Path) -> None:
+def test_serve_ignores_the_files_variable_preset_by_the_systemd_unit(tmp_path: Path) -> None:
     node = new_node(tmp_path, "app1")
     node.init(mail=False)
     child = Child("app1", node.command(), tmp_path / "log", env={**os.environ, "RAFTCLUSTER_FILES": paths.FILES})
@@ -138,7 +138,7 @@ def test_serve_ignores_the_default_files_variable_of_the_systemd_unit(tmp_path: 
         child.kill()
 
 
-def test_serve_rejects_no_mail_for_a_cluster_created_with_mail(tmp_path: Path) -> None:
+def test_serve_rejects_the_no_mail_flag_for_a_cluster_created_with_mail(tmp_path: Path) -> None:
     node = new_node(tmp_path, "mx1")
     node.init()
     assert "which was created with mail" in failed_start_log(node, "--no-mail", "--policy=none", code=8)

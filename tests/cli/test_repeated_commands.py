@@ -55,7 +55,7 @@ def join_line(cluster: Cluster, name: str) -> str:
 
 
 @pytest.mark.slow
-def test_a_bad_argument_changes_nothing(form_cluster: Any) -> None:
+def test_invalid_arguments_leave_the_cluster_state_unchanged(form_cluster: Any) -> None:
     cluster = form_cluster(2)
     members = cluster[0].members
     long = "x" * 2_000
@@ -213,7 +213,7 @@ def test_repeated_join_succeeds_after_the_seed_host_moves_to_another_cluster(for
 
 
 @pytest.mark.slow
-def test_certificate_rotation_waits_for_a_pending_one_and_abort_is_idempotent(form_cluster: Any) -> None:
+def test_certificate_rotation_waits_for_a_pending_rotation_and_abort_is_idempotent(form_cluster: Any) -> None:
     cluster = form_cluster(3)
     here, certs = cluster.path(0), cluster[0].certs
     output(here, "certs rotate --abort", Rejected.exit_code)

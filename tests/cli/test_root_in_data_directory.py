@@ -120,7 +120,7 @@ def host(model: Path) -> Iterator[Host]:
         yield Host(Path(top), model)
 
 
-def test_no_command_uses_a_file_in_the_directory_as_root(host: Host) -> None:
+def test_commands_never_access_data_directory_files_as_root(host: Host) -> None:
     for line in COMMANDS:
         host.reset()
         _, output = host.run(line)
@@ -224,7 +224,7 @@ def test_root_can_repair_destroy_and_recreate_a_node(host: Host, layout: str) ->
     assert {each.name: each.stat().st_uid for each in host.closed.iterdir()} == {"file": 0, "report": 0, "new": 0}
 
 
-def test_root_can_join_by_files_and_rejoin(host: Host) -> None:
+def test_root_can_join_using_certificate_files_and_rejoin(host: Host) -> None:
     member = shutil.copytree(host.model, host.top / "member")
     request, bundle = host.closed / "request", host.closed / "bundle"
     host.succeed(DESTROY)
@@ -236,14 +236,14 @@ def test_root_can_join_by_files_and_rejoin(host: Host) -> None:
         host.succeed("rejoin")
 
 
-def test_installation_that_only_root_can_read_works(host: Host) -> None:
+def test_commands_work_if_the_installation_is_readable_only_by_root(host: Host) -> None:
     shutil.copytree(Path(raftcluster.__file__).parent, host.closed / "raftcluster")
     command = [sys.executable, "-m", "raftcluster.cli", "-C", str(host.data), "verify", "--offline"]
     done = subprocess.run(command, cwd=host.closed, capture_output=True, text=True, timeout=120)
     assert done.returncode == 0, done.stderr
 
 
-def test_events_include_a_root_owned_archive(host: Host) -> None:
+def test_events_command_reads_a_root_owned_archive(host: Host) -> None:
     expected = host.succeed("events")
     archive = host.top / "node-destroyed"
     archive.mkdir(mode=0o700)

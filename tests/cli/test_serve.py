@@ -72,7 +72,7 @@ def ask_policy(tmp_path: Path, instance: str) -> str:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_signal_shuts_down_cleanly_and_state_survives_a_restart(
+def test_serve_shuts_down_cleanly_on_a_signal_and_keeps_its_state(
     node: Child, directory: Path, tmp_path: Path, number: signal.Signals
 ) -> None:
     assert ask_policy(tmp_path, "1") == "DEFER_IF_PERMIT 4.2.0 Greylisted, retry in 180 s"
@@ -101,7 +101,7 @@ def test_serve_restarts_with_its_state_after_sigkill(node: Child, directory: Pat
     assert again.stop() == 0
 
 
-def test_options_are_read_from_variables(directory: Path, tmp_path: Path) -> None:
+def test_serve_reads_options_from_environment_variables(directory: Path, tmp_path: Path) -> None:
     variables = [f"RAFTCLUSTER_POLICY=unix:{tmp_path}/policy", "RAFTCLUSTER_DEADLINE=30s", "RAFTCLUSTER_WEB="]
     variables += [
         "RAFTCLUSTER_LOG_LEVEL=overridden",
@@ -134,7 +134,7 @@ def test_second_serve_on_the_same_directory_fails_with_a_one_line_error(node: Ch
     assert node.alive()
 
 
-def test_policy_address_in_use_exits_9_and_removes_the_control_socket(directory: Path) -> None:
+def test_serve_exits_9_and_cleans_up_if_the_policy_address_is_in_use(directory: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as held:
         address = f"inet:127.0.0.1:{held.getsockname()[1]}"
         refused = run(directory, "serve", "--policy", address)
@@ -169,7 +169,7 @@ def test_watch_commands_print_until_interrupted(
         (("init",), 2),
     ],
 )
-def test_startup_errors_exit_with_their_code_and_no_traceback(
+def test_startup_errors_set_the_exit_code_without_printing_a_traceback(
     tmp_path: Path, arguments: tuple[str, ...], code: int
 ) -> None:
     refused = run(tmp_path / "none", *arguments, given="no token\n")
@@ -218,7 +218,7 @@ def test_volume_root_works_as_data_directory_and_keeps_lost_and_found(tmp_path: 
     assert sorted(volume.rglob("*")) == [found.parent, found]
 
 
-def test_destroy_deletes_held_mail_and_leaves_the_tables(directory: Path, tmp_path: Path) -> None:
+def test_destroy_deletes_quarantined_mail_but_keeps_postfix_lookup_tables(directory: Path, tmp_path: Path) -> None:
     tables, (port,) = tmp_path / "tables", free_ports(1)
     options = ["--policy", f"unix:{tmp_path}/policy", "--files", str(tables), "--quarantine", f"127.0.0.1:{port}"]
     with ExitStack() as stack:

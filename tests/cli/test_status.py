@@ -26,12 +26,14 @@ def shown(status: Any, capsys: pytest.CaptureFixture[str]) -> list[str]:
     return [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
 
 
-def test_the_version_is_shown_next_to_a_product(status: dict[str, Any], capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_shows_the_library_version_next_to_the_product_name(
+    status: dict[str, Any], capsys: pytest.CaptureFixture[str]
+) -> None:
     assert sum(line.endswith(f"gateway/4.2 {raftcluster.__version__}") for line in shown(status, capsys)) == 2
 
 
 @pytest.mark.parametrize(("product", "ending"), [("gateway/4.2", "gateway/4.2 -"), ("raftcluster/0.6.0",) * 2])
-def test_an_older_node_reports_no_version(
+def test_status_handles_older_nodes_that_report_no_version(
     status: dict[str, Any], capsys: pytest.CaptureFixture[str], product: str, ending: str
 ) -> None:
     rows = [{key: row[key] for key in row.keys() - {"version"}} | {"product": product} for row in status["members"]]
@@ -45,7 +47,7 @@ def test_an_older_node_reports_no_version(
         (3, ["policy asked never", "policy degraded 3", "quarantine missing 3", "mail log dropped 3"]),
     ],
 )
-def test_only_counters_that_are_not_zero_are_shown(
+def test_status_shows_only_nonzero_counters(
     status: dict[str, Any], capsys: pytest.CaptureFixture[str], count: int, expected: list[str]
 ) -> None:
     parts = {
@@ -57,5 +59,5 @@ def test_only_counters_that_are_not_zero_are_shown(
     assert [line for line in lines if line.startswith(("policy", "quarantine", "mail log"))] == expected
 
 
-def test_a_disabled_mail_log_is_shown(status: dict[str, Any], capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_shows_that_the_mail_log_is_disabled(status: dict[str, Any], capsys: pytest.CaptureFixture[str]) -> None:
     assert "mail log enabled no" in shown(status | {"maillog": status["maillog"] | {"enabled": False}}, capsys)

@@ -18,7 +18,7 @@ from tests.support.served import program
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
-def test_watch_screen_fits_the_terminal_survives_a_restart_and_cleans_up_on_exit(tmp_path: Path) -> None:
+def test_status_watch_fits_the_terminal_and_survives_a_node_restart(tmp_path: Path) -> None:
     def shows(text: bytes) -> bool:
         with suppress(BlockingIOError):
             seen.extend(os.read(terminal, 65_536))

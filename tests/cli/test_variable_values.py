@@ -98,7 +98,7 @@ def test_invalid_boolean_error_lists_the_valid_values(flag: str) -> None:
         parameters(**{flag: "disabled"})
 
 
-def test_an_option_for_the_firewall_overrides_both_variables() -> None:
+def test_firewall_flags_override_environment_variables() -> None:
     assert wants_firewall() is None
     assert wants_firewall(firewall="", no_firewall=" ") is None
     assert wants_firewall("--firewall", firewall="no", no_firewall="yes") is True
@@ -126,7 +126,7 @@ def test_contradictory_firewall_settings_are_ignored_or_rejected() -> None:
         ({"ALARM_COMMAND": "echo $# words"}, ""),
     ],
 )
-def test_ineffective_variable_value_is_reported(variables: dict[str, str], finding: str) -> None:
+def test_environment_variable_that_has_no_effect_is_reported(variables: dict[str, str], finding: str) -> None:
     environment = {f"RAFTCLUSTER_{name}": value for name, value in variables.items()}
     findings = find_mistakes(environment, [str(each.name) for each in serve.params])
     assert [finding in each for each in findings] == ([True] if finding else [])
@@ -147,7 +147,7 @@ def test_trailing_comment_in_a_variable_is_ignored(
     assert native.is_turned_off()
 
 
-def test_a_variable_with_only_a_comment_counts_as_unset() -> None:
+def test_variable_containing_only_a_comment_is_treated_as_unset() -> None:
     assert parameters(**dict.fromkeys(VALUES, "# later")) == parameters(nameservers="")
 
 

@@ -34,7 +34,7 @@ def host(cluster: Cluster, request: pytest.FixtureRequest) -> Any:
     return cluster[0] if request.param == "node" else cluster.worker(0)
 
 
-def test_a_uuid_is_the_same_request_id_as_its_bytes(cluster: Cluster, host: Any) -> None:
+def test_uuid_request_id_is_equivalent_to_its_bytes(cluster: Cluster, host: Any) -> None:
     ident = uuid4()
     add = ["add", {"key": ident.hex}]
     outcomes: SimpleQueue[Any] = SimpleQueue()

@@ -11,7 +11,7 @@ from tests.support.helpers import cpu_seconds
 
 
 @pytest.mark.parametrize("marker", [b"\xdd", b"\xdf"])
-def test_inflated_container_lengths_are_rejected_quickly(marker: bytes) -> None:
+def test_forged_array_and_map_lengths_are_rejected_quickly(marker: bytes) -> None:
     size = 10_000
     claim = marker + (size if marker == b"\xdd" else size // 2).to_bytes(4, "big")
     data = claim * 1_000 + b"\xc0" * (size - 5_000)
@@ -45,7 +45,7 @@ def test_decode_error_does_not_leak_the_payload(data: bytes) -> None:
     assert len(str(caught.value)) < 200
 
 
-def test_failed_pack_does_not_corrupt_the_next_one() -> None:
+def test_failed_pack_does_not_corrupt_later_output() -> None:
     with pytest.raises(TypeError):
         pack(["begun", object()])
     assert [pack(1), pack(2)] == [b"\x01", b"\x02"]

@@ -64,7 +64,7 @@ def test_query_sees_a_single_timestamp(callers: tuple[Node, Worker]) -> None:
     assert callers[1].query("echo", window) == [[], [], []]
 
 
-def test_tables_are_usable_only_within_their_query(callers: tuple[Node, Worker]) -> None:
+def test_tables_cannot_be_used_after_the_query_returns(callers: tuple[Node, Worker]) -> None:
     for caller in callers:
         kept = caller.query("echo", lambda tables, _: tables)
         with pytest.raises(Rejected, match="outside their query"):
@@ -85,7 +85,7 @@ def test_submit_copies_its_command(callers: tuple[Node, Worker]) -> None:
     assert sorted(results.get(timeout=SECONDS) for _ in range(3)) == [[[0]], [[1]], [[2]]]
 
 
-def test_a_result_is_the_same_when_retried(callers: tuple[Node, Worker]) -> None:
+def test_retried_proposal_returns_the_same_result(callers: tuple[Node, Worker]) -> None:
     node, worker = callers
     assert [each.propose("echo", 1, id=b"a" * 16) for each in (node, node, worker)] == [[1]] * 3
     assert asyncio.run(node.apropose("echo", 1)) == [1]
@@ -124,7 +124,7 @@ def test_async_function_is_rejected_as_a_synchronous_callback(callers: Any, tmp_
 
 
 @pytest.mark.parametrize("settings", [{}, {"dedicated": True}], ids=str)
-def test_only_a_dedicated_service_tunes_its_process(
+def test_only_a_dedicated_service_changes_process_wide_settings(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, settings: dict[str, bool]
 ) -> None:
     tuned: list[None] = []
@@ -148,7 +148,7 @@ def test_memory_trim_thread_runs_only_in_a_dedicated_service(tmp_path, monkeypat
     assert not has_trimmer()
 
 
-def test_green_threads_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_refuses_to_open_under_gevent_monkey_patching(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path, real = init_node(tmp_path / "n"), threading.get_ident
 
     def get_ident() -> int:
@@ -171,7 +171,7 @@ def join(cluster: Cluster, number: int) -> Node:
     return cluster.start(number)
 
 
-def test_newly_opened_nodes_are_voters_and_survive_losing_the_founder(
+def test_newly_opened_nodes_are_voters_and_survive_losing_the_bootstrap_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(node_node, "PROMOTION_SECONDS", SECONDS)
@@ -182,7 +182,7 @@ def test_newly_opened_nodes_are_voters_and_survive_losing_the_founder(
         assert cluster.nodes[1].config.set("a/b", 1, deadline=SECONDS) == 1
 
 
-def test_a_node_that_stays_a_learner_opens_with_a_warning(
+def test_node_opens_with_a_warning_if_it_is_not_promoted_to_voter(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(node_node, "PROMOTION_SECONDS", 0.1)

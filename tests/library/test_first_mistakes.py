@@ -59,7 +59,7 @@ def test_wait_ready_error_distinguishes_a_missing_migration_from_a_lost_quorum(
 
 
 @pytest.mark.parametrize(("given", "remedy"), [(7, "uuid4()"), ("order-7", "sha256"), (b"7", "os.urandom(16)")])
-def test_invalid_request_id_error_explains_how_to_create_one(single: Cluster, given: Any, remedy: str) -> None:
+def test_invalid_request_id_error_explains_how_to_create_a_valid_id(single: Cluster, given: Any, remedy: str) -> None:
     if not isinstance(given, str):
         with pytest.raises(Rejected) as caught, raftcluster.once(given):
             pass
@@ -70,7 +70,7 @@ def test_invalid_request_id_error_explains_how_to_create_one(single: Cluster, gi
         assert remedy in caught.value.remedy
 
 
-def test_status_suggests_service_when_the_node_has_no_control_socket(single: Cluster) -> None:
+def test_status_suggests_the_service_class_when_the_node_has_no_control_socket(single: Cluster) -> None:
     done = commands.run(single.path(0), "status")
     assert done.returncode == 7
     assert f"process {os.getpid()} uses {single.path(0)}" in done.stdout

@@ -40,7 +40,7 @@ def cluster():
         yield running
 
 
-def test_the_help_lists_every_public_name_once():
+def test_package_help_lists_every_public_name_once():
     _, _, lists = raftcluster.__doc__.partition("Most programs need only these names:")
     everyday, _, groups = lists.partition("The other names")
     first = re.findall(r"^    (\S+)", everyday, re.MULTILINE)
@@ -106,7 +106,7 @@ def test_worker_reprs_work_without_a_running_node(tmp_path):
         assert repr(worker.lease("scanner")) == "<Lease 'scanner', not held>"
 
 
-def test_a_node_that_failed_to_open_has_a_repr(tmp_path):
+def test_repr_works_on_a_node_that_failed_to_open(tmp_path):
     """Debuggers and error reporters print the variables of a traceback."""
     with pytest.raises(raftcluster.RaftclusterError) as caught:
         raftcluster.Node.open(tmp_path / "absent")
@@ -130,7 +130,7 @@ def test_reprs_reflect_the_service_state_and_hide_secrets(tmp_path):
     assert secret not in repr(roster) + repr(raftcluster.Way(password=secret))
 
 
-def test_the_repr_of_a_mixin_is_kept():
+def test_repr_inherited_from_a_mixin_is_not_overridden():
     class Short:
         def __repr__(self):
             return "short"
@@ -141,7 +141,7 @@ def test_the_repr_of_a_mixin_is_kept():
 
 
 @pytest.mark.parametrize("base", [objects.Dict[str, int], objects.Set[str], objects.Queue[str], objects.RateLimit])
-def test_every_method_of_a_handle_has_its_own_signature(cluster, base):
+def test_handle_methods_preserve_their_declared_signatures(cluster, base):
     kind = named(base, "other")
     handle = kind(cluster.worker(0))
     methods = inspect.getmembers(kind, lambda each: isinstance(each, Method))

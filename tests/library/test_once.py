@@ -67,7 +67,7 @@ def hold_in_task(host: Host, name: str, work: Callable[[], object]) -> int:
 
 
 @pytest.mark.parametrize("hold", [hold_in_thread, hold_in_task])
-def test_retried_block_cannot_acquire_a_lease_held_elsewhere(
+def test_retried_once_block_cannot_acquire_a_lease_held_elsewhere(
     cluster: Cluster, host: Host, name: str, hold: Hold
 ) -> None:
     request = os.urandom(16)
@@ -78,7 +78,7 @@ def test_retried_block_cannot_acquire_a_lease_held_elsewhere(
 
 
 @pytest.mark.parametrize("hold", [hold_in_thread, hold_in_task])
-def test_retried_block_reacquires_its_lease_and_applies_commands_once(host: Host, name: str, hold: Hold) -> None:
+def test_retried_once_block_reacquires_its_lease_without_reapplying_commands(host: Host, name: str, hold: Hold) -> None:
     request = os.urandom(16)
     tokens = []
     for _ in range(2):
@@ -90,7 +90,7 @@ def test_retried_block_reacquires_its_lease_and_applies_commands_once(host: Host
     assert hold(host, name, lambda: None) > tokens[1]
 
 
-def test_retried_block_acquires_a_lease_that_was_busy_before(cluster: Cluster, host: Host, name: str) -> None:
+def test_retried_once_block_acquires_a_previously_unavailable_lease(cluster: Cluster, host: Host, name: str) -> None:
     request = os.urandom(16)
     with cluster[1].lease(name, seconds=60), once(request), pytest.raises(LeaseHeld):
         hold_in_thread(host, name, lambda: Runs(host).add(1, name))
@@ -124,7 +124,7 @@ def test_losing_a_lease_does_not_change_the_ids_of_later_commands(host: Host, na
     assert Runs(host).get(name) == 1
 
 
-def test_block_first_run_by_release_0_2_is_not_applied_twice(host: Host, name: str) -> None:
+def test_once_block_first_run_by_release_0_2_is_not_applied_twice(host: Host, name: str) -> None:
     request = os.urandom(16)
     with once(request):  # Version 0.2 proposed the lease's commands with the ids of the block.
         token, _ = host.propose("lease", ["acquire", name, host.id, host.name, 60_000, 0])
@@ -240,7 +240,7 @@ def test_forked_child_does_not_inherit_request_ids(cluster: Cluster, name: str) 
         assert runs.add(1, name) == 3
 
 
-def test_task_running_after_the_block_does_not_use_its_request_ids(host: Host, name: str) -> None:
+def test_task_that_outlives_a_once_block_does_not_inherit_request_ids(host: Host, name: str) -> None:
     async def attempt() -> int:
         with once(name):
             task = asyncio.create_task(Runs(host).aadd(1, name))

@@ -47,7 +47,7 @@ def cluster():
         yield running
 
 
-def test_a_command_gets_a_copy_of_a_mutable_default(cluster):
+def test_mutable_default_argument_is_copied_for_each_command(cluster):
     for host in (cluster[0], cluster.worker(0)):
         assert Tags(host).tag("a") == ["a"]
         batch = Tags(host).tag.batch()

@@ -252,7 +252,7 @@ WAITERS: dict[str, list[Callable[[Any], Any]]] = {
 
 
 @pytest.mark.parametrize("name", HOSTS)
-def test_waits_and_callbacks_started_without_a_quorum_complete_once_it_forms(site: Path, name: str) -> None:
+def test_pending_waits_and_callbacks_complete_once_a_quorum_forms(site: Path, name: str) -> None:
     table = site / "files" / "hosts.txt"
     table.parent.mkdir()
     table.write_text("from before the start\n")
@@ -291,7 +291,7 @@ def test_close_ends_a_subscription_that_is_waiting_for_startup(site: Path) -> No
 
 
 @pytest.mark.parametrize("action", ["pass", "defer"])
-def test_new_worker_of_an_empty_node_uses_its_on_unavailable_argument(site: Path, action: str) -> None:
+def test_new_worker_uses_its_on_unavailable_argument_while_the_node_is_unsynced(site: Path, action: str) -> None:
     with started(site, "empty", on_unavailable=action) as (node, worker):
         for mail in (MAIL, TO_ROLE):
             assert {(each.action, each.degraded) for each in verdicts(worker, mail)} == {(action, True)}
@@ -301,7 +301,7 @@ def test_new_worker_of_an_empty_node_uses_its_on_unavailable_argument(site: Path
         assert worker.greylist.check(**MAIL).action == action
 
 
-def test_worker_of_an_empty_node_keeps_its_last_known_settings(site: Path) -> None:
+def test_worker_keeps_its_last_known_settings_while_the_node_is_unsynced(site: Path) -> None:
     with started(site, "voter"):
         pass
     with started(site, "empty") as (_, worker):
@@ -309,13 +309,13 @@ def test_worker_of_an_empty_node_keeps_its_last_known_settings(site: Path) -> No
         assert worker.about()["host"] == "empty"  # An application's facts may describe the running process.
 
 
-def test_empty_node_advertises_pass_as_the_fallback_for_release_0_6_workers(site: Path) -> None:
+def test_unsynced_node_tells_release_0_6_workers_to_fail_open(site: Path) -> None:
     with started(site, "empty") as (_, worker):
         action, _, _ = worker.about()["without"]
     assert action == "pass"
 
 
-def test_empty_node_closes_policy_connections_without_replying(site: Path) -> None:
+def test_unsynced_node_closes_policy_connections_without_replying(site: Path) -> None:
     with started(site, "empty") as (node, _):
         for mail in (MAIL, TO_ROLE):
             with pytest.raises(EOFError):
@@ -325,7 +325,7 @@ def test_empty_node_closes_policy_connections_without_replying(site: Path) -> No
             assert ask_policy_server(node, ALLOWED) == "DUNNO"
 
 
-def test_empty_node_defers_all_but_authenticated_mail(site: Path) -> None:
+def test_unsynced_node_defers_all_but_authenticated_mail(site: Path) -> None:
     with started(site, "empty") as (node, worker):
         for mail in (MAIL, TO_ROLE):
             assert {(each.action, each.degraded) for each in verdicts(node, mail)} == {("defer", True)}
@@ -374,7 +374,9 @@ def test_single_node_serves_calls_immediately_after_open(tmp_path: Path, has_mai
 
 
 @pytest.mark.parametrize("is_batch", [False, True], ids=["acheck", "acheck_many"])
-def test_a_canceled_check_is_logged_even_after_its_loop_has_ended(site: Path, is_batch: bool, monkeypatch) -> None:
+def test_canceled_greylist_check_is_logged_even_after_the_event_loop_exits(
+    site: Path, is_batch: bool, monkeypatch
+) -> None:
     async def cancel(greylist: Any) -> None:
         task = asyncio.create_task(greylist.acheck_many([Mail(**MAIL)]) if is_batch else greylist.acheck(**MAIL))
         await asyncio.sleep(0)

@@ -291,7 +291,7 @@ def test_blocked_threads_wake_on_lease_release_and_queue_put(host: Node | Worker
     assert jobs.acknowledge(ident)
 
 
-def test_waiter_receives_an_item_whose_delivery_expired(
+def test_waiting_consumer_receives_an_item_whose_visibility_timeout_expired(
     cluster: Cluster, host: Node | Worker, polls: list[object]
 ) -> None:
     jobs = Jobs(host)
@@ -306,7 +306,9 @@ def test_waiter_receives_an_item_whose_delivery_expired(
     assert jobs.acknowledge(ident)
 
 
-def test_waiters_are_woken_by_the_end_of_a_delay_without_polling(host: Node | Worker, polls: list[object]) -> None:
+def test_waiters_wake_without_polling_when_a_delayed_item_becomes_ready(
+    host: Node | Worker, polls: list[object]
+) -> None:
     jobs = Jobs(host)
     delay = 10 * POLL_SECONDS
     began = jobs.now
@@ -466,7 +468,7 @@ def test_waits_survive_quorum_loss_and_a_node_restart() -> None:
 
 
 @pytest.mark.slow
-def test_waits_raise_when_their_worker_or_node_stops() -> None:
+def test_pending_waits_raise_when_the_worker_or_node_stops() -> None:
     with ThreadPoolExecutor(8) as pool, open_cluster(1) as cluster:
         assert cluster[0].lease("lock", seconds=3600).acquire()
         worker = cluster.worker(0)

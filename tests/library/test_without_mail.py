@@ -75,7 +75,7 @@ def test_no_mail_code_is_loaded(tmp_path: Path) -> None:
     ]
 
 
-def test_objects_work_in_nodes_and_workers() -> None:
+def test_replicated_objects_work_on_nodes_and_workers() -> None:
     with Cluster(3, Visits, mail=False) as cluster:
         assert [node.has_mail for node in cluster] == [False] * 3
         assert Visits(cluster[0]).add("home") == 1
@@ -148,7 +148,7 @@ def test_unknown_method_error_does_not_mention_mail(path: Path) -> None:
     assert "mail" not in str(caught.value)
 
 
-def test_a_node_lacks_the_attributes_for_mail(tmp_path: Path) -> None:
+def test_node_has_no_mail_attributes(tmp_path: Path) -> None:
     with Node.open(init_node(tmp_path / "app1"), outlet=NO_SYSTEM_LOG) as node:
         for name in ("greylist", "files", "quarantine", "maillog"):
             with pytest.raises(AttributeError, match=f"no {name}: its cluster was created without mail"):
@@ -157,7 +157,7 @@ def test_a_node_lacks_the_attributes_for_mail(tmp_path: Path) -> None:
             node.logs()
 
 
-def test_a_setting_for_mail_is_refused_before_the_node_stores_anything(tmp_path: Path) -> None:
+def test_mail_setting_is_rejected_before_the_node_writes_any_data(tmp_path: Path) -> None:
     path = init_node(tmp_path / "app1")
     with pytest.raises(Refusal, match="without mail, so it has no shared tables"):
         Node.open(path, files=tmp_path / "tables", arbiter=True, outlet=NO_SYSTEM_LOG)

@@ -40,7 +40,7 @@ class Recipients(RateLimit, name="recipients"): ...
 
 
 @pytest.mark.parametrize("kind", [Blocked, Visits, Jobs, Recipients, Users])
-def test_every_built_in_container_method_has_an_async_variant(kind):
+def test_every_built_in_collection_method_has_an_async_variant(kind):
     made, _ = handle(kind)
     names = {name for name in dir(kind.__base__) if not name.startswith("_")} - {*dir(Replicated), "table"}
     plain = names - {f"a{name}" for name in names} - {"alen", "acontains"}
@@ -88,7 +88,7 @@ def test_async_counter_and_queue_methods_read_and_write():
     asyncio.run(work())
 
 
-def test_wrong_async_method_name_error_suggests_the_right_one():
+def test_unknown_async_method_error_suggests_the_correct_name():
     users, _ = handle(Users)
     jobs, _ = handle(Jobs)
     for method in (users.get, users.table.get, jobs.get):

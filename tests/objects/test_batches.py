@@ -118,7 +118,7 @@ def fail_at(host, monkeypatch, number, error, *, is_applied):
 # ---- on one host in memory
 
 
-def test_outcomes_and_stored_rows_equal_those_of_single_calls():
+def test_batched_and_individual_calls_produce_the_same_results_and_rows():
     calls = [(f"account{number % 7}", number * 37 % 11 - 6) for number in range(2_500)]
     bank, host = handle(Bank)
     other, other_host = handle(Bank)
@@ -159,7 +159,7 @@ def test_add_rejects_a_bad_argument_and_keeps_the_other_calls():
     assert batch.call() == [1, 3]
 
 
-def test_arguments_are_copied_when_they_are_added():
+def test_arguments_are_copied_when_a_call_is_added_to_a_batch():
     class Lists(Dict[str, list[int]], name="lists"): ...
 
     lists, _ = handle(Lists)
@@ -174,7 +174,7 @@ def test_arguments_are_copied_when_they_are_added():
     assert dict(lists.items()) == {"a": [1], "b": [1, 1]}
 
 
-def test_a_full_queue_and_a_rate_limit_reject_only_the_calls_beyond_their_bounds():
+def test_only_batched_calls_exceeding_a_queue_or_rate_limit_are_rejected():
     class Jobs(Queue[str], name="jobs"): ...
 
     class Rates(RateLimit, name="rates"): ...
@@ -191,7 +191,7 @@ def test_a_full_queue_and_a_rate_limit_reject_only_the_calls_beyond_their_bounds
     assert [type(each) if isinstance(each, Rejected) else each for each in batch.call()] == [2, RateExceeded, 0]
 
 
-def test_an_empty_batch_needs_no_cluster():
+def test_empty_batch_succeeds_without_a_cluster():
     bank, host = handle(Bank)
     host.failure = Unavailable("no quorum")
     assert bank.book.batch().call() == []
@@ -354,7 +354,7 @@ def test_oversized_and_failing_calls_behave_the_same_batched_or_alone():
 
 
 @pytest.mark.slow
-def test_no_batch_is_applied_until_all_members_have_the_feature(monkeypatch):
+def test_batches_are_not_applied_until_all_members_support_batching(monkeypatch):
     with Cluster(3, Visits) as cluster:
         cluster.stop(2)
         with monkeypatch.context() as patch:

@@ -26,7 +26,7 @@ def enabled(*announcements):
     return Catalog.read(tables).enabled[1]
 
 
-def test_stale_announcement_does_not_enable_a_command_that_a_new_member_lacks():
+def test_stale_announcement_does_not_enable_a_command_unsupported_by_a_new_member():
     assert enabled(("a", OLD, "a", 1), ("b", OLD, "ab", 2), ("a", NEW, "a", 1)) == OLD
 
 
@@ -54,7 +54,7 @@ def test_adding_a_row_upgrade_requires_a_version_bump():
         After._definition.check(handle(Before)[1].tables["sizes"])
 
 
-def test_a_plain_method_calls_the_command_that_it_overrides():
+def test_undecorated_override_can_call_the_inherited_command():
     class Jobs(Queue[str], name="jobs"):
         def put(self, item):
             return super().put(item.lower())
@@ -103,7 +103,7 @@ def from_text(old: str) -> Several:
     return Several([old])
 
 
-def test_a_migration_is_refused_unless_its_rows_can_be_read():
+def test_migration_is_rejected_if_the_new_version_cannot_read_existing_rows():
     def migrate(table):
         class Old(Replicated, name="aliases"):
             rows = Table(Alias)

@@ -38,7 +38,7 @@ def test_counter_set_returns_the_previous_value():
 
 
 @pytest.mark.parametrize("collect", [list, tuple, set, iter, dict.fromkeys])
-def test_a_set_is_updated_from_any_iterable(collect):
+def test_set_update_accepts_any_iterable(collect):
     pairs, _ = handle(Pairs)
     pairs.update(collect([("b", 1), ("a", 2), ("b", 1)]))
     assert list(pairs) == [("a", 2), ("b", 1)]
@@ -52,7 +52,7 @@ def test_invalid_set_update_adds_nothing(items):
     assert list(blocked) == []
 
 
-def test_pop_takes_the_items_in_order_and_skips_expired_ones():
+def test_set_pop_returns_items_in_order_and_skips_expired_items():
     pairs, host = handle(Pairs)
     pairs.update([("a", number) for number in range(50)], ttl=5)
     pairs.update([("c", 1), ("b", 1)])
@@ -105,7 +105,7 @@ class MixinLast(Set[str], OwnNames[bytes], name="own"): ...
 
 
 @pytest.mark.parametrize("kind", [MixinFirst, MixinLast])
-def test_user_defined_members_override_newly_added_set_methods(kind):
+def test_user_defined_attributes_override_newly_added_set_methods(kind):
     own, _ = handle(kind)
     own.add("a")
     assert own.pop(b"1") == b"1"
@@ -151,7 +151,7 @@ def test_non_positive_or_non_finite_ttl_is_rejected(ttl):
 
 
 @pytest.mark.parametrize("expiry", [{"ttl": -5}, {"ttl": 0}, {"expires": 1}, {"expires": -1}])
-def test_past_expiry_inside_a_command_deletes_the_row(expiry):
+def test_setting_an_expiry_in_the_past_inside_a_command_deletes_the_row(expiry):
     sizes, _ = handle(Sizes)
     sizes["a"] = 1
     sizes.keep("a", **expiry)

@@ -26,7 +26,7 @@ def traced_twice(function):
 
 @pytest.mark.parametrize("marker", [command, read])
 @pytest.mark.parametrize("decorator", [traced, traced_without_wraps, traced_twice])
-def test_decorator_above_command_or_read_is_reported_and_other_methods_work(decorator, marker, caplog):
+def test_decorator_applied_above_the_command_or_read_decorator_is_reported(decorator, marker, caplog):
     advice = rf"Mine\.hidden is not a {marker.__name__}.*below @{marker.__name__}"
 
     class Mine(Replicated, name="mine"):
@@ -47,7 +47,7 @@ def test_decorator_above_command_or_read_is_reported_and_other_methods_work(deco
         derived.hidden()
 
 
-def test_decorators_below_a_command_or_on_its_caller_give_no_warning(caplog):
+def test_decorator_below_the_command_decorator_or_on_a_plain_method_logs_no_warning(caplog):
     class Mine(Replicated, name="mine"):
         @command
         @traced

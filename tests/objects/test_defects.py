@@ -105,7 +105,7 @@ def assert_unchanged(cluster):
 
 
 @pytest.mark.slow
-def test_an_endless_recursion_fails_on_every_node(cluster):
+def test_infinitely_recursive_command_fails_on_every_node(cluster):
     request = os.urandom(16)
     for node in cluster:
         with once(request), pytest.raises(Rejected, match="RecursionError: the calls of endless nest too") as caught:

@@ -147,7 +147,7 @@ def test_encoding_a_value_of_the_wrong_type_raises_mismatch(annotation, value, t
     ("annotation", "text"),
     [(complex, "complex cannot"), (list[object], "object cannot"), (Tree, "itself"), (list[int] | list[str], "two")],
 )
-def test_unsupported_type_is_rejected_with_a_remedy(annotation, text):
+def test_unsupported_type_error_suggests_a_fix(annotation, text):
     with pytest.raises(Mismatch, match=text) as caught:
         encoding_of(annotation, Scope())
     assert caught.value.remedy
@@ -183,7 +183,7 @@ TEXTS = st.text("a\0\x01ÿ\U0010ffff", max_size=3)
     | st.lists(TEXTS)
     | st.lists(st.tuples(TEXTS, NUMBERS) | st.tuples(TEXTS) | st.tuples(TEXTS, NUMBERS, TEXTS))
 )
-def test_keys_sort_as_in_python(keys):
+def test_encoded_keys_preserve_python_sort_order(keys):
     assert [decode_key(each) for each in sorted(set(map(encode_key, keys)))] == sorted(set(keys))
 
 

@@ -89,7 +89,7 @@ def types_in(key):
 @pytest.mark.parametrize("name", TYPES)
 @settings(max_examples=30, deadline=None)
 @given(data=st.data())
-def test_keys_round_trip_and_sort_as_in_python(name, data):
+def test_keys_round_trip_and_preserve_python_sort_order(name, data):
     annotation, values = TYPES[name]
     keys = conversions(annotation)
     drawn = data.draw(st.lists(values, max_size=8))
@@ -147,7 +147,7 @@ class Untyped(Replicated, name="untyped"):
         self.rows[key] = 1
 
 
-def test_an_enum_without_an_order_sorts_by_name():
+def test_unordered_enum_keys_sort_by_name():
     paints, _ = handle(Paints)
     paints.update([Colour.REDDISH, Colour.LIME, Colour.RED])
     assert list(paints) == [Colour.GREEN, Colour.RED, Colour.REDDISH]

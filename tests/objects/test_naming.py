@@ -19,7 +19,7 @@ class Hashes(Replicated, name="hashes", version=3):
 OtherHashes = named(Hashes, "other_hashes")
 
 
-def test_objects_of_one_class_have_their_own_rows():
+def test_named_objects_of_the_same_class_do_not_share_rows():
     kinds = [named(Counter, name) for name in ("visits", "errors")]
     host = ObjectHost(*kinds, Hashes, OtherHashes)
     visits, errors = (kind(host) for kind in kinds)

@@ -100,7 +100,7 @@ def item(request):
     return request.node.name
 
 
-def test_a_default_read_sees_a_write_at_another_node(cluster):
+def test_read_with_default_consistency_sees_a_write_made_on_another_node(cluster):
     leader = cluster.leader()
     readers = [stock(cluster[(leader + 1) % 3]), stock(cluster.worker((leader + 2) % 3))]
     for number in range(1, 101):
@@ -109,7 +109,7 @@ def test_a_default_read_sees_a_write_at_another_node(cluster):
         assert (reader.count("fresh") if number % 4 < 2 else reader.counts["fresh"]) == number
 
 
-def test_an_idle_cluster_removes_expired_rows(cluster):
+def test_idle_cluster_removes_expired_rows(cluster):
     with stock(cluster[2]).counts.watch() as changes:
         stock(cluster[0]).add("milk", ttl=0.05)
         assert [(each.key, each.is_deleted) for each in (next(changes), next(changes))] == [
@@ -130,7 +130,7 @@ def test_errors_keep_their_type_and_roll_back_the_command(host, item):
     assert caught.value.code == "machine-failed"
 
 
-def test_reads_and_iteration_cover_thousands_of_rows(host, item):
+def test_reads_and_iteration_handle_thousands_of_rows(host, item):
     stock(host).fill(item, 2_000)
     assert stock(host).mean(item, 2_000) == 999.5
     assert list(stock(host).shelves.items((item,))) == [((item, place), place) for place in range(2_000)]
@@ -147,7 +147,7 @@ def test_concurrent_async_commands_are_each_applied_once(host, item):
     assert asyncio.run(run()) == ([*range(1, 301)], [*range(1, 301)], 300, 300)
 
 
-def test_retried_block_applies_once_regardless_of_interleaved_reads(cluster, item):
+def test_retried_once_block_is_idempotent_despite_interleaved_reads(cluster, item):
     request = os.urandom(16)
     for reads, host in enumerate([cluster.worker(1), cluster.worker(1), cluster.worker(2), cluster[0]]):
         with once(request):
@@ -224,7 +224,7 @@ def test_worker_reports_no_leader_while_its_node_is_down(cluster):
     assert "raftcluster-leader" not in [each.name for each in threading.enumerate()]
 
 
-def test_a_restored_backup_has_the_rows_and_takes_new_commands(cluster, item, tmp_path):
+def test_cluster_restored_from_backup_keeps_its_rows_and_accepts_commands(cluster, item, tmp_path):
     class Later(Stock, name="stock"):
         @command
         def drop(self, item: str) -> bool:
@@ -246,7 +246,7 @@ def test_a_restored_backup_has_the_rows_and_takes_new_commands(cluster, item, tm
         assert next(restored.counts.watch(since=last)) == Change(last + 1, item, None, True)
 
 
-def test_a_backward_scan_reads_only_the_end_of_its_range(host, item, monkeypatch):
+def test_reverse_scan_reads_only_the_end_of_the_range(host, item, monkeypatch):
     handle = stock(host)
     handle.fill(item, 300)
     scanned_forwards = []

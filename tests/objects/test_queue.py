@@ -29,7 +29,7 @@ def counts(jobs):
     return {"len": len(jobs), "ready": jobs.count_ready(), "dead": jobs.count_dead()}
 
 
-def test_delayed_item_becomes_ready_with_its_priority():
+def test_delayed_item_keeps_its_priority_when_it_becomes_ready():
     jobs, host = handle(Jobs)
     jobs.schedule("urgent", delay=10, priority=-1)
     host.advance(9.999)
@@ -249,7 +249,7 @@ OWN_MEMBERS = {
 
 @pytest.mark.parametrize("is_in_mixin", [False, True], ids=["in the class", "in a later mixin"])
 @pytest.mark.parametrize("kind", OWN_MEMBERS)
-def test_subclass_members_override_newly_added_queue_methods(kind, is_in_mixin):
+def test_subclass_attributes_override_newly_added_queue_methods(kind, is_in_mixin):
     make, is_own = OWN_MEMBERS[kind]
     members = {name: make() for name in NEW_NAMES}
     mixin = type("Mixin", (), members if is_in_mixin else {})
@@ -262,7 +262,7 @@ def test_subclass_members_override_newly_added_queue_methods(kind, is_in_mixin):
     assert jobs.acknowledge(1)
 
 
-def test_an_item_is_found_by_its_id_until_it_is_removed():
+def test_item_can_be_looked_up_by_id_until_removed():
     jobs, _ = handle(Jobs)
     dead = add_dead_letter(jobs, "broken")
     number = jobs.put("scan")
@@ -298,7 +298,7 @@ def test_size_limit_counts_in_flight_last_attempts_but_not_dead_letters(running,
 @pytest.mark.parametrize(
     ("running", "dead", "bound"), [(100, 100, 1000), (100, 0, 100), (100, 2, 101), (2, 100, 2), (2, 100, 3)]
 )
-def test_a_bounded_put_reads_few_rows(running, dead, bound, monkeypatch):
+def test_put_with_a_size_limit_does_not_scan_the_whole_queue(running, dead, bound, monkeypatch):
     jobs = with_last_attempts(running, dead)
     read = []
     page = ObjectRows.page

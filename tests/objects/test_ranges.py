@@ -84,7 +84,7 @@ def test_reverse_scan_on_a_release_0_2_node_fails_with_a_version_error(monkeypat
         asyncio.run(collect(numbers.akeys(reverse=True)))
 
 
-def test_a_watch_of_a_prefix_yields_its_writes_deletions_and_expiries():
+def test_prefix_watch_yields_matching_writes_deletions_and_expirations():
     words, host = handle(Words)
     with words.table.watch(prefix="a/") as changes:
         for word in ("a", "a/1", "b/1", "a0"):
@@ -100,7 +100,7 @@ def test_a_watch_of_a_prefix_yields_its_writes_deletions_and_expiries():
         assert next(changes).number == 5
 
 
-def test_a_watch_refuses_a_prefix_of_the_wrong_type():
+def test_watch_rejects_a_prefix_of_the_wrong_type():
     words, _ = handle(Words)
     with pytest.raises(Rejected, match="a bound in table: bytes where"):
         words.table.watch(prefix=b"a")

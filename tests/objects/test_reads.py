@@ -89,7 +89,7 @@ def blocked_tick_thread(node):
 
 
 @pytest.mark.parametrize("consistency", ["local", 60.0])
-def test_a_row_is_read_on_the_callers_thread(cluster, monkeypatch, consistency):
+def test_single_row_read_runs_on_the_calling_thread(cluster, monkeypatch, consistency):
     pair = Pair(cluster[1], consistency=consistency)
     number = pair.step()
     reads = count_calls(monkeypatch, ObjectRows, "get")
@@ -171,7 +171,7 @@ def test_bounded_staleness_read_rejects_stale_state(cluster):
         cluster.heal()
 
 
-def test_an_interrupted_read_does_not_hold_up_the_node(cluster):
+def test_interrupted_read_does_not_block_the_node(cluster):
     def interrupt(tables, time):
         raise KeyboardInterrupt
 
@@ -180,7 +180,7 @@ def test_an_interrupted_read_does_not_hold_up_the_node(cluster):
     assert Pair(cluster[0]).step() > 0
 
 
-def test_query_cannot_read_through_a_handle_of_another_node(cluster):
+def test_query_cannot_read_through_a_handle_bound_to_another_node(cluster):
     other = local(cluster[1])
     with pytest.raises(Rejected, match="must not wait"):
         cluster[0].query("pair", lambda tables, time: other.rows.get("first"))

@@ -159,7 +159,7 @@ def test_missing_key_raises_key_error_on_a_handle_and_in_a_command():
         bank.close("anna")
 
 
-def test_random_numbers_and_time_depend_on_the_log_alone():
+def test_random_numbers_and_time_in_commands_depend_only_on_the_log():
     (first, host), (second, _) = handle(Bank), handle(Bank)
     draws = [first.draw() for _ in range(3)]
     assert draws == [second.draw() for _ in range(3)]
@@ -200,7 +200,7 @@ def test_wrong_arguments_raise_type_error(call):
 
 
 @pytest.mark.parametrize("command", [None, [], ["add", []], ["add", {"account": 1}], ["total", {}], [".announce", 1]])
-def test_a_malformed_command_is_rejected(command):
+def test_malformed_command_is_rejected(command):
     with pytest.raises(Rejected):
         ObjectHost(Bank).propose("bank", command)
 
@@ -277,7 +277,7 @@ def test_iteration_returns_all_keys_in_a_prefix_or_range():
     assert len(list(rows.rows)) == len(rows.rows) == 2510
 
 
-def test_a_page_of_large_rows_fits_a_frame():
+def test_page_of_large_rows_fits_in_one_frame():
     rows, host = handle(Rows)
     rows.put(list(range(40)), size=limits.OBJECT_ROW_BYTES - 5)
     page, _ = host.objects.read("rows", 1, [".page", [b"rows\0", b"rows\1", 1000]])

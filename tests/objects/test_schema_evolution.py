@@ -201,7 +201,7 @@ def test_changing_the_item_type_of_a_set_requires_dropping_its_table():
     assert list(seen) == [1]
 
 
-def test_built_in_containers_accept_upgrade_and_dropped_class_keywords():
+def test_built_in_collections_accept_upgrade_and_dropped_class_keywords():
     def to_noted(quota: int) -> Noted:
         return Noted(quota, "old")
 
@@ -287,7 +287,7 @@ def test_version_3_must_be_able_to_read_remaining_version_1_rows():
     assert version(4, Row)(reopened(host, version(4, Row))).rows["k"] == Row(6)
 
 
-def test_completed_migration_reopens_without_the_dropped_declaration():
+def test_dropped_declaration_can_be_removed_after_the_migration_completes():
     old = version(1, Noted)
     host = ObjectHost(old)
     old(host).put("k", Noted(5, "lost"))

@@ -74,7 +74,7 @@ def upgrade(cluster, number):
     cluster.start(number, Migration(old=Users(), new=Users2()))
 
 
-def test_a_new_field_is_neither_dropped_before_the_migration_nor_reset_after_it():
+def test_new_field_value_is_not_silently_lost_during_a_rolling_migration():
     blocked = User2("Anna", blocked=True)
     with Cluster(3, Users, mail=False, replay=False) as cluster:
         upgrade(cluster, 0)
@@ -127,7 +127,7 @@ def test_command_missing_on_one_node_is_rejected_without_crashing_that_node():
         assert [len(Less(node, deadline=PATIENT).rows) for node in cluster] == [0, 0, 0]
 
 
-def test_command_queued_before_the_quorum_is_rejected_if_other_nodes_lack_it():
+def test_command_queued_before_a_quorum_forms_is_rejected_if_peers_do_not_support_it():
     with stopped_cluster() as cluster:
         cluster.start(0, More)
         with pytest.raises(Unavailable):

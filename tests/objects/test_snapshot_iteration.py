@@ -197,7 +197,7 @@ def test_table_iteration_matches_a_sorted_dict_model(size):
 
 
 @pytest.mark.parametrize(("page_rows", "page_bytes"), [(1, 10**6), (7, 10**6), (256, 80)])
-def test_results_depend_neither_on_page_sizes_nor_on_when_iterators_are_collected(monkeypatch, page_rows, page_bytes):
+def test_iteration_results_are_independent_of_page_size_and_garbage_collection(monkeypatch, page_rows, page_bytes):
     monkeypatch.setattr(table, "_FIRST_PAGE_ROWS", page_rows)
     monkeypatch.setattr(limits, "OBJECT_PAGE_ROWS", page_rows)
     monkeypatch.setattr(rows, "OBJECT_PAGE_BYTES", page_bytes)
@@ -205,7 +205,7 @@ def test_results_depend_neither_on_page_sizes_nor_on_when_iterators_are_collecte
         assert on_table(Members(), seed, 37, keeps_abandoned=True) == on_model(seed, 37), f"seed {seed}"
 
 
-def test_model_comparison_detects_the_iteration_bug_of_release_0_7():
+def test_model_comparison_detects_the_release_0_7_iteration_bug():
     assert any(
         on_table(Members(is_upgraded=False), seed, 37, has_dict_methods=False)
         != on_model(seed, 37, has_dict_methods=False)
@@ -213,7 +213,7 @@ def test_model_comparison_detects_the_iteration_bug_of_release_0_7():
     )
 
 
-def test_writing_after_the_first_row_does_not_read_the_other_rows(monkeypatch):
+def test_write_during_iteration_does_not_load_the_remaining_rows(monkeypatch):
     members = Members()
     members.run(lambda owner: owner.cells.update((number, 0) for number in range(2000)))
     scanned = []
@@ -280,7 +280,7 @@ def test_pop_without_a_default_raises_for_a_missing_key():
         members.run(lambda owner: owner.cells.pop("a"))
 
 
-def test_setdefault_keeps_an_expiry_and_update_replaces_it():
+def test_setdefault_keeps_the_existing_ttl_and_update_replaces_it():
     def work(owner):
         owner.cells.setdefault("a", 1, ttl=10)
         owner.cells.setdefault("a", 2, ttl=20)
@@ -291,7 +291,7 @@ def test_setdefault_keeps_an_expiry_and_update_replaces_it():
     Members().run(work)
 
 
-def test_the_dict_methods_are_rejected_outside_a_command_even_if_they_would_write_nothing():
+def test_mutating_dict_methods_are_rejected_outside_a_command_even_as_no_ops():
     cells, _ = handle(Cells)
     for call in (lambda: cells.cells.pop("a"), lambda: cells.cells.update({}), lambda: cells.default_of("a")):
         with pytest.raises(Rejected, match="only a command may do"):

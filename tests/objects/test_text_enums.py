@@ -53,7 +53,7 @@ def test_str_enum_round_trips_as_an_enum_member():
     assert [(key.name, value) for key, value in states.items()] == [("DONE", 2), ("OPEN", 1)]
 
 
-def test_str_enum_commands_fail_until_no_member_runs_release_0_2():
+def test_str_enum_commands_fail_while_any_member_runs_release_0_2():
     machine = Tickets()
     tables = LocalTables(machine.tables)
     present = Tickets._definition.signatures

@@ -119,7 +119,7 @@ def test_new_command_is_enabled_after_all_hosts_upgrade_and_then_blocks_downgrad
             assert not WithReset(cluster.start(2, WithReset), deadline=PATIENT).reset("anna")
 
 
-def test_joining_host_must_support_enabled_commands_and_recovery_enables_its_new_ones(tmp_path):
+def test_joining_host_must_support_all_enabled_commands(tmp_path):
     class Latest(WithReset, name="limits"):
         @command
         def users(self) -> int:

@@ -55,7 +55,7 @@ def bounded_memory():
         tracemalloc.stop()
 
 
-def test_maximum_number_of_watches_receive_a_large_value_in_bounded_memory(node, server, worker):
+def test_sending_a_large_value_to_all_watchers_uses_bounded_memory(node, server, worker):
     value = bytes(100_000)
     since = node.config.revision()
 
@@ -77,7 +77,7 @@ def test_maximum_number_of_watches_receive_a_large_value_in_bounded_memory(node,
 
 
 @pytest.mark.parametrize("minor", [protocol.MINOR_0_6, MINOR])
-def test_stalled_client_blocks_neither_watches_nor_checks(server, worker, minor):
+def test_stalled_client_does_not_block_watches_or_greylist_checks(server, worker, minor):
     with RawClient(server.path) as raw, bounded_memory():
         (stalled,) = server._connections
         raw.send([1, protocol.HELLO, minor, None])
@@ -90,7 +90,7 @@ def test_stalled_client_blocks_neither_watches_nor_checks(server, worker, minor)
     eventually(lambda: not server._tasks, what="the waiting watches end with their connection")
 
 
-def test_a_listing_pauses_at_a_mebibyte_of_unread_items(server):
+def test_list_stream_pauses_after_one_mebibyte_of_unread_items(server):
     with RawClient(server.path) as raw:
         raw.send([1, protocol.HELLO, MINOR, None], [1, "config.history", {"key": "large"}, None])
         for number, reply in ((2, [1, protocol.MORE, 2, None]), (3, [1, protocol.CANCEL, None, None])):
@@ -102,7 +102,7 @@ def test_a_listing_pauses_at_a_mebibyte_of_unread_items(server):
 
 
 @pytest.mark.parametrize("values", [[1] * 2 * limits.WORKER_WINDOW, [LARGE] * 2], ids=["items", "bytes"])
-def test_a_watch_resumes_after_a_transaction_that_fills_its_window(node, server, worker, values):
+def test_watch_resumes_after_a_transaction_fills_the_flow_control_window(node, server, worker, values):
     async def main():
         async with worker.config.awatch("resumed/") as watch, asyncio.timeout(30):
             node.config.transact([], [("set", f"resumed/{number}", value) for number, value in enumerate(values)])
@@ -116,7 +116,7 @@ def test_a_watch_resumes_after_a_transaction_that_fills_its_window(node, server,
     asyncio.run(main())
 
 
-def test_a_busy_reader_does_not_fall_behind_a_burst_of_large_values(tmp_path):
+def test_slow_watcher_receives_every_change_in_a_burst_of_large_values(tmp_path):
     count = 40  # The history keeps fewer values of this size.
     with Cluster(1, mail=False, replay=False) as cluster, closing(WorkerServer(cluster[0], tmp_path / "w")) as server:
         server.start()
@@ -127,7 +127,7 @@ def test_a_busy_reader_does_not_fall_behind_a_burst_of_large_values(tmp_path):
             assert [next(busy)["value"][0] for _ in range(count)] == list(range(count))
 
 
-def test_a_watch_does_not_acknowledge_single_items(node, server, worker):
+def test_watch_does_not_acknowledge_items_individually(node, server, worker):
     """After a reconnection, a node of release 0.2 ends a watch that acknowledges an item of the old connection."""
     counts = []
     with worker.config.watch("single") as watch:

@@ -60,7 +60,7 @@ def flood(method: str, count: int, **arguments: Any) -> list[Any]:
 
 
 @pytest.mark.parametrize(("method", "kind"), [("work", VALUE), ("listing", END)])
-def test_hundreds_of_calls_on_one_connection_wait_in_order(server: NarrowServer, method: str, kind: int) -> None:
+def test_calls_on_one_connection_are_queued_in_order(server: NarrowServer, method: str, kind: int) -> None:
     with RawClient(server.path) as raw:
         raw.send(*flood(method, 200))
         server.gate.set()
@@ -94,7 +94,7 @@ def test_busy_connection_does_not_starve_another(server: NarrowServer) -> None:
     assert "modest" in dict(server.begun[:3])
 
 
-def test_answers_do_not_pile_up_for_a_client_that_does_not_read(server: NarrowServer) -> None:
+def test_responses_do_not_accumulate_if_the_client_stops_reading(server: NarrowServer) -> None:
     server.gate.set()
     with RawClient(server.path) as slow, RawClient(server.path) as other:
         slow.send(*flood("work", 40, name="slow", size=1_000_000))
@@ -105,7 +105,7 @@ def test_answers_do_not_pile_up_for_a_client_that_does_not_read(server: NarrowSe
         assert [slow.receive()[1] for _ in range(40)] == [VALUE] * 40
 
 
-def test_the_size_of_waiting_calls_is_bounded(server: NarrowServer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_total_size_of_queued_calls_is_bounded(server: NarrowServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(call_queue, "QUEUE_BYTES", 250_000)
     with RawClient(server.path) as raw:
         for _ in range(2):
@@ -116,7 +116,7 @@ def test_the_size_of_waiting_calls_is_bounded(server: NarrowServer, monkeypatch:
             assert [raw.receive()[1] for _ in range(3)] == [VALUE] * 3
 
 
-def test_listing_canceled_while_queued_never_starts(server: NarrowServer) -> None:
+def test_list_request_canceled_while_queued_never_starts(server: NarrowServer) -> None:
     with RawClient(server.path) as raw:
         raw.send(*flood("listing", 3), [2, "cancel", None, None])
         assert raw.receive() == [2, END, None]

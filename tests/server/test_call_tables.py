@@ -85,7 +85,7 @@ def test_duplicated_client_signatures_match_the_node_signatures(methods):
 @pytest.mark.parametrize(
     ("arguments", "named"), [((), {}), (("a", 1, 2), {}), (("a",), {"key": "b"}), (("a",), {"unknown": 1})]
 )
-def test_wrong_arguments_raise_at_each_call(arguments, named):
+def test_invalid_arguments_raise_type_error_on_every_call(arguments, named):
     with pytest.raises(NotRunning):
         CLIENT.config.entry("a")
     for _ in range(2):
@@ -120,7 +120,7 @@ def test_release_table_has_increasing_versions_and_consecutive_protocol_minors()
         assert later.minor == earlier.minor + 1
 
 
-def test_an_older_node_gets_only_the_arguments_that_it_knows():
+def test_client_sends_only_supported_arguments_to_an_older_node():
     assert for_older_node(1, "web.token", {"metrics": False, "desk": None, "author": "anna"}) == {"metrics": False}
     assert for_older_node(2, "backup", {"with_mail": True}) == {"with_mail": True}
     with pytest.raises(NodeTooOld, match=r"with_mail of backup needs a node of release 0\.3"):

@@ -81,7 +81,7 @@ def test_control_socket_is_accessible_only_to_its_owner(server: ControlServer) -
     assert stat.S_IMODE(os.stat(server.path).st_mode) == 0o600
 
 
-def test_calls_reach_the_node_and_results_come_back(client: Client) -> None:
+def test_control_server_forwards_calls_to_the_node_and_returns_results(client: Client) -> None:
     assert client.config.set("mail/limit", [1, "two"], reason="a test", author="me") == 1
     assert client.config.get("mail/limit") == [1, "two"]
     assert client.config.get("mail/nothing", default=7) == 7
@@ -134,7 +134,7 @@ def test_every_library_error_round_trips_over_the_wire(error: type[RaftclusterEr
     assert revived.exit_code == error.exit_code
 
 
-def test_a_waiting_call_does_not_delay_others(client: Client, node: LocalNode) -> None:
+def test_blocked_call_does_not_delay_other_calls(client: Client, node: LocalNode) -> None:
     waiting = threading.Thread(target=client.transfer)
     waiting.start()
     assert client.status()["id"] == "node-1"
@@ -143,7 +143,7 @@ def test_a_waiting_call_does_not_delay_others(client: Client, node: LocalNode) -
     assert not waiting.is_alive()
 
 
-def test_an_unexpected_exception_is_returned_and_logged(
+def test_unexpected_exception_is_logged_and_returned_to_the_client(
     client: Client, node: LocalNode, caplog: pytest.LogCaptureFixture
 ) -> None:
     node.broken = True
@@ -174,7 +174,7 @@ def test_changes_are_streamed_until_the_client_closes(client: Client, server: Co
     eventually(lambda: not server._tasks)
 
 
-def test_status_is_streamed(client: Client, node: LocalNode) -> None:
+def test_watch_status_streams_updates(client: Client, node: LocalNode) -> None:
     statuses = client.watch_status(every=0.1)
     assert next(statuses)["applied_index"] == 0
     client.config.set("a", 1)
@@ -182,7 +182,7 @@ def test_status_is_streamed(client: Client, node: LocalNode) -> None:
     statuses.close()
 
 
-def test_streams_are_bounded(client: Client) -> None:
+def test_number_of_concurrent_streams_is_limited(client: Client) -> None:
     streams = [client.watch_status(every=60) for _ in range(ControlServer.streams)]
     for stream in streams:
         next(stream)
@@ -207,7 +207,7 @@ def test_idle_connections_count_against_the_connection_limit(
     eventually(lambda: _succeeds(client.status))
 
 
-def test_closing_ends_streams_and_removes_the_socket(node: LocalNode, tmp_path: Path) -> None:
+def test_closing_the_server_ends_streams_and_removes_the_socket(node: LocalNode, tmp_path: Path) -> None:
     before = set(threading.enumerate())
     server = ControlServer(node, tmp_path / "control.sock")
     server.start()
@@ -233,7 +233,7 @@ def test_closing_ends_streams_and_removes_the_socket(node: LocalNode, tmp_path: 
 
 
 @pytest.mark.parametrize("size", [1_000_000, 250_000], ids=["more than is kept for it", "less"])
-def test_a_client_that_does_not_read_is_disconnected(
+def test_client_that_stops_reading_is_disconnected(
     server: ControlServer, client: Client, monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
     client.config.set("large", "x" * size)
@@ -247,14 +247,14 @@ def test_a_client_that_does_not_read_is_disconnected(
     assert client.status()["id"] == "node-1"
 
 
-def test_a_missing_node_is_reported_with_path_and_remedy(tmp_path: Path) -> None:
+def test_not_running_error_includes_the_socket_path_and_a_hint(tmp_path: Path) -> None:
     with pytest.raises(NotRunning) as raised:
         Client(tmp_path / "no" / "control.sock").status()
     assert str(tmp_path) in str(raised.value)
     assert f"raftcluster -C {tmp_path}/no serve" in str(raised.value)
 
 
-def test_only_the_socket_of_a_dead_process_is_replaced(server: ControlServer, node: LocalNode) -> None:
+def test_existing_socket_is_replaced_only_if_stale(server: ControlServer, node: LocalNode) -> None:
     with pytest.raises(AddressInUse, match=r"control\.sock"):
         ControlServer(node, server.path).start()
     assert Client(server.path).status()["id"] == "node-1"
@@ -277,7 +277,7 @@ def test_only_the_socket_of_a_dead_process_is_replaced(server: ControlServer, no
         protocol.framed(pack([1, {}])),
     ],
 )
-def test_malformed_data_is_answered_with_an_error(server: ControlServer, data: bytes) -> None:
+def test_malformed_request_gets_an_error_response(server: ControlServer, data: bytes) -> None:
     assert isinstance(decode_error(exchange(server.path, data)), FrameError)
     assert Client(server.path).status()["id"] == "node-1"
 

@@ -63,7 +63,7 @@ def assert_still_serving(server: WorkerServer) -> None:
     ],
     ids=range(8),
 )
-def test_malformed_data_ends_only_its_connection(server: WorkerServer, data: bytes) -> None:
+def test_malformed_data_closes_only_the_offending_connection(server: WorkerServer, data: bytes) -> None:
     with RawClient(server.path) as raw:
         raw.socket.sendall(data)
         assert raw.is_hung_up()
@@ -83,7 +83,7 @@ def test_malformed_data_ends_only_its_connection(server: WorkerServer, data: byt
         {"a": 1},
     ],
 )
-def test_malformed_messages_end_the_connection(server: WorkerServer, message: Any) -> None:
+def test_malformed_message_closes_the_connection(server: WorkerServer, message: Any) -> None:
     with RawClient(server.path) as raw:
         raw.send(message)
         assert raw.is_hung_up()
@@ -109,7 +109,9 @@ def test_malformed_messages_end_the_connection(server: WorkerServer, message: An
         ("propose", {"machine": ["x"], "command": None, "deadline": 1.0}),
     ],
 )
-def test_invalid_arguments_fail_only_their_call(server: WorkerServer, method: str, arguments: Any) -> None:
+def test_call_with_invalid_arguments_does_not_affect_other_calls(
+    server: WorkerServer, method: str, arguments: Any
+) -> None:
     with RawClient(server.path) as raw:
         raw.send([1, method, arguments, None])
         number, kind, value = raw.receive()
@@ -126,7 +128,7 @@ def test_duplicate_call_number_closes_the_connection(node: LocalNode, server: Wo
     eventually(lambda: not server._tasks, what="its stream ends")
 
 
-def test_an_incomplete_frame_ends_the_connection(server: WorkerServer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_incomplete_frame_closes_the_connection(server: WorkerServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "FRAME_SECONDS", 0.1)
     with RawClient(server.path) as raw:
         raw.socket.sendall(struct.pack(">I", 100) + b"\x91")
@@ -134,7 +136,7 @@ def test_an_incomplete_frame_ends_the_connection(server: WorkerServer, monkeypat
     assert server.stats()["overdue"] == 1
 
 
-def test_a_worker_that_does_not_read_is_disconnected(server: WorkerServer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_that_stops_reading_is_disconnected(server: WorkerServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client_connection, "WORKER_ANSWER_SECONDS", 0.1)
     with RawClient(server.path) as raw:
         number = 0
@@ -148,7 +150,7 @@ def test_a_worker_that_does_not_read_is_disconnected(server: WorkerServer, monke
     assert_still_serving(server)
 
 
-def test_a_flood_of_calls_is_answered_with_bounded_memory(
+def test_server_handles_a_request_flood_with_bounded_memory(
     server: WorkerServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "WORKER_PENDING", 64)
@@ -195,7 +197,7 @@ def test_stream_sends_at_most_one_window_of_unacknowledged_items(node: LocalNode
 
 
 @pytest.mark.parametrize("how", ["cancelled", "gone"])
-def test_unread_listing_stops_on_cancel_or_disconnect(node: LocalNode, server: WorkerServer, how: str) -> None:
+def test_unread_list_stream_stops_on_cancel_or_disconnect(node: LocalNode, server: WorkerServer, how: str) -> None:
     for number in range(3 * limits.WORKER_WINDOW):
         node.config.set("key", number)
     with RawClient(server.path) as raw:
@@ -262,7 +264,7 @@ def test_periodic_sweep_survives_thread_exhaustion(
         server.close()
 
 
-def test_connections_are_bounded(server: WorkerServer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_connections_is_limited(server: WorkerServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "connections", 1)
     with RawClient(server.path):
         more = RawClient(server.path)
@@ -273,7 +275,7 @@ def test_connections_are_bounded(server: WorkerServer, monkeypatch: pytest.Monke
 
 
 @pytest.mark.filterwarnings("error")
-def test_a_client_that_arrives_as_the_server_closes_leaves_no_socket_open(node: LocalNode, tmp_path: Path) -> None:
+def test_connecting_during_server_shutdown_does_not_leak_a_socket(node: LocalNode, tmp_path: Path) -> None:
     for _ in range(50):
         with closing(WorkerServer(node, tmp_path / "brief.sock")) as server:
             server.start()
@@ -294,7 +296,7 @@ def test_unauthorized_user_is_disconnected_without_node_details(node: LocalNode,
     assert node.config.keys() == []
 
 
-def test_the_largest_transaction_fits_a_frame(server: WorkerServer) -> None:
+def test_maximum_size_transaction_fits_in_one_frame(server: WorkerServer) -> None:
     value = "x" * (config_limits.CONFIG_VALUE_BYTES - 5)
     with RawClient(server.path) as raw:
         changes = [["set", key, value] for key in "abcd"]
@@ -332,7 +334,7 @@ def test_large_frames_wait_for_buffer_space_without_blocking_small_ones(
         assert second.receive()[1] == protocol.VALUE
 
 
-def test_unread_answers_that_fill_memory_are_dropped_early(
+def test_unread_responses_are_dropped_early_under_memory_pressure(
     server: WorkerServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(client_connection, "WORKER_ANSWER_SECONDS", 1_000)

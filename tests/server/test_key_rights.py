@@ -236,7 +236,7 @@ def test_only_config_calls_accept_config_keys(cluster):
     assert others <= {"notifications.publish", "lease.list", *settings}
 
 
-def test_no_generic_call_reaches_a_built_in_state_machine(cluster, clients):
+def test_generic_calls_cannot_access_built_in_state_machines(cluster, clients):
     """Workers drive leases themselves, and the product holds none."""
     machines = {each.name for each in GatedMachine.__subclasses__() if each.__module__.startswith("raftcluster.")}
     values = {"command": ["x"], "reads": [], "version": 1, "request": ["x"], "table": "x", "since": 0}
@@ -253,7 +253,7 @@ def test_no_generic_call_reaches_a_built_in_state_machine(cluster, clients):
     assert {"propose", "query", "objects.read", "objects.watch", "changes.watch"} <= tried
 
 
-def test_documented_key_permissions_match_the_expected_ones():
+def test_key_permissions_are_documented_correctly():
     rows = re.findall(r"(?m)^\| `(\S+/)` \|.*\| (.*) \| (.*) \|$", (ROOT / "docs/background/security.md").read_text())
     stated = {prefix: [ALL & set(each.split(", ")) for each in cells] for prefix, *cells in rows}
     keys = [key for key in DEDICATED_CALLS if key not in (OWN, OWN_LOCAL)]
@@ -271,7 +271,7 @@ def test_cached_response_for_a_privileged_worker_is_not_served_to_other_users(cl
         trusted.config.delete(key)
 
 
-def test_hidden_changes_do_not_shorten_a_page_of_the_log(cluster, clients):
+def test_hidden_changes_do_not_count_toward_the_config_log_limit(cluster, clients):
     config = cluster[0].config
     revision = config.set(OWN, 1)
     for number in range(3):

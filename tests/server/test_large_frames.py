@@ -54,9 +54,7 @@ def with_value(packed: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("how", ["lists", "dicts", "with surrogates"])
-def test_call_with_too_many_containers_is_rejected_without_closing_the_connection(
-    server: WorkerServer, how: str
-) -> None:
+def test_call_with_too_many_lists_or_dicts_is_rejected_without_disconnecting(server: WorkerServer, how: str) -> None:
     arguments = with_value(EMPTY_DICTS if how == "dicts" else EMPTY_LISTS)
     if how == "with surrogates":
         arguments = codec.pack(arguments)
@@ -70,7 +68,9 @@ def test_call_with_too_many_containers_is_rejected_without_closing_the_connectio
 
 
 @pytest.mark.parametrize("how", ["no messages", "two messages"])
-def test_too_many_containers_outside_a_single_call_close_the_connection(server: WorkerServer, how: str) -> None:
+def test_frame_with_too_many_lists_closes_the_connection_unless_it_is_a_single_call(
+    server: WorkerServer, how: str
+) -> None:
     messages = [call("config.transact", b"\x80"), call("config.set", with_value(EMPTY_LISTS))]
     with RawClient(server.path) as raw:
         raw.socket.sendall(protocol.framed(EMPTY_LISTS if how == "no messages" else codec.join(messages)))
@@ -78,7 +78,7 @@ def test_too_many_containers_outside_a_single_call_close_the_connection(server: 
         assert raw.is_hung_up()
 
 
-def test_extension_calls_are_exempt_from_the_container_limit(server: WorkerServer) -> None:
+def test_extension_calls_are_exempt_from_the_limit_on_lists_and_dicts(server: WorkerServer) -> None:
     class Counting:
         """Stands for the extension."""
 

@@ -57,7 +57,7 @@ def client(node, tmp_path):
 
 
 @pytest.mark.parametrize("kind", ["worker", "client"])
-def test_listings_that_exceed_a_frame_arrive_whole(node, kind, request):
+def test_list_responses_larger_than_one_frame_arrive_intact(node, kind, request):
     caller = request.getfixturevalue(kind)
     expected = [KEYS, protocol.plain(node.notifications.list())]
 
@@ -76,7 +76,7 @@ def test_responses_near_the_frame_size_limit_arrive_intact(worker, first):
         assert is_same, size
 
 
-def test_a_worker_applies_more_keys_than_a_frame_holds(node, worker, monkeypatch):
+def test_worker_apply_callback_receives_config_larger_than_one_frame(node, worker, monkeypatch):
     monkeypatch.setattr(limits, "REQUEST_FRAME_BYTES", limits.FRAME_BYTES)
     applied = SimpleQueue()
     worker.config.apply("tenants/", applied.put)
@@ -97,20 +97,20 @@ def slow_disk(monkeypatch):
     monkeypatch.setattr(config_api, "read_keys", from_a_slow_disk)
 
 
-def test_progress_extends_the_default_timeout_of_a_listing(worker, slow_disk, monkeypatch):
+def test_receiving_list_items_extends_the_default_timeout(worker, slow_disk, monkeypatch):
     monkeypatch.setattr(limits, "CALL_SECONDS", 3.0)
     assert worker.config.keys("tenants/") == KEYS
 
 
 @pytest.mark.parametrize("kind", ["worker", "client"])
-def test_progress_does_not_extend_the_callers_timeout(kind, slow_disk, request):
+def test_receiving_list_items_does_not_extend_an_explicit_timeout(kind, slow_disk, request):
     caller = request.getfixturevalue(kind)
     caller.timeout = 1.0
     with pytest.raises((Unavailable, OutcomeUnknown)):
         caller.config.keys("tenants/")
 
 
-def test_progress_extends_the_default_timeout_only_up_to_a_limit(worker, slow_disk, monkeypatch):
+def test_receiving_list_items_does_not_extend_the_timeout_indefinitely(worker, slow_disk, monkeypatch):
     monkeypatch.setattr(limits, "CALL_SECONDS", 1.0)
     monkeypatch.setattr("raftcluster.calls.node_client.ANSWER_SECONDS", 1.5)
     with pytest.raises((Unavailable, OutcomeUnknown)):
@@ -130,7 +130,7 @@ def test_greylist_check_is_not_blocked_by_a_long_response(server):
         assert connection._long_answers.size
 
 
-def test_a_listing_starts_over_if_its_connection_is_lost_halfway(server, worker, monkeypatch):
+def test_list_request_restarts_if_the_connection_drops_midway(server, worker, monkeypatch):
     worker.about()
     (connection,) = server._connections
     pop = connection._long_answers.pop

@@ -70,7 +70,7 @@ def test_service_keeps_running_after_the_main_thread_returns(tmp_path: Path) -> 
         assert process.rlimit(resource.RLIMIT_NOFILE)[0] == 1_024, "a few workers leave the program's limit alone"
 
 
-def test_a_thousand_workers_are_served(tmp_path: Path) -> None:
+def test_server_handles_a_thousand_workers(tmp_path: Path) -> None:
     with program(tmp_path, hard_limit=4_096) as process, ExitStack() as connected:
         path = str(tmp_path / "workers.sock")
         with Worker(path) as worker:

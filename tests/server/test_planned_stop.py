@@ -44,9 +44,7 @@ def voters(node: Node) -> int:
     return len(node.status()["voters"])
 
 
-def test_remaining_host_accepts_writes_alone_and_its_peer_regains_its_vote_on_return(
-    two: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_remaining_host_accepts_writes_while_its_peer_is_stopped(two: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     going = two.leader()
     staying = 1 - going
     name = two.nodes[going].name
@@ -136,7 +134,7 @@ def test_role_changes_are_rejected_while_a_host_is_stopped() -> None:
         assert staying.members.set_role(observer, "voter").role == "voter"
 
 
-def test_observer_reports_the_sole_voter_and_recovery_advice_keeps_its_role(
+def test_observer_reports_the_sole_voter_and_is_advised_to_stay_an_observer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "DOWN_SECONDS", 1.0)
@@ -192,7 +190,7 @@ def test_node_keeps_its_vote_and_warns_if_its_peer_runs_an_older_version(
     assert voters(older) == 2
 
 
-def test_a_stop_ends_at_its_deadline_if_the_partner_does_not_take_over(
+def test_vote_handoff_times_out_if_the_peer_does_not_take_over(
     two: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(planned_stop, "GIVE_UP_SECONDS", 0.3)

@@ -47,7 +47,7 @@ def is_admitted(client, call: str) -> bool:
 
 
 @pytest.mark.slow
-def test_each_socket_admits_the_calls_of_its_group_and_no_others(cluster, clients):
+def test_each_socket_allows_only_the_calls_permitted_for_its_group(cluster, clients):
     expected = {call: {"control", *groups.split()} for groups, calls in RIGHTS.items() for call in calls.split()}
     found = {call: {name for name in clients if is_admitted(clients[name], call)} for call in offered_calls(cluster[0])}
     assert found == expected

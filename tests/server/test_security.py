@@ -59,7 +59,7 @@ def web(service: Service) -> WebClient:
     return WebClient(service.node.directory.path)
 
 
-def test_policy_web_and_release_addresses_default_to_loopback() -> None:
+def test_policy_web_and_quarantine_release_addresses_default_to_loopback() -> None:
     settings = serve.make_context("serve", ["--web"]).params
     assert settings["quarantine"] is None
     for name in ("policy", "web", "release"):
@@ -104,7 +104,7 @@ def test_metrics_contain_no_mail_addresses(web: WebClient) -> None:
 
 
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE"])
-def test_the_status_page_accepts_no_writes(web: WebClient, method: str) -> None:
+def test_status_page_is_read_only(web: WebClient, method: str) -> None:
     headers = {TOKEN_HEADER: web.control.web_token()["token"]}
     for path in ("/", "/overview", "/metrics", "/report/1d"):
         with closing(HTTPSConnection(urlsplit(web.url).netloc, context=web.context, timeout=30)) as connection:
@@ -123,7 +123,7 @@ def test_status_page_token_is_valid_only_on_the_issuing_node(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("options", [[], ["--with-mail"]], ids=["without mail", "with mail"])
-def test_a_backup_has_the_documented_data_only(
+def test_backup_contains_only_the_documented_data(
     service: Service, web: WebClient, tmp_path: Path, options: list[str]
 ) -> None:
     directory = service.node.directory.path

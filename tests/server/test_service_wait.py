@@ -28,12 +28,12 @@ async def wait_during(service, action, tasks=1):
     return await asyncio.wait_for(asyncio.gather(*waiting), PATIENCE_SECONDS)
 
 
-def test_a_stop_wakes_every_task_without_polling(service, monkeypatch):
+def test_stopping_the_service_wakes_all_waiting_tasks_without_polling(service, monkeypatch):
     monkeypatch.setattr(service_module, "LOOK_SECONDS", 3600)
     assert asyncio.run(wait_during(service, service.stop, tasks=3)) == [True] * 3
 
 
-def test_a_timeout_or_cancellation_leaves_the_service_running(service):
+def test_timed_out_or_canceled_wait_leaves_the_service_running(service):
     async def cancel():
         task = asyncio.create_task(service.await_stop())
         assert await service.await_stop(0.01) is False
@@ -47,11 +47,11 @@ def test_a_timeout_or_cancellation_leaves_the_service_running(service):
     assert asyncio.run(service.await_stop()) is True
 
 
-def test_the_wait_ends_when_the_node_is_closed(service):
+def test_service_wait_ends_when_the_node_is_closed(service):
     assert asyncio.run(wait_during(service, service.node.close)) == [True]
 
 
-def test_the_wait_raises_the_failure_of_the_node(service, monkeypatch):
+def test_service_wait_raises_if_the_node_fails(service, monkeypatch):
     def fail():
         monkeypatch.setattr(raftcluster.Node, "failure", raftcluster.StorageFailed("the disk failed", subject="disk"))
 

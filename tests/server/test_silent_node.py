@@ -84,7 +84,7 @@ def test_calls_without_a_deadline_use_the_default(server, worker, monkeypatch):
                 call()
 
 
-def test_only_calls_that_may_take_long_lack_a_deadline():
+def test_only_potentially_slow_calls_have_no_default_deadline():
     calls = Client("unused")._calls.values()
     without = {call.name for call in calls if call.workers and call.seconds is None and not call.is_stream}
     get_one_when_made = "check config.delete config.set config.transact"

@@ -25,7 +25,7 @@ def test_notify_sends_the_state_to_the_service_manager(
     assert "NOTIFY_SOCKET" not in os.environ
 
 
-def test_a_missing_socket_is_logged(
+def test_missing_notify_socket_is_logged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "none"))

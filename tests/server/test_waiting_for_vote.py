@@ -43,7 +43,7 @@ def join(cluster, number, **role):
 
 
 @pytest.mark.slow
-def test_newly_started_services_survive_losing_the_founder(tmp_path):
+def test_newly_started_services_survive_losing_the_bootstrap_node(tmp_path):
     with Cluster(tmp_path, 1) as cluster, join(cluster, 1) as second, join(cluster, 2) as third:
         assert len(third.node.status()["voters"]) == 3
         cluster.stop(0)
@@ -60,7 +60,7 @@ def test_restarted_service_regains_its_vote_before_startup_completes(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_voter_starts_without_a_quorum(tmp_path, caplog):
+def test_voter_starts_without_a_quorum(tmp_path, caplog):
     with Cluster(tmp_path, 2) as cluster:
         cluster.stop(0)
         cluster.stop(1)
@@ -75,7 +75,7 @@ def test_observer_starts_without_waiting_for_promotion(tmp_path, caplog):
 
 
 @pytest.mark.usefixtures("without_promotions")
-def test_a_service_that_stays_a_learner_starts_with_a_warning(tmp_path, monkeypatch, caplog):
+def test_service_starts_with_a_warning_if_it_is_not_promoted_to_voter(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(core_service, "PROMOTION_SECONDS", 0.1)
     with Cluster(tmp_path, 1) as cluster, join(cluster, 1):
         assert f"mx1 {WARNING}" in caplog.text

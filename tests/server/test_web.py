@@ -81,7 +81,9 @@ def test_page_token_does_not_conflict_with_a_proxy_authorization_header(web: Web
             assert connection.getresponse().status == status
 
 
-def test_probes_answer_while_reading_the_secret_hangs(web: WebClient, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_health_probes_respond_while_a_token_secret_read_is_blocked(
+    web: WebClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
     token, read_secret = web.token, tokens.secret
     thawed = threading.Event()
     reads = []
@@ -119,7 +121,7 @@ def test_arbitrary_text_is_not_a_valid_token(text: str) -> None:
     assert tokens.scope_of(text, bytes(32), 0) is None
 
 
-def test_the_printed_link_signs_in_until_it_is_revoked(service: Service, web: WebClient) -> None:
+def test_printed_login_link_works_until_revoked(service: Service, web: WebClient) -> None:
     command = ["-C", str(service.node.directory.path), "web"]
     url, token = CliRunner().invoke(main, [*command, "token"]).stdout.strip().split("#token=")
     assert (url, web.get("/overview", token)[0]) == (web.url, 200)
@@ -127,7 +129,7 @@ def test_the_printed_link_signs_in_until_it_is_revoked(service: Service, web: We
     assert web.get("/overview", token)[0] == 401
 
 
-def test_metrics_count_checks(web: WebClient) -> None:
+def test_metrics_count_greylist_checks(web: WebClient) -> None:
     ask(web, "counted@example.net")
     deferred = web.control.status()["policy"]["defer"]
     eventually(lambda: web.metric("raftcluster_checks_total", action="defer", node="mx0") == deferred)
@@ -137,7 +139,7 @@ def test_metrics_count_checks(web: WebClient) -> None:
     assert 88 <= web.metric("raftcluster_certificate_remaining_seconds") / 86_400 <= 90
 
 
-def test_rules_and_dashboard_use_only_exported_metrics_and_all_are_documented(web: WebClient) -> None:
+def test_alert_rules_dashboard_and_docs_match_the_exported_metrics(web: WebClient) -> None:
     served = set(re.findall(r"# TYPE raftcluster_(\w+)", web.get("/metrics", web.token)[1]))
     rules, dashboard = (CliRunner().invoke(main, ["web", name]).stdout for name in ("rules", "dashboard"))
     assert json.loads(dashboard)["panels"]
@@ -146,7 +148,7 @@ def test_rules_and_dashboard_use_only_exported_metrics_and_all_are_documented(we
     assert served <= set(re.findall(r"`(\w+)`", (ROOT / "docs/reference/metrics.md").read_text()))
 
 
-def test_mail_alert_rules_and_dashboard_panels_keep_their_positions() -> None:
+def test_order_of_mail_alert_rules_and_dashboard_panels_is_stable() -> None:
     rules = re.findall(r"^      - alert: Raftcluster(\w+)", raftcluster.alert_rules(), re.MULTILINE)
     assert rules[3:7] == ["NoSpareVoter", "DegradedChecks", "SlowChecks", "FrequentElections"]
     titles = {panel["id"]: panel["title"] for panel in json.loads(raftcluster.dashboard())["panels"]}
@@ -178,7 +180,7 @@ def test_report_is_generated_once_without_blocking_other_requests(service: Servi
     assert "&lt;b&gt;bold" in text
 
 
-def test_idle_clients_do_not_lock_out_a_probe(web: WebClient) -> None:
+def test_idle_clients_do_not_block_health_probes(web: WebClient) -> None:
     with ExitStack() as stack:
         address = ("127.0.0.1", web.port)
         idle = [stack.enter_context(socket.create_connection(address, 60)) for _ in range(web_server.WEB_CONNECTIONS)]
@@ -210,7 +212,7 @@ def test_readiness_check_reports_why_the_node_is_not_ready(
 
 
 @pytest.mark.slow
-def test_web_server_of_one_node_reports_the_state_of_the_whole_cluster(tmp_path: Path, service: Service) -> None:
+def test_single_web_server_reports_the_state_of_the_whole_cluster(tmp_path: Path, service: Service) -> None:
     def with_certificate_of(path: Path) -> WebClient:
         folder = max((path / "certificates").glob("[0-9]*"), key=lambda each: int(each.name))
         client = WebClient(cluster.path(0))

@@ -70,7 +70,7 @@ def test_pages_and_metrics_do_not_mention_mail(web: WebClient) -> None:
     assert {web.get(path, web.token)[0] for path in ("/desk.js", "/greylist.js", "/report/1d")} == {404}
 
 
-def test_a_token_for_the_help_desk_is_refused(web: WebClient, tmp_path: Path) -> None:
+def test_help_desk_token_request_is_rejected(web: WebClient, tmp_path: Path) -> None:
     with pytest.raises(Rejected, match="cluster shop was created without mail, so it has no help desk"):
         web.control.web_token(desk="ann")
     result = CliRunner().invoke(main, ["-C", str(tmp_path), "web", "token", "--desk", "ann"])

@@ -163,7 +163,7 @@ def test_verdict_counts_are_not_sent_to_an_older_node(node, worker):
     assert metric(node, "degraded_checks_total") == 0
 
 
-def test_duplicate_report_counts_once_and_an_unknown_reason_counts_as_unavailable(node, worker):
+def test_duplicate_verdict_report_is_counted_once(node, worker):
     reports = {"greylist.count_undecided": [["pass", "unheard-of", True, 7]], "maillog.count_dropped": [[7]]}
     with serving(node, worker), Worker(worker.path, timeout=60) as patient:
         for call, counts in [*reports.items()] * 2:
@@ -172,7 +172,7 @@ def test_duplicate_report_counts_once_and_an_unknown_reason_counts_as_unavailabl
     assert node.maillog.status()["dropped"] == 7
 
 
-def test_a_malformed_report_is_refused(node, worker):
+def test_malformed_worker_report_is_rejected(node, worker):
     with serving(node, worker), Worker(worker.path, timeout=60) as patient:
         for call in ("greylist.count_undecided", "maillog.count_dropped"):
             for counts in (None, [[-1]], [["pass", "unavailable", True, -1]], [["other", "unavailable", True, 1]]):

@@ -30,7 +30,7 @@ def test_unconnected_worker_passes_mail_unless_configured_to_defer(tmp_path):
     assert (verdict.action, verdict.degraded, verdict.text) == ("defer", True, "Greylisted, retry in 180 s")
 
 
-def test_on_unavailable_applies_to_batches_but_not_to_authenticated_mail(tmp_path):
+def test_on_unavailable_setting_applies_to_batches_but_not_to_authenticated_mail(tmp_path):
     mails = [Mail(**MAIL), Mail(**MAIL, authenticated=True)]
     with Worker(tmp_path / "w", patience=0, on_unavailable="defer") as worker:
         assert [verdict.action for verdict in worker.greylist.check_many(mails)] == ["defer", "pass"]
@@ -52,7 +52,7 @@ def test_invalid_on_unavailable_value_is_rejected(wrong):
 
 
 @pytest.mark.slow
-def test_on_unavailable_applies_in_a_forkserver_child(tmp_path):
+def test_on_unavailable_setting_applies_in_a_forkserver_child(tmp_path):
     with ProcessPoolExecutor(1, multiprocessing.get_context("forkserver")) as children:
         assert children.submit(check, tmp_path / "w", on_unavailable="defer").result().action == "defer"
 

@@ -107,7 +107,7 @@ def scarce_descriptors(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("scarce_descriptors")
-def test_600_threads_call_concurrently_over_few_sockets_when_descriptors_are_scarce(node, worker, monkeypatch):
+def test_600_threads_share_a_few_sockets_when_file_descriptors_are_scarce(node, worker, monkeypatch):
     worker.about()
     worker.connection()._pool.close_idle()
     worker.config.keys()  # The pool learns from this call's new socket that descriptors are scarce.
@@ -248,7 +248,7 @@ def test_unreferenced_worker_still_completes_submitted_calls(node, server):
     assert verdicts.get(timeout=60) == expected
 
 
-def test_close_ends_the_call_of_another_thread(node, worker):
+def test_close_aborts_a_call_running_in_another_thread(node, worker):
     held = SimpleQueue()
     node.greylist.submit = lambda on_verdict, **_: held.put(on_verdict)
     with ThreadPoolExecutor(1) as pool:
@@ -258,7 +258,7 @@ def test_close_ends_the_call_of_another_thread(node, worker):
         assert call.result(60).degraded
 
 
-def test_the_socket_of_an_interrupted_call_is_closed(node, server, worker):
+def test_interrupting_a_call_closes_its_socket(node, server, worker):
     def time_out(*_):
         raise TimeoutError
 
@@ -301,7 +301,7 @@ def test_new_workers_use_the_last_known_settings_and_log_one_warning(server, wor
 
 
 @pytest.mark.slow
-def test_a_removed_host_gives_degraded_verdicts(monkeypatch):
+def test_greylist_checks_on_a_removed_host_return_degraded_verdicts(monkeypatch):
     monkeypatch.setattr(allowed_clients.AllowedClients, "late", True)
     with Cluster(3, replay=False) as cluster:
         removed = cluster[2]

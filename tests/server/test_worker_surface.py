@@ -31,6 +31,8 @@ from raftcluster.notifications.remote import RemoteNotifications
         (Quarantine, RemoteQuarantine, "attach", "close"),
     ],
 )
-def test_workers_have_the_whole_api(local: type, remote: type, with_types_or_callbacks: str, internal: str) -> None:
+def test_worker_exposes_the_node_api_with_known_exceptions(
+    local: type, remote: type, with_types_or_callbacks: str, internal: str
+) -> None:
     missing = {name for name in dir(local) if not name.startswith("_") and not hasattr(remote, name)}
     assert missing == {*with_types_or_callbacks.split(), *internal.split()}

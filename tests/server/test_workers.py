@@ -79,7 +79,7 @@ def test_worker_socket_is_accessible_only_to_its_owner_or_the_configured_group(
         WorkerServer(node, tmp_path / "x.sock", group="no-such-group").start()
 
 
-def test_the_server_starts_although_its_node_is_busy_at_first(node: LocalNode, tmp_path: Path) -> None:
+def test_server_starts_even_if_the_node_is_initially_busy(node: LocalNode, tmp_path: Path) -> None:
     timeouts = [Unavailable("the node did not answer in time")] * (call_server.START_RETRIES + 3)
 
     class AtBusyNode(WorkerServer):
@@ -116,7 +116,7 @@ def test_peer_uid_determines_access_and_the_recorded_author(node: LocalNode, tmp
     server.close()
 
 
-def test_a_check_returns_the_nodes_verdict(node: LocalNode, worker: Worker) -> None:
+def test_greylist_check_returns_the_verdict_from_the_node(node: LocalNode, worker: Worker) -> None:
     assert worker.greylist.check(**MAIL) == node.greylist.check(**{**MAIL, "sender": "other@example.net"})
     assert worker.greylist.check(**MAIL, authenticated=True).reason == "authenticated"
     node.host.now += 200_000
@@ -161,7 +161,7 @@ def test_check_many_returns_verdicts_in_order(worker: Worker, server: WorkerServ
     assert answers[1] == verdicts[0]
 
 
-def test_submitted_checks_call_back_once(worker: Worker) -> None:
+def test_submitted_check_invokes_its_callback_once(worker: Worker) -> None:
     results: SimpleQueue[tuple[Any, Any]] = SimpleQueue()
     for client in (MAIL["client"], "no address"):
         worker.greylist.submit(lambda verdict, error: results.put((verdict, error)), **{**MAIL, "client": client})
@@ -229,7 +229,7 @@ def test_worker_quarantines_and_releases_a_message(node: LocalNode, worker: Work
 @pytest.mark.parametrize(
     "method", ["members.list", "destroy", "config.close", "__class__", "host.propose", "", "x" * 1_000]
 )
-def test_workers_cannot_make_administrators_calls(worker: Worker, method: str) -> None:
+def test_workers_cannot_make_admin_calls(worker: Worker, method: str) -> None:
     with pytest.raises(Rejected, match="no method"):
         worker.call(method)
 
@@ -240,7 +240,7 @@ def test_built_in_state_machines_reject_raw_commands_from_workers(worker: Worker
         worker.propose(machine, ["x"])
 
 
-def test_arguments_that_are_not_serializable_are_refused_in_the_worker(worker: Worker) -> None:
+def test_worker_rejects_unserializable_arguments_locally(worker: Worker) -> None:
     with pytest.raises(FrameError, match="not serializable"):
         worker.config.set("a", object())
     with pytest.raises(FrameError, match="a frame has at most"):
@@ -263,7 +263,7 @@ def hang_up(server: WorkerServer) -> None:
     server._loop.call_soon_threadsafe(close)
 
 
-def test_a_call_with_a_lost_answer_is_repeated_and_takes_effect_once(
+def test_call_is_retried_after_a_lost_response_and_applied_once(
     node: LocalNode, server: WorkerServer, worker: Worker
 ) -> None:
     propose, calls = node.host.propose, list[Any]()
@@ -287,7 +287,7 @@ def test_a_call_with_a_lost_answer_is_repeated_and_takes_effect_once(
     assert len(worker.notifications.list()) == 1
 
 
-def test_calls_without_a_request_id_are_not_repeated(node: LocalNode, server: WorkerServer, worker: Worker) -> None:
+def test_calls_without_a_request_id_are_not_retried(node: LocalNode, server: WorkerServer, worker: Worker) -> None:
     begun, go_on = threading.Event(), threading.Event()
 
     def deliver(*_: Any) -> str:
@@ -312,7 +312,7 @@ def test_calls_without_a_request_id_are_not_repeated(node: LocalNode, server: Wo
     eventually(lambda: worker.quarantine.show(ident)["recipients"][0]["state"] == "delivered")
 
 
-def test_a_watch_resumes_without_gap_or_repetition(node: LocalNode, worker: Worker, tmp_path: Path) -> None:
+def test_watch_resumes_without_gaps_or_duplicates(node: LocalNode, worker: Worker, tmp_path: Path) -> None:
     path = tmp_path / "restarted.sock"
     server = WorkerServer(node, path)
     server.start()
@@ -334,9 +334,7 @@ def test_a_watch_resumes_without_gap_or_repetition(node: LocalNode, worker: Work
         server.close()
 
 
-def test_a_consumer_of_notifications_resumes_at_its_position(
-    node: LocalNode, server: WorkerServer, worker: Worker
-) -> None:
+def test_notification_consumer_resumes_where_it_left_off(node: LocalNode, server: WorkerServer, worker: Worker) -> None:
     for number in range(5):
         node.notifications.publish("info", str(number))
     seen = list[str]()
@@ -350,7 +348,7 @@ def test_a_consumer_of_notifications_resumes_at_its_position(
     assert seen == ["0", "1", "2", "3", "3", "4"], "what was handed out last was not handled"
 
 
-def test_fell_behind_error_of_a_watch_reaches_the_worker(node: LocalNode, worker: Worker) -> None:
+def test_lagging_worker_watch_raises_fell_behind(node: LocalNode, worker: Worker) -> None:
     error = FellBehind("changes are no longer kept", subject="watch")
 
     def late(*_: Any, **__: Any) -> Any:
@@ -361,7 +359,7 @@ def test_fell_behind_error_of_a_watch_reaches_the_worker(node: LocalNode, worker
         next(worker.config.watch("a/", since=0))
 
 
-def test_checks_follow_the_last_settings_while_the_node_is_down(node: LocalNode, tmp_path: Path) -> None:
+def test_greylist_checks_use_the_last_known_settings_while_the_node_is_down(node: LocalNode, tmp_path: Path) -> None:
     server = WorkerServer(node, tmp_path / "away.sock")
     server.start()
     with Worker(server.path, patience=0.3) as worker:
@@ -398,7 +396,7 @@ def test_check_returns_a_degraded_verdict_when_the_node_times_out(node: LocalNod
     assert verdict.reason == "outcome-unknown"
 
 
-def test_a_call_during_close_fails(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_call_fails_while_the_worker_is_closing(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
     """The call arrives between the end of the connection's thread and the failure of pending calls."""
     results: list[object] = []
 
@@ -443,7 +441,7 @@ def test_blocking_call_inside_a_callback_is_rejected(worker: Worker, what: str) 
     assert worker.call("config.revision") == 0, "and nothing else has come of it"
 
 
-def test_a_failing_callback_does_not_affect_others(node: LocalNode, worker: Worker) -> None:
+def test_exception_in_one_callback_does_not_affect_other_callbacks(node: LocalNode, worker: Worker) -> None:
     before = _threads()  # The dropped worker of another test keeps its thread until it is collected.
     node.greylist.submit = lambda *_, **__: None  # type: ignore[method-assign]
     results: SimpleQueue[Verdict | RaftclusterError | None] = SimpleQueue()
@@ -463,7 +461,7 @@ def test_a_failing_callback_does_not_affect_others(node: LocalNode, worker: Work
     assert not any(each.name == "raftcluster-worker" for each in _threads() - before)
 
 
-def test_a_failing_callback_is_not_called_again(worker: Worker) -> None:
+def test_callback_that_raises_is_invoked_only_once(worker: Worker) -> None:
     results: SimpleQueue[tuple[Any, RaftclusterError | None]] = SimpleQueue()
 
     def failing(value: Any, error: RaftclusterError | None) -> None:
