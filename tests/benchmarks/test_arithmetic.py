@@ -64,7 +64,7 @@ class Recorder:
         return Sample(checks=int(self.rate * window.seconds), seconds=window.seconds, warm_up=window.warm_up)
 
 
-def test_layouts_are_chosen_once_and_systems_run_alone_in_alternating_order(tmp_path: Path) -> None:
+def test_compared_systems_run_one_at_a_time_in_alternating_order(tmp_path: Path) -> None:
     events: list[str] = []
     a, b, c = (partial(Recorder, name, rate, events) for name, rate in {"a": 1, "b": 1, "c": 2}.items())
     cases = [rounds.Case("ours", "", 1, [a], 1), rounds.Case("theirs", "", 8, [b, c], 1)]
@@ -79,20 +79,20 @@ def test_crashed_system_fails_its_round_and_the_run_continues(tmp_path: Path) ->
     assert [(each.rate, each.errors.total()) for _, each in taken] == [(0, 1), (5, 0)]
 
 
-def test_each_case_has_its_own_seconds_and_warm_up(tmp_path: Path) -> None:
+def test_each_benchmark_uses_its_own_duration_and_warm_up(tmp_path: Path) -> None:
     layouts = [partial(Recorder, "", 1, [])]
     cases = [rounds.Case("short", "", 1, layouts, 5), rounds.Case("long", "", 1, layouts, 60, warm_up=45)]
     taken = rounds.measure(cases, 2, Window(0, 0, 0, tmp_path), tmp_path / "data")
     assert [(each.warm_up, each.seconds) for _, each in taken] == [(1, 5), (45, 60), (45, 60), (1, 5)]
 
 
-def test_names_of_cases_are_unique() -> None:
+def test_benchmark_names_are_unique() -> None:
     names = [case.name for group in groups().values() for case in group]
     assert len(set(names)) == len(names)
 
 
 @pytest.mark.parametrize("ratio", RATIOS, ids=lambda ratio: ratio.case)
-def test_both_sides_of_a_ratio_have_the_same_warm_up_and_seconds(ratio: Ratio) -> None:
+def test_compared_benchmarks_have_the_same_duration_and_warm_up(ratio: Ratio) -> None:
     seconds = {case.name: (case.warm_up, case.seconds) for group in groups().values() for case in group}
     assert seconds[ratio.case] == seconds[ratio.against]
 
@@ -102,7 +102,7 @@ timings = st.tuples(st.sampled_from([1, 120]), st.sampled_from([20, 60]), st.sam
 
 @pytest.mark.slow
 @given(ours=timings, theirs=timings)
-def test_only_cases_with_the_same_warm_up_seconds_and_rounds_have_a_ratio(
+def test_ratio_is_reported_only_if_duration_warm_up_and_round_count_match(
     ours: tuple[int, int, int], theirs: tuple[int, int, int]
 ) -> None:
     results = whole_run()
@@ -117,12 +117,12 @@ def test_only_cases_with_the_same_warm_up_seconds_and_rounds_have_a_ratio(
         results.rows["many-11m"].ratios(results.rows["many"], "rate")
 
 
-def test_the_published_run_measures_every_target() -> None:
+def test_full_benchmark_run_covers_every_performance_target() -> None:
     verdicts = report.targets(whole_run()).splitlines()[2:]
     assert len(verdicts) == len([ratio for ratio in RATIOS if ratio.reach])
 
 
-def test_targets_are_judged_by_the_ratios_of_the_rounds() -> None:
+def test_performance_targets_are_evaluated_from_per_round_ratios() -> None:
     rows = {
         "serve": row(sample(400, 2), sample(90, 2), sample(9000, 2)),
         "postgrey": row(sample(100, 5), sample(900, 5), sample(1000, 5)),
@@ -134,12 +134,12 @@ def test_targets_are_judged_by_the_ratios_of_the_rounds() -> None:
 
 
 @pytest.mark.parametrize("failing", [sample(1, errors=Counter(["timeout"])), sample(0)])
-def test_no_target_is_met_against_a_rival_that_fails(failing: Sample) -> None:
+def test_performance_target_counts_as_missed_if_the_baseline_system_fails(failing: Sample) -> None:
     rows = {"a": row(sample(100)), "b": row(failing)}
     assert report.verdict(Ratio("a", "b"), 2, rows) == "≥ 2 **missed**"
 
 
-def test_the_table_of_an_interrupted_run_comes_from_its_file(tmp_path: Path) -> None:
+def test_report_for_an_interrupted_run_is_built_from_saved_results(tmp_path: Path) -> None:
     rows = {
         "postgrey": row(sample(1002, errors=Counter(["timeout"])), sample(1002), sample(1002)),
         "serve": row(*(sample(rate, server_seconds=0.02, written_bytes=8_016_000) for rate in (100, 9000, 2004))),
@@ -153,7 +153,7 @@ def test_the_table_of_an_interrupted_run_comes_from_its_file(tmp_path: Path) -> 
     assert ours.startswith("| label (`serve`) | 2 of 3 disks | 64 | 20 | 2,000 | 1 | 4.99 | 2.00 | 2.00 (0.10-8.98) of")
 
 
-def test_a_run_that_is_partial_or_short_or_lacks_the_extension_is_not_published() -> None:
+def test_publishing_requires_a_complete_run_with_the_c_extension() -> None:
     results = whole_run()
     assert report.objections(results) == []
     results.rows["serve"].samples = [sample(1, warning="outdated")] * 2
@@ -168,14 +168,14 @@ def test_a_run_that_is_partial_or_short_or_lacks_the_extension_is_not_published(
     ]
 
 
-def test_a_stall_is_published_in_the_row_of_its_case() -> None:
+def test_results_table_flags_a_benchmark_that_stalled() -> None:
     results = whole_run()
     results.rows["valkey"].samples = [sample(8000), sample(1700, pause_seconds=4)]
     assert report.objections(results) == []
     assert "**a caller stalled for 4.0 s**<br>**rounds from 1,700 to 8,000 a second** |" in report.table(results)
 
 
-def test_row_shows_the_share_of_writing_checks_if_it_was_measured() -> None:
+def test_results_table_shows_the_write_percentage_if_measured() -> None:
     results = whole_run()
     assert "write a record" not in report.table(results)
     results.rows["serve-moved"].samples = [sample(100, writing_share=share) for share in (0.79, 0.81)]
@@ -190,7 +190,7 @@ def split_page(root: Path, section: report.Section) -> tuple[str, str, str]:
 
 
 @pytest.mark.parametrize("section", [report.THROUGHPUT, report.SUSTAINED], ids=["throughput", "sustained"])
-def test_the_page_has_exactly_the_figures_of_the_published_samples(section: report.Section) -> None:
+def test_documented_benchmark_figures_match_the_saved_samples(section: report.Section) -> None:
     file = ROOT / section.samples
     table = report.table(Results.load(file)) if file.exists() else "No run is published."
     _, within, _ = split_page(ROOT, section)
@@ -218,7 +218,7 @@ def test_sustained_run_with_a_short_warm_up_is_not_published() -> None:
     assert report.objections(results) == ["--warm-up has changed postgrey-sustained, serve-sustained"]
 
 
-def test_publishing_keeps_the_samples_and_replaces_only_the_measured_part_of_the_page(tmp_path: Path) -> None:
+def test_publishing_saves_the_samples_and_updates_only_the_results_section(tmp_path: Path) -> None:
     (tmp_path / report.PAGE).parent.mkdir(parents=True)
     (tmp_path / "benchmarks").mkdir()
     before = (ROOT / report.PAGE).read_text()

@@ -32,12 +32,12 @@ def test_target_accepts_postfix_address_syntax() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "mx1", ":10023", "mx1:0", "mx1:65536", "::1:25", "a:1,b:2", "unix:private/x"])
-def test_a_malformed_address_is_refused(text: str) -> None:
+def test_malformed_target_address_is_rejected(text: str) -> None:
     with pytest.raises(ArgumentTypeError, match="write HOST:PORT"):
         Target.parse(text)
 
 
-def test_generated_mail_keeps_its_variety_but_uses_only_reserved_addresses() -> None:
+def test_generated_mail_is_varied_but_uses_only_reserved_addresses() -> None:
     def variety(drawn: list[mail.Origin]) -> list[int]:
         rows = [(network_of(client, 24, 64), pool_of(name, client), *rest) for client, name, *rest in drawn]
         return [len(set(column)) for column in zip(*rows, strict=True)]

@@ -20,7 +20,7 @@ def origins(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("first", [0, 20_000_000])
-def test_every_second_mail_has_a_unique_sender(origins: Path, first: int) -> None:
+def test_every_other_generated_message_has_a_unique_sender(origins: Path, first: int) -> None:
     senders = []
     for caller in ("node0", "node1", "node2", "client"):
         stream = mail.Stream(origins, mail.sender_word(caller))
@@ -29,7 +29,7 @@ def test_every_second_mail_has_a_unique_sender(origins: Path, first: int) -> Non
     assert len({service_of(normal_sender(sender)) for sender in senders}) == 2000
 
 
-def test_remaining_mails_repeat_earlier_ones_regardless_of_batch_size(origins: Path) -> None:
+def test_generator_repeats_earlier_messages_regardless_of_batch_size(origins: Path) -> None:
     stream = mail.Stream(origins, "word")
     mails = [each for size in (1, 2, 333, 664) for each in stream.take(size)]
     assert mails == mail.Stream(origins, "word").take(1000)
@@ -37,7 +37,7 @@ def test_remaining_mails_repeat_earlier_ones_regardless_of_batch_size(origins: P
     assert len(set(mails[1::2])) > 200
 
 
-def test_go_benchmarks_use_the_same_greylist_delay() -> None:
+def test_go_and_python_benchmarks_use_the_same_greylist_delay() -> None:
     assert (
         f"const DelayMs = {mail.DELAY * 1000:_}\n"
         in Path(mail.__file__).with_name("stream").joinpath("stream.go").read_text()

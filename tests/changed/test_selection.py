@@ -31,7 +31,7 @@ OF_THE_CHECKOUT = {file.relative_to(ROOT): "" for file in ROOT.glob("tests/**/te
         ("docs/mail/lists.md", ["test_docs", "test_lists"]),
     ],
 )
-def test_change_selects_the_tests_that_import_or_name_the_file(changed, expected):
+def test_selection_includes_tests_that_import_or_mention_the_changed_file(changed, expected):
     chosen = selection.tests_of([Path(changed)], {Path(name): text for name, text in TESTS.items()})
     assert [each.stem for each in chosen] == expected
 
@@ -49,14 +49,14 @@ def test_change_selects_the_tests_that_import_or_name_the_file(changed, expected
         ("cli/serve.py", "released/test_surface.py"),
     ],
 )
-def test_change_selects_the_tests_that_cover_it_indirectly(changed: str, expected: str) -> None:
+def test_selection_includes_tests_that_cover_the_changed_file_indirectly(changed: str, expected: str) -> None:
     assert Path("tests", expected) in selection.tests_of([Path(changed)], OF_THE_CHECKOUT)
 
 
 @pytest.mark.parametrize(
     "changed", ["cli/serve.py", "raftcluster/consensus/DESIGN.md", "tests/simulation/test_soak.py"]
 )
-def test_no_simulation_runs_for_a_change_that_cannot_affect_it(changed: str) -> None:
+def test_selection_excludes_the_simulation_for_unrelated_changes(changed: str) -> None:
     assert Path("tests/simulation/test_simulation.py") not in selection.tests_of([Path(changed)], OF_THE_CHECKOUT)
 
 
@@ -72,7 +72,7 @@ def test_no_simulation_runs_for_a_change_that_cannot_affect_it(changed: str) -> 
         ("storage/segment.py", []),
     ],
 )
-def test_change_selects_the_tests_of_the_commands_it_affects(changed: str, expected: list[str]) -> None:
+def test_selection_includes_tests_for_affected_commands(changed: str, expected: list[str]) -> None:
     tests = {
         Path("tests/cli/test_status.py"): "from raftcluster.cli.status_screen import watch_screen",
         Path("tests/cli/test_running.py"): 'run("status", "--json")',

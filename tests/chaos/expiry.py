@@ -138,7 +138,7 @@ def test_host_that_misses_the_renewal_is_rejected_and_can_be_removed(tmp_path: P
         assert len(a.client.members.list()) == 2
 
 
-def test_a_replaced_key_stays_refused(tmp_path: Path) -> None:
+def test_superseded_node_key_is_still_rejected_after_certificates_expire(tmp_path: Path) -> None:
     with switched_off(tmp_path, 3) as (a, b, c):
         shutil.copytree(c.directory, tmp_path / "copy", ignore=shutil.ignore_patterns("*.sock"))
         start(70, a, b, c)

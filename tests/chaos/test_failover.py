@@ -56,7 +56,7 @@ def test_outage_ends_with_the_first_new_decision_requested_after_the_kill(tmp_pa
     assert (found.patient, found.degraded) == (4, 1)
 
 
-def test_killed_node_counts_as_leader_only_if_it_was_elected_last(tmp_path: Path) -> None:
+def test_killed_node_counts_as_leader_only_if_it_won_the_latest_election(tmp_path: Path) -> None:
     history = recorded(tmp_path, leads(1.0, "mx2", 2), leads(2.0, "mx1", 3), leads(10.2, "mx2", 4))
     assert led(history, KILL)
     assert not led(recorded(tmp_path, leads(2.0, "mx1", 3), leads(9.99, "mx2", 4)), KILL)

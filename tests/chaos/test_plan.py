@@ -19,18 +19,18 @@ def test_round_schedules_each_fault_kind_once_in_seeded_order() -> None:
     assert rounds[7] == [kind.name for kind in schedule(LONG.kinds, 7)]
 
 
-def test_a_member_is_removed_after_it_was_added() -> None:
+def test_fault_schedule_adds_a_member_before_removing_it() -> None:
     for seed in range(20):
         names = [kind.name for kind in schedule(LONG.kinds, seed)]
         assert names.index("add member") < names.index("remove member")
 
 
-def test_only_option_restricts_the_fault_kinds() -> None:
+def test_fault_kinds_can_be_filtered_by_name() -> None:
     assert LONG.kinds == LONG._replace(long=False).kinds == KINDS
     assert [kind.name for kind in LONG._replace(only=("SIGSTOP",)).kinds] == ["SIGSTOP"]
 
 
-def test_long_run_periodically_prolongs_each_scheduled_fault() -> None:
+def test_long_run_periodically_extends_the_duration_of_each_fault() -> None:
     for place in range(len(KINDS)):
         assert sum(LONG.lasts_long(rounds, place) for rounds in range(12)) == 2
     assert not any(LONG._replace(long=False).lasts_long(rounds, 0) for rounds in range(12))
@@ -39,7 +39,7 @@ def test_long_run_periodically_prolongs_each_scheduled_fault() -> None:
 GOOD = Verdict({"a check": 5}, [], 1, Gap(1.0, Loss(0, "SIGKILL of mx1")))
 
 
-def test_run_with_enough_coverage_reports_no_shortcomings() -> None:
+def test_run_with_enough_coverage_reports_no_problems() -> None:
     assert shortcomings(GOOD, {"kill -9": 1}) == []
 
 

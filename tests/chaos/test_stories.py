@@ -76,7 +76,7 @@ def test_discarded_message_counts_as_lost_if_a_host_should_still_have_it() -> No
     assert traffic._acknowledged == traffic.owed["mx1"] == {"deleted by the product"}
 
 
-def test_screen_check_detects_a_wrong_or_misplaced_command() -> None:
+def test_checker_detects_a_wrong_or_misplaced_command_in_the_status_output() -> None:
     step = simple_step("stopped", "the node is stopped", Launcher().start("mx1")).to_value()
     assert missing_on_screen(step, "cause  the node is stopped\n1.  mx1# systemctl start raftcluster\n\n") == ""
     assert missing_on_screen(step, "cause  the node is stopped\n1.  mx1# raftcluster serve\n\n")

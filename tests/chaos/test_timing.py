@@ -33,11 +33,11 @@ def test_checker_detects_a_wrong_verdict(told: Pair, wrong: str) -> None:
     assert judge([pair(), told], RULES) == ([wrong], 2)
 
 
-def test_an_early_check_that_was_answered_late_may_get_either_verdict() -> None:
+def test_checker_accepts_either_verdict_for_an_early_retry_with_a_slow_response() -> None:
     """An election has taken the second that was left."""
     for action in ("defer", "pass"):
         assert judge([pair(early=Answer(9.0, 9.6, action))], RULES) == ([], 0)
 
 
-def test_checker_tolerates_the_slew_of_cluster_time() -> None:
+def test_checker_tolerates_cluster_clock_slew() -> None:
     assert judge([pair(late=Answer(10.5, 10.6, "defer"))], RULES) == ([], 1)

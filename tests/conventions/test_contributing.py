@@ -72,7 +72,7 @@ def copy(tmp_path):
     return tmp_path
 
 
-def test_places_named_in_the_example_exist():
+def test_code_locations_mentioned_in_the_contributing_example_exist():
     assert additions()
     for file, name, _ in additions():
         assert end_of_entries((checkout.ROOT / file).read_text(), name) > 0

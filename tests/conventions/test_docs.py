@@ -27,7 +27,7 @@ FILES = checkout.files()
 DOCS = [path for path in FILES if path.suffix == ".md"]
 
 
-def test_the_committed_pages_of_the_reference_agree_with_the_code() -> None:
+def test_generated_reference_pages_are_up_to_date() -> None:
     pages = reference.committed_pages()
     assert {file: file.read_text() for file in pages} == pages, "run: ./run docs"
 
@@ -39,18 +39,18 @@ def test_error_codes_are_unique() -> None:
 
 
 @pytest.mark.parametrize("error", [errors.Damaged, errors.OtherCluster, errors.Removed, errors.NotRunning], ids=str)
-def test_exit_codes_used_by_scripts_belong_to_one_error_each(error: type[RaftclusterError]) -> None:
+def test_exit_codes_used_by_scripts_are_unambiguous(error: type[RaftclusterError]) -> None:
     assert [each for each in exit_codes_page.kinds() if each.exit_code == error.exit_code] == [error]
 
 
-def test_an_option_of_several_commands_is_explained_once_unless_its_meaning_differs() -> None:
+def test_shared_cli_option_is_documented_once_unless_its_help_text_differs() -> None:
     meanings = {"a": "Usual.", "b": "Usual.", "c": "Usual.", "d": "Other.", "e": "Other."}
     commands = [click.Command(name, params=[click.Option(["--x"], help=text)]) for name, text in meanings.items()]
     page = cli_page.page(click.Group(commands=commands))
     assert (page.count("`[--x]`"), page.count("Usual."), page.count("Other.")) == (3, 1, 2)
 
 
-def test_the_reference_names_the_commands_without_json() -> None:
+def test_cli_reference_lists_the_commands_that_have_no_json_option() -> None:
     main = importlib.import_module("raftcluster.cli.main").main
     commands = [context.command for context, _ in cli_page.commands(main, "raftcluster")]
     leaves = [each for each in commands if not isinstance(each, click.Group)]
@@ -91,7 +91,7 @@ def test_every_command_and_option_has_help_text() -> None:
     assert silent == []
 
 
-def test_summaries_of_commands_fit_on_one_line_of_the_help() -> None:
+def test_command_summaries_fit_on_one_line_in_help_output() -> None:
     main = importlib.import_module("raftcluster.cli.main").main
     summaries = [
         context.command.get_short_help_str(62) for context, _ in list(cli_page.commands(main, "raftcluster"))[1:]
@@ -100,7 +100,7 @@ def test_summaries_of_commands_fit_on_one_line_of_the_help() -> None:
 
 
 @pytest.mark.parametrize("document", DOCS, ids=str)
-def test_commands_in_documents_exist(document: str) -> None:
+def test_commands_mentioned_in_the_docs_exist(document: str) -> None:
     main = importlib.import_module("raftcluster.cli.main").main
     known = {path for _, path in cli_page.commands(main, "raftcluster")}
     text = (checkout.ROOT / document).read_text()
@@ -110,7 +110,7 @@ def test_commands_in_documents_exist(document: str) -> None:
     assert [words for words in shown if not _names_command(words, known)] == []
 
 
-def test_every_link_leads_to_a_file_and_its_anchor() -> None:
+def test_docs_have_no_broken_links_or_anchors() -> None:
     """A reader of the repository has only the tracked files. The site and the package add the generated pages."""
     tracked = {page: (checkout.ROOT / page).read_text() for page in DOCS}
     assert dead_links(tracked, FILES) == []
@@ -119,12 +119,12 @@ def test_every_link_leads_to_a_file_and_its_anchor() -> None:
     assert dead_links(built, [*FILES, *generated]) == []
 
 
-def test_the_description_of_the_wheel_and_the_sdist_links_to_no_file() -> None:
+def test_package_description_has_no_relative_links() -> None:
     description = tomllib.loads((checkout.ROOT / "pyproject.toml").read_text())["project"]["readme"]["text"]
     assert dead_links({Path("METADATA"): description}, []) == []
 
 
-def test_dead_links_are_noticed() -> None:
+def test_link_checker_detects_broken_links() -> None:
     links = ["b.md#title", "#top", "..", '../c.py "title"', "https://example.org/"]
     dead = ["c.md", "b.md#top", "#title", "b.md#comment", "../c.py#top", "../../c.py", "/c.py"]
     pages = {
@@ -142,7 +142,7 @@ def test_headings_are_converted_to_anchors() -> None:
     }
 
 
-def test_a_repeated_heading_gets_a_number() -> None:
+def test_duplicate_headings_get_numbered_anchors() -> None:
     assert anchors("# Limits\n## Limits\n## `limits`\n") == {"limits", "limits-1", "limits-2"}
 
 
@@ -172,14 +172,14 @@ def _names_command(words: str, known: set[str]) -> bool:
     return longest == words or not any(other.startswith(f"{longest} ") for other in known)
 
 
-def test_a_command_that_does_not_exist_is_noticed() -> None:
+def test_docs_check_detects_a_nonexistent_command() -> None:
     known = {"raftcluster", "raftcluster members", "raftcluster members add"}
     assert all(_names_command(words, known) for words in [*known, "raftcluster members add mx"])
     assert not _names_command("raftcluster member add", known)
     assert not _names_command("raftcluster members frob", known)
 
 
-def test_functions_in_the_architecture_exist() -> None:
+def test_functions_mentioned_in_the_architecture_guide_exist() -> None:
     rows = [
         line.split("|")[1:3] for line in (checkout.ROOT / "docs/contributing/architecture.md").read_text().splitlines()
     ]

@@ -49,7 +49,7 @@ second = jobs.take()
 Thread: any."""
 
 
-def test_examples_become_code_and_sections_become_lists() -> None:
+def test_docstring_examples_and_sections_are_converted_to_markdown() -> None:
     assert to_markdown(DOCSTRING) == MARKDOWN
 
 
@@ -57,11 +57,11 @@ def test_argument_names_are_extracted_from_a_docstring() -> None:
     assert argument_names(DOCSTRING) == ["lifetime", "start", "stop", "named"]
 
 
-def test_the_section_of_a_property_fits_one_line() -> None:
+def test_property_docstring_is_rendered_on_one_line() -> None:
     docstring = "The token.\n\nRaises:\n    LeaseLost: It is not held."
     assert to_line(docstring) == "The token. **Raises:** `LeaseLost`: It is not held."
 
 
-def test_an_entry_without_a_name_is_refused() -> None:
+def test_args_entry_without_an_argument_name_is_rejected() -> None:
     with pytest.raises(ValueError, match="'comes back' is no entry"):
         to_markdown("Take.\n\nArgs:\n    lifetime: The seconds until it\n    comes back")

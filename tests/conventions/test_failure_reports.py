@@ -21,12 +21,12 @@ def timeout_report(condition):
     return str(caught.value)
 
 
-def test_assertion_in_a_helper_shows_its_values(tmp_path):
+def test_failed_assertion_in_a_helper_shows_the_compared_values(tmp_path):
     with pytest.raises(AssertionError, match="assert None is not None"):
         Served("mx1", tmp_path, 1, 2).kill()
 
 
-def test_timeout_shows_the_values_that_the_condition_compared():
+def test_timeout_message_shows_the_compared_values():
     def queue_length(host):
         return len(host) + 4
 
@@ -39,12 +39,12 @@ def test_timeout_shows_the_values_that_the_condition_compared():
     assert "host = 'mx1'" in report
 
 
-def test_value_of_the_last_attempt_is_returned():
+def test_eventually_helper_returns_the_result_of_the_final_attempt():
     values = iter([None, "ready"])
     assert eventually(lambda: next(values), 0) == "ready"
 
 
-def test_timeout_shows_the_state_of_open_nodes_only():
+def test_timeout_message_shows_the_state_of_open_nodes_only():
     with Cluster(1) as cluster:
         node = cluster[0]
         directory = str(node.directory.path)
@@ -56,7 +56,7 @@ def test_timeout_shows_the_state_of_open_nodes_only():
 
 
 @pytest.mark.slow
-def test_timeout_shows_nodes_in_child_processes_even_if_they_hang(tmp_path, monkeypatch):
+def test_timeout_message_includes_nodes_in_hung_child_processes(tmp_path, monkeypatch):
     with ServedCluster(tmp_path, 1) as cluster:
         node = cluster.leader()
         label = f"{node.directory} of process {node.pid}"

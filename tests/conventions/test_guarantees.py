@@ -73,7 +73,7 @@ def unchecked(text: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_every_command_exists() -> None:
+def test_every_test_command_listed_for_a_guarantee_exists() -> None:
     found = commands(PROOFS.read_text())
     assert len(found) > 60
     assert [what for command in found for what in made_up(command)] == []
@@ -103,6 +103,6 @@ def test_nonexistent_command_is_detected(command: str) -> None:
     assert list(made_up(command))
 
 
-def test_a_claim_without_a_command_is_noticed() -> None:
+def test_guarantee_without_a_test_command_is_detected() -> None:
     text = "### Claim\n\n* `./run test`\n\n### Hope\n\nNot checked: none.\n\n### Wish\n\n## Other\n\n`./run test`\n"
     assert unchecked(text) == ["Wish"]

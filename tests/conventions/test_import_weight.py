@@ -97,7 +97,7 @@ def test_worker_imports_few_modules_and_none_while_handling_mail() -> None:
     assert [name for name in later if name not in sys.builtin_module_names] == []  # These need no file.
 
 
-def test_a_node_without_name_servers_checks_mail_without_the_libraries_for_dns(tmp_path: Path) -> None:
+def test_dns_libraries_are_not_imported_if_no_name_servers_are_configured(tmp_path: Path) -> None:
     command = [sys.executable, "-c", WITHOUT_DNS, str(tmp_path / "n"), str(*free_ports(1))]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert done.stdout.splitlines() == ["new", ""], done.stderr

@@ -61,7 +61,7 @@ def test_constraints_file_contains_no_index_url_or_path() -> None:
 
 
 @pytest.mark.parametrize(("name", "later"), [("aiosmtpd", "1.5"), ("spftrace", "0.3.1")])
-def test_libraries_whose_internals_we_use_are_capped(name: str, later: str) -> None:
+def test_dependencies_whose_internals_we_use_have_upper_version_bounds(name: str, later: str) -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     wanted = map(Requirement, chain(project["dependencies"], *project["optional-dependencies"].values()))
     (requirement,) = (each for each in wanted if each.name == name)

@@ -28,7 +28,7 @@ def printed(roff: str) -> str:
     return done.stdout
 
 
-def test_each_command_has_a_page_with_the_usual_sections(pages: dict[str, str]) -> None:
+def test_every_command_has_a_man_page_with_the_standard_sections(pages: dict[str, str]) -> None:
     assert list(pages) == [f"{path.replace(' ', '-')}.1" for _, path in cli_page.commands(main, "raftcluster")]
     usual = ["NAME", "SYNOPSIS", "DESCRIPTION", "OPTIONS", "SEE ALSO"]
     for name, text in pages.items():

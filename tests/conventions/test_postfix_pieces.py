@@ -10,7 +10,9 @@ from tests.support.checkout import ROOT
 
 JUDGED_ELSEWHERE = {
     Piece(TABLES, "# since May"): "mail_hosts/test_sites.py::test_force_overrides_an_access_table_warning",
-    Piece(CONNECTING, "unix:private/"): "test_policy_line.py::test_smtpd_reaches_a_socket_below_its_queue_directory",
+    Piece(
+        CONNECTING, "unix:private/"
+    ): "test_policy_line.py::test_smtpd_connects_to_a_policy_socket_inside_the_queue_directory",
     Piece(CONNECTING, "-o raftcluster_greylisting="): (
         "mail_hosts/long_generated_sites.py::test_postfix_setup_preserves"
     ),

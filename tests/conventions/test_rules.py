@@ -29,7 +29,7 @@ def test_unexported_public_classes_have_docstrings() -> None:
     assert [node.name for node in classes if not node.name.startswith("_") and not ast.get_docstring(node)] == []
 
 
-def test_no_group_of_a_regular_expression_is_possessive() -> None:
+def test_regexes_do_not_use_possessive_quantifiers_on_groups() -> None:
     """Debian 12's Python matches these wrongly. Write an atomic group around the repetition."""
     assert [path for path, text in checkout.sources(*checkout.LIBRARY).items() if re.search(r"\)[*+?]\+", text)] == []
 
@@ -54,6 +54,6 @@ def test_public_class_names_are_unique() -> None:
     assert duplicate_classes(checkout.sources(*checkout.LIBRARY)) == {}
 
 
-def test_a_duplicate_class_is_found_unless_it_is_private() -> None:
+def test_duplicate_class_name_check_ignores_private_classes() -> None:
     source = "class Public: ...\nclass _Private: ..."
     assert duplicate_classes({"a.py": source, "b.py": source}) == {"Public": ["a.py", "b.py"]}

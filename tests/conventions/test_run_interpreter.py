@@ -52,21 +52,21 @@ def test_highest_ranked_interpreter_is_chosen_and_reported(
     assert "setting up" not in run(tmp_path).stderr
 
 
-def test_a_changed_pin_is_installed(tmp_path: Path) -> None:
+def test_run_script_reinstalls_dependencies_when_a_pinned_version_changes(tmp_path: Path) -> None:
     prepare(tmp_path, 7, 8)
     run(tmp_path)
     (tmp_path / "constraints.txt").write_text("pytest==9.2.0\n")
     assert "setting up" in run(tmp_path).stderr
 
 
-def test_only_a_missing_extra_is_installed(tmp_path: Path) -> None:
+def test_run_script_installs_extras_only_if_they_are_missing(tmp_path: Path) -> None:
     prepare(tmp_path, 7, 8)
     assert "setting up .venv (cli,test)" in run(tmp_path, "simulate").stderr
     assert "setting up" not in run(tmp_path, "demo").stderr
     assert "setting up .venv (test,fuzz)" in run(tmp_path, "fuzz").stderr
 
 
-def test_a_venv_is_replaced_only_by_a_complete_one(tmp_path: Path) -> None:
+def test_existing_venv_is_preserved_if_rebuilding_it_fails(tmp_path: Path) -> None:
     prepare(tmp_path, 7, 8)
     assert (run(tmp_path, PYTHON="python3").returncode, chosen(tmp_path)) == (0, "python3")
     assert (run(tmp_path, PIP_STATUS="1").returncode, chosen(tmp_path)) == (1, "python3")

@@ -39,7 +39,7 @@ def need(tools: Path, fails: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_an_installation_is_silent(tools: Path) -> None:
+def test_successful_installation_hides_the_apt_output(tools: Path) -> None:
     done = need(tools, "nothing fails")
     assert (done.returncode, done.stdout, done.stderr) == (0, "installed\n", "./run: installing made-up\n")
 

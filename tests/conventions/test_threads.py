@@ -39,7 +39,7 @@ def makes_thread(node: ast.AST) -> bool:
     return any(ast.unparse(each).split(".")[-1] in MAKERS for each in used)
 
 
-def test_no_pool_depends_on_the_main_thread() -> None:
+def test_library_avoids_thread_pools_that_stop_when_the_main_thread_exits() -> None:
     """Python's own pools refuse all work once the main thread has returned."""
     pools = re.compile(r"ThreadPoolExecutor|to_thread\(|run_in_executor\(None")
     sources = [path for path in checkout.files() if path.suffix == ".py" and path.parts[0] in PACKAGES]
@@ -47,7 +47,7 @@ def test_no_pool_depends_on_the_main_thread() -> None:
     assert found == [], "use ThreadPool or in_thread"
 
 
-def test_every_logger_of_the_library_is_queued() -> None:
+def test_every_library_logger_writes_through_a_queue() -> None:
     sources = checkout.sources("raftcluster", "storage", "transport")
     found = [path for path, text in sources.items() if "getLogger(" in text]
     assert found == ["raftcluster/internal/reporting/loggers.py"], "use get_logger"

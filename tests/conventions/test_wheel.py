@@ -115,7 +115,9 @@ def contents(wheel: Path) -> tuple[set[str], dict[str, int], set[Requirement]]:
 
 
 @pytest.mark.parametrize("origin", ["wheel", "checkout"])
-def test_the_artefact_gets_the_same_files_as_a_built_wheel(origin, wheel, installed, tmp_path, monkeypatch) -> None:
+def test_repacked_wheel_contains_the_same_files_as_a_built_wheel(
+    origin, wheel, installed, tmp_path, monkeypatch
+) -> None:
     monkeypatch.delenv("RAFTCLUSTER_EXTENSION", raising=False)
     code = "import pathlib\nfrom raftcluster.hosts.installation.own_wheel import pack\n"
     code += f"print(pack(pathlib.Path({str(tmp_path)!r})))"

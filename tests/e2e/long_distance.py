@@ -24,7 +24,9 @@ RELEASE = "0.5.2"
 
 
 @pytest.mark.parametrize("lines", [one_far(0.030, mbit=1.5), one_far(0.030, loss=0.01)], ids=["thin", "lossy"])
-def test_mail_is_checked_while_a_follower_puts_a_large_table(providers: Providers, lines: dict[int, Line]) -> None:
+def test_mail_checks_continue_while_a_follower_uploads_a_large_table(
+    providers: Providers, lines: dict[int, Line]
+) -> None:
     providers.form()
     providers.move(lines)
     with providers.new_senders([3], per_second=5) as checks:
@@ -58,7 +60,7 @@ def test_distant_host_checks_mail_despite_packet_loss(providers: Providers) -> N
     assert unchecked(far) <= 0.01 * len(far)
 
 
-def test_a_check_takes_one_round_trip_at_the_leader_and_two_at_a_follower(providers: Providers) -> None:
+def test_mail_check_takes_one_round_trip_on_the_leader_and_two_on_a_follower(providers: Providers) -> None:
     round_trip = 0.100
     providers.form()
     providers.move(dict.fromkeys(ALL, Line(round_trip / 2)))

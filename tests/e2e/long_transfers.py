@@ -48,7 +48,7 @@ def checking_promptly(providers: Providers) -> Iterator[None]:
     assert ninth_decile < 0.3
 
 
-def test_mail_is_checked_while_a_large_held_mail_is_copied(providers: Providers) -> None:
+def test_mail_checks_continue_while_a_large_quarantined_message_is_replicated(providers: Providers) -> None:
     form_pair(providers, "--quarantine", f"127.0.0.1:{QUARANTINE_PORT}")
     body = Random(SEED).randbytes(TRANSFER_MEGABYTES * MEGABYTE // 2).hex("\n", 450)
     copies = providers.nodes[2].directory / "quarantine"
@@ -64,7 +64,7 @@ def test_mail_is_checked_while_a_large_held_mail_is_copied(providers: Providers)
     assert providers.term(1) == term
 
 
-def test_mail_is_checked_while_a_new_member_gets_a_snapshot(providers: Providers) -> None:
+def test_mail_checks_continue_while_a_new_member_receives_a_snapshot(providers: Providers) -> None:
     form_pair(providers)
     for number in range(limits.LOG_KEEP_ENTRIES):  # The log must lose its beginning, or mx3 would get entries.
         providers.client(1).config.set("small", number)

@@ -71,7 +71,7 @@ def host() -> Iterator[Hosts]:
         yield one
 
 
-def test_a_sniffer_sees_no_secret_and_no_configuration(host: Hosts, tmp_path: Path) -> None:
+def test_captured_traffic_contains_no_plaintext_secrets_or_configuration(host: Hosts, tmp_path: Path) -> None:
     marker = "".join(random.Random(SEED).choices(string.ascii_letters, k=40))
     nodes = [Node(host, name, tmp_path) for name in PORTS]
     first, *others = nodes

@@ -88,7 +88,7 @@ def test_discovered_peers_match_the_keepalived_config_dump(hosts: Hosts, tmp_pat
     assert [each.addresses[0] for each in Keepalived().find(Inquiry(Site(tmp_path))).sightings] == dumped
 
 
-def test_parser_reads_an_irregular_file_that_corosync_accepts(hosts: Hosts, tmp_path: Path) -> None:
+def test_parser_reads_unusual_syntax_that_corosync_accepts(hosts: Hosts, tmp_path: Path) -> None:
     (tmp_path / "corosync.conf").write_text(COROSYNC, newline="\r\n")
     done = hosts.run(1, "corosync", "-t", "-c", str(tmp_path / "corosync.conf"))
     assert done.returncode == 0, done.stderr

@@ -55,7 +55,7 @@ def events_of(node: RaftNode) -> list[dict[str, Any]]:
     return [json.loads(line) for line in node.output_of("events", "--json").splitlines()]
 
 
-def test_destroy_succeeds_and_leaves_an_archive_of_another_user_untouched(hosts: Hosts, tmp_path: Path) -> None:
+def test_destroy_leaves_an_archive_owned_by_another_user_untouched(hosts: Hosts, tmp_path: Path) -> None:
     """The node previously ran as another user, who still owns the archive from that time."""
     node = RaftNode(hosts, 1, tmp_path)
     theirs = tmp_path / "mx1-destroyed"

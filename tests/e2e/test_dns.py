@@ -75,7 +75,7 @@ def test_greylisting_honors_spf_and_dnswl(
         assert [answer(client, "a@pool.test") for client in ("198.51.100.7", "203.0.113.7")] == [250, 450]
 
 
-def test_a_link_local_name_server_is_reached_through_its_zone(hosts: Hosts) -> None:
+def test_resolver_reaches_a_link_local_name_server_with_a_zone_id(hosts: Hosts) -> None:
     assert hosts.run(1, "ip", "address", "add", "fe80::53/64", "dev", "lo", "nodad").returncode == 0
     with hosts.inside(1), NameServer(host="fe80::53%lo") as server:
         server.add("short.test", "TXT", '"one datagram"')

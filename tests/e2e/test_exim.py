@@ -129,7 +129,9 @@ def test_documented_exim_configuration_greylists_mail(
 
 
 @pytest.mark.usefixtures("names")
-def test_configured_fallback_action_applies_at_a_node_without_data(hosts: Hosts, tmp_path: Path) -> None:
+def test_exim_applies_the_configured_default_action_if_the_node_has_not_synced_yet(
+    hosts: Hosts, tmp_path: Path
+) -> None:
     (deferral,) = re.findall(r"`(action=DEFER .*?)`", PAGE)
     founder, node = RaftNode(hosts, 2, tmp_path), RaftNode(hosts, 1, tmp_path, deadline="1s")
     with ExitStack() as stack:

@@ -166,7 +166,7 @@ def test_node_starts_with_a_warning_if_the_environment_requests_an_unusable_fire
     node.stop()
 
 
-def test_host_excluded_by_recovery_detects_it_through_the_firewall(four: Hosts, tmp_path: Path) -> None:
+def test_host_excluded_by_recovery_detects_its_exclusion_despite_the_firewall(four: Hosts, tmp_path: Path) -> None:
     first, second = (RaftNode(four, number, tmp_path) for number in (1, 2))
     first.output_of(
         "init", "--name", "e2e", "--node", first.name, "--listen", first.address, "--advertise", first.address
@@ -220,7 +220,7 @@ def test_suggested_iptables_rule_survives_a_restore_and_opens_only_the_cluster_p
     assert obstacles(ruleset(four, 1), PORT) == []
 
 
-def test_a_member_at_a_new_address_is_admitted_once_one_member_knows_it(four: Hosts, tmp_path: Path) -> None:
+def test_firewall_admits_a_moved_member_without_a_quorum(four: Hosts, tmp_path: Path) -> None:
     """The cluster has two members, so there is no quorum without the one that has moved.
 
     The firewall must therefore let it in before the cluster can decide anything.

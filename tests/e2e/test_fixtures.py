@@ -104,7 +104,7 @@ def test_postfix_startup_failure_reports_the_cause(hosts: Hosts, system_log: Sys
     assert not hosts.listens(1, PORT)
 
 
-def test_a_postfix_starts_with_many_replaced_parameters(hosts: Hosts, system_log: SystemLog) -> None:
+def test_postfix_starts_when_a_parameter_is_overridden_many_times(hosts: Hosts, system_log: SystemLog) -> None:
     main = "".join(f"mynetworks =\n  192.0.{number}.0/24\n" for number in range(12))
     postfix = Postfix(hosts, 1, system_log, "permit", main=main)
     try:

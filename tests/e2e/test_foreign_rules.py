@@ -90,7 +90,7 @@ def test_analysis_of_random_iptables_rules_matches_the_kernel(two: Hosts) -> Non
         assert judgement(two) != "uncertain"
 
 
-def test_a_port_that_ufw_closes_is_noticed_and_the_remedy_opens_it(two: Hosts, tmp_path: Path) -> None:
+def test_port_blocked_by_ufw_is_detected_and_the_suggested_command_opens_it(two: Hosts, tmp_path: Path) -> None:
     private = f"mount --bind {tmp_path}/ufw /etc/ufw; mount -t tmpfs tmpfs /run"
     administer(two, f"nft flush ruleset; cp -a /etc/ufw {tmp_path}; : > {tmp_path}/ufw/sysctl.conf")
     administer(two, f"{private}; ufw limit 22/tcp; ufw allow 25,587/tcp; ufw --force enable")
@@ -106,7 +106,7 @@ def test_a_port_that_ufw_closes_is_noticed_and_the_remedy_opens_it(two: Hosts, t
     assert judgement(two) == "open"
 
 
-def test_the_elements_of_foreign_sets_are_not_listed(two: Hosts) -> None:
+def test_ruleset_listing_omits_the_elements_of_third_party_sets(two: Hosts) -> None:
     administer(two, "nft flush ruleset; nft 'table ip t { set banned { type ipv4_addr; elements = { 192.0.2.9 }; }; }'")
     with two.inside(1):
         nft = Nft()

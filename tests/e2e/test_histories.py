@@ -19,7 +19,7 @@ HISTORIES = (
 
 
 @pytest.mark.timeout(900)
-def test_membership_commands_keep_invariants_under_injected_failures() -> None:
+def test_membership_commands_preserve_invariants_under_injected_failures() -> None:
     command = [sys.executable, "-m", "tests.chaos", "--no-shrink", *(f"--history={each}" for each in HISTORIES)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr

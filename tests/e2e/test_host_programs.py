@@ -84,7 +84,9 @@ def set_delay(node: Served, seconds: int) -> None:
 
 
 @pytest.mark.parametrize("server", WEB_SERVERS)
-def test_each_process_of_a_web_server_greylists(server: str, node: Served, host: Hosts, tmp_path: Path) -> None:
+def test_greylisting_works_in_every_web_server_worker_process(
+    server: str, node: Served, host: Hosts, tmp_path: Path
+) -> None:
     set_delay(node, 3600)
     mails = varied_mail((SEED, server))
     deferred: list[dict[str, Any]] = []
@@ -110,7 +112,7 @@ def test_each_process_of_a_web_server_greylists(server: str, node: Served, host:
     assert "Traceback" not in child.log.read_text()
 
 
-def test_a_threaded_milter_greylists_on_100_connections_of_postfix(
+def test_threaded_milter_greylists_mail_on_100_concurrent_postfix_connections(
     node: Served, host: Hosts, system_log: postfix.SystemLog, tmp_path: Path
 ) -> None:
     mails = list(islice(varied_mail((SEED, "milter")), CONNECTIONS))

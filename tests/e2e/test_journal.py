@@ -70,7 +70,7 @@ class Served:
         return [json.loads(line) for line in self.output_of("events", "--json").splitlines()]
 
 
-def test_the_mail_log_is_in_the_journal_when_it_is_exported_there(journal: Journal, tmp_path: Path) -> None:
+def test_mail_log_can_be_exported_to_the_journal(journal: Journal, tmp_path: Path) -> None:
     node = Served(journal, tmp_path)
     node.output_of("init", "--name", "mail", "--node", "mx1", "--listen", f"127.0.0.1:{free_ports(1)[0]}")
     node.serve()
@@ -166,7 +166,7 @@ LocalReceiver(Device("mx1", "n1", "mail", "c1", "1"), False).send(entries, lambd
 """
 
 
-def test_an_exported_entry_has_its_own_time_and_the_facility_mail(journal: Journal) -> None:
+def test_exported_entry_keeps_its_original_timestamp_and_uses_the_mail_facility(journal: Journal) -> None:
     done = journal.run("env", "TZ=UTC", sys.executable, "-c", LATE)
     assert done.returncode == 0, done.stderr
     journal.sync()

@@ -30,7 +30,7 @@ def transfer(network: Network, source: int, destination: int, size: int) -> None
         assert len(receiver.recv(size, socket.MSG_WAITALL)) == size
 
 
-def test_both_ends_use_cubic_also_after_a_host_was_unplugged(network: Network) -> None:
+def test_connections_still_use_cubic_congestion_control_after_a_link_flap(network: Network) -> None:
     network.plug(1, "down")
     network.plug(1, "up")
     with connection(network, 1, 2) as ends:
@@ -45,7 +45,7 @@ def test_link_latencies_of_two_hosts_add_up(network: Network) -> None:
         assert time.monotonic() - began >= 0.3
 
 
-def test_connections_of_a_host_share_its_bandwidth_limit(network: Network) -> None:
+def test_host_bandwidth_limit_is_shared_by_all_connections(network: Network) -> None:
     network.set_lines({3: Line(mbit=2)})
     began = time.monotonic()
     with ThreadPoolExecutor() as pool:

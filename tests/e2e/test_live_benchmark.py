@@ -177,7 +177,7 @@ def test_benchmark_aborts_if_the_server_does_not_greylist(site: Site, bench: Sta
     assert site.decided() - decided == 1
 
 
-def test_the_load_ends_when_the_benchmark_is_killed(site: Site, bench: Start) -> None:
+def test_killing_the_benchmark_closes_its_connections(site: Site, bench: Start) -> None:
     run = bench(*site.policy_addresses, seconds=600)
     run.wait_for("warm-up")
     run.kill()
@@ -238,7 +238,7 @@ def test_benchmark_aborts_if_any_address_is_unreachable(site: Site, bench: Start
     assert "warm-up" not in run.output
 
 
-def test_benchmark_rejects_a_server_of_another_protocol(bench: Start, tmp_path: Path) -> None:
+def test_benchmark_rejects_a_server_that_speaks_another_protocol(bench: Start, tmp_path: Path) -> None:
     with socket.create_server(str(tmp_path / "s"), family=socket.AF_UNIX) as listener:
         listener.settimeout(TIMEOUT)
         run = bench(f"unix:{tmp_path}/s")

@@ -119,7 +119,7 @@ def test_password_login_works_with_a_noexec_temporary_directory(site: SshSite) -
     )
 
 
-def test_busybox_tools_are_reported_as_missing(site: SshSite) -> None:
+def test_busybox_versions_of_required_tools_are_reported_as_missing(site: SshSite) -> None:
     assert query(login(site), "/d").lacks == ()
     for name in ("sha256sum", "setsid", "setpriv"):
         site.machines[0].output_of("ln", "-sf", "/bin/busybox", f"/usr/bin/{name}")

@@ -12,7 +12,7 @@ def launch(node, version):
     node.do("add_moving_rows")
 
 
-def test_members_agree_on_writes_during_an_iteration_at_each_step_of_an_upgrade(nodes, installed):
+def test_writes_during_iteration_keep_replicas_consistent_throughout_an_upgrade(nodes, installed):
     mx1, mx2, _ = nodes
     groups = map(str, count())
 

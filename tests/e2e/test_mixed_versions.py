@@ -135,7 +135,7 @@ def assert_refused(node: Process, lacking: str, features: list[str]) -> None:
 
 @with_each(RELEASES)
 @pytest.mark.timeout(900)  # It starts eight processes in turn, which takes minutes on a busy machine.
-def test_cluster_of_a_past_release_survives_a_rolling_upgrade(
+def test_cluster_survives_a_rolling_upgrade_from_a_past_release(
     release: str, nodes: list[Process], postfix: SmtpServer, installed: Callable[[str], Path]
 ) -> None:
     released = installed(release)

@@ -66,9 +66,7 @@ def test_old_and_new_workers_keep_working_across_node_downgrade_and_upgrade(
         call_in_every_way("upgraded")
 
 
-def test_200_threads_do_not_exhaust_an_old_nodes_connections_and_survive_its_upgrade(
-    node: Served, released: Path
-) -> None:
+def test_client_with_200_threads_stays_within_the_connection_limit_of_an_old_node(node: Served, released: Path) -> None:
     """A node of release 0.4 takes only 128 connections."""
     restart(node, released)
     with (

@@ -17,7 +17,7 @@ from tests.support.helpers import eventually, free_ports
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
-def test_a_voter_that_is_demoted_while_down_returns_and_rejoins_as_an_observer(tmp_path: Path) -> None:
+def test_voter_demoted_while_down_rejoins_as_an_observer(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         first, second, _ = cluster.nodes.values()
         first.members.enable_feature(roles.FEATURE, deadline=SECONDS)
@@ -56,7 +56,7 @@ def test_a_voter_that_is_demoted_while_down_returns_and_rejoins_as_an_observer(t
         assert [(each.name, each.role) for each in survivor.members.list()] == [("mx2", "voter")]
 
 
-def test_the_command_line_admits_an_observer_by_files_and_changes_its_role(tmp_path: Path) -> None:
+def test_cli_adds_an_observer_from_a_join_request_file_and_changes_its_role(tmp_path: Path) -> None:
     def run(host: str, *words: str) -> str:
         done = commands.run(tmp_path / host, *words)
         assert done.returncode == 0, done.stderr

@@ -47,7 +47,7 @@ def test_package_description_mentions_mail_and_python(package: Path) -> None:
     assert "Python" in summary
 
 
-def test_man_finds_the_page_of_each_command(unpacked: Path) -> None:
+def test_package_has_a_man_page_for_each_command(unpacked: Path) -> None:
     man = ["man", "--manpath", str(unpacked / "usr/share/man")]
     names = [path.replace(" ", "-") for _, path in cli_page.commands(main, "raftcluster")]
     found = subprocess.check_output([*man, "--where", *names], text=True).splitlines()
@@ -63,7 +63,7 @@ def test_package_contains_the_manual_pages_referenced_in_messages(unpacked: Path
     assert [path for path in named if not (unpacked / MANUAL / path).is_file()] == []
 
 
-def test_the_links_of_the_manual_work_in_the_package(unpacked: Path) -> None:
+def test_packaged_manual_has_no_broken_links(unpacked: Path) -> None:
     manual = unpacked / MANUAL
     files = [file.relative_to(manual) for file in manual.rglob("*")]
     pages = {file: (manual / file).read_text() for file in files if file.suffix == ".md"}
@@ -71,7 +71,7 @@ def test_the_links_of_the_manual_work_in_the_package(unpacked: Path) -> None:
     assert dead_links(pages, files) == []
 
 
-def test_lintian_finds_no_error(package: Path) -> None:
+def test_lintian_reports_no_errors(package: Path) -> None:
     subprocess.run(["lintian", "--allow-root", "--fail-on=error", package], check=True)
 
 

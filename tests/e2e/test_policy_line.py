@@ -59,7 +59,7 @@ def test_postfix_accepts_every_documented_restriction(hosts: Hosts, system_log: 
 
 
 @pytest.mark.parametrize(("on_unavailable", "code", "words"), [("defer", 450, "4.3.0"), ("pass", 250, "")])
-def test_postfix_applies_the_configured_fallback_when_the_policy_server_is_down(
+def test_postfix_applies_the_default_action_when_the_policy_server_is_down(
     hosts: Hosts, system_log: SystemLog, on_unavailable: Action, code: int, words: str
 ) -> None:
     reply = reply_without_server(hosts, system_log, postfix_line(UNANSWERED, 2.0, on_unavailable))
@@ -68,7 +68,7 @@ def test_postfix_applies_the_configured_fallback_when_the_policy_server_is_down(
 
 
 @pytest.mark.parametrize("chroot", ["y", "n"])
-def test_smtpd_reaches_a_socket_below_its_queue_directory(
+def test_smtpd_connects_to_a_policy_socket_inside_the_queue_directory(
     hosts: Hosts, system_log: SystemLog, tmp_path: Path, chroot: str
 ) -> None:
     postfix = Postfix(hosts, 1, system_log, "permit")
@@ -135,6 +135,6 @@ def test_postfix_retry_recovers_from_a_closed_policy_connection(
         assert done.stdout.strip() == codes, done.stderr
 
 
-def test_wildcard_host_listens_on_all_addresses(hosts: Hosts) -> None:
+def test_policy_server_with_a_wildcard_host_listens_on_all_addresses(hosts: Hosts) -> None:
     code = "from raftcluster.mail.policy.listeners import open_listeners; print(open_listeners('*', 10023, 1))"
     assert "('0.0.0.0', 10023)" in hosts.run(1, sys.executable, "-c", code).stdout

@@ -155,7 +155,7 @@ def test_preflight_detects_host_problems_and_its_suggested_commands_fix_them(sit
     assert {each["said"] for each in report["rows"] if each["check"] == "privilege"} == {"sudo without a password"}
 
 
-def test_stale_firewall_table_of_a_former_node_does_not_fail_preflight(site: PreflightMachines) -> None:
+def test_firewall_table_left_by_a_previous_node_does_not_fail_preflight(site: PreflightMachines) -> None:
     site.machines[2].output_of("nft", FIREWALL.replace("inet filter", "inet raftcluster_0123456789ab"))
     code, report, said = site.command("preflight", "mx2.test", "mx3.test")
     assert (code, failed(report)) == (0, {}), said

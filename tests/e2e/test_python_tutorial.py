@@ -53,7 +53,7 @@ def install(folder: Path) -> dict[str, str]:
     return environment
 
 
-def test_the_installed_program_runs_on_three_hosts(hosts: Hosts, tmp_path: Path) -> None:
+def test_tutorial_program_runs_on_three_hosts(hosts: Hosts, tmp_path: Path) -> None:
     environment = install(tmp_path)
     peers = re.sub(r"192\.0\.2\.(\d)", lambda found: hosts.address(int(found[1])), PEERS)
     (tmp_path / "host.py").write_text(re.sub(r"^peers = .*\n", peers, HOST, flags=re.MULTILINE))

@@ -38,7 +38,7 @@ def delivered_to(postfix: Postfix, subject: str) -> list[str]:
     return sorted(re.findall(r"^Delivered-To: (.*)$", "".join(postfix.found(subject)), re.MULTILINE))
 
 
-def test_with_a_content_filter_released_mail_reaches_the_target_of_an_alias(host: MailHost) -> None:
+def test_released_mail_reaches_the_alias_target_when_a_content_filter_is_used(host: MailHost) -> None:
     main = f"""\
 content_filter = smtp:[127.0.0.1]:10026
 receive_override_options = no_address_mappings
@@ -57,14 +57,14 @@ virtual_alias_maps = inline:{{ info@lists.example={ANN} }}
         assert delivered_to(postfix, "to an alias") == [ANN]
 
 
-def test_without_a_content_filter_an_alias_is_expanded_once(host: MailHost) -> None:
+def test_aliases_in_released_mail_are_expanded_once_without_a_content_filter(host: MailHost) -> None:
     with host.postfix(f"virtual_alias_maps = inline:{{ {{ {ANN} = {ANN}, {BOB} }} }}\n") as postfix:
         host.send(f"{MARK}Subject: forwarded\r\n\r\nText\r\n", ANN)
         assert host.release("forwarded") == [ANN, BOB]
         assert delivered_to(postfix, "forwarded") == [ANN, BOB]
 
 
-def test_a_mailbox_server_that_takes_one_recipient_at_a_time_gets_all_mail(host: MailHost, tmp_path: Path) -> None:
+def test_mail_reaches_all_recipients_when_the_lmtp_recipient_limit_is_one(host: MailHost, tmp_path: Path) -> None:
     main = "virtual_transport = lmtp:inet:127.0.0.1:24\nlmtp_destination_recipient_limit = 1\n"
     mailbox = tmp_path / "mailbox"
     mailbox.touch()
@@ -103,12 +103,12 @@ def check_that_it_is_released_as_written(host: MailHost, subject: str, rest: str
         assert in_the_mailbox[in_the_mailbox.index("X-Released-Spam:") :] == expected
 
 
-def test_a_release_neither_completes_addresses_nor_adds_missing_headers(host: MailHost) -> None:
+def test_releasing_mail_does_not_rewrite_addresses_or_add_missing_headers(host: MailHost) -> None:
     rest = "From: IT Support <helpdesk>\r\nTo: Customers\r\n\r\nText\r\n"
     check_that_it_is_released_as_written(host, "incomplete headers", rest)
 
 
-def test_release_does_not_wrap_long_lines(host: MailHost) -> None:
+def test_releasing_mail_does_not_wrap_long_lines(host: MailHost) -> None:
     header = f"Message-ID: <1@example.org>\r\nDate: 1 Dec 2026 10:00 +0000\r\nFrom: {SENDER}\r\n"
     check_that_it_is_released_as_written(host, "long line", f"{header}\r\nhttps://example.org/{'x' * 5_000}\r\n")
 
@@ -127,7 +127,7 @@ def test_quarantine_works_with_mandatory_tls(host: MailHost, tmp_path: Path) -> 
         assert delivered_to(postfix, "encrypted") == [ANN]
 
 
-def test_the_largest_mail_that_postfix_accepts_is_released(host: MailHost) -> None:
+def test_mail_at_the_postfix_size_limit_can_be_released(host: MailHost) -> None:
     line = "x" * 76 + "\r\n"
 
     def is_accepted(lines: int) -> bool:
@@ -145,7 +145,9 @@ def test_the_largest_mail_that_postfix_accepts_is_released(host: MailHost) -> No
 
 
 @pytest.mark.long
-def test_missing_header_rule_or_quarantine_raises_an_alarm_with_advice(system_log: SystemLog, tmp_path: Path) -> None:
+def test_missing_header_rule_or_quarantine_raises_an_alarm_that_suggests_a_fix(
+    system_log: SystemLog, tmp_path: Path
+) -> None:
     def run(script: str) -> None:
         done = hosts.run(1, *postfix.inside(), *node.wrapper, "sh", "-ec", script)
         assert done.returncode == 0, done.stderr

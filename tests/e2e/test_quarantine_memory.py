@@ -38,7 +38,7 @@ def peak_bytes(node: Served) -> int:
     return 1024 * int(re.findall(r"VmHWM:\s+(\d+) kB", Path(f"/proc/{node.pid}/status").read_text())[0])
 
 
-def test_twenty_large_mails_at_once_are_held_and_copied_in_little_memory(tmp_path: Path) -> None:
+def test_quarantine_replicates_twenty_large_concurrent_messages_with_bounded_memory(tmp_path: Path) -> None:
     with ServedCluster(tmp_path, 2, Holding, lab=True) as cluster, ExitStack() as stack:
         taking = cluster.nodes[0]
         copying = cluster.admit()

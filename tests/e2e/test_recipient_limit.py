@@ -113,7 +113,7 @@ def site(hosts: Hosts, system_log: SystemLog, tmp_path: Path) -> Iterator[list[M
         yield site
 
 
-def test_exactly_the_limit_is_accepted_while_the_leader_is_killed(site: list[Mx]) -> None:
+def test_recipient_limit_is_enforced_exactly_across_a_leader_failover(site: list[Mx]) -> None:
     site[2].run("set-limit", "*", str(LIMIT))
     leader = site[0].node.leader()
     victim, second, third = sorted(site, key=lambda mx: mx.node.name != leader)

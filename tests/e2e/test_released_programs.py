@@ -32,7 +32,7 @@ CHANGED_SINCE = {
 
 
 @pytest.mark.parametrize("release", CHANGED_SINCE)
-def test_examples_of_past_releases_pass_their_original_tests(release: str, tmp_path: Path) -> None:
+def test_examples_from_past_releases_pass_their_original_tests(release: str, tmp_path: Path) -> None:
     own_tests.assert_pass(release, tmp_path, *(f"tests/examples/{test}" for test in CHANGED_SINCE[release]))
 
 

@@ -125,7 +125,7 @@ def test_uninstall_keeps_the_service_user_if_it_still_owns_files(tmp_path: Path)
 
 
 @pytest.mark.parametrize("is_from_0_7", [False, True])
-def test_the_target_of_a_linked_data_directory_keeps_its_mode(tmp_path: Path, is_from_0_7: bool) -> None:
+def test_uninstall_preserves_the_permissions_of_a_symlinked_data_directory(tmp_path: Path, is_from_0_7: bool) -> None:
     with bare(tmp_path, 1, 0) as site:
         (machine,) = site.machines
         machine.output_of("sh", "-ec", f"mkdir -m 750 /srv/data; ln -sT /srv/data {PLACE.directory}")
@@ -137,7 +137,7 @@ def test_the_target_of_a_linked_data_directory_keeps_its_mode(tmp_path: Path, is
         assert machine.output_of("stat", "-c", "%U:%G %a", "/srv/data") == "root:root 750\n"
 
 
-def test_a_broken_installation_by_pip_does_not_fail_the_removal(tmp_path: Path) -> None:
+def test_uninstall_succeeds_despite_a_broken_pip_installation(tmp_path: Path) -> None:
     with bare(tmp_path, 1, 1) as site:
         (machine,) = site.machines
         machine.write(COMMAND, "#!/bin/sh\nexit 1\n", "755")

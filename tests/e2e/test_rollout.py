@@ -89,7 +89,7 @@ def test_setup_recovers_when_a_host_crashes_before_persisting_its_join(tmp_path:
 
 
 @pytest.mark.timeout(900)
-def test_a_cluster_without_mail_is_set_up(tmp_path: Path, artefact: Path) -> None:
+def test_setup_creates_a_cluster_with_mail_features_disabled(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 2, 2, systemd=2) as site:
         code, told, said = site.command(
             "setup", *key_login_options(artefact, "--name", "jobs", "--no-mail", *site.names)
@@ -105,7 +105,7 @@ def test_a_cluster_without_mail_is_set_up(tmp_path: Path, artefact: Path) -> Non
 
 
 @pytest.mark.timeout(900)
-def test_a_voter_and_an_observer_are_set_up_and_upgraded(tmp_path: Path, artefact: Path) -> None:
+def test_cluster_with_a_voter_and_an_observer_can_be_set_up_and_upgraded(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 2, 2) as site:
         code, told, said = site.command(
             "setup", *key_login_options(artefact, "--name", "mail", "--observer", "mx1.test")
@@ -303,7 +303,7 @@ def is_healthy(machine: Machine) -> bool:
 
 
 @pytest.mark.timeout(900)
-def test_three_nodes_are_upgraded_while_mail_comes_in(tmp_path: Path, artefact: Path) -> None:
+def test_three_node_cluster_can_be_upgraded_under_mail_load(tmp_path: Path, artefact: Path) -> None:
     newer = changed(artefact, tmp_path / "newer", "raftcluster/internal/version.py", VERSION, NEWER_VERSION)
     with bare(tmp_path, 3, 3) as site:
         before = {machine.name: traces(machine) for machine in site.machines}

@@ -48,7 +48,7 @@ def test_slow_member_is_reported_as_catching_up_without_a_quorum_alarm(network: 
 
 
 @pytest.mark.long
-def test_a_large_table_is_stored_and_sent_only_once(tmp_path: Path) -> None:
+def test_large_table_is_transferred_only_once_over_a_slow_link(tmp_path: Path) -> None:
     # With two hosts, mx2 has to send one copy even if an election makes it the leader.
     with Network(2, tmp_path, SEED) as network, closing(Providers(network, tmp_path)) as providers:
         providers.form()

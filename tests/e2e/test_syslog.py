@@ -82,7 +82,9 @@ def extension(message: str) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("kind", ["udp", "tcp", "tls"])
-def test_rsyslog_parses_every_decision_including_those_from_its_downtime(mail: Mail, tmp_path: Path, kind: str) -> None:
+def test_rsyslog_parses_every_decision_including_those_made_while_it_was_down(
+    mail: Mail, tmp_path: Path, kind: str
+) -> None:
     receiver = Rsyslog(tmp_path)
     if kind == "tls":
         mail.set(export_ca=str(receiver.ca), export_certificate=str(receiver.node_pem))

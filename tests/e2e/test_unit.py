@@ -62,7 +62,7 @@ def machine(tmp_path_factory: pytest.TempPathFactory, artefact: Path) -> Iterato
         yield host
 
 
-def test_postfix_starts_when_the_policy_server_listens(machine: Machine) -> None:
+def test_postfix_starts_after_the_policy_server_is_listening(machine: Machine) -> None:
     ready = int(unit_property(machine, "ActiveEnterTimestampMonotonic"))
     assert unit_property(machine, "Type") == "notify"
     assert 0 < ready <= int(unit_property(machine, "InactiveExitTimestampMonotonic", "postfix@-"))
@@ -95,12 +95,12 @@ def test_scheduled_backups_are_written(machine: Machine) -> None:
     eventually(lambda: machine.output_of("ls", "/var/backups/raftcluster"))
 
 
-def test_backups_are_not_scheduled_into_the_private_folders_of_the_service(machine: Machine) -> None:
+def test_backups_cannot_be_scheduled_to_systemd_private_tmp_directories(machine: Machine) -> None:
     for folder in ("/var/tmp", "/tmp/backups"):
         assert "systemd deletes it" in machine.run(PROGRAM, "backup", "schedule", folder).stderr
 
 
-def test_an_alarm_is_mailed_by_a_command_that_cannot_write_to_etc(machine: Machine) -> None:
+def test_alarm_command_can_send_mail_but_cannot_write_to_etc(machine: Machine) -> None:
     machine.output_of(
         "nft", "table inet other { chain in { type filter hook input priority 0; tcp dport 9777 drop; }; }"
     )

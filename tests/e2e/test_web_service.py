@@ -209,7 +209,7 @@ def test_other_hosts_take_over_the_job_and_lock_of_a_killed_host(shops: Shops, w
         assert earlier.token < later.token
 
 
-def test_an_order_that_fails_is_tried_again_later_and_ends_as_a_dead_letter(shops: Shops, warehouse: Warehouse) -> None:
+def test_failing_order_is_retried_and_then_dead_lettered(shops: Shops, warehouse: Warehouse) -> None:
     warehouse.sold_out.add("lamp")
     lamp = shops.order("web1", "lamp")
     book = shops.order("web1")

@@ -74,14 +74,14 @@ def in_the_first_block(page: str) -> str:
     return first + textwrap.indent("".join(others), "    ")
 
 
-def test_a_node_is_created_and_opened(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_embedding_example_creates_and_opens_a_node(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     source = "".join(each for each in programs("embed") if JOIN not in each and STARTS not in each)
     (port,) = free_ports(1)
     run(source, {}, **{"/var/lib": str(tmp_path), "9777": str(port)})
     assert capsys.readouterr().out.splitlines() == printed_in_comments(source)
 
 
-def test_a_single_node_keeps_its_data(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_single_node_example_persists_data_across_runs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (port,) = free_ports(1)
     here = {'"data"': repr(str(tmp_path / "data")), "9777": str(port)}
     for _ in range(2):
@@ -89,7 +89,7 @@ def test_a_single_node_keeps_its_data(tmp_path: Path, capsys: pytest.CaptureFixt
     assert capsys.readouterr().out == "1\n2\n"
 
 
-def test_a_second_host_joins(tmp_path: Path) -> None:
+def test_join_example_adds_a_second_node_to_the_cluster(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     with Cluster(tmp_path, 1) as cluster:
         (first,) = cluster.nodes.values()
@@ -110,7 +110,7 @@ def test_a_second_host_joins(tmp_path: Path) -> None:
     ("page", "first_lines"),
     [("configuration", []), ("leases", ["scanning invoices", "scanning letters"]), ("notifications", [])],
 )
-def test_page_examples_print_the_documented_output(
+def test_manual_examples_print_the_documented_output(
     page: str, first_lines: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     source = in_the_first_block(page)
@@ -158,7 +158,7 @@ def test_web_application_sees_config_set_from_the_command_line(tmp_path: Path, m
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGTERM, 0), (signal.SIGINT, -signal.SIGINT)])
-def test_a_signal_ends_the_service_of_an_asyncio_program(tmp_path: Path, number: int, code: int) -> None:
+def test_asyncio_example_shuts_down_on_a_signal(tmp_path: Path, number: int, code: int) -> None:
     init(tmp_path / "data", cluster="shop", node="a", listen=("127.0.0.1", *free_ports(1)), mail=False)
     # A shell ignores SIGINT in background jobs, and their children inherit that.
     command = ["env", "--default-signal=INT", sys.executable, "-c", program("asyncio", "await_stop")]
@@ -210,7 +210,7 @@ def test_documented_fixture_tests_pass(raft_cluster: Callable[..., testing.Clust
     names["test_a_worker_gets_the_settings"](raft_cluster)
 
 
-def test_the_state_machine_runs_and_its_feature_is_enabled(capsys: pytest.CaptureFixture[str]) -> None:
+def test_state_machine_example_runs_and_enables_its_feature_flag(capsys: pytest.CaptureFixture[str]) -> None:
     source = "".join(programs("state-machines"))
     (port,) = free_ports(1)
     here = {"9777": str(port), "HOUR = ": "HOUR = 10**6 * "}  # No hour ends during the test.
@@ -228,7 +228,7 @@ def limits() -> Any:
     return names["Limits"]
 
 
-def test_the_limit_is_per_user_and_hour(limits: Any) -> None:
+def test_rate_limit_example_counts_per_user_per_hour(limits: Any) -> None:
     host = LocalHost([limits()])
     for user in ("anna", "bob"):
         assert host.propose("limits", ["take", user, 99, 100]) == 1
@@ -243,7 +243,7 @@ def test_the_limit_is_per_user_and_hour(limits: Any) -> None:
     assert len(host.tables["limits"].rows["counts"]) == 1, "the last hour's rows are removed"
 
 
-def test_count_example_pages_past_the_scan_limit(limits: Any) -> None:
+def test_count_example_paginates_beyond_the_scan_limit(limits: Any) -> None:
     host, names = LocalHost([limits()]), {"Node": Node}
     host.entry("limits", [["take", f"user{number}", 1, 100] for number in range(1_100)])
     run(program("state-machines", "def count(").partition("\nwith ")[0], names)
@@ -261,7 +261,7 @@ def test_rate_limit_is_shared_by_three_nodes(limits: Any) -> None:
 
 
 @pytest.mark.slow
-def test_a_table_is_added_while_the_cluster_runs(limits: Any) -> None:
+def test_state_machine_can_add_a_table_in_a_rolling_upgrade(limits: Any) -> None:
     class Monthly(limits):  # type: ignore[misc]
         tables = (*limits.tables, "months")
 

@@ -192,7 +192,7 @@ def test_milter_greylists_and_adds_headers(gateway: Gateway, tmp_path: Path) -> 
         child.stop()
 
 
-def test_groups_are_the_same_on_three_nodes() -> None:
+def test_groups_example_replicates_to_three_nodes() -> None:
     with testing.Cluster(3, Groups) as cluster:
         first, second, third = cluster
         assert first.propose("groups", ["add", "staff", "a@example.org"]) is True

@@ -135,7 +135,7 @@ def test_tutorial_fixture_call_starts_a_working_cluster(raft_cluster: Callable[.
     assert page.Limits(page.cluster[2], deadline=SECONDS).take("anna", 60) == 40
 
 
-def test_ready_made_object_examples_give_the_documented_results(load: Load, start: Callable[..., Cluster]) -> None:
+def test_built_in_object_examples_give_the_documented_results(load: Load, start: Callable[..., Cluster]) -> None:
     page = load("ready-made")
     node = start(page.Users, page.Blocked, page.Visits, page.Recipients, page.Jobs, page.Errors)[0]
     finish(page, node)
@@ -151,7 +151,7 @@ def test_ready_made_object_examples_give_the_documented_results(load: Load, star
     assert len(page.Errors(node)) == 0
 
 
-def test_two_rate_limits_count_separately(load: Load, start: Callable[..., Cluster]) -> None:
+def test_two_rate_limiters_have_independent_counters(load: Load, start: Callable[..., Cluster]) -> None:
     page = load("ready-made")
     cluster = start(page.Messages)
     messages = page.Messages(cluster[0])
@@ -275,7 +275,7 @@ def test_asyncio_examples_run_a_command_and_consume_a_queue(
     assert capsys.readouterr().out == "scan\n"
 
 
-def test_migrated_classes_read_rows_of_the_previous_version(
+def test_migrated_classes_read_rows_written_by_the_previous_version(
     load: Load, limits: ModuleType, start: Callable[..., Cluster]
 ) -> None:
     old = load("ready-made")
@@ -304,7 +304,7 @@ def assert_not_enabled(write: Callable[[], object]) -> None:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
-def test_the_type_of_a_field_changes_while_the_cluster_runs(load: Load) -> None:
+def test_field_type_can_be_changed_in_a_rolling_upgrade(load: Load) -> None:
     """This follows the page's three steps, and checks each cell of its table."""
     page = load("changing-a-class")
     finish(page, None)

@@ -82,7 +82,7 @@ def found(kernel: Kernel) -> KernelTable:
     return read
 
 
-def test_a_created_table_is_read_back() -> None:
+def test_firewall_table_can_be_read_back_after_creation() -> None:
     kernel = Kernel()
     kernel.apply(TABLE.creation())
     read = found(kernel)
@@ -109,7 +109,7 @@ def test_table_comparison_tolerates_elapsed_time_but_detects_a_changed_timeout()
     assert not found(kernel).has_elements_of(replace(TABLE, invited={"192.0.2.9": 600}))
 
 
-def test_all_rules_are_for_the_port_and_the_last_one_drops() -> None:
+def test_firewall_rules_filter_only_the_cluster_port_and_end_with_a_drop() -> None:
     rules = TABLE.rules()
     assert rules[-1][-1] == {"drop": None}
     assert str(9777) in str(rules[-1])
@@ -128,7 +128,7 @@ def test_all_rules_are_for_the_port_and_the_last_one_drops() -> None:
         ("fe80::1%eth0", "fe80::1"),
     ],
 )
-def test_addresses_are_canonical(given: str, plain_form: str) -> None:
+def test_addresses_are_normalized_for_nftables(given: str, plain_form: str) -> None:
     assert nft_address(given) == plain_form
 
 
@@ -255,7 +255,9 @@ def test_suggested_command_matches_the_firewall_manager(manager: str, remedies: 
     ],
     ids=["iptables", "ufw that is disabled", "firewalld over iptables", "no manager", "unknown owner"],
 )
-def test_the_manager_is_recognized_by_names_and_flags(table: Any, name: str, siblings: list[str], remedy: str) -> None:
+def test_firewall_manager_is_detected_from_chain_names_and_table_flags(
+    table: Any, name: str, siblings: list[str], remedy: str
+) -> None:
     place = {"family": "ip", "table": "filter"}
     listing: list[Any] = [
         {"table": {"family": "ip", "name": "filter", **table}},
@@ -274,7 +276,7 @@ def test_blocking_rule_check_ignores_only_the_nodes_own_table() -> None:
     assert obstacles(kernel.ruleset(), 9778) == []
 
 
-def test_addresses_of_members_are_stored() -> None:
+def test_resolved_member_addresses_are_remembered() -> None:
     names = {"mx2": ["192.0.2.2"], "mx3": ["2001:db8::3"]}
     memory = MemberAddresses()
     members = {"n2": "mx2", "n3": "mx3", "n4": "192.0.2.4"}
@@ -294,7 +296,7 @@ def test_addresses_of_members_are_stored() -> None:
     assert memory.addresses() == {"2001:db8::3"}, "addresses of removed members are deleted"
 
 
-def test_names_are_looked_up_once_per_interval() -> None:
+def test_hostname_lookups_are_cached_until_they_expire() -> None:
     asked: list[str] = []
     now = [0.0]
 
@@ -344,7 +346,7 @@ def fixture(tmp_path: Path) -> ReconcilerFixture:
     return ReconcilerFixture(tmp_path / "node", Kernel())
 
 
-def test_a_former_table_is_removed_unless_another_node_may_listen(fixture: ReconcilerFixture) -> None:
+def test_stale_firewall_table_is_removed_unless_another_node_may_be_using_the_port(fixture: ReconcilerFixture) -> None:
     former, elsewhere = "raftcluster_" + 12 * "a", "raftcluster_" + 12 * "b"
     with socket.create_server(("127.0.0.1", 0)) as own:
         port = fixture.reconciler.port = own.getsockname()[1]
@@ -359,7 +361,7 @@ def test_a_former_table_is_removed_unless_another_node_may_listen(fixture: Recon
     assert [each["table"]["name"] for each in fixture.kernel.objects if "table" in each] == [elsewhere, NAME]
 
 
-def test_the_table_follows_the_membership(fixture: ReconcilerFixture) -> None:
+def test_firewall_table_is_updated_when_membership_changes(fixture: ReconcilerFixture) -> None:
     fixture.reconciler.step()
     assert fixture.new_events() == ["firewall-created"]
     applied = fixture.kernel.applied
@@ -390,7 +392,7 @@ def test_the_table_follows_the_membership(fixture: ReconcilerFixture) -> None:
     assert shown["dropped"] == 0
 
 
-def test_changes_by_other_programs_are_reverted(fixture: ReconcilerFixture) -> None:
+def test_external_changes_to_the_firewall_table_are_reverted(fixture: ReconcilerFixture) -> None:
     fixture.reconciler.step()
     fixture.new_events()
     harms: list[Callable[[], None]] = [
@@ -429,14 +431,14 @@ def test_sets_added_by_other_programs_are_removed(fixture: ReconcilerFixture, th
     assert found(fixture.kernel).members == {"192.0.2.2"}
 
 
-def test_a_closed_reconciler_creates_no_table(fixture: ReconcilerFixture) -> None:
+def test_closed_reconciler_does_not_create_a_firewall_table(fixture: ReconcilerFixture) -> None:
     fixture.reconciler.close()
     fixture.reconciler.step()
     assert fixture.kernel.applied == 0
     assert fixture.new_events() == []
 
 
-def test_foreign_tables_raise_an_alarm_and_are_not_changed(fixture: ReconcilerFixture) -> None:
+def test_blocking_third_party_table_raises_an_alarm_and_is_left_unchanged(fixture: ReconcilerFixture) -> None:
     foreign = {"chain": {"family": "ip", "table": "filter", "name": "INPUT", "hook": "input", "policy": "drop"}}
     fixture.kernel.objects.append(foreign)
     fixture.reconciler.step()
@@ -460,7 +462,7 @@ def test_blocking_table_alarm_is_raised_and_cleared_on_a_lagging_node(fixture: R
     assert fixture.reconciler.obstacles == []
 
 
-def test_a_failing_firewall_is_reported_once_and_recovers(fixture: ReconcilerFixture) -> None:
+def test_reconciler_reports_a_repeated_nft_failure_once_and_then_recovers(fixture: ReconcilerFixture) -> None:
     fixture.kernel.failure = MissingPrivilege("this user is not permitted to use nft")
     fixture.reconciler.prepare({"n2": "192.0.2.2"})
     fixture.reconciler.step()
@@ -473,7 +475,7 @@ def test_a_failing_firewall_is_reported_once_and_recovers(fixture: ReconcilerFix
     assert fixture.reconciler.troubles() == {}
 
 
-def test_the_table_is_created_from_stored_addresses(fixture: ReconcilerFixture) -> None:
+def test_firewall_table_is_restored_from_saved_addresses_after_a_restart(fixture: ReconcilerFixture) -> None:
     fixture.names["mx3"] = ["192.0.2.3"]
     fixture.wanted = WantedRules({"n2": "192.0.2.2", "n3": "mx3"}, {"n2": "198.51.100.7"})
     fixture.reconciler.step()
@@ -488,7 +490,7 @@ def test_the_table_is_created_from_stored_addresses(fixture: ReconcilerFixture) 
     assert found(fixture.kernel).members == {"192.0.2.2", "192.0.2.3", "198.51.100.7"}
 
 
-def test_a_node_that_has_just_joined_admits_members_by_name(fixture: ReconcilerFixture) -> None:
+def test_newly_joined_node_resolves_member_hostnames_for_its_allowlist(fixture: ReconcilerFixture) -> None:
     """Only one node of each pair dials, so the new node must admit the members before it has their table.
 
     Otherwise no member could link to it, and it would never get that table.
@@ -513,13 +515,11 @@ def test_a_node_that_has_just_joined_admits_members_by_name(fixture: ReconcilerF
     ("host", "needed"),
     [("127.0.0.1", False), ("::1", False), ("localhost", False), ("0.0.0.0", True), ("192.0.2.1", True), ("mx1", True)],
 )
-def test_a_node_on_loopback_needs_no_firewall(host: str, needed: bool) -> None:
+def test_firewall_is_not_required_for_a_loopback_address(host: str, needed: bool) -> None:
     assert is_loopback(host) != needed
 
 
-def test_without_nft_init_is_refused_unless_the_firewall_is_off(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_init_requires_nft_unless_the_firewall_is_disabled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.hosts.firewall.nft.shutil.which", lambda *_, **__: None)
     where: dict[str, Any] = {"cluster": "mail", "node": "mx1", "listen": ("0.0.0.0", 9777)}
     with pytest.raises(Refusal, match=r"apt-get install nftables.*--no-firewall"):
@@ -530,7 +530,7 @@ def test_without_nft_init_is_refused_unless_the_firewall_is_off(
         assert directory.read_node()["firewall"] is False
 
 
-def test_errors_of_nft_have_remedies(tmp_path: Path) -> None:
+def test_nft_errors_suggest_a_fix(tmp_path: Path) -> None:
     def nft_printing(text: str, status: int = 1) -> Nft:
         command = tmp_path / f"nft{len(list(tmp_path.iterdir()))}"
         command.write_text(f"#!/bin/sh\necho '{text}' >&2\nexit {status}\n")
@@ -552,7 +552,7 @@ def test_table_name_is_derived_from_the_node_id() -> None:
     assert table_name("01234567-89ab-cdef-0123-456789abcdef") == NAME
 
 
-def test_a_single_flag_may_be_a_string(fixture: ReconcilerFixture) -> None:
+def test_reconciler_accepts_nft_set_flags_as_a_string_instead_of_a_list(fixture: ReconcilerFixture) -> None:
     """This is the format of nft 1.1.4."""
     fixture.wanted = WantedRules({}, invited={"192.0.2.9": 60})
     fixture.reconciler.step()
@@ -564,7 +564,9 @@ def test_a_single_flag_may_be_a_string(fixture: ReconcilerFixture) -> None:
     assert "192.0.2.9" not in str(lasting_rules(fixture.kernel.objects))
 
 
-def test_alarm_requires_a_definite_block_of_the_members_ip_version(fixture: ReconcilerFixture) -> None:
+def test_alarm_is_raised_only_if_rules_definitely_block_an_ip_version_that_members_use(
+    fixture: ReconcilerFixture,
+) -> None:
     fixture.kernel.objects += [
         {"chain": {"family": "ip6", "table": "filter", "name": "INPUT", "hook": "input", "policy": "drop"}},
         {"chain": {"family": "ip", "table": "filter", "name": "INPUT", "hook": "input", "policy": "drop"}},

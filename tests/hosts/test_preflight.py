@@ -79,7 +79,7 @@ def test_alias_of_the_local_host_causes_no_port_conflict() -> None:
 
 
 @pytest.mark.parametrize("has_node", [False, True])
-def test_the_local_host_takes_part_in_the_port_tests_only_with_a_node(has_node: bool) -> None:
+def test_port_checks_include_the_local_host_only_if_it_runs_a_node(has_node: bool) -> None:
     own_port, port = free_ports(2)
     facts = query(LocalShell(), "/d")
     here = replace(facts, host="admin", node={"listen": ["0.0.0.0", own_port]} if has_node else None)
@@ -99,7 +99,7 @@ def test_symlink_into_home_is_accepted_if_the_default_unit_is_not_used(
     assert row(report, Check.DISK) not in report.failed
 
 
-def test_a_new_host_gets_a_warning_if_a_member_cannot_connect_to_it() -> None:
+def test_preflight_warns_if_a_member_cannot_connect_to_a_new_host() -> None:
     facts = query(LocalShell(), "/d")
     member, reachable, blocked = (
         CheckedHost(Candidate(name, ("127.0.0.1",), "127.0.0.1", port), facts)
@@ -115,13 +115,13 @@ def test_a_new_host_gets_a_warning_if_a_member_cannot_connect_to_it() -> None:
     assert f"mx1 cannot connect to its TCP port {blocked.candidate.port}" in warnings["mx3"]
 
 
-def test_advice_suggests_ask_pass_only_if_a_password_would_help() -> None:
+def test_ask_pass_option_is_suggested_only_if_a_password_would_help() -> None:
     assert "--ask-pass" in row(examined(ScriptedShell("mx1", error=lost(Failure.ACCOUNT))), Check.ACCOUNT).remedy
     assert "--ask-pass" in row(examined(fit(uid="1000", sudo="password")), Check.PRIVILEGE).remedy
     assert "--ask-pass" not in row(examined(fit(uid="1000")), Check.PRIVILEGE).remedy
 
 
-def test_a_suitable_host_passes_every_check() -> None:
+def test_suitable_host_passes_preflight() -> None:
     report = examined(fit(pythons=PYTHONS))
     alone = [each for each in report.rows if each.check not in (Check.INWARD, Check.OUTWARD)]
     assert {each.outcome for each in alone} == {Outcome.PASSED}
@@ -178,7 +178,7 @@ def test_a_suitable_host_passes_every_check() -> None:
         ),
     ],
 )
-def test_every_failed_check_has_a_remedy(wanted: Check, values: dict[str, str], said: str, mends: str) -> None:
+def test_every_failed_check_suggests_a_fix(wanted: Check, values: dict[str, str], said: str, mends: str) -> None:
     found = row(examined(fit(**values)), wanted)
     assert found.outcome is Outcome.FAILED
     assert said in found.said
@@ -195,9 +195,7 @@ def test_every_failed_check_has_a_remedy(wanted: Check, values: dict[str, str], 
         (Failure.ACCOUNT, Check.ACCOUNT, "ssh-copy-id admin@mx1"),
     ],
 )
-def test_an_unreachable_host_fails_one_check_and_the_others_are_unknown(
-    failure: Failure, wanted: Check, mends: str
-) -> None:
+def test_remaining_checks_are_inconclusive_after_an_ssh_failure(failure: Failure, wanted: Check, mends: str) -> None:
     report = examined(ScriptedShell("mx1", error=lost(failure)))
     assert [each.check for each in report.failed] == [wanted]
     assert mends in row(report, wanted).remedy
@@ -207,19 +205,19 @@ def test_an_unreachable_host_fails_one_check_and_the_others_are_unknown(
     assert (report.error.code, report.error.exit_code) == ("checks-failed", 16)
 
 
-def test_a_name_without_an_address_fails_without_a_query() -> None:
+def test_unresolvable_host_fails_preflight_without_being_contacted() -> None:
     shell = fit()
     assert [each.check for each in examined(shell, addresses=False).failed] == [Check.RESOLVES]
     assert shell.given == []
 
 
-def test_hosts_of_different_realms_fail() -> None:
+def test_hosts_in_different_realms_fail_preflight() -> None:
     report = examined(fit(), fit("mx2", machine="b", keytab="EXAMPLE.ORG"))
     assert [row(report, Check.REALM, host).outcome for host in ("mx1", "mx2")] == [Outcome.FAILED] * 2
     assert row(report, Check.REALM, "mx2").said.startswith("EXAMPLE.ORG; these hosts cannot form one cluster")
 
 
-def test_checks_that_need_root_are_inconclusive_without_it() -> None:
+def test_privileged_checks_are_inconclusive_without_root() -> None:
     report = examined(fit(uid="1000", user="bob", nft="", directory="unknown"))
     assert row(report, Check.FIREWALL).outcome is row(report, Check.INSTALLED).outcome is Outcome.UNKNOWN
 
@@ -232,7 +230,7 @@ def test_report_serializes_to_json() -> None:
     assert told["error"]["code"] == "checks-failed"
 
 
-def test_the_required_space_is_at_least_a_gibibyte() -> None:
+def test_preflight_requires_at_least_one_gib_of_free_disk_space() -> None:
     assert FREE_BYTES >= 1 * limits.GIB
 
 
@@ -252,7 +250,7 @@ def foreign() -> Iterator[int]:
 
 
 @pytest.mark.slow
-def test_all_hosts_connect_to_all_and_no_listener_is_left(foreign: int) -> None:
+def test_port_check_probes_every_host_pair_and_closes_its_listeners(foreign: int) -> None:
     one, two, nowhere = free_ports(3)
     parties = [
         party("a", one, "b", "c", "d", "e"),
@@ -276,7 +274,7 @@ def test_all_hosts_connect_to_all_and_no_listener_is_left(foreign: int) -> None:
 
 
 @pytest.mark.parametrize("name", ["mx..example.org", f"{'x' * 64}.example.org"])
-def test_an_invalid_name_is_unresolved(name: str) -> None:
+def test_port_check_reports_an_invalid_hostname_as_unresolved(name: str) -> None:
     """Python raises `UnicodeError` for such names."""
     one, two = free_ports(2)
     found = connect_all([party("a", one, "b"), party("b", two, "a", at=name)])
@@ -300,7 +298,7 @@ def test_port_check_detects_an_answer_from_the_wrong_host(foreign: int) -> None:
     assert ways == {"a->b": Reach.ANOTHER, "b->a": Reach.OPEN}
 
 
-def test_a_port_used_by_another_program_fails(foreign: int) -> None:
+def test_port_check_fails_if_another_program_uses_the_port(foreign: int) -> None:
     shell = LocalPorts("mx1", FIT | {"now": f"{time.time():.9f}", "pythons": PYTHONS})
     checked = check([candidate("mx1", port=foreign)], lambda each: shell, None, directory="/d", product="p")
     report = examine(checked, lambda each: shell, None, login=Login(), directory="/d")
@@ -320,7 +318,7 @@ class LocalPorts(ScriptedShell):
         return LocalShell().start(words)
 
 
-def test_a_host_that_cannot_listen_has_an_error() -> None:
+def test_port_check_reports_an_error_if_the_listener_cannot_start() -> None:
     (port,) = free_ports(1)
     broken = PortHost("b", LocalShell("b"), "/nowhere/python3", port, {"a": "127.0.0.1"})
     found = connect_all([party("a", port, "b"), broken])

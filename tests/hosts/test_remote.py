@@ -56,12 +56,12 @@ def test_ssh_runs_without_prompts_and_refuses_unknown_hosts() -> None:
         ("sh: exit 255 of a command there", None),
     ],
 )
-def test_errors_of_ssh_are_classified(said: str, failure: Failure | None) -> None:
+def test_ssh_errors_are_classified_by_cause(said: str, failure: Failure | None) -> None:
     assert failure_of(said) is failure
 
 
 @pytest.mark.parametrize("failure", list(Failure))
-def test_every_ssh_failure_has_a_remedy(failure: Failure) -> None:
+def test_every_ssh_error_suggests_a_fix(failure: Failure) -> None:
     text = Ssh("mx2", Login("admin", 2222, known_hosts=Path("/etc/known"))).remedy(failure)
     assert "mx2" in text
     assert ("2222" in text) == (failure is not Failure.UNRESOLVED)
@@ -81,7 +81,7 @@ def test_command_wrapper_preserves_arguments_and_stdin_and_strips_login_banners(
     assert envelope.result(session) == CommandResult(3, stdin, word)
 
 
-def test_a_closed_port_is_unreachable() -> None:
+def test_ssh_to_a_closed_port_raises_unavailable() -> None:
     (port,) = free_ports(1)
     with pytest.raises(Unavailable) as failed:
         Ssh("127.0.0.1", Login(port=port)).run(["true"])
@@ -89,7 +89,7 @@ def test_a_closed_port_is_unreachable() -> None:
     assert "Connection refused" in failed.value.message
 
 
-def test_fingerprints_and_known_hosts_lines_equal_those_of_ssh(tmp_path: Path) -> None:
+def test_fingerprints_and_known_hosts_lines_match_openssh(tmp_path: Path) -> None:
     file = tmp_path / "key"
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(file)], check=True)
     public = file.with_suffix(".pub").read_text()
@@ -106,7 +106,7 @@ def test_fingerprints_and_known_hosts_lines_equal_those_of_ssh(tmp_path: Path) -
     assert known.stat().st_mode & 0o777 == 0o600
 
 
-def test_an_unwritable_known_hosts_file_is_refused(tmp_path: Path) -> None:
+def test_pinning_a_host_key_fails_if_known_hosts_is_not_writable(tmp_path: Path) -> None:
     with pytest.raises(Refusal, match="cannot be written"):
         hostkeys.pin(tmp_path, "mx2", [HostKey("ssh-ed25519", KEY)])
 
@@ -135,7 +135,7 @@ def test_completion_skips_oversized_and_special_files(tmp_path: Path) -> None:
     assert hostkeys.host_names([*tmp_path.iterdir(), Path("/dev/zero")]) == ["short"]
 
 
-def test_a_command_has_a_time_limit() -> None:
+def test_shell_raises_an_error_if_a_command_times_out_or_cannot_start() -> None:
     with pytest.raises(Unavailable, match="did not finish"):
         LocalShell().run(["sleep", "60"], seconds=0.05)
     with pytest.raises(Refusal, match="did not run"):
@@ -190,7 +190,7 @@ def test_probe_reports_correct_facts_for_the_local_host(tmp_path: Path) -> None:
     assert facts.directory == "yes"
 
 
-def test_the_facts_script_writes_nothing() -> None:
+def test_probe_script_does_not_write_to_files() -> None:
     assert [
         line for line in SCRIPT.splitlines() if ">" in line.replace("2>/dev/null", "").replace(">/dev/null", "")
     ] == [line for line in SCRIPT.splitlines() if "n >= best" in line]
@@ -243,7 +243,7 @@ def test_realm_is_detected_from_realmd_or_the_keytab(values: str, realm: str | N
     assert facts.realm == realm
 
 
-def test_the_realm_can_be_queried_alone() -> None:
+def test_realm_can_be_queried_without_a_full_host_probe() -> None:
     assert realm_of(LocalShell()) == "standalone"
     assert realm_of(ScriptedShell("mx1", {"realmd": ENROLLED})) == "EXAMPLE.ORG"
     with pytest.raises(MissingPrivilege, match="--realm"):
@@ -278,7 +278,7 @@ def test_section_names_are_extracted_from_the_probe_script() -> None:
 
 @pytest.mark.slow
 @given(st.dictionaries(st.sampled_from([name.split(";")[0].strip() for name in NAMES]), VALUES))
-def test_arbitrary_probe_output_yields_findings_with_advice_for_each_failure(values: dict[str, str]) -> None:
+def test_every_failure_derived_from_arbitrary_probe_output_suggests_a_fix(values: dict[str, str]) -> None:
     facts = query(ScriptedShell("mx1", values), "/d")
     host = CheckedHost(Candidate("mx1", ("192.0.2.1",)), facts, realm=facts.realm)
     checked = check(

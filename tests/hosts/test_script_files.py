@@ -25,7 +25,7 @@ def test_installed_script_starts_with_a_shebang_and_an_origin_comment(name: str)
     assert script.startswith("#!/bin/sh\n# Written by raftcluster push")
 
 
-def test_a_placeholder_without_a_value_is_an_error() -> None:
+def test_missing_placeholder_value_raises_key_error() -> None:
     with pytest.raises(KeyError, match="PIPE"):
         read_script("askpass.sh")
 

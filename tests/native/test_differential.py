@@ -39,7 +39,7 @@ def test_version_command_shows_whether_the_extension_is_in_use(extension, state)
         assert state in command.stdout.read()
 
 
-def test_an_outdated_build_is_not_used(tmp_path):
+def test_stale_c_extension_is_not_used(tmp_path):
     changing = shutil.ignore_patterns("__pycache__")  # Other processes rename files there.
     for folder in checkout.LIBRARY:
         shutil.copytree(checkout.ROOT / folder, tmp_path / folder, symlinks=True, ignore=changing)

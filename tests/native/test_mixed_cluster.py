@@ -25,7 +25,7 @@ def ask(node):
 
 @pytest.mark.parametrize("in_c", [{"mx1"}, {"mx2", "mx3"}], ids=["founder", "others"])
 @pytest.mark.slow
-def test_nodes_with_and_without_the_extension_keep_equal_tables_after_one_switches(in_c, tmp_path):
+def test_replicas_with_and_without_the_c_extension_stay_consistent(in_c, tmp_path):
     class Mixed(Served):
         def command(self):
             return ["env", f"{native.VARIABLE}={'on' if self.name in in_c else 'off'}", *super().command()]

@@ -86,12 +86,12 @@ def test_released_module_paths_remain_importable(module: str) -> None:
     run(EVERY_WAY.format(module=module, names=names, first=names[0], package=package, last=last))
 
 
-def test_a_module_that_has_moved_is_the_same_under_both_names() -> None:
+def test_old_and_new_import_paths_resolve_to_the_same_module() -> None:
     run(MOVED)
 
 
 @pytest.mark.slow
-def test_limit_constants_of_release_0_2_keep_their_import_path() -> None:
+def test_limit_constants_from_release_0_2_keep_their_import_path() -> None:
     run(LIMITS)
 
 
@@ -102,7 +102,7 @@ def test_returned_types_keep_their_released_paths_and_fields() -> None:
         assert set(fields) <= set(public_members(kind)), path
 
 
-def test_former_module_can_be_the_first_import_from_its_package() -> None:
+def test_legacy_module_path_works_as_the_first_import_from_its_package() -> None:
     run("\n".join(f"import {former}" for names in FORMER_WITHIN.values() for former in names))
 
 
@@ -126,6 +126,6 @@ def test_compatibility_aliases_cover_only_released_names_and_shadow_no_module() 
         ("remote_records", "RemoteRecords"),
     ],
 )
-def test_greylist_module_paths_of_release_0_5_remain_importable(module: str, name: str) -> None:
+def test_greylist_module_paths_from_release_0_5_remain_importable(module: str, name: str) -> None:
     package = "raftcluster.mail.greylist"
     run(EVERY_WAY.format(module=f"{package}.{module}", names=[name], first=name, package=package, last=module))

@@ -22,13 +22,13 @@ def made(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_release_without_a_recording_falls_back_to_an_earlier_one() -> None:
+def test_earlier_recording_is_used_for_a_release_that_was_not_recorded() -> None:
     assert file_in_force("0.5.2", INVENTORY) == recorded_file("0.5.0", INVENTORY)
     assert file_in_force("0.4.0", INVENTORY) == recorded_file("0.4.0", INVENTORY)
 
 
 @pytest.mark.parametrize("name", ARCHIVES)
-def test_each_release_with_new_features_has_its_archives(name: str) -> None:
+def test_every_feature_release_has_recorded_data_archives(name: str) -> None:
     assert {release for release in SINCE_0_2 if release.endswith(".0")} <= set(having(name))
 
 

@@ -57,7 +57,7 @@ def with_logs(name: str) -> list[tuple[str, str]]:
     return sorted({(release, each.machine) for release in having(name) for each in load(release, name)})
 
 
-def test_every_released_state_machine_has_a_log() -> None:
+def test_every_released_state_machine_has_a_recorded_command_log() -> None:
     built_in = {
         name.removesuffix(" schema") for name in replicated.read(NEWEST).names if re.fullmatch(r"\w+ schema", name)
     }
@@ -69,7 +69,7 @@ def test_every_released_state_machine_has_a_log() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("release", "machine"), with_logs("logs.msgpack.xz"))
-def test_released_logs_give_the_same_results_and_tables(release: str, machine: str) -> None:
+def test_replaying_logs_from_past_releases_reproduces_results_and_tables(release: str, machine: str) -> None:
     own = [each for each in load(release) if each.machine == machine]
     assert own
     for released in own:
@@ -78,7 +78,7 @@ def test_released_logs_give_the_same_results_and_tables(release: str, machine: s
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("release", "machine"), with_logs("objects.msgpack.xz"))
-def test_released_logs_of_objects_give_the_same_results_and_tables(release: str, machine: str) -> None:
+def test_replaying_object_logs_from_past_releases_reproduces_results_and_tables(release: str, machine: str) -> None:
     own = [each for each in load(release, "objects.msgpack.xz") if each.machine == machine]
     assert own
     for released in own:
@@ -87,7 +87,7 @@ def test_released_logs_of_objects_give_the_same_results_and_tables(release: str,
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", having("replicated.json"))
-def test_the_logs_have_every_released_command_both_applied_and_rejected(release: str) -> None:
+def test_recorded_logs_cover_success_and_rejection_of_every_released_command(release: str) -> None:
     seen = set()
     for recording in [each for so_far in (*before(release), release) for each in load(so_far)]:
         for command, result in outcomes(recording):
@@ -113,7 +113,7 @@ def test_every_feature_declaration_refers_to_an_existing_name() -> None:
     assert {name for name in declared if " rule " not in name} - replicated.names().keys() == set()
 
 
-def test_each_kind_of_change_is_reported_with_its_remedy() -> None:
+def test_compatibility_check_suggests_a_fix_for_each_kind_of_change() -> None:
     released = Inventory({"message term": "term", "lease table a": ""}, {"SWEEP": "1"}, ["is full"])
     names = {"message term": "term [more]", "message ping": "", "lists kind x": "", "cluster command product": ""}
     present = Inventory(names | {"feature raftcluster.next": ""}, {"SWEEP": "2", "OTHER": "3"}, [])
@@ -139,7 +139,9 @@ def test_each_kind_of_change_is_reported_with_its_remedy() -> None:
         ({}, True),
     ],
 )
-def test_a_constant_may_move_but_neither_change_nor_vanish(constants: dict[str, str], is_reported: bool) -> None:
+def test_compatibility_check_allows_moving_a_constant_but_not_changing_or_removing_it(
+    constants: dict[str, str], is_reported: bool
+) -> None:
     found = list(differences(Inventory({}, {"limits.SWEEP": "1"}, []), Inventory({}, constants, [])))
     assert len(found) == is_reported
 
@@ -184,7 +186,7 @@ USES = {
 
 
 @pytest.mark.parametrize("addition", USES)
-def test_addition_is_rejected_as_unknown_until_its_feature_is_enabled(
+def test_state_machine_rejects_new_functionality_until_its_feature_flag_is_enabled(
     addition: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     machine, *_, name = addition.split()

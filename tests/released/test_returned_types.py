@@ -28,7 +28,7 @@ assert "raftcluster.mail" not in sys.modules
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
-def test_types_module_exports_the_returned_types_that_no_other_module_does() -> None:
+def test_types_module_exports_all_return_types_not_exported_elsewhere() -> None:
     elsewhere = exported_elsewhere()
     returned = reachable_types(classes_of_parts() | elsewhere)
     exported = [getattr(types, name) for name in types.__all__]

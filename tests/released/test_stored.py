@@ -107,7 +107,7 @@ def check_decisions(node: Node, expected: dict[str, Any]) -> None:
         assert node.greylist.check(**mail, deadline=SECONDS).reason == (reason if is_stored else "new"), mail
 
 
-def test_data_directory_of_a_past_release_opens_with_all_data(
+def test_data_directory_from_a_past_release_opens_with_all_data(
     stored: Path, machines: list[Counter], expected: dict[str, Any]
 ) -> None:
     with opened(stored / "data", machines) as node:
@@ -116,7 +116,7 @@ def test_data_directory_of_a_past_release_opens_with_all_data(
     assert raftcluster.scrub(stored / "data", machines=machines).verdict == "sound"
 
 
-def test_lab_cluster_of_a_past_release_accepts_a_short_greylist_delay(
+def test_lab_cluster_created_by_a_past_release_accepts_a_short_greylist_delay(
     stored: Path, machines: list[Counter], expected: dict[str, Any]
 ) -> None:
     with opened(stored / "data", machines) as node:
@@ -125,7 +125,9 @@ def test_lab_cluster_of_a_past_release_accepts_a_short_greylist_delay(
         assert {each.name for each in requested_features(node)} <= {*expected.get("features", ())}, "none is needed"
 
 
-def test_production_cluster_of_a_past_release_accepts_a_short_greylist_delay(release: str, tmp_path: Path) -> None:
+def test_production_cluster_created_by_a_past_release_accepts_a_short_greylist_delay(
+    release: str, tmp_path: Path
+) -> None:
     with Node.open(unpack(release, "production.tar.xz", tmp_path) / "data", ready_seconds=SECONDS) as node:
         assert not node.greylist.settings().lab
         assert [each["deferred"] for each in node.greylist.stats()["nodes"].values()] == [1], "a check was made"
@@ -139,7 +141,9 @@ def test_upgraded_cluster_with_the_default_product_reports_the_current_version(r
         eventually(lambda: node.status()["members"][0]["product"] == OWN_PRODUCT, SECONDS, "the version is reported")
 
 
-def test_a_released_data_directory_is_refused_without_its_state_machine(stored: Path, machines: list[Counter]) -> None:
+def test_opening_an_old_data_directory_fails_if_a_state_machine_is_missing(
+    stored: Path, machines: list[Counter]
+) -> None:
     with pytest.raises(DataVersion, match="'counter'"):
         opened(stored / "data", machines[1:])
     with opened(stored / "data", machines) as node:
@@ -147,7 +151,7 @@ def test_a_released_data_directory_is_refused_without_its_state_machine(stored: 
 
 
 @pytest.mark.slow
-def test_backup_of_a_past_release_restores_all_data(
+def test_backup_from_a_past_release_restores_all_data(
     stored: Path, machines: list[Counter], expected: dict[str, Any]
 ) -> None:
     listen, file = ("127.0.0.1", free_ports(1)[0]), stored / "state.backup"
@@ -158,7 +162,7 @@ def test_backup_of_a_past_release_restores_all_data(
         check_decisions(node, expected)
 
 
-def test_data_directory_of_a_past_release_opens_regardless_of_certificate_age(
+def test_data_directory_from_a_past_release_opens_regardless_of_certificate_age(
     stored: Path, machines: list[Counter]
 ) -> None:
     with opened(stored / "data", machines) as node:

@@ -48,7 +48,7 @@ def held_ids(node: Node) -> list[str]:
     return [ids[subject] for subject in SUBJECTS]
 
 
-def test_data_directory_of_a_past_release_opens_with_all_data(
+def test_data_directory_from_a_past_release_opens_with_all_data(
     release: str, stored: Path, expected: dict[str, Any], postfix: SmtpServer
 ) -> None:
     with service(release, stored / "data", stored / "shared", postfix.port) as running:
@@ -60,7 +60,9 @@ def test_data_directory_of_a_past_release_opens_with_all_data(
 
 
 @pytest.mark.usefixtures("expected")
-def test_held_mail_is_released_byte_for_byte_and_once(release: str, stored: Path, postfix: SmtpServer) -> None:
+def test_mail_quarantined_before_an_upgrade_is_released_unmodified_exactly_once(
+    release: str, stored: Path, postfix: SmtpServer
+) -> None:
     with service(release, stored / "data", stored / "shared", postfix.port) as running:
         untouched, half_released = held_ids(running.node)
         found = eventually(lambda: running.node.quarantine.search(subject=SUBJECTS[0]).messages, SECONDS, "it is found")
@@ -76,7 +78,7 @@ def test_held_mail_is_released_byte_for_byte_and_once(release: str, stored: Path
         assert session.commands[2].startswith(f"RCPT TO:<{recipient}>".encode())
 
 
-def test_a_message_that_postfix_sends_again_after_the_upgrade_is_held_once(
+def test_message_resent_after_an_upgrade_is_not_quarantined_twice(
     release: str, stored: Path, expected: dict[str, Any], postfix: SmtpServer
 ) -> None:
     with service(release, stored / "data", stored / "shared", postfix.port) as running:
@@ -95,7 +97,7 @@ def test_shared_table_rolls_back_to_a_revision_stored_by_a_past_release(
         eventually(lambda: file.read_text() == "former@example.org\n", SECONDS, "the former table is written")
 
 
-def test_backup_of_a_past_release_restores_all_data(
+def test_backup_from_a_past_release_restores_all_data(
     release: str, stored: Path, expected: dict[str, Any], postfix: SmtpServer
 ) -> None:
     listen = ("127.0.0.1", free_ports(1)[0])

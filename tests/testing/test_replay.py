@@ -98,7 +98,7 @@ def test_replay_reports_each_nondeterministic_command() -> None:
 
 
 @pytest.mark.slow
-def test_correct_machines_pass_across_faults_snapshots_and_a_migration(processes: list[Any]) -> None:
+def test_deterministic_state_machines_pass_replay_across_faults_snapshots_and_a_migration(processes: list[Any]) -> None:
     ticks = Ticks(("a", 1))
     short_log = Bounds(checkpoint_keys=10, keep_entries=2, absent_seconds=0)
     with closing(Cluster(3, Careful, ticks, mail=False, bounds=short_log)) as cluster:
@@ -139,7 +139,7 @@ def test_monkeypatched_constant_causes_a_warning_instead_of_a_failure(monkeypatc
         assert shown_by_check(cluster) == []
 
 
-def test_unreplayable_machines_run_with_a_warning(processes: list[Any]) -> None:
+def test_state_machines_that_cannot_be_replayed_cause_a_warning(processes: list[Any]) -> None:
     class Local(Counter, name="local"): ...
 
     with closing(Cluster(1, Local, Ticks(range(3)), mail=False)) as cluster:
@@ -175,7 +175,7 @@ def test_script_without_a_main_guard_is_replayed_without_rerunning_it(tmp_path: 
     assert (tmp_path / "runs").read_text() == "run "
 
 
-def test_only_the_needed_definitions_of_a_script_are_selected() -> None:
+def test_replay_extracts_only_the_required_definitions_from_a_script() -> None:
     needed = [
         "from __future__ import annotations",
         "import re, os.path",

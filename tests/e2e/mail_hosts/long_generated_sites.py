@@ -23,7 +23,7 @@ def mx_pair():
 
 
 @pytest.mark.parametrize("name", public.SITES)
-def test_postfix_setup_works_with_configurations_of_public_projects(mx_pair, name):
+def test_postfix_setup_works_with_configurations_from_public_projects(mx_pair, name):
     assert Trial(mx_pair, public.SITES[name], FIRST).run() == set()
 
 

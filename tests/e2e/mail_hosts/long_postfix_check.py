@@ -156,7 +156,7 @@ def test_configuration_that_bounces_released_alias_mail_is_reported_and_fixed(si
         assert site.delivered_to("expanded") == [ANN]
 
 
-def test_ignored_spam_header_of_a_content_filter_is_reported_and_fixed(site: CheckedMailHost) -> None:
+def test_ignored_spam_header_from_a_content_filter_is_reported_and_fixed(site: CheckedMailHost) -> None:
     marking = "smtp_header_checks = regexp:{ {/^Subject: spam/ PREPEND X-Spam-Flag: YES} }\n"
     with site.running(FILTER + marking + ALIAS + RULE, RETURN_PORT + MASTER_LINES) as postfix:
         assert site.findings(*WITHOUT_GREYLISTING) == [
@@ -173,7 +173,7 @@ def test_ignored_spam_header_of_a_content_filter_is_reported_and_fixed(site: Che
         assert site.delivered_to("spam, held") == [ANN]
 
 
-def test_the_archive_gets_a_released_mail_and_no_alias_is_expanded_twice(site: CheckedMailHost) -> None:
+def test_suggested_always_bcc_fix_archives_released_mail_without_expanding_aliases_twice(site: CheckedMailHost) -> None:
     main = f"""always_bcc = archive@lists.example
 virtual_alias_domains = lists.example
 virtual_alias_maps = inline:{{ archive@lists.example=vault@{DOMAIN}, {{ {ANN} = {ANN}, {BOB} }} }}

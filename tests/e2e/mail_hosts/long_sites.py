@@ -126,7 +126,7 @@ def test_released_mail_is_intact_with_an_lmtp_recipient_limit_of_one(site: MailS
         check_release(site, key)
 
 
-def test_the_original_recipient_of_a_released_mail_is_the_target_of_an_alias(site: MailSite) -> None:
+def test_x_original_to_header_in_released_mail_contains_the_alias_target(site: MailSite) -> None:
     with site.running(
         RSPAMD + ALIASES + "lmtp_destination_recipient_limit = 1\n", "lmtp unix - - n - - lmtp flags=O\n"
     ):
@@ -228,7 +228,7 @@ def test_release_treats_control_characters_like_direct_delivery(site: MailSite) 
         assert list(map(without_traces, site.release_all())) == list(map(without_traces, unmarked))
 
 
-def test_a_released_mail_that_has_bounced_is_released_again(site: MailSite) -> None:
+def test_quarantined_mail_can_be_released_again_after_a_bounce(site: MailSite) -> None:
     with site.running():
         site.send(BULK, [ANN], MESSAGE)
         (ident,) = site.held()

@@ -106,7 +106,7 @@ def test_mail_held_before_the_virus_scanner_is_scanned_on_release(mx_pair):
     assert not mx_pair.held()
 
 
-def test_the_check_finds_a_dead_port_and_a_dead_policy_service(mx_pair, monkeypatch):
+def test_postfix_check_detects_a_broken_smtp_port_and_an_unreachable_policy_service(mx_pair, monkeypatch):
     dead = {smtpd(2525): {"smtpd_tls_security_level": "mey"}}
     set_up(
         mx_pair,
@@ -121,7 +121,7 @@ def test_the_check_finds_a_dead_port_and_a_dead_policy_service(mx_pair, monkeypa
     assert "policy server was last asked at" in said
 
 
-def test_opt_out_honors_the_recipient_delimiters_of_postfix(mx_pair):
+def test_opt_out_honors_postfix_recipient_delimiters(mx_pair):
     set_up(mx_pair, mx_pair.primary, SiteSettings({"recipient_delimiter": "+-"}, SMTP))
     mx_pair.nodes[1].output_of("greylist", "lists", "add", "opt-out", "recipient", BOB)
     recipients = [each.replace("@", "-shop@") for each in (ANN, BOB)]

@@ -87,14 +87,14 @@ def test_duplicate_keys_are_accepted_unless_their_values_conflict(host: Host) ->
         host.write({"a.table": "straße@example.org A\nstrasse@example.org B\n".encode()})
 
 
-def test_escaped_patterns_match_the_bytes_of_the_source(host: Host) -> None:
+def test_pcre_patterns_match_non_ascii_bytes(host: Host) -> None:
     host.write({"a.pcre": "/^Subject: \ufffd/ DISCARD\n/^Subject:.*[\\xC0-\\xFF]{4}/ REJECT\n".encode()})
     assert host.look_up("pcre:a.pcre", "Subject: \ufffd".encode()) == b"DISCARD"
     assert host.look_up("pcre:a.pcre", "Subject: Привет".encode("cp1251")) == b"REJECT"
     assert host.look_up("pcre:a.pcre", "Subject: Grüße".encode()) == b""
 
 
-def test_the_indexes_follow_a_new_default_database_type(host: Host) -> None:
+def test_indexes_are_rebuilt_when_the_default_database_type_changes(host: Host) -> None:
     main_cf = f"relay_recipient_maps = ${{default_database_type}}:$shared/boxes.table\n{CLIENTS}\n"
     host.configure(main_cf)
     host.write(FILES)
@@ -145,7 +145,7 @@ def test_table_check_reports_the_expected_finding_for_each_file_reference(host: 
             assert expected[2] in findings[0].problem
 
 
-def test_writing_the_first_file_creates_changed_db(host):
+def test_writing_the_first_shared_file_creates_the_changed_db_file(host):
     host.write({"domains.txt": b"example.org\n"})
     assert (host.shared / "changed.db").exists()
 
@@ -171,14 +171,14 @@ def test_host_keeps_the_old_file_if_postfix_cannot_use_the_new_one(host, name, g
 
 
 @pytest.mark.parametrize(("kind", "line"), [("cidr", b"! 10.0.0.0/8 REJECT"), ("regexp", b"! /^10/ REJECT")])
-def test_a_space_may_follow_the_negation_of_a_pattern(host, kind, line):
+def test_negated_pattern_accepts_a_space_after_the_exclamation_mark(host, kind, line):
     host.configure(f"smtpd_client_restrictions = check_client_access {kind}:$shared/a.{kind}")
     host.write({f"a.{kind}": b"# empty"})
     host.write({f"a.{kind}": line})
     assert host.look_up(f"{kind}:a.{kind}", b"192.0.2.1") == b"REJECT"
 
 
-def test_only_the_last_table_of_a_pipemap_must_have_actions(host):
+def test_actions_are_validated_only_in_the_last_table_of_a_pipemap(host):
     table = f"pipemap:{{ cidr:{host.shared}/groups.cidr, texthash:{host.shared}/actions.table }}"
     host.configure(f"smtpd_client_restrictions = check_client_access {table}")
     files = {"groups.cidr": b"192.0.2.0/24 partner", "actions.table": b"partner OK"}
@@ -189,7 +189,7 @@ def test_only_the_last_table_of_a_pipemap_must_have_actions(host):
         host.write(files | {"actions.table": b"partner DUNO"})
 
 
-def test_a_list_may_include_a_file_that_only_postfix_can_reach(host):
+def test_list_validation_accepts_an_included_file_that_only_root_can_read(host):
     """Postfix opens its lists as root, whereas the node runs as a user of its own."""
     (host.home / "private").mkdir(mode=0o700)
     included = host.home / "private/networks"

@@ -86,19 +86,19 @@ def test_domains_without_usable_records_are_reported(server: str) -> None:
     assert ask(Services(), server, "none.example").remarks == ("_raftcluster._tcp.none.example has no SRV record",)
 
 
-def test_a_failing_name_server_is_an_error(server: str) -> None:
+def test_name_server_failure_raises_unavailable(server: str) -> None:
     with pytest.raises(Unavailable, match=r"MX of broken\.example.*SERVFAIL") as failed:
         ask(MailExchangers(), server, "broken.example")
     assert "--nameserver" in failed.value.remedy
 
 
 @pytest.mark.parametrize("domain", ["a..b", "x" * 64 + ".example", "\ud800.example"])
-def test_a_malformed_domain_is_refused(server: str, domain: str) -> None:
+def test_malformed_domain_is_rejected(server: str, domain: str) -> None:
     with pytest.raises(Refusal):
         ask(MailExchangers(), server, domain)
 
 
 @pytest.mark.parametrize("server", ["localhost", "127.0.0.1:x", "[::1]x", ""])
-def test_a_malformed_name_server_is_refused(server: str) -> None:
+def test_malformed_name_server_address_is_rejected(server: str) -> None:
     with pytest.raises(Refusal, match="is not ADDRESS or ADDRESS:PORT"):
         ask(MailExchangers(), server, "example.org")

@@ -111,7 +111,7 @@ def test_nodes_are_read_from_corosync_conf(tmp_path: Path) -> None:
         ("totem {\n  version 2\n}\n", "line 2: 'version 2' is neither"),
     ],
 )
-def test_a_malformed_corosync_conf_is_refused(tmp_path: Path, text: str, what: str) -> None:
+def test_malformed_corosync_conf_is_rejected(tmp_path: Path, text: str, what: str) -> None:
     with pytest.raises(Refusal, match=what):
         found(Pacemaker(), tmp_path, {"/etc/corosync/corosync.conf": text})
 
@@ -164,12 +164,12 @@ def test_keepalived_peers_are_read_from_included_files(tmp_path: Path) -> None:
         ("~SEQ(A, 1, 0, 2) a", "not a valid sequence"),
     ],
 )
-def test_a_malformed_keepalived_conf_is_refused(tmp_path: Path, text: str, what: str) -> None:
+def test_malformed_keepalived_conf_is_rejected(tmp_path: Path, text: str, what: str) -> None:
     with pytest.raises(Refusal, match=what):
         found(Keepalived(), tmp_path, {"/etc/keepalived/keepalived.conf": text})
 
 
-def test_a_file_that_is_too_long_is_refused(tmp_path: Path) -> None:
+def test_oversized_config_file_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(Refusal, match="conf has more than 4194304 bytes"):
         found(
             Keepalived(),
@@ -184,7 +184,7 @@ def test_comments_count_toward_the_include_expansion_limit(tmp_path: Path) -> No
         found(Keepalived(), tmp_path, files)
 
 
-def test_a_pipe_in_place_of_a_file_is_refused(tmp_path: Path) -> None:
+def test_config_path_that_is_a_fifo_is_rejected(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
     with pytest.raises(Refusal, match="/pipe cannot be read: not a regular file"):
         Site(tmp_path).read("/pipe")
@@ -202,7 +202,7 @@ TEXTS = st.lists(
 
 @pytest.mark.slow
 @given(TEXTS)
-def test_any_text_is_parsed_or_refused(text: str) -> None:
+def test_config_parsers_do_not_crash_on_arbitrary_text(text: str) -> None:
     for read in (
         conf_nodes,
         lambda text: vrrp_instances("/k", lambda path: [(path, text)], "mx1"),

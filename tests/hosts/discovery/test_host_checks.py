@@ -47,7 +47,7 @@ def test_host_argument_is_parsed_into_name_address_port_and_user(
     "1.2.3.4.5|mx3;ls|"
     f"{'x' * 64}|{'.'.join(['x' * 60] * 5)}|m\u0445.example".split("|"),
 )
-def test_a_malformed_host_is_refused(text: str) -> None:
+def test_malformed_host_argument_is_rejected(text: str) -> None:
     with pytest.raises(BadHost) as refused:
         host(text)
     assert refused.value.code == "bad-host"
@@ -80,7 +80,7 @@ def facts(**values: str) -> HostFacts:
     return query(ScriptedShell("here", values), "/d")
 
 
-def test_suitable_hosts_have_no_problems() -> None:
+def test_no_problems_are_reported_for_suitable_hosts() -> None:
     checked = look(ScriptedShell("mx1", {"machine": "a"}), ScriptedShell("mx2", {"machine": "b"}))
     assert ([each.name for each in checked.hosts], checked.realm, checked.error) == (["mx1", "mx2"], "standalone", None)
 
@@ -106,7 +106,7 @@ def test_cloned_machine_counts_as_a_separate_host() -> None:
     assert len(look(one, other).hosts) == 2
 
 
-def test_hosts_of_different_realms_are_refused_by_name() -> None:
+def test_mixed_realms_error_lists_the_hosts_in_each_realm() -> None:
     with pytest.raises(MixedRealms) as refused:
         look(
             ScriptedShell("mx1", {"realmd": AD}), ScriptedShell("mx2"), ScriptedShell("mx3", {"keytab": "EXAMPLE.ORG"})
@@ -115,7 +115,7 @@ def test_hosts_of_different_realms_are_refused_by_name() -> None:
     assert refused.value.exit_code == 16
 
 
-def test_hosts_of_another_realm_than_the_clusters_are_refused_by_name() -> None:
+def test_host_outside_the_cluster_realm_is_rejected() -> None:
     here = facts(node=json.dumps({**NODE, "realm": "EXAMPLE.ORG"}))
     with pytest.raises(MixedRealms) as refused:
         look(ScriptedShell("mx1", {"realmd": AD}), ScriptedShell("mx2"), here=here)
@@ -133,7 +133,7 @@ def test_declared_realm_applies_only_if_none_is_detected() -> None:
     assert look(ScriptedShell("mx1", {"keytab": "unreadable"}), realm="standalone").problems == ()
 
 
-def test_a_host_that_cannot_be_queried_stays_in_the_list() -> None:
+def test_host_with_an_ssh_failure_is_still_listed_in_the_results() -> None:
     lost = SshFailed("ssh to mx2: Permission denied", Failure.ACCOUNT, subject="mx2", remedy="ssh-copy-id mx2")
     checked = look(ScriptedShell("mx1"), ScriptedShell("mx2", error=lost))
     assert checked.problems == (("mx2", "ssh to mx2: Permission denied (ssh-copy-id mx2)"),)
@@ -142,7 +142,7 @@ def test_a_host_that_cannot_be_queried_stays_in_the_list() -> None:
     assert json.loads(json.dumps(checked.as_dict()))["error"]["code"] == "checks-failed"
 
 
-def test_existing_members_are_skipped_and_nodes_of_other_clusters_are_flagged() -> None:
+def test_existing_members_are_skipped_and_nodes_from_other_clusters_are_flagged() -> None:
     here = facts(node=json.dumps(NODE))
     member = ScriptedShell("mx1", {"node": json.dumps(NODE)})
     foreign = ScriptedShell(
@@ -170,7 +170,7 @@ def test_clock_skew_from_the_median_is_reported() -> None:
     assert "its clock is +" in checked.problems[0][1]
 
 
-def test_an_unresolved_name_is_refused_before_any_query() -> None:
+def test_unresolvable_hostname_is_rejected_before_any_host_is_contacted() -> None:
     shell = ScriptedShell("mx1")
     with pytest.raises(BadHost, match="no address is known for mx2"):
         check([candidate("mx1"), Candidate("mx2", ())], lambda each: shell, None, directory="/d", product="p")
@@ -178,5 +178,5 @@ def test_an_unresolved_name_is_refused_before_any_query() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "Welcome!\n", "= hello\n\traftcluster-probe 1\n= now\n\t1"])
-def test_truncated_facts_are_rejected(text: str) -> None:
+def test_truncated_probe_output_is_rejected(text: str) -> None:
     assert parse(text, 0, 1) is None

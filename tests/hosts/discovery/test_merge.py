@@ -34,7 +34,7 @@ def test_host_found_by_several_sources_becomes_one_candidate() -> None:
     )
 
 
-def test_record_with_two_addresses_merges_their_hosts() -> None:
+def test_candidates_are_merged_if_one_record_lists_both_addresses() -> None:
     found = merged(
         Sighting("a", "", addresses=("198.51.100.1",)),
         Sighting("b", "", addresses=("198.51.100.2",)),
@@ -44,12 +44,12 @@ def test_record_with_two_addresses_merges_their_hosts() -> None:
     assert [each.addresses for each in found] == [("198.51.100.1", "198.51.100.3"), ("198.51.100.2",)]
 
 
-def test_an_address_gets_its_name_from_dns() -> None:
+def test_hostname_is_filled_in_by_reverse_dns() -> None:
     found = merged(Sighting("keepalived", "", addresses=("2001:0db8::0002",)), Sighting("b", "", "198.51.100.7"))
     assert [(each.name, each.port) for each in found] == [("mx2.example.org", PORT), ("198.51.100.7", PORT)]
 
 
-def test_an_unresolved_name_is_replaced_by_the_name_of_the_address() -> None:
+def test_unresolvable_hostname_is_replaced_by_the_reverse_dns_name() -> None:
     found = merged(Sighting("pacemaker", "", "node-b", ("192.0.2.2",)), Sighting("b", "", "node-c", ("198.51.100.3",)))
     assert [(each.name, each.aliases, each.target) for each in found] == [
         ("mx2.example.org", ("node-b",), "mx2.example.org"),
@@ -57,18 +57,18 @@ def test_an_unresolved_name_is_replaced_by_the_name_of_the_address() -> None:
     ]
 
 
-def test_loopback_addresses_do_not_merge_hosts() -> None:
+def test_hosts_that_share_only_a_loopback_address_are_not_merged() -> None:
     known = names({"mx1": ["127.0.1.1"], "mx2": ["127.0.1.1"]})
     assert len(merged(Sighting("a", "", "mx1"), Sighting("a", "", "mx2"), known=known)) == 2
 
 
-def test_a_short_and_a_full_name_do_not_merge_hosts() -> None:
+def test_hosts_are_not_merged_just_because_a_short_name_matches_an_fqdn() -> None:
     found = merged(Sighting("pacemaker", "", "mx1", ("10.0.0.1",)), Sighting("mx", "", "mx1.example.org"))
     assert [each.name for each in found] == ["mx1", "mx1.example.org"]
     assert "mx1.example.org" in found[0].conflicts[0]
 
 
-def test_contradictions_between_sources_are_listed() -> None:
+def test_conflicts_between_discovery_sources_are_reported() -> None:
     (found,) = merged(
         Sighting("typed", "", "mx1.example.org", port=1, user="root"),
         Sighting("srv", "", "mx1.example.org", port=2, user="admin"),
@@ -111,7 +111,7 @@ SIGHTINGS = st.builds(
 
 @pytest.mark.slow
 @given(st.lists(SIGHTINGS, max_size=12))
-def test_no_two_candidates_share_a_name_or_an_address_and_the_order_does_not_matter(sightings: list[Sighting]) -> None:
+def test_merging_yields_disjoint_candidates_regardless_of_input_order(sightings: list[Sighting]) -> None:
     known = names({})
     found = candidates(sightings, known)
     for what in ("addresses", "aliases"):

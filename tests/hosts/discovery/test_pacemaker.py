@@ -71,7 +71,7 @@ def test_members_are_read_from_corosync_when_pacemaker_is_down(tmp_path: Path) -
     assert "Could not connect to controller" in said.remarks[0], "the reason for pacemaker's failure is a remark"
 
 
-def test_without_running_cluster_software_the_file_is_read(tmp_path: Path) -> None:
+def test_members_are_read_from_corosync_conf_when_the_cluster_stack_is_stopped(tmp_path: Path) -> None:
     conf = tmp_path / "etc" / "corosync" / "corosync.conf"
     conf.parent.mkdir(parents=True)
     conf.write_text(CONF)
@@ -81,13 +81,13 @@ def test_without_running_cluster_software_the_file_is_read(tmp_path: Path) -> No
     assert "CS_ERR_LIBRARY" in said.remarks[3]
 
 
-def test_without_a_nodelist_an_absent_node_is_down() -> None:
+def test_lost_node_is_reported_as_down_if_corosync_has_no_nodelist() -> None:
     known = pacemaker.known_nodes("1 mx1 member\n3 mx3 lost\n4\n")
     live = pacemaker.cluster_nodes(known, frozenset({"mx1"}), {}, [])
     assert [(each.name, each.state) for each in live] == [("mx1", State.MEMBER), ("mx3", State.DOWN)]
 
 
-def test_remote_nodes_have_no_corosync_and_are_listed() -> None:
+def test_pacemaker_remote_nodes_are_discovered_from_the_cib() -> None:
     """The format is from the manual, not recorded."""
     cib = '<nodes><node id="1" uname="mx1"/><node id="mx7" uname="mx7" type="remote"/></nodes>'
     remote = pacemaker.remote_nodes(cib)

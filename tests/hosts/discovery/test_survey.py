@@ -64,7 +64,7 @@ def test_built_in_providers_are_installed() -> None:
     assert all(provider.load(name) for name in ("keepalived", "mx", "pacemaker", "srv"))
 
 
-def test_a_provider_of_another_package_is_queried(inventory: int) -> None:
+def test_third_party_discovery_provider_is_queried(inventory: int) -> None:
     found = raftcluster.discover(providers=["test-inventory"], ssh_port=inventory)
     (host,) = found.candidates
     assert (host.name, host.port, host.provenance) == ("localhost", inventory, ("inventory: rack 7",))

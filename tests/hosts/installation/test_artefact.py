@@ -26,7 +26,7 @@ def wheelhouse(folder: Path, *names: str) -> Path:
     return folder
 
 
-def test_one_hash_identifies_the_artefact(tmp_path: Path) -> None:
+def test_artefact_hash_depends_only_on_the_contents(tmp_path: Path) -> None:
     one = seal(wheelhouse(tmp_path / "one", OURS, NATIVE, SPELT))
     other = seal(wheelhouse(tmp_path / "other", SPELT, OURS, NATIVE))
     assert one.hash == other.hash
@@ -38,7 +38,7 @@ def test_one_hash_identifies_the_artefact(tmp_path: Path) -> None:
     assert seal(tmp_path / "other").hash != one.hash
 
 
-def test_one_artefact_serves_several_versions_of_python(tmp_path: Path) -> None:
+def test_artefact_can_support_multiple_python_versions(tmp_path: Path) -> None:
     newer = NATIVE.replace("cp311", "cp313")
     sealed = seal(wheelhouse(tmp_path, OURS, NATIVE, newer, STABLE))
     assert [sealed.unfit((3, minor)) for minor in (11, 12, 13)] == [[], [NATIVE, newer], []]
@@ -50,7 +50,7 @@ def test_sha256sum_verifies_an_artefact(tmp_path: Path) -> None:
     assert hashlib.sha256((sealed.folder / "SHA256SUMS").read_bytes()).hexdigest() == sealed.hash
 
 
-def test_a_changed_artefact_is_refused(tmp_path: Path) -> None:
+def test_modified_artefact_fails_checksum_verification(tmp_path: Path) -> None:
     folder = seal(wheelhouse(tmp_path / "one", OURS, NATIVE)).folder
     assert read(folder).wheels[0].name == NATIVE
     (folder / "wheels" / NATIVE).write_text("another")

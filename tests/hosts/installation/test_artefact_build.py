@@ -74,7 +74,7 @@ def test_dependencies_are_pinned_to_the_imported_versions_unless_an_extra_is_too
     assert (versions["click"], versions["tornado"]) == ("8.1.1", newest_tornado)
 
 
-def test_an_environment_without_pip_uses_the_pip_of_its_python(index, tmp_path, monkeypatch):
+def test_build_uses_pip_from_the_base_interpreter_if_the_venv_has_no_pip(index, tmp_path, monkeypatch):
     monkeypatch.setattr(artefact_build, "is_installed", lambda project: False)
     assert artefact_build.build(tmp_path / "built").version == VERSION
     monkeypatch.setattr(artefact_build, "PIP_WHEELS", "wheels = []\n")
@@ -82,14 +82,14 @@ def test_an_environment_without_pip_uses_the_pip_of_its_python(index, tmp_path, 
         artefact_build.build(tmp_path / "other")
 
 
-def test_a_failed_build_leaves_the_folder_empty_for_a_retry(index, tmp_path):
+def test_failed_build_leaves_the_output_directory_empty(index, tmp_path):
     next(index.glob("lmdb-*")).unlink()
     with pytest.raises(Refusal, match=r"lmdb.*--artefact FOLDER"):
         artefact_build.build(tmp_path / "built")
     assert list((tmp_path / "built").iterdir()) == []
 
 
-def test_an_installation_from_an_artefact_copies_that_artefact(tmp_path, monkeypatch):
+def test_build_reuses_the_artefact_that_the_program_was_installed_from(tmp_path, monkeypatch):
     (tmp_path / "release/wheels").mkdir(parents=True)
     publish(tmp_path / "release/wheels", "raftcluster", VERSION)
     release = seal(tmp_path / "release")
@@ -97,7 +97,7 @@ def test_an_installation_from_an_artefact_copies_that_artefact(tmp_path, monkeyp
     assert artefact_build.build(tmp_path / "copy").hash == release.hash
 
 
-def test_a_checkout_is_packed_with_its_own_version_and_requirements_if_the_metadata_is_older(site, tmp_path):
+def test_wheel_built_from_a_checkout_ignores_stale_installed_metadata(site, tmp_path):
     add_installed_version(site, "raftcluster", "0.1.0")
     with zipfile.ZipFile(own_wheel.pack(tmp_path)) as wheel:
         packed = metadata.PathDistribution(zipfile.Path(wheel, f"raftcluster-{VERSION}.dist-info/"))
@@ -105,7 +105,7 @@ def test_a_checkout_is_packed_with_its_own_version_and_requirements_if_the_metad
         assert "spftrace" in [Requirement(each).name for each in packed.requires]
 
 
-def test_an_outdated_extension_is_not_shipped(tmp_path, monkeypatch, caplog):
+def test_stale_c_extension_is_excluded_from_the_wheel(tmp_path, monkeypatch, caplog):
     def has_extension():
         with zipfile.ZipFile(own_wheel.pack(tmp_path)) as wheel:
             return any(name.endswith(".so") for name in wheel.namelist())

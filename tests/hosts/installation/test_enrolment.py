@@ -81,7 +81,7 @@ def test_observer_option_matches_a_host_by_name_alias_or_address(typed: str, fit
         ("another", ["invite", "mx2"]),
     ],
 )
-def test_only_the_member_of_an_interrupted_join_is_replaced(joining: str, verb: list[str]) -> None:
+def test_existing_member_is_replaced_only_if_its_join_was_interrupted(joining: str, verb: list[str]) -> None:
     seat, works = Member(), [work("mx2", joining), work("mx3", "")]
     said: list[str] = []
     enrol(Rollout(ARTEFACT, "", lambda host, text: said.append(f"{host} {text}")), works, WHERE, seat.command, None)
@@ -96,7 +96,7 @@ def test_only_the_member_of_an_interrupted_join_is_replaced(joining: str, verb: 
     ("voters", "observers", "mail", "is_set"),
     [(2, 0, True, True), (2, 1, True, True), (1, 1, True, False), (3, 0, True, False), (2, 0, False, False)],
 )
-def test_local_fallback_is_configured_only_for_a_new_two_voter_mail_cluster(
+def test_local_decisions_without_a_quorum_are_enabled_only_for_a_new_two_voter_mail_cluster(
     monkeypatch: pytest.MonkeyPatch, voters: int, observers: int, mail: bool, is_set: bool
 ) -> None:
     founder = Member()

@@ -45,7 +45,9 @@ def stopped(*words: str) -> Any:
         pytest.param({"mx1": running(1), "mx3": stopped}, False, id="the member may have moved"),
     ],
 )
-def test_clone_is_detected_if_its_original_is_visible(commands: dict[str, MemberCommand], is_clone: bool) -> None:
+def test_cloned_node_is_detected_if_the_original_node_is_visible(
+    commands: dict[str, MemberCommand], is_clone: bool
+) -> None:
     hosts = [each for each in (host(1, 1), host(2, 2), host(3, 2)) if each.name in commands]
     errors = find_clones(hosts, None, commands, "/data")
     assert list(errors) == (["mx3"] if is_clone else [])

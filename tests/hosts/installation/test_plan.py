@@ -43,13 +43,13 @@ def steps(found: InstalledState, *, enter: bool = True, upgrade: bool = False) -
     return plan(found, ARTEFACT, PLACE, enter=enter, upgrade=upgrade, host="mx1")
 
 
-def test_a_bare_host_needs_all_steps() -> None:
+def test_install_plan_for_a_fresh_host_includes_every_step() -> None:
     assert steps(InstalledState()) == ALL
     assert steps(InstalledState(), enter=False) == ALL[:4]
 
 
 @pytest.mark.parametrize("done", range(1, len(ALL)))
-def test_completed_steps_are_not_repeated(done: int) -> None:
+def test_install_plan_skips_completed_steps(done: int) -> None:
     """A push completes one that was interrupted after any step."""
     found = InstalledState(begun=True)
     for step in ALL[:done]:
@@ -64,7 +64,7 @@ def test_completed_steps_are_not_repeated(done: int) -> None:
     assert steps(found) == ALL[done:]
 
 
-def test_a_node_of_another_release_needs_an_upgrade() -> None:
+def test_installing_over_a_different_release_requires_the_upgrade_option() -> None:
     older = replace(
         DONE, copied="", installed=False, current="older", running="/opt/raftcluster/releases/older/venv/bin/python"
     )
@@ -85,7 +85,7 @@ def test_a_node_of_another_release_needs_an_upgrade() -> None:
     ]
 
 
-def test_a_member_keeps_another_build_of_the_same_version() -> None:
+def test_different_build_of_the_same_version_is_replaced_only_on_upgrade() -> None:
     running = "/opt/raftcluster/releases/rebuilt/venv/bin/python"
     member = InstalledState(begun=True, current="rebuilt", node=True, running=running, version=ARTEFACT.version)
     assert steps(member) == [InstallStep.VERIFY]
@@ -106,17 +106,17 @@ def test_existing_package_installation_is_never_replaced() -> None:
         steps(member, upgrade=True)
 
 
-def test_a_damaged_release_is_copied_again() -> None:
+def test_install_plan_reinstalls_a_release_with_a_checksum_mismatch() -> None:
     assert steps(replace(DONE, copied="f" * 64)) == [InstallStep.COPY, InstallStep.INSTALL, InstallStep.VERIFY]
 
 
-def test_the_installed_state_is_parsed() -> None:
+def test_installation_state_is_parsed_from_key_value_lines() -> None:
     text = f"begun=yes\ncopied={ARTEFACT.hash}\ninstalled=yes\ncurrent=abc\nnode=yes\nrunning=/a/b=c\n"
     assert InstalledState.parse(text) == InstalledState(True, ARTEFACT.hash, True, "", "abc", True, "/a/b=c")
     assert InstalledState.parse("") == InstalledState()
 
 
-def test_the_scripts_are_posix_shell(tmp_path: Path) -> None:
+def test_installed_scripts_have_valid_posix_shell_syntax(tmp_path: Path) -> None:
     for name, text in PLACE.files().items():
         (tmp_path / name).write_text(text)
     for name in ("supervise", "uninstall"):
@@ -127,7 +127,7 @@ def test_the_scripts_are_posix_shell(tmp_path: Path) -> None:
     assert HostPaths(prefix="/srv/x").digest != PLACE.digest
 
 
-def test_an_artefact_is_sent_as_one_tar_file(tmp_path: Path) -> None:
+def test_artefact_is_packed_into_a_single_tar_archive(tmp_path: Path) -> None:
     (tmp_path / "wheels").mkdir()
     (tmp_path / "wheels" / "raftcluster-0.1.0-py3-none-any.whl").write_bytes(b"\0\xff")
     sealed = seal(tmp_path)
@@ -169,7 +169,7 @@ ASKED = ["sudo", "-k", "-S", "-p", "", "--"]
 
 
 @pytest.mark.parametrize(("kind", "before"), [("root", []), ("free", ["sudo", "-n", "--"])])
-def test_an_unneeded_password_is_not_sent(kind: str, before: list[str]) -> None:
+def test_sudo_password_is_not_sent_unless_required(kind: str, before: list[str]) -> None:
     shell = Recorded(kind=kind)
     Sudo(shell, "secret-word").run(["id"], "given")
     assert shell.ran[-1] == ([*before, "id"], "given")
@@ -185,12 +185,12 @@ def test_sudo_password_is_sent_only_on_stdin_before_the_input() -> None:
 
 
 @pytest.mark.parametrize("kind", ["none", "password"])
-def test_an_account_without_root_is_refused(kind: str) -> None:
+def test_sudo_fails_if_the_account_cannot_become_root(kind: str) -> None:
     with pytest.raises(MissingPrivilege, match="mx1: the account cannot become root"):
         Sudo(Recorded(kind=kind, fail_at="true"), "secret-word").run(["id"])
 
 
-def test_without_root_nothing_is_installed() -> None:
+def test_installation_requires_root() -> None:
     with pytest.raises(MissingPrivilege, match="keeper is not root on mx1"):
         target(Recorded()).check(ARTEFACT)
     assert target(Recorded(), root=True).check(ARTEFACT) == "/usr/bin/python3"
@@ -199,7 +199,7 @@ def test_without_root_nothing_is_installed() -> None:
         target(Recorded(), root=True).check(other)
 
 
-def test_a_host_without_the_tools_is_refused_before_any_step() -> None:
+def test_pre_install_check_rejects_a_host_with_missing_tools() -> None:
     with pytest.raises(Refusal, match="mx1 lacks flock, useradd"):
         target(Recorded(), root=True, lacks=("flock", "useradd")).check(ARTEFACT)
 
@@ -209,11 +209,11 @@ def test_non_json_output_raises_an_error_that_names_the_host() -> None:
         target(Recorded(), root=True).command("status")
 
 
-def test_file_that_indicates_readiness_support_exists() -> None:
+def test_source_file_used_to_detect_readiness_notification_support_exists() -> None:
     assert (ROOT / READINESS).is_file()
 
 
-def test_a_first_push_that_fails_is_undone() -> None:
+def test_failed_first_installation_is_rolled_back() -> None:
     shell = Recorded(fail_at="install --quiet")
     work = Work(target(shell, root=True))
     said: list[str] = []
@@ -238,7 +238,7 @@ def status(name: str, role: str, **row: Any) -> dict[str, Any]:
     return {"name": name, "role": role, "leader": "mx1", "members": rows, "failure": None, "storage": "ok"}
 
 
-def test_an_upgrade_waits_until_the_cluster_is_ready() -> None:
+def test_upgrade_waits_until_the_cluster_is_ready() -> None:
     one, two = status("mx1", "leader"), status("mx2", "voter", trails_by=None)
     assert unready({"mx1": one, "mx2": two}) == ""
     away = [{**row, "role": "learner"} for row in one["members"][1:]]
@@ -253,7 +253,7 @@ def test_an_upgrade_waits_until_the_cluster_is_ready() -> None:
     )
 
 
-def test_an_upgrade_waits_only_for_the_observers_that_it_upgrades() -> None:
+def test_upgrade_does_not_wait_for_observers_that_are_not_being_upgraded() -> None:
     leader = status("mx1", "leader")
     leader["members"].append({"id": "web1", "name": "web1", "role": "observer", "linked": False, "trails_by": None})
     assert unready({"mx1": leader}) == ""

@@ -51,7 +51,7 @@ def test_corpus_replays_within_the_call_and_memory_limits(name: str) -> None:
         tracemalloc.stop()
 
 
-def test_the_corpus_is_small() -> None:
+def test_corpus_files_stay_within_the_size_limit() -> None:
     files = [file for name in corpus.SURFACES for file in corpus.kept(name)]
     assert all(file.stat().st_size <= corpus.FILE_BYTES for file in files)
     assert {folder.name for folder in corpus.CORPUS.iterdir()} == set(corpus.SURFACES)

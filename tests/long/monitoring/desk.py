@@ -266,7 +266,7 @@ def test_bulk_release_can_be_stopped(page: Page, web: WebClient, cluster: Served
     assert len(smtp.taken) == before + 1
 
 
-def test_a_long_search_shows_its_progress(page: Page, web: WebClient, cluster: ServedCluster) -> None:
+def test_slow_search_shows_its_progress(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     """A search that takes seconds needs very many mails, so the node's first answer is made an unfinished one."""
     sign_in(page, web, "ann")
     expect(page.locator("#held-mails-note")).not_to_contain_text("Searching")
@@ -330,7 +330,7 @@ def test_long_search_result_is_paginated(page: Page, web: WebClient, cluster: Se
     expect(page.locator("#held-mails-note")).to_have_text("None found.")
 
 
-def test_bot_mail_is_listed_last_unselected_and_needs_confirmation(
+def test_bot_mail_is_listed_last_and_requires_confirmation_to_allow(
     page: Page, web: WebClient, cluster: ServedCluster
 ) -> None:
     first = cluster.nodes[0]
@@ -403,7 +403,9 @@ def test_row_with_unrelated_servers_shows_which_one_will_be_allowed(
     expect(mixed).to_contain_text("one of them may be a forger. This lets every computer in 198.18.21.0/24 send as")
 
 
-def test_bots_do_not_end_a_search_early(page: Page, web: WebClient, cluster: ServedCluster) -> None:
+def test_search_finds_legitimate_mail_despite_a_flood_of_bot_mail(
+    page: Page, web: WebClient, cluster: ServedCluster
+) -> None:
     ask(cluster.nodes[0], sender="wanted@library.example", recipient="xia@flooded.example")
     with PolicyClient(cluster.nodes[0].policy) as postfix:
         for n in range(300):

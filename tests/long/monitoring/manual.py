@@ -57,7 +57,7 @@ def page(browser: Browser, address: str) -> Iterator[Page]:
     assert faults == []
 
 
-def test_the_search_finds_a_page(page: Page, address: str) -> None:
+def test_manual_search_returns_the_matching_page(page: Page, address: str) -> None:
     page.goto(f"{address}reference/exit-codes.html")
     page.get_by_role("textbox", name="Search").press_sequentially("exim")
     page.locator(".md-search-result a[href*='mail/exim.html']").first.click()
@@ -65,14 +65,14 @@ def test_the_search_finds_a_page(page: Page, address: str) -> None:
 
 
 @pytest.mark.parametrize("address", ["files"], indirect=True)
-def test_links_lead_to_the_files_of_the_repository(page: Page, address: str) -> None:
+def test_source_links_open_the_repository_files(page: Page, address: str) -> None:
     page.goto(f"{address}repository/examples/index.html")
     page.get_by_role("link", name="The web shop").click()
     expect(page.locator("article pre code")).to_have_text((ROOT / "examples/web_service.py").read_text())
 
 
 @pytest.mark.parametrize("address", ["files"], indirect=True)
-def test_no_page_scrolls_sideways_on_a_phone(page: Page, address: str, site: Path) -> None:
+def test_pages_do_not_scroll_horizontally_on_a_phone(page: Page, address: str, site: Path) -> None:
     page.set_viewport_size({"width": PHONE_WIDTH, "height": 700})
     # Each page would otherwise spend seconds on building the index of the search.
     page.add_init_script("window.Worker = class extends EventTarget { postMessage() {} }")

@@ -73,7 +73,7 @@ def test_busy_and_idle_hosts_show_rates_in_the_same_unit(page: Page, web: WebCli
     expect(page.locator("#members")).not_to_contain_text("Checks in 5 minutes")
 
 
-def test_the_page_is_small(page: Page, web: WebClient) -> None:
+def test_status_page_transfers_less_than_150_kb(page: Page, web: WebClient) -> None:
     page.add_init_script(
         "new MutationObserver(() => window.filled ||= document.querySelector('#members li') && performance.now())"
         ".observe(document, {childList: true, subtree: true})"

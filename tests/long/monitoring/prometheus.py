@@ -65,7 +65,7 @@ def test_each_alert_rule_fires_only_under_its_condition(tmp_path: Path) -> None:
     promtool("test", "rules", tmp_path / "test.yml")
 
 
-def test_metrics_follow_the_conventions(web: WebClient) -> None:
+def test_metrics_pass_promtool_check(web: WebClient) -> None:
     promtool("check", "metrics", given=web.get("/metrics", web.token)[1])
 
 

@@ -51,7 +51,9 @@ def page(browser: Browser, errors: list[str]) -> Iterator[Page]:
         yield page
 
 
-def test_the_page_shows_members_and_alarms_only(page: Page, errors: list[str], tmp_path: Path) -> None:
+def test_status_page_shows_only_members_and_alarms_when_mail_is_disabled(
+    page: Page, errors: list[str], tmp_path: Path
+) -> None:
     path = founded_without_mail(tmp_path / "app1")
     with Service(path, web="127.0.0.1:0", ready_seconds=60) as first:
         web = WebClient(path)

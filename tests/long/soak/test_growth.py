@@ -51,7 +51,7 @@ def test_increase_during_warm_up_is_not_reported_as_growth() -> None:
         ("records", 5.0),
     ],
 )
-def test_a_leak_is_found(quantity: str, per_sample: float) -> None:
+def test_steady_resource_leak_is_detected(quantity: str, per_sample: float) -> None:
     rows = [{**LEVELS, quantity: LEVELS[quantity] + int(n * per_sample)} for n in range(SAMPLES)]
     assert grew(rows) == [quantity]
 
@@ -64,7 +64,7 @@ def test_oscillating_memory_is_not_reported_as_growth() -> None:
     assert grew([{**LEVELS, "anonymous": memory(n), "private": memory(n)} for n in range(SAMPLES)]) == []
 
 
-def test_a_peak_in_the_last_quarter_is_found() -> None:
+def test_large_descriptor_spike_late_in_the_run_is_reported_as_growth() -> None:
     rows = [{**LEVELS, "descriptors": 25 + 12 * (n == 700)} for n in range(SAMPLES)]
     assert grew(rows) == ["descriptors"]
 
@@ -74,7 +74,7 @@ def test_brief_descriptor_spike_from_a_subprocess_is_not_reported_as_growth():
     assert grew(rows) == []
 
 
-def test_a_single_descriptor_that_stays_open_is_found():
+def test_single_leaked_file_descriptor_is_detected():
     rows = [{**LEVELS, "descriptors": 25 + (n >= 500)} for n in range(SAMPLES)]
     assert grew(rows) == ["descriptors"]
 
@@ -86,12 +86,12 @@ def test_samples_with_a_missing_metric_are_tolerated() -> None:
     assert all("GREW" not in line for line in table(changes({"mx1": rows})))
 
 
-def test_rates_are_computed_for_the_second_and_last_quarter() -> None:
+def test_rates_are_computed_for_the_second_and_last_quarters_of_the_run() -> None:
     rows = [{"at": 10.0 * n, "asked": 100.0 * n if n < 20 else 2000.0 + 50 * (n - 20)} for n in range(40)]
     assert rates(rows, "asked") == pytest.approx((10.0, 5.0))
 
 
-def test_too_few_samples_are_rejected() -> None:
+def test_growth_analysis_requires_a_minimum_number_of_samples() -> None:
     with pytest.raises(AssertionError, match="show nothing"):
         changes({"mx1": [LEVELS] * 8})
 
@@ -113,7 +113,9 @@ def test_measurement_reports_process_memory_descriptors_and_file_sizes(tmp_path:
     assert before["tables content"] == content(tmp_path / "tables") == len(b"key")
 
 
-def test_the_pages_of_a_mapped_store_are_not_private_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_memory_mapped_database_pages_do_not_count_as_private_memory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(growth, "content", lambda environment: 0)  # LMDB opens nothing twice in a process
     (tmp_path / "log").mkdir()
     with lmdb.open(str(tmp_path / "tables"), map_size=64 * MIB) as env:
@@ -129,7 +131,7 @@ def test_the_pages_of_a_mapped_store_are_not_private_memory(tmp_path: Path, monk
     assert after["private"] - before["private"] < 4 * MIB
 
 
-def test_a_file_that_is_deleted_after_it_was_listed_is_left_out(tmp_path):
+def test_total_size_skips_files_deleted_after_listing(tmp_path):
     (tmp_path / "kept").write_bytes(b"123")
     (tmp_path / "next").write_bytes(b"45")
     listed = list(tmp_path.iterdir())
@@ -146,15 +148,15 @@ def load_samples(per_second_later=50, entries_later=65_000):
     return first_half + second_half
 
 
-def test_a_load_that_varies_a_little_is_steady():
+def test_small_throughput_variation_counts_as_steady_load():
     assert growth.unsteadiness(load_samples(per_second_later=48, entries_later=62_000)) == []
 
 
-def test_a_load_that_slows_down_is_not_steady():
+def test_throughput_drop_is_reported_as_unsteady_load():
     (problem,) = growth.unsteadiness(load_samples(per_second_later=40))
     assert "50 checks a second in the second quarter, 40 in the last" in problem
 
 
-def test_a_load_whose_checks_begin_to_share_log_entries_is_not_steady():
+def test_drop_in_log_entry_count_is_reported_as_unsteady_load():
     (problem,) = growth.unsteadiness(load_samples(entries_later=30_000))
     assert "65,000 entries in the ring in the second quarter, 30,000 in the last" in problem

@@ -11,7 +11,7 @@ from tests.long.versions.pythons import OBJECT_TESTS
 from tests.support.checkout import ROOT
 
 
-def test_the_selected_tests_exist() -> None:
+def test_files_selected_for_the_version_matrix_exist() -> None:
     files = [f"tests/{name}.py" for name in " ".join([*TESTS.values(), WHOLE]).split()]
     assert [each for each in [*files, *OBJECT_TESTS] if not (ROOT / each).exists()] == []
 

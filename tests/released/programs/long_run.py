@@ -41,5 +41,5 @@ def test_downtime_check_detects_the_clock_regression_of_release_0_4(installed: d
 
 @pytest.mark.timeout(840)  # It runs some sixty tests with real nodes.
 @pytest.mark.parametrize("release", SINCE_0_3)
-def test_examples_of_past_releases_pass_their_original_tests(release: str, tmp_path: Path) -> None:
+def test_examples_from_past_releases_pass_their_original_tests(release: str, tmp_path: Path) -> None:
     own_tests.assert_pass(release, tmp_path, *own_tests.TESTS)
