@@ -125,7 +125,7 @@ def analyze(directory: Path, recording: Recording, final: Final = FINAL) -> Verd
     return judge(History([path]), final, Rules(4), [Loss(100, "SIGKILL of mx9")])
 
 
-def test_ok_health_during_degraded_answers_is_detected(tmp_path: Path) -> None:
+def test_analysis_detects_a_node_that_reports_healthy_while_degraded(tmp_path: Path) -> None:
     recording = valid_recording()
     for _ in range(16):
         recording.check("pass", "unavailable", degraded=True)

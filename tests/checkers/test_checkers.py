@@ -139,7 +139,7 @@ def test_greylist_checker_detects_a_deferral_after_the_delay() -> None:
     assert_one_violation(greylisting.violations(waiting, [], RULES), "deferred 5.400 s after the first answer")
 
 
-def test_a_repeated_request_gets_the_original_result_when_its_first_answer_was_lost() -> None:
+def test_greylist_checker_allows_a_retried_request_to_return_its_original_result() -> None:
     first = Check("t", 2, 4, None, request="mx1 i2")
     again = Check("t", 5.2, 5.3, "defer", "early", request="mx1 i2")
     checks = [Check("t", 0, 0.1, "defer", "new"), first, Check("t", 5, 5.1, "pass", "waited", 4)]
@@ -156,7 +156,7 @@ def test_greylist_checker_detects_a_lost_record() -> None:
     assert greylisting.violations([Check("t", 0, 1, None)], [RecordRead("t", 2, 3, None)], RULES) == []
 
 
-def test_count_checker_detects_too_high_and_too_low_totals() -> None:
+def test_count_checker_detects_overcounting_and_undercounting() -> None:
     assert greylisting.count_violations(10, 2, 12) == []
     assert_one_violation(greylisting.count_violations(10, 2, 13), "counted 13")
     assert_one_violation(greylisting.count_violations(10, 2, 9), "counted 9")

@@ -13,7 +13,7 @@ from tests.checkers.health import HealthSample
 UNTRUE = [HealthSample(0, "a", "ok"), *(HealthSample(at, "a", "degraded") for at in range(1, 17))]
 
 
-def test_ok_health_during_fifteen_seconds_of_degraded_answers_is_detected() -> None:
+def test_health_checker_detects_a_node_that_reports_healthy_while_degraded() -> None:
     found = health.violations([*UNTRUE, HealthSample(8, "b", "not ok"), HealthSample(9, "b", "decided")])
     assert found == ["a said OK, and answered without the cluster from 1.0 to 16.0"]
 
@@ -28,7 +28,7 @@ def test_ok_health_during_fifteen_seconds_of_degraded_answers_is_detected() -> N
     ],
     ids=["shorter", "interrupted", "admitted", "paused"],
 )
-def test_short_interrupted_or_reported_outages_are_accepted(signs: list[HealthSample]) -> None:
+def test_health_checker_accepts_outages_that_are_brief_or_reported(signs: list[HealthSample]) -> None:
     assert health.violations(signs) == []
 
 

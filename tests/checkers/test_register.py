@@ -43,12 +43,12 @@ def generated(seed: int, count: int, clients: int) -> list[Step]:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_histories_of_a_register_are_accepted(seed: int) -> None:
+def test_checker_accepts_linearizable_histories(seed: int) -> None:
     assert violation(generated(seed, 600, 6)) is None
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_one_stale_read_among_hundreds_is_found(seed: int) -> None:
+def test_checker_detects_a_single_stale_read_in_a_long_history(seed: int) -> None:
     history = generated(seed, 600, 6)
     writes = [step for step in history if step.kind in ("write", "cas") and step.ret < math.inf]
     old = writes[10].value
@@ -57,19 +57,19 @@ def test_one_stale_read_among_hundreds_is_found(seed: int) -> None:
     assert "none of these can follow" in (violation(history) or "")
 
 
-def test_a_lost_update_is_found() -> None:
+def test_checker_detects_a_lost_update() -> None:
     both = [Step(0, 1, "write", 1), Step(2, 3, "cas", 2, 1), Step(2, 3, "cas", 3, 1)]
     assert violation(both) is not None
     assert violation(both[:2]) is None
 
 
-def test_unjustified_compare_and_set_failure_is_detected() -> None:
+def test_checker_detects_a_spurious_compare_and_set_failure() -> None:
     history = [Step(0, 1, "write", 1), Step(2, 3, "mismatch", 2, 1)]
     assert violation(history) is not None
     assert violation([*history, Step(1.5, math.inf, "write", 9)]) is None, "an unanswered write may have come between"
 
 
-def test_unanswered_write_may_take_effect_but_cannot_be_undone() -> None:
+def test_unacknowledged_write_may_take_effect_but_cannot_be_undone() -> None:
     unanswered = Step(0, math.inf, "write", 1)
     seen, unseen = Step(2, 3, "read", 1), Step(2, 3, "read", None)
     assert violation([unanswered, seen]) is None
@@ -77,11 +77,11 @@ def test_unanswered_write_may_take_effect_but_cannot_be_undone() -> None:
     assert violation([unanswered, seen, Step(4, 5, "read", None)]) is not None
 
 
-def test_a_value_that_was_never_written_is_found() -> None:
+def test_checker_detects_a_read_of_a_value_that_was_never_written() -> None:
     assert violation([Step(0, 1, "read", 5)]) is not None
 
 
-def test_search_gives_up_at_its_state_limit() -> None:
+def test_linearizability_search_gives_up_at_the_state_limit() -> None:
     overlapping = [Step(0, 100, "write", number) for number in range(30)]
     impossible = [Step(101, 102, "read", 0), Step(103, 104, "read", 1)]
     with pytest.raises(Undecided):

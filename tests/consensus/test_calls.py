@@ -48,7 +48,7 @@ def test_each_caller_gets_the_result_of_its_own_command() -> None:
     ]
 
 
-def test_each_caller_gets_a_copy_of_a_common_error() -> None:
+def test_each_caller_gets_its_own_copy_of_a_batch_error() -> None:
     """They raise it in different threads, and each adds its own traceback."""
     callers = Callers(3)
     callers.calls.answer(None, Unavailable("nobody leads", subject="cluster", remedy="ask again"))
@@ -59,7 +59,7 @@ def test_each_caller_gets_a_copy_of_a_common_error() -> None:
     }
 
 
-def test_only_the_first_answer_counts() -> None:
+def test_second_response_to_a_completed_call_is_ignored() -> None:
     callers = Callers(2)
     callers.calls.answer([[DONE, b"a"], [DONE, b"b"]], None)
     callers.calls.answer(None, Unavailable("late"))
@@ -67,7 +67,7 @@ def test_only_the_first_answer_counts() -> None:
     assert callers.calls.submission is None
 
 
-def test_a_failing_callback_does_not_affect_the_others() -> None:
+def test_failing_callback_does_not_affect_other_callbacks() -> None:
     received: list[Any] = []
 
     def broken(value: Any, error: RaftclusterError | None) -> None:
@@ -78,7 +78,7 @@ def test_a_failing_callback_does_not_affect_the_others() -> None:
     assert received == [2]
 
 
-def test_mismatched_result_count_gives_outcome_unknown() -> None:
+def test_call_fails_with_outcome_unknown_if_the_result_count_is_wrong() -> None:
     callers = Callers(1)
     callers.calls.answer([[DONE, 1], [DONE, 2]], None)
     assert isinstance(callers.received[0][0][1], OutcomeUnknown)
@@ -91,7 +91,7 @@ def test_unresolved_call_reports_outcome_unknown_instead_of_unavailable() -> Non
     assert isinstance(callers.received[0][0][1], OutcomeUnknown)
 
 
-def test_requests_are_batched_by_machine_and_deadline_without_reordering_those_with_ids() -> None:
+def test_batching_preserves_the_order_of_requests_with_ids() -> None:
     requests, later = Requests(Latencies()), 1.0 + 2 * WHEEL_SECONDS
     plain = [("a", None, 1.0), ("b", None, 1.0), ("a", None, later), ("a", None, 1.0)]
     named = [("a", IDENT, 1.0), ("a", IDENT, 1.0), ("b", IDENT, 1.0), ("a", IDENT, 1.0), ("a", IDENT, later)]

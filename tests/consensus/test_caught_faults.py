@@ -75,7 +75,7 @@ def test_storage_fault_aborts_apply_even_if_the_state_machine_catches_it(
 
 
 @pytest.mark.slow
-def test_storage_fault_fails_a_query_and_defers_a_command_until_restart(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_interrupted_by_a_storage_fault_is_applied_after_restart(monkeypatch: pytest.MonkeyPatch) -> None:
     def read(tables: ReadTables, time: int) -> bytes | None:
         with suppress(Rejected):
             return tables.get("rows", b"damaged")

@@ -52,7 +52,7 @@ def commit_unnoticed(cluster: GuardedCluster, node: str) -> None:
         commit(cluster, node)
 
 
-def test_in_a_quiet_cluster_all_nodes_apply_at_once(quiet: GuardedCluster) -> None:
+def test_all_nodes_apply_commits_immediately_under_light_load(quiet: GuardedCluster) -> None:
     for _ in range(limits.NOTICE_BURST):
         commit(quiet, "n1")
         assert lagging(quiet) == []
@@ -70,7 +70,7 @@ def test_busy_leader_briefly_defers_commit_notices_to_idle_followers(
     assert lagging(busy) == []
 
 
-def test_a_linearizable_read_does_not_wait_for_a_deferred_notice(busy: GuardedCluster) -> None:
+def test_linearizable_read_does_not_wait_for_a_deferred_commit_notice(busy: GuardedCluster) -> None:
     commit_unnoticed(busy, "n1")
     follower, seen = busy.nodes["n3"], []
     assert "n3" in lagging(busy)
@@ -79,7 +79,7 @@ def test_a_linearizable_read_does_not_wait_for_a_deferred_notice(busy: GuardedCl
     assert seen == [busy.nodes["n1"].engine.applied]
 
 
-def test_a_follower_stays_fresh_when_every_append_brings_a_commit(busy: GuardedCluster) -> None:
+def test_follower_staleness_stays_low_under_continuous_writes(busy: GuardedCluster) -> None:
     leader = busy.nodes["n1"]
     for _ in range(10):
         busy.clock.now += 0.09

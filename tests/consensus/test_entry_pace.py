@@ -65,7 +65,7 @@ def test_batching_delay_increases_operations_per_entry_under_load(monkeypatch: p
     assert gathered > 1.3 * keep_busy(with_delay(12), 800)
 
 
-def test_a_lone_caller_never_waits() -> None:
+def test_batching_delay_is_skipped_for_a_single_caller() -> None:
     network = with_delay(12)
     network.call(50)
     assert steps_until_appended(network) == 1
@@ -83,14 +83,14 @@ def test_busy_leader_appends_after_a_short_batching_delay() -> None:
     assert network.leader.journal.last_index == last_index + 1
 
 
-def test_a_call_after_a_pause_does_not_wait() -> None:
+def test_batching_delay_is_skipped_after_an_idle_period() -> None:
     network = with_delay(40)
     make_busy(network)
     network.wait(GATHER_SECONDS)
     assert steps_until_appended(network) == 1
 
 
-def test_a_full_entry_does_not_wait() -> None:
+def test_batching_delay_is_skipped_when_the_entry_is_full() -> None:
     network = with_delay(40)
     make_busy(network)
     assert steps_until_appended(network, 4, "x" * (network.leader.bounds.entry_bytes // 4)) == 1
@@ -102,7 +102,7 @@ def test_batching_delay_is_skipped_when_commits_are_slow() -> None:
     assert steps_until_appended(network) == 1
 
 
-def test_a_leader_that_cannot_commit_does_not_spin() -> None:
+def test_leader_does_not_busy_wait_when_it_cannot_commit() -> None:
     network = with_delay(12)
     make_busy(network)
     network.delays = dict.fromkeys(network.delays, 10**9)

@@ -48,7 +48,7 @@ def is_refused(applier: Applier, ident: bytes, machine: str, command: Value) -> 
     return applier.first_uses.refusal(ident, machine, command) is not None
 
 
-def test_request_id_stays_bound_to_its_first_method(applier: Applier) -> None:
+def test_request_id_cannot_be_reused_with_a_different_method(applier: Applier) -> None:
     apply(applier, 2, "object", FIRST + SECOND, ["put", {}], ["take", {}])
     apply(applier, 3, "object", SECOND, ["put", {}])
     assert not is_refused(applier, FIRST, "object", ["put", {"other": 1}])
@@ -65,7 +65,7 @@ def test_pending_call_fails_if_its_id_was_applied_with_another_method(applier: A
     assert errors[0].code == "id-reused"
 
 
-def test_request_id_of_a_plain_state_machine_is_bound_only_to_the_machine(applier: Applier) -> None:
+def test_plain_state_machine_request_id_cannot_be_reused_with_another_machine(applier: Applier) -> None:
     apply(applier, 2, "plain", FIRST, ["anna", {}])
     assert not is_refused(applier, FIRST, "plain", ["ben", {}])
     assert is_refused(applier, FIRST, "object", ["anna", {}])

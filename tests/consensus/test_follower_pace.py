@@ -20,7 +20,7 @@ def network() -> DelayedNetwork:
 
 
 @pytest.mark.parametrize("size", [2, 3, 4, 5])
-def test_busy_leader_sends_each_entry_to_a_majority_and_batches_for_the_rest(size: int) -> None:
+def test_busy_leader_batches_appends_to_followers_not_needed_for_a_quorum(size: int) -> None:
     network = DelayedNetwork(size)
     network.call(4 * RACE_ENTRIES)
     network.appends.clear()
@@ -58,16 +58,14 @@ def test_deferred_follower_gets_at_most_one_append_per_interval(network: Delayed
 
 
 @pytest.mark.parametrize("slow", ["n2", "n3"])
-def test_the_quicker_follower_is_served_first(network: DelayedNetwork, slow: str) -> None:
+def test_leader_replicates_to_the_faster_follower_first(network: DelayedNetwork, slow: str) -> None:
     [usual] = network.call(1)
     network.delays[slow] = USUAL_STEPS + 1
     assert set(network.call(5 * RACE_ENTRIES)) == {usual}
 
 
 @pytest.mark.parametrize("delay", [4 * USUAL_STEPS, FROZEN])
-def test_a_follower_that_becomes_slow_or_freezes_delays_one_commit_a_little(
-    network: DelayedNetwork, delay: int
-) -> None:
+def test_stalled_follower_briefly_delays_at_most_one_commit(network: DelayedNetwork, delay: int) -> None:
     [usual] = network.call(1)
     network.call_until_one_is_spared()
     network.delays["n2"] = delay
@@ -76,7 +74,7 @@ def test_a_follower_that_becomes_slow_or_freezes_delays_one_commit_a_little(
     assert set(taken) == {usual}
 
 
-def test_the_leader_wakes_up_for_an_overdue_commit(network: DelayedNetwork) -> None:
+def test_leader_schedules_a_wakeup_for_when_a_commit_becomes_overdue(network: DelayedNetwork) -> None:
     [usual] = network.call(1)
     network.call_until_one_is_spared()
     network.cluster.propose("n1")
@@ -99,14 +97,14 @@ def test_disconnected_follower_does_not_delay_commits(network: DelayedNetwork) -
     assert set(network.call(3 * RACE_ENTRIES)) == {usual}
 
 
-def test_follower_with_callers_gets_each_entry_immediately(network: DelayedNetwork) -> None:
+def test_follower_with_active_clients_receives_each_entry_immediately(network: DelayedNetwork) -> None:
     [usual] = network.call(1, "n3")
     assert set(network.call(60, "n3")) == {usual}
     assert network.appends["n3"] == 61
     assert network.appends["n2"] < 40
 
 
-def test_fast_follower_is_not_deferred_in_favor_of_a_slow_one_with_callers(network: DelayedNetwork) -> None:
+def test_fast_follower_is_not_deferred_when_a_slow_follower_has_clients(network: DelayedNetwork) -> None:
     network.delays["n3"] = USUAL_STEPS + 2
     network.cluster.nodes["n1"].engine.expedite("n3", 10**6)
     network.call(40)

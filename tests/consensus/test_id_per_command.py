@@ -55,7 +55,7 @@ def results(node: Node, index: int, *operations: Operation) -> list[Any]:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_batch_is_equivalent_to_its_single_operations(seed: int) -> None:
+def test_batch_is_equivalent_to_applying_its_commands_individually(seed: int) -> None:
     random = Random(seed)
     batched, single = Node(lambda: [ClusterMachine(), BulkText()]), Node(lambda: [ClusterMachine(), Text()])
     assert results(batched, 2, ENABLE) == results(single, 2, ENABLE)
@@ -75,7 +75,7 @@ def test_batch_is_equivalent_to_its_single_operations(seed: int) -> None:
             batched.open()
 
 
-def test_a_batch_is_skipped_up_to_the_entry_that_enables_the_feature() -> None:
+def test_batches_are_ignored_until_the_batch_feature_is_enabled() -> None:
     node, batch = Node(lambda: [ClusterMachine(), Text()]), Operation("text", A + B, 0, [b"x", b"y"])
     assert node.applier.apply(entry(2, batch)) == ([], set())
     assert node.applier.apply(entry(3, ENABLE, batch))[1] == {"cluster"}
@@ -84,7 +84,7 @@ def test_a_batch_is_skipped_up_to_the_entry_that_enables_the_feature() -> None:
     assert node.applier.results(A + C) is None
 
 
-def test_ids_that_do_not_match_the_commands_are_skipped() -> None:
+def test_operation_is_skipped_if_its_id_count_does_not_match_its_command_count() -> None:
     node = Node(lambda: [Text()])
     assert results(node, 2, *(Operation("text", ids, 0, [b"x", b"y"]) for ids in (A + B + C, A + B[1:], b""))) == []
 
@@ -95,7 +95,7 @@ def test_reusing_a_multi_command_id_in_a_batch_gives_an_unknown_result() -> None
     assert results(node, 3, Operation("text", A + B, 0, [b"v", b"w"])) == [[UNKNOWN], [DONE, b"xyw"]]
 
 
-def test_a_batch_stays_pending_for_a_caller_of_one_of_its_commands() -> None:
+def test_abandoned_batch_stays_pending_while_another_caller_awaits_a_command_in_it() -> None:
     outbox, answers = Outbox(), []
 
     def whole(*_: object) -> None:

@@ -21,7 +21,7 @@ ACKNOWLEDGED_MAX = 400  # per node and round, when it is killed
 
 @pytest.mark.timeout(480)
 @pytest.mark.slow
-def test_no_acknowledged_check_is_lost_and_none_is_applied_twice(tmp_path: Path) -> None:
+def test_acknowledged_writes_are_applied_exactly_once_after_all_nodes_are_killed(tmp_path: Path) -> None:
     with CrashingCluster(tmp_path, SEED, places=places(tmp_path, NODES)) as cluster:
         cluster.bootstrap()
         for _ in range(ROUNDS):

@@ -101,14 +101,14 @@ def callers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Node, Wo
 
 
 @pytest.mark.parametrize("command", UNREADABLE_VALUES)
-def test_unreadable_result_raises_outcome_unknown(callers: tuple[Node, Worker], command: str) -> None:
+def test_call_with_an_undecodable_result_raises_outcome_unknown(callers: tuple[Node, Worker], command: str) -> None:
     for caller in callers:  # The second one is a retry.
         assert_unreadable(caller, command)
     assert command in seen(callers[0])
 
 
 @pytest.mark.parametrize("command", UNREADABLE_VALUES)
-def test_unreadable_result_keeps_the_storage_format_and_does_not_affect_other_results(command: str) -> None:
+def test_undecodable_result_does_not_affect_other_stored_results(command: str) -> None:
     node, ident = commands.Node(lambda: [Faulty()]), bytes(16)
     entry = (b"\0" + encode_entry(1, [encode_operation(Operation("faulty", ident, 0, ["a", command, "b"]))]), 2, 1)
     expected = [[DONE, "a"], [UNREADABLE], [DONE, "b"]]
@@ -121,7 +121,7 @@ def test_unreadable_result_keeps_the_storage_format_and_does_not_affect_other_re
 
 
 @pytest.mark.parametrize(("value", "is_kept"), [(None, True), (1, True), ({1}, False)], ids=repr)
-def test_a_tick_is_undone_if_it_returns_what_cannot_be_packed(value: Any, is_kept: bool) -> None:
+def test_tick_is_rolled_back_if_its_result_cannot_be_serialized(value: Any, is_kept: bool) -> None:
     class Returning(Faulty):
         def tick(self, tables: Tables, time: int) -> Any:
             tables.put("seen", b"ticked", b"")
@@ -132,7 +132,7 @@ def test_a_tick_is_undone_if_it_returns_what_cannot_be_packed(value: Any, is_kep
     assert (applier.tables("faulty").get("seen", b"ticked") is not None) == is_kept
 
 
-def test_unpack_items_skips_too_deep_items_and_rejects_corrupt_data() -> None:
+def test_unpack_items_skips_deeply_nested_items_and_rejects_corrupt_data() -> None:
     for depth in range(1020, 1030):
         items = unpack_items(b"\x93\x01" + b"\x91" * depth + b"\x00\x02", None)
         assert len(items) == 3
@@ -145,7 +145,7 @@ def test_unpack_items_skips_too_deep_items_and_rejects_corrupt_data() -> None:
 
 
 @pytest.mark.parametrize("command", [*UNREADABLE_VALUES.values(), nested(510)], ids=[*UNREADABLE_VALUES, "deep"])
-def test_unreadable_command_is_rejected_without_affecting_its_batch(
+def test_undecodable_command_is_rejected_without_affecting_its_batch(
     callers: tuple[Node, Worker], command: Value
 ) -> None:
     async def together(caller: Node | Worker) -> list[Any]:
@@ -207,7 +207,9 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("source", ["node0", "killed", "backup"])
-def test_data_with_unreadable_results_can_be_recovered_and_restored(stored: Path, tmp_path: Path, source: str) -> None:
+def test_recover_and_restore_succeed_despite_undecodable_stored_results(
+    stored: Path, tmp_path: Path, source: str
+) -> None:
     path = tmp_path / "n"
     if source == "backup":
         listen = ("127.0.0.1", free_ports(1)[0])
@@ -237,9 +239,7 @@ def test_keyboard_interrupt_during_apply_aborts_recovery(stored: Path, tmp_path:
 
 
 @pytest.mark.parametrize("error", [MemoryError(), StorageFailed("a damaged page"), StorageFull("no space")], ids=repr)
-def test_memory_or_storage_error_stops_the_node_and_the_command_is_applied_after_restart(
-    tmp_path: Path, error: Exception
-) -> None:
+def test_memory_or_storage_error_stops_the_node_without_losing_the_command(tmp_path: Path, error: Exception) -> None:
     class Stopping(Faulty):
         def apply(self, command: Value, tables: Tables, time: int) -> Value:
             raise error

@@ -217,7 +217,7 @@ def test_unsolicited_or_stale_message_has_no_effect(attacked: AttackedCluster, n
     assert attacked.term() == term, "nobody was deposed"
 
 
-def test_replays_of_the_leaders_own_messages_change_nothing(attacked: AttackedCluster) -> None:
+def test_replayed_leader_messages_have_no_effect(attacked: AttackedCluster) -> None:
     term, leader, follower = attacked.term(), attacked.leader, attacked.follower
     heard: list[dict[str, Any]] = []
     with attacked.linked(leader) as attacker:

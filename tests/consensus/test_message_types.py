@@ -56,7 +56,7 @@ def test_message_with_the_declared_types_is_accepted(message_class: type) -> Non
 
 
 @pytest.mark.parametrize("message_class", CLASSES)
-def test_field_of_another_type_is_refused(message_class: type) -> None:
+def test_message_field_with_the_wrong_type_is_rejected(message_class: type) -> None:
     message = received_sample(message_class)
     for field in sorted(message.keys() - {"type"}):
         for wrong in with_one_wrong_type(message[field]):
@@ -64,12 +64,12 @@ def test_field_of_another_type_is_refused(message_class: type) -> None:
                 messages.check(message | {field: wrong}, 1)
 
 
-def test_hello_announces_every_added_message() -> None:
+def test_announced_message_types_match_the_added_message_classes() -> None:
     assert sorted(messages.ADDED) == sorted(map(messages.kind_of, get_args(messages.AddedMessage)))
 
 
 @pytest.mark.parametrize("field_type", [int, str, list[float], bool | bytes, Any])
-def test_field_type_without_a_check_raises_type_error(field_type: object) -> None:
+def test_deriving_a_validator_for_an_unsupported_field_type_raises_type_error(field_type: object) -> None:
     with pytest.raises(TypeError, match="has no check"):
         field_checks.derive(field_type)
 
@@ -82,7 +82,7 @@ def cluster() -> GuardedCluster:
     return cluster
 
 
-def test_transfer_without_a_target_lets_the_leader_choose(cluster: GuardedCluster) -> None:
+def test_leader_accepts_a_transfer_request_without_a_target(cluster: GuardedCluster) -> None:
     cluster.nodes["n1"].deliver("n2", {"type": "transfer"})
     assert cluster.nodes["n1"].leadership.is_transferring
 

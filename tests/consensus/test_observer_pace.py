@@ -44,7 +44,7 @@ def lagging(cluster: GuardedCluster) -> list[str]:
     return [node for node in OBSERVERS if cluster.nodes[node].engine.applied < cluster.nodes["n1"].engine.applied]
 
 
-def test_observers_get_a_commit_a_moment_after_the_voters(cluster: GuardedCluster) -> None:
+def test_observers_receive_commits_shortly_after_voters(cluster: GuardedCluster) -> None:
     commit(cluster, "n1")
     assert lagging(cluster) == OBSERVERS
     cluster.heartbeat("n1", seconds=1.1 * OBSERVER_SECONDS)
@@ -52,18 +52,18 @@ def test_observers_get_a_commit_a_moment_after_the_voters(cluster: GuardedCluste
     assert lagging(cluster) == []
 
 
-def test_observer_lag_is_bounded_in_entries(cluster: GuardedCluster) -> None:
+def test_observer_lags_by_a_bounded_number_of_entries(cluster: GuardedCluster) -> None:
     for _ in range(3 * OBSERVER_ENTRIES):
         commit(cluster, "n1")
         assert cluster.nodes["n1"].engine.applied - cluster.nodes["o1"].engine.applied <= OBSERVER_ENTRIES
 
 
-def test_a_command_at_an_observer_does_not_wait(cluster: GuardedCluster) -> None:
+def test_command_submitted_through_an_observer_is_not_delayed(cluster: GuardedCluster) -> None:
     commit(cluster, "o1")
     assert lagging(cluster) == ["o2"]
 
 
-def test_a_linearizable_read_at_an_observer_does_not_wait(cluster: GuardedCluster) -> None:
+def test_linearizable_read_on_an_observer_is_not_delayed(cluster: GuardedCluster) -> None:
     commit(cluster, "n1")
     observer = cluster.nodes["o2"]
     seen: list[int] = []
@@ -72,7 +72,7 @@ def test_a_linearizable_read_at_an_observer_does_not_wait(cluster: GuardedCluste
     assert seen == [cluster.nodes["n1"].engine.applied]
 
 
-def test_a_member_that_still_votes_is_served_as_a_voter(cluster: GuardedCluster) -> None:
+def test_member_is_not_treated_as_an_observer_while_it_is_still_a_voter(cluster: GuardedCluster) -> None:
     cluster.nodes["n1"].engine.set_observers(["n2", "n3"])
     commit(cluster, "n1")
     assert not cluster.nodes["n1"].engine.is_observer("n2")

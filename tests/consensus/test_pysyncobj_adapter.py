@@ -39,14 +39,14 @@ def other_engine(folder, file, text):
     (folder / "pysyncobj" / file).write_text(text)
 
 
-def test_the_dependency_has_the_range_that_the_adapter_accepts():
+def test_pysyncobj_requirement_matches_the_supported_version_range():
     dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
     assert f"pysyncobj>={pysyncobj_adapter.VERSIONS[0]},<={pysyncobj_adapter.VERSIONS[-1]}" in dependencies
     assert pysyncobj_adapter.check_version(allow_other=False) is None
 
 
 @pytest.mark.slow
-def test_another_version_is_refused_unless_it_is_allowed(tmp_path):
+def test_unsupported_pysyncobj_version_is_rejected_unless_explicitly_allowed(tmp_path):
     other_engine(tmp_path, "version.py", "VERSION = '0.4.0'")
     child = run(NODE, tmp_path)
     assert child.returncode == 0, child.stderr
@@ -60,7 +60,7 @@ def test_another_version_is_refused_unless_it_is_allowed(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("text", ["from .journal import other", "from .missing import anything"])
-def test_engine_import_failure_prints_the_install_command(tmp_path, text):
+def test_pysyncobj_import_error_includes_the_install_command(tmp_path, text):
     other_engine(tmp_path, "syncobj.py", text)
     assert "pip install pysyncobj==0.3.17" in run("from raftcluster import Node", tmp_path).stderr.splitlines()[-1]
 
@@ -75,7 +75,7 @@ def test_node_neither_imports_pysyncobj_nor_patches_pickle(tmp_path):
     assert child.returncode == 0, child.stderr
 
 
-def test_addresses_are_converted_in_a_program_that_has_imported_pysyncobj(tmp_path):
+def test_importing_pysyncobj_does_not_break_ipv6_address_formatting(tmp_path):
     program = """
 import pysyncobj, socket
 from raftcluster.mail.greylist.lists import networks
@@ -86,21 +86,21 @@ assert networks.inet_ntop(socket.AF_INET6, bytes(16)) == wire.inet_ntop(socket.A
     assert child.returncode == 0, child.stderr
 
 
-def test_the_published_module_is_untouched() -> None:
+def test_adapter_does_not_modify_the_installed_pysyncobj_module() -> None:
     published: Any = pysyncobj.syncobj
     assert published.pickle.loads(published.pickle.dumps([1])) == [1]
     assert not isinstance(pysyncobj_adapter.Engine, published.SyncObj)
     assert published.Serializer.__name__ == "Serializer"
 
 
-def test_private_engine_copy_refuses_to_pickle() -> None:
+def test_pickle_is_disabled_in_the_private_copy_of_pysyncobj() -> None:
     with pytest.raises(AssertionError, match="pickle"):
         pysyncobj_adapter._engine.pickle.loads(b"")
     with pytest.raises(AssertionError, match="pickle"):
         pysyncobj_adapter._engine.pickle.dumps(1)
 
 
-def test_the_engine_uses_the_monotonic_clock() -> None:
+def test_raft_engine_uses_the_standard_monotonic_clock() -> None:
     """The published engine uses CLOCK_MONOTONIC_RAW, which may be a second off after three hours.
 
     If deadlines were compared across both clocks, no node would campaign for that second, or followers would miss the
@@ -121,5 +121,5 @@ def test_voter_changes_round_trip_and_produce_the_voter_set() -> None:
 
 
 @pytest.mark.parametrize("command", [b"", b"\x00x", b"\x02", b"\x02\xc1", b"\x02\x92\x01\x02", b"\x02\x91\xa3add"])
-def test_a_malformed_change_is_ignored(command: bytes) -> None:
+def test_malformed_voter_change_is_ignored(command: bytes) -> None:
     assert voter_set.decode(command) is None

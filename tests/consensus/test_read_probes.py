@@ -24,7 +24,7 @@ def with_learner(voters: list[str], learner: str) -> GuardedCluster:
 
 
 @pytest.mark.parametrize("reader", ["n1", "n2"])
-def test_a_read_is_confirmed_by_a_second_voter_that_is_added_meanwhile(reader: str) -> None:
+def test_pending_read_is_confirmed_by_a_newly_added_second_voter(reader: str) -> None:
     cluster = with_learner(["n1"], "n2")
 
     # n2 becomes a voter while the read is pending.
@@ -36,7 +36,7 @@ def test_a_read_is_confirmed_by_a_second_voter_that_is_added_meanwhile(reader: s
     assert outcome == ["read"]
 
 
-def test_a_read_is_confirmed_by_a_new_voter_while_another_is_down() -> None:
+def test_new_voter_confirms_a_pending_read_while_another_voter_is_down() -> None:
     cluster = with_learner(["n1", "n2", "n3"], "n4")
     cluster.crash("n3")
     outcome = start_read(cluster, "n1")
@@ -45,7 +45,7 @@ def test_a_read_is_confirmed_by_a_new_voter_while_another_is_down() -> None:
     assert outcome == ["read"]
 
 
-def test_a_probe_that_did_not_fit_into_the_send_buffer_is_sent_later(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_probe_is_retried_if_the_send_buffer_was_full(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = with_learner(["n1", "n2"], "n3")
     with monkeypatch.context() as patch:
         patch.setattr(cluster, "queue", lambda source, target, message: False)
@@ -54,7 +54,7 @@ def test_a_probe_that_did_not_fit_into_the_send_buffer_is_sent_later(monkeypatch
     assert outcome == ["read"]
 
 
-def test_a_voter_gets_each_probe_once() -> None:
+def test_leader_sends_each_read_probe_to_a_voter_only_once() -> None:
     cluster = with_learner(["n1", "n2"], "n3")
     start_read(cluster, "n1")
     for _ in range(3):
@@ -62,7 +62,7 @@ def test_a_voter_gets_each_probe_once() -> None:
     assert [message["type"] for message in cluster.queues["n1", "n2"]].count("read_probe") == 1
 
 
-def test_a_restarted_voter_confirms_a_probe_that_arrives_before_it_knows_the_leader() -> None:
+def test_restarted_voter_acknowledges_a_read_probe_received_before_it_knows_the_leader() -> None:
     cluster = with_learner(["n1", "n2"], "n3")
 
     # The read starts while the only other voter is down.
@@ -91,7 +91,7 @@ def test_voter_that_missed_the_election_confirms_a_read() -> None:
     assert outcome == ["read"]
 
 
-def test_a_probe_of_an_earlier_term_is_never_confirmed() -> None:
+def test_read_probe_from_an_earlier_term_is_not_acknowledged() -> None:
     cluster = with_learner(["n1", "n2", "n3"], "n4")
 
     # Hold back n1's probe.
@@ -127,7 +127,7 @@ def test_voter_that_missed_a_reelection_confirms_a_read() -> None:
 
 
 @pytest.mark.parametrize("terms_later", [-1, 1])
-def test_the_leaders_probe_is_not_confirmed_in_another_term(terms_later: int) -> None:
+def test_follower_ignores_a_read_probe_with_a_mismatched_term(terms_later: int) -> None:
     cluster = with_learner(["n1", "n2"], "n3")
     cluster.deliver("n1", "n2", {"type": "read_probe", "term": cluster.term("n2") + terms_later, "number": 1})
     assert "read_ack" not in [message["type"] for message in cluster.queues["n2", "n1"]]

@@ -73,7 +73,7 @@ def assert_stops(cluster, number, *, may_refer=False):
 
 
 @pytest.mark.parametrize("parts", [(), ("log", "tables")], ids=["directory", "stores"])
-def test_rolled_back_member_stops_and_raises_an_alarm_until_removed(tmp_path, parts, monkeypatch):
+def test_rolled_back_member_stops_and_triggers_an_alarm(tmp_path, parts, monkeypatch):
     with Cluster(tmp_path, 3) as cluster:
         # Roll mx2 back to before three changes.
         copy_directories(cluster, 2)
@@ -191,7 +191,7 @@ def test_table_comparison_excludes_a_node_that_diverges_from_a_rolled_back_major
         assert node.config.get("a/lost") == 1
 
 
-def test_corrupt_receipts_file_fails_startup_with_its_name(tmp_path):
+def test_startup_error_names_the_corrupt_receipts_file(tmp_path):
     with Cluster(tmp_path, 1) as cluster:
         cluster.stop(0)
         (cluster.path(0) / "receipts.json").write_text('{"receipts": 1}')

@@ -96,7 +96,7 @@ def test_restarted_leader_catches_up_without_a_snapshot(tmp_path: Path, caplog: 
     assert "rows as of entry" not in caplog.text
 
 
-def test_slow_transfer_shows_progress_and_raises_an_alarm_when_the_log_outruns_it(
+def test_alarm_is_raised_when_a_snapshot_transfer_cannot_keep_up_with_the_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     line_is_free = threading.Event()

@@ -77,7 +77,7 @@ ROWS = {
 
 
 @pytest.mark.parametrize("name", ROWS)
-def test_snapshot_transfers_large_rows_intact(stores: list[LmdbTableStore], tmp_path: Path, name: str) -> None:
+def test_snapshot_transfer_preserves_large_rows(stores: list[LmdbTableStore], tmp_path: Path, name: str) -> None:
     source, target = stores
     fill(source, 9, {b"%04d" % number: b"x" * size for number, size in enumerate(ROWS[name])})
     pipe = Pipe()
@@ -191,7 +191,7 @@ class SlowPipe(Pipe):
         return self.carry(super().receive(timeout))
 
 
-def test_slow_transfer_completes_and_both_ends_estimate_the_time_left(
+def test_sender_and_receiver_estimate_the_remaining_time_of_a_slow_transfer(
     stores: list[LmdbTableStore], tmp_path: Path
 ) -> None:
     source, target = stores
@@ -296,7 +296,7 @@ def test_malformed_block_is_rejected_with_bounded_memory() -> None:
         tracemalloc.stop()
 
 
-def test_two_fetches_do_not_write_over_each_other(stores: list[LmdbTableStore], tmp_path: Path) -> None:
+def test_concurrent_snapshot_fetches_do_not_overwrite_each_other(stores: list[LmdbTableStore], tmp_path: Path) -> None:
     """A node that was closed while it fetched, and is opened again in the same process."""
     source, target = stores
     fill(source, 9, {b"%04d" % number: b"x" * config_limits.CONFIG_INLINE_BYTES for number in range(40)})
@@ -327,7 +327,7 @@ def test_two_fetches_do_not_write_over_each_other(stores: list[LmdbTableStore], 
     assert hashes(target) == hashes(source)
 
 
-def test_a_malformed_anchor_is_refused() -> None:
+def test_malformed_snapshot_metadata_is_rejected() -> None:
     for data in (b"\x90", b"\x01", b"", Anchor(0, 1, b"", 1, (), 0).encode()):
         with pytest.raises(FrameError):
             Anchor.decode(data)
@@ -365,7 +365,7 @@ class Receiver:
         return False
 
 
-def test_node_with_a_full_disk_skips_fetches_and_logs_once_a_minute(
+def test_node_with_a_full_disk_does_not_fetch_snapshots(
     stores: list[LmdbTableStore], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     receiver = Receiver(stores, tmp_path, monkeypatch)
@@ -382,7 +382,7 @@ def test_node_with_a_full_disk_skips_fetches_and_logs_once_a_minute(
 
 @pytest.mark.parametrize("is_room_made", [True, False])
 @pytest.mark.parametrize("step", ["receive", "install"])
-def test_fetch_that_ran_out_of_space_is_retried_after_space_is_freed_or_a_timeout(
+def test_fetch_that_ran_out_of_space_is_retried_later(
     stores: list[LmdbTableStore], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str, is_room_made: bool
 ) -> None:
     def refuse(*arguments: object) -> None:

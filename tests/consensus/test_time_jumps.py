@@ -48,7 +48,7 @@ class RestartedCluster:
     wrong_host=st.integers(0, 2),
     steps=st.lists(st.tuples(ERRORS, st.integers(1, 4), st.booleans()), min_size=1, max_size=6),
 )
-def test_one_wrong_clock_never_takes_the_time_ahead(
+def test_single_wrong_clock_cannot_move_cluster_time_far_ahead(
     voters: int, days_off: int, wrong_host: int, steps: list[tuple[int, int, bool]]
 ) -> None:
     cluster = RestartedCluster(voters, days_off)
@@ -61,7 +61,7 @@ def test_one_wrong_clock_never_takes_the_time_ahead(
 
 
 @given(days_off=ABSENCES, error=st.sampled_from([0, 4, 365]), is_set_right=st.booleans())
-def test_cluster_time_catches_up_after_downtime_once_a_second_host_runs(
+def test_cluster_time_catches_up_after_downtime_once_a_second_host_starts(
     days_off: int, error: int, is_set_right: bool
 ) -> None:
     cluster = RestartedCluster(1, days_off)

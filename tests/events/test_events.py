@@ -37,7 +37,7 @@ def event(name: str = "join-refused", **fields: Any) -> Event:
     return Event(EVENT_KINDS[name], 1_700_000_000.5, 7, "c1", "mail", "n1", "mx1", fields)
 
 
-def test_the_catalogue_is_consistent() -> None:
+def test_event_definitions_are_valid_and_have_unique_ids() -> None:
     assert len({each.id for each in EVENT_KINDS.values()}) == len(EVENT_KINDS) > 20
     for each in EVENT_KINDS.values():
         assert str(uuid.UUID(each.id)) == each.id, each.name
@@ -80,13 +80,13 @@ def test_events_are_numbered_and_persisted_in_an_owner_only_file(tmp_path: Path)
 @pytest.mark.parametrize(
     ("name", "fields"), [("no-such-event", {}), ("node-stopped", {"more": 1}), ("node-failed", {})]
 )
-def test_unknown_events_and_fields_raise(tmp_path: Path, name: str, fields: dict[str, Any]) -> None:
+def test_recording_an_unknown_event_or_field_raises_an_error(tmp_path: Path, name: str, fields: dict[str, Any]) -> None:
     with pytest.raises((KeyError, ValueError)):
         Recorder(EventLog(tmp_path / "events.log"), NODE, NOWHERE).write(name, **fields)
     assert not (tmp_path / "events.log").exists()
 
 
-def test_hostile_values_stay_on_one_line(tmp_path: Path) -> None:
+def test_control_characters_in_event_messages_are_replaced(tmp_path: Path) -> None:
     Recorder(EventLog(tmp_path / "e"), NODE, NOWHERE).write("node-failed", reason="a\nb\x1b[31m\udcff")
     (line,) = (tmp_path / "e").read_bytes().splitlines()
     record = log.decode(line)
@@ -94,7 +94,7 @@ def test_hostile_values_stay_on_one_line(tmp_path: Path) -> None:
     assert record["message"].endswith(": a?b?[31m?")
 
 
-def test_only_a_torn_line_is_lost(tmp_path: Path) -> None:
+def test_torn_write_loses_only_the_incomplete_event(tmp_path: Path) -> None:
     whole = tmp_path / "whole"
     writer = EventLog(whole)
     for number in range(3):
@@ -130,7 +130,7 @@ def test_corrupted_line_is_skipped(tmp_path: Path) -> None:
     assert [each["n"] for each in log.read(path)] == [number for number in range(5) if number != victim]
 
 
-def test_files_are_rotated_and_numbering_continues(tmp_path: Path) -> None:
+def test_sequence_numbers_continue_across_log_rotation(tmp_path: Path) -> None:
     path = tmp_path / "events.log"
     writer = EventLog(path, limit_bytes=1000)
     for number in range(200):
@@ -145,7 +145,9 @@ def test_files_are_rotated_and_numbering_continues(tmp_path: Path) -> None:
     assert log.last_sequence(path) == 200
 
 
-def test_disk_error_is_raised_by_write_but_not_by_note(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_write_method_raises_disk_errors_but_note_method_suppresses_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     recorder = Recorder(EventLog(tmp_path / "events.log"), NODE, NOWHERE)
     recorder.write("storage-well")
 
@@ -190,7 +192,7 @@ def listener(path: Path) -> socket.socket:
     return found
 
 
-def test_the_journal_is_preferred_and_sending_never_blocks(tmp_path: Path) -> None:
+def test_system_log_prefers_journald_to_syslog_and_never_blocks(tmp_path: Path) -> None:
     outlet = SystemLog(journal=str(tmp_path / "journal"), syslog=str(tmp_path / "log"))
     assert outlet.send(event()) == "", "nobody runs"
     with listener(tmp_path / "log") as daemon:
@@ -207,7 +209,7 @@ def test_the_journal_is_preferred_and_sending_never_blocks(tmp_path: Path) -> No
     assert sent > 0, "a daemon that does not read holds up nobody"
 
 
-def test_a_large_event_reaches_the_journal_as_a_sealed_file(tmp_path: Path) -> None:
+def test_large_event_is_sent_to_journald_as_a_sealed_memfd(tmp_path: Path) -> None:
     large = event("node-failed", reason="x" * 500_000)
     with listener(tmp_path / "journal") as journal:
         outlet = SystemLog(journal=str(tmp_path / "journal"), syslog=None)
@@ -262,7 +264,7 @@ def test_large_event_is_not_sent_to_the_journal_if_memfd_create_fails(
         assert outlet.send(event("node-failed", reason="x" * 500_000)) == ""
 
 
-def test_a_line_is_one_json_document(tmp_path: Path) -> None:
+def test_event_log_line_contains_a_checksum_and_a_json_object(tmp_path: Path) -> None:
     path = tmp_path / "events.log"
     EventLog(path).append({"text": "é\u2028", "sequence": 0})
     checksum, _, body = path.read_bytes().rstrip(b"\n").partition(b" ")

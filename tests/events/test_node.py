@@ -84,7 +84,7 @@ def test_join_and_removal_logs_identify_members_by_name(tmp_path: Path, caplog: 
 
 
 @pytest.mark.parametrize("origin", ["init", "restore"])
-def test_first_changes_of_a_new_cluster_are_recorded_even_if_the_auditor_is_delayed(
+def test_initial_cluster_changes_are_recorded_even_if_auditing_starts_late(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, origin: str
 ) -> None:
     path, listen = tmp_path / "init", ("127.0.0.1", free_ports(1)[0])

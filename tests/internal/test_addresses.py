@@ -82,7 +82,7 @@ def test_bare_ip_address_is_not_split_when_the_port_is_optional(host: str) -> No
 
 
 @given(st.ip_addresses(v=6).map(str), ports)
-def test_unbracketed_ipv6_with_a_required_port_stays_backward_compatible(host: str, port: int) -> None:
+def test_unbracketed_ipv6_address_with_a_port_is_parsed_as_in_earlier_releases(host: str, port: int) -> None:
     text = f"{host}:{port}"
     for name in ("command", "policy", "postfix"):
         assert NEED_A_PORT[name](text) == (host, port)
@@ -91,7 +91,7 @@ def test_unbracketed_ipv6_with_a_required_port_stays_backward_compatible(host: s
         to_address(text, "listen")
 
 
-def test_the_command_warns_of_an_ambiguous_address(capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_warns_about_an_ambiguous_ipv6_address(capsys: pytest.CaptureFixture[str]) -> None:
     Address().convert("[::1]:9777", None, None)
     assert capsys.readouterr().err == ""
     Address().convert("::1:9777", None, None)
@@ -130,14 +130,14 @@ def test_invalid_address_error_shows_the_correct_format(reader: str, text: str, 
         (READERS["syslog"], "2001:db8::1:514", "udp://[2001:db8::1]:514 or udp://[2001:db8::1:514]:PORT"),
     ],
 )
-def test_address_in_the_format_of_another_option_gets_a_suggested_correction(
+def test_error_suggests_a_correction_for_an_address_in_another_options_format(
     read: Reader, text: str, spelling: str
 ) -> None:
     with pytest.raises(REFUSALS, match=re.escape(f"write {spelling}")):
         read(text)
 
 
-def test_bracketed_host_list_stays_backward_compatible() -> None:
+def test_bracketed_host_list_is_still_accepted() -> None:
     assert roster._hosts("[mx1, mx2]", "peers", {}) == {"mx1": ("mx1", 9777), "mx2": ("mx2", 9777)}
     assert Nameservers.of("[192.0.2.1, ::1]") == Nameservers((("192.0.2.1", 53), ("::1", 53)))
 

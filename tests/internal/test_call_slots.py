@@ -10,7 +10,7 @@ from raftcluster.internal.waiting import call_slots
 from raftcluster.internal.waiting.call_slots import CALLS_AT_ONCE, CallSlots
 
 
-def test_reads_that_succeed_all_get_a_slot_however_long_they_wait(monkeypatch) -> None:
+def test_queued_reads_do_not_time_out_while_earlier_reads_succeed(monkeypatch) -> None:
     finished = []
     monkeypatch.setattr(call_slots, "time", SimpleNamespace(monotonic=lambda: 10 * len(finished)))
     slots = CallSlots()
@@ -31,7 +31,7 @@ def test_reads_that_succeed_all_get_a_slot_however_long_they_wait(monkeypatch) -
     assert max(asyncio.run(work())) == CALLS_AT_ONCE
 
 
-def test_without_a_quorum_overdue_reads_are_not_sent_and_local_ones_pass() -> None:
+def test_expired_reads_fail_without_blocking_local_reads_when_quorum_is_lost() -> None:
     slots = CallSlots()
     sent: list[int] = []
 

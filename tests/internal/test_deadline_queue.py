@@ -10,7 +10,7 @@ from raftcluster.internal.throttling.deadline_queue import MAX_IN_FLIGHT, MAX_WA
 
 
 @pytest.mark.parametrize("size", [5, 20, 400])
-def test_server_keeps_its_goodput_at_three_times_its_rate(size):
+def test_server_maintains_goodput_when_load_is_three_times_its_capacity(size):
     """The server finishes one ticket in each step of 10 ms, also if it has expired."""
     queue = DeadlineQueue()
     started = deque()
@@ -27,7 +27,7 @@ def test_server_keeps_its_goodput_at_three_times_its_rate(size):
     assert sum(is_timely[-1_000:]) >= 700
 
 
-def test_earliest_deadline_starts_first_and_nearly_expired_work_last():
+def test_work_is_admitted_in_deadline_order_unless_it_is_about_to_expire():
     queue = DeadlineQueue()
     for name, end in {"patient": 60, "urgent": 4, "also urgent": 4, "pressed": 2, "expired": 1}.items():
         queue.enqueue(Ticket(name, MAX_IN_FLIGHT, end), 0)
@@ -40,7 +40,7 @@ def test_earliest_deadline_starts_first_and_nearly_expired_work_last():
     assert [each.work for each in queue.expire(1.5)] == ["expired"]
 
 
-def test_full_queue_takes_no_more_work():
+def test_full_queue_rejects_new_work():
     queue = DeadlineQueue()
     assert queue.enqueue(Ticket(None, MAX_WAITING, 1), 0)
     assert not queue.enqueue(Ticket(None, 1, 1), 0)

@@ -25,19 +25,19 @@ def ask():
     test_is_over.set()
 
 
-def test_all_members_are_asked_at_the_same_time():
+def test_all_members_are_queried_concurrently():
     all_asked = threading.Barrier(3, timeout=60)
     answers = fan_out.ask_all("asking", lambda member: all_asked.wait(), ["mx1", "mx2", "mx3"], math.inf)
     assert sorted(answers) == ["mx1", "mx2", "mx3"]
 
 
-def test_completed_answers_are_returned_after_the_deadline(ask):
+def test_completed_responses_are_returned_even_if_the_deadline_has_passed(ask):
     questions = fan_out.start_questions("asking", ask, ["late", "mx1", "mx2"])
     eventually(lambda: questions["mx1"].done() and questions["mx2"].done())
     assert dict(fan_out.answers_within(questions, 0)) == {"mx1": "MX1", "mx2": "MX2"}
 
 
-def test_slow_member_does_not_delay_other_answers_and_waiting_can_be_canceled(ask):
+def test_slow_member_does_not_delay_responses_from_other_members(ask):
     stop = threading.Event()
     answers = fan_out.answers_within(fan_out.start_questions("asking", ask, ["late", "mx1"]), math.inf, stop.is_set)
     assert next(answers) == ("mx1", "MX1")
@@ -50,6 +50,6 @@ def test_failed_request_is_logged_and_omitted_from_the_results(ask, caplog):
     eventually(lambda: "KeyError" in caplog.text)
 
 
-def test_failure_to_start_a_thread_is_raised(ask):
+def test_thread_start_failure_is_propagated_to_the_caller(ask):
     with no_more_threads(left=1), pytest.raises(RuntimeError):
         fan_out.ask_all("asking", ask, ["mx1", "mx2"], math.inf)

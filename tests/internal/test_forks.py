@@ -103,7 +103,7 @@ def in_fork(work: Callable[[], object]) -> int:
     return os.waitstatus_to_exitcode(os.waitpid(program, 0)[1])
 
 
-def test_closing_the_service_in_a_fork_does_not_affect_the_parent(tmp_path: Path) -> None:
+def test_closing_the_service_in_a_forked_child_does_not_affect_the_parent(tmp_path: Path) -> None:
     path = init_node(tmp_path)
     sockets = {"policy": f"unix:{tmp_path}/policy", "workers": tmp_path / "w.sock"}
     with Service(path, **sockets) as service, Worker(tmp_path / "w.sock") as worker:
@@ -122,7 +122,7 @@ def test_closing_the_service_in_a_fork_does_not_affect_the_parent(tmp_path: Path
             Node.open(path)
 
 
-def test_worker_reconnects_in_a_fork_and_the_parent_keeps_its_lease(tmp_path: Path) -> None:
+def test_worker_reconnects_in_a_forked_child_without_releasing_the_parents_lease(tmp_path: Path) -> None:
     with (
         Service(init_node(tmp_path), policy=None, workers=tmp_path / "w.sock", ready_seconds=60) as service,
         Worker(tmp_path / "w.sock", timeout=60) as worker,
@@ -155,7 +155,7 @@ def test_links_to_other_members_survive_forks(tmp_path: Path) -> None:
         eventually(lambda: all(len(node.mesh.links()) == 1 for node in cluster.nodes.values()), what="both are linked")
 
 
-def test_descriptor_reused_by_the_application_stays_open_in_forks(tmp_path: Path) -> None:
+def test_descriptor_reused_by_the_application_stays_open_in_a_forked_child(tmp_path: Path) -> None:
     Node.open(init_node(tmp_path)).close()
     kept = [os.open(ROOT / "README.md", os.O_RDONLY) for _ in range(40)]
     try:

@@ -14,7 +14,7 @@ BY_NAME = re.compile(r"""\b(?:pip3?|pipx|uv tool|uv|poetry) (?:install|add)(?: -
 
 
 @pytest.mark.parametrize("extra", install_advice.EXTRA_REQUIREMENTS)
-def test_suggested_command_installs_the_requirements_of_the_extra(extra):
+def test_suggested_command_installs_the_optional_dependencies(extra):
     project = tomllib.loads((checkout.ROOT / "pyproject.toml").read_text())["project"]
     command = shlex.split(install_advice.extra_remedy(extra).partition(": ")[2])
     assert command == [sys.executable, "-m", "pip", "install", *project["optional-dependencies"][extra]]
@@ -29,7 +29,7 @@ def test_suggested_command_uses_uv_or_ensurepip_if_pip_is_missing(has_uv, expect
     assert expected in install_advice.extra_remedy("web")
 
 
-def test_no_code_or_page_installs_raftcluster_by_its_name():
+def test_code_and_docs_never_install_raftcluster_from_a_package_index():
     assert BY_NAME.search("python -m pip install -U 'raftcluster[web]'")
     paths = [each for each in checkout.files() if each.suffix in (".py", ".md", ".sh") and each.parts[0] != "tests"]
     assert [path for path in paths if BY_NAME.search((checkout.ROOT / path).read_text())] == []

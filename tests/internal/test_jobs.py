@@ -40,7 +40,7 @@ def test_only_persistent_failures_raise_an_alarm(history: list[str | float]) -> 
 
 
 @given(st.lists(st.integers(0, 2 * int(HANG_SECONDS))))
-def test_step_counts_as_hung_only_while_it_makes_no_progress(gaps: list[int]) -> None:
+def test_job_is_reported_as_hung_only_while_it_makes_no_progress(gaps: list[int]) -> None:
     jobs = Jobs()
     job = Job(jobs, "it is not done")
     with job.step():
@@ -87,7 +87,7 @@ def run_probes(jobs: Jobs, seconds: float) -> None:
 
 @pytest.mark.slow
 @given(st.integers(1, 5), st.integers(0, 300))
-def test_without_traffic_the_alarm_lasts_as_long_as_the_fault(attempts: int, seconds: int) -> None:
+def test_alarm_for_an_idle_job_persists_until_the_fault_is_fixed(attempts: int, seconds: int) -> None:
     faults = [OSError(errno.EROFS, "Read-only file system")]
 
     def probe() -> None:
@@ -107,7 +107,7 @@ def test_without_traffic_the_alarm_lasts_as_long_as_the_fault(attempts: int, sec
     assert jobs.due_probes() == []
 
 
-def test_a_probe_that_misses_the_fault_does_not_hide_failing_attempts() -> None:
+def test_successful_health_probe_does_not_mask_repeated_job_failures() -> None:
     jobs = Jobs()
     job = Job(jobs, "it is not done", probe=lambda: None)
     for _ in range(FAILURES):

@@ -73,7 +73,7 @@ def handler(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
-def test_cluster_survives_the_loss_of_a_node_and_closes_while_a_handler_hangs(tmp_path, handler, caplog, monkeypatch):
+def test_blocked_log_handler_does_not_stall_the_cluster(tmp_path, handler, caplog, monkeypatch):
     monkeypatch.setattr(log_queue, "FLUSH_SECONDS", 0.01)
     caplog.set_level(logging.INFO, "raftcluster")
     handler.filters.clear()
@@ -88,7 +88,7 @@ def test_cluster_survives_the_loss_of_a_node_and_closes_while_a_handler_hangs(tm
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
-def test_handler_may_call_the_node_and_close_flushes(tmp_path, handler, caplog):
+def test_log_handler_can_call_the_node_without_deadlocking(tmp_path, handler, caplog):
     caplog.set_level(logging.INFO, "raftcluster")
     handler.thawed.set()
     handler.take_over()
@@ -113,7 +113,7 @@ def test_application_handler_receives_records_synchronously_in_a_test_cluster(ha
         assert on_library_thread(log_and_read_records) == ["at once"]
 
 
-def test_record_keeps_its_origin_arguments_and_handlers(handler):
+def test_queued_record_preserves_its_source_location_and_arguments(handler):
     handler.hang()
     peers, error = ["mx1"], ValueError()
     on_library_thread(log.error, "peers: %s", peers, exc_info=error)
@@ -127,7 +127,7 @@ def test_record_keeps_its_origin_arguments_and_handlers(handler):
     assert (warning.msg, warning.pathname) == ("peer %s", __file__)
 
 
-def test_filter_is_queued_with_the_callers_context_but_without_its_request_ids(handler, monkeypatch):
+def test_log_filter_runs_in_the_callers_context_without_inheriting_request_ids(handler, monkeypatch):
     handler.hang()
     request, seen = ContextVar("request"), []
     monkeypatch.setattr(log, "filters", [lambda _: seen.append((request.get(), request_ids._ids.get()))])
@@ -140,7 +140,7 @@ def test_filter_is_queued_with_the_callers_context_but_without_its_request_ids(h
     assert seen == [(1, None)]
 
 
-def test_full_queue_reports_drops_in_place_and_keeps_critical_records(handler, monkeypatch):
+def test_full_queue_reports_dropped_records_and_keeps_critical_records(handler, monkeypatch):
     monkeypatch.setattr(log_queue, "LOG_LINES", 2)
     monkeypatch.setattr(log_queue, "LIVE_TRACEBACKS", 1)
     handler.hang()
@@ -153,7 +153,7 @@ def test_full_queue_reports_drops_in_place_and_keeps_critical_records(handler, m
     assert (handler.records[2].exc_info, handler.records[2].exc_text) == (None, "ValueError: cause")
 
 
-def test_flush_that_times_out_prints_critical_records(handler, monkeypatch, capfd):
+def test_critical_records_are_printed_to_stderr_when_a_flush_times_out(handler, monkeypatch, capfd):
     monkeypatch.setattr(log_queue, "FLUSH_SECONDS", 0.01)
     monkeypatch.setattr(log_queue, "STDERR_SECONDS", SECONDS)
     handler.hang()
@@ -162,7 +162,7 @@ def test_flush_that_times_out_prints_critical_records(handler, monkeypatch, capf
     assert "records have not been written\nraftcluster: fatal\n" in capfd.readouterr().err
 
 
-def test_failing_handler_gets_later_records(handler, capsys):
+def test_handler_still_receives_records_after_raising_an_exception(handler, capsys):
     handler.hang()
     handler.addFilter(lambda record: record.msg != "bad" or sys.exit())
     log.warning("bad")
@@ -180,7 +180,7 @@ def test_caplog_and_assert_logs_capture_records_while_another_handler_hangs(hand
     assert captured.output == ["WARNING:raftcluster.example:second"]
 
 
-def test_foreign_logger_is_queued_only_on_the_librarys_threads(handler, monkeypatch):
+def test_third_party_log_records_are_queued_only_on_library_threads(handler, monkeypatch):
     queue_foreign_loggers("foreign")
     foreign, seen = logging.getLogger("foreign"), []
     monkeypatch.setattr(foreign, "propagate", False)
@@ -192,7 +192,7 @@ def test_foreign_logger_is_queued_only_on_the_librarys_threads(handler, monkeypa
     assert seen == ["application", "library"]
 
 
-def test_serve_queues_all_loggers_while_standard_error_hangs(monkeypatch):
+def test_serve_command_queues_all_log_records_while_stderr_is_blocked(monkeypatch):
     thawed, written = threading.Event(), []
     stream = SimpleNamespace(write=lambda text: thawed.wait() and written.append(text), flush=lambda: None)
     with monkeypatch.context() as patch, ExitStack() as cleanup:
@@ -239,6 +239,6 @@ thawed.set()
 
 
 @pytest.mark.slow
-def test_forked_children_log_only_their_own_records_and_exit_flushes():
+def test_forked_child_does_not_repeat_the_parents_queued_records():
     printed = subprocess.check_output([sys.executable, "-c", FORKING_PROGRAM], text=True, timeout=SECONDS)
     assert printed.split() == ["child", "threadless", "one", "two"]

@@ -29,7 +29,7 @@ def anonymous_bytes() -> int:
     return int(found[1]) * 1024
 
 
-def test_trim_returns_free_memory_of_every_arena() -> None:
+def test_trim_releases_free_memory_from_every_arena() -> None:
     kept: list[list[bytes]] = []
 
     def fill() -> None:
@@ -46,7 +46,7 @@ def test_trim_returns_free_memory_of_every_arena() -> None:
 
 
 @pytest.mark.slow
-def test_trimmer_returns_free_memory_periodically(monkeypatch):
+def test_trimmer_releases_free_memory_periodically(monkeypatch):
     monkeypatch.setattr(malloc, "TRIM_SECONDS", 0.01)
     with closing(malloc.Trimmer()) as trimmer:
         trimmer.start()
@@ -57,7 +57,7 @@ def test_trimmer_returns_free_memory_periodically(monkeypatch):
             eventually(lambda wanted=wanted: anonymous_bytes() < wanted, PATIENCE_SECONDS, "the gaps are returned")
 
 
-def test_cyclic_garbage_is_collected_less_often() -> None:
+def test_gc_threshold_is_raised_temporarily_and_then_restored() -> None:
     class Node:
         def __init__(self) -> None:
             self.itself = self
@@ -128,7 +128,7 @@ print(held() - before)
 
 
 @pytest.mark.slow
-def test_lean_mode_returns_freed_large_blocks_despite_fragmentation() -> None:
+def test_lean_mode_releases_large_freed_blocks_despite_fragmentation() -> None:
     def kib(how: str) -> int:
         command = [sys.executable, "-c", LARGE, how]
         return int(subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout)

@@ -24,7 +24,7 @@ def test_get_with_a_tiny_timeout_does_not_hang(seconds):
 
 
 @pytest.mark.parametrize("seconds", [60, None])
-def test_the_items_of_another_thread_arrive_in_order(seconds):
+def test_items_from_another_thread_arrive_in_order(seconds):
     questions = SimpleQueue()
     answers = SimpleQueue()
 

@@ -8,7 +8,7 @@ import pytest
 from raftcluster.internal.concurrency.reading import Reading
 
 
-def test_an_exit_on_the_thread_does_not_end_the_event_loop():
+def test_system_exit_in_a_background_thread_does_not_stop_the_event_loop():
     async def read():
         return await asyncio.create_task(Reading(sys.exit, 0).get())
 

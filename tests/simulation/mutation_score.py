@@ -7,7 +7,7 @@ from raftcluster.consensus.guard import GUARDS
 from tests.support import checkout
 
 
-def test_the_mutation_score_is_all_of_all() -> None:
+def test_mutation_run_kills_every_mutant() -> None:
     ran = subprocess.run(
         [sys.executable, "-m", "tests.simulation", "--mutation"],
         cwd=checkout.ROOT,

@@ -85,7 +85,7 @@ def test_log_is_compacted_when_no_member_will_request_it(cause):
 
 
 @pytest.mark.parametrize("is_released", [False, True])
-def test_member_gets_no_entries_during_a_snapshot_transfer_and_needs_only_one_snapshot(is_released):
+def test_leader_sends_no_entries_to_a_member_during_its_snapshot_transfer(is_released):
     cluster = without_n3(is_released=is_released, absent_seconds=0)
 
     # n3 returns, and starts to fetch a snapshot.

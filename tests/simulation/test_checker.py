@@ -42,7 +42,7 @@ def history_alone(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("history_alone")
-def test_linearizability_check_detects_acknowledgements_of_unsynced_entries() -> None:
+def test_linearizability_check_detects_entries_acknowledged_before_fsync() -> None:
     assert simulate("objects", 520).violations == []
     assert "none of these can follow" in simulate("objects", 520, ["ack_gate"]).violations[0]
 
@@ -116,5 +116,5 @@ def test_greylist_checker_accepts_a_pass_after_the_delay() -> None:
         ([(1_000, False, 1_000), (2_000, False, 2_000)], "the first attempt moves"),
     ],
 )
-def test_forbidden_verdicts_are_detected(checks: list[tuple[int, bool, int]], expected: str) -> None:
+def test_greylist_checker_detects_invalid_verdicts(checks: list[tuple[int, bool, int]], expected: str) -> None:
     assert expected in greylist_violations(*checks)[0]

@@ -128,7 +128,7 @@ def test_requests_are_pipelined_over_high_latency_links():
 
 
 @pytest.mark.slow
-def test_a_far_voter_gets_few_appends_and_its_callers_wait_one_round_trip():
+def test_batching_appends_to_a_distant_voter_does_not_delay_its_clients():
     run = DistantRun(0, 0, FAR)
     messages = run.count_messages()
 
@@ -182,7 +182,7 @@ def test_one_distant_host_does_not_slow_down_failover(distances):
 @pytest.mark.slow
 @pytest.mark.parametrize("voters", [3, 5])
 @pytest.mark.parametrize("seed", range(3))
-def test_far_followers_replace_a_killed_leader_promptly_and_in_one_election(voters, seed):
+def test_distant_followers_replace_a_crashed_leader_in_one_election(voters, seed):
     run = DistantRun(*[FAR / 2] * voters, seed=seed)
     run.load(["n1", "n2"], rate=10, seconds=1)
     term = run.processes["n1"].replica.engine.term
@@ -227,14 +227,14 @@ def test_brief_reconnects_do_not_trigger_an_election(is_replaced, seed):
 
 
 @pytest.mark.parametrize(("distances", "near"), [((0, 0, 0.04), "n2"), ((0, 0.04, 0), "n3")])
-def test_a_leader_that_stops_hands_over_to_the_near_voter(distances, near):
+def test_leadership_transfer_prefers_the_nearest_voter(distances, near):
     run = DistantRun(*distances)
     run.transfer(None)
     run.wait(2)
     assert run.leader() == near
 
 
-def test_a_leader_that_stops_hands_over_to_the_far_voter_if_the_near_one_is_behind():
+def test_leadership_transfer_picks_a_distant_voter_if_the_nearest_voter_lags():
     run = DistantRun(0, 0, FAR)
     run.processes["n2"].paused_until = run.scheduler.time + 100
     run.load(["n1"], rate=1, seconds=1)
@@ -253,7 +253,7 @@ def test_operation_still_in_transit_is_not_resent():
     assert messages["n1", "forward"] == 1
 
 
-def test_an_operation_that_the_leader_has_dropped_is_sent_again():
+def test_follower_resends_an_operation_dropped_by_the_leader():
     run = DistantRun(0, 0, FAR, bounds=Bounds(queue=1))
     run.check("n3")
     run.check("n3")

@@ -673,7 +673,9 @@ def test_follower_with_a_divergent_log_catches_up_over_several_batches(
 
 
 @pytest.mark.slow
-def test_a_leader_without_a_snapshot_does_not_spin(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_leader_without_a_snapshot_does_not_flood_a_lagging_follower(
+    engine: str, make_cluster: Callable[..., AnyCluster]
+) -> None:
     cluster = make_cluster(keep_entries=0)
     cluster.elect("n1", ["n2"])
     cluster.run_rounds(THREE)
@@ -724,7 +726,9 @@ def test_rejoining_node_does_not_depose_a_healthy_leader(engine: str, make_clust
     assert_only_on_stock(engine, cluster.term("n1") > term)
 
 
-def test_a_deposed_leader_learns_the_new_term(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
+def test_deposed_leader_steps_down_after_contacting_a_node_in_a_newer_term(
+    engine: str, make_cluster: Callable[..., AnyCluster]
+) -> None:
     """An append of an old term gets no reply, so its sender remains leader until a timeout of 30 s."""
     cluster = make_cluster()
     cluster.elect("n1", ["n2"])

@@ -36,7 +36,7 @@ def broken_rules(monkeypatch: pytest.MonkeyPatch) -> str:
     return "\n".join(run.run().violations)
 
 
-def test_host_stuck_on_a_snapshot_is_detected_as_lagging_and_does_not_report_ok(
+def test_node_stuck_waiting_for_a_snapshot_does_not_report_healthy(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     found = broken_rules(monkeypatch)
@@ -44,7 +44,7 @@ def test_host_stuck_on_a_snapshot_is_detected_as_lagging_and_does_not_report_ok(
     assert "said OK" not in found
 
 
-def test_health_checker_detects_the_false_ok_of_release_0_3(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_health_checker_detects_a_joining_node_that_falsely_reports_healthy(monkeypatch: pytest.MonkeyPatch) -> None:
     """That release reported OK without evidence of progress, and a joining host ignored its log and its checks."""
     find_progress = AlarmTracker._find_progress
 

@@ -133,7 +133,7 @@ def test_pending_read_fails_when_the_leader_disconnects() -> None:
     assert outcomes == ["failed"]
 
 
-def test_a_read_whose_probe_is_lost_is_confirmed_by_the_next_one() -> None:
+def test_read_is_confirmed_by_the_next_probe_if_the_first_probe_is_lost() -> None:
     cluster = cluster_with_leader()
     leader, outcomes = cluster.nodes["n1"], []
 
@@ -148,7 +148,7 @@ def test_a_read_whose_probe_is_lost_is_confirmed_by_the_next_one() -> None:
     assert outcomes == [1, 2]
 
 
-def test_ack_of_an_unsent_probe_does_not_confirm_a_read() -> None:
+def test_ack_for_an_unsent_probe_does_not_confirm_a_read() -> None:
     cluster = cluster_with_leader()
     leader, outcomes = cluster.nodes["n1"], []
     leader.deliver("n3", {"type": "read_ack", "term": cluster.term("n1"), "number": 1000})
@@ -164,7 +164,7 @@ def test_follower_does_not_forward_a_transfer_request_back_to_the_leader() -> No
     assert not [m for m in cluster.queues["n2", "n1"] if m["type"] == "transfer"]
 
 
-def test_votes_of_other_terms_are_not_kept() -> None:
+def test_votes_from_other_terms_are_discarded() -> None:
     cluster = cluster_with_leader()
     for term in range(1000, 2000):
         cluster.nodes["n2"].deliver("n3", {"type": "response_vote", "term": term})
@@ -293,7 +293,7 @@ class SizedResults(History):
         return "x" * command
 
 
-def test_oversized_result_rolls_back_its_operation() -> None:
+def test_operation_is_rolled_back_if_its_result_is_too_large() -> None:
     applier = Applier([SizedResults(cluster_with_leader(), "n1")], MemoryTables(MemoryDisk(), auto=True), 10, 0)
     packed = [
         operations.encode_operation(Operation("history", bytes([n] * 16), 0, [limits.RESULT_BYTES + n * 9 - 9]))

@@ -110,7 +110,7 @@ class TwoSiteCluster(LightCluster):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("size", "far"), [(3, ["n1"]), (5, ["n1", "n2"])])
-def test_leadership_moves_once_to_the_majority_site(size, far):
+def test_leadership_moves_once_to_the_site_with_the_most_voters(size, far):
     sites = TwoSiteCluster(size, far=far, jitter=0.02)
     term = sites.term()
     assert sites.wait_for_leader(*(sites.nodes.keys() - set(far)))
@@ -129,12 +129,12 @@ def test_leadership_moves_once_to_the_majority_site(size, far):
         pytest.param({"far": ["n1"], "released": ["n1"]}, id="a leader of release 0.2"),
     ],
 )
-def test_leadership_stays_without_a_clearly_better_candidate(layout):
+def test_leader_does_not_change_without_a_clearly_better_candidate(layout):
     assert TwoSiteCluster(**layout).leader_is_stable()
 
 
 @pytest.mark.parametrize("busy", [["n1"], ["n2", "n3"]])
-def test_slow_responses_of_a_busy_host_do_not_move_the_leadership(busy):
+def test_slow_responses_from_a_busy_host_do_not_trigger_a_leader_change(busy):
     sites = TwoSiteCluster()
     sites.busy = dict.fromkeys(busy, 0.1)
     for node in sites.nodes.values():
@@ -143,7 +143,7 @@ def test_slow_responses_of_a_busy_host_do_not_move_the_leadership(busy):
 
 
 @pytest.mark.parametrize("other", ["arbiters", "released"])
-def test_arbiter_or_old_version_node_is_not_chosen_as_leader(other):
+def test_arbiter_or_outdated_node_is_not_chosen_as_leader(other):
     sites = TwoSiteCluster(far=["n1"], **{other: ["n2"]})
     sites.prefer("n2")
     assert sites.wait_for_leader("n2", "n3")
@@ -171,14 +171,14 @@ def test_nearest_preferred_host_becomes_leader():
     assert sites.wait_for_leader("n2")
 
 
-def test_a_preferred_host_with_a_wrong_clock_is_not_chosen():
+def test_preferred_host_with_clock_skew_is_not_chosen_as_leader():
     sites = TwoSiteCluster()
     sites.nodes["n2"].replica.clock.wall = lambda: 1000 * (sites.scheduler.time + 60)
     sites.prefer("n2")
     assert sites.leader_is_stable()
 
 
-def test_preferred_host_is_chosen_only_when_connected_to_all_peers():
+def test_preferred_host_becomes_leader_only_when_connected_to_all_peers():
     sites = TwoSiteCluster()
     sites.network.block("n2", "n3")
     sites.network.block("n3", "n2")
@@ -188,7 +188,7 @@ def test_preferred_host_is_chosen_only_when_connected_to_all_peers():
     assert sites.wait_for_leader("n2")
 
 
-def test_a_preferred_host_whose_disk_has_stalled_is_not_offered_the_leadership():
+def test_leadership_is_not_transferred_to_a_preferred_host_with_a_stalled_disk():
     sites = TwoSiteCluster()
     sites.nodes["n2"].disk.start_writes = lambda: None
     sites.prefer("n2")
@@ -200,7 +200,7 @@ def test_a_preferred_host_whose_disk_has_stalled_is_not_offered_the_leadership()
 
 
 @pytest.mark.slow
-def test_backoff_for_a_crashing_preferred_host_grows_until_the_preference_is_set_again():
+def test_leadership_transfers_back_off_when_the_preferred_host_keeps_crashing():
     first_wait, second_wait, *_ = PASS_OVER_SECONDS
     sites = TwoSiteCluster()
     sites.prefer("n2")
@@ -236,7 +236,7 @@ def test_preferred_host_regains_leadership_without_backoff_after_a_planned_stop(
         assert sites.wait_for_leader("n1")
 
 
-def test_preferred_leader_that_resigns_is_not_chosen_again_at_once():
+def test_preferred_leader_is_not_reelected_immediately_after_resigning():
     sites = TwoSiteCluster()
     sites.prefer("n1")
     sites.wait(2)

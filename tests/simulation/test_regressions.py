@@ -70,7 +70,7 @@ def test_follower_retries_forwarding_after_a_failed_send() -> None:
     assert caller.results == [[0, 1]]
 
 
-def test_abandoned_operation_stays_pending_for_a_second_caller() -> None:
+def test_operation_stays_pending_when_one_of_two_callers_gives_up() -> None:
     """The first caller used to be told 'not applied', although the operation was then applied for the second."""
     cluster = GuardedCluster(["n1"])
     replica, first, second = cluster.nodes["n1"], Caller(), Caller()
@@ -155,7 +155,7 @@ def test_isolated_learner_reports_no_leader() -> None:
     assert (learner.has_leader, cluster.nodes["n1"].has_leader) == (False, True)
 
 
-def test_apply_hook_gets_the_snapshot_index_after_an_install() -> None:
+def test_apply_hook_receives_the_snapshot_index_after_a_snapshot_install() -> None:
     """The hook used to get the log's last entry, which may not even be committed."""
     cluster = GuardedCluster(THREE, keep_entries=0)
     cluster.elect("n1", ["n2"])
@@ -222,7 +222,7 @@ def test_follower_of_a_partitioned_leader_reports_stale_state() -> None:
     assert cluster.nodes["n2"].queries.staleness() > 2.0
 
 
-def test_leader_stops_appending_while_it_cannot_apply() -> None:
+def test_leader_stops_appending_entries_while_its_write_buffer_is_full() -> None:
     """When a slow disk had filled the overlay, the leader used to keep appending, including every retry."""
     cluster = GuardedCluster(["n1"])
     replica = cluster.nodes["n1"]
@@ -239,7 +239,7 @@ def test_leader_stops_appending_while_it_cannot_apply() -> None:
     assert replica.journal.last[1] == replica.engine.applied + 2
 
 
-def test_under_load_the_second_entry_in_flight_is_no_smaller_than_the_first() -> None:
+def test_busy_leader_delays_a_second_in_flight_entry_until_it_is_as_large_as_the_first() -> None:
     """Sending a second entry of any size used to make three small entries of what two large ones carry.
 
     That cost a third of the rate.
@@ -425,7 +425,7 @@ def test_single_node_does_not_busy_wait_on_a_slow_disk() -> None:
 
 
 @pytest.mark.parametrize(("is_late", "terms"), [(True, 1), (False, 0)])
-def test_append_cancels_a_campaign_unless_the_leader_is_slow(is_late: bool, terms: int) -> None:
+def test_append_entries_cancels_a_pending_election_unless_the_leader_is_slow(is_late: bool, terms: int) -> None:
     """An append arrives between the last grant of a pre-vote and the next tick."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
@@ -445,7 +445,7 @@ def test_append_cancels_a_campaign_unless_the_leader_is_slow(is_late: bool, term
     assert (cluster.term("n2") - term, cluster.errors) == (terms, [])
 
 
-def test_concurrent_transfer_requests_start_only_one_campaign() -> None:
+def test_concurrent_leadership_transfer_requests_start_only_one_election() -> None:
     """Each requester used to be told to campaign. They split the vote, and the former leader was elected again."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
@@ -464,7 +464,7 @@ def test_concurrent_transfer_requests_start_only_one_campaign() -> None:
     assert asked == ["n2"]
 
 
-def test_follower_with_a_full_disk_gets_no_resends_and_catches_up_later() -> None:
+def test_leader_does_not_resend_entries_while_a_followers_disk_is_full() -> None:
     """The follower used to request its missing entries after every heartbeat, and the leader resent them all."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])

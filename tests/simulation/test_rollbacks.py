@@ -30,13 +30,13 @@ def test_table_comparison_detects_divergence_caused_by_a_reused_term():
     assert uncompared.violations[0].startswith("silent difference")
 
 
-def test_intact_nodes_on_different_histories_detect_the_fork():
+def test_intact_nodes_detect_that_their_histories_have_diverged():
     outcome = simulate("rollback_recent", 891681953)
     assert outcome.violations == []
     assert outcome.counts["forks of intact nodes"] == 1
 
 
-def test_simulation_detects_a_falsely_reported_fork(monkeypatch):
+def test_simulation_detects_a_false_report_of_diverged_histories(monkeypatch):
     compare = RollbackDetector._compare
 
     def compare_wrongly(detector, peer, link):
@@ -55,7 +55,7 @@ def test_cloned_node_blocks_progress_when_the_receipt_check_is_disabled():
 
 
 @pytest.mark.slow
-def test_fork_caused_by_a_cloned_node_is_detected():
+def test_history_divergence_caused_by_a_cloned_node_is_detected():
     outcome = simulate("clone_recent", 30)
     assert outcome.violations == []
     assert outcome.counts["forks"] == 1

@@ -79,7 +79,7 @@ def test_lease_checker_accepts_a_result_reported_before_its_entry_is_checked() -
         ((["release", "job", 1], [0, False], 1_000), "the release is told"),
     ],
 )
-def test_forbidden_lease_results_are_detected(committed: tuple[list[Any], list[Any], int], expected: str) -> None:
+def test_lease_checker_detects_invalid_results(committed: tuple[list[Any], list[Any], int], expected: str) -> None:
     assert expected in check_leases((ACQUIRE, [0, [1, 10_000]], 0), committed)[0]
 
 
@@ -161,7 +161,7 @@ def test_notification_checker_accepts_a_valid_history() -> None:
         ((["forget", "pager"], [0, True], 9), "is told True"),
     ],
 )
-def test_forbidden_notification_results_are_detected(
+def test_notification_checker_detects_invalid_results(
     committed: tuple[list[Any], list[Any], int], expected: str
 ) -> None:
     _, found = check_notifications(*VALID_NOTIFICATIONS, committed)
@@ -232,7 +232,7 @@ def test_list_checker_accepts_a_valid_history() -> None:
         ((ADD, [1, "entry-exists"], 500), {}),
     ],
 )
-def test_invalid_list_results_and_contents_are_detected(
+def test_list_checker_detects_invalid_results_and_contents(
     committed: tuple[list[Any], list[Any], int], held: dict[Any, Any]
 ) -> None:
     checker, found = check_lists((ADD, [0, 1], 0), committed)
@@ -305,12 +305,14 @@ def test_quarantine_checker_accepts_a_valid_history() -> None:
         ((CAPTURE, [0, [1, 60_001]], 1), "not [0, [0, 60000]]"),
     ],
 )
-def test_forbidden_release_results_are_detected(committed: tuple[list[Any], list[Any], int], expected: str) -> None:
+def test_quarantine_checker_detects_invalid_release_results(
+    committed: tuple[list[Any], list[Any], int], expected: str
+) -> None:
     _, found = check_quarantine(HELD, GIVEN, committed)
     assert expected in found[0]
 
 
-def test_reclaimed_or_lost_delivered_message_is_detected() -> None:
+def test_quarantine_checker_detects_a_message_lost_or_claimed_again_after_delivery() -> None:
     checker, found = check_quarantine(HELD, GIVEN, (finish(1), [0, True], 500), (CLAIM, [0, [2, 1_500]], 500))
     assert "not [1, 'quarantine-delivered']" in found[0]
     checker.finish({(ID, 1): ("delivered", 1)}, {ID}, 600)

@@ -74,6 +74,6 @@ def test_long_run_skips_completed_seeds(tmp_path: Path) -> None:
     assert "2 seeds" not in second
 
 
-def test_batches_are_sent_and_repeat_earlier_ids() -> None:
+def test_batch_profile_generates_batches_with_duplicate_request_ids() -> None:
     counts = simulate("batches", 1).counts
     assert counts["batches"] > counts["repeated in a batch"] > 0

@@ -33,7 +33,7 @@ def test_virtual_soak_samples_every_replica() -> None:
         assert rows[2]["rows"] > rows[0]["rows"], "checks of new triplets come in"
 
 
-def test_growth_check_reports_a_leak_but_not_a_warm_up() -> None:
+def test_growth_check_reports_a_leak_but_ignores_growth_during_warm_up() -> None:
     level = {"objects": 5000, "bytes": 400_000, "rows": 3000}
     rising = [{name: min(value, value * n // 10) for name, value in level.items()} for n in range(48)]
     assert list(grew({"n1": rising})) == []

@@ -92,7 +92,7 @@ def test_damaged_node_is_not_excluded_if_the_quorum_needs_it():
     assert cluster.write(PATIENCE)
 
 
-def test_rolling_restart_excludes_no_node_after_a_snapshot_spreads_damage():
+def test_rolling_restart_excludes_no_node_after_a_corrupt_snapshot_is_copied():
     cluster = running()
     assert copied(cluster)[1]
     for node in cluster.running:
@@ -102,14 +102,14 @@ def test_rolling_restart_excludes_no_node_after_a_snapshot_spreads_damage():
         assert not cluster.excluded
 
 
-def test_a_leader_that_has_lost_a_whole_table_is_excluded():
+def test_leader_that_loses_an_entire_table_is_excluded():
     cluster = running(rows=3 * limits.COMPARE_SPAN_ROWS)
     leader = cluster.leader
     leader.disk.tables._view[TABLE].change(dict.fromkeys(cluster.old))
     assert cluster.run_until(lambda: cluster.has_stopped([leader]))
 
 
-def test_different_results_alone_raise_an_alarm_and_exclude_no_node():
+def test_mismatched_command_results_raise_an_alarm_without_excluding_a_node():
     cluster = running()
     odd = cluster.followers[0]
     ledger = odd.replica.applier._machines["ledger"][0]
@@ -130,7 +130,7 @@ def test_small_tables_do_not_starve_the_comparison_of_a_large_table():
     assert cluster.leader.table_comparer._cursors[TABLE] > cluster.old[before + 4 * 24]
 
 
-def test_damage_is_found_when_a_scan_stops_early_at_deleted_rows(monkeypatch):
+def test_corruption_is_detected_when_a_scan_stops_early_at_deleted_rows(monkeypatch):
     def horizon(table, start, keys):
         return next((key for key in cluster.old[::5] if table == TABLE and key > start), None)
 
@@ -171,7 +171,7 @@ def test_comparison_is_skipped_if_peers_do_not_support_it(monkeypatch):
         {"undecided": [[[TABLE, b"", None], ["n1"], []]]},
     ],
 )
-def test_a_malformed_request_is_refused(wrong):
+def test_malformed_comparison_request_is_rejected(wrong):
     cluster = running(2)
     request = {
         "type": "compare",
@@ -188,7 +188,7 @@ def test_a_malformed_request_is_refused(wrong):
 
 
 @pytest.mark.parametrize(("rows", "value_bytes"), [(10_000, 50), (100, 50_000)])
-def test_comparison_round_has_bounded_reads_and_messages_and_writes_no_entry(rows, value_bytes):
+def test_comparison_round_uses_a_bounded_number_of_reads_and_messages(rows, value_bytes):
     cluster = running(rows=rows, value=bytes(value_bytes), compare_rows=limits.COMPARE_ROWS)
     read, sent = {node: [] for node in cluster.running}, Counter()
     for node, seen in read.items():

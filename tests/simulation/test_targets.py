@@ -30,7 +30,7 @@ def test_half_hour_soak_shows_no_unbounded_growth() -> None:
     assert soak.simulation.scheduler.counts["faults"] > 5
 
 
-def test_soak_detects_a_growing_container() -> None:
+def test_soak_test_detects_a_collection_that_keeps_growing() -> None:
     soak = Soak(0.2, 1)
     leaked = 0
 

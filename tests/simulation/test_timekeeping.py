@@ -27,9 +27,9 @@ def violations_after_reelection(stamped: int) -> list[str]:
     return violations
 
 
-def test_forward_jump_is_allowed_when_the_previous_leaders_clock_state_is_lost() -> None:
+def test_time_checker_allows_a_forward_jump_when_the_previous_leaders_clock_state_is_lost() -> None:
     assert violations_after_reelection(stamped=5) == []
 
 
-def test_unjustified_forward_jump_is_reported_as_too_fast() -> None:
+def test_time_checker_reports_an_unexplained_forward_jump() -> None:
     assert [text.partition(":")[0] for text in violations_after_reelection(stamped=4)] == ["time too fast"]

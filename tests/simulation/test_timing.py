@@ -104,13 +104,13 @@ def current_leader(run: Simulation) -> Process:
 @pytest.mark.slow
 @pytest.mark.parametrize("moment", MOMENTS)
 @pytest.mark.parametrize("happening", HAPPENINGS)
-def test_greylist_delay_holds_across_all_pairs_of_nodes(happening: str, moment: str) -> None:
+def test_greylist_delay_is_enforced_across_all_pairs_of_nodes(happening: str, moment: str) -> None:
     check_all_pairs(happening, moment, DELAY)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("delay", [DELAY - 3, DELAY + 3])
-def test_delay_that_is_off_by_three_seconds_is_detected(delay: int) -> None:
+def test_timing_check_detects_a_greylist_delay_that_is_off_by_three_seconds(delay: int) -> None:
     with pytest.raises(AssertionError, match=r"passed|deferred"):
         check_all_pairs("steady", "between the two nodes", delay)
 
@@ -118,7 +118,7 @@ def test_delay_that_is_off_by_three_seconds_is_detected(delay: int) -> None:
 @pytest.mark.parametrize(
     ("happening", "seed"), [("leader killed", 2), ("leader's clock a day behind", 5), ("partition", 6)]
 )
-def test_workload_configures_the_delay_before_its_first_check(happening: str, seed: int) -> None:
+def test_workload_configures_the_greylist_delay_before_its_first_request(happening: str, seed: int) -> None:
     """With these seeds a check used to come first, after which the cluster rightly refused the test settings."""
     check_all_pairs(happening, "between the two nodes", DELAY, seed)
 

@@ -14,7 +14,7 @@ KEYS = 10_000
 
 
 @given(keys=st.lists(st.binary(max_size=20)), room=st.integers(1, 100), bits=st.integers(1, 40))
-def test_there_are_no_false_negatives(keys: list[bytes], room: int, bits: int) -> None:
+def test_bloom_filter_has_no_false_negatives(keys: list[bytes], room: int, bits: int) -> None:
     found = BloomFilter(room, bits)
     found.add(keys)
     assert all(found.may_have(key) for key in keys)
@@ -24,7 +24,7 @@ def test_there_are_no_false_negatives(keys: list[bytes], room: int, bits: int) -
     assert found.left == left, "a changed row takes no more room"
 
 
-def test_there_are_few_false_positives() -> None:
+def test_bloom_filter_false_positive_rate_is_below_one_percent() -> None:
     rng = random.Random(SEED)
     found = BloomFilter(KEYS, 16)
     found.add(rng.randbytes(16) for _ in range(KEYS))

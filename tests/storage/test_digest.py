@@ -33,7 +33,7 @@ def test_ranges_do_not_depend_on_chunk_size() -> None:
     assert ranges_of(ROWS) == ranges_of(ROWS, 7) == ranges_of(ROWS, 999)
 
 
-def test_a_table_without_rows_has_one_range() -> None:
+def test_empty_table_has_a_single_digest_range() -> None:
     (only,) = ranges_of({})
     assert (only.last, only.rows) == (None, 0)
 

@@ -32,7 +32,7 @@ with DataDirectory.open(sys.argv[1]):
 """
 
 
-def test_a_created_directory_opens_again(tmp_path: Path) -> None:
+def test_new_data_directory_can_be_reopened(tmp_path: Path) -> None:
     root = tmp_path / "var" / "cluster"
     with DataDirectory.create(root) as directory:
         assert directory.generations() == []
@@ -63,7 +63,7 @@ def test_only_the_owner_has_access_to_the_directory(tmp_path: Path) -> None:
         assert mode == (0o700 if path.is_dir() else 0o600), path
 
 
-def test_unknown_data_version_is_refused_with_a_remedy(tmp_path: Path) -> None:
+def test_unknown_data_version_error_suggests_a_fix(tmp_path: Path) -> None:
     DataDirectory.create(tmp_path / "data").close()
     (tmp_path / "data" / "VERSION").write_text("raftcluster-data 99\n")
     with pytest.raises(DataVersion) as caught:
@@ -90,7 +90,7 @@ def test_path_that_is_not_a_data_directory_is_refused(tmp_path: Path) -> None:
         DataDirectory.create(tmp_path)
 
 
-def test_creating_twice_is_refused_but_an_interrupted_creation_is_finished(tmp_path: Path) -> None:
+def test_create_rejects_an_existing_data_directory_unless_it_is_incomplete(tmp_path: Path) -> None:
     DataDirectory.create(tmp_path / "data").close()
     with pytest.raises(StorageRefusal, match="already"):
         DataDirectory.create(tmp_path / "data")
@@ -99,7 +99,7 @@ def test_creating_twice_is_refused_but_an_interrupted_creation_is_finished(tmp_p
     DataDirectory.open(tmp_path / "data").close()
 
 
-def test_begin_reuses_only_an_empty_or_resumable_directory(tmp_path: Path) -> None:
+def test_initialization_reuses_a_directory_only_if_it_is_empty_or_resumable(tmp_path: Path) -> None:
     # A directory with only a temporary file counts as empty.
     root = tmp_path / "data"
     DataDirectory.begin(root, lambda _: False).close()
@@ -257,7 +257,7 @@ def test_special_file_is_refused_without_blocking(tmp_path: Path, name: str) -> 
         (root / name).touch()
 
 
-def test_os_errors_in_an_open_directory_become_library_errors_with_a_remedy(tmp_path: Path) -> None:
+def test_os_errors_are_converted_to_library_errors_that_suggest_a_fix(tmp_path: Path) -> None:
     root = tmp_path / "data"
     DataDirectory.create(root).close()
     for number, kind in ((errno.EACCES, MissingPrivilege), (errno.ENOSPC, StorageFull), (errno.EIO, StorageFailed)):
@@ -283,7 +283,7 @@ def test_archive_search_skips_shared_directories_symlinks_and_files(tmp_path: Pa
     assert neighbours(tmp_path / "mx") == [beside, inside]
 
 
-def test_archive_search_skips_directories_of_other_users(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_archive_search_skips_directories_owned_by_other_users(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "gateway-destroyed").mkdir(mode=0o700)
     assert neighbours(tmp_path / "mx") == [tmp_path / "gateway-destroyed"]
     other_uid = os.geteuid() + 1
@@ -291,7 +291,7 @@ def test_archive_search_skips_directories_of_other_users(tmp_path: Path, monkeyp
     assert neighbours(tmp_path / "mx") == []
 
 
-def test_an_archive_of_another_user_is_not_written_to(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_archive_directory_owned_by_another_user_is_not_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     beside, inside = tmp_path / "mx-destroyed", tmp_path / "mx" / "destroyed"
     assert archive(tmp_path / "mx") == beside
     beside.mkdir(mode=0o700)

@@ -91,7 +91,7 @@ def test_snapshot_size_estimate_is_not_skewed_by_a_large_row(tmp_path: Path) -> 
         assert store.estimate_snapshot_bytes() == pytest.approx(500_000 + 10_000 * (16 + ROW_BYTES), rel=0.2)
 
 
-def test_a_snapshot_reader_gets_an_error_when_another_snapshot_is_installed(tmp_path: Path) -> None:
+def test_snapshot_reader_fails_when_a_new_snapshot_is_installed(tmp_path: Path) -> None:
     with closing(LmdbTableStore(tmp_path)) as store:
         install_snapshot(store, 1, 10_000)
         begun = store.snapshot()
@@ -110,7 +110,7 @@ def test_a_snapshot_reader_gets_an_error_when_another_snapshot_is_installed(tmp_
 
 
 @pytest.mark.slow
-def test_writes_and_concurrent_reads_stay_consistent_across_installs(tmp_path: Path) -> None:
+def test_reads_and_writes_stay_consistent_across_snapshot_installs(tmp_path: Path) -> None:
     """An install replaces the LMDB environment, so writers and readers must switch to the new handles."""
     ending, troubles = threading.Event(), []
 

@@ -85,7 +85,7 @@ def test_queued_records_are_batched_into_one_frame(tmp_path: Path) -> None:
     assert [len(records) for _, _, records in frames(files(tmp_path / "log")[0].read_bytes())] == [1, 1, 500]
 
 
-def test_durability_callback_runs_before_block_returns(tmp_path: Path) -> None:
+def test_durability_callback_runs_before_waiters_are_unblocked(tmp_path: Path) -> None:
     log = LogStore(tmp_path / "log")
     seen: list[tuple[int, int]] = []
     log.on_durable = lambda ticket: seen.append((ticket, log._durable))
@@ -164,7 +164,7 @@ def test_deleted_segments_that_reappear_after_a_crash_are_harmless(
 
 
 @pytest.mark.parametrize("number", range(4))
-def test_a_missing_segment_is_detected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int) -> None:
+def test_missing_log_segment_is_detected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int) -> None:
     use_small_segments(monkeypatch)
     write_log(tmp_path, *(appends(index, index, 900) for index in range(1, 31)))
     files(tmp_path)[number].unlink()
@@ -451,7 +451,7 @@ def test_log_uses_small_segments_when_disk_space_is_low(tmp_path: Path, monkeypa
     assert {each.stat().st_size for each in tmp_path.iterdir()} == {limits.FIRST_SEGMENT_BYTES}
 
 
-def test_log_path_that_is_a_file_is_named_in_the_error(tmp_path: Path) -> None:
+def test_error_names_the_log_path_if_it_is_not_a_directory(tmp_path: Path) -> None:
     (tmp_path / "log").write_text("a file")
     with pytest.raises(StorageFailed, match=str(tmp_path / "log")):
         LogStore(tmp_path / "log")
@@ -468,7 +468,7 @@ def test_unwritable_log_raises_missing_privilege(tmp_path: Path, monkeypatch: py
         LogStore(tmp_path)
 
 
-def test_a_missing_end_of_the_log_is_detected(tmp_path: Path) -> None:
+def test_missing_frames_at_the_end_of_the_log_are_detected(tmp_path: Path) -> None:
     log = LogStore(tmp_path)
     log.submit(appends(1, 1))
     log.block()

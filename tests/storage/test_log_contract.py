@@ -55,7 +55,7 @@ def entries(*indices: int, term: int = 1) -> list[tuple[bytes, int, int]]:
     return [(b"command %d" % index, index, term) for index in indices]
 
 
-def test_a_new_log_is_empty(backend: Backend) -> None:
+def test_new_log_is_empty(backend: Backend) -> None:
     assert reloaded(backend) == EMPTY
 
 
@@ -72,7 +72,7 @@ def test_submissions_are_numbered_and_become_durable_in_order(backend: Backend) 
     log.close()
 
 
-def test_block_returns_after_all_records_are_durable_and_reported(backend: Backend) -> None:
+def test_block_method_waits_until_all_records_are_durable(backend: Backend) -> None:
     log = backend.open_log()
     reports = LogReports(log)
     log.submit(appends(1, 3))
@@ -130,7 +130,7 @@ def test_only_the_latest_vote_and_commit_index_are_kept(backend: Backend) -> Non
 @pytest.mark.parametrize("kind", LOGS)
 @given(seed=st.integers(0, 2**32), tickets=st.lists(st.integers(0, 40), min_size=1, max_size=5))
 @settings(max_examples=40)
-def test_random_history_matches_the_model_after_reopening(kind: str, seed: int, tickets: list[int]) -> None:
+def test_reopened_log_matches_the_model_after_random_writes(kind: str, seed: int, tickets: list[int]) -> None:
     """For each number in `tickets`, the log is reopened and that many batches are submitted."""
     model = LogModel()
     history = log_history(seed)
@@ -145,7 +145,7 @@ def test_random_history_matches_the_model_after_reopening(kind: str, seed: int, 
         assert reloaded(backend) == model.image()
 
 
-def test_append_with_an_index_gap_fails_the_log_permanently(backend: Backend) -> None:
+def test_log_fails_permanently_after_an_append_with_an_index_gap(backend: Backend) -> None:
     log = backend.open_log()
     reports = LogReports(log)
     log.submit(appends(1, 3))
@@ -199,7 +199,7 @@ def test_close_on_a_full_disk_does_not_report_queued_records_as_durable(backend:
     assert reloaded(backend).entries == entries(1)
 
 
-def test_write_error_fails_the_log_permanently(backend: Backend) -> None:
+def test_log_fails_permanently_after_a_write_error(backend: Backend) -> None:
     """After a failed fsync nothing becomes durable any more, even when the disk seems to have recovered."""
     log = backend.open_log()
     reports = LogReports(log)

@@ -19,7 +19,7 @@ from tests.storage.log_files import appends, entries_of, files, image, load_log,
 from tests.support.helpers import eventually
 
 
-def test_partial_frame_from_a_full_disk_is_erased_before_the_retry(
+def test_frame_partly_written_to_a_full_disk_is_erased_before_the_retry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The next frame has more records, and goes into the next segment.

@@ -123,7 +123,7 @@ def test_read_is_aborted_before_the_lmdb_map_fills_up(tables: TablesOnDisk) -> N
         next(chunks)
 
 
-def test_write_without_space_aborts_a_read_to_reuse_its_pages(tables: TablesOnDisk) -> None:
+def test_long_read_is_aborted_when_a_write_needs_its_pinned_pages(tables: TablesOnDisk) -> None:
     chunks = tables.read()
     tables.rewrite(48)
     tables.write(pages(6000, b"new"))
@@ -186,14 +186,14 @@ def test_write_waits_when_free_pages_or_disk_space_run_out(tables: TablesOnDisk,
     assert answer.get(timeout=PATIENCE_SECONDS)
 
 
-def test_the_reader_of_a_dead_process_holds_no_pages(tables: TablesOnDisk) -> None:
+def test_stale_reader_from_a_dead_process_does_not_pin_pages(tables: TablesOnDisk) -> None:
     program = "import lmdb, os, sys; reader = lmdb.open(sys.argv[1], readonly=True).begin(); os._exit(0)"
     subprocess.run([sys.executable, "-c", program, tables.file.parent], check=True)
     tables.rewrite(40)
     assert tables.file.stat().st_size < 2 * MIB
 
 
-def test_read_that_causes_no_file_growth_completes_after_an_earlier_abort(tables: TablesOnDisk) -> None:
+def test_long_read_is_not_aborted_if_the_file_does_not_grow(tables: TablesOnDisk) -> None:
     tables.leave_free(DISK_RESERVE_BYTES + 8 * MIB)
     ended = tables.read()
     tables.rewrite(40)

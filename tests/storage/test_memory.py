@@ -14,7 +14,7 @@ from tests.support.memory_storage import MemoryDisk, MemoryLog, MemoryTables
 
 
 @given(seed=st.integers(0, 2**32), tickets=st.integers(0, 30), durable=st.integers(0, 30), torn=st.integers(0, 40))
-def test_a_crash_keeps_a_prefix_of_the_records(seed: int, tickets: int, durable: int, torn: int) -> None:
+def test_prefix_of_the_submitted_records_survives_a_crash(seed: int, tickets: int, durable: int, torn: int) -> None:
     disk = MemoryDisk()
     log = MemoryLog(disk)
     reported: list[int] = []
@@ -47,7 +47,7 @@ def test_a_crash_keeps_a_prefix_of_the_records(seed: int, tickets: int, durable:
     assert MemoryLog(disk).load() == model.image(), "the old process is cut off"
 
 
-def test_written_records_are_reported_only_on_notify() -> None:
+def test_records_are_reported_durable_only_when_notify_is_called() -> None:
     disk = MemoryDisk()
     log = MemoryLog(disk)
     reported: list[int] = []
@@ -82,7 +82,7 @@ def test_written_records_are_reported_only_on_notify() -> None:
     assert len(MemoryLog(disk).load().entries) == 3
 
 
-def test_full_log_recovers_but_a_failed_log_does_not() -> None:
+def test_log_recovers_from_a_full_disk_but_not_from_an_io_error() -> None:
     log = MemoryLog(MemoryDisk())
     reported: list[str] = []
     log.on_health = lambda health, reason: reported.append(health)
@@ -104,7 +104,7 @@ def test_full_log_recovers_but_a_failed_log_does_not() -> None:
 
 
 @given(seed=st.integers(0, 2**32), units=st.integers(0, 12), torn=st.integers(0, 12), refresh=st.integers(0, 12))
-def test_crash_keeps_a_prefix_of_whole_checkpoints(seed: int, units: int, torn: int, refresh: int) -> None:
+def test_prefix_of_the_submitted_checkpoints_survives_a_crash(seed: int, units: int, torn: int, refresh: int) -> None:
     disk = MemoryDisk()
     store = MemoryTables(disk)
     answers: list[bool] = []

@@ -228,7 +228,7 @@ def test_keys_that_lmdb_cannot_hold_are_rejected(key: bytes) -> None:
             view.get("t", key)
 
 
-def test_the_longest_key_is_accepted() -> None:
+def test_maximum_length_key_is_accepted() -> None:
     _, overlay, view = new_overlay()
     key = b"k" * limits.KEY_BYTES
     view.put("t", key, b"v")
@@ -254,7 +254,7 @@ def test_non_bytes_values_and_undeclared_tables_are_rejected() -> None:
             overlay.view(machine, [table])
 
 
-def test_read_only_view_sees_the_writes_of_a_writable_view() -> None:
+def test_read_only_view_sees_writes_made_through_a_writable_view() -> None:
     _, overlay, view = new_overlay()
     reader = overlay.reader("m", ["t"])
     view.put("t", b"k", b"v")

@@ -17,7 +17,7 @@ from tests.support.helpers import SEED
 
 
 @pytest.mark.parametrize("held_commits", [0, 300])
-def test_a_file_that_ends_with_unwritten_pages_is_healthy(tmp_path: Path, held_commits: int) -> None:
+def test_unwritten_trailing_pages_are_not_reported_as_corruption(tmp_path: Path, held_commits: int) -> None:
     """A reader that stays for many commits gives the list of free pages several levels."""
     random = Random(1)
     short_files = 0
@@ -62,7 +62,7 @@ def write_checkpoint(path: Path) -> bytes:
     return (path / DATA).read_bytes()
 
 
-def test_a_damaged_root_page_is_found_before_lmdb_reads_it(tmp_path: Path) -> None:
+def test_corrupt_root_page_is_detected_before_lmdb_reads_it(tmp_path: Path) -> None:
     content = bytearray(write_checkpoint(tmp_path))
     page_bytes = int.from_bytes(content[40:44], "little")
     root = int.from_bytes(content[page_bytes + 128 : page_bytes + 136], "little")

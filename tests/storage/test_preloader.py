@@ -33,7 +33,7 @@ def bytes_read(monkeypatch: pytest.MonkeyPatch) -> Counter[int]:
 
 
 @pytest.mark.usefixtures("real_nodes")
-def test_a_node_reads_its_tables_when_it_starts(tmp_path: Path, bytes_read: Counter[int]) -> None:
+def test_node_preloads_its_tables_at_startup(tmp_path: Path, bytes_read: Counter[int]) -> None:
     with Cluster(tmp_path, 1) as cluster:
         cluster.nodes[0].config.set("large", "x" * 50_000)
         cluster.stop(0)
@@ -44,7 +44,7 @@ def test_a_node_reads_its_tables_when_it_starts(tmp_path: Path, bytes_read: Coun
 
 
 @pytest.mark.parametrize(("memory", "wanted"), [(200_000, 100_000), (199_000, 0)])
-def test_file_is_preloaded_only_if_it_fits_in_half_of_the_memory(
+def test_file_is_preloaded_only_if_it_fits_in_half_of_physical_memory(
     tmp_path: Path, bytes_read: Counter[int], monkeypatch: pytest.MonkeyPatch, memory: int, wanted: int
 ) -> None:
     file = tmp_path / "data.mdb"

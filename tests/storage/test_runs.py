@@ -54,7 +54,7 @@ def test_merging_yields_the_newest_version_of_every_key_in_order(
         st.lists(st.lists(st.integers(0, 99), min_size=1, max_size=3, unique=True), min_size=1, max_size=2),
     )
 )
-def test_generations_survive_encoding(numbers: dict[str, list[list[int]]]) -> None:
+def test_run_generations_round_trip_through_encoding(numbers: dict[str, list[list[int]]]) -> None:
     generations = {
         table: tuple(
             runs.RunGeneration(at + 1, tuple(f"{table}@{run}" for run in each), full=at < len(found) - 1)
@@ -211,7 +211,7 @@ def test_total_run_size_stays_proportional_to_the_table_size(tmp_path, replaced_
     assert 0 < most_keys <= 10 * len(checked.rows)
 
 
-def test_small_write_does_not_create_a_run_but_can_extend_one(checked: CheckedStore) -> None:
+def test_small_write_does_not_create_a_new_sorted_run(checked: CheckedStore) -> None:
     checked.burst(10)
     assert checked.runs == set()
     checked.burst(200)
@@ -228,7 +228,7 @@ def test_close_merges_all_runs_into_the_table(checked: CheckedStore, tmp_path: P
         assert list(transaction.cursor()) == sorted(checked.rows.items())
 
 
-def test_a_store_can_be_opened_with_smaller_bounds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_store_can_be_reopened_with_lower_run_limits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The stored generations have more runs than the new bounds allow, and so more names are taken."""
     monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))
 
@@ -346,7 +346,7 @@ def test_full_bloom_filter_stays_correct_until_it_is_replaced(checked: CheckedSt
     checked.check()
 
 
-def test_refresh_immediately_after_a_commit_finds_the_new_keys(
+def test_new_keys_are_visible_to_a_view_refreshed_immediately_after_a_commit(
     checked: CheckedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store, seen, answers = checked.store, [], []
@@ -364,7 +364,7 @@ def test_refresh_immediately_after_a_commit_finds_the_new_keys(
     assert seen == [rows]
 
 
-def test_runs_survive_a_killed_process(checked: CheckedStore, tmp_path: Path) -> None:
+def test_sorted_runs_survive_a_process_crash(checked: CheckedStore, tmp_path: Path) -> None:
     for _ in range(3):
         checked.burst(150)
     assert checked.runs
@@ -388,7 +388,7 @@ def test_close_stops_merging_at_its_time_limit(
     checked.check()
 
 
-def test_emptied_runs_are_used_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_emptied_run_databases_are_reused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A table's own emptied runs must not count as databases of other tables."""
     monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))
     monkeypatch.setattr(limits, "TABLES", 2 * (len(("checkpoint", "a.one")) + 2 * SMALL.runs))
@@ -480,7 +480,7 @@ def test_idle_merging_causes_little_file_growth(
     checked.check()
 
 
-def test_runs_that_are_partly_drained_survive_a_killed_process(checked: CheckedStore, tmp_path: Path) -> None:
+def test_partly_merged_runs_survive_a_process_crash(checked: CheckedStore, tmp_path: Path) -> None:
     for _ in range(3):
         checked.burst(150)
 
@@ -610,7 +610,7 @@ def test_view_does_not_use_stale_filters_when_run_names_are_reused(
     [b"\xc1", b"\x01", b"\x81\xa5a.one\x91\x92\x01\x91\x07", b"\x81\xa5a.one\x05"],
     ids="no-msgpack number run type".split(),
 )
-def test_an_invalid_list_of_runs_is_reported_as_damage(tmp_path: Path, row: bytes) -> None:
+def test_invalid_run_metadata_is_reported_as_corruption(tmp_path: Path, row: bytes) -> None:
     CheckedStore(tmp_path, 7).store.close()
     with lmdb.open(str(tmp_path), max_dbs=600) as env, env.begin(write=True) as transaction:
         transaction.put(b"runs", row, db=env.open_db(b"checkpoint", txn=transaction))
@@ -629,7 +629,7 @@ def test_an_invalid_list_of_runs_is_reported_as_damage(tmp_path: Path, row: byte
         (11_000_000, 1, 8_000, False),
     ],
 )
-def test_burst_threshold_falls_as_the_table_grows(rows, keys, unit_keys, is_burst) -> None:
+def test_write_burst_threshold_decreases_as_the_table_grows(rows, keys, unit_keys, is_burst) -> None:
     assert runs.DEFAULT.is_burst(rows, keys, unit_keys) == is_burst
 
 
@@ -660,7 +660,7 @@ def test_runs_are_merged_after_a_day_even_across_a_restart(
 
 
 @pytest.mark.parametrize("fault", [None, "missing", "empty", "swapped", "run changed by an older release"])
-def test_open_reads_only_the_runs_without_a_valid_key_file(
+def test_store_scans_a_run_at_startup_only_if_its_key_file_is_missing_or_invalid(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str | None
 ) -> None:
     monkeypatch.setattr(key_files, "WRITE_INTERVAL", 0.0)
@@ -716,7 +716,7 @@ def test_paged_scans_are_correct_from_any_start_key(checked: CheckedStore, monke
         position = (position + checked.rng.choice((limit - 1, limit, limit + 1, limit // 2, -1))) % len(rows)
 
 
-def test_rows_deleted_from_the_front_are_scanned_once_and_do_not_postpone_merging(
+def test_scans_do_not_reread_rows_deleted_from_the_start_of_a_table(
     checked: CheckedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tables, "SAMPLE_INTERVAL", 0.0)

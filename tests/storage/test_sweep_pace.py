@@ -13,7 +13,7 @@ UNITS = 30
 
 @settings(max_examples=40)
 @given(interval=st.floats(0.1, 60), keys=st.integers(1, 12_000))
-def test_sweep_keeps_up_with_writes_at_a_steady_rate(interval, keys):
+def test_background_merge_keeps_up_with_a_steady_write_rate(interval, keys):
     pace = SweepPace(LARGEST_SLICE, 0.0)
     for number in range(-20, 0):  # The generation fills before it is swept.
         pace.on_unit(keys, (number + 21) * interval)

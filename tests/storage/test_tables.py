@@ -38,7 +38,7 @@ def write_unit(store: LmdbTableStore, unit: Unit) -> None:
     store.refresh()
 
 
-def test_plain_lmdb_reads_the_tables_while_they_are_open(tmp_path: Path) -> None:
+def test_external_lmdb_client_can_read_the_tables_while_the_store_is_open(tmp_path: Path) -> None:
     store = LmdbTableStore(tmp_path)
     write_unit(store, Unit(258, {"config.entries": {b"antispam/threshold": b"5"}}, b"anchor"))
     assert (
@@ -58,7 +58,7 @@ def test_plain_lmdb_reads_the_tables_while_they_are_open(tmp_path: Path) -> None
     assert {path.stat().st_mode & 0o777 for path in tmp_path.iterdir()} == {0o600}
 
 
-def test_new_tables_are_visible_as_soon_as_their_checkpoint_is(tmp_path: Path) -> None:
+def test_new_tables_become_visible_atomically_with_their_checkpoint(tmp_path: Path) -> None:
     """Every unit makes a table, so a snapshot of index n must hold n tables.
 
     That also holds for a snapshot that is taken between a commit and its publishing.
@@ -96,7 +96,7 @@ def test_new_tables_are_visible_as_soon_as_their_checkpoint_is(tmp_path: Path) -
     assert all(index == tables for index, tables in seen)
 
 
-def test_a_closed_or_finished_snapshot_holds_no_reader(tmp_path: Path) -> None:
+def test_snapshot_releases_its_lmdb_reader_when_closed_or_fully_read(tmp_path: Path) -> None:
     store = LmdbTableStore(tmp_path)
     write_unit(store, Unit(1, {"a.one": {b"k": b"v"}, "b.one": {b"k": b"v"}}, b""))
     assert eval_in_other_process(tmp_path, READERS) == "1", "the view"
@@ -113,7 +113,7 @@ def test_a_closed_or_finished_snapshot_holds_no_reader(tmp_path: Path) -> None:
     store.close()
 
 
-def test_full_lmdb_map_blocks_checkpoints_and_refuses_a_snapshot_install(tmp_path: Path) -> None:
+def test_checkpoints_block_and_snapshot_installs_fail_when_the_lmdb_map_is_full(tmp_path: Path) -> None:
     store = LmdbTableStore(tmp_path, map_bytes=limits.MIB)
     health: list[str] = []
     store.on_health = lambda what, reason: health.append(what)
@@ -159,7 +159,7 @@ def test_snapshot_with_too_many_tables_is_refused_without_failing_the_store(tmp_
     store.close()
 
 
-def test_exception_in_a_callback_fails_the_store_and_is_logged(
+def test_callback_exception_is_logged_and_marks_the_store_as_failed(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     store = LmdbTableStore(tmp_path)

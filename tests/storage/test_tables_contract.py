@@ -182,7 +182,7 @@ def test_scan_respects_start_stop_and_limit(store: TableStore) -> None:
 @pytest.mark.parametrize("kind", TABLES)
 @given(seed=st.integers(0, 2**32), units=st.lists(st.integers(0, 12), min_size=1, max_size=4))
 @settings(max_examples=30)
-def test_random_history_matches_the_model_after_reopening(kind: str, seed: int, units: list[int]) -> None:
+def test_reopened_store_matches_the_model_after_random_writes(kind: str, seed: int, units: list[int]) -> None:
     """For each number in `units`, the store is reopened and that many units are written."""
     tables: Tables = {"a.one": {}, "a.two": {}, "b.one": {}}
     history = table_history(seed)
@@ -350,7 +350,7 @@ def test_invalid_snapshot_leaves_the_tables_unchanged(
     assert store.get("new.one", b"k") == b"v"
 
 
-def test_older_checkpoint_queued_behind_an_install_is_dropped(store: TableStore) -> None:
+def test_older_checkpoint_queued_behind_a_snapshot_install_is_discarded(store: TableStore) -> None:
     driver = StoreDriver(store)
     driver.checkpoint(1, {"a.one": {b"k": b"1"}})
     driver.install(9, [("a.one", [(b"k", b"9")])])

@@ -8,7 +8,7 @@ from raftcluster.storage.warm_up_pace import ThreadUsage, WarmUpPace
 @pytest.mark.parametrize(
     ("reads", "size", "busy_seconds"), [(0, 0, 0.015), (50, 204_800, 0.050), (0, 1_000_000, 0.025)]
 )
-def test_warm_up_pauses_in_proportion_to_its_io_while_writes_arrive(reads, size, busy_seconds):
+def test_cache_warm_up_is_throttled_while_the_log_is_being_written(reads, size, busy_seconds):
     pace = WarmUpPace()
     pace.on_slice(ThreadUsage(10, 0, 0), ThreadUsage(10.005, reads, size), log_frames=1)
     assert pace.due_at == pytest.approx(10 + busy_seconds)

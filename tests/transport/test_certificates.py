@@ -92,7 +92,7 @@ def dates(certificate: x509.Certificate) -> tuple[int, int]:
     return round(days), 3600
 
 
-def test_a_leaf_never_outlives_its_root() -> None:
+def test_leaf_certificate_expires_before_the_root_certificate() -> None:
     made = Hierarchy(["a"])
     assert certificates.validity(made.minted.certificates["a"])[1] < certificates.validity(made.root)[1]
 
@@ -100,7 +100,7 @@ def test_a_leaf_never_outlives_its_root() -> None:
 # --- verification
 
 
-def test_valid_chain_verifies_and_matches_only_its_own_key() -> None:
+def test_leaf_certificate_verifies_and_matches_only_its_own_private_key() -> None:
     made = Hierarchy(["a", "b"], cluster_id="c-1", generation=3)
     assert certificates.verify_leaf(made.minted.certificates["b"], made.root) == SubjectId("c-1", 3, "b")
     assert certificates.key_matches(made.keys["b"], made.minted.certificates["b"])
@@ -134,7 +134,7 @@ def test_leaf_whose_uri_does_not_match_its_root_is_rejected(uri: str) -> None:
         certificates.verify_leaf(pem(leaf), pem(root))
 
 
-def test_a_leaf_cannot_sign_certificates() -> None:
+def test_certificate_signed_by_a_leaf_certificate_is_rejected() -> None:
     made = Hierarchy(["a"])
     key = serialization.load_pem_private_key(made.keys["a"], None)
     assert isinstance(key, ec.EllipticCurvePrivateKey)
@@ -259,7 +259,7 @@ def test_signing_process_disables_core_dumps() -> None:
     assert answer.stdout.split("\n")[0] == "0 (0, 0)", "not dumpable, no core files"
 
 
-def test_extensions_and_names_of_a_request_are_ignored() -> None:
+def test_extensions_and_names_in_a_signing_request_are_ignored() -> None:
     key = ec.generate_private_key(ec.SECP256R1())
     request = (
         x509.CertificateSigningRequestBuilder()
@@ -290,20 +290,20 @@ def test_signing_request_with_an_invalid_signature_is_rejected() -> None:
 
 
 @pytest.mark.slow
-def test_a_request_for_another_kind_of_key_is_rejected() -> None:
+def test_signing_request_with_an_unsupported_key_type_is_rejected() -> None:
     key = rsa.generate_private_key(65537, 2048)
     request = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
     with pytest.raises(Rejected, match="P-256"):
         mint.mint("mail", 1, {"a": request.public_bytes(serialization.Encoding.PEM)})
 
 
-def test_two_nodes_with_one_key_are_rejected() -> None:
+def test_signing_fails_if_two_nodes_share_a_key() -> None:
     request = certificates.make_request(certificates.new_key(), "a")
     with pytest.raises(Rejected, match="same key"):
         mint.mint("mail", 1, {"a": request, "b": request})
 
 
-def test_failure_to_run_the_signing_process_raises_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_error_is_raised_if_the_signing_process_cannot_run(monkeypatch: pytest.MonkeyPatch) -> None:
     request = certificates.make_request(certificates.new_key(), "a")
     for executable in ("", "/nonexistent/python", "/bin/false", "/bin/true"):
         monkeypatch.setattr(interpreter, "_chosen", executable)
@@ -321,7 +321,7 @@ def test_starved_signing_process_is_retried_at_normal_priority(
 
 
 @pytest.mark.parametrize(("program", "steps"), [(mint.CHILD, 5), (mint.PROMPT, 0)])
-def test_only_the_first_signing_attempt_lowers_its_priority(program: str, steps: int) -> None:
+def test_only_the_first_signing_attempt_runs_at_low_priority(program: str, steps: int) -> None:
     asked = program.replace("mint.run()", "import os; print(os.nice(0))")
     output = subprocess.run([sys.executable, "-I", "-c", asked], check=True, capture_output=True, text=True).stdout
     assert asked != program
@@ -370,7 +370,7 @@ def test_token_key_depends_on_the_token_id() -> None:
     assert one.public_key() != other.public_key()
 
 
-def test_every_damaged_token_is_rejected_without_quoting_it() -> None:
+def test_malformed_token_error_does_not_leak_the_secret() -> None:
     good = str(Token("0123456789abcdef", os.urandom(16), os.urandom(32)))
     damaged = [good[:i] + good[i + 1 :] for i in range(len(good))] + [
         good + "x",

@@ -73,7 +73,7 @@ def test_partial_frame_is_buffered_until_it_is_complete() -> None:
 
 
 @pytest.mark.parametrize("length", [limits.HELLO_BYTES + 1, limits.FRAME_BYTES, 2**31, 2**32 - 1])
-def test_a_long_frame_of_an_unauthenticated_peer_is_refused_by_its_header(length: int) -> None:
+def test_oversized_frame_from_an_unauthenticated_peer_is_rejected_before_its_body_arrives(length: int) -> None:
     decoder = Decoder()
     feed(decoder, struct.pack(">I", length))
     with pytest.raises(FrameError, match=str(length)):
@@ -164,7 +164,7 @@ def test_arbitrary_bytes_decode_or_raise_frame_error(data: bytes) -> None:
         pass
 
 
-def test_list_length_claimed_by_an_unauthenticated_peer_is_not_allocated() -> None:
+def test_forged_list_length_does_not_cause_a_large_allocation() -> None:
     """Lists in lists, each claiming 16,368 items, cost the decoder's caller 16 KiB and an unbounded one 130 MB."""
     body = (b"\xdd\x00\x00\x3f\xf0" * 1000).ljust(limits.HELLO_BYTES, b"\xc0")
     decoder = Decoder()

@@ -28,13 +28,13 @@ def refused(theirs: Any, kinds: tuple[str, ...] = KINDS) -> Refused:
     return caught.value
 
 
-def test_equal_hellos_are_compatible() -> None:
+def test_identical_hello_messages_are_compatible() -> None:
     for kind in KINDS:
         theirs = handshake.hello("mail", kind, ABOUT)
         assert handshake.check_hello(OURS, theirs, KINDS) == theirs
 
 
-def test_the_embedder_cannot_override_protocol_fields() -> None:
+def test_application_cannot_override_protocol_fields_in_the_hello_message() -> None:
     hello_frame = handshake.hello(
         "mail", RAFT, {**ABOUT, "cluster": "other", "protocol": 99, "kind": JOIN, "zone": "x"}
     )
@@ -90,7 +90,7 @@ def test_renamed_product_is_compatible_if_either_side_lists_both_names() -> None
 
 @pytest.mark.parametrize("field", ["protocol", "oldest", "cluster", "product", "kind", "schema"])
 @pytest.mark.parametrize("value", [None, True, 1.5, b"x", []])
-def test_a_malformed_hello_is_refused(field: str, value: Any) -> None:
+def test_malformed_hello_message_is_rejected(field: str, value: Any) -> None:
     assert refused({**OURS, field: value}).reason == "hello"
     assert refused({key: kept for key, kept in OURS.items() if key != field}).reason == "hello"
 
@@ -102,18 +102,18 @@ def test_a_malformed_hello_is_refused(field: str, value: Any) -> None:
         max_leaves=10,
     )
 )
-def test_arbitrary_value_is_refused_as_a_hello(value: Any) -> None:
+def test_arbitrary_value_is_rejected_as_a_hello_message(value: Any) -> None:
     refused(value)
 
 
-def test_a_refusal_keeps_its_reason_on_the_wire() -> None:
+def test_refusal_reason_survives_serialization() -> None:
     sent = refused({**OURS, "cluster": "other"})
     received = refused(sent.frame())
     assert (received.reason, received.by_peer, received.exit_code) == ("cluster", True, 15)
     assert sent.message in received.message
 
 
-def test_the_text_of_a_peers_refusal_is_truncated_and_printable() -> None:
+def test_refusal_text_from_a_peer_is_truncated_and_sanitized() -> None:
     error = refused({"refused": "no such reason", "text": "a\n\x1b[31m" + "x" * 10_000, "remedy": 7})
     assert error.reason == "hello"
     assert "\n" not in str(error)
@@ -122,7 +122,7 @@ def test_the_text_of_a_peers_refusal_is_truncated_and_printable() -> None:
 
 
 @pytest.mark.parametrize("field", ["cluster", "product", "kind"])
-def test_names_in_a_peers_hello_are_truncated_and_printable(field: str) -> None:
+def test_names_from_a_peers_hello_are_truncated_and_sanitized_in_errors(field: str) -> None:
     """They go into the log, where they must not begin lines of their own."""
     error = refused({**OURS, field: "a\n\x1b[31m" + "x" * 10_000})
     assert error.reason == field
@@ -134,7 +134,7 @@ def test_names_in_a_peers_hello_are_truncated_and_printable(field: str) -> None:
 PEERS = {"b": Peer("b", ("127.0.0.1", 1), frozenset([b"1" * 32, b"2" * 32]))}
 
 
-def test_a_member_is_identified_by_subject_and_key() -> None:
+def test_peer_is_admitted_only_if_its_certificate_subject_and_key_match_a_member() -> None:
     assert handshake.admit(SubjectId("mail", 1, "b"), b"2" * 32, "mail", PEERS) is PEERS["b"]
     for subject, pin, reason in (
         (SubjectId("other", 1, "b"), b"1" * 32, "cluster"),
@@ -147,7 +147,7 @@ def test_a_member_is_identified_by_subject_and_key() -> None:
         assert caught.value.subject == subject.node_id
 
 
-def test_refusals_have_the_name_in_the_text_and_the_id_as_subject() -> None:
+def test_refusal_error_includes_the_peer_name_and_id() -> None:
     peers = {name: Peer(name, ("127.0.0.1", 1), frozenset(), f"mx-{name}") for name in "ab"}
     with pytest.raises(Refused, match="mx-b uses key") as pin:
         handshake.admit(SubjectId("mail", 1, "b"), b"3" * 32, "mail", peers)
@@ -156,14 +156,14 @@ def test_refusals_have_the_name_in_the_text_and_the_id_as_subject() -> None:
     assert (pin.value.subject, direction.value.subject) == ("b", "a")
 
 
-def test_only_the_greater_id_dials() -> None:
+def test_only_the_node_with_the_higher_id_may_dial() -> None:
     handshake.check_direction("b", "a")
     for dialler, accepts in (("a", "b"), ("a", "a")):
         with pytest.raises(Refused, match="must be dialed by its peer"):
             handshake.check_direction(dialler, accepts)
 
 
-def test_a_refusal_has_an_error_code_and_a_reason() -> None:
+def test_refusal_error_has_a_code_and_a_reason() -> None:
     error = Refused("pin", "no", subject="b")
     assert isinstance(error, Rejected)
     assert (error.code, error.reason) == ("link-refused", "pin")
@@ -189,7 +189,7 @@ def test_a_refusal_is_logged_with_its_template_and_arguments(caplog: pytest.LogC
     assert record.module == "refusals"
 
 
-def test_the_refusal_log_is_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
+def test_logging_of_refused_connections_is_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     clock = [100.0]
     log = RefusalCounter(lambda: clock[0])
     with caplog.at_level(logging.INFO, "raftcluster.transport"):
@@ -212,7 +212,7 @@ def test_the_refusal_log_is_rate_limited(caplog: pytest.LogCaptureFixture) -> No
     assert len(log._log._logged_at) <= 1_024
 
 
-def test_the_rate_limit_is_per_key() -> None:
+def test_rate_limiter_tracks_each_key_separately() -> None:
     clock = [100.0]
     limiter = RateLimiter(3, 2, lambda: clock[0])
     assert [limiter.take("a") for _ in range(5)] == [True, True, True, False, False]

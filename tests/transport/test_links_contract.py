@@ -25,7 +25,7 @@ def kinds(cluster: LinksCluster, node: str) -> list[type]:
     return [type(event) for event in cluster.seen[node]]
 
 
-def test_each_pair_gets_one_link_and_both_ends_are_notified(cluster: LinksCluster) -> None:
+def test_each_pair_of_nodes_establishes_exactly_one_link(cluster: LinksCluster) -> None:
     for node in "abc":
         cluster.start(node)
     for node in "abc":
@@ -39,7 +39,7 @@ def test_each_pair_gets_one_link_and_both_ends_are_notified(cluster: LinksCluste
             assert info.hello["product"] == HELLO["product"]
 
 
-def test_messages_arrive_once_in_the_order_in_which_they_were_sent(cluster: LinksCluster) -> None:
+def test_messages_arrive_exactly_once_and_in_order(cluster: LinksCluster) -> None:
     cluster.link("ab")
     sizes = [0, 1, 100, 70_000, 3, 500_000, 17, 1_000_000, 5]
     for number, size in enumerate(sizes * 3):
@@ -61,7 +61,7 @@ def test_message_is_copied_when_it_is_sent(cluster: LinksCluster) -> None:
     assert cluster.messages("b") == [{"list": [1]}]
 
 
-def test_a_link_that_is_dropped_goes_down_at_both_ends_and_comes_up_again(cluster: LinksCluster) -> None:
+def test_dropped_link_closes_at_both_ends_and_reconnects(cluster: LinksCluster) -> None:
     cluster.link("ab")
     cluster.nodes["a"].drop("b", "it sends nonsense")
     cluster.nodes["a"].drop("c", "there is none")
@@ -92,7 +92,7 @@ def test_full_send_queue_refuses_messages_until_it_drains(cluster: LinksCluster)
     assert cluster.nodes["a"].send("b", message)
 
 
-def test_oversized_message_raises_at_the_sender_and_keeps_the_link_up(cluster: LinksCluster) -> None:
+def test_sending_an_oversized_message_raises_without_closing_the_link(cluster: LinksCluster) -> None:
     cluster.link("ab")
     with pytest.raises(FrameError):
         cluster.nodes["a"].send("b", {"body": b"x" * limits.FRAME_BYTES})

@@ -35,7 +35,7 @@ def high_descriptors() -> Iterator[None]:
         yield
 
 
-def test_accepting_continues_after_the_process_had_no_descriptors_left(
+def test_listener_keeps_accepting_after_file_descriptor_exhaustion(
     high_descriptors: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A process that has run out of descriptors has descriptors with high numbers.

@@ -77,7 +77,7 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
 # --- addresses
 
 
-def test_port_in_use_error_gives_the_address_and_a_remedy(nodes: Nodes) -> None:
+def test_port_in_use_error_names_the_address_and_suggests_a_fix(nodes: Nodes) -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
         with pytest.raises(AddressInUse) as caught:
@@ -101,7 +101,7 @@ def test_out_of_range_port_is_rejected(port: int) -> None:
         connect.dial_untrusted(("127.0.0.1", port))
 
 
-def test_privileged_port_raises_missing_privilege() -> None:
+def test_listening_on_a_privileged_port_raises_missing_privilege() -> None:
     sockets.listen(LOOPBACK).close()  # Load the codecs now, because other users may be unable to read them.
     user = os.geteuid()
     if user == 0:
@@ -138,7 +138,7 @@ def test_port_is_released_if_the_accept_thread_fails_to_start(nodes: Nodes) -> N
     nodes.start("b", listen=("127.0.0.1", port))
 
 
-def test_listen_failure_starts_no_threads(nodes: Nodes) -> None:
+def test_no_threads_are_started_if_listening_fails(nodes: Nodes) -> None:
     before = set(threading.enumerate())
     with socket.create_server(("127.0.0.1", 0)) as other:
         mesh = Mesh(HIERARCHY.identity("a"), [HIERARCHY.root], other.getsockname(), ABOUT)
@@ -161,7 +161,7 @@ def test_advertised_address_may_differ_from_the_listen_address(nodes: Nodes) -> 
     poll_until(lambda: not a.mesh.links() and not b.mesh.links(), "the cut is seen", a, b)
 
 
-def test_a_member_that_has_moved_is_dialled_at_its_new_address_at_once(
+def test_member_is_redialed_immediately_when_its_address_changes(
     nodes: Nodes, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("DIAL_MIN_SECONDS", "DIAL_MAX_SECONDS"):
@@ -175,7 +175,7 @@ def test_a_member_that_has_moved_is_dialled_at_its_new_address_at_once(
     nodes.wait_until_linked()
 
 
-def test_a_name_is_resolved_at_each_dial(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hostname_is_resolved_on_every_dial_attempt(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     a, b = nodes.start("a"), nodes.start("b")
     real, asked = socket.getaddrinfo, []
 
@@ -309,7 +309,7 @@ def test_restarted_node_with_a_stale_link_is_not_mistaken_for_a_clone(
 # --- restarts
 
 
-def test_a_restarted_peer_is_linked_again_whichever_side_dials(nodes: Nodes) -> None:
+def test_restarted_peer_reconnects_regardless_of_which_side_dials(nodes: Nodes) -> None:
     a, b = (nodes.start(node, listen=("127.0.0.1", port)) for node, port in zip("ab", free_ports(2), strict=True))
     nodes.configure_all()
     nodes.wait_until_linked()
@@ -448,7 +448,7 @@ def test_snapshot_stream_to_a_non_member_or_a_peer_without_a_handler_is_refused(
         b.mesh.open_stream("c", handshake.SNAPSHOT)
 
 
-def test_stream_to_a_stopped_peer_raises_unavailable(nodes: Nodes) -> None:
+def test_opening_a_stream_to_a_stopped_peer_raises_unavailable(nodes: Nodes) -> None:
     a, b = nodes.start("a"), nodes.start("b")
     nodes.configure_all()
     a.mesh.close()
@@ -474,7 +474,7 @@ def test_stream_failure_is_recorded_until_the_peer_is_reached_again(nodes: Nodes
     assert b.mesh.failed_streams() == {}
 
 
-def test_streams_are_bounded_in_number(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_concurrent_streams_is_limited(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "STREAMS", 1)
     nodes.start("a", SnapshotService(0).handlers)
     b, c = nodes.start("b"), nodes.start("c")
@@ -497,7 +497,7 @@ def test_streams_are_bounded_in_number(nodes: Nodes, monkeypatch: pytest.MonkeyP
         stream.close()
 
 
-def test_link_is_closed_when_the_key_of_its_peer_is_replaced(nodes: Nodes) -> None:
+def test_link_is_closed_when_the_peers_key_is_replaced(nodes: Nodes) -> None:
     a, b = nodes.start("a"), nodes.start("b")
     members = nodes.configure_all()
     nodes.wait_until_linked()
@@ -506,7 +506,7 @@ def test_link_is_closed_when_the_key_of_its_peer_is_replaced(nodes: Nodes) -> No
     poll_until(lambda: "pin" in a.mesh.refusals, "the former key opens no new link", a, b)
 
 
-def test_a_removed_members_streams_end_at_both_ends(nodes: Nodes) -> None:
+def test_removing_a_member_closes_its_streams_at_both_ends(nodes: Nodes) -> None:
     tables = SnapshotService(0)
     a, b = nodes.start("a", tables.handlers), nodes.start("b")
     members = nodes.configure_all()
@@ -519,9 +519,7 @@ def test_a_removed_members_streams_end_at_both_ends(nodes: Nodes) -> None:
     stream.close()
 
 
-def test_a_member_removed_in_the_middle_of_its_handshake_gets_no_stream(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_member_removed_during_the_handshake_cannot_use_a_stream(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     a, b = nodes.start("a", SnapshotService(0).handlers), nodes.start("b")
     nodes.configure_all()
     real, judged = handshake.check_hello, []
@@ -559,7 +557,7 @@ def test_stream_receive_times_out(nodes: Nodes) -> None:
 # --- joining
 
 
-def test_joining_node_fetches_the_root_and_then_authenticates_the_member(nodes: Nodes) -> None:
+def test_joining_node_fetches_the_root_certificate_and_then_authenticates_the_server(nodes: Nodes) -> None:
     a = nodes.start("a", SnapshotService().handlers)
     probe = connect.dial_untrusted(a.mesh.address)
     assert probe.greeting["root"] == HIERARCHY.root
@@ -577,7 +575,7 @@ def test_joining_node_fetches_the_root_and_then_authenticates_the_member(nodes: 
     stream.close()
 
 
-def test_public_requests_work_without_verifying_the_server(nodes: Nodes) -> None:
+def test_unauthenticated_client_can_send_requests_without_verifying_the_server(nodes: Nodes) -> None:
     a = nodes.start("a", SnapshotService().handlers)
     stream = connect.dial_untrusted(a.mesh.address, ABOUT)
     stream.send("chain?")
@@ -589,7 +587,7 @@ def test_public_requests_work_without_verifying_the_server(nodes: Nodes) -> None
     ("about", "reason"),
     [({**ABOUT, "product": "else/1"}, "product"), ({**ABOUT, "schema": {"counter": 2}}, "schema"), ({}, "product")],
 )
-def test_an_incompatible_joiner_is_refused_with_the_reason(nodes: Nodes, about: dict[str, Any], reason: str) -> None:
+def test_incompatible_joining_node_is_told_why_it_was_refused(nodes: Nodes, about: dict[str, Any], reason: str) -> None:
     a = nodes.start("a", SnapshotService().handlers)
     with pytest.raises(Refused) as caught:
         connect.dial_rooted(a.mesh.address, HIERARCHY.root, about)
@@ -603,7 +601,7 @@ def test_join_is_refused_by_a_node_without_a_join_handler(nodes: Nodes) -> None:
     assert caught.value.reason == "kind"
 
 
-def test_dialing_a_foreign_service_or_a_closed_port_fails() -> None:
+def test_dialing_a_non_cluster_service_or_a_closed_port_fails() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         address = server.getsockname()
 
@@ -659,7 +657,7 @@ def test_close_does_not_wait_for_an_unresponsive_peer(nodes: Nodes, monkeypatch:
         connection.close()
 
 
-def test_closing_ends_the_streams(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closing_the_mesh_closes_open_streams(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HANDSHAKE_SECONDS", 60.0)
     tables = SnapshotService(0)
     a, b = nodes.start("a", tables.handlers), nodes.start("b")

@@ -294,7 +294,7 @@ def test_stalled_handshakes_do_not_block_a_member(cluster: AttackedCluster, monk
 
 
 @pytest.mark.slow
-def test_a_flood_of_connections_from_one_address_blocks_no_other_address(
+def test_connection_flood_from_one_address_does_not_block_other_addresses(
     cluster: AttackedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Connections may come faster than stalled ones give way, and in this test those never do.
@@ -386,7 +386,7 @@ def test_malformed_first_frame_from_a_member_is_refused(cluster: AttackedCluster
 
 
 @pytest.mark.parametrize("data", HOSTILE_BODIES.values(), ids=HOSTILE_BODIES)
-def test_a_malformed_frame_of_an_unauthenticated_peer_is_refused(cluster: AttackedCluster, data: bytes) -> None:
+def test_malformed_frame_from_an_unauthenticated_peer_is_rejected(cluster: AttackedCluster, data: bytes) -> None:
     with cluster.connect_as(None) as attacker:
         attacker.receive()
         attacker.sock.sendall(data)
@@ -445,7 +445,7 @@ def linked_attacker(cluster: AttackedCluster) -> Iterator[Client]:
 
 
 @pytest.mark.parametrize("data", HOSTILE_BODIES.values(), ids=HOSTILE_BODIES)
-def test_malformed_frame_closes_only_the_link_of_its_sender(cluster: AttackedCluster, data: bytes) -> None:
+def test_malformed_frame_closes_only_the_senders_link(cluster: AttackedCluster, data: bytes) -> None:
     cluster.assert_healthy()
     with linked_attacker(cluster) as attacker:
         attacker.send({"n": 1})
@@ -459,14 +459,14 @@ def test_malformed_frame_closes_only_the_link_of_its_sender(cluster: AttackedClu
 
 
 @pytest.mark.parametrize("value", [None, 7, "text", [], [9], [0], [0, "x"], [1, None], [2, 2], [True, 1.0, 2]])
-def test_value_that_is_not_a_message_closes_the_link(cluster: AttackedCluster, value: Any) -> None:
+def test_link_is_closed_when_a_peer_sends_a_non_message_value(cluster: AttackedCluster, value: Any) -> None:
     with linked_attacker(cluster) as attacker:
         attacker.send(value)
         poll_until(lambda: "m" not in cluster.a.mesh.links(), "its link is closed", cluster.a)
     cluster.assert_healthy()
 
 
-def test_a_message_right_behind_the_hello_is_not_lost(cluster: AttackedCluster) -> None:
+def test_message_sent_immediately_after_the_hello_is_delivered(cluster: AttackedCluster) -> None:
     with cluster.member() as attacker:
         values = [handshake.hello("mail", handshake.RAFT, ABOUT), {"n": 1}, {"n": 2}]
         bodies = [codec.pack(value) for value in values]
@@ -489,7 +489,7 @@ def test_each_poll_reads_a_bounded_number_of_bytes(cluster: AttackedCluster, mon
         assert len(turns) >= 4
 
 
-def test_each_poll_returns_a_bounded_number_of_messages_and_loses_none(
+def test_message_backlog_is_delivered_in_bounded_batches(
     cluster: AttackedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Small messages are costly, and 4 MB can hold 200,000. Buffered ones are delivered without further input."""
@@ -632,7 +632,7 @@ def test_message_flood_does_not_starve_other_members(cluster: AttackedCluster) -
             poll_until(lambda: not flooding.is_alive(), "the flood ends", cluster.a)
 
 
-def test_a_second_connection_of_the_same_member_replaces_the_first(cluster: AttackedCluster) -> None:
+def test_second_connection_from_the_same_member_replaces_the_first(cluster: AttackedCluster) -> None:
     with linked_attacker(cluster) as first:
         first.send({"n": 1})
         poll_until(lambda: Message("m", {"n": 1}) in cluster.a.seen, "arrival", cluster.a)
@@ -664,7 +664,7 @@ def test_unauthenticated_peers_are_rate_limited(cluster: AttackedCluster) -> Non
     cluster.assert_healthy()
 
 
-def test_concurrent_public_clients_are_limited(cluster: AttackedCluster) -> None:
+def test_number_of_concurrent_unauthenticated_clients_is_limited(cluster: AttackedCluster) -> None:
     with contextlib.ExitStack() as stack:
         waiting = [stack.enter_context(cluster.connect_as(None)) for _ in range(limits.JOIN_STREAMS + 1)]
         answers = []
@@ -679,7 +679,7 @@ def test_concurrent_public_clients_are_limited(cluster: AttackedCluster) -> None
     cluster.assert_healthy()
 
 
-def test_idle_public_clients_do_not_block_a_member(cluster: AttackedCluster) -> None:
+def test_idle_unauthenticated_clients_do_not_block_a_member(cluster: AttackedCluster) -> None:
     """Regression test: four idle clients held all the slots through which a member announces its new address."""
     with contextlib.ExitStack() as stack:
         for _ in range(limits.JOIN_STREAMS):
@@ -694,7 +694,7 @@ def test_idle_public_clients_do_not_block_a_member(cluster: AttackedCluster) -> 
         assert mover.receive() == {"heard": "moved"}
 
 
-def test_a_public_client_never_sees_the_digest_of_the_roster(cluster: AttackedCluster) -> None:
+def test_roster_digest_is_not_sent_to_unauthenticated_clients(cluster: AttackedCluster) -> None:
     """With the digest, it could test guesses of the roster's secret offline."""
     cluster.a.mesh.describe({handshake.ROSTER: b"digest"})
     with cluster.connect_as(None) as client:
@@ -706,7 +706,7 @@ def test_a_public_client_never_sees_the_digest_of_the_roster(cluster: AttackedCl
         assert member.receive()[handshake.ROSTER] == b"digest"
 
 
-def test_a_public_client_may_not_send_long_frames(cluster: AttackedCluster) -> None:
+def test_oversized_frame_from_an_unauthenticated_client_is_rejected(cluster: AttackedCluster) -> None:
     with cluster.connect_as(None) as attacker:
         attacker.receive()
         attacker.hello(kind=handshake.JOIN)
@@ -768,7 +768,7 @@ def test_dialer_refuses_an_impostor_with_an_expired_certificate(cluster: Attacke
     )
 
 
-def test_joining_node_refuses_a_server_signed_by_another_root(cluster: AttackedCluster) -> None:
+def test_joining_node_rejects_a_server_certificate_signed_by_another_root(cluster: AttackedCluster) -> None:
     with pytest.raises(LinkRefused) as caught:
         connect.dial_rooted(cluster.a.mesh.address, CertificateForger().root, ABOUT)
     assert isinstance(caught.value, refusals.Refused)
@@ -776,7 +776,7 @@ def test_joining_node_refuses_a_server_signed_by_another_root(cluster: AttackedC
 
 
 @pytest.mark.parametrize("greeting", [{}, {"root": b"x"}, {"root": 7, "cluster": "mail"}, {"root": b"x", "cluster": 7}])
-def test_a_malformed_greeting_to_a_public_request_counts_as_a_refusal(tmp_path: Path, greeting: dict[str, Any]) -> None:
+def test_client_raises_link_refused_on_a_malformed_server_greeting(tmp_path: Path, greeting: dict[str, Any]) -> None:
     """Callers handle only refusals. Any other exception killed the thread on which a node requests readmission."""
     identity = CertificateForger().identity("a")
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

@@ -66,19 +66,19 @@ def dials(monkeypatch: pytest.MonkeyPatch) -> Iterator[Dials]:
     assert not made.reconnector.is_running
 
 
-def test_a_lost_link_is_dialled_again_at_once(dials: Dials) -> None:
+def test_peer_is_redialed_immediately_after_a_stable_link_drops(dials: Dials) -> None:
     dials.lose_link(60.0)
     eventually(lambda: len(dials.delivered) == 2, what="the second dial")
 
 
-def test_a_link_that_fails_at_once_is_dialled_after_a_pause(dials: Dials) -> None:
+def test_peer_is_redialed_with_backoff_after_a_short_lived_link_drops(dials: Dials) -> None:
     dials.lose_link(0.01)
     assert dials.pause > 40
     dials.reconnector.replace_link()
     eventually(lambda: len(dials.delivered) == 2, what="a wish ends the pause")
 
 
-def test_hurry_skips_the_backoff_but_keeps_a_live_link(dials: Dials) -> None:
+def test_calling_hurry_skips_the_backoff_without_replacing_a_live_link(dials: Dials) -> None:
     dials.reconnector.hurry()
     assert len(dials.delivered) == 1, "there is a link: nothing to dial for"
     dials.lose_link(0.01)
@@ -86,7 +86,7 @@ def test_hurry_skips_the_backoff_but_keeps_a_live_link(dials: Dials) -> None:
     eventually(lambda: len(dials.delivered) == 2, what="the second dial")
 
 
-def test_hurry_during_a_failing_dial_skips_the_backoff(dials: Dials) -> None:
+def test_calling_hurry_during_a_failing_dial_skips_the_next_backoff(dials: Dials) -> None:
     """The peer has moved: the dial to its old address fails, and the one to the new address follows at once."""
 
     def fail_with_news(opened: Callable[[Any], None]) -> PeerConnection:
@@ -137,7 +137,7 @@ def test_losing_a_replaced_link_does_not_trigger_another_dial(dials: Dials) -> N
     assert connection_count(dials) == 2
 
 
-def test_a_failed_replacement_is_tried_again(dials: Dials) -> None:
+def test_failed_dial_for_a_replacement_link_is_retried(dials: Dials) -> None:
     first, dials.fails = dials.delivered[0], True
     held = PausedDial(dials)
     dials.reconnector.on_lost(first, 60.0)
@@ -148,7 +148,7 @@ def test_a_failed_replacement_is_tried_again(dials: Dials) -> None:
     eventually(lambda: len(dials.delivered) == 2, what="the next one")
 
 
-def test_relink_request_during_a_dial_is_dropped_if_the_dial_gets_a_newer_certificate(dials: Dials) -> None:
+def test_reconnect_request_is_ignored_if_a_pending_dial_gets_a_newer_certificate(dials: Dials) -> None:
     first = dials.delivered[0]
     held = PausedDial(dials)
     dials.reconnector.on_relink(first, 60.0)
@@ -184,7 +184,7 @@ def test_backoff_doubles_up_to_its_limit_with_jitter(monkeypatch: pytest.MonkeyP
     assert made[1][0] != made[2][0]
 
 
-def test_failed_dials_are_repeated_until_stop(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_dials_are_retried_until_the_reconnector_stops(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "DIAL_MIN_SECONDS", 0.001)
     dials = Dials()
     eventually(lambda: dials.delivered, what="the first dial")
@@ -197,7 +197,9 @@ def test_failed_dials_are_repeated_until_stop(monkeypatch: pytest.MonkeyPatch) -
     assert not dials.reconnector.is_running
 
 
-def test_an_unreachable_peer_is_dialled_more_often_than_one_that_refuses(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backoff_limit_is_lower_for_unreachable_peers_than_for_refused_handshakes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A restarted node waits to be dialled, while each refusal costs both ends a handshake."""
     assert limits.DIAL_MAX_SECONDS < limits.REFUSED_SECONDS
     monkeypatch.setattr(limits, "DIAL_MIN_SECONDS", 0.001)

@@ -70,7 +70,7 @@ def stalled(unread: Stream, monkeypatch: pytest.MonkeyPatch) -> Stream:
     return unread
 
 
-def test_send_to_a_slow_reader_completes_into_the_kernel_buffer(unread: Stream) -> None:
+def test_send_to_a_slow_reader_returns_once_the_kernel_has_buffered_the_data(unread: Stream) -> None:
     unread.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 200_000)
     assert not sockets.is_peer_full(unread.socket)
     unread.send(bytes(100_000))
@@ -83,7 +83,7 @@ def test_stalled_stream_times_out_with_few_unacknowledged_bytes(stalled: Stream)
     assert sockets.unacknowledged(stalled.socket) < 50_000
 
 
-def test_an_abort_ends_the_wait_for_the_window(stalled: Stream) -> None:
+def test_aborting_a_stream_interrupts_a_blocked_send(stalled: Stream) -> None:
     with ThreadPoolExecutor() as pool:
         sending = pool.submit(stalled.send, bytes(1_000_000))
         eventually(lambda: sockets.unacknowledged(stalled.socket) > 10_000)

@@ -36,7 +36,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield made
 
 
-def test_healthy_cluster_verifies_from_every_node_under_load(cluster: Cluster) -> None:
+def test_healthy_cluster_passes_verification_from_every_node_under_load(cluster: Cluster) -> None:
     began = time.monotonic()
     with load(list(cluster.nodes.values()), SEED) as answered:
         eventually(lambda: cluster.nodes[0].config.keys("load/"), what="changes of the configuration")
@@ -60,7 +60,7 @@ def test_healthy_cluster_verifies_from_every_node_under_load(cluster: Cluster) -
     )
 
 
-def test_aborted_read_is_reported_as_unavailable_with_a_remedy(
+def test_verify_suggests_freeing_disk_space_when_its_read_is_aborted(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     check_image = table_checker.check_image

@@ -83,7 +83,7 @@ def test_node_that_differs_from_the_majority_is_reported(change: Rows | None, od
     assert row.nodes["mx1"] == row.nodes["mx3"] != row.nodes["mx2"]
 
 
-def test_both_differing_nodes_are_reported_without_a_majority() -> None:
+def test_both_nodes_are_reported_when_they_differ_and_there_is_no_majority() -> None:
     answers = {"mx1": answer(t=ROWS), "mx2": answer(t={**ROWS, b"x": b""})}
     (table,) = compare_tables(answers, [])
     assert set(table.nodes.values()) == {DIFFERENT}
@@ -98,7 +98,7 @@ def test_table_missing_on_one_node_is_reported_as_different() -> None:
     assert [each.table for each in differing(list(answers.values()))] == ["m.t"]
 
 
-def test_a_partly_read_table_is_unreadable_and_not_different() -> None:
+def test_partly_read_table_is_reported_as_unreadable_rather_than_different() -> None:
     broken = answer(a=ROWS)
     broken.tables["m.b"] = broken.tables["m.a"][:3]
     broken.add({"entries": 1, "troubles": [[TABLES, b"key", "unreadable"]], "more": 0})
@@ -112,7 +112,7 @@ def test_a_partly_read_table_is_unreadable_and_not_different() -> None:
         report(answers).check()
 
 
-def test_unreachable_member_makes_the_verdict_incomplete_unless_damage_is_found() -> None:
+def test_verdict_is_incomplete_if_a_member_is_unreachable_and_no_corruption_is_detected() -> None:
     silent = {"mx3": "cannot reach mx3"}
     good = report({"mx1": answer(t=ROWS), "mx2": answer(t=ROWS)}, silent)
     assert good.verdict == "incomplete"
@@ -121,7 +121,7 @@ def test_unreachable_member_makes_the_verdict_incomplete_unless_damage_is_found(
     assert report({"mx1": answer(t=ROWS), "mx2": answer(t={})}, silent).verdict == "damaged"
 
 
-def test_rows_are_compared_up_to_the_shortest_list() -> None:
+def test_row_comparison_stops_where_the_first_truncated_response_ends() -> None:
     wanted = [KeyRange("m.t", b"", None)]
     theirs = {key + b"\0": value for key, value in ROWS.items() if key[-1] % 2}
     answers = {"mx1": rows_in(ROWS, wanted, 100), "mx2": rows_in(theirs, wanted, 100)}
@@ -130,7 +130,7 @@ def test_rows_are_compared_up_to_the_shortest_list() -> None:
     assert {each.key for each in rows if each.nodes["mx2"]} == {key for key in theirs if key <= sorted(ROWS)[99]}
 
 
-def test_answers_are_compared_at_the_most_frequent_index() -> None:
+def test_responses_are_compared_at_the_most_common_log_index() -> None:
     five, nine, other = answer(5), answer(9), answer(9)
     assert common_index({"mx1": five, "mx2": nine, "mx3": other}) == (9, {"mx2": nine, "mx3": other})
     assert common_index({"mx1": nine, "mx2": five}) == (5, {"mx2": five})
@@ -169,7 +169,7 @@ NONSENSE: list[Any] = [
 
 
 @pytest.mark.parametrize("frame", NONSENSE, ids=repr)
-def test_a_malformed_answer_is_refused(frame: Any) -> None:
+def test_malformed_verification_response_is_rejected(frame: Any) -> None:
     with pytest.raises(FrameError):
         Answer().add(frame)
 
@@ -181,7 +181,7 @@ def test_error_message_from_a_member_is_truncated() -> None:
 
 
 @pytest.mark.slow
-def test_oversized_answer_is_refused() -> None:
+def test_oversized_verification_response_is_rejected() -> None:
     found = Answer()
     piece = {"table": "m.t", "ranges": [[b"k" * 500, 1, bytes(32)]] * 10_000}
     for _ in range(12):

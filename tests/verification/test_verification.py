@@ -107,7 +107,7 @@ def test_replicas_are_compared_at_the_same_index_despite_different_checkpoints()
     assert all(answer.entries > 30 and not answer.troubles for answer in answers.values())
 
 
-def test_a_row_damaged_on_one_disk_is_found() -> None:
+def test_corrupt_row_on_one_replica_is_detected() -> None:
     replicas = ThreeReplicas()
     for node in NODES:
         replicas.cluster.compact(node)
@@ -170,7 +170,7 @@ class ScriptedStream:
     ],
     ids=repr,
 )
-def test_a_malformed_verification_request_is_refused(incoming: Any) -> None:
+def test_malformed_verification_request_is_rejected(incoming: Any) -> None:
     stream = ScriptedStream(incoming)
     verifier = Verifier("n2", ThreeReplicas().checkers["n2"], dict, lambda peer: stream, lambda mark, seconds: None)
     with pytest.raises(FrameError):
@@ -268,7 +268,7 @@ def rows_of(host: LocalHost) -> list[tuple[Inspectable, str, bytes, bytes]]:
     return found
 
 
-def test_rows_written_by_machines_pass_inspection() -> None:
+def test_rows_written_by_state_machines_pass_validation() -> None:
     with populated_host() as host:
         rows = rows_of(host)
         assert {(machine.name, table) for machine, table, _, _ in rows} == {  # type: ignore[attr-defined]
@@ -278,7 +278,7 @@ def test_rows_written_by_machines_pass_inspection() -> None:
             machine.inspect(table, key, value)
 
 
-def test_truncated_and_empty_rows_fail_inspection() -> None:
+def test_truncated_and_empty_rows_fail_validation() -> None:
     """Exceptions are parts of large values, which have a digest, and index rows, which have no value."""
     with populated_host() as host:
         for machine, table, key, value in rows_of(host):
@@ -288,7 +288,7 @@ def test_truncated_and_empty_rows_fail_inspection() -> None:
                         machine.inspect(table, key, damaged)
 
 
-def test_greylist_record_under_the_wrong_key_fails_inspection() -> None:
+def test_greylist_record_under_the_wrong_key_fails_validation() -> None:
     with populated_host() as host:
         records = host.tables["greylist"].rows["records"]
         machine = host.machines["greylist"]
@@ -300,13 +300,13 @@ def test_greylist_record_under_the_wrong_key_fails_inspection() -> None:
 
 
 @pytest.mark.parametrize("table", ClusterMachine.tables)
-def test_invalid_rows_of_the_cluster_machine_fail_inspection(table: str) -> None:
+def test_malformed_cluster_state_rows_fail_validation(table: str) -> None:
     for value in (b"", b"\x01", b"\x90", b"\xc1"):
         with pytest.raises((FrameError, ValueError, LookupError)):
             ClusterMachine().inspect(table, b"key", value)
 
 
-def test_verification_without_a_time_limit_ends_when_all_answers_stall(monkeypatch) -> None:
+def test_verification_without_a_time_limit_ends_when_all_responses_stall(monkeypatch) -> None:
     monkeypatch.setattr(limits, "VERIFY_SECONDS", 0)
     verifier = Verifier("n2", ThreeReplicas().checkers["n2"], lambda: {"mx1": "n1"}, lambda peer: None, lambda *_: None)
     silent = SilentStream()
