@@ -36,7 +36,7 @@ def config(host: LocalHost) -> Iterator[Config]:
     config.close()
 
 
-def test_key_can_be_set_read_listed_and_deleted_with_its_history_kept(host: LocalHost, config: Config) -> None:
+def test_set_get_list_and_delete_work_and_record_history(host: LocalHost, config: Config) -> None:
     assert config.get("antispam/threshold") is None
     assert config.get("antispam/threshold", 7) == 7
     assert config.set("antispam/threshold", 5, reason="holiday wave", author="admin") == 1
@@ -83,7 +83,7 @@ def test_invalid_changes_are_rejected_before_they_are_proposed(
     assert host.proposals == 0
 
 
-def test_errors_from_the_cluster_are_raised(host: LocalHost, config: Config) -> None:
+def test_cluster_errors_propagate_to_the_caller(host: LocalHost, config: Config) -> None:
     host.failure = Unavailable("no quorum")
     with pytest.raises(Unavailable):
         config.set("a", 1)
@@ -102,7 +102,7 @@ def test_keys_are_listed_across_pages(config: Config, monkeypatch: pytest.Monkey
 # --- classes of keys
 
 
-def test_an_override_applies_on_its_node_only(host: LocalHost, config: Config) -> None:
+def test_override_applies_only_to_the_target_node(host: LocalHost, config: Config) -> None:
     config.set("antispam/threshold", 5)
     config.set("antispam/threshold", 9, node=host.name)
     config.set("antispam/threshold", 7, node="mx7")
@@ -125,7 +125,7 @@ def test_an_override_applies_on_its_node_only(host: LocalHost, config: Config) -
 
 @pytest.mark.parametrize("key", ["local/ui/theme", "local"])
 @pytest.mark.parametrize("node", [None, "mx1"])
-def test_local_keys_are_rejected_for_the_cluster_with_a_reason(
+def test_setting_a_local_key_cluster_wide_fails_with_an_explanation(
     host: LocalHost, config: Config, key: str, node: str | None
 ) -> None:
     with pytest.raises(NodeLocal, match="belongs to one node, on purpose") as caught:
@@ -135,13 +135,13 @@ def test_local_keys_are_rejected_for_the_cluster_with_a_reason(
 
 
 @pytest.mark.parametrize("key", ["nodes", "nodes/mx1", "nodes/mx1/nodes/mx2/a", "nodes/mx1/greylist/delay"])
-def test_an_override_needs_a_valid_key(host: LocalHost, config: Config, key: str) -> None:
+def test_override_with_an_invalid_key_is_rejected(host: LocalHost, config: Config, key: str) -> None:
     with pytest.raises(Rejected):
         config.set(key, 1)
     assert host.proposals == 0
 
 
-def test_local_values_are_not_in_the_log(host: LocalHost, config: Config) -> None:
+def test_local_values_are_not_replicated(host: LocalHost, config: Config) -> None:
     config.local.set("local/schedule/scan", {"hour": 3})
     assert config.get("local/schedule/scan") == config.local.get("local/schedule/scan") == {"hour": 3}
     assert config.get("local/ui/theme", "dark") == "dark"
@@ -182,7 +182,7 @@ def test_a_transaction_is_atomic_and_has_one_revision(host: LocalHost, config: C
     assert config.keys() == ["b", "c", "d"]
 
 
-def test_a_watch_delivers_all_changes_of_a_transaction(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_delivers_every_change_in_a_transaction(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stream, "PAGE", 2)
     with config.watch(since=0) as watch:
         for number in range(3):
@@ -201,7 +201,7 @@ def test_malformed_changes_are_not_proposed(host: LocalHost, config: Config, cha
 # --- cyclic and oversized values
 
 
-def test_cyclic_and_too_large_values_have_different_errors(host: LocalHost, config: Config) -> None:
+def test_cyclic_and_oversized_values_raise_different_errors(host: LocalHost, config: Config) -> None:
     cyclic: list[Any] = []
     cyclic.append({"again": cyclic})
     shared: list[Any] = []
@@ -255,13 +255,13 @@ def test_past_revisions_can_be_listed_read_compared_and_restored(host: LocalHost
         config.at(7)
 
 
-def test_diff_distinguishes_true_from_one(config: Config) -> None:
+def test_diff_distinguishes_true_from_integer_1(config: Config) -> None:
     config.set("a", 1)
     config.set("a", True)
     assert [each.key for each in config.diff(1)] == ["a"]
 
 
-def test_the_values_at_a_revision_are_read_across_pages(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_historical_reads_span_multiple_pages(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "KEYS", 3)
     monkeypatch.setattr(limits, "SCAN_ROWS", 4)
     for number in range(10):
@@ -271,7 +271,7 @@ def test_the_values_at_a_revision_are_read_across_pages(config: Config, monkeypa
     assert [each.value for each in config.log("k/", limit=20)] == list(reversed(range(10)))
 
 
-def test_versions_that_are_no_longer_kept_raise_forgotten(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reading_a_pruned_revision_raises_an_error(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HISTORY_REVISIONS", 3)
     config.transact([], [("set", "a", 0), ("set", "b", 0)])
     for number in range(1, 6):
@@ -301,7 +301,7 @@ def test_a_watch_begins_after_the_given_revision(config: Config) -> None:
         assert next(later).revision == 3
 
 
-def test_closing_a_watch_ends_a_waiting_iteration(config: Config) -> None:
+def test_closing_a_watch_unblocks_the_iterator(config: Config) -> None:
     watch = config.watch()
     ended = threading.Event()
 
@@ -355,7 +355,7 @@ def test_watches_deliver_each_change_once_under_concurrent_writes(
     assert [change.value for change in seen[1]] == list(range(each))
 
 
-def test_a_watch_reads_only_after_changes(host: LocalHost, config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_does_not_poll_while_idle(host: LocalHost, config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
     reads = 0
     query = host.query
 
@@ -377,7 +377,7 @@ def test_a_watch_reads_only_after_changes(host: LocalHost, config: Config, monke
     assert reads <= 3 * 20 + 2
 
 
-def test_a_watch_that_fell_behind_raises_fell_behind(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_raises_an_error_if_unread_changes_were_pruned(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HISTORY_REVISIONS", 5)
     watch = config.watch("a")
     for number in range(20):
@@ -391,7 +391,7 @@ def test_a_watch_that_fell_behind_raises_fell_behind(config: Config, monkeypatch
     assert next(fresh).value == 99
 
 
-def test_an_unreferenced_watch_is_collected(config: Config) -> None:
+def test_unreferenced_watch_is_garbage_collected(config: Config) -> None:
     for _ in range(10):
         config.watch()
     gc.collect()
@@ -445,7 +445,7 @@ def test_concurrent_reads_of_an_asynchronous_watch_deliver_each_change_once(
     assert asyncio.run(follow()) == [1, 2, 3]
 
 
-def test_an_asynchronous_watch_may_outlive_its_loop(config: Config) -> None:
+def test_async_watch_can_outlive_its_event_loop(config: Config) -> None:
     async def begin() -> object:
         return config.awatch(since=0)
 

@@ -93,7 +93,7 @@ def config(host: FaultyHost) -> Iterator[Config]:
     config.close()
 
 
-def test_a_large_value_is_read_by_every_method(host: FaultyHost, config: Config) -> None:
+def test_all_read_methods_support_large_values(host: FaultyHost, config: Config) -> None:
     first, second = {"text": text(1), "n": [1, None]}, text(2, config_limits.CONFIG_VALUE_BYTES - 6) + "x"
     assert len(codec.pack(first)) > limits.ENTRY_BYTES
     assert len(codec.pack(second)) == config_limits.CONFIG_VALUE_BYTES
@@ -178,7 +178,7 @@ def test_blob_survives_history_trimming_if_the_transaction_reuses_it(
     assert len(host.tables["config"].rows[BLOBS]) == 2, "then it goes"
 
 
-def test_a_schema_validates_a_large_value(host: FaultyHost, config: Config) -> None:
+def test_large_values_are_validated_against_the_schema(host: FaultyHost, config: Config) -> None:
     config.register("filter", Filter)
     config.set("filter/rules", {"body": text(1), "limit": 2})
     assert config.load("filter").rules == Rules(text(1), 2)
@@ -214,7 +214,7 @@ def test_an_abandoned_upload_is_removed(host: FaultyHost, config: Config) -> Non
         assert host.reserved_bytes() == 0
 
 
-def test_parts_with_an_unknown_outcome_are_sent_again(host: FaultyHost, config: Config) -> None:
+def test_upload_parts_are_resent_after_an_unknown_outcome(host: FaultyHost, config: Config) -> None:
     lost = OutcomeUnknown("no answer")
     host.faults = [("after", lost), None, ("before", lost), ("after", lost)]
     assert config.set("a", text(1)) == 1
@@ -226,7 +226,7 @@ def test_parts_with_an_unknown_outcome_are_sent_again(host: FaultyHost, config: 
     assert config.get("a") == text(2)
 
 
-def test_an_upload_that_expires_is_repeated(host: FaultyHost, config: Config) -> None:
+def test_expired_upload_is_retried(host: FaultyHost, config: Config) -> None:
     real, at = host.entry, iter(range(100))
 
     def entry(machine: str, commands: Any) -> Any:
@@ -242,7 +242,9 @@ def test_an_upload_that_expires_is_repeated(host: FaultyHost, config: Config) ->
     assert host.rows(UPLOADS) == host.reserved_bytes() == 0
 
 
-def test_uploads_are_bounded(host: FaultyHost, config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_total_size_of_pending_uploads_is_limited(
+    host: FaultyHost, config: Config, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(blobs, "CONFIG_UPLOAD_BYTES", 1_500_000)
     for salt in range(2):
         host.faults = [None, ("before", Unavailable("killed"))]
@@ -274,7 +276,7 @@ def test_uploads_are_bounded(host: FaultyHost, config: Config, monkeypatch: pyte
         ["transact", [], [["blob", "a", "x"]], "", "", "mx1"],
     ],
 )
-def test_malformed_parts_are_rejected_and_leave_no_trace(host: FaultyHost, command: Any) -> None:
+def test_malformed_upload_parts_are_rejected_without_changing_state(host: FaultyHost, command: Any) -> None:
     with pytest.raises(Rejected):
         host.propose("config", command)
     assert not any(host.tables["config"].rows.values())
@@ -291,7 +293,7 @@ def test_new_upload_replaces_corrupt_parts(host: FaultyHost, config: Config) -> 
     assert config.get("a") == text(1)
 
 
-def test_a_history_is_bounded_in_bytes_too(host: FaultyHost, config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_history_size_is_limited_in_bytes(host: FaultyHost, config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(config_machine, "HISTORY_BYTES", 2_000_000)
     for number in range(6):
         config.set("a", text(number))

@@ -52,9 +52,7 @@ def test_unaltered_history_verifies_with_a_reproducible_digest(cluster: RevisedC
     assert (empty.first, empty.last, empty.bad) == (1, 0, None)
 
 
-def test_the_configuration_may_change_between_two_steps_of_a_verification(
-    cluster: RevisedConfig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_verify_tolerates_concurrent_config_changes(cluster: RevisedConfig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "ROWS", 1)
     monkeypatch.setattr(limits, "HISTORY_REVISIONS", 4)
     monkeypatch.setattr(config_machine, "CONFIG_CHANGES", 12)
@@ -70,7 +68,7 @@ def test_the_configuration_may_change_between_two_steps_of_a_verification(
     assert cluster.config.verify().bad is None
 
 
-def test_a_step_of_a_verification_reads_a_limited_number_of_versions(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_verify_reads_a_bounded_amount_per_step(monkeypatch: pytest.MonkeyPatch) -> None:
     """A step runs on the tick thread."""
     host = LocalHost([ConfigMachine()])
     config = Config(host, MemoryRows())
@@ -189,7 +187,7 @@ def test_verify_reports_the_revision_of_a_forged_row(
     assert proof.bad == bad, proof.reason
 
 
-def test_a_recomputed_chain_has_another_digest(cluster: RevisedConfig) -> None:
+def test_rewritten_history_has_a_different_digest(cluster: RevisedConfig) -> None:
     """The whole chain is recomputed: only a digest noted elsewhere reveals it."""
     before = cluster.config.verify().digest
     forger = LocalHost([ConfigMachine()])
@@ -209,7 +207,7 @@ def test_a_recomputed_chain_has_another_digest(cluster: RevisedConfig) -> None:
     st.integers(3, 12),
 )
 @settings(max_examples=60)
-def test_the_chain_is_verified_after_old_changes_are_dropped(
+def test_hash_chain_verifies_after_history_is_pruned(
     changes: list[tuple[str, int | None]], versions: int, listed: int
 ) -> None:
     with pytest.MonkeyPatch.context() as patched:

@@ -61,7 +61,7 @@ def test_transaction_decodes_a_schema_once(cluster: ConfigHost, monkeypatch: pyt
     assert decoded.count(cluster.rows.get(SCHEMAS, b"p")) == 1
 
 
-def test_every_change_gets_the_next_revision_of_the_cluster(cluster: ConfigHost) -> None:
+def test_each_change_increments_the_global_revision(cluster: ConfigHost) -> None:
     assert cluster.set("a/b", 5) == 1
     assert cluster.set("c", "text") == 2
     assert cluster.set("a/b", [1, {"x": None}]) == 3
@@ -186,7 +186,7 @@ def test_greylist_keys_are_rejected(cluster: ConfigHost) -> None:
         ["delete", "a", "me", "why", "mx1", None],
     ],
 )
-def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: ConfigHost, command: Any) -> None:
+def test_malformed_commands_are_rejected_without_changing_state(cluster: ConfigHost, command: Any) -> None:
     with pytest.raises(Rejected):
         cluster.propose("config", command)
     assert not any(cluster.rows.rows.values())
@@ -236,7 +236,7 @@ def test_keys_are_listed_by_prefix(cluster: ConfigHost) -> None:
     assert read_keys(cluster.rows, "a", "a/b", 2) == ["ab"]
 
 
-def test_changes_are_read_from_a_revision_on(cluster: ConfigHost) -> None:
+def test_read_changes_starts_after_the_given_revision(cluster: ConfigHost) -> None:
     for number in range(6):
         cluster.set("a/x" if number % 2 else "b", number)
     page = read_changes(cluster.rows, "a/", 0, 2)
@@ -248,7 +248,7 @@ def test_changes_are_read_from_a_revision_on(cluster: ConfigHost) -> None:
     assert read_changes(cluster.rows, "a/", 6, 2) == ChangePage([], 6)
 
 
-def test_reading_forgotten_changes_returns_none(cluster: ConfigHost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reading_pruned_changes_returns_none(cluster: ConfigHost, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HISTORY_REVISIONS", 3)
     for number in range(5):
         cluster.set("key", number)

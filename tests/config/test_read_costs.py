@@ -91,7 +91,7 @@ HEAVY_READS = {
 
 
 @pytest.mark.parametrize("name", HEAVY_READS)
-def test_query_unpacks_few_large_rows(host, config, monkeypatch, name):
+def test_each_query_decodes_a_bounded_number_of_large_rows(host, config, monkeypatch, name):
     text = "x" * 60_000
     for number in range(12):
         host.change(["set", "a/0", text])
@@ -110,7 +110,7 @@ def test_query_unpacks_few_large_rows(host, config, monkeypatch, name):
     assert max(map(queries.count, queries), default=0) <= 6
 
 
-def test_page_of_changes_counts_keys_outside_its_prefix(host):
+def test_keys_outside_the_prefix_count_toward_the_page_limit(host):
     for value in range(3):
         host.change(*(["set", f"a/{number}", value] for number in range(PAGE_ROWS)))
     assert machine.read_changes(host.rows, "b/", 0, 100).reached == 1
@@ -118,7 +118,7 @@ def test_page_of_changes_counts_keys_outside_its_prefix(host):
 
 
 @pytest.mark.parametrize("prefix", ["", "a/", "n"])
-def test_copy_matches_a_dict_despite_writes_between_pages(host, monkeypatch, prefix):
+def test_prefix_cache_matches_a_reference_model_despite_writes_between_pages(host, monkeypatch, prefix):
     monkeypatch.setattr(machine, "CONFIG_CHANGES", 60)
     monkeypatch.setattr(limits, "HISTORY_REVISIONS", 2)
     chance = random.Random(os.environ.get("SEED", "1"))
@@ -151,7 +151,7 @@ def test_copy_matches_a_dict_despite_writes_between_pages(host, monkeypatch, pre
 
 
 @pytest.mark.parametrize("revisions", [1, 2, 3])
-def test_copy_is_replaced_when_a_restored_cluster_reuses_revisions(host, revisions):
+def test_prefix_cache_is_reset_when_a_restored_cluster_reuses_revisions(host, revisions):
     for value in range(2):
         host.change(["set", "a/lost", value])
     copy = PrefixCopy()

@@ -64,7 +64,7 @@ def test_effective_values_are_applied_and_reported(host: LocalHost, config: Conf
     )
 
 
-def test_a_later_registration_starts_the_thread_that_could_not_start(config: Config) -> None:
+def test_registering_a_callback_retries_a_failed_thread_start(config: Config) -> None:
     """A thread that cannot start raises at each registration, until one can."""
     callback = RecordingCallback()
     config.set("mail/limit", 5)
@@ -74,7 +74,7 @@ def test_a_later_registration_starts_the_thread_that_could_not_start(config: Con
     eventually(lambda: reported(config) == [(1, "")])
 
 
-def test_errors_are_reported_until_the_values_are_applied(config: Config) -> None:
+def test_callback_error_is_reported_until_a_retry_succeeds(config: Config) -> None:
     config.set("mail/limit", 5)
     callback = RecordingCallback()
     config.apply("mail/", callback)
@@ -87,7 +87,7 @@ def test_errors_are_reported_until_the_values_are_applied(config: Config) -> Non
     assert callback.seen[-1] == ({"mail/limit": 6}, 2)
 
 
-def test_errors_with_invalid_text_are_reported_escaped(config: Config) -> None:
+def test_invalid_unicode_in_a_callback_error_is_escaped(config: Config) -> None:
     """A file name that is not UTF-8 cannot be packed."""
     config.set("mail/limit", 5)
     callback = RecordingCallback()
@@ -96,7 +96,7 @@ def test_errors_with_invalid_text_are_reported_escaped(config: Config) -> None:
     eventually(lambda: reported(config) == [(0, "mail/: OSError: no such file: \\udcff")])
 
 
-def test_the_oldest_applied_revision_is_reported(config: Config) -> None:
+def test_node_reports_the_lowest_revision_applied_by_its_callbacks(config: Config) -> None:
     good, bad = RecordingCallback(), RecordingCallback()
     bad.broken = "no"
     config.set("a/x", 1)
@@ -128,7 +128,9 @@ def test_first_callback_gets_values_from_a_linearizable_read(
         assert eventually(lambda: callback.seen) == [({"a/x": 2}, 2)]
 
 
-def test_a_report_waits_for_a_quorum(host: LocalHost, config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_report_is_deferred_until_there_is_a_quorum(
+    host: LocalHost, config: Config, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(reconciler, "CONFIG_CATCH_UP_SECONDS", 0.01)
     config.set("a/x", 1)
     host.failure = Unavailable("no quorum")
@@ -145,12 +147,14 @@ def test_a_report_waits_for_a_quorum(host: LocalHost, config: Config, monkeypatc
     "report",
     [["", "mx1", 0, ""], ["n1", "mx1", 9, ""], ["n1", "mx1", -1, ""], ["n1", "mx1", False, ""], ["n1", "", 0, 5]],
 )
-def test_malformed_reports_are_rejected(host: LocalHost, report: list[Any]) -> None:
+def test_malformed_progress_reports_are_rejected(host: LocalHost, report: list[Any]) -> None:
     with pytest.raises(Rejected):
         host.propose("config", ["report", *report])
 
 
-def test_reports_are_bounded(host: LocalHost, config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_stored_progress_reports_is_limited(
+    host: LocalHost, config: Config, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(config_machine, "CONFIG_REPORTS", 3)
     for number in range(5):
         host.now += 1

@@ -128,7 +128,7 @@ def test_invalid_arguments_are_rejected_before_they_are_proposed(host: LocalHost
     assert not any(host.tables["config"].rows.values())
 
 
-def test_values_packed_by_another_program_are_checked() -> None:
+def test_externally_encoded_values_are_validated() -> None:
     """The decoder rejects extension types such as timestamps."""
     host = LocalHost([ConfigMachine()])
     for packed in (msgpack.encode(msgpack.Ext(5, b"x")), msgpack.encode(datetime.datetime.now(datetime.UTC))):
@@ -141,7 +141,7 @@ def test_values_packed_by_another_program_are_checked() -> None:
 # --- keys
 
 
-def test_the_longest_key_can_be_overridden_on_the_node_of_the_longest_name(host: LocalHost, config: Config) -> None:
+def test_override_accepts_maximum_length_key_and_node_name(host: LocalHost, config: Config) -> None:
     key, node = "k" * config_rules.CONFIG_KEY_BYTES, "n" * limits.NAME_BYTES
     host.name = node
     config.set(key, 1)
@@ -184,7 +184,7 @@ def test_negative_zero_is_distinct_from_zero(config: Config) -> None:
     assert config.transact([("a", "value", -0.0)], [("set", "a", 1)]) == 3
 
 
-def test_the_order_of_a_dicts_keys_does_not_matter_in_conditions(config: Config) -> None:
+def test_transaction_conditions_ignore_dict_key_order(config: Config) -> None:
     config.set("a", {"x": 1, "y": [{"p": 1, "q": 2}]})
     for other in ({"x": True, "y": [{"p": 1, "q": 2}]}, {"x": 1, "y": [{"p": 1.0, "q": 2}]}, {"x": 1}):
         with pytest.raises(RevisionMismatch):
@@ -216,7 +216,7 @@ def test_values_are_returned_unchanged(value: Any) -> None:
 
 @pytest.mark.slow
 @given(VALUES_OF_ALL_KINDS, VALUES_OF_ALL_KINDS)
-def test_canonical_bytes_are_equal_for_equal_values_only(one: Any, other: Any) -> None:
+def test_canonical_encodings_match_only_for_equal_values(one: Any, other: Any) -> None:
     assert (canonical(one) == canonical(other)) == (_text(one) == _text(other))
 
 
@@ -232,7 +232,7 @@ def test_the_total_size_of_a_transaction_is_limited(config: Config) -> None:
     assert config.revision() == 0
 
 
-def test_a_watch_on_a_trailing_node_waits_for_a_quorum(host: LocalHost, config: Config) -> None:
+def test_watch_on_a_lagging_node_waits_for_a_quorum(host: LocalHost, config: Config) -> None:
     """The revision may be from a node that has applied more; only a quorum can confirm it."""
     asked, query = threading.Event(), host.query
 
@@ -261,7 +261,7 @@ def test_a_watch_on_a_trailing_node_waits_for_a_quorum(host: LocalHost, config: 
 # --- schemas
 
 
-def test_a_schema_distinguishes_true_from_one_at_any_depth() -> None:
+def test_schema_distinguishes_true_from_integer_1_at_any_depth() -> None:
     document = {"properties": {"a": {"enum": [[1], {"n": 0}]}}}
     check_document(document)
     good: list[Any] = [[1], {"n": 0}]
@@ -273,7 +273,7 @@ def test_a_schema_distinguishes_true_from_one_at_any_depth() -> None:
             check_setting(document, "p", "p/a", value, Validation())
 
 
-def test_the_steps_of_a_validation_are_limited(config: Config, host: LocalHost) -> None:
+def test_schema_validation_has_a_step_limit(config: Config, host: LocalHost) -> None:
     """Each nested alternative doubles the steps for a value that does not fit."""
     schema: dict[str, Any] = {"type": "null"}
     for _ in range(11):
@@ -349,7 +349,7 @@ def test_conditional_updates_are_not_lost(host: LocalHost) -> None:
     assert config.revision() == 301
 
 
-def test_one_of_two_concurrent_creations_succeeds(config: Config) -> None:
+def test_create_if_absent_fails_if_the_key_exists(config: Config) -> None:
     assert config.set("a", 1, expect_revision=0) == 1
     with pytest.raises(RevisionMismatch):
         config.set("a", 2, expect_revision=0)
@@ -377,7 +377,7 @@ def test_a_rollback_restores_deleted_keys_and_removes_new_ones(config: Config) -
         config.delete("a")
 
 
-def test_a_rollback_to_values_that_the_schema_rejects_changes_nothing(config: Config) -> None:
+def test_rollback_that_violates_the_schema_changes_nothing(config: Config) -> None:
     config.transact([], [("set", "antispam/limit", "old"), ("set", "z", 1)])
     config.transact([], [("set", "antispam/limit", 1), ("set", "z", 2)])
     config.register("antispam", Settings)
@@ -387,7 +387,7 @@ def test_a_rollback_to_values_that_the_schema_rejects_changes_nothing(config: Co
     assert config.rollback(1, "z") == 3
 
 
-def test_pages_of_the_log_end_between_revisions(config: Config) -> None:
+def test_log_pagination_never_splits_a_revision(config: Config) -> None:
     for number in range(5):
         config.transact([], [("set", f"{key}", number) for key in "abc"])
     found, before = [], None
@@ -399,7 +399,7 @@ def test_pages_of_the_log_end_between_revisions(config: Config) -> None:
     assert [each.value for each in config.history("a", 2)] == [4, 3]
 
 
-def test_times_before_the_oldest_listed_change_raise_forgotten(
+def test_lookup_by_time_fails_before_the_oldest_retained_change(
     host: LocalHost, config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(config_machine, "CONFIG_CHANGES", 3)

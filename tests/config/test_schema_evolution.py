@@ -64,12 +64,12 @@ def test_docstrings_and_defaults_do_not_change_the_schema(configs, library, pref
     assert start(configs[0], "c") == "c"
 
 
-def test_order_of_choices_does_not_change_the_schema(configs, library, prefix):
+def test_order_of_literal_values_does_not_change_the_schema(configs, library, prefix):
     configs[0].register(prefix, define(library, {"mode": (Literal["tag", "drop"], "tag")}))
     assert configs[1].register(prefix, define(library, {"mode": (Literal["drop", "tag"], "tag")})) == 1
 
 
-def test_field_named_like_a_schema_keyword_is_compared(configs, library, prefix):
+def test_change_to_a_field_named_like_a_schema_keyword_is_detected(configs, library, prefix):
     old, new = configs
     old.register(prefix, define(library, {"inner": (define(library, {"title": (int, 0)}) | None, None)}))
     with pytest.raises(InvalidValue, match="raise its version"):
@@ -77,7 +77,7 @@ def test_field_named_like_a_schema_keyword_is_compared(configs, library, prefix)
 
 
 @pytest.mark.parametrize("is_strict", [False, True])
-def test_old_hosts_keep_dropped_and_renamed_fields(configs, library, prefix, is_strict, caplog):
+def test_dropped_and_renamed_fields_remain_available_to_older_hosts(configs, library, prefix, is_strict, caplog):
     old, new = configs
     first = define(library, {"legacy": (bool, False), "size": (int, 1)}, is_strict=is_strict)
     second = define(library, {"limit": (int, 1)}, is_strict=is_strict)
@@ -173,7 +173,7 @@ def test_deleting_an_override_validates_the_cluster_wide_value(configs, library,
         config.delete(f"{prefix}/high", node="mx1")
 
 
-def test_a_host_with_invalid_overrides_does_not_block_the_others(configs, library, prefix):
+def test_invalid_overrides_for_one_host_do_not_block_cluster_wide_changes(configs, library, prefix):
     config = configs[0]
     config.set(f"{prefix}/high", 1, node="retired")
     config.register(prefix, define(library, RANGE))
@@ -181,7 +181,7 @@ def test_a_host_with_invalid_overrides_does_not_block_the_others(configs, librar
     assert load(config, prefix).low == 3
 
 
-def test_override_of_a_nonmember_does_not_block_a_change(configs, library, prefix, caplog):
+def test_override_for_a_nonmember_does_not_block_a_change(configs, library, prefix, caplog):
     config = configs[0]
     config.register(prefix, define(library, RANGE))
     config.set(f"{prefix}/high", 4, node="retired")
@@ -190,7 +190,7 @@ def test_override_of_a_nonmember_does_not_block_a_change(configs, library, prefi
     assert "with the overrides of retired, which is not a member" in caplog.text
 
 
-def test_overrides_of_a_nonmember_can_be_deleted_in_any_order(configs, library, prefix):
+def test_overrides_for_a_nonmember_can_be_deleted_in_any_order(configs, library, prefix):
     config = configs[0]
     config.register(prefix, define(library, RANGE))
     config.set(f"{prefix}/high", 20, node="retired")
@@ -248,7 +248,7 @@ def test_value_that_blocks_a_schema_downgrade_can_be_deleted(configs, library, p
     assert config.register(prefix, first) == 1
 
 
-def test_a_prefix_without_a_type_cannot_be_unregistered(configs, prefix):
+def test_unregistering_an_unknown_prefix_is_rejected(configs, prefix):
     with pytest.raises(Rejected, match="no type is registered"):
         configs[0].unregister(prefix)
 
@@ -281,7 +281,7 @@ def test_value_of_a_required_field_cannot_be_deleted(cluster, library, prefix):
         (Direction, "in", Direction.IN, "in\n"),
     ],
 )
-def test_the_keys_of_a_dict_are_checked(cluster, library, prefix, is_strict, keys, stored, loaded, wrong, caplog):
+def test_dict_keys_are_validated(cluster, library, prefix, is_strict, keys, stored, loaded, wrong, caplog):
     program = cluster.worker(0).config
     operator = cluster[0].config
     program.register(prefix, define(library, {"texts": (dict[keys, str], {})}, is_strict=is_strict))
@@ -313,7 +313,7 @@ def test_equivalent_json_schemas_are_treated_as_equal(before, after):
     assert is_covered_by(Schema("p", 1, {"properties": {"a": after}}), {"properties": {"a": before}}, 1)
 
 
-def test_worker_registers_an_equivalent_schema_with_a_node_that_compares_literally(
+def test_worker_can_register_an_equivalent_schema_on_a_node_that_requires_an_exact_match(
     cluster, library, prefix, monkeypatch
 ):
     config = cluster.worker(0).config
@@ -326,7 +326,7 @@ def test_worker_registers_an_equivalent_schema_with_a_node_that_compares_literal
         config.register(prefix, define(library, RANGE))
 
 
-def test_validation_error_of_older_msgspec_raises_invalid_value(configs, prefix, monkeypatch):
+def test_validation_error_from_older_msgspec_is_converted_to_invalid_value(configs, prefix, monkeypatch):
     class ValidationError(Exception):
         """In msgspec 0.19 and 0.20 this is no `ValueError`."""
 
@@ -340,7 +340,7 @@ def test_validation_error_of_older_msgspec_raises_invalid_value(configs, prefix,
         configs[0].set(f"{prefix}/low", 9)
 
 
-def test_relaxed_type_validates_changes_without_a_version_bump(cluster, library, prefix):
+def test_relaxed_settings_type_takes_effect_without_a_version_bump(cluster, library, prefix):
     config = cluster[0].config
     config.set(f"{prefix}/relay", "mx")
     config.register(prefix, define(library, {"relay": (str, REQUIRED), "routes": (dict[int, str], {})}))
@@ -369,7 +369,7 @@ class Lenient(pydantic.BaseModel):
         return {"relay": "localhost", **values}
 
 
-def test_node_accepts_values_that_the_model_of_a_worker_accepts(cluster, prefix):
+def test_node_accepts_values_allowed_by_the_worker_model(cluster, prefix):
     config = cluster.worker(0).config
     config.register(prefix, Lenient)
     config.set(f"{prefix}/relay", "mx")

@@ -64,7 +64,9 @@ def config(host: LocalHost) -> Config:
 
 
 @pytest.mark.parametrize("model", [Antispam, PydanticAntispam])
-def test_values_out_of_range_are_rejected_before_and_in_apply(host: LocalHost, config: Config, model: Any) -> None:
+def test_out_of_range_values_are_rejected_by_both_proposer_and_state_machine(
+    host: LocalHost, config: Config, model: Any
+) -> None:
     assert config.register("antispam", model) == 1
     bystander = Config(host, MemoryRows())  # a process that has registered nothing
     before = host.index
@@ -94,7 +96,7 @@ def test_values_out_of_range_are_rejected_before_and_in_apply(host: LocalHost, c
 
 
 @pytest.mark.parametrize("model", [Antispam, PydanticAntispam])
-def test_rules_between_fields_are_checked_by_the_proposing_process(config: Config, model: Any) -> None:
+def test_cross_field_rules_are_checked_by_the_proposer(config: Config, model: Any) -> None:
     config.register("antispam", model)
     config.set("antispam/high", 4)
     with pytest.raises(InvalidValue, match="low 5 is above high 4"):
@@ -129,7 +131,7 @@ def test_nested_values_are_validated_and_loaded(config: Config) -> None:
         config.set("antispam/seal", "AP8=")
 
 
-def test_the_highest_schema_version_is_in_force(host: LocalHost, config: Config) -> None:
+def test_highest_schema_version_takes_precedence(host: LocalHost, config: Config) -> None:
     class Wider(msgspec.Struct):
         low: int = 2
 
@@ -215,7 +217,7 @@ def test_schema_keywords_accept_valid_values_and_reject_invalid_ones(
             check_setting(document, "p", "p/a", value, Validation())
 
 
-def test_patterns_are_not_checked_in_apply() -> None:
+def test_state_machine_does_not_evaluate_regex_patterns() -> None:
     """A regular expression may take very long, and `apply` must not."""
     document = {"properties": {"a": {"pattern": "^(a+)+$"}}}
     check_setting(document, "p", "p/a", "a" * 60 + "!", Validation())
@@ -224,7 +226,9 @@ def test_patterns_are_not_checked_in_apply() -> None:
 
 
 @pytest.mark.parametrize("pattern", ["(", "\\Q", "(" * 5_000 + ")" * 5_000])
-def test_patterns_are_compiled_by_the_registering_process_only(host: LocalHost, config: Config, pattern: str) -> None:
+def test_regex_patterns_are_compiled_only_by_the_registering_process(
+    host: LocalHost, config: Config, pattern: str
+) -> None:
     """Python versions differ in the patterns that they compile: nodes would disagree on the same command."""
     document = {"properties": {"a": {"items": {"pattern": pattern}}}}
     with pytest.raises(InvalidValue, match="pattern cannot be"):

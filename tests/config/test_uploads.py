@@ -109,7 +109,7 @@ def test_host_pause_on_a_lan_does_not_trigger_small_chunks(rate: float) -> None:
     assert line.requests == 0
 
 
-def test_congested_low_latency_link_gets_small_chunks() -> None:
+def test_upload_uses_small_chunks_on_a_congested_low_latency_link() -> None:
     line = SlowLinkHost(100_000, 0.0003)
     line.long_until = float("inf")
     with config_on(line) as config:
@@ -121,7 +121,7 @@ def test_congested_low_latency_link_gets_small_chunks() -> None:
     assert line.longest_queue < 0.35
 
 
-def test_slow_upload_sends_each_part_once_with_an_older_member() -> None:
+def test_slow_upload_sends_each_part_once_in_a_mixed_version_cluster() -> None:
     line = SlowLinkHost(30_000, 0.03)
     line.has_old_member = True
     with config_on(line) as config:
@@ -131,7 +131,7 @@ def test_slow_upload_sends_each_part_once_with_an_older_member() -> None:
 
 
 @pytest.mark.parametrize(("rate", "deadline", "seconds"), [(1, None, 10), (10_000, 40, 40)])
-def test_an_upload_ends_when_it_stalls_or_at_its_deadline(rate: int, deadline: float | None, seconds: int) -> None:
+def test_upload_fails_if_it_stalls_or_exceeds_the_deadline(rate: int, deadline: float | None, seconds: int) -> None:
     line = SlowLinkHost(rate, 0.03)
     with config_on(line) as config, pytest.raises(Unavailable, match="large value"):
         config.set("table", VALUE, deadline=deadline)
@@ -160,7 +160,7 @@ def test_chunked_upload_stores_the_same_rows_despite_stray_chunks(strays: list[A
     "rest",
     [[0, -1, b"x"], [0, 0, b""], [0, 5, b"x" * 6], [0, False, b"x"], [1, 0, b"x"], [0, 0, "x"], [0, 0, b"x" * 10]],
 )
-def test_a_malformed_piece_is_rejected_and_leaves_no_trace(rest: list[Any]) -> None:
+def test_malformed_chunk_is_rejected_without_changing_state(rest: list[Any]) -> None:
     host = LocalHost([ConfigMachine()])
     with pytest.raises(Rejected):
         host.propose("config", ["piece", bytes(32), 10, *rest])

@@ -68,7 +68,7 @@ def test_a_watch_resumes_after_a_restart_without_gaps(tmp_path: Path) -> None:
     assert [each.revision for each in seen] == list(range(1, 41 + BURST))
 
 
-def test_all_nodes_see_that_a_node_cannot_apply_the_configuration(tmp_path: Path) -> None:
+def test_config_callback_failure_is_visible_on_all_nodes(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
 
         def refuse(values: Mapping[str, Value], revision: int) -> None:

@@ -76,7 +76,7 @@ def test_worker_exposes_the_same_methods_as_the_node(node: LocalNode, worker: Wo
     assert calls - set(dir(attrgetter(part)(worker))) == NODE_ONLY[part]
 
 
-def test_type_registered_by_a_worker_is_enforced_on_the_node_and_loads(node: LocalNode, worker: Worker) -> None:
+def test_type_registered_by_a_worker_is_enforced_on_the_node(node: LocalNode, worker: Worker) -> None:
     assert worker.config.register("scores", Scores, version=2) == 2
     with pytest.raises(InvalidValue):
         node.config.set("scores/tag", "high")
@@ -99,7 +99,7 @@ def test_cross_field_rules_apply_to_changes_from_a_worker(worker: Worker) -> Non
     assert worker.config.revision() == revision
 
 
-def test_values_are_applied_again_after_an_error_and_a_restart(
+def test_config_callback_runs_again_after_an_error_or_a_restart(
     node: LocalNode, server: WorkerServer, worker: Worker
 ) -> None:
     seen: SimpleQueue[Any] = SimpleQueue()
@@ -126,7 +126,7 @@ def test_values_are_applied_again_after_an_error_and_a_restart(
     assert "raftcluster-config-worker" not in [each.name for each in threading.enumerate()]
 
 
-def test_the_node_has_an_alarm_while_any_worker_cannot_apply(node, server, worker):
+def test_alarm_stays_active_while_any_worker_callback_fails(node, server, worker):
     def apply(values, revision):
         int(values["scores/tag"])
 
@@ -143,7 +143,7 @@ def test_the_node_has_an_alarm_while_any_worker_cannot_apply(node, server, worke
     eventually(lambda: not node.config.troubles())
 
 
-def test_a_node_reports_what_its_workers_have_applied(node, worker):
+def test_node_reports_the_revision_applied_by_its_workers(node, worker):
     def apply(values, revision):
         int(values["scores/tag"])
 
@@ -176,7 +176,7 @@ def test_get_returns_the_same_default_object_for_a_missing_key(worker, default):
     assert asyncio.run(worker.config.local.aget("local/absent", default=default)) is default
 
 
-def test_the_errors_of_dead_workers_are_bounded_and_forgotten():
+def test_errors_from_dead_workers_are_capped_and_expire():
     problems = WorkerProblems()
     for number in range(2 * KEPT_WORKERS):
         problems.note(0, f"dead {number}", f"error {number}")
@@ -200,7 +200,7 @@ def release(monkeypatch):
     event.set()
 
 
-def test_closed_callback_stops_and_discarded_handle_does_not(config):
+def test_callback_stops_when_its_handle_is_closed_but_not_when_discarded(config):
     closed, kept = SimpleQueue(), SimpleQueue()
     with config.apply("a/", lambda values, revision: closed.put(values)) as callback:
         config.apply("a/", lambda values, revision: kept.put(values))
@@ -212,7 +212,7 @@ def test_closed_callback_stops_and_discarded_handle_does_not(config):
     assert closed.empty()
 
 
-def test_apply_works_after_the_last_callback_closed_itself(config):
+def test_new_callback_runs_after_the_previous_callback_closed_itself(config):
     handles, seen = SimpleQueue(), SimpleQueue()
 
     def once(values, revision):
@@ -264,7 +264,7 @@ def test_hung_callback_raises_the_alarm_until_it_returns(release, node, config):
     eventually(lambda: [(each.revision, each.problem) for each in node.config.reports()] == [(revision, "")])
 
 
-def test_close_waits_for_a_callback_that_counts_as_hung(release, node, config, monkeypatch):
+def test_close_waits_for_a_callback_reported_as_hung(release, node, config, monkeypatch):
     returned = []
     config.apply("a/", lambda values, revision: returned.append(release.wait(60)))
     eventually(node.config.troubles)
@@ -280,7 +280,7 @@ def test_close_waits_for_a_callback_that_counts_as_hung(release, node, config, m
     assert returned == [True]
 
 
-def test_at_rejects_an_unknown_argument(worker, caplog):
+def test_config_at_call_rejects_an_unknown_argument(worker, caplog):
     with pytest.raises(Rejected, match="use a client of this version"):
         worker.call("config.at", revision=0, unknown=1)
     assert "Traceback" not in caplog.text
@@ -296,7 +296,7 @@ def test_close_gives_up_on_a_hung_callback_whose_handle_is_closed(release, node,
     assert returned == []
 
 
-def test_apply_follows_local_keys(config):
+def test_callback_receives_changes_to_local_keys(config):
     seen = SimpleQueue()
     config.local.set("local/ui/theme", "dark")
     config.apply("local/ui/", lambda values, revision: seen.put(values))
@@ -308,7 +308,7 @@ def test_apply_follows_local_keys(config):
     assert seen.get(timeout=60) == {}
 
 
-def test_worker_follows_an_older_node_and_gets_only_changes_after_its_upgrade(node, worker, monkeypatch):
+def test_worker_switches_to_incremental_updates_after_the_node_is_upgraded(node, worker, monkeypatch):
     seen = SimpleQueue()
     is_upgraded = threading.Event()
     listing = worker_config.listing

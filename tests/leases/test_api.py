@@ -59,7 +59,7 @@ def lease_with_clock(host: LocalHost, clock: Clock, loss_reasons: list[str], ter
     return Lease(host, "job", term, 0.0, 0.0, loss_reasons.append, clock)
 
 
-def test_a_with_block_holds_the_lease(leases: Leases) -> None:
+def test_context_manager_acquires_and_releases_the_lease(leases: Leases) -> None:
     with leases("job") as lease:
         assert lease.held
         assert lease.token == 1
@@ -86,7 +86,7 @@ def test_lease_names_are_validated_as_documented(leases: Leases) -> None:
             leases(name)
 
 
-def test_a_lease_is_released_when_the_job_fails(leases: Leases) -> None:
+def test_lease_is_released_when_the_with_block_raises(leases: Leases) -> None:
     with pytest.raises(ZeroDivisionError), leases("job"):
         raise ZeroDivisionError
     assert leases.list() == []
@@ -99,7 +99,7 @@ def test_released_lease_stays_reserved_for_its_minimum_duration(leases: Leases) 
     assert not leases("job").acquire()
 
 
-def test_a_waiting_holder_acquires_a_released_lease(leases: Leases) -> None:
+def test_waiter_acquires_the_lease_once_it_is_released(leases: Leases) -> None:
     first, loss_reasons = leases("job"), list[str]()
     assert first.acquire()
     second = leases("job", wait=20.0, on_lost=loss_reasons.append)
@@ -116,7 +116,7 @@ def test_a_waiting_holder_acquires_a_released_lease(leases: Leases) -> None:
     assert [each.released for each in leases.list()] == [False], "its job may be at work yet"
 
 
-def test_a_lease_is_renewed_at_a_third_of_its_term(host: LocalHost) -> None:
+def test_lease_is_renewed_after_a_third_of_its_ttl(host: LocalHost) -> None:
     clock, loss_reasons = Clock(host), list[str]()
     lease = lease_with_clock(host, clock, loss_reasons)
     assert lease.acquire()
@@ -130,7 +130,7 @@ def test_a_lease_is_renewed_at_a_third_of_its_term(host: LocalHost) -> None:
     assert lease.release()
 
 
-def test_a_loss_is_notified_before_another_node_can_hold_the_lease(host: LocalHost) -> None:
+def test_holder_is_notified_of_lease_loss_before_another_node_can_acquire_it(host: LocalHost) -> None:
     """Even if cluster time runs at its fastest, the holder gives the lease up before it expires in the cluster."""
     clock, loss_reasons = Clock(host), list[str]()
     lease = lease_with_clock(host, clock, loss_reasons)
@@ -155,7 +155,7 @@ def test_a_loss_is_notified_before_another_node_can_hold_the_lease(host: LocalHo
     other.release()
 
 
-def test_lease_duration_is_measured_from_before_the_request(host: LocalHost) -> None:
+def test_lease_ttl_is_measured_from_the_start_of_the_request(host: LocalHost) -> None:
     clock, loss_reasons = Clock(host), list[str]()
     propose = host.propose
 
@@ -204,7 +204,9 @@ def test_lease_is_lost_when_the_node_applies_a_grant_to_another_holder(host: Loc
     leases.close()
 
 
-def test_a_loss_is_notified_when_the_node_has_stopped(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_holder_is_notified_of_lease_loss_after_the_node_stops(
+    host: LocalHost, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """On a stopped node `submit` itself raises."""
     clock, loss_reasons = Clock(host), list[str]()
     lease = lease_with_clock(host, clock, loss_reasons)
@@ -226,7 +228,7 @@ def test_a_loss_is_notified_when_the_node_has_stopped(host: LocalHost, monkeypat
     assert lease.wait_lost(0)
 
 
-def test_a_lease_that_no_thread_can_renew_is_released(leases: Leases) -> None:
+def test_lease_is_released_if_the_renewal_thread_cannot_start(leases: Leases) -> None:
     """A lease without a thread would be neither renewed nor lost."""
     lease = leases("job")
     with no_more_threads(), pytest.raises(Unavailable, match="new thread"):
@@ -238,7 +240,7 @@ def test_a_lease_that_no_thread_can_renew_is_released(leases: Leases) -> None:
     assert lease.release()
 
 
-def test_a_failing_callback_does_not_prevent_others(leases: Leases) -> None:
+def test_failing_on_lost_callback_does_not_block_other_callbacks(leases: Leases) -> None:
     """A callback that raises, like `loop.call_soon_threadsafe` of a closed loop."""
     loss_reasons = list[str]()
 
@@ -265,7 +267,7 @@ def test_invalid_arguments_and_a_missing_quorum_raise_errors(leases: Leases, hos
 
 
 @pytest.mark.parametrize("seconds", [float("nan"), float("inf"), -1.0, 1e300])
-def test_times_out_of_range_are_rejected(leases: Leases, seconds: float) -> None:
+def test_out_of_range_durations_are_rejected(leases: Leases, seconds: float) -> None:
     with pytest.raises(Rejected, match="a lease lasts"):
         leases("job", seconds=seconds)
     with pytest.raises(Rejected, match="a lease is kept"):
@@ -282,7 +284,7 @@ def lose(host: LocalHost, leases: Leases, lease: Lease) -> None:
         assert lease.wait_lost(60)
 
 
-def test_a_strict_block_whose_lease_was_lost_raises(host: LocalHost, leases: Leases) -> None:
+def test_strict_mode_raises_on_exit_if_the_lease_was_lost(host: LocalHost, leases: Leases) -> None:
     lease = leases("job", strict=True)
     with pytest.raises(LeaseLost, match="job was lost before the end of its block: the cluster has ended it"), lease:
         lose(host, leases, lease)
@@ -295,14 +297,14 @@ def test_a_strict_block_whose_lease_was_lost_raises(host: LocalHost, leases: Lea
         asyncio.run(work())
 
 
-def test_a_strict_block_raises_even_before_the_loss_is_notified(host: LocalHost) -> None:
+def test_strict_mode_detects_expiry_before_the_holder_is_notified(host: LocalHost) -> None:
     """This happens after the process has been paused."""
     clock = Clock(host)
     with pytest.raises(LeaseLost), Lease(host, "job", 10.0, 0.0, 0.0, None, clock, strict=True):
         clock.advance(9.5)
 
 
-def test_strict_block_does_not_mask_an_exception_with_lease_lost(host: LocalHost, leases: Leases) -> None:
+def test_strict_mode_does_not_mask_an_exception_with_lease_lost(host: LocalHost, leases: Leases) -> None:
     def work() -> None:
         with leases("job", strict=True) as lease:
             lose(host, leases, lease)
@@ -312,7 +314,7 @@ def test_strict_block_does_not_mask_an_exception_with_lease_lost(host: LocalHost
         work()
 
 
-def test_a_strict_block_that_has_not_lost_its_lease_ends_as_usual(host: LocalHost, leases: Leases) -> None:
+def test_strict_mode_exits_normally_if_the_lease_was_not_lost(host: LocalHost, leases: Leases) -> None:
     with leases("job", strict=True) as lease:
         assert lease.release()
     with leases("job", strict=True) as lease:
@@ -320,7 +322,7 @@ def test_a_strict_block_that_has_not_lost_its_lease_ends_as_usual(host: LocalHos
     assert not lease.held
 
 
-def test_non_strict_block_logs_a_warning_when_its_lease_is_lost(
+def test_non_strict_mode_logs_a_warning_when_the_lease_is_lost(
     host: LocalHost, leases: Leases, caplog: pytest.LogCaptureFixture
 ) -> None:
     with leases("job") as lease:
@@ -342,7 +344,7 @@ def test_reentrancy_error_is_raised_only_in_the_holding_thread(leases: Leases) -
             raise AssertionError("two have it")
 
 
-def test_reacquiring_within_the_minimum_duration_fails_with_that_reason(leases: Leases) -> None:
+def test_reacquiring_within_the_minimum_duration_fails_with_a_specific_error(leases: Leases) -> None:
     with leases("job", at_least=600):
         pass
     with pytest.raises(LeaseHeld, match="its at_least has not passed"), leases("job"):
@@ -379,7 +381,7 @@ def test_holding_thread_can_wait_for_another_thread_to_release_the_lease(
 # --- from asyncio
 
 
-def test_an_async_with_block_holds_the_lease(leases: Leases) -> None:
+def test_async_context_manager_acquires_and_releases_the_lease(leases: Leases) -> None:
     async def work() -> None:
         async with leases("job") as lease:
             assert lease.held
@@ -401,7 +403,7 @@ def test_an_async_with_block_holds_the_lease(leases: Leases) -> None:
     asyncio.run(work())
 
 
-def test_a_loss_can_cancel_an_asynchronous_job(leases: Leases, host: LocalHost) -> None:
+def test_on_lost_callback_can_cancel_an_async_task(leases: Leases, host: LocalHost) -> None:
     async def work() -> str:
         loop, why = asyncio.get_running_loop(), list[str]()
 
@@ -422,7 +424,7 @@ def test_a_loss_can_cancel_an_asynchronous_job(leases: Leases, host: LocalHost) 
     assert asyncio.run(work()) == "the node was closed"
 
 
-def test_a_cancelled_acquisition_holds_no_lease(leases: Leases) -> None:
+def test_cancelled_acquire_does_not_leak_the_lease(leases: Leases) -> None:
     """Cancelled while waiting, and while the answer is on its way."""
 
     async def work() -> None:
@@ -486,7 +488,9 @@ def test_retry_after_a_lost_reply_gets_the_original_grant_and_expiry(
     assert lease.release()
 
 
-def test_acquire_without_a_quorum_waits_until_its_timeout_and_raises_the_cause(host: LocalHost, leases: Leases) -> None:
+def test_acquire_without_a_quorum_raises_the_underlying_error_after_the_timeout(
+    host: LocalHost, leases: Leases
+) -> None:
     for failure in (Unavailable("no quorum"), OutcomeUnknown("no result came in time")):
         host.failure = failure
         began = time.monotonic()

@@ -75,7 +75,7 @@ def cluster(partition: Partition, tmp_path: Path) -> Iterator[Cluster]:
         yield cluster
 
 
-def test_a_scheduled_job_runs_on_one_of_three_nodes_through_changes_of_leader(cluster: Cluster) -> None:
+def test_scheduled_job_runs_on_one_node_at_a_time_across_leader_changes(cluster: Cluster) -> None:
     resource, enough = Resource(), threading.Event()
 
     def schedule(number: int) -> None:

@@ -45,7 +45,7 @@ def test_inspect_accepts_valid_rows_and_rejects_corrupt_ones(cluster: LeaseHost)
                 machine.inspect(table, b"\xff" + key, value + b"x")
 
 
-def test_a_lease_has_one_holder_until_it_ends_or_is_released(cluster: LeaseHost) -> None:
+def test_lease_is_exclusive_until_it_expires_or_is_released(cluster: LeaseHost) -> None:
     first = cluster.acquire()
     with pytest.raises(Rejected, match=r"job is held by a\.test for 10 s yet") as caught:
         cluster.acquire(node="b")
@@ -84,7 +84,7 @@ def test_released_lease_stays_reserved_for_its_minimum_duration(cluster: LeaseHo
     assert cluster.acquire(node="b") > token
 
 
-def test_tokens_grow_after_rows_are_removed(cluster: LeaseHost) -> None:
+def test_fencing_tokens_keep_increasing_after_expired_leases_are_deleted(cluster: LeaseHost) -> None:
     tokens = []
     for name in ("a", "b", "c", "a"):
         tokens.append(cluster.acquire(name))
@@ -130,7 +130,7 @@ def test_the_number_of_leases_is_limited(cluster: LeaseHost, monkeypatch: pytest
         ["break", "job"],
     ],
 )
-def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: LeaseHost, command: Any) -> None:
+def test_malformed_commands_are_rejected_without_changing_state(cluster: LeaseHost, command: Any) -> None:
     with pytest.raises(Rejected):
         cluster.propose("lease", command)
     assert not any(cluster.rows.rows.values())

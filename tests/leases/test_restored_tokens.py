@@ -34,7 +34,7 @@ def host(tmp_path):
     return tmp_path / "mx1"
 
 
-def test_tokens_grow_across_two_restores_of_one_backup(host, tmp_path):
+def test_fencing_tokens_keep_increasing_when_a_backup_is_restored_twice(host, tmp_path):
     with Node.open(host) as node:
         node.backup(tmp_path / "backup")
     tokens = take_tokens(host)
@@ -45,7 +45,7 @@ def test_tokens_grow_across_two_restores_of_one_backup(host, tmp_path):
 
 
 @pytest.mark.slow
-def test_tokens_grow_across_the_recovery_of_a_member_that_was_behind(host, tmp_path):
+def test_fencing_tokens_keep_increasing_after_recovery_from_a_lagging_member(host, tmp_path):
     add_voter(host)
     behind = shutil.copytree(host, tmp_path / "behind")
     with Node.open(tmp_path / "mx2", ready_seconds=0):

@@ -23,7 +23,7 @@ def node() -> Iterator[Node]:
 
 @pytest.mark.parametrize("interruption", [KeyboardInterrupt, TimeoutError])
 @pytest.mark.parametrize("step", ["propose", "_start", "wait"])
-def test_an_interrupted_acquisition_leaves_the_lease_free(
+def test_interrupted_acquire_does_not_leak_the_lease(
     node: Node, monkeypatch: pytest.MonkeyPatch, step: str, interruption: type[BaseException]
 ) -> None:
     name = f"{interruption.__name__}/{step}"
@@ -54,7 +54,7 @@ def describe(lease: Lease) -> str:
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-def test_a_fork_does_not_hold_the_lease_of_its_parent(node: Node) -> None:
+def test_forked_child_does_not_inherit_the_lease(node: Node) -> None:
     reader, writer = os.pipe()
     with node.lease("forked", seconds=600) as lease:
         child = os.fork()

@@ -76,7 +76,7 @@ def test_removal_counts_the_messages_whose_only_intact_copy_would_be_lost(
         assert [each.name for each in nodes[0].members.list()] == ["mx0"]
 
 
-def test_a_removal_waits_until_the_only_copies_are_fetched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_removal_waits_until_unreplicated_messages_are_copied(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(census, "READING_SECONDS", 0)
     with Cluster(tmp_path, 2, **HOLDING) as cluster:
         staying, leaving = cluster.nodes[0], cluster.nodes[1]
@@ -90,7 +90,7 @@ def test_a_removal_waits_until_the_only_copies_are_fetched(tmp_path: Path, monke
         assert file_of(staying, ident).read_bytes() == content
 
 
-def test_a_recovery_is_refused_while_a_member_with_later_changes_answers(tmp_path: Path) -> None:
+def test_recovery_is_refused_while_a_member_with_newer_data_is_reachable(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2, observers=1) as cluster:
         assert cluster.nodes[0].give_up_vote()
         cluster.stop(0)
@@ -104,7 +104,7 @@ def test_a_recovery_is_refused_while_a_member_with_later_changes_answers(tmp_pat
         assert loss in backup.recover(cluster.path(0), confirm="test", force=True).possible_loss
 
 
-def test_recovery_reports_messages_held_elsewhere_and_a_rejoin_restores_them(
+def test_messages_missing_after_recovery_are_restored_when_their_host_rejoins(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with Cluster(tmp_path, 2, **HOLDING) as cluster:
@@ -201,7 +201,7 @@ def test_abandoned_voter_stays_read_only_after_a_restart_until_it_is_recovered(s
 
 
 @pytest.mark.parametrize("is_recovered", [True, False], ids=["recovered later", "runs the original"])
-def test_abandoned_host_cannot_suspend_the_survivor_after_its_removal(
+def test_removed_host_cannot_suspend_the_recovered_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_recovered: bool
 ) -> None:
     monkeypatch.setattr("raftcluster.node.membership.RecoveryInquiry", partial(RecoveryInquiry, look_s=0.1))

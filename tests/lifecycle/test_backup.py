@@ -82,7 +82,7 @@ def file(tmp_path: Path) -> Path:
 
 
 @pytest.mark.slow
-def test_a_backup_has_all_acknowledged_entries_up_to_one_index(tmp_path: Path) -> None:
+def test_backup_is_a_consistent_snapshot_of_all_acknowledged_writes(tmp_path: Path) -> None:
     """Two keys are set in turn, so in every backup they differ by at most one.
 
     Neither may be behind the value that was acknowledged.
@@ -120,7 +120,7 @@ def test_a_backup_has_all_acknowledged_entries_up_to_one_index(tmp_path: Path) -
             writing.join()
 
 
-def test_a_backup_has_no_secrets(tmp_path: Path) -> None:
+def test_backup_contains_no_secrets(tmp_path: Path) -> None:
     with Node.open(init_single_node(tmp_path / "old")) as node:
         token = node.members.invite("mx1")
         node.backup(tmp_path / "file")
@@ -190,7 +190,7 @@ def test_new_node_can_join_a_restored_cluster(tmp_path: Path, file: Path) -> Non
 
 
 @pytest.mark.slow
-def test_members_of_the_former_cluster_are_refused(tmp_path: Path) -> None:
+def test_restored_cluster_rejects_members_of_the_original_cluster(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2) as cluster:
         fill(cluster.nodes[0], 3)
         token = str(cluster.nodes[0].members.invite("mx3"))
@@ -226,7 +226,7 @@ def test_without_a_quorum_only_a_local_backup_is_possible(tmp_path: Path) -> Non
         assert len(found.members) == 2
 
 
-def test_a_backup_of_another_product_or_of_other_tables_is_refused(tmp_path: Path, file: Path) -> None:
+def test_restore_rejects_a_backup_with_a_different_product_or_tables(tmp_path: Path, file: Path) -> None:
     with pytest.raises(BackupForeign, match=r"'raftcluster/[\d.]+', but this is 'gateway/2'"):
         restored(tmp_path / "new", file, product="gateway/2")
     with pytest.raises(BackupForeign, match="counter absent in the backup, 1 here"):
@@ -252,7 +252,7 @@ def test_restore_refuses_a_nonempty_directory_and_leaves_it_unchanged(tmp_path: 
 
 
 @pytest.mark.slow
-def test_a_damaged_backup_creates_no_directory(tmp_path: Path, file: Path) -> None:
+def test_restore_from_a_corrupt_backup_creates_no_directory(tmp_path: Path, file: Path) -> None:
     data = bytearray(file.read_bytes())
     data[len(data) // 2] ^= 1
     file.write_bytes(data)
@@ -265,7 +265,7 @@ def test_a_damaged_backup_creates_no_directory(tmp_path: Path, file: Path) -> No
 
 
 @pytest.mark.slow
-def test_an_interrupted_restore_can_be_repeated(tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_restore_can_be_retried(tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The restore is interrupted at each of its durable steps."""
     steps = 0
     new = tmp_path / "new"
@@ -301,7 +301,9 @@ def test_an_interrupted_restore_can_be_repeated(tmp_path: Path, file: Path, monk
     assert not (new / "restore.json").exists()
 
 
-def test_a_full_disk_interrupts_a_restore(tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restore_can_be_retried_after_a_disk_full_error(
+    tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(restoring, "install", lambda *_: (_ for _ in ()).throw(StorageFull("no space")))
     with pytest.raises(StorageFull):
         restored(tmp_path / "new", file)

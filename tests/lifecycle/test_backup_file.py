@@ -63,7 +63,7 @@ def verify_refusal(path: Path) -> Refusal:
     return caught.value
 
 
-def test_a_backup_is_read_back(file: Path) -> None:
+def test_backup_file_round_trips(file: Path) -> None:
     found: Summary = verify(file)
     assert (found.cluster, found.node, found.index, found.term, found.cluster_time_ms) == ("mail", "mx1", 7, 3, 1_000)
     assert found.rows == {"config.values": 2, "greylist.records": 9}
@@ -95,7 +95,7 @@ def test_truncation_at_any_byte_is_detected(file: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_changed_bit_at_any_byte_is_detected(file: Path) -> None:
+def test_bit_flip_in_any_byte_is_detected(file: Path) -> None:
     whole = file.read_bytes()
     for position in range(len(whole)):
         data = bytearray(whole)
@@ -103,7 +103,7 @@ def test_a_changed_bit_at_any_byte_is_detected(file: Path) -> None:
         verify_refusal(write_variant(file, bytes(data)))
 
 
-def test_missing_repeated_and_displaced_blocks_are_detected(file: Path) -> None:
+def test_missing_duplicated_and_reordered_blocks_are_detected(file: Path) -> None:
     whole = file.read_bytes()
     blocks, at = [], len(MAGIC)
     while at < len(whole):
@@ -121,7 +121,7 @@ def test_missing_repeated_and_displaced_blocks_are_detected(file: Path) -> None:
     assert "data after its end" in verify_refusal(write_variant(file, whole + b"\0")).message
 
 
-def test_files_that_are_not_supported_backups_are_refused(file: Path, tmp_path: Path) -> None:
+def test_unsupported_file_formats_are_rejected(file: Path, tmp_path: Path) -> None:
     assert "it is empty" in verify_refusal(write_variant(file, b"")).message
     verify_refusal(write_variant(file, b"SQLite format 3\0" * 100))
     newer = verify_refusal(write_variant(file, MAGIC.replace(b"1", b"3") + file.read_bytes()[len(MAGIC) :]))
@@ -136,7 +136,7 @@ def test_files_that_are_not_supported_backups_are_refused(file: Path, tmp_path: 
         verify(tmp_path / "pipe")
 
 
-def test_invalid_rows_are_refused_despite_correct_sums(file: Path) -> None:
+def test_invalid_rows_are_rejected_despite_valid_checksums(file: Path) -> None:
     for rows in (
         {"config.values": [(b"b", b"1"), (b"a", b"2")]},
         {"Not a table": [(b"b", b"1")]},
@@ -172,7 +172,7 @@ def test_an_interrupted_backup_leaves_no_file(tmp_path: Path, error: BaseExcepti
     assert list(tmp_path.iterdir()) == []
 
 
-def test_backup_fails_rather_than_use_the_disk_reserve(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backup_fails_instead_of_using_reserved_disk_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "DISK_RESERVE_BYTES", 2**62)
     with pytest.raises(StorageFull, match="No space left"):
         save(tmp_path / "backup", [b"content"])
@@ -186,7 +186,7 @@ def test_missing_or_unwritable_folder_is_refused(tmp_path: Path) -> None:
         save("/proc/backup", [b"content"])
 
 
-def test_partial_file_of_a_killed_backup_is_replaced(tmp_path: Path) -> None:
+def test_partial_file_left_by_a_killed_backup_is_replaced(tmp_path: Path) -> None:
     (tmp_path / ".backup.part").write_bytes(b"half")
     save(tmp_path / "backup", [content()])
     assert os.listdir(tmp_path) == ["backup"]

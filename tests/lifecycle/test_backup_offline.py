@@ -14,7 +14,7 @@ from raftcluster.storage.tables import LmdbTableStore
 from tests.support.helpers import eventually
 
 
-def test_a_write_to_failed_tables_raises(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_write_after_a_storage_failure_raises_storage_failed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The writer thread has already ended, so it cannot report the failure again."""
 
     def fails(unit: Unit) -> bool:

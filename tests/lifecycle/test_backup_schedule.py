@@ -66,7 +66,7 @@ def test_newest_backups_are_kept_across_failures_and_restarts(data: Path, monkey
         assert restored.config.get("a/b") == 1
 
 
-def test_a_folder_that_systemd_deletes_is_refused(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backup_directory_in_systemd_private_tmp_is_rejected(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     private = data.parent / "tmp"
     mounts = data.parent / "mountinfo"
     mounts.write_text(
@@ -84,7 +84,7 @@ def test_a_folder_that_systemd_deletes_is_refused(data: Path, monkeypatch: pytes
 
 
 @pytest.mark.slow
-def test_the_last_host_writes_its_backup_without_a_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scheduled_backup_runs_without_a_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path / "cluster", 3) as cluster:
         last = cluster[0]
         last.config.set("a/b", 1)

@@ -45,7 +45,7 @@ def templates(tmp_path_factory: pytest.TempPathFactory) -> Templates:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
-def test_damage_is_reported_and_the_printed_advice_repairs_it(
+def test_corruption_is_reported_and_the_suggested_fix_works(
     name: str, templates: Templates, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     case = CASES[name]
@@ -54,14 +54,16 @@ def test_damage_is_reported_and_the_printed_advice_repairs_it(
     shutil.rmtree(folder)
 
 
-def test_the_configuration_is_verified_beyond_the_checkpoint_after_a_crash(templates: Templates) -> None:
+def test_verify_config_includes_uncheckpointed_changes_after_a_crash(templates: Templates) -> None:
     proof = raftcluster.verify_config(templates(1) / "killed/node0")
     assert proof.last == ALL
     assert proof == raftcluster.verify_config(templates(1) / "stopped/node0")
 
 
 @pytest.mark.parametrize("omitted", ["certificates", "*.key"])
-def test_a_copy_without_keys_is_verified(omitted: str, templates: Templates, tmp_path: Path, caplog) -> None:
+def test_data_directory_copy_can_be_verified_without_private_keys(
+    omitted: str, templates: Templates, tmp_path: Path, caplog
+) -> None:
     original = templates(1) / "stopped/node0"
     copy = shutil.copytree(original, tmp_path / "copy", ignore=shutil.ignore_patterns(omitted))
     report = raftcluster.scrub(copy)

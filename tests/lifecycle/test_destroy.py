@@ -49,7 +49,7 @@ def tombstone(cluster: Cluster, number: int, cluster_id: str) -> bytes:
     return found
 
 
-def test_every_node_records_the_same_event_before_anything_is_removed(three: Cluster) -> None:
+def test_all_nodes_log_the_destroy_event_before_deleting_data(three: Cluster) -> None:
     node = three.nodes[1]
     with pytest.raises(Rejected, match="3 members"):
         node.destroy("test")
@@ -82,7 +82,7 @@ def test_every_node_records_the_same_event_before_anything_is_removed(three: Clu
     assert positions == sorted(positions), "what gives access goes first"
 
 
-def test_the_directories_can_be_used_again_at_once(three: Cluster) -> None:
+def test_data_directories_are_reusable_immediately_after_destroy(three: Cluster) -> None:
     before = three.nodes[0].cluster_id
     three.nodes[0].destroy("test", every_node=True)
     wait_until_wiped(three, 0, 1, 2)
@@ -92,7 +92,7 @@ def test_the_directories_can_be_used_again_at_once(three: Cluster) -> None:
         assert [each["event"] for each in events(three.path(0))].count("cluster-destroyed") == 1, "and is remembered"
 
 
-def test_links_in_the_data_directory_are_not_followed(tmp_path: Path) -> None:
+def test_destroy_does_not_follow_symlinks(tmp_path: Path) -> None:
     foreign = tmp_path / "foreign"
     foreign.mkdir()
     (foreign / "file").write_text("It stays.")
@@ -140,7 +140,7 @@ def test_returning_node_fetches_the_tombstone_from_a_new_cluster(three: Cluster,
         assert joined.cluster_id == new.cluster_id, "and is used in the other cluster"
 
 
-def test_returning_node_fetches_the_tombstone_from_another_product_in_another_directory(three: Cluster) -> None:
+def test_restarted_node_fetches_the_tombstone_from_a_host_running_another_product(three: Cluster) -> None:
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
     event_id = three.nodes[0].destroy("test", every_node=True)
@@ -185,7 +185,7 @@ def test_returning_node_skips_invalid_tombstones_and_accepts_the_valid_one(three
     assert accepted["fields"] == {"event_id": event_id, "source": f"127.0.0.1:{three.ports[1]}"}
 
 
-def test_returning_node_that_reaches_no_member_raises_an_alarm_with_a_remedy(
+def test_isolated_node_that_missed_the_destroy_raises_an_alarm_that_suggests_a_fix(
     three: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The new cluster listens on another port, so the operator must give the tombstone to the node."""
@@ -233,7 +233,7 @@ def test_bury_wipes_a_node_only_with_a_valid_tombstone(three: Cluster, running: 
     assert [each["fields"]["source"] for each in events(away) if each["event"] == "tombstone-accepted"] == ["a file"]
 
 
-def test_without_a_majority_nothing_is_destroyed(three: Cluster, default_call_deadlines: None) -> None:
+def test_destroy_fails_without_a_quorum(three: Cluster, default_call_deadlines: None) -> None:
     three.stop(1)
     three.stop(2)
     with pytest.raises(RaftclusterError):

@@ -55,7 +55,7 @@ def event_names(path: Path) -> list[str]:
 
 
 @pytest.mark.parametrize("step", STEPS)
-def test_node_killed_at_any_step_finishes_the_destruction_after_a_restart(tmp_path: Path, step: str) -> None:
+def test_destroy_resumes_after_a_kill_at_any_step(tmp_path: Path, step: str) -> None:
     path, where = tmp_path / "mx0", ("127.0.0.1", free_ports(1)[0])
     raftcluster.init(path, cluster="one", node="mx0", listen=where)
     node = serve(path, step)

@@ -65,7 +65,7 @@ def recorded_event_ids(cluster: CrashingCluster, number: int) -> list[str]:
 
 
 @pytest.mark.parametrize("failpoint", STEPS)
-def test_destroy_wipes_every_node_although_one_crashes(
+def test_destroy_wipes_all_nodes_even_if_a_node_crashes(
     template: ClusterTemplate, tmp_path: Path, failpoint: str
 ) -> None:
     with template.copy(tmp_path) as cluster:

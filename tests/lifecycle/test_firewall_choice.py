@@ -4,7 +4,7 @@ import raftcluster
 from tests.support.helpers import free_ports
 
 
-def test_enabling_the_firewall_on_loopback_warns_that_it_stays_off(tmp_path):
+def test_enabling_the_firewall_on_a_loopback_node_warns_that_it_has_no_effect(tmp_path):
     raftcluster.init(tmp_path / "node", cluster="mail", node="mx1", listen=("127.0.0.1", free_ports(1)[0]))
     warnings = []
     raftcluster.set_firewall(tmp_path / "node", True, progress=warnings.append)

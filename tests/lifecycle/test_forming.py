@@ -226,7 +226,7 @@ def test_listed_observer_in_another_cluster_raises_an_alarm(hosts: Hosts) -> Non
 
 
 @pytest.mark.slow
-def test_a_restored_host_accepts_no_changes_while_a_listed_host_runs_the_original(hosts: Hosts, monkeypatch) -> None:
+def test_restored_host_rejects_writes_while_a_peer_runs_the_original_cluster(hosts: Hosts, monkeypatch) -> None:
     monkeypatch.setattr(recovery_statement, "GIVE_WAY_DELAY", 0)
     monkeypatch.setattr(recovery_statement, "RETRY_INTERVAL", 0)
     del hosts.peers[2:]
@@ -253,7 +253,7 @@ def test_a_restored_host_accepts_no_changes_while_a_listed_host_runs_the_origina
     restored.config.set("alone", 1)
 
 
-def test_observers_are_part_of_the_settings_that_hosts_compare(hosts: Hosts) -> None:
+def test_bootstrap_settings_digest_includes_observers(hosts: Hosts) -> None:
     plain = hosts.roster(1, peers="mx1,mx2")
     assert plain.hello == {ROSTER: plain.digest("hello", "mail", "mx1,mx2")}, "release 0.2 sends the same"
     observed = hosts.roster(1, peers="mx1,mx2", observers="web2, web1:9000")
@@ -287,7 +287,7 @@ def test_interrupted_join_is_retried_with_the_same_node_id(hosts: Hosts, monkeyp
 
 
 @pytest.mark.slow
-def test_reasons_to_wait_are_logged_and_reported(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_reports_why_bootstrap_is_blocked(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     del hosts.peers[2]
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
         systemd.bind(str(hosts.folder / "notify"))
@@ -310,7 +310,7 @@ def test_reasons_to_wait_are_logged_and_reported(hosts: Hosts, monkeypatch: pyte
 
 
 @pytest.mark.slow
-def test_a_member_admits_only_listed_hosts_with_the_secret(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_join_requires_a_peer_list_entry_and_the_shared_secret(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inviter, "FORMING_ALARM_SECONDS", 0)
     roster = hosts.roster(1)
     raftcluster.init(hosts.folder / "mx1", cluster="mail", node="mx1", listen=roster.hosts["mx1"])
@@ -369,7 +369,7 @@ def test_member_with_outdated_settings_raises_an_alarm_and_rejects_a_removed_hos
 
 
 @pytest.mark.slow
-def test_a_destroyed_cluster_is_not_founded_again(hosts: Hosts) -> None:
+def test_destroyed_cluster_is_not_bootstrapped_again(hosts: Hosts) -> None:
     del hosts.peers[1:]
     hosts.start(1)
     hosts.wait_until_formed()
@@ -427,7 +427,9 @@ def test_unwritable_marker_file_causes_a_warning_until_fixed(hosts: Hosts) -> No
 
 
 @pytest.mark.slow
-def test_a_waiting_host_answers_status_health_and_the_probes(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_serves_status_and_health_probes_while_waiting_for_peers(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (port,) = free_ports(1)
 
     def get(path: str) -> tuple[int, str]:
@@ -534,9 +536,7 @@ def test_join_blocked_by_a_stopped_voter_raises_an_alarm_until_the_voter_is_remo
 
 
 @pytest.mark.slow
-def test_an_emptied_host_joins_once_the_name_of_a_member_resolves_again(
-    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_wiped_host_joins_once_a_peer_hostname_resolves_again(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     """See https://github.com/etcd-io/etcd/issues/7798, where the emptied host exits."""
     known = {"mx3.test"}
     look_up = socket.getaddrinfo
@@ -623,7 +623,7 @@ def test_secret_file_is_read_in_common_encodings_and_refused_if_weak_or_missing(
 
 
 @pytest.mark.parametrize(("closed", "remedy"), [("file", r"`chgrp \S+ \S+ && chmod 640 "), ("folder", "file in /etc")])
-def test_unreadable_secret_file_is_refused_with_a_remedy(closed: str, remedy: str) -> None:
+def test_unreadable_secret_file_error_suggests_a_fix(closed: str, remedy: str) -> None:
     user = os.geteuid()
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:  # Other users cannot reach the folders of pytest.
         file = Path(folder, "secret")
@@ -655,7 +655,7 @@ def test_documented_group_of_the_secret_file_matches_the_service_unit() -> None:
         "${RAFTCLUSTER_FORMING_SECRET_OF_PRODUCTION}",
     ],
 )
-def test_no_cluster_is_founded_with_a_secret_that_is_easy_to_guess(hosts: Hosts, secret: str) -> None:
+def test_bootstrap_rejects_a_weak_secret(hosts: Hosts, secret: str) -> None:
     roster = hosts.roster(1, secret, peers=hosts.peers[:1])  # A member that has this secret can still start.
     hosts.wait_for_log("is too weak")
     with pytest.raises(Refusal, match=r"too weak.*openssl rand") as raised:
@@ -708,7 +708,7 @@ def test_mail_options_are_refused_when_forming_a_cluster_without_mail(hosts: Hos
 
 
 @pytest.mark.slow
-def test_a_listed_host_that_was_stopped_before_it_joined_is_advised_to_start(hosts: Hosts) -> None:
+def test_status_suggests_starting_a_host_that_stopped_before_joining(hosts: Hosts) -> None:
     hosts.start(2)
     hosts.wait_for_log("waiting for")
     hosts.stop(2)

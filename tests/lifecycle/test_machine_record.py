@@ -83,7 +83,7 @@ def recover_without(path: Path) -> None:
 
 @pytest.mark.parametrize("use", [open_without, backup.preview, recover_without])
 @pytest.mark.parametrize("recorded", [True, False])
-def test_a_directory_is_refused_without_one_of_its_state_machines(
+def test_open_fails_if_a_required_state_machine_is_missing(
     path: Path, use: Callable[[Path], object], recorded: bool
 ) -> None:
     """An earlier version's directory has no record, but its log names the state machine."""
@@ -97,7 +97,7 @@ def test_a_directory_is_refused_without_one_of_its_state_machines(
     assert json.loads((path / FILE).read_text())["schemas"]["counter"] == 1
 
 
-def test_serve_refuses_a_missing_state_machine(path: Path) -> None:
+def test_serve_fails_if_a_required_state_machine_is_missing(path: Path) -> None:
     policy = f"inet:127.0.0.1:{free_ports(1)[0]}"
     command = [*program(), "-C", str(path), "serve", "--policy", policy]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=SECONDS, check=False)
@@ -115,7 +115,7 @@ def test_required_state_machines_are_inferred_from_the_tables_if_the_record_is_m
         Node.open(path)
 
 
-def test_an_earlier_schema_is_refused(path: Path) -> None:
+def test_open_rejects_an_older_state_machine_schema(path: Path) -> None:
     Node.open(path, machines=[NewerCounter()]).close()
     with pytest.raises(
         DataVersion, match=r"schema 2 of the state machine 'counter', but this program has schema 1.*install"
@@ -140,7 +140,7 @@ def test_restore_records_the_state_machine_schemas(path: Path, tmp_path: Path) -
 
 
 @pytest.mark.parametrize("content", ["", "[]", '{"counter": 1}', '{"schemas": {"counter": "1"}}', '{"former": 1}'])
-def test_a_damaged_record_is_refused(path: Path, content: str) -> None:
+def test_open_rejects_a_corrupt_state_machine_record(path: Path, content: str) -> None:
     (path / FILE).write_text(content)
     with pytest.raises(StorageFailed, match=FILE):
         Node.open(path, machines=[Counter()])

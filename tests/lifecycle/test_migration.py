@@ -98,7 +98,7 @@ def join(cluster: Cluster, number: int, machines: Program, **more: Any) -> None:
     )
 
 
-def test_a_cluster_in_use_migrates_node_by_node(tmp_path: Path) -> None:
+def test_rolling_migration_succeeds_under_load(tmp_path: Path) -> None:
     totals: list[int] = []
 
     def restart_in_use(number: int, machines: Program) -> None:
@@ -202,7 +202,7 @@ def test_node_that_missed_a_migration_starts_only_with_the_migration_code(
         assert removed_rows(cluster.nodes[2]) == 0
 
 
-def test_correct_program_starts_after_an_incompatible_one_was_refused(tmp_path: Path) -> None:
+def test_failed_start_with_incompatible_state_machines_does_not_block_the_next_start(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2, lambda: BEFORE) as cluster:
         count(cluster.nodes[1])
         cluster.stop(1)
@@ -255,7 +255,7 @@ def scrubbed(path: Path, machines: Program) -> None:
 
 
 @pytest.mark.parametrize("use", [opened, recovered, scrubbed])
-def test_migrated_directory_refuses_missing_outdated_or_removed_state_machines(
+def test_mismatched_state_machines_are_rejected_after_a_migration(
     stored: Path, survivor: Path, tmp_path: Path, use: Callable[[Path, Program], None]
 ) -> None:
     path = Path(shutil.copytree((survivor if use is recovered else stored) / "node0", tmp_path / "node"))
@@ -304,7 +304,7 @@ def test_restore_requires_state_machines_that_match_the_backup(
         assert count(node) == 1 + steps * STEP
 
 
-def test_a_request_file_is_checked_against_the_migrations(stored: Path, tmp_path: Path) -> None:
+def test_join_request_file_must_match_the_migrated_state_machines(stored: Path, tmp_path: Path) -> None:
     def request(name: str, machines: Program) -> Value:
         file, listen = tmp_path / f"{name}.request", ("127.0.0.1", free_ports(1)[0])
         raftcluster.request_certificate(tmp_path / name, file, node=name, listen=listen, machines=machines)
@@ -346,12 +346,12 @@ def test_an_invalid_migration_is_rejected(wrong: dict[str, Any]) -> None:
         Migration(**wrong)
 
 
-def test_two_versions_of_a_machine_need_a_migration(stored: Path) -> None:
+def test_two_versions_of_a_state_machine_are_rejected_without_a_migration(stored: Path) -> None:
     with pytest.raises(Rejected, match=r"two state machines are called 'counter'.*Migration"):
         Node.open(stored / "node0", machines=[Counter(), *AFTER])
 
 
-def test_the_configuration_is_verified_without_the_program_after_a_migration_and_a_crash(tmp_path: Path) -> None:
+def test_verify_config_needs_no_application_code_after_a_migration_and_a_crash(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, lambda: BEFORE) as cluster:
         path = cluster.path(0)
         wait_migrated(restart(cluster, 0, DURING))

@@ -90,7 +90,7 @@ def recoveries(path: Path) -> list[dict[str, Any]]:
     return [each for each in recorded if each["action"] == "recover"]
 
 
-def test_the_preview_changes_nothing(template: ClusterWithoutQuorum, copy: Path) -> None:
+def test_recovery_preview_modifies_no_files(template: ClusterWithoutQuorum, copy: Path) -> None:
     before = files(copy)
     shown = backup.preview(copy, machines=[Counter()])
     assert files(copy) == before
@@ -109,7 +109,7 @@ def test_the_preview_changes_nothing(template: ClusterWithoutQuorum, copy: Path)
     assert backup.preview(copy, machines=[Counter()]) == shown
 
 
-def test_a_survivor_becomes_a_new_cluster_with_its_state(template: ClusterWithoutQuorum, copy: Path) -> None:
+def test_recovery_creates_a_new_cluster_from_the_surviving_node(template: ClusterWithoutQuorum, copy: Path) -> None:
     shown = backup.preview(copy, machines=[Counter()])
     done = template.recover(copy)
     assert done.former_id == template.former != done.cluster_id
@@ -147,7 +147,7 @@ def test_a_survivor_becomes_a_new_cluster_with_its_state(template: ClusterWithou
     assert caught.value.code == "quorum-not-lost"
 
 
-def test_recovery_keeps_uncommitted_entries_of_the_survivor(template: ClusterWithoutQuorum, tmp_path: Path) -> None:
+def test_recovery_keeps_uncommitted_log_entries(template: ClusterWithoutQuorum, tmp_path: Path) -> None:
     """The leader has lost its majority after the proposal, so it cannot know whether the entry was acknowledged."""
     with Cluster(tmp_path, 2, lambda: [Counter()]) as cluster:
         leader = cluster.leader()
@@ -202,7 +202,7 @@ def test_former_members_report_that_the_survivor_was_recovered(template: Cluster
             assert joined.config.get("antispam/threshold", consistency="linearizable") == 5
 
 
-def test_recovery_is_refused_while_a_majority_answers(template: ClusterWithoutQuorum, tmp_path: Path) -> None:
+def test_recovery_is_refused_while_a_majority_is_reachable(template: ClusterWithoutQuorum, tmp_path: Path) -> None:
     shutil.copytree(template.path.parent, tmp_path / "all")
     paths = {number: tmp_path / "all" / f"node{number}" for number in range(3)}
     here, (first, second) = paths[template.survivor], template.others
@@ -241,7 +241,7 @@ def expire(paths: list[Path]) -> None:
         (folder / "node.pem").write_bytes(minted.certificates[node["node_id"]])
 
 
-def test_expired_certificates_need_no_recovery(
+def test_cluster_with_expired_certificates_restarts_without_recovery(
     template: ClusterWithoutQuorum, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Cluster time has stood still here, as on frozen hosts. In `./run expiry` months pass."""
@@ -273,7 +273,7 @@ def test_another_cluster_at_a_member_address_does_not_block_recovery(
         assert template.recover(tmp_path / "node").former_id == template.former
 
 
-def test_a_recovery_interrupted_at_any_step_can_be_repeated(
+def test_recovery_interrupted_at_any_step_can_be_retried(
     template: ClusterWithoutQuorum, copy: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     write, refound, follow = DataDirectory.write, StoppedNode.found_cluster, StoppedNode.reset_log
@@ -353,9 +353,7 @@ def test_a_completed_recovery_survives_a_power_failure(
 
 
 @pytest.mark.parametrize("gone", ["all", "end"])
-def test_a_survivor_without_a_usable_log_is_recovered_from_its_tables(
-    template: ClusterWithoutQuorum, copy: Path, gone: str
-) -> None:
+def test_recovery_uses_the_tables_if_the_log_is_corrupt(template: ClusterWithoutQuorum, copy: Path, gone: str) -> None:
     """The tables record the number of frames in the log, and the recovered node's log has fewer."""
     for each in (copy / "log").iterdir():
         data = each.read_bytes()
@@ -398,7 +396,7 @@ def test_recovery_is_refused_without_a_usable_state(
         backup.preview(tmp_path / "absent")
 
 
-def test_a_recovery_statement_needs_the_signature_of_its_node(template: ClusterWithoutQuorum, copy: Path) -> None:
+def test_recovery_statement_must_be_signed_by_the_recovered_node(template: ClusterWithoutQuorum, copy: Path) -> None:
     with DataDirectory.open(copy) as directory:
         me = directory.read_node()["node_id"]
         store = Keystore(directory, template.former, me)

@@ -171,9 +171,7 @@ def test_rejoined_node_does_not_reapply_earlier_commands(tmp_path: Path, leader:
         assert stored_number(new) in numbers
 
 
-def test_rejoin_resumes_after_crashes_and_each_refusal_has_a_remedy(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_rejoin_resumes_after_crashes_and_errors_suggest_a_fix(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 3) as cluster:
         path, outdated, removed = cluster.path(2), tmp_path / "outdated", tmp_path / "removed"
         members = cluster.nodes[0].members
@@ -228,7 +226,7 @@ def test_rejoin_resumes_after_crashes_and_each_refusal_has_a_remedy(
 
 
 @pytest.mark.slow
-def test_a_repeated_rejoin_keeps_the_new_member_only_while_it_is_recent_and_unused(tmp_path: Path) -> None:
+def test_repeated_rejoin_reuses_the_new_identity_only_if_recent_and_unused(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         path = cluster.path(2)
         cluster.stop(2)
@@ -246,7 +244,7 @@ def test_a_repeated_rejoin_keeps_the_new_member_only_while_it_is_recent_and_unus
 
 
 @pytest.mark.slow
-def test_a_slow_removal_is_not_taken_for_a_wrong_clock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_member_removal_is_not_mistaken_for_clock_skew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     remove = Admission._remove
 
     def remove_in_ten_seconds(self, *arguments):

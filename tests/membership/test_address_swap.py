@@ -18,7 +18,7 @@ from tests.support.helpers import eventually
 
 
 @pytest.mark.parametrize("order", list(permutations(range(4))), ids=str)
-def test_every_permutation_of_addresses_is_recorded(order: tuple[int, ...]) -> None:
+def test_any_permutation_of_member_addresses_can_be_recorded(order: tuple[int, ...]) -> None:
     log = joined_by("n2", "n3", "n4")
     members = list(log.view.live().values())
     actual = {member.node_id: recorded_address(members[at]) for member, at in zip(members, order, strict=True)}
@@ -28,7 +28,7 @@ def test_every_permutation_of_addresses_is_recorded(order: tuple[int, ...]) -> N
     assert {node_id: recorded_address(member) for node_id, member in log.view.live().items()} == actual
 
 
-def test_a_member_that_has_not_moved_keeps_its_address() -> None:
+def test_member_cannot_take_an_address_that_is_still_in_use() -> None:
     log = joined_by("n2")
     before = log.view.members
     taken = recorded_address(before["n2"])
@@ -42,7 +42,7 @@ def test_a_member_that_has_not_moved_keeps_its_address() -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
 @pytest.mark.parametrize("size", [2, 3])
-def test_two_members_swap_their_addresses(tmp_path: Path, size: int) -> None:
+def test_two_members_reconnect_after_swapping_addresses(tmp_path: Path, size: int) -> None:
     with Cluster(tmp_path, size) as cluster:
         wanted = {0: cluster.nodes[1].mesh.address, 1: cluster.nodes[0].mesh.address}
         for number, address in wanted.items():

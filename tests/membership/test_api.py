@@ -38,7 +38,7 @@ def code(error: pytest.ExceptionInfo[Rejected]) -> str:
     return error.value.code
 
 
-def test_calls_before_genesis_raise_unavailable() -> None:
+def test_api_calls_raise_unavailable_before_the_cluster_is_initialized() -> None:
     empty = LocalHost([ClusterMachine()])
     members, certs = Members(empty), Certs(empty)
     calls: list[Callable[[], object]] = [
@@ -71,7 +71,7 @@ def test_invitation_records_the_addresses_of_the_invited_host(host: LocalHost) -
     assert found == {**names, "mx3.example.org": ["192.0.2.3"], "mx5.example.org": []}
 
 
-def test_the_founder_is_a_voter(host: LocalHost) -> None:
+def test_first_member_is_a_voter(host: LocalHost) -> None:
     (founder,) = Members(host).list()
     assert (founder.name, founder.host, founder.port, founder.role) == ("mx1.example.org", "192.0.2.1", 9777, "voter")
     facts = Members(host).facts()
@@ -99,7 +99,7 @@ def test_invite_creates_a_revocable_token_and_rejects_bad_names(host: LocalHost)
     assert Tokens(host).list()[0].revoked
 
 
-def test_invitation_during_a_rotation_pins_the_active_root(host: LocalHost) -> None:
+def test_token_issued_during_a_rotation_pins_the_active_root_certificate(host: LocalHost) -> None:
     """The token names the root in force; the chain of manifests leads from it to the next one."""
     Certs(host).rotate()
     token = Members(host).invite("mx2.example.org")

@@ -58,7 +58,7 @@ def complete_generation(log: AuditedLog, number: int) -> None:
     log.apply("retire", number)
 
 
-def test_each_decision_is_recorded_with_author_origin_time_and_reason() -> None:
+def test_audit_entry_records_author_origin_time_and_reason() -> None:
     log = joined()
     log.apply_attributed("invite", "t3", b"k" * 32, "mx3", 60, [])
     log.apply_attributed("revoke", "t3")
@@ -169,7 +169,7 @@ def test_nested_attribution_is_rejected() -> None:
     assert founded().refused(*attributed(inner, "a", "b", "c")) == "malformed"
 
 
-def test_trimming_keeps_the_newest_entries_and_their_numbers(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_trimming_keeps_the_newest_entries_without_renumbering_them(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(audit_trail, "MAX_ENTRIES", 3)
     log = founded()
     for _ in range(5):

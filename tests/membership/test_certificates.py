@@ -133,7 +133,7 @@ def test_node_down_too_long_reports_that_it_needs_a_new_invitation(cluster: Memb
 
 
 @pytest.mark.usefixtures("short_recovery_delays")
-def test_a_node_removed_while_down_learns_of_its_removal(cluster: MembershipCluster) -> None:
+def test_node_removed_while_down_detects_its_removal_on_restart(cluster: MembershipCluster) -> None:
     path = stop_last_node(cluster)
     node = MembershipNode(path, cluster.engine)
     node.host.freeze(lambda: False)
@@ -245,7 +245,7 @@ def test_removal_notice_with_an_untrusted_certificate_is_ignored(cluster: Member
 
 
 @pytest.mark.usefixtures("short_recovery_delays")
-def test_node_stopped_during_a_rotation_returns_without_another_rotation(cluster: MembershipCluster) -> None:
+def test_node_stopped_during_a_rotation_reconnects_without_a_second_rotation(cluster: MembershipCluster) -> None:
     third = cluster.nodes[2]
     third.reconciler.close()
     number = cluster.certs.rotate()
@@ -432,7 +432,7 @@ def test_keystore_refuses_a_conflicting_endorsement_after_a_restart(cluster: Mem
         assert caught.value.code == "endorsed-another"
 
 
-def test_node_of_another_cluster_at_a_member_address_is_refused_and_reported(
+def test_node_from_another_cluster_at_a_member_address_is_refused_and_reported(
     cluster: MembershipCluster, tmp_path: Path
 ) -> None:
     """The port of a member that is down is taken by another cluster's node."""

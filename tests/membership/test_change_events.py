@@ -297,7 +297,7 @@ def test_manual_greylist_changes_are_logged_with_author_origin_time_and_reason(
     third.stop()
 
 
-def test_actions_on_held_messages_are_logged_with_author_message_recipient_time_and_node(
+def test_actions_on_quarantined_messages_are_logged_with_audit_details(
     cluster: WatchedCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def do(*command: Any) -> Any:
@@ -358,7 +358,7 @@ def test_actions_on_held_messages_are_logged_with_author_message_recipient_time_
 
 
 @pytest.mark.slow
-def test_member_and_certificate_decisions_are_logged_once_with_author_origin_time_and_reason(
+def test_admin_actions_are_logged_once_with_author_origin_time_and_reason(
     cluster: WatchedCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def administer(*command: Any) -> None:
@@ -419,7 +419,7 @@ def test_leader_event_names_a_leader_missing_from_the_member_table(cluster: Watc
     assert (event["message"], event["fields"]["leader_id"]) == ("mx9 leads in term 2", "n9")
 
 
-def test_leader_changes_are_logged_and_a_failure_is_logged_once(cluster: WatchedCluster, tmp_path: Path) -> None:
+def test_auditor_logs_leader_changes_and_deduplicates_node_failures(cluster: WatchedCluster, tmp_path: Path) -> None:
     audited = RunningAuditor(cluster, tmp_path)
     eventually(lambda: audited.names() == ["leader-changed"])
     audited.leaders.append((None, 2))

@@ -70,7 +70,7 @@ def view_after(log: Log, *commands: list[Any]) -> ClusterView:
     return log.view
 
 
-def test_before_genesis_only_the_founder_acts() -> None:
+def test_only_the_first_node_proposes_cluster_initialization() -> None:
     view = Log().view
     assert decide(view, replace(SINGLE_LEADER, founder=True)) == [ProposeGenesis()]
     assert decide(view, SINGLE_LEADER) == []
@@ -308,7 +308,7 @@ def test_an_isolated_node_requests_readmission() -> None:
     assert decide(log.view, late) == [UseGenerations(number, (number,))], "it has its certificate: no need to ask"
 
 
-def test_an_expired_certificate_raises_an_alarm_with_a_remedy() -> None:
+def test_expired_certificate_raises_an_alarm_that_suggests_a_fix() -> None:
     view = minted().view
     found = decide(view, replace(SINGLE_LEADER, leader=False, revision=view.revision + 1, expired=True))
     assert [type(each) for each in found] == [Alarm]
@@ -325,7 +325,7 @@ def test_leader_whose_clock_is_ahead_issues_no_certificates() -> None:
         )
 
 
-def test_a_joiner_presents_the_only_certificate_it_has() -> None:
+def test_joining_node_keeps_using_its_first_certificate() -> None:
     view = minted().view
     joiner = NodeState("n2", False, view.revision, {}, {2}, {1, 2}, 2, (1, 2), {"n1": 2}, rooted={1, 2})
     assert decide(view, joiner) == []
@@ -339,7 +339,7 @@ def test_a_joiner_presents_the_only_certificate_it_has() -> None:
     )
 
 
-def test_a_lost_key_raises_an_alarm() -> None:
+def test_missing_private_key_raises_an_alarm() -> None:
     view = minted().view
     found = decide(view, replace(SINGLE_LEADER, leader=False))
     assert [type(each) for each in found] == [Alarm]
@@ -446,7 +446,7 @@ def test_leader_renews_certificates_at_two_thirds_of_their_lifetime() -> None:
     assert decide(log.view, SINGLE_LEADER) == [Renew()]
 
 
-def test_rotation_is_aborted_if_too_few_endorsers_are_reachable() -> None:
+def test_rotation_is_aborted_if_too_few_signers_are_reachable() -> None:
     """n3 was down and is excluded. It is back now, so the cluster has a quorum although n2 has gone."""
     log = three_voters()
     log.apply("rotate", "x", ["n3"], False)

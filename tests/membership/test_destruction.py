@@ -56,7 +56,7 @@ def actions(log: Log, local: NodeState) -> list[type]:
     return [type(each) for each in decide(log.view, local)]
 
 
-def test_destruction_waits_for_a_majority_of_signatures() -> None:
+def test_destroy_waits_for_a_majority_to_sign_the_tombstone() -> None:
     log = destroying()
     assert actions(log, LEADER) == [SignTombstone]
     assert actions(log, replace(LEADER, signed=True)) == []
@@ -69,7 +69,7 @@ def test_destruction_waits_for_a_majority_of_signatures() -> None:
     )
 
 
-def test_wipe_waits_until_all_connected_nodes_have_recorded_the_destruction() -> None:
+def test_wipe_waits_until_all_connected_nodes_have_recorded_the_tombstone() -> None:
     log = destroying()
     here = replace(LEADER, signed=True, endorsed=True, recorded=True)
     assert decide(log.view, here) == [Propose(["recorded", "n1"])]
@@ -207,7 +207,7 @@ def test_archive_ignores_damaged_tombstones(
     assert list(Archive(tmp_path / "file").statements(60)) == []
 
 
-def test_tombstone_search_continues_until_it_finds_a_valid_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_search_stops_at_the_first_valid_tombstone(monkeypatch: pytest.MonkeyPatch) -> None:
     answers: dict[int, bytes | None] = {1: None, 2: b"forged", 3: b"good", 4: b"never asked for"}
     asked, accepted = [], []
 

@@ -43,7 +43,7 @@ def test_feature_is_enabled_once_all_members_report_it() -> None:
     assert report_features(log, "n2", "a", "b", "c") == ["mta/1.1", ["a"]]
 
 
-def test_an_enabled_feature_stays_enabled() -> None:
+def test_feature_stays_enabled_when_a_member_stops_reporting_it() -> None:
     log = three_voters()
     for node in ("n1", "n2", "n3"):
         report_features(log, node, "b")
@@ -52,7 +52,7 @@ def test_an_enabled_feature_stays_enabled() -> None:
     assert listed(log.view) == [Feature("b", True, ["mx2.example.org"])]
 
 
-def test_a_new_member_without_a_report_keeps_features_disabled() -> None:
+def test_feature_stays_disabled_until_a_new_member_reports_support() -> None:
     log = voter_and_learner()
     log.apply("promoted", "n2")
     log.amend()
@@ -64,7 +64,7 @@ def test_a_new_member_without_a_report_keeps_features_disabled() -> None:
     assert report_features(log, "n3", "b")[1] == ["b"]
 
 
-def test_removing_the_only_member_without_a_feature_enables_it() -> None:
+def test_feature_is_enabled_when_the_last_member_without_support_is_removed() -> None:
     log = three_voters()
     report_features(log, "n1", "b")
     report_features(log, "n2", "b")
@@ -76,7 +76,7 @@ def test_removing_the_only_member_without_a_feature_enables_it() -> None:
     assert "n3" not in log.view.reported
 
 
-def test_a_new_version_is_stored_and_in_the_audit_trail() -> None:
+def test_version_upgrade_is_stored_and_audited() -> None:
     log = three_voters()
     for node, names in (("n1", ["b"]), ("n1", ["b"]), ("n2", ["b"]), ("n3", ["b"])):
         log.apply(*attributed(["report", node, "mta/1.2", names], "raftcluster", "mx1", ""))
@@ -89,7 +89,7 @@ def test_a_new_version_is_stored_and_in_the_audit_trail() -> None:
     ]
 
 
-def test_malformed_reports_are_rejected() -> None:
+def test_malformed_feature_reports_are_rejected() -> None:
     log = three_voters()
     assert log.refused("report", "n1", "gateway/1.0", []) == "incompatible"
     assert log.refused("report", "n9", "mta/1.0", []) == "no-member"
@@ -114,7 +114,7 @@ def test_a_node_reports_its_version_once() -> None:
     )
 
 
-def test_features_of_the_library_are_reported_on_request() -> None:
+def test_library_features_are_reported_only_on_request() -> None:
     log = three_voters()
     supported = ["product.next", "raftcluster.next"]
     assert reportable(log.view, supported) == ["product.next"]
@@ -127,7 +127,7 @@ def test_features_of_the_library_are_reported_on_request() -> None:
     assert reportable(log.view, supported) == supported, "it is enabled for good"
 
 
-def test_a_program_without_an_enabled_feature_is_refused() -> None:
+def test_application_must_support_all_enabled_features() -> None:
     assert lacking(["a", "b"], ["a", "b", "c"]) == ""
     assert "enabled b," in lacking(["a", "b"], ["a"])
     with pytest.raises(DataVersion, match="enabled b,") as caught:

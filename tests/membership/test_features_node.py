@@ -71,14 +71,14 @@ def test_a_restored_cluster_keeps_its_features(path: Path) -> None:
         Node.open(new)
 
 
-def test_recover_refuses_a_program_that_lacks_an_enabled_feature(path: Path) -> None:
+def test_recover_fails_if_an_enabled_feature_is_unsupported(path: Path) -> None:
     for use in (backup.preview, lambda path, **given: backup.recover(path, confirm="mail", **given)):
         with pytest.raises(DataVersion, match=FEATURE):
             use(path, features=[])
     assert backup.preview(path, features=[FEATURE]).cluster == backup.preview(path).cluster == "mail"
 
 
-def test_features_of_the_library_are_always_checked(path: Path) -> None:
+def test_support_for_library_features_is_always_checked(path: Path) -> None:
     with Node.open(path, features=[FEATURE, LIBRARY_FEATURE]) as node:
         node.members.enable_feature(LIBRARY_FEATURE)
         node.backup(path.with_name("newer"))
@@ -90,7 +90,7 @@ def test_features_of_the_library_are_always_checked(path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_snapshot_with_an_enabled_feature_stops_a_program_without_it(tmp_path: Path) -> None:
+def test_node_stops_on_receiving_a_snapshot_with_an_unsupported_feature(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, bounds=Bounds(checkpoint_keys=100, absent_seconds=0)) as cluster:
         sleeper = next(number for number in cluster.nodes if number != cluster.leader())
         others = [number for number in cluster.nodes if number != sleeper]

@@ -57,7 +57,7 @@ def test_rotation_completes_after_a_node_restarts_in_any_phase(phase: str, victi
 @pytest.mark.parametrize("phase", PHASES)
 @pytest.mark.parametrize("victim", ["the leader", "a follower"])
 @pytest.mark.parametrize("seed", range(3))
-def test_node_that_goes_down_in_any_phase_does_not_block_rotations(phase: str, victim: str, seed: int) -> None:
+def test_certificate_rotation_tolerates_a_node_outage_in_any_phase(phase: str, victim: str, seed: int) -> None:
     """The node misses its deadline, the others rotate three more times, and it is then readmitted automatically."""
     world = cluster_of(seed, 3)
     world.time = True
@@ -144,7 +144,7 @@ def with_observers(seed: int, voters: int, observers: int) -> CertificateSimulat
 
 
 @pytest.mark.parametrize("phase", PHASES)
-def test_stopped_observers_do_not_block_rotations_and_return_without_a_new_one(phase: str) -> None:
+def test_stopped_observers_do_not_block_certificate_rotation(phase: str) -> None:
     """Time stands still, so no deadline helps. The observers are the majority of the members."""
     world = with_observers(PHASES.index(phase), 2, 3)
     world.log.apply("rotate", "x", [], True)
@@ -164,7 +164,7 @@ def test_stopped_observers_do_not_block_rotations_and_return_without_a_new_one(p
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_roles_change_while_nodes_crash(seed: int) -> None:
+def test_role_changes_complete_despite_node_crashes(seed: int) -> None:
     world = with_observers(seed, 3, 1)
     for node, role in (("n1", "observer"), ("n4", "voter"), ("n1", "voter"), ("n2", "observer")):
         world.log.apply("role", node, role)

@@ -72,7 +72,7 @@ def try_rotate(node: object) -> int:
         return 0
 
 
-def test_minority_cannot_invite_rotate_or_remove(three: Cluster, default_call_deadlines: None) -> None:
+def test_membership_and_certificate_changes_fail_without_a_quorum(three: Cluster, default_call_deadlines: None) -> None:
     alone = three.nodes[0]
     before = alone.certs.show().generation
     for number in (1, 2):

@@ -137,7 +137,7 @@ def test_token_with_a_wrong_root_fingerprint_is_rejected(cluster: MembershipClus
     assert token.root_hash.hex() in str(error), "both are shown"
 
 
-def test_token_of_another_cluster_is_rejected_and_stays_unused(cluster: MembershipCluster) -> None:
+def test_token_from_another_cluster_is_rejected_and_stays_unused(cluster: MembershipCluster) -> None:
     cluster.members.invite("mx2.example.org")
     other = MembershipCluster(cluster.folder / "other")
     try:
@@ -296,7 +296,7 @@ def test_interrupted_join_can_be_retried(cluster: MembershipCluster) -> None:
     eventually(lambda: cluster.settled(2), what="generation 2")
 
 
-def test_join_succeeds_if_certificates_rotate_between_its_connections(
+def test_join_succeeds_if_certificates_rotate_midway(
     cluster: MembershipCluster,
 ) -> None:
     def rotate(text: str) -> None:

@@ -64,9 +64,7 @@ def test_hosts_without_dns_are_recorded_by_ip_address(first: Node, tmp_path: Pat
         eventually(lambda: len(first.status()["voters"]) == 2)
 
 
-def test_join_fails_if_it_cannot_resolve_a_hostname_that_members_use(
-    first: Node, tmp_path: Path, names: dict[str, str]
-) -> None:
+def test_join_fails_if_a_member_hostname_cannot_be_resolved(first: Node, tmp_path: Path, names: dict[str, str]) -> None:
     names |= {"p.invalid": HERE, "q.invalid": HERE}
     join_with_retries(tmp_path / "q", **join_arguments(first, "q"))
     del names["p.invalid"]
@@ -75,7 +73,7 @@ def test_join_fails_if_it_cannot_resolve_a_hostname_that_members_use(
     assert hosts(first) == {"p": "p.invalid", "q": "q.invalid"}
 
 
-def test_a_host_that_cannot_be_reached_keeps_its_token(
+def test_join_with_an_unresolvable_hostname_does_not_consume_the_token(
     first: Node, tmp_path: Path, names: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sockets, "origins", lambda host, target: [""])
@@ -89,14 +87,14 @@ def test_a_host_that_cannot_be_reached_keeps_its_token(
     assert "warning: q does not answer at q.invalid" in str(progress_lines), "its port may be opened later"
 
 
-def test_a_host_joins_from_the_address_that_it_listens_at(first: Node, tmp_path: Path) -> None:
+def test_joining_host_is_recorded_under_its_listen_address(first: Node, tmp_path: Path) -> None:
     how = join_arguments(first, "q")
     how["listen"] = ("127.0.0.2", how["listen"][1])
     join_with_retries(tmp_path / "q", **how)
     assert hosts(first)["q"] == "127.0.0.2"
 
 
-def test_name_that_resolves_to_loopback_is_unknown_for_a_remote_host(
+def test_remote_hostname_that_resolves_to_loopback_is_treated_as_unresolved(
     names: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     names["debian"] = "127.0.1.1"

@@ -85,7 +85,7 @@ def joiner(cluster: ServedCluster, path: Path, token: str, **other: Any) -> part
     ],
     ids=["product", "protocol", "machines", "machine's version", "schema", "realm"],
 )
-def test_incompatible_joiner_is_refused_with_the_difference_and_the_allowed_values(
+def test_incompatible_join_error_shows_the_mismatch_and_allowed_values(
     cluster: ServedCluster,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -125,7 +125,7 @@ def test_incompatible_joiner_is_refused_with_the_difference_and_the_allowed_valu
     ],
     ids=["product", "realm", "machines"],
 )  # fmt: skip
-def test_incompatible_request_file_is_refused_with_the_difference(
+def test_incompatible_request_file_error_shows_the_mismatch(
     cluster: ServedCluster, tmp_path: Path, other: dict[str, Any], said: list[str]
 ) -> None:
     where, file = ("127.0.0.1", free_ports(1)[0]), tmp_path / "request"
@@ -140,7 +140,7 @@ def test_incompatible_request_file_is_refused_with_the_difference(
     assert cluster.nodes[0].client.tokens.list() == tokens, "no invitation is left either"
 
 
-def test_corrected_joiner_can_reuse_its_token_after_a_refusal(tmp_path: Path) -> None:
+def test_token_can_be_reused_after_fixing_a_product_mismatch(tmp_path: Path) -> None:
     """The host first joins with the wrong product, and then with another version of the right one."""
     with ServedCluster(tmp_path, 1) as cluster:
         eventually(cluster.settled, SECONDS)

@@ -130,7 +130,7 @@ def test_trust_revision_never_decreases_and_a_damaged_trust_file_is_refused(dire
             keys.trust()
 
 
-def test_a_roots_private_key_is_found_in_any_file(directory: DataDirectory) -> None:
+def test_scan_detects_a_root_private_key_in_any_file(directory: DataDirectory) -> None:
 
     keys = Keystore(directory, "c1", "n1")
     minted = issue("c1", 1, {"n1": keys.request(1)})
@@ -148,7 +148,7 @@ def test_a_roots_private_key_is_found_in_any_file(directory: DataDirectory) -> N
     assert keys.root_keys() == [directory.path / "local/deep/in/some.bin"]
 
 
-def test_init_makes_a_complete_node(tmp_path: Path) -> None:
+def test_init_creates_a_complete_data_directory(tmp_path: Path) -> None:
     path = tmp_path / "mx1"
     cluster_id = init(path, cluster="mail", realm="dns:example.org")
     with DataDirectory.open(path) as directory:
@@ -180,7 +180,7 @@ def test_init_makes_a_complete_node(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_interrupted_init_can_be_repeated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_init_can_be_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "mx1"
 
     def fail(*_: Any, **__: Any) -> None:
@@ -221,7 +221,7 @@ def test_init_does_not_overwrite_a_concurrent_init(tmp_path: Path, monkeypatch: 
         assert [directory.read_node()["cluster_id"]] == finished
 
 
-def test_events_of_an_interrupted_teardown_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_teardown_loses_no_events(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path, real = tmp_path / "mx1", shutil.rmtree
     init(path)
     with DataDirectory.open(path) as directory:
@@ -266,7 +266,7 @@ def test_damaged_destruction_marker_is_reported_and_nothing_is_removed(tmp_path:
 
 
 @pytest.mark.parametrize("content", DAMAGED)
-def test_damaged_files_of_an_interrupted_join_raise_storage_errors(tmp_path: Path, content: bytes) -> None:
+def test_corrupt_files_from_an_interrupted_join_raise_storage_errors(tmp_path: Path, content: bytes) -> None:
     def request() -> None:
         where = ("127.0.0.1", 9777)
         write_request(path, tmp_path / "request", name="mx1", listen=where, advertise=where, product="p", machines={})
@@ -287,7 +287,7 @@ def test_damaged_files_of_an_interrupted_join_raise_storage_errors(tmp_path: Pat
             Keystore(directory, "c1", "n1").endorse(1, b"digest", 1)
 
 
-def test_a_missing_key_is_reported(tmp_path: Path) -> None:
+def test_missing_private_key_is_reported(tmp_path: Path) -> None:
     path, where = tmp_path / "mx1", ("127.0.0.1", 9777)
     about: dict[str, Any] = {"name": "mx1", "listen": where, "advertise": where, "product": "p", "machines": {}}
     write_request(path, tmp_path / "request", **about)
@@ -299,7 +299,7 @@ def test_a_missing_key_is_reported(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", [errno.EACCES, errno.EIO, errno.EMFILE])
-def test_error_for_an_unreadable_file_includes_its_path_and_a_remedy(
+def test_unreadable_file_error_includes_the_path_and_suggests_a_fix(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
     """The error is injected because the tests may run as root, which can read any file."""

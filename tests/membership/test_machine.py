@@ -30,7 +30,7 @@ from tests.membership.cluster_states import (
 from tests.support.cluster_log import Log, genesis, key, mint_command, pin, trust_command
 
 
-def test_genesis_makes_a_cluster_of_one_and_is_idempotent() -> None:
+def test_genesis_command_creates_a_single_node_cluster_and_is_idempotent() -> None:
     log = founded()
     assert log.apply(*GENESIS) == "c1"
     view = log.view
@@ -79,7 +79,7 @@ def test_invited_node_joins_and_becomes_a_voter() -> None:
     assert log.view.members["n2"].role == "voter"
 
 
-def test_a_token_is_consumed_once_by_one_request() -> None:
+def test_token_can_be_used_by_only_one_join_request() -> None:
     log = invited()
     log.apply("begin", "x", joiner())
     assert log.apply("begin", "y", joiner()) == 2, "the same request again is answered as before"
@@ -112,14 +112,14 @@ def test_a_token_is_consumed_once_by_one_request() -> None:
         ({"name": "x" * 2000}, "malformed"),
     ],
 )
-def test_invalid_join_is_refused_with_the_matching_code(change: dict[str, Any], code: str) -> None:
+def test_invalid_join_is_rejected_with_a_specific_error_code(change: dict[str, Any], code: str) -> None:
     log = invited()
     log.apply("invite", "t1", b"k" * 32, "mx7.example.org", 60, [])
     assert log.refused("begin", "x", joiner(**change)) == code
     assert log.view.pending is None
 
 
-def test_a_refusal_names_everything_that_differs() -> None:
+def test_incompatible_join_error_lists_all_mismatches() -> None:
     log = invited()
     with pytest.raises(Rejected) as caught:
         log.apply("begin", "x", joiner(product="gateway/1", schema=9, realm="dns:other"))
@@ -157,7 +157,7 @@ def test_invitations_are_bounded_and_deleted_a_day_after_expiry() -> None:
     assert [token.token_id for token in ClusterTables(log.rows).invitations()] == ["tx"]
 
 
-def test_removal_of_a_voter_in_the_pending_manifest_waits_for_its_next_endorsement() -> None:
+def test_voter_in_the_pending_manifest_is_removed_only_after_signing_the_next_manifest() -> None:
     """In the simulation members/28, the chain was left with two voters, one removed, which blocked all rotations."""
     log = voter_and_learner()
     log.apply("promoted", "n2")
@@ -234,7 +234,7 @@ def test_issued_certificates_are_accepted_once_and_must_match_all_requests() -> 
     assert log.refused("csr", 2, "n1", b"late") == "minted-already"
 
 
-def test_out_of_order_reports_are_refused_and_duplicates_are_ignored() -> None:
+def test_out_of_order_rotation_steps_are_rejected_and_duplicates_are_ignored() -> None:
     log = invited()
     assert log.refused("trusted", 2, "n1", []) == "not-under-way"
     log.apply("begin", "x", joiner())
@@ -330,7 +330,7 @@ def test_rotation_for_a_removal_does_not_wait_for_a_dead_learner() -> None:
     assert list(log.view.live()) == ["n1"]
 
 
-def test_removal_is_refused_if_the_pending_rotation_would_lack_endorsers() -> None:
+def test_removal_is_refused_if_it_leaves_too_few_signers_for_the_pending_rotation() -> None:
     """One administrator leaves n3 out of a generation, and another removes n2 meanwhile.
 
     n1 alone would then have to endorse for three voters, and all later changes used to wait for that for ever.
@@ -411,7 +411,7 @@ def test_manifest_lists_the_third_voter_before_its_promotion() -> None:
     assert log.view.members["n3"].role == "learner"
 
 
-def test_an_obsolete_amendment_is_dropped() -> None:
+def test_obsolete_manifest_amendment_is_discarded() -> None:
     log = three_voters()
     log.apply("invite", "t4", b"k" * 32, "mx4.example.org", 60, [])
     number = log.apply("begin", "x", joiner("n4", "t4", csr=b"csr-n4"))
@@ -467,7 +467,7 @@ def test_overdue_rotation_aborts_or_excludes_the_missing_member() -> None:
     assert list(log.head().voters) == ["n1", "n2"], "then it is no voter either"
 
 
-def test_membership_changes_are_refused_while_a_required_endorser_is_down() -> None:
+def test_membership_changes_are_refused_while_a_required_signer_is_down() -> None:
     """n2 has not switched when its generation comes into force, and is then removed or left out of the next one.
 
     The next manifest needs the endorsement of n2, because the chain still names only n1 and n2. That generation used to
@@ -547,7 +547,7 @@ def test_member_that_missed_rotations_is_readmitted_as_a_learner() -> None:
     assert back.role == "learner", "it votes again when its log has caught up"
 
 
-def test_readmission_is_refused_after_too_long_an_absence() -> None:
+def test_readmission_is_refused_after_the_maximum_downtime() -> None:
     log = three_voters()
     log.apply("rotate", "x", ["n3"], True)
     complete_generation(log, 4)
@@ -653,7 +653,7 @@ def test_address_can_be_changed_unless_invalid_or_taken() -> None:
     assert log.refused("address", "n1", "", 9778) == "bad-address"
 
 
-def test_full_cluster_refuses_a_join() -> None:
+def test_join_is_refused_at_the_member_limit() -> None:
     log = voter_and_learner()
     for number in range(3, 10):
         log.apply("invite", f"t{number}", b"k" * 32, f"mx{number}.example.org", 60, [])
@@ -709,7 +709,7 @@ def test_malformed_command_is_rejected_without_changing_state(command: Any) -> N
     assert log.rows.rows == before
 
 
-def test_invite_is_refused_before_genesis() -> None:
+def test_invite_is_refused_before_the_cluster_is_initialized() -> None:
     log = Log()
     assert log.refused("invite", "t2", b"k" * 32, "mx2.example.org", 60, []) == "no-cluster"
     assert log.view.facts is None

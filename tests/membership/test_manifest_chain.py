@@ -94,7 +94,7 @@ def test_valid_chain_verifies_from_a_known_root_or_link(chain: list[ManifestLink
     assert [link.digest for link in sent] == [link.digest for link in chain]
 
 
-def test_a_chain_without_the_known_link_is_refused(chain: list[ManifestLink]) -> None:
+def test_chain_without_a_trust_anchor_is_rejected(chain: list[ManifestLink]) -> None:
     for find in (
         lambda: manifest_chain.first_of(chain[2:], certificates.certificate_hash(chain[0].root)),
         lambda: manifest_chain.verify([]),
@@ -111,7 +111,7 @@ def test_a_chain_without_the_known_link_is_refused(chain: list[ManifestLink]) ->
 @pytest.mark.parametrize(
     ("endorsers", "signers"), [([], 3), (["n1"], 3), (["n1", "n9"], 3), (["n1", "n2", "n3"], 2)],
 )  # fmt: skip
-def test_a_link_without_a_majority_of_endorsements_is_refused(
+def test_manifest_not_signed_by_a_majority_is_rejected(
     chain: list[ManifestLink], endorsers: list[str], signers: int
 ) -> None:
     """One of three, one of three and a stranger, and all three with keys of another generation."""
@@ -119,7 +119,7 @@ def test_a_link_without_a_majority_of_endorsements_is_refused(
     assert refusal_code([*chain[:4], last]) == "chain-unendorsed"
 
 
-def test_endorsements_of_another_manifest_do_not_count(chain: list[ManifestLink]) -> None:
+def test_signatures_copied_from_another_manifest_are_rejected(chain: list[ManifestLink]) -> None:
     other = make_link(5, ["n1"], chain[3], ["n1", "n2"])
     assert refusal_code([*chain[:4], replace(other, endorsements=chain[4].endorsements)]) == "chain-unendorsed"
     mine = make_link(5, ["n1"], chain[3], [])
@@ -137,7 +137,7 @@ CHANGES: dict[str, Callable[[list[ManifestLink]], ManifestLink]] = {
 
 
 @pytest.mark.parametrize("change", list(CHANGES))
-def test_link_inconsistent_with_its_predecessor_is_refused(chain: list[ManifestLink], change: str) -> None:
+def test_manifest_inconsistent_with_its_predecessor_is_rejected(chain: list[ManifestLink], change: str) -> None:
     assert refusal_code([*chain[:4], CHANGES[change](chain)]) == "chain-broken"
 
 

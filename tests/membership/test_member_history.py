@@ -37,7 +37,7 @@ def test_role_of_a_removed_member_is_derived_from_the_audit_trail(history: list[
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_unused_name_resolves_to_its_last_holder(seed: int) -> None:
+def test_former_name_resolves_to_the_member_that_last_used_it(seed: int) -> None:
     dice = random.Random(seed)
     history: list[str] = []
     members: dict[str, int] = {}
@@ -70,5 +70,5 @@ def test_unused_name_resolves_to_its_last_holder(seed: int) -> None:
         (["remove a", "join b (token 1)", "remove b", "rename c to b"], False),
     ],
 )
-def test_only_the_host_that_joined_counts_as_a_replacement(history: list[str], is_replaced: bool) -> None:
+def test_member_counts_as_replaced_only_after_the_new_host_joins(history: list[str], is_replaced: bool) -> None:
     assert has_joined_in_place_of(trail(history), "a", "b") == is_replaced

@@ -78,7 +78,7 @@ def join_anew(cluster: Cluster, number: int, token: str, path: Path, node: str) 
     return cluster.nodes[number]
 
 
-def test_the_leader_is_removed_under_load_and_nothing_is_lost(tmp_path: Path) -> None:
+def test_removing_the_leader_under_load_loses_no_writes(tmp_path: Path) -> None:
     with cluster_of(tmp_path, 3) as cluster:
         leader = cluster.leader()
         gone = cluster.nodes.pop(leader)
@@ -155,7 +155,7 @@ def test_removal_succeeds_for_a_dead_member_but_is_refused_if_it_breaks_the_quor
         assert [each.name for each in node.members.list()] == sorted([f"mx{leader}", f"mx{other}"])
 
 
-def test_a_dead_member_is_replaced_by_a_host_of_the_same_name(tmp_path: Path) -> None:
+def test_dead_member_can_be_replaced_by_a_host_with_the_same_name(tmp_path: Path) -> None:
     with cluster_of(tmp_path, 3) as cluster:
         dead = next(number for number in range(3) if number != cluster.leader())
         former = cluster.nodes[dead].id

@@ -28,7 +28,7 @@ from tests.support.helpers import eventually, free_ports
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
-def test_refusals_name_the_voter_that_is_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_membership_errors_identify_the_voter_that_is_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 3) as cluster:
         node = cluster.nodes[cluster.leader()]
         number = (cluster.leader() + 1) % 3

@@ -84,7 +84,7 @@ def test_an_observer_behind_nat_raises_no_alarm_unless_it_votes(tmp_path: Path) 
         eventually(lambda: web.id in sampler.sample().failed_streams)
 
 
-def test_demotion_of_the_first_voter_retries_until_the_manifest_lists_the_new_one(
+def test_first_voter_demotion_is_retried_until_the_manifest_lists_the_new_voter(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     refusals = []
@@ -122,7 +122,7 @@ def is_up_to_date(node: Node, generation: int) -> bool:
     return not member.asleep_since and request_fingerprint(view.standing[node.id]) not in member.pins
 
 
-def test_stopped_observer_does_not_block_rotations_and_returns_without_a_new_one(tmp_path: Path) -> None:
+def test_stopped_observer_does_not_block_certificate_rotation(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, lambda: [Counter()]) as cluster:
         first = cluster.nodes[0]
         with add_observer(cluster, tmp_path, "web1") as away:

@@ -104,7 +104,7 @@ def test_cloned_node_stops_and_the_original_keeps_running(tmp_path: Path) -> Non
         assert original.members.get(original.name).host == HERE
 
 
-def test_joined_host_that_is_not_started_does_not_block_the_next_join(
+def test_member_that_was_never_started_does_not_block_the_next_join(
     single_node_cluster: Cluster, short_recovery_delays: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(admission, "COLLECT_TIMEOUT_MS", 0)
@@ -115,7 +115,7 @@ def test_joined_host_that_is_not_started_does_not_block_the_next_join(
     eventually(single_node_cluster.settled, SECONDS, "all three vote")
 
 
-def test_founder_can_be_removed_right_after_two_concurrent_joiners_become_voters(single_node_cluster: Cluster) -> None:
+def test_first_member_can_be_removed_right_after_two_concurrent_joins(single_node_cluster: Cluster) -> None:
     first = single_node_cluster.nodes[0]
     tokens = {number: first.members.invite(f"mx{number}") for number in (1, 2)}
     with ThreadPoolExecutor() as pool:
@@ -137,7 +137,7 @@ def test_founder_can_be_removed_right_after_two_concurrent_joiners_become_voters
     single_node_cluster.nodes[1].members.remove("mx0")
 
 
-def test_errors_for_a_misnamed_or_wiped_host_include_a_remedy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_errors_for_a_misnamed_or_wiped_host_suggest_a_fix(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         "raftcluster.node.membership.RecoveryInquiry", partial(recovery_statement.RecoveryInquiry, look_s=0.05)
     )
@@ -164,7 +164,7 @@ def test_errors_for_a_misnamed_or_wiped_host_include_a_remedy(tmp_path: Path, mo
         assert remedy in wait_for_alarm(first, "other-cluster")
 
 
-def test_move_without_a_quorum_reports_that_it_applied_only_locally(
+def test_address_change_without_a_quorum_is_reported_as_local_only(
     tmp_path: Path, default_call_deadlines: None
 ) -> None:
     with Cluster(tmp_path, 2) as cluster:

@@ -15,7 +15,7 @@ def report(log: Log, node: str, product: str) -> None:
     log.apply("report", node, product, [])
 
 
-def test_both_names_are_valid_until_all_members_have_the_new_one() -> None:
+def test_old_product_name_stays_valid_until_all_members_use_the_new_name() -> None:
     log = three_voters()
     assert log.view.products == []
     assert log.refused("report", "n1", "gateway/2.0", []) == "incompatible"
@@ -43,13 +43,13 @@ def test_second_rename_is_refused_until_the_first_completes() -> None:
     assert log.view.products == []
 
 
-def test_malformed_products_are_rejected() -> None:
+def test_malformed_product_names_are_rejected() -> None:
     log = three_voters()
     for product in ("", "/1.0", " gateway", "gat\nway", "gätway", "g" * 101):
         assert log.refused("product", product) == "bad-product"
 
 
-def test_a_renaming_is_in_the_audit_trail_once() -> None:
+def test_product_rename_is_audited_once() -> None:
     log = three_voters()
     for _ in range(2):
         log.apply(*attributed(["product", "gateway/2.0"], "anna", "mx1", "sold"))
@@ -57,7 +57,7 @@ def test_a_renaming_is_in_the_audit_trail_once() -> None:
     assert entries == [("rename", "mta/1.0 to gateway/2.0")]
 
 
-def test_product_mismatch_raises_an_alarm_with_a_remedy() -> None:
+def test_product_mismatch_raises_an_alarm_that_suggests_a_fix() -> None:
     log = three_voters()
     mine = replace(SINGLE_LEADER, product="gateway/2.0")
     alarms = [each for each in decide(log.view, mine) if isinstance(each, Alarm)]

@@ -22,7 +22,7 @@ NEW = "mail-fortress/5.0"
 
 
 @pytest.mark.slow
-def test_the_first_program_that_opens_a_cluster_names_its_product(tmp_path: Path) -> None:
+def test_first_application_to_open_a_cluster_sets_the_product_name(tmp_path: Path) -> None:
     first, second = free_ports(2)
     raftcluster.init(tmp_path / "mx0", cluster="mail", node="mx0", listen=("127.0.0.1", first))
     with Node.open(tmp_path / "mx0", product=FORMER) as node:
@@ -48,7 +48,7 @@ def test_product_set_at_init_is_not_overwritten_on_open(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_running_cluster_is_renamed_node_by_node(tmp_path: Path) -> None:
+def test_product_can_be_renamed_with_a_rolling_restart(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         down = next(number for number in cluster.nodes if number != cluster.leader())
         up = [number for number in cluster.nodes if number != down]
@@ -77,7 +77,7 @@ def test_a_running_cluster_is_renamed_node_by_node(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_renamed_product_is_not_taken_for_a_renamed_member(tmp_path: Path) -> None:
+def test_product_rename_is_not_mistaken_for_a_member_rename(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2) as cluster:
         members = cluster.nodes[0].members
         namesake = "gateway"

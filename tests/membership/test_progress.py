@@ -6,7 +6,7 @@ from raftcluster.membership.joining.admission import generation_progress
 from tests.support.certificate_simulator import three_voters
 
 
-def test_progress_names_the_members_that_are_waited_for() -> None:
+def test_rotation_progress_lists_the_pending_members() -> None:
     log = three_voters()
     names = {each.node_id: each.name for each in log.view.live().values()}
     number = log.view.newest + 1

@@ -46,7 +46,7 @@ def two_voters_and_a_named_learner() -> Log:
     return log
 
 
-def test_learner_excluded_from_the_pending_rotation_gets_no_vote() -> None:
+def test_learner_excluded_from_the_pending_rotation_is_not_promoted() -> None:
     """Its `awake` came after the generation had begun. With a vote, it would have ended the quorum for good."""
     log = join(joined_by(), "n2", observer=True)
     complete(log)
@@ -68,7 +68,7 @@ def test_learner_listed_in_the_manifest_is_promoted_first() -> None:
     assert decisions.decide(log.view, replace(behind, caught_up={"n3", "n4"})) == [AddVoter("n3")]
 
 
-def test_renewal_unblocks_promotion_if_the_listed_learner_is_down() -> None:
+def test_certificate_renewal_unblocks_promotion_if_the_learner_in_the_manifest_is_down() -> None:
     log = two_voters_and_a_named_learner()
     assert decisions.decide(log.view, leader(log, {"n1", "n2"}, set())) == [], "nobody waits"
     assert decisions.decide(log.view, leader(log, {"n1", "n2"}, {"n4"})) == [Renew()]

@@ -17,7 +17,7 @@ def quorum_of(voters: int, up: str) -> Quorum:
     return Quorum(frozenset(f"n{number}" for number in range(voters)), frozenset(f"n{number}" for number in up))
 
 
-def test_a_member_is_removed_only_if_the_others_keep_a_quorum() -> None:
+def test_removal_requires_a_quorum_among_the_remaining_voters() -> None:
     quorum_of(3, "01").check_removal("n2", NAMES)
     with pytest.raises(Rejected) as caught:
         quorum_of(3, "01").check_removal("n1", NAMES)
@@ -57,7 +57,7 @@ def test_every_allowed_removal_leaves_a_quorum() -> None:
     assert [majority(number) for number in (1, 2, 3, 4, 5)] == [1, 2, 2, 3, 3]
 
 
-def test_a_member_whose_endorsement_is_needed_is_not_removed() -> None:
+def test_removal_is_refused_if_the_member_must_sign_the_next_manifest() -> None:
     """One of four voters is down. After a removal two could commit, but three must endorse the next generation."""
     four = ["n0", "n1", "n2", "n3"]
     quorum_of(4, "012").check_removal("n2", NAMES)
@@ -77,12 +77,12 @@ def test_a_member_whose_endorsement_is_needed_is_not_removed() -> None:
     quorum_of(1, "0").check_endorsers("n0", [], ["n0"], NAMES)
 
 
-def test_removal_is_refused_if_the_only_endorser_is_down() -> None:
+def test_removal_is_refused_if_the_only_manifest_signer_is_down() -> None:
     with pytest.raises(Rejected, match=r"mx0 is down.*raftcluster recover") as caught:
         quorum_of(3, "12").check_endorsers("n0", ["n0"], ["n0", "n1", "n2"], NAMES)
     assert caught.value.code == "endorsement-needed"
 
 
-def test_the_removal_of_the_only_voter_is_refused_with_that_reason() -> None:
+def test_removing_the_only_voter_fails_with_a_specific_error() -> None:
     with pytest.raises(Rejected, match="mx0 is the only voter"):
         quorum_of(1, "0").check_removal("n0", NAMES)

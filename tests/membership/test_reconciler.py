@@ -133,7 +133,7 @@ def disk(monkeypatch: pytest.MonkeyPatch) -> list[Exception | None]:
 
 
 @pytest.mark.slow
-def test_peers_that_could_not_be_stored_are_stored_later(founder: Founder, disk: list[Exception | None]) -> None:
+def test_failed_peer_list_write_is_retried(founder: Founder, disk: list[Exception | None]) -> None:
     """A failed write must not count as done until the tables change again."""
     founder.admit("mx2")
     disk.append(StorageFull("no space"))
@@ -146,7 +146,7 @@ def test_peers_that_could_not_be_stored_are_stored_later(founder: Founder, disk:
 
 
 @pytest.mark.slow
-def test_links_that_could_not_be_configured_are_configured_later(founder: Founder) -> None:
+def test_failed_connection_setup_is_retried(founder: Founder) -> None:
     founder.admit("mx2")
     founder.links.outcomes.append(Unavailable("no more threads"))
     with pytest.raises(Unavailable):
@@ -159,7 +159,7 @@ def test_links_that_could_not_be_configured_are_configured_later(founder: Founde
 @pytest.mark.slow
 @pytest.mark.parametrize("where", ["disk", "links"])
 @pytest.mark.parametrize("before", range(3), ids=["both roots", "its certificate", "its root alone"])
-def test_a_change_of_certificates_that_failed_is_repeated(
+def test_failed_certificate_switch_is_retried(
     founder: Founder, disk: list[Exception | None], where: str, before: int
 ) -> None:
     """Otherwise the old root would stay in force until the next start, or trust.json would name a deleted one."""
@@ -181,7 +181,7 @@ def test_a_change_of_certificates_that_failed_is_repeated(
 
 @pytest.mark.parametrize("trouble", [StorageFull("no space"), Unavailable("no more threads")])
 @pytest.mark.parametrize("why", ["removed", "destroyed"])
-def test_a_stop_that_failed_is_repeated(
+def test_failed_node_shutdown_is_retried(
     founder: Founder, why: str, trouble: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the node would go on after its removal, or after the cluster's destruction."""

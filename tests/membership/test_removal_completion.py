@@ -25,7 +25,7 @@ def view_of(node: Node) -> ClusterView:
 
 
 @pytest.mark.parametrize("size", range(3, 8))
-def test_removal_waits_for_a_rotation_only_if_a_quorum_would_lack_endorsers(size: int) -> None:
+def test_removal_waits_for_a_rotation_only_if_a_quorum_could_not_sign_the_manifest(size: int) -> None:
     log = joined_by(*(f"n{number}" for number in range(2, size + 1)))
     assert len(log.view.chain_voters()) == size
     log.apply("leaving", "n2")
@@ -63,7 +63,7 @@ def test_removal_or_demotion_returns_only_after_the_manifest_drops_the_voter(
 @pytest.mark.slow
 @pytest.mark.parametrize("by_itself", [False, True])
 @pytest.mark.parametrize("victim", ["n1", "n2"])
-def test_a_leaving_member_endorses_in_place_of_a_voter_that_dies(victim: str, by_itself: bool) -> None:
+def test_leaving_member_signs_the_manifest_if_another_voter_dies(victim: str, by_itself: bool) -> None:
     world = CertificateSimulator(1)
     for node_id in ("n2", "n3", "n4"):
         world.admit(node_id, 0.0)

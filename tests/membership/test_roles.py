@@ -69,7 +69,7 @@ def test_observer_cannot_be_promoted_or_endorse_a_manifest() -> None:
     assert log.refused("trusted", number, "n4", [b"key", b"signature"]) == "no-voter"
 
 
-def test_a_change_of_role_waits_for_other_changes() -> None:
+def test_role_change_is_refused_while_another_change_is_in_progress() -> None:
     log = with_observer()
     log.apply("rotate", "x", [], True)
     assert log.refused("role", "n4", "voter") == "generation-under-way"
@@ -118,7 +118,7 @@ def test_observers_do_not_count_toward_a_majority() -> None:
     assert not decisions.has_majority(view, ["n1", "n2", "n4"], ["n1", "n4"])
 
 
-def test_stale_certificate_request_of_an_observer_is_refused() -> None:
+def test_stale_certificate_request_from_an_observer_is_rejected() -> None:
     log = with_observer()
     known = log.view.newest
     log.apply("standing", "n4", known, b"second")
@@ -138,7 +138,7 @@ def test_observer_returning_during_a_rotation_keeps_its_active_key() -> None:
     assert log.view.members["n4"].pins == [pin(active, "n4"), pin(number, "n4")]
 
 
-def test_an_observer_that_was_excluded_returns_as_an_observer() -> None:
+def test_excluded_observer_keeps_its_role_when_readmitted() -> None:
     log = with_observer()
     before = log.view.newest
     log.apply("rotate", "x", ["n4"], True)
@@ -159,7 +159,7 @@ def test_observer_absent_too_long_gets_no_more_certificates() -> None:
     assert log.refused("return", "x", "n4", pin(last, "n4"), b"back") == "slept-too-long"
 
 
-def test_an_observer_holds_back_a_feature_until_it_is_removed() -> None:
+def test_outdated_observer_blocks_a_feature_until_removed() -> None:
     log = with_observer()
     for each in ("n1", "n2", "n3"):
         log.apply("report", each, "mta/1", ["next"])

@@ -16,7 +16,7 @@ from tests.support.helpers import eventually
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
-def test_verify_succeeds_when_a_renewal_happens_between_its_reads(
+def test_verify_succeeds_during_a_concurrent_certificate_renewal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with Cluster(tmp_path, 1) as cluster:

@@ -63,7 +63,7 @@ def remedies(sample: NodeSample, *down: str) -> dict[str, str]:
 
 @pytest.mark.parametrize("observers", [[], ["web"]], ids=["", "observer"])
 @pytest.mark.parametrize(("size", "away"), [(1, []), (2, []), (2, ["mx1"]), (3, [])])
-def test_advised_steps_are_valid_and_repair_every_situation_within_five_steps(
+def test_following_the_advice_repairs_any_cluster_within_five_steps(
     size: int, away: list[str], observers: list[str]
 ) -> None:
     endorsers = {f"mx{number}" for number in range(1, size + 1)}
@@ -139,7 +139,7 @@ def test_rejoining_an_unreachable_member_is_offered_only_without_a_majority(
     assert (way_back is not None) == may_be_left_behind
 
 
-def test_a_removed_host_rejoins_only_when_enough_members_run_to_admit_it() -> None:
+def test_removed_host_is_advised_to_rejoin_only_when_enough_members_are_up() -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.REMOVED, "mx3": MemberStanding.SILENT}
     situation = Situation("mx2", standings, standings, standings)
     step = advice_for(situation)
@@ -147,7 +147,7 @@ def test_a_removed_host_rejoins_only_when_enough_members_run_to_admit_it() -> No
     assert "rejoin --invited" in advice_for(situation.supposing("mx3", MemberStanding.UP))["command"]
 
 
-def test_isolated_removed_host_gets_a_fallback_for_each_lost_member() -> None:
+def test_advice_for_an_isolated_removed_host_covers_the_loss_of_each_member() -> None:
     standings = {"mx1": MemberStanding.SILENT, "mx2": MemberStanding.SILENT, "mx3": MemberStanding.REMOVED}
     step = advice_for(Situation("mx3", standings, standings, standings))
     for member in ("mx1", "mx2"):
@@ -157,7 +157,7 @@ def test_isolated_removed_host_gets_a_fallback_for_each_lost_member() -> None:
     assert alternative_if(step, "no-member")["commands"][0]["action"] == "restore"
 
 
-def test_keeping_the_minority_rejoins_all_other_members_in_one_step() -> None:
+def test_advice_to_keep_the_minority_lists_rejoin_commands_for_all_other_members() -> None:
     voters = {"mx1": MemberStanding.UP, "mx2": MemberStanding.FORKED, "mx3": MemberStanding.FOREIGN}
     step = advice_for(Situation("mx1", {**voters, "web": MemberStanding.UP}, voters, voters, ["web"]))
     commands = command_lines(alternative_if(step, "keep mx1"))
@@ -166,7 +166,7 @@ def test_keeping_the_minority_rejoins_all_other_members_in_one_step() -> None:
         assert places == sorted(places)
 
 
-def test_one_step_names_all_hosts_that_need_the_same_repair() -> None:
+def test_hosts_that_need_the_same_fix_are_grouped_in_one_step() -> None:
     alarms = [ClusterAlarm("quarantine-former", name, f"on {name}: old mail") for name in ("mx2", "mx3")]
     step = first_step(sample_of(3).situation(()), alarms)
     assert (step.host, step.cause) == ("mx2", "on mx2: old mail")
@@ -181,7 +181,7 @@ def test_host_with_outdated_data_refers_the_operator_to_a_healthy_member(own: Me
     assert (step["if_gone"]["host"], step["if_gone"]["command"]) == ("mx1", STOP)
 
 
-def test_a_host_that_must_be_stopped_is_not_described_as_gone() -> None:
+def test_advice_to_stop_a_host_describes_it_as_still_running() -> None:
     voters = ["mx1", "mx2", "mx3"]
     others = [MemberStanding.UP, MemberStanding.SILENT, MemberStanding.OUTSIDE, MemberStanding.DAMAGED]
     steps = [step_for_outsider(sample_of(2).situation(()), Outsider("mx3", "mx3:9777", is_rival=False))]
@@ -223,19 +223,19 @@ def test_advice_for_an_isolated_host_covers_its_possible_removal() -> None:
     assert alternative_if(step["if_gone"], "unlisted mx3", "complete mx3")
 
 
-def test_advice_has_a_fallback_command_if_the_host_is_gone() -> None:
+def test_advice_includes_an_alternative_command_for_a_permanently_lost_host() -> None:
     for standing in (MemberStanding.EMPTY, MemberStanding.OUTSIDE, MemberStanding.FORKED, MemberStanding.FOREIGN):
         standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.UP, "mx3": standing}
         assert advice_for(Situation("mx1", standings, standings, standings))["if_gone"]["command"], standing
 
 
-def test_the_alarms_of_a_starved_node_name_the_threads_and_not_the_disks() -> None:
+def test_alarms_on_a_cpu_starved_node_blame_busy_threads_instead_of_the_disk() -> None:
     sample = replace(sample_of(3), starvation="busy threads")
     assert of_checks(sample, 10, 5.0).alarm.remedy == "busy threads"
     assert of_late_checks(sample, 0.5).alarm.remedy == "busy threads"
 
 
-def test_a_second_recovery_is_advised_only_if_no_host_of_the_first_is_left() -> None:
+def test_second_recovery_is_advised_only_if_the_recovered_cluster_is_lost() -> None:
     sample = replace(sample_of(2), troubles={"recovered": "mx2 has left this cluster"})
     step = advice_for(sample.situation(["id2"]))
     assert "mx1# raftcluster recover" in command_lines(alternative_if(step, "gone mx2", "no-later-host mx1"))
@@ -258,7 +258,7 @@ def test_joining_host_is_advised_to_join_the_recovered_cluster() -> None:
     assert "ssh mx1 raftcluster invite mx2" in step["command"]
 
 
-def test_a_step_warns_of_a_member_that_is_still_joining() -> None:
+def test_advice_mentions_a_member_that_is_still_joining() -> None:
     alarms = [ClusterAlarm("quarantine-copies", "mx1", "held messages on no member")]
     assert alternative_if(first_step(sample_of(1).situation(()), alarms, ["mx2"]).to_value(), "joined mx2")
 
@@ -271,25 +271,25 @@ def test_starting_an_unreachable_observer_is_advised_before_recovery() -> None:
     assert "raftcluster recover" in step["if_gone"]["command"]
 
 
-def test_a_removal_is_advised_while_the_others_can_carry_it_out() -> None:
+def test_removing_a_down_member_is_advised_while_there_is_a_quorum() -> None:
     assert "on mx1: raftcluster members remove mx3" in remedies(sample_of(3), "id3")["member-down"]
 
 
 @pytest.mark.parametrize(("size", "down"), [(2, ["id2"]), (3, ["id2", "id3"]), (4, ["id3", "id4"])])
-def test_without_a_quorum_only_recover_is_advised(size: int, down: list[str]) -> None:
+def test_recovery_is_advised_instead_of_removal_without_a_quorum(size: int, down: list[str]) -> None:
     found = remedies(sample_of(size), *down)
     assert "members remove" not in found["member-down"]
     assert RECOVER in found["no-quorum"]
 
 
-def test_recovery_is_advised_if_the_nonvoting_member_of_two_is_down() -> None:
+def test_recovery_is_advised_if_the_nonvoter_in_a_two_node_cluster_is_down() -> None:
     found = remedies(replace(sample_of(2), voters={"id1"}), "id2")
     assert RECOVER in found["member-down"]
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
-def test_recover_is_advised_only_when_the_host_that_has_refused_the_link_is_gone(
+def test_recovery_is_advised_only_after_the_peer_refusing_connections_is_gone(
     monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> None:
     def remedy(node: Node, code: str) -> str:
@@ -311,7 +311,7 @@ def test_recover_is_advised_only_when_the_host_that_has_refused_the_link_is_gone
 
 
 @pytest.mark.parametrize(("code", "advice"), [("firewall", "CAP_NET_ADMIN"), ("maillog", "free space")])
-def test_firewall_and_mail_log_alarms_get_a_default_remedy(code: str, advice: str) -> None:
+def test_firewall_and_mail_log_alarms_suggest_a_default_fix(code: str, advice: str) -> None:
     (found,) = of_node(replace(sample_of(3), troubles={code: "Permission denied"}), ())
     assert advice in found.alarm.remedy
 
@@ -358,7 +358,7 @@ def situations() -> Iterator[Situation]:
             yield Situation("mx1", dict(zip(addresses, fates, strict=True)), addresses, addresses, addresses=addresses)
 
 
-def test_every_step_has_one_sentence_short_commands_and_the_harmless_alternatives_first() -> None:
+def test_advice_is_concise_and_lists_safe_alternatives_first() -> None:
     for situation in situations():
         step = advice_for(situation)
         assert not re.search(r"\. |;|raftcluster", step["cause"]), step["cause"]
@@ -377,13 +377,13 @@ def test_every_recover_or_remove_alternative_states_its_data_loss() -> None:
                 assert alternative["loss"], situation
 
 
-def test_remote_command_asks_for_the_data_directory_if_the_local_one_is_custom() -> None:
+def test_advice_for_a_remote_host_asks_for_its_data_directory_if_the_local_path_is_custom() -> None:
     launcher = Launcher("mx1", "/srv/node")
     assert launcher.run("mx1", "verify").line == "raftcluster -C /srv/node verify"
     assert launcher.run("mx2", "verify").text == "specify the data directory of mx2 with -C"
 
 
-def test_advice_from_a_node_of_release_0_4_is_rendered() -> None:
+def test_advice_from_a_version_0_4_node_is_rendered() -> None:
     remove = NextStep(
         cause="mx3 is gone; mail is lost", host="mx1", command="raftcluster members remove mx3", if_gone=None
     )
@@ -406,7 +406,7 @@ KNOWN_CAUSES = {
 
 @pytest.mark.parametrize("size", [2, 3])
 @pytest.mark.parametrize("code", KNOWN_CAUSES)
-def test_a_known_harmless_cause_comes_first_and_nothing_irreversible_is_offered(code: str, size: int) -> None:
+def test_advice_for_a_known_benign_cause_includes_no_destructive_commands(code: str, size: int) -> None:
     sample = replace(sample_of(size), peers={"id2": "mx2"}, **KNOWN_CAUSES[code])
     alarms = [each.alarm for each in of_quorum(sample, ["id2"], ())]
     step = first_step(sample.situation(["id2"]), alarms).to_value()
@@ -468,9 +468,7 @@ def test_advice_on_an_outdated_host_covers_a_decommissioned_peer(
 
 
 @pytest.mark.parametrize(("third", "may_be_replaced"), [("observer", False), ("voter", True)])
-def test_a_damaged_host_is_offered_a_replacement_only_if_the_others_could_endorse_that(
-    third: str, may_be_replaced: bool
-) -> None:
+def test_replacing_a_damaged_host_is_advised_only_if_enough_signers_remain(third: str, may_be_replaced: bool) -> None:
     # One of two voters has a leader, too, if its partner has given up its vote for a stop.
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.DAMAGED}
     standings["mx3"] = MemberStanding.UP if third == "observer" else MemberStanding.SILENT
@@ -481,7 +479,7 @@ def test_a_damaged_host_is_offered_a_replacement_only_if_the_others_could_endors
     assert (alternative_if(step, "points-back mx1") is not None) == may_be_replaced
 
 
-def test_members_that_are_all_stopped_are_started_in_one_step() -> None:
+def test_advice_to_start_stopped_members_is_a_single_step() -> None:
     voters = {"mx1": MemberStanding.UP, "mx2": MemberStanding.SILENT}
     step = advice_for(Situation("mx1", {**voters, "web": MemberStanding.SILENT}, voters, voters, ["web"]))
     (start,) = alternative_if(step, "stopped mx2")["commands"]
@@ -547,7 +545,7 @@ def advice_about(outsider: Outsider) -> NextStep:
     return first_step(situation, [ClusterAlarm("other-cluster", "mx1", "on mx1: another cluster")]).to_value()
 
 
-def test_either_of_two_clusters_that_both_accept_changes_can_be_kept() -> None:
+def test_split_brain_advice_offers_to_keep_either_cluster() -> None:
     step = advice_about(Outsider("mx3", "mx3:9777", is_rival=True))
     assert step["command"] == "", "a script must not make this choice"
     own = alternative_if(step, "keep mx1")
@@ -564,7 +562,7 @@ def test_advice_about_a_suspended_cluster_refers_the_operator_to_its_host() -> N
     assert command_lines(alternative_if(step, "gone mx3")) == [f"mx3# {STOP}"]
 
 
-def test_held_mail_is_discarded_only_by_an_alternative_that_names_the_loss() -> None:
+def test_advice_to_discard_quarantined_mail_warns_of_data_loss() -> None:
     alarms = [ClusterAlarm("quarantine-copies", "mx1", "held messages on no member")]
     step = first_step(sample_of(1).situation(()), alarms).to_value()
     harmless, discard = step["alternatives"]
@@ -581,7 +579,7 @@ def test_advised_arguments_are_quoted_for_the_shell(address):
     assert words == ["raftcluster", "-C", "/srv/my node", "rejoin", "--invited", address]
 
 
-def test_member_excluded_from_a_rotation_does_not_count_as_an_endorser() -> None:
+def test_member_excluded_from_a_rotation_does_not_count_as_a_signer() -> None:
     standings = dict.fromkeys(["mx1", "mx2", "mx3"], MemberStanding.UP) | {"mx4": MemberStanding.SILENT}
     situation = Situation("mx1", standings, ["mx1", "mx2", "mx4"], standings)
     assert "members remove mx4" in advice_for(situation)["if_gone"]["command"]

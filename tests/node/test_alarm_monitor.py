@@ -21,7 +21,7 @@ def events(path, code):
 
 
 @pytest.mark.slow
-def test_a_dead_member_is_announced_once_and_by_name(tmp_path, caplog, monkeypatch):
+def test_member_down_alarm_is_announced_once_with_the_member_name(tmp_path, caplog, monkeypatch):
     out = tmp_path / "out"
     out.touch()
     with Cluster(tmp_path, 3, alarm_command=f'echo "$ALARM_SUMMARY" >>{out}') as cluster:

@@ -65,7 +65,7 @@ class AlarmSimulation:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_each_failure_and_return_is_announced_once_within_ten_seconds(seed):
+def test_member_outage_and_recovery_are_each_announced_once_within_ten_seconds(seed):
     simulation = AlarmSimulation(seed)
     for _ in range(25):
         node = simulation.chance.choice("abc")
@@ -99,7 +99,7 @@ def test_restarted_node_gets_the_full_timeout_for_its_first_report(seed):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_restarted_node_that_sends_no_reports_is_named_in_an_alarm(seed):
+def test_alarm_identifies_a_restarted_node_that_sends_no_reports(seed):
     simulation = AlarmSimulation(seed)
     name = return_without_reports(simulation)
     simulation.run(10)
@@ -107,7 +107,7 @@ def test_restarted_node_that_sends_no_reports_is_named_in_an_alarm(seed):
 
 
 @pytest.mark.parametrize("fault", [{}, FULL])
-def test_a_rolling_restart_neither_raises_nor_repeats_nor_ends_an_alarm(fault):
+def test_rolling_restart_leaves_alarms_unchanged(fault):
     simulation = AlarmSimulation()
     simulation.faults["a"] = fault
     assert simulation.run(10) == ["+storage mx1"] * len(fault)
@@ -121,7 +121,7 @@ def test_a_rolling_restart_neither_raises_nor_repeats_nor_ends_an_alarm(fault):
     assert simulation.run(20) == []
 
 
-def test_persistent_connection_failures_raise_link_down_until_they_stop():
+def test_link_down_alarm_stays_active_while_connections_keep_failing():
     simulation = AlarmSimulation()
     fault = {"failed_streams": {"b": "mx2 at mx2:9777 from 192.0.2.1: timed out"}}
     simulation.faults["a"] = fault
@@ -160,7 +160,7 @@ def test_quorum_alarm_survives_a_restart_unless_a_majority_is_back(returning):
         assert (("no-quorum", "") in simulation.trackers["c"].shown) == (not returning), step
 
 
-def test_a_full_disk_is_announced_by_another_node_and_lasts_while_its_node_is_down():
+def test_disk_full_alarm_persists_while_the_affected_node_is_down():
     simulation = AlarmSimulation()
     simulation.up.remove("b")
     simulation.run(10)
@@ -172,7 +172,7 @@ def test_a_full_disk_is_announced_by_another_node_and_lasts_while_its_node_is_do
     assert simulation.run(30) == ["+member-down mx1"]
 
 
-def test_node_with_the_alarm_command_announces_in_a_mixed_version_cluster():
+def test_node_with_an_alarm_command_sends_the_alerts_in_a_mixed_version_cluster():
     simulation = AlarmSimulation(commands="c", older="a")
     simulation.up.remove("a")
     assert simulation.run(10) == ["+member-down mx1"]
@@ -182,7 +182,7 @@ def test_node_with_the_alarm_command_announces_in_a_mixed_version_cluster():
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_both_sides_of_a_partition_announce_and_each_alarm_ends_once(seed):
+def test_partition_raises_alarms_on_both_sides_and_each_clears_once(seed):
     simulation = AlarmSimulation(seed)
     simulation.cut = {"ab", "ac"}
     raised = simulation.run(30)
@@ -199,7 +199,7 @@ def test_broken_link_raises_link_down_instead_of_member_down():
     assert simulation.run(10) == ["-link-down mx1 and mx2"]
 
 
-def test_a_disk_that_hangs_is_announced_by_another_node_and_a_slow_one_is_not():
+def test_hung_disk_raises_an_alarm_but_a_slow_disk_does_not():
     simulation = AlarmSimulation()
     simulation.faults["a"] = {"disk_wait": 3.0}
     assert simulation.run(60) == []
@@ -270,7 +270,7 @@ def test_member_on_a_slow_link_raises_only_the_catching_up_alarm(rate, words):
     assert simulation.run(10) == ["-catching-up mx3"]
 
 
-def test_a_node_that_is_slow_to_apply_its_own_log_does_not_blame_the_network():
+def test_slow_apply_alarm_does_not_blame_the_network():
     simulation = AlarmSimulation()
     simulation.faults["a"] = {"commit_index": 1000, "indexes": {"a": 900}}
     assert simulation.run(15) == ["+catching-up mx1"]
@@ -285,7 +285,7 @@ def test_member_fetching_a_snapshot_is_not_chosen_to_announce_alarms():
     assert simulation.announcers == {"b"}
 
 
-def test_a_member_keeps_the_alarms_of_a_leader_whose_reports_are_late():
+def test_follower_retains_alarms_from_the_leader_when_reports_are_delayed():
     simulation = AlarmSimulation()
     simulation.faults["a"] = {"commit_index": 1000, "indexes": {"c": 0}}
     assert simulation.run(15) == ["+catching-up mx3"]
@@ -405,7 +405,7 @@ def test_persistent_fault_raises_one_alarm_visible_on_all_nodes(fault, title, wo
 
 
 @pytest.mark.parametrize(("full", "has_outage"), [("b", False), ("bc", True)])
-def test_full_disks_count_as_an_outage_only_on_a_majority(full, has_outage):
+def test_full_disks_are_an_outage_only_if_a_majority_is_affected(full, has_outage):
     simulation = AlarmSimulation()
     simulation.faults = {node: {"troubles": {"storage": "full: no space"}} for node in full}
     simulation.run(4)
@@ -433,7 +433,7 @@ def test_merged_alarm_ledgers_converge_within_the_size_limit(seed):
 
 
 @pytest.mark.parametrize("row", [None, [], [1, True, True, ["x", "", "a\nb", ""]], [-1, True, True, ["x", "", "", ""]]])
-def test_a_malformed_ledger_is_refused(row):
+def test_malformed_alarm_ledger_is_rejected(row):
     with pytest.raises(FrameError):
         messages.check({"type": "alarms", "reports": [], "ledger": [row]}, 0)
 

@@ -88,7 +88,7 @@ def test_failing_listener_does_not_stop_the_node(node: Node) -> None:
     assert node.failure is None
 
 
-def test_a_listener_reads_its_tables_while_the_node_is_being_closed(node: Node) -> None:
+def test_apply_listener_can_read_tables_during_close(node: Node) -> None:
     is_applying = threading.Event()
     is_closing = threading.Event()
     found = []
@@ -162,7 +162,7 @@ def test_retry_after_the_result_is_evicted_is_not_applied_twice(node: Node) -> N
     assert node.propose("counter", "a") == 2
 
 
-def test_the_id_of_the_next_operation_is_unpredictable(node: Node) -> None:
+def test_operation_ids_are_unpredictable(node: Node) -> None:
     for _ in range(3):
         node.propose("counter", "a")
     ids = node._runtime.call(lambda replica: list(replica.applier._ring._results))

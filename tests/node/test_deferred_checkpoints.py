@@ -60,9 +60,7 @@ def test_node_replays_committed_entries_without_a_quorum_after_all_nodes_crash(t
             cluster.stop(number)
 
 
-def test_the_tables_record_the_end_of_the_log_between_two_checkpoints(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_log_truncation_between_checkpoints_is_detected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REPLAY_SECONDS", float("inf"))
     with Cluster(tmp_path, 1, timing=SOON) as cluster:
         node = cluster.nodes[0]
@@ -80,7 +78,7 @@ def test_the_tables_record_the_end_of_the_log_between_two_checkpoints(
             cluster.start(0)
 
 
-def test_many_large_slow_or_membership_changes_trigger_a_checkpoint(
+def test_checkpoint_is_triggered_by_write_volume_replay_time_or_membership_change(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "CHECKPOINT_BYTES", 80_000)

@@ -75,7 +75,7 @@ def test_broken_interpreter_raises_an_alarm_at_startup(tmp_path: Path, caplog: p
         assert "interpreter" not in node.status()["alarms"]
 
 
-def test_lmdb_file_format_ignores_the_default_of_the_application(tmp_path: Path) -> None:
+def test_lmdb_file_format_is_independent_of_the_application_default(tmp_path: Path) -> None:
     subprocess.run(
         [sys.executable, "-c", RENEW], cwd=tmp_path, env={**os.environ, "LMDB_DEFAULT_LIB_VERSION": "1"}, check=True
     )
@@ -83,7 +83,7 @@ def test_lmdb_file_format_ignores_the_default_of_the_application(tmp_path: Path)
     assert [magic + version in file.read_bytes()[:64] for file in tmp_path.rglob("data.mdb")] == [True, True]
 
 
-def test_files_that_have_the_newest_format_are_opened(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_opens_files_in_the_newest_lmdb_format(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The released version has left such files when it failed to start."""
     monkeypatch.setattr(environment, "_FORMAT", dict.fromkeys(environment._FORMAT, 1))
     raftcluster.init(tmp_path / "node", cluster="c", node="mx1", listen="127.0.0.1:0", advertise="127.0.0.1:9777")

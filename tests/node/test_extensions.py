@@ -151,7 +151,7 @@ class Recording(Extension):
         ("close", "open a, open b, start a, start b, ready a, ready b, close b, close a"),
     ],
 )
-def test_opened_extensions_are_closed_whichever_step_fails(directory: Path, failing: str, expected: str) -> None:
+def test_extensions_are_closed_if_any_lifecycle_hook_fails(directory: Path, failing: str, expected: str) -> None:
     steps: list[str] = []
     first = Recording("a", steps)
     with pytest.raises(ValueError, match="broken"):
@@ -168,7 +168,7 @@ def test_service_calls_lifecycle_hooks_in_order_and_unwinds_in_reverse(directory
     assert ", ".join(steps) == "leave b, leave a, close b, close a"
 
 
-def test_an_instance_serves_one_node_at_a_time_even_if_it_is_a_dataclass(directory: Path, tmp_path: Path) -> None:
+def test_extension_instance_cannot_be_shared_by_two_open_nodes(directory: Path, tmp_path: Path) -> None:
     @dataclass
     class Unhashable(MinimalExtension):
         limit: int = 5
@@ -184,7 +184,7 @@ def test_an_instance_serves_one_node_at_a_time_even_if_it_is_a_dataclass(directo
         assert extension.context.node is node
 
 
-def test_a_node_without_its_extension_is_refused_and_loses_nothing(directory: Path) -> None:
+def test_open_without_a_required_extension_fails_and_preserves_data(directory: Path) -> None:
     extension = extension_class(machines=[Notes()])
     with Node.open(directory, extensions=[extension]) as node:
         Notes(node).add("kept")
@@ -197,7 +197,7 @@ def test_a_node_without_its_extension_is_refused_and_loses_nothing(directory: Pa
 
 
 @pytest.mark.slow
-def test_a_survivor_is_recovered_with_its_extension(tmp_path: Path) -> None:
+def test_recovery_preserves_extension_data(tmp_path: Path) -> None:
     extension = extension_class(machines=[Notes()])
     with closing(Cluster(2, mail=False, extensions=[extension], directory=tmp_path)) as cluster:
         Notes(cluster[0]).add("kept")
@@ -353,7 +353,7 @@ def test_hooks_blocked_on_a_lost_quorum_do_not_make_the_node_appear_down() -> No
 
 
 @pytest.mark.slow
-def test_a_hook_that_hangs_is_not_called_again_and_does_not_keep_the_node_from_closing(directory: Path) -> None:
+def test_hung_hook_is_not_called_again_and_does_not_block_close(directory: Path) -> None:
     released = threading.Event()
     calls = []
 
@@ -470,7 +470,7 @@ def test_invalid_declaration_is_rejected_at_startup(directory: Path, extensions:
         pytest.fail("the service has started")
 
 
-def test_a_call_with_an_unknown_right_or_a_coroutine_is_refused() -> None:
+def test_call_declaration_rejects_unknown_permissions_and_async_handlers() -> None:
     with pytest.raises(Rejected, match="right='admin'"):
         Call("mine.a", run=fail, right="admin")
     with pytest.raises(Rejected, match="async def"):
@@ -480,7 +480,7 @@ def test_a_call_with_an_unknown_right_or_a_coroutine_is_refused() -> None:
 # ---- Calls
 
 
-def test_each_socket_allows_only_the_calls_of_its_access_level(directory: Path) -> None:
+def test_each_socket_restricts_calls_by_access_level(directory: Path) -> None:
     secret = returning({"name": "db", "password": "secret"})
     extension = extension_class(
         calls=[
@@ -621,7 +621,7 @@ def test_faulty_audit_trail_raises_an_alarm_and_other_trails_keep_working(
 
 
 @pytest.mark.slow
-def test_a_gated_command_is_hidden_until_the_last_member_is_upgraded() -> None:
+def test_feature_gated_command_is_unavailable_until_all_members_are_upgraded() -> None:
     def version(machine: type[Tally]) -> Any:
         return extension_class(__init__=lambda self: setattr(self, "machines", [machine()]))
 
@@ -640,7 +640,7 @@ def test_a_gated_command_is_hidden_until_the_last_member_is_upgraded() -> None:
             cluster.start(2, extensions=[version(Tally)])
 
 
-def test_a_gated_machine_that_two_instances_share_is_refused(directory: Path, tmp_path: Path) -> None:
+def test_feature_gated_state_machine_cannot_be_shared_between_nodes(directory: Path, tmp_path: Path) -> None:
     extension = extension_class(machines=[Tally()])
     with Node.open(directory, extensions=[extension]) as node:
         with pytest.raises(Rejected, match="__init__"):

@@ -128,7 +128,7 @@ def test_slow_state_machine_is_reported_during_and_after_the_stall(node, machine
     assert f"s for {subject}" in node.status()["alarms"]["machine"]
 
 
-def test_the_advice_for_an_endless_command_is_to_correct_the_code(node, machine, monkeypatch, caplog):
+def test_alarm_for_an_infinite_loop_in_apply_suggests_fixing_the_code(node, machine, monkeypatch, caplog):
     corrected = threading.Event()
 
     def endless_loop(command, tables, time):

@@ -23,6 +23,6 @@ def test_base_exception_in_an_application_hook_is_reported_and_logged(kind, capl
     assert "Traceback" in caplog.text
 
 
-def test_an_interrupt_during_a_hook_of_the_library_reaches_the_caller():
+def test_keyboard_interrupt_in_a_builtin_hook_propagates():
     with pytest.raises(KeyboardInterrupt):
         hook.Hook("greylist", "status", is_built_in=True).ask(raising(KeyboardInterrupt))

@@ -277,7 +277,7 @@ def test_hangs_in_mail_reception_and_auditing_are_reported_and_recover(site: Nod
     assert_reported_then_recovered(site, words, hang)
 
 
-def test_without_traffic_alarms_last_as_long_as_their_faults(site: NodeWithJobs) -> None:
+def test_alarms_on_an_idle_node_persist_until_the_fault_is_fixed(site: NodeWithJobs) -> None:
     def fail(*arguments: object) -> None:
         raise PlantedError
 
@@ -309,7 +309,7 @@ def test_without_traffic_alarms_last_as_long_as_their_faults(site: NodeWithJobs)
     assert site.node.greylist.stats()["records"] == 0
 
 
-def test_a_full_policy_server_is_degraded_until_it_has_room(
+def test_policy_server_is_degraded_while_at_its_connection_limit(
     site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with ExitStack() as idle:
@@ -363,7 +363,9 @@ def test_failure_to_log_verdicts_is_reported_until_fixed(site: NodeWithJobs, mon
         eventually(lambda: site.health().level == "ok")
 
 
-def test_events_are_written_when_their_file_works_again(site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_events_are_written_once_the_event_log_is_writable_again(
+    site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def fail(*arguments: object) -> None:
         raise PermissionError(13, "Permission denied")
 
@@ -414,7 +416,7 @@ def test_host_pause_is_not_reported_as_a_hang(site: NodeWithJobs, monkeypatch: p
         site.wait_for_clock(1)
 
 
-def test_failures_without_a_quorum_leave_no_alarm(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_job_failures_during_quorum_loss_leave_no_lasting_alarm(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.node.alarms.tracker.BEHIND_SECONDS", 0.5)
     with Cluster(2, mail=False) as cluster:
         node = cluster[0]

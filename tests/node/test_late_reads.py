@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_read_that_times_out_reports_the_error_of_the_earlier_attempt(monkeypatch, is_async):
+def test_timed_out_read_reports_the_error_from_the_previous_attempt(monkeypatch, is_async):
     answers = [Unavailable("no leader is known")]
 
     def answer_only_once(runtime, read, within):

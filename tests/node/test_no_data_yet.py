@@ -76,7 +76,7 @@ def empty(site: JoinedPair) -> Iterator[Node]:
 
 
 @pytest.mark.parametrize("consistency", ["local", float("inf")])
-def test_a_read_raises_after_its_deadline(empty: Node, consistency: object) -> None:
+def test_read_before_initial_sync_times_out_with_unavailable(empty: Node, consistency: object) -> None:
     how = {"consistency": consistency, "deadline": 1.0}
     with pytest.raises(Unavailable, match="has not received the cluster's data yet"):
         empty.query("config", lambda tables, now: None, **how)

@@ -65,7 +65,7 @@ def test_stopped_observers_raise_a_single_warning_announced_by_a_voter(simulatio
     assert simulation.announcers == {"mx1"}
 
 
-def test_a_restart_does_not_end_the_warning_about_observers_that_are_down(simulation: ObserverAlarmSimulation) -> None:
+def test_observers_down_warning_survives_a_voter_restart(simulation: ObserverAlarmSimulation) -> None:
     simulation.up.remove("app7")
     simulation.run(10)
     stored = simulation.trackers["mx2"].ledger.changes.values()
@@ -84,7 +84,7 @@ def test_critical_observer_alarm_is_only_a_warning_on_voters(simulation: Observe
     assert simulation.shown("app3") == ["critical storage app3", "warning observers-storage"]
 
 
-def test_broken_observer_links_raise_an_alarm_only_if_they_lead_to_a_voter(simulation: ObserverAlarmSimulation) -> None:
+def test_broken_observer_link_raises_an_alarm_only_if_the_peer_is_a_voter(simulation: ObserverAlarmSimulation) -> None:
     simulation.cut = set(map(frozenset, combinations(OBSERVERS, 2)))
     assert simulation.run(25) == []
     simulation.cut = {frozenset({"mx3", each}) for each in OBSERVERS}
@@ -97,7 +97,7 @@ def test_quorum_alarm_ignores_observers(simulation: ObserverAlarmSimulation) -> 
     assert "app7" not in simulation.trackers["mx1"].shown["no-quorum", ""].text
 
 
-def test_an_observer_that_is_cut_off_advises_no_recovery(simulation: ObserverAlarmSimulation) -> None:
+def test_isolated_observer_does_not_suggest_recovery(simulation: ObserverAlarmSimulation) -> None:
     simulation.cut = {frozenset({"app1", each}) for each in NAMES}
     simulation.run(14)
     assert simulation.shown("mx1") == ["warning observers-down"]

@@ -16,7 +16,7 @@ from tests.support.helpers import eventually
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
-def test_the_leadership_goes_to_the_preferred_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leadership_moves_to_the_preferred_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.consensus.placement.CHECK_SECONDS", 0.05)
     monkeypatch.setattr("raftcluster.consensus.placement.STEADY_SECONDS", 0.2)
     # A loaded machine has elections of its own, after which a member would be passed over.

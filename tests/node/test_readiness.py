@@ -103,7 +103,7 @@ def test_restarted_node_is_unhealthy_until_caught_up_but_logs_no_alarm(tmp_path,
         assert "not-ready" not in [each["fields"].get("code") for each in read_events(cluster.path(2))]
 
 
-def test_a_node_whose_alarm_monitor_hangs_is_not_ok(tmp_path, monkeypatch):
+def test_node_is_unhealthy_while_the_alarm_monitor_hangs(tmp_path, monkeypatch):
     thawed = threading.Event()
     with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes[0]
@@ -117,7 +117,7 @@ def test_a_node_whose_alarm_monitor_hangs_is_not_ok(tmp_path, monkeypatch):
         eventually(lambda: is_fit(node))
 
 
-def test_health_is_computed_from_the_status_of_an_older_release(tmp_path):
+def test_health_check_accepts_status_from_an_older_release(tmp_path):
     with Cluster(tmp_path, 1) as cluster:
         status = cluster.nodes[0].status()
     del status["state_age"], status["alarms_age"]

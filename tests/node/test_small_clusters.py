@@ -172,7 +172,7 @@ def load() -> Iterator[Load]:
         load_client.end()
 
 
-def test_one_node_grows_to_three_under_load(tmp_path: Path, load: Load) -> None:
+def test_cluster_grows_from_one_to_three_nodes_under_load(tmp_path: Path, load: Load) -> None:
     with ServedCluster(tmp_path, 3) as cluster:
         set_long_delay(cluster)
         for _ in range(2):
@@ -188,7 +188,7 @@ def test_one_node_grows_to_three_under_load(tmp_path: Path, load: Load) -> None:
 
 
 @pytest.mark.parametrize(("leads", "on_unavailable"), [(True, "pass"), (False, "defer")])
-def test_two_node_cluster_is_unavailable_with_one_down_but_loses_nothing(
+def test_two_node_cluster_is_unavailable_during_a_node_outage_but_loses_no_data(
     tmp_path: Path, load: Load, leads: bool, on_unavailable: str
 ) -> None:
     with ServedCluster(tmp_path, 2) as cluster:

@@ -41,16 +41,16 @@ def unknown_keys(script: str) -> set[str]:
     return unknown | unpacked - keys(ClusterOverview, OverviewRow, AlarmRow) - OF_THE_PLOT - {"hash", "pathname"}
 
 
-def test_the_page_reads_only_keys_that_exist() -> None:
+def test_status_page_reads_only_existing_keys() -> None:
     assert unknown_keys(SCRIPT) == set()
 
 
-def test_a_misspelt_key_of_the_page_is_found() -> None:
+def test_misspelled_key_in_the_status_page_is_detected() -> None:
     misspelt = SCRIPT.replace("status.certificate_days", "status.days").replace("round_trip }", "rtt }")
     assert unknown_keys(misspelt) == {"days", "rtt"}
 
 
-def test_page_has_a_label_for_each_member_state() -> None:
+def test_status_page_has_a_label_for_each_member_state() -> None:
     assert {"up", *re.findall(r'^  (\w+): \["', SCRIPT, re.MULTILINE)} == set(get_args(Presence))
 
 

@@ -57,7 +57,7 @@ def set_health(node: Node, health: str) -> None:
     node._runtime.call(lambda replica: setattr(replica, "health", health))
 
 
-def test_native_and_fallback_implementations_return_the_same_results(node: Node) -> None:
+def test_node_and_local_host_return_the_same_batch_results(node: Node) -> None:
     hosts: list[Host] = [node, LocalHost([Counter()])]
     for host in hosts:
         assert outcomes(submit_batch(host, [])) == []

@@ -150,7 +150,7 @@ def test_background_failure_is_visible_on_other_members_and_clears_after_recover
         eventually(lambda: health(node).level == health(other).level == "ok")
 
 
-def test_a_failing_alarm_monitor_shows_in_the_health(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_health_check_reports_a_failing_alarm_monitor(monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(1, mail=False) as cluster:
         (node,) = cluster
         with monkeypatch.context() as defects:

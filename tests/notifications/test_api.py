@@ -51,7 +51,7 @@ def test_published_notification_is_listed_until_acknowledged_or_expired(api: Not
         api.acknowledge(2)
 
 
-def test_a_consumer_resumes_at_its_position(api: Notifications) -> None:
+def test_consumer_resumes_from_its_saved_cursor(api: Notifications) -> None:
     for number in range(5):
         api.publish("info", str(number))
     with api.subscribe("pager") as first:
@@ -87,7 +87,9 @@ def test_a_subscription_pauses_without_a_quorum(api: Notifications, host: LocalH
     assert not thread.is_alive()
 
 
-def test_a_consumer_that_fell_behind_can_seek(api: Notifications, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lagging_consumer_can_seek_past_dropped_notifications(
+    api: Notifications, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(notifications_machine, "NOTIFICATIONS", 2)
     api.seek("pager", 0)
     for number in range(5):
@@ -102,7 +104,7 @@ def test_a_consumer_that_fell_behind_can_seek(api: Notifications, monkeypatch: p
 
 @pytest.mark.slow
 @given(count=st.integers(1, 40), batch=st.integers(1, 7), crashes=st.lists(st.integers(1, 12), max_size=4))
-def test_a_crash_repeats_at_most_one_batch(count: int, batch: int, crashes: list[int]) -> None:
+def test_at_most_one_batch_is_redelivered_after_a_consumer_crash(count: int, batch: int, crashes: list[int]) -> None:
     api = Notifications(LocalHost([NotificationsMachine()]))
     for number in range(count):
         api.publish("info", str(number))
@@ -229,7 +231,7 @@ def test_an_asynchronous_subscription_waits_for_a_quorum(api: Notifications, hos
     asyncio.run(work())
 
 
-def test_a_subscription_since_a_future_position_is_rejected(api: Notifications) -> None:
+def test_subscribing_from_a_future_position_is_rejected(api: Notifications) -> None:
     """Notifications before that position would be missed."""
     api.publish("info", "0")
     assert api.subscribe(since=1) is not None
@@ -237,7 +239,7 @@ def test_a_subscription_since_a_future_position_is_rejected(api: Notifications) 
         next(api.subscribe(since=2))
 
 
-def test_a_subscription_on_a_trailing_node_waits_for_a_quorum(api: Notifications, host: LocalHost) -> None:
+def test_subscription_on_a_lagging_node_waits_for_a_quorum(api: Notifications, host: LocalHost) -> None:
     asked, query = threading.Event(), host.query
 
     def recording_query(*arguments: Any, **more: Any) -> Any:

@@ -5,7 +5,7 @@ from raftcluster.notifications.machine import NotificationsMachine, read_page
 from tests.support.local_host import LocalHost
 
 
-def test_list_reads_small_pages(monkeypatch):
+def test_list_reads_notifications_in_small_pages(monkeypatch):
     sizes = []
 
     def counting(*arguments, **named):

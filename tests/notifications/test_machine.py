@@ -72,7 +72,7 @@ def test_unacknowledged_notification_is_deduplicated_by_key(cluster: Notificatio
     assert len(cluster.rows.rows[KEYS]) == 1
 
 
-def test_later_acknowledgements_return_the_first(cluster: NotificationsHost) -> None:
+def test_duplicate_acknowledge_returns_the_original_acknowledgement(cluster: NotificationsHost) -> None:
     cluster.publish()
     at = cluster.now
     assert cluster.acknowledge(1, "anna") == [True, "anna", "mx1", at]
@@ -84,7 +84,7 @@ def test_later_acknowledgements_return_the_first(cluster: NotificationsHost) -> 
             cluster.propose("notifications", ["acknowledge", gone, "bob", "mx1"])
 
 
-def test_expired_notifications_are_removed_with_all_rows(cluster: NotificationsHost) -> None:
+def test_expired_notifications_are_deleted_from_all_tables(cluster: NotificationsHost) -> None:
     for number in range(250):
         cluster.publish(str(number), f"key {number}")
     cluster.now += 10_000
@@ -96,7 +96,7 @@ def test_expired_notifications_are_removed_with_all_rows(cluster: NotificationsH
     assert cluster.publish() == [251, True]
 
 
-def test_the_oldest_notification_is_dropped_beyond_the_limit(
+def test_oldest_notification_is_dropped_when_the_limit_is_exceeded(
     cluster: NotificationsHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(notifications_machine, "NOTIFICATIONS", 3)
@@ -143,7 +143,7 @@ def test_advance_moves_a_cursor_forwards_only(cluster: NotificationsHost, monkey
         ["drop", 1],
     ],
 )
-def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: NotificationsHost, command: Any) -> None:
+def test_malformed_commands_are_rejected_without_changing_state(cluster: NotificationsHost, command: Any) -> None:
     with pytest.raises(Rejected):
         cluster.propose("notifications", command)
     assert not any(cluster.rows.rows.values())
