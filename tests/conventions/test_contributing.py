@@ -100,4 +100,4 @@ print(EXTENSION_STATE)
     options = ["--quiet", "--tb=short", "-rfp", *(f"--deselect={each}" for each in UNAFFECTED)]
     contracts = [file for file in CALLED_FOR["contracts"].tests.split() if file not in UNAFFECTED]
     output = run_python(copy, "-m", "pytest", *options, EXAMPLE_TESTS, *contracts)
-    assert f"PASSED {EXAMPLE_TESTS}::test_check_passes_the_example[university" in output
+    assert f"PASSED {EXAMPLE_TESTS}::test_check_accepts_exempt_mail[university" in output

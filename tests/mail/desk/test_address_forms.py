@@ -63,7 +63,7 @@ def test_every_search_matches_rewritten_forms_of_an_address_but_no_other_address
 
 
 @pytest.mark.parametrize("sender", ["prvs=ann=1234abcdef@163.example", "SRS0=hQ2x=T7=163.example=ann@one.example"])
-def test_address_that_normalization_mangles_is_found_by_all_but_the_record_search(sender):
+def test_only_record_search_misses_an_address_mangled_by_normalization(sender):
     found = results_by_search("ann@163.example", sender)
     assert [name for name in found if not found[name]] == ["records at the desk"]
 

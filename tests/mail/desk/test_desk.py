@@ -162,7 +162,7 @@ def test_desk_cannot_override_an_administrators_greylist_rule(service: Service, 
     assert "A rule makes" in web.desk("let-through", key=row["key"])
 
 
-def test_a_held_mail_is_found_and_released_once(web: WebClient, smtp: SmtpServer, lmtp: int) -> None:
+def test_desk_finds_held_mail_and_releases_it_only_once(web: WebClient, smtp: SmtpServer, lmtp: int) -> None:
     hold(lmtp, "eve@spam.example", ["dan@example.org", "fay@example.org"], "<b>Invoice</b> \u202efdp.exe")
     assert [each["number"] for each in search_all(web, "held", "SPAM.example")] == [1, 2]
     [row] = search_all(web, "held", "fay@")
@@ -199,7 +199,7 @@ def test_held_mail_is_found_by_from_header_subject_or_address(web: WebClient, lm
     assert row in web.desk("held")["mails"]
 
 
-def test_the_desk_finds_words_in_any_order_and_the_api_only_phrases(web: WebClient, lmtp: int) -> None:
+def test_desk_matches_words_in_any_order_but_api_matches_only_phrases(web: WebClient, lmtp: int) -> None:
     hold(
         lmtp,
         "jm@far.example",
@@ -221,7 +221,7 @@ def test_the_desk_finds_words_in_any_order_and_the_api_only_phrases(web: WebClie
     assert len(quarantine.search(subject="März 4711")["messages"]) == 1
 
 
-def test_a_forwarded_mail_and_a_bounce_are_found_by_their_from_header(web: WebClient, lmtp: int) -> None:
+def test_search_matches_the_from_header_of_forwarded_mail_and_bounces(web: WebClient, lmtp: int) -> None:
     hold(lmtp, "uli+caf_=uli=example.org@webmail.example", ["uli@example.org"], "", shown="Club <news@club.example>")
     hold(lmtp, "", ["uli@example.org"], "Undelivered", shown="MAILER-DAEMON@relay.example")
     assert len(search_all(web, "held", "news@club.example")) == 1
@@ -229,14 +229,14 @@ def test_a_forwarded_mail_and_a_bounce_are_found_by_their_from_header(web: WebCl
     assert [each["sender"] for each in search_all(web, "held", "mailer-daemon")] == [""]
 
 
-def test_a_rewritten_sender_is_found_in_both_forms(web: WebClient, lmtp: int) -> None:
+def test_search_matches_both_the_srs_and_the_original_sender_address(web: WebClient, lmtp: int) -> None:
     rewritten = "SRS0=x+Yz=TQ=srs.example=carl@forwarder.example"
     hold(lmtp, rewritten, ["vic@example.org"], "Forwarded", shown="Carl <private@other.example>")
     for typed in (rewritten, "carl@srs.example"):
         assert [each["sender"] for each in search_all(web, "held", typed)] == [rewritten]
 
 
-def test_waiting_mail_is_found_without_its_extension(service: Service, web: WebClient) -> None:
+def test_search_for_a_base_address_finds_deferred_mail_to_a_plus_address(service: Service, web: WebClient) -> None:
     check(service.node, "shop@example.net", "nora+shop@example.org")
     for typed in ("nora@example.org", "nora+shop@example.org", "nora+shop"):
         assert [each["recipient"] for each in search_all(web, "waiting", typed)] == ["nora+shop@example.org"]
@@ -249,7 +249,7 @@ def test_unicode_subject_is_shown_unchanged(web: WebClient, lmtp: int) -> None:
     assert [each["subject"] for each in search_all(web, "held", "zoe@")] == [subject]
 
 
-def test_only_an_administrator_releases_malware(web: WebClient, smtp: SmtpServer, lmtp: int) -> None:
+def test_only_an_administrator_can_release_malware(web: WebClient, smtp: SmtpServer, lmtp: int) -> None:
     mark = "X-Virus-Status: Clean\r\nX-Virus-Status: Infected (Test-Signature)"
     hold(lmtp, "a@example.net", ["max@example.org"], "Scan", mark=mark)
     [row] = search_all(web, "held", "max@")

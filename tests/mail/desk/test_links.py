@@ -75,7 +75,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WebPair]:
         pair.stop(1)
 
 
-def test_link_works_on_every_host_and_can_be_withdrawn_individually(
+def test_desk_link_works_on_every_host_and_can_be_revoked_individually(
     pair: WebPair, caplog: pytest.LogCaptureFixture
 ) -> None:
     first, second = pair.paths
@@ -100,7 +100,7 @@ def test_link_works_on_every_host_and_can_be_withdrawn_individually(
     assert secret not in caplog.text
 
 
-def test_config_rollback_does_not_restore_a_withdrawn_link(pair: WebPair) -> None:
+def test_config_rollback_does_not_restore_a_revoked_link(pair: WebPair) -> None:
     config = pair.services[0].node.config
     link = pair.webs[0].control.web_token(desk="Cy")
     before = config.revision()
@@ -109,7 +109,7 @@ def test_config_rollback_does_not_restore_a_withdrawn_link(pair: WebPair) -> Non
     assert pair.answers(link["token"]) == [401, 401]
 
 
-def test_a_rollback_of_the_configuration_keeps_newer_links(pair: WebPair) -> None:
+def test_config_rollback_keeps_newer_links(pair: WebPair) -> None:
     config = pair.services[0].node.config
     config.set("colour", "red")
     before = config.revision()
@@ -121,7 +121,7 @@ def test_a_rollback_of_the_configuration_keeps_newer_links(pair: WebPair) -> Non
     pair.webs[0].control.withdraw_desk_link(link["id"])
 
 
-def test_an_expired_link_is_refused_and_then_removed(pair: WebPair) -> None:
+def test_expired_link_is_rejected_and_then_deleted(pair: WebPair) -> None:
     control = pair.webs[0].control
     link = control.web_token(desk="Dee", lifetime=0.01)
     eventually(lambda: pair.answers(link["token"]) == [401, 401])

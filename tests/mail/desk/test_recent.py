@@ -106,7 +106,7 @@ def test_remote_log_search_and_table_scan_return_the_same_row(
     assert ("let through" if sender else "no ordinary sender") in str(hosts.web.desk("let-through", key=row["key"]))
 
 
-def test_the_newest_mail_comes_first(hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_search_returns_the_newest_mail_first(hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch) -> None:
     recipients = [f"user{n}@example.org" for n in range(4)]
     hosts.defer("round@letter.example", *recipients)
     monkeypatch.setattr(log_search, "DESK_LOG_BYTES", 1)
@@ -119,7 +119,7 @@ def test_the_newest_mail_comes_first(hosts: TwoHosts, monkeypatch: pytest.Monkey
     assert parts[-1]["searched"][hosts.far.name] == parts[1]["mails"][0]["time"]
 
 
-def test_deferral_and_pass_in_different_hosts_logs_are_merged_across_pages(
+def test_attempts_logged_on_different_hosts_are_merged_across_pages(
     hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mail = {"client": "192.0.2.1", "sender": "split@seven.example"}
@@ -142,7 +142,7 @@ def test_reusing_a_search_cursor_loses_no_rows(hosts: TwoHosts, monkeypatch: pyt
     assert hosts.from_logs("lost@", cursor) == rows  # The node has dropped the search at its end.
 
 
-def test_member_that_returns_only_keys_is_reported_and_its_deferred_mail_is_found(
+def test_search_finds_deferred_mail_when_a_member_returns_only_record_keys(
     hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hosts.defer("released@nine.example", "al@example.org")
@@ -152,7 +152,7 @@ def test_member_that_returns_only_keys_is_reported_and_its_deferred_mail_is_foun
     assert hosts.parts("released@")[-1]["without_log"] == [hosts.far.name]
 
 
-def test_only_mail_that_greylisting_has_deferred_is_shown(hosts: TwoHosts) -> None:
+def test_search_shows_only_mail_deferred_by_greylisting(hosts: TwoHosts) -> None:
     hosts.far.maillog.write("virus", "Rejected", client="192.0.2.1", sender="a@secret.example", recipient="al@b.org")
     verdict = hosts.far.greylist.check(
         client="192.0.2.1", sender="a@secret.example", recipient="postmaster@example.org"
@@ -202,14 +202,14 @@ def test_host_that_times_out_is_queried_again(hosts: TwoHosts, monkeypatch: pyte
     assert len(hosts.from_logs("late@", part["next"])) == 1
 
 
-def test_cursor_of_an_older_release_is_accepted(hosts: TwoHosts) -> None:
+def test_search_cursor_from_an_older_release_is_accepted(hosts: TwoHosts) -> None:
     hosts.defer("balanced@ten.example", "al@example.org")
     start = bytes(15).hex()
     for cursor in (start, start + codec.pack([1, {"mx": [1, 0]}]).hex(), "80" * 16):
         assert len(hosts.from_logs("balanced@", cursor)) == 1
 
 
-def test_a_log_is_read_backwards_across_files_and_damage(tmp_path: Path) -> None:
+def test_log_is_read_backwards_across_files_despite_corruption(tmp_path: Path) -> None:
     lines = [MailLogEntry(time.time(), "Rejected", sender="s" * (n % 900)).line(n) for n in range(1, 6_001)]
     (tmp_path / "1.jsonl").write_bytes(b"".join(lines[:3_000]) + bytes(2_000_000))
     (tmp_path / "3001.jsonl").write_bytes(b"".join(lines[3_000:]) + b'{"sequence":60')

@@ -104,7 +104,7 @@ def test_each_host_writes_a_file_and_reports_its_result(site: SharingNodes) -> N
 
 
 @pytest.mark.slow
-def test_a_node_writes_nothing_before_it_has_had_a_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_writes_no_files_until_it_first_has_a_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reconciler, "CONFIG_CATCH_UP_SECONDS", 0)
     with Cluster(2) as cluster:
         cluster[0].files.put("r.txt", ANN)
@@ -120,7 +120,9 @@ def test_a_node_writes_nothing_before_it_has_had_a_quorum(tmp_path: Path, monkey
         eventually((tmp_path / "mx0" / "r.txt").exists)
 
 
-def test_put_rejects_empty_malformed_or_halved_tables(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_put_rejects_empty_malformed_or_drastically_shrunk_tables(
+    site: SharingNodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def refusal(text: str, name: str = "r.table") -> str:
         done = site.run("files", "put", name, "-", given=text)
         assert done.returncode == 4
@@ -232,7 +234,7 @@ def test_log_and_rollback_include_per_host_versions(site: SharingNodes) -> None:
     assert "there is no file r.table of mx1" in site.run("files", "remove", "r.table", "--node", "mx1").stderr
 
 
-def test_put_warns_if_postfix_would_miss_a_pattern_file(site: SharingNodes, tools: Path) -> None:
+def test_put_warns_if_postfix_would_not_reload_a_changed_pattern_file(site: SharingNodes, tools: Path) -> None:
     patterns, changed = f"cidr:{site.folder}/mx0/c.cidr", f"hash:{site.folder}/mx0/changed"
     (tools / "postconf-x").write_text(f"mine = {patterns}\npostscreen_access_list = {patterns}\n")
     assert "postscreen_access_list lacks the table" in site.out("files", "put", "c.cidr", "-", given=ANN)
@@ -262,7 +264,7 @@ def test_passwords_are_stored_only_with_force(site: SharingNodes, tools: Path) -
     assert "change the secrets" in site.put(login, "--force")["hosts"][0]["problem"]
 
 
-def test_an_editor_that_is_missing_leaves_no_draft(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_edit_leaves_no_draft_when_the_editor_is_missing(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(site.folder))
     monkeypatch.setenv("VISUAL", "no-such-editor")
     site.put(ANN)
@@ -270,7 +272,9 @@ def test_an_editor_that_is_missing_leaves_no_draft(site: SharingNodes, monkeypat
     assert not list(site.folder.glob("*-r.table"))
 
 
-def test_an_edit_is_kept_if_the_file_was_changed_meanwhile(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_edit_is_saved_as_a_draft_when_the_file_changed_concurrently(
+    site: SharingNodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def editor(filename: str) -> None:
         Path(filename).write_text(Path(filename).read_text() + BEN)
         if meanwhile:
@@ -300,7 +304,7 @@ def test_put_fails_and_reports_a_host_that_times_out(site: SharingNodes, monkeyp
 
 
 @pytest.mark.slow
-def test_a_host_whose_folder_hangs_is_not_healthy(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_is_unhealthy_when_folder_access_hangs(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     def health() -> NodeHealth:
         return NodeHealth.from_status(site.cluster[0].status())
 

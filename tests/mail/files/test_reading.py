@@ -9,7 +9,7 @@ from tests.support.clusters import Cluster
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
-def test_a_node_reads_the_text_of_each_version(tmp_path: Path) -> None:
+def test_read_returns_the_latest_or_the_requested_revision_of_a_file(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         files = cluster[0].files
         first = files.put("domains.txt", "example.org\n")

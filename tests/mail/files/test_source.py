@@ -37,7 +37,7 @@ FIRST = {"table": "ann@example.org OK\n", "cidr": "192.0.2.0/24 OK\n", "pcre": "
         ("table", "info@example.org ben@example.org # sales", "comment"),
     ],
 )
-def test_line_that_postfix_would_misread_is_rejected_with_its_number(ending: str, line: str, fault: str) -> None:
+def test_line_that_postfix_would_misread_is_rejected_with_its_line_number(ending: str, line: str, fault: str) -> None:
     with pytest.raises(Rejected, match=f"a.{ending}, line 4: .*{fault}.*--force"):
         check_change(f"a.{ending}", "", f"{FIRST[ending]}# staff\n\n{line}\n")
 

@@ -64,7 +64,7 @@ def test_binary_and_oversized_files_are_rejected() -> None:
         pack("a.table", Random(SEED).randbytes(content.FILE_PACKED_BYTES).hex())
 
 
-def test_extension_selects_the_output_files_and_all_are_world_readable(folder: Path) -> None:
+def test_file_extension_determines_which_world_readable_files_are_written(folder: Path) -> None:
     before = os.umask(0o077)
     try:
         assert not problems(Writer(folder), {"a.table": pack("", TABLE), "b.cidr": OTHER, "c.txt": "word"})
@@ -129,7 +129,7 @@ def test_only_pattern_file_updates_rewrite_the_change_marker_table(folder: Path)
     assert {name for name in first if second[name] != inodes(folder)[name]} == {"b.regexp", "changed", "changed.db"}
 
 
-def test_edits_on_the_host_are_undone_and_a_removed_file_stays(folder: Path) -> None:
+def test_writer_reverts_local_edits_and_leaves_removed_files_on_disk(folder: Path) -> None:
     writer = Writer(folder)
     problems(writer, {"a.table": TABLE, "b.table": TABLE, "c.table": TABLE})
     (folder / "a.table").write_text(OTHER)
@@ -166,7 +166,7 @@ def test_writes_are_refused_while_postfix_reads_privileged_maps_from_the_folder(
     assert "cannot be checked" in problems(writer, {"a.table": OTHER})["a.table"]
 
 
-def test_a_host_without_postfix_writes_only_plain_files(folder: Path, tools: Path) -> None:
+def test_host_without_postfix_writes_only_plain_files(folder: Path, tools: Path) -> None:
     assert "install Postfix's package for that type" in problems(Writer(folder), {"a.pcre": TABLE})["a.pcre"]
     (tools / "postmap").unlink()
     (tools / "postconf").unlink()
@@ -186,7 +186,7 @@ def test_plain_files_need_no_main_cf(folder: Path, tools: Path) -> None:
     assert list(inodes(folder)) == ["b.txt"]
 
 
-def test_files_beyond_the_limit_do_not_displace_others(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_over_the_limit_do_not_displace_existing_files(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(files_limits, "FILES", 1)
     writer = Writer(folder)
     problems(writer, {"b.txt": TABLE})

@@ -27,7 +27,7 @@ def test_rates_cover_only_complete_seconds_and_expire() -> None:
     assert activity.counts() == {("defer", "new", False): 3, ("pass", "waited", False): 1}
 
 
-def test_pass_on_another_node_clears_a_waiting_sender_despite_clock_skew() -> None:
+def test_sender_accepted_on_another_node_leaves_the_waiting_list_despite_clock_skew() -> None:
     here, there = Activity(iter([5000, 5001, 5002, 5100]).__next__), Activity(iter([50, 100]).__next__)
     for sender in ("a@example.net", "b@example.net", "b@example.net"):
         here.add(mail(sender), NEW)

@@ -74,7 +74,7 @@ def test_triplet_is_deferred_until_the_delay_has_elapsed(host: LocalHost, greyli
     assert ask(greylist, how, **MAIL) == Verdict(action="pass", reason="known")
 
 
-def test_a_retry_from_the_same_network_with_another_batv_tag_is_the_same_triplet(
+def test_retry_from_the_same_network_with_a_new_batv_tag_matches_the_triplet(
     host: LocalHost, greylist: Greylist
 ) -> None:
     greylist.check(client="192.0.2.7", sender="prvs=0001aaaaaa=a@Example.net", recipient="B@example.org")
@@ -152,7 +152,7 @@ def test_header_text_is_configurable(host: LocalHost, greylist: Greylist) -> Non
 
 
 @CHECK_METHODS
-def test_in_training_all_mail_passes_and_deferrals_are_reported_and_counted(
+def test_training_mode_accepts_all_mail_and_reports_would_be_deferrals(
     host: LocalHost, greylist: Greylist, how: str
 ) -> None:
     greylist.configure({"training": True, "on_unavailable": "defer"})
@@ -176,7 +176,7 @@ def test_in_training_all_mail_passes_and_deferrals_are_reported_and_counted(
 
 @CHECK_METHODS
 @pytest.mark.parametrize("error", [Unavailable("no quorum"), OutcomeUnknown("who knows"), StorageFailed("disk")])
-def test_cluster_errors_fall_back_to_the_on_unavailable_setting(
+def test_on_unavailable_setting_decides_the_verdict_after_a_cluster_error(
     host: LocalHost, greylist: Greylist, how: str, error: RaftclusterError
 ) -> None:
     host.failure = error
@@ -194,13 +194,13 @@ def test_cluster_errors_fall_back_to_the_on_unavailable_setting(
 
 
 @CHECK_METHODS
-def test_checks_of_a_closed_node_are_degraded(host: LocalHost, greylist: Greylist, how: str) -> None:
+def test_closed_node_returns_degraded_verdicts(host: LocalHost, greylist: Greylist, how: str) -> None:
     host.failure = Unavailable("the node is closed")
     assert ask(greylist, how, **MAIL).degraded
 
 
 @CHECK_METHODS
-def test_refusal_is_raised_to_the_caller(host: LocalHost, greylist: Greylist, how: str) -> None:
+def test_check_propagates_a_refusal_exception_to_the_caller(host: LocalHost, greylist: Greylist, how: str) -> None:
     host.failure = Refusal("the caller may not use this node")
     with pytest.raises(Refusal):
         ask(greylist, how, **MAIL)
@@ -247,7 +247,7 @@ def test_legacy_setting_ack_early_is_accepted_and_behaves_like_commit(host: Loca
     assert greylist.stats()["early"] == 0
 
 
-def test_a_check_with_the_flag_answered_counts_as_deferred(host: LocalHost, greylist: Greylist) -> None:
+def test_check_with_the_legacy_answered_flag_counts_as_deferred(host: LocalHost, greylist: Greylist) -> None:
     """Nodes of earlier versions send such checks: the first pass, and its header, are left for the next attempt."""
     request = CheckRequest(host.id, b"node-1\0\0", SettingsRevision(0, {}), Mail(*MAIL_FIELDS), None)
     flags = request.command[HEAD.size - 1] | ANSWERED
@@ -291,7 +291,7 @@ def test_repeated_check_is_idempotent_across_a_settings_change(host: LocalHost) 
     assert sum(map(sum, read_totals(host.tables["greylist"]).values())) == 4  # 2 deferred, 1 passed, it the first time
 
 
-def test_settings_are_read_and_changed(greylist: Greylist) -> None:
+def test_settings_can_be_read_and_changed(greylist: Greylist) -> None:
     assert greylist.settings() == greylist.known_settings == Settings()
     assert greylist.settings_revision() == 0
     assert greylist.configure({"delay": 240}, author="me", reason="slow", expect_revision=0) == 1
@@ -303,7 +303,7 @@ def test_settings_are_read_and_changed(greylist: Greylist) -> None:
         greylist.configure({})
 
 
-def test_short_delay_requests_a_feature_flag_on_a_used_greylist(
+def test_configuring_a_short_delay_enables_the_required_feature_flag(
     host: LocalHost, caplog: pytest.LogCaptureFixture
 ) -> None:
     requested: list[str] = []
@@ -323,7 +323,9 @@ def test_short_delay_requests_a_feature_flag_on_a_used_greylist(
     assert greylist.settings().delay == 5
 
 
-def test_newer_setting_requests_its_feature_flag(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_configuring_a_feature_gated_setting_enables_the_feature_flag(
+    host: LocalHost, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setitem(FEATURES.feature_of, "greylist setting training", "raftcluster.greylist-training")
     requested: list[str] = []
     greylist = Greylist(host, enable_feature=requested.append)
@@ -335,7 +337,7 @@ def test_newer_setting_requests_its_feature_flag(host: LocalHost, monkeypatch: p
     assert greylist.settings().training
 
 
-def test_privacy_keeps_addresses_out_of_the_cluster(host: LocalHost, greylist: Greylist) -> None:
+def test_privacy_mode_does_not_replicate_addresses(host: LocalHost, greylist: Greylist) -> None:
     greylist.configure({"privacy": True})
     greylist.check(**MAIL)
     assert b"@example" not in host.tables["greylist"].image()
@@ -345,7 +347,7 @@ def test_privacy_keeps_addresses_out_of_the_cluster(host: LocalHost, greylist: G
 # --- explain and stats
 
 
-def test_explain_returns_the_rule_the_record_and_the_counters_of_nodes(host: LocalHost, greylist: Greylist) -> None:
+def test_explain_returns_the_rule_record_and_per_node_counters(host: LocalHost, greylist: Greylist) -> None:
     before = host.tables["greylist"].image()
     assert greylist.explain(**MAIL)["rule"] == "new"
     assert host.tables["greylist"].image() == before

@@ -44,7 +44,7 @@ NETWORKS = st.builds(
 
 @given(*map(st.sampled_from, (envelope.SETTINGS, envelope.CLIENTS, envelope.NAMES)), VALUES, VALUES, VALUES)
 @example(envelope.SETTINGS[-1], b"192.0.2.7", b"", b"1." * 120 + b"@b", b"1." * 120 + b"@b", b"")
-def test_arbitrary_envelope_is_greylisted_with_bounded_work(
+def test_arbitrary_envelope_is_greylisted_at_bounded_cost(
     settings: dict, client: bytes, name: bytes, sender: bytes, recipient: bytes, helo: bytes
 ) -> None:
     envelope.greylisted(settings, client, name, sender, recipient, helo)
@@ -59,7 +59,7 @@ def test_domain_that_expands_under_idna_is_greylisted(domain: str) -> None:
 
 
 @given(st.binary(min_size=7, max_size=60))
-def test_arbitrary_dns_answers_are_evaluated_with_bounded_work(data: bytes) -> None:
+def test_arbitrary_dns_answers_are_evaluated_at_bounded_cost(data: bytes) -> None:
     answers.run(data)
 
 

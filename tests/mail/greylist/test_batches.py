@@ -112,7 +112,7 @@ def test_repeated_check_counts_once_across_batch_and_single_calls(
     assert counted(greylist) == 2
 
 
-def test_one_recipient_of_a_message_gets_the_header(host: BatchHost, greylist: Greylist) -> None:
+def test_header_is_added_for_only_one_recipient_per_message(host: BatchHost, greylist: Greylist) -> None:
     recipients = ("b@example.org", "c@example.org")
     greylist.check_many([mail("a", recipient=each) for each in recipients])
     host.now += DELAY
@@ -139,7 +139,7 @@ BAD = [
 
 
 @pytest.mark.parametrize(("bad", "subject"), BAD)
-def test_invalid_mail_rejects_the_whole_batch_with_its_index(
+def test_batch_with_an_invalid_mail_is_rejected_and_the_error_gives_the_index(
     greylist: Greylist, check: Check, bad: Any, subject: str
 ) -> None:
     with pytest.raises(Rejected, match=r"^mails\[2\]: ") as raised:
@@ -150,7 +150,7 @@ def test_invalid_mail_rejects_the_whole_batch_with_its_index(
 
 
 @pytest.mark.parametrize("bad", [each for each, _ in BAD] + [mail("x", client=None), mail("x", client_name=5)])
-def test_invalid_mail_is_rejected_with_its_index_when_dns_is_enabled(host: BatchHost, bad: Any) -> None:
+def test_error_gives_the_index_of_an_invalid_mail_when_dns_is_enabled(host: BatchHost, bad: Any) -> None:
     greylist = Greylist(host, nameservers=Nameservers.of("127.0.0.1"))  # No mail is checked, so it is never asked.
     try:
         with pytest.raises(Rejected, match=r"^mails\[0\]: "):
@@ -159,12 +159,12 @@ def test_invalid_mail_is_rejected_with_its_index_when_dns_is_enabled(host: Batch
         greylist.close()
 
 
-def test_single_mail_instead_of_a_list_is_rejected(greylist: Greylist, check: Check) -> None:
+def test_passing_a_single_mail_instead_of_a_list_is_an_error(greylist: Greylist, check: Check) -> None:
     with pytest.raises(Rejected, match="give a list of Mail"):
         check(greylist, mail("a"))
 
 
-def test_submit_many_answers_each_index_once_despite_invalid_mails(host: BatchHost) -> None:
+def test_submit_many_reports_one_result_per_mail_even_if_some_are_invalid(host: BatchHost) -> None:
     logged: list[Mail] = []
     answers: list[tuple[int, Any]] = []
     greylist = Greylist(host, on_decided=lambda mail, *_: logged.append(mail))
@@ -176,7 +176,7 @@ def test_submit_many_answers_each_index_once_despite_invalid_mails(host: BatchHo
 
 
 @pytest.mark.parametrize("policy", ["pass", "defer"])
-def test_outage_gives_each_non_exempt_mail_a_degraded_verdict(
+def test_non_exempt_mail_gets_a_degraded_verdict_during_an_outage(
     host: BatchHost, greylist: Greylist, check: Check, policy: Any
 ) -> None:
     greylist.configure({"on_unavailable": policy})
@@ -186,7 +186,7 @@ def test_outage_gives_each_non_exempt_mail_a_degraded_verdict(
     assert greylist.stats()["degraded"][policy] == 2
 
 
-def test_local_decision_from_an_outage_counts_in_the_next_batch(host: BatchHost) -> None:
+def test_batch_after_an_outage_honors_a_delay_that_started_locally(host: BatchHost) -> None:
     greylist = Greylist(host, MemoryRows())
     try:
         greylist.configure({"on_unavailable": "local"})
@@ -257,7 +257,7 @@ def test_system_exit_in_the_callback_of_an_exempt_mail_reaches_the_caller(greyli
         assert isinstance(threads.submit(greylist.submit, lambda *_: sys.exit(3), **exempt).exception(), SystemExit)
 
 
-def test_unreplicated_batch_larger_than_the_queue_limit_is_fully_decided(
+def test_unreplicated_batch_over_the_queue_limit_gets_all_its_verdicts(
     host: BatchHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftcluster.mail.greylist.local.decisions.WAITING_MAX", 1)
@@ -267,7 +267,7 @@ def test_unreplicated_batch_larger_than_the_queue_limit_is_fully_decided(
     assert set(reasons(verdicts)) == {"new"}
 
 
-def test_batch_is_decided_in_input_order(host: BatchHost, greylist: Greylist) -> None:
+def test_batch_is_processed_in_input_order(host: BatchHost, greylist: Greylist) -> None:
     greylist.configure({"exempt_roles": False})
     role = mail("a", recipient="postmaster@example.org")
     greylist.check_many([role])
@@ -284,5 +284,5 @@ def test_exemption_configured_on_another_node_applies_after_the_cache_expires(
     assert reasons(greylist.check_many([mail("b")])) == ["not-opted-in"]
 
 
-def test_mail_annotations_match_its_fields() -> None:
+def test_mail_type_annotations_match_the_field_list() -> None:
     assert tuple(Mail.__annotations__) == Mail._fields

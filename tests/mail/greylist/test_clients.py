@@ -121,7 +121,9 @@ def test_auto_allow_threshold_is_configurable(host: LocalHost, greylist: Greylis
     assert greylist.check(**mail(103)).reason == "client", "the first check after a change of settings knows it, too"
 
 
-def test_lowered_threshold_allows_a_client_at_its_next_counted_pass(host: LocalHost, greylist: Greylist) -> None:
+def test_lowered_auto_allow_threshold_applies_at_the_clients_next_counted_pass(
+    host: LocalHost, greylist: Greylist
+) -> None:
     accumulate_passes(greylist, host, 5)
     greylist.configure({"auto_allow": 10})
     assert greylist.check(**mail(100)).reason == "new", "so the node believes it no more"
@@ -170,7 +172,7 @@ def test_explain_reports_a_pass_in_training_mode(greylist: Greylist) -> None:
     assert explanation["text"].endswith("in training it passes anyway")
 
 
-def test_clients_are_allowed_under_privacy_without_a_stored_network(host: LocalHost, greylist: Greylist) -> None:
+def test_auto_allow_works_in_privacy_mode_without_storing_the_network(host: LocalHost, greylist: Greylist) -> None:
     greylist.configure({"privacy": True})
     accumulate_passes(greylist, host, 5)
     assert greylist.check(**mail(100)).reason == "client"
@@ -206,7 +208,7 @@ def test_allowed_client_cache_survives_a_failed_refresh(
     assert greylist.check(**mail(102)).reason == "client"
 
 
-def test_a_restarted_node_reads_allowed_clients_before_its_first_check(host: LocalHost, greylist: Greylist) -> None:
+def test_restarted_node_loads_allowed_clients_before_its_first_check(host: LocalHost, greylist: Greylist) -> None:
     accumulate_passes(greylist, host, 5)
     host.machines["greylist"] = GreylistMachine()
     assert Greylist(host).check(**mail(100)).reason == "client"
@@ -222,7 +224,7 @@ def test_refresh_reads_all_pages_of_allowed_clients(host: LocalHost, monkeypatch
     assert not fresh.allow(b"2500")
 
 
-def test_allowed_clients_are_bounded(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_allowed_clients_is_bounded(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(clients, "ALLOWED_MAX", 3)
     tables = host.tables["greylist"]
     for number in range(5):
@@ -272,7 +274,7 @@ CLIENT = st.builds(
 
 
 @given(CLIENT)
-def test_client_record_round_trips_and_inspection_detects_damage(client: ClientRecord) -> None:
+def test_client_record_round_trips_and_inspection_detects_corruption(client: ClientRecord) -> None:
     assert ClientRecord.unpack(client.pack()) == client
     inspect_client(client_key(NETWORK), client.pack())
     with pytest.raises(ValueError):

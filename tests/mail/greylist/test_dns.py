@@ -131,12 +131,12 @@ def test_built_in_exemptions_can_be_disabled_globally_or_per_provider(greylist: 
     assert reason(greylist, client_name="mail.google.com", recipient="abuse@example.org") == "new"
 
 
-def test_each_provider_has_two_credited_sources() -> None:
+def test_each_exempt_provider_cites_at_least_two_sources() -> None:
     file = tomllib.loads(exemptions.TEXT)
     assert all(len(set(each["sources"]) & set(file["sources"])) >= 2 for each in file["providers"].values())
 
 
-def test_renewal_updates_provider_ranges_and_keeps_those_of_an_invalid_spf_record(
+def test_refresh_updates_provider_ranges_unless_the_spf_record_is_invalid(
     server: NameServer, greylist: Greylist
 ) -> None:
     def ranges() -> set[str]:
@@ -318,7 +318,7 @@ def test_spf_handles_idn_null_sender_and_ipv6_forms(
 @pytest.mark.parametrize(
     "local", ["a\x01b", "box+\x7f", "a\udcff", "\ud800", "\x01" * 2_000, "a" * 7_000], ids=range(6)
 )
-def test_odd_addresses_are_greylisted_like_others(host: LocalHost, ask: Ask, part: str, local: str) -> None:
+def test_unusual_addresses_are_greylisted_normally(host: LocalHost, ask: Ask, part: str, local: str) -> None:
     mail = {part: f"{local}@shop.example"}
     assert ask(**mail) == "new"
     host.now += DELAY
@@ -350,7 +350,7 @@ def test_allowed_sender_domain_does_not_exempt_mail_that_fails_spf(
 
 
 @pytest.mark.parametrize("effect", ["allow", "greylist"])
-def test_an_expression_for_other_senders_does_not_affect_the_spf_check(
+def test_non_matching_sender_regex_does_not_affect_the_spf_check(
     server: NameServer, greylist: Greylist, ask: Ask, effect: str
 ) -> None:
     server.spf("shop.example", "ip4:198.51.100.0/24 -all")
@@ -434,7 +434,7 @@ def test_oversized_dns_answers_abort_spf_evaluation(
     assert "d.shop.example" not in server.asked
 
 
-def test_many_forged_ptr_names_still_fail_spf(server: NameServer, greylist: Greylist) -> None:
+def test_client_with_many_forged_ptr_names_still_fails_spf(server: NameServer, greylist: Greylist) -> None:
     server.spf("shop.example", "ptr -all")
     server.add("7.2.0.192.in-addr.arpa", "PTR", *(f"{number}.shop.example." for number in range(50)))
     assert greylist.explain(**MAIL)["spf"] == "fail"
@@ -462,7 +462,7 @@ def test_very_long_sender_can_still_pass_spf(server: NameServer, greylist: Greyl
     assert reason(greylist, sender=f"{LONG}@shop.example") == "spf"
 
 
-def test_spf_passes_where_deprecation_warnings_are_errors(
+def test_spf_works_when_deprecation_warnings_are_errors(
     server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     split = re.split
@@ -480,7 +480,7 @@ def test_spf_passes_where_deprecation_warnings_are_errors(
 
 @pytest.mark.parametrize("macro", ["%{l}", "%{S}", "%{h}"])
 @pytest.mark.parametrize("name", [LONG, LONG[:63], LONG[:253]], ids=len)
-def test_macros_expand_to_a_bounded_length(
+def test_spf_macro_expansion_is_bounded(
     server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch, macro: str, name: str
 ) -> None:
     expand, lengths = spftrace.evaluator.expand, []
@@ -558,7 +558,7 @@ def test_broken_block_list_raises_an_alarm_until_it_recovers(
 
 
 @pytest.mark.parametrize("fault", ["dead", "lists everyone"])
-def test_a_broken_block_list_is_skipped_until_it_recovers(server: NameServer, greylist: Greylist, fault: str) -> None:
+def test_broken_block_list_is_skipped_until_it_recovers(server: NameServer, greylist: Greylist, fault: str) -> None:
     for name in ("2.0.0.127.good", "9.2.0.192.good", "2.0.0.127.bad", "1.0.0.127.bad", "7.2.0.192.bad"):
         server.add(f"{name}.example", "A", "127.0.0.2")
     server.add("4.0.41.198.bad.example", "A", "127.0.0.2")
@@ -577,7 +577,7 @@ def test_a_broken_block_list_is_skipped_until_it_recovers(server: NameServer, gr
 
 
 @pytest.mark.parametrize("flaw", ["lists it", "refuses to answer"])
-def test_a_block_list_that_is_wrong_only_about_loopback_is_used(server: NameServer, flaw: str) -> None:
+def test_block_list_that_fails_only_the_loopback_probe_is_still_used(server: NameServer, flaw: str) -> None:
     for entry in ("2.0.0.127", "1.0.0.127"):
         server.add(f"{entry}.own.example", "A", "127.0.0.2")
     if flaw == "refuses to answer":
@@ -592,7 +592,7 @@ def test_a_block_list_that_is_wrong_only_about_loopback_is_used(server: NameServ
 
 
 @pytest.mark.usefixtures("resolv_conf")
-def test_a_local_block_list_is_used_even_without_a_test_entry(server: NameServer, host: LocalHost) -> None:
+def test_local_block_list_is_used_even_without_a_test_entry(server: NameServer, host: LocalHost) -> None:
     server.add("4.3.2.1.rbl.internal", "A", "127.0.0.2")
     with closing(Greylist(host, nameservers=Nameservers.of("system"))) as greylist:
         greylist.configure({"clients": "suspicious", "dnsbl": "rbl.internal"})
@@ -609,7 +609,7 @@ def test_invalid_zones_are_rejected(greylist: Greylist, zones: Any) -> None:
 # --- the cost of DNS
 
 
-def test_passing_mail_causes_no_dns_queries(server: NameServer, host: LocalHost, greylist: Greylist) -> None:
+def test_accepted_mail_causes_no_dns_queries(server: NameServer, host: LocalHost, greylist: Greylist) -> None:
     server.spf("shop.example", "-all", ttl=0)
     assert reason(greylist) == "new"
     assert server.asked == ["shop.example"] * 2, "the time to live is kept"
@@ -637,7 +637,7 @@ def test_cached_spf_pool_needs_no_lookup_or_second_command(
     assert [(each["deferred"], each["passed"]) for each in greylist.stats()["nodes"].values()] == [(3, 1)]
 
 
-def test_a_deferred_mail_is_packed_again_only_if_spf_passes(
+def test_deferred_mail_is_serialized_again_only_if_spf_passes(
     server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     packed = []
@@ -794,7 +794,7 @@ def test_flood_of_slow_domains_does_not_bypass_spf(server: NameServer, greylist:
     assert reason(greylist) == "new"
 
 
-def test_close_answers_checks_that_are_waiting_for_dns(server: NameServer, greylist: Greylist) -> None:
+def test_close_completes_checks_that_are_waiting_for_dns(server: NameServer, greylist: Greylist) -> None:
     server.awake.clear()
     verdicts: list[Any] = []
     for number in range(service.DNS_LOOKUPS + 1):
@@ -865,7 +865,7 @@ def is_listed(lookups: Lookups, number: int) -> bool:
     return bool(found.get(timeout=60).listed_by)
 
 
-def test_one_slow_answer_does_not_move_the_block_lists_to_the_second_server(
+def test_one_slow_block_list_answer_does_not_trigger_name_server_failover(
     server: NameServer, public: NameServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dns_resolver, "DNS_NEXT_SERVER_SECONDS", 0.0)
@@ -939,7 +939,7 @@ def test_ipv6_zone_id_of_a_name_server_keeps_its_case() -> None:
 
 
 @pytest.mark.parametrize("code", [dns.rcode.SERVFAIL, None])
-def test_failing_sender_domains_raise_no_alarm(
+def test_dns_failures_for_sender_domains_raise_no_alarm(
     server: NameServer, greylist: Greylist, code: dns.rcode.Rcode | None
 ) -> None:
     def probes() -> int:
@@ -961,14 +961,16 @@ def test_resolver_that_fails_for_every_name_raises_an_alarm(server: NameServer, 
 
 
 @pytest.mark.parametrize("changes", [{"dnsbl": "a.example"}, {"spf": "exempt"}])
-def test_dns_settings_raise_an_alarm_without_a_name_server(host: LocalHost, changes: dict[str, str]) -> None:
+def test_alarm_is_raised_when_settings_need_dns_but_there_is_no_name_server(
+    host: LocalHost, changes: dict[str, str]
+) -> None:
     greylist = Greylist(host)
     assert greylist.troubles() == {}
     greylist.configure(changes)
     assert next(iter(changes)) in greylist.troubles()["dns"]
 
 
-def test_a_lost_query_is_resent_while_the_check_still_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lost_dns_query_is_resent_before_the_check_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     waits = []
 
     async def time_out(descriptor: int, seconds: float) -> bool:
@@ -987,7 +989,7 @@ def test_a_lost_query_is_resent_while_the_check_still_waits(monkeypatch: pytest.
 
 
 @pytest.mark.parametrize("text", [None, "", "search example.org\nnameserver what\n"])
-def test_without_a_nameserver_line_the_local_server_is_asked(
+def test_resolver_defaults_to_localhost_without_a_nameserver_line(
     server: NameServer, host: LocalHost, resolv_conf: Path, text: str | None
 ) -> None:
     if text is None:
@@ -1016,7 +1018,7 @@ def test_resolv_conf_is_reloaded_when_it_changes(server: NameServer, host: Local
 
 
 @pytest.mark.usefixtures("resolv_conf")
-def test_the_system_resolver_is_not_asked_about_reserved_names_and_clients(server: NameServer, host: LocalHost) -> None:
+def test_system_resolver_is_not_queried_for_reserved_names_or_addresses(server: NameServer, host: LocalHost) -> None:
     server.spf("gmx.com", "include:example.org -all")
     with closing(Greylist(host, nameservers=Nameservers.of("system"))) as greylist:
         for client in ("192.0.2.7", "10.0.0.1", "127.0.0.1", "::1", "2001:db8::1", "::ffff:10.0.0.1", "100.64.0.1"):

@@ -41,7 +41,7 @@ def greylist(node, settings):
     return node.greylist
 
 
-def test_every_reason_has_an_example():
+def test_every_exemption_reason_has_a_test_case():
     missing = reasons.REASONS.keys() - TESTED_ELSEWHERE - {reason for reason, _, _ in EXAMPLES}
     assert not missing, f"add a mail for {missing} to EXAMPLES in tests/mail/greylist/test_exemptions.py"
 
@@ -53,7 +53,7 @@ def test_every_built_in_exemption_has_a_defined_reason():
 
 
 @pytest.mark.parametrize(("reason", "settings", "fields"), EXAMPLES)
-def test_check_passes_the_example(greylist, reason, fields):
+def test_check_accepts_exempt_mail(greylist, reason, fields):
     mail = ORDINARY_MAIL | fields
     verdicts = [greylist.check(**mail), *greylist.check_many([Mail(**mail)])]
     hint = "if this passes with RAFTCLUSTER_EXTENSION=off, SieveConditions in stage1_screen.py must select the mail"
@@ -61,7 +61,7 @@ def test_check_passes_the_example(greylist, reason, fields):
 
 
 @pytest.mark.parametrize(("reason", "settings", "fields"), EXAMPLES)
-def test_explain_gives_the_reason_of_the_example(greylist, reason, fields):
+def test_explain_reports_the_exemption_reason(greylist, reason, fields):
     missing = fields.keys() - inspect.signature(greylist.explain).parameters.keys()
     assert not missing, f"Greylist.explain and `greylist explain` need the argument {missing} to agree with a check"
     explanation = greylist.explain(**ORDINARY_MAIL | fields)
@@ -71,5 +71,5 @@ def test_explain_gives_the_reason_of_the_example(greylist, reason, fields):
 
 @pytest.mark.parametrize("settings", [{}])
 @pytest.mark.parametrize("fields", [fields for _, settings, fields in EXAMPLES if settings])
-def test_example_is_deferred_without_its_settings(greylist, fields):
+def test_mail_is_deferred_when_its_exemption_is_not_configured(greylist, fields):
     assert greylist.check(**ORDINARY_MAIL | fields).action == "defer"

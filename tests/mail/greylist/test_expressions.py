@@ -45,7 +45,7 @@ def test_every_match_contains_the_required_literals() -> None:
     assert tried > 1_000
 
 
-def test_incrementally_updated_set_matches_like_its_individual_expressions(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_incrementally_updated_regex_set_agrees_with_individual_regexes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(expressions, "_AUTOMATON_STEPS", 4 * expressions._LEAST_STEPS)
     draw = random.Random(SEED)
     pool = sorted(firms(range(20)) | {f"/m{number}\\./" for number in range(20)} | {"/(/"})
@@ -80,7 +80,7 @@ def test_update_reuses_compiled_automata_and_matching_skips_irrelevant_ones(monk
     assert runs == [b"mail1.firm77.com"]
 
 
-def test_expressions_that_exceed_the_memory_of_one_automaton_are_divided(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_regex_set_is_split_when_it_exceeds_the_automaton_memory_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(expressions, "_AUTOMATON_STEPS", 10**9)
     compiled = ExpressionSet({f"/^a{number}-.{{0,100}}b/" for number in range(400)})
     assert len(compiled.automata) > 1

@@ -72,7 +72,7 @@ def test_forget_uses_one_deadline_for_all_waits_on_peers(tmp_path):
         assert 100 > deadlines[0] > deadlines[-1]
 
 
-def test_on_a_slow_disk_forget_takes_small_steps_and_pauses_while_mail_comes(tmp_path, monkeypatch):
+def test_forget_is_throttled_on_a_slow_disk_while_mail_is_arriving(tmp_path, monkeypatch):
     monkeypatch.setattr(records_api, "ROUND_SECONDS", 0)
     with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes[cluster.leader()]

@@ -28,17 +28,17 @@ pytestmark = pytest.mark.parametrize("read", [to_time, Since()], ids=["file", "o
         ("2026-03-04T18:30:05.5Z", "2026-03-04 18:30:05.5+00:00"),
     ],
 )
-def test_an_unambiguous_date_is_read(read, written, meant):
+def test_unambiguous_date_is_parsed(read, written, meant):
     assert read(written) == datetime.fromisoformat(meant).timestamp()
 
 
 @pytest.mark.parametrize("written", ["03/04/2026", "3-4-2026 18:30"])
-def test_an_ambiguous_date_is_refused_with_both_readings(read, written):
+def test_ambiguous_date_error_shows_both_interpretations(read, written):
     with pytest.raises((ValueError, click.BadParameter), match="ambiguous; write 2026-04-03 or 2026-03-04"):
         read(written)
 
 
 @pytest.mark.parametrize("written", ["31.02.2026", "13/13/2026", "28.12.26", "12.28.2026", "2026/12/28 18:30 AM"])
-def test_an_invalid_date_is_refused(read, written):
+def test_invalid_date_is_rejected(read, written):
     with pytest.raises((ValueError, click.BadParameter), match="is not a"):
         read(written)

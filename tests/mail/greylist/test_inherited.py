@@ -29,7 +29,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
 @pytest.mark.parametrize("replicate", [True, False])
-def test_domain_imported_from_sqlgrey_passes(tmp_path: Path, replicate: bool) -> None:
+def test_mail_from_a_domain_imported_from_sqlgrey_is_accepted(tmp_path: Path, replicate: bool) -> None:
     address = ("127.0.0.1", free_ports(1)[0])
     raftcluster.init(tmp_path / "mx1", cluster="mail", node="mx1", listen=address, advertise=address)
     dump, config = tmp_path / "dump.sql", tmp_path / "sqlgrey.conf"
@@ -55,7 +55,7 @@ def test_domain_imported_from_sqlgrey_passes(tmp_path: Path, replicate: bool) ->
         eventually(lambda: greylist.check(sender="b@example.net", **mail).reason == "known", what="it has a record")
 
 
-def test_lookups_are_chunked_and_flushed_when_the_node_closes() -> None:
+def test_imported_record_lookups_run_in_chunks_and_finish_on_close() -> None:
     soon: list[Callable[[], None]] = []
     answered: list[int] = []
     turns: list[int] = []

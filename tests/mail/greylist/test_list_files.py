@@ -173,7 +173,7 @@ def test_import_adds_entries_and_removes_them_only_with_sync(host: LocalHost, li
     assert (allowed(lists), lists.files(), host.tables["lists"].rows["parts"]) == ("d", [], {})
 
 
-def test_imported_entries_are_shown_explained_and_overridden(lists: GreylistLists, file: Path) -> None:
+def test_imported_entries_can_be_listed_explained_and_overridden(lists: GreylistLists, file: Path) -> None:
     lists.load(file)
     lists.add("greylist", "client-name", "a.example")
     first = lists.show(limit=2)
@@ -232,7 +232,7 @@ def test_interrupted_import_changes_nothing_and_is_cleaned_up(
     assert (allowed(lists), len(rows["parts"]), rows["uploads"]) == ("ab", 1, {})
 
 
-def test_the_second_of_two_concurrent_imports_is_rejected(lists: GreylistLists, file: Path) -> None:
+def test_second_concurrent_import_is_rejected(lists: GreylistLists, file: Path) -> None:
     lists.put_part(32 * "a", 0, ["allow", "client", ["*"], [""]])
     lists.load(file)
     with pytest.raises(Rejected, match="changed meanwhile"):
@@ -249,7 +249,7 @@ def test_total_number_of_imported_entries_is_limited(
         lists.load(file, name="again")
 
 
-def test_malformed_patterns_of_a_faulty_member_match_nothing(lists: GreylistLists) -> None:
+def test_malformed_patterns_from_a_faulty_member_match_nothing(lists: GreylistLists) -> None:
     lists.put_part(32 * "a", 0, ["allow", "client", ["", "1.2.3.4/99", "1.2.3.4/-1", ":/x", "x/8", "\0:/8"], 6 * [""]])
     lists.put_part(32 * "a", 1, ["allow", "client-name", ["", "/(/", "a.example"], 3 * [""]])
     lists.put_file("f", "", 32 * "a", [["added", [4 * [""]], 7]])
@@ -312,7 +312,7 @@ def test_pattern_that_may_not_match_as_intended_gets_a_warning(
     ("action", "effects"), [("Greylist", ["greylist"]), ("allow", ["allow"]), ("OK", ["allow"]), ("REJECT", [])]
 )
 @pytest.mark.parametrize("pattern", ["bulk.example", "192.0.2.0/24"])
-def test_action_column_of_a_csv_row_sets_the_effect(row, pattern, action, effects):
+def test_csv_action_column_determines_the_entrys_action(row, pattern, action, effects):
     entries, skipped = parse(row.format(pattern, action), "client", "allow")
     assert [(key[2], effect) for key, (effect, _) in entries.items()] == [(pattern, each) for each in effects]
     assert len(skipped) == 1 - len(effects)
@@ -324,7 +324,7 @@ def test_non_action_text_after_a_semicolon_is_a_comment(line):
     assert [effect for effect, _ in entries.values()] == ["allow"]
 
 
-def test_probable_heading_gets_a_warning():
+def test_line_that_looks_like_a_header_row_gets_a_warning():
     warnings = []
     parse('Partners\n"Domain";"Action"\na.example\nde\nunknown\n.gov\nedu OK', "client", "allow", warnings.append)
     assert [each.line for each in warnings] == [1, 2]

@@ -59,7 +59,7 @@ def test_unambiguous_row_is_parsed_without_a_warning(row, pattern):
 @pytest.mark.parametrize(
     "line", ["{} ; SBL123", "{};Holding AG;OK", "{}\tOK", "{}\t# greylisting fails, blocked", "{} # a;greylist", "{};;"]
 )
-def test_a_comment_gets_no_warning(line):
+def test_comment_causes_no_warning(line):
     assert reported_and_parsed(line.format("a.example")) == ([], {"a.example": "allow"})
 
 
@@ -89,7 +89,7 @@ def test_second_pattern_in_a_row_is_reported():
     [("sender", "anna@partner.example"), ("sender", '"anna@partner.example"'), ("recipient", "sales@")]
     + [("client", pattern) for pattern in PATTERNS],
 )
-def test_a_comma_starts_a_comment_as_a_semicolon_does(about, pattern, rest):
+def test_comma_and_semicolon_both_start_a_comment(about, pattern, rest):
     warnings = []
     entries, skipped = parse(f"{pattern},{rest}", about, "allow", warnings.append)
     assert not skipped
@@ -123,7 +123,7 @@ def test_address_that_contains_a_comma_gets_a_warning(line):
     assert ["comma" in each.why for each in warnings] == [True]
 
 
-def test_a_comma_within_a_pattern_or_before_an_action_starts_no_comment():
+def test_comma_in_a_pattern_or_before_an_action_does_not_start_a_comment():
     assert reported_and_parsed("a.example, check_greylist")[1] == {"a.example": "greylist"}
     assert reported_and_parsed("/a/,b/")[1] == {"/a/,b/": "allow"}
 
@@ -131,7 +131,7 @@ def test_a_comma_within_a_pattern_or_before_an_action_starts_no_comment():
 @pytest.mark.parametrize("answer", ["yes", "no", '"No"', " TRUE", "off", "0", "1"])
 @pytest.mark.parametrize("separator", ",;")
 @pytest.mark.parametrize("cells", [["anna@a.example"], ["sales@"], ["a.example", "Orders"]])
-def test_a_row_with_yes_or_no_instead_of_an_action_is_loaded_with_a_warning(cells, separator, answer):
+def test_row_with_yes_or_no_instead_of_an_action_is_loaded_with_a_warning(cells, separator, answer):
     warnings = []
     entries, skipped = parse(separator.join([*cells, answer]), "recipient", "opt-out", warnings.append)
     assert [each.line for each in warnings] == [1]

@@ -45,7 +45,7 @@ def test_each_chunk_uploads_quickly_on_a_slow_link() -> None:
     assert max(imported(5_000, 190_000).steps) < 0.35
 
 
-def test_fast_link_uses_few_chunks() -> None:
+def test_upload_over_a_fast_link_uses_few_chunks() -> None:
     assert len(imported(5_000, 100_000_000).steps) <= 10
 
 

@@ -91,13 +91,13 @@ def reason(greylist: Greylist, **mail: Any) -> str:
 
 
 @pytest.mark.parametrize(("kind", "written", "kept"), PATTERNS)
-def test_patterns_are_stored_in_normal_form(kind: str, written: str, kept: str) -> None:
+def test_patterns_are_normalized_before_they_are_stored(kind: str, written: str, kept: str) -> None:
     assert normal_pattern(kind, written) == kept
     assert normal_pattern(kind, kept) == kept
 
 
 @pytest.mark.parametrize(("kind", "pattern", "expected_text"), INVALID_PATTERNS)
-def test_patterns_that_never_match_are_rejected_with_a_remedy(
+def test_pattern_that_can_never_match_is_rejected_with_a_suggested_fix(
     host: LocalHost, greylist: Greylist, kind: str, pattern: Any, expected_text: str
 ) -> None:
     with pytest.raises(Rejected) as caught:
@@ -146,7 +146,7 @@ def test_every_entry_kind_supports_allow_and_greylist(
 
 
 @pytest.mark.parametrize("how", ["check", "acheck", "submit"])
-def test_check_acheck_and_submit_use_the_lists(host: LocalHost, greylist: Greylist, how: str) -> None:
+def test_lists_apply_to_sync_async_and_callback_checks(host: LocalHost, greylist: Greylist, how: str) -> None:
     greylist.lists.add("allow", "sender-domain", "example.net")
     before = host.proposals
     if how == "submit":
@@ -176,7 +176,7 @@ def test_greylist_entry_overrides_allow_unless_allow_is_more_specific(greylist: 
     assert reason(greylist, client="192.0.2.9") == "waits"
 
 
-def test_recipients_opt_out_and_in(greylist: Greylist) -> None:
+def test_recipients_can_opt_in_to_or_out_of_greylisting(greylist: Greylist) -> None:
     greylist.lists.add("greylist", "client", "192.0.2.7")
     greylist.lists.add("opt-out", "recipient-domain", "example.org")
     assert reason(greylist) == "opted-out"
@@ -192,7 +192,7 @@ def test_recipients_opt_out_and_in(greylist: Greylist) -> None:
         greylist.lists.add("opt-out", "sender", "a@example.net")
 
 
-def test_a_role_address_opts_out_at_every_domain(greylist: Greylist) -> None:
+def test_opt_out_for_a_local_part_applies_to_every_domain(greylist: Greylist) -> None:
     greylist.lists.add("opt-out", "recipient", "Hotline@")
     greylist.lists.add("opt-in", "recipient-domain", "example.org")
     greylist.lists.add("opt-in", "recipient", "hotline@example.com")
@@ -245,7 +245,7 @@ def test_pathological_regex_does_not_stall_a_check(greylist: Greylist) -> None:
     assert reason(greylist, sender=f"{951 * 'a'}c9@example.net") == "allowed"
 
 
-def test_an_authenticated_client_passes_at_once(greylist: Greylist) -> None:
+def test_authenticated_client_is_accepted_immediately(greylist: Greylist) -> None:
     greylist.lists.add("greylist", "client", "192.0.2.7")
     assert reason(greylist, authenticated=True) == "authenticated"
     assert reason(greylist) == "waits"
@@ -264,7 +264,7 @@ def test_lists_apply_without_a_quorum(host: LocalHost, greylist: Greylist) -> No
     assert greylist.check(**MAIL).degraded is False
 
 
-def test_another_nodes_change_is_seen_when_it_is_applied(host: LocalHost, greylist: Greylist) -> None:
+def test_list_change_from_another_node_takes_effect_once_applied(host: LocalHost, greylist: Greylist) -> None:
     other = Greylist(host)
     assert reason(other) == "waits"
     greylist.lists.add("allow", "client", "192.0.2.7")
@@ -349,7 +349,7 @@ def test_entry_limit_does_not_count_expired_entries(
         b"bytes",
     ],
 )
-def test_a_hostile_command_is_rejected_and_changes_nothing(host: LocalHost, command: Any) -> None:
+def test_malicious_list_command_is_rejected_and_changes_nothing(host: LocalHost, command: Any) -> None:
     with pytest.raises(Rejected):
         host.propose("lists", command)
     assert host.tables["lists"].image() == LocalHost([ListsMachine()]).tables["lists"].image()
@@ -368,7 +368,7 @@ def test_hidden_characters_are_rejected(host: LocalHost, sign: str) -> None:
             host.propose("lists", ["add", [["allow", "sender-domain", pattern, comment, None]], "", "", "", False])
 
 
-def test_inspect_accepts_written_rows_and_rejects_damaged_ones(host: LocalHost, greylist: Greylist) -> None:
+def test_inspect_accepts_valid_rows_and_rejects_corrupt_rows(host: LocalHost, greylist: Greylist) -> None:
     for kind, pattern, _ in PATTERNS:
         greylist.lists.add("allow", kind, pattern, replace=True, lifetime=60, author="root")
     machine = ListsMachine()
@@ -380,7 +380,7 @@ def test_inspect_accepts_written_rows_and_rejects_damaged_ones(host: LocalHost, 
 
 
 @pytest.mark.parametrize(("kind", "pattern"), [("sender", "a@*.example.org"), ("client", "fe80::1%a/128")])
-def test_entries_in_the_normal_form_of_an_earlier_version_can_be_removed(
+def test_entries_normalized_by_an_older_release_can_be_removed(
     host: LocalHost, greylist: Greylist, kind: str, pattern: str
 ) -> None:
     greylist.lists.add("allow", "sender", "b@example.org")
@@ -395,7 +395,7 @@ def test_entries_in_the_normal_form_of_an_earlier_version_can_be_removed(
 # --- `lists.test`: the deciding entry, and why the others do not apply
 
 
-def test_list_test_returns_the_deciding_entry_and_reasons_for_the_others(greylist: Greylist) -> None:
+def test_testing_the_lists_reports_the_deciding_entry_and_explains_the_others(greylist: Greylist) -> None:
     greylist.lists.add("allow", "client", "192.0.2.0/24")
     greylist.lists.add("allow", "client", "192.0.2.7")
     greylist.lists.add("greylist", "sender-domain", "example.net")
@@ -449,7 +449,7 @@ def entries(draw: st.DrawFn) -> list[ListEntry]:
 
 @pytest.mark.slow
 @given(entries(), CLIENTS, st.one_of(st.just(""), DOMAINS), st.one_of(st.just(""), ADDRESSES), ADDRESSES, st.booleans())
-def test_the_index_and_the_explanation_agree(
+def test_index_lookup_and_explanation_select_the_same_list_entry(
     kept: list[ListEntry], client: str, name: str, sender: str, recipient: str, opted_in_only: bool
 ) -> None:
     question = ListQuery(client, name, normal_sender(sender), normal_recipient(recipient))

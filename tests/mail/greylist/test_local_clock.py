@@ -163,7 +163,7 @@ def test_remaining_delay_survives_restarts_with_a_wrong_clock(wall_error: int) -
         node.attempt("anna")
 
 
-def test_a_clock_that_is_far_ahead_deletes_no_record() -> None:
+def test_records_are_not_deleted_when_the_clock_is_far_ahead() -> None:
     with restarting_node(replicate=False) as node:
         node.play([("attempt", "anna"), ("wait", DELAY)])
         node.set_wall_clock(YEAR)
@@ -197,7 +197,7 @@ def test_client_allowed_under_a_wrong_clock_is_kept_and_expires_normally(wall_er
         assert node.check("cleo").reason == "new"
 
 
-def test_list_entry_expired_by_a_wrong_clock_applies_again_with_a_quorum() -> None:
+def test_list_entry_expired_by_a_wrong_clock_applies_again_when_quorum_returns() -> None:
     with restarting_node() as node:
         node.greylist.lists.add("allow", "sender-domain", "anna.example", lifetime=DAY)
         node.set_wall_clock(2 * DAY)

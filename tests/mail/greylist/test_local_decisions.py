@@ -97,7 +97,7 @@ def test_local_decisions_follow_the_same_rules_and_are_marked_degraded(node: Nod
         ({"on_unavailable": "local"}, "pass"),
     ],
 )
-def test_a_check_is_answered_while_the_disk_hangs(
+def test_check_is_answered_while_the_disk_hangs(
     node: Node, monkeypatch: pytest.MonkeyPatch, settings: dict[str, Any], action: str
 ) -> None:
     node.greylist.configure(settings)
@@ -134,7 +134,7 @@ def test_delay_started_locally_continues_after_the_merge(node: Node) -> None:
     assert summary(node.check()) == ("pass", "waited", False)
 
 
-def test_local_records_of_two_nodes_are_merged_into_one(node: Node) -> None:
+def test_local_records_from_two_nodes_are_merged_into_one(node: Node) -> None:
     """Both the isolated node and the cluster see the triplet. The earlier first attempt wins."""
     node.host.failure = NO_QUORUM
     began = node.host.now
@@ -149,7 +149,7 @@ def test_local_records_of_two_nodes_are_merged_into_one(node: Node) -> None:
     assert other.check(**MAIL).reason == "waited"
 
 
-def test_a_merge_does_not_restore_forgotten_records(node: Node) -> None:
+def test_merge_does_not_restore_forgotten_records(node: Node) -> None:
     node.check()
     node.host.now += DELAY
     node.check()
@@ -163,7 +163,7 @@ def test_a_merge_does_not_restore_forgotten_records(node: Node) -> None:
     assert summary(node.check()) == ("defer", "new", False)
 
 
-def test_a_merge_does_not_restore_expired_records(node: Node) -> None:
+def test_merge_does_not_restore_expired_records(node: Node) -> None:
     node.host.failure = NO_QUORUM
     node.check()
     node.host.now += WINDOW
@@ -183,7 +183,7 @@ def test_local_records_are_merged_after_a_restart(node: Node) -> None:
     assert node.record() is not None
 
 
-def test_merge_commands_are_bounded(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_merge_handles_more_records_than_fit_in_one_command(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(local_decisions, "ROWS_MAX", 7)
     node.host.failure = NO_QUORUM
     for number in range(40):
@@ -193,7 +193,7 @@ def test_merge_commands_are_bounded(node: Node, monkeypatch: pytest.MonkeyPatch)
     assert node.greylist.stats()["records"] == 40
 
 
-def test_a_record_that_changes_during_its_merge_is_merged_again(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_record_modified_during_a_merge_is_merged_again(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     node.host.failure = NO_QUORUM
     node.check()
     held: list[Callable[[], None]] = []
@@ -217,7 +217,7 @@ def test_a_record_that_changes_during_its_merge_is_merged_again(node: Node, monk
 
 
 @pytest.mark.parametrize("how", ["acheck", "submit"])
-def test_acheck_and_submit_decide_locally(node: Node, how: str) -> None:
+def test_async_and_callback_checks_fall_back_to_local_decisions(node: Node, how: str) -> None:
     node.host.failure = NO_QUORUM
     if how == "acheck":
         assert summary(asyncio.run(node.greylist.acheck(**MAIL))) == ("defer", "new", True)
@@ -274,7 +274,7 @@ def test_mail_is_deferred_when_the_disk_is_full(
     assert summary(node.check()) == ("pass", "waited", True)
 
 
-def test_the_local_table_is_bounded(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_local_record_table_is_bounded(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(local_decisions, "KEPT_MAX", 3)
     node.host.failure = NO_QUORUM
     verdicts = [node.check(sender=f"s{number}x@example.net") for number in range(5)]
@@ -283,14 +283,14 @@ def test_the_local_table_is_bounded(node: Node, monkeypatch: pytest.MonkeyPatch)
     assert node.check(sender="s0x@example.net").reason == "waited"
 
 
-def test_without_a_store_and_after_close_mail_is_deferred(node: Node) -> None:
+def test_mail_is_deferred_in_an_outage_if_the_local_store_is_missing_or_closed(node: Node) -> None:
     node.host.failure = NO_QUORUM
     assert summary(Greylist(node.host).check(**MAIL)) == ("defer", "unavailable", True)
     node.greylist.close()
     assert summary(node.check()) == ("defer", "unavailable", True)
 
 
-def test_under_privacy_local_rows_have_no_address(node: Node) -> None:
+def test_privacy_mode_stores_no_addresses_in_local_records(node: Node) -> None:
     node.greylist.configure({"privacy": True})
     node.host.failure = NO_QUORUM
     node.check()
@@ -307,7 +307,7 @@ def test_training_mode_applies_to_local_decisions(node: Node) -> None:
     assert (summary(verdict), verdict.training) == (("pass", "new", True), True)
 
 
-def test_an_allowed_client_passes_locally(node: Node) -> None:
+def test_local_decision_accepts_an_allowed_client(node: Node) -> None:
     node.greylist.configure({"auto_allow": 1})
     node.check()
     node.host.now += DELAY
@@ -334,7 +334,7 @@ def test_store_errors_defer_mail_and_do_not_stop_the_worker(
     assert summary(node.check()) == ("defer", "new", False)
 
 
-def test_a_stopped_node_keeps_its_local_records(node: Node) -> None:
+def test_stopped_node_keeps_its_local_records(node: Node) -> None:
     """A record that cannot be merged now is still valid, and is merged after the next start."""
     node.host.failure = NO_QUORUM
     node.check()
@@ -347,7 +347,7 @@ def test_a_stopped_node_keeps_its_local_records(node: Node) -> None:
     assert node.record() is not None
 
 
-def test_only_the_damaged_local_row_is_dropped(node: Node, caplog: pytest.LogCaptureFixture) -> None:
+def test_corrupt_local_record_is_dropped_without_affecting_others(node: Node, caplog: pytest.LogCaptureFixture) -> None:
     node.host.failure = NO_QUORUM
     for number in range(3):
         node.check(sender=f"s{number}x@example.net")
@@ -362,7 +362,7 @@ def test_only_the_damaged_local_row_is_dropped(node: Node, caplog: pytest.LogCap
     assert [key for key, _ in records] == [keys[2].removeprefix(b"greylist/")], "the others are merged"
 
 
-def test_a_failing_callback_does_not_end_the_worker(node: Node, caplog: pytest.LogCaptureFixture) -> None:
+def test_callback_exception_does_not_stop_the_worker(node: Node, caplog: pytest.LogCaptureFixture) -> None:
     node.greylist.configure({"replicate": False})
 
     def fail(*_: Any) -> None:
@@ -373,7 +373,7 @@ def test_a_failing_callback_does_not_end_the_worker(node: Node, caplog: pytest.L
     assert node.check().reason == "new", "its time stands still"
 
 
-def test_without_free_threads_checks_are_answered_and_the_worker_starts_later(node: Node) -> None:
+def test_checks_are_answered_while_the_worker_thread_cannot_start(node: Node) -> None:
     """Regression: the first caller got the system's error, and later callers blocked forever."""
     node.host.failure = NO_QUORUM
     with no_more_threads():
@@ -385,7 +385,7 @@ def test_without_free_threads_checks_are_answered_and_the_worker_starts_later(no
     assert summary(answers[0]) == ("defer", "new", True)
 
 
-def test_a_damaged_row_of_the_cluster_does_not_block_local_decisions(node: Node) -> None:
+def test_corrupt_replicated_record_does_not_block_local_decisions(node: Node) -> None:
     """Regression: reading the row killed the decision thread, and later callers blocked forever."""
     node.check()
     rows = node.host.tables["greylist"].rows["records"]

@@ -144,7 +144,9 @@ def test_reimport_does_not_restore_a_forgotten_sender(site: ImportTarget, name: 
 
 
 @pytest.mark.parametrize(("name", "reason"), [("postgrey.txt", "client"), ("postgrey-privacy.txt", "inherited")])
-def test_exempt_clients_stay_exempt_unless_listed(site: ImportTarget, name: str, reason: str) -> None:
+def test_imported_client_exemption_applies_unless_a_greylist_entry_matches(
+    site: ImportTarget, name: str, reason: str
+) -> None:
     site.move(name, "--auto-whitelist-clients=1", keep_settings=True)
     for client in ("192.0.2.7", "2001:db8:0:1::25"):
         assert site.reason(client, "new@example.com", "box@example.org") == reason
@@ -181,7 +183,7 @@ def test_dry_run_matches_the_import_and_reimport_is_idempotent(site: ImportTarge
         ),
     ],
 )
-def test_postgreys_options_become_settings(site: ImportTarget, config: str) -> None:
+def test_postgrey_options_are_converted_to_settings(site: ImportTarget, config: str) -> None:
     found = move_in(site.greylist, "postgrey", RECORDED / "postgrey.txt", config=site.file("options", config))
     now = site.greylist.settings()
     assert (now.delay, now.window, now.life, now.text, found["skipped"]) == (60, 6 * 3_600, 9 * DAY, "Wait %s s", [])
@@ -293,7 +295,7 @@ def test_invalid_source_is_rejected_and_changes_nothing(site: ImportTarget, pred
 
 
 @pytest.mark.parametrize("name", ["postgrey.txt", "sqlgrey-mysql.sql", "sqlgrey-postgresql.sql", "rspamd.rdb"])
-def test_intact_records_of_a_truncated_database_are_imported(site: ImportTarget, name: str) -> None:
+def test_intact_records_are_imported_from_a_truncated_database(site: ImportTarget, name: str) -> None:
     whole = (RECORDED / name).read_bytes()
     found = site.move(name, source=site.file("cut", whole[: max(whole.rfind(b"brien"), whole.rfind(b"rgm"))]))
     assert found["passed"] + found["inherited"] > 0
@@ -447,7 +449,7 @@ def test_oversized_sources_are_rejected(site: ImportTarget, predecessor: str, mo
     assert site.host.proposals == 0
 
 
-def test_import_reads_from_a_pipe_and_caps_the_list_of_invalid_rows(
+def test_import_reads_from_a_pipe_and_limits_reported_invalid_rows(
     site: ImportTarget, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(inventory, "MOVE_IN_SKIPPED", 3)
@@ -460,7 +462,7 @@ def test_import_reads_from_a_pipe_and_caps_the_list_of_invalid_rows(
     assert "7 more rows" in found["notes"][0]
 
 
-def test_full_temporary_folder_aborts_the_import_before_any_change(
+def test_import_aborts_without_changes_when_the_temp_directory_is_full(
     site: ImportTarget, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(**_: object) -> None:

@@ -53,7 +53,7 @@ postfix/smtp[4]: A1: to=<reused@example.net>, relay=mx[192.0.2.9]:25, dsn=2.0.0,
 postfix/relay/smtp[4]: B2: to=<b@example.net>, relay=mx[192.0.2.9]:25, dsn=2.0.0, status=sent (250 Ok)""".splitlines()
 
 
-def test_pool_of_a_host_name_is_its_registered_domain() -> None:
+def test_host_names_are_pooled_by_registered_domain() -> None:
     assert [pool_of(each.replace("|", "").upper() + ".", CLIENT) for each in POOLS] == [
         each.split("|")[1] for each in POOLS
     ]
@@ -120,7 +120,9 @@ def test_simple_addresses_are_unchanged_by_every_normalization() -> None:
 
 @pytest.mark.parametrize("stamp", ["Dec  5 00:41:58 mx1 ", "2026-12-05T00:41:58.123456+01:00 mx1 "])
 @pytest.mark.parametrize("end", ["\n", "\r\n"])
-def test_only_delivered_mail_of_local_users_is_outgoing(stamp: str, end: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_delivered_mail_from_local_users_counts_as_outgoing(
+    stamp: str, end: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     print("seed", SEED)
     draw = random.Random(SEED)
     for _ in range(20):

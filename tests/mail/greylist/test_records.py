@@ -100,7 +100,7 @@ def test_pagination_lists_each_unexpired_record_once(host: LocalHost, greylist: 
         ({"recipient_domain": "example.org", "sender_domain": "d2.example.net"}, lambda n: n % 3 == 2),
     ],
 )
-def test_records_are_selected_by_their_fields(
+def test_records_can_be_filtered_by_field(
     host: LocalHost, greylist: Greylist, named: dict[str, Any], matches: Any
 ) -> None:
     for number in range(200):
@@ -116,7 +116,7 @@ def test_records_are_selected_by_their_fields(
 @pytest.mark.parametrize(
     "named", [{"colour": "red"}, {"client": "everybody"}, {"sender_domain": "a@b"}, {"client_name": "example.net"}]
 )
-def test_an_invalid_selection_is_rejected_with_a_remedy(greylist: Greylist, named: dict[str, Any]) -> None:
+def test_invalid_record_filter_is_rejected_with_a_suggested_fix(greylist: Greylist, named: dict[str, Any]) -> None:
     with pytest.raises(Rejected):
         greylist.records.show(**named)
     with pytest.raises(Rejected):
@@ -179,7 +179,9 @@ def test_forgetting_a_client_revokes_auto_allow(host: LocalHost, greylist: Greyl
     assert not host.tables["greylist"].rows[CLIENTS]
 
 
-def test_a_sweep_is_bounded_per_command_and_finishes_without_its_caller(host: LocalHost, greylist: Greylist) -> None:
+def test_deletion_sweep_runs_in_bounded_steps_and_finishes_in_the_background(
+    host: LocalHost, greylist: Greylist
+) -> None:
     for start in range(0, 3_000, 500):
         commands = [["merge", [[key_of(t.pack()), 0, packed_record(host.now, t)]]] for t in triplets(start, 500)]
         host.entry("greylist", commands)
@@ -205,7 +207,7 @@ def test_sweep_keeps_records_created_after_it_started(host: LocalHost, greylist:
     assert len(list_records(greylist)) == 200
 
 
-def test_a_sweep_continues_after_the_deadline(
+def test_deletion_sweep_continues_after_the_forget_call_times_out(
     host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(500):
@@ -300,9 +302,7 @@ def image(host: LocalHost) -> dict[bytes, bytes]:
     return dict(host.tables["greylist"].rows[RECORDS])
 
 
-def test_an_export_is_imported_and_importing_again_changes_nothing(
-    host: LocalHost, greylist: Greylist, tmp_path: Path, form: Any
-) -> None:
+def test_importing_an_export_is_idempotent(host: LocalHost, greylist: Greylist, tmp_path: Path, form: Any) -> None:
     add_records(host, greylist)
     path = write_export(tmp_path, greylist, form)
     there = LocalHost([GreylistMachine(), ListsMachine()], now=host.now)
@@ -319,7 +319,7 @@ def test_an_export_is_imported_and_importing_again_changes_nothing(
     assert not image(there), "they are in the index"
 
 
-def test_import_of_a_damaged_export_loads_intact_records_and_reports_the_rest(
+def test_import_of_a_corrupt_export_loads_intact_records_and_reports_the_rest(
     host: LocalHost, greylist: Greylist, tmp_path: Path, form: Any
 ) -> None:
     add_records(host, greylist)
@@ -342,7 +342,7 @@ def test_reencoded_export_passes_a_strict_import(greylist: Greylist, tmp_path: P
     assert greylist.records.load(path, strict=True)["joined"] == 1
 
 
-def test_strict_import_rejects_a_damaged_file_with_the_line_number(
+def test_strict_import_rejects_a_corrupt_file_and_reports_the_line_number(
     host: LocalHost, greylist: Greylist, tmp_path: Path, form: Any
 ) -> None:
     add_records(host, greylist)
@@ -405,7 +405,9 @@ def test_unreadable_and_endless_files_are_rejected(greylist: Greylist, tmp_path:
         assert caught.value.remedy
 
 
-def test_records_with_other_prefix_lengths_are_rejected(host: LocalHost, greylist: Greylist, tmp_path: Path) -> None:
+def test_import_rejects_records_with_different_network_prefix_lengths(
+    host: LocalHost, greylist: Greylist, tmp_path: Path
+) -> None:
     greylist.check(**MAIL)
     path = write_export(tmp_path, greylist, "jsonl")
     greylist.configure({"network4": 32})
@@ -437,7 +439,7 @@ def test_large_import_is_split_into_bounded_commands(
     assert image(there) == image(host)
 
 
-def test_an_interrupted_import_can_be_repeated(
+def test_interrupted_import_can_be_retried(
     host: LocalHost, greylist: Greylist, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     add_records(host, greylist)
@@ -462,7 +464,7 @@ def test_an_interrupted_import_can_be_repeated(
     assert image(there) == image(host)
 
 
-def test_an_import_does_not_restore_forgotten_records(host: LocalHost, greylist: Greylist, tmp_path: Path) -> None:
+def test_import_does_not_restore_forgotten_records(host: LocalHost, greylist: Greylist, tmp_path: Path) -> None:
     add_records(host, greylist)
     path = write_export(tmp_path, greylist, "jsonl")
     greylist.records.forget(**mail(1))
@@ -631,7 +633,7 @@ def merged(host: LocalHost, batches: list[list[Any]]) -> dict[bytes, Record]:
 @pytest.mark.slow
 @settings(deadline=None)
 @given(CHECKED, FORGETS, COPIES, st.integers(0, 8), st.integers(0, 8), st.randoms(use_true_random=False))
-def test_the_merge_is_commutative_associative_and_idempotent(
+def test_record_merge_is_commutative_associative_and_idempotent(
     checks: list[tuple[int, int]], forgets: list[tuple[Any, int]], copies: list[Any], cut: int, again: int, random: Any
 ) -> None:
     """Runs on the state machine. Both the table and the copies include expired and forgotten records."""
@@ -697,7 +699,7 @@ def test_merge_drops_copies_older_than_the_record_lifetime(host: LocalHost) -> N
 
 
 @pytest.mark.parametrize("named", [{"sender": "a@*.example.org"}, {"client": "fe80::1%a/128"}])
-def test_tombstones_in_the_normal_form_of_an_earlier_version_are_read(
+def test_tombstones_normalized_by_an_older_release_can_be_read(
     host: LocalHost, greylist: Greylist, named: dict[str, Any]
 ) -> None:
     """Tombstones are read together, so an unreadable one would block `forget` and merges until it expires."""
@@ -728,7 +730,7 @@ def test_csv_export_escapes_spreadsheet_formulas(
     assert image(there) == image(host)
 
 
-def test_number_in_scientific_notation_is_rejected_with_its_column(host, greylist, tmp_path):
+def test_error_for_a_number_in_scientific_notation_names_the_column(host, greylist, tmp_path):
     add_records(host, greylist)
     path = write_export(tmp_path, greylist, "csv")
     lines = path.read_bytes().splitlines(True)

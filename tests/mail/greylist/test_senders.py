@@ -81,7 +81,7 @@ def command(mail: Mail) -> bytes:
 
 
 @MODES
-def test_hosts_of_a_pool_share_one_delay(site: ExplainedGreylist) -> None:
+def test_hosts_in_a_sender_pool_share_one_delay(site: ExplainedGreylist) -> None:
     assert site.ask(*pool(1)) == "new"
     site.host.now += DELAY - 1
     assert site.ask(*pool(2)) == "early"
@@ -114,7 +114,7 @@ def test_clients_with_generic_names_are_not_pooled(site: ExplainedGreylist, name
 
 
 @MODES
-def test_pool_retry_is_new_after_the_window_or_with_pools_disabled(site: ExplainedGreylist) -> None:
+def test_retry_from_a_pool_counts_as_new_after_the_window_or_with_pooling_disabled(site: ExplainedGreylist) -> None:
     site.ask(*pool(1))
     site.host.now += WINDOW
     assert site.ask(*pool(2)) == "new"
@@ -138,7 +138,7 @@ def test_residential_client_gets_the_longer_delay_once(site: ExplainedGreylist) 
 @pytest.mark.parametrize(
     "name", [None, "unknown", "vps7.cloud.example", "7.static.dsl.isp.example", "smtp.dsl.isp.example", "a.dsl.example"]
 )
-def test_possible_mail_server_gets_the_normal_delay(site: ExplainedGreylist, name: str | None) -> None:
+def test_client_that_may_be_a_mail_server_gets_the_normal_delay(site: ExplainedGreylist, name: str | None) -> None:
     site.wait_out(name=name)
 
 
@@ -167,7 +167,7 @@ def test_residential_client_gets_the_normal_delay_until_the_feature_is_enabled(s
     assert site.ask(name=ACCESS_LINE_NAME) == "known"
 
 
-def test_a_check_that_is_repeated_with_a_pool_counts_once(site: ExplainedGreylist) -> None:
+def test_check_resubmitted_with_a_sender_pool_is_counted_once(site: ExplainedGreylist) -> None:
     for client, passes in ("192.0.2.7", check.DEFERRED), ("198.51.100.7", check.PASSED):
         assert site.ask(client) == "new"
         again = command(Mail(client, None, ANNA, BOX, None, pool="example.net"))
@@ -178,7 +178,7 @@ def test_a_check_that_is_repeated_with_a_pool_counts_once(site: ExplainedGreylis
     assert site.greylist.explain(client, ANNA, BOX)["seen_by"] == [{"node": "node-1", "deferred": 0, "passed": 1}]
 
 
-def test_pool_pass_during_an_outage_is_merged_into_the_cluster(site: ExplainedGreylist) -> None:
+def test_pool_retry_accepted_during_an_outage_is_merged_into_cluster_state(site: ExplainedGreylist) -> None:
     site.greylist.configure({"on_unavailable": "local"})
     site.ask(*pool(1))
     site.host.failure = Unavailable("no quorum")
@@ -189,7 +189,7 @@ def test_pool_pass_during_an_outage_is_merged_into_the_cluster(site: ExplainedGr
     assert (site.ask(*pool(3)), site.ask(*pool(4), to="cc@example.org")) == ("known", "sender")
 
 
-def test_triplet_known_before_aliases_were_enabled_extends_to_its_pool(site: ExplainedGreylist) -> None:
+def test_triplet_that_predates_aliases_is_accepted_from_other_hosts_in_the_pool(site: ExplainedGreylist) -> None:
     site.facts.delete("facts", b"enabled")
     site.wait_out(*pool(1))
     with pytest.raises(Rejected, match="malformed check"):
@@ -247,7 +247,7 @@ def test_suspicious_client_needs_spf_for_sender_based_exemptions(site: Explained
     assert CheckOutcome.unpack(site.host.propose("greylist", again)).passes == check.ANSWER
 
 
-def test_the_null_sender_is_never_a_known_sender(site: ExplainedGreylist) -> None:
+def test_null_sender_never_becomes_a_known_sender(site: ExplainedGreylist) -> None:
     site.wait_out(sender="")
     assert site.ask(sender="", to="cc@example.org") == "new"
 
@@ -324,7 +324,7 @@ def test_greylist_entry_disables_sender_exemptions_but_not_pooling(site: Explain
 
 @pytest.mark.parametrize("site", [{}, {"replicate": False}], indirect=True)
 @pytest.mark.parametrize("more", [{}, {"client": pool(1)[0], "recipient": BOX}])
-def test_forgotten_sender_does_not_pass_through_an_alias(site: ExplainedGreylist, more: dict[str, Any]) -> None:
+def test_forgotten_sender_is_not_accepted_via_an_alias(site: ExplainedGreylist, more: dict[str, Any]) -> None:
     site.wait_out(*pool(1))
     site.ask(*pool(2))
     site.greylist.correspondents.add([(BOX, ANNA)])
@@ -343,7 +343,7 @@ def test_aliases_are_counted_separately_and_expire_with_their_records(site: Expl
         assert (site.greylist.stats()["records"], len(site.tables.rows["aliases"])) == counts
 
 
-def test_corrupted_check_command_does_not_crash_the_machine(site: ExplainedGreylist) -> None:
+def test_corrupt_check_command_does_not_crash_the_state_machine(site: ExplainedGreylist) -> None:
     whole = command(Mail(*pool(1), ANNA, BOX, None, pool="example.net"))
     damaged = [whole[:end] for end in range(len(whole))] + [whole[:-1] + bytes([last]) for last in range(256)]
     results = LocalHost([GreylistMachine()]).entry("greylist", [*damaged, ["aliases", [[b"", 1]]], ["aliases", 1]])

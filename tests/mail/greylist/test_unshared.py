@@ -231,7 +231,7 @@ def test_repeated_check_after_a_settings_change_counts_once(
 
 
 @pytest.mark.parametrize("named", [MAIL, {"sender_domain": "example.net"}])
-def test_forgotten_records_stay_forgotten_at_every_node(pair: NodePair, named: dict[str, Any]) -> None:
+def test_forgotten_records_do_not_reappear_on_any_node(pair: NodePair, named: dict[str, Any]) -> None:
     pair.set_replication(False)
     for node in (0, 1):
         pair.check(node)
@@ -259,7 +259,7 @@ def test_explain_includes_the_local_record(pair: NodePair) -> None:
     assert pair.nodes[1].explain(**MAIL)["rule"] == "new"
 
 
-def test_expired_local_rows_are_deleted_step_by_step(pair: NodePair) -> None:
+def test_expired_local_records_are_deleted_incrementally(pair: NodePair) -> None:
     pair.set_replication(False)
     for number in range(200):
         pair.check(sender=f"s{number}x@example.net")
@@ -337,7 +337,7 @@ def test_locally_allowed_client_is_allowed_on_all_nodes_after_the_merge(pair: No
     assert pair.check(1, sender="another@example.net").reason == "client"
 
 
-def test_a_merged_client_with_more_passes_is_allowed_again(pair: NodePair) -> None:
+def test_client_is_auto_allowed_again_when_merged_passes_reach_a_raised_threshold(pair: NodePair) -> None:
     """The client used to keep its old place in the order of allowed clients.
 
     Other nodes had read past that place before the number of required passes was raised, so they missed the client.
@@ -374,7 +374,7 @@ def test_forgetting_a_client_revokes_auto_allow_on_all_nodes(pair: NodePair) -> 
 
 @pytest.mark.parametrize("damaged", [lambda row: row[:20], lambda row: row[:-3] + b"xxx"], ids=["cut", "odd"])
 @pytest.mark.parametrize("shared", [False, True])
-def test_only_the_damaged_client_row_is_dropped(
+def test_corrupt_client_record_is_dropped_without_affecting_others(
     pair: NodePair, caplog: pytest.LogCaptureFixture, damaged: Callable[[bytes], bytes], shared: bool
 ) -> None:
     """Regression: reading the row killed the decision thread, and later callers blocked forever."""
@@ -418,7 +418,7 @@ def test_forget_applies_to_a_client_that_a_lagging_node_still_allowed(pair: Node
     assert clients(pair)["allowed_clients"] == 0
 
 
-def test_client_rows_of_earlier_versions_are_merged(pair: NodePair) -> None:
+def test_client_records_from_older_releases_are_merged(pair: NodePair) -> None:
     """Rows of earlier versions have the sequence number 0 until the client is allowed."""
     pair.set_replication(False)
     accumulate_passes(pair, 0, 4)
@@ -428,7 +428,7 @@ def test_client_rows_of_earlier_versions_are_merged(pair: NodePair) -> None:
     assert pair.check(0, sender="stranger@example.net").reason == "client"
 
 
-def test_clients_that_have_expired_are_removed(pair: NodePair) -> None:
+def test_expired_clients_are_removed(pair: NodePair) -> None:
     pair.set_replication(False)
     accumulate_passes(pair, 0, 1)
     assert len(pair.stores[0].keys(b"greylist-clients/")) == 1
@@ -518,7 +518,7 @@ STEPS: Any = st.lists(
 @pytest.mark.slow
 @settings(deadline=None, max_examples=150)
 @given(STEPS)
-def test_random_replication_toggles_keep_verdicts_correct_and_counted_once(steps: list[Any]) -> None:
+def test_checks_are_correct_and_counted_once_when_replication_is_toggled_randomly(steps: list[Any]) -> None:
     """The verdicts are compared with what an observer of all nodes knows.
 
     No triplet passes before the delay. One that has waited passes at the node that saw it first, whatever was switched
@@ -567,7 +567,7 @@ def test_random_replication_toggles_keep_verdicts_correct_and_counted_once(steps
         local_decisions.RETRY_SECONDS = before  # type: ignore[misc]
 
 
-def test_record_at_the_node_limit_is_decided_locally(pair: NodePair) -> None:
+def test_local_decision_handles_a_record_with_the_maximum_number_of_node_counters(pair: NodePair) -> None:
     """Regression: one more counter overflowed the row and killed the decision thread, so no check was answered."""
     pair.check()
     record = pair.record()

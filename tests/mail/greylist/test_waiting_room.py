@@ -93,7 +93,7 @@ def fill(node, greylist):
     eventually(lambda: len(node.commands) == IN_FLIGHT)
 
 
-def test_checks_queue_at_capacity_and_expired_ones_are_never_submitted(node, greylist):
+def test_checks_that_expire_in_the_queue_are_never_submitted(node, greylist):
     async def check():
         patient = asyncio.gather(*(greylist.acheck(**MAIL, deadline=PATIENT) for _ in range(10)))
         await asyncio.sleep(0)  # The tasks make their calls while there is no room.
@@ -120,7 +120,7 @@ def test_full_worker_refuses_submit_and_answers_waiting_checks_when_closed(node,
     assert asyncio.run(check_and_close()).degraded
 
 
-def test_long_list_is_decided_in_slices_and_in_order(node, check_many):
+def test_large_batch_is_processed_in_order_in_chunks(node, check_many):
     with ThreadPoolExecutor() as pool:
         result = pool.submit(check_many, mails(LONG), deadline=PATIENT)
         eventually(lambda: len(node.commands) >= IN_FLIGHT // 2 or result.done())
@@ -139,7 +139,7 @@ def test_timed_out_batch_gets_degraded_verdicts_except_for_exempt_mail(node, che
 
 
 @pytest.mark.parametrize("count", [1, LONG])
-def test_late_timeout_does_not_count_a_check_again(node, count):
+def test_late_timeout_does_not_double_count_a_check(node, count):
     node.greylist.check(**MAIL, deadline=0.01)
     node.greylist.check_many(mails(count), deadline=0.1)
     node.host.failure = OutcomeUnknown("too late")
@@ -148,13 +148,13 @@ def test_late_timeout_does_not_count_a_check_again(node, count):
     assert len(node.logged) == count + 1
 
 
-def test_invalid_mail_in_the_last_slice_rejects_the_whole_list(node, check_many):
+def test_whole_batch_is_rejected_if_the_last_chunk_has_an_invalid_mail(node, check_many):
     with pytest.raises(Rejected, match=rf"^mails\[{LONG}\]: client"):
         check_many([*mails(LONG), Mail(**{**MAIL, "client": "none"})], deadline=PATIENT)
     assert node.commands == []
 
 
-def test_canceled_list_logs_its_started_slices_and_starts_no_more(node):
+def test_canceled_batch_logs_started_chunks_and_skips_the_rest(node):
     async def cancel():
         task = asyncio.create_task(node.greylist.acheck_many(mails(LONG), deadline=PATIENT))
         await asyncio.to_thread(eventually, lambda: len(node.commands) >= IN_FLIGHT)
@@ -167,7 +167,7 @@ def test_canceled_list_logs_its_started_slices_and_starts_no_more(node):
     assert len(node.logged) == IN_FLIGHT
 
 
-def test_submit_many_answers_each_index_of_a_large_batch_once(node):
+def test_submit_many_reports_one_result_per_mail_in_a_large_batch(node):
     answers = []
     node.greylist.submit_many(lambda *part: answers.extend(zip(*part, strict=True)), mails(LONG), deadline=PATIENT)
     node.resume()
@@ -210,7 +210,7 @@ def test_batch_within_capacity_is_submitted_even_with_a_zero_deadline(node):
     assert len(node.commands) == IN_FLIGHT
 
 
-def test_submit_many_keeps_a_list_whole_for_local_decisions_during_an_outage(node, monkeypatch):
+def test_submit_many_submits_the_whole_batch_at_once_during_an_outage(node, monkeypatch):
     node.greylist.configure({"on_unavailable": "local"})
     outage = SimpleNamespace(can_elect=True, since=time.monotonic())
     monkeypatch.setattr(node.greylist._decider, "_outage", lambda: outage)

@@ -118,7 +118,7 @@ def transport(request: pytest.FixtureRequest, sender: Sender, pem: Pem) -> Itera
     receiver.stop()
 
 
-def test_every_entry_arrives_once_and_in_order(sender: Sender, transport: Receiver) -> None:
+def test_every_entry_is_exported_once_and_in_order(sender: Sender, transport: Receiver) -> None:
     transport.start()
     sender.decide(2_000)
     eventually(lambda: len(transport.messages) >= 2_000 and sender.state()["sent"] >= 2_000)
@@ -130,7 +130,7 @@ def test_every_entry_arrives_once_and_in_order(sender: Sender, transport: Receiv
 
 
 @pytest.mark.parametrize("transport", ["udp"], indirect=True)
-def test_a_backlog_of_datagrams_comes_in_bursts_that_fit_a_receivers_buffer(
+def test_udp_backlog_is_sent_in_bursts_that_fit_the_receive_buffer(
     sender: Sender, transport: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Linux's default buffer of 208 KiB holds about 90 of these datagrams."""
@@ -167,7 +167,7 @@ def test_entries_logged_during_a_receiver_outage_are_sent_afterwards(sender: Sen
     eventually(lambda: sender.state()["error"] == "")
 
 
-def test_a_node_that_stops_and_starts_again_sends_nothing_twice(sender: Sender, transport: Receiver) -> None:
+def test_clean_restart_exports_no_duplicates(sender: Sender, transport: Receiver) -> None:
     transport.start()
     sender.decide(300)
     eventually(lambda: len(transport.messages) >= 300)
@@ -195,7 +195,7 @@ def test_entries_deleted_before_export_are_reported_as_a_gap(sender: Sender, tra
     assert sender.state()["lost"] == first - 1
 
 
-def test_unconfirmed_entries_are_repeated_after_a_crash(sender: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unconfirmed_entries_are_resent_after_a_crash(sender: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
     (port,) = free_ports(1)
     with StreamReceiver(port) as receiver:
         sender.set(export=f"tcp://127.0.0.1:{port}")
@@ -229,7 +229,7 @@ def test_blocked_receiver_is_reported_and_loses_no_entries(sender: Sender, trans
         assert receiver.sequences() == list(range(1, int(str(last)) + 1))
 
 
-def test_the_export_resumes_at_once_after_a_long_stall(sender: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_export_resumes_immediately_after_a_long_stall(sender: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
     stalled_seconds = 0.0
     send = target.SyslogReceiver.send
 
@@ -249,7 +249,7 @@ def test_the_export_resumes_at_once_after_a_long_stall(sender: Sender, monkeypat
         eventually(lambda: receiver.sequences() == list(range(1, backlog + 1)))
 
 
-def test_unread_entries_are_repeated_after_a_receivers_crash(sender: Sender) -> None:
+def test_unread_entries_are_resent_after_the_receiver_crashes(sender: Sender) -> None:
     (port,) = free_ports(1)
     with StreamReceiver(port) as receiver:
         sender.set(export=f"tcp://127.0.0.1:{port}")
@@ -285,7 +285,7 @@ def test_entries_without_a_tcp_ack_are_resent(sender: Sender, monkeypatch: pytes
         assert receiver.sequences()[-1_001:] == list(range(1_001, 2_002))
 
 
-def test_an_unfinished_tls_handshake_does_not_delay_close(sender: Sender, pem: Pem) -> None:
+def test_pending_tls_handshake_does_not_delay_close(sender: Sender, pem: Pem) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.settimeout(60)
         sender.set(export_ca=pem.ca, export=f"tls://localhost:{listener.getsockname()[1]}")
@@ -310,12 +310,12 @@ class EndlessSender:
         return b"x"
 
 
-def test_a_receiver_that_sends_endlessly_does_not_block() -> None:
+def test_endless_data_from_the_receiver_does_not_block_the_exporter() -> None:
     endless: Any = EndlessSender()
     assert Outbound(endless).ended() is None
 
 
-def test_numbering_continues_after_the_files_were_deleted(sender: Sender) -> None:
+def test_sequence_numbers_continue_after_log_files_are_deleted(sender: Sender) -> None:
     (port,) = free_ports(1)
     with StreamReceiver(port) as receiver:
         sender.set(export=f"tcp://127.0.0.1:{port}")
@@ -330,7 +330,9 @@ def test_numbering_continues_after_the_files_were_deleted(sender: Sender) -> Non
         eventually(lambda: receiver.sequences() == list(range(1, 102)))
 
 
-def test_an_unreadable_position_does_not_skip_entries(sender: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_export_skips_no_entries_when_the_saved_position_is_unreadable(
+    sender: Sender, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (port,) = free_ports(1)
     sender.set(export=f"tcp://127.0.0.1:{port}")
     sender.decide(10)
@@ -377,7 +379,7 @@ def test_tls_errors_are_reported_and_nothing_is_lost(sender: Sender, pem: Pem, a
         eventually(lambda: receiver.sequences() == list(range(1, 11)))
 
 
-def test_the_first_export_begins_with_new_entries(sender: Sender) -> None:
+def test_first_export_skips_existing_entries(sender: Sender) -> None:
     (port,) = free_ports(1)
     sender.decide(50)
     with StreamReceiver(port) as receiver:

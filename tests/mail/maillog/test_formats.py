@@ -66,7 +66,7 @@ def test_export_is_byte_identical_to_release_0_5_2() -> None:
     assert digest == "30b99d13b8fbe3ffdb0b22ffbc2bc954bd65937a316ab3dd31434c3c6be19fec"
 
 
-def test_the_sequence_id_wraps_at_the_limit_of_the_standard() -> None:
+def test_syslog_sequence_id_wraps_at_the_rfc_limit() -> None:
     most = formats.SEQUENCE_MAX
     for number, sequence_id in ((most, most), (most + 1, 1), (2 * most + 5, 5)):
         message = formats.syslog_message(ENTRY._replace(sequence=number), DEVICE, 1).decode()
@@ -90,7 +90,7 @@ def test_the_sequence_id_wraps_at_the_limit_of_the_standard() -> None:
         (" msg=forged act=Verified", r" msg\=forged act\=Verified"),
     ],
 )
-def test_values_are_escaped(value: str, escaped: str) -> None:
+def test_cef_values_are_escaped(value: str, escaped: str) -> None:
     line = formats.cef_line(ENTRY._replace(subject=value), DEVICE)
     assert f" msg={escaped} dhost=" in line
     assert line.count("\n") == 0
@@ -100,7 +100,7 @@ def test_values_are_escaped(value: str, escaped: str) -> None:
 
 
 @pytest.mark.parametrize(("name", "escaped"), [("a|b", r"a\|b"), ("a\\b", r"a\\b"), ("a\nb", "a b"), ("a=b", "a=b")])
-def test_the_header_is_escaped(name: str, escaped: str) -> None:
+def test_cef_header_is_escaped(name: str, escaped: str) -> None:
     line = formats.cef_line(ENTRY, DEVICE._replace(version=name))
     assert line.startswith(f"CEF:0|raftcluster|raftcluster|{escaped}|greylist-rejected|")
 
@@ -132,7 +132,7 @@ def test_empty_values_are_omitted_except_the_null_sender() -> None:
     assert "suser" not in unescaped(formats.cef_line(ENTRY._replace(sender="", category="antispam"), DEVICE))
 
 
-def test_every_key_is_documented() -> None:
+def test_every_cef_key_is_documented() -> None:
     full = MailLogEntry(
         *(1.0, "Dropped", "2001:db8::1", "h", "s", "r", 1, "x", "log", "s", "n", "i", "m", "t"), True, 1, sequence=1
     )
@@ -142,7 +142,7 @@ def test_every_key_is_documented() -> None:
 
 
 @pytest.mark.parametrize("client", ["192.0.2.7", "2001:db8::1", "unknown"])
-def test_the_order_and_the_labels_of_the_keys_are_as_documented(client: str) -> None:
+def test_cef_key_order_and_labels_match_the_documentation(client: str) -> None:
     entry = ENTRY._replace(client=client, message_id="m", subject="s", degraded=True, lost=1)
     pairs = unescaped(formats.cef_line(entry, DEVICE))
     written = [(key, pairs.get(f"{key}Label", "")) for key in pairs if not key.endswith("Label")]
@@ -164,7 +164,7 @@ def test_values_follow_the_cef_types_and_length_limits(client: str, expected: di
     assert (len(keys["act"]), len(keys["dvchost"])) == (63, 100)
 
 
-def test_the_longest_message_is_within_the_limit_of_receivers() -> None:
+def test_longest_message_fits_the_receiver_size_limit() -> None:
     worst = "=\\" * 1_000
     entry = MailLogEntry(
         1.0, worst, worst, worst, worst, worst, 1, worst, worst, worst, worst, worst, worst, worst, True
@@ -176,7 +176,7 @@ def test_the_longest_message_is_within_the_limit_of_receivers() -> None:
     assert len(formats.syslog_message(entry, DEVICE, 1)) < 8_192
 
 
-def test_an_invalid_host_name_becomes_the_nil_value() -> None:
+def test_invalid_host_name_is_replaced_with_the_syslog_nil_value() -> None:
     message = formats.syslog_message(ENTRY, DEVICE._replace(node="m x\u00fc1"), 1).decode()
     assert " mx1 raftcluster 1 " in message
     assert " - raftcluster 1 " in formats.syslog_message(ENTRY, DEVICE._replace(node="\u00fc"), 1).decode()
@@ -230,6 +230,6 @@ def test_receiver_urls_are_parsed_with_default_ports(text: str, found: tuple[str
         "udp://[",
     ],
 )
-def test_invalid_receivers_are_rejected(text: str) -> None:
+def test_invalid_receiver_urls_are_rejected(text: str) -> None:
     with pytest.raises(Rejected, match="udp://HOST"):
         parse_receiver(text)

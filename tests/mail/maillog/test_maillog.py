@@ -101,7 +101,7 @@ def test_entry_round_trips_through_a_json_line() -> None:
 
 
 @pytest.mark.parametrize("text", ["a\nb\r\0", "\ud800", "\u2028", '"}', "\U0001f600" * 3_000, b"\xff\xfe", None, 5])
-def test_hostile_values_stay_one_line(text: Any) -> None:
+def test_malicious_values_cannot_inject_log_lines(text: Any) -> None:
     line = MailLogEntry(1.0, "Rejected", cut(text), subject=cut(text)).line(1)
     assert line.count(b"\n") == 1
     assert len(line) < 128 * 1024
@@ -130,7 +130,7 @@ def test_malformed_lines_are_ignored(line: bytes) -> None:
     assert parse(line) is None
 
 
-def test_unknown_fields_of_a_later_version_are_ignored() -> None:
+def test_unknown_fields_from_a_newer_release_are_ignored() -> None:
     found = parse(b'{"sequence":1,"time":2,"action":"x","colour":"red"}\n')
     assert found is not None
     assert (found.sequence, found.time) == (1, 2)
@@ -167,7 +167,7 @@ def test_torn_line_is_truncated_on_reopen(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("tail", [bytes(300_000), bytes(300_000) + b'est":1}\n'])
-def test_numbering_continues_after_a_power_failure(tmp_path: Path, tail: bytes) -> None:
+def test_sequence_numbers_continue_after_a_power_failure(tmp_path: Path, tail: bytes) -> None:
     appender = Appender(tmp_path, MailLogSettings())
     appender.append([entry(1), entry(2)])
     appender.close()
@@ -184,7 +184,9 @@ def fail(*_: Any) -> Any:
     raise OSError(5, "Input/output error")
 
 
-def test_a_file_is_written_only_after_its_name_is_durable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_file_is_written_only_after_its_directory_entry_is_synced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     appender = Appender(tmp_path, SMALL)
     appender.append([entry(1)])
     synced = list[Path]()
@@ -204,7 +206,7 @@ def test_a_file_is_written_only_after_its_name_is_durable(tmp_path: Path, monkey
 
 
 @pytest.mark.parametrize("before", [0, 1])
-def test_append_after_a_partial_write_stays_readable(
+def test_entry_appended_after_a_partial_write_is_readable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, before: int
 ) -> None:
     """The next file would have the same name if the partial line were its first."""
@@ -273,7 +275,7 @@ def test_failed_close_does_not_close_the_descriptor_twice(tmp_path: Path, monkey
     assert numbers(tmp_path) == [1, 2]
 
 
-def test_entries_of_a_killed_process_are_synced_before_they_count_as_durable(
+def test_entries_from_a_killed_process_are_synced_before_they_count_as_durable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     appender = Appender(tmp_path, SMALL)
@@ -285,7 +287,7 @@ def test_entries_of_a_killed_process_are_synced_before_they_count_as_durable(
     assert synced == [str(files.files(tmp_path)[0].path)]
 
 
-def test_a_position_is_found_by_binary_search(tmp_path: Path) -> None:
+def test_log_position_lookup_uses_binary_search(tmp_path: Path) -> None:
     appender = Appender(tmp_path, MailLogSettings())
     fill(appender, 20_000)
     path = files.files(tmp_path)[0].path
@@ -328,7 +330,7 @@ def test_pagination_returns_every_entry_once_in_order(tmp_path: Path) -> None:
     appender.close()
 
 
-def test_since_excludes_older_entries(tmp_path: Path) -> None:
+def test_since_filter_excludes_older_entries(tmp_path: Path) -> None:
     appender = Appender(tmp_path, SMALL)
     appender.append([entry(number, 1_000.0 + number) for number in range(500)])
     os.utime(files.files(tmp_path)[0].path, (1_500.0, 1_500.0))
@@ -338,7 +340,7 @@ def test_since_excludes_older_entries(tmp_path: Path) -> None:
     appender.close()
 
 
-def test_a_page_ends_after_a_bounded_number_of_old_entries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_page_read_scans_a_bounded_number_of_old_entries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Reading a file of 1 GiB would take too long for one page."""
     monkeypatch.setattr(files, "MAILLOG_SCAN_BYTES", 1_000)
     appender = Appender(tmp_path, SMALL)
@@ -351,7 +353,7 @@ def test_a_page_ends_after_a_bounded_number_of_old_entries(tmp_path: Path, monke
     appender.close()
 
 
-def test_the_oldest_files_are_deleted_beyond_the_size_limit(tmp_path: Path) -> None:
+def test_oldest_files_are_deleted_when_the_log_exceeds_the_size_limit(tmp_path: Path) -> None:
     appender = Appender(tmp_path, SMALL)
     fill(appender, 10_000)
     total = sum(each.path.stat().st_size for each in files.files(tmp_path))
@@ -380,7 +382,7 @@ def test_old_files_are_deleted_and_numbering_continues(tmp_path: Path) -> None:
     again.close()
 
 
-def test_an_old_file_with_only_a_torn_line_can_be_continued(tmp_path: Path) -> None:
+def test_append_succeeds_when_an_expired_file_contains_only_a_torn_line(tmp_path: Path) -> None:
     """The next file would have the same name."""
     appender = Appender(tmp_path, SMALL)
     appender.append([entry(1), entry(2)])

@@ -81,7 +81,7 @@ def read() -> Iterator[Callable[..., BackgroundReader]]:
         assert not each.thread.is_alive()
 
 
-def test_entries_of_all_nodes_are_merged_in_time_order(
+def test_entries_from_all_nodes_are_merged_in_time_order(
     logs: dict[str, LogSource], read: Callable[..., BackgroundReader]
 ) -> None:
     for number, log in enumerate(logs.values()):
@@ -94,7 +94,7 @@ def test_entries_of_all_nodes_are_merged_in_time_order(
     assert (first.node, first.entry.subject, first.entry.sequence) == ("mx1", "mx1 3.0", 1)
 
 
-def test_since_applies_to_all_nodes(logs: dict[str, LogSource], read: Callable[..., BackgroundReader]) -> None:
+def test_since_filter_applies_to_all_nodes(logs: dict[str, LogSource], read: Callable[..., BackgroundReader]) -> None:
     for log in logs.values():
         log.write(1.0, 2.0, 3.0)
     reading = read(logs, since=3.0)
@@ -102,7 +102,7 @@ def test_since_applies_to_all_nodes(logs: dict[str, LogSource], read: Callable[.
     assert reading.times() == [3.0, 3.0, 3.0]
 
 
-def test_a_silent_node_is_reported_and_the_others_are_read(
+def test_merge_reports_an_unresponsive_node_and_reads_the_other_logs(
     logs: dict[str, LogSource], read: Callable[..., BackgroundReader]
 ) -> None:
     for log in logs.values():
@@ -114,7 +114,7 @@ def test_a_silent_node_is_reported_and_the_others_are_read(
     assert reading.times() == [1.0, 1.0]
 
 
-def test_new_entries_are_followed_across_an_outage_of_a_node(
+def test_follow_continues_across_a_node_outage(
     logs: dict[str, LogSource], read: Callable[..., BackgroundReader], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(merge, "RETRY_SECONDS", 0.01)
@@ -135,7 +135,7 @@ def test_new_entries_are_followed_across_an_outage_of_a_node(
     assert not reading.thread.is_alive(), "it was closed from another thread"
 
 
-def test_following_without_since_begins_with_new_entries(
+def test_follow_without_a_start_time_skips_existing_entries(
     logs: dict[str, LogSource], read: Callable[..., BackgroundReader], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(merge, "HOLD_SECONDS", 0.02)
@@ -238,7 +238,7 @@ def test_member_connection_is_reused_until_it_fails(logs: dict[str, LogSource]) 
 @pytest.mark.parametrize(
     "answer", [None, {}, {"lines": ["text"], "last": 1, "end": True, "oldest": 1}, {"lines": b"", "last": 1}]
 )
-def test_a_malformed_answer_of_a_member_is_refused(logs: dict[str, LogSource], answer: Any) -> None:
+def test_malformed_response_from_a_member_is_rejected(logs: dict[str, LogSource], answer: Any) -> None:
     wire = FakeConnection(logs["mx1"])
     wire.broken = {"nothing": True} if answer is None else answer
     with pytest.raises(FrameError):
@@ -246,7 +246,7 @@ def test_a_malformed_answer_of_a_member_is_refused(logs: dict[str, LogSource], a
     assert wire.closed
 
 
-def test_dropping_the_iterator_ends_its_threads(logs: dict[str, LogSource]) -> None:
+def test_dropping_the_iterator_stops_the_reader_threads(logs: dict[str, LogSource]) -> None:
     logs["mx1"].write(*range(20))
     for _ in MergedLog(logs, 0.0, True, threading.Event()):
         break
@@ -266,7 +266,7 @@ def test_failure_to_start_a_reader_thread_leaks_no_threads(logs: dict[str, LogSo
 
 
 @pytest.mark.parametrize("asked", [None, {"after": "1"}, {"after": 1, "since": None, "wait": 0.0}, [1]])
-def test_a_malformed_request_is_refused(logs: dict[str, LogSource], asked: Any) -> None:
+def test_malformed_log_request_is_rejected(logs: dict[str, LogSource], asked: Any) -> None:
     wire = FakeConnection(logs["mx1"])
     wire.asked.append(asked)
     with pytest.raises(FrameError):

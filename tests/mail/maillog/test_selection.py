@@ -16,7 +16,7 @@ from raftcluster import select_logs
         ("recipient", "/./", {"recipient": "b@example.org"}),
     ],
 )
-def test_filter_matches_an_entry_that_lacks_other_fields(about, pattern, entry):
+def test_filter_matches_an_entry_even_if_unrelated_fields_are_missing(about, pattern, entry):
     gap = {"category": "log", "action": "Dropped", "lost": 7}
     (batch,) = select_logs([{"entries": [("mx1", entry), ("mx1", gap)]}], **{about: pattern})
     assert batch["entries"] == [("mx1", entry)]

@@ -73,7 +73,7 @@ def disk(tmp_path: Path) -> Iterator[Disk]:
     made.writer.close()
 
 
-def test_entries_come_in_order_and_are_durable_after_a_flush(disk: Disk) -> None:
+def test_entries_are_written_in_order_and_are_durable_after_a_flush(disk: Disk) -> None:
     assert not threading.active_count() or disk.writer._thread is None, "no thread before the first"
     for number in range(500):
         disk.put(number)
@@ -88,7 +88,7 @@ def test_entries_become_durable_without_a_flush(disk: Disk) -> None:
     eventually(lambda: disk.writer.durable == 1)
 
 
-def test_a_blocked_disk_does_not_delay_checks_and_dropped_entries_are_counted(
+def test_writer_drops_and_counts_entries_instead_of_blocking_on_a_stalled_disk(
     disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(writer, "MAILLOG_QUEUE", 100)
@@ -146,7 +146,7 @@ def test_write_error_drops_entries_without_stopping_the_writer(disk: Disk, monke
     assert [(each.action, each.sequence) for each in disk.entries()] == [("Dropped", 2), ("Rejected", 3)]
 
 
-def test_entries_of_a_failed_sync_are_reported_as_possibly_lost(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_entries_are_reported_as_possibly_lost_after_a_failed_sync(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer, "SYNC_SECONDS", 0.01)
     sync, synced = os.fdatasync, list[str]()
 
@@ -193,7 +193,7 @@ def test_sync_error_during_rotation_is_reported(disk: Disk, monkeypatch: pytest.
     assert "the disk failed: [Errno 5] Input/output error" in disk.writer.trouble
 
 
-def test_closing_writes_the_queued_entries(disk: Disk) -> None:
+def test_close_flushes_queued_entries(disk: Disk) -> None:
     for number in range(1_000):
         disk.put(number)
     disk.writer.close()
@@ -253,7 +253,7 @@ def test_entry_with_empty_fields_or_a_reserved_category_is_rejected(
         node.log.write(category, action)
 
 
-def test_writing_in_a_fork_is_rejected(node: LoggingNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_write_from_a_forked_child_is_rejected(node: LoggingNode, monkeypatch: pytest.MonkeyPatch) -> None:
     mine = os.getpid()
     monkeypatch.setattr(os, "getpid", lambda: mine + 1)
     with pytest.raises(Rejected, match="fork"):
@@ -262,7 +262,7 @@ def test_writing_in_a_fork_is_rejected(node: LoggingNode, monkeypatch: pytest.Mo
     assert node.log.status()["last"] == 0
 
 
-def test_numbering_continues_after_the_log_was_disabled(node: LoggingNode) -> None:
+def test_sequence_numbers_continue_after_the_log_is_reenabled(node: LoggingNode) -> None:
     node.decided(3)
     node.local.set("local/maillog/enabled", False)
     node.decided(5)
@@ -287,7 +287,7 @@ def test_settings_are_validated_before_they_are_stored(node: LoggingNode) -> Non
         node.local.delete("local/maillog/keep_days")
 
 
-def test_settings_apply_at_once(node: LoggingNode) -> None:
+def test_settings_changes_take_effect_immediately(node: LoggingNode) -> None:
     node.local.set("local/maillog/file_bytes", 64 * 1024)
     node.local.set("local/maillog/keep_bytes", 128 * 1024)
     for _ in range(20):
@@ -297,7 +297,7 @@ def test_settings_apply_at_once(node: LoggingNode) -> None:
     assert int(str(node.log.status()["bytes"])) < 3 * 64 * 1024 + 40_000
 
 
-def test_settings_of_another_version_are_ignored(tmp_path: Path) -> None:
+def test_unknown_settings_are_ignored(tmp_path: Path) -> None:
     rows = MemoryRows()
     LocalConfig(rows).set("local/maillog/of_tomorrow", 1)
     log = MailLog(tmp_path / "maillog", LocalConfig(rows), FACTS)
@@ -307,7 +307,7 @@ def test_settings_of_another_version_are_ignored(tmp_path: Path) -> None:
     log.close()
 
 
-def test_an_unreadable_folder_does_not_prevent_the_start(tmp_path: Path) -> None:
+def test_unreadable_log_directory_does_not_prevent_startup(tmp_path: Path) -> None:
     (tmp_path / "maillog").write_text("a file")
     log = MailLog(tmp_path / "maillog", LocalConfig(MemoryRows()), FACTS)
     log.decided(MAIL, VERDICT, "policy")
@@ -336,7 +336,7 @@ def test_status_tolerates_a_concurrently_deleted_file(node: LoggingNode, monkeyp
     assert node.log.status()["last"] == 3
 
 
-def test_closing_leaves_no_threads(tmp_path: Path) -> None:
+def test_close_leaks_no_threads(tmp_path: Path) -> None:
     before = set(threading.enumerate())
     nodes = []
     for _ in range(3):
@@ -423,7 +423,7 @@ class MutatingQueue(deque[Any]):
         raise RuntimeError("deque mutated during iteration")
 
 
-def test_the_queue_may_grow_while_it_is_written(disk: Disk) -> None:
+def test_writer_tolerates_queue_growth_during_a_write(disk: Disk) -> None:
     disk.writer._queue = MutatingQueue()
     for number in range(500):
         disk.put(number)
@@ -445,7 +445,7 @@ def test_unexpected_exception_drops_only_the_current_entries(disk: Disk, monkeyp
     assert disk.writer.trouble == ""
 
 
-def test_entries_wait_until_a_thread_can_start(disk: Disk) -> None:
+def test_entries_stay_queued_until_the_writer_thread_can_start(disk: Disk) -> None:
     with no_more_threads():
         disk.put(1)
         assert "new thread" in disk.writer.trouble
@@ -457,7 +457,7 @@ def test_entries_wait_until_a_thread_can_start(disk: Disk) -> None:
     assert disk.writer.trouble == ""
 
 
-def test_a_writer_without_a_thread_can_be_closed(tmp_path: Path) -> None:
+def test_close_succeeds_when_the_writer_thread_never_started(tmp_path: Path) -> None:
     made = Disk(tmp_path / "log")
     with no_more_threads():
         made.writer.put(1)

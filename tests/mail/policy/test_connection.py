@@ -20,7 +20,7 @@ def test_reading_pauses_while_the_client_does_not_read_its_answers():
     assert connection.events() == EPOLLIN
 
 
-def test_requests_before_the_end_of_the_stream_are_checked_one_by_one():
+def test_requests_received_before_eof_are_processed_sequentially():
     asked = []
     connection = PolicyConnection(None, lambda _, attributes: asked.append(attributes), 0.0)
     connection.data_received(REQUEST * 2, 0.0)

@@ -30,7 +30,7 @@ def test_socket_in_the_queue_directory_gets_a_relative_path(queue: Path, caplog:
     assert caplog.records == []
 
 
-def test_the_queue_directory_may_be_reached_through_a_link(queue: Path, tmp_path: Path) -> None:
+def test_queue_directory_can_be_reached_through_a_symlink(queue: Path, tmp_path: Path) -> None:
     (tmp_path / "disk").mkdir()
     queue.symlink_to(tmp_path / "disk")
     for folder in (queue, tmp_path / "disk"):
@@ -49,18 +49,18 @@ def test_socket_outside_the_queue_directory_keeps_its_path_with_a_warning(
     assert f"--policy unix:{queue}/private/raftcluster" in record.getMessage()
 
 
-def test_an_internet_address_is_kept(queue: Path) -> None:
+def test_inet_address_is_left_unchanged(queue: Path) -> None:
     assert to_smtpd_address("inet:127.0.0.1:10023") == "inet:127.0.0.1:10023"
 
 
 @pytest.mark.parametrize("script", ["echo /wrong; exit 1", "exit 0"])
-def test_the_queue_directory_is_postfixs_default_when_postconf_reports_none(
+def test_default_queue_directory_is_used_when_postconf_reports_none(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str
 ) -> None:
     postconf(tmp_path, monkeypatch, script)
     assert queue_directory() == QUEUE_DIRECTORY
 
 
-def test_the_queue_directory_is_postfixs_default_without_postconf(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_default_queue_directory_is_used_when_postconf_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shutil.which", lambda *_, **__: None)
     assert queue_directory() == QUEUE_DIRECTORY

@@ -56,7 +56,7 @@ def test_postfix_request_is_parsed() -> None:
     assert len(request) == 13
 
 
-def test_a_connection_carries_many_requests() -> None:
+def test_multiple_requests_on_one_connection_are_parsed() -> None:
     parser = Parser()
     assert not parser.is_unfinished
     parser.feed(POSTFIX * 3 + b"request=")
@@ -70,7 +70,7 @@ stream = st.lists(st.one_of(line, st.just(b""), st.binary(max_size=8), st.just(P
 
 @pytest.mark.slow
 @given(stream, st.lists(st.integers(0, 10_000), max_size=20))
-def test_fragmentation_does_not_change_the_requests(data: bytes, places: list[int]) -> None:
+def test_fragmented_input_yields_the_same_requests(data: bytes, places: list[int]) -> None:
     whole = parse([data])
     assert parse(cut(data, places)) == whole
     assert parse([bytes([byte]) for byte in data]) == whole
@@ -88,7 +88,7 @@ def test_text_values_are_preserved(attributes: dict[str, str], places: list[int]
 
 
 @given(st.binary().filter(lambda value: b"\n" not in value))
-def test_any_value_becomes_encodable_text(value: bytes) -> None:
+def test_arbitrary_attribute_bytes_decode_to_valid_unicode(value: bytes) -> None:
     (request,), trouble = parse([b"sender=" + value + b"\n\n"])
     assert trouble is None
     request["sender"].encode()
@@ -110,7 +110,7 @@ def test_invalid_utf8_is_escaped() -> None:
         ((b"a=" + b"x" * 8000 + b"\n") * 9, "a request longer"),
     ],
 )
-def test_malformed_input_ends_the_connection_after_earlier_requests(data: bytes, words: str) -> None:
+def test_requests_preceding_malformed_input_are_parsed_before_the_error(data: bytes, words: str) -> None:
     requests, trouble = parse([POSTFIX + data])
     assert len(requests) == 1
     assert trouble is not None
@@ -119,7 +119,7 @@ def test_malformed_input_ends_the_connection_after_earlier_requests(data: bytes,
 
 
 @given(st.lists(st.integers(0, 2 * len(POSTFIX))), st.randoms())
-def test_any_line_may_end_in_cr_lf(places: list[int], chance: Random) -> None:
+def test_crlf_line_endings_are_accepted(places: list[int], chance: Random) -> None:
     mixed = b"".join(line + chance.choice([b"\n", b"\r\n"]) for line in (2 * POSTFIX).splitlines())
     assert parse(cut(mixed, places)) == parse([2 * POSTFIX])
 
@@ -134,7 +134,7 @@ def test_parser_keeps_failing_after_an_error() -> None:
 
 
 @given(st.lists(st.binary(min_size=1, max_size=9000), max_size=40))
-def test_the_buffer_is_bounded(pieces: list[bytes]) -> None:
+def test_parser_buffer_is_bounded(pieces: list[bytes]) -> None:
     parser = Parser()
     for piece in pieces:
         parser.feed(piece)
@@ -160,7 +160,7 @@ def test_response_is_an_action_line_followed_by_a_blank_line() -> None:
 
 
 @pytest.mark.parametrize("action", ["", "DUNNO\n\naction=OK", "a\rb", "a\0b", "\ud800"])
-def test_a_response_that_would_break_the_protocol_is_refused(action: str) -> None:
+def test_response_that_would_violate_the_protocol_is_rejected(action: str) -> None:
     with pytest.raises(ValueError):
         response(action)
 

@@ -90,7 +90,7 @@ def listen(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 # --- decisions
 
 
-def test_training_mode_answers_dunno(host: LocalHost, serve: Serve) -> None:
+def test_server_answers_dunno_in_training_mode(host: LocalHost, serve: Serve) -> None:
     Greylist(host).configure({"training": True})
     server = serve(host)
     with PolicyClient(server.address) as client:
@@ -100,7 +100,7 @@ def test_training_mode_answers_dunno(host: LocalHost, serve: Serve) -> None:
     assert (server.stats()["pass"], server.stats()["training"]) == (2, 1)
 
 
-def test_allowed_client_name_is_answered_with_dunno(host: LocalHost, serve: Serve) -> None:
+def test_server_answers_dunno_for_an_allowlisted_client_name(host: LocalHost, serve: Serve) -> None:
     Greylist(host).lists.add("allow", "client-name", "mail.example.net")
     with PolicyClient(serve(host).address) as client:
         assert client.ask(client_name="mx1.mail.example.net") == "DUNNO"
@@ -130,7 +130,7 @@ def test_header_is_prepended_only_for_the_first_recipient(host: LocalHost, serve
         assert client.ask(recipient="b@example.org", instance="2") == first
 
 
-def test_a_repeated_request_gets_the_same_verdict(host: LocalHost, serve: Serve) -> None:
+def test_repeated_request_gets_the_same_verdict(host: LocalHost, serve: Serve) -> None:
     server = serve(host)
     with PolicyClient(server.address) as client, PolicyClient(server.address) as other:
         first = client.ask(instance="1")
@@ -158,7 +158,7 @@ def test_requests_not_subject_to_greylisting_are_answered_with_dunno(
     assert host.proposals == ("sasl_username" in attributes), "only outgoing mail is stored, as a correspondent"
 
 
-def test_an_invalid_request_is_passed_and_logged(
+def test_invalid_request_is_logged_and_answered_with_dunno(
     host: LocalHost, serve: Serve, caplog: pytest.LogCaptureFixture
 ) -> None:
     with PolicyClient(serve(host).address) as client:
@@ -190,7 +190,7 @@ def test_on_unavailable_setting_decides_the_answer_without_a_quorum(
     ("on_unavailable", "action"),
     [("pass", "DUNNO"), ("local", "DUNNO"), ("defer", "DEFER_IF_PERMIT 4.3.0 Greylisting is temporarily")],
 )
-def test_a_hanging_node_does_not_delay_the_answer(
+def test_server_responds_in_time_when_the_node_hangs(
     slow: SlowHost, serve: Serve, on_unavailable: str, action: str
 ) -> None:
     Greylist(slow).configure({"on_unavailable": on_unavailable})
@@ -254,7 +254,7 @@ def test_many_pipelined_requests_are_all_answered(host: LocalHost, serve: Serve)
         assert [client.answer() for _ in range(20_000)] == ["DUNNO"] * 20_000
 
 
-def test_a_half_closed_client_gets_its_answer(slow: SlowHost, serve: Serve, listen: str) -> None:
+def test_client_gets_a_response_after_half_closing_the_connection(slow: SlowHost, serve: Serve, listen: str) -> None:
     with PolicyClient(serve(slow, listen, deadline=30).address) as client:
         client.send(request())
         client.end()
@@ -264,7 +264,7 @@ def test_a_half_closed_client_gets_its_answer(slow: SlowHost, serve: Serve, list
         assert client.hung_up()
 
 
-def test_connections_are_checked_concurrently(slow: SlowHost, serve: Serve) -> None:
+def test_connections_are_served_concurrently(slow: SlowHost, serve: Serve) -> None:
     address = serve(slow, deadline=30).address
     clients = [PolicyClient(address) for _ in range(50)]
     for number, client in enumerate(clients):
@@ -277,7 +277,7 @@ def test_connections_are_checked_concurrently(slow: SlowHost, serve: Serve) -> N
 
 
 @pytest.mark.parametrize("garbage", [b"GET / HTTP/1.1\r\n\r\n", b"\n", b"x" * 10_000, b"\x16\x03\x01\x00\xa5\n"])
-def test_malformed_requests_are_logged_and_disconnected(
+def test_server_logs_a_malformed_request_and_closes_the_connection(
     host: LocalHost, serve: Serve, listen: str, garbage: bytes, caplog: pytest.LogCaptureFixture
 ) -> None:
     server = serve(host, listen)
@@ -330,7 +330,9 @@ def test_hostile_attribute_values_get_the_documented_response(host: LocalHost, s
         assert other.ask() == FIRST
 
 
-def test_hostile_clients_do_not_fill_the_log(host: LocalHost, serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
+def test_malicious_clients_cannot_flood_the_log(
+    host: LocalHost, serve: Serve, caplog: pytest.LogCaptureFixture
+) -> None:
     server = serve(host)
     for _ in range(50):
         with PolicyClient(server.address) as client:
@@ -356,7 +358,7 @@ def test_client_that_never_finishes_its_request_is_disconnected(
     assert "did not finish its request" in caplog.text
 
 
-def test_an_idle_client_is_disconnected(host: LocalHost, serve: Serve) -> None:
+def test_idle_client_is_disconnected(host: LocalHost, serve: Serve) -> None:
     server = serve(host, idle_seconds=1.0, request_seconds=0.5)
     with PolicyClient(server.address) as client:
         assert client.ask().startswith("DEFER_IF_PERMIT")
@@ -365,7 +367,7 @@ def test_an_idle_client_is_disconnected(host: LocalHost, serve: Serve) -> None:
 
 
 @pytest.mark.slow
-def test_a_policy_client_that_does_not_read_is_disconnected(host: LocalHost, serve: Serve) -> None:
+def test_client_that_does_not_read_responses_is_disconnected(host: LocalHost, serve: Serve) -> None:
     server = serve(host, request_seconds=0.3)
     with PolicyClient(server.address) as client:
 
@@ -376,7 +378,7 @@ def test_a_policy_client_that_does_not_read_is_disconnected(host: LocalHost, ser
         eventually(full)
 
 
-def test_connections_are_bounded(host: LocalHost, serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
+def test_number_of_connections_is_limited(host: LocalHost, serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
     server = serve(host, connections=2)
     with PolicyClient(server.address) as one, PolicyClient(server.address) as two:
         assert one.ask() == two.ask()
@@ -455,7 +457,7 @@ def test_every_request_beyond_the_connection_limit_is_counted(host: LocalHost, s
 # --- addresses
 
 
-def test_closing_disconnects_and_frees_the_address(host: LocalHost, listen: str) -> None:
+def test_close_disconnects_clients_and_releases_the_listen_address(host: LocalHost, listen: str) -> None:
     server = PolicyServer(Greylist(host), listen)
     server.start()
     address = server.address
@@ -470,7 +472,7 @@ def test_closing_disconnects_and_frees_the_address(host: LocalHost, listen: str)
     again.close()
 
 
-def test_closing_answers_pending_requests(slow: SlowHost) -> None:
+def test_pending_requests_are_answered_on_close(slow: SlowHost) -> None:
     server = PolicyServer(Greylist(slow), "inet:127.0.0.1:0", deadline=30)
     server.start()
     with PolicyClient(server.address) as client:
@@ -503,7 +505,7 @@ def test_stale_socket_is_replaced_but_a_regular_file_is_not(host: LocalHost, ser
     assert (tmp_path / "file").read_text() == "kept"
 
 
-def test_an_unexpected_error_ends_only_its_connection(host: LocalHost, serve: Serve, tmp_path: Path) -> None:
+def test_unexpected_error_closes_only_the_affected_connection(host: LocalHost, serve: Serve, tmp_path: Path) -> None:
     server = serve(host, f"unix:{tmp_path}/s", decided=lambda mail, *_: 1 / len(mail.sender))
     with PolicyClient(server.address) as other, socket.socket(socket.AF_UNIX) as client:
         client.settimeout(60)
@@ -604,7 +606,7 @@ def test_bracketed_ipv6_listen_address_is_parsed() -> None:
     assert parse_listen("inet:[::1]:10023") == ("::1", 10023)
 
 
-def test_the_postfix_line_has_the_default_action(host: LocalHost, serve: Serve) -> None:
+def test_suggested_postfix_config_line_includes_the_default_action(host: LocalHost, serve: Serve) -> None:
     server = serve(host)
     assert server.postfix_line() == f"check_policy_service {{ {server.address}, timeout=5s, default_action=DUNNO }}"
     Greylist(host).configure({"on_unavailable": "defer"})

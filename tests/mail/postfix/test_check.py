@@ -31,25 +31,25 @@ GREYLISTING = f"{RECIPIENTS} = {OWN_CLIENTS}, {ASK}"
         ("", "127.0.0.1:10023 inet n - n - - smtpd", "127.0.0.1:10023/inet"),
     ],
 )
-def test_policy_port_conflict_is_reported_by_check_and_lines(main, master, setting, tmp_path):
+def test_check_and_lines_commands_report_a_policy_port_conflict(main, master, setting, tmp_path):
     assert PostfixDirectory(tmp_path, f"{GREYLISTING}\n{main}", master).findings(*POLICY) == [("error", setting)]
     assert "give the node a free port" in PostfixDirectory(tmp_path, main, master).command("lines", *POLICY).stderr
 
 
-def test_a_filter_on_another_host_may_have_the_same_port(tmp_path):
+def test_remote_content_filter_on_the_same_port_is_not_a_conflict(tmp_path):
     site = PostfixDirectory(tmp_path, f"{GREYLISTING}\ncontent_filter = smtp:[scanner.example]:10023")
     assert site.findings("--policy", "0.0.0.0:10023") == []
 
 
 @pytest.mark.parametrize("name", ["check_relay_domains", "permit_naked_ip_address", "reject_maps_rbl"])
-def test_a_removed_restriction_is_an_error_since_postfix_3_9(name, tmp_path):
+def test_obsolete_restriction_is_an_error_from_postfix_3_9_onward(name, tmp_path):
     assert PostfixDirectory(tmp_path, f"{GREYLISTING}, {name}\nmail_version = 3.8.6").findings(*POLICY) == []
     assert PostfixDirectory(tmp_path, f"{GREYLISTING}, {name}\nmail_version = 3.9.0").findings(*POLICY) == [
         ("error", RECIPIENTS)
     ]
 
 
-def test_remarks_leave_the_exit_code_at_0(tmp_path):
+def test_check_exits_0_when_findings_are_only_informational(tmp_path):
     others = "check_policy_service inet:10030, check_recipient_access socketmap:unix:private/maps:mailboxes"
     main = f"postscreen_pipelining_enable = yes\n{RECIPIENTS} = {OWN_CLIENTS}, {others}, {ASK}"
     done = PostfixDirectory(tmp_path, main, POSTSCREEN).command("check", *POLICY)
@@ -67,7 +67,7 @@ def test_remarks_leave_the_exit_code_at_0(tmp_path):
         f"smtpd_sasl_auth_enable = yes\nsmtpd_sender_restrictions = permit_mynetworks, {ASK}",
     ],
 )
-def test_no_remarks_on_correspondents_or_deep_tests_when_they_do_not_apply(main, tmp_path):
+def test_check_omits_irrelevant_notes_about_correspondents_and_deep_protocol_tests(main, tmp_path):
     done = PostfixDirectory(tmp_path, f"{GREYLISTING}\n{main}", POSTSCREEN).command("check", *POLICY)
     assert done.returncode == 0
     assert "correspondents" not in done.stdout
@@ -83,7 +83,7 @@ def test_no_remarks_on_correspondents_or_deep_tests_when_they_do_not_apply(main,
         ("inet, !smtp/inet", []),
     ],
 )
-def test_the_first_matching_pattern_decides_whether_a_service_is_disabled(disabled, enabled, tmp_path):
+def test_first_matching_master_service_disable_pattern_wins(disabled, enabled, tmp_path):
     PostfixDirectory(tmp_path, f"master_service_disable = {disabled}")
     assert [server.name for server in paths.servers(read_configuration(tmp_path))] == enabled
 

@@ -93,7 +93,7 @@ def test_inline_pattern_is_preserved_byte_for_byte(main, master, options, copies
     )
 
 
-def test_tables_that_cannot_be_copied_exactly_are_declined(tmp_path):
+def test_no_commands_are_generated_when_tables_cannot_be_copied_exactly(tmp_path):
     main = f"always_bcc = a@example.org\nown = {SPACED}, {DATABASE}\nvirtual_alias_maps = ${{always_bcc?$own}}"
     done = PostfixDirectory(tmp_path, main).command("lines", *QUARANTINE)
     assert done.stdout == ""
@@ -168,7 +168,7 @@ def test_relay_recipient_table_is_supported_only_if_limited_to_own_domains(table
     assert site.value(RECIPIENTS).endswith(ASK) != is_declined
 
 
-def test_manual_advice_for_an_unsupported_config_passes_the_check(tmp_path):
+def test_following_the_advice_for_an_unsupported_config_passes_the_check(tmp_path):
     main = f"{RELAYING} = permit_auth_destination, {PARTNERS}, reject"
     output = PostfixDirectory(tmp_path, main).command("lines", *POLICY).stderr
     addition, setting = re.search(r"add `(.*?)` by hand at the end of (\w+)", output).groups()
@@ -196,12 +196,12 @@ def test_output_asks_for_a_restart_of_the_content_filter(tmp_path):
     )
 
 
-def test_release_port_disables_sasl_authentication(tmp_path):
+def test_sasl_authentication_is_disabled_on_the_release_port(tmp_path):
     lines = PostfixDirectory(tmp_path, "smtpd_sasl_auth_enable = yes").command("lines", *QUARANTINE).stdout
     assert f"{PORT}/smtpd_sasl_auth_enable=no" in lines
 
 
-def test_no_greylisting_is_added_beside_milter_greylist(tmp_path):
+def test_greylisting_is_not_added_when_milter_greylist_is_configured(tmp_path):
     done = PostfixDirectory(tmp_path, "smtpd_milters = unix:/run/milter-greylist/milter-greylist.sock").command(
         "lines", *POLICY
     )
@@ -209,7 +209,7 @@ def test_no_greylisting_is_added_beside_milter_greylist(tmp_path):
     assert "seems to be another greylister" in done.stderr
 
 
-def test_a_file_with_crlf_gets_the_same_commands(tmp_path):
+def test_crlf_line_endings_do_not_change_the_generated_commands(tmp_path):
     table = "regexp:{\n {/^a  b/ REJECT},\n {/^c/ REJECT}\n }"
     main = f"{RECIPIENTS} =\n permit_mynetworks,\n check_helo_access {table}\n reject_unauth_destination\n"
     expected = PostfixDirectory(tmp_path, main).command("lines", "--json", *POLICY).stdout

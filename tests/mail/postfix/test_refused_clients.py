@@ -39,7 +39,7 @@ def test_config_that_refuses_no_relay_clients_gets_no_warning(tmp_path, main, ma
     assert PostfixDirectory(tmp_path, f"{FORMER}\n{main}", master).findings(*POLICY) == []
 
 
-def test_possibly_intentional_restriction_gets_only_a_remark(tmp_path):
+def test_possibly_intentional_restriction_is_reported_as_informational(tmp_path):
     site = PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, reject_unauth_destination, {ASK}\n{BY_TABLE}")
     done = site.command("check", *POLICY)
     assert f"may refuse clients that relay by `{PARTNERS}`" in done.stdout

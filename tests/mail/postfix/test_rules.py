@@ -139,7 +139,7 @@ def test_broken_quarantine_config_is_detected_and_repaired(change: str, expected
     assert site.findings(*QUARANTINE) == []
 
 
-def test_config_from_the_0_2_manual_is_detected_and_replaced(tmp_path: Path) -> None:
+def test_config_recommended_by_release_0_2_is_detected_and_replaced(tmp_path: Path) -> None:
     main = f"""{RSPAMD}virtual_transport = lmtp:inet:127.0.0.1:24
 milter_header_checks = regexp:{{ {{/^X-Spam: Yes/ FILTER lmtp:inet:127.0.0.1:9779}} }}
 lmtp_destination_recipient_limit = 1000"""
@@ -223,7 +223,7 @@ def test_invalid_options_or_config_print_an_error_and_no_commands(
     assert done.stdout == ""
 
 
-def test_a_host_without_postfix_has_no_finding(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_without_postfix_reports_no_problems(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setattr(postconf, "SYSTEM_PATH", str(tmp_path))
     done = run(tmp_path, "postfix", "check", *POLICY, *QUARANTINE)
@@ -305,7 +305,7 @@ def test_check_lists_verified_and_unverified_items(tmp_path):
     assert "Postfix is not running" in unjudged
 
 
-def test_problems_in_config_generated_by_0_3_are_detected(tmp_path):
+def test_problems_in_config_generated_by_release_0_3_are_detected(tmp_path):
     main = f"""{RSPAMD}content_filter = smtp:[127.0.0.1]:10024
 {RECIPIENTS} = {OWN_CLIENTS}, reject_unauth_destination, {ASK}
 {MAIN_LINES.replace("X-Spam: ", "X-Spam(-Flag)?:[[:space:]]*")}"""
@@ -330,7 +330,7 @@ def test_relay_warning_mentions_a_table_that_may_permit_the_clients(tmp_path):
     assert problem.endswith(f"refuses them, unless `{other}` permits them, too.")
 
 
-def test_two_instances_with_one_port_for_released_mail_are_an_error(tmp_path, monkeypatch):
+def test_sharing_a_release_port_between_postfix_instances_is_an_error(tmp_path, monkeypatch):
     monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
     (tmp_path / "second").mkdir()
     first = PostfixDirectory(

@@ -85,7 +85,7 @@ def application(host: LocalHost) -> MailApplication:
     return MailApplication(host)
 
 
-def test_a_message_is_released_on_another_node(host: LocalHost, application: MailApplication) -> None:
+def test_message_can_be_released_from_another_node(host: LocalHost, application: MailApplication) -> None:
     other = MailApplication(host)
     ident = application.capture()
     (row,) = other.quarantine.list().messages
@@ -114,7 +114,7 @@ def test_a_message_is_released_on_another_node(host: LocalHost, application: Mai
     assert application.delivered == []
 
 
-def test_release_retried_with_the_same_request_id_takes_a_new_claim(
+def test_release_retried_with_the_same_request_id_acquires_a_new_claim(
     host: LocalHost, application: MailApplication
 ) -> None:
     other = MailApplication(host)
@@ -138,7 +138,7 @@ def test_release_retried_with_the_same_request_id_takes_a_new_claim(
     assert other.delivered == []
 
 
-def test_a_refused_release_does_not_change_the_ids_of_later_commands(application: MailApplication) -> None:
+def test_rejected_release_does_not_shift_the_request_ids_of_later_commands(application: MailApplication) -> None:
     ident = application.capture()
     spam = application.capture()
     with once(bytes(16)):
@@ -179,7 +179,7 @@ def test_release_accepts_no_address_parameter() -> None:
         assert list(parameters) == ["self", "id", "number", "author", "again", "claim", "deadline"]
 
 
-def test_a_failed_release_can_be_repeated(application: MailApplication) -> None:
+def test_failed_release_can_be_retried(application: MailApplication) -> None:
     ident = application.capture()
 
     def fail() -> str:
@@ -195,7 +195,7 @@ def test_a_failed_release_can_be_repeated(application: MailApplication) -> None:
 
 
 @pytest.mark.parametrize("field", range(8))
-def test_an_altered_record_is_not_released(host: LocalHost, application: MailApplication, field: int) -> None:
+def test_release_rejects_a_tampered_record(host: LocalHost, application: MailApplication, field: int) -> None:
     ident = application.capture()
     rows = host.tables["quarantine"].rows[MESSAGES]
     ((key, row),) = rows.items()
@@ -214,7 +214,7 @@ def test_an_altered_record_is_not_released(host: LocalHost, application: MailApp
     assert application.quarantine.show(ident).recipients[0].state == "held", "nothing was claimed"
 
 
-def test_a_record_under_another_id_is_not_released(host: LocalHost, application: MailApplication) -> None:
+def test_release_rejects_a_record_stored_under_the_wrong_id(host: LocalHost, application: MailApplication) -> None:
     ids = [application.capture(reason=reason) for reason in ("one", "two")]
     rows = host.tables["quarantine"].rows[MESSAGES]
     first, second = (bytes.fromhex(ident) for ident in ids)
@@ -225,7 +225,7 @@ def test_a_record_under_another_id_is_not_released(host: LocalHost, application:
 
 
 @pytest.mark.parametrize("message", [MESSAGE + b"x", MESSAGE[:-1], MESSAGE.replace(b"hello", b"hullo"), b""])
-def test_an_altered_message_is_not_released(application: MailApplication, message: bytes) -> None:
+def test_release_rejects_a_tampered_message(application: MailApplication, message: bytes) -> None:
     ident = application.capture()
     application.store["ref/1"] = message
     with pytest.raises(Tampered, match="message is not what was captured"):
@@ -258,7 +258,7 @@ def test_keys_can_be_rotated(host: LocalHost, application: MailApplication) -> N
         assert "short" not in str(caught.value)
 
 
-def test_the_key_is_never_stored_or_logged(
+def test_quarantine_key_is_never_stored_or_logged(
     host: LocalHost, application: MailApplication, caplog: pytest.LogCaptureFixture
 ) -> None:
     commands: list[Any] = []
@@ -295,7 +295,7 @@ def test_unknown_ids_and_recipients_raise_descriptive_errors(application: MailAp
     assert application.quarantine.show(ident).recipients[0].claims == 0
 
 
-def test_too_large_messages_are_rejected_before_they_are_proposed(
+def test_oversized_messages_are_rejected_before_they_are_proposed(
     host: LocalHost, application: MailApplication
 ) -> None:
     for wrong in (
@@ -340,7 +340,9 @@ def test_capture_is_idempotent_and_rejected_when_the_quarantine_is_full(
     assert application.capture()
 
 
-def test_a_claim_with_an_unknown_outcome_delivers_nothing(host: LocalHost, application: MailApplication) -> None:
+def test_message_is_not_delivered_when_the_claim_outcome_is_unknown(
+    host: LocalHost, application: MailApplication
+) -> None:
     ident = application.capture()
     propose = host.propose
 
@@ -371,7 +373,7 @@ def test_delivery_result_is_retried_until_committed(host: LocalHost, application
     assert application.quarantine.release(ident, 1).state == "delivered"
 
 
-def test_an_outcome_that_is_never_committed_raises_outcome_unknown(
+def test_release_raises_outcome_unknown_if_the_result_is_never_committed(
     host: LocalHost, application: MailApplication
 ) -> None:
     ident = application.capture()
@@ -390,7 +392,7 @@ def test_an_outcome_that_is_never_committed_raises_outcome_unknown(
 
 @pytest.mark.parametrize("fault", ["the message expires", "the node stops answering"])
 @pytest.mark.parametrize("call", ["release", "release_many", "release_alone"])
-def test_a_delivery_is_reported_even_if_the_new_state_cannot_be_read(
+def test_release_reports_delivery_even_if_the_new_state_cannot_be_read(
     host: LocalHost, monkeypatch: pytest.MonkeyPatch, call: str, fault: str
 ) -> None:
     def unavailable(*arguments: Any, **options: Any) -> None:
@@ -420,7 +422,7 @@ def test_a_delivery_is_reported_even_if_the_new_state_cannot_be_read(
     assert application.delivered == [(b"box@example.test", MESSAGE)]
 
 
-def test_async_api_captures_lists_and_releases(application: MailApplication) -> None:
+def test_async_api_can_capture_list_and_release_messages(application: MailApplication) -> None:
     async def work() -> None:
         ident = await application.quarantine.acapture(envelope(), **capture_arguments())
         assert [each.id for each in (await application.quarantine.alist()).messages] == [ident]

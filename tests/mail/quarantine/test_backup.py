@@ -127,7 +127,7 @@ def test_verify_detects_corruption_in_backed_up_mail(node: Node, tmp_path: Path)
             raftcluster.backup.verify(tmp_path / "backup")
 
 
-def test_a_schedule_keeps_its_last_complete_backup_beside_an_incomplete_one(
+def test_retention_keeps_the_last_complete_backup_when_the_newest_is_incomplete(
     node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def wait_for(*endings: str) -> None:
@@ -158,7 +158,7 @@ def test_a_schedule_keeps_its_last_complete_backup_beside_an_incomplete_one(
 
 
 @pytest.mark.parametrize("way", ["copied", "rejoined"])
-def test_mail_newer_than_the_backup_is_set_aside_with_an_alarm(
+def test_restore_preserves_mail_newer_than_the_backup_and_raises_an_alarm(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
 ) -> None:
     monkeypatch.setattr(former_mail, "LOOK_SECONDS", 0.1)

@@ -44,7 +44,9 @@ def offer(host: Host, sender: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_command_suggested_by_the_full_alarm_resolves_each_limit(host: Host, caplog: pytest.LogCaptureFixture) -> None:
+def test_command_suggested_by_the_quarantine_full_alarm_works_for_each_limit(
+    host: Host, caplog: pytest.LogCaptureFixture
+) -> None:
     done = run(host.path, "quarantine", "settings", "messages=1", "retention=2W", "--reason", "a trial")
     assert done.stdout.split() == ["retention", "14d", "messages", "1", "when_full", "wait"]
     oldest = host.hold()
@@ -88,7 +90,7 @@ def test_command_suggested_by_the_full_alarm_resolves_each_limit(host: Host, cap
     }
 
 
-def test_many_messages_are_released_and_discarded_after_confirmation(host: Host) -> None:
+def test_bulk_release_and_discard_proceed_after_confirmation(host: Host) -> None:
     shared = host.hold(MESSAGE, "<a@example.net>", ANN, BOB)
     infected = host.hold(b"X-Virus-Status: Infected\r\n\r\n", "<a@example.net>", ANN)
     others = [host.hold(MESSAGE, f"<{name}@example.com>", "<joann@example.org>") for name in "bc"]
@@ -118,7 +120,7 @@ def test_many_messages_are_released_and_discarded_after_confirmation(host: Host)
     assert host.listed() == [shared]
 
 
-def test_invalid_arguments_release_and_discard_nothing(host: Host) -> None:
+def test_release_and_discard_do_nothing_with_invalid_arguments(host: Host) -> None:
     held = host.hold(MESSAGE, "<a@example.net>", ANN, BOB, "<carl@example.org>")
 
     done = run(host.path, "quarantine", "release", held, "1", "2", "--yes")

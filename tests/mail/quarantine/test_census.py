@@ -66,7 +66,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[HoldingNod
         yield HoldingNodes(cluster, stack)
 
 
-def test_verify_reports_damaged_and_lost_messages(site: HoldingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_verify_reports_corrupt_and_lost_messages(site: HoldingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     mended, lost, ruined = site.ids
     assert site.verify()[1]["hosts"] == {name: {"intact": 3} for name in site.names}
     assert site.intact(lost) == "yes"
@@ -120,7 +120,7 @@ def test_host_with_a_smaller_size_limit_does_not_evict_cluster_mail(site: Holdin
     assert "give all hosts the same --quarantine-size" in small.status()["alarms"]["quarantine-full"]
 
 
-def test_the_files_of_a_host_of_version_0_2_count_as_unchecked(
+def test_files_on_a_host_running_release_0_2_are_reported_as_unchecked(
     site: HoldingNodes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     send = Stream.send

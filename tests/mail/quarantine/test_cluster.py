@@ -60,7 +60,7 @@ def captured(node: Node) -> str:
     return node.quarantine.capture(envelope, **ABOUT, reference="1.eml")  # type: ignore[arg-type]
 
 
-def test_concurrent_releases_on_all_nodes_deliver_once_through_a_change_of_leader(
+def test_concurrent_releases_on_all_nodes_deliver_once_across_a_leader_change(
     cluster: Cluster, server: SmtpServer, tmp_path: Path
 ) -> None:
     ident = captured(cluster.nodes[0])
@@ -117,7 +117,7 @@ def test_concurrent_releases_on_all_nodes_deliver_once_through_a_change_of_leade
     assert report.verdict == "sound", report
 
 
-def test_captured_messages_survive_the_loss_of_the_quorum(cluster: Cluster, server: SmtpServer) -> None:
+def test_captured_messages_survive_quorum_loss(cluster: Cluster, server: SmtpServer) -> None:
     ident = captured(cluster.nodes[2])
     cluster.stop(0)
     cluster.stop(1)
@@ -202,7 +202,7 @@ def release_when_the_claim_has_ended(node: Served, ident: str, until: int) -> di
     return done
 
 
-def test_another_node_delivers_after_the_claim_of_a_killed_node_has_ended(
+def test_another_node_delivers_the_message_after_a_killed_nodes_claim_expires(
     gateways: ServedCluster, server: SmtpServer
 ) -> None:
     ident, other, until = release_and_kill(gateways, server, "DATA")
@@ -216,7 +216,9 @@ def test_another_node_delivers_after_the_claim_of_a_killed_node_has_ended(
     assert caught.value.code == "quarantine-delivered"
 
 
-def test_a_kill_between_answer_and_commit_delivers_at_most_twice(gateways: ServedCluster, server: SmtpServer) -> None:
+def test_crash_between_delivery_and_commit_causes_at_most_one_duplicate(
+    gateways: ServedCluster, server: SmtpServer
+) -> None:
     """The only way to a second delivery: see the quarantine's DESIGN.md."""
     ident, other, until = release_and_kill(gateways, server, ".")
     done = release_when_the_claim_has_ended(other, ident, until)

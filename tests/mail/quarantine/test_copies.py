@@ -89,7 +89,7 @@ def fail_transfers(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return attempts
 
 
-def test_copies_reach_running_returning_and_rejoined_members_from_any_member(cluster: Cluster) -> None:
+def test_messages_are_replicated_to_running_restarted_and_rejoined_members(cluster: Cluster) -> None:
     first = hold(cluster[0], "large", os.urandom(limits.FRAME_BYTES))
     wait_for_copies(cluster, first)
     cluster.stop(2)
@@ -109,7 +109,7 @@ def test_copies_reach_running_returning_and_rejoined_members_from_any_member(clu
     assert sorted(os.listdir(cluster.path(2) / "quarantine")) == sorted(ids)
 
 
-def test_a_missing_or_damaged_file_is_replaced_by_an_intact_copy_only(cluster: Cluster) -> None:
+def test_missing_or_corrupt_file_is_repaired_only_from_an_intact_copy(cluster: Cluster) -> None:
     ident = hold(cluster[0], "genuine")
     wait_for_copies(cluster, ident)
     files = [store(node).folder / ident for node in cluster]
@@ -152,7 +152,7 @@ def test_member_without_a_quarantine_is_skipped_and_a_full_member_reads_remotely
 
 
 @pytest.mark.parametrize("cause", ["failure", "loss"])
-def test_uncopied_or_lost_message_raises_an_alarm(
+def test_unreplicated_or_lost_message_raises_an_alarm(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, cause: str
 ) -> None:
     def alarm() -> str:
@@ -366,7 +366,9 @@ def test_copy_in_progress_does_not_affect_readiness(cluster: Cluster, monkeypatc
     assert [copies_alarm(node) for node in cluster] == ["", "", ""]
 
 
-def test_a_running_host_that_falls_behind_is_not_ready(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_becomes_unready_when_message_replication_falls_behind(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     wait_until_ready(*cluster)
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_COPY_SECONDS", 0.3)
     with monkeypatch.context() as broken:
@@ -421,7 +423,9 @@ def test_unreachable_message_blocks_readiness_only_if_it_predates_the_join(
     wait_until_ready(*cluster)
 
 
-def test_the_host_with_the_only_copy_raises_the_alarm(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_with_the_only_copy_of_a_message_raises_an_alarm(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def health() -> str:
         return str(NodeHealth.from_status(cluster[2].status()))
 

@@ -36,7 +36,7 @@ def deliver(server: SmtpServer, made: Envelope, number: int, message: bytes = ME
     return SmtpDelivery(server.connect)(made, made.recipients[number - 1], message, lambda: left)
 
 
-def test_a_message_is_sent_unchanged_to_one_recipient(server: SmtpServer) -> None:
+def test_message_is_sent_unchanged_to_one_recipient(server: SmtpServer) -> None:
     assert deliver(server, envelope(), 2) == "250 2.0.0 taken"
     (session,) = server.sessions
     assert session.commands[1:3] == [
@@ -47,13 +47,13 @@ def test_a_message_is_sent_unchanged_to_one_recipient(server: SmtpServer) -> Non
     assert session.data.count(b"\r\n..") == 3, "dots are doubled"
 
 
-def test_null_sender_is_delivered_to_a_server_without_extensions() -> None:
+def test_null_sender_mail_is_delivered_to_a_server_without_smtp_extensions() -> None:
     with SmtpServer("HELP") as server:
         deliver(server, envelope(""), 2)
         assert server.sessions[0].commands[1:3] == [b"MAIL FROM:<>", b'RCPT TO:<"odd one"@example.org>']
 
 
-def test_non_ascii_needs_the_servers_extensions(server: SmtpServer) -> None:
+def test_non_ascii_mail_requires_smtp_extension_support(server: SmtpServer) -> None:
     made = Envelope("bücher@example.net")
     made.rcpt(b"latin\xe9@example.org", orcpt="utf-8;bücher@example.org")
     deliver(server, made, 1, "Subject: ü\r\n\r\n".encode())
@@ -69,7 +69,7 @@ def test_non_ascii_needs_the_servers_extensions(server: SmtpServer) -> None:
 
 
 @pytest.mark.parametrize("message", [b"", b"no end", b"a\n.\nb\r\n", b"a\rb\r\n", b"a\r\n.\n\r\n"])
-def test_messages_with_bare_line_ends_are_not_sent(server: SmtpServer, message: bytes) -> None:
+def test_messages_with_bare_cr_or_lf_are_not_sent(server: SmtpServer, message: bytes) -> None:
     with pytest.raises(DeliveryFailed, match=r"CRLF|last line"):
         deliver(server, envelope(), 1, message)
     assert server.sessions == []
@@ -150,7 +150,7 @@ def test_final_reply_has_a_ten_minute_timeout(server: SmtpServer) -> None:
     assert connection.gettimeout() == 600
 
 
-def test_smtputf8_is_asked_for_only_if_an_address_or_the_header_needs_it() -> None:
+def test_smtputf8_is_requested_only_if_an_address_or_header_needs_it() -> None:
     made = Envelope("a@example.net", smtputf8=True)
     made.rcpt("b@example.org")
     made.rcpt("ü@example.org")
@@ -179,7 +179,7 @@ def test_only_postfix_delivery_renames_the_spam_header(server: SmtpServer) -> No
         ("a@example.net", True, "SMTPUTF8", " SMTPUTF8"),
     ],
 )
-def test_postfix_gets_the_clients_declaration_of_smtputf8(
+def test_clients_smtputf8_flag_is_forwarded_to_postfix(
     sender: str, was_declared: bool, offered: str, parameters: str
 ) -> None:
     made = Envelope(sender, smtputf8=was_declared)

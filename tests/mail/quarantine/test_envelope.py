@@ -110,7 +110,7 @@ def test_invalid_mail_parameters_are_rejected(parameters: dict[str, str]) -> Non
     assert Envelope("a@example.net", ret="hdrs", envid="QQ314159").ret == "HDRS"
 
 
-def test_recipients_are_bounded() -> None:
+def test_number_of_recipients_is_limited() -> None:
     envelope = Envelope("")
     for number in range(quarantine_limits.QUARANTINE_RECIPIENTS):
         envelope.rcpt(f"r{number}@example.org")

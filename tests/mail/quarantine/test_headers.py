@@ -57,7 +57,7 @@ def test_japanese_subject_supports_windows_extension_characters() -> None:
     assert subject(word("ISO-2022-JP", b"\xffab\x1b$B\x2d")) == "\ufffdab\ufffd"
 
 
-def test_raw_header_is_decoded_as_utf8_then_body_charset_then_western() -> None:
+def test_raw_header_decoding_tries_utf8_then_the_body_charset_then_a_western_charset() -> None:
     russian = b'Content-Type: text/plain;\r\n charset="koi8-r"'
     assert subject("Счёт".encode(), russian) == "Счёт"
     assert subject("Счёт".encode("koi8-r"), russian) == "Счёт"

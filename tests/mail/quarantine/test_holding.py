@@ -28,7 +28,7 @@ from tests.support.helpers import eventually, free_ports
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
-def test_a_message_is_held_released_to_its_envelope_discarded_and_audited(host: Host) -> None:
+def test_holding_releasing_and_discarding_a_message_works_end_to_end(host: Host) -> None:
     with host.lmtp() as client:
         assert all(map(client.has_extn, ("dsn", "smtputf8", "8bitmime")))
     odd = '<"b> c"@example.org> NOTIFY=NEVER ORCPT=rfc822;Sales+2B1@example.org'
@@ -113,7 +113,7 @@ def test_only_invalid_or_oversized_mail_is_rejected_permanently(host: Host, monk
         assert client.noop()[0] == 250
 
 
-def test_a_full_quarantine_defers_with_an_alarm(host: Host) -> None:
+def test_full_quarantine_defers_mail_and_raises_an_alarm(host: Host) -> None:
     host.start(quarantine_size=len(MESSAGE) * 3 // 2)
     ident = host.hold()
     assert host.keeper.troubles() == {}, "a retry needs no room"
@@ -172,7 +172,7 @@ def test_failed_release_prints_a_helpful_error(host: Host, monkeypatch: pytest.M
     assert f"quarantine show {ident}" in run(host.path, "quarantine", "release", ident, "2").stderr
 
 
-def test_a_released_message_that_comes_back_raises_an_alarm(host: Host) -> None:
+def test_alarm_is_raised_when_a_released_message_loops_back_to_the_quarantine(host: Host) -> None:
     received = f"Received: from {HELO} (localhost [%s])\r\n".encode()
     host.hold(MESSAGE.replace(b"To:", received % b"127.0.0.1" + b"To:"))
     assert host.keeper.troubles() == {}, "only the line of our Postfix counts"
@@ -183,7 +183,7 @@ def test_a_released_message_that_comes_back_raises_an_alarm(host: Host) -> None:
     assert host.server.taken[0].commands[0] == f"ehlo {HELO}".encode()
 
 
-def test_bad_options_are_refused_and_a_stop_closes_connections(host: Host) -> None:
+def test_invalid_options_are_rejected_and_shutdown_closes_connections(host: Host) -> None:
     client = smtplib.LMTP(*host.keeper.receiver.address, local_hostname="mx1", timeout=60)
     host.running.close()
     with pytest.raises(smtplib.SMTPServerDisconnected):
@@ -200,7 +200,7 @@ def test_bad_options_are_refused_and_a_stop_closes_connections(host: Host) -> No
 
 
 @pytest.mark.slow
-def test_quorum_loss_defers_mail_and_fails_releases(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mail_is_deferred_and_releases_fail_without_a_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 2, quarantine=("127.0.0.1", 0)) as cluster:
         leader = cluster.leader()
         (node,) = (each for number, each in cluster.nodes.items() if number != leader)

@@ -54,7 +54,7 @@ def shelf(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[IndexedSh
     made.index.close()
 
 
-def test_search_works_without_the_index_and_reads_only_matches_with_it(shelf: IndexedShelf) -> None:
+def test_index_is_optional_and_limits_search_reads_to_matching_messages(shelf: IndexedShelf) -> None:
     ids = shelf.fill()
     assert shelf.reads_for(ids[4], sender="author4@") == 30
     shelf.index.keep_up()
@@ -124,7 +124,7 @@ def test_message_with_extended_expiry_stays_in_the_index(shelf: IndexedShelf) ->
     assert shelf.reads_for(ident, subject="claimed") == 1
 
 
-def test_a_copy_that_arrives_later_is_found_at_once(shelf: IndexedShelf) -> None:
+def test_message_replicated_late_is_immediately_searchable(shelf: IndexedShelf) -> None:
     ids = shelf.fill()
     files = dict(shelf.files)
     shelf.files.clear()

@@ -24,7 +24,7 @@ INVOICE = (
 ).encode()
 
 
-def test_list_and_show_filter_and_describe_held_mail(host: Host) -> None:
+def test_list_filters_held_mail_and_show_prints_the_details(host: Host) -> None:
     invoice = host.hold(INVOICE, "<0a1b2c@mailer.example>", "<dora+shop@example.org>")
     long = host.hold(b"Subject: " + b"long " * 150 + b"\r\nX-Spam: Yes\r\n\r\nBody\r\n")
     eventually(host.keeper.index.catch_up, what="the index is complete")
@@ -47,7 +47,7 @@ def test_list_and_show_filter_and_describe_held_mail(host: Host) -> None:
 
 
 @pytest.mark.slow
-def test_another_host_finds_the_mail_by_its_header(tmp_path: Path) -> None:
+def test_header_search_finds_mail_quarantined_by_another_host(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2, quarantine=("127.0.0.1", 0)) as cluster:
         assert cluster[0].keeper is not None
         with smtplib.LMTP(*cluster[0].keeper.receiver.address, local_hostname="mx1", timeout=60) as client:
@@ -71,7 +71,7 @@ def test_node_without_a_quarantine_searches_subjects_and_reports_skipped_message
     assert "not searched, because this host does not have them: 1." in done.stderr
 
 
-def test_the_release_of_one_message_warns_of_malware(host: Host) -> None:
+def test_releasing_a_single_message_warns_about_malware(host: Host) -> None:
     infected = host.hold(INVOICE)
     clean = host.hold(b"Subject: Lunch\r\n\r\nBody\r\n")
     warned = run(host.path, "quarantine", "release", infected, "1")

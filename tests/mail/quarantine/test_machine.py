@@ -65,7 +65,7 @@ def cluster() -> QuarantineHost:
     return QuarantineHost()
 
 
-def test_inspect_accepts_valid_rows_and_rejects_damaged_ones(cluster: QuarantineHost) -> None:
+def test_inspect_accepts_valid_rows_and_rejects_corrupt_rows(cluster: QuarantineHost) -> None:
     machine = QuarantineMachine()
     assert all(isinstance(machine, kind) for kind in (StateMachine, Inspectable))
     ident = cluster.capture(1)
@@ -80,7 +80,7 @@ def test_inspect_accepts_valid_rows_and_rejects_damaged_ones(cluster: Quarantine
                 machine.inspect(table, b"\xff" + key, value + b"x")
 
 
-def test_second_claim_is_rejected_with_the_holder_and_expiry(cluster: QuarantineHost) -> None:
+def test_conflicting_claim_error_names_the_holder_and_expiry(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     token = cluster.claim(ident)
     with pytest.raises(Rejected, match=r"claimed by n1\.test until 1750000010000 ms .* for 10 s") as caught:
@@ -97,7 +97,7 @@ def test_second_claim_is_rejected_with_the_holder_and_expiry(cluster: Quarantine
     assert read_release(cluster.rows, message, 1).deliveries == 1
 
 
-def test_a_failed_release_can_be_claimed_again(cluster: QuarantineHost) -> None:
+def test_message_can_be_claimed_again_after_a_failed_release(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     assert cluster.finish(ident, cluster.claim(ident), delivered=False)
     assert cluster.state(ident) == "failed"
@@ -105,7 +105,7 @@ def test_a_failed_release_can_be_claimed_again(cluster: QuarantineHost) -> None:
     assert cluster.state(ident) == "delivered"
 
 
-def test_a_late_delivery_counts_after_its_claim_has_ended(cluster: QuarantineHost) -> None:
+def test_delivery_is_recorded_even_after_the_claim_has_expired(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     first = cluster.claim(ident)
     cluster.now += 9_999
@@ -126,7 +126,7 @@ def test_a_late_delivery_counts_after_its_claim_has_ended(cluster: QuarantineHos
     assert (release.deliveries, release.delivered_by, release.claims) == (2, first, 2)
 
 
-def test_an_outcome_without_a_claim_is_rejected(cluster: QuarantineHost) -> None:
+def test_delivery_result_without_a_claim_is_rejected(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     for token in (0, 1, -1, True, "1", None, 2**70):
         with pytest.raises((Rejected, OverflowError)):
@@ -148,7 +148,7 @@ def test_claim_rejects_unknown_ids_and_recipient_numbers(cluster: QuarantineHost
         cluster.claim(b"x")
 
 
-def test_a_repeated_capture_changes_nothing(cluster: QuarantineHost) -> None:
+def test_capturing_a_message_is_idempotent(cluster: QuarantineHost) -> None:
     cluster.capture(1)
     before = cluster.rows.image()
     cluster.capture(1)
@@ -194,7 +194,7 @@ def test_expired_messages_are_hidden_at_once_and_removed_later(cluster: Quaranti
     assert read_usage(cluster.rows) == (0, 0)
 
 
-def test_a_claimed_message_is_not_discarded(cluster: QuarantineHost) -> None:
+def test_claimed_message_cannot_be_discarded(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     cluster.claim(ident, 2)
     with pytest.raises(Rejected, match="claimed by"):
@@ -203,7 +203,7 @@ def test_a_claimed_message_is_not_discarded(cluster: QuarantineHost) -> None:
     assert cluster.propose("quarantine", ["discard", ident, "admin", "n1.test"])
 
 
-def test_pages_are_limited_in_messages_and_bytes(cluster: QuarantineHost) -> None:
+def test_page_size_is_limited_by_message_count_and_bytes(cluster: QuarantineHost) -> None:
     made = [cluster.capture(number, recipients=20) for number in range(10)]
     for limit, most in ((3, 10_000), (100, 1_000), (1, 1), (100, 10**6)):
         found, after = list[bytes](), b""
@@ -388,7 +388,7 @@ def test_two_replicas_match_a_reference_model() -> None:
     run_state_machine_as_test(Model, settings=settings(settings.default, stateful_step_count=40))
 
 
-def test_only_one_of_two_concurrent_repeat_releases_delivers(cluster: QuarantineHost) -> None:
+def test_two_concurrent_redelivery_requests_deliver_only_once(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     first = cluster.claim(ident)
     cluster.finish(ident, first)

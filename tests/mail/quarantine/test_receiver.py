@@ -297,7 +297,7 @@ def test_large_message_is_deferred_when_disk_space_is_low(receiver: Receiver, mo
     assert receiver.held == []
 
 
-def test_data_needs_a_recipient_and_takes_no_argument(receiver: Receiver) -> None:
+def test_data_command_requires_a_recipient_and_takes_no_argument(receiver: Receiver) -> None:
     client = receiver.connect()
     assert client.docmd("DATA")[0] == 503
     assert send(client, b"first\r\n") == 250
@@ -307,7 +307,7 @@ def test_data_needs_a_recipient_and_takes_no_argument(receiver: Receiver) -> Non
     assert client.docmd("DATA now")[0] == 501
 
 
-def test_pipelined_commands_are_answered_in_their_order(receiver: Receiver) -> None:
+def test_pipelined_commands_are_answered_in_order(receiver: Receiver) -> None:
     client = receiver.connect()
     assert client.has_extn("pipelining")
     group = b"MAIL FROM:<a@example.net>\r\nRCPT TO:<b@example.org>\r\nRCPT TO:<>\r\nRCPT TO:<c@example.org>\r\nDATA\r\n"
@@ -350,7 +350,7 @@ def test_malformed_client_commands_do_not_count_as_node_failures(receiver: Recei
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-def test_a_forked_child_does_not_keep_a_connection_open(receiver: Receiver) -> None:
+def test_forked_child_does_not_keep_a_connection_open(receiver: Receiver) -> None:
     client = receiver.connect()
     child = multiprocessing.get_context("fork").Process(target=signal.pause)
     child.start()

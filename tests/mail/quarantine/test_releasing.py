@@ -110,7 +110,7 @@ def test_truncated_export_fails_with_a_clear_error(host, tmp_path, monkeypatch, 
 
 
 @pytest.mark.slow
-def test_a_worker_of_another_user_cannot_readdress_held_mail(host, tmp_path, monkeypatch):
+def test_worker_running_as_another_user_cannot_redirect_held_mail(host, tmp_path, monkeypatch):
     host.start(workers=tmp_path / "workers.sock")
     held = host.hold()
     envelope = Envelope("a@example.net")

@@ -41,7 +41,7 @@ def test_search_matches_tagged_rewritten_and_idn_forms_of_an_address(
     assert shelf.found(address=term, exact=exact) == [written, received, sent]
 
 
-def test_an_exact_search_finds_no_other_address(shelf: MemoryQuarantine) -> None:
+def test_exact_search_matches_only_the_given_address(shelf: MemoryQuarantine) -> None:
     ident = shelf.hold(recipients=["joann@example.org", "ann@example.org", "ann@example.org.test", "a@faß.example"])
     assert shelf.quarantine.search(recipient="ann@example.org").messages[0].numbers == [1, 2, 3]
     assert shelf.quarantine.search(recipient="ann@example.org", exact=True).messages[0].numbers == [2]
@@ -49,7 +49,7 @@ def test_an_exact_search_finds_no_other_address(shelf: MemoryQuarantine) -> None
     assert shelf.found(recipient="a@fass.example", exact=True) == []
 
 
-def test_a_message_is_found_and_described_by_its_header(shelf: MemoryQuarantine) -> None:
+def test_search_matches_and_returns_message_headers(shelf: MemoryQuarantine) -> None:
     ident = shelf.hold(
         "From: =?utf-8?q?M=C3=BCller?= <billing@supplier.example>",
         "Subject: Fac\u200bture\u00a0: 1\u202f200",
@@ -63,7 +63,7 @@ def test_a_message_is_found_and_described_by_its_header(shelf: MemoryQuarantine)
     assert found.malware is False
 
 
-def test_pages_go_from_the_newest_to_the_oldest_and_show_progress(
+def test_search_pages_are_ordered_newest_first_and_report_progress(
     shelf: MemoryQuarantine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ids = [shelf.hold(f"Subject: number {number}") for number in range(5)]
@@ -76,7 +76,7 @@ def test_pages_go_from_the_newest_to_the_oldest_and_show_progress(
     assert [page.progress for page in pages] == pytest.approx([0, 0.25, 0.5, 0.75, 1], abs=0.01)
 
 
-def test_a_search_counts_the_messages_that_it_could_not_read(shelf: MemoryQuarantine) -> None:
+def test_search_counts_unreadable_messages(shelf: MemoryQuarantine) -> None:
     ident = shelf.hold("From: billing@supplier.example")
     shelf.files.clear()
     assert shelf.quarantine.search(sender="billing@").unread == 1
@@ -97,7 +97,7 @@ def test_malware_check_reads_all_headers_and_verifies_the_message(shelf: MemoryQ
 
 
 @pytest.mark.parametrize(("name", "value"), [("sender", " "), ("subject", 7), ("since", "7d"), ("before", [])])
-def test_invalid_search_term_is_rejected_by_name(shelf: MemoryQuarantine, name: str, value: object) -> None:
+def test_validation_error_names_the_invalid_search_term(shelf: MemoryQuarantine, name: str, value: object) -> None:
     with pytest.raises(Rejected) as raised:
         shelf.found(**{name: value})
     assert raised.value.subject == name

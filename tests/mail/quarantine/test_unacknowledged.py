@@ -63,7 +63,7 @@ def wait_for_later_times(node: Node, probe: Path) -> None:
 
 
 @pytest.mark.parametrize("end", ["stop", "crash"])
-def test_mail_that_was_deferred_without_a_quorum_is_held_once_after_recover(
+def test_mail_deferred_without_a_quorum_is_quarantined_once_after_recovery(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
     deferred = message("deferred")
@@ -101,7 +101,7 @@ def test_mail_that_was_deferred_without_a_quorum_is_held_once_after_recover(
 
 
 @pytest.mark.parametrize("way", ["rejoined", "copied"])
-def test_restore_sets_aside_all_possibly_acknowledged_mail(
+def test_restore_preserves_all_mail_that_may_have_been_acknowledged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
 ) -> None:
     monkeypatch.setattr(former_mail, "LOOK_SECONDS", 0.1)
@@ -134,7 +134,7 @@ def test_restore_sets_aside_all_possibly_acknowledged_mail(
 
 
 @pytest.mark.parametrize("way", ["rejoined", "copied"])
-def test_mail_deferred_before_a_backup_and_accepted_after_it_is_set_aside(tmp_path: Path, way: str) -> None:
+def test_restore_preserves_mail_deferred_before_the_backup_and_accepted_later(tmp_path: Path, way: str) -> None:
     old = tmp_path / "old"
     new = tmp_path / "new"
     retried = message("retried")
@@ -164,7 +164,9 @@ def test_mail_deferred_before_a_backup_and_accepted_after_it_is_set_aside(tmp_pa
         eventually(lambda: "quarantine-former" in node.status()["alarms"])
 
 
-def test_restored_file_of_a_discarded_message_is_not_set_aside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_message_discarded_after_a_restore_is_not_preserved_as_an_orphan(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     # The file then stays, as that of a message does which has expired while the node was down.
     monkeypatch.setattr(Sweeper, "note_discarded", lambda sweeper, unrecorded: None)
     raftcluster.init(tmp_path / "old", cluster="mail", node="mx1", listen=address())
@@ -181,7 +183,7 @@ def test_restored_file_of_a_discarded_message_is_not_set_aside(tmp_path: Path, m
 
 
 @given(st.lists(st.sampled_from(STEPS), max_size=8))
-def test_file_is_marked_until_its_first_acknowledgement(steps: list[str]) -> None:
+def test_unacknowledged_marker_is_cleared_by_the_first_acknowledgement(steps: list[str]) -> None:
     with tempfile.TemporaryDirectory() as folder:
         store = MessageStore(Path(folder, "quarantine"), 100)
         marks = Unacknowledged(store)

@@ -78,7 +78,7 @@ def site() -> WatchedQuarantine:
     return WatchedQuarantine()
 
 
-def test_settings_are_changed_restored_and_audited(site: WatchedQuarantine) -> None:
+def test_settings_changes_are_audited_and_can_be_reverted(site: WatchedQuarantine) -> None:
     site.hold()
     assert site.quarantine.settings() == (30 * 86_400, 100_000, "wait")
     assert site.features == []
@@ -108,7 +108,9 @@ def test_settings_are_changed_restored_and_audited(site: WatchedQuarantine) -> N
         {"size": "5G"},
     ],
 )
-def test_an_invalid_setting_is_refused_and_enables_no_feature(site: WatchedQuarantine, changes: dict[str, Any]) -> None:
+def test_invalid_setting_is_rejected_without_enabling_a_feature_flag(
+    site: WatchedQuarantine, changes: dict[str, Any]
+) -> None:
     with pytest.raises(Rejected, match="give"):
         site.quarantine.configure(changes)
     assert site.features == []
@@ -140,7 +142,7 @@ def test_retention_change_is_fully_applied_in_an_idle_cluster(site: WatchedQuara
     assert newest.expires - newest.captured == 60 * DAY
 
 
-def test_alarm_precedes_the_message_limit_and_a_discard_frees_capacity(site: WatchedQuarantine) -> None:
+def test_alarm_is_raised_near_the_message_limit_and_discarding_frees_capacity(site: WatchedQuarantine) -> None:
     site.quarantine.configure({"messages": 10})
     ids = [site.hold() for _ in range(8)]
     assert site.alarm() == ""
@@ -203,7 +205,7 @@ def store_with(folder: Path, ids: list[str], messages: int) -> MessageStore:
     return store
 
 
-def test_a_full_host_evicts_no_more_than_it_needs(site: WatchedQuarantine, tmp_path: Path) -> None:
+def test_full_host_evicts_only_as_many_messages_as_necessary(site: WatchedQuarantine, tmp_path: Path) -> None:
     ids = [site.hold() for _ in range(25)]
     site.claim(ids[0])
     store = store_with(tmp_path, ids, 25)
@@ -219,7 +221,9 @@ def test_a_full_host_evicts_no_more_than_it_needs(site: WatchedQuarantine, tmp_p
     assert room.alarm() == ""
 
 
-def test_a_host_that_is_too_small_for_the_held_mail_evicts_nothing(site: WatchedQuarantine, tmp_path: Path) -> None:
+def test_host_with_too_little_capacity_for_existing_mail_evicts_nothing(
+    site: WatchedQuarantine, tmp_path: Path
+) -> None:
     ids = [site.hold() for _ in range(10)]
     site.quarantine.configure({"when_full": "evict"})
     room = StoreRoom(site.host, store_with(tmp_path, ids[-3:], 3))
@@ -228,7 +232,7 @@ def test_a_host_that_is_too_small_for_the_held_mail_evicts_nothing(site: Watched
     assert "lacks the oldest messages" in room.alarm()
 
 
-def test_lowered_limit_evicts_the_surplus_and_still_accepts_new_mail(site: WatchedQuarantine) -> None:
+def test_excess_mail_is_evicted_and_new_mail_accepted_after_the_limit_is_lowered(site: WatchedQuarantine) -> None:
     for _ in range(300):
         site.hold()
     site.quarantine.configure({"messages": 2, "when_full": "evict"})

@@ -76,7 +76,7 @@ def restore(file: Path, *options: str) -> str:
 
 
 @pytest.mark.parametrize("way", ["start", "recover", "restore"])
-def test_a_clock_that_is_far_ahead_deletes_nothing(host: Path, set_day: SetDay, way: str) -> None:
+def test_nothing_is_deleted_when_the_clock_is_far_ahead(host: Path, set_day: SetDay, way: str) -> None:
     if way == "recover":
         add_voter(host)
     set_day(40)
@@ -128,7 +128,7 @@ def test_confirming_a_clock_jump_expires_old_mail_and_keeps_new_mail(host: Path,
         assert days_behind(node) == 0
 
 
-def test_mail_newer_than_a_restored_backup_is_set_aside(host: Path, set_day: SetDay) -> None:
+def test_mail_newer_than_a_restored_backup_is_preserved(host: Path, set_day: SetDay) -> None:
     set_day(2)
     with Node.open(host, **HOLDING) as node:
         assert held(node) == {"old"}
@@ -199,7 +199,7 @@ def test_single_node_without_held_mail_trusts_its_clock(tmp_path: Path, set_day:
             Jobs(node).schedule("next", delay=3600)
 
 
-def test_startup_logs_lagging_cluster_time_while_mail_is_held(host: Path, set_day: SetDay, caplog) -> None:
+def test_cluster_time_lag_is_logged_at_startup_while_mail_is_held(host: Path, set_day: SetDay, caplog) -> None:
     set_day(10)
     for _ in range(2):
         caplog.clear()

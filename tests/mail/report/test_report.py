@@ -91,7 +91,7 @@ STORIES = {
 
 
 @pytest.mark.parametrize("story", STORIES)
-def test_attempts_are_grouped_into_mails_with_outcome_and_delay(story: str) -> None:
+def test_delivery_attempts_are_grouped_by_message_with_outcome_and_delay(story: str) -> None:
     entries, expected, wait = STORIES[story]
     found = report(*entries)
     assert outcomes(found["total"]) == expected
@@ -216,7 +216,7 @@ def test_html_report_mentions_missing_data(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @pytest.mark.parametrize("wrong", [{"since": "1d"}, {"since": 1e12}, {"until": float("nan")}, {"limit": 0}])
-def test_invalid_argument_is_rejected_by_name(wrong: dict[str, Any]) -> None:
+def test_validation_error_names_the_invalid_argument(wrong: dict[str, Any]) -> None:
     with pytest.raises(Rejected, match=f"{next(iter(wrong))}="):
         report(**wrong)
 
@@ -321,7 +321,7 @@ def test_records_may_use_none_for_unknown_values(field: str) -> None:
 
 @pytest.mark.parametrize("field", ["seconds_left", "delayed_seconds"])
 @pytest.mark.parametrize("value", ["300", Decimal(300), timedelta(minutes=5), float("nan"), -1], ids=repr)
-def test_seconds_that_are_not_a_positive_number_count_as_unknown(field: str, value: object) -> None:
+def test_duration_that_is_not_a_positive_number_is_treated_as_unknown(field: str, value: object) -> None:
     """A program's own records have such values if they come from a CSV file, a database or a data frame."""
 
     def total(seconds: object) -> Any:
@@ -334,7 +334,7 @@ def test_seconds_that_are_not_a_positive_number_count_as_unknown(field: str, val
     assert total(value) == total(0)
 
 
-def test_a_client_name_of_none_is_reported_unchanged() -> None:
+def test_report_preserves_none_as_a_client_name() -> None:
     records = Batch([at(0, "new"), at(300, "waited")], []).to_value()
     for _, record in records["entries"]:
         record["client_name"] = None
@@ -353,7 +353,7 @@ class NotAvailable:
 @pytest.mark.parametrize(
     "helo", [None, float("nan"), NotAvailable(), ["mx.example.net"]], ids=lambda x: type(x).__name__
 )
-def test_a_helo_that_is_not_text_counts_as_missing(helo: object) -> None:
+def test_non_string_helo_is_treated_as_missing(helo: object) -> None:
     def mails(value: object) -> int:
         records = Batch([at(0, "new"), at(2, "new", client="2001:db8::1")], []).to_value()
         for _, record in records["entries"]:

@@ -56,7 +56,7 @@ def defer_and_allow(site: DeskSite, attempt: Attempt) -> str:
     "retry",
     [MAIL, MAIL._replace(client="198.18.2.7", name="mail.two.com"), MAIL._replace(recipient="bob@other.example")],
 )
-def test_desk_allowed_sender_still_passes_a_week_later(site: DeskSite, retry: Attempt) -> None:
+def test_sender_approved_by_the_help_desk_is_still_accepted_a_week_later(site: DeskSite, retry: Attempt) -> None:
     defer_and_allow(site, MAIL)
     assert site.send(retry) == "pass"
     site.advance(7 * DAY)
@@ -64,13 +64,13 @@ def test_desk_allowed_sender_still_passes_a_week_later(site: DeskSite, retry: At
     assert site.send(retry._replace(recipient=f"new.{retry.recipient}")) == "pass"
 
 
-def test_desk_allowed_retry_counts_toward_client_auto_allow(site: DeskSite) -> None:
+def test_retry_approved_by_the_help_desk_counts_toward_client_auto_allow(site: DeskSite) -> None:
     defer_and_allow(site, MAIL)
     site.send(MAIL)
     assert site.explain(MAIL)["client"]["passes"] == 1
 
 
-def test_desk_allow_does_not_make_a_forging_bot_known(site: DeskSite) -> None:
+def test_help_desk_approval_gives_no_lasting_exemption_to_a_spoofing_bot(site: DeskSite) -> None:
     defer_and_allow(site, MAIL)
     site.send(MAIL._replace(**BOT))
     site.advance(DAY + HOUR)
@@ -78,7 +78,7 @@ def test_desk_allow_does_not_make_a_forging_bot_known(site: DeskSite) -> None:
 
 
 @pytest.mark.parametrize("retry", [MAIL, MAIL._replace(client="198.18.2.7", name="unknown")])
-def test_desk_shows_when_allowed_mail_has_passed(site: DeskSite, retry: Attempt) -> None:
+def test_help_desk_shows_when_approved_mail_has_passed_greylisting(site: DeskSite, retry: Attempt) -> None:
     key = defer_and_allow(site, MAIL)
     assert [row["passed"] for row in site.search("boss@")] == [0]
     site.advance(HOUR)
@@ -101,7 +101,9 @@ def test_desk_omits_mail_received_in_training_mode(site: DeskSite) -> None:
 
 
 @pytest.mark.parametrize("is_allowed_already", [False, True])
-def test_desk_allow_overrides_spf_softfail_but_not_for_forgers(site: DeskSite, is_allowed_already: bool) -> None:
+def test_help_desk_approval_overrides_spf_softfail_except_for_spoofed_mail(
+    site: DeskSite, is_allowed_already: bool
+) -> None:
     mail = MAIL._replace(sender="boss@spf-softfail.example")
     if is_allowed_already:
         site.greylist.lists.add("allow", "sender", mail.sender)
@@ -114,7 +116,7 @@ def test_desk_allow_overrides_spf_softfail_but_not_for_forgers(site: DeskSite, i
     assert site.send(mail) == "pass"
 
 
-def test_desk_allow_covers_a_sender_with_changing_identifiers(site: DeskSite) -> None:
+def test_help_desk_approval_covers_a_sender_with_per_message_addresses(site: DeskSite) -> None:
     first, second = (
         MAIL._replace(sender=f"0100018f2a7b3c4{letter}-1a2b3c4d-1234-4abc-9def-0123456789ab-000000@spf-none.example")
         for letter in "de"
@@ -136,7 +138,7 @@ def test_cluster_member_is_exempt_unless_explicitly_greylisted(site: DeskSite) -
     assert site.send(MAIL._replace(client=MEMBER)) == "defer"
 
 
-def test_an_arbiter_is_not_exempt(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mail_from_an_arbiter_is_not_exempt_from_greylisting(monkeypatch: pytest.MonkeyPatch) -> None:
     pretend_member_address(monkeypatch)
     with Cluster(2, replay=False) as cluster:
 
@@ -151,7 +153,7 @@ def test_an_arbiter_is_not_exempt(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("second", [MAIL, MAIL._replace(client="198.18.2.7")])
-def test_training_learns_senders_that_write_twice_in_a_week(site: DeskSite, second: Attempt) -> None:
+def test_training_mode_learns_senders_seen_twice_in_a_week(site: DeskSite, second: Attempt) -> None:
     site.greylist.configure({"training": True})
     site.send(MAIL)
     site.send(MAIL._replace(**BOT))
@@ -166,7 +168,7 @@ def test_training_learns_senders_that_write_twice_in_a_week(site: DeskSite, seco
     assert site.send(MAIL) == "pass"
 
 
-def test_training_does_not_bring_a_forgotten_triplet_back(site: DeskSite) -> None:
+def test_training_mode_does_not_restore_a_forgotten_triplet(site: DeskSite) -> None:
     site.greylist.configure({"training": True})
     site.send(MAIL)
     site.greylist.records.forget(client=MAIL.client, sender=MAIL.sender, recipient=MAIL.recipient)
@@ -201,7 +203,9 @@ def test_exempt_retry_from_the_same_pool_marks_the_mail_as_passed(site: DeskSite
         ("client-name", "two.com", "pass"),
     ],
 )
-def test_desk_allow_is_overridden_only_by_a_rule_matching_the_client(site: DeskSite, kind, pattern, answer) -> None:
+def test_help_desk_approval_is_overridden_only_by_a_rule_matching_the_client(
+    site: DeskSite, kind, pattern, answer
+) -> None:
     site.greylist.lists.add("greylist", kind, pattern)
     defer_and_allow(site, MAIL)
     assert site.send(MAIL) == answer
@@ -209,13 +213,13 @@ def test_desk_allow_is_overridden_only_by_a_rule_matching_the_client(site: DeskS
     assert site.send(MAIL) == answer
 
 
-def test_desk_allow_is_refused_if_the_client_address_is_greylisted(site: DeskSite) -> None:
+def test_help_desk_approval_is_refused_if_the_client_address_is_greylisted(site: DeskSite) -> None:
     site.greylist.lists.add("greylist", "client", MAIL.client)
     with pytest.raises(Rejected, match="A rule makes this mail wait"):
         defer_and_allow(site, MAIL)
 
 
-def test_desk_allow_works_without_replication(site: DeskSite) -> None:
+def test_help_desk_approval_works_without_replication(site: DeskSite) -> None:
     site.greylist.configure({"replicate": False})
     defer_and_allow(site, MAIL)
     assert site.send(MAIL) == "pass"
@@ -236,7 +240,7 @@ def without_log(site: DeskSite, at: int) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("is_allowed_already", [False, True])
-def test_desk_allow_works_after_the_record_has_expired(site: DeskSite, is_allowed_already: bool) -> None:
+def test_help_desk_approval_works_after_the_record_has_expired(site: DeskSite, is_allowed_already: bool) -> None:
     mail = MAIL._replace(sender="boss@spf-softfail.example")
     if is_allowed_already:
         site.greylist.lists.add("allow", "sender", mail.sender)
@@ -257,7 +261,9 @@ def test_desk_allow_works_after_the_record_has_expired(site: DeskSite, is_allowe
 @pytest.mark.parametrize(
     ("sender", "name"), [("boss@spf-none.example", "mail.one.com"), ("boss@spf-pass.example", "unknown")]
 )
-def test_desk_allow_applies_to_the_senders_pool(site: DeskSite, sender: str, name: str, days_before_click: int) -> None:
+def test_help_desk_approval_applies_to_the_whole_sender_pool(
+    site: DeskSite, sender: str, name: str, days_before_click: int
+) -> None:
     mail = MAIL._replace(client="198.18.11.7", name=name, sender=sender)
     assert site.send(mail) == "defer"
     site.advance(10 + days_before_click * DAY)
@@ -268,7 +274,7 @@ def test_desk_allow_applies_to_the_senders_pool(site: DeskSite, sender: str, nam
     assert site.send(mail._replace(client="198.18.10.7")) == "pass"
 
 
-def test_repeated_desk_allow_is_not_shown_as_a_delivery_attempt(site: DeskSite) -> None:
+def test_repeated_help_desk_approval_is_not_shown_as_a_delivery_attempt(site: DeskSite) -> None:
     defer_and_allow(site, MAIL)
     site.advance(3 * DAY)
     [before] = site.search_all_logs("boss@", at=0)
@@ -276,7 +282,7 @@ def test_repeated_desk_allow_is_not_shown_as_a_delivery_attempt(site: DeskSite) 
     assert [row["history"] for row in site.search_all_logs("boss@", at=0)] == [before["history"]]
 
 
-def test_desk_hides_the_client_of_a_pass_logged_in_privacy_mode(site: DeskSite) -> None:
+def test_help_desk_hides_the_client_for_mail_that_passed_in_privacy_mode(site: DeskSite) -> None:
     site.send(MAIL)
     site.advance(HOUR)
     site.greylist.configure({"privacy": True})
@@ -289,7 +295,7 @@ def test_desk_hides_the_client_of_a_pass_logged_in_privacy_mode(site: DeskSite) 
     assert [(each["client"], each["client_name"]) for each in row["history"]] == [(MAIL.client, MAIL.name), ("", "")]
 
 
-def test_desk_allow_rejects_forged_keys(site: DeskSite) -> None:
+def test_help_desk_approval_with_a_forged_key_is_rejected(site: DeskSite) -> None:
     def logged(mail: Attempt) -> LogReference:
         site.advance(10)
         site.send(mail)
@@ -362,7 +368,7 @@ def test_spf_result_is_logged_and_shown(site: DeskSite, result: str) -> None:
     assert len(entry) == 18, "released programs unpack entries"
 
 
-def test_spf_failure_stays_on_a_row_whose_last_attempt_has_no_result(site: DeskSite) -> None:
+def test_spf_failure_is_still_shown_when_the_last_attempt_has_no_spf_result(site: DeskSite) -> None:
     mail = MAIL._replace(sender="boss@spf-fail.example")
     site.send(mail)
     site.greylist.configure({"spf": "off"})
@@ -388,7 +394,7 @@ def test_sender_search_preserves_digits_and_extensions(site: DeskSite) -> None:
     assert site.search("kim_1985") == []
 
 
-def test_passed_mail_is_shown_with_its_attempts_while_the_logs_have_it(site: DeskSite) -> None:
+def test_delivery_attempts_for_passed_mail_are_shown_while_still_in_the_logs(site: DeskSite) -> None:
     for at in (0, 1, 0):
         site.send(MAIL, at)
         site.advance(HOUR)
@@ -400,7 +406,7 @@ def test_passed_mail_is_shown_with_its_attempts_while_the_logs_have_it(site: Des
     assert site.desk("waiting", address="nobody@")["searched"] == oldest
 
 
-def test_desk_advice_allows_for_an_unlogged_retry(site: DeskSite) -> None:
+def test_help_desk_advice_accounts_for_a_possible_unlogged_retry(site: DeskSite) -> None:
     """To the desk, a retry that Postfix accepted while its node was stopped looks the same as no retry."""
     site.send(MAIL)
     site.advance(5 * HOUR)
@@ -423,7 +429,7 @@ def test_unlogged_retry_is_inferred_from_the_record_without_exposing_later_mail(
         assert 0 < row["passed"] <= site.now() - HOUR * 1000
 
 
-def test_a_row_lists_the_first_and_the_latest_of_many_attempts(site: DeskSite) -> None:
+def test_search_result_lists_the_first_and_latest_of_many_delivery_attempts(site: DeskSite) -> None:
     for number in range(25):
         site.send(MAIL._replace(client=f"198.18.1.{number}"))
     [row] = site.search("boss@")
@@ -431,7 +437,7 @@ def test_a_row_lists_the_first_and_the_latest_of_many_attempts(site: DeskSite) -
     assert (row["attempts"], row["omitted"]) == (25, 5)
 
 
-def test_late_desk_allow_asks_for_a_resend_and_passes_the_next_mail(site: DeskSite) -> None:
+def test_late_help_desk_approval_suggests_resending_and_exempts_the_next_mail(site: DeskSite) -> None:
     site.send(MAIL)
     site.advance(30 * HOUR)
     [row] = site.search("boss@")
@@ -440,7 +446,7 @@ def test_late_desk_allow_asks_for_a_resend_and_passes_the_next_mail(site: DeskSi
     assert site.send(MAIL) == "pass"
 
 
-def test_the_desk_does_not_claim_that_passed_mail_was_accepted(site: DeskSite) -> None:
+def test_help_desk_does_not_report_passing_greylisting_as_final_acceptance(site: DeskSite) -> None:
     site.send(MAIL)
     site.advance(HOUR)
     site.send(MAIL, at=1)
@@ -449,7 +455,7 @@ def test_the_desk_does_not_claim_that_passed_mail_was_accepted(site: DeskSite) -
     assert "may still have refused it" in row["advice"]
 
 
-def test_pass_from_another_network_does_not_mark_deferred_mail_as_passed(site: DeskSite) -> None:
+def test_mail_accepted_from_another_network_does_not_mark_deferred_mail_as_passed(site: DeskSite) -> None:
     for pause in (HOUR, 3 * DAY):
         site.send(MAIL)
         site.advance(pause)
@@ -463,7 +469,7 @@ def test_pass_from_another_network_does_not_mark_deferred_mail_as_passed(site: D
     assert outcomes(site) == ["No retry is known", "Passed greylisting"]
 
 
-def test_desk_shows_mail_first_seen_in_training_and_deferred_afterwards(site: DeskSite) -> None:
+def test_help_desk_shows_mail_first_seen_in_training_mode_and_deferred_later(site: DeskSite) -> None:
     site.greylist.configure({"training": True})
     site.send(MAIL)
     site.advance(10)
@@ -476,7 +482,9 @@ def test_desk_shows_mail_first_seen_in_training_and_deferred_afterwards(site: De
 
 @pytest.mark.parametrize("first_at", [0, 1])
 @pytest.mark.parametrize("retry", [MAIL, MAIL._replace(client="198.18.2.7")])
-def test_pass_on_a_host_without_a_log_clears_the_waiting_state(site: DeskSite, retry: Attempt, first_at: int) -> None:
+def test_retry_accepted_on_a_host_without_a_log_clears_the_waiting_state(
+    site: DeskSite, retry: Attempt, first_at: int
+) -> None:
     with without_log(site, 1):
         site.send(MAIL, at=first_at)
         assert outcomes(site) == ["Waiting"]
@@ -488,7 +496,7 @@ def test_pass_on_a_host_without_a_log_clears_the_waiting_state(site: DeskSite, r
 
 
 @pytest.mark.parametrize("skew", [-600, 600])
-def test_mail_logged_with_clock_skew_has_one_actionable_row(
+def test_mail_logged_with_clock_skew_yields_one_actionable_search_result(
     site: DeskSite, skew: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = maillog_api.time.time

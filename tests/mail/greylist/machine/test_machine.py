@@ -113,7 +113,7 @@ def test_counters_saturate_at_their_maximum(cluster: GreylistHost) -> None:
     assert cluster.record(1).counters == ((NODE, COUNT_MAX, COUNT_MAX),)
 
 
-def test_record_at_the_node_limit_adds_no_counter_for_a_new_node(cluster: GreylistHost) -> None:
+def test_number_of_per_node_counters_in_a_record_is_capped(cluster: GreylistHost) -> None:
     counters = tuple((b"n%07d" % number, 1, 0) for number in range(NODES_MAX))
     cluster.rows.put(
         RECORDS, key(1), Record(cluster.now, cluster.now, cluster.now + WINDOW, False, counters, b"t").pack()
@@ -161,7 +161,7 @@ def test_malformed_commands_are_rejected_and_leave_no_trace(cluster: GreylistHos
 # --- settings
 
 
-def test_settings_are_changed_together_and_recorded(cluster: GreylistHost) -> None:
+def test_settings_changes_are_applied_and_recorded_in_the_history(cluster: GreylistHost) -> None:
     assert cluster.propose("greylist", change({"delay": 300, "window": 7200})) == 1
     assert cluster.propose("greylist", change({"window": None, "text": "Wait %s s"}, expected=1)) == 2
     assert (read_settings(cluster.rows).revision, read_settings(cluster.rows).changes) == (
@@ -187,7 +187,7 @@ def test_settings_change_with_a_wrong_expected_revision_is_rejected(cluster: Gre
     assert caught.value.code == "revision-mismatch"
 
 
-def test_history_of_settings_is_bounded(cluster: GreylistHost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_settings_history_is_bounded(cluster: GreylistHost, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "HISTORY_REVISIONS", 5)
     for number in range(12):
         cluster.propose("greylist", change({"delay": 100 + number}))
@@ -195,7 +195,7 @@ def test_history_of_settings_is_bounded(cluster: GreylistHost, monkeypatch: pyte
     assert len(cluster.rows.rows[SETTINGS]) == 6
 
 
-def test_a_check_under_older_settings_changes_nothing_and_returns_the_new_ones(cluster: GreylistHost) -> None:
+def test_check_with_a_stale_revision_returns_current_settings_without_writing(cluster: GreylistHost) -> None:
     cluster.propose("greylist", change({"delay": 300}))
     before = cluster.rows.image()
     assert cluster.check(1, revision=0) == ["settings", 1, {"delay": 300}]
@@ -235,7 +235,7 @@ def test_lab_mode_can_be_enabled_on_a_new_cluster_but_not_disabled(cluster: Grey
 
 
 @pytest.mark.parametrize("earlier", [check(1), change({"delay": 100}), change({"lab": False})])
-def test_lab_mode_cannot_be_enabled_on_a_used_cluster(cluster: GreylistHost, earlier: Any) -> None:
+def test_lab_mode_cannot_be_enabled_once_the_cluster_is_in_use(cluster: GreylistHost, earlier: Any) -> None:
     cluster.propose("greylist", earlier)
     with pytest.raises(Rejected, match="lab cluster"):
         cluster.propose("greylist", change({"lab": True}))
@@ -251,7 +251,7 @@ def test_expiry_index_packs_many_keys_into_one_row(cluster: GreylistHost) -> Non
     assert [len(row) // 16 for row in cluster.rows.rows[EXPIRY].values()] == [ROW_KEYS, 1]
 
 
-def test_a_record_is_deleted_after_it_expired(cluster: GreylistHost) -> None:
+def test_expired_record_is_deleted(cluster: GreylistHost) -> None:
     expires = cluster.now + WINDOW
     cluster.check(1)
     cluster.now = expires - 1
@@ -280,7 +280,7 @@ def test_renewed_record_is_reindexed_under_its_new_expiry(cluster: GreylistHost)
     assert not cluster.rows.rows[RECORDS]
 
 
-def test_a_record_that_has_not_expired_stays_in_the_index(cluster: GreylistHost) -> None:
+def test_unexpired_record_stays_in_the_expiry_index(cluster: GreylistHost) -> None:
     cluster.now -= cluster.now % 60_000
     cluster.propose("greylist", change({"delay": 60, "window": 3600, "life": 3601}))
     began = cluster.now
@@ -301,7 +301,7 @@ def unpaced(cluster: GreylistHost) -> None:
 
 
 @pytest.mark.usefixtures("unpaced")
-def test_cleanup_per_entry_is_bounded_by_its_number_of_checks(cluster: GreylistHost) -> None:
+def test_cleanup_work_is_bounded_by_the_number_of_checks_in_a_log_entry(cluster: GreylistHost) -> None:
     for start in range(0, 4000, 500):
         cluster.entry("greylist", [check(number) for number in range(start, start + 500)])
     cluster.now += WINDOW + 2 * HOUR
@@ -316,7 +316,7 @@ def test_cleanup_per_entry_is_bounded_by_its_number_of_checks(cluster: GreylistH
 
 
 @pytest.mark.usefixtures("unpaced")
-def test_clean_up_keeps_up_with_a_steady_load(cluster: GreylistHost) -> None:
+def test_cleanup_keeps_up_with_a_steady_load(cluster: GreylistHost) -> None:
     """With 500 new triplets an hour and no retries, the table holds little more than one retry window of them."""
     for hour in range(24 * 3):
         for part in range(5):
@@ -327,7 +327,7 @@ def test_clean_up_keeps_up_with_a_steady_load(cluster: GreylistHost) -> None:
     assert sorted(cluster.indexed()) == sorted(cluster.rows.rows[RECORDS])
 
 
-def test_an_idle_entry_writes_nothing(cluster: GreylistHost) -> None:
+def test_empty_log_entry_causes_no_writes(cluster: GreylistHost) -> None:
     cluster.check(1)
     cluster.now += 60_000
     cluster.idle()

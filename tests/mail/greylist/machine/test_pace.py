@@ -49,7 +49,7 @@ class ExpiringHost(GreylistHost):
 
 @settings(max_examples=25)
 @given(st.lists(st.tuples(st.integers(0, 400) | st.integers(0, 400 * DAY), st.integers(0, 200)), max_size=20))
-def test_deletions_per_entry_are_rate_limited_regardless_of_load_and_pauses(entries: list[tuple[int, int]]) -> None:
+def test_record_deletion_is_rate_limited_regardless_of_load_and_pauses(entries: list[tuple[int, int]]) -> None:
     site = ExpiringHost()
     site.receive(1_500)
     site.now += WINDOW + 2 * HOUR
@@ -103,7 +103,7 @@ def test_expiry_under_low_traffic_needs_no_extra_proposals_or_state() -> None:
     assert site.proposals == 1, "only the settings were proposed"
 
 
-def test_high_entry_rate_does_not_speed_up_a_sweep() -> None:
+def test_frequent_log_entries_do_not_speed_up_a_sweep() -> None:
     site = ExpiringHost()
     site.receive(1_000)
     stone, _ = site.propose("greylist", ["forget", {"sender-domain": "example.net"}, "", "", ""])

@@ -117,7 +117,7 @@ def test_invalid_client_address_is_rejected(client: str) -> None:
         "\ud800@x",
     ],
 )
-def test_hostile_addresses_have_a_printable_normal_form(address: str | bytes) -> None:
+def test_malicious_addresses_normalize_to_printable_text(address: str | bytes) -> None:
     for normalise in (normal_sender, normal_recipient):
         normal = normalise(address)
         assert normal.decode().isprintable()
@@ -126,7 +126,7 @@ def test_hostile_addresses_have_a_printable_normal_form(address: str | bytes) ->
         assert normalise(normal) == normal
 
 
-def test_an_empty_recipient_is_rejected() -> None:
+def test_empty_recipient_is_rejected() -> None:
     with pytest.raises(Rejected, match="empty"):
         normal_recipient("")
 

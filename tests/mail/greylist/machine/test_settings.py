@@ -56,7 +56,7 @@ def test_default_settings_have_the_expected_values() -> None:
         ({"ack": "fr\u00fch"}, ["'fr\\xfch'"]),  # the error is stored, so its text must not depend on Python
     ],
 )
-def test_invalid_settings_are_rejected_by_name(values: dict[str, Any], named: list[str]) -> None:
+def test_validation_error_names_the_invalid_setting(values: dict[str, Any], named: list[str]) -> None:
     with pytest.raises(Rejected) as caught:
         Settings.of(values)
     for part in named:
