@@ -309,6 +309,28 @@ def test_restarted_node_with_a_stale_link_is_not_mistaken_for_a_clone(
 # --- restarts
 
 
+@pytest.mark.parametrize("count", [1, limits.LINK_BURST_MESSAGES + 1])
+def test_last_messages_of_a_peer_are_delivered_although_a_write_to_it_fails(nodes: Nodes, count: int) -> None:
+    sender, receiver = nodes.start("a"), nodes.start("b")
+    nodes.configure_all()
+    nodes.wait_until_linked()
+    for number in range(count):
+        sender.mesh.send("b", {"number": number})
+    sender.mesh.flush()
+    sender.mesh.close()
+
+    def write_fails() -> bool:
+        receiver.mesh.send("a", {})
+        receiver.mesh.flush()
+        return not receiver.mesh.links()
+
+    eventually(write_fails)
+    receiver.poll()
+    _, *messages, last = receiver.seen
+    assert messages == [Message("a", {"number": number}) for number in range(count)]
+    assert isinstance(last, Down)
+
+
 def test_restarted_peer_reconnects_regardless_of_which_side_dials(nodes: Nodes) -> None:
     a, b = (nodes.start(node, listen=("127.0.0.1", port)) for node, port in zip("ab", free_ports(2), strict=True))
     nodes.configure_all()
