@@ -24,7 +24,7 @@ def test_event_count_simulation_fails_when_deduplication_is_disabled(monkeypatch
     monkeypatch.setattr(Ring, "get", lambda self, ident: None)
     counting = CountingRun(3, 1)
     try:
-        found = counting.run()
-    except AssertionError:
-        return  # The simulation's own checker has detected it first.
-    assert found.wrong
+        detected = counting.run().wrong
+    except AssertionError:  # The simulation's own checker may detect it first.
+        detected = counting.simulation.checker.violations
+    assert detected

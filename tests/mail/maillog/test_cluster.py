@@ -135,3 +135,4 @@ def test_follow_includes_a_node_that_joins_later(tmp_path: Path, was_member: boo
         check(pair, 1, "new@example.net")
         eventually(lambda: ("mx1", "new@example.net") in seen, 15)
     reading.join(60)
+    assert not reading.is_alive()
