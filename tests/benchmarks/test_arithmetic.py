@@ -73,7 +73,7 @@ def test_compared_systems_run_one_at_a_time_in_alternating_order(tmp_path: Path)
     assert "".join(events) == "(b8)(c8)(a1)(c8)(c8)(a1)"
 
 
-def test_crashed_system_fails_its_round_and_the_run_continues(tmp_path: Path) -> None:
+def test_benchmark_run_continues_after_one_system_crashes(tmp_path: Path) -> None:
     cases = [rounds.Case("", "", 1, [partial(Recorder, "", rate, [])], 1) for rate in (0, 5)]
     taken = rounds.measure(cases, 1, Window(0, 1, 0, tmp_path), tmp_path / "data")
     assert [(each.rate, each.errors.total()) for _, each in taken] == [(0, 1), (5, 0)]
@@ -102,7 +102,7 @@ timings = st.tuples(st.sampled_from([1, 120]), st.sampled_from([20, 60]), st.sam
 
 @pytest.mark.slow
 @given(ours=timings, theirs=timings)
-def test_ratio_is_reported_only_if_duration_warm_up_and_round_count_match(
+def test_results_are_compared_only_if_measured_the_same_way(
     ours: tuple[int, int, int], theirs: tuple[int, int, int]
 ) -> None:
     results = whole_run()
@@ -197,7 +197,7 @@ def test_documented_benchmark_figures_match_the_saved_samples(section: report.Se
     assert within.replace(section.picture, "").strip() == table
 
 
-def test_sustained_run_is_published_without_changing_the_main_table(tmp_path: Path) -> None:
+def test_publishing_a_sustained_load_run_updates_only_its_own_table(tmp_path: Path) -> None:
     (tmp_path / report.PAGE).parent.mkdir(parents=True)
     (tmp_path / "benchmarks").mkdir()
     (tmp_path / report.PAGE).write_text((ROOT / report.PAGE).read_text())
@@ -218,7 +218,7 @@ def test_sustained_run_with_a_short_warm_up_is_not_published() -> None:
     assert report.objections(results) == ["--warm-up has changed postgrey-sustained, serve-sustained"]
 
 
-def test_publishing_saves_the_samples_and_updates_only_the_results_section(tmp_path: Path) -> None:
+def test_publishing_leaves_the_rest_of_the_page_unchanged(tmp_path: Path) -> None:
     (tmp_path / report.PAGE).parent.mkdir(parents=True)
     (tmp_path / "benchmarks").mkdir()
     before = (ROOT / report.PAGE).read_text()

@@ -33,7 +33,7 @@ above what `./run bench --counted` shows, and higher for the counts that depend 
 """
 
 
-def test_work_for_1000_checks_stays_within_the_recorded_bounds(tmp_path: Path) -> None:
+def test_cost_of_1000_greylist_checks_stays_within_budget(tmp_path: Path) -> None:
     sent = TrafficCounter()
     with sent.counting(), Cluster(tmp_path, 3, list) as cluster:
         found = count(cluster, sent, CHECKS, IN_FLIGHT)

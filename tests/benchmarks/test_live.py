@@ -18,7 +18,7 @@ from raftcluster.mail.greylist.machine.rules import network_of
 from tests.support.checkout import ROOT
 
 
-def test_live_benchmark_requires_a_target_and_needs_only_the_standard_library() -> None:
+def test_live_benchmark_requires_a_target_address() -> None:
     command = [sys.executable, "-S", "-m", "benchmarks.live", "--policy"]
     result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=60, check=False)
     assert result.returncode == 2

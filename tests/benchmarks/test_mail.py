@@ -29,7 +29,7 @@ def test_every_other_generated_message_has_a_unique_sender(origins: Path, first:
     assert len({service_of(normal_sender(sender)) for sender in senders}) == 2000
 
 
-def test_generator_repeats_earlier_messages_regardless_of_batch_size(origins: Path) -> None:
+def test_generated_mail_does_not_depend_on_batch_size(origins: Path) -> None:
     stream = mail.Stream(origins, "word")
     mails = [each for size in (1, 2, 333, 664) for each in stream.take(size)]
     assert mails == mail.Stream(origins, "word").take(1000)

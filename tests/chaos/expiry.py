@@ -98,7 +98,7 @@ def test_single_node_renews_its_expired_certificate_at_startup(tmp_path: Path) -
 
 
 @pytest.mark.parametrize(("shown", "true"), [(40, 0), (365, 0), (40, 10), (200, 200)])
-def test_lone_voter_advances_cluster_time_only_when_its_partner_returns(tmp_path: Path, shown: int, true: int) -> None:
+def test_cluster_time_catches_up_only_after_both_voters_restart(tmp_path: Path, shown: int, true: int) -> None:
     with switched_off(tmp_path, 2, Served.stop) as (a, b):
         start(shown, b)
         wait_for_log(b, f"cluster time is {shown} days behind")

@@ -38,7 +38,7 @@ def check(at: float, ret: float, *, degraded: bool, request: str = "") -> list[d
     return call(at, ret, "check", ["defer", "new", 0, degraded], **asked)
 
 
-def test_outage_ends_with_the_first_new_decision_requested_after_the_kill(tmp_path: Path) -> None:
+def test_failover_time_is_measured_from_kill_to_first_successful_request(tmp_path: Path) -> None:
     history = recorded(
         tmp_path,
         leads(1.0, "mx1", 3),

@@ -12,7 +12,7 @@ from tests.checkers.gaps import Gap, Loss
 LONG = Plan(seed=1, size=3, seconds=600, long=True)
 
 
-def test_round_schedules_each_fault_kind_once_in_seeded_order() -> None:
+def test_schedule_contains_each_fault_type_exactly_once() -> None:
     rounds = [[kind.name for kind in schedule(LONG.kinds, seed)] for seed in range(20)]
     assert all(sorted(names) == sorted(kind.name for kind in KINDS) for names in rounds)
     assert len({tuple(names) for names in rounds}) == 20
@@ -30,7 +30,7 @@ def test_fault_kinds_can_be_filtered_by_name() -> None:
     assert [kind.name for kind in LONG._replace(only=("SIGSTOP",)).kinds] == ["SIGSTOP"]
 
 
-def test_long_run_periodically_extends_the_duration_of_each_fault() -> None:
+def test_soak_run_occasionally_makes_each_fault_last_longer() -> None:
     for place in range(len(KINDS)):
         assert sum(LONG.lasts_long(rounds, place) for rounds in range(12)) == 2
     assert not any(LONG._replace(long=False).lasts_long(rounds, 0) for rounds in range(12))

@@ -19,19 +19,19 @@ from tests.chaos.stories.traffic import Traffic
 STORIES = [generate(seed) for seed in range(300)]
 
 
-def test_generated_stories_cover_every_cluster_layout_and_event() -> None:
+def test_generated_scenarios_cover_every_cluster_layout_and_event() -> None:
     shapes = {(story.voters, trait) for story in STORIES for trait in story.traits}
     assert shapes == {(voters, trait) for voters in (1, 2, 3) for trait in TRAITS}
     assert {event.kind for story in STORIES for event in story.events} == set(WEIGHTS)
     assert set(WEIGHTS) <= set(vars(Events))
 
 
-def test_story_round_trips_through_its_text_form() -> None:
+def test_scenario_can_be_printed_and_parsed_back() -> None:
     assert [parse(str(story)) for story in STORIES] == STORIES
 
 
 @pytest.mark.parametrize("text", ["", "4: stop mx1", "2 tall: stop mx1", "2: play mx1", "2: stop", "2: stop mx9"])
-def test_parser_rejects_a_malformed_story(text: str) -> None:
+def test_parser_rejects_a_malformed_scenario(text: str) -> None:
     with pytest.raises(ValueError, match=r"not a story|values"):
         parse(text)
 
@@ -57,7 +57,7 @@ def test_shrinking_preserves_the_original_violation() -> None:
     ],
     ids=["two histories", "not announced", "the later data was given up", "only a merged check", "only a lost file"],
 )
-def test_data_loss_is_tolerated_only_if_announced_and_unavoidable(
+def test_checker_allows_only_unavoidable_data_loss_with_a_warning(
     had: set[str], surviving: set[str], is_announced: bool, excused: set[str]
 ) -> None:
     traffic = Traffic(None)
@@ -67,7 +67,7 @@ def test_data_loss_is_tolerated_only_if_announced_and_unavoidable(
     assert traffic._unavoidable_losses(surviving) == excused
 
 
-def test_discarded_message_counts_as_lost_if_a_host_should_still_have_it() -> None:
+def test_wrongly_discarded_mail_counts_as_lost() -> None:
     traffic = Traffic(None)
     traffic._acknowledged = {"taken by the story", "deleted by the product"}
     traffic.owed["mx1"] = {"deleted by the product"}
@@ -76,7 +76,7 @@ def test_discarded_message_counts_as_lost_if_a_host_should_still_have_it() -> No
     assert traffic._acknowledged == traffic.owed["mx1"] == {"deleted by the product"}
 
 
-def test_checker_detects_a_wrong_or_misplaced_command_in_the_status_output() -> None:
+def test_checker_detects_when_status_suggests_the_wrong_command() -> None:
     step = simple_step("stopped", "the node is stopped", Launcher().start("mx1")).to_value()
     assert missing_on_screen(step, "cause  the node is stopped\n1.  mx1# systemctl start raftcluster\n\n") == ""
     assert missing_on_screen(step, "cause  the node is stopped\n1.  mx1# raftcluster serve\n\n")

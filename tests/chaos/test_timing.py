@@ -17,7 +17,7 @@ def pair(first: Answer = FIRST, early: Answer = EARLY, late: Answer = LATE) -> P
     return Pair("mx1", "mx2", first, early, late)
 
 
-def test_checker_accepts_deferral_before_the_delay_and_pass_after_it() -> None:
+def test_checker_accepts_correct_greylist_timing() -> None:
     assert judge([pair(), pair()], RULES) == ([], 2)
 
 
@@ -33,7 +33,7 @@ def test_checker_detects_a_wrong_verdict(told: Pair, wrong: str) -> None:
     assert judge([pair(), told], RULES) == ([wrong], 2)
 
 
-def test_checker_accepts_either_verdict_for_an_early_retry_with_a_slow_response() -> None:
+def test_checker_accepts_either_verdict_when_timing_is_ambiguous() -> None:
     """An election has taken the second that was left."""
     for action in ("defer", "pass"):
         assert judge([pair(early=Answer(9.0, 9.6, action))], RULES) == ([], 0)

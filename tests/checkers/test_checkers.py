@@ -162,7 +162,7 @@ def test_count_checker_detects_overcounting_and_undercounting() -> None:
     assert_one_violation(greylisting.count_violations(10, 2, 9), "counted 9")
 
 
-def test_worst_gap_is_the_longest_write_outage_after_a_leader_loss() -> None:
+def test_checker_finds_the_longest_write_outage_after_leader_loss() -> None:
     ticks = count()
     writes = [(float(at), at + 0.1) for at in (next(ticks), next(ticks), 7, 8)]
     found = gaps.worst([Loss(0.5, "killed"), Loss(1.5, "cut off")], writes)

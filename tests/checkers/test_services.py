@@ -51,7 +51,7 @@ LOST = FIRST._replace(confirmed_at=math.inf)
 HELD = {"m": FinalState("delivered", 1)}
 
 
-def test_release_checker_accepts_valid_deliveries() -> None:
+def test_quarantine_checker_accepts_valid_deliveries() -> None:
     assert releases.violations([FIRST], [Refusal("m", 1.1), Refusal("m", 9.0)], HELD, 2.0) == []
     late = Delivery("m", 2.6, 2.4, 2.7, "b")
     assert releases.violations([LOST, late], [], HELD, 2.0) == [], "the first one crashed; its claim had ended"
@@ -73,7 +73,7 @@ def test_release_checker_accepts_valid_deliveries() -> None:
         ([FIRST], [], {}, "was delivered and is lost"),
     ],
 )
-def test_release_checker_detects_duplicate_and_lost_deliveries(
+def test_quarantine_checker_detects_duplicate_and_lost_deliveries(
     delivered: list[Delivery], refused: list[Refusal], held: dict[str, FinalState], words: str
 ) -> None:
     assert_one_violation(releases.violations(delivered, refused, held, 2.0), words)
@@ -155,7 +155,7 @@ CHANGES = [
 
 
 @pytest.mark.parametrize("there", [["a"], ["a", "c"], ["a", "e"]])
-def test_entry_checker_accepts_valid_final_states(there: list[str]) -> None:
+def test_checker_accepts_the_expected_list_entries(there: list[str]) -> None:
     assert entries.violations(CHANGES, there, "mx1") == []
 
 
@@ -168,5 +168,5 @@ def test_entry_checker_accepts_valid_final_states(there: list[str]) -> None:
         (["a", "x"], "mx1 has x"),
     ],
 )
-def test_entry_checker_detects_missing_and_unexpected_entries(there: list[str], words: str) -> None:
+def test_checker_detects_missing_and_unexpected_list_entries(there: list[str], words: str) -> None:
     assert_one_violation(entries.violations(CHANGES, there, "mx1"), words)

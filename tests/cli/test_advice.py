@@ -76,7 +76,7 @@ def backup(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder / "monday"
 
 
-def test_destroy_this_host_prompt_shows_the_dry_run_plan(path: Path) -> None:
+def test_destroy_prompt_includes_the_dry_run_output(path: Path) -> None:
     (path / "backups").mkdir()
     plan = run(path, "destroy", "--this-host", "--dry-run").stdout
     assert f"remove {path / 'backups'}" in plan
@@ -109,7 +109,7 @@ def test_destroy_plan_does_not_list_an_unreadable_directory_as_empty(
         assert f"remove {folder} (size unknown" in run(path, "destroy", "--this-host", "--dry-run").stdout
 
 
-def test_retry_command_suggested_by_a_failed_destroy_retains_the_keep_software_flag(path: Path, program: Path) -> None:
+def test_suggested_destroy_retry_preserves_the_keep_software_flag(path: Path, program: Path) -> None:
     destroy_as_advised(path, run(path, "destroy", "--keep-software").stderr)
     assert program.exists()
     assert not path.exists()
@@ -126,9 +126,7 @@ def test_backup_warns_about_a_path_in_the_data_directory(path: Path, tmp_path: P
 
 
 @pytest.mark.parametrize("state", ["member", "REMOVED", "DESTROYED", "only the backup"])
-def test_cleanup_suggested_by_restore_preserves_a_backup_stored_in_the_data_directory(
-    path: Path, backup: Path, state: str
-) -> None:
+def test_suggested_cleanup_does_not_delete_the_backup_being_restored(path: Path, backup: Path, state: str) -> None:
     if state == "only the backup":
         shutil.rmtree(path)
         path.mkdir()
@@ -176,7 +174,7 @@ def test_restore_can_be_repeated_after_running_the_suggested_cleanup(path: Path,
 
 @pytest.mark.parametrize("was_kept", [False, True])
 @pytest.mark.parametrize("options", [(), ("--keep-software",)])
-def test_resumed_teardown_honors_keep_software_from_either_run(
+def test_resumed_destroy_keeps_the_software_if_requested(
     path: Path, program: Path, was_kept: bool, options: tuple[str, ...]
 ) -> None:
     interrupt_teardown(path, "" if was_kept else str(program))

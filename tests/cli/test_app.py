@@ -88,7 +88,7 @@ def voters(directory: Path) -> int:
 
 
 @pytest.mark.slow
-def test_commands_work_with_the_app_option_and_suggest_it_when_missing(folder: Path) -> None:
+def test_commands_suggest_the_app_option_when_it_is_missing(folder: Path) -> None:
     addresses = {name: f"127.0.0.1:{port}" for name, port in zip("abcde", free_ports(5), strict=True)}
     first = raftcluster.Client(folder / "a/control.sock")
 

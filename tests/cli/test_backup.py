@@ -69,7 +69,7 @@ def test_client_backup_refuses_to_overwrite_a_file(served: Path, tmp_path: Path)
         client.backup(tmp_path / "file")
 
 
-def test_restore_creates_a_new_cluster_and_rejects_a_truncated_backup(served: Path, tmp_path: Path) -> None:
+def test_restore_creates_a_new_cluster_from_a_valid_backup(served: Path, tmp_path: Path) -> None:
     file = tmp_path / "file"
     assert run(served, "backup", str(file)).exit_code == 0
     listen = f"127.0.0.1:{free_ports(1)[0]}"

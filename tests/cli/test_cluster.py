@@ -125,7 +125,7 @@ def test_sender_greylisted_on_one_node_passes_on_another(cluster: CommandLineClu
     assert explained["action"] == "pass"
 
 
-def test_admin_commands_work_on_a_follower(cluster: CommandLineCluster) -> None:
+def test_admin_commands_can_be_run_on_a_follower(cluster: CommandLineCluster) -> None:
     here = cluster.follower()
     assert len(cli_json(here, "status")["members"]) == 3
     assert [each["name"] for each in cli_json(here, "members")] == list(NAMES)

@@ -149,7 +149,7 @@ def test_revision_mismatch_exits_4_with_a_json_error_code(run: Run) -> None:
     assert result.stderr.startswith("error: ")
 
 
-def test_greylist_settings_command_shows_updates_and_validates_settings(run: Run) -> None:
+def test_greylist_settings_can_be_viewed_and_changed(run: Run) -> None:
     assert value(run("greylist", "settings", "--json"))["delay"] == 180
     assert "240" in run("greylist", "settings", "delay=240", "text=Wait %s s", "--reason", "slow").stdout
     refused = run("greylist", "settings", "window=100")
@@ -173,7 +173,7 @@ def test_exemptions_show_reports_disabled_exemptions(run: Run, off: tuple[str, .
     assert value(run("greylist", "exemptions", "show", "--json")) == before
 
 
-def test_greylist_explain_shows_the_reply_and_hides_internal_fields(run: Run, node: LocalNode) -> None:
+def test_greylist_explain_shows_the_reply_text(run: Run, node: LocalNode) -> None:
     shown = run("greylist", "explain", "192.0.2.7", "a@example.net", "b@example.org").stdout
     verdict = node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
     assert verdict.text in shown
@@ -304,7 +304,7 @@ def test_quarantined_mail_can_be_inspected_released_and_discarded(run: Run, node
     assert run("quarantine", "show", "17").exit_code == 4
 
 
-def test_greylist_lists_can_be_edited_shown_and_tested(run: Run) -> None:
+def test_allowlist_and_greylist_entries_can_be_added_and_queried(run: Run) -> None:
     assert run("greylist", "lists", "show").stdout == "no entries\n"
     assert "revision 1" in run("greylist", "lists", "add", "allow", "client", "192.0.2.7", "--comment", "ours").stdout
     made = run("greylist", "lists", "add", "greylist", "sender-domain", "example.net", "--expires", "30d", "--json")
@@ -354,9 +354,7 @@ def test_notifications_are_published_listed_and_acknowledged(run: Run) -> None:
     assert run("notifications", "publish", "loud", "x").exit_code == 4
 
 
-def test_members_commands_list_and_move_members_and_reject_invalid_removals(
-    run: Run, initialized_node: LocalNode
-) -> None:
+def test_members_move_changes_the_listed_address(run: Run, initialized_node: LocalNode) -> None:
     assert "127.0.0.1:9777" in run("members").stdout
     assert value(run("members", "--json"))[0]["name"] == "mx1"
     moved = run("members", "move", "mx1", "[2001:db8::1]:9777")

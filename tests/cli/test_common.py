@@ -159,7 +159,7 @@ def test_json_output_encodes_bytes_as_hex(capsys: pytest.CaptureFixture[str]) ->
     assert json.loads(capsys.readouterr().out) == {"pins": ["0102"], "text": "\ud800é"}
 
 
-def test_version_and_completion_commands_work_without_a_node() -> None:
+def test_version_and_completion_commands_do_not_need_a_node() -> None:
     assert "pysyncobj" in CliRunner().invoke(main, ["version"]).stdout
     for shell in ("bash", "zsh", "fish"):
         assert "_RAFTCLUSTER_COMPLETE" in CliRunner().invoke(main, ["completion", shell]).stdout

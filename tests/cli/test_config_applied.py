@@ -11,7 +11,7 @@ from tests.support.helpers import eventually, free_ports
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
-def test_worker_apply_error_is_printed_as_a_warning_with_and_without_json(tmp_path):
+def test_worker_callback_error_is_printed_as_a_warning(tmp_path):
     directory = tmp_path / "node"
     socket = tmp_path / "w"
     raftcluster.init(directory, cluster="mail", node="mx1", listen=("127.0.0.1", free_ports(1)[0]))

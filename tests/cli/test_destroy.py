@@ -68,9 +68,7 @@ def no_wait_for_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("no_wait_for_quorum")
-def test_this_host_option_wipes_inactive_hosts_without_destroying_the_cluster(
-    tmp_path: Path, running: ExitStack
-) -> None:
+def test_destroy_can_wipe_one_host_without_destroying_the_cluster(tmp_path: Path, running: ExitStack) -> None:
     with Cluster(tmp_path / "hosts", 3) as cluster:
         first, second, third = map(cluster.path, range(3))
         join = ("join", f"127.0.0.1:{cluster.ports[0]}", "--node", "mx2", "--listen", f"127.0.0.1:{cluster.ports[2]}")
@@ -150,7 +148,7 @@ def test_destroy_does_not_modify_a_directory_without_a_node(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("damage", ["node.json is cut off", "node.json is gone", "only the mark is left"])
-def test_destroy_removes_a_damaged_node_and_its_marker_file(tmp_path: Path, damage: str) -> None:
+def test_destroy_cleans_up_a_damaged_node(tmp_path: Path, damage: str) -> None:
     path = tmp_path / "mx0"
     init(path)
     mark = Mark(path, None)
@@ -274,7 +272,7 @@ def test_replace_suggests_running_destroy_on_the_old_host(tmp_path: Path, runnin
 
 
 @pytest.mark.slow
-def test_signing_failure_during_destroy_does_not_hang_or_block_recovery(
+def test_cluster_is_recoverable_after_a_failed_destroy(
     tmp_path: Path, running: ExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def signer_is_gone(*_: object) -> None:
@@ -301,9 +299,7 @@ def test_signing_failure_during_destroy_does_not_hang_or_block_recovery(
 
 
 @pytest.mark.slow
-def test_destroy_is_rejected_without_enough_signers_and_recovery_is_allowed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_destroy_is_rejected_when_too_many_members_are_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path / "hosts", 4) as cluster:
         # The chain goes on naming four voters, as it does for a moment during every removal.
         monkeypatch.setattr(decisions, "_is_time_to_renew", lambda view, local: False)

@@ -30,7 +30,7 @@ def test_serve_usage_error_does_not_change_the_status(directory, typed):
     ("variable", "value", "words"),
     [("RAFTCLUSTER_OPTIONS", "--hlep", ["--hlep"]), ("RAFTCLUSTER_DEADLINE", "soon", [])],
 )
-def test_status_reports_an_invalid_service_variable(directory, monkeypatch, variable, value, words):
+def test_status_reports_the_invalid_variable_that_prevented_startup(directory, monkeypatch, variable, value, words):
     monkeypatch.setenv(variable, value)
     assert run(directory, "serve", *words).returncode == 2
     monkeypatch.delenv(variable)

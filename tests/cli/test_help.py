@@ -55,7 +55,7 @@ def test_full_help_lists_every_command_and_option() -> None:
     assert "--version" in text
 
 
-def test_registered_commands_match_the_help_sections() -> None:
+def test_help_sections_list_every_registered_command() -> None:
     assert [command.name for command in main.commands.values()] == NAMES
 
 

@@ -47,7 +47,7 @@ def connect(service: Service) -> PolicyClient:
     return PolicyClient(json.loads(run(service, "status", "--json").stdout)["policy"]["address"])
 
 
-def test_reply_text_is_customizable_and_the_header_can_be_disabled(service: Service) -> None:
+def test_greylist_reply_can_be_customized(service: Service) -> None:
     with connect(service) as postfix:
         run(service, "greylist", "settings", "text=Greylisted, please try again later", "header=")
         assert postfix.ask() == "DEFER_IF_PERMIT 4.2.0 Greylisted, please try again later"
@@ -79,7 +79,7 @@ def test_invalid_recipient_domain_is_omitted_from_the_reply(recipient: bytes) ->
     assert to_reply("<%r>", 7, recipient) == "<>"
 
 
-def test_settings_command_parses_durations_and_warns_about_a_short_delay(service: Service) -> None:
+def test_settings_command_accepts_durations_with_units(service: Service) -> None:
     short = run(service, "greylist", "settings", "delay=30")
     assert short.exit_code == 0
     assert "below a minute" in short.stderr

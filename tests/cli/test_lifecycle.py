@@ -19,7 +19,7 @@ PER_SECOND = 100.0
 
 @pytest.mark.timeout(600)
 @pytest.mark.slow
-def test_commands_run_a_full_cluster_lifecycle_from_init_to_destroy(tmp_path: Path) -> None:
+def test_cluster_can_be_managed_from_init_to_destroy(tmp_path: Path) -> None:
     names = ("mx1", "mx2", "mx3", "mx4", "mx5", "mx6")
     ports = free_ports(2 * len(names))
     hosts = [Host(name, tmp_path, *ports[2 * n : 2 * n + 2]) for n, name in enumerate(names)]

@@ -177,7 +177,7 @@ def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
         hosts.stop(name)
 
 
-def test_status_suggests_recovering_on_the_intact_host_after_its_peer_is_rolled_back(hosts: Hosts) -> None:
+def test_status_suggests_recovering_from_the_intact_host_after_a_rollback(hosts: Hosts) -> None:
     hosts.form(2)
     hosts.snapshot("mx1")
     hosts["mx1"].config.set("kept", 1)
@@ -206,7 +206,7 @@ def test_status_suggests_recovering_on_the_intact_host_after_its_peer_is_rolled_
     assert hosts["mx1"].config.get("kept") == 1
 
 
-def test_host_that_missed_a_certificate_rotation_waits_for_the_stopped_voter(hosts: Hosts) -> None:
+def test_host_with_an_outdated_certificate_waits_for_a_quorum(hosts: Hosts) -> None:
     hosts.form(3)
     hosts.stop("mx3")
     hosts["mx1"].certs.wait(hosts["mx1"].certs.rotate(exclude=["mx3"]))
@@ -225,7 +225,7 @@ def test_host_that_missed_a_certificate_rotation_waits_for_the_stopped_voter(hos
     hosts.wait_for_ok()
 
 
-def test_stopped_host_blocks_destroy_and_rotate_and_can_rejoin_after_recovery(hosts: Hosts) -> None:
+def test_stopped_host_can_rejoin_after_its_peer_is_recovered(hosts: Hosts) -> None:
     hosts.form(2)
     hosts.stop("mx1")
     step = hosts.wait_for_step("mx2", START)
@@ -254,7 +254,7 @@ def test_recovery_is_suggested_on_an_observer_with_newer_data_than_the_voter(hos
     assert hosts["mx3"].config.get("kept") == 1
 
 
-def test_suggested_fix_for_an_observer_alarm_targets_that_observer(hosts: Hosts) -> None:
+def test_suggested_fix_names_the_observer_that_raised_the_alarm(hosts: Hosts) -> None:
     hosts.form(1)
     hosts.add("mx2", observer=True)
     hosts["mx2"]._alarms["postfix"] = "Postfix does not ask the node"
@@ -273,7 +273,7 @@ def test_removed_host_rejoins_with_the_suggested_command(hosts: Hosts) -> None:
     hosts.wait_for_ok()
 
 
-def test_suggested_fix_replaces_a_host_rolled_back_past_a_certificate_rotation(hosts: Hosts) -> None:
+def test_status_suggests_replacing_a_host_restored_with_an_old_certificate(hosts: Hosts) -> None:
     hosts.form(3)
     hosts.snapshot("mx3")
     hosts["mx1"].certs.wait(hosts["mx1"].certs.rotate())
@@ -282,7 +282,7 @@ def test_suggested_fix_replaces_a_host_rolled_back_past_a_certificate_rotation(h
     hosts.wait_for_ok()
 
 
-def test_data_is_recoverable_after_the_first_node_is_rolled_back_to_a_single_node_snapshot(hosts: Hosts) -> None:
+def test_data_is_recoverable_after_the_first_node_is_rolled_back(hosts: Hosts) -> None:
     hosts.form(1)
     hosts.snapshot("mx1")
     hosts.add("mx2")
@@ -340,7 +340,7 @@ def test_operator_chooses_which_data_to_keep_after_the_majority_rolls_back(
         assert hosts[name].config.get(kept, consistency="linearizable") == 1
 
 
-def test_rolled_back_sole_voter_is_recovered_only_if_its_observer_is_down(hosts: Hosts) -> None:
+def test_recover_is_refused_while_an_observer_with_newer_data_is_running(hosts: Hosts) -> None:
     hosts.form(1)
     hosts.add("mx2", observer=True)
     hosts["mx1"].config.set("kept", 1)
@@ -381,9 +381,7 @@ def test_reinitialized_member_rejoins_without_a_recovery(hosts: Hosts) -> None:
     assert hosts["mx3"].status()["cluster_id"] == cluster_id
 
 
-def test_status_suggests_starting_the_service_on_an_empty_host_with_a_marker_file(
-    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_status_suggests_starting_a_member_that_lost_its_data(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.lifecycle.stopped_host.MARKS", str(hosts.folder))
     assert hosts.step("mx1")["command"] == ""
     Mark(hosts.folder / "mx1", hosts.folder).file.touch()

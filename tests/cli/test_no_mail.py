@@ -105,7 +105,7 @@ def test_mail_command_fails_with_a_one_line_error(node: NoMailNode, line: str) -
 
 
 @pytest.mark.parametrize("line", ["logs", "greylist report --local"])
-def test_local_mail_command_reports_disabled_mail_without_a_running_node(tmp_path: Path, line: str) -> None:
+def test_command_reports_that_mail_is_disabled_while_the_node_is_stopped(tmp_path: Path, line: str) -> None:
     node = new_node(tmp_path, "app1")
     node.init(mail=False)
     done = run(node.directory, *line.split(), "--json")
@@ -128,7 +128,7 @@ def test_serve_rejects_mail_options(tmp_path: Path, option: str, feature: str) -
     assert f"error: cluster test was created without mail, so it has no {feature} (" in errors
 
 
-def test_serve_ignores_the_files_variable_preset_by_the_systemd_unit(tmp_path: Path) -> None:
+def test_serve_ignores_the_default_mail_files_directory(tmp_path: Path) -> None:
     node = new_node(tmp_path, "app1")
     node.init(mail=False)
     child = Child("app1", node.command(), tmp_path / "log", env={**os.environ, "RAFTCLUSTER_FILES": paths.FILES})
@@ -161,7 +161,7 @@ def test_serve_bootstraps_a_cluster_without_mail_from_the_environment(tmp_path: 
 
 
 @pytest.mark.parametrize(("made", "other"), [([], ["--no-mail"]), (["--no-mail"], [])])
-def test_init_if_needed_rejects_a_different_mail_mode(tmp_path: Path, made: list[str], other: list[str]) -> None:
+def test_repeated_init_cannot_turn_mail_on_or_off(tmp_path: Path, made: list[str], other: list[str]) -> None:
     node = new_node(tmp_path, "app1")
     init = ["init", "--name", "jobs", "--if-needed", "--json", *node.options()]
     assert json.loads(run(node.directory, *init, *made).stdout)["changed"] is True
@@ -171,7 +171,7 @@ def test_init_if_needed_rejects_a_different_mail_mode(tmp_path: Path, made: list
     assert f"was created {'without' if made else 'with'} mail" in refused.stderr
 
 
-def test_join_by_certificate_files_requires_the_no_mail_option(tmp_path: Path) -> None:
+def test_certificate_request_requires_the_no_mail_flag(tmp_path: Path) -> None:
     with ServedCluster(tmp_path, 1, NoMailNode, mail=False) as cluster:
         member = cluster.leader()
         new = new_node(tmp_path, "app2")
@@ -191,7 +191,7 @@ def test_join_by_certificate_files_requires_the_no_mail_option(tmp_path: Path) -
         assert new.client.status()["mail"] is False
 
 
-def test_mail_cluster_rejects_a_no_mail_certificate_request(tmp_path: Path) -> None:
+def test_mail_cluster_rejects_a_host_with_mail_disabled(tmp_path: Path) -> None:
     with raftcluster.testing.Cluster(1) as cluster:
         new = new_node(tmp_path, "mx2")
         run_without_mail(new, "certs", "request", str(tmp_path / "request"), "--no-mail", *new.options())
@@ -215,7 +215,7 @@ def test_restored_cluster_keeps_mail_disabled(node: NoMailNode) -> None:
         restored.kill()
 
 
-def test_recover_rejoin_and_destroy_work_without_mail(tmp_path: Path) -> None:
+def test_cluster_without_mail_can_be_recovered_and_destroyed(tmp_path: Path) -> None:
     with ServedCluster(tmp_path, 3, NoMailNode, mail=False) as cluster:
         first = cluster.leader()
         second = cluster.grow()

@@ -151,7 +151,7 @@ def test_command_succeeds_if_an_identical_command_finishes_concurrently(
             stale.clear()
 
 
-def test_join_with_a_lost_response_has_an_unknown_outcome_and_can_be_retried(
+def test_join_can_be_retried_after_a_lost_response(
     form_cluster: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = form_cluster(1)
@@ -213,7 +213,7 @@ def test_repeated_join_succeeds_after_the_seed_host_moves_to_another_cluster(for
 
 
 @pytest.mark.slow
-def test_certificate_rotation_waits_for_a_pending_rotation_and_abort_is_idempotent(form_cluster: Any) -> None:
+def test_certificate_rotation_commands_are_safe_to_repeat(form_cluster: Any) -> None:
     cluster = form_cluster(3)
     here, certs = cluster.path(0), cluster[0].certs
     output(here, "certs rotate --abort", Rejected.exit_code)

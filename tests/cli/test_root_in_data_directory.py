@@ -176,7 +176,7 @@ def test_files_outside_a_data_directory_are_not_chowned(host: Host) -> None:
     assert {each.stat().st_uid for each in host.data.iterdir()} == {0}
 
 
-def test_root_owned_node_is_not_chowned(host: Host) -> None:
+def test_files_of_a_root_owned_node_keep_their_owner(host: Host) -> None:
     for each in host.data.rglob("*"):
         os.chown(each, 0, 0)
     tables = host.data / "tables"
@@ -236,7 +236,7 @@ def test_root_can_join_using_certificate_files_and_rejoin(host: Host) -> None:
         host.succeed("rejoin")
 
 
-def test_commands_work_if_the_installation_is_readable_only_by_root(host: Host) -> None:
+def test_verify_succeeds_if_only_root_can_read_the_installation(host: Host) -> None:
     shutil.copytree(Path(raftcluster.__file__).parent, host.closed / "raftcluster")
     command = [sys.executable, "-m", "raftcluster.cli", "-C", str(host.data), "verify", "--offline"]
     done = subprocess.run(command, cwd=host.closed, capture_output=True, text=True, timeout=120)

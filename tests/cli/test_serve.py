@@ -178,7 +178,7 @@ def test_startup_errors_set_the_exit_code_without_printing_a_traceback(
 
 
 @pytest.mark.parametrize(("files", "connections"), [("256:4096", 300), ("256:256", 128)])
-def test_serve_works_under_resource_limits_and_ignores_sighup(
+def test_serve_answers_requests_under_resource_limits(
     directory: Path, tmp_path: Path, files: str, connections: int
 ) -> None:
     limited = ["prlimit", f"--nofile={files}", "--as=4000000000", *program()]
@@ -201,7 +201,7 @@ def test_serve_works_under_resource_limits_and_ignores_sighup(
     assert "Traceback" not in child.tail()
 
 
-def test_volume_root_works_as_data_directory_and_keeps_lost_and_found(tmp_path: Path) -> None:
+def test_init_and_destroy_ignore_the_lost_and_found_directory(tmp_path: Path) -> None:
     volume, (port,) = tmp_path / "volume", free_ports(1)
     found = volume / "lost+found" / "#12"
     found.parent.mkdir(parents=True)

@@ -51,7 +51,7 @@ def product(directory: Path) -> str:
     return str(json.loads((directory / "node.json").read_text())["product"])
 
 
-def test_commands_on_the_service_directory_load_the_configured_app(file: Path, tmp_path: Path) -> None:
+def test_commands_load_the_app_named_in_the_service_file(file: Path, tmp_path: Path) -> None:
     directory = tmp_path / "node"
     init(directory)
     assert product(directory) == "shop/1.0"
@@ -68,7 +68,7 @@ def test_commands_on_another_directory_ignore_the_configured_app(file: Path, tmp
     assert product(tmp_path / "trial").startswith("raftcluster/")
 
 
-def test_service_settings_apply_to_the_directory_recorded_by_push(
+def test_service_file_is_used_only_for_the_deployed_data_directory(
     file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "directory").write_text(f"{tmp_path}/pushed\n")

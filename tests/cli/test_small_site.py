@@ -28,7 +28,7 @@ def check(node: Node, number: int, deadline: float = 30.0) -> Verdict:
 
 
 @pytest.mark.slow
-def test_arbiter_keeps_the_quorum_for_two_servers_and_hands_off_leadership(
+def test_two_servers_with_an_arbiter_tolerate_one_server_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftcluster.node.arbiter.ARBITER_RETRY_SECONDS", 0.1)
@@ -58,7 +58,7 @@ def test_arbiter_keeps_the_quorum_for_two_servers_and_hands_off_leadership(
 
 
 @pytest.mark.slow
-def test_renamed_member_keeps_its_settings_and_rejoins_under_the_new_name(tmp_path: Path) -> None:
+def test_renamed_member_keeps_its_settings(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         first, before = cluster.nodes[0], cluster.nodes[2]
         shutil.copy(cluster.path(2) / "node.json", tmp_path)
@@ -92,7 +92,7 @@ def data(tmp_path: Path) -> Path:
     return tmp_path / "data"
 
 
-def test_node_names_are_case_insensitive_and_an_arbiter_serves_no_mail(data: Path) -> None:
+def test_node_names_are_case_insensitive(data: Path) -> None:
     with raftcluster.Service(data, policy="inet:127.0.0.1:0", arbiter=True, ready_seconds=60) as service:
         assert service.postfix_line is None
         service.node.members.enable_feature("raftcluster.rename-member", deadline=60)
@@ -105,7 +105,7 @@ def test_node_names_are_case_insensitive_and_an_arbiter_serves_no_mail(data: Pat
         assert (node.name, node.is_arbiter, node.config.get("a/b")) == ("vote", True, 1)
 
 
-def test_members_list_shows_the_preferred_leader_and_status_warns_if_it_is_an_arbiter(data: Path) -> None:
+def test_preferred_leader_can_be_set_and_cleared(data: Path) -> None:
     def command(words: str, exit_code: int = 0) -> str:
         result = CliRunner().invoke(main, ["-C", str(data), *words.split()])
         assert result.exit_code == exit_code, result.output

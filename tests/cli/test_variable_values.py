@@ -172,7 +172,7 @@ def test_hash_sign_is_preserved_in_an_existing_path(tmp_path: Path, form: str) -
 
 
 @pytest.mark.parametrize("fate", ["runs", "has lost its data", "was destroyed"])
-def test_existing_cluster_name_containing_a_comment_is_preserved(tmp_path: Path, fate: str) -> None:
+def test_hash_sign_is_preserved_in_an_existing_cluster_name(tmp_path: Path, fate: str) -> None:
     name = "mail  # checked"
     directory = tmp_path / "node"
     marks = str(tmp_path / "marks")

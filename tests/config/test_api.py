@@ -36,7 +36,7 @@ def config(host: LocalHost) -> Iterator[Config]:
     config.close()
 
 
-def test_set_get_list_and_delete_work_and_record_history(host: LocalHost, config: Config) -> None:
+def test_keys_can_be_set_read_listed_and_deleted(host: LocalHost, config: Config) -> None:
     assert config.get("antispam/threshold") is None
     assert config.get("antispam/threshold", 7) == 7
     assert config.set("antispam/threshold", 5, reason="holiday wave", author="admin") == 1

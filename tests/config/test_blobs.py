@@ -163,7 +163,7 @@ def test_invalid_values_are_not_uploaded(host: FaultyHost, config: Config) -> No
     assert host.sent == []
 
 
-def test_blob_survives_history_trimming_if_the_transaction_reuses_it(
+def test_pruning_history_keeps_a_blob_reused_by_another_key(
     host: FaultyHost, config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A value must survive the removal of its last version if the same transaction sets another key to it."""
@@ -315,7 +315,7 @@ CHANGES = st.lists(
 @pytest.mark.slow
 @given(CHANGES)
 @settings(max_examples=60)
-def test_stored_blobs_are_exactly_those_referenced_by_the_history(changes: list[tuple[str, int | None, bool]]) -> None:
+def test_blobs_are_kept_only_while_the_history_references_them(changes: list[tuple[str, int | None, bool]]) -> None:
     """After any changes and abandoned uploads, two nodes keep exactly the values that their histories refer to."""
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(limits, "HISTORY_REVISIONS", 3)

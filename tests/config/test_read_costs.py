@@ -68,7 +68,7 @@ def wait_until_applied(host, revision):
 
 
 @pytest.mark.parametrize("key", ["a/7", "unrelated"])
-def test_apply_scans_in_pages_and_then_reads_only_changes(host, config, key):
+def test_config_change_does_not_cause_a_full_rescan(host, config, key):
     revision = host.change(*(["set", f"a/{number}", 0] for number in range(500)))
     config.apply("a/", lambda values, revision: None)
     wait_until_applied(host, revision)
@@ -118,7 +118,7 @@ def test_keys_outside_the_prefix_count_toward_the_page_limit(host):
 
 
 @pytest.mark.parametrize("prefix", ["", "a/", "n"])
-def test_prefix_cache_matches_a_reference_model_despite_writes_between_pages(host, monkeypatch, prefix):
+def test_cache_stays_correct_when_keys_change_during_pagination(host, monkeypatch, prefix):
     monkeypatch.setattr(machine, "CONFIG_CHANGES", 60)
     monkeypatch.setattr(limits, "HISTORY_REVISIONS", 2)
     chance = random.Random(os.environ.get("SEED", "1"))

@@ -48,7 +48,7 @@ def reported(config: Config) -> list[tuple[int, str]]:
     return [(each.revision, each.problem) for each in config.reports()]
 
 
-def test_effective_values_are_applied_and_reported(host: LocalHost, config: Config) -> None:
+def test_callback_receives_values_with_node_overrides_applied(host: LocalHost, config: Config) -> None:
     config.set("mail/limit", 5)
     callback = RecordingCallback()
     config.apply("mail/", callback)
@@ -64,7 +64,7 @@ def test_effective_values_are_applied_and_reported(host: LocalHost, config: Conf
     )
 
 
-def test_registering_a_callback_retries_a_failed_thread_start(config: Config) -> None:
+def test_registration_can_be_retried_if_the_thread_fails_to_start(config: Config) -> None:
     """A thread that cannot start raises at each registration, until one can."""
     callback = RecordingCallback()
     config.set("mail/limit", 5)
@@ -106,7 +106,7 @@ def test_node_reports_the_lowest_revision_applied_by_its_callbacks(config: Confi
     assert good.seen == [({"a/x": 1}, 1)]
 
 
-def test_first_callback_gets_values_from_a_linearizable_read(
+def test_callback_does_not_receive_stale_values_at_startup(
     host: LocalHost, config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config.set("a/x", 1)

@@ -109,7 +109,7 @@ def test_schema_compatible_with_older_releases_is_stored_unchanged(cluster, libr
     assert (prefix, 2, document_of(second)) in config.schemas()
 
 
-def test_changed_field_type_is_refused_and_the_advised_rename_works(configs, library, prefix):
+def test_changing_the_type_of_a_field_requires_renaming_it(configs, library, prefix):
     old, new = configs
     old.register(prefix, define(library, {"size": (int, 1)}))
     old.set(f"{prefix}/size", 5)
@@ -140,7 +140,7 @@ def test_set_tuple_and_float_fields_round_trip(configs, library, prefix, is_stri
     assert "only this process" not in caplog.text
 
 
-def test_secret_field_loads_and_does_not_leak_into_schemas_or_errors(configs, prefix, caplog):
+def test_secrets_do_not_leak_into_schemas_or_errors(configs, prefix, caplog):
     config = configs[0]
     config.register(prefix, define("pydantic", {**RANGE, "key": (pydantic.SecretStr, "sesame")}))
     config.set(f"{prefix}/key", "sesame2")
@@ -313,9 +313,7 @@ def test_equivalent_json_schemas_are_treated_as_equal(before, after):
     assert is_covered_by(Schema("p", 1, {"properties": {"a": after}}), {"properties": {"a": before}}, 1)
 
 
-def test_worker_can_register_an_equivalent_schema_on_a_node_that_requires_an_exact_match(
-    cluster, library, prefix, monkeypatch
-):
+def test_worker_can_register_an_equivalent_schema_on_an_older_node(cluster, library, prefix, monkeypatch):
     config = cluster.worker(0).config
     model = define(library, {"extra": (dict[str, Any], {}), "mode": (Literal["on"], "on")})
     config.register(prefix, model)
@@ -340,7 +338,7 @@ def test_validation_error_from_older_msgspec_is_converted_to_invalid_value(confi
         configs[0].set(f"{prefix}/low", 9)
 
 
-def test_relaxed_settings_type_takes_effect_without_a_version_bump(cluster, library, prefix):
+def test_schema_can_be_relaxed_without_a_version_bump(cluster, library, prefix):
     config = cluster[0].config
     config.set(f"{prefix}/relay", "mx")
     config.register(prefix, define(library, {"relay": (str, REQUIRED), "routes": (dict[int, str], {})}))
@@ -369,7 +367,7 @@ class Lenient(pydantic.BaseModel):
         return {"relay": "localhost", **values}
 
 
-def test_node_accepts_values_allowed_by_the_worker_model(cluster, prefix):
+def test_node_accepts_values_that_pass_validation_on_the_worker(cluster, prefix):
     config = cluster.worker(0).config
     config.register(prefix, Lenient)
     config.set(f"{prefix}/relay", "mx")

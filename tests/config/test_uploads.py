@@ -89,9 +89,7 @@ def test_upload_completes_without_saturating_the_link(rate: int, round_trip: flo
 
 
 @pytest.mark.parametrize(("round_trip", "deadline"), [(0.0003, None), (0.1, 2.0)])
-def test_upload_uses_full_size_parts_on_a_lan_or_with_a_short_deadline(
-    round_trip: float, deadline: float | None
-) -> None:
+def test_upload_is_not_throttled_on_a_lan_or_with_a_short_deadline(round_trip: float, deadline: float | None) -> None:
     line = SlowLinkHost(1e8, round_trip)
     with config_on(line) as config:
         config.set("table", VALUE, deadline=deadline)
@@ -100,7 +98,7 @@ def test_upload_uses_full_size_parts_on_a_lan_or_with_a_short_deadline(
 
 
 @pytest.mark.parametrize("rate", [1e8, 100_000], ids=["quick", "slow"])
-def test_host_pause_on_a_lan_does_not_trigger_small_chunks(rate: float) -> None:
+def test_brief_latency_spike_does_not_throttle_an_upload(rate: float) -> None:
     line = SlowLinkHost(rate, 0.0003)
     line.long_until = 1.25  # The next ping corrects the measurement.
     with config_on(line) as config:
@@ -139,7 +137,7 @@ def test_upload_fails_if_it_stalls_or_exceeds_the_deadline(rate: int, deadline: 
 
 
 @given(st.lists(st.tuples(st.integers(0, 2), st.integers(0, 4), st.integers(1, 10))), st.integers(1, 10))
-def test_chunked_upload_stores_the_same_rows_despite_stray_chunks(strays: list[Any], step: int) -> None:
+def test_stray_chunks_do_not_corrupt_an_upload(strays: list[Any], step: int) -> None:
     packed = codec.pack(bytes(range(23)))
     value = [sha256(packed).digest(), len(packed)]
     whole = LocalHost([ConfigMachine()])

@@ -86,7 +86,7 @@ def test_type_registered_by_a_worker_is_enforced_on_the_node(node: LocalNode, wo
     assert asyncio.run(worker.config.aload("scores", node="other")) == Scores(6, 10)
 
 
-def test_cross_field_rules_apply_to_changes_from_a_worker(worker: Worker) -> None:
+def test_worker_rejects_changes_that_fail_cross_field_validation(worker: Worker) -> None:
     worker.config.register("scores", Scores)
     revision = worker.config.transact([], [("set", "scores/tag", 15), ("set", "scores/reject", 20)])
     for change in (
@@ -159,7 +159,7 @@ def test_node_reports_the_revision_applied_by_its_workers(node, worker):
     eventually(lambda: reported() == [(last, False)])
 
 
-def test_only_a_live_failing_worker_holds_back_the_reported_revision():
+def test_dead_workers_do_not_hold_back_the_reported_revision():
     problems = WorkerProblems()
     problems.note(0, "ended", "", 1)
     problems.note(0, "failing", "error", 2)
@@ -200,7 +200,7 @@ def release(monkeypatch):
     event.set()
 
 
-def test_callback_stops_when_its_handle_is_closed_but_not_when_discarded(config):
+def test_callback_stays_registered_until_explicitly_closed(config):
     closed, kept = SimpleQueue(), SimpleQueue()
     with config.apply("a/", lambda values, revision: closed.put(values)) as callback:
         config.apply("a/", lambda values, revision: kept.put(values))
@@ -212,7 +212,7 @@ def test_callback_stops_when_its_handle_is_closed_but_not_when_discarded(config)
     assert closed.empty()
 
 
-def test_new_callback_runs_after_the_previous_callback_closed_itself(config):
+def test_callback_can_unregister_itself_and_be_registered_again(config):
     handles, seen = SimpleQueue(), SimpleQueue()
 
     def once(values, revision):
@@ -232,7 +232,7 @@ def test_closing_a_failing_callback_clears_the_alarm(node, config):
     eventually(lambda: not any(each.problem for each in node.config.reports()))
 
 
-def test_discarded_worker_is_freed_once_its_callback_is_closed(server):
+def test_worker_is_garbage_collected_after_its_callback_is_unregistered(server):
     worker = Worker(server.path, timeout=60)
     threads = SimpleQueue()
     with worker.config.apply("a/", lambda values, revision: threads.put(threading.current_thread())) as callback:
@@ -280,13 +280,13 @@ def test_close_waits_for_a_callback_reported_as_hung(release, node, config, monk
     assert returned == [True]
 
 
-def test_config_at_call_rejects_an_unknown_argument(worker, caplog):
+def test_request_with_an_unknown_argument_is_rejected(worker, caplog):
     with pytest.raises(Rejected, match="use a client of this version"):
         worker.call("config.at", revision=0, unknown=1)
     assert "Traceback" not in caplog.text
 
 
-def test_close_gives_up_on_a_hung_callback_whose_handle_is_closed(release, node, config, monkeypatch):
+def test_close_does_not_wait_forever_for_a_hung_callback(release, node, config, monkeypatch):
     returned = []
     callback = config.apply("a/", lambda values, revision: returned.append(release.wait(60)))
     eventually(node.config.troubles)

@@ -84,7 +84,7 @@ def test_call_fails_with_outcome_unknown_if_the_result_count_is_wrong() -> None:
     assert isinstance(callers.received[0][0][1], OutcomeUnknown)
 
 
-def test_unresolved_call_reports_outcome_unknown_instead_of_unavailable() -> None:
+def test_call_that_may_have_committed_fails_with_outcome_unknown() -> None:
     callers = Callers(1)
     callers.calls.is_unresolved = True
     callers.calls.answer(None, Unavailable("no leader took it"))

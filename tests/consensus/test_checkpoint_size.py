@@ -33,7 +33,7 @@ def keys_before_checkpoint(monkeypatch: pytest.MonkeyPatch, entry_keys: int, ove
     raise AssertionError(f"no checkpoint was written: {cluster.errors}")
 
 
-def test_default_checkpoint_threshold_applies_to_small_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_checkpoint_threshold_is_unchanged_for_small_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     assert keys_before_checkpoint(monkeypatch, 500, limits.OVERLAY_KEYS) == limits.CHECKPOINT_KEYS
 
 

@@ -59,7 +59,7 @@ def test_all_nodes_apply_commits_immediately_under_light_load(quiet: GuardedClus
 
 
 @pytest.mark.parametrize(("asked", "spared"), [("n1", ["n2", "n3"]), ("n2", ["n3"])])
-def test_busy_leader_briefly_defers_commit_notices_to_idle_followers(
+def test_busy_leader_delays_notifying_idle_followers_of_commits(
     busy: GuardedCluster, asked: str, spared: list[str]
 ) -> None:
     commit_unnoticed(busy, asked)

@@ -56,7 +56,7 @@ def test_request_id_cannot_be_reused_with_a_different_method(applier: Applier) -
     assert is_refused(applier, SECOND, "object", ["put", {}])
 
 
-def test_pending_call_fails_if_its_id_was_applied_with_another_method(applier: Applier) -> None:
+def test_pending_call_fails_if_another_method_used_its_request_id(applier: Applier) -> None:
     errors: Errors = {}
     submission = Submission("object", [["take", {}]], [FIRST], 0.0, lambda start, values, found: errors.update(found))
     waiting = Calls(FIRST, submission, 0, applier)
@@ -65,7 +65,7 @@ def test_pending_call_fails_if_its_id_was_applied_with_another_method(applier: A
     assert errors[0].code == "id-reused"
 
 
-def test_plain_state_machine_request_id_cannot_be_reused_with_another_machine(applier: Applier) -> None:
+def test_request_id_cannot_be_reused_with_a_different_state_machine(applier: Applier) -> None:
     apply(applier, 2, "plain", FIRST, ["anna", {}])
     assert not is_refused(applier, FIRST, "plain", ["ben", {}])
     assert is_refused(applier, FIRST, "object", ["anna", {}])

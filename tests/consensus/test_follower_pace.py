@@ -43,14 +43,14 @@ def test_leader_sends_each_entry_to_all_followers_when_commits_are_slow(network:
     assert network.appends == {"n2": 3 * RACE_ENTRIES, "n3": 3 * RACE_ENTRIES}
 
 
-def test_deferred_follower_catches_up_within_the_notice_interval(network: DelayedNetwork) -> None:
+def test_throttled_follower_catches_up_after_a_short_delay(network: DelayedNetwork) -> None:
     network.call_until_one_is_spared()
     assert network.leader.pause() <= limits.NOTICE_SECONDS
     network.wait(limits.NOTICE_SECONDS + STEP_SECONDS)
     assert network.cluster.history("n3") == network.cluster.history("n1")
 
 
-def test_deferred_follower_gets_at_most_one_append_per_interval(network: DelayedNetwork) -> None:
+def test_appends_to_a_follower_outside_the_quorum_are_rate_limited(network: DelayedNetwork) -> None:
     network.call(8 * RACE_ENTRIES)
     network.appends.clear()
     seconds = sum(network.call(150)) * STEP_SECONDS
@@ -82,7 +82,7 @@ def test_leader_schedules_a_wakeup_for_when_a_commit_becomes_overdue(network: De
     assert network.leader.pause() <= PATIENCE * usual * STEP_SECONDS
 
 
-def test_leader_switches_to_the_faster_follower_within_one_cycle(network: DelayedNetwork) -> None:
+def test_commit_latency_recovers_after_one_follower_slows_down(network: DelayedNetwork) -> None:
     [usual] = network.call(1)
     network.call_until_one_is_spared()
     network.delays["n2"] = USUAL_STEPS + 2
@@ -104,14 +104,14 @@ def test_follower_with_active_clients_receives_each_entry_immediately(network: D
     assert network.appends["n2"] < 40
 
 
-def test_fast_follower_is_not_deferred_when_a_slow_follower_has_clients(network: DelayedNetwork) -> None:
+def test_fast_follower_is_not_throttled_in_favor_of_a_slow_one(network: DelayedNetwork) -> None:
     network.delays["n3"] = USUAL_STEPS + 2
     network.cluster.nodes["n1"].engine.expedite("n3", 10**6)
     network.call(40)
     assert network.appends == {"n2": 40, "n3": 40}
 
 
-def test_linearizable_read_at_a_deferred_follower_is_not_delayed(network: DelayedNetwork) -> None:
+def test_linearizable_read_on_a_throttled_follower_is_not_delayed(network: DelayedNetwork) -> None:
     network.call_until_one_is_spared()
     follower = network.cluster.nodes["n3"]
     seen: list[int] = []
@@ -120,14 +120,14 @@ def test_linearizable_read_at_a_deferred_follower_is_not_delayed(network: Delaye
     assert seen == [network.leader.engine.applied]
 
 
-def test_leadership_transfer_to_a_deferred_follower_is_not_delayed(network: DelayedNetwork) -> None:
+def test_leadership_transfer_to_a_throttled_follower_is_not_delayed(network: DelayedNetwork) -> None:
     network.call_until_one_is_spared()
     assert network.leader.leadership.transfer("n3")
     network.cluster.run_rounds(network.ids, rounds=8, seconds=1e-6)
     assert network.cluster.is_leader("n3")
 
 
-def test_deferred_follower_gets_all_committed_entries_after_a_leader_crash(network: DelayedNetwork) -> None:
+def test_throttled_follower_catches_up_after_a_leader_crash(network: DelayedNetwork) -> None:
     network.call_until_one_is_spared()
     cluster = network.cluster
     answered = cluster.history("n1")

@@ -84,18 +84,18 @@ def test_batches_are_ignored_until_the_batch_feature_is_enabled() -> None:
     assert node.applier.results(A + C) is None
 
 
-def test_operation_is_skipped_if_its_id_count_does_not_match_its_command_count() -> None:
+def test_batch_with_the_wrong_number_of_request_ids_is_skipped() -> None:
     node = Node(lambda: [Text()])
     assert results(node, 2, *(Operation("text", ids, 0, [b"x", b"y"]) for ids in (A + B + C, A + B[1:], b""))) == []
 
 
-def test_reusing_a_multi_command_id_in_a_batch_gives_an_unknown_result() -> None:
+def test_command_that_reuses_a_batch_id_has_an_unknown_outcome() -> None:
     node = Node(lambda: [Text()])
     results(node, 2, Operation("text", A, 0, [b"x", b"y"]))
     assert results(node, 3, Operation("text", A + B, 0, [b"v", b"w"])) == [[UNKNOWN], [DONE, b"xyw"]]
 
 
-def test_abandoned_batch_stays_pending_while_another_caller_awaits_a_command_in_it() -> None:
+def test_batch_is_not_cancelled_while_another_caller_is_waiting() -> None:
     outbox, answers = Outbox(), []
 
     def whole(*_: object) -> None:

@@ -132,7 +132,7 @@ def test_tick_is_rolled_back_if_its_result_cannot_be_serialized(value: Any, is_k
     assert (applier.tables("faulty").get("seen", b"ticked") is not None) == is_kept
 
 
-def test_unpack_items_skips_deeply_nested_items_and_rejects_corrupt_data() -> None:
+def test_decoder_skips_items_that_are_nested_too_deeply() -> None:
     for depth in range(1020, 1030):
         items = unpack_items(b"\x93\x01" + b"\x91" * depth + b"\x00\x02", None)
         assert len(items) == 3
@@ -167,7 +167,7 @@ def test_state_machine_exception_fails_only_its_own_call(tmp_path: Path, error: 
         assert seen(node) == {f"tick {error}"}
 
 
-def test_system_exit_in_a_callback_listener_or_query_does_not_stop_the_node(callers: tuple[Node, Worker]) -> None:
+def test_system_exit_in_user_code_does_not_stop_the_node(callers: tuple[Node, Worker]) -> None:
     node = callers[0]
     called: SimpleQueue[None] = SimpleQueue()
 

@@ -64,12 +64,12 @@ def test_message_field_with_the_wrong_type_is_rejected(message_class: type) -> N
                 messages.check(message | {field: wrong}, 1)
 
 
-def test_announced_message_types_match_the_added_message_classes() -> None:
+def test_every_new_message_type_is_advertised() -> None:
     assert sorted(messages.ADDED) == sorted(map(messages.kind_of, get_args(messages.AddedMessage)))
 
 
 @pytest.mark.parametrize("field_type", [int, str, list[float], bool | bytes, Any])
-def test_deriving_a_validator_for_an_unsupported_field_type_raises_type_error(field_type: object) -> None:
+def test_unsupported_field_type_raises_type_error(field_type: object) -> None:
     with pytest.raises(TypeError, match="has no check"):
         field_checks.derive(field_type)
 

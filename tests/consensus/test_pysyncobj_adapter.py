@@ -113,7 +113,7 @@ def test_raft_engine_uses_the_standard_monotonic_clock() -> None:
     subprocess.run([sys.executable, "-c", check], check=True, cwd=ROOT)
 
 
-def test_voter_changes_round_trip_and_produce_the_voter_set() -> None:
+def test_voter_changes_can_be_serialized_and_applied() -> None:
     changes = [VoterChange("add", "b"), VoterChange("add", "c"), VoterChange("rem", "a")]
     assert voter_set.fold({"a"}, changes) == {"b", "c"}
     for change in changes:

@@ -62,7 +62,7 @@ def test_leader_sends_each_read_probe_to_a_voter_only_once() -> None:
     assert [message["type"] for message in cluster.queues["n1", "n2"]].count("read_probe") == 1
 
 
-def test_restarted_voter_acknowledges_a_read_probe_received_before_it_knows_the_leader() -> None:
+def test_pending_read_completes_after_a_voter_restarts() -> None:
     cluster = with_learner(["n1", "n2"], "n3")
 
     # The read starts while the only other voter is down.

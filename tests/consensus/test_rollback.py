@@ -99,7 +99,7 @@ def test_rolled_back_member_stops_and_triggers_an_alarm(tmp_path, parts, monkeyp
 
 
 @pytest.mark.parametrize(("lost", "since"), [(5, 1), (1, 8)])
-def test_rolled_back_majority_stops_and_both_histories_are_recoverable(tmp_path, lost, since):
+def test_nodes_stop_if_rolled_back_even_when_they_are_the_majority(tmp_path, lost, since):
     with Cluster(tmp_path, 3) as cluster:
         # Copy two of the three nodes, and make changes that the copies lack.
         copy_directories(cluster, 1, 2)
@@ -149,7 +149,7 @@ def withhold_commits_and_receipts(node):
     dispatcher.deliver = deliver_entries
 
 
-def test_table_comparison_excludes_a_node_that_diverges_from_a_rolled_back_majority(tmp_path, monkeypatch):
+def test_divergence_is_detected_after_the_majority_is_rolled_back(tmp_path, monkeypatch):
     """The majority uses a term twice, so Raft takes the third node's entry for the one that has replaced it."""
     with Cluster(tmp_path, 3) as cluster:
         leader = cluster.leader()

@@ -31,7 +31,7 @@ def damage(cluster, number):
     cluster.start(number, ready_seconds=0)
 
 
-def test_node_with_a_corrupt_row_is_excluded_from_an_idle_cluster_and_can_rejoin(tmp_path):
+def test_node_with_a_corrupt_row_is_excluded_until_it_rejoins(tmp_path):
     with Cluster(tmp_path, 3, timing=OFTEN) as cluster:
         damage(cluster, 2)
         assert_excluded(cluster, 2)
@@ -55,7 +55,7 @@ def test_leader_is_excluded_only_after_its_tables_diverge(tmp_path):
         assert_excluded(cluster, leader)
 
 
-def test_two_node_cluster_with_mismatched_tables_raises_an_alarm_and_keeps_running(tmp_path):
+def test_table_mismatch_in_a_two_node_cluster_raises_an_alarm(tmp_path):
     with Cluster(tmp_path, 2, timing=OFTEN) as cluster:
         damage(cluster, 1)
         text = f"{RECORDS} differs between mx0 and mx1"

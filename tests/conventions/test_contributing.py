@@ -80,7 +80,7 @@ def test_code_locations_mentioned_in_the_contributing_example_exist():
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_example_rule_changes_a_verdict_and_passes_the_contract_tests(copy):
+def test_example_code_change_passes_the_tests(copy):
     for file, name, added in additions():
         source = (copy / file).read_text()
         lines = source.splitlines(keepends=True)

@@ -43,7 +43,7 @@ def test_exit_codes_used_by_scripts_are_unambiguous(error: type[RaftclusterError
     assert [each for each in exit_codes_page.kinds() if each.exit_code == error.exit_code] == [error]
 
 
-def test_shared_cli_option_is_documented_once_unless_its_help_text_differs() -> None:
+def test_cli_option_shared_by_several_commands_is_documented_once() -> None:
     meanings = {"a": "Usual.", "b": "Usual.", "c": "Usual.", "d": "Other.", "e": "Other."}
     commands = [click.Command(name, params=[click.Option(["--x"], help=text)]) for name, text in meanings.items()]
     page = cli_page.page(click.Group(commands=commands))

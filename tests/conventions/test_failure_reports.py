@@ -44,7 +44,7 @@ def test_eventually_helper_returns_the_result_of_the_final_attempt():
     assert eventually(lambda: next(values), 0) == "ready"
 
 
-def test_timeout_message_shows_the_state_of_open_nodes_only():
+def test_timeout_message_shows_the_state_of_running_nodes():
     with Cluster(1) as cluster:
         node = cluster[0]
         directory = str(node.directory.path)

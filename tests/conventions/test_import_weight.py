@@ -86,7 +86,7 @@ NOT_IN_A_WORKER = [
 
 
 @pytest.mark.usefixtures("real_nodes")
-def test_worker_imports_few_modules_and_none_while_handling_mail() -> None:
+def test_worker_imports_only_the_modules_it_needs_at_startup() -> None:
     """A later import would fail after a chroot, and mix two versions after an upgrade of the package."""
     with Cluster(1, replay=False) as cluster:
         command = [sys.executable, "-c", WORKER, cluster.worker(0).path]

@@ -14,7 +14,7 @@ print(*helpers.free_ports(3))
 """
 
 
-def test_port_allocator_skips_unbound_ports_reserved_by_another_process() -> None:
+def test_two_processes_are_not_allocated_the_same_port() -> None:
     ours = [str(port) for port in free_ports(3)]
     theirs = subprocess.check_output([sys.executable, "-c", OTHER_RUN, *ours], cwd=ROOT, text=True).split()
     assert len({*ours, *theirs}) == 6

@@ -34,7 +34,7 @@ def test_regexes_do_not_use_possessive_quantifiers_on_groups() -> None:
     assert [path for path, text in checkout.sources(*checkout.LIBRARY).items() if re.search(r"\)[*+?]\+", text)] == []
 
 
-def test_simple_queue_timeouts_are_used_only_in_the_queue_helper() -> None:
+def test_only_the_queue_helper_calls_simplequeue_get_with_a_timeout() -> None:
     """Otherwise Python 3.11 and 3.12 may wait forever."""
     sources = checkout.sources(*checkout.LIBRARY)
     waiting = [path for path, text in sources.items() if "SimpleQueue" in text and ".get(timeout=" in text]

@@ -43,9 +43,7 @@ def chosen(folder: Path) -> str:
 @pytest.mark.parametrize(
     ("on_path", "system", "name"), [(7, 8, "system"), (8, 8, "python3"), (7, 0, "python3"), (0, 5, "system")]
 )
-def test_highest_ranked_interpreter_is_chosen_and_reported(
-    tmp_path: Path, on_path: int, system: int, name: str
-) -> None:
+def test_run_script_picks_the_best_available_python(tmp_path: Path, on_path: int, system: int, name: str) -> None:
     prepare(tmp_path, on_path, system)
     assert f"with Python of rank {max(on_path, system)}" in run(tmp_path).stderr
     assert chosen(tmp_path) == name

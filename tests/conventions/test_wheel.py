@@ -151,7 +151,7 @@ def test_importing_the_library_has_no_global_side_effects(installed: Path) -> No
     assert changed(installed, importable) == {}
 
 
-def test_side_effect_probe_detects_changes_made_by_pysyncobj(installed: Path) -> None:
+def test_import_side_effects_of_pysyncobj_are_detected(installed: Path) -> None:
     assert "unpickler" in changed(installed, ["pysyncobj"])
 
 

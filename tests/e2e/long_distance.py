@@ -92,7 +92,7 @@ def test_distant_hosts_fail_over_promptly_when_the_leader_process_is_killed(prov
 
 
 @pytest.mark.parametrize("upgraded", [(1,), (2, 3)], ids=["this version leads", "the release leads"])
-def test_mixed_version_cluster_is_as_fast_as_the_release_on_high_latency_links(
+def test_partial_upgrade_does_not_slow_down_mail_checks(
     providers: Providers, installed: Callable[[str], Path], upgraded: tuple[int, ...]
 ) -> None:
     for node in providers.nodes.values():

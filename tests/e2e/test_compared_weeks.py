@@ -10,6 +10,6 @@ from tests.support.helpers import SEED
 WEEKS = 8
 
 
-def test_verdicts_for_weeks_of_generated_mail_match_the_released_version(tmp_path: Path) -> None:
+def test_greylisting_decisions_are_the_same_as_in_the_released_version(tmp_path: Path) -> None:
     reports = list(compare(range(SEED, SEED + WEEKS), processes=1, cache=tmp_path))
     assert not reports, "\n\n".join(reports)

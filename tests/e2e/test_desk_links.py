@@ -35,9 +35,7 @@ def restart(cluster: ServedCluster, node: Served, version: Path) -> None:
     eventually(cluster.settled)
 
 
-def test_help_desk_links_are_honored_and_revoked_across_an_upgrade(
-    tmp_path: Path, installed: Callable[[str], Path]
-) -> None:
+def test_help_desk_links_stay_valid_after_an_upgrade(tmp_path: Path, installed: Callable[[str], Path]) -> None:
     released = installed("0.2.0")
     with ServedCluster(tmp_path, 2, DowngradableWebServed) as cluster:
         new = cluster.nodes[0]

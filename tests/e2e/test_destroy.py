@@ -137,9 +137,7 @@ def test_destroy_cleans_up_all_hosts_including_one_that_was_down(hosts: Hosts, p
     eventually(lambda: len(nodes[1].status()["voters"]) == 2, 60)
 
 
-def test_local_destroy_deletes_data_and_firewall_of_a_host_removed_while_down(
-    hosts: Hosts, prepared: dict[int, RaftNode]
-) -> None:
+def test_destroy_cleans_up_a_host_that_was_removed_while_offline(hosts: Hosts, prepared: dict[int, RaftNode]) -> None:
     """An observer keeps this cheap: it can be removed while it is down, without a third host."""
     member, leaver = prepared[1], prepared[2]
     before = ruleset(hosts, 2)

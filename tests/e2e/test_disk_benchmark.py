@@ -10,7 +10,7 @@ from pathlib import Path
 from benchmarks.results import ROOT
 
 
-def test_disk_benchmark_uses_prefilled_data_and_counts_writes(tmp_path: Path) -> None:
+def test_disk_benchmark_reports_the_amount_of_data_written(tmp_path: Path) -> None:
     options = "--triplets 5000 --runs 0.01 --due-in 0 --settle 0 --rate 50 --seconds 2 --then crash"
     seed = os.environ.get("SEED", "1")
     command = [sys.executable, "-m", "benchmarks.disk", str(tmp_path), "--seed", seed, *options.split()]

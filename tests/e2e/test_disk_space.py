@@ -88,7 +88,7 @@ def test_stalled_backup_fails_and_the_node_keeps_running(volume: Path, tmp_path:
         output_of(node, "backup", str(tmp_path / "whole"))
 
 
-def test_single_node_reuses_free_pages_and_restore_reclaims_disk_space(volume: Path, tmp_path: Path) -> None:
+def test_restoring_a_backup_reclaims_disk_space(volume: Path, tmp_path: Path) -> None:
     backup = str(tmp_path / "backup")
     with ServedCluster(volume, 1) as cluster:
         (node,) = cluster.nodes

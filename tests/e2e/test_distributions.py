@@ -47,7 +47,7 @@ mount -t tmpfs -o noexec,mode=1777 tmpfs /tmp
 """
 
 
-def test_setup_works_on_debian_and_on_simulated_ubuntu_and_red_hat(tmp_path: Path, artefact: Path) -> None:
+def test_setup_creates_a_cluster_across_different_linux_distributions(tmp_path: Path, artefact: Path) -> None:
     subprocess.run(["sh", "-ec", PYTHON_312, tmp_path / "python.tar"], check=True)
     roots = [debian(suite) for suite in ("bookworm", "trixie", "bookworm", "bookworm")]
     with bare(tmp_path, 4, 4, systemd=4, roots=roots) as site:

@@ -155,9 +155,7 @@ def test_undeletable_firewall_table_raises_an_alarm_until_it_is_removed(four: Ho
         node.stop()
 
 
-def test_node_starts_with_a_warning_if_the_environment_requests_an_unusable_firewall(
-    four: Hosts, tmp_path: Path
-) -> None:
+def test_node_starts_with_a_warning_if_the_firewall_cannot_be_enabled(four: Hosts, tmp_path: Path) -> None:
     node = RaftNode(four, 1, tmp_path)
     node.output_of("init", "--name", "e2e", "--node", node.name, "--listen", node.address, "--no-firewall")
     node.wrapper = (*WITHOUT_NET_ADMIN, "env", "RAFTCLUSTER_NO_FIREWALL=0")
@@ -166,7 +164,7 @@ def test_node_starts_with_a_warning_if_the_environment_requests_an_unusable_fire
     node.stop()
 
 
-def test_host_excluded_by_recovery_detects_its_exclusion_despite_the_firewall(four: Hosts, tmp_path: Path) -> None:
+def test_former_member_learns_of_cluster_recovery_despite_the_firewall(four: Hosts, tmp_path: Path) -> None:
     first, second = (RaftNode(four, number, tmp_path) for number in (1, 2))
     first.output_of(
         "init", "--name", "e2e", "--node", first.name, "--listen", first.address, "--advertise", first.address
@@ -189,9 +187,7 @@ def test_host_excluded_by_recovery_detects_its_exclusion_despite_the_firewall(fo
         node.stop()
 
 
-def test_suggested_iptables_rule_survives_a_restore_and_opens_only_the_cluster_port(
-    four: Hosts, tmp_path: Path
-) -> None:
+def test_suggested_iptables_rule_opens_only_the_cluster_port(four: Hosts, tmp_path: Path) -> None:
     def root(command: str) -> str:
         done = four.run(1, "sh", "-ec", command)
         assert done.returncode == 0, done.stderr

@@ -115,7 +115,7 @@ def test_postfix_starts_when_a_parameter_is_overridden_many_times(hosts: Hosts, 
         postfix.close()
 
 
-def test_closing_postfix_stops_its_writers_and_removes_its_directory(
+def test_closing_postfix_during_delivery_removes_its_directory(
     hosts: Hosts, system_log: SystemLog, started: list[Child], tmp_path: Path
 ) -> None:
     postfix = Postfix(hosts, 1, system_log, "permit")

@@ -60,7 +60,7 @@ def judgement(hosts: Hosts) -> str:
         ("ip saddr 10.77.0.0/24 accept; reject", "uncertain"),
     ],
 )
-def test_analysis_of_nft_rules_matches_the_kernel(two: Hosts, rules: str, expected: str) -> None:
+def test_effect_of_nft_rules_is_predicted_correctly(two: Hosts, rules: str, expected: str) -> None:
     administer(two, f"nft flush ruleset; nft '{CHAINS.format(rules)}'")
     assert judgement(two) == expected
 
@@ -77,7 +77,7 @@ MATCHES = [
 ]
 
 
-def test_analysis_of_random_iptables_rules_matches_the_kernel(two: Hosts) -> None:
+def test_effect_of_random_iptables_rules_is_predicted_correctly(two: Hosts) -> None:
     choice = random.Random(SEED).choice
     for _ in range(25):
         lines = ["*filter", f":INPUT {choice(['ACCEPT', 'DROP'])}", ":more -"]

@@ -139,9 +139,7 @@ def test_node_events_reach_the_journal_with_all_fields(journal: Journal, tmp_pat
     assert invited["MESSAGE_ID"] in {each["id"].replace("-", "") for each in recorded}
 
 
-def test_values_cannot_inject_journal_fields_and_large_events_are_not_truncated(
-    journal: Journal, tmp_path: Path
-) -> None:
+def test_multiline_and_large_values_reach_the_journal_intact(journal: Journal, tmp_path: Path) -> None:
     command = journal.command(
         ["env", f"PYTHONPATH={ROOT}", sys.executable, "-c", HOSTILE, str(tmp_path / "events.log")]
     )

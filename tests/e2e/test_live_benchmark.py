@@ -137,7 +137,7 @@ def site(shared_site: Site) -> Site:
     return shared_site
 
 
-def test_reported_writes_are_accurate_and_cleanup_deletes_only_benchmark_records(site: Site, bench: Start) -> None:
+def test_benchmark_reports_the_correct_number_of_writes(site: Site, bench: Start) -> None:
     for client, recipient in [("45.0.0.7", "g@example.test"), ("240.0.0.1", "g@not-raftcluster-bench.invalid")]:
         site.receive(client, "real@g-mail", recipient)
     real = [line for line in exported(site.nodes[0]) if "real@g-mail" in line]
@@ -160,7 +160,7 @@ def test_reported_writes_are_accurate_and_cleanup_deletes_only_benchmark_records
     assert [exported(node) for node in site.nodes] == [real] * 3
 
 
-def test_benchmark_adapts_to_a_server_that_greylists_only_suspicious_clients(site: Site, bench: Start) -> None:
+def test_benchmark_succeeds_when_only_suspicious_clients_are_greylisted(site: Site, bench: Start) -> None:
     site.greylist.configure({"clients": "suspicious"})
     decided = site.decided()
     run = bench(site.policy_addresses[0])
@@ -185,9 +185,7 @@ def test_killing_the_benchmark_closes_its_connections(site: Site, bench: Start) 
 
 
 @pytest.mark.parametrize("on_unavailable", ["pass", "local"])
-def test_benchmark_reports_node_failures_and_quorum_loss_after_ctrl_c(
-    site: Site, bench: Start, on_unavailable: str
-) -> None:
+def test_benchmark_reports_node_failures_and_quorum_loss(site: Site, bench: Start, on_unavailable: str) -> None:
     site.greylist.configure({"on_unavailable": on_unavailable})
     survivor, _, victim = site.policy_addresses
     before = site.answers(0)
@@ -210,7 +208,7 @@ def test_benchmark_reports_node_failures_and_quorum_loss_after_ctrl_c(
     assert run.row(victim)[2] > 0
 
 
-def test_benchmark_counts_postgrey_writes_and_fails_if_postgrey_dies(bench: Start) -> None:
+def test_benchmark_can_run_against_postgrey(bench: Start) -> None:
     with tempfile.TemporaryDirectory() as directory:  # The user postgrey cannot reach pytest's directories.
         postgrey = Postgrey(Path(directory))
         try:

@@ -13,7 +13,7 @@ from tests.support.helpers import eventually
 NEW_COMMANDS = [("visits", "set", 7), ("blocked", "update", ["b", "c"]), ("blocked", "remove", "b"), ("blocked", "pop")]
 
 
-def test_new_commands_need_all_members_upgraded_and_old_clients_keep_working(
+def test_new_commands_are_unavailable_until_all_members_are_upgraded(
     nodes: list[Process],
     tmp_path: Path,
     installed: Callable[[str], Path],

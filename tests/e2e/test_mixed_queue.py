@@ -66,7 +66,7 @@ def assert_only_the_released_commands_work(node: Process) -> None:
         assert jobs.acknowledge(number)
 
 
-def test_dead_letters_need_all_members_upgraded_and_old_clients_keep_working(
+def test_dead_lettering_is_unavailable_until_all_members_are_upgraded(
     nodes: list[Process],
     tmp_path: Path,
     installed: Callable[[str], Path],

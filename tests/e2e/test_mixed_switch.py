@@ -72,7 +72,7 @@ def write_while_cut_off(cluster: Cluster) -> SimpleQueue[Any]:
     return errors
 
 
-def test_old_schema_commands_are_rejected_after_a_combined_library_and_schema_upgrade(
+def test_commands_using_the_old_schema_are_rejected_after_an_upgrade(
     cluster: Cluster, released: Path, tmp_path: Path
 ) -> None:
     with run_released(released, "worker", cluster.worker(0).path, tmp_path) as worker:

@@ -189,7 +189,7 @@ def test_cluster_survives_a_rolling_upgrade_from_a_past_release(
 
 
 @with_each(SINCE_0_2)
-def test_old_members_with_uncompacted_logs_send_a_snapshot_to_a_rejoining_node(
+def test_rejoining_node_receives_a_snapshot_from_a_node_on_an_older_version(
     release: str, nodes: list[Process], installed: Callable[[str], Path]
 ) -> None:
     released = installed(release)

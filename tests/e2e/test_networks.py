@@ -27,7 +27,7 @@ def root(hosts: Hosts, number: int, *words: str) -> str:
 
 
 @pytest.mark.long
-def test_blocked_connections_raise_an_alarm_until_the_floating_address_works(hosts: Hosts, tmp_path: Path) -> None:
+def test_node_connects_from_its_floating_ip_if_its_fixed_ip_is_blocked(hosts: Hosts, tmp_path: Path) -> None:
     first, second = nodes = [RaftNode(hosts, number, tmp_path) for number in (1, 2)]
     fixed = hosts.address(2)
     floating = "10.77.0.12"

@@ -113,7 +113,7 @@ def test_releasing_mail_does_not_wrap_long_lines(host: MailHost) -> None:
     check_that_it_is_released_as_written(host, "long line", f"{header}\r\nhttps://example.org/{'x' * 5_000}\r\n")
 
 
-def test_quarantine_works_with_mandatory_tls(host: MailHost, tmp_path: Path) -> None:
+def test_mail_is_quarantined_and_released_when_tls_is_mandatory(host: MailHost, tmp_path: Path) -> None:
     pem = tmp_path / "key-and-certificate.pem"
     request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=mx1.test -keyout -"
     pem.write_bytes(subprocess.run(request.split(), check=True, capture_output=True).stdout)
@@ -145,9 +145,7 @@ def test_mail_at_the_postfix_size_limit_can_be_released(host: MailHost) -> None:
 
 
 @pytest.mark.long
-def test_missing_header_rule_or_quarantine_raises_an_alarm_that_suggests_a_fix(
-    system_log: SystemLog, tmp_path: Path
-) -> None:
+def test_incomplete_quarantine_setup_raises_an_alarm(system_log: SystemLog, tmp_path: Path) -> None:
     def run(script: str) -> None:
         done = hosts.run(1, *postfix.inside(), *node.wrapper, "sh", "-ec", script)
         assert done.returncode == 0, done.stderr

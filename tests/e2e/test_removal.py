@@ -160,7 +160,7 @@ def test_destroy_completes_despite_a_slow_file_ownership_scan(tmp_path: Path, ar
         eventually(lambda: machine.run("test", "-e", PLACE.prefix).returncode != 0)
 
 
-def test_uninstall_deletes_the_marker_file_of_a_former_member(tmp_path: Path, artefact: Path) -> None:
+def test_uninstall_deletes_the_leftover_membership_file(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 1, 1, systemd=2) as site:
         (machine,) = site.machines
         login = ["--identity", f"{KEYS}/id", "--user", "root", "--artefact", str(artefact)]

@@ -34,7 +34,7 @@ def test_replayed_requests_match_those_of_a_real_postfix(hosts: Hosts, system_lo
     assert list(ours.items()) == list(real.items())[: len(ours)]  # Later versions append attributes.
 
 
-def test_replay_delays_less_mail_than_postgrey_and_admits_no_more_spam(tmp_path: Path) -> None:
+def test_greylisting_delays_less_legitimate_mail_than_postgrey(tmp_path: Path) -> None:
     file = tmp_path / "rows.json"
     command = [sys.executable, "-m", "benchmarks.replay", "--messages=300", "--warm-up=0", f"--json={file}"]
     subprocess.run(command, cwd=ROOT, check=True, timeout=240)

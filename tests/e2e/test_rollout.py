@@ -124,7 +124,7 @@ def test_cluster_with_a_voter_and_an_observer_can_be_set_up_and_upgraded(tmp_pat
 
 
 @pytest.mark.timeout(900)
-def test_setup_honors_ssh_config_copies_quarantine_options_and_rejects_a_clone(tmp_path: Path, artefact: Path) -> None:
+def test_setup_connects_to_hosts_using_ssh_config(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 3, 0) as site:
         first, second, third = site.machines
         second.start("other-sshd", ["/usr/sbin/sshd", "-D", "-e", "-f", "/etc/ssh/test_sshd_config", "-p", "2222"])

@@ -16,9 +16,7 @@ from tests.support.helpers import eventually
 BOX = f"box@{DOMAIN}"
 
 
-def test_known_correspondents_skip_greylisting_and_server_pools_are_delayed_once(
-    hosts: Hosts, system_log: SystemLog, tmp_path: Path
-) -> None:
+def test_known_correspondents_skip_greylisting(hosts: Hosts, system_log: SystemLog, tmp_path: Path) -> None:
     manual = (checkout.ROOT / "docs/mail/postfix.md").read_text()
     (lines,) = re.findall(r"```\n(smtpd_[^`]*policy_context[^`]*)```", manual)
     main = f"{lines}mynetworks = 192.0.2.0/24\ndefault_transport = smtp:[{hosts.address(2)}]\n"

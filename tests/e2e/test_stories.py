@@ -14,7 +14,7 @@ GENERATED = 3
 
 
 @pytest.mark.timeout(600)
-def test_following_the_status_advice_recovers_without_avoidable_data_loss() -> None:
+def test_commands_suggested_by_status_repair_the_cluster() -> None:
     chosen = [f"--stories={GENERATED}", *(f"--story={each}" for each in STORIES)]
     command = [sys.executable, "-m", "tests.chaos", "--no-shrink", *chosen]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)

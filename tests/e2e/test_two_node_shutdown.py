@@ -25,7 +25,7 @@ def voters(node: served.Served) -> int:
     return len(node.client.status()["voters"])
 
 
-def test_stopping_node_gives_up_its_vote_unless_disabled_by_the_environment(
+def test_node_gives_up_its_vote_on_shutdown_by_default(
     two: served.ServedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, second = two.nodes
@@ -44,7 +44,7 @@ def test_stopping_node_gives_up_its_vote_unless_disabled_by_the_environment(
     assert voters(second) == 2
 
 
-def test_downgraded_node_regains_its_vote_but_never_becomes_the_sole_voter(
+def test_downgraded_node_does_not_become_the_sole_voter(
     two: served.ServedCluster, installed: Callable[[str], Path]
 ) -> None:
     first, second = two.nodes

@@ -77,7 +77,7 @@ def test_service_is_sandboxed_and_can_restore_its_firewall(machine: Machine) -> 
     eventually(lambda: "raftcluster_" in machine.output_of("nft", "list", "tables"))
 
 
-def test_unit_requires_the_data_mount_and_provides_a_writable_marker_directory(machine: Machine) -> None:
+def test_systemd_provides_the_directories_that_the_node_needs(machine: Machine) -> None:
     assert DIRECTORY in unit_property(machine, "RequiresMountsFor").split()
     assert f"RAFTCLUSTER_MARKS={MARKS}" in unit_property(machine, "Environment").split()
     as_the_node_sees_it = f"/proc/{unit_property(machine, 'MainPID')}/root{MARKS}"
@@ -136,7 +136,7 @@ def test_status_explains_why_the_service_does_not_answer(machine: Machine) -> No
     machine.output_of("sh", "-c", f"rm {drop_in} && systemctl daemon-reload && systemctl start raftcluster")
 
 
-def test_host_with_a_peer_list_starts_after_its_data_directory_was_moved(machine: Machine) -> None:
+def test_node_with_configured_peers_recreates_a_missing_data_directory(machine: Machine) -> None:
     machine.output_of("systemctl", "stop", "raftcluster")
     machine.output_of("mv", DIRECTORY, f"{DIRECTORY}.moved")
     machine.write(OPTIONS, "RAFTCLUSTER_NAME=mail\nRAFTCLUSTER_PEERS=mx1.test\nRAFTCLUSTER_SECRET_FILE=/etc/secret\n")

@@ -145,9 +145,7 @@ def test_sequence_numbers_continue_across_log_rotation(tmp_path: Path) -> None:
     assert log.last_sequence(path) == 200
 
 
-def test_write_method_raises_disk_errors_but_note_method_suppresses_them(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_disk_errors_are_ignored_only_for_best_effort_events(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     recorder = Recorder(EventLog(tmp_path / "events.log"), NODE, NOWHERE)
     recorder.write("storage-well")
 

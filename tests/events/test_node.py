@@ -84,7 +84,7 @@ def test_join_and_removal_logs_identify_members_by_name(tmp_path: Path, caplog: 
 
 
 @pytest.mark.parametrize("origin", ["init", "restore"])
-def test_initial_cluster_changes_are_recorded_even_if_auditing_starts_late(
+def test_changes_made_before_auditing_starts_are_recorded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, origin: str
 ) -> None:
     path, listen = tmp_path / "init", ("127.0.0.1", free_ports(1)[0])
@@ -118,7 +118,7 @@ def test_initial_cluster_changes_are_recorded_even_if_auditing_starts_late(
 
 
 @pytest.mark.parametrize("failures", [1, 100])
-def test_read_timeouts_at_startup_are_retried_or_logged_as_a_warning(
+def test_read_timeout_at_startup_does_not_silently_drop_events(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, failures: int
 ) -> None:
     errors = [Unavailable("the tick thread is late")] * failures

@@ -31,7 +31,7 @@ def short_path() -> Iterator[Path]:
 
 
 @pytest.mark.slow
-def test_demo_succeeds_and_leaves_its_nodes_running_with_the_keep_option(short_path: Path) -> None:
+def test_keep_option_leaves_the_demo_nodes_running(short_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, str(DEMO), "--keep"],
         stdin=subprocess.DEVNULL,

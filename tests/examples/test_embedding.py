@@ -172,7 +172,7 @@ def test_asyncio_example_shuts_down_on_a_signal(tmp_path: Path, number: int, cod
     assert not (tmp_path / "data" / "control.sock").exists()
 
 
-def test_status_page_example_serves_its_custom_card() -> None:
+def test_status_page_example_shows_a_custom_section() -> None:
     port, web = map(str, free_ports(2))
     pages: list[str] = []
 

@@ -60,7 +60,7 @@ def test_smtpd_defers_messages_until_its_settings_are_loaded() -> None:
     assert asyncio.run(handler.handle_DATA(None, None, Envelope())).startswith("451 ")
 
 
-def test_smtpd_started_before_its_node_registers_and_applies_its_settings(gateway: Gateway, tmp_path: Path) -> None:
+def test_smtpd_can_be_started_before_its_node(gateway: Gateway, tmp_path: Path) -> None:
     gateway.client.config.set("smtpd/largest", 10)
     gateway.client.greylist.configure({"training": True})
     gateway.kill()

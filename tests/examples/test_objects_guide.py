@@ -96,7 +96,7 @@ def ask(terminal: Child, line: str) -> str:
 
 
 @pytest.mark.slow
-def test_tutorial_cluster_of_three_processes_gives_the_documented_responses(tmp_path: Path, limits: ModuleType) -> None:
+def test_three_node_tutorial_prints_the_documented_output(tmp_path: Path, limits: ModuleType) -> None:
     host = HOST
     for number, port in enumerate(free_ports(3), start=1):
         host = host.replace(f":977{number}", f":{port}")
@@ -127,7 +127,7 @@ def test_tutorial_cluster_of_three_processes_gives_the_documented_responses(tmp_
 
 
 @pytest.mark.slow
-def test_tutorial_fixture_call_starts_a_working_cluster(raft_cluster: Callable[..., Cluster]) -> None:
+def test_pytest_fixture_in_the_tutorial_starts_a_cluster(raft_cluster: Callable[..., Cluster]) -> None:
     page = ModuleType("tutorial")
     page.raft_cluster = raft_cluster
     [line] = re.findall(r"`(cluster = raft_cluster.*?)`", python_pages.text("tutorial"))
@@ -175,7 +175,7 @@ def test_mailbox_example_totals_deliveries_per_user(load: Load) -> None:
     assert mailboxes.total("ann") == 0
 
 
-def test_single_value_example_accumulates_sales(load: Load) -> None:
+def test_sales_example_keeps_a_running_total(load: Load) -> None:
     page = load("tables")
     sales = page.Sales(ObjectHost(page.Sales))
     assert [sales.sell(3), sales.sell(4)] == [3, 7]
@@ -190,7 +190,7 @@ def test_index_example_finds_orders_by_customer(load: Load) -> None:
     assert [orders.of(each) for each in ("ann", "anna", "ben")] == [[2], [1], [3]]
 
 
-def test_command_examples_reject_double_booking_and_apply_retries_once(
+def test_command_examples_give_the_documented_results(
     load: Load, limits: ModuleType, start: Callable[..., Cluster]
 ) -> None:
     page = load("commands")

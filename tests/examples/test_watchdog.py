@@ -58,7 +58,7 @@ def watchdog_alarms(node: Node) -> list[tuple[str, str]]:
     return [(row["subject"], row["text"]) for row in rows if row["code"] == "watchdog-overdue"]
 
 
-def test_overdue_job_raises_one_cluster_alarm_until_it_is_reported_done(cluster: Cluster, tmp_path: Path) -> None:
+def test_overdue_job_raises_an_alarm_until_it_completes(cluster: Cluster, tmp_path: Path) -> None:
     cluster.worker(0).call("watchdog.done", job="backup", within=3600)
     assert over_the_control_socket(cluster[1], tmp_path / "control.sock")["watchdog_overdue"] == []
 
@@ -72,7 +72,7 @@ def test_overdue_job_raises_one_cluster_alarm_until_it_is_reported_done(cluster:
     eventually(lambda: not any(map(watchdog_alarms, cluster)), what="the end of the alarm")
 
 
-def test_restarted_node_keeps_its_jobs_and_serves_its_worker(cluster: Cluster) -> None:
+def test_monitored_jobs_survive_a_node_restart(cluster: Cluster) -> None:
     worker = cluster.worker(0)
     worker.call("watchdog.done", job="backup", within=60)
     cluster.kill(0)
@@ -91,7 +91,7 @@ def test_status_hooks_work_without_a_quorum(cluster: Cluster) -> None:
     assert "extension" not in status["alarms"]
 
 
-def test_forget_requires_the_control_socket_and_invalid_reports_are_rejected(cluster: Cluster, tmp_path: Path) -> None:
+def test_invalid_or_unauthorized_worker_calls_are_rejected(cluster: Cluster, tmp_path: Path) -> None:
     worker = cluster.worker(0)
     worker.call("watchdog.done", job="backup", within=60)
     with pytest.raises(Rejected, match="cannot be due"):
@@ -124,7 +124,7 @@ def test_documented_watchdog_test_passes() -> None:
     run(TEST)["test_a_job_that_is_late_is_known_on_another_host"]()
 
 
-def test_documented_service_runs_and_its_backup_is_restored(tmp_path: Path) -> None:
+def test_documented_service_can_be_restored_from_a_backup(tmp_path: Path) -> None:
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
     raftcluster.init(tmp_path / "old", cluster="jobs", node="mx1", listen=first, firewall=False)
     run(SERVICE.replace("/var/lib/jobs", str(tmp_path / "old")))

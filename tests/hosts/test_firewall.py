@@ -102,7 +102,7 @@ def test_firewall_table_can_be_read_back_after_creation() -> None:
     assert kernel.objects == [], "the table may be missing"
 
 
-def test_table_comparison_tolerates_elapsed_time_but_detects_a_changed_timeout() -> None:
+def test_table_comparison_ignores_small_timeout_differences() -> None:
     kernel = Kernel()
     kernel.apply(TABLE.creation())
     assert found(kernel).has_elements_of(replace(TABLE, invited={"192.0.2.9": 57}))
@@ -238,7 +238,7 @@ RECORDED = Path(__file__).parent / "recorded"
         ("firewalld-2.3.1", ["firewall-cmd --permanent --add-port=9777/tcp && firewall-cmd --reload"]),
     ],
 )
-def test_suggested_command_matches_the_firewall_manager(manager: str, remedies: list[str]) -> None:
+def test_suggested_command_uses_the_detected_firewall_manager(manager: str, remedies: list[str]) -> None:
     """Each file is the output of `nft -j` on a host with rules of that manager."""
     listing = [each for file in (RECORDED / manager).iterdir() for each in json.loads(file.read_text())["nftables"]]
     assert [each.remedy for each in obstacles(listing, 9777)] == remedies
@@ -268,7 +268,7 @@ def test_firewall_manager_is_detected_from_chain_names_and_table_flags(
     assert found.remedy.startswith(remedy)
 
 
-def test_blocking_rule_check_ignores_only_the_nodes_own_table() -> None:
+def test_node_does_not_report_its_own_rules_as_blocking_the_port() -> None:
     kernel = Kernel()
     kernel.apply(TABLE.creation())
     assert obstacles(kernel.ruleset(), 9777, NAME) == []
@@ -346,7 +346,7 @@ def fixture(tmp_path: Path) -> ReconcilerFixture:
     return ReconcilerFixture(tmp_path / "node", Kernel())
 
 
-def test_stale_firewall_table_is_removed_unless_another_node_may_be_using_the_port(fixture: ReconcilerFixture) -> None:
+def test_stale_firewall_table_is_removed_once_no_other_node_uses_the_port(fixture: ReconcilerFixture) -> None:
     former, elsewhere = "raftcluster_" + 12 * "a", "raftcluster_" + 12 * "b"
     with socket.create_server(("127.0.0.1", 0)) as own:
         port = fixture.reconciler.port = own.getsockname()[1]
@@ -446,7 +446,7 @@ def test_blocking_third_party_table_raises_an_alarm_and_is_left_unchanged(fixtur
     assert foreign in fixture.kernel.objects
 
 
-def test_blocking_table_alarm_is_raised_and_cleared_on_a_lagging_node(fixture: ReconcilerFixture) -> None:
+def test_lagging_node_still_detects_a_blocked_port(fixture: ReconcilerFixture) -> None:
     def alarms_after_a_step() -> list[str]:
         with pytest.raises(Unavailable):
             fixture.reconciler.step()
@@ -552,7 +552,7 @@ def test_table_name_is_derived_from_the_node_id() -> None:
     assert table_name("01234567-89ab-cdef-0123-456789abcdef") == NAME
 
 
-def test_reconciler_accepts_nft_set_flags_as_a_string_instead_of_a_list(fixture: ReconcilerFixture) -> None:
+def test_flags_that_nft_reports_as_a_string_are_accepted(fixture: ReconcilerFixture) -> None:
     """This is the format of nft 1.1.4."""
     fixture.wanted = WantedRules({}, invited={"192.0.2.9": 60})
     fixture.reconciler.step()
@@ -564,7 +564,7 @@ def test_reconciler_accepts_nft_set_flags_as_a_string_instead_of_a_list(fixture:
     assert "192.0.2.9" not in str(lasting_rules(fixture.kernel.objects))
 
 
-def test_alarm_is_raised_only_if_rules_definitely_block_an_ip_version_that_members_use(
+def test_alarm_is_raised_only_if_members_are_definitely_blocked(
     fixture: ReconcilerFixture,
 ) -> None:
     fixture.kernel.objects += [

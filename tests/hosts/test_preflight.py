@@ -90,7 +90,7 @@ def test_port_checks_include_the_local_host_only_if_it_runs_a_node(has_node: boo
 
 
 @pytest.mark.parametrize(("directory", "node"), [("/d", {"name": "mx1"}), ("/home/app/data", None)])
-def test_symlink_into_home_is_accepted_if_the_default_unit_is_not_used(
+def test_data_under_home_is_allowed_if_the_default_systemd_unit_is_not_used(
     directory: str, node: dict[str, str] | None
 ) -> None:
     facts = replace(query(fit(place="/home/data", systemd="yes"), directory), node=node)

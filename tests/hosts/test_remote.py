@@ -72,9 +72,7 @@ TEXTS = st.text("ab \n\r\t'\"\\$!`;*#ä", max_size=12)
 
 @settings(max_examples=30, deadline=None)
 @given(TEXTS, TEXTS, TEXTS)
-def test_command_wrapper_preserves_arguments_and_stdin_and_strips_login_banners(
-    word: str, stdin: str, greeting: str
-) -> None:
+def test_login_banners_are_stripped_from_command_output(word: str, stdin: str, greeting: str) -> None:
     envelope = CommandEnvelope(["sh", "-c", 'printf %s "$1" >&2; cat; exit 3', "sh", word], "mark")
     login = f'greet() {{ printf %s "$0"; printf %s "$0" >&2; }}; greet; trap greet EXIT; {OPENER}'
     session = LocalShell().run(["sh", "-c", login, greeting], envelope.line + stdin)
@@ -142,7 +140,7 @@ def test_shell_raises_an_error_if_a_command_times_out_or_cannot_start() -> None:
         LocalShell().run(["/nowhere/at/all"])
 
 
-def test_shell_passes_large_input_intact_and_limits_output_size(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shell_transfers_large_data_up_to_the_output_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     text = "one line of many\n" * 40_000
     done = LocalShell().run(["sh", "-c", "tee /dev/stderr"], text)
     assert done.out == text
@@ -278,7 +276,7 @@ def test_section_names_are_extracted_from_the_probe_script() -> None:
 
 @pytest.mark.slow
 @given(st.dictionaries(st.sampled_from([name.split(";")[0].strip() for name in NAMES]), VALUES))
-def test_every_failure_derived_from_arbitrary_probe_output_suggests_a_fix(values: dict[str, str]) -> None:
+def test_failed_checks_suggest_a_fix_for_any_probe_output(values: dict[str, str]) -> None:
     facts = query(ScriptedShell("mx1", values), "/d")
     host = CheckedHost(Candidate("mx1", ("192.0.2.1",)), facts, realm=facts.realm)
     checked = check(

@@ -130,9 +130,7 @@ def test_invalid_address_error_shows_the_correct_format(reader: str, text: str, 
         (READERS["syslog"], "2001:db8::1:514", "udp://[2001:db8::1]:514 or udp://[2001:db8::1:514]:PORT"),
     ],
 )
-def test_error_suggests_a_correction_for_an_address_in_another_options_format(
-    read: Reader, text: str, spelling: str
-) -> None:
+def test_error_suggests_a_correction_for_a_misformatted_address(read: Reader, text: str, spelling: str) -> None:
     with pytest.raises(REFUSALS, match=re.escape(f"write {spelling}")):
         read(text)
 

@@ -76,7 +76,7 @@ def test_negative_infinite_deadline_is_rejected_without_stopping_the_node(caller
     assert node.status()["failure"] is None
 
 
-def test_greylist_check_accepts_a_user_name_and_none_for_optional_arguments(callers: Any) -> None:
+def test_greylist_check_accepts_a_user_name_as_the_authenticated_argument(callers: Any) -> None:
     for each in callers:
         assert each.greylist.check(**MAIL, authenticated="anna", spf_pass=None, helo=None).reason == "authenticated"
 
@@ -95,15 +95,13 @@ def test_greylist_check_accepts_a_user_name_and_none_for_optional_arguments(call
         (lambda x: x.propose("lookup", b"a", deadline="2s"), "deadline='2s'"),
     ],
 )
-def test_query_config_and_propose_errors_describe_the_invalid_argument(
-    callers: Any, call: Callable[[Any], object], text: str
-) -> None:
+def test_api_errors_describe_the_invalid_argument(callers: Any, call: Callable[[Any], object], text: str) -> None:
     for each in callers:
         with pytest.raises(Rejected, match=text):
             call(each)
 
 
-def test_str_key_is_rejected_before_and_after_a_checkpoint(tmp_path: Path) -> None:
+def test_str_key_is_rejected_where_bytes_are_required(tmp_path: Path) -> None:
     raftcluster.init(tmp_path / "n", cluster="c", node="mx1", **ANYWHERE)
     for _ in range(2):
         with Node.open(tmp_path / "n", machines=[Lookup()]) as node:
@@ -122,7 +120,7 @@ def test_invalid_machines_argument_is_rejected_with_an_explanation(tmp_path: Pat
             Node.open(tmp_path / "n", machines=machines)
 
 
-def test_addresses_and_single_feature_names_are_accepted_as_strings(tmp_path: Path) -> None:
+def test_address_and_feature_arguments_accept_plain_strings(tmp_path: Path) -> None:
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
     raftcluster.init(tmp_path / "1", cluster="c", node="mx1", listen=first)
     with Node.open(tmp_path / "1", features="quota") as node:

@@ -31,7 +31,7 @@ def test_queued_reads_do_not_time_out_while_earlier_reads_succeed(monkeypatch) -
     assert max(asyncio.run(work())) == CALLS_AT_ONCE
 
 
-def test_expired_reads_fail_without_blocking_local_reads_when_quorum_is_lost() -> None:
+def test_reads_waiting_for_a_quorum_do_not_block_local_reads() -> None:
     slots = CallSlots()
     sent: list[int] = []
 

@@ -11,7 +11,7 @@ from raftcluster.internal.system import file_status
 pytestmark = pytest.mark.parametrize("question", ["exists", "is_dir", "is_file", "is_socket", "is_symlink"])
 
 
-def test_results_match_pathlib_for_every_file_type(question, tmp_path):
+def test_file_type_checks_agree_with_pathlib(question, tmp_path):
     (tmp_path / "file").touch()
     (tmp_path / "folder").mkdir()
     os.mknod(tmp_path / "socket", stat.S_IFSOCK)

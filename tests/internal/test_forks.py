@@ -122,7 +122,7 @@ def test_closing_the_service_in_a_forked_child_does_not_affect_the_parent(tmp_pa
             Node.open(path)
 
 
-def test_worker_reconnects_in_a_forked_child_without_releasing_the_parents_lease(tmp_path: Path) -> None:
+def test_forked_worker_does_not_release_the_parents_lease(tmp_path: Path) -> None:
     with (
         Service(init_node(tmp_path), policy=None, workers=tmp_path / "w.sock", ready_seconds=60) as service,
         Worker(tmp_path / "w.sock", timeout=60) as worker,

@@ -127,7 +127,7 @@ def test_queued_record_preserves_its_source_location_and_arguments(handler):
     assert (warning.msg, warning.pathname) == ("peer %s", __file__)
 
 
-def test_log_filter_runs_in_the_callers_context_without_inheriting_request_ids(handler, monkeypatch):
+def test_log_filter_sees_the_callers_context_variables(handler, monkeypatch):
     handler.hang()
     request, seen = ContextVar("request"), []
     monkeypatch.setattr(log, "filters", [lambda _: seen.append((request.get(), request_ids._ids.get()))])
@@ -140,7 +140,7 @@ def test_log_filter_runs_in_the_callers_context_without_inheriting_request_ids(h
     assert seen == [(1, None)]
 
 
-def test_full_queue_reports_dropped_records_and_keeps_critical_records(handler, monkeypatch):
+def test_full_queue_does_not_drop_critical_records(handler, monkeypatch):
     monkeypatch.setattr(log_queue, "LOG_LINES", 2)
     monkeypatch.setattr(log_queue, "LIVE_TRACEBACKS", 1)
     handler.hang()

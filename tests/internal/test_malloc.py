@@ -99,7 +99,7 @@ print(sum(start % (64 << 20) == 0 for start in starts))
 """
 
 
-def test_lean_mode_limits_the_number_of_arenas() -> None:
+def test_malloc_tuning_limits_the_number_of_arenas() -> None:
     """glibc's arenas but for the first are aligned to 64 MiB."""
 
     def arenas(how: str) -> int:
@@ -128,7 +128,7 @@ print(held() - before)
 
 
 @pytest.mark.slow
-def test_lean_mode_releases_large_freed_blocks_despite_fragmentation() -> None:
+def test_tuned_malloc_returns_large_freed_blocks_to_the_os() -> None:
     def kib(how: str) -> int:
         command = [sys.executable, "-c", LARGE, how]
         return int(subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout)

@@ -191,7 +191,7 @@ def test_grant_that_arrives_after_expiry_is_discarded(host: LocalHost) -> None:
     assert Leases(host).list() == [], "the next one need not wait for the term"
 
 
-def test_lease_is_lost_when_the_node_applies_a_grant_to_another_holder(host: LocalHost) -> None:
+def test_holder_is_notified_when_its_lease_is_taken_over(host: LocalHost) -> None:
     """Cluster time leaps, as after the restart of a majority; the holder's own clock does not show it."""
     leases, loss_reasons = Leases(host), list[str]()
     lease = leases("job", on_lost=loss_reasons.append, seconds=100)
@@ -255,7 +255,7 @@ def test_failing_on_lost_callback_does_not_block_other_callbacks(leases: Leases)
     assert not any(lease.held for lease in held)
 
 
-def test_invalid_arguments_and_a_missing_quorum_raise_errors(leases: Leases, host: LocalHost) -> None:
+def test_lease_request_fails_with_invalid_arguments_or_without_a_quorum(leases: Leases, host: LocalHost) -> None:
     for arguments in ({"seconds": 0.5}, {"seconds": 1e9}, {"at_least": -1.0}, {"seconds": 1e300}):
         with pytest.raises(Rejected):
             leases("job", **arguments)  # type: ignore[arg-type]
@@ -344,7 +344,7 @@ def test_reentrancy_error_is_raised_only_in_the_holding_thread(leases: Leases) -
             raise AssertionError("two have it")
 
 
-def test_reacquiring_within_the_minimum_duration_fails_with_a_specific_error(leases: Leases) -> None:
+def test_lease_cannot_be_reacquired_within_its_minimum_duration(leases: Leases) -> None:
     with leases("job", at_least=600):
         pass
     with pytest.raises(LeaseHeld, match="its at_least has not passed"), leases("job"):

@@ -78,7 +78,7 @@ def test_oversized_result_error_text_is_unchanged_since_release_0_2(cluster: Clu
 
 
 @pytest.mark.parametrize("method", ["greylist.lists.changes", "greylist.records.acts", "notifications.list"])
-def test_after_argument_accepts_out_of_range_integers_and_rejects_non_numbers(cluster: Cluster, method: str) -> None:
+def test_after_argument_must_be_a_number(cluster: Cluster, method: str) -> None:
     node = cluster[0]
     node.greylist.lists.add("allow", "sender-domain", "example.org", replace=True)
     node.greylist.records.forget(sender_domain="example.org")
@@ -103,7 +103,7 @@ def test_after_argument_accepts_out_of_range_integers_and_rejects_non_numbers(cl
         "greylist.records.acts",
     ],
 )
-def test_limit_argument_accepts_out_of_range_integers_and_rejects_non_numbers(cluster: Cluster, method: str) -> None:
+def test_limit_argument_must_be_a_number(cluster: Cluster, method: str) -> None:
     call = attrgetter(method)(cluster[0])
     assert call(limit=-5) == []
     assert call(limit=2**64) == call()

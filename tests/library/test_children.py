@@ -61,7 +61,7 @@ def test_alarm_command_receives_sigpipe() -> None:
     assert on_a_thread_of_the_node(lambda: run_command(command, change, "", "")) == f"exit status {-signal.SIGPIPE}"
 
 
-def test_allowing_sigpipe_drops_a_pending_signal_and_restores_the_mask() -> None:
+def test_pending_sigpipe_is_discarded_before_unblocking() -> None:
     received = []
 
     def work() -> set[Any]:

@@ -124,7 +124,7 @@ def test_async_function_is_rejected_as_a_synchronous_callback(callers: Any, tmp_
 
 
 @pytest.mark.parametrize("settings", [{}, {"dedicated": True}], ids=str)
-def test_only_a_dedicated_service_changes_process_wide_settings(
+def test_service_does_not_change_process_wide_settings_by_default(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, settings: dict[str, bool]
 ) -> None:
     tuned: list[None] = []
@@ -137,7 +137,7 @@ def test_only_a_dedicated_service_changes_process_wide_settings(
 
 
 @pytest.mark.parametrize("dedicated", [False, True])
-def test_memory_trim_thread_runs_only_in_a_dedicated_service(tmp_path, monkeypatch, dedicated):
+def test_memory_is_trimmed_only_when_the_service_owns_the_process(tmp_path, monkeypatch, dedicated):
     def has_trimmer():
         return any(thread.name == "raftcluster-trim" for thread in threading.enumerate())
 
@@ -171,9 +171,7 @@ def join(cluster: Cluster, number: int) -> Node:
     return cluster.start(number)
 
 
-def test_newly_opened_nodes_are_voters_and_survive_losing_the_bootstrap_node(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_joining_node_is_a_voter_when_open_returns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(node_node, "PROMOTION_SECONDS", SECONDS)
     with Cluster(tmp_path, 1) as cluster:
         for number in (1, 2):

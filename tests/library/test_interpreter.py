@@ -65,13 +65,13 @@ inspect.getmembers(raftcluster)
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-def test_dir_of_a_handle_includes_its_async_methods(cluster):
+def test_dir_lists_the_async_methods_of_a_replicated_object(cluster):
     limits = Limits(cluster[0])
     assert {"take", "atake", "sent"} <= set(dir(limits))
     assert all(hasattr(limits, name) for name in dir(limits) if name.startswith("a"))
 
 
-def test_patching_acall_affects_handle_methods(cluster, monkeypatch):
+def test_async_method_calls_can_be_monkeypatched(cluster, monkeypatch):
     async def acall(self, user):
         return user
 
@@ -99,14 +99,14 @@ def test_reprs_inside_a_command_are_the_same_on_every_node(cluster):
     assert not re.search("mx0|0x", Limits(cluster[0]).describe())
 
 
-def test_worker_reprs_work_without_a_running_node(tmp_path):
+def test_worker_repr_does_not_require_a_running_node(tmp_path):
     with raftcluster.Worker(tmp_path / "absent.sock") as worker:
         assert repr(worker) == f"<Worker '{tmp_path}/absent.sock'>"
         assert repr(worker) in repr(Limits(worker).sent)
         assert repr(worker.lease("scanner")) == "<Lease 'scanner', not held>"
 
 
-def test_repr_works_on_a_node_that_failed_to_open(tmp_path):
+def test_repr_shows_not_open_after_a_node_fails_to_open(tmp_path):
     """Debuggers and error reporters print the variables of a traceback."""
     with pytest.raises(raftcluster.RaftclusterError) as caught:
         raftcluster.Node.open(tmp_path / "absent")
@@ -141,7 +141,7 @@ def test_repr_inherited_from_a_mixin_is_not_overridden():
 
 
 @pytest.mark.parametrize("base", [objects.Dict[str, int], objects.Set[str], objects.Queue[str], objects.RateLimit])
-def test_handle_methods_preserve_their_declared_signatures(cluster, base):
+def test_replicated_methods_keep_their_declared_signatures(cluster, base):
     kind = named(base, "other")
     handle = kind(cluster.worker(0))
     methods = inspect.getmembers(kind, lambda each: isinstance(each, Method))

@@ -78,7 +78,7 @@ def test_retried_once_block_cannot_acquire_a_lease_held_elsewhere(
 
 
 @pytest.mark.parametrize("hold", [hold_in_thread, hold_in_task])
-def test_retried_once_block_reacquires_its_lease_without_reapplying_commands(host: Host, name: str, hold: Hold) -> None:
+def test_retried_once_block_reacquires_its_lease(host: Host, name: str, hold: Hold) -> None:
     request = os.urandom(16)
     tokens = []
     for _ in range(2):
@@ -124,7 +124,7 @@ def test_losing_a_lease_does_not_change_the_ids_of_later_commands(host: Host, na
     assert Runs(host).get(name) == 1
 
 
-def test_once_block_first_run_by_release_0_2_is_not_applied_twice(host: Host, name: str) -> None:
+def test_once_block_is_not_reapplied_after_an_upgrade_from_0_2(host: Host, name: str) -> None:
     request = os.urandom(16)
     with once(request):  # Version 0.2 proposed the lease's commands with the ids of the block.
         token, _ = host.propose("lease", ["acquire", name, host.id, host.name, 60_000, 0])
@@ -266,7 +266,7 @@ def test_call_keeps_its_request_id_after_its_caller_times_out(cluster: Cluster, 
 
 
 @pytest.mark.parametrize("has_own_block", [False, True])
-def test_tasks_sharing_a_once_block_log_a_warning(host: Host, name: str, has_own_block: bool, caplog) -> None:
+def test_sharing_a_once_block_between_tasks_logs_a_warning(host: Host, name: str, has_own_block: bool, caplog) -> None:
     async def count(user: str) -> None:
         with once(f"{name}/{user}") if has_own_block else nullcontext():
             await Runs(host).aadd(1, name)

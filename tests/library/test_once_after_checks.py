@@ -86,7 +86,7 @@ def test_retried_shared_file_changes_return_the_original_results(cluster, name):
     assert attempt(f"restore {name}", files.rollback, put.revision, "a.txt") == restored
 
 
-def test_retried_list_drop_returns_the_original_result(host, name, tmp_path):
+def test_retried_removal_of_an_imported_list_returns_the_original_result(host, name, tmp_path):
     lists = host.greylist.lists
     (tmp_path / "clients").write_text("192.0.2.1\n")
     lists.load(tmp_path / "clients")

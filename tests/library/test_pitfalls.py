@@ -61,7 +61,7 @@ def test_redefining_a_replicated_class_logs_a_warning(cluster, caplog):
     assert "Visits was defined again" in caplog.text
 
 
-def test_sending_a_handle_to_another_process_fails_with_a_hint(cluster):
+def test_replicated_object_cannot_be_sent_to_another_process(cluster):
     reader, writer = multiprocessing.Pipe()
     with reader, writer, pytest.raises(TypeError, match=r"make Tags\(Worker\(path\)\) there"):
         writer.send(Tags(cluster.worker(0)))
@@ -75,7 +75,7 @@ def test_register_warns_about_fields_that_nodes_cannot_validate(cluster, caplog,
     assert f"only this process can check {fields}, so" in caplog.text
 
 
-def test_unconnected_worker_returns_a_degraded_verdict_and_rejects_invalid_input(tmp_path):
+def test_worker_fails_open_when_the_node_is_unreachable(tmp_path):
     mail = {"sender": "j\udcfcrgen@example.net", "recipient": "b@example.org"}
     with Worker(tmp_path / "absent.sock", patience=0) as worker:
         verdict = worker.greylist.check(client="192.0.2.7", **mail)

@@ -180,7 +180,7 @@ def ask_policy_server(node: Node, mail: dict[str, str]) -> str:
         return postfix.ask(client_address=mail["client"], recipient=mail["recipient"])
 
 
-def test_startup_cases_cover_every_public_call(site: Path) -> None:
+def test_every_public_method_has_a_startup_test(site: Path) -> None:
     tried = {*cases.NEEDS_NOTHING, *cases.NEEDS_DATA, *cases.NEEDS_QUORUM, *cases.CHECKS, *cases.WAITS}
     left_out = {*chain(*cases.LEFT_OUT.values())}
     with started(site, "empty") as (node, worker):
@@ -192,7 +192,7 @@ def test_startup_cases_cover_every_public_call(site: Path) -> None:
 
 
 @pytest.mark.parametrize("name", HOSTS)
-def test_call_fails_at_startup_only_if_it_needs_missing_data_or_a_quorum(site: Path, name: str) -> None:
+def test_calls_at_startup_fail_only_for_lack_of_data_or_a_quorum(site: Path, name: str) -> None:
     possible = cases.NEEDS_NOTHING + (cases.NEEDS_DATA if name in WITH_DATA else [])
     impossible = [path for path in cases.NEEDS_DATA + cases.NEEDS_QUORUM if path not in possible]
     with started(site, name) as hosts:
@@ -291,7 +291,7 @@ def test_close_ends_a_subscription_that_is_waiting_for_startup(site: Path) -> No
 
 
 @pytest.mark.parametrize("action", ["pass", "defer"])
-def test_new_worker_uses_its_on_unavailable_argument_while_the_node_is_unsynced(site: Path, action: str) -> None:
+def test_new_worker_uses_its_fallback_action_until_the_node_syncs(site: Path, action: str) -> None:
     with started(site, "empty", on_unavailable=action) as (node, worker):
         for mail in (MAIL, TO_ROLE):
             assert {(each.action, each.degraded) for each in verdicts(worker, mail)} == {(action, True)}
@@ -309,7 +309,7 @@ def test_worker_keeps_its_last_known_settings_while_the_node_is_unsynced(site: P
         assert worker.about()["host"] == "empty"  # An application's facts may describe the running process.
 
 
-def test_unsynced_node_tells_release_0_6_workers_to_fail_open(site: Path) -> None:
+def test_unsynced_node_tells_older_workers_to_fail_open(site: Path) -> None:
     with started(site, "empty") as (_, worker):
         action, _, _ = worker.about()["without"]
     assert action == "pass"
@@ -362,7 +362,7 @@ def test_checks_without_a_quorum_use_the_stored_settings_and_lists(site: Path, n
 
 
 @pytest.mark.parametrize("has_mail", [True, False])
-def test_single_node_serves_calls_immediately_after_open(tmp_path: Path, has_mail: bool) -> None:
+def test_single_node_is_usable_immediately_after_opening(tmp_path: Path, has_mail: bool) -> None:
     raftcluster.init(tmp_path, cluster="new", node="mx1", listen=("127.0.0.1", *free_ports(1)), mail=has_mail)
     for _ in ("first start", "restart"):
         with Node.open(tmp_path, ready_seconds=0) as node:

@@ -27,7 +27,7 @@ def cluster():
 
 @pytest.mark.parametrize("kind", ["node", "worker"])
 @pytest.mark.parametrize("call", CALLS)
-def test_non_utf8_text_is_rejected_and_the_suggested_conversion_works(cluster, kind, call):
+def test_non_utf8_text_is_rejected_with_a_conversion_hint(cluster, kind, call):
     host = cluster[0] if kind == "node" else cluster.worker(0)
     with pytest.raises(Rejected, match=r"(?i)utf-8") as refusal:
         CALLS[call](host, LATIN_1)

@@ -174,7 +174,7 @@ def test_thousand_waiting_tasks_complete_without_threads_or_polling(
     run_without_threads(work, progress=lambda: len(turns))
 
 
-def test_ready_waiters_use_at_most_half_of_the_concurrent_call_limit() -> None:
+def test_number_of_concurrent_calls_from_waiting_tasks_is_limited() -> None:
     lines = Lines()
     under_way: set[object] = set()
     concurrency: list[int] = []
@@ -253,7 +253,7 @@ def test_async_config_watches_and_subscriptions_start_no_threads(
     run_without_threads(work)
 
 
-def test_watch_lagging_beyond_its_window_receives_every_change(host: Node | Worker) -> None:
+def test_slow_watcher_receives_every_change(host: Node | Worker) -> None:
     notes = Notes(host)
     with notes.table.watch() as changes:
         notes.update({f"key {number}": number for number in range(200)})
@@ -322,7 +322,7 @@ def test_waiters_wake_without_polling_when_a_delayed_item_becomes_ready(
     assert jobs.acknowledge(ident)
 
 
-def test_waiter_polls_a_queue_subclass_with_time_based_readiness(cluster: Cluster) -> None:
+def test_get_returns_a_delayed_item_from_a_custom_queue(cluster: Cluster) -> None:
     timed = Timed(cluster[0])
     ident = timed.put(round(timed.now * 1000) + 200)
     assert run_without_threads(timed.aget).id == ident

@@ -75,7 +75,7 @@ def test_no_mail_code_is_loaded(tmp_path: Path) -> None:
     ]
 
 
-def test_replicated_objects_work_on_nodes_and_workers() -> None:
+def test_objects_are_replicated_when_mail_is_disabled() -> None:
     with Cluster(3, Visits, mail=False) as cluster:
         assert [node.has_mail for node in cluster] == [False] * 3
         assert Visits(cluster[0]).add("home") == 1
@@ -96,7 +96,7 @@ def test_testing_cluster_rejects_a_shared_extension_instance() -> None:
         Cluster(2, mail=False, extensions=[Statistics()])
 
 
-def test_every_mail_extension_call_maps_to_a_mail_feature() -> None:
+def test_every_mail_method_is_recognized_as_requiring_mail() -> None:
     names = [call.name for extension in load_mail() for call in extension.calls]
     assert "greylist.settings" in names
     assert [name for name in names if mail_feature_of(name) is None] == []

@@ -39,7 +39,7 @@ def stop_copying(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Copies, "_download", download)
 
 
-def test_removal_counts_the_messages_whose_only_intact_copy_would_be_lost(
+def test_member_removal_reports_how_many_messages_would_be_lost(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     draw = random.Random(os.environ.get("SEED", "1"))
@@ -104,9 +104,7 @@ def test_recovery_is_refused_while_a_member_with_newer_data_is_reachable(tmp_pat
         assert loss in backup.recover(cluster.path(0), confirm="test", force=True).possible_loss
 
 
-def test_messages_missing_after_recovery_are_restored_when_their_host_rejoins(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_lost_messages_are_restored_when_their_host_rejoins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 2, **HOLDING) as cluster:
         with monkeypatch.context() as slow_line:
             stop_copying(slow_line)
@@ -157,7 +155,7 @@ def rejoin_cluster_of(cluster: Cluster, number: int, to: Node) -> Node:
     return cluster.start(number)
 
 
-def test_abandoned_voter_rejects_writes_and_keeps_its_mail_envelopes_after_a_rejoin(split: Cluster) -> None:
+def test_voter_left_out_of_a_recovery_rejects_writes_until_it_rejoins(split: Cluster) -> None:
     recovered, returned = split.nodes[0], split.nodes[1]
     with pytest.raises(Unavailable, match="accepts no changes, because mx0 was recovered"):
         returned.config.set("split", 1)
@@ -171,7 +169,7 @@ def test_abandoned_voter_rejects_writes_and_keeps_its_mail_envelopes_after_a_rej
     eventually(lambda: "other-cluster" not in recovered.status()["alarms"])
 
 
-def test_abandoned_voter_stays_read_only_after_a_restart_until_it_is_recovered(split: Cluster) -> None:
+def test_voter_left_out_of_a_recovery_stays_read_only_after_a_restart(split: Cluster) -> None:
     assert "members remove" not in split.nodes[1].status()["alarms"]["recovered"]
     first_recovery = split.nodes[0].facts["recovered_from"]["decided_at"]
     (held,) = (split.path(1) / "quarantine").iterdir()

@@ -77,7 +77,7 @@ def test_backup_file_round_trips(file: Path) -> None:
     assert verify(file) == found
 
 
-def test_backup_is_readable_only_by_its_owner_and_written_in_bounded_chunks(file: Path) -> None:
+def test_backup_is_written_in_chunks_to_a_private_file(file: Path) -> None:
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     rows = {"machine.rows": [(b"k", b"x" * (3 * limits.SNAPSHOT_CHUNK_BYTES))]}
     made = list(pieces(header(), snapshot(rows)))

@@ -47,7 +47,7 @@ class Gallery(Extension):
     recorded_files = (Portraits(),)
 
 
-def test_extension_files_are_restored_intact_and_require_the_extension(tmp_path: Path) -> None:
+def test_restore_includes_extension_files(tmp_path: Path) -> None:
     listen = ("127.0.0.1", *free_ports(1))
     raftcluster.init(tmp_path / "old", cluster="art", node="one", listen=listen, mail=False)
     with Node.open(tmp_path / "old", extensions=[Gallery]) as node:

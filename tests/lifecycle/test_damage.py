@@ -45,7 +45,7 @@ def templates(tmp_path_factory: pytest.TempPathFactory) -> Templates:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
-def test_corruption_is_reported_and_the_suggested_fix_works(
+def test_corruption_can_be_repaired_with_the_suggested_fix(
     name: str, templates: Templates, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     case = CASES[name]

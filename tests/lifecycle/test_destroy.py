@@ -110,7 +110,7 @@ def test_destroy_does_not_follow_symlinks(tmp_path: Path) -> None:
     assert (foreign / "file").read_text() == "It stays."
 
 
-def test_returning_node_fetches_the_tombstone_from_a_new_cluster(three: Cluster, tmp_path: Path) -> None:
+def test_returning_node_learns_from_a_new_cluster_that_its_own_was_destroyed(three: Cluster, tmp_path: Path) -> None:
     away = three.path(2)
     cluster_id = three.nodes[2].cluster_id
     three.stop(2)
@@ -140,7 +140,7 @@ def test_returning_node_fetches_the_tombstone_from_a_new_cluster(three: Cluster,
         assert joined.cluster_id == new.cluster_id, "and is used in the other cluster"
 
 
-def test_restarted_node_fetches_the_tombstone_from_a_host_running_another_product(three: Cluster) -> None:
+def test_tombstone_can_be_fetched_from_a_different_application(three: Cluster) -> None:
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
     event_id = three.nodes[0].destroy("test", every_node=True)
@@ -185,7 +185,7 @@ def test_returning_node_skips_invalid_tombstones_and_accepts_the_valid_one(three
     assert accepted["fields"] == {"event_id": event_id, "source": f"127.0.0.1:{three.ports[1]}"}
 
 
-def test_isolated_node_that_missed_the_destroy_raises_an_alarm_that_suggests_a_fix(
+def test_node_left_over_from_a_destroyed_cluster_raises_an_alarm(
     three: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The new cluster listens on another port, so the operator must give the tombstone to the node."""
@@ -205,7 +205,7 @@ def test_isolated_node_that_missed_the_destroy_raises_an_alarm_that_suggests_a_f
 
 
 @pytest.mark.parametrize("running", [False, True])
-def test_bury_wipes_a_node_only_with_a_valid_tombstone(three: Cluster, running: bool) -> None:
+def test_wiping_a_leftover_node_requires_a_valid_tombstone(three: Cluster, running: bool) -> None:
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
     event_id = three.nodes[0].destroy("test", every_node=True)

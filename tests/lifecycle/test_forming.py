@@ -180,7 +180,7 @@ def test_bootstrap_waits_for_an_observer_only_if_it_has_cluster_data(hosts: Host
 
 @pytest.mark.parametrize("has_marks", [False, True], ids=["rebuilt", "emptied"])
 @pytest.mark.slow
-def test_voters_without_data_wait_while_the_surviving_observer_is_recovered(hosts: Hosts, has_marks: bool) -> None:
+def test_wiped_voters_wait_for_recovery_from_the_surviving_observer(hosts: Hosts, has_marks: bool) -> None:
     observers = [hosts.peers.pop()]
     hosts.start(1, 2, observers=observers)
     hosts.wait_until_formed()
@@ -205,7 +205,7 @@ def test_voters_without_data_wait_while_the_surviving_observer_is_recovered(host
 
 
 @pytest.mark.slow
-def test_listed_observer_in_another_cluster_raises_an_alarm(hosts: Hosts) -> None:
+def test_alarm_is_raised_if_an_observer_belongs_to_another_cluster(hosts: Hosts) -> None:
     observers = [hosts.peers[1]]
     del hosts.peers[1:]
     raftcluster.init(hosts.folder / "mx2", cluster="mail", node="mx2", listen=observers[0].removeprefix("mx2="))
@@ -338,7 +338,7 @@ def test_join_requires_a_peer_list_entry_and_the_shared_secret(hosts: Hosts, mon
 
 
 @pytest.mark.slow
-def test_member_with_outdated_settings_raises_an_alarm_and_rejects_a_removed_host(hosts: Hosts) -> None:
+def test_removed_host_cannot_rejoin_through_a_member_with_outdated_settings(hosts: Hosts) -> None:
     def alarm(number: int) -> str:
         return str(hosts.services[number].node.status()["alarms"].get("peers", ""))
 
@@ -383,7 +383,7 @@ def test_destroyed_cluster_is_not_bootstrapped_again(hosts: Hosts) -> None:
 
 
 @pytest.mark.slow
-def test_wiped_members_create_no_new_cluster_until_all_marker_files_are_deleted(hosts: Hosts) -> None:
+def test_wiped_members_do_not_bootstrap_a_new_cluster_automatically(hosts: Hosts) -> None:
     del hosts.peers[2]
     hosts.start(1, 2)
     cluster = hosts.wait_until_formed()
@@ -399,7 +399,7 @@ def test_wiped_members_create_no_new_cluster_until_all_marker_files_are_deleted(
 
 
 @pytest.mark.slow
-def test_marker_file_is_per_directory_and_is_deleted_on_destroy(hosts: Hosts) -> None:
+def test_destroy_deletes_only_its_own_membership_file(hosts: Hosts) -> None:
     marks = hosts.folder / "marks"
     roster = hosts.roster(1, peers=hosts.peers[:1])
     with Service(hosts.folder / "a" / "data", policy=None, nameservers="none", roster=roster, marks=marks):
@@ -412,7 +412,7 @@ def test_marker_file_is_per_directory_and_is_deleted_on_destroy(hosts: Hosts) ->
 
 
 @pytest.mark.slow
-def test_unwritable_marker_file_causes_a_warning_until_fixed(hosts: Hosts) -> None:
+def test_health_check_warns_if_the_membership_file_cannot_be_written(hosts: Hosts) -> None:
     directory = hosts.folder / "mx1"
     roster = hosts.roster(1, peers=hosts.peers[:1])
     no_folder = hosts.folder / "file"
@@ -468,9 +468,7 @@ def test_host_serves_status_and_health_probes_while_waiting_for_peers(
     assert while_opening == [(200, "live: starting\n"), (503, "not ready: starting\n")]
 
 
-def test_restored_host_keeps_its_name_and_an_unlisted_member_raises_an_alarm(
-    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_restored_host_keeps_its_member_name(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     address = hosts.peers[0].removeprefix("mx1=")
     backup = hosts.folder / "backup"
     raftcluster.init(hosts.folder / "former", cluster="mail", node="mx1.example.org", listen=address)
@@ -515,9 +513,7 @@ def test_host_waits_for_stale_dns_to_update_before_choosing_its_name(
 
 
 @pytest.mark.slow
-def test_join_blocked_by_a_stopped_voter_raises_an_alarm_until_the_voter_is_removed(
-    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_alarm_is_raised_while_a_stopped_voter_blocks_a_join(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     hosts.start(1, 2, 3)
     hosts.wait_until_formed()
     hosts.stop(1, 2, 3)
@@ -638,7 +634,7 @@ def test_unreadable_secret_file_error_suggests_a_fix(closed: str, remedy: str) -
             os.seteuid(user)
 
 
-def test_documented_group_of_the_secret_file_matches_the_service_unit() -> None:
+def test_docs_and_systemd_unit_use_the_same_unix_group() -> None:
     root = Path(__file__).parents[2]
     groups = re.findall(r"(?m)^Group=(\w+)", (root / "examples/raftcluster.service").read_text())
     assert re.findall(r"-g (\w+)", (root / "docs/cluster/roster.md").read_text()) == groups
@@ -719,7 +715,7 @@ def test_status_suggests_starting_a_host_that_stopped_before_joining(hosts: Host
 
 
 @pytest.mark.slow
-def test_replayed_proof_is_refused_and_the_secret_is_not_disclosed(
+def test_replayed_join_request_is_rejected(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("DEBUG", "raftcluster")

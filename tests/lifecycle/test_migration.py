@@ -274,7 +274,7 @@ def test_mismatched_state_machines_are_rejected_after_a_migration(
 
 
 @pytest.mark.parametrize("use", [opened, recovered])
-def test_migration_not_yet_checkpointed_requires_the_old_and_new_state_machines(
+def test_unfinished_migration_requires_the_old_and_new_state_machines(
     stored: Path, survivor: Path, tmp_path: Path, use: Callable[[Path, Program], None]
 ) -> None:
     path = Path(shutil.copytree((survivor if use is recovered else stored) / "killed", tmp_path / "node"))
@@ -304,7 +304,7 @@ def test_restore_requires_state_machines_that_match_the_backup(
         assert count(node) == 1 + steps * STEP
 
 
-def test_join_request_file_must_match_the_migrated_state_machines(stored: Path, tmp_path: Path) -> None:
+def test_join_request_with_an_outdated_state_machine_is_rejected(stored: Path, tmp_path: Path) -> None:
     def request(name: str, machines: Program) -> Value:
         file, listen = tmp_path / f"{name}.request", ("127.0.0.1", free_ports(1)[0])
         raftcluster.request_certificate(tmp_path / name, file, node=name, listen=listen, machines=machines)
@@ -351,7 +351,7 @@ def test_two_versions_of_a_state_machine_are_rejected_without_a_migration(stored
         Node.open(stored / "node0", machines=[Counter(), *AFTER])
 
 
-def test_verify_config_needs_no_application_code_after_a_migration_and_a_crash(tmp_path: Path) -> None:
+def test_migrated_config_can_be_verified_without_application_code(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, lambda: BEFORE) as cluster:
         path = cluster.path(0)
         wait_migrated(restart(cluster, 0, DURING))

@@ -396,7 +396,7 @@ def test_recovery_is_refused_without_a_usable_state(
         backup.preview(tmp_path / "absent")
 
 
-def test_recovery_statement_must_be_signed_by_the_recovered_node(template: ClusterWithoutQuorum, copy: Path) -> None:
+def test_forged_recovery_announcement_is_rejected(template: ClusterWithoutQuorum, copy: Path) -> None:
     with DataDirectory.open(copy) as directory:
         me = directory.read_node()["node_id"]
         store = Keystore(directory, template.former, me)

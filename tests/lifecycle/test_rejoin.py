@@ -171,7 +171,7 @@ def test_rejoined_node_does_not_reapply_earlier_commands(tmp_path: Path, leader:
         assert stored_number(new) in numbers
 
 
-def test_rejoin_resumes_after_crashes_and_errors_suggest_a_fix(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejoin_resumes_after_a_crash(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 3) as cluster:
         path, outdated, removed = cluster.path(2), tmp_path / "outdated", tmp_path / "removed"
         members = cluster.nodes[0].members
@@ -226,7 +226,7 @@ def test_rejoin_resumes_after_crashes_and_errors_suggest_a_fix(tmp_path: Path, m
 
 
 @pytest.mark.slow
-def test_repeated_rejoin_reuses_the_new_identity_only_if_recent_and_unused(tmp_path: Path) -> None:
+def test_immediately_repeated_rejoin_returns_the_same_identity(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         path = cluster.path(2)
         cluster.stop(2)

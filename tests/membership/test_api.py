@@ -81,7 +81,7 @@ def test_first_member_is_a_voter(host: LocalHost) -> None:
     assert Members(host).get(founder.node_id) == Members(host).get("MX1.example.org.") == founder
 
 
-def test_invite_creates_a_revocable_token_and_rejects_bad_names(host: LocalHost) -> None:
+def test_invite_creates_a_revocable_token(host: LocalHost) -> None:
     token = Members(host).invite("MX2.Example.ORG.", ttl_s=90.2)
     assert Token.parse(str(token)) == token
     assert token.root_hash == certificate_hash(Certs(host).show().root)
@@ -109,7 +109,7 @@ def test_token_issued_during_a_rotation_pins_the_active_root_certificate(host: L
     assert pending.phase == "collect"
 
 
-def test_show_lists_the_active_certificates_and_a_second_rotation_is_refused(host: LocalHost) -> None:
+def test_second_concurrent_certificate_rotation_is_refused(host: LocalHost) -> None:
     shown = Certs(host).show()
     assert shown.generation == 1
     assert shown.pending is None
@@ -124,7 +124,7 @@ def test_show_lists_the_active_certificates_and_a_second_rotation_is_refused(hos
     assert caught.type is TryAgain
 
 
-def test_move_updates_the_address_and_remove_rejects_the_last_voter_or_unknown_member(host: LocalHost) -> None:
+def test_sole_member_can_be_moved_but_not_removed(host: LocalHost) -> None:
     members = Members(host)
     members.move("mx1.example.org", "mx1-new.example.org", 9778)
     assert (members.list()[0].host, members.list()[0].port) == ("mx1-new.example.org", 9778)

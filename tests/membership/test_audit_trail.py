@@ -95,7 +95,7 @@ def test_audit_entry_records_author_origin_time_and_reason() -> None:
     assert (join.author, join.origin) == ("mx2", "192.0.2.2")
 
 
-def test_unattributed_commands_and_rotation_steps_are_not_recorded() -> None:
+def test_automatic_commands_are_not_audited() -> None:
     log = AuditedLog()
     log.apply(*genesis(FACTS, FOUNDER))
     log.apply("invite", "t2", b"k" * 32, "mx2", 60, [])
@@ -179,7 +179,7 @@ def test_trimming_keeps_the_newest_entries_without_renumbering_them(monkeypatch:
     assert audit_trail.read_count(log.rows) == 6
 
 
-def test_audited_actions_are_known_commands_and_entries_contain_no_keys() -> None:
+def test_audit_entries_contain_no_keys() -> None:
     assert set(audit_trail.ACTIONS) <= set(COMMANDS)
     log = joined()
     kept = b"".join(value for (table, _), value in log.rows.rows.items() if table == audit_trail.AUDIT)

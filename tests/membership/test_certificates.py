@@ -391,7 +391,7 @@ def test_malformed_request_file_is_rejected(cluster: MembershipCluster, tmp_path
     assert len(cluster.tokens.list()) == 2, "no invitation either"
 
 
-def test_verify_reports_a_readable_key_and_a_broken_manifest_chain(cluster: MembershipCluster) -> None:
+def test_verify_reports_insecure_or_damaged_certificate_files(cluster: MembershipCluster) -> None:
     number, node = rotate_and_wait(cluster), cluster.nodes[1]
     eventually(lambda: cluster.settled(number), SECONDS, "each has done its part")
     node.reconciler.close()  # Otherwise it could rewrite the chain that is damaged below.
@@ -421,7 +421,7 @@ def test_verify_reports_a_readable_key_and_a_broken_manifest_chain(cluster: Memb
         verify(cluster.folder)
 
 
-def test_keystore_refuses_a_conflicting_endorsement_after_a_restart(cluster: MembershipCluster) -> None:
+def test_restarted_node_refuses_to_sign_a_conflicting_manifest(cluster: MembershipCluster) -> None:
     node = cluster.nodes[0]
     first = node.keystore.endorse(1_000, b"a" * 32, 2)
     again = Keystore(node.directory, node.cluster_id, node.id)

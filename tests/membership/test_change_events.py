@@ -146,7 +146,7 @@ def test_each_membership_change_produces_its_events(cluster: WatchedCluster) -> 
     assert cluster.new_events() == [("destroy-decided", {"event_id": "e1", "reason": "moved"})]
 
 
-def test_several_changes_between_observations_produce_all_their_events(cluster: WatchedCluster) -> None:
+def test_no_event_is_lost_when_several_changes_happen_at_once(cluster: WatchedCluster) -> None:
     cluster.join(2)
     cluster.mint(2, [cluster.founder_id, "n2"])
     cluster.finish(2, [cluster.founder_id])
@@ -409,7 +409,9 @@ def test_history_dropped_while_a_node_was_down_is_logged_as_missed(
     assert missed == {"first": 1, "last": 9}
 
 
-def test_leader_event_names_a_leader_missing_from_the_member_table(cluster: WatchedCluster, tmp_path: Path) -> None:
+def test_leader_change_is_logged_even_if_the_leader_is_not_a_known_member(
+    cluster: WatchedCluster, tmp_path: Path
+) -> None:
     audited = RunningAuditor(cluster, tmp_path)
     eventually(lambda: audited.names() == ["leader-changed"])
     audited.leaders.append(("n9", 2))
@@ -419,7 +421,7 @@ def test_leader_event_names_a_leader_missing_from_the_member_table(cluster: Watc
     assert (event["message"], event["fields"]["leader_id"]) == ("mx9 leads in term 2", "n9")
 
 
-def test_auditor_logs_leader_changes_and_deduplicates_node_failures(cluster: WatchedCluster, tmp_path: Path) -> None:
+def test_leader_changes_and_node_failures_are_logged_once(cluster: WatchedCluster, tmp_path: Path) -> None:
     audited = RunningAuditor(cluster, tmp_path)
     eventually(lambda: audited.names() == ["leader-changed"])
     audited.leaders.append((None, 2))

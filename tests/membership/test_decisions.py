@@ -76,7 +76,7 @@ def test_only_the_first_node_proposes_cluster_initialization() -> None:
     assert decide(view, SINGLE_LEADER) == []
 
 
-def test_collect_phase_requests_certificates_and_only_the_leader_issues_them() -> None:
+def test_only_the_leader_issues_requested_certificates() -> None:
     log = join_started()
     assert decide(log.view, SINGLE_LEADER) == [RequestCertificate(2)], "no key yet"
     waiting = replace(SINGLE_LEADER, requests={2: b"csr-n1"}, on_disk={1, 2})
@@ -105,7 +105,7 @@ def test_leader_waits_briefly_for_other_invited_hosts_before_issuing_certificate
     assert ClusterView.read(log.rows, log.view.time + 1_000).invited == 0, "nor with a token that has expired"
 
 
-def test_links_to_excluded_members_are_not_replaced() -> None:
+def test_rotation_does_not_reconnect_to_excluded_members() -> None:
     """An excluded member may hang: its link stays up for a while, and cannot be replaced."""
     log = three_voters()
     before = log.view.active.number  # type: ignore[union-attr]
@@ -125,7 +125,7 @@ def test_links_to_excluded_members_are_not_replaced() -> None:
     assert decide(log.view, local) == [Propose(["switched", number, "n2"])]
 
 
-def test_rotation_proceeds_through_the_trust_switch_and_retire_phases() -> None:
+def test_certificate_rotation_steps_run_in_order() -> None:
     log = minted()
     local = replace(SINGLE_LEADER, requests={2: b"csr-n1"}, on_disk={1, 2})
     assert decide(log.view, local) == [StoreGeneration(2, b"root-2", b"cert-2-n1")]
@@ -226,7 +226,7 @@ def test_leader_switches_certificates_last_or_after_a_timeout() -> None:
     assert decide(log.view, done) == [Propose(["retire", number])]
 
 
-def test_leader_acts_when_the_collect_and_trust_phases_time_out() -> None:
+def test_leader_stops_waiting_for_an_unresponsive_member_during_rotation() -> None:
     log = three_voters()
     log.apply("rotate", "x", [], True)
     number = log.pending().number
@@ -255,7 +255,7 @@ def test_leader_acts_when_the_collect_and_trust_phases_time_out() -> None:
     assert decide(log.view, local) == [Propose(["switch", number])], "a majority, without n3"
 
 
-def test_leaving_member_transfers_leadership_and_endorses_the_rotation() -> None:
+def test_leader_transfers_leadership_when_it_is_being_removed() -> None:
     log = three_voters()
     log.apply("removed", "n3")
     number = log.apply("rotate", "x", [], False)
@@ -346,7 +346,7 @@ def test_missing_private_key_raises_an_alarm() -> None:
     assert "generation 2" in str(found)
 
 
-def test_removal_rotates_certificates_drops_the_vote_and_stops_the_node() -> None:
+def test_removing_a_member_triggers_certificate_rotation() -> None:
     log = three_voters()
     number = log.view.active.number  # type: ignore[union-attr]
     view = view_after(log, ["removed", "n3"])

@@ -279,7 +279,7 @@ def test_teardown_fails_on_a_full_archive_disk_and_can_be_resumed(
 
 
 @pytest.mark.slow
-def test_archive_stores_records_by_cluster_id_and_ignores_other_names(destroyed: DestroyedNode, tmp_path: Path) -> None:
+def test_archive_looks_up_tombstones_only_by_valid_cluster_id(destroyed: DestroyedNode, tmp_path: Path) -> None:
     archive = Archive(tmp_path / "kept")
     cluster_id = destroyed.node["cluster_id"]
     assert archive.find(cluster_id) is None

@@ -138,7 +138,7 @@ def test_application_must_support_all_enabled_features() -> None:
         checked("ab")
 
 
-def test_pinned_commands_feature_is_reported_only_during_a_migration() -> None:
+def test_migration_feature_is_advertised_only_during_a_migration() -> None:
     log = three_voters()
     supported = ["raftcluster.machine.sizes.2", "raftcluster.pinned-commands"]
     migration, pins = supported

@@ -395,7 +395,7 @@ def test_malformed_certificate_request_never_reaches_the_log(
     assert command_count(cluster) == before
 
 
-def test_concurrent_joins_share_one_certificate_generation(cluster: MembershipCluster) -> None:
+def test_concurrent_joins_share_one_certificate_rotation(cluster: MembershipCluster) -> None:
     first, second = (cluster.members.invite(f"mx{number}.example.org") for number in (2, 3))
     cluster.engine.failure = Unavailable("no quorum")
     outcome: dict[int, Any] = {}

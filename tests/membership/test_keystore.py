@@ -115,7 +115,7 @@ def test_joiner_key_is_kept_after_its_certificate_is_stored(directory: DataDirec
     assert keys.stored() == {5}
 
 
-def test_trust_revision_never_decreases_and_a_damaged_trust_file_is_refused(directory: DataDirectory) -> None:
+def test_revision_of_the_trust_store_never_decreases(directory: DataDirectory) -> None:
     keys = Keystore(directory, "c1", "n1")
     with pytest.raises(StorageFailed):
         keys.trust()
@@ -255,7 +255,7 @@ DAMAGED = [b"", b"{", b"[]", b"{}", b"\xff", b"[" * 100_000, b'{"token": 1, "nod
 
 @pytest.mark.slow
 @pytest.mark.parametrize("content", DAMAGED)
-def test_damaged_destruction_marker_is_reported_and_nothing_is_removed(tmp_path: Path, content: bytes) -> None:
+def test_wipe_deletes_nothing_if_its_state_file_is_corrupt(tmp_path: Path, content: bytes) -> None:
     path = tmp_path / "mx1"
     init(path)
     finish(path)  # Without a marker, it does nothing.

@@ -157,7 +157,7 @@ def test_invitations_are_bounded_and_deleted_a_day_after_expiry() -> None:
     assert [token.token_id for token in ClusterTables(log.rows).invitations()] == ["tx"]
 
 
-def test_voter_in_the_pending_manifest_is_removed_only_after_signing_the_next_manifest() -> None:
+def test_newly_promoted_voter_cannot_be_removed_during_a_rotation() -> None:
     """In the simulation members/28, the chain was left with two voters, one removed, which blocked all rotations."""
     log = voter_and_learner()
     log.apply("promoted", "n2")
@@ -198,7 +198,7 @@ def test_join_and_rotation_are_refused_while_a_rotation_is_in_progress() -> None
     assert found.used_by is None, "its token is as good as before"
 
 
-def test_join_during_the_collect_phase_shares_the_pending_generation() -> None:
+def test_second_join_shares_a_rotation_that_has_just_started() -> None:
     log = invited()
     log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])
     log.apply("begin", "x", joiner())
@@ -213,7 +213,7 @@ def test_join_during_the_collect_phase_shares_the_pending_generation() -> None:
     assert len(log.view.live()) == 3
 
 
-def test_issued_certificates_are_accepted_once_and_must_match_all_requests() -> None:
+def test_certificates_that_differ_from_the_signing_requests_are_rejected() -> None:
     log = invited()
     log.apply("begin", "x", joiner())
     assert log.refused(*mint_command(log.view, "n2")) == "incomplete"
@@ -259,7 +259,7 @@ def test_out_of_order_rotation_steps_are_rejected_and_duplicates_are_ignored() -
     assert log.refused("switched", 2, "n1") == "not-under-way"
 
 
-def test_rotation_gets_the_next_generation_number() -> None:
+def test_rotations_are_numbered_consecutively() -> None:
     log = voter_and_learner()
     assert log.apply("rotate", "again", [], True) == 3
     assert not log.pending().joiners
@@ -277,7 +277,7 @@ def test_removal_revokes_the_member_keys_immediately() -> None:
     assert founded().refused("removed", "n1") == "last-voter"
 
 
-def test_one_of_two_voters_is_removed_only_after_it_endorses_the_rotation() -> None:
+def test_removing_one_of_two_voters_requires_both_signatures() -> None:
     """Both voters must endorse the next manifest, even if it lists only one of them."""
     log = voter_and_learner()
     log.apply("promoted", "n2")
@@ -330,7 +330,7 @@ def test_rotation_for_a_removal_does_not_wait_for_a_dead_learner() -> None:
     assert list(log.view.live()) == ["n1"]
 
 
-def test_removal_is_refused_if_it_leaves_too_few_signers_for_the_pending_rotation() -> None:
+def test_removal_is_refused_if_it_would_stall_the_pending_rotation() -> None:
     """One administrator leaves n3 out of a generation, and another removes n2 meanwhile.
 
     n1 alone would then have to endorse for three voters, and all later changes used to wait for that for ever.
@@ -557,7 +557,7 @@ def test_readmission_is_refused_after_the_maximum_downtime() -> None:
         log.apply("return", "x", "n3", pin(3, "n3"), b"csr")
 
 
-def test_member_that_misses_the_switch_phase_keeps_its_certificates() -> None:
+def test_member_that_misses_the_end_of_a_rotation_keeps_its_certificates() -> None:
     log = three_voters()
     log.apply("rotate", "x", [], True)
     for node in ("n1", "n2", "n3"):
@@ -585,7 +585,7 @@ def test_member_that_misses_the_switch_phase_keeps_its_certificates() -> None:
     assert log.refused("awake", "n3") == "no-certificate"
 
 
-def test_abort_releases_tokens_and_is_refused_once_certificates_are_issued() -> None:
+def test_rotation_can_be_aborted_only_before_certificates_are_issued() -> None:
     log = invited()
     log.apply("begin", "x", joiner())
     assert log.refused("abort", 3, "") == "not-under-way"
@@ -601,7 +601,7 @@ def test_abort_releases_tokens_and_is_refused_once_certificates_are_issued() -> 
     assert log.refused("abort", 3, "") == "minted-already"
 
 
-def test_old_generation_records_are_pruned_but_their_manifests_are_kept() -> None:
+def test_pruning_old_rotations_keeps_their_manifests() -> None:
     log = founded()
     for number in range(2, 2 + 2 * MAX_OLD_GENERATIONS):
         log.apply("rotate", "x", [], True)
@@ -623,7 +623,7 @@ def test_removed_joiner_is_dropped_from_the_pending_rotation() -> None:
     assert log.pending().switched == []
 
 
-def test_promotion_is_refused_while_a_manifest_is_being_endorsed() -> None:
+def test_promotion_is_refused_while_a_manifest_is_being_signed() -> None:
     """Otherwise a member that has yet to endorse the manifest would expect a different one, and never endorse it."""
     log = voter_and_learner()
     log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])
@@ -717,7 +717,7 @@ def test_invite_is_refused_before_the_cluster_is_initialized() -> None:
     assert log.view.revision == 0
 
 
-def test_members_leave_one_at_a_time_and_the_last_voter_stays() -> None:
+def test_only_one_member_can_leave_at_a_time() -> None:
     log = voter_and_learner()
     log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])
     log.apply("begin", "x", joiner("n3", "t3"))

@@ -130,7 +130,7 @@ def test_removing_the_leader_under_load_loses_no_writes(tmp_path: Path) -> None:
         eventually(lambda: len(first.status()["voters"]) == 3, SECONDS)
 
 
-def test_removal_succeeds_for_a_dead_member_but_is_refused_if_it_breaks_the_quorum(tmp_path: Path) -> None:
+def test_member_can_be_removed_only_if_a_quorum_remains(tmp_path: Path) -> None:
     with cluster_of(tmp_path, 3) as cluster:
         leader = cluster.leader()
         dead, other = (number for number in range(3) if number != leader)
@@ -175,7 +175,7 @@ def test_dead_member_can_be_replaced_by_a_host_with_the_same_name(tmp_path: Path
         )
 
 
-def test_member_that_misses_the_commit_of_its_removal_stops_without_an_alarm(
+def test_member_partitioned_during_its_removal_stops_without_a_quorum_alarm(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The others close their links before the member has heard of the commit, and no certificates follow for a time."""
@@ -201,7 +201,7 @@ def test_member_that_misses_the_commit_of_its_removal_stops_without_an_alarm(
         assert "no-quorum" not in [each["fields"]["code"] for each in events if each["event"] == "alarm-raised"]
 
 
-def test_two_node_cluster_shrinks_to_one_and_the_last_voter_cannot_be_removed(tmp_path: Path) -> None:
+def test_two_node_cluster_can_shrink_to_one_node(tmp_path: Path) -> None:
     with cluster_of(tmp_path, 2) as cluster:
         leader = cluster.leader()
         node, gone = cluster.nodes[leader], cluster.nodes[1 - leader]

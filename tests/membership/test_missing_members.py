@@ -91,9 +91,7 @@ def test_a_join_succeeds_if_the_missing_voter_returns_in_time(tmp_path: Path, mo
         assert "mx3" in joining.result().members
 
 
-def test_join_survives_a_lost_quorum_and_advises_checking_the_status(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_join_survives_a_temporary_loss_of_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 2) as cluster, ThreadPoolExecutor(1) as pool:
         node = cluster.nodes[0]
         how: dict[str, Any] = {"address": node.mesh.address, "node": "mx2", "listen": ("127.0.0.1", free_ports(1)[0])}

@@ -48,7 +48,7 @@ def set_role_with_retries(node: Node, name: str, role: str, author: str = "") ->
     return eventually(attempt, SECONDS, f"{name} is a {role}")
 
 
-def test_observer_serves_reads_and_writes_and_can_swap_roles_with_the_leader(tmp_path: Path) -> None:
+def test_observer_can_swap_roles_with_the_leader(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, lambda: [Counter()]) as cluster, add_observer(cluster, tmp_path, "web1") as web:
         first = cluster.nodes[0]
         web.propose("counter", "a")
@@ -84,7 +84,7 @@ def test_an_observer_behind_nat_raises_no_alarm_unless_it_votes(tmp_path: Path) 
         eventually(lambda: web.id in sampler.sample().failed_streams)
 
 
-def test_first_voter_demotion_is_retried_until_the_manifest_lists_the_new_voter(
+def test_original_voter_can_be_demoted_right_after_a_second_is_promoted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     refusals = []

@@ -68,7 +68,7 @@ def test_learner_listed_in_the_manifest_is_promoted_first() -> None:
     assert decisions.decide(log.view, replace(behind, caught_up={"n3", "n4"})) == [AddVoter("n3")]
 
 
-def test_certificate_renewal_unblocks_promotion_if_the_learner_in_the_manifest_is_down() -> None:
+def test_leader_renews_certificates_when_a_dead_learner_blocks_promotion() -> None:
     log = two_voters_and_a_named_learner()
     assert decisions.decide(log.view, leader(log, {"n1", "n2"}, set())) == [], "nobody waits"
     assert decisions.decide(log.view, leader(log, {"n1", "n2"}, {"n4"})) == [Renew()]

@@ -43,9 +43,7 @@ class ScriptedStream:
 
 
 @pytest.mark.parametrize("presented", [1, 2])
-def test_joining_node_waits_until_its_certificate_generation_is_signed(
-    monkeypatch: pytest.MonkeyPatch, presented: int
-) -> None:
+def test_joining_node_waits_until_its_certificate_is_trusted(monkeypatch: pytest.MonkeyPatch, presented: int) -> None:
     """A joiner gets its certificate before the chain lists that generation, so the chain has no later root."""
     dialled: list[bytes] = []
     answer: dict[str, Any] = {"member": True}

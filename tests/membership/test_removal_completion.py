@@ -25,7 +25,7 @@ def view_of(node: Node) -> ClusterView:
 
 
 @pytest.mark.parametrize("size", range(3, 8))
-def test_removal_waits_for_a_rotation_only_if_a_quorum_could_not_sign_the_manifest(size: int) -> None:
+def test_removal_completes_only_when_any_quorum_can_sign_manifests(size: int) -> None:
     log = joined_by(*(f"n{number}" for number in range(2, size + 1)))
     assert len(log.view.chain_voters()) == size
     log.apply("leaving", "n2")
@@ -40,7 +40,7 @@ def test_removal_waits_for_a_rotation_only_if_a_quorum_could_not_sign_the_manife
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
 @pytest.mark.parametrize("how", ["by-another", "by-itself", "demoted"])
-def test_removal_or_demotion_returns_only_after_the_manifest_drops_the_voter(
+def test_removing_or_demoting_a_voter_waits_for_the_manifest_update(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     with Cluster(tmp_path, 4) as cluster:
@@ -84,9 +84,7 @@ def test_leaving_member_signs_the_manifest_if_another_voter_dies(victim: str, by
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
-def test_self_removal_reports_in_progress_until_the_manifest_drops_the_node(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_unfinished_self_removal_is_reported_as_in_progress(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 4) as cluster:
         gone, node = cluster.nodes[3], cluster.nodes[0]
         eventually(lambda: len(view_of(gone).chain_voters()) == 4, SECONDS)

@@ -58,7 +58,7 @@ def test_voters_and_observers_have_separate_limits() -> None:
         ClusterMachine().inspect(table, key, row)
 
 
-def test_observer_cannot_be_promoted_or_endorse_a_manifest() -> None:
+def test_observer_cannot_be_promoted_or_sign_a_manifest() -> None:
     log = with_observer()
     assert log.refused("promoted", "n4") == "out-of-order"
     assert log.refused("amend", "x", "n4") == "out-of-order"

@@ -42,7 +42,7 @@ def test_malformed_row_raises_an_error(row):
         list(extension.sorted_rows({b"a": b"", row: 1}, b"+", runs.REMOVED))
 
 
-def test_c_and_python_lookups_read_the_same_runs_and_find_the_same_rows():
+def test_c_and_python_lookups_return_the_same_rows():
     chance = Random(SEED)
     for _ in range(100):
         table, *layers = [new_changes(chance, 60) for _ in range(chance.randint(1, 7))]
@@ -68,7 +68,7 @@ def test_c_and_python_lookups_read_the_same_runs_and_find_the_same_rows():
 
 
 @pytest.mark.parametrize("finder", both("RowFinder"))
-def test_row_finder_converts_a_read_error_to_the_given_exception(finder):
+def test_read_error_is_raised_as_the_configured_exception_type(finder):
     def read(*_):
         raise OSError("damaged")
 

@@ -130,7 +130,7 @@ def test_single_voter_is_advised_to_replace_a_diverged_observer() -> None:
         ({"mx3": MemberStanding.UP}, False),
     ],
 )
-def test_rejoining_an_unreachable_member_is_offered_only_without_a_majority(
+def test_rejoin_is_suggested_only_when_the_majority_is_unreachable(
     others: dict[str, MemberStanding], may_be_left_behind: bool
 ) -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.SILENT, **others}
@@ -147,7 +147,7 @@ def test_removed_host_is_advised_to_rejoin_only_when_enough_members_are_up() -> 
     assert "rejoin --invited" in advice_for(situation.supposing("mx3", MemberStanding.UP))["command"]
 
 
-def test_advice_for_an_isolated_removed_host_covers_the_loss_of_each_member() -> None:
+def test_removed_host_is_told_to_try_each_member_in_turn() -> None:
     standings = {"mx1": MemberStanding.SILENT, "mx2": MemberStanding.SILENT, "mx3": MemberStanding.REMOVED}
     step = advice_for(Situation("mx3", standings, standings, standings))
     for member in ("mx1", "mx2"):
@@ -157,7 +157,7 @@ def test_advice_for_an_isolated_removed_host_covers_the_loss_of_each_member() ->
     assert alternative_if(step, "no-member")["commands"][0]["action"] == "restore"
 
 
-def test_advice_to_keep_the_minority_lists_rejoin_commands_for_all_other_members() -> None:
+def test_keeping_the_minority_requires_all_other_members_to_rejoin() -> None:
     voters = {"mx1": MemberStanding.UP, "mx2": MemberStanding.FORKED, "mx3": MemberStanding.FOREIGN}
     step = advice_for(Situation("mx1", {**voters, "web": MemberStanding.UP}, voters, voters, ["web"]))
     commands = command_lines(alternative_if(step, "keep mx1"))
@@ -181,7 +181,7 @@ def test_host_with_outdated_data_refers_the_operator_to_a_healthy_member(own: Me
     assert (step["if_gone"]["host"], step["if_gone"]["command"]) == ("mx1", STOP)
 
 
-def test_advice_to_stop_a_host_describes_it_as_still_running() -> None:
+def test_host_to_be_stopped_is_not_described_as_gone() -> None:
     voters = ["mx1", "mx2", "mx3"]
     others = [MemberStanding.UP, MemberStanding.SILENT, MemberStanding.OUTSIDE, MemberStanding.DAMAGED]
     steps = [step_for_outsider(sample_of(2).situation(()), Outsider("mx3", "mx3:9777", is_rival=False))]
@@ -215,7 +215,7 @@ def test_replacement_is_advised_if_one_of_three_members_has_an_unknown_key() -> 
     assert "ssh mx1 raftcluster members replace mx2 mx2 |" in step["command"]
 
 
-def test_advice_for_an_isolated_host_covers_its_possible_removal() -> None:
+def test_isolated_host_is_told_it_may_have_been_removed() -> None:
     standings = {"mx1": MemberStanding.SILENT, "mx2": MemberStanding.UP, "mx3": MemberStanding.SILENT}
     step = advice_for(Situation("mx2", standings, standings, standings))
     assert alternative_if(step, "unlisted mx1", "complete mx1")
@@ -229,7 +229,7 @@ def test_advice_includes_an_alternative_command_for_a_permanently_lost_host() ->
         assert advice_for(Situation("mx1", standings, standings, standings))["if_gone"]["command"], standing
 
 
-def test_alarms_on_a_cpu_starved_node_blame_busy_threads_instead_of_the_disk() -> None:
+def test_alarms_report_cpu_starvation_as_the_cause() -> None:
     sample = replace(sample_of(3), starvation="busy threads")
     assert of_checks(sample, 10, 5.0).alarm.remedy == "busy threads"
     assert of_late_checks(sample, 0.5).alarm.remedy == "busy threads"
@@ -289,7 +289,7 @@ def test_recovery_is_advised_if_the_nonvoter_in_a_two_node_cluster_is_down() -> 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
-def test_recovery_is_advised_only_after_the_peer_refusing_connections_is_gone(
+def test_recovery_is_not_suggested_while_an_incompatible_peer_is_running(
     monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> None:
     def remedy(node: Node, code: str) -> str:
@@ -330,7 +330,7 @@ def test_advice_to_rejoin_states_the_possible_data_loss() -> None:
     assert alternative_if(step, "unlisted mx3", "complete mx3")["loss"]["hosts"] == ["mx4"]
 
 
-def test_advice_for_the_last_survivor_covers_hosts_that_joined_later() -> None:
+def test_last_survivor_is_told_to_check_for_newer_members() -> None:
     standings = {"mx1": MemberStanding.GONE, "mx2": MemberStanding.GONE, "mx3": MemberStanding.UP}
     step = advice_for(Situation("mx3", standings, standings, standings))
     assert "mx3# raftcluster recover" in command_lines(alternative_if(step, "no-later-host mx3"))
@@ -370,14 +370,14 @@ def test_advice_is_concise_and_lists_safe_alternatives_first() -> None:
         assert missing_on_screen(step, "\n".join(step_lines(step))) == ""
 
 
-def test_every_recover_or_remove_alternative_states_its_data_loss() -> None:
+def test_suggestions_to_recover_or_remove_warn_of_data_loss() -> None:
     for situation in situations():
         for alternative in advice_for(situation)["alternatives"]:
             if any(line.endswith("recover") or "members remove" in line for line in command_lines(alternative)):
                 assert alternative["loss"], situation
 
 
-def test_advice_for_a_remote_host_asks_for_its_data_directory_if_the_local_path_is_custom() -> None:
+def test_local_data_directory_is_not_assumed_for_remote_hosts() -> None:
     launcher = Launcher("mx1", "/srv/node")
     assert launcher.run("mx1", "verify").line == "raftcluster -C /srv/node verify"
     assert launcher.run("mx2", "verify").text == "specify the data directory of mx2 with -C"
@@ -420,7 +420,7 @@ def test_dns_failure_of_one_member_is_not_blamed_for_another_members_outage() ->
     assert advice_for(sample.situation(["id3"]))["code"] == "member-silent"
 
 
-def test_lost_address_is_reported_as_the_cause_if_the_node_has_peers() -> None:
+def test_address_change_is_reported_as_the_cause_if_the_node_has_peers() -> None:
     sample = replace(sample_of(2), peers={"id2": "mx2"}, **KNOWN_CAUSES["address-changed"])
     alarms = [ClusterAlarm("quarantine-copies", "mx2", "held messages left to fetch")]
     assert first_step(sample.situation(()), alarms).code == "address-changed"
@@ -433,7 +433,7 @@ def test_lost_address_raises_an_alarm_unless_the_node_has_no_peers() -> None:
     assert list(of_node(replace(sample, peers={}), ())) == []
 
 
-def test_local_fix_is_advised_when_two_hosts_have_the_same_problem() -> None:
+def test_operator_is_told_to_fix_the_local_host_first() -> None:
     alarms = [ClusterAlarm("lookup", name, f"{name} cannot look up a name", "correct DNS") for name in ("mx1", "mx2")]
     (command,) = first_step(replace(sample_of(2), name="mx2").situation(()), alarms).alternatives[0].commands
     assert (command.host, command.text) == ("mx2", "correct DNS")
@@ -458,7 +458,7 @@ def test_damaged_host_is_not_advised_to_rejoin_a_leaderless_cluster() -> None:
 @pytest.mark.parametrize("own", [MemberStanding.DAMAGED, MemberStanding.UNACCEPTED])
 @pytest.mark.parametrize("other", [MemberStanding.UP, MemberStanding.OUTSIDE])
 @pytest.mark.parametrize("voters", [["mx1"], ["mx1", "mx2"]])
-def test_advice_on_an_outdated_host_covers_a_decommissioned_peer(
+def test_outdated_host_suggests_stopping_a_decommissioned_peer(
     own: MemberStanding, other: MemberStanding, voters: list[str]
 ) -> None:
     standings = {"mx1": own, "mx2": other}
@@ -479,7 +479,7 @@ def test_replacing_a_damaged_host_is_advised_only_if_enough_signers_remain(third
     assert (alternative_if(step, "points-back mx1") is not None) == may_be_replaced
 
 
-def test_advice_to_start_stopped_members_is_a_single_step() -> None:
+def test_operator_is_told_to_start_all_stopped_members_in_one_step() -> None:
     voters = {"mx1": MemberStanding.UP, "mx2": MemberStanding.SILENT}
     step = advice_for(Situation("mx1", {**voters, "web": MemberStanding.SILENT}, voters, voters, ["web"]))
     (start,) = alternative_if(step, "stopped mx2")["commands"]
@@ -495,7 +495,7 @@ SIDES = st.integers(0, 2)
 @pytest.mark.slow
 @given(st.lists(SIDES, min_size=1, max_size=limits.VOTERS), st.lists(SIDES, max_size=limits.OBSERVERS), st.booleans())
 @example([0] + [1] * (limits.VOTERS - 1), [2] + [1] * (limits.OBSERVERS - 1), False)
-def test_advice_for_any_partition_fits_one_screen_and_suggests_a_network_repair(
+def test_repair_instructions_for_any_partition_fit_on_one_screen(
     sides_of_voters: list[int], sides_of_observers: list[int], has_service: bool
 ) -> None:
     voters = {f"mx{number}": side for number, side in enumerate(sides_of_voters, 1)}
@@ -532,7 +532,7 @@ def test_advice_for_any_partition_fits_one_screen_and_suggests_a_network_repair(
                 assert gone >= voters.keys() & missing
 
 
-def test_connection_failure_is_reported_as_the_cause_of_missing_mail_copies() -> None:
+def test_connection_failure_is_reported_as_the_cause_of_unreplicated_mail() -> None:
     failure = "mx2 at 192.0.2.2:9777 from 192.0.2.9: timed out"
     sample = replace(sample_of(2), links={"id2": 0.001}, failed_streams={"id2": failure})
     alarms = [ClusterAlarm("quarantine-copies", "mx1", "held messages left to fetch")]
@@ -556,7 +556,7 @@ def test_split_brain_advice_offers_to_keep_either_cluster() -> None:
     assert other["loss"]["hosts"] == ["mx1", "mx2"]
 
 
-def test_advice_about_a_suspended_cluster_refers_the_operator_to_its_host() -> None:
+def test_operator_is_told_to_inspect_the_host_of_a_suspended_cluster() -> None:
     step = advice_about(Outsider("mx3", "mx3:9777", is_rival=False))
     assert [(each["host"], each["action"]) for each in alternative_if(step)["commands"]] == [("mx3", "look")]
     assert command_lines(alternative_if(step, "gone mx3")) == [f"mx3# {STOP}"]

@@ -172,7 +172,7 @@ def test_disk_full_alarm_persists_while_the_affected_node_is_down():
     assert simulation.run(30) == ["+member-down mx1"]
 
 
-def test_node_with_an_alarm_command_sends_the_alerts_in_a_mixed_version_cluster():
+def test_alerts_are_sent_in_a_mixed_version_cluster():
     simulation = AlarmSimulation(commands="c", older="a")
     simulation.up.remove("a")
     assert simulation.run(10) == ["+member-down mx1"]
@@ -182,7 +182,7 @@ def test_node_with_an_alarm_command_sends_the_alerts_in_a_mixed_version_cluster(
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_partition_raises_alarms_on_both_sides_and_each_clears_once(seed):
+def test_partition_alarms_clear_when_the_partition_heals(seed):
     simulation = AlarmSimulation(seed)
     simulation.cut = {"ab", "ac"}
     raised = simulation.run(30)
@@ -270,7 +270,7 @@ def test_member_on_a_slow_link_raises_only_the_catching_up_alarm(rate, words):
     assert simulation.run(10) == ["-catching-up mx3"]
 
 
-def test_slow_apply_alarm_does_not_blame_the_network():
+def test_slow_state_machine_is_not_reported_as_a_network_problem():
     simulation = AlarmSimulation()
     simulation.faults["a"] = {"commit_index": 1000, "indexes": {"a": 900}}
     assert simulation.run(15) == ["+catching-up mx1"]
@@ -285,7 +285,7 @@ def test_member_fetching_a_snapshot_is_not_chosen_to_announce_alarms():
     assert simulation.announcers == {"b"}
 
 
-def test_follower_retains_alarms_from_the_leader_when_reports_are_delayed():
+def test_follower_keeps_an_alarm_while_peer_reports_are_delayed():
     simulation = AlarmSimulation()
     simulation.faults["a"] = {"commit_index": 1000, "indexes": {"c": 0}}
     assert simulation.run(15) == ["+catching-up mx3"]
@@ -315,7 +315,7 @@ def test_small_replication_lag_under_load_raises_no_alarm():
 
 
 @pytest.mark.parametrize("pause", [0.5, 120])
-def test_repeated_degraded_checks_raise_an_alarm(pause):
+def test_repeated_fallback_answers_raise_an_alarm(pause):
     simulation, counts = AlarmSimulation(), [0, 0]
 
     def checks(seconds, steps, *, degraded):
@@ -335,7 +335,7 @@ def test_repeated_degraded_checks_raise_an_alarm(pause):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("period", "expected"), [(10, ["+checks-late mx2"]), (200, [])])
-def test_frequent_late_checks_raise_a_warning_and_rare_ones_do_not(period, expected):
+def test_late_answers_raise_a_warning_only_when_frequent(period, expected):
     simulation, counts, found = AlarmSimulation(), [0, 0], []
     for second in range(300):
         counts[second % period < 3] += 10
@@ -405,7 +405,7 @@ def test_persistent_fault_raises_one_alarm_visible_on_all_nodes(fault, title, wo
 
 
 @pytest.mark.parametrize(("full", "has_outage"), [("b", False), ("bc", True)])
-def test_full_disks_are_an_outage_only_if_a_majority_is_affected(full, has_outage):
+def test_outage_is_reported_only_if_a_majority_of_disks_are_full(full, has_outage):
     simulation = AlarmSimulation()
     simulation.faults = {node: {"troubles": {"storage": "full: no space"}} for node in full}
     simulation.run(4)
@@ -420,7 +420,7 @@ def test_steady_long_distance_latency_raises_no_alarm():
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_merged_alarm_ledgers_converge_within_the_size_limit(seed):
+def test_alarm_histories_converge_after_merging(seed):
     chance = random.Random(seed)
     first, second = ledgers = AlarmLedger(), AlarmLedger()
     for ledger in ledgers * 200:
@@ -438,7 +438,7 @@ def test_malformed_alarm_ledger_is_rejected(row):
         messages.check({"type": "alarms", "reports": [], "ledger": [row]}, 0)
 
 
-def test_alarm_command_gets_unexpanded_text_and_its_failures_are_reported(tmp_path, monkeypatch):
+def test_alarm_text_is_not_expanded_by_the_shell(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     change = AlarmChange(1, True, False, ClusterAlarm("storage", "mx2", "$(echo é)", "mend it"))
     assert outlets.run_command('(echo "$ALARM_SUMMARY $ALARM_TEXT"; cat) >out', change, "mail", "mx1") == ""
@@ -460,7 +460,7 @@ def test_health_output_follows_the_monitoring_plugin_format():
     assert NodeHealth.from_error(MissingPrivilege("no")).exit_code == 3
 
 
-def test_health_exits_critical_without_a_node_and_unknown_on_a_bad_option(tmp_path):
+def test_health_check_reports_critical_when_no_node_is_running(tmp_path):
     done = CliRunner().invoke(main, ["-C", str(tmp_path), "health"])
     assert done.exit_code == 2
     assert done.stdout.startswith("RAFTCLUSTER CRITICAL - no node answers")

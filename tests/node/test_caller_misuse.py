@@ -124,7 +124,7 @@ def test_closing_on_the_tick_thread_is_refused(node: Node) -> None:
     assert node.propose("counter", "a") == 2
 
 
-def test_accepted_command_gets_outcome_unknown_when_the_node_fails(node: Node) -> None:
+def test_pending_command_fails_with_outcome_unknown_when_the_node_crashes(node: Node) -> None:
     set_health(node, "full")
     outcomes: list[RaftclusterError | None] = []
     node.submit("counter", "a", lambda value, error: outcomes.append(error), deadline=30.0)
@@ -203,7 +203,7 @@ def short_look_ahead(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runtime, "LOOK_AHEAD", 5)
 
 
-def test_completed_call_is_released_before_its_deadline(short_look_ahead: None, node: Node) -> None:
+def test_deadline_timer_is_removed_when_a_call_completes(short_look_ahead: None, node: Node) -> None:
     for _ in range(5):
         node.propose("counter", "a", deadline=3600.0)
     eventually(lambda: node._runtime.call(lambda replica: not any(node._runtime._wheel.values())))
@@ -223,7 +223,7 @@ def test_close_in_a_forked_child_does_not_affect_the_parent(node: Node) -> None:
 
 
 @pytest.mark.parametrize("failure", [StorageFailed("the disk broke"), Removed("it was removed"), ZeroDivisionError()])
-def test_failed_node_answers_checks_with_the_on_unavailable_action(node: Node, failure: BaseException) -> None:
+def test_failed_node_returns_the_configured_fallback_answer(node: Node, failure: BaseException) -> None:
     """Postfix, waiting callers and callbacks all get the same answer as without a quorum."""
 
     outcomes: list[Any] = []

@@ -43,7 +43,7 @@ def wait_for_commit_on_disk(node: Node, index: int) -> None:
 
 
 @pytest.mark.slow
-def test_node_replays_committed_entries_without_a_quorum_after_all_nodes_crash(tmp_path: Path) -> None:
+def test_crashed_node_replays_committed_entries_without_a_quorum(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, timing=SOON) as cluster:
         nodes = dict(cluster.nodes)
         bases = {number: checkpoint(node) for number, node in nodes.items()}
@@ -126,7 +126,7 @@ def test_rows_not_yet_checkpointed_are_included_in_table_comparison(tmp_path: Pa
 
 
 @pytest.mark.slow
-def test_new_receipts_are_written_in_place(tmp_path: Path) -> None:
+def test_replication_progress_file_is_updated_in_place(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2) as cluster:
         first, second = cluster.nodes.values()
         path = cluster.path(0) / "receipts.json"
@@ -148,7 +148,7 @@ def test_new_receipts_are_written_in_place(tmp_path: Path) -> None:
             assert json.loads(opened.read())["receipts"][first.id][second.id] == first.status()["applied_index"]
 
 
-def test_torn_write_leaves_each_receipt_intact(tmp_path: Path) -> None:
+def test_torn_write_leaves_each_record_either_old_or_new(tmp_path: Path) -> None:
     old = Evidence({"a": {"b": 9, "c": 9}, "b": {}, "c": {"a": 8}})
     new = Evidence({"a": {"b": 10, "c": 10}, "b": {"a": 10}, "c": {"a": 10, "b": 10}}, {"c": "diverged"}, ["b"])
     path = tmp_path / "receipts.json"

@@ -37,7 +37,7 @@ def default_interpreter() -> Iterator[None]:
     raftcluster.set_interpreter(None)
 
 
-def test_certificates_are_renewed_with_vendored_packages(tmp_path: Path) -> None:
+def test_certificate_renewal_succeeds_with_packages_outside_site_packages(tmp_path: Path) -> None:
     """As after `pip install --target`."""
     venv.create(tmp_path / "bare", symlinks=True)
     program = f"import sys; sys.path += {sys.path!r}{RENEW}"
@@ -45,7 +45,7 @@ def test_certificates_are_renewed_with_vendored_packages(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("executable", ["/usr/sbin/gateway", "", None])
-def test_executable_that_embeds_python_is_not_used_as_the_interpreter(
+def test_interpreter_is_found_when_python_is_embedded(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, executable: str | None
 ) -> None:
     monkeypatch.setattr(sys, "executable", executable)
@@ -75,7 +75,7 @@ def test_broken_interpreter_raises_an_alarm_at_startup(tmp_path: Path, caplog: p
         assert "interpreter" not in node.status()["alarms"]
 
 
-def test_lmdb_file_format_is_independent_of_the_application_default(tmp_path: Path) -> None:
+def test_node_ignores_the_default_lmdb_version_set_in_the_environment(tmp_path: Path) -> None:
     subprocess.run(
         [sys.executable, "-c", RENEW], cwd=tmp_path, env={**os.environ, "LMDB_DEFAULT_LIB_VERSION": "1"}, check=True
     )

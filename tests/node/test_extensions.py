@@ -160,7 +160,7 @@ def test_extensions_are_closed_if_any_lifecycle_hook_fails(directory: Path, fail
     Node.open(directory, extensions=[first]).close()  # The directory, the port and the instance are free again.
 
 
-def test_service_calls_lifecycle_hooks_in_order_and_unwinds_in_reverse(directory: Path) -> None:
+def test_extensions_start_in_order_and_stop_in_reverse_order(directory: Path) -> None:
     steps: list[str] = []
     with serve(directory, Recording("a", steps), Recording("b", steps)):
         assert ", ".join(steps) == "open a, open b, start a, start b, ready a, ready b, serve a, serve b"
@@ -292,7 +292,7 @@ FAULTS = [
 
 
 @pytest.mark.slow
-def test_faulty_hooks_are_isolated_and_listed_in_the_alarm(directory: Path) -> None:
+def test_failing_hooks_raise_an_alarm_without_breaking_the_service(directory: Path) -> None:
     first = extension_class(name="first", status=returning({"first": 1}))
     faulty = [extension_class(name=f"e{number}", **{hook: fault}) for number, (hook, fault, _) in enumerate(FAULTS)]
     with serve(directory, first, *faulty) as service, Worker(directory / "workers.sock") as worker:
@@ -313,7 +313,7 @@ def test_faulty_hooks_are_isolated_and_listed_in_the_alarm(directory: Path) -> N
 
 
 @pytest.mark.slow
-def test_hook_alarm_reaches_other_members_and_clears_by_itself() -> None:
+def test_other_members_report_a_failing_hook_until_it_recovers() -> None:
     is_broken = threading.Event()
     extension = extension_class(
         overview_answer=lambda self: fail() if is_broken.is_set() and self.context.node.name == "mx0" else {}
@@ -329,7 +329,7 @@ def test_hook_alarm_reaches_other_members_and_clears_by_itself() -> None:
 
 
 @pytest.mark.slow
-def test_hooks_blocked_on_a_lost_quorum_do_not_make_the_node_appear_down() -> None:
+def test_blocked_hook_does_not_make_the_node_appear_down() -> None:
     def count(self: MinimalExtension) -> int:
         return len(Notes(self.context.node, deadline=600).texts)
 
@@ -465,12 +465,12 @@ async def nothing(*arguments: object) -> str:
         ([extension_class(event_kinds=[event(severity="loud")])], "severity"),
     ],
 )
-def test_invalid_declaration_is_rejected_at_startup(directory: Path, extensions: list[Any], words: str) -> None:
+def test_invalid_extension_is_rejected_at_startup(directory: Path, extensions: list[Any], words: str) -> None:
     with pytest.raises(Rejected, match=words), serve(directory, *extensions):
         pytest.fail("the service has started")
 
 
-def test_call_declaration_rejects_unknown_permissions_and_async_handlers() -> None:
+def test_call_with_an_unknown_permission_or_async_handler_cannot_be_declared() -> None:
     with pytest.raises(Rejected, match="right='admin'"):
         Call("mine.a", run=fail, right="admin")
     with pytest.raises(Rejected, match="async def"):
@@ -530,7 +530,7 @@ def test_failing_call_returns_an_error_and_keeps_the_connection_usable(directory
         assert worker.call("mine.echo", text="hello") == "hello"
 
 
-def test_streaming_call_accepts_any_iterator_and_can_be_closed_early(directory: Path, caplog: Any) -> None:
+def test_closing_a_stream_early_stops_its_generator(directory: Path, caplog: Any) -> None:
     ended = threading.Event()
     released = threading.Event()
 
@@ -586,7 +586,7 @@ def events(path: Path, name: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_restarted_node_catches_up_on_the_audit_trail_of_an_extension() -> None:
+def test_restarted_node_logs_the_extension_events_it_missed() -> None:
     extension = extension_class(machines=[Notes()], audit_trails=[NotesTrail()], event_kinds=[event()])
     with Cluster(3, mail=False, replay=False, extensions=[extension]) as cluster:
         Notes(cluster[0]).add("one")
@@ -607,9 +607,7 @@ def test_restarted_node_catches_up_on_the_audit_trail_of_an_extension() -> None:
         (returning([TrailStep(1, "note-added")]), "do not match its kind"),
     ],
 )
-def test_faulty_audit_trail_raises_an_alarm_and_other_trails_keep_working(
-    directory: Path, steps_after: Any, words: str
-) -> None:
+def test_failing_audit_trail_does_not_block_other_audit_trails(directory: Path, steps_after: Any, words: str) -> None:
     faulty = trail(steps_after=steps_after, newest=fail)
     extension = extension_class(machines=[Notes()], audit_trails=[faulty], event_kinds=[event()])
     with Node.open(directory, extensions=[extension]) as node:

@@ -43,7 +43,7 @@ def outcome_after_failure(node: Node, when: Callable[[Replica], bool]) -> tuple[
     return answers.get(timeout=SECONDS)
 
 
-def test_sent_operation_gets_outcome_unknown_when_the_node_fails(tmp_path: Path) -> None:
+def test_node_failure_after_sending_a_write_reports_an_unknown_outcome(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes[0]
 
@@ -56,7 +56,7 @@ def test_sent_operation_gets_outcome_unknown_when_the_node_fails(tmp_path: Path)
         assert isinstance(node.failure, StorageFailed)
 
 
-def test_unsent_operation_gets_the_storage_error_when_the_node_fails(tmp_path: Path) -> None:
+def test_node_failure_before_sending_a_write_reports_a_storage_error(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         value, error = outcome_after_failure(cluster.nodes[0], lambda replica: True)
         assert value is None

@@ -64,7 +64,7 @@ def test_idle_node_reports_a_hanging_disk_without_blocking(node, monkeypatch):
 
 
 @pytest.mark.slow
-def test_node_with_repeated_degraded_checks_is_unhealthy_and_not_ready(node, monkeypatch):
+def test_node_is_unhealthy_while_greylist_checks_keep_timing_out(node, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(progress, "DEGRADED_SECONDS", 0.1)
         patch.setattr(node._replica, "_route", lambda: None)
@@ -88,7 +88,7 @@ def test_failing_configuration_callback_raises_an_alarm(node):
     eventually(lambda: "config" not in node.status()["alarms"])
 
 
-def test_tick_is_optional_and_a_failing_tick_is_reported_once(node, machine, caplog):
+def test_repeated_error_in_a_state_machine_tick_is_logged_once(node, machine, caplog):
     assert node.propose("mine", 1) == 1
     assert Migration(new=machine).name == "mine"
     assert "machine" not in node.status()["alarms"]

@@ -217,7 +217,7 @@ def assert_reported_then_recovered(
         eventually(lambda: site.health().level == "ok", what="the recovery")
 
 
-def test_jobs_failing_with_an_unexpected_exception_are_reported_and_recover(site: NodeWithJobs) -> None:
+def test_unexpected_exception_in_a_job_is_reported_until_fixed(site: NodeWithJobs) -> None:
     def fail(is_over: threading.Event) -> None:
         raise PlantedError
 
@@ -234,7 +234,7 @@ def test_jobs_failing_with_an_unexpected_exception_are_reported_and_recover(site
     assert_reported_then_recovered(site, words, fail)
 
 
-def test_jobs_failing_with_an_unexpected_library_error_are_reported_and_recover(site: NodeWithJobs) -> None:
+def test_unexpected_library_error_in_a_job_is_reported_until_fixed(site: NodeWithJobs) -> None:
     def fail(is_over: threading.Event) -> None:
         raise PlantedLibraryError("it is planted")
 
@@ -269,7 +269,7 @@ def test_hanging_jobs_are_reported_and_recover(site: NodeWithJobs) -> None:
     assert_reported_then_recovered(site, words, hang)
 
 
-def test_hangs_in_mail_reception_and_auditing_are_reported_and_recover(site: NodeWithJobs) -> None:
+def test_hung_quarantine_and_audit_jobs_are_reported_until_they_recover(site: NodeWithJobs) -> None:
     words = {
         RECEIVING: "the quarantine is not accepting mail: a step has not advanced",
         AUDIT: "changes are not recorded as events: a step has not advanced",
@@ -329,7 +329,7 @@ def test_policy_server_is_degraded_while_at_its_connection_limit(
     assert site.node.greylist.stats()["records"] == 0
 
 
-def test_every_check_method_counts_a_failed_check_once(site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_greylist_check_is_counted_once(site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*arguments: object) -> None:
         raise PlantedLibraryError("it is planted")
 

@@ -120,7 +120,7 @@ def test_reads_and_callbacks_wait_until_the_node_has_caught_up(
     assert applied == [{"gateway/domains": ["example.org"], "gateway/later": True}] * 2
 
 
-def test_node_without_data_serves_status_and_degraded_checks(empty: Node) -> None:
+def test_node_answers_status_requests_and_greylist_checks_before_initial_sync(empty: Node) -> None:
     assert empty.status()["reporter_domains"] == []
     assert empty.overview()["node"] == empty.id
     assert empty.greylist.check(**MAIL, deadline=0.05).degraded

@@ -52,7 +52,7 @@ def simulation() -> ObserverAlarmSimulation:
     return ObserverAlarmSimulation()
 
 
-def test_stopped_observers_raise_a_single_warning_announced_by_a_voter(simulation: ObserverAlarmSimulation) -> None:
+def test_multiple_stopped_observers_cause_only_one_warning(simulation: ObserverAlarmSimulation) -> None:
     simulation.up.remove("app7")
     assert simulation.run(10) == ["+observers-down"]
     simulation.up = set(VOTERS)
@@ -65,7 +65,7 @@ def test_stopped_observers_raise_a_single_warning_announced_by_a_voter(simulatio
     assert simulation.announcers == {"mx1"}
 
 
-def test_observers_down_warning_survives_a_voter_restart(simulation: ObserverAlarmSimulation) -> None:
+def test_warning_about_stopped_observers_survives_a_voter_restart(simulation: ObserverAlarmSimulation) -> None:
     simulation.up.remove("app7")
     simulation.run(10)
     stored = simulation.trackers["mx2"].ledger.changes.values()
@@ -84,7 +84,9 @@ def test_critical_observer_alarm_is_only_a_warning_on_voters(simulation: Observe
     assert simulation.shown("app3") == ["critical storage app3", "warning observers-storage"]
 
 
-def test_broken_observer_link_raises_an_alarm_only_if_the_peer_is_a_voter(simulation: ObserverAlarmSimulation) -> None:
+def test_observer_disconnection_raises_an_alarm_only_if_a_voter_is_involved(
+    simulation: ObserverAlarmSimulation,
+) -> None:
     simulation.cut = set(map(frozenset, combinations(OBSERVERS, 2)))
     assert simulation.run(25) == []
     simulation.cut = {frozenset({"mx3", each}) for each in OBSERVERS}

@@ -34,18 +34,18 @@ def boot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Boot]:
         yield boot
 
 
-def test_changed_address_is_reported_lost_until_dns_is_updated(boot: Boot) -> None:
+def test_ip_address_change_is_reported_until_dns_is_updated(boot: Boot) -> None:
     assert boot("192.0.2.1", "192.0.2.1") is None
     assert boot("192.0.2.31", "192.0.2.1") == (("mx1.example.org", 9777), "192.0.2.1", "192.0.2.31")
     assert boot("192.0.2.31", "192.0.2.31") is None
 
 
-def test_host_behind_nat_reports_no_lost_address(boot: Boot) -> None:
+def test_ip_address_change_behind_nat_is_not_reported(boot: Boot) -> None:
     assert boot("10.0.0.1", "192.0.2.1") is None
     assert boot("10.0.0.2", "192.0.2.1") is None
 
 
-def test_member_with_a_changed_ip_address_is_advised_to_advertise_it() -> None:
+def test_suggested_fix_for_an_ip_change_is_to_advertise_the_new_address() -> None:
     step = announce_address(Launcher("mx1"), "mx1", LostAddress(("192.0.2.1", 9777), "192.0.2.1", "192.0.2.31"))
     change, restart = step.alternatives[0].commands
     assert "RAFTCLUSTER_ADVERTISE=192.0.2.31:9777" in change.text

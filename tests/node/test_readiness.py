@@ -66,7 +66,7 @@ def let_catch_up(node: Node) -> None:
 
 
 @pytest.mark.slow
-def test_joining_node_without_data_is_unhealthy_and_reported_by_the_leader(tmp_path, monkeypatch):
+def test_joining_node_is_reported_unhealthy_until_it_catches_up(tmp_path, monkeypatch):
     monkeypatch.setattr(monitor, "STEP_SECONDS", 0.05)
     monkeypatch.setattr(progress, "DEGRADED_SECONDS", 0.1)
     monkeypatch.setattr(progress, "DEGRADED_QUIET_SECONDS", 2.0)
@@ -88,7 +88,7 @@ def test_joining_node_without_data_is_unhealthy_and_reported_by_the_leader(tmp_p
 
 
 @pytest.mark.slow
-def test_restarted_node_is_unhealthy_until_caught_up_but_logs_no_alarm(tmp_path, monkeypatch):
+def test_restarted_node_is_unhealthy_until_it_catches_up(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "DOWN_SECONDS", 600.0)
     with Cluster(tmp_path, 3) as cluster:
         cluster.stop(2)

@@ -71,7 +71,7 @@ def test_node_and_local_host_return_the_same_batch_results(node: Node) -> None:
         assert outcomes(submit_batch(host, ["x"])) == [6]
 
 
-def test_long_batch_is_split_into_few_operations_in_order(node: Node) -> None:
+def test_large_batch_is_split_and_applied_in_order(node: Node) -> None:
     count = 2 * limits.OPERATION_COMMANDS + 2
     ids = [number.to_bytes(16) if number % 3 else None for number in range(count)]
     assert outcomes(submit_batch(node, ["x"] * count, ids)) == list(range(1, count + 1))
@@ -79,7 +79,7 @@ def test_long_batch_is_split_into_few_operations_in_order(node: Node) -> None:
 
 
 @pytest.mark.parametrize(("is_enabled", "sizes"), [(True, [3]), (False, [1, 1, 1])])
-def test_calls_with_ids_are_batched_once_the_feature_is_enabled(
+def test_calls_with_request_ids_are_batched_only_if_the_feature_is_enabled(
     node: Node, monkeypatch: pytest.MonkeyPatch, is_enabled: bool, sizes: list[int]
 ) -> None:
     monkeypatch.setattr(node._replica.applier._gate, "is_enabled", lambda _: is_enabled)
@@ -103,7 +103,7 @@ def test_invalid_command_does_not_fail_the_rest_of_the_batch(node: Node) -> None
         assert outcomes(submit_batch(node, commands, ids)) == [expected[0], Rejected, Rejected, Rejected, expected[1]]
 
 
-def test_calls_that_share_in_flight_ids_keep_their_own_deadlines(node: Node) -> None:
+def test_timeout_of_a_duplicate_request_does_not_fail_the_original(node: Node) -> None:
     set_health(node, "full")
     first, second = submit_batch(node, ["x", "x"], [A, B]), submit_batch(node, ["x", "x"], [B, C])
     assert outcomes(submit_batch(node, ["x", "x"], [A, C], deadline=0.05)) == [OutcomeUnknown] * 2

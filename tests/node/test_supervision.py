@@ -137,7 +137,7 @@ def test_every_background_thread_reports_an_exception_and_recovers(
 
 
 @pytest.mark.slow
-def test_background_failure_is_visible_on_other_members_and_clears_after_recovery(
+def test_other_members_report_a_background_failure_until_it_is_fixed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with Cluster(2, mail=False) as cluster:

@@ -132,7 +132,7 @@ def test_peer_latency_is_readable_while_the_node_is_stalled(cluster: Cluster) ->
 
 
 @pytest.mark.parametrize("cause", ["pause", "earlier release"])
-def test_small_chunks_are_not_requested_after_a_pause_or_with_an_older_peer(
+def test_brief_delay_or_older_peer_does_not_trigger_small_chunks(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, cause: str
 ) -> None:
     leader, follower = leader_and_follower(cluster)
@@ -170,7 +170,7 @@ def test_uploads_and_imports_do_not_wait_for_a_frozen_follower(
         load_list(leader, tmp_path)
 
 
-def test_pacing_waits_for_a_slow_but_responsive_voter(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leader_waits_for_a_slow_but_responsive_voter(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     """The pings to the follower are held up, as on a full line, while its acknowledgements keep arriving."""
     leader, follower = leader_and_follower(cluster)
     add_latency(monkeypatch, leader, follower)

@@ -41,7 +41,7 @@ def _publish(node: Node, number: int) -> bool:
     return False
 
 
-def test_notifications_survive_the_loss_of_the_leader_and_are_acknowledged_once(tmp_path: Path) -> None:
+def test_subscriber_receives_each_notification_once_despite_leader_failure(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         leader = cluster.leader()
         reader, writer = [number for number in cluster.nodes if number != leader]

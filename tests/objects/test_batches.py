@@ -174,7 +174,7 @@ def test_arguments_are_copied_when_a_call_is_added_to_a_batch():
     assert dict(lists.items()) == {"a": [1], "b": [1, 1]}
 
 
-def test_only_batched_calls_exceeding_a_queue_or_rate_limit_are_rejected():
+def test_exceeding_a_queue_or_rate_limit_does_not_fail_the_whole_batch():
     class Jobs(Queue[str], name="jobs"): ...
 
     class Rates(RateLimit, name="rates"): ...
@@ -199,7 +199,7 @@ def test_empty_batch_succeeds_without_a_cluster():
     assert submitted(bank.book.batch()) == []
 
 
-def test_sent_batch_is_not_reapplied_and_rejects_new_calls():
+def test_sending_a_batch_twice_applies_it_once():
     bank, _ = handle(Bank)
     batch = batch_of(bank.book, [("anna",)])
     assert batch.call() == [1]
@@ -209,7 +209,7 @@ def test_sent_batch_is_not_reapplied_and_rejects_new_calls():
     assert bank.total() == 1
 
 
-def test_batch_is_available_only_for_commands_on_a_handle():
+def test_invalid_uses_of_batch_are_rejected():
     class Nested(Bank, name="nested"):
         @command
         def inside(self) -> None:
@@ -270,7 +270,7 @@ def test_number_of_calls_per_log_entry_is_bounded():
     "group",
     [None, [1], [True, {}], [COMMAND_CALLS, {}], [2, {"amount": [1]}], [1, {"amount": ["1"]}], [1, {"other": [1]}]],
 )
-def test_batch_stops_at_a_malformed_call_group(group):
+def test_batch_stops_at_the_first_malformed_entry(group):
     visits, host = handle(Visits)
     assert host.propose("visits", ["add.batch", [[1, {}], group, [1, {}]], b""]) == [[1], {}]
     assert visits.get() == 1
@@ -280,7 +280,7 @@ def test_batch_stops_at_a_malformed_call_group(group):
 
 
 @pytest.mark.slow
-def test_nodes_and_workers_send_batches_with_call_acall_and_submit():
+def test_batch_can_be_sent_synchronously_or_asynchronously():
     with Cluster(3, Bank) as cluster:
         assert FEATURE not in [each.name for each in cluster[0].members.features()]
         follower = (cluster.leader() + 1) % 3
@@ -309,7 +309,7 @@ def test_nodes_and_workers_send_batches_with_call_acall_and_submit():
 
 
 @pytest.mark.slow
-def test_batch_resent_after_cancellation_and_quorum_loss_applies_each_call_once():
+def test_resending_an_interrupted_batch_applies_each_call_once():
     calls = 8 * COMMAND_CALLS
     with Cluster(3, Visits) as cluster:
         node = cluster[(cluster.leader() + 1) % 3]

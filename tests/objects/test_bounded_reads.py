@@ -143,7 +143,7 @@ def test_long_read_ends_at_its_deadline(host):
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
-def test_long_reads_work_in_threads_tasks_and_workers(monkeypatch):
+def test_long_reads_run_outside_the_tick_thread(monkeypatch):
     threads = []
     before_pinned_read(monkeypatch, lambda: threads.append(threading.get_ident()))
     with Cluster(1, Jobs, mail=False, replay=False) as cluster:
@@ -159,7 +159,7 @@ def test_long_reads_work_in_threads_tasks_and_workers(monkeypatch):
 
 
 @pytest.mark.parametrize("is_in_runs", [False, True])
-def test_digest_pages_do_not_reread_deleted_rows(host, tick_rows, monkeypatch, is_in_runs):
+def test_paged_scan_does_not_reread_deleted_rows(host, tick_rows, monkeypatch, is_in_runs):
     monkeypatch.setattr(runs, "is_scattered", lambda *_: True)
     host.write("table", range(ROWS))
     if is_in_runs:
@@ -196,7 +196,7 @@ def test_row_written_during_a_long_read_is_visible_to_the_next_read(host, monkey
 
 
 @pytest.mark.parametrize("is_in_runs", [False, True])
-def test_digest_pages_cover_the_table_with_bounded_work_per_page(host, tick_rows, monkeypatch, is_in_runs):
+def test_paged_scan_reads_a_bounded_number_of_rows_per_page(host, tick_rows, monkeypatch, is_in_runs):
     def read_slice(*_):
         stop = host.overlay.horizon("entries.rows", start, TICK_ROWS)
         return host.overlay.page("entries.rows", start, stop, 10, 10_000), stop

@@ -26,7 +26,7 @@ def enabled(*announcements):
     return Catalog.read(tables).enabled[1]
 
 
-def test_stale_announcement_does_not_enable_a_command_unsupported_by_a_new_member():
+def test_stale_member_list_does_not_enable_an_unsupported_command():
     assert enabled(("a", OLD, "a", 1), ("b", OLD, "ab", 2), ("a", NEW, "a", 1)) == OLD
 
 
@@ -35,7 +35,7 @@ def test_removing_the_last_outdated_host_enables_a_new_command():
     assert enabled(*before, ("a", NEW, "a", 3), ("b", OLD, "ab", 2)) == NEW
 
 
-def test_incompatible_announcement_enables_no_commands():
+def test_new_commands_stay_disabled_if_members_disagree_on_a_signature():
     wrong = {**NEW, "take": "() -> str"}
     assert enabled(("a", OLD, "a", 1), ("b", NEW, "ab", 2), ("a", wrong, "ab", 2)) == OLD
 

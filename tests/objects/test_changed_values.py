@@ -43,7 +43,7 @@ def test_post_init_runs_on_every_decode():
 
 
 @pytest.mark.usefixtures("real_nodes")
-def test_declared_error_keeps_standard_fields_but_loses_custom_attributes():
+def test_custom_error_reaches_the_caller_without_its_extra_attributes():
     class Low(Rejected):
         code = "low"
 

@@ -47,7 +47,7 @@ def test_decorator_applied_above_the_command_or_read_decorator_is_reported(decor
         derived.hidden()
 
 
-def test_decorator_below_the_command_decorator_or_on_a_plain_method_logs_no_warning(caplog):
+def test_correct_decorator_order_logs_no_warning(caplog):
     class Mine(Replicated, name="mine"):
         @command
         @traced

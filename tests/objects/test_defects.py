@@ -126,7 +126,7 @@ def test_blocking_call_inside_a_command_or_read_is_rejected(cluster, way, host):
     assert SURROUNDINGS["lease"].held
 
 
-def test_stored_rejection_of_a_blocking_command_matches_earlier_releases(cluster):
+def test_error_stored_for_a_blocking_command_is_unchanged_from_earlier_releases(cluster):
     text = "a callback on the tick thread must not wait"
     for way, remedy in (("command", "use submit"), ("read", "read locally")):
         request = os.urandom(16)
@@ -162,7 +162,7 @@ def test_missing_return_value_is_reported_as_a_type_error(defects):
         defects.forget_return()
 
 
-def test_read_errors_and_oversized_or_unprintable_exceptions_are_reported(defects):
+def test_exceptions_in_reads_and_commands_produce_readable_messages(defects):
     with pytest.raises(Rejected, match="the read failed: ValueError: no stock"):
         defects.fail_in_read("no stock")
     with pytest.raises(Rejected, match=r"ValueError: x{500} \("):

@@ -44,7 +44,7 @@ def test_arguments_of_another_scalar_type_are_still_converted():
     assert host.propose("forms", ["weigh", {"item": "a", "weight": 2, "count": True}]) == "a 2.0 1"
 
 
-def test_repeated_calls_are_still_validated_and_keep_their_argument_order():
+def test_repeated_call_is_encoded_and_validated_like_the_first():
     signature = Forms._definition.methods["weigh"]
     for _ in range(2):
         for given in ({"count": 2, "weight": 1.0}, {"weight": 1.0, "count": 2}):
@@ -128,14 +128,14 @@ def test_fast_path_gives_the_same_results_and_rows_as_the_general_path(monkeypat
     assert short.tables["cells"].rows["changes"]
 
 
-def test_commands_in_one_operation_do_not_share_an_instance():
+def test_each_batched_command_runs_on_a_fresh_instance():
     _, host = handle(Cells)
     tables = host.tables["cells"]
     apply = Cells()._for_operation(tables, host.now)
     assert [apply(["count", {}], tables, host.now) for _ in range(3)] == [1, 2, 3]
 
 
-def test_handle_caches_its_methods_without_a_reference_cycle():
+def test_method_caching_creates_no_reference_cycle():
     class Visits(Counter, name="visits"):
         pass
 

@@ -170,7 +170,7 @@ def test_aware_datetime_keys_are_normalized_to_utc():
         moments[datetime.max.replace(tzinfo=zone(-60))] = "too late"
 
 
-def test_typed_keys_work_in_scans_watches_and_row_inspection():
+def test_scans_and_watches_return_typed_keys():
     events, host = handle(Events)
     keys = [(Priority.HIGH, 1.5, UUID(int=2)), (Priority.HIGH, 2.5, UUID(int=1)), (Priority.LOW, 0.5, UUID(int=3))]
     with events.table.watch(prefix=(Priority.LOW,)) as changes:

@@ -30,7 +30,7 @@ def test_named_objects_of_the_same_class_do_not_share_rows():
     assert OtherHashes.schema == 3
 
 
-def test_named_class_has_the_same_signatures_as_a_subclass():
+def test_named_helper_is_equivalent_to_subclassing():
     class Sizes(Dict[str, int], name="sizes"): ...
 
     kind = named(Dict[str, int], "sizes")

@@ -147,7 +147,7 @@ def test_concurrent_async_commands_are_each_applied_once(host, item):
     assert asyncio.run(run()) == ([*range(1, 301)], [*range(1, 301)], 300, 300)
 
 
-def test_retried_once_block_is_idempotent_despite_interleaved_reads(cluster, item):
+def test_extra_reads_in_a_retried_request_do_not_cause_duplicate_writes(cluster, item):
     request = os.urandom(16)
     for reads, host in enumerate([cluster.worker(1), cluster.worker(1), cluster.worker(2), cluster[0]]):
         with once(request):
@@ -157,7 +157,7 @@ def test_retried_once_block_is_idempotent_despite_interleaved_reads(cluster, ite
     assert stock(cluster[0]).count(item) == 2
 
 
-def test_application_cannot_propose_a_catalog_announcement(cluster, host):
+def test_application_cannot_propose_an_internal_command(cluster, host):
     false = (".announce", ANNOUNCEMENT.encode(Announcement("x", {1: {"other": "() -> None"}}, {"x": "x"}, 10**9)))
     with pytest.raises(Rejected, match="only a node may send"):
         host.propose("stock", false)

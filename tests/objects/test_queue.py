@@ -210,7 +210,7 @@ def test_zero_max_attempts_is_rejected():
         jobs.schedule("scan", max_attempts=0)
 
 
-def test_give_back_does_not_consume_an_attempt():
+def test_returning_an_item_to_the_queue_does_not_use_up_an_attempt():
     jobs, _ = handle(Jobs)
     jobs.schedule("scan", max_attempts=1)
     assert not jobs.give_back(1, 0)
@@ -286,7 +286,7 @@ def with_last_attempts(running, dead):
 
 @pytest.mark.parametrize("running", range(4))
 @pytest.mark.parametrize("dead", range(4))
-def test_size_limit_counts_in_flight_last_attempts_but_not_dead_letters(running, dead):
+def test_items_on_their_last_attempt_count_toward_the_size_limit(running, dead):
     jobs = with_last_attempts(running, dead)
     assert counts(jobs) == {"len": running, "ready": 0, "dead": dead}
     for bound in range(running + 1):

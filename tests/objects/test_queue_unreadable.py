@@ -70,7 +70,7 @@ def test_get_still_raises_errors_unrelated_to_decoding():
 
 
 @pytest.mark.slow
-def test_items_that_fail_to_upgrade_block_neither_the_queue_nor_its_dead_letters():
+def test_items_that_fail_to_upgrade_do_not_block_the_queue():
     async def names_of_dead(jobs, names):
         async for letter in jobs.adead_letters():
             names.append(letter.item)

@@ -199,7 +199,7 @@ def pop_in_batch(rows):
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.slow
-def test_cross_version_call_converts_its_value_once_or_has_no_effect(seed):
+def test_calls_between_versions_never_corrupt_values(seed):
     print(f"SEED={seed}")
     random = Random(seed)
     objects = [VersionedContainers(f"pair{number}", random, is_converted=number % 2 == 0) for number in range(4)]

@@ -180,7 +180,7 @@ def test_interrupted_read_does_not_block_the_node(cluster):
     assert Pair(cluster[0]).step() > 0
 
 
-def test_query_cannot_read_through_a_handle_bound_to_another_node(cluster):
+def test_query_cannot_read_from_another_node(cluster):
     other = local(cluster[1])
     with pytest.raises(Rejected, match="must not wait"):
         cluster[0].query("pair", lambda tables, time: other.rows.get("first"))

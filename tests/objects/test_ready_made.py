@@ -67,7 +67,7 @@ def test_dict_supports_mapping_operations_compare_and_set_and_ttl():
         users[anna] = "anna"
 
 
-def test_untyped_dict_accepts_plain_values_and_clears_thousands_of_keys():
+def test_untyped_dict_can_be_filled_and_cleared():
     plain, _ = handle(Plain)
     plain["a", 1] = {"b": [1]}
     assert plain["a", 1] == {"b": [1]}
@@ -85,7 +85,7 @@ def test_set_adds_discards_and_expires_items():
     assert ("a" in blocked, blocked.discard("a"), blocked.discard("b"), len(blocked)) == (False, False, True, 0)
 
 
-def test_counter_adds_resets_and_rejects_overflow():
+def test_counter_supports_add_and_reset():
     visits, _ = handle(Visits)
     assert [visits.get(), visits.add(), visits.add(-3), visits.add(key="/")] == [0, 1, -2, 1]
     assert (visits.reset(), visits.get(), visits.get("/")) == (-2, 0, 1)

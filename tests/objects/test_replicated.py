@@ -93,7 +93,7 @@ def test_failed_nested_command_is_rolled_back():
     assert (dict(bank.balances.items()), len(bank.balances)) == ({"fines": 1}, 1)
 
 
-def test_commands_reads_and_tables_work_from_asyncio():
+def test_commands_and_reads_can_be_awaited():
     bank, _ = handle(Bank)
 
     async def use():
@@ -125,7 +125,7 @@ def test_submit_passes_the_typed_result_or_error_to_its_callback():
         bank.total.submit(on_result)
 
 
-def test_submit_inside_a_once_block_is_idempotent():
+def test_submitting_twice_with_the_same_request_id_applies_the_command_once():
     bank, _ = handle(Bank)
     results = []
     for _ in range(2):
@@ -151,7 +151,7 @@ def test_row_with_an_extended_ttl_survives_its_original_expiry():
     assert host.stored("bank", "rows") == host.stored("bank", "expiry") == []
 
 
-def test_missing_key_raises_key_error_on_a_handle_and_in_a_command():
+def test_missing_key_raises_key_error():
     bank, _ = handle(Bank)
     with pytest.raises(KeyError, match="balances has no key 'anna'"):
         bank.balances["anna"]

@@ -147,7 +147,7 @@ def test_upgrade_function_cannot_silently_drop_a_field():
         migrate(version(1, Noted), version(2, int, upgrade={1: convert}))
 
 
-def test_stored_as_sets_the_stored_field_name_in_named_tuples_and_typed_dicts():
+def test_field_can_be_stored_under_a_different_name():
     class Pair(NamedTuple):
         a: Annotated[int, StoredAs("z")]
         z: Annotated[int, StoredAs("a")]
@@ -201,7 +201,7 @@ def test_changing_the_item_type_of_a_set_requires_dropping_its_table():
     assert list(seen) == [1]
 
 
-def test_built_in_collections_accept_upgrade_and_dropped_class_keywords():
+def test_built_in_collections_can_migrate_to_a_new_item_type():
     def to_noted(quota: int) -> Noted:
         return Noted(quota, "old")
 
@@ -287,7 +287,7 @@ def test_version_3_must_be_able_to_read_remaining_version_1_rows():
     assert version(4, Row)(reopened(host, version(4, Row))).rows["k"] == Row(6)
 
 
-def test_dropped_declaration_can_be_removed_after_the_migration_completes():
+def test_dropped_field_need_not_be_declared_after_the_migration():
     old = version(1, Noted)
     host = ObjectHost(old)
     old(host).put("k", Noted(5, "lost"))
@@ -316,7 +316,7 @@ def test_invalid_migration_declaration_is_rejected_at_class_definition(words, bo
 
 
 @pytest.mark.usefixtures("real_nodes")
-def test_nodes_reject_lossy_migrations_and_keep_renamed_data():
+def test_node_refuses_to_start_if_a_migration_would_lose_data():
     class UndeclaredChange(Replicated, name="rows", version=2):
         users = Table(Row, key=str)
 

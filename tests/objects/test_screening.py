@@ -127,7 +127,7 @@ def test_command_missing_on_one_node_is_rejected_without_crashing_that_node():
         assert [len(Less(node, deadline=PATIENT).rows) for node in cluster] == [0, 0, 0]
 
 
-def test_command_queued_before_a_quorum_forms_is_rejected_if_peers_do_not_support_it():
+def test_queued_command_is_rejected_if_peers_do_not_support_it():
     with stopped_cluster() as cluster:
         cluster.start(0, More)
         with pytest.raises(Unavailable):
@@ -139,7 +139,7 @@ def test_command_queued_before_a_quorum_forms_is_rejected_if_peers_do_not_suppor
         assert [len(Less(node, deadline=PATIENT).rows) for node in cluster] == [0, 0, 0]
 
 
-def test_queued_commands_fail_on_close_or_are_applied_in_order(default_call_deadlines):
+def test_queued_commands_are_applied_in_order_once_a_quorum_forms(default_call_deadlines):
     with stopped_cluster() as cluster:
         outcome = submitted(More(cluster.start(0, More), deadline=PATIENT).put, 1)
         cluster.stop(0)

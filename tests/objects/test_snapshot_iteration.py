@@ -256,7 +256,7 @@ def test_snapshot_iteration_is_enabled_as_soon_as_the_last_member_upgrades():
     assert members.run(carry_over, apply) == CARRIED
 
 
-def test_snapshot_iteration_is_enabled_by_installing_an_upgraded_raft_snapshot():
+def test_follower_adopts_the_new_iteration_behavior_from_a_raft_snapshot():
     leader = Members()
     follower = Members(is_upgraded=False)
     assert follower.run(carry_over) == CARRIED_IN_0_7
@@ -291,7 +291,7 @@ def test_setdefault_keeps_the_existing_ttl_and_update_replaces_it():
     Members().run(work)
 
 
-def test_mutating_dict_methods_are_rejected_outside_a_command_even_as_no_ops():
+def test_table_cannot_be_modified_outside_a_command():
     cells, _ = handle(Cells)
     for call in (lambda: cells.cells.pop("a"), lambda: cells.cells.update({}), lambda: cells.default_of("a")):
         with pytest.raises(Rejected, match="only a command may do"):

@@ -98,7 +98,7 @@ def background_calls(handle, user):
         assert caller.result() > 0
 
 
-def test_new_command_is_enabled_after_all_hosts_upgrade_and_then_blocks_downgrades():
+def test_new_command_is_enabled_only_after_all_hosts_upgrade():
     with Cluster(3, Limits) as cluster, background_calls(Limits(cluster.worker(1), deadline=PATIENT), "ben"):
         first = WithReset(restart(cluster, 0, WithReset), deadline=PATIENT)
         first.take("anna", 5)

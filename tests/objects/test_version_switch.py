@@ -157,7 +157,7 @@ def test_retry_never_returns_a_result_from_another_class_version(cluster):
             batch_of(Sizes2(host).setdefault, "batch", 5).call()
 
 
-def test_version_pinned_commands_keep_their_order_at_the_batch_size_limit(cluster):
+def test_full_batch_of_commands_is_applied_in_order(cluster):
     jobs = Jobs(cluster[0])
     jobs.put(0)
     count = limits.OPERATION_COMMANDS
@@ -169,7 +169,7 @@ def test_version_pinned_commands_keep_their_order_at_the_batch_size_limit(cluste
             cluster[0].propose("jobs", [".pin", places])
 
 
-def test_version_pinning_is_not_requested_unless_a_class_is_replaced():
+def test_version_pinning_stays_off_when_no_class_is_replaced():
     with Cluster(1, Sizes2, Migration(new=Visits()), mail=False, replay=False) as cluster:
         Sizes2(cluster[0]).set("a", 1)
         assert PINS_FEATURE not in [feature.name for feature in cluster[0].members.features()]

@@ -106,7 +106,7 @@ def test_legacy_module_path_works_as_the_first_import_from_its_package() -> None
     run("\n".join(f"import {former}" for names in FORMER_WITHIN.values() for former in names))
 
 
-def test_compatibility_aliases_cover_only_released_names_and_shadow_no_module() -> None:
+def test_import_aliases_exist_only_for_previously_released_paths() -> None:
     parents = {path.rpartition(".")[0] for path in (*MODULES, *TYPE_PATHS)}
     assert FORMER.keys() <= MODULES.keys() | parents, "a line that no released program needs"
     assert RENAMED.keys() <= TYPE_PATHS.keys(), "a line that no released program needs"

@@ -136,7 +136,7 @@ def test_production_cluster_created_by_a_past_release_accepts_a_short_greylist_d
         assert node.greylist.settings().delay == 1
 
 
-def test_upgraded_cluster_with_the_default_product_reports_the_current_version(release: str, tmp_path: Path) -> None:
+def test_node_reports_the_current_version_after_an_upgrade(release: str, tmp_path: Path) -> None:
     with Node.open(unpack(release, "production.tar.xz", tmp_path) / "data", ready_seconds=SECONDS) as node:
         eventually(lambda: node.status()["members"][0]["product"] == OWN_PRODUCT, SECONDS, "the version is reported")
 

@@ -102,7 +102,7 @@ def test_list_stream_pauses_after_one_mebibyte_of_unread_items(server):
 
 
 @pytest.mark.parametrize("values", [[1] * 2 * limits.WORKER_WINDOW, [LARGE] * 2], ids=["items", "bytes"])
-def test_watch_resumes_after_a_transaction_fills_the_flow_control_window(node, server, worker, values):
+def test_watch_resumes_after_a_large_transaction_and_a_disconnect(node, server, worker, values):
     async def main():
         async with worker.config.awatch("resumed/") as watch, asyncio.timeout(30):
             node.config.transact([], [("set", f"resumed/{number}", value) for number, value in enumerate(values)])

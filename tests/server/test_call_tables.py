@@ -75,7 +75,7 @@ def test_client_and_node_agree_on_which_calls_use_a_request_id(methods):
     ] == []
 
 
-def test_duplicated_client_signatures_match_the_node_signatures(methods):
+def test_client_and_node_methods_have_the_same_signatures(methods):
     repeated = [pair for pair in methods.values() if "Signatures." in pair[1].__qualname__]
     assert len(repeated) > 10
     for at_node, at_client in repeated:
@@ -99,7 +99,7 @@ def numbers(version: str) -> list[int]:
 
 
 @pytest.mark.parametrize("release", since("0.1.0-later"))
-def test_release_table_lists_exactly_the_calls_and_arguments_added_since_each_release(release):
+def test_every_new_call_and_argument_is_listed_in_the_release_table(release):
     surface = recorded(release)
     later = [each for each in RELEASES if numbers(each.release) > numbers(release)]
     remedy = f"what {release} lacks belongs in the row of a later version, in raftcluster/calls/releases.py"
@@ -114,7 +114,7 @@ def test_release_table_lists_exactly_the_calls_and_arguments_added_since_each_re
             assert added == {name for each in later for name in each.arguments.get(call, ())}, f"{call}: {remedy}"
 
 
-def test_release_table_has_increasing_versions_and_consecutive_protocol_minors():
+def test_each_listed_release_increments_the_minor_protocol_version():
     for earlier, later in pairwise(RELEASES):
         assert numbers(earlier.release) < numbers(later.release) <= numbers(VERSION)
         assert later.minor == earlier.minor + 1

@@ -50,7 +50,7 @@ def test_config_changes_invalidate_the_cache_immediately(node: Node, worker: Wor
         worker.call("config.get", key="a", default=None)
 
 
-def test_cache_serves_only_local_reads_of_unchanged_config(node: Node, worker: Worker) -> None:
+def test_cache_is_bypassed_for_linearizable_reads_and_after_a_write(node: Node, worker: Worker) -> None:
     node.config.set("a", 1)
     assert worker.config.get("a") == worker.config.get("a", consistency="linearizable") == 1
     is_held = threading.Semaphore(0)

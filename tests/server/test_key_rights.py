@@ -198,7 +198,7 @@ def successful_routes(client, target: Target, group: str) -> dict[str, set[str]]
 
 @pytest.mark.parametrize("group", ["workers", "change"])
 @pytest.mark.parametrize("key", DEDICATED_CALLS)
-def test_generic_config_calls_need_the_same_permission_as_the_dedicated_call(cluster, clients, group, key):
+def test_generic_config_calls_cannot_bypass_key_permissions(cluster, clients, group, key):
     node = cluster[0]
     for stored in [key] if key.startswith("local/") else [key, f"nodes/{node.name}/{key}"]:
         found = successful_routes(clients[group], Target(node, stored), group)
@@ -210,7 +210,7 @@ def test_generic_config_calls_need_the_same_permission_as_the_dedicated_call(clu
 
 
 @pytest.mark.parametrize("group", ["workers", "change"])
-def test_schema_changes_need_permission_for_the_keys_under_their_prefix(cluster, clients, group):
+def test_changing_a_schema_requires_permission_for_the_affected_keys(cluster, clients, group):
     document = {"type": "object", "properties": {"virtual.table": {}, "abc": {}, "limit": {}}}
     for key in (key for key in DEDICATED_CALLS if not key.startswith("local/")):
         for prefix in {key.partition("/")[0], key.rpartition("/")[0]}:
@@ -288,7 +288,7 @@ def test_registered_schema_does_not_expose_protected_values(cluster, clients):
     assert clients["workers"].call("config.values", **arguments) == {}
 
 
-def test_non_file_keys_under_the_files_prefix_are_writable_and_use_no_file_quota(cluster, clients, monkeypatch):
+def test_ordinary_keys_do_not_count_toward_the_file_quota(cluster, clients, monkeypatch):
     files, worker = cluster[0].files, clients["workers"].config
     own = [f"{FILES}max_size", f"{FILES}uploads/a.txt"]
     files.put("first.txt", "text")

@@ -68,9 +68,7 @@ def test_call_with_too_many_lists_or_dicts_is_rejected_without_disconnecting(ser
 
 
 @pytest.mark.parametrize("how", ["no messages", "two messages"])
-def test_frame_with_too_many_lists_closes_the_connection_unless_it_is_a_single_call(
-    server: WorkerServer, how: str
-) -> None:
+def test_frame_with_too_many_lists_closes_the_connection(server: WorkerServer, how: str) -> None:
     messages = [call("config.transact", b"\x80"), call("config.set", with_value(EMPTY_LISTS))]
     with RawClient(server.path) as raw:
         raw.socket.sendall(protocol.framed(EMPTY_LISTS if how == "no messages" else codec.join(messages)))
@@ -90,7 +88,7 @@ def test_extension_calls_are_exempt_from_the_limit_on_lists_and_dicts(server: Wo
         assert protocol.answer(raw.receive()) == (1, protocol.VALUE, ["\udcff", FRAME_CONTAINERS + 1])
 
 
-def test_decoding_a_large_frame_keeps_call_order_and_does_not_block_other_clients(
+def test_decoding_a_large_frame_does_not_block_other_clients(
     server: WorkerServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hangs, goes_on = threading.Event(), threading.Event()

@@ -76,7 +76,7 @@ def test_responses_near_the_frame_size_limit_arrive_intact(worker, first):
         assert is_same, size
 
 
-def test_worker_apply_callback_receives_config_larger_than_one_frame(node, worker, monkeypatch):
+def test_worker_callback_receives_a_config_larger_than_one_frame(node, worker, monkeypatch):
     monkeypatch.setattr(limits, "REQUEST_FRAME_BYTES", limits.FRAME_BYTES)
     applied = SimpleQueue()
     worker.config.apply("tenants/", applied.put)

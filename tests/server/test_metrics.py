@@ -73,7 +73,7 @@ def delayed(function: Callable[..., Any]) -> Callable[..., Any]:
         pytest.param(Link, "send", {"command"}, id="network"),
     ],
 )
-def test_injected_delay_appears_only_in_the_matching_histograms(
+def test_delay_appears_only_in_the_histograms_of_the_affected_steps(
     cluster: Cluster, owner: object, function: str, expected: set[str]
 ) -> None:
     collector = MetricsCollector(cluster[0])
@@ -93,9 +93,7 @@ def test_injected_delay_appears_only_in_the_matching_histograms(
 
 @pytest.mark.parametrize("is_worker", [False, True], ids=["node", "worker"])
 @pytest.mark.parametrize("is_exempt", [False, True], ids=["greylisted", "exempt"])
-def test_every_check_method_records_one_latency_sample_per_mail(
-    cluster: Cluster, is_worker: bool, is_exempt: bool
-) -> None:
+def test_greylist_latency_is_recorded_once_per_mail(cluster: Cluster, is_worker: bool, is_exempt: bool) -> None:
     source = cluster.worker(0) if is_worker else cluster[0]
     greylist = source.greylist
     registry = registry_of(source)
@@ -143,7 +141,7 @@ def test_extension_metric_overrides_a_built_in_histogram_of_the_same_name() -> N
             assert f"{name}_bucket" not in generate_latest(registry).decode()
 
 
-def test_scrape_works_before_during_and_after_a_service_without_mail(tmp_path: Path) -> None:
+def test_up_metric_shows_whether_the_service_is_running(tmp_path: Path) -> None:
     def states() -> list[float]:
         up, *_ = registry.collect()
         return [sample.value for sample in up.samples]

@@ -70,7 +70,7 @@ def test_remaining_host_accepts_writes_while_its_peer_is_stopped(two: Cluster, m
     assert node.members.features() == features
 
 
-def test_simultaneous_stops_demote_one_host_which_then_waits_for_its_peer(two: Cluster) -> None:
+def test_only_one_host_gives_up_its_vote_when_both_stop_at_once(two: Cluster) -> None:
     two.nodes[0].config.set("kept", 1)
     with ThreadPoolExecutor(2) as threads:
         given_up = list(threads.map(Node.give_up_vote, [two.nodes[0], two.nodes[1]]))
@@ -93,7 +93,7 @@ def test_simultaneous_stops_demote_one_host_which_then_waits_for_its_peer(two: C
     assert node.config.get("kept", consistency="linearizable") == 1
 
 
-def test_removal_destroy_and_certificate_renewal_are_blocked_while_a_host_is_stopped(
+def test_administrative_changes_are_blocked_while_a_host_is_stopped(
     two: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = two.nodes[0]
@@ -134,9 +134,7 @@ def test_role_changes_are_rejected_while_a_host_is_stopped() -> None:
         assert staying.members.set_role(observer, "voter").role == "voter"
 
 
-def test_observer_reports_the_sole_voter_and_is_advised_to_stay_an_observer(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_observer_raises_an_alarm_when_only_one_voter_remains(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "DOWN_SECONDS", 1.0)
     monkeypatch.setattr(limits, "ALARM_HOLD_SECONDS", 0.2)
     with Cluster(tmp_path, 2, observers=1) as cluster:

@@ -59,7 +59,7 @@ def web(service: Service) -> WebClient:
     return WebClient(service.node.directory.path)
 
 
-def test_policy_web_and_quarantine_release_addresses_default_to_loopback() -> None:
+def test_service_addresses_default_to_loopback() -> None:
     settings = serve.make_context("serve", ["--web"]).params
     assert settings["quarantine"] is None
     for name in ("policy", "web", "release"):

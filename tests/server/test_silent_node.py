@@ -99,7 +99,7 @@ def is_logged(node, action):
     return any(entry.action == action for entry in node.maillog.read())
 
 
-def test_mail_log_queues_entries_with_one_warning_until_the_node_responds(node, server, worker, monkeypatch, caplog):
+def test_mail_log_writes_do_not_block_on_an_unresponsive_node(node, server, worker, monkeypatch, caplog):
     monkeypatch.setattr(limits, "CALL_SECONDS", 0.4)
     monkeypatch.setattr(maillog, "_warnings", QuietLog(logging.getLogger("raftcluster.workers")))
 

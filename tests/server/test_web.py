@@ -71,7 +71,7 @@ def test_only_probes_and_static_files_are_public(web: WebClient) -> None:
     assert web.get("/overview", web.token, "POST")[0] == web.get("/unknown", web.token, "POST")[0] == 405
 
 
-def test_page_token_does_not_conflict_with_a_proxy_authorization_header(web: WebClient) -> None:
+def test_token_is_accepted_when_a_proxy_adds_basic_auth(web: WebClient) -> None:
     script = web.get("/elements.js")[1]
     assert TOKEN_HEADER in script
     assert "Authorization" not in script
@@ -81,9 +81,7 @@ def test_page_token_does_not_conflict_with_a_proxy_authorization_header(web: Web
             assert connection.getresponse().status == status
 
 
-def test_health_probes_respond_while_a_token_secret_read_is_blocked(
-    web: WebClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_liveness_probe_responds_while_token_validation_hangs(web: WebClient, monkeypatch: pytest.MonkeyPatch) -> None:
     token, read_secret = web.token, tokens.secret
     thawed = threading.Event()
     reads = []

@@ -136,7 +136,7 @@ def test_forked_child_does_not_inherit_the_backlog(worker):
     assert len(backlog._calls) == 5
 
 
-def test_verdicts_made_while_disconnected_count_toward_node_metrics_and_alarms(node, worker):
+def test_offline_verdicts_are_counted_once_the_worker_connects(node, worker):
     worker.greylist.check(**MAIL)
     worker.greylist.check_many([Mail(**MAIL), Mail(**MAIL), Mail(**MAIL, authenticated=True)])
     with serving(node, worker):

@@ -24,13 +24,13 @@ def check(path, **options):
         return worker.greylist.check(**MAIL)
 
 
-def test_unconnected_worker_passes_mail_unless_configured_to_defer(tmp_path):
+def test_worker_without_a_node_accepts_mail_unless_configured_to_defer(tmp_path):
     assert check(tmp_path / "w").action == "pass"
     verdict = check(tmp_path / "w", on_unavailable="defer")
     assert (verdict.action, verdict.degraded, verdict.text) == ("defer", True, "Greylisted, retry in 180 s")
 
 
-def test_on_unavailable_setting_applies_to_batches_but_not_to_authenticated_mail(tmp_path):
+def test_worker_without_a_node_never_defers_authenticated_mail(tmp_path):
     mails = [Mail(**MAIL), Mail(**MAIL, authenticated=True)]
     with Worker(tmp_path / "w", patience=0, on_unavailable="defer") as worker:
         assert [verdict.action for verdict in worker.greylist.check_many(mails)] == ["defer", "pass"]
@@ -52,7 +52,7 @@ def test_invalid_on_unavailable_value_is_rejected(wrong):
 
 
 @pytest.mark.slow
-def test_on_unavailable_setting_applies_in_a_forkserver_child(tmp_path):
+def test_worker_in_a_forkserver_child_can_defer_mail_without_a_node(tmp_path):
     with ProcessPoolExecutor(1, multiprocessing.get_context("forkserver")) as children:
         assert children.submit(check, tmp_path / "w", on_unavailable="defer").result().action == "defer"
 
@@ -65,7 +65,7 @@ def test_sending_a_worker_to_another_process_fails_with_a_hint():
         assert copy.copy(worker).greylist is worker.greylist
 
 
-def test_stale_socket_mount_error_suggests_mounting_the_directory(tmp_path):
+def test_error_for_a_deleted_socket_suggests_mounting_its_directory(tmp_path):
     with socket.socket(socket.AF_UNIX) as former:
         former.bind(str(tmp_path / "w"))
     held = os.open(tmp_path / "w", os.O_PATH)  # Like a mount, this keeps the file itself, and it needs no privilege.

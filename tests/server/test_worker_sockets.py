@@ -147,7 +147,7 @@ def test_callers_queue_for_a_socket_when_descriptors_and_threads_are_exhausted(n
         assert [first.result(60), second.result(60)] == [expected, []]
 
 
-def test_worker_with_zero_connect_wait_reaches_a_running_node(server, monkeypatch):
+def test_worker_configured_not_to_wait_still_connects_to_a_running_node(server, monkeypatch):
     monkeypatch.setattr("raftcluster.calls.conversation.GREETING_SECONDS", 60.0)
     with Worker(server.path, patience=0) as worker:
         assert worker.config.keys() == []
@@ -281,7 +281,7 @@ def test_write_on_a_stale_idle_socket_raises_not_running(server, worker):
         worker.config.set("a", 2, deadline=0.3)
 
 
-def test_setting_received_while_idle_applies_when_the_node_is_down(node, server, worker):
+def test_worker_uses_the_latest_settings_after_the_node_goes_down(node, server, worker):
     worker.about()
     node.greylist.configure({"delay": 240})
     eventually(lambda: server.about["without"][1] == 240)
@@ -289,7 +289,7 @@ def test_setting_received_while_idle_applies_when_the_node_is_down(node, server,
     assert worker.greylist.check(**MAIL, deadline=0.3).seconds_left == 240
 
 
-def test_new_workers_use_the_last_known_settings_and_log_one_warning(server, worker, caplog, monkeypatch):
+def test_new_workers_use_the_last_known_settings_while_the_node_is_down(server, worker, caplog, monkeypatch):
     monkeypatch.setattr(worker_greylist, "_warnings", QuietLog(worker_greylist._warnings._log, clock=lambda: 0.0))
     worker.about()
     server.close()

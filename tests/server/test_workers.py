@@ -97,7 +97,7 @@ def test_server_starts_even_if_the_node_is_initially_busy(node: LocalNode, tmp_p
     assert server.about["text"] == node.greylist.settings().text
 
 
-def test_peer_uid_determines_access_and_the_recorded_author(node: LocalNode, tmp_path: Path) -> None:
+def test_worker_is_identified_by_its_unix_user_id(node: LocalNode, tmp_path: Path) -> None:
     server = WorkerServer(node, tmp_path / "few.sock", users={os.getuid() + 1})
     server.start()
     with Worker(server.path, patience=0.2) as worker:
@@ -172,7 +172,7 @@ def test_submitted_check_invokes_its_callback_once(worker: Worker) -> None:
     )
 
 
-def test_worker_forwards_config_and_notification_calls_and_their_errors(node: LocalNode, worker: Worker) -> None:
+def test_worker_forwards_config_and_notification_calls_to_the_node(node: LocalNode, worker: Worker) -> None:
     assert worker.config.set("mail/limit", [1, "two"], author="me") == 1
     assert worker.config.get("mail/limit") == node.config.get("mail/limit") == [1, "two"]
     with pytest.raises(Rejected) as caught:
@@ -348,7 +348,7 @@ def test_notification_consumer_resumes_where_it_left_off(node: LocalNode, server
     assert seen == ["0", "1", "2", "3", "3", "4"], "what was handed out last was not handled"
 
 
-def test_lagging_worker_watch_raises_fell_behind(node: LocalNode, worker: Worker) -> None:
+def test_watch_raises_an_error_when_it_falls_too_far_behind(node: LocalNode, worker: Worker) -> None:
     error = FellBehind("changes are no longer kept", subject="watch")
 
     def late(*_: Any, **__: Any) -> Any:
@@ -376,7 +376,7 @@ def test_greylist_checks_use_the_last_known_settings_while_the_node_is_down(node
     server.close()
 
 
-def test_calls_without_a_node_raise_not_running(tmp_path: Path) -> None:
+def test_calls_fail_when_the_node_is_not_running(tmp_path: Path) -> None:
     with Worker(tmp_path / "none.sock", patience=0.1) as worker:
         for call in (worker.config.keys, worker.about):
             with pytest.raises(NotRunning, match=r"none\.sock") as raised:
@@ -388,7 +388,7 @@ def test_calls_without_a_node_raise_not_running(tmp_path: Path) -> None:
         worker.config.keys()
 
 
-def test_check_returns_a_degraded_verdict_when_the_node_times_out(node: LocalNode, worker: Worker) -> None:
+def test_greylist_check_returns_a_fallback_verdict_on_timeout(node: LocalNode, worker: Worker) -> None:
     worker.about()
     node.greylist.submit = lambda *_, **__: None  # type: ignore[method-assign]
     verdict = worker.greylist.check(**MAIL, deadline=0.2)

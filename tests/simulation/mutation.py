@@ -375,7 +375,7 @@ SCHEDULES: Final[dict[str, Schedule]] = {
     "reset_hint": divergent_tail_is_found_one_by_one,
     "snapshot_clamp": from_hazard_test(test_hazards.test_incomplete_snapshot_is_not_acknowledged),
     "vote_check": from_hazard_test(test_hazards.test_duplicate_and_non_voter_votes_are_ignored),
-    "tell_term": from_hazard_test(test_hazards.test_deposed_leader_steps_down_after_contacting_a_node_in_a_newer_term),
+    "tell_term": from_hazard_test(test_hazards.test_old_leader_steps_down_when_it_sees_a_newer_term),
     "pre_vote": isolated_node_rejoins,
     "sticky": leader_heard_by_all_but_one,
     "tie_break": simultaneous_pre_votes,

@@ -41,7 +41,7 @@ def without_n3(*, is_released=False, **bounds):
 
 @pytest.mark.parametrize("is_released", [False, True])
 @pytest.mark.parametrize(("leader", "voter"), [TWO, TWO[::-1]])
-def test_returning_member_catches_up_from_the_log_of_any_leader(leader, voter, is_released):
+def test_reconnected_member_catches_up_without_a_snapshot(leader, voter, is_released):
     cluster = without_n3(is_released=is_released)
     cluster.nodes["n1"].leadership.transfer(leader)
     cluster.run_rounds(TWO)
@@ -54,7 +54,7 @@ def test_returning_member_catches_up_from_the_log_of_any_leader(leader, voter, i
     assert cluster.history("n3") == cluster.history(voter)
 
 
-def test_retained_log_stays_within_its_size_limit_and_is_compacted_after_a_timeout():
+def test_log_retention_is_limited_by_size_and_time():
     cluster = without_n3(hold_bytes=4_000)
     leader = cluster.nodes["n1"]
     assert 3_500 < leader.journal.bytes + ENTRY_OVERHEAD_BYTES * len(leader.journal) <= 4_000
@@ -67,7 +67,7 @@ def test_retained_log_stays_within_its_size_limit_and_is_compacted_after_a_timeo
 
 
 @pytest.mark.parametrize("cause", ["removed", "long gone", "this node is an observer"])
-def test_log_is_compacted_when_no_member_will_request_it(cause):
+def test_log_is_compacted_once_its_entries_are_no_longer_needed(cause):
     cluster = without_n3()
     node = cluster.nodes["n2"]
     assert len(node.journal) > 30
@@ -110,7 +110,7 @@ def test_leader_sends_no_entries_to_a_member_during_its_snapshot_transfer(is_rel
     assert cluster.history("n3") == cluster.history("n1")
 
 
-def test_unacknowledged_entries_sent_to_a_returning_member_are_limited(monkeypatch):
+def test_leader_limits_in_flight_entries_during_catch_up(monkeypatch):
     monkeypatch.setattr(limits, "APPEND_ENTRIES", 2)
     monkeypatch.setattr(limits, "CATCH_UP_ENTRIES", 8)
     cluster = without_n3()
@@ -147,7 +147,7 @@ def test_catch_up_applies_a_limited_number_of_bytes_per_step(monkeypatch):
     assert cluster.history("n3") == cluster.history("n1")
 
 
-def test_catch_up_step_ends_at_its_time_limit_when_applying_is_slow():
+def test_each_catch_up_step_has_a_time_limit():
     cluster = without_n3()
     returning = cluster.nodes["n3"]
 
@@ -180,6 +180,6 @@ def test_invariants_hold_with_a_tiny_replication_window(profile, monkeypatch):
 
 
 @pytest.mark.slow
-def test_simulation_detects_missing_log_retention(monkeypatch):
+def test_simulation_fails_when_log_retention_is_disabled(monkeypatch):
     monkeypatch.setattr(Retention, "set_members", lambda retention, members: None)
     assert "of steady load" in simulate("slow_copy", 0).violations[0]

@@ -48,7 +48,7 @@ def test_linearizability_check_detects_entries_acknowledged_before_fsync() -> No
 
 
 @pytest.mark.slow
-def test_queue_delay_check_allows_for_a_clock_step_after_a_power_cut(
+def test_queue_checker_tolerates_a_clock_jump_after_a_power_cut(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     assert simulate("objects", 224).violations == []
@@ -97,7 +97,7 @@ def greylist_violations(*checks: tuple[int, bool, int]) -> list[str]:
     return violations
 
 
-def test_greylist_checker_accepts_a_pass_after_the_delay() -> None:
+def test_greylist_checker_accepts_a_valid_history() -> None:
     assert (
         greylist_violations(
             (1_000, False, 1_000), (100_000, False, 1_000), (181_000, True, 1_000), (182_000, True, 1_000)

@@ -128,7 +128,7 @@ def test_requests_are_pipelined_over_high_latency_links():
 
 
 @pytest.mark.slow
-def test_batching_appends_to_a_distant_voter_does_not_delay_its_clients():
+def test_batching_does_not_slow_down_clients_of_a_distant_voter():
     run = DistantRun(0, 0, FAR)
     messages = run.count_messages()
 
@@ -141,7 +141,7 @@ def test_batching_appends_to_a_distant_voter_does_not_delay_its_clients():
     assert median(run.seconds["n3"]) < 1.2 * FAR
 
 
-def test_distant_voter_keeps_the_quorum_when_a_near_voter_freezes():
+def test_cluster_stays_available_when_the_nearest_voter_freezes():
     run = DistantRun(0, 0, FAR)
     run.processes["n2"].paused_until = run.scheduler.time + 100
     run.load(["n1", "n3"], rate=10, seconds=5)

@@ -598,7 +598,7 @@ def test_restart_does_not_reapply_entries(engine: str, make_cluster: Callable[..
     assert_only_on_stock(engine, len(cluster.executed["n2"]) > before)
 
 
-def test_stored_commit_index_beyond_the_log_does_not_commit_new_entries(
+def test_unreplicated_entry_is_not_committed_after_a_crash_truncates_the_log(
     engine: str, make_cluster: Callable[..., AnyCluster]
 ) -> None:
     """After a power cut the commit index is beyond the log's end, so new entries are applied without replication."""
@@ -726,9 +726,7 @@ def test_rejoining_node_does_not_depose_a_healthy_leader(engine: str, make_clust
     assert_only_on_stock(engine, cluster.term("n1") > term)
 
 
-def test_deposed_leader_steps_down_after_contacting_a_node_in_a_newer_term(
-    engine: str, make_cluster: Callable[..., AnyCluster]
-) -> None:
+def test_old_leader_steps_down_when_it_sees_a_newer_term(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """An append of an old term gets no reply, so its sender remains leader until a timeout of 30 s."""
     cluster = make_cluster()
     cluster.elect("n1", ["n2"])

@@ -203,7 +203,7 @@ def test_pending_local_operations_are_bounded_in_bytes() -> None:
     assert len(node.outbox) + len(answers) == 20
 
 
-def test_abandoned_calls_are_removed_from_the_outbox() -> None:
+def test_abandoned_calls_are_removed_from_the_send_queue() -> None:
     cluster = GuardedCluster(NODES)
     node = cluster.nodes["n1"]
 
@@ -336,7 +336,7 @@ def test_operation_with_too_many_commands_is_invalid() -> None:
     )
 
 
-def test_rejection_with_invalid_fields_can_still_be_serialized() -> None:
+def test_error_with_invalid_fields_can_be_serialized() -> None:
     error = Rejected("\udcff", subject=7, remedy="x" * 5_000)  # type: ignore[arg-type]
     assert pack(operations.rejection(error))
     assert operations.rejection(error)[3] == "7"

@@ -25,11 +25,11 @@ without the check.
 """
 
 
-def test_every_guard_has_exactly_one_mutation_test() -> None:
+def test_every_safety_check_has_exactly_one_mutation_test() -> None:
     assert sorted([*PROFILES, *SCHEDULES]) == sorted(GUARDS)
 
 
-def test_design_note_lists_the_mutation_test_of_each_guard() -> None:
+def test_design_doc_lists_the_mutation_test_for_each_safety_check() -> None:
     note = (ROOT / "raftcluster/consensus/DESIGN.md").read_text()
     documented = dict(re.findall(r"^\| \**`(\w+)`\** \|.*\|.*\| (.*) \|$", note, re.MULTILINE))
     profiles = {guard: f"profile `{profile}`" for guard, profile in PROFILES.items()}
@@ -48,7 +48,7 @@ def test_certificate_renewal_fails_when_a_date_check_is_disabled(check: str) -> 
 
 @pytest.mark.parametrize("rule", STOP_RULES)
 @pytest.mark.slow
-def test_planned_stop_violates_an_invariant_when_a_rule_is_disabled(rule: str) -> None:
+def test_shutdown_simulation_fails_when_a_safeguard_is_disabled(rule: str) -> None:
     """A change of the engine's timing gives each seed another course, so the seeds after the named one count too."""
     first, violation = STOP_SEEDS[rule]
     seeds = range(first, first + 2 * SEEDS)

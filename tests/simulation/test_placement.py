@@ -222,7 +222,7 @@ def test_leadership_transfers_back_off_when_the_preferred_host_keeps_crashing():
     assert sites.wait_for_leader("n2")
 
 
-def test_preferred_host_regains_leadership_without_backoff_after_a_planned_stop():
+def test_preferred_host_regains_leadership_after_a_planned_restart():
     sites = TwoSiteCluster()
     sites.prefer("n1")
     for _ in range(2):

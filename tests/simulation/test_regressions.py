@@ -155,7 +155,7 @@ def test_isolated_learner_reports_no_leader() -> None:
     assert (learner.has_leader, cluster.nodes["n1"].has_leader) == (False, True)
 
 
-def test_apply_hook_receives_the_snapshot_index_after_a_snapshot_install() -> None:
+def test_snapshot_install_reports_its_index_to_the_apply_callback() -> None:
     """The hook used to get the log's last entry, which may not even be committed."""
     cluster = GuardedCluster(THREE, keep_entries=0)
     cluster.elect("n1", ["n2"])
@@ -239,7 +239,7 @@ def test_leader_stops_appending_entries_while_its_write_buffer_is_full() -> None
     assert replica.journal.last[1] == replica.engine.applied + 2
 
 
-def test_busy_leader_delays_a_second_in_flight_entry_until_it_is_as_large_as_the_first() -> None:
+def test_leader_delays_a_small_batch_while_a_larger_one_is_in_flight() -> None:
     """Sending a second entry of any size used to make three small entries of what two large ones carry.
 
     That cost a third of the rate.
@@ -296,7 +296,7 @@ def test_compaction_keeps_the_entry_before_the_checkpoint() -> None:
     assert cluster.history("n1") == history == [1, 2, 3]
 
 
-def test_duplicates_of_a_queued_operation_are_appended_once() -> None:
+def test_repeatedly_forwarded_operation_is_appended_only_once() -> None:
     """With a slow disk, the leader's queue used to grow without bound from its followers' retries."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])
@@ -314,7 +314,7 @@ def test_duplicates_of_a_queued_operation_are_appended_once() -> None:
     assert cluster.history("n3") == [0, 1, 2]
 
 
-def test_leader_paused_during_a_tick_still_appends_its_entry() -> None:
+def test_leader_appends_its_entry_despite_a_process_pause() -> None:
     """The process pauses for longer than a heartbeat between two readings of the clock.
 
     The entry used to stay in the engine's own queue then. Once it was deposed, the engine forwarded the entry to the
@@ -425,7 +425,7 @@ def test_single_node_does_not_busy_wait_on_a_slow_disk() -> None:
 
 
 @pytest.mark.parametrize(("is_late", "terms"), [(True, 1), (False, 0)])
-def test_append_entries_cancels_a_pending_election_unless_the_leader_is_slow(is_late: bool, terms: int) -> None:
+def test_heartbeat_from_a_healthy_leader_cancels_a_pending_election(is_late: bool, terms: int) -> None:
     """An append arrives between the last grant of a pre-vote and the next tick."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])

@@ -49,7 +49,7 @@ def test_simulation_detects_a_false_report_of_diverged_histories(monkeypatch):
     assert any("stays apart" in each for each in simulate("rollback_recent", 6).violations)
 
 
-def test_cloned_node_blocks_progress_when_the_receipt_check_is_disabled():
+def test_cloned_node_stalls_the_cluster_when_a_safety_check_is_disabled():
     assert simulate("clone", 3).violations == []
     assert simulate("clone", 3, ["own_receipt"]).violations[0].startswith("progress")
 

@@ -53,7 +53,7 @@ def test_lease_checker_accepts_a_valid_history() -> None:
     )
 
 
-def test_lease_checker_accepts_a_result_reported_before_its_entry_is_checked() -> None:
+def test_lease_checker_tolerates_seeing_a_result_before_its_commit() -> None:
     """In seed small/300315, clients get all of an entry's results before the checker sees the entry."""
     found = Violations()
     checker = LeaseChecker(found, lambda: 0.0, lambda _: TimelinePosition(1, 0.0))
@@ -168,7 +168,7 @@ def test_notification_checker_detects_invalid_results(
     assert expected in found[0]
 
 
-def test_missing_or_wrong_notifications_in_a_page_are_detected() -> None:
+def test_notification_checker_detects_missing_or_wrong_notifications() -> None:
     checker, found = check_notifications(*VALID_NOTIFICATIONS)
     checker.check_page("n1", 0, NotificationPage([_item(1, "a")], 2), 9)
     checker.check_page("n1", 0, NotificationPage([_item(1, "a"), _item(2, "b")], 2), 9)
@@ -182,7 +182,7 @@ def test_missing_or_wrong_notifications_in_a_page_are_detected() -> None:
     ]
 
 
-def test_notification_gap_is_accepted_only_if_unread_items_were_dropped() -> None:
+def test_notification_checker_detects_a_falsely_reported_gap() -> None:
     checker, found = check_notifications(*((publish(str(n)), [0, [n, True]], 0) for n in range(1, 5)))
     checker.check_page("n1", 0, None, 0)
     assert (checker.dropped, found) == (1, [])
@@ -312,7 +312,7 @@ def test_quarantine_checker_detects_invalid_release_results(
     assert expected in found[0]
 
 
-def test_quarantine_checker_detects_a_message_lost_or_claimed_again_after_delivery() -> None:
+def test_quarantine_checker_detects_lost_messages_and_duplicate_claims() -> None:
     checker, found = check_quarantine(HELD, GIVEN, (finish(1), [0, True], 500), (CLAIM, [0, [2, 1_500]], 500))
     assert "not [1, 'quarantine-delivered']" in found[0]
     checker.finish({(ID, 1): ("delivered", 1)}, {ID}, 600)

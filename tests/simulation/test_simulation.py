@@ -23,7 +23,7 @@ QUICK_PROFILES = {"static", "snapshot", "membership", "adversarial", "power", "f
     "profile",
     [pytest.param(name, marks=() if name in QUICK_PROFILES else pytest.mark.slow) for name in [*PROFILES, *LIGHT]],
 )
-def test_each_profile_runs_without_violations(profile: str) -> None:
+def test_invariants_hold_in_every_simulation_scenario(profile: str) -> None:
     for seed in SEEDS:
         outcome = simulate(profile, seed)
         assert outcome.violations == [], f"./run simulate --profile {profile} --seed {seed} --story"
@@ -74,6 +74,6 @@ def test_long_run_skips_completed_seeds(tmp_path: Path) -> None:
     assert "2 seeds" not in second
 
 
-def test_batch_profile_generates_batches_with_duplicate_request_ids() -> None:
+def test_simulated_batches_include_duplicate_request_ids() -> None:
     counts = simulate("batches", 1).counts
     assert counts["batches"] > counts["repeated in a batch"] > 0

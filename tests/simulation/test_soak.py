@@ -9,7 +9,7 @@ from tests.simulation.process import machines
 from tests.simulation.scheduler import Scheduler
 
 
-def test_object_count_includes_nested_objects_and_excludes_the_simulator() -> None:
+def test_leak_check_counts_nested_objects() -> None:
     rows: list[object] = [[], {}, "a", b"b" * 1000]
     count, size = reachable(rows)
     assert count == 5
@@ -20,7 +20,7 @@ def test_object_count_includes_nested_objects_and_excludes_the_simulator() -> No
 
 
 @pytest.mark.slow
-def test_virtual_soak_samples_every_replica() -> None:
+def test_soak_test_collects_metrics_from_every_replica() -> None:
     soak = VirtualSoak(1)
     outputs: list[str] = []
     soak.run(0.05, outputs.append, every=60.0)

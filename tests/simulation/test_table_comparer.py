@@ -54,7 +54,7 @@ def test_damaged_node_is_excluded_once_a_third_node_breaks_the_tie():
     assert cluster.run_until(lambda: not any(node.table_comparer.undecided for node in cluster.running))
 
 
-def test_alarm_persists_while_the_damaged_node_is_down_and_clears_after_repair():
+def test_alarm_stays_active_until_the_damaged_node_is_repaired():
     cluster = running()
     away, victim = cluster.followers
 
@@ -92,7 +92,7 @@ def test_damaged_node_is_not_excluded_if_the_quorum_needs_it():
     assert cluster.write(PATIENCE)
 
 
-def test_rolling_restart_excludes_no_node_after_a_corrupt_snapshot_is_copied():
+def test_no_node_is_excluded_on_restart_after_a_snapshot_spreads_corruption():
     cluster = running()
     assert copied(cluster)[1]
     for node in cluster.running:
@@ -130,7 +130,7 @@ def test_small_tables_do_not_starve_the_comparison_of_a_large_table():
     assert cluster.leader.table_comparer._cursors[TABLE] > cluster.old[before + 4 * 24]
 
 
-def test_corruption_is_detected_when_a_scan_stops_early_at_deleted_rows(monkeypatch):
+def test_corruption_is_detected_even_if_scans_stop_early(monkeypatch):
     def horizon(table, start, keys):
         return next((key for key in cluster.old[::5] if table == TABLE and key > start), None)
 
@@ -213,7 +213,7 @@ def test_comparison_round_uses_a_bounded_number_of_reads_and_messages(rows, valu
 
 
 @pytest.mark.slow
-def test_comparison_cost_does_not_grow_with_the_commands_per_entry():
+def test_comparison_cost_does_not_grow_with_batch_size():
     def lines(commands):
         """The lines of the table comparer that run during ten entries, and a round after each."""
         cluster, counted = running(), Counter()

@@ -27,7 +27,7 @@ def violations_after_reelection(stamped: int) -> list[str]:
     return violations
 
 
-def test_time_checker_allows_a_forward_jump_when_the_previous_leaders_clock_state_is_lost() -> None:
+def test_time_checker_allows_a_forward_jump_after_clock_state_is_lost() -> None:
     assert violations_after_reelection(stamped=5) == []
 
 

@@ -41,7 +41,7 @@ def test_empty_table_has_a_single_digest_range() -> None:
 @pytest.mark.slow
 @given(st.integers(0, 4_999), st.sampled_from(["another value", "missing", "one too many"]))
 @settings(max_examples=100, deadline=None)
-def test_changing_one_row_changes_the_table_digest_and_at_most_three_ranges(number: int, how: str) -> None:
+def test_changing_one_row_changes_the_table_digest(number: int, how: str) -> None:
     key = number.to_bytes(4)
     changed = dict(ROWS)
     if how == "another value":

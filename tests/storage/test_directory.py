@@ -90,7 +90,7 @@ def test_path_that_is_not_a_data_directory_is_refused(tmp_path: Path) -> None:
         DataDirectory.create(tmp_path)
 
 
-def test_create_rejects_an_existing_data_directory_unless_it_is_incomplete(tmp_path: Path) -> None:
+def test_create_rejects_an_already_initialized_directory(tmp_path: Path) -> None:
     DataDirectory.create(tmp_path / "data").close()
     with pytest.raises(StorageRefusal, match="already"):
         DataDirectory.create(tmp_path / "data")
@@ -99,7 +99,7 @@ def test_create_rejects_an_existing_data_directory_unless_it_is_incomplete(tmp_p
     DataDirectory.open(tmp_path / "data").close()
 
 
-def test_initialization_reuses_a_directory_only_if_it_is_empty_or_resumable(tmp_path: Path) -> None:
+def test_initialization_refuses_a_non_empty_directory_unless_resuming(tmp_path: Path) -> None:
     # A directory with only a temporary file counts as empty.
     root = tmp_path / "data"
     DataDirectory.begin(root, lambda _: False).close()
@@ -271,7 +271,7 @@ def test_os_errors_are_converted_to_library_errors_that_suggest_a_fix(tmp_path: 
             raise other
 
 
-def test_archive_search_skips_shared_directories_symlinks_and_files(tmp_path: Path) -> None:
+def test_archive_search_returns_only_private_directories(tmp_path: Path) -> None:
     own, beside, inside = tmp_path / "mx-destroyed", tmp_path / "gateway-destroyed", tmp_path / "other" / "destroyed"
     shared, link = tmp_path / "shared-destroyed", tmp_path / "link-destroyed"
     for folder in (own, beside, inside, shared, tmp_path / "elsewhere"):

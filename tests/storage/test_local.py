@@ -59,7 +59,7 @@ def test_unused_store_creates_no_files(tmp_path: Path) -> None:
     assert not (tmp_path / "local").exists()
 
 
-def test_local_keys_are_stored_only_in_the_local_store(tmp_path: Path) -> None:
+def test_local_keys_are_not_written_to_replicated_storage(tmp_path: Path) -> None:
     """No byte of a key or value below `local/` is in the log, or in the tables that all nodes have."""
     path = tmp_path / "mx0"
     raftcluster.init(path, cluster="one", node="mx0", listen=("127.0.0.1", free_ports(1)[0]), lab=True)

@@ -99,9 +99,7 @@ def test_durability_callback_runs_before_waiters_are_unblocked(tmp_path: Path) -
 # --- segments
 
 
-def test_segments_grow_in_size_and_start_with_the_preceding_log_state(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_each_new_segment_starts_with_the_current_log_state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     use_small_segments(monkeypatch)
     write_log(tmp_path, [("vote", 9, "mx1"), ("commit", 3)], *(appends(index, index, 900) for index in range(1, 31)))
     found = [file for file in files(tmp_path) if file.name != NEXT]
@@ -115,7 +113,7 @@ def test_segments_grow_in_size_and_start_with_the_preceding_log_state(
     assert load_log(tmp_path) == image(1, 30, 900, term=9, vote="mx1", commit=3)
 
 
-def test_frame_larger_than_the_segment_size_is_read_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_frame_can_be_larger_than_the_segment_size(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     use_small_segments(monkeypatch)
     write_log(tmp_path, appends(1, 1), appends(2, 2, 50_000), appends(3, 3))
     assert load_log(tmp_path).entries == entries_of((1, 0), (2, 50_000), (3, 0))

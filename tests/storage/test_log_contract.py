@@ -59,7 +59,7 @@ def test_new_log_is_empty(backend: Backend) -> None:
     assert reloaded(backend) == EMPTY
 
 
-def test_submissions_are_numbered_and_become_durable_in_order(backend: Backend) -> None:
+def test_writes_become_durable_in_submission_order(backend: Backend) -> None:
     log = backend.open_log()
     reports = LogReports(log)
     assert [log.submit(appends(index, index)) for index in range(1, 101)] == list(range(1, 101))
@@ -72,7 +72,7 @@ def test_submissions_are_numbered_and_become_durable_in_order(backend: Backend) 
     log.close()
 
 
-def test_block_method_waits_until_all_records_are_durable(backend: Backend) -> None:
+def test_caller_can_wait_until_all_records_are_durable(backend: Backend) -> None:
     log = backend.open_log()
     reports = LogReports(log)
     log.submit(appends(1, 3))
@@ -110,9 +110,7 @@ def test_close_flushes_queued_records_and_is_idempotent(backend: Backend) -> Non
         ([("reset",), ("truncate", 1), ("cut", 1), ("reset",)], []),
     ],
 )
-def test_truncate_cut_and_reset_remove_the_expected_entries(
-    backend: Backend, records: list[Record], left: list[int]
-) -> None:
+def test_removed_entries_stay_removed_after_reopening(backend: Backend, records: list[Record], left: list[int]) -> None:
     log = backend.open_log()
     log.submit(appends(5, 9))
     log.submit(records)
@@ -224,7 +222,7 @@ def test_log_fails_permanently_after_a_write_error(backend: Backend) -> None:
     assert reloaded(backend) == LogImage(entries(1), 0, None, 0)
 
 
-def test_scrub_counts_durable_entries_and_fails_after_close(backend: Backend) -> None:
+def test_scrub_returns_the_number_of_durable_entries(backend: Backend) -> None:
     log = backend.open_log()
     assert log.scrub() == 0
     log.submit([*appends(1, 40), ("vote", 2, "b"), ("commit", 30)])

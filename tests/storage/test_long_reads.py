@@ -80,7 +80,7 @@ def tables(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TablesOn
 
 
 @pytest.mark.parametrize("chunks_taken", [0, 1, ROWS - 1])
-def test_read_is_aborted_when_it_pins_half_of_the_free_space(tables: TablesOnDisk, chunks_taken: int, caplog) -> None:
+def test_long_read_is_aborted_before_the_disk_fills_up(tables: TablesOnDisk, chunks_taken: int, caplog) -> None:
     tables.leave_free(DISK_RESERVE_BYTES + 8 * MIB)
     chunks = tables.read()
     for _ in range(chunks_taken):
@@ -151,9 +151,7 @@ def test_briefly_paused_read_is_not_aborted(tables: TablesOnDisk, monkeypatch) -
     assert len(list(chunks)) == ROWS
 
 
-def test_writes_on_a_nearly_full_disk_reuse_free_pages_without_aborting_a_read(
-    tables: TablesOnDisk, monkeypatch
-) -> None:
+def test_writes_do_not_abort_a_read_while_free_pages_remain(tables: TablesOnDisk, monkeypatch) -> None:
     monkeypatch.setattr(long_reads, "STALL_SECONDS", 0)
     tables.bloat()
     tables.leave_free(DISK_RESERVE_BYTES // 2)

@@ -14,7 +14,7 @@ from tests.support.memory_storage import MemoryDisk, MemoryLog, MemoryTables
 
 
 @given(seed=st.integers(0, 2**32), tickets=st.integers(0, 30), durable=st.integers(0, 30), torn=st.integers(0, 40))
-def test_prefix_of_the_submitted_records_survives_a_crash(seed: int, tickets: int, durable: int, torn: int) -> None:
+def test_crash_loses_only_the_unwritten_tail_of_the_log(seed: int, tickets: int, durable: int, torn: int) -> None:
     disk = MemoryDisk()
     log = MemoryLog(disk)
     reported: list[int] = []
@@ -104,7 +104,7 @@ def test_log_recovers_from_a_full_disk_but_not_from_an_io_error() -> None:
 
 
 @given(seed=st.integers(0, 2**32), units=st.integers(0, 12), torn=st.integers(0, 12), refresh=st.integers(0, 12))
-def test_prefix_of_the_submitted_checkpoints_survives_a_crash(seed: int, units: int, torn: int, refresh: int) -> None:
+def test_crash_loses_only_unwritten_checkpoints(seed: int, units: int, torn: int, refresh: int) -> None:
     disk = MemoryDisk()
     store = MemoryTables(disk)
     answers: list[bool] = []

@@ -177,7 +177,7 @@ def new_overlay() -> tuple[MemoryTables, Overlay, TableWriter]:
     return store, overlay, overlay.view("m", ["t"])
 
 
-def test_newer_writes_shadow_frozen_writes_before_and_after_the_checkpoint() -> None:
+def test_writes_made_during_a_checkpoint_stay_visible() -> None:
     store, overlay, view = new_overlay()
     view.put("t", b"a", b"1")
     view.put("t", b"b", b"1")
@@ -201,7 +201,7 @@ def test_newer_writes_shadow_frozen_writes_before_and_after_the_checkpoint() -> 
     assert store.scan("m.t") == [(b"a", b"1"), (b"b", b"1")]
 
 
-def test_freeze_is_refused_during_an_operation_or_a_pending_checkpoint() -> None:
+def test_checkpoint_cannot_start_during_an_operation_or_another_checkpoint() -> None:
     _, overlay, _ = new_overlay()
     overlay.begin()
     with pytest.raises(RuntimeError, match="operation is open"):
@@ -308,7 +308,7 @@ def test_scans_between_writes_see_every_key_in_order(batches: list[list[int]]) -
         assert [key for key, _ in view.scan("t", limit=5000)] == sorted(written)
 
 
-def test_rollback_restores_deleted_rows_that_a_scan_has_skipped() -> None:
+def test_rollback_makes_deleted_rows_visible_to_scans_again() -> None:
     _, overlay, view = new_overlay()
     rows = [(b"%04d" % number, b"v") for number in range(4 * GAP_ROWS)]
     for key, value in rows:

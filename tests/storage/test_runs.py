@@ -54,7 +54,7 @@ def test_merging_yields_the_newest_version_of_every_key_in_order(
         st.lists(st.lists(st.integers(0, 99), min_size=1, max_size=3, unique=True), min_size=1, max_size=2),
     )
 )
-def test_run_generations_round_trip_through_encoding(numbers: dict[str, list[list[int]]]) -> None:
+def test_sorted_run_metadata_survives_serialization(numbers: dict[str, list[list[int]]]) -> None:
     generations = {
         table: tuple(
             runs.RunGeneration(at + 1, tuple(f"{table}@{run}" for run in each), full=at < len(found) - 1)
@@ -346,7 +346,7 @@ def test_full_bloom_filter_stays_correct_until_it_is_replaced(checked: CheckedSt
     checked.check()
 
 
-def test_new_keys_are_visible_to_a_view_refreshed_immediately_after_a_commit(
+def test_new_keys_can_be_read_immediately_after_a_commit(
     checked: CheckedStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store, seen, answers = checked.store, [], []
@@ -439,7 +439,7 @@ def test_idle_store_merges_its_runs(checked: CheckedStore, monkeypatch: pytest.M
     checked.check()
 
 
-def test_merge_steps_are_full_sized_when_runs_do_not_overlap(tmp_path: Path) -> None:
+def test_non_overlapping_runs_are_merged_in_full_batches(tmp_path: Path) -> None:
     with lmdb.open(str(tmp_path), max_dbs=17, sync=False) as env, env.begin(write=True) as transaction:
         names = tuple(f"a.one@{number}" for number in range(16))
         handles = {name: env.open_db(name.encode(), txn=transaction) for name in ("a.one", *names)}
@@ -500,7 +500,7 @@ def test_partly_merged_runs_survive_a_process_crash(checked: CheckedStore, tmp_p
     checked.check()
 
 
-def test_renewed_view_does_not_show_a_newer_checkpoint(checked: CheckedStore) -> None:
+def test_renewing_a_read_transaction_does_not_expose_newer_writes(checked: CheckedStore) -> None:
     checked.burst(150)
     before = sorted(checked.rows.items())
     checked.burst(150, wait=False)
@@ -583,9 +583,7 @@ def test_snapshot_never_mixes_two_checkpoints(checked: CheckedStore) -> None:
     checked.check()
 
 
-def test_view_does_not_use_stale_filters_when_run_names_are_reused(
-    checked: CheckedStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_reads_stay_correct_when_run_names_are_reused(checked: CheckedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     """Runs are swept and created again between reading the published state and beginning the transaction."""
     monkeypatch.setattr(runs, "time", SimpleNamespace(time=lambda: 1))  # Both get the same number.
     checked.burst(150)
@@ -629,7 +627,7 @@ def test_invalid_run_metadata_is_reported_as_corruption(tmp_path: Path, row: byt
         (11_000_000, 1, 8_000, False),
     ],
 )
-def test_write_burst_threshold_decreases_as_the_table_grows(rows, keys, unit_keys, is_burst) -> None:
+def test_larger_tables_have_a_lower_threshold_for_write_bursts(rows, keys, unit_keys, is_burst) -> None:
     assert runs.DEFAULT.is_burst(rows, keys, unit_keys) == is_burst
 
 
@@ -660,7 +658,7 @@ def test_runs_are_merged_after_a_day_even_across_a_restart(
 
 
 @pytest.mark.parametrize("fault", [None, "missing", "empty", "swapped", "run changed by an older release"])
-def test_store_scans_a_run_at_startup_only_if_its_key_file_is_missing_or_invalid(
+def test_startup_scans_only_the_runs_that_lack_a_valid_key_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str | None
 ) -> None:
     monkeypatch.setattr(key_files, "WRITE_INTERVAL", 0.0)

@@ -25,7 +25,7 @@ LONG = b"x" * SECTOR
         pytest.param([b"a"], [b"a", b"b"], False, id="one part more"),
     ],
 )
-def test_file_is_updated_in_place_only_if_each_change_fits_in_one_sector(
+def test_only_single_sector_changes_are_written_in_place(
     tmp_path: Path, old: list[bytes], new: list[bytes], is_in_place: bool
 ) -> None:
     path = tmp_path / "file"

@@ -96,7 +96,7 @@ def test_payload_of_a_torn_frame_is_not_mistaken_for_a_later_frame() -> None:
     assert segment.torn_length(zeroed(data, [(1024, 1536)]), SegmentPosition(0, SEQUENCE)) == len(data) - 512
 
 
-def test_payload_of_a_frame_with_a_lost_header_is_not_mistaken_for_later_frames() -> None:
+def test_payload_is_not_parsed_as_frames_when_its_header_is_lost() -> None:
     inner = b"".join(segment.frame(SEQUENCE + number, [("commit", number)]) for number in range(1, 60))
     data = segment.frame(SEQUENCE, [("append", b"x" * 512 + inner, 1, 1)]) + bytes(512)
     assert segment.torn_length(zeroed(data, [(0, 512)]), SegmentPosition(0, SEQUENCE)) == len(data) - 512

@@ -113,7 +113,7 @@ def test_snapshot_releases_its_lmdb_reader_when_closed_or_fully_read(tmp_path: P
     store.close()
 
 
-def test_checkpoints_block_and_snapshot_installs_fail_when_the_lmdb_map_is_full(tmp_path: Path) -> None:
+def test_writes_that_exceed_the_lmdb_map_size_leave_the_tables_unchanged(tmp_path: Path) -> None:
     store = LmdbTableStore(tmp_path, map_bytes=limits.MIB)
     health: list[str] = []
     store.on_health = lambda what, reason: health.append(what)

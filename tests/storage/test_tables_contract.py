@@ -350,7 +350,7 @@ def test_invalid_snapshot_leaves_the_tables_unchanged(
     assert store.get("new.one", b"k") == b"v"
 
 
-def test_older_checkpoint_queued_behind_a_snapshot_install_is_discarded(store: TableStore) -> None:
+def test_checkpoint_older_than_the_installed_snapshot_is_discarded(store: TableStore) -> None:
     driver = StoreDriver(store)
     driver.checkpoint(1, {"a.one": {b"k": b"1"}})
     driver.install(9, [("a.one", [(b"k", b"9")])])

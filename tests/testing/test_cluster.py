@@ -107,7 +107,7 @@ def test_majority_stays_available_when_the_leader_is_killed_stopped_or_partition
 
 
 @pytest.mark.slow
-def test_advancing_the_clock_affects_all_nodes_and_persists_across_restarts() -> None:
+def test_advancing_the_clock_affects_running_and_stopped_nodes() -> None:
     with Cluster(3, Notes) as cluster:
         began = Notes(cluster[0]).write("short", "lived", ttl=DAY)
         cluster.stop(2)
@@ -144,7 +144,7 @@ def test_nondeterministic_command_is_detected_even_without_a_quorum(verb: str, f
 
 
 @pytest.mark.slow
-def test_replicas_differ_error_is_raised_when_a_node_is_excluded_for_divergence() -> None:
+def test_cluster_raises_an_error_when_a_replica_diverges() -> None:
     cluster = Cluster(3, Unsteady, timing=Timing(compare=0.02))
     with pytest.raises(ReplicasDiffer, match=r"table 'seen' of machine 'unsteady'.*\n.*mx2 has tables"), cluster:  # noqa: PT012
         cluster.stop(2)
@@ -153,7 +153,7 @@ def test_replicas_differ_error_is_raised_when_a_node_is_excluded_for_divergence(
         eventually(lambda: node.failure, 60, "mx2 is excluded")
 
 
-def test_cluster_rejects_invalid_arguments_and_restarts_a_node_with_new_machines() -> None:
+def test_cluster_rejects_invalid_arguments() -> None:
     with Cluster(1, Notes) as cluster:
         for mistake, text in (
             (lambda: Cluster(Notes), "number of nodes"),

@@ -42,7 +42,7 @@ def test_differs(raft_cluster):
 """
 
 
-def test_fixture_fails_a_test_with_divergent_replicas_and_is_imported_lazily(tmp_path: Path) -> None:
+def test_fixture_fails_the_test_when_replicas_diverge(tmp_path: Path) -> None:
     project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
     (plugin,) = project["entry-points"]["pytest11"].values()
     (tmp_path / "test_project.py").write_text(PROJECT)

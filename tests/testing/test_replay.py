@@ -98,7 +98,7 @@ def test_replay_reports_each_nondeterministic_command() -> None:
 
 
 @pytest.mark.slow
-def test_deterministic_state_machines_pass_replay_across_faults_snapshots_and_a_migration(processes: list[Any]) -> None:
+def test_deterministic_state_machines_pass_the_replay_check(processes: list[Any]) -> None:
     ticks = Ticks(("a", 1))
     short_log = Bounds(checkpoint_keys=10, keep_entries=2, absent_seconds=0)
     with closing(Cluster(3, Careful, ticks, mail=False, bounds=short_log)) as cluster:
@@ -150,7 +150,7 @@ def test_state_machines_that_cannot_be_replayed_cause_a_warning(processes: list[
     assert processes == []
 
 
-def test_replay_is_skipped_when_disabled_or_without_application_commands(processes: list[Any]) -> None:
+def test_replay_is_skipped_when_disabled_or_unnecessary(processes: list[Any]) -> None:
     with Cluster(1, Careless, mail=False) as cluster:
         cluster[0].config.set("built/in", 1)
     with Cluster(1, Careless, mail=False, replay=False) as cluster:

@@ -100,7 +100,7 @@ def test_leaf_certificate_expires_before_the_root_certificate() -> None:
 # --- verification
 
 
-def test_leaf_certificate_verifies_and_matches_only_its_own_private_key() -> None:
+def test_leaf_certificate_is_issued_for_the_right_node_and_key() -> None:
     made = Hierarchy(["a", "b"], cluster_id="c-1", generation=3)
     assert certificates.verify_leaf(made.minted.certificates["b"], made.root) == SubjectId("c-1", 3, "b")
     assert certificates.key_matches(made.keys["b"], made.minted.certificates["b"])
@@ -337,7 +337,7 @@ def test_request_hash_ignores_text_outside_the_pem_block() -> None:
 # --- tokens
 
 
-def test_token_round_trips_as_text_and_its_signature_verifies() -> None:
+def test_parsed_token_produces_valid_signatures() -> None:
     made = Hierarchy(["a"])
     token = Token.new(made.root)
     again = Token.parse(f"  {token}\n")

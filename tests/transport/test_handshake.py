@@ -59,7 +59,7 @@ def test_application_cannot_override_protocol_fields_in_the_hello_message() -> N
         ({"kind": "telnet"}, "kind", ["telnet", "raft, snapshot, verify, status, join"]),
     ],
 )
-def test_each_hello_mismatch_has_its_own_refusal_reason(change: dict[str, Any], reason: str, says: list[str]) -> None:
+def test_handshake_error_says_which_field_is_incompatible(change: dict[str, Any], reason: str, says: list[str]) -> None:
     error = refused({**OURS, **change})
     assert error.reason == reason
     for words in says:
@@ -134,7 +134,7 @@ def test_names_from_a_peers_hello_are_truncated_and_sanitized_in_errors(field: s
 PEERS = {"b": Peer("b", ("127.0.0.1", 1), frozenset([b"1" * 32, b"2" * 32]))}
 
 
-def test_peer_is_admitted_only_if_its_certificate_subject_and_key_match_a_member() -> None:
+def test_peer_is_admitted_only_with_a_member_certificate() -> None:
     assert handshake.admit(SubjectId("mail", 1, "b"), b"2" * 32, "mail", PEERS) is PEERS["b"]
     for subject, pin, reason in (
         (SubjectId("other", 1, "b"), b"1" * 32, "cluster"),
@@ -173,7 +173,7 @@ def test_identity_repr_hides_the_private_key() -> None:
     assert "SECRET" not in repr(Identity("c", "a", 1, b"certificate", b"SECRET"))
 
 
-def test_peer_disconnect_is_logged_as_info_and_does_not_suppress_warnings(caplog: pytest.LogCaptureFixture) -> None:
+def test_peer_disconnect_does_not_suppress_later_warnings(caplog: pytest.LogCaptureFixture) -> None:
     log = RefusalCounter()
     with caplog.at_level(logging.INFO, "raftcluster.transport"):
         log.note("b", HungUp())
@@ -181,7 +181,7 @@ def test_peer_disconnect_is_logged_as_info_and_does_not_suppress_warnings(caplog
     assert ([record.levelname for record in caplog.records], log.counts) == (["INFO", "WARNING"], {"tls": 2})
 
 
-def test_a_refusal_is_logged_with_its_template_and_arguments(caplog: pytest.LogCaptureFixture) -> None:
+def test_refusals_are_logged_with_lazy_formatting(caplog: pytest.LogCaptureFixture) -> None:
     RefusalCounter().note("192.0.2.7", Refused("pin", "wrong key", remedy="join again"))
     (record,) = caplog.records
     assert record.msg == "refused [%s] %s: %s%s%s"

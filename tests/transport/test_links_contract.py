@@ -121,7 +121,7 @@ def test_changing_the_pinned_key_closes_the_link(cluster: LinksCluster) -> None:
     cluster.run_until(lambda: cluster.nodes["a"].links() and cluster.nodes["b"].links(), "up again")
 
 
-def test_relink_switches_both_ends_to_the_new_certificates(cluster: LinksCluster) -> None:
+def test_both_peers_use_their_new_certificates_after_reconnecting(cluster: LinksCluster) -> None:
     cluster.link("ab")
     for node in "ab":
         cluster.nodes[node].configure(cluster.members("ab", generations=[1, 2]))

@@ -259,7 +259,7 @@ def test_simultaneous_dials_result_in_one_link(nodes: Nodes, both_dial: None, fi
     assert not b.mesh.refusals
 
 
-def test_reverse_dial_to_an_older_peer_causes_no_refusal_or_warning(
+def test_dialing_a_peer_on_an_older_version_logs_no_warning(
     nodes: Nodes, both_dial: None, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(handshake, "is_reverse", lambda theirs: False)
@@ -460,7 +460,7 @@ def test_either_peer_can_stream_a_snapshot_over_a_separate_connection(nodes: Nod
     assert a.seen == [Up("b")], "the link has noticed nothing"
 
 
-def test_snapshot_stream_to_a_non_member_or_a_peer_without_a_handler_is_refused(nodes: Nodes) -> None:
+def test_snapshot_stream_requires_a_member_that_accepts_snapshots(nodes: Nodes) -> None:
     nodes.start("a")
     b = nodes.start("b")
     nodes.configure_all()
@@ -478,7 +478,7 @@ def test_opening_a_stream_to_a_stopped_peer_raises_unavailable(nodes: Nodes) -> 
         b.mesh.open_stream("a", handshake.SNAPSHOT)
 
 
-def test_stream_failure_is_recorded_until_the_peer_is_reached_again(nodes: Nodes) -> None:
+def test_stream_error_is_cleared_once_the_peer_is_reachable(nodes: Nodes) -> None:
     nodes.start("a")
     b = nodes.start("b")
     nodes.configure_all()
@@ -579,7 +579,7 @@ def test_stream_receive_times_out(nodes: Nodes) -> None:
 # --- joining
 
 
-def test_joining_node_fetches_the_root_certificate_and_then_authenticates_the_server(nodes: Nodes) -> None:
+def test_joining_node_authenticates_the_server_with_the_root_certificate(nodes: Nodes) -> None:
     a = nodes.start("a", SnapshotService().handlers)
     probe = connect.dial_untrusted(a.mesh.address)
     assert probe.greeting["root"] == HIERARCHY.root
@@ -695,7 +695,7 @@ def test_closing_the_mesh_closes_open_streams(nodes: Nodes, monkeypatch: pytest.
 
 
 @pytest.mark.slow
-def test_link_events_alternate_up_and_down_under_concurrent_reconfiguration(nodes: Nodes) -> None:
+def test_link_events_stay_in_order_during_concurrent_reconfiguration(nodes: Nodes) -> None:
     for node in "abc":
         nodes.start(node)
     members = nodes.configure_all()

@@ -149,7 +149,7 @@ def test_certificate_from_another_cluster_with_the_same_name_is_refused(cluster:
     cluster.assert_healthy()
 
 
-def test_certificate_from_an_untrusted_generation_is_refused(cluster: AttackedCluster) -> None:
+def test_certificate_from_an_untrusted_root_is_refused(cluster: AttackedCluster) -> None:
     with cluster.connect_as(CertificateForger(generation=2).identity("m")) as attacker:
         assert attacker.refusal() == "alert"
     cluster.wait_for_refusal("untrusted")
@@ -218,7 +218,7 @@ def test_certificate_without_exactly_one_uri_name_is_refused(
     cluster.assert_healthy()
 
 
-def test_certificate_signed_by_the_root_of_another_generation_is_refused(cluster: AttackedCluster) -> None:
+def test_certificate_from_the_wrong_root_is_refused_during_rotation(cluster: AttackedCluster) -> None:
     """Both roots are trusted while a generation changes; each vouches for its own names only."""
     cluster.a.mesh.use(cluster.identities["a"], [cluster.forger.root, CertificateForger(generation=2).root])
     crossed = cluster.forger.identity("m", uri="raftcluster://mail/2/m")
@@ -228,7 +228,7 @@ def test_certificate_signed_by_the_root_of_another_generation_is_refused(cluster
     cluster.wait_for_refusal("certificate")
 
 
-def test_refusal_is_delivered_despite_unread_data_from_the_peer(cluster: AttackedCluster) -> None:
+def test_refused_peer_gets_an_error_instead_of_a_connection_reset(cluster: AttackedCluster) -> None:
     """Closing with unread bytes would reset the connection; a slow network might then lose the refusal."""
     with cluster.connect_as(cluster.forger.identity("m")) as attacker:
         attacker.hello()
@@ -459,7 +459,7 @@ def test_malformed_frame_closes_only_the_senders_link(cluster: AttackedCluster, 
 
 
 @pytest.mark.parametrize("value", [None, 7, "text", [], [9], [0], [0, "x"], [1, None], [2, 2], [True, 1.0, 2]])
-def test_link_is_closed_when_a_peer_sends_a_non_message_value(cluster: AttackedCluster, value: Any) -> None:
+def test_link_is_closed_when_a_peer_sends_an_invalid_message(cluster: AttackedCluster, value: Any) -> None:
     with linked_attacker(cluster) as attacker:
         attacker.send(value)
         poll_until(lambda: "m" not in cluster.a.mesh.links(), "its link is closed", cluster.a)
@@ -694,7 +694,7 @@ def test_idle_unauthenticated_clients_do_not_block_a_member(cluster: AttackedClu
         assert mover.receive() == {"heard": "moved"}
 
 
-def test_roster_digest_is_not_sent_to_unauthenticated_clients(cluster: AttackedCluster) -> None:
+def test_member_list_hash_is_hidden_from_unauthenticated_clients(cluster: AttackedCluster) -> None:
     """With the digest, it could test guesses of the roster's secret offline."""
     cluster.a.mesh.describe({handshake.ROSTER: b"digest"})
     with cluster.connect_as(None) as client:
@@ -776,7 +776,7 @@ def test_joining_node_rejects_a_server_certificate_signed_by_another_root(cluste
 
 
 @pytest.mark.parametrize("greeting", [{}, {"root": b"x"}, {"root": 7, "cluster": "mail"}, {"root": b"x", "cluster": 7}])
-def test_client_raises_link_refused_on_a_malformed_server_greeting(tmp_path: Path, greeting: dict[str, Any]) -> None:
+def test_client_rejects_a_malformed_server_greeting(tmp_path: Path, greeting: dict[str, Any]) -> None:
     """Callers handle only refusals. Any other exception killed the thread on which a node requests readmission."""
     identity = CertificateForger().identity("a")
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

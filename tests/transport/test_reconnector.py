@@ -78,7 +78,7 @@ def test_peer_is_redialed_with_backoff_after_a_short_lived_link_drops(dials: Dia
     eventually(lambda: len(dials.delivered) == 2, what="a wish ends the pause")
 
 
-def test_calling_hurry_skips_the_backoff_without_replacing_a_live_link(dials: Dials) -> None:
+def test_backoff_can_be_skipped_on_request(dials: Dials) -> None:
     dials.reconnector.hurry()
     assert len(dials.delivered) == 1, "there is a link: nothing to dial for"
     dials.lose_link(0.01)
@@ -86,7 +86,7 @@ def test_calling_hurry_skips_the_backoff_without_replacing_a_live_link(dials: Di
     eventually(lambda: len(dials.delivered) == 2, what="the second dial")
 
 
-def test_calling_hurry_during_a_failing_dial_skips_the_next_backoff(dials: Dials) -> None:
+def test_request_to_skip_the_backoff_is_not_lost_during_a_dial(dials: Dials) -> None:
     """The peer has moved: the dial to its old address fails, and the one to the new address follows at once."""
 
     def fail_with_news(opened: Callable[[Any], None]) -> PeerConnection:
@@ -148,7 +148,7 @@ def test_failed_dial_for_a_replacement_link_is_retried(dials: Dials) -> None:
     eventually(lambda: len(dials.delivered) == 2, what="the next one")
 
 
-def test_reconnect_request_is_ignored_if_a_pending_dial_gets_a_newer_certificate(dials: Dials) -> None:
+def test_redundant_reconnect_request_is_ignored(dials: Dials) -> None:
     first = dials.delivered[0]
     held = PausedDial(dials)
     dials.reconnector.on_relink(first, 60.0)
@@ -197,7 +197,7 @@ def test_failed_dials_are_retried_until_the_reconnector_stops(monkeypatch: pytes
     assert not dials.reconnector.is_running
 
 
-def test_backoff_limit_is_lower_for_unreachable_peers_than_for_refused_handshakes(
+def test_unreachable_peer_is_redialed_with_a_short_backoff(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A restarted node waits to be dialled, while each refusal costs both ends a handshake."""

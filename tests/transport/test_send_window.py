@@ -22,7 +22,7 @@ from tests.support.helpers import eventually
 @pytest.mark.slow
 @given(st.integers(180_000, 100_000_000), st.floats(0.0001, 0.3))
 @settings(max_examples=30)
-def test_window_saturates_a_simulated_link_with_little_queueing(bytes_per_second: int, round_trip: float) -> None:
+def test_sender_saturates_the_link_with_little_queueing_delay(bytes_per_second: int, round_trip: float) -> None:
     window = SendWindow()
     acknowledgements: deque[tuple[float, int]] = deque()
     in_flight = 0
@@ -77,7 +77,7 @@ def test_send_to_a_slow_reader_returns_once_the_kernel_has_buffered_the_data(unr
     assert sockets.unacknowledged(unread.socket) > 50_000
 
 
-def test_stalled_stream_times_out_with_few_unacknowledged_bytes(stalled: Stream) -> None:
+def test_stalled_stream_buffers_little_data_before_timing_out(stalled: Stream) -> None:
     with pytest.raises(Unavailable):
         stalled.send(bytes(1_000_000), timeout=0.1)
     assert sockets.unacknowledged(stalled.socket) < 50_000

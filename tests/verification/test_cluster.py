@@ -143,9 +143,7 @@ def test_verify_identifies_corrupted_rows_and_their_node(cluster: Cluster, tmp_p
         server.close()
 
 
-def test_verify_reports_a_stopped_member_and_fails_without_a_quorum(
-    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_verify_fails_when_members_are_down(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     asked = next(number for number in cluster.nodes if number != cluster.leader())
     down, last = (number for number in cluster.nodes if number != asked)
     server = ControlServer(cluster.nodes[asked], tmp_path / "control.sock")

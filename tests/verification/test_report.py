@@ -112,7 +112,7 @@ def test_partly_read_table_is_reported_as_unreadable_rather_than_different() -> 
         report(answers).check()
 
 
-def test_verdict_is_incomplete_if_a_member_is_unreachable_and_no_corruption_is_detected() -> None:
+def test_verification_is_incomplete_if_a_member_is_unreachable() -> None:
     silent = {"mx3": "cannot reach mx3"}
     good = report({"mx1": answer(t=ROWS), "mx2": answer(t=ROWS)}, silent)
     assert good.verdict == "incomplete"
@@ -121,7 +121,7 @@ def test_verdict_is_incomplete_if_a_member_is_unreachable_and_no_corruption_is_d
     assert report({"mx1": answer(t=ROWS), "mx2": answer(t={})}, silent).verdict == "damaged"
 
 
-def test_row_comparison_stops_where_the_first_truncated_response_ends() -> None:
+def test_rows_beyond_a_truncated_response_are_not_compared() -> None:
     wanted = [KeyRange("m.t", b"", None)]
     theirs = {key + b"\0": value for key, value in ROWS.items() if key[-1] % 2}
     answers = {"mx1": rows_in(ROWS, wanted, 100), "mx2": rows_in(theirs, wanted, 100)}

@@ -130,7 +130,7 @@ def test_corrupt_row_on_one_replica_is_detected() -> None:
     ]
 
 
-def test_check_times_out_and_cleans_up_if_its_marker_entry_is_never_applied() -> None:
+def test_verification_times_out_if_its_log_entry_is_never_applied() -> None:
     replicas = ThreeReplicas()
     frames = replicas.checkers["n1"].check(MARK, None, seconds=0.01)
     assert next(frames) == {"armed": True}
@@ -306,7 +306,7 @@ def test_malformed_cluster_state_rows_fail_validation(table: str) -> None:
             ClusterMachine().inspect(table, b"key", value)
 
 
-def test_verification_without_a_time_limit_ends_when_all_responses_stall(monkeypatch) -> None:
+def test_verification_does_not_hang_when_all_members_stop_responding(monkeypatch) -> None:
     monkeypatch.setattr(limits, "VERIFY_SECONDS", 0)
     verifier = Verifier("n2", ThreeReplicas().checkers["n2"], lambda: {"mx1": "n1"}, lambda peer: None, lambda *_: None)
     silent = SilentStream()

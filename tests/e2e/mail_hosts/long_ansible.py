@@ -85,7 +85,7 @@ def check_tables(site: SshSite, valid: str) -> None:
         assert (answer(machine, valid), answer(machine, "unknown")) == ("250", "550"), machine.name
 
 
-def test_playbook_is_idempotent_and_postfix_works_after_cluster_teardown(package: Path, tmp_path: Path) -> None:
+def test_documented_playbook_sets_up_a_working_cluster(package: Path, tmp_path: Path) -> None:
     play, make_secret, command = documented()
     with bare(tmp_path, 3, 3, systemd=3) as site:
         first, _, last = site.machines

@@ -67,7 +67,7 @@ def test_cluster_forms_despite_random_kills(tmp_path: Path, seconds: list[float]
 
 
 @pytest.mark.timeout(600)
-def test_wiped_first_host_rejoins_despite_a_kill_at_each_step(tmp_path: Path) -> None:
+def test_wiped_host_rejoins_despite_repeated_crashes(tmp_path: Path) -> None:
     with forming_hosts(tmp_path) as site:
         for number in LISTED:
             site.start(number)

@@ -23,16 +23,16 @@ def mx_pair():
 
 
 @pytest.mark.parametrize("name", public.SITES)
-def test_postfix_setup_works_with_configurations_from_public_projects(mx_pair, name):
+def test_postfix_setup_supports_configurations_from_public_projects(mx_pair, name):
     assert Trial(mx_pair, public.SITES[name], FIRST).run() == set()
 
 
-def test_postfix_setup_declines_at_most_a_tenth_of_generated_sites(mx_pair):
+def test_postfix_setup_supports_at_least_90_percent_of_random_configurations(mx_pair):
     judge_declines(mx_pair, range(FIRST, FIRST + COUNT))
 
 
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + COUNT))
-def test_postfix_setup_preserves_mail_handling_at_a_generated_site(mx_pair, seed):
+def test_postfix_setup_does_not_break_a_random_configuration(mx_pair, seed):
     declined = Trial(mx_pair, generate(seed), seed).run()
     print(f"site {seed} is declined for: {', '.join(sorted(declined)) or 'nothing'}")
 

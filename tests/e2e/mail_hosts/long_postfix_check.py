@@ -125,7 +125,7 @@ def test_policy_check_placed_after_permit_is_reported_and_fixed(site: CheckedMai
     ],
     ids=["wrong port", "mandatory TLS"],
 )
-def test_misconfiguration_that_defers_spam_raises_an_alarm_until_fixed(
+def test_broken_quarantine_configuration_raises_an_alarm_until_fixed(
     site: CheckedMailHost, main: str, master: str, logged: str, request: pytest.FixtureRequest
 ) -> None:
     subject = request.node.callspec.id
@@ -140,7 +140,7 @@ def test_misconfiguration_that_defers_spam_raises_an_alarm_until_fixed(
         postfix.delivered(subject)
 
 
-def test_configuration_that_bounces_released_alias_mail_is_reported_and_fixed(site: CheckedMailHost) -> None:
+def test_suggested_fix_stops_bounces_when_mail_is_released_to_an_alias(site: CheckedMailHost) -> None:
     options = (*WITHOUT_GREYLISTING, "--marked-by", "client")
     with site.running(FILTER + ALIAS + RULE, RETURN_PORT + MASTER_LINES) as postfix:
         assert site.findings(*options) == [
@@ -156,7 +156,7 @@ def test_configuration_that_bounces_released_alias_mail_is_reported_and_fixed(si
         assert site.delivered_to("expanded") == [ANN]
 
 
-def test_ignored_spam_header_from_a_content_filter_is_reported_and_fixed(site: CheckedMailHost) -> None:
+def test_suggested_fix_makes_postfix_quarantine_spam_flagged_by_a_filter(site: CheckedMailHost) -> None:
     marking = "smtp_header_checks = regexp:{ {/^Subject: spam/ PREPEND X-Spam-Flag: YES} }\n"
     with site.running(FILTER + marking + ALIAS + RULE, RETURN_PORT + MASTER_LINES) as postfix:
         assert site.findings(*WITHOUT_GREYLISTING) == [
@@ -173,7 +173,7 @@ def test_ignored_spam_header_from_a_content_filter_is_reported_and_fixed(site: C
         assert site.delivered_to("spam, held") == [ANN]
 
 
-def test_suggested_always_bcc_fix_archives_released_mail_without_expanding_aliases_twice(site: CheckedMailHost) -> None:
+def test_suggested_fix_makes_always_bcc_archive_released_mail(site: CheckedMailHost) -> None:
     main = f"""always_bcc = archive@lists.example
 virtual_alias_domains = lists.example
 virtual_alias_maps = inline:{{ archive@lists.example=vault@{DOMAIN}, {{ {ANN} = {ANN}, {BOB} }} }}
@@ -189,7 +189,7 @@ virtual_alias_maps = inline:{{ archive@lists.example=vault@{DOMAIN}, {{ {ANN} = 
         assert site.delivered_to("archived") == [ANN, f"vault@{DOMAIN}"]
 
 
-def test_header_rule_file_holds_spam_but_not_mail_with_spam_attached(site: CheckedMailHost) -> None:
+def test_spam_forwarded_as_an_attachment_is_not_quarantined(site: CheckedMailHost) -> None:
     with site.running("mail_version = 3.6.4\n") as postfix:
         site.run_lines(*WITHOUT_GREYLISTING)
         assert (postfix.configuration / "quarantine.regexp").exists()

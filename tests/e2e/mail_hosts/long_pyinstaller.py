@@ -47,7 +47,7 @@ def node(node_command: list[str], tmp_path: Path) -> Iterator[Child]:
     child.kill()
 
 
-def test_bundled_node_serves_web_pages_and_a_bundled_worker(frozen: Path, node: Child, tmp_path: Path) -> None:
+def test_bundled_node_answers_web_and_worker_requests(frozen: Path, node: Child, tmp_path: Path) -> None:
     assert node.line(SECONDS) == "the extension is in use"
     command = [frozen / "every_way", tmp_path / "workers.sock", tmp_path / "data/control.sock"]
     worker = subprocess.run(command, input="frozen\n", capture_output=True, text=True, timeout=SECONDS)
@@ -58,7 +58,7 @@ def test_bundled_node_serves_web_pages_and_a_bundled_worker(frozen: Path, node: 
     assert "Traceback" not in node.log.read_text()
 
 
-def test_bundled_node_reports_that_signing_needs_an_interpreter(node_command: list[str], tmp_path: Path) -> None:
+def test_bundled_node_requires_an_external_python_to_sign_certificates(node_command: list[str], tmp_path: Path) -> None:
     def refusal(*python: Path) -> str:
         done = subprocess.run([*node_command, *python], input="", capture_output=True, text=True, timeout=SECONDS)
         assert done.returncode == 1

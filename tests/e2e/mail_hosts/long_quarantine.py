@@ -62,7 +62,9 @@ def records(site: QuarantineHosts) -> list[dict[str, Any]]:
 
 
 @pytest.mark.timeout(1200)
-def test_no_mail_is_lost_held_twice_or_misdelivered(hosts: Hosts, system_log: SystemLog, tmp_path: Path) -> None:
+def test_no_mail_is_lost_or_misdelivered_when_nodes_are_killed(
+    hosts: Hosts, system_log: SystemLog, tmp_path: Path
+) -> None:
     print(f"SEED={SEED}")
     random, began = Random(SEED), time.monotonic()
     recipients = [f"user{mail}@{DOMAIN}" for mail in range(MAILS)]

@@ -97,7 +97,7 @@ def test_released_mail_is_intact_with_rspamd_as_a_milter(site: MailSite, key: Dk
     assert not key.is_verified(first.content.replace(b"Customers", b"Customers@mx1.test")), "a change would show"
 
 
-def test_release_preserves_a_dkim_signed_spam_score_header(site: MailSite, key: DkimKey) -> None:
+def test_dkim_signature_covering_a_spam_header_stays_valid_in_released_mail(site: MailSite, key: DkimKey) -> None:
     with site.running():
         site.send(BULK, [ANN], key.signed(b"X-Spam-Score: -0.1\r\n" + MESSAGE, "x-spam-score", *SIGNED_FIELDS))
         (released,) = site.release_all()
@@ -154,7 +154,7 @@ def test_released_mail_is_intact_with_a_non_ascii_sender_without_smtputf8(
         check_release(site, key, prefix="jörg.")
 
 
-def test_released_mail_is_intact_when_the_client_declares_smtputf8_needlessly(site: MailSite, key: DkimKey) -> None:
+def test_mail_sent_with_smtputf8_is_released_intact(site: MailSite, key: DkimKey) -> None:
     with site.running(RSPAMD + ALIASES):
         check_release(site, key, "SMTPUTF8", "BODY=8BITMIME")
 
@@ -215,12 +215,12 @@ def test_always_bcc_archive_gets_a_copy_of_released_mail(site: MailSite, key: Dk
     assert all(key.is_verified(each.content) for each in released)
 
 
-def test_recipient_bcc_maps_address_is_held_as_an_extra_recipient(site: MailSite, key: DkimKey) -> None:
+def test_address_added_by_recipient_bcc_maps_receives_released_mail(site: MailSite, key: DkimKey) -> None:
     with site.running(f"{RSPAMD}{ALIASES}recipient_bcc_maps = inline:{{ {ANN}={ARCHIVE} }}\n"):
         check_release(site, key, users=(ANN, ARCHIVE, BOB, CARL))
 
 
-def test_release_treats_control_characters_like_direct_delivery(site: MailSite) -> None:
+def test_mail_with_control_characters_is_not_altered_by_the_quarantine(site: MailSite) -> None:
     message = MESSAGE + b"a stray\rreturn\r.\rand a NUL: \0\r\n"
     with site.running():
         unmarked = site.send(ORDINARY, [ANN], message)

@@ -33,7 +33,7 @@ def test_upgrade_steps_preserve_mail_handling_of_older_configurations(mx_pair, r
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + 30))
-def test_postfix_check_warns_exactly_when_outsiders_can_bypass_greylisting(mx_pair, seed):
+def test_postfix_check_warns_if_external_senders_can_bypass_greylisting(mx_pair, seed):
     random = Random(seed)
     own = "permit_mynetworks, permit_sasl_authenticated"
     barriers = ["reject_unauth_destination", "defer_unauth_destination", "warn_if_reject reject_unauth_destination"]

@@ -7,7 +7,7 @@ from tests.e2e.mail_hosts.files_hosts import USER, sharing, table
 from tests.support.helpers import eventually
 
 
-def test_postfix_picks_up_remote_table_updates_and_works_while_the_node_is_down(system_log: SystemLog) -> None:
+def test_postfix_picks_up_table_updates_made_on_another_host(system_log: SystemLog) -> None:
     with sharing(2, system_log, table("ann")) as (first, second):
         assert (second.answer("ann"), second.answer("ben")) == (250, 550)
         assert first.put("recipients.table", "\ufeff" + table("ben", "ann").replace("\n", "\r\n")[:-2]).returncode == 0

@@ -69,15 +69,15 @@ def hold(mx_pair, recipient, text, host=1):
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + 3))
-def test_postfix_setup_preserves_mail_handling_at_a_generated_site(mx_pair, seed):
+def test_postfix_setup_does_not_break_a_random_configuration(mx_pair, seed):
     assert "quarantine" not in Trial(mx_pair, generate(seed), seed).run()
 
 
-def test_postfix_setup_declines_at_most_a_tenth_of_generated_sites(mx_pair):
+def test_postfix_setup_supports_at_least_90_percent_of_random_configurations(mx_pair):
     judge_declines(mx_pair, range(1, 51))  # The seeds are fixed, because the share among so few varies by chance.
 
 
-def test_postfix_setup_accepts_a_relay_partner_permitted_by_two_tables(mx_pair):
+def test_postfix_setup_supports_a_relay_client_listed_in_two_access_tables(mx_pair):
     partner = f"inline:{{ {PARTNER}=OK }}"
     own_clients = "permit_mynetworks, permit_sasl_authenticated"
     main = {
@@ -91,7 +91,7 @@ def test_postfix_setup_accepts_a_relay_partner_permitted_by_two_tables(mx_pair):
 
 
 @pytest.mark.parametrize("name", CHOSEN)
-def test_postfix_setup_works_with_handwritten_configurations(mx_pair, name):
+def test_postfix_setup_supports_handwritten_configurations(mx_pair, name):
     assert Trial(mx_pair, CHOSEN[name], SEED, typing_errors=0).run() == set()
 
 
@@ -173,7 +173,7 @@ def test_access_table_validation_agrees_with_postfix(mx_pair):
         ("$mydestination, a.example", "$mydestination", False),
     ],
 )
-def test_host_configurations_compare_equal_if_they_relay_the_same_domains(mx_pair, first, second, are_equal):
+def test_equivalent_relay_domains_are_not_reported_as_a_difference(mx_pair, first, second, are_equal):
     outlines = []
     for instance, relayed in ((mx_pair.primary, first), (mx_pair.backup, second)):
         instance.configure(SiteSettings({"mydestination": "$myhostname, localhost", "relay_domains": relayed}, SMTP))
@@ -181,7 +181,7 @@ def test_host_configurations_compare_equal_if_they_relay_the_same_domains(mx_pai
     assert (differences(*outlines) == []) == are_equal
 
 
-def test_mail_held_by_the_backup_mx_is_released_there_unless_overridden(mx_pair):
+def test_mail_is_released_through_the_backup_mx_that_quarantined_it(mx_pair):
     mx_pair.clear()
     set_up(mx_pair, mx_pair.primary, SiteSettings({"virtual_alias_maps": names.ALIASES}, SMTP))
     set_up(mx_pair, mx_pair.backup, backup_mx(mx_pair))
@@ -226,7 +226,7 @@ def test_documented_recipe_preserves_mail_handling(mx_pair, name):
     RecipeTrial(mx_pair, RECIPES[name], SEED).run()
 
 
-def test_checker_detects_a_recipe_that_rejects_authenticated_clients(mx_pair):
+def test_recipe_that_rejects_authenticated_clients_fails_verification(mx_pair):
     line = RECIPES["readme"].pieces[0].text.replace("permit_sasl_authenticated", "reject_unauth_destination")
     trial = RecipeTrial(mx_pair, Recipe([], partial(set_lines, lines=line), [has_no_restrictions]), SEED)
     trial.callers.sort(key=lambda caller: caller.client != "login")

@@ -104,7 +104,7 @@ def test_indexes_are_rebuilt_when_the_default_database_type_changes(host: Host) 
     assert host.writer.status["warnings"] == {}
 
 
-def test_shared_table_linked_from_alias_maps_is_rejected(host: Host) -> None:
+def test_alias_maps_cannot_use_a_symlink_to_a_shared_table(host: Host) -> None:
     (host.home / "aliases.db").symlink_to(host.shared / "boxes.table.db")
     host.configure(f"alias_maps = hash:{host.home}/aliases")
     with pytest.raises(FilesNotWritten, match="alias_maps names"):
@@ -133,7 +133,7 @@ SITES = [
 ]
 
 
-def test_table_check_reports_the_expected_finding_for_each_file_reference(host: Host) -> None:
+def test_misconfigured_references_to_shared_tables_are_reported(host: Host) -> None:
     host.write(FILES)
     for main_cf, master_cf, expected in SITES:
         host.configure(main_cf, master_cf)
@@ -145,7 +145,7 @@ def test_table_check_reports_the_expected_finding_for_each_file_reference(host: 
             assert expected[2] in findings[0].problem
 
 
-def test_writing_the_first_shared_file_creates_the_changed_db_file(host):
+def test_first_write_creates_the_change_notification_file(host):
     host.write({"domains.txt": b"example.org\n"})
     assert (host.shared / "changed.db").exists()
 
@@ -189,7 +189,7 @@ def test_actions_are_validated_only_in_the_last_table_of_a_pipemap(host):
         host.write(files | {"actions.table": b"partner DUNO"})
 
 
-def test_list_validation_accepts_an_included_file_that_only_root_can_read(host):
+def test_validation_accepts_an_include_file_readable_only_by_root(host):
     """Postfix opens its lists as root, whereas the node runs as a user of its own."""
     (host.home / "private").mkdir(mode=0o700)
     included = host.home / "private/networks"
@@ -204,7 +204,7 @@ def test_list_validation_accepts_an_included_file_that_only_root_can_read(host):
     assert faults == []
 
 
-def test_hash_table_is_accepted_if_postfix_redirects_it_to_the_default_type(host):
+def test_hash_table_is_accepted_if_postfix_substitutes_lmdb(host):
     """Only Postfix 3.11 knows that parameter. An older `postconf` prints it if another one refers to it."""
     main_cf = "default_database_type = lmdb\nrelay_recipient_maps = hash:$shared/boxes.table\n"
     for level, errors in (("disable", 1), ("enable-redirect", 0)):

@@ -129,7 +129,7 @@ def test_missing_or_empty_cluster_configuration_is_reported(tmp_path: Path) -> N
     assert found(Keepalived(), tmp_path, {}).remarks == ("there is no /etc/keepalived/keepalived.conf",)
 
 
-def test_keepalived_peers_depend_on_the_host() -> None:
+def test_keepalived_conditionals_are_evaluated_for_each_host() -> None:
     files = {
         "/etc/keepalived/keepalived.conf": [("/etc/keepalived/keepalived.conf", KEEPALIVED)],
         "/etc/keepalived/conf.d/*.conf": [("/etc/keepalived/conf.d/in.conf", KEEPALIVED_IN)],

@@ -54,7 +54,7 @@ def test_malformed_host_argument_is_rejected(text: str) -> None:
     assert refused.value.exit_code == 4
 
 
-def test_host_file_is_parsed_and_the_host_count_is_limited() -> None:
+def test_hosts_are_read_from_a_file() -> None:
     found = hosts_in_file("# the old ones\nmx1 mx2:9778 # and\n\nadmin@mx3\n", "hosts.txt")
     assert [(each.name, each.port, each.user) for each in found] == [
         ("mx1", None, ""),
@@ -123,7 +123,7 @@ def test_host_outside_the_cluster_realm_is_rejected() -> None:
     assert "the cluster belongs to the realm EXAMPLE.ORG" in str(refused.value)
 
 
-def test_declared_realm_applies_only_if_none_is_detected() -> None:
+def test_realm_option_is_used_only_if_no_realm_is_detected() -> None:
     assert look(ScriptedShell("mx1"), realm="EXAMPLE.ORG").realm == "EXAMPLE.ORG"
     with pytest.raises(MixedRealms):
         look(ScriptedShell("mx1", {"realmd": AD}), ScriptedShell("mx2"), realm="standalone")
@@ -142,7 +142,7 @@ def test_host_with_an_ssh_failure_is_still_listed_in_the_results() -> None:
     assert json.loads(json.dumps(checked.as_dict()))["error"]["code"] == "checks-failed"
 
 
-def test_existing_members_are_skipped_and_nodes_from_other_clusters_are_flagged() -> None:
+def test_hosts_that_already_belong_to_a_cluster_are_detected() -> None:
     here = facts(node=json.dumps(NODE))
     member = ScriptedShell("mx1", {"node": json.dumps(NODE)})
     foreign = ScriptedShell(

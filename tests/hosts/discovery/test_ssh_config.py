@@ -62,7 +62,7 @@ def found(typed: str) -> Candidate:
         ("Host third; NoSuchOption 1", "third", "third", "third", ()),
     ],
 )
-def test_ssh_uses_the_configured_alias_and_members_use_a_resolvable_address(
+def test_ssh_alias_is_resolved_to_the_real_address(
     configure: Configure, config: str, typed: str, given_to_ssh: str, target: str, addresses: tuple[str, ...]
 ) -> None:
     configure(config)
@@ -83,7 +83,7 @@ def test_ssh_uses_the_configured_alias_and_members_use_a_resolvable_address(
         ("HostName 192.0.2.3; Port 2222; HostKeyAlias shared", None, "shared"),
     ],
 )
-def test_host_key_name_and_file_follow_ssh_config(
+def test_host_key_settings_are_read_from_ssh_config(
     configure: Configure, config: str, port: int | None, key_name: str
 ) -> None:
     configure(f'Host third; UserKnownHostsFile "/my keys/first" /second; {config}')

@@ -64,7 +64,7 @@ def test_build_ignores_an_index_package_with_the_same_name(index, site, tmp_path
         assert "raftcluster/cli/main.py" in wheel.namelist()
 
 
-def test_dependencies_are_pinned_to_the_imported_versions_unless_an_extra_is_too_old(index, site, tmp_path):
+def test_build_pins_dependencies_to_installed_versions_where_possible(index, site, tmp_path):
     add_installed_version(site, "click", "8.1.1")
     publish(index, "click", "8.1.1")
     newest_tornado = metadata.version("tornado")

@@ -96,7 +96,7 @@ def test_existing_member_is_replaced_only_if_its_join_was_interrupted(joining: s
     ("voters", "observers", "mail", "is_set"),
     [(2, 0, True, True), (2, 1, True, True), (1, 1, True, False), (3, 0, True, False), (2, 0, False, False)],
 )
-def test_local_decisions_without_a_quorum_are_enabled_only_for_a_new_two_voter_mail_cluster(
+def test_new_two_voter_cluster_is_configured_to_greylist_without_a_quorum(
     monkeypatch: pytest.MonkeyPatch, voters: int, observers: int, mail: bool, is_set: bool
 ) -> None:
     founder = Member()

@@ -45,7 +45,7 @@ def stopped(*words: str) -> Any:
         pytest.param({"mx1": running(1), "mx3": stopped}, False, id="the member may have moved"),
     ],
 )
-def test_cloned_node_is_detected_if_the_original_node_is_visible(
+def test_cloned_node_is_detected_if_the_original_is_reachable(
     commands: dict[str, MemberCommand], is_clone: bool
 ) -> None:
     hosts = [each for each in (host(1, 1), host(2, 2), host(3, 2)) if each.name in commands]
@@ -81,6 +81,6 @@ def test_new_voter_inherits_the_quarantine_options_common_to_all_voters(
         ({"facts": replace(FACTS, node=None, directory="")}, "there is no node on mx2"),
     ],
 )
-def test_upgrade_reports_a_missing_node_only_if_its_absence_is_confirmed(changes: dict[str, Any], text: str) -> None:
+def test_upgrade_distinguishes_a_missing_node_from_a_failed_check(changes: dict[str, Any], text: str) -> None:
     with pytest.raises(Refusal, match=text):
         _check_nodes([host(1, 1), replace(host(2, 2), **changes)])

@@ -176,7 +176,7 @@ def test_sudo_password_is_not_sent_unless_required(kind: str, before: list[str])
     assert "secret-word" not in str(shell.ran)
 
 
-def test_sudo_password_is_sent_only_on_stdin_before_the_input() -> None:
+def test_sudo_password_is_passed_only_on_stdin() -> None:
     shell = Recorded(kind="password")
     Sudo(shell, "secret-word").run(["raftcluster", "join"], "rc1.token")
     assert [each for each, _ in shell.ran[1:]] == [[*ASKED, "true"], [*ASKED, "raftcluster", "join"]]
@@ -209,7 +209,7 @@ def test_non_json_output_raises_an_error_that_names_the_host() -> None:
         target(Recorded(), root=True).command("status")
 
 
-def test_source_file_used_to_detect_readiness_notification_support_exists() -> None:
+def test_readiness_notification_module_is_at_the_expected_path() -> None:
     assert (ROOT / READINESS).is_file()
 
 

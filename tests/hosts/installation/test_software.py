@@ -64,7 +64,7 @@ def test_uninstall_is_refused_while_a_node_exists(place: HostPaths) -> None:
     assert (Path(place.prefix) / RELEASE).is_dir()
 
 
-def test_installation_method_is_detected_and_determines_the_removal_steps(place: HostPaths, tmp_path: Path) -> None:
+def test_uninstall_steps_depend_on_the_installation_method(place: HostPaths, tmp_path: Path) -> None:
     release, packages = Path(place.prefix) / RELEASE, tmp_path / "raftcluster.list"
     pushed = installed_software.found(release, packages)
     assert (str(pushed.prefix), pushed.directory) == (place.prefix, place.directory)

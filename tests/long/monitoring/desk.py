@@ -119,7 +119,7 @@ def search(page: Page, web: WebClient, address: str, held: int, waiting: int) ->
     return lists
 
 
-def test_markup_is_escaped_and_actions_work_by_keyboard(
+def test_mail_containing_html_can_be_safely_released_by_keyboard(
     page: Page, web: WebClient, cluster: ServedCluster, smtp: SmtpServer
 ) -> None:
     _, second, third = cluster.nodes
@@ -200,7 +200,7 @@ def test_picture_for_the_manual_is_rendered_within_its_size_limit(
     assert picture.stat().st_size < 110_000
 
 
-def test_page_initially_lists_the_newest_mail_and_supports_bulk_release(
+def test_held_mail_can_be_released_in_bulk(
     page: Page, web: WebClient, cluster: ServedCluster, smtp: SmtpServer
 ) -> None:
     port = cluster.nodes[0].lmtp
@@ -284,9 +284,7 @@ def test_slow_search_shows_its_progress(page: Page, web: WebClient, cluster: Ser
     expect(page.get_by_role("progressbar")).to_have_count(0)
 
 
-def test_search_matches_words_and_shows_which_sources_were_skipped(
-    page: Page, web: WebClient, cluster: ServedCluster
-) -> None:
+def test_page_shows_what_was_not_searched(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     first = cluster.nodes[0]
     hold(first.lmtp, "ty@far.example", ["ute@example.org"], "Rechnung für März 4711", shown="山田 <ty@far.example>")
     sign_in(page, web, "ann")
@@ -330,9 +328,7 @@ def test_long_search_result_is_paginated(page: Page, web: WebClient, cluster: Se
     expect(page.locator("#held-mails-note")).to_have_text("None found.")
 
 
-def test_bot_mail_is_listed_last_and_requires_confirmation_to_allow(
-    page: Page, web: WebClient, cluster: ServedCluster
-) -> None:
+def test_allowing_a_suspected_bot_requires_confirmation(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     first = cluster.nodes[0]
     for sender in ("a@clinic.example", "b@garage.example"):
         ask(first, sender=sender, recipient="wes@example.org")
@@ -362,7 +358,7 @@ def test_bot_mail_is_listed_last_and_requires_confirmation_to_allow(
     expect(bot).to_contain_text("Sender is let through")
 
 
-def test_rows_show_sender_and_spf_result_and_spf_failure_needs_confirmation(
+def test_allowing_a_sender_that_fails_spf_requires_confirmation(
     page: Page, web: WebClient, cluster: ServedCluster
 ) -> None:
     for client, name, sender in [
@@ -386,7 +382,7 @@ def test_rows_show_sender_and_spf_result_and_spf_failure_needs_confirmation(
     expect(forged).to_contain_text("Sender is let through")
 
 
-def test_row_with_unrelated_servers_shows_which_one_will_be_allowed(
+def test_page_warns_before_allowing_a_sender_seen_on_unrelated_servers(
     page: Page, web: WebClient, cluster: ServedCluster
 ) -> None:
     for sender, last_name in (("a@bakery.example", "mx2.bakery.example"), ("b@bakery.example", "mail.forger.example")):

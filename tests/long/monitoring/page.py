@@ -23,7 +23,7 @@ browser = chromium.browser
 page = chromium.page
 
 
-def test_status_page_works_by_keyboard_and_escapes_markup(page: Page, web: WebClient, cluster: ServedCluster) -> None:
+def test_status_page_can_be_navigated_by_keyboard(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     def tab(times: int) -> None:
         for _ in range(times):
             page.keyboard.press("Tab")

@@ -69,7 +69,7 @@ def test_metrics_pass_promtool_check(web: WebClient) -> None:
     promtool("check", "metrics", given=web.get("/metrics", web.token)[1])
 
 
-def test_prometheus_scrapes_alerts_and_has_data_for_each_panel(cluster: ServedCluster, tmp_path: Path) -> None:
+def test_prometheus_has_data_for_every_dashboard_panel(cluster: ServedCluster, tmp_path: Path) -> None:
     def query(expression: str) -> Any:
         with suppress(ConnectionError), closing(HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
             connection.request("GET", f"/api/v1/query?{urlencode({'query': expression})}")

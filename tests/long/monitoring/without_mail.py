@@ -79,7 +79,7 @@ def test_status_page_shows_only_members_and_alarms_when_mail_is_disabled(
         assert MAIL_WORDS.findall(page.content()) == []
 
 
-def test_extension_card_works_although_another_extension_fails(page: Page, errors: list[str], tmp_path: Path) -> None:
+def test_failing_extension_does_not_break_the_status_page(page: Page, errors: list[str], tmp_path: Path) -> None:
     with Service(founded_without_mail(tmp_path), web="127.0.0.1:0", ready_seconds=60, extensions=[Faulty, Visits]):
         web = WebClient(tmp_path)
         page.goto(f"{web.url}#token={web.token}")

@@ -51,7 +51,7 @@ def results_by_search(typed, sender):
 
 @pytest.mark.slow
 @given(st.data(), st.sampled_from(["ann", "Ann.Lee", "news-2027"]), st.sampled_from(DOMAINS))
-def test_every_search_matches_rewritten_forms_of_an_address_but_no_other_address(data, user, domains):
+def test_search_finds_rewritten_sender_addresses(data, user, domains):
     def draw(choices):
         return data.draw(st.sampled_from(choices))
 
@@ -63,7 +63,7 @@ def test_every_search_matches_rewritten_forms_of_an_address_but_no_other_address
 
 
 @pytest.mark.parametrize("sender", ["prvs=ann=1234abcdef@163.example", "SRS0=hQ2x=T7=163.example=ann@one.example"])
-def test_only_record_search_misses_an_address_mangled_by_normalization(sender):
+def test_greylist_search_misses_addresses_altered_by_normalization(sender):
     found = results_by_search("ann@163.example", sender)
     assert [name for name in found if not found[name]] == ["records at the desk"]
 
@@ -73,7 +73,7 @@ def test_desk_name_search_ignores_accents(typed, name):
     assert is_held_mail_found(typed, "x@a.example", by_words=True, from_header=f'"{name}" <x@a.example>')
 
 
-def test_api_search_is_sensitive_to_accents_extensions_and_tags():
+def test_api_search_does_not_ignore_accents_or_address_tags():
     for typed in ("änn@a.example", "ann+spam@a.example", "prvs=1234abcdef=ann@a.example"):
         assert not is_held_mail_found(typed, "ann@a.example", by_words=False)
 

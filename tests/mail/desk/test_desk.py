@@ -199,7 +199,7 @@ def test_held_mail_is_found_by_from_header_subject_or_address(web: WebClient, lm
     assert row in web.desk("held")["mails"]
 
 
-def test_desk_matches_words_in_any_order_but_api_matches_only_phrases(web: WebClient, lmtp: int) -> None:
+def test_desk_search_ignores_word_order(web: WebClient, lmtp: int) -> None:
     hold(
         lmtp,
         "jm@far.example",
@@ -296,7 +296,7 @@ def test_held_mail_of_any_age_is_listed_once_newest_first(service: Service, web:
     assert rows[0]["original"] == "sales+north@example.org"
 
 
-def test_searches_are_serialized_and_do_not_block_greylist_checks(
+def test_slow_search_does_not_block_greylist_checks(
     service: Service, web: WebClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     records, go, reads = service.node.greylist.records, threading.Event(), []
@@ -313,9 +313,7 @@ def test_searches_are_serialized_and_do_not_block_greylist_checks(
     assert sum(isinstance(each.result(), dict) for each in searches) == 2
 
 
-def test_desk_finds_remote_mail_and_reports_privacy_mode_and_quorum_loss(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_desk_explains_why_a_search_or_action_is_unavailable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 2) as cluster:
         cluster.stop(0)
         with Service(cluster.path(0), policy=None, web="127.0.0.1:0", ready_seconds=60) as first:

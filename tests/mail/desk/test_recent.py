@@ -87,7 +87,7 @@ def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoHosts]:
         ("", "gil@example.org", ["gil@"]),
     ],
 )
-def test_remote_log_search_and_table_scan_return_the_same_row(
+def test_searching_logs_and_searching_the_database_find_the_same_mail(
     hosts: TwoHosts, sender: str, recipient: str, texts: list[str]
 ) -> None:
     hosts.defer(sender, recipient)
@@ -142,7 +142,7 @@ def test_reusing_a_search_cursor_loses_no_rows(hosts: TwoHosts, monkeypatch: pyt
     assert hosts.from_logs("lost@", cursor) == rows  # The node has dropped the search at its end.
 
 
-def test_search_finds_deferred_mail_when_a_member_returns_only_record_keys(
+def test_search_finds_mail_even_if_a_member_returns_no_log_details(
     hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hosts.defer("released@nine.example", "al@example.org")
@@ -176,7 +176,7 @@ def test_privacy_mode_disables_log_search(hosts: TwoHosts) -> None:
     assert hosts.from_logs("private@") == []
 
 
-def test_host_without_a_log_is_reported_and_its_mail_is_found_on_the_next_page(hosts: TwoHosts) -> None:
+def test_search_finds_mail_from_a_host_with_logging_disabled(hosts: TwoHosts) -> None:
     hosts.far.config.local.set("local/maillog/enabled", False)
     hosts.defer("unlogged@five.example", "al@example.org")
     part = hosts.web.desk("waiting", address="unlogged@")

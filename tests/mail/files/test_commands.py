@@ -140,7 +140,7 @@ def test_put_rejects_empty_malformed_or_drastically_shrunk_tables(
     assert site.indexes() == [""]
 
 
-def test_suspicious_line_requires_force_once_and_warns_on_later_puts(site: SharingNodes) -> None:
+def test_adding_a_suspicious_line_requires_force(site: SharingNodes) -> None:
     wildcard = "*@example.org OK\n"
     assert "r.table, line 2: the key '*@example.org' has a wildcard" in site.put(ANN + wildcard)["error"]["message"]
     with pytest.raises(Rejected, match="line 2"):
@@ -166,7 +166,7 @@ def test_duplicate_key_is_commented_out_by_both_diff_and_put(site: SharingNodes)
     assert not site.put(export)["changed"]
 
 
-def test_removing_a_file_that_was_never_written_reports_absent(site: SharingNodes) -> None:
+def test_file_can_be_removed_before_it_is_written_to_disk(site: SharingNodes) -> None:
     node = site.cluster[0]
     is_busy = threading.Event()
     may_go_on = threading.Event()

@@ -69,7 +69,7 @@ def test_change_that_replaces_half_of_the_keys_is_rejected() -> None:
         check_change("a.table", before, before.replace(".org", ".net", 50))
 
 
-def test_duplicate_key_is_commented_out_and_conflicting_key_is_rejected() -> None:
+def test_duplicate_key_is_rejected_only_if_its_values_differ() -> None:
     assert prepare("a.table", b"a b c\nA b\n  c\nd e\n") == "a b c\n# duplicate: A b\n# duplicate: c\nd e\n"
     with pytest.raises(Rejected, match="line 3: the key 'A' has a different value in line 1"):
         prepare("a.table", b"a OK\n\nA REJECT\n")
@@ -91,7 +91,7 @@ def test_utf8_and_utf16_patterns_are_accepted(encoding: str, line_end: str) -> N
     assert prepare("a.pcre", text.replace("\n", line_end).encode(encoding)) == text
 
 
-def test_replacement_character_is_escaped_in_pcre_and_rejected_in_other_tables() -> None:
+def test_unicode_replacement_character_is_accepted_only_in_pcre_tables() -> None:
     text = "# \ufffd\n/a\ufffd\\\ufffd/ REJECT \ufffd\n"
     assert prepare("a.pcre", text.encode()) == "# ?\n/a\\xEF\\xBF\\xBD\\xEF\\xBF\\xBD/ REJECT ?\n"
     for name in ("a.regexp", "a.table"):

@@ -64,7 +64,7 @@ def test_binary_and_oversized_files_are_rejected() -> None:
         pack("a.table", Random(SEED).randbytes(content.FILE_PACKED_BYTES).hex())
 
 
-def test_file_extension_determines_which_world_readable_files_are_written(folder: Path) -> None:
+def test_written_files_are_world_readable_regardless_of_umask(folder: Path) -> None:
     before = os.umask(0o077)
     try:
         assert not problems(Writer(folder), {"a.table": pack("", TABLE), "b.cidr": OTHER, "c.txt": "word"})
@@ -118,7 +118,7 @@ def test_files_with_invalid_names_are_not_written(folder: Path, name: str) -> No
     assert sorted(inodes(folder.parent)) == ["bin", "shared"]
 
 
-def test_only_pattern_file_updates_rewrite_the_change_marker_table(folder: Path) -> None:
+def test_postfix_reload_is_triggered_only_when_a_pattern_file_changes(folder: Path) -> None:
     writer = Writer(folder)
     problems(writer, {"a.table": TABLE, "b.regexp": TABLE})
     first = inodes(folder)
@@ -129,7 +129,7 @@ def test_only_pattern_file_updates_rewrite_the_change_marker_table(folder: Path)
     assert {name for name in first if second[name] != inodes(folder)[name]} == {"b.regexp", "changed", "changed.db"}
 
 
-def test_writer_reverts_local_edits_and_leaves_removed_files_on_disk(folder: Path) -> None:
+def test_writer_reverts_local_edits(folder: Path) -> None:
     writer = Writer(folder)
     problems(writer, {"a.table": TABLE, "b.table": TABLE, "c.table": TABLE})
     (folder / "a.table").write_text(OTHER)
@@ -150,7 +150,7 @@ def test_writer_reverts_local_edits_and_leaves_removed_files_on_disk(folder: Pat
         ("-xP", "local/unix/alias_maps = hash:{0}/shared/a.table"),
     ],
 )
-def test_writes_are_refused_while_postfix_reads_privileged_maps_from_the_folder(
+def test_writer_refuses_a_folder_used_for_privileged_postfix_maps(
     folder: Path, tools: Path, option: str, line: str
 ) -> None:
     writer, settings = Writer(folder), tools / f"postconf{option}"
@@ -166,7 +166,7 @@ def test_writes_are_refused_while_postfix_reads_privileged_maps_from_the_folder(
     assert "cannot be checked" in problems(writer, {"a.table": OTHER})["a.table"]
 
 
-def test_host_without_postfix_writes_only_plain_files(folder: Path, tools: Path) -> None:
+def test_host_without_postfix_writes_only_txt_files(folder: Path, tools: Path) -> None:
     assert "install Postfix's package for that type" in problems(Writer(folder), {"a.pcre": TABLE})["a.pcre"]
     (tools / "postmap").unlink()
     (tools / "postconf").unlink()
@@ -177,7 +177,7 @@ def test_host_without_postfix_writes_only_plain_files(folder: Path, tools: Path)
     assert not (folder / "a.table").exists()
 
 
-def test_plain_files_need_no_main_cf(folder: Path, tools: Path) -> None:
+def test_txt_files_are_written_even_if_main_cf_is_missing(folder: Path, tools: Path) -> None:
     for name in ("postmap", "postconf"):
         fatal = f"{name}: fatal: open /etc/postfix/main.cf: No such file or directory"
         (tools / name).write_text(f"#!/bin/sh\necho {fatal} >&2; exit 1\n")

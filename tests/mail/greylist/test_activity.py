@@ -17,7 +17,7 @@ def mail(sender: str | bytes, client: str = "192.0.2.1") -> Mail:
     return Mail(client, None, sender, "ann@example.org", None)
 
 
-def test_rates_cover_only_complete_seconds_and_expire() -> None:
+def test_rates_include_only_recently_completed_seconds() -> None:
     activity = Activity(iter([10.1, 10.9, 12.5, 13.0, 13.5, 1000]).__next__)
     for verdict in (NEW, PASSED, NEW, NEW):
         activity.add(mail("a@example.net"), verdict)
@@ -27,7 +27,7 @@ def test_rates_cover_only_complete_seconds_and_expire() -> None:
     assert activity.counts() == {("defer", "new", False): 3, ("pass", "waited", False): 1}
 
 
-def test_sender_accepted_on_another_node_leaves_the_waiting_list_despite_clock_skew() -> None:
+def test_sender_accepted_on_another_node_is_not_listed_as_waiting() -> None:
     here, there = Activity(iter([5000, 5001, 5002, 5100]).__next__), Activity(iter([50, 100]).__next__)
     for sender in ("a@example.net", "b@example.net", "b@example.net"):
         here.add(mail(sender), NEW)
@@ -36,7 +36,7 @@ def test_sender_accepted_on_another_node_leaves_the_waiting_list_despite_clock_s
     assert (row["sender"], row["node"], row["age"], row["seconds_left"]) == ("b@example.net", "mx1", 98, 202)
 
 
-def test_sender_is_not_listed_as_waiting_after_its_pass_is_evicted() -> None:
+def test_accepted_sender_does_not_reappear_as_waiting_when_history_overflows() -> None:
     activity = Activity()
     activity.add(mail("a@example.net"), NEW)
     for sender in ["a@example.net", *["b@example.net"] * greylist_activity.ACTIVITY_PASSES]:

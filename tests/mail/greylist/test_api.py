@@ -74,9 +74,7 @@ def test_triplet_is_deferred_until_the_delay_has_elapsed(host: LocalHost, greyli
     assert ask(greylist, how, **MAIL) == Verdict(action="pass", reason="known")
 
 
-def test_retry_from_the_same_network_with_a_new_batv_tag_matches_the_triplet(
-    host: LocalHost, greylist: Greylist
-) -> None:
+def test_retry_with_equivalent_addresses_is_accepted(host: LocalHost, greylist: Greylist) -> None:
     greylist.check(client="192.0.2.7", sender="prvs=0001aaaaaa=a@Example.net", recipient="B@example.org")
     host.now += DELAY
     verdict = greylist.check(
@@ -86,7 +84,7 @@ def test_retry_from_the_same_network_with_a_new_batv_tag_matches_the_triplet(
 
 
 @pytest.mark.parametrize(("sender", "reason"), [("a@example.net", "known"), ("", "new"), ("<>", "new")])
-def test_mail_extends_the_record_lifetime_except_for_the_null_sender(
+def test_record_is_renewed_on_use_unless_the_sender_is_null(
     host: LocalHost, greylist: Greylist, sender: str, reason: str
 ) -> None:
     mail = {**MAIL, "sender": sender}
@@ -110,9 +108,7 @@ def test_invalid_addresses_are_rejected_before_anything_is_submitted(
 
 
 @CHECK_METHODS
-def test_repeated_check_in_a_transaction_gets_the_same_verdict_and_counts_once(
-    host: LocalHost, greylist: Greylist, how: str
-) -> None:
+def test_check_is_idempotent_within_an_smtp_transaction(host: LocalHost, greylist: Greylist, how: str) -> None:
     greylist.check(**MAIL)
     host.now += DELAY
     first = ask(greylist, how, **MAIL, instance="4711.1")
@@ -223,7 +219,7 @@ def test_blocking_check_on_the_tick_thread_is_rejected(host: LocalHost) -> None:
     assert host.proposals == 0
 
 
-def test_stored_degraded_triplets_are_bounded(
+def test_number_of_triplets_tracked_during_an_outage_is_limited(
     host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftcluster.mail.greylist.stages.degraded_counts.DEGRADED_KEPT", 10)
@@ -237,7 +233,7 @@ def test_stored_degraded_triplets_are_bounded(
 # --- `ack = early`, of earlier versions
 
 
-def test_legacy_setting_ack_early_is_accepted_and_behaves_like_commit(host: LocalHost, greylist: Greylist) -> None:
+def test_legacy_early_ack_setting_has_no_effect(host: LocalHost, greylist: Greylist) -> None:
     greylist.configure({"ack": "early"})
     assert greylist.settings().ack == "early"
     assert greylist.check(**MAIL).reason == "new"
@@ -247,7 +243,7 @@ def test_legacy_setting_ack_early_is_accepted_and_behaves_like_commit(host: Loca
     assert greylist.stats()["early"] == 0
 
 
-def test_check_with_the_legacy_answered_flag_counts_as_deferred(host: LocalHost, greylist: Greylist) -> None:
+def test_check_already_answered_by_an_older_node_counts_as_a_deferral(host: LocalHost, greylist: Greylist) -> None:
     """Nodes of earlier versions send such checks: the first pass, and its header, are left for the next attempt."""
     request = CheckRequest(host.id, b"node-1\0\0", SettingsRevision(0, {}), Mail(*MAIL_FIELDS), None)
     flags = request.command[HEAD.size - 1] | ANSWERED
@@ -347,7 +343,7 @@ def test_privacy_mode_does_not_replicate_addresses(host: LocalHost, greylist: Gr
 # --- explain and stats
 
 
-def test_explain_returns_the_rule_record_and_per_node_counters(host: LocalHost, greylist: Greylist) -> None:
+def test_explain_returns_the_details_of_a_decision(host: LocalHost, greylist: Greylist) -> None:
     before = host.tables["greylist"].image()
     assert greylist.explain(**MAIL)["rule"] == "new"
     assert host.tables["greylist"].image() == before

@@ -120,7 +120,7 @@ def test_header_is_added_for_only_one_recipient_per_message(host: BatchHost, gre
     assert [bool(each.header) for each in verdicts] == [True, False]
 
 
-def test_each_deferral_in_a_batch_has_its_own_text_and_delay(greylist: Greylist) -> None:
+def test_reply_text_and_delay_are_computed_per_mail(greylist: Greylist) -> None:
     greylist.configure({"text": "%r: %s"})
     mails = [mail("a"), mail("b", recipient="b@example.com"), mail("c", client_name="dsl-1.example.net")]
     verdicts = greylist.check_many(mails)
@@ -139,7 +139,7 @@ BAD = [
 
 
 @pytest.mark.parametrize(("bad", "subject"), BAD)
-def test_batch_with_an_invalid_mail_is_rejected_and_the_error_gives_the_index(
+def test_batch_error_gives_the_index_of_the_invalid_mail(
     greylist: Greylist, check: Check, bad: Any, subject: str
 ) -> None:
     with pytest.raises(Rejected, match=r"^mails\[2\]: ") as raised:
@@ -186,7 +186,7 @@ def test_non_exempt_mail_gets_a_degraded_verdict_during_an_outage(
     assert greylist.stats()["degraded"][policy] == 2
 
 
-def test_batch_after_an_outage_honors_a_delay_that_started_locally(host: BatchHost) -> None:
+def test_delay_does_not_restart_when_an_outage_ends(host: BatchHost) -> None:
     greylist = Greylist(host, MemoryRows())
     try:
         greylist.configure({"on_unavailable": "local"})
@@ -211,7 +211,7 @@ def test_every_mail_gets_a_verdict_when_the_node_hangs(
     assert verdicts[0].degraded
 
 
-def test_settings_change_within_a_batch_applies_to_the_remaining_mails(host: BatchHost, greylist: Greylist) -> None:
+def test_rest_of_a_batch_uses_newly_changed_settings(host: BatchHost, greylist: Greylist) -> None:
     host.between = lambda at: at or Greylist(host).configure({"delay": 600})
     verdicts = greylist.check_many([mail(name, instance=name) for name in "abc"])
     assert [(each.reason, each.seconds_left) for each in verdicts] == [("new", 180), ("new", 600), ("new", 600)]
@@ -251,15 +251,13 @@ def test_chained_submits_from_callbacks_do_not_overflow_the_stack(greylist: Grey
     assert reasons == ["role"] * 200
 
 
-def test_system_exit_in_the_callback_of_an_exempt_mail_reaches_the_caller(greylist: Greylist) -> None:
+def test_system_exit_in_a_synchronous_callback_reaches_the_caller(greylist: Greylist) -> None:
     exempt = {"client": "192.0.2.7", "sender": "", "recipient": "abuse@example.org"}
     with ThreadPoolExecutor(1) as threads:
         assert isinstance(threads.submit(greylist.submit, lambda *_: sys.exit(3), **exempt).exception(), SystemExit)
 
 
-def test_unreplicated_batch_over_the_queue_limit_gets_all_its_verdicts(
-    host: BatchHost, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_large_batch_completes_when_replication_is_disabled(host: BatchHost, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.mail.greylist.local.decisions.WAITING_MAX", 1)
     with closing(Greylist(host, MemoryRows())) as greylist:
         greylist.configure({"replicate": False})
@@ -275,9 +273,7 @@ def test_batch_is_processed_in_input_order(host: BatchHost, greylist: Greylist) 
     assert reasons(greylist.check_many([role, mail("a")])) == ["waited", "sender"]
 
 
-def test_exemption_configured_on_another_node_applies_after_the_cache_expires(
-    host: BatchHost, greylist: Greylist
-) -> None:
+def test_batch_honors_an_exemption_configured_on_another_node(host: BatchHost, greylist: Greylist) -> None:
     assert reasons(greylist.check_many([mail("a")])) == ["new"]
     Greylist(host).configure({"recipients": "opted-in"})
     eventually(lambda: greylist._settings.due)

@@ -121,9 +121,7 @@ def test_auto_allow_threshold_is_configurable(host: LocalHost, greylist: Greylis
     assert greylist.check(**mail(103)).reason == "client", "the first check after a change of settings knows it, too"
 
 
-def test_lowered_auto_allow_threshold_applies_at_the_clients_next_counted_pass(
-    host: LocalHost, greylist: Greylist
-) -> None:
+def test_client_can_be_auto_allowed_again_after_the_threshold_is_lowered(host: LocalHost, greylist: Greylist) -> None:
     accumulate_passes(greylist, host, 5)
     greylist.configure({"auto_allow": 10})
     assert greylist.check(**mail(100)).reason == "new", "so the node believes it no more"
@@ -133,7 +131,7 @@ def test_lowered_auto_allow_threshold_applies_at_the_clients_next_counted_pass(
     assert len(host.tables["greylist"].rows[ALLOWED]) == 1
 
 
-def test_greylist_entry_overrides_auto_allow(host: LocalHost, greylist: Greylist) -> None:
+def test_explicitly_greylisted_client_is_not_auto_allowed(host: LocalHost, greylist: Greylist) -> None:
     accumulate_passes(greylist, host, 5)
     greylist.lists.add("greylist", "client", "192.0.2.0/24")
     assert greylist.check(**mail(100)).reason == "new"
@@ -172,7 +170,7 @@ def test_explain_reports_a_pass_in_training_mode(greylist: Greylist) -> None:
     assert explanation["text"].endswith("in training it passes anyway")
 
 
-def test_auto_allow_works_in_privacy_mode_without_storing_the_network(host: LocalHost, greylist: Greylist) -> None:
+def test_privacy_mode_does_not_store_the_addresses_of_allowed_clients(host: LocalHost, greylist: Greylist) -> None:
     greylist.configure({"privacy": True})
     accumulate_passes(greylist, host, 5)
     assert greylist.check(**mail(100)).reason == "client"
@@ -181,7 +179,7 @@ def test_auto_allow_works_in_privacy_mode_without_storing_the_network(host: Loca
     assert greylist.check(**mail(101)).reason == "client"
 
 
-def test_other_nodes_pick_up_allowed_clients_and_drop_expired_ones(host: LocalHost, greylist: Greylist) -> None:
+def test_auto_allowed_client_is_accepted_by_other_nodes_until_it_expires(host: LocalHost, greylist: Greylist) -> None:
     other = Greylist(host)
     assert other.check(**mail(50, "198.51.100.1")).reason == "new"
     accumulate_passes(greylist, host, 5)
@@ -274,7 +272,7 @@ CLIENT = st.builds(
 
 
 @given(CLIENT)
-def test_client_record_round_trips_and_inspection_detects_corruption(client: ClientRecord) -> None:
+def test_inspection_detects_a_corrupt_client_record(client: ClientRecord) -> None:
     assert ClientRecord.unpack(client.pack()) == client
     inspect_client(client_key(NETWORK), client.pack())
     with pytest.raises(ValueError):

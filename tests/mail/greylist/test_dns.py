@@ -183,7 +183,7 @@ def test_hosts_in_one_spf_record_share_one_delay(
         assert [(each["deferred"], each["passed"]) for each in greylist.stats()["nodes"].values()] == [(3, 1)]
 
 
-def test_spf_pools_work_without_a_quorum(
+def test_hosts_in_one_spf_record_share_one_delay_without_a_quorum(
     server: NameServer, host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def propose(*_: Any, **__: Any) -> None:
@@ -210,7 +210,7 @@ def test_spf_pools_work_without_a_quorum(
         (POOL, "unknown", "bl.example"),
     ],
 )
-def test_spf_pass_does_not_exempt_or_pool_suspicious_clients(
+def test_suspicious_clients_are_greylisted_even_if_spf_passes(
     server: NameServer, host: LocalHost, greylist: Greylist, spf: str, terms: str, name: str, dnsbl: str
 ) -> None:
     greylist.configure({"spf": spf, "dnsbl": dnsbl})
@@ -221,9 +221,7 @@ def test_spf_pass_does_not_exempt_or_pool_suspicious_clients(
         host.now += DELAY
 
 
-def test_cloud_hosts_with_generated_names_are_pooled_by_spf(
-    server: NameServer, host: LocalHost, greylist: Greylist
-) -> None:
+def test_cloud_hosts_in_one_spf_record_share_one_delay(server: NameServer, host: LocalHost, greylist: Greylist) -> None:
     server.spf("shop.example", "ip4:192.0.2.7 ip4:198.51.100.7 -all")
     assert reason(greylist, client_name="ec2-192-0-2-7.eu-west-1.compute.amazonaws.com") == "new"
     host.now += DELAY
@@ -246,7 +244,7 @@ def test_late_dns_answer_is_used_for_the_retry(server: NameServer, host: LocalHo
 
 
 @pytest.mark.parametrize("mode", MODES, ids=str)
-def test_spf_exempt_mail_is_recorded_as_known_without_a_deferral(
+def test_triplet_is_remembered_after_an_spf_exemption(
     server: NameServer, host: LocalHost, greylist: Greylist, mode: dict[str, bool]
 ) -> None:
     greylist.configure({"spf": "exempt", **mode})
@@ -257,7 +255,7 @@ def test_spf_exempt_mail_is_recorded_as_known_without_a_deferral(
     assert not any(each["deferred"] for each in greylist.stats()["nodes"].values())
 
 
-def test_included_provider_ranges_are_exempt_but_the_domains_own_ranges_are_not(server: NameServer, ask: Ask) -> None:
+def test_spf_exempts_only_the_ranges_of_known_providers(server: NameServer, ask: Ask) -> None:
     server.spf("shop.example", "include:sendgrid.net ip4:198.51.100.0/24 -all")
     server.spf("sendgrid.net", "ip4:192.0.2.0/24 ~all")
     assert ask(client="198.51.100.1", sender="c@shop.example") == "new"
@@ -306,7 +304,7 @@ def test_spf_exempts_only_explicitly_listed_clients(
         {"sender": "a@xn--bcher-kva.example", "client": "2001:db8::1%eth0"},
     ],
 )
-def test_spf_handles_idn_null_sender_and_ipv6_forms(
+def test_spf_check_supports_idn_domains_null_senders_and_ipv6(
     server: NameServer, greylist: Greylist, mail: dict[str, Any]
 ) -> None:
     greylist.configure({"spf": "exempt"})
@@ -325,9 +323,7 @@ def test_unusual_addresses_are_greylisted_normally(host: LocalHost, ask: Ask, pa
     assert ask(**mail) == "waited"
 
 
-def test_greylist_entry_or_disabled_skip_spf_overrides_the_spf_exemption(
-    server: NameServer, greylist: Greylist
-) -> None:
+def test_spf_exemption_can_be_disabled_globally_or_per_sender(server: NameServer, greylist: Greylist) -> None:
     server.spf("shop.example", "ip4:192.0.2.7 -all")
     greylist.configure({"spf": "exempt"})
     greylist.lists.add("greylist", "sender", "c@shop.example")
@@ -362,7 +358,7 @@ def test_non_matching_sender_regex_does_not_affect_the_spf_check(
 
 
 @pytest.mark.parametrize("mode", MODES[:3], ids=str)
-def test_correspondent_that_fails_spf_is_deferred(
+def test_reply_to_outgoing_mail_is_deferred_if_it_fails_spf(
     server: NameServer, host: LocalHost, greylist: Greylist, ask: Ask, mode: dict[str, bool]
 ) -> None:
     greylist.configure(mode)
@@ -381,7 +377,7 @@ def test_correspondent_that_fails_spf_is_deferred(
 @pytest.mark.parametrize("mode", [*MODES[:2], {"pools": False}], ids=str)
 @pytest.mark.parametrize("terms", ["ip4:192.0.2.0/24 -all", "exists:%{i}.spf.shop.example -all"])
 @pytest.mark.parametrize("name", ["vaadcmhout01.cable.isp.example", "unknown"])
-def test_correspondent_that_passes_spf_is_exempt_regardless_of_client_name(
+def test_reply_to_outgoing_mail_is_accepted_if_it_passes_spf(
     server: NameServer, greylist: Greylist, mode: dict[str, bool], terms: str, name: str
 ) -> None:
     greylist.configure(mode)
@@ -462,7 +458,7 @@ def test_very_long_sender_can_still_pass_spf(server: NameServer, greylist: Greyl
     assert reason(greylist, sender=f"{LONG}@shop.example") == "spf"
 
 
-def test_spf_works_when_deprecation_warnings_are_errors(
+def test_spf_evaluation_triggers_no_deprecation_warning(
     server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     split = re.split
@@ -577,7 +573,7 @@ def test_broken_block_list_is_skipped_until_it_recovers(server: NameServer, grey
 
 
 @pytest.mark.parametrize("flaw", ["lists it", "refuses to answer"])
-def test_block_list_that_fails_only_the_loopback_probe_is_still_used(server: NameServer, flaw: str) -> None:
+def test_block_list_is_used_despite_a_wrong_answer_for_localhost(server: NameServer, flaw: str) -> None:
     for entry in ("2.0.0.127", "1.0.0.127"):
         server.add(f"{entry}.own.example", "A", "127.0.0.2")
     if flaw == "refuses to answer":
@@ -624,7 +620,7 @@ def test_accepted_mail_causes_no_dns_queries(server: NameServer, host: LocalHost
     assert len(server.asked) == 2
 
 
-def test_cached_spf_pool_needs_no_lookup_or_second_command(
+def test_cached_spf_result_is_used_without_a_dns_lookup(
     server: NameServer, host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server.spf("shop.example", POOL)
@@ -655,7 +651,7 @@ def test_deferred_mail_is_serialized_again_only_if_spf_passes(
     assert packed == [*senders, "a@shop.example"]
 
 
-def test_mails_awaiting_one_dns_answer_resume_as_a_batch_without_blocking_others(
+def test_mails_waiting_for_the_same_dns_answer_resume_together(
     server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     repetitions = []
@@ -746,7 +742,7 @@ def test_dns_cache_deduplicates_queries_and_is_bounded(server: NameServer, monke
     assert server.asked == list("abcb")
 
 
-def test_shared_query_spawns_no_task_and_survives_canceled_callers(server: NameServer) -> None:
+def test_canceling_one_caller_does_not_cancel_a_shared_query(server: NameServer) -> None:
     server.add("a.example", "A", "192.0.2.1")
     server.awake.clear()
     resolver = CachingResolver(Nameservers.of(server.address))
@@ -927,7 +923,7 @@ def test_stray_datagrams_are_ignored(server: NameServer, greylist: Greylist) -> 
     assert server.asked == ["shop.example"]
 
 
-def test_refused_response_without_a_question_section_counts_as_a_reply() -> None:
+def test_header_only_refusal_is_recognized_as_a_dns_reply() -> None:
     question = wire.to_question(b"id", "shop.example", "TXT")
     refusal = b"id\x81\x05" + bytes(8)
     assert wire.is_reply(question, refusal)

@@ -29,7 +29,7 @@ def firms(numbers: range) -> set[str]:
     return {rf"/^mail\d+\.firm{number}\.(com|net)$/" for number in numbers}
 
 
-def test_every_match_contains_the_required_literals() -> None:
+def test_literals_extracted_from_a_regex_appear_in_every_match() -> None:
     draw = random.Random(SEED)
     tried = 0
     for _ in range(4_000):
@@ -45,7 +45,7 @@ def test_every_match_contains_the_required_literals() -> None:
     assert tried > 1_000
 
 
-def test_incrementally_updated_regex_set_agrees_with_individual_regexes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_regex_set_stays_correct_after_incremental_updates(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(expressions, "_AUTOMATON_STEPS", 4 * expressions._LEAST_STEPS)
     draw = random.Random(SEED)
     pool = sorted(firms(range(20)) | {f"/m{number}\\./" for number in range(20)} | {"/(/"})
@@ -61,7 +61,7 @@ def test_incrementally_updated_regex_set_agrees_with_individual_regexes(monkeypa
             assert wanted.intersection(compiled.matching(text)) == wanted & matches[text]
 
 
-def test_update_reuses_compiled_automata_and_matching_skips_irrelevant_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_updating_a_regex_set_compiles_only_new_patterns(monkeypatch: pytest.MonkeyPatch) -> None:
     patterns = firms(range(3_000))
     first = ExpressionSet(patterns)
     assert len(first.automata) == 3

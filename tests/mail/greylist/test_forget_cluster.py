@@ -27,7 +27,7 @@ def small_steps(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("at_leader", [True, False])
-def test_forget_is_throttled_to_the_slowest_member(tmp_path, monkeypatch, at_leader):
+def test_record_deletion_waits_for_the_slowest_member(tmp_path, monkeypatch, at_leader):
     with Cluster(tmp_path, 3) as cluster:
         leader = cluster.nodes[cluster.leader()]
         follower, slow = (each for each in cluster.nodes.values() if each is not leader)
@@ -62,7 +62,7 @@ def test_forget_is_throttled_to_the_slowest_member(tmp_path, monkeypatch, at_lea
         assert len(steps) > STEPS_UNDER_WAY
 
 
-def test_forget_uses_one_deadline_for_all_waits_on_peers(tmp_path):
+def test_record_deletion_has_one_overall_deadline(tmp_path):
     with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes[cluster.leader()]
         node.greylist.check_many(MAILS[:50])
@@ -72,7 +72,7 @@ def test_forget_uses_one_deadline_for_all_waits_on_peers(tmp_path):
         assert 100 > deadlines[0] > deadlines[-1]
 
 
-def test_forget_is_throttled_on_a_slow_disk_while_mail_is_arriving(tmp_path, monkeypatch):
+def test_record_deletion_yields_to_incoming_mail_on_a_slow_disk(tmp_path, monkeypatch):
     monkeypatch.setattr(records_api, "ROUND_SECONDS", 0)
     with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes[cluster.leader()]

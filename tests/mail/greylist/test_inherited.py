@@ -55,7 +55,7 @@ def test_mail_from_a_domain_imported_from_sqlgrey_is_accepted(tmp_path: Path, re
         eventually(lambda: greylist.check(sender="b@example.net", **mail).reason == "known", what="it has a record")
 
 
-def test_imported_record_lookups_run_in_chunks_and_finish_on_close() -> None:
+def test_imported_records_are_looked_up_in_chunks() -> None:
     soon: list[Callable[[], None]] = []
     answered: list[int] = []
     turns: list[int] = []
@@ -84,7 +84,7 @@ def test_imported_record_lookups_run_in_chunks_and_finish_on_close() -> None:
     assert soon == []
 
 
-def test_lookups_stop_after_the_imported_key_scheme_expires() -> None:
+def test_imported_records_are_not_looked_up_after_the_migration_period() -> None:
     soon: list[Callable[[], None]] = []
     host = LocalHost([GreylistMachine(), ListsMachine()])
     greylist = Greylist(host, call_soon=soon.append)
@@ -98,7 +98,7 @@ def test_lookups_stop_after_the_imported_key_scheme_expires() -> None:
     assert soon == []
 
 
-def test_check_and_explain_agree_after_the_imported_key_scheme_expires() -> None:
+def test_imported_sender_is_treated_as_new_after_the_migration_period() -> None:
     host = LocalHost([GreylistMachine(), ListsMachine()])
     greylist = Greylist(host)
     mail = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}

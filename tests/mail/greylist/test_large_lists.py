@@ -57,7 +57,7 @@ def reason(caller: Any, client_name: str, **fields: Any) -> str:
     return "degraded" if verdict.degraded else verdict.reason
 
 
-def test_checks_continue_during_list_compilation_and_see_completed_changes(tmp_path: Path) -> None:
+def test_compiling_a_large_list_does_not_block_checks(tmp_path: Path) -> None:
     with Cluster(1, replay=False) as cluster, ThreadPoolExecutor(1) as administrator:
         node, worker = cluster[0], cluster.worker(0)
         lists = node.greylist.lists
@@ -87,7 +87,7 @@ def test_checks_continue_during_list_compilation_and_see_completed_changes(tmp_p
         assert reason(worker, "mail1.first7.com") == "new"
 
 
-def test_restarted_node_gives_degraded_verdicts_until_its_lists_are_compiled(tmp_path: Path) -> None:
+def test_restarted_node_is_degraded_until_its_lists_are_compiled(tmp_path: Path) -> None:
     with Cluster(1, replay=False) as cluster:
         cluster[0].greylist.lists.load(firms(tmp_path, "first"))
         cluster.stop(0)
@@ -111,7 +111,7 @@ def test_arbiter_indexes_the_lists_lazily(tmp_path: Path) -> None:
         assert reason(arbiter, "mail1.first7.com", deadline=PATIENCE_SECONDS) == "allowed"
 
 
-def test_member_uses_its_previous_lists_during_compilation_unless_they_are_stale(tmp_path: Path) -> None:
+def test_previous_lists_are_used_during_compilation_unless_stale(tmp_path: Path) -> None:
     with Cluster(3, replay=False) as cluster:
         lists, member = cluster[0].greylist.lists, cluster[2]
         lists.add("allow", "client-name", "/partner/")  # This enables the feature while all members are there.

@@ -127,7 +127,7 @@ def test_fast_network_parsing_agrees_with_ipaddress(address: IPv4Address | IPv6A
 
 
 @given(st.lists(PIECES | st.characters(codec="utf-8", exclude_characters="\n")).map("".join), st.sampled_from(ABOUT))
-def test_arbitrary_line_is_ignored_normalized_or_reported(line: str, about: str) -> None:
+def test_parser_never_silently_drops_an_entry(line: str, about: str) -> None:
     entries, skipped = parse(line, about, "allow")
     assert len(entries) + len(skipped) == 1 or not line[:1].isalnum()
     assert all(to_pattern(kind, pattern) == pattern for _, kind, pattern in entries)
@@ -154,7 +154,7 @@ def test_required_suffix_prefilter_has_no_false_negatives(expression: str, match
     assert all(ExpressionSet([expression]).may_match(matching[at:]) for at in range(len(matching) + 1))
 
 
-def test_import_adds_entries_and_removes_them_only_with_sync(host: LocalHost, lists: GreylistLists, file: Path) -> None:
+def test_import_removes_entries_only_with_the_sync_option(host: LocalHost, lists: GreylistLists, file: Path) -> None:
     def counts(**how: Any) -> list[int]:
         report = lists.load(file, **how)
         return [report[what] for what in ("added", "changed", "removed", "kept", "revision")]

@@ -17,7 +17,7 @@ from tests.support.served import program
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
-def test_imported_list_file_is_replicated_watched_and_persisted(tmp_path: Path) -> None:
+def test_list_file_changes_reach_other_nodes(tmp_path: Path) -> None:
     def run(*arguments: str) -> str:
         result = CliRunner().invoke(main, [*lists, *arguments])
         assert result.exit_code == 0, result.output

@@ -35,7 +35,7 @@ def reported_and_parsed(text, effect="allow"):
 @pytest.mark.slow
 @settings(max_examples=1500)
 @given(st.data(), st.sampled_from(PATTERNS), st.sampled_from(list(MEANINGS)), st.sampled_from(["allow", "greylist"]))
-def test_csv_row_is_parsed_correctly_or_reported(data, pattern, meant, default):
+def test_csv_row_is_never_silently_misread(data, pattern, meant, default):
     notes = data.draw(st.lists(st.sampled_from(NOTES), max_size=2))
     others = data.draw(st.permutations([data.draw(st.sampled_from(MEANINGS[meant])), *notes]))
     before = data.draw(st.sampled_from([[], [], [], ["1"], ["Acme"], ["OK"]]))
@@ -123,7 +123,7 @@ def test_address_that_contains_a_comma_gets_a_warning(line):
     assert ["comma" in each.why for each in warnings] == [True]
 
 
-def test_comma_in_a_pattern_or_before_an_action_does_not_start_a_comment():
+def test_comma_does_not_always_start_a_comment():
     assert reported_and_parsed("a.example, check_greylist")[1] == {"a.example": "greylist"}
     assert reported_and_parsed("/a/,b/")[1] == {"/a/,b/": "allow"}
 
@@ -140,5 +140,5 @@ def test_row_with_yes_or_no_instead_of_an_action_is_loaded_with_a_warning(cells,
 
 
 @pytest.mark.parametrize("line", ["a.example,OK,yes", "a.example,no retries", "a.example\tOK\t1", "a.example # no"])
-def test_yes_or_no_beside_an_action_or_in_a_comment_is_accepted(line):
+def test_harmless_yes_or_no_in_a_row_causes_no_warning(line):
     assert reported_and_parsed(line) == ([], {"a.example": "allow"})

@@ -146,7 +146,7 @@ def test_every_entry_kind_supports_allow_and_greylist(
 
 
 @pytest.mark.parametrize("how", ["check", "acheck", "submit"])
-def test_lists_apply_to_sync_async_and_callback_checks(host: LocalHost, greylist: Greylist, how: str) -> None:
+def test_sync_async_and_callback_checks_accept_allowlisted_mail(host: LocalHost, greylist: Greylist, how: str) -> None:
     greylist.lists.add("allow", "sender-domain", "example.net")
     before = host.proposals
     if how == "submit":
@@ -192,7 +192,7 @@ def test_recipients_can_opt_in_to_or_out_of_greylisting(greylist: Greylist) -> N
         greylist.lists.add("opt-out", "sender", "a@example.net")
 
 
-def test_opt_out_for_a_local_part_applies_to_every_domain(greylist: Greylist) -> None:
+def test_local_part_can_be_opted_out_across_all_domains(greylist: Greylist) -> None:
     greylist.lists.add("opt-out", "recipient", "Hotline@")
     greylist.lists.add("opt-in", "recipient-domain", "example.org")
     greylist.lists.add("opt-in", "recipient", "hotline@example.com")
@@ -203,7 +203,7 @@ def test_opt_out_for_a_local_part_applies_to_every_domain(greylist: Greylist) ->
 
 
 @pytest.mark.parametrize("client", ["192.0.2.7", "2001:db8::7"])
-def test_greylist_entry_for_unknown_names_overrides_a_wildcard_allow(greylist: Greylist, client: str) -> None:
+def test_unnamed_clients_can_be_greylisted_while_all_others_are_allowed(greylist: Greylist, client: str) -> None:
     greylist.lists.add("allow", "client", "*")
     greylist.lists.add("greylist", "client-name", "unknown")
     assert reason(greylist, client=client) == "allowed"
@@ -258,13 +258,13 @@ def test_spf_exemption_can_be_disabled(greylist: Greylist) -> None:
     assert reason(greylist, spf_pass=True) == "waits"
 
 
-def test_lists_apply_without_a_quorum(host: LocalHost, greylist: Greylist) -> None:
+def test_allowlist_does_not_need_a_quorum(host: LocalHost, greylist: Greylist) -> None:
     greylist.lists.add("allow", "client", "192.0.2.7")
     host.failure = Unavailable("no quorum")
     assert greylist.check(**MAIL).degraded is False
 
 
-def test_list_change_from_another_node_takes_effect_once_applied(host: LocalHost, greylist: Greylist) -> None:
+def test_list_change_takes_effect_on_other_nodes(host: LocalHost, greylist: Greylist) -> None:
     other = Greylist(host)
     assert reason(other) == "waits"
     greylist.lists.add("allow", "client", "192.0.2.7")
@@ -395,7 +395,7 @@ def test_entries_normalized_by_an_older_release_can_be_removed(
 # --- `lists.test`: the deciding entry, and why the others do not apply
 
 
-def test_testing_the_lists_reports_the_deciding_entry_and_explains_the_others(greylist: Greylist) -> None:
+def test_list_diagnostics_explain_why_each_entry_was_used_or_ignored(greylist: Greylist) -> None:
     greylist.lists.add("allow", "client", "192.0.2.0/24")
     greylist.lists.add("allow", "client", "192.0.2.7")
     greylist.lists.add("greylist", "sender-domain", "example.net")
@@ -449,7 +449,7 @@ def entries(draw: st.DrawFn) -> list[ListEntry]:
 
 @pytest.mark.slow
 @given(entries(), CLIENTS, st.one_of(st.just(""), DOMAINS), st.one_of(st.just(""), ADDRESSES), ADDRESSES, st.booleans())
-def test_index_lookup_and_explanation_select_the_same_list_entry(
+def test_explanation_names_the_entry_that_decided_the_lookup(
     kept: list[ListEntry], client: str, name: str, sender: str, recipient: str, opted_in_only: bool
 ) -> None:
     question = ListQuery(client, name, normal_sender(sender), normal_recipient(recipient))

@@ -184,7 +184,7 @@ def test_records_expire_on_a_node_started_without_a_quorum() -> None:
 
 
 @pytest.mark.parametrize("wall_error", CLOCK_ERRORS)
-def test_client_allowed_under_a_wrong_clock_is_kept_and_expires_normally(wall_error: int) -> None:
+def test_wrong_clock_does_not_change_when_an_allowed_client_expires(wall_error: int) -> None:
     with restarting_node(replicate=False, auto_allow=1) as node:
         node.set_wall_clock(wall_error)
         node.restart_alone(50 * DAY)
@@ -197,7 +197,7 @@ def test_client_allowed_under_a_wrong_clock_is_kept_and_expires_normally(wall_er
         assert node.check("cleo").reason == "new"
 
 
-def test_list_entry_expired_by_a_wrong_clock_applies_again_when_quorum_returns() -> None:
+def test_prematurely_expired_list_entry_is_restored_when_quorum_returns() -> None:
     with restarting_node() as node:
         node.greylist.lists.add("allow", "sender-domain", "anna.example", lifetime=DAY)
         node.set_wall_clock(2 * DAY)

@@ -61,7 +61,7 @@ def summary(verdict: Verdict) -> tuple[str, str, bool]:
     return verdict.action, verdict.reason, verdict.degraded
 
 
-def test_local_decisions_follow_the_same_rules_and_are_marked_degraded(node: Node) -> None:
+def test_node_without_a_quorum_keeps_greylisting_in_degraded_mode(node: Node) -> None:
     node.host.failure = NO_QUORUM
     began = node.host.now
     first = node.check()
@@ -124,7 +124,7 @@ def test_local_decisions_use_replicated_records(node: Node) -> None:
     assert record.counters == ((b"node-1\0\0", 1, 0), (b"node-1*\0", 0, 1))
 
 
-def test_delay_started_locally_continues_after_the_merge(node: Node) -> None:
+def test_delay_started_during_an_outage_continues_after_recovery(node: Node) -> None:
     node.host.failure = NO_QUORUM
     node.check()
     node.host.now += DELAY - 1000
@@ -300,7 +300,7 @@ def test_privacy_mode_stores_no_addresses_in_local_records(node: Node) -> None:
     assert summary(node.check()) == ("defer", "early", False)
 
 
-def test_training_mode_applies_to_local_decisions(node: Node) -> None:
+def test_training_mode_accepts_new_senders_during_an_outage(node: Node) -> None:
     node.greylist.configure({"training": True})
     node.host.failure = NO_QUORUM
     verdict = node.check()

@@ -144,9 +144,7 @@ def test_reimport_does_not_restore_a_forgotten_sender(site: ImportTarget, name: 
 
 
 @pytest.mark.parametrize(("name", "reason"), [("postgrey.txt", "client"), ("postgrey-privacy.txt", "inherited")])
-def test_imported_client_exemption_applies_unless_a_greylist_entry_matches(
-    site: ImportTarget, name: str, reason: str
-) -> None:
+def test_greylist_entry_overrides_an_imported_client_exemption(site: ImportTarget, name: str, reason: str) -> None:
     site.move(name, "--auto-whitelist-clients=1", keep_settings=True)
     for client in ("192.0.2.7", "2001:db8:0:1::25"):
         assert site.reason(client, "new@example.com", "box@example.org") == reason
@@ -155,7 +153,7 @@ def test_imported_client_exemption_applies_unless_a_greylist_entry_matches(
 
 
 @pytest.mark.parametrize("name", ["postgrey.txt", "sqlgrey-mysql.sql"])
-def test_dry_run_matches_the_import_and_reimport_is_idempotent(site: ImportTarget, name: str) -> None:
+def test_dry_run_reports_the_same_result_as_a_real_import(site: ImportTarget, name: str) -> None:
     site.file("whitelist_clients", "partner.example\n")
     dry = site.move(name, dry_run=True)
     assert site.host.proposals == 0
@@ -329,7 +327,7 @@ def test_berkeley_db_dump_parser_decodes_arbitrary_bytes(key: bytes) -> None:
     assert list(berkeley_db.from_dump(text.splitlines(True), lambda what, _: pytest.fail(what))) == [(key, b"1")]
 
 
-def test_csv_import_reads_status_and_serial_dates_and_ignores_unknown_columns(site: ImportTarget) -> None:
+def test_csv_import_parses_status_values_and_spreadsheet_dates(site: ImportTarget) -> None:
     days = int(NOW / 86_400) + 25_569 - 5
     rows = [
         "client;sender;recipient;status;last;score",
@@ -360,7 +358,7 @@ def test_dry_run_does_not_report_whitelists_as_copied(site: ImportTarget) -> Non
 
 
 @pytest.mark.parametrize(("days", "is_taken"), [(365, True), (3, False)])
-def test_rspamd_expiry_is_reported_and_adopted_only_if_longer(site: ImportTarget, days: int, is_taken: bool) -> None:
+def test_rspamd_import_never_shortens_the_record_lifetime(site: ImportTarget, days: int, is_taken: bool) -> None:
     found = site.move("rspamd.rdb", f"expire = {days}d;")
     assert {each["setting"]: each["there"] for each in found["settings"]}["life"] == days * DAY
     assert (site.greylist.settings().life == days * DAY) == is_taken
@@ -449,9 +447,7 @@ def test_oversized_sources_are_rejected(site: ImportTarget, predecessor: str, mo
     assert site.host.proposals == 0
 
 
-def test_import_reads_from_a_pipe_and_limits_reported_invalid_rows(
-    site: ImportTarget, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_import_reports_a_limited_number_of_invalid_rows(site: ImportTarget, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inventory, "MOVE_IN_SKIPPED", 3)
     reading, writing = os.pipe()
     os.write(writing, gzip.compress(b"192.0.2.7,a@b,c@d\n" * 2 + b"wrong\n" * 10))
@@ -476,7 +472,7 @@ def test_import_aborts_without_changes_when_the_temp_directory_is_full(
     assert "TMPDIR" in caught.value.remedy
 
 
-def test_suggested_import_command_keeps_another_hosts_whitelist_entries(site: ImportTarget) -> None:
+def test_suggested_import_command_keeps_existing_whitelist_entries(site: ImportTarget) -> None:
     site.file("whitelist_clients.local", "two.example")
     site.move("postgrey.txt")
     site.file("whitelist_clients.local", "one.example")

@@ -59,7 +59,7 @@ def test_host_names_are_pooled_by_registered_domain() -> None:
     ]
 
 
-def test_generic_host_names_have_no_pool() -> None:
+def test_generic_host_names_are_not_grouped_by_domain() -> None:
     assert [name for name in GENERIC_NAMES if pool_of(name, CLIENT) or not is_generic_name(name, CLIENT)] == []
     assert is_generic_name("c27.town.isp.example", "192.0.2.7")
     assert not any(pool_of(name, CLIENT) for name in (None, "", "unknown", "co.uk", "a..b", CLIENT, "\udc80.example"))

@@ -114,7 +114,7 @@ def explain(site: OutageHost, number: int) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("setting", ["pass", "defer", "local"])
-def test_explain_matches_check_and_mentions_the_outage(site: OutageHost, setting: str) -> None:
+def test_explain_predicts_the_verdict_during_an_outage(site: OutageHost, setting: str) -> None:
     site.greylist.configure({"on_unavailable": setting})
     site.check(0)
     site.now += 200_000
@@ -200,7 +200,7 @@ def test_suspended_node_reports_an_outage() -> None:
     assert watch.current is None
 
 
-def test_outage_state_tracks_leader_contact_and_peer_links() -> None:
+def test_outage_is_reported_while_there_is_no_working_leader() -> None:
     election, linked = SimpleNamespace(leader_heard_at=10.0), {"b", "learner"}
     replica = follower(election, linked)
     watch = OutageWatch(0.0)

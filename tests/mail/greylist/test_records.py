@@ -179,9 +179,7 @@ def test_forgetting_a_client_revokes_auto_allow(host: LocalHost, greylist: Greyl
     assert not host.tables["greylist"].rows[CLIENTS]
 
 
-def test_deletion_sweep_runs_in_bounded_steps_and_finishes_in_the_background(
-    host: LocalHost, greylist: Greylist
-) -> None:
+def test_large_deletion_finishes_in_the_background(host: LocalHost, greylist: Greylist) -> None:
     for start in range(0, 3_000, 500):
         commands = [["merge", [[key_of(t.pack()), 0, packed_record(host.now, t)]]] for t in triplets(start, 500)]
         host.entry("greylist", commands)
@@ -265,7 +263,7 @@ def test_tombstones_are_bounded_and_expire(
     assert len(host.tables["greylist"].rows[FORGOTTEN]) == 2
 
 
-def test_privacy_mode_allows_forgetting_by_triplet_but_not_by_pattern(host: LocalHost, greylist: Greylist) -> None:
+def test_deleting_by_pattern_is_rejected_in_privacy_mode(host: LocalHost, greylist: Greylist) -> None:
     greylist.configure({"privacy": True})
     greylist.check(**MAIL)
     host.now += 1
@@ -649,7 +647,7 @@ def test_record_merge_is_commutative_associative_and_idempotent(
 @pytest.mark.slow
 @settings(deadline=None)
 @given(CHECKED, FORGETS, COPIES)
-def test_merge_preserves_live_records_and_does_not_restore_forgotten_or_expired_ones(
+def test_merge_neither_loses_nor_resurrects_records(
     checks: list[tuple[int, int]], forgets: list[tuple[Any, int]], copies: list[Any]
 ) -> None:
     host = host_with_history(checks, forgets)
@@ -692,7 +690,7 @@ def test_forgetting_and_merging_commute(host: LocalHost) -> None:
         assert sorted(live_records(there)) == sorted(key_of(t.pack()) for t in triplets(0, 3) if t != triplets(1, 1)[0])
 
 
-def test_merge_drops_copies_older_than_the_record_lifetime(host: LocalHost) -> None:
+def test_merge_drops_stale_incoming_records(host: LocalHost) -> None:
     (triplet,) = triplets(0, 1)
     row = packed_record(host.now - 2 * LIFE, triplet, host.now, True)
     assert host.propose("greylist", ["merge", [[key_of(triplet.pack()), host.now - LIFE, row]]]) == [0, 1, 0]
@@ -745,7 +743,7 @@ ADDRESSES = st.lists(PIECES, min_size=1, max_size=6).map(b"".join)
 
 
 @given(ADDRESSES, ADDRESSES)
-def test_selection_prefilter_has_no_false_negatives(sender, recipient):
+def test_prefilter_never_skips_a_matching_record(sender, recipient):
     """`forget` uses this prefilter too, and must delete the same records as a node that decodes every row."""
     packed = Triplet(b"192.0.2.0/24", sender, recipient).pack()
     rows = [(b"key", packed)]
@@ -769,7 +767,7 @@ def test_pagination_with_a_scan_limit_returns_the_same_records(host, greylist, m
     assert [each for page in pages for each in page["records"]] == whole != []
 
 
-def test_incremental_forget_advances_only_when_iterated(host, greylist, monkeypatch):
+def test_deletion_iterator_deletes_records_lazily(host, greylist, monkeypatch):
     add_records(host, greylist)
     host.now += 1
     domain = greylist.records.show()["records"][0]["recipient"].rpartition("@")[2]

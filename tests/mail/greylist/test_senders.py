@@ -92,7 +92,7 @@ def test_hosts_in_a_sender_pool_share_one_delay(site: ExplainedGreylist) -> None
 
 
 @MODES
-def test_explain_shows_the_first_attempt_for_a_retry_from_the_same_pool(site: ExplainedGreylist) -> None:
+def test_explain_shows_an_earlier_attempt_from_the_same_sender_pool(site: ExplainedGreylist) -> None:
     site.ask(*pool(1))
     first = site.host.now
     site.host.now += DELAY
@@ -114,7 +114,7 @@ def test_clients_with_generic_names_are_not_pooled(site: ExplainedGreylist, name
 
 
 @MODES
-def test_retry_from_a_pool_counts_as_new_after_the_window_or_with_pooling_disabled(site: ExplainedGreylist) -> None:
+def test_retry_from_another_host_is_deferred_if_too_late_or_pooling_is_off(site: ExplainedGreylist) -> None:
     site.ask(*pool(1))
     site.host.now += WINDOW
     assert site.ask(*pool(2)) == "new"
@@ -153,7 +153,7 @@ def test_client_that_may_be_a_mail_server_gets_the_normal_delay(site: ExplainedG
     ],
     indirect=["site"],
 )
-def test_residential_delay_follows_the_settings(site: ExplainedGreylist, seconds: int) -> None:
+def test_delay_for_residential_clients_is_configurable(site: ExplainedGreylist, seconds: int) -> None:
     verdict = site.greylist.check(client="192.0.2.7", client_name=ACCESS_LINE_NAME, sender=ANNA, recipient=BOX)
     assert (verdict.reason, verdict.seconds_left) == ("new", seconds)
 
@@ -167,7 +167,7 @@ def test_residential_client_gets_the_normal_delay_until_the_feature_is_enabled(s
     assert site.ask(name=ACCESS_LINE_NAME) == "known"
 
 
-def test_check_resubmitted_with_a_sender_pool_is_counted_once(site: ExplainedGreylist) -> None:
+def test_resubmitted_check_is_counted_once(site: ExplainedGreylist) -> None:
     for client, passes in ("192.0.2.7", check.DEFERRED), ("198.51.100.7", check.PASSED):
         assert site.ask(client) == "new"
         again = command(Mail(client, None, ANNA, BOX, None, pool="example.net"))
@@ -178,7 +178,7 @@ def test_check_resubmitted_with_a_sender_pool_is_counted_once(site: ExplainedGre
     assert site.greylist.explain(client, ANNA, BOX)["seen_by"] == [{"node": "node-1", "deferred": 0, "passed": 1}]
 
 
-def test_pool_retry_accepted_during_an_outage_is_merged_into_cluster_state(site: ExplainedGreylist) -> None:
+def test_retry_from_another_host_during_an_outage_is_remembered(site: ExplainedGreylist) -> None:
     site.greylist.configure({"on_unavailable": "local"})
     site.ask(*pool(1))
     site.host.failure = Unavailable("no quorum")
@@ -189,7 +189,7 @@ def test_pool_retry_accepted_during_an_outage_is_merged_into_cluster_state(site:
     assert (site.ask(*pool(3)), site.ask(*pool(4), to="cc@example.org")) == ("known", "sender")
 
 
-def test_triplet_that_predates_aliases_is_accepted_from_other_hosts_in_the_pool(site: ExplainedGreylist) -> None:
+def test_old_triplet_is_shared_with_its_sender_pool_after_an_upgrade(site: ExplainedGreylist) -> None:
     site.facts.delete("facts", b"enabled")
     site.wait_out(*pool(1))
     with pytest.raises(Rejected, match="malformed check"):
@@ -227,7 +227,7 @@ def test_client_stays_allowed_after_a_change_of_prefix_length(site: ExplainedGre
 @pytest.mark.parametrize(
     ("choice", "reasons"), [("address", ["sender", "new"]), ("domain", ["sender", "sender"]), ("none", ["new", "new"])]
 )
-def test_known_senders_setting_extends_a_pass_to_the_address_or_domain(
+def test_known_senders_can_be_recognized_by_address_or_domain(
     site: ExplainedGreylist, choice: str, reasons: list[str]
 ) -> None:
     site.greylist.configure({"known_senders": choice})
@@ -237,7 +237,7 @@ def test_known_senders_setting_extends_a_pass_to_the_address_or_domain(
 
 
 @pytest.mark.parametrize("name", ["unknown", "dsl7.isp.example"])
-def test_suspicious_client_needs_spf_for_sender_based_exemptions(site: ExplainedGreylist, name: str) -> None:
+def test_known_sender_from_a_suspicious_client_must_pass_spf(site: ExplainedGreylist, name: str) -> None:
     site.greylist.correspondents.add([(BOX, ANNA)])
     assert site.ask(name=name, to="cc@example.org") == "new"
     site.host.now += LONG
@@ -253,7 +253,7 @@ def test_null_sender_never_becomes_a_known_sender(site: ExplainedGreylist) -> No
 
 
 @MODES
-def test_sender_with_changing_identifiers_passes_only_after_one_real_retry(site: ExplainedGreylist) -> None:
+def test_sender_with_per_message_addresses_must_retry_once(site: ExplainedGreylist) -> None:
     sender = "0100018f2a7b3c4{}-000000@service.example".format
     assert site.ask(sender=sender("a")) == "new"
     site.host.now += DELAY
@@ -293,7 +293,7 @@ def test_records_are_listed_and_forgotten_by_unicode_or_punycode_domain(site: Ex
 
 
 @MODES
-def test_correspondent_passes_from_any_client_until_it_expires(site: ExplainedGreylist) -> None:
+def test_replies_are_accepted_from_any_client_for_a_limited_time(site: ExplainedGreylist) -> None:
     assert site.ask() == "new"
     assert site.greylist.correspondents.add([("prvs=1234abcdef=Box+shop@example.org", "Anna@Example.net")]) == 1
     assert (
@@ -304,7 +304,7 @@ def test_correspondent_passes_from_any_client_until_it_expires(site: ExplainedGr
     assert site.ask() == "new"
 
 
-def test_bounces_and_internal_mail_create_no_correspondent(site: ExplainedGreylist) -> None:
+def test_bounces_and_internal_mail_do_not_allowlist_their_recipients(site: ExplainedGreylist) -> None:
     add = site.greylist.correspondents.add
     assert add([("", ANNA), ("root", ANNA), (BOX, BOX), (BOX, "cc@example.org"), (BOX, "a\0@b"), (BOX, "")]) == 0
     with pytest.raises(Rejected, match="sender, recipient"):
@@ -314,7 +314,7 @@ def test_bounces_and_internal_mail_create_no_correspondent(site: ExplainedGreyli
         add([(BOX, ANNA)])
 
 
-def test_greylist_entry_disables_sender_exemptions_but_not_pooling(site: ExplainedGreylist) -> None:
+def test_explicitly_greylisted_sender_gets_no_automatic_exemption(site: ExplainedGreylist) -> None:
     site.greylist.lists.add("greylist", "sender", ANNA)
     site.greylist.correspondents.add([(BOX, ANNA)])
     assert site.ask(*pool(1)) == "new"
@@ -324,7 +324,7 @@ def test_greylist_entry_disables_sender_exemptions_but_not_pooling(site: Explain
 
 @pytest.mark.parametrize("site", [{}, {"replicate": False}], indirect=True)
 @pytest.mark.parametrize("more", [{}, {"client": pool(1)[0], "recipient": BOX}])
-def test_forgotten_sender_is_not_accepted_via_an_alias(site: ExplainedGreylist, more: dict[str, Any]) -> None:
+def test_deleting_a_sender_revokes_its_automatic_exemptions(site: ExplainedGreylist, more: dict[str, Any]) -> None:
     site.wait_out(*pool(1))
     site.ask(*pool(2))
     site.greylist.correspondents.add([(BOX, ANNA)])
@@ -334,7 +334,7 @@ def test_forgotten_sender_is_not_accepted_via_an_alias(site: ExplainedGreylist, 
     assert site.ask(*pool(1)) == "new"
 
 
-def test_aliases_are_counted_separately_and_expire_with_their_records(site: ExplainedGreylist) -> None:
+def test_secondary_keys_expire_with_their_records(site: ExplainedGreylist) -> None:
     site.wait_out(*pool(1))
     site.ask(*pool(1), sender="once@example.net")
     for later, counts in (0, (2, 3)), (WINDOW + 2 * HOUR, (1, 2)), (LIFE, (0, 0)):
@@ -350,6 +350,6 @@ def test_corrupt_check_command_does_not_crash_the_state_machine(site: ExplainedG
     assert set(map(type, results)) == {bytes, Rejected}
 
 
-def test_srs_rewritten_outgoing_mail_creates_a_correspondent(site):
+def test_reply_to_srs_rewritten_mail_is_accepted(site):
     assert site.greylist.correspondents.add([("SRS0=Ab1c=X2=example.org=Box@forward.example", ANNA)]) == 1
     assert site.ask() == "correspondent"

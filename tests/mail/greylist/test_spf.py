@@ -28,7 +28,7 @@ def ask(node: Served, client: str, sender: str) -> str:
         return connection.recv(4096).decode()
 
 
-def test_policy_server_applies_spf_pools_and_renewed_provider_ranges(tmp_path: Path) -> None:
+def test_policy_server_uses_spf_to_recognize_sending_hosts(tmp_path: Path) -> None:
     class Resolving(Served):
         deadline = 30
 

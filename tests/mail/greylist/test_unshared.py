@@ -85,7 +85,7 @@ def ask(greylist: Greylist, how: str, mail: dict[str, Any]) -> Verdict:
 
 
 @pytest.mark.parametrize("how", ["check", "acheck", "submit"])
-def test_unreplicated_checks_are_decided_without_proposals(pair: NodePair, how: str) -> None:
+def test_unreplicated_checks_bypass_the_raft_log(pair: NodePair, how: str) -> None:
     pair.set_replication(False)
     before = pair.host.proposals
     greylist = pair.nodes[0]
@@ -115,7 +115,7 @@ def test_unreplicated_checks_need_no_quorum(pair: NodePair) -> None:
     assert (verdict.reason, verdict.degraded) == ("waited", False)
 
 
-def test_new_records_are_per_node_and_replicated_records_apply_on_all_nodes(pair: NodePair) -> None:
+def test_disabling_replication_affects_only_new_records(pair: NodePair) -> None:
     pair.check(sender="shared@example.net")
     pair.set_replication(False)
     pair.check()
@@ -143,7 +143,7 @@ def test_reenabling_replication_keeps_the_earliest_attempt_and_all_counts(pair: 
     assert record.counters == ((b"node-1*\0", 1, 0), (b"node-2\0\0", 1, 1), (b"node-2*\0", 1, 0))
 
 
-def test_local_record_applies_to_the_first_check_after_replication_is_enabled(
+def test_local_records_are_honored_right_after_enabling_replication(
     pair: NodePair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The record is merged ahead of its check. The other records are merged in the background."""
@@ -173,7 +173,7 @@ def test_toggling_replication_does_not_restart_the_delay(pair: NodePair) -> None
     assert pair.check(0).reason == "known"
 
 
-def test_check_in_flight_when_replication_is_disabled_is_decided_once(pair: NodePair) -> None:
+def test_disabling_replication_during_a_check_produces_one_verdict(pair: NodePair) -> None:
     """The check is submitted with replication on, but follows the change of the setting in the log."""
     held: list[Callable[[], None]] = []
     submit = pair.host.submit
@@ -195,7 +195,7 @@ def test_check_in_flight_when_replication_is_disabled_is_decided_once(pair: Node
     assert pair.nodes[0].stats()["alone"] == 1
 
 
-def test_repeated_check_in_a_transaction_gets_the_same_verdict_and_counts_once(pair: NodePair) -> None:
+def test_repeated_check_in_one_smtp_transaction_is_idempotent(pair: NodePair) -> None:
     pair.set_replication(False)
     first = pair.check(instance="i1")
     pair.host.now += 1_000
@@ -337,7 +337,7 @@ def test_locally_allowed_client_is_allowed_on_all_nodes_after_the_merge(pair: No
     assert pair.check(1, sender="another@example.net").reason == "client"
 
 
-def test_client_is_auto_allowed_again_when_merged_passes_reach_a_raised_threshold(pair: NodePair) -> None:
+def test_client_is_allowed_again_after_reaching_a_raised_threshold(pair: NodePair) -> None:
     """The client used to keep its old place in the order of allowed clients.
 
     Other nodes had read past that place before the number of required passes was raised, so they missed the client.
@@ -400,7 +400,7 @@ def test_corrupt_client_record_is_dropped_without_affecting_others(
 
 
 @pytest.mark.parametrize("begun", [True, False])
-def test_forget_applies_to_a_client_that_a_lagging_node_still_allowed(pair: NodePair, begun: bool) -> None:
+def test_lagging_node_does_not_resurrect_a_deleted_client(pair: NodePair, begun: bool) -> None:
     accumulate_passes(pair, 0, 5)
     pair.set_replication(False)
     assert pair.check(0, client="192.0.2.8" if begun else "203.0.113.7").reason == ("client" if begun else "new")
@@ -518,7 +518,7 @@ STEPS: Any = st.lists(
 @pytest.mark.slow
 @settings(deadline=None, max_examples=150)
 @given(STEPS)
-def test_checks_are_correct_and_counted_once_when_replication_is_toggled_randomly(steps: list[Any]) -> None:
+def test_randomly_toggling_replication_causes_no_wrong_verdicts(steps: list[Any]) -> None:
     """The verdicts are compared with what an observer of all nodes knows.
 
     No triplet passes before the delay. One that has waited passes at the node that saw it first, whatever was switched
@@ -567,7 +567,7 @@ def test_checks_are_correct_and_counted_once_when_replication_is_toggled_randoml
         local_decisions.RETRY_SECONDS = before  # type: ignore[misc]
 
 
-def test_local_decision_handles_a_record_with_the_maximum_number_of_node_counters(pair: NodePair) -> None:
+def test_local_check_does_not_overflow_a_full_record(pair: NodePair) -> None:
     """Regression: one more counter overflowed the row and killed the decision thread, so no check was answered."""
     pair.check()
     record = pair.record()

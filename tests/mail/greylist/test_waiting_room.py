@@ -107,7 +107,7 @@ def test_checks_that_expire_in_the_queue_are_never_submitted(node, greylist):
     assert len(node.commands) == IN_FLIGHT + 10
 
 
-def test_full_worker_refuses_submit_and_answers_waiting_checks_when_closed(node, worker):
+def test_worker_with_a_full_queue_rejects_new_submissions(node, worker):
     async def check_and_close():
         waiting = asyncio.create_task(worker.greylist.acheck(**MAIL, deadline=PATIENT))
         await asyncio.sleep(0)
@@ -131,7 +131,7 @@ def test_large_batch_is_processed_in_order_in_chunks(node, check_many):
     assert len(node.logged) == LONG
 
 
-def test_timed_out_batch_gets_degraded_verdicts_except_for_exempt_mail(node, check_many):
+def test_exempt_mail_is_accepted_even_if_its_batch_times_out(node, check_many):
     *verdicts, last = check_many([*mails(LONG), Mail(**MAIL, authenticated=True)], deadline=0.1)
     assert [(each.degraded, each.text) for each in verdicts] == [(True, f"d{n}.example") for n in range(LONG)]
     assert last.reason == "authenticated"
@@ -154,7 +154,7 @@ def test_whole_batch_is_rejected_if_the_last_chunk_has_an_invalid_mail(node, che
     assert node.commands == []
 
 
-def test_canceled_batch_logs_started_chunks_and_skips_the_rest(node):
+def test_canceling_a_batch_skips_its_remaining_mails(node):
     async def cancel():
         task = asyncio.create_task(node.greylist.acheck_many(mails(LONG), deadline=PATIENT))
         await asyncio.to_thread(eventually, lambda: len(node.commands) >= IN_FLIGHT)
@@ -192,7 +192,9 @@ def test_checks_over_capacity_are_decided_locally(settings, monkeypatch):
     ("thread", "has_outage", "expected"),
     [("application", False, 1), ("application", True, 0), ("raftcluster-workers", False, 0)],
 )
-def test_backpressure_pauses_only_application_threads_outside_outages(node, monkeypatch, thread, has_outage, expected):
+def test_backpressure_is_skipped_for_internal_threads_and_during_outages(
+    node, monkeypatch, thread, has_outage, expected
+):
     pauses = []
     fill(node, node.greylist)
     node.greylist.submit(lambda *_: None, **MAIL, deadline=PATIENT)

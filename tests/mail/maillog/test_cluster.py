@@ -43,7 +43,7 @@ def rows(result: Result) -> list[dict[str, Any]]:
     return [json.loads(line) for line in result.stdout.splitlines()]
 
 
-def test_logs_are_per_node_and_all_nodes_option_merges_them(cluster: Cluster) -> None:
+def test_all_nodes_option_merges_the_logs_of_every_node(cluster: Cluster) -> None:
     for number in (0, 2, 1):
         check(cluster, number, f"first{number}@example.net")
     own = run(cluster, 2, "--json")

@@ -212,7 +212,7 @@ def test_unconfirmed_entries_are_resent_after_a_crash(sender: Sender, monkeypatc
 
 @pytest.mark.slow
 @pytest.mark.parametrize("transport", ["tcp", "tls"], indirect=True)
-def test_blocked_receiver_is_reported_and_loses_no_entries(sender: Sender, transport: StreamReceiver) -> None:
+def test_no_entries_are_lost_when_the_receiver_stops_reading(sender: Sender, transport: StreamReceiver) -> None:
     with transport as receiver:
         receiver.reading.clear()
         began = time.monotonic()

@@ -116,7 +116,7 @@ def test_cef_header_is_escaped(name: str, escaped: str) -> None:
         (MailLogEntry(1.0, "Dropped", category="log", lost=9, sequence=40), "log-dropped", 20),
     ],
 )
-def test_each_entry_kind_has_its_signature_id_and_priority(entry: MailLogEntry, id: str, priority: int) -> None:
+def test_syslog_message_contains_the_expected_id_and_priority(entry: MailLogEntry, id: str, priority: int) -> None:
     message = formats.syslog_message(entry, DEVICE, 1).decode()
     assert message.startswith(f"<{priority}>1 ")
     assert f" {id} [meta" in message
@@ -182,7 +182,7 @@ def test_invalid_host_name_is_replaced_with_the_syslog_nil_value() -> None:
     assert " - raftcluster 1 " in formats.syslog_message(ENTRY, DEVICE._replace(node="\u00fc"), 1).decode()
 
 
-def test_journal_entry_has_its_message_id_and_fields() -> None:
+def test_journal_entry_includes_the_message_id_and_mail_fields() -> None:
     event = formats.event(ENTRY, DEVICE)
     assert event.message == ("Rejected: 192.0.2.7 (mx.example.net) from <a@example.net> to <b@example.org>, new")
     datagram = journal_datagram(event)

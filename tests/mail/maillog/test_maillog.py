@@ -275,9 +275,7 @@ def test_failed_close_does_not_close_the_descriptor_twice(tmp_path: Path, monkey
     assert numbers(tmp_path) == [1, 2]
 
 
-def test_entries_from_a_killed_process_are_synced_before_they_count_as_durable(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_existing_log_file_is_synced_on_reopen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     appender = Appender(tmp_path, SMALL)
     appender.append([entry(1)])
     appender.close()
@@ -433,7 +431,7 @@ def test_settings_are_parsed_from_config_keys() -> None:
     }
 
 
-def test_spf_result_survives_serialization_without_affecting_equality() -> None:
+def test_spf_result_survives_serialization() -> None:
     deferral = (1.5, "policy", MAIL, Verdict(action="defer", reason="new"))
     logged = parse(to_lines([(*deferral, "fail")], 17))
     assert logged is not None

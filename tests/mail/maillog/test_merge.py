@@ -94,7 +94,9 @@ def test_entries_from_all_nodes_are_merged_in_time_order(
     assert (first.node, first.entry.subject, first.entry.sequence) == ("mx1", "mx1 3.0", 1)
 
 
-def test_since_filter_applies_to_all_nodes(logs: dict[str, LogSource], read: Callable[..., BackgroundReader]) -> None:
+def test_since_filter_excludes_older_entries_from_every_node(
+    logs: dict[str, LogSource], read: Callable[..., BackgroundReader]
+) -> None:
     for log in logs.values():
         log.write(1.0, 2.0, 3.0)
     reading = read(logs, since=3.0)
@@ -146,7 +148,7 @@ def test_follow_without_a_start_time_skips_existing_entries(
     eventually(lambda: reading.times() == [3.0])
 
 
-def test_entries_written_before_a_nodes_first_answer_are_included(
+def test_follow_catches_up_on_an_initially_unreachable_node(
     logs: dict[str, LogSource], read: Callable[..., BackgroundReader], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(merge, "RETRY_SECONDS", 0.01)

@@ -88,7 +88,7 @@ def test_entries_become_durable_without_a_flush(disk: Disk) -> None:
     eventually(lambda: disk.writer.durable == 1)
 
 
-def test_writer_drops_and_counts_entries_instead_of_blocking_on_a_stalled_disk(
+def test_writer_drops_entries_instead_of_blocking_on_a_stalled_disk(
     disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(writer, "MAILLOG_QUEUE", 100)
@@ -382,7 +382,7 @@ def test_other_nodes_read_only_durable_entries(node: LoggingNode, monkeypatch: p
     assert len(logs._page(0, 0.0, 0.0).lines) == 1
 
 
-def test_only_durable_entries_are_exported_while_the_log_is_disabled(
+def test_disabling_the_log_does_not_mark_unsynced_entries_as_durable(
     node: LoggingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sync, power, reached = os.fdatasync, threading.Event(), threading.Event()

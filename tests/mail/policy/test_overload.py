@@ -34,7 +34,7 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
 
 
 @pytest.mark.parametrize("deadline", [0.001, 0.5, 1, 1.9, 2, 30])
-def test_cluster_timeout_precedes_node_timeout_within_the_response_time_limit(deadline):
+def test_internal_timeouts_expire_before_the_response_is_due(deadline):
     assert 0 < overdue.cluster_seconds(deadline) <= deadline
     assert overdue.cluster_seconds(deadline) < overdue.node_seconds(deadline) < max(deadline, 2) - overdue.POLL_INTERVAL
 
@@ -53,7 +53,7 @@ def test_deadline_of_pipelined_requests_starts_at_arrival(cluster):
 
 
 @pytest.mark.parametrize("settings", [{}, {"inherited": "postgrey/24/64/9999999999"}, {"on_unavailable": "local"}])
-def test_every_kind_of_check_gets_one_degraded_verdict_while_the_tick_thread_hangs(cluster, settings):
+def test_every_check_method_returns_a_verdict_when_the_node_hangs(cluster, settings):
     greylist = cluster[0].greylist
     greylist.configure({"delay": 300, **settings})
     verdicts = []
@@ -87,7 +87,7 @@ def test_requests_do_not_accumulate_in_a_stalled_node(cluster, monkeypatch):
         assert greylist.stats()["records"] <= 1 + LEAST_CHECKS
 
 
-def test_admission_prefers_the_newest_checks_and_adapts_to_latency():
+def test_concurrency_limit_adapts_to_latency():
     admission = CheckAdmission(timely_seconds=1)
     admission.waiting.update(dict.fromkeys(range(1_000)))
     rounds = []

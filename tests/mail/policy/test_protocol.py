@@ -166,9 +166,7 @@ def test_response_that_would_violate_the_protocol_is_rejected(action: str) -> No
 
 
 @pytest.mark.parametrize(("given_name", "name"), [({"client_name": ""}, "unknown"), ({}, "")])
-def test_empty_client_name_becomes_unknown_and_a_missing_name_stays_empty(
-    given_name: dict[str, str], name: str
-) -> None:
+def test_empty_client_name_is_distinguished_from_a_missing_one(given_name: dict[str, str], name: str) -> None:
     request = {"request": "smtpd_access_policy", "protocol_state": "RCPT", "client_address": "::1", "recipient": "a@b"}
     mail = to_mail(request | given_name)
     assert mail is not None

@@ -174,7 +174,7 @@ def test_invalid_request_is_logged_and_answered_with_dunno(
     ("on_unavailable", "answer"),
     [("pass", "DUNNO"), ("defer", "DEFER_IF_PERMIT 4.3.0 Greylisted, retry in 180 s")],
 )
-def test_on_unavailable_setting_decides_the_answer_without_a_quorum(
+def test_server_sends_the_configured_fallback_answer_without_a_quorum(
     host: LocalHost, serve: Serve, on_unavailable: str, answer: str
 ) -> None:
     server = serve(host)
@@ -422,7 +422,9 @@ def test_unanswered_requests_are_counted_but_port_scans_are_not(
 
 
 @pytest.mark.parametrize(("reason", "failed"), [("unended", 0), ("malformed", 6)])
-def test_only_finished_requests_count_as_failed_checks(host: LocalHost, serve: Serve, reason: str, failed: int) -> None:
+def test_incomplete_requests_do_not_count_as_failed_checks(
+    host: LocalHost, serve: Serve, reason: str, failed: int
+) -> None:
     activity = Activity()
     server = serve(host, unanswered=activity.add_unanswered)
     for _ in range(6):

@@ -31,7 +31,7 @@ GREYLISTING = f"{RECIPIENTS} = {OWN_CLIENTS}, {ASK}"
         ("", "127.0.0.1:10023 inet n - n - - smtpd", "127.0.0.1:10023/inet"),
     ],
 )
-def test_check_and_lines_commands_report_a_policy_port_conflict(main, master, setting, tmp_path):
+def test_policy_port_conflict_is_reported(main, master, setting, tmp_path):
     assert PostfixDirectory(tmp_path, f"{GREYLISTING}\n{main}", master).findings(*POLICY) == [("error", setting)]
     assert "give the node a free port" in PostfixDirectory(tmp_path, main, master).command("lines", *POLICY).stderr
 
@@ -67,7 +67,7 @@ def test_check_exits_0_when_findings_are_only_informational(tmp_path):
         f"smtpd_sasl_auth_enable = yes\nsmtpd_sender_restrictions = permit_mynetworks, {ASK}",
     ],
 )
-def test_check_omits_irrelevant_notes_about_correspondents_and_deep_protocol_tests(main, tmp_path):
+def test_check_omits_irrelevant_notes(main, tmp_path):
     done = PostfixDirectory(tmp_path, f"{GREYLISTING}\n{main}", POSTSCREEN).command("check", *POLICY)
     assert done.returncode == 0
     assert "correspondents" not in done.stdout

@@ -111,7 +111,7 @@ def test_docs_and_commands_recommend_the_same_main_cf_line(tmp_path, monkeypatch
 
 
 @pytest.mark.parametrize("port", ["60000", "10023"])
-def test_repeated_migration_returns_the_same_line_with_a_note(tmp_path, monkeypatch, port):
+def test_second_migration_reports_that_postfix_is_already_configured(tmp_path, monkeypatch, port):
     site = PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, check_policy_service inet:127.0.0.1:{port}")
     monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
     (line,) = move_lines("postgrey", port, ASK).main_cf
@@ -138,7 +138,7 @@ def test_table_that_may_accept_all_recipients_does_not_bypass_greylisting(table,
     assert site.value(RELAYING).endswith(ASK)
 
 
-def test_exception_table_keeps_exempting_recipients_and_is_reported(tmp_path):
+def test_existing_recipient_exemptions_are_preserved(tmp_path):
     table = "inline:{postmaster@example.org=OK}"
     site = PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, {BARRIER}, check_recipient_access {table}")
     done = site.command("lines", *POLICY)
@@ -158,7 +158,7 @@ def test_exception_table_keeps_exempting_recipients_and_is_reported(tmp_path):
         (DATABASE, True),
     ],
 )
-def test_relay_recipient_table_is_supported_only_if_limited_to_own_domains(table, is_declined, tmp_path):
+def test_setup_refuses_a_recipient_table_that_may_relay_to_other_domains(table, is_declined, tmp_path):
     relaying = f"{OWN_CLIENTS}, check_recipient_access {table}, reject"
     site = PostfixDirectory(
         tmp_path, f"relay_domains = example.org\n{RELAYING} = {relaying}\n{RECIPIENTS} = reject_non_fqdn_sender"
@@ -168,14 +168,14 @@ def test_relay_recipient_table_is_supported_only_if_limited_to_own_domains(table
     assert site.value(RECIPIENTS).endswith(ASK) != is_declined
 
 
-def test_following_the_advice_for_an_unsupported_config_passes_the_check(tmp_path):
+def test_suggested_manual_edit_produces_a_valid_config(tmp_path):
     main = f"{RELAYING} = permit_auth_destination, {PARTNERS}, reject"
     output = PostfixDirectory(tmp_path, main).command("lines", *POLICY).stderr
     addition, setting = re.search(r"add `(.*?)` by hand at the end of (\w+)", output).groups()
     assert PostfixDirectory(tmp_path, f"{main}\n{setting} = {addition}").findings(*POLICY) == []
 
 
-def test_manual_advice_omits_a_table_that_accepts_all_incoming_mail(tmp_path):
+def test_suggested_manual_edit_does_not_exempt_all_incoming_mail(tmp_path):
     relaying = f"check_recipient_access inline:{{example.org=OK}}, {PARTNERS}, reject"
     site = PostfixDirectory(tmp_path, f"relay_domains = example.org\n{RELAYING} = {relaying}")
     assert f"add `{OWN_CLIENTS}, {PARTNERS}, {ASK}` by hand" in site.command("lines", *POLICY).stderr

@@ -46,7 +46,7 @@ def policy_restrictions(address: str, attributes: str = ", timeout=5s, default_a
     return f"{RECIPIENTS} = {OWN_CLIENTS}, reject_unauth_destination, check_policy_service {{ {address}{attributes} }}"
 
 
-def test_alarm_is_raised_when_postfix_uses_shared_tables_that_the_node_does_not_write(tmp_path: Path) -> None:
+def test_alarm_is_raised_when_postfix_tables_are_no_longer_updated(tmp_path: Path) -> None:
     shared = tmp_path / "shared"
     shared.mkdir()
     (shared / "domains.txt").write_text("example.org\n")

@@ -36,7 +36,7 @@ SUBMISSION = "submission inet n - n - - smtpd"
         ),
     ],
 )
-def test_outgoing_check_reachable_by_external_clients_gets_a_warning(tmp_path, main, master, remedy):
+def test_treating_external_clients_as_local_senders_causes_a_warning(tmp_path, main, master, remedy):
     done = PostfixDirectory(tmp_path, main, master).command("check", *POLICY)
     assert "outsiders reach the check with policy_context=outgoing." in done.stdout
     assert remedy in " ".join(done.stdout.split())
@@ -62,7 +62,7 @@ def test_possibly_correct_config_gets_no_warning(tmp_path, main, master, is_rema
     assert done.returncode == 0, done.stdout
 
 
-def test_outgoing_check_reachable_by_incoming_mail_gets_a_warning(tmp_path):
+def test_treating_incoming_mail_as_outgoing_causes_a_warning(tmp_path):
     site = PostfixDirectory(tmp_path, CORRESPONDENTS.replace("permit_auth_destination,", ""))
     assert site.findings(*POLICY) == [("warning", RELAYING)]
     by_table = CORRESPONDENTS.replace("permit_auth_destination", "check_recipient_access socketmap:unix:maps:domains")
@@ -78,14 +78,14 @@ def test_outgoing_check_reachable_by_incoming_mail_gets_a_warning(tmp_path):
         ("permit_mynetworks,permit_auth_destination,reject", False),
     ],
 )
-def test_outgoing_check_is_allowed_on_a_port_25_restricted_to_own_clients(tmp_path, clients, is_closed):
+def test_mail_on_a_private_port_25_may_be_treated_as_outgoing(tmp_path, clients, is_closed):
     main = f"report = {REPORT}\n{RECIPIENTS} = {OWN_CLIENTS}, {ASK}"
     options = f"-o smtpd_client_restrictions={clients} -o smtpd_sender_restrictions=$report"
     site = PostfixDirectory(tmp_path, main, f"10.0.0.1:25 inet n - n - - smtpd {options}")
     assert site.findings(*POLICY) == ([] if is_closed else [("warning", "report")])
 
 
-def test_advice_keeps_reject_unauth_destination(tmp_path):
+def test_suggested_fix_keeps_reject_unauth_destination(tmp_path):
     master = f"2525 inet n - n - - smtpd -o {{ {RELAYING} = {PARTNERS}, reject }}"
     output = " ".join(PostfixDirectory(tmp_path, CORRESPONDENTS, master).command("check", *POLICY).stdout.split())
     assert f"Keep {BARRIER}, which the outgoing check needs. Put `{PARTNERS}` before it." in output

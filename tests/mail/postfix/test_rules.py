@@ -159,7 +159,7 @@ lmtp_destination_recipient_limit = 1000"""
     assert site.value("milter_header_checks") == "regexp:{ {/^X-Spam: Yes/ FILTER quarantine:inet:127.0.0.1:9779} }"
 
 
-def test_filter_rule_in_an_external_file_gets_manual_instructions(tmp_path: Path) -> None:
+def test_user_is_asked_to_edit_an_external_filter_file(tmp_path: Path) -> None:
     rules = "# FILTER lmtp:inet:127.0.0.1:1\n/^X-Spam: Yes/\n  FILTER lmtp:[127.0.0.1]:9779\n"
     (tmp_path / "rules").write_text(rules)
     site = PostfixDirectory(tmp_path, f"{RSPAMD}milter_header_checks = regexp:{tmp_path}/rules")
@@ -168,7 +168,7 @@ def test_filter_rule_in_an_external_file_gets_manual_instructions(tmp_path: Path
     assert "milter_header_checks" not in lines
 
 
-def test_rule_that_runs_before_the_spam_header_is_added_gets_a_warning(tmp_path: Path) -> None:
+def test_checking_the_spam_header_too_early_causes_a_warning(tmp_path: Path) -> None:
     site = PostfixDirectory(tmp_path, RSPAMD + MAIN_LINES.replace("milter_header", "header"), MASTER_LINES)
     assert site.findings(*QUARANTINE) == [("warning", "header_checks")]
     assert site.findings(*QUARANTINE, "--marked-by", "client") == []
@@ -183,7 +183,7 @@ def test_quarantine_rule_is_an_error_on_a_node_without_a_quarantine(tmp_path: Pa
     assert check_postfix(PostfixUse(), site.folder) == []
 
 
-def test_change_marker_table_is_added_next_to_shared_pattern_files(tmp_path: Path) -> None:
+def test_setup_adds_a_reload_trigger_for_regexp_and_cidr_tables(tmp_path: Path) -> None:
     shared = tmp_path / "shared"
     shared.mkdir()
     for name in ("changed", "changed.db", "clients.cidr", "headers.regexp"):
@@ -320,7 +320,7 @@ def test_problems_in_config_generated_by_release_0_3_are_detected(tmp_path):
     assert "never scanned" in output
 
 
-def test_relay_warning_mentions_a_table_that_may_permit_the_clients(tmp_path):
+def test_relay_warning_mentions_an_unreadable_access_table(tmp_path):
     other = "check_client_access socketmap:unix:private/maps:clients"
     main = f"{RECIPIENTS} = {OWN_CLIENTS}, {other}, reject_unauth_destination, {ASK}"
     partners = f"2525 inet n - n - - smtpd -o {{ {RELAYING} = {PARTNERS}, reject }}\n"
@@ -351,7 +351,7 @@ def test_control_characters_from_tables_are_escaped_in_the_output(tmp_path):
     assert "x1b[8m" in lines
 
 
-def test_change_marker_table_is_added_to_proxy_read_maps(tmp_path):
+def test_setup_adds_a_reload_trigger_for_proxied_tables(tmp_path):
     (tmp_path / "shared").mkdir()
     for name in ("changed", "changed.db", "clients.cidr"):
         (tmp_path / "shared" / name).touch()
@@ -429,7 +429,7 @@ def test_quarantine_setup_refuses_conflicting_or_malformed_config(main, master, 
 
 
 @pytest.mark.parametrize(("main", "parameter"), [("", "header_checks"), (RSPAMD, "milter_header_checks")])
-def test_unreferenced_hold_rule_is_an_error_unless_a_table_is_unreadable(main, parameter, tmp_path):
+def test_unused_quarantine_header_check_is_an_error(main, parameter, tmp_path):
     def errors_with(tables):
         site.run(f"postconf -c . '{parameter} = {tables}'")
         return [setting for level, setting in site.findings(*QUARANTINE) if level == "error"]
@@ -442,7 +442,7 @@ def test_unreferenced_hold_rule_is_an_error_unless_a_table_is_unreadable(main, p
     assert errors_with("static:WARN") == []
 
 
-def test_hold_rule_is_moved_after_a_newly_added_content_filter(tmp_path):
+def test_rerunning_setup_moves_the_quarantine_behind_a_new_content_filter(tmp_path):
     site = PostfixDirectory(tmp_path, ALIASES, RETURN_PORT)
     site.set_up(*QUARANTINE)
     site.run("postconf -c . content_filter=smtp:[127.0.0.1]:10024 receive_override_options=no_address_mappings")
@@ -459,7 +459,7 @@ def test_hold_rule_is_moved_after_a_newly_added_content_filter(tmp_path):
         ("/usr/local/bin/filter.sh", "", "127.0.0.1:10025/inet and pickup/unix"),
     ],
 )
-def test_hold_rule_covers_every_reinjection_path_of_a_pipe_filter(program, next_filter, places, tmp_path):
+def test_quarantine_inspects_all_mail_reinjected_by_a_pipe_filter(program, next_filter, places, tmp_path):
     master = f"""smtp inet n - y - - smtpd -o content_filter=scan
 scan unix - n n - - pipe user=nobody argv={program}
 pickup unix n - y 60 1 pickup -o content_filter={next_filter}

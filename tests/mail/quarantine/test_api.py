@@ -114,9 +114,7 @@ def test_message_can_be_released_from_another_node(host: LocalHost, application:
     assert application.delivered == []
 
 
-def test_release_retried_with_the_same_request_id_acquires_a_new_claim(
-    host: LocalHost, application: MailApplication
-) -> None:
+def test_retried_release_locks_out_other_nodes(host: LocalHost, application: MailApplication) -> None:
     other = MailApplication(host)
     ident = application.capture()
 
@@ -138,7 +136,7 @@ def test_release_retried_with_the_same_request_id_acquires_a_new_claim(
     assert other.delivered == []
 
 
-def test_rejected_release_does_not_shift_the_request_ids_of_later_commands(application: MailApplication) -> None:
+def test_retried_command_is_deduplicated_after_a_rejected_release(application: MailApplication) -> None:
     ident = application.capture()
     spam = application.capture()
     with once(bytes(16)):
@@ -172,7 +170,7 @@ def test_concurrent_releases_deliver_once(host: LocalHost, application: MailAppl
     assert [to for to, _ in application.delivered + other.delivered] == [b"box@example.test", b"second@example.test"]
 
 
-def test_release_accepts_no_address_parameter() -> None:
+def test_caller_cannot_redirect_a_released_message() -> None:
     """No parameter can carry an address or a header."""
     for name in ("release", "arelease"):
         parameters = inspect.signature(getattr(Quarantine, name)).parameters
@@ -324,7 +322,7 @@ def test_missing_key_or_delivery_function_is_reported(host: LocalHost) -> None:
         bare.release(ident, 1)
 
 
-def test_capture_is_idempotent_and_rejected_when_the_quarantine_is_full(
+def test_capturing_a_message_twice_stores_it_once(
     host: LocalHost, application: MailApplication, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ident = application.quarantine.new_id()
@@ -340,9 +338,7 @@ def test_capture_is_idempotent_and_rejected_when_the_quarantine_is_full(
     assert application.capture()
 
 
-def test_message_is_not_delivered_when_the_claim_outcome_is_unknown(
-    host: LocalHost, application: MailApplication
-) -> None:
+def test_message_is_not_delivered_if_locking_it_times_out(host: LocalHost, application: MailApplication) -> None:
     ident = application.capture()
     propose = host.propose
 
@@ -361,7 +357,7 @@ def test_message_is_not_delivered_when_the_claim_outcome_is_unknown(
     assert application.quarantine.release(ident, 1).state == "delivered"
 
 
-def test_delivery_result_is_retried_until_committed(host: LocalHost, application: MailApplication) -> None:
+def test_delivery_is_recorded_despite_a_brief_quorum_loss(host: LocalHost, application: MailApplication) -> None:
     ident = application.capture()
 
     def no_quorum() -> str:

@@ -35,7 +35,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
 
 
 @pytest.mark.slow
-def test_restored_mail_is_fetched_by_another_host_and_released_byte_for_byte(node: Node, tmp_path: Path) -> None:
+def test_restored_mail_can_be_released_intact_from_another_host(node: Node, tmp_path: Path) -> None:
     held = {hold(node, content): content for content in (message("small"), message("large", 10_000))}
     file = tmp_path / "backup"
     written = run(node.directory.path, "backup", "--with-mail", str(file))
@@ -59,7 +59,7 @@ def test_restored_mail_is_fetched_by_another_host_and_released_byte_for_byte(nod
     assert [each.data for each in smtp.taken] == [content + b".\r\n" for content in held.values()]
 
 
-def test_backup_verify_and_restore_warn_when_held_mail_is_excluded(
+def test_backup_without_quarantined_mail_causes_a_warning(
     node: Node, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     directory = node.directory.path

@@ -44,9 +44,7 @@ def offer(host: Host, sender: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_command_suggested_by_the_quarantine_full_alarm_works_for_each_limit(
-    host: Host, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_suggested_command_clears_the_alarm_for_a_full_quarantine(host: Host, caplog: pytest.LogCaptureFixture) -> None:
     done = run(host.path, "quarantine", "settings", "messages=1", "retention=2W", "--reason", "a trial")
     assert done.stdout.split() == ["retention", "14d", "messages", "1", "when_full", "wait"]
     oldest = host.hold()

@@ -202,7 +202,7 @@ def release_when_the_claim_has_ended(node: Served, ident: str, until: int) -> di
     return done
 
 
-def test_another_node_delivers_the_message_after_a_killed_nodes_claim_expires(
+def test_release_interrupted_by_a_crash_can_be_retried_on_another_node(
     gateways: ServedCluster, server: SmtpServer
 ) -> None:
     ident, other, until = release_and_kill(gateways, server, "DATA")

@@ -134,7 +134,7 @@ def test_missing_or_corrupt_file_is_repaired_only_from_an_intact_copy(cluster: C
     assert cluster[0].quarantine.headers(ident) == [("Subject", "genuine")]
 
 
-def test_member_without_a_quarantine_is_skipped_and_a_full_member_reads_remotely(cluster: Cluster) -> None:
+def test_member_with_a_full_quarantine_reads_messages_from_a_peer(cluster: Cluster) -> None:
     cluster.stop(1)
     cluster.start(1, quarantine=None)
     cluster.stop(2)
@@ -175,9 +175,7 @@ def test_unreplicated_or_lost_message_raises_an_alarm(
     assert (ident in store(cluster[1])) == (cause == "failure")
 
 
-def test_sync_skips_old_records_and_externally_stored_messages(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_replicating_a_new_message_does_not_rescan_old_ones(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     digest = hashlib.sha256(b"x").digest()
     ids = [hold(cluster[0], f"mail {number}") for number in range(7)]
     cluster[0].quarantine.capture(envelope(), digest=digest, size=1, reference="2f/17", lifetime=100 * 86_400)
@@ -205,7 +203,7 @@ def capture(node: Node, ident: str, lifetime: float) -> str:
         return node.quarantine.capture(envelope(), id=ident, lifetime=lifetime, **about)
 
 
-def test_files_are_copied_regardless_of_id_order_and_deleted_with_their_record(cluster: Cluster) -> None:
+def test_message_files_stay_in_sync_after_out_of_order_changes(cluster: Cluster) -> None:
     ids = [capture(cluster[0], f"{number:02}" * 16, 86_400 * number) for number in range(10, 90, 10)]
     wait_for_copies(cluster, *ids)
     cluster[1].quarantine.discard(ids.pop(4))
@@ -222,7 +220,7 @@ def test_files_are_copied_regardless_of_id_order_and_deleted_with_their_record(c
     wait_for_copies(cluster, *ids)
 
 
-def test_file_discarded_during_downtime_is_deleted_once_a_quorum_responds(
+def test_restarted_node_deletes_messages_discarded_while_it_was_down(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only a survey finds such a file, and the next survey is ten minutes away."""
@@ -258,7 +256,7 @@ def test_file_discarded_during_downtime_is_deleted_once_a_quorum_responds(
     assert files(node) == [repeated]
 
 
-def test_file_is_not_deleted_during_a_repeated_capture(cluster: Cluster) -> None:
+def test_message_file_is_not_deleted_while_being_stored_again(cluster: Cluster) -> None:
     keeper = cluster[0].keeper
     assert keeper is not None
     repeated = hold(cluster[0], "repeated")
@@ -337,7 +335,7 @@ def test_orphan_file_is_deleted_only_after_a_grace_period(cluster: Cluster, monk
     wait_for_copies(cluster, kept)
 
 
-def test_host_is_not_ready_until_it_has_counted_messages_with_a_quorum(cluster: Cluster) -> None:
+def test_restarted_host_is_not_ready_without_a_quorum(cluster: Cluster) -> None:
     for number in range(3):
         cluster.stop(number)
     node = cluster.start(0, ready_seconds=0)
@@ -350,7 +348,7 @@ def test_host_is_not_ready_until_it_has_counted_messages_with_a_quorum(cluster: 
     assert node.status()["quarantine"]["to_fetch"] == 0
 
 
-def test_copy_in_progress_does_not_affect_readiness(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hosts_stay_ready_while_a_new_message_is_replicated(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     wait_until_ready(*cluster)
     keepers = [node.keeper for node in cluster if node.keeper]
 
@@ -399,7 +397,7 @@ def test_lost_message_raises_an_alarm_without_affecting_readiness(
 
 
 @pytest.mark.parametrize("is_older", [False, True])
-def test_unreachable_message_blocks_readiness_only_if_it_predates_the_join(
+def test_host_is_not_ready_while_missing_mail_from_before_it_joined(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, is_older: bool
 ) -> None:
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_COPY_SECONDS", 0.0)
@@ -454,7 +452,7 @@ def test_host_with_the_only_copy_of_a_message_raises_an_alarm(
     wait_until_ready(*cluster)
 
 
-def test_checksums_confirm_a_restarted_members_copies_without_per_message_queries(
+def test_messages_on_a_restarted_peer_are_verified_by_checksum(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keeper = cluster[0].keeper

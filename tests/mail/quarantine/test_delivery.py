@@ -100,7 +100,7 @@ def test_lost_reply_to_end_of_data_raises_outcome_unknown(server: SmtpServer) ->
         deliver(server, envelope(), 1)
 
 
-def test_end_of_data_is_not_sent_after_the_claim_expires(server: SmtpServer) -> None:
+def test_delivery_is_aborted_after_its_deadline(server: SmtpServer) -> None:
     with pytest.raises(DeliveryFailed, match="took too long"):
         deliver(server, envelope(), 1, left=0.0)
     assert server.taken == []
@@ -179,9 +179,7 @@ def test_only_postfix_delivery_renames_the_spam_header(server: SmtpServer) -> No
         ("a@example.net", True, "SMTPUTF8", " SMTPUTF8"),
     ],
 )
-def test_clients_smtputf8_flag_is_forwarded_to_postfix(
-    sender: str, was_declared: bool, offered: str, parameters: str
-) -> None:
+def test_smtputf8_flag_is_forwarded_to_postfix(sender: str, was_declared: bool, offered: str, parameters: str) -> None:
     made = Envelope(sender, smtputf8=was_declared)
     made.rcpt("b@example.org")
     with SmtpServer(offered) as server:

@@ -120,7 +120,7 @@ def test_number_of_recipients_is_limited() -> None:
 
 
 @given(st.binary(max_size=40))
-def test_arbitrary_bytes_are_rejected_or_form_a_single_smtp_path(address: bytes) -> None:
+def test_accepted_address_cannot_inject_smtp_syntax(address: bytes) -> None:
     try:
         envelope = Envelope(address)
     except Rejected:
@@ -133,6 +133,6 @@ def test_arbitrary_bytes_are_rejected_or_form_a_single_smtp_path(address: bytes)
 
 @pytest.mark.slow
 @given(st.recursive(st.none() | st.binary() | st.text() | st.booleans(), lambda deeper: st.lists(deeper, max_size=5)))
-def test_arbitrary_values_are_rejected_or_round_trip(values: Any) -> None:
+def test_any_accepted_envelope_round_trips(values: Any) -> None:
     with suppress(Rejected):
         assert Envelope.of(values).values() == values

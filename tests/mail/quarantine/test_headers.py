@@ -50,14 +50,14 @@ def test_malformed_encoded_words_are_decoded_leniently() -> None:
     assert subject(b"=?utf-8?B?R3LDvA?==?latin1?q?=DFe an_alle?= !") == "Grüße an alle !"
 
 
-def test_japanese_subject_supports_windows_extension_characters() -> None:
+def test_windows_specific_japanese_characters_are_decoded() -> None:
     jis = b"\x2d\x62\x2d\x21\x7c\x62\x2f\x21\x3d\x71"  # The fourth character is unassigned.
     assert subject(word("ISO-2022-JP", b"\x1b$B" + jis + b"\x1b(B-b")) == "№①髙\ufffd書-b"
     assert subject(word("EUC-JP", bytes(byte | 0x80 for byte in jis) + b"-b")) == "№①髙\ufffd書-b"
     assert subject(word("ISO-2022-JP", b"\xffab\x1b$B\x2d")) == "\ufffdab\ufffd"
 
 
-def test_raw_header_decoding_tries_utf8_then_the_body_charset_then_a_western_charset() -> None:
+def test_charset_of_an_unencoded_header_is_detected() -> None:
     russian = b'Content-Type: text/plain;\r\n charset="koi8-r"'
     assert subject("Счёт".encode(), russian) == "Счёт"
     assert subject("Счёт".encode("koi8-r"), russian) == "Счёт"
@@ -92,12 +92,12 @@ def test_hold_reason_and_malware_flag_are_read_from_filter_headers(field: str, m
 
 @pytest.mark.parametrize("flag", ["X-Spam: Yes", "X-Spam-Flag: YES", "X-Rspamd-Action: add header"])
 @pytest.mark.parametrize("score", ["X-Spamd-Result: default: False [7.27 / 15.00]", "X-Spam-Score: 7.27"])
-def test_spam_score_is_appended_to_a_bare_spam_flag(flag: str, score: str) -> None:
+def test_quarantine_reason_includes_the_spam_score(flag: str, score: str) -> None:
     for fields in permutations([flag, f"{score};\r\n\tARC_NA(0.00)[]"]):
         assert read_verdict("\r\n".join(fields).encode()) == (f"{flag}; {score}", False)
 
 
-def test_virus_symbol_is_extracted_from_a_long_scanner_report() -> None:
+def test_virus_name_is_extracted_from_the_scanner_header() -> None:
     rspamd = b"X-Spamd-Result: default: True [20.0 / 15.0];\r\n\tARC_NA(0.00)[];\r\n\tCLAM_VIRUS(20.00)[Test.Sample]"
     amavis = b"X-Spam-Status: Yes, score=8\r\n tests=[AV:Test.Phish.7=6, HTML_MESSAGE=0.001]"
     assert read_verdict(rspamd) == ("X-Spamd-Result: CLAM_VIRUS(20.00)[Test.Sample]", True)

@@ -28,7 +28,7 @@ from tests.support.helpers import eventually, free_ports
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
-def test_holding_releasing_and_discarding_a_message_works_end_to_end(host: Host) -> None:
+def test_message_can_be_held_released_and_discarded(host: Host) -> None:
     with host.lmtp() as client:
         assert all(map(client.has_extn, ("dsn", "smtputf8", "8bitmime")))
     odd = '<"b> c"@example.org> NOTIFY=NEVER ORCPT=rfc822;Sales+2B1@example.org'
@@ -129,7 +129,7 @@ def test_full_quarantine_defers_mail_and_raises_an_alarm(host: Host) -> None:
     assert list(host.keeper.troubles()) == ["quarantine-full"], "it begins before mail is deferred"
 
 
-def test_list_filters_match_and_terminal_output_is_escaped(host: Host) -> None:
+def test_commands_escape_control_characters_in_held_mail(host: Host) -> None:
     nasty = b"Subject: \x1b[2J =?utf-8?q?=1B]0;x=07=0Aforged:_=C2=9B=E2=80=AE?=\r\nX-A: \xff\x00\r\n\r\n"
     first = host.hold(nasty, "<News\u009b@example.net>", ANN, f"{BOB} ORCPT=rfc822;sales+2Bx@example.org")
     second = host.hold(MESSAGE, "<ann@example.net>", BOB)
@@ -183,7 +183,7 @@ def test_alarm_is_raised_when_a_released_message_loops_back_to_the_quarantine(ho
     assert host.server.taken[0].commands[0] == f"ehlo {HELO}".encode()
 
 
-def test_invalid_options_are_rejected_and_shutdown_closes_connections(host: Host) -> None:
+def test_invalid_quarantine_options_are_rejected(host: Host) -> None:
     client = smtplib.LMTP(*host.keeper.receiver.address, local_hostname="mx1", timeout=60)
     host.running.close()
     with pytest.raises(smtplib.SMTPServerDisconnected):
@@ -215,9 +215,7 @@ def test_mail_is_deferred_and_releases_fail_without_a_quorum(tmp_path: Path, mon
             node.quarantine.release(*node.keeper.store.ids(), 1, deadline=1.0)
 
 
-def test_store_keeps_a_disk_reserve_and_does_not_remove_fresh_files(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_store_rejects_messages_when_disk_space_is_low(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store, ident = MessageStore(tmp_path / "quarantine", 100), "a" * 32
     store.put(ident, b"kept")
     store.remove(ident, written_before=time.time() - 60)

@@ -54,7 +54,7 @@ def shelf(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[IndexedSh
     made.index.close()
 
 
-def test_index_is_optional_and_limits_search_reads_to_matching_messages(shelf: IndexedShelf) -> None:
+def test_indexed_search_reads_only_matching_messages(shelf: IndexedShelf) -> None:
     ids = shelf.fill()
     assert shelf.reads_for(ids[4], sender="author4@") == 30
     shelf.index.keep_up()

@@ -24,7 +24,7 @@ INVOICE = (
 ).encode()
 
 
-def test_list_filters_held_mail_and_show_prints_the_details(host: Host) -> None:
+def test_held_mail_can_be_listed_and_inspected(host: Host) -> None:
     invoice = host.hold(INVOICE, "<0a1b2c@mailer.example>", "<dora+shop@example.org>")
     long = host.hold(b"Subject: " + b"long " * 150 + b"\r\nX-Spam: Yes\r\n\r\nBody\r\n")
     eventually(host.keeper.index.catch_up, what="the index is complete")
@@ -62,7 +62,7 @@ def test_header_search_finds_mail_quarantined_by_another_host(tmp_path: Path) ->
         assert cluster[1].quarantine.is_malware(ident)
 
 
-def test_node_without_a_quarantine_searches_subjects_and_reports_skipped_messages(host: Host) -> None:
+def test_subjects_are_searchable_on_a_node_with_quarantine_disabled(host: Host) -> None:
     ident = host.hold(INVOICE, "<0a1b2c@mailer.example>", "<dora+shop@example.org>")
     host.running.close()
     with Service(host.path, policy=None, ready_seconds=60, nameservers="none"):

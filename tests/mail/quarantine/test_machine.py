@@ -134,7 +134,7 @@ def test_delivery_result_without_a_claim_is_rejected(cluster: QuarantineHost) ->
     assert cluster.state(ident) == "held"
 
 
-def test_claim_rejects_unknown_ids_and_recipient_numbers(cluster: QuarantineHost) -> None:
+def test_claiming_an_unknown_message_or_recipient_fails(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     for number in (0, 3, -1, 65_537, True, "1", None):
         with pytest.raises(Rejected, match="recipients 1 to 2") as caught:
@@ -148,7 +148,7 @@ def test_claim_rejects_unknown_ids_and_recipient_numbers(cluster: QuarantineHost
         cluster.claim(b"x")
 
 
-def test_capturing_a_message_is_idempotent(cluster: QuarantineHost) -> None:
+def test_quarantining_a_message_is_idempotent(cluster: QuarantineHost) -> None:
     cluster.capture(1)
     before = cluster.rows.image()
     cluster.capture(1)

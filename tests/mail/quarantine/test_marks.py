@@ -55,5 +55,5 @@ PIECES = st.sampled_from([b"X-Spam: Yes", b"X-Spam-Level:", b"DKIM-Signature: h=
 
 
 @given(st.lists(PIECES).map(b"".join))
-def test_renaming_only_inserts_the_released_prefix(message: bytes) -> None:
+def test_renaming_a_spam_header_only_adds_a_prefix(message: bytes) -> None:
     assert with_marks_renamed(message).replace(b"X-Released-", b"X-") == message

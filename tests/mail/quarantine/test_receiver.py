@@ -130,7 +130,7 @@ def test_decoder_matches_a_line_by_line_reference_on_all_short_inputs() -> None:
                 assert decoded([data[:cut], data[cut:]]) == expected
 
 
-def test_any_message_arrives_byte_for_byte_and_the_next_command_is_answered(receiver: Receiver) -> None:
+def test_random_messages_are_received_unchanged(receiver: Receiver) -> None:
     rng = random.Random(SEED)
     client = receiver.connect()
     messages = [any_message(rng) * rng.choice([1, 1, 1, 200]) for _ in range(40)]

@@ -90,7 +90,7 @@ def test_export_fails_if_it_cannot_be_audited(host: Host, monkeypatch: pytest.Mo
     assert audited_actions(host) == []
 
 
-def test_export_is_denied_to_workers_and_groups() -> None:
+def test_export_is_denied_to_unprivileged_callers() -> None:
     (call,) = (each for each in CALLS if each.name == "quarantine.export")
     assert not call.workers
     assert not call.is_open_to("change")

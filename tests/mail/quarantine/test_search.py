@@ -49,7 +49,7 @@ def test_exact_search_matches_only_the_given_address(shelf: MemoryQuarantine) ->
     assert shelf.found(recipient="a@fass.example", exact=True) == []
 
 
-def test_search_matches_and_returns_message_headers(shelf: MemoryQuarantine) -> None:
+def test_search_finds_mail_by_its_decoded_headers(shelf: MemoryQuarantine) -> None:
     ident = shelf.hold(
         "From: =?utf-8?q?M=C3=BCller?= <billing@supplier.example>",
         "Subject: Fac\u200bture\u00a0: 1\u202f200",
@@ -63,9 +63,7 @@ def test_search_matches_and_returns_message_headers(shelf: MemoryQuarantine) -> 
     assert found.malware is False
 
 
-def test_search_pages_are_ordered_newest_first_and_report_progress(
-    shelf: MemoryQuarantine, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_search_results_are_paginated_newest_first(shelf: MemoryQuarantine, monkeypatch: pytest.MonkeyPatch) -> None:
     ids = [shelf.hold(f"Subject: number {number}") for number in range(5)]
     assert shelf.found(limit=2) == ids[::-1]
     times = [shelf.quarantine.show(ident).captured / 1000 for ident in ids]
@@ -85,7 +83,7 @@ def test_search_counts_unreadable_messages(shelf: MemoryQuarantine) -> None:
     assert (found.id, found.malware) == (ident, None)
 
 
-def test_malware_check_reads_all_headers_and_verifies_the_message(shelf: MemoryQuarantine) -> None:
+def test_malware_header_is_found_after_many_other_headers(shelf: MemoryQuarantine) -> None:
     padding = ["X-Padding: " + "x" * 900] * 100
     ident = shelf.hold("X-Virus-Status: Clean", *padding, "X-Virus-Status: Infected (Test.Sample)")
     assert shelf.quarantine.search().messages[0].malware is None

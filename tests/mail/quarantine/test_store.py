@@ -69,9 +69,7 @@ def test_memory_per_message_is_below_50_bytes() -> None:
         assert memory_of_messages(10_000) < 50 * 10_000
 
 
-def test_folder_is_scanned_incrementally_and_external_changes_are_detected(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_rescan_detects_externally_added_and_deleted_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quarantine_store, "_NAMES_PER_STEP", 3)
     added, deleted, *kept = sorted({*any_ids(random.Random(SEED), 20)})
     for name in (deleted, *kept, f".{added}.new", "notes.txt"):
@@ -89,7 +87,7 @@ def test_folder_is_scanned_incrementally_and_external_changes_are_detected(
     assert store.size == 1 + 4 * len(kept)
 
 
-def test_checksums_identify_the_groups_in_which_two_stores_differ(tmp_path: Path) -> None:
+def test_checksums_show_where_two_stores_differ(tmp_path: Path) -> None:
     rng = random.Random(SEED)
     extra, removed, *common = (rng.randbytes(16).hex() for _ in range(10))
     one = MessageStore(tmp_path / "one", 1_000)

@@ -64,7 +64,7 @@ def audited_actions(hosts: Hosts, name: str) -> list[tuple[str, str]]:
     return [(each.action, each.subject.split()[-1].partition("@")[0]) for each in reversed(audited)]
 
 
-def test_two_host_cluster_defaults_to_local_decisions_and_explains_its_limits(
+def test_two_host_cluster_falls_back_to_local_greylisting_by_default(
     hosts: Hosts, caplog: pytest.LogCaptureFixture
 ) -> None:
     node = hosts.node("mx1")
@@ -84,9 +84,7 @@ def test_two_host_cluster_defaults_to_local_decisions_and_explains_its_limits(
     assert hosts.node("mx1").greylist.settings(consistency="linearizable").on_unavailable == "pass"
 
 
-def test_release_without_a_quorum_is_delivered_once_and_recorded_after_a_restart(
-    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_release_without_a_quorum_is_remembered_after_a_restart(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     ident = hold(hosts)
     path = hosts.folder / "mx1"
     hosts.fail("mx2")
@@ -134,7 +132,7 @@ def test_release_without_a_quorum_is_delivered_once_and_recorded_after_a_restart
     assert quarantine.release_alone(ident, 3).detail == "250 2.0.0 taken"
 
 
-def test_independent_releases_on_both_hosts_are_delivered_and_counted_twice(
+def test_message_released_on_two_isolated_hosts_is_delivered_twice(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ident = hold(hosts)
@@ -153,7 +151,7 @@ def test_independent_releases_on_both_hosts_are_delivered_and_counted_twice(
     assert len(hosts.postfix.taken) == 2
 
 
-def test_release_without_a_quorum_is_denied_to_workers_and_groups() -> None:
+def test_release_without_a_quorum_is_denied_to_unprivileged_callers() -> None:
     (call,) = (each for each in CALLS if each.name == "quarantine.release_alone")
     assert not call.workers
     assert not call.is_open_to("change")

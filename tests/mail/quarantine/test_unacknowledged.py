@@ -164,9 +164,7 @@ def test_restore_preserves_mail_deferred_before_the_backup_and_accepted_later(tm
         eventually(lambda: "quarantine-former" in node.status()["alarms"])
 
 
-def test_message_discarded_after_a_restore_is_not_preserved_as_an_orphan(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_message_discarded_after_a_restore_stays_discarded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # The file then stays, as that of a message does which has expired while the node was down.
     monkeypatch.setattr(Sweeper, "note_discarded", lambda sweeper, unrecorded: None)
     raftcluster.init(tmp_path / "old", cluster="mail", node="mx1", listen=address())
@@ -183,7 +181,7 @@ def test_message_discarded_after_a_restore_is_not_preserved_as_an_orphan(
 
 
 @given(st.lists(st.sampled_from(STEPS), max_size=8))
-def test_unacknowledged_marker_is_cleared_by_the_first_acknowledgement(steps: list[str]) -> None:
+def test_cleanup_never_deletes_an_acknowledged_message(steps: list[str]) -> None:
     with tempfile.TemporaryDirectory() as folder:
         store = MessageStore(Path(folder, "quarantine"), 100)
         marks = Unacknowledged(store)

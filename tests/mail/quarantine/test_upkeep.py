@@ -116,7 +116,7 @@ def test_invalid_setting_is_rejected_without_enabling_a_feature_flag(
     assert site.features == []
 
 
-def test_retention_change_applies_to_existing_mail(site: WatchedQuarantine) -> None:
+def test_changing_retention_updates_the_expiry_of_existing_mail(site: WatchedQuarantine) -> None:
     old = [site.hold() for _ in range(260)]
     own_lifetime = site.hold(lifetime=100 * 86_400)
     site.quarantine.configure({"retention": "60d"})
@@ -142,7 +142,7 @@ def test_retention_change_is_fully_applied_in_an_idle_cluster(site: WatchedQuara
     assert newest.expires - newest.captured == 60 * DAY
 
 
-def test_alarm_is_raised_near_the_message_limit_and_discarding_frees_capacity(site: WatchedQuarantine) -> None:
+def test_alarm_is_raised_near_the_message_limit(site: WatchedQuarantine) -> None:
     site.quarantine.configure({"messages": 10})
     ids = [site.hold() for _ in range(8)]
     assert site.alarm() == ""
@@ -159,7 +159,7 @@ def test_alarm_is_raised_near_the_message_limit_and_discarding_frees_capacity(si
     assert site.alarm() == ""
 
 
-def test_envelope_byte_limit_triggers_the_alarm_and_eviction(
+def test_old_mail_is_evicted_when_envelopes_use_too_much_space(
     site: WatchedQuarantine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     many = [f"recipient-{number}@example.org" for number in range(200)]
@@ -232,7 +232,7 @@ def test_host_with_too_little_capacity_for_existing_mail_evicts_nothing(
     assert "lacks the oldest messages" in room.alarm()
 
 
-def test_excess_mail_is_evicted_and_new_mail_accepted_after_the_limit_is_lowered(site: WatchedQuarantine) -> None:
+def test_excess_mail_is_evicted_after_the_limit_is_lowered(site: WatchedQuarantine) -> None:
     for _ in range(300):
         site.hold()
     site.quarantine.configure({"messages": 2, "when_full": "evict"})
@@ -240,7 +240,7 @@ def test_excess_mail_is_evicted_and_new_mail_accepted_after_the_limit_is_lowered
     assert site.held() == newest
 
 
-def test_bulk_discard_batches_audit_entries_and_skips_claimed_messages(site: WatchedQuarantine) -> None:
+def test_bulk_discard_skips_messages_being_released(site: WatchedQuarantine) -> None:
     ids = [site.hold() for _ in range(252)]
     site.claim(ids[0])
     assert site.quarantine.discard_many([*ids, ids[-1], "0" * 32]) == (251, [ids[0]])
@@ -252,7 +252,7 @@ def test_bulk_discard_batches_audit_entries_and_skips_claimed_messages(site: Wat
     ]
 
 
-def test_selection_matches_only_whole_envelope_addresses_and_domains(site: WatchedQuarantine) -> None:
+def test_bulk_selection_requires_an_exact_address_or_domain(site: WatchedQuarantine) -> None:
     ann = site.hold("News@example.net", ANN)
     joann = site.hold("fakenews@example.net", "joann@example.org")
     longer = site.hold("news@example.net.example.com", "ann+shop@example.org")

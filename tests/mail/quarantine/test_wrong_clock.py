@@ -210,7 +210,7 @@ def test_cluster_time_lag_is_logged_at_startup_while_mail_is_held(host: Path, se
         eventually(lambda: days_behind(node) == 0)
 
 
-def test_mail_replayed_from_the_log_after_a_crash_survives_a_clock_jump(tmp_path: Path, set_day: SetDay) -> None:
+def test_held_mail_survives_a_crash_followed_by_a_clock_jump(tmp_path: Path, set_day: SetDay) -> None:
     raftcluster.init(tmp_path / "mx1", cluster="mail", node="mx1", listen=address())
     with Node.open(tmp_path / "mx1", **HOLDING) as node:
         hold(node, message("last"))
@@ -222,7 +222,7 @@ def test_mail_replayed_from_the_log_after_a_crash_survives_a_clock_jump(tmp_path
 
 
 @pytest.mark.slow
-def test_clock_jump_just_beyond_a_short_retention_deletes_nothing(host: Path, set_day: SetDay) -> None:
+def test_clock_jump_just_past_the_retention_period_deletes_nothing(host: Path, set_day: SetDay) -> None:
     with Node.open(host, **HOLDING) as node:
         node.quarantine.configure({"retention": "2d"})
         assert held(node) == {"old"}
@@ -242,7 +242,7 @@ def test_cluster_time_two_days_ahead_raises_an_alarm(host: Path, set_day: SetDay
         eventually(lambda: "2 days ahead" in alarm(node))
 
 
-def test_time_filters_treat_new_mail_as_new_while_cluster_time_lags(host: Path, set_day: SetDay) -> None:
+def test_search_by_time_finds_new_mail_while_the_cluster_clock_lags(host: Path, set_day: SetDay) -> None:
     set_day(10)
     with Node.open(host, **HOLDING) as node:
         new = hold(node, message("new"))

@@ -279,7 +279,7 @@ def test_maximum_number_of_tracked_deferrals_fits_in_80_mb() -> None:
     assert size / 1_300 * (report_waits.REPORT_WAITS + figures.REPORT_CLIENTS) < 80 * 10**6
 
 
-def test_busiest_client_ranks_first_even_if_seen_after_the_tracking_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_busiest_client_ranks_first_when_counts_are_approximate(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(figures, "REPORT_CLIENTS", 4)
     clients = [*(f"10.0.{number}.7" for number in range(9)), *["10.1.0.7"] * 3, "10.2.0.7", "10.3.0.7"]
     found = report(*(at(n, "new", client=each, client_name="", sender=f"s{n}x@a") for n, each in enumerate(clients)))
@@ -334,7 +334,7 @@ def test_duration_that_is_not_a_positive_number_is_treated_as_unknown(field: str
     assert total(value) == total(0)
 
 
-def test_report_preserves_none_as_a_client_name() -> None:
+def test_missing_client_name_is_reported_as_null() -> None:
     records = Batch([at(0, "new"), at(300, "waited")], []).to_value()
     for _, record in records["entries"]:
         record["client_name"] = None

@@ -64,7 +64,7 @@ def test_sender_approved_by_the_help_desk_is_still_accepted_a_week_later(site: D
     assert site.send(retry._replace(recipient=f"new.{retry.recipient}")) == "pass"
 
 
-def test_retry_approved_by_the_help_desk_counts_toward_client_auto_allow(site: DeskSite) -> None:
+def test_approved_retry_increments_the_pass_count_of_the_client(site: DeskSite) -> None:
     defer_and_allow(site, MAIL)
     site.send(MAIL)
     assert site.explain(MAIL)["client"]["passes"] == 1
@@ -92,7 +92,7 @@ def test_help_desk_shows_when_approved_mail_has_passed_greylisting(site: DeskSit
     assert row["time"] < site.now() - 2 * DAY * 1000
 
 
-def test_desk_omits_mail_received_in_training_mode(site: DeskSite) -> None:
+def test_help_desk_omits_mail_received_in_training_mode(site: DeskSite) -> None:
     site.greylist.configure({"training": True})
     site.send(MAIL)
     site.advance(10)
@@ -101,9 +101,7 @@ def test_desk_omits_mail_received_in_training_mode(site: DeskSite) -> None:
 
 
 @pytest.mark.parametrize("is_allowed_already", [False, True])
-def test_help_desk_approval_overrides_spf_softfail_except_for_spoofed_mail(
-    site: DeskSite, is_allowed_already: bool
-) -> None:
+def test_approved_mail_is_accepted_despite_an_spf_softfail(site: DeskSite, is_allowed_already: bool) -> None:
     mail = MAIL._replace(sender="boss@spf-softfail.example")
     if is_allowed_already:
         site.greylist.lists.add("allow", "sender", mail.sender)
@@ -116,7 +114,7 @@ def test_help_desk_approval_overrides_spf_softfail_except_for_spoofed_mail(
     assert site.send(mail) == "pass"
 
 
-def test_help_desk_approval_covers_a_sender_with_per_message_addresses(site: DeskSite) -> None:
+def test_approved_sender_is_accepted_when_its_generated_address_changes(site: DeskSite) -> None:
     first, second = (
         MAIL._replace(sender=f"0100018f2a7b3c4{letter}-1a2b3c4d-1234-4abc-9def-0123456789ab-000000@spf-none.example")
         for letter in "de"
@@ -177,7 +175,7 @@ def test_training_mode_does_not_restore_a_forgotten_triplet(site: DeskSite) -> N
 
 
 @pytest.mark.parametrize("reason", ["client", "correspondent", "allowed"])
-def test_exempt_retry_from_the_same_pool_marks_the_mail_as_passed(site: DeskSite, reason: str) -> None:
+def test_mail_is_shown_as_passed_after_a_retry_from_an_exempt_server(site: DeskSite, reason: str) -> None:
     retry = MAIL._replace(client="198.18.2.7")
     other_mail = retry._replace(sender="other@spf-none.example")
     site.greylist.configure({"auto_allow": 1})
@@ -203,9 +201,7 @@ def test_exempt_retry_from_the_same_pool_marks_the_mail_as_passed(site: DeskSite
         ("client-name", "two.com", "pass"),
     ],
 )
-def test_help_desk_approval_is_overridden_only_by_a_rule_matching_the_client(
-    site: DeskSite, kind, pattern, answer
-) -> None:
+def test_only_greylisting_the_client_overrides_help_desk_approval(site: DeskSite, kind, pattern, answer) -> None:
     site.greylist.lists.add("greylist", kind, pattern)
     defer_and_allow(site, MAIL)
     assert site.send(MAIL) == answer
@@ -219,7 +215,7 @@ def test_help_desk_approval_is_refused_if_the_client_address_is_greylisted(site:
         defer_and_allow(site, MAIL)
 
 
-def test_help_desk_approval_works_without_replication(site: DeskSite) -> None:
+def test_approved_mail_is_accepted_with_replication_disabled(site: DeskSite) -> None:
     site.greylist.configure({"replicate": False})
     defer_and_allow(site, MAIL)
     assert site.send(MAIL) == "pass"
@@ -240,7 +236,7 @@ def without_log(site: DeskSite, at: int) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("is_allowed_already", [False, True])
-def test_help_desk_approval_works_after_the_record_has_expired(site: DeskSite, is_allowed_already: bool) -> None:
+def test_help_desk_can_approve_mail_after_its_greylist_entry_expires(site: DeskSite, is_allowed_already: bool) -> None:
     mail = MAIL._replace(sender="boss@spf-softfail.example")
     if is_allowed_already:
         site.greylist.lists.add("allow", "sender", mail.sender)
@@ -261,7 +257,7 @@ def test_help_desk_approval_works_after_the_record_has_expired(site: DeskSite, i
 @pytest.mark.parametrize(
     ("sender", "name"), [("boss@spf-none.example", "mail.one.com"), ("boss@spf-pass.example", "unknown")]
 )
-def test_help_desk_approval_applies_to_the_whole_sender_pool(
+def test_approved_mail_is_accepted_from_another_server_of_the_sender(
     site: DeskSite, sender: str, name: str, days_before_click: int
 ) -> None:
     mail = MAIL._replace(client="198.18.11.7", name=name, sender=sender)
@@ -282,7 +278,7 @@ def test_repeated_help_desk_approval_is_not_shown_as_a_delivery_attempt(site: De
     assert [row["history"] for row in site.search_all_logs("boss@", at=0)] == [before["history"]]
 
 
-def test_help_desk_hides_the_client_for_mail_that_passed_in_privacy_mode(site: DeskSite) -> None:
+def test_privacy_mode_hides_the_client_from_the_help_desk(site: DeskSite) -> None:
     site.send(MAIL)
     site.advance(HOUR)
     site.greylist.configure({"privacy": True})
@@ -337,7 +333,7 @@ def test_help_desk_approval_with_a_forged_key_is_rejected(site: DeskSite) -> Non
 
 
 @pytest.mark.parametrize("name", ["unknown", "dsl-7-11-13.dynamic.carrier.com"])
-def test_forged_attempt_is_marked_as_a_bot_and_does_not_expose_genuine_mail(site: DeskSite, name: str) -> None:
+def test_spoofed_attempt_does_not_reveal_genuine_mail_to_the_help_desk(site: DeskSite, name: str) -> None:
     site.greylist.configure({"training": True})
     site.send(MAIL)
     site.advance(HOUR)
@@ -386,7 +382,7 @@ def test_spf_result_is_logged_for_a_mail_that_cannot_be_hashed(site: DeskSite) -
     assert [row["spf"] for row in site.search("boss@")] == ["fail"]
 
 
-def test_sender_search_preserves_digits_and_extensions(site: DeskSite) -> None:
+def test_sender_can_be_found_by_the_digits_or_tag_in_its_address(site: DeskSite) -> None:
     for user, typed in [("Kim_1984", "kim_1984"), ("order-48299", "48299"), ("li+shop7", "+shop7")]:
         sender = f"{user}@spf-none.example"
         site.send(MAIL._replace(sender=sender), 1)
@@ -394,7 +390,7 @@ def test_sender_search_preserves_digits_and_extensions(site: DeskSite) -> None:
     assert site.search("kim_1985") == []
 
 
-def test_delivery_attempts_for_passed_mail_are_shown_while_still_in_the_logs(site: DeskSite) -> None:
+def test_help_desk_shows_the_delivery_history_of_old_mail(site: DeskSite) -> None:
     for at in (0, 1, 0):
         site.send(MAIL, at)
         site.advance(HOUR)
@@ -406,7 +402,7 @@ def test_delivery_attempts_for_passed_mail_are_shown_while_still_in_the_logs(sit
     assert site.desk("waiting", address="nobody@")["searched"] == oldest
 
 
-def test_help_desk_advice_accounts_for_a_possible_unlogged_retry(site: DeskSite) -> None:
+def test_help_desk_does_not_assume_mail_is_lost_when_no_retry_is_logged(site: DeskSite) -> None:
     """To the desk, a retry that Postfix accepted while its node was stopped looks the same as no retry."""
     site.send(MAIL)
     site.advance(5 * HOUR)
@@ -415,7 +411,7 @@ def test_help_desk_advice_accounts_for_a_possible_unlogged_retry(site: DeskSite)
     assert "If the mail has not arrived" in row["advice"]
 
 
-def test_unlogged_retry_is_inferred_from_the_record_without_exposing_later_mail(site: DeskSite) -> None:
+def test_help_desk_shows_a_retry_on_a_host_without_a_mail_log(site: DeskSite) -> None:
     site.send(MAIL)
     with without_log(site, 1):
         site.advance(30)
@@ -437,7 +433,7 @@ def test_search_result_lists_the_first_and_latest_of_many_delivery_attempts(site
     assert (row["attempts"], row["omitted"]) == (25, 5)
 
 
-def test_late_help_desk_approval_suggests_resending_and_exempts_the_next_mail(site: DeskSite) -> None:
+def test_help_desk_suggests_resending_after_a_late_approval(site: DeskSite) -> None:
     site.send(MAIL)
     site.advance(30 * HOUR)
     [row] = site.search("boss@")
@@ -455,7 +451,7 @@ def test_help_desk_does_not_report_passing_greylisting_as_final_acceptance(site:
     assert "may still have refused it" in row["advice"]
 
 
-def test_mail_accepted_from_another_network_does_not_mark_deferred_mail_as_passed(site: DeskSite) -> None:
+def test_deferred_mail_keeps_waiting_when_mail_from_another_network_passes(site: DeskSite) -> None:
     for pause in (HOUR, 3 * DAY):
         site.send(MAIL)
         site.advance(pause)
@@ -469,7 +465,7 @@ def test_mail_accepted_from_another_network_does_not_mark_deferred_mail_as_passe
     assert outcomes(site) == ["No retry is known", "Passed greylisting"]
 
 
-def test_help_desk_shows_mail_first_seen_in_training_mode_and_deferred_later(site: DeskSite) -> None:
+def test_help_desk_shows_mail_deferred_after_training_mode_ends(site: DeskSite) -> None:
     site.greylist.configure({"training": True})
     site.send(MAIL)
     site.advance(10)
@@ -482,7 +478,7 @@ def test_help_desk_shows_mail_first_seen_in_training_mode_and_deferred_later(sit
 
 @pytest.mark.parametrize("first_at", [0, 1])
 @pytest.mark.parametrize("retry", [MAIL, MAIL._replace(client="198.18.2.7")])
-def test_retry_accepted_on_a_host_without_a_log_clears_the_waiting_state(
+def test_mail_is_not_shown_as_waiting_after_an_unlogged_retry_passes(
     site: DeskSite, retry: Attempt, first_at: int
 ) -> None:
     with without_log(site, 1):
@@ -496,7 +492,7 @@ def test_retry_accepted_on_a_host_without_a_log_clears_the_waiting_state(
 
 
 @pytest.mark.parametrize("skew", [-600, 600])
-def test_mail_logged_with_clock_skew_yields_one_actionable_search_result(
+def test_clock_skew_does_not_duplicate_search_results(
     site: DeskSite, skew: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = maillog_api.time.time

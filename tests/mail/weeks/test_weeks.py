@@ -19,7 +19,7 @@ WEEKS_OF_A_SITE = 25
 
 
 @pytest.mark.parametrize("first", range(SEED, SEED + WEEKS, WEEKS_OF_A_SITE))
-def test_explain_output_mail_log_and_help_desk_agree_with_policy_responses(first: int) -> None:
+def test_diagnostics_agree_with_actual_greylisting_decisions(first: int) -> None:
     seeds_by_rule: dict[str, list[int]] = {}
     counts = Counter[str]()
     with open_site() as site:

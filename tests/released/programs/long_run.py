@@ -21,7 +21,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
 
 
 @pytest.mark.parametrize("name", RELEASED)
-def test_released_program_prints_the_expected_output_after_downtime(
+def test_program_from_a_past_release_prints_the_same_output_after_downtime(
     name: str, installed: dict[str, Path], tmp_path: Path
 ) -> None:
     for release in distinct(PROGRAMS[name], installed):

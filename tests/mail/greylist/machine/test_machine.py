@@ -70,9 +70,7 @@ def test_triplet_is_deferred_until_the_delay_has_elapsed(cluster: GreylistHost) 
 
 
 @pytest.mark.parametrize(("flags", "extended"), [(0, True), (NULL_SENDER, False)])
-def test_mail_extends_the_record_lifetime_except_for_the_null_sender(
-    cluster: GreylistHost, flags: int, extended: bool
-) -> None:
+def test_record_is_renewed_on_use_unless_the_sender_is_null(cluster: GreylistHost, flags: int, extended: bool) -> None:
     cluster.check(1, flags=flags)
     cluster.now += DELAY
     passed_at = cluster.now
@@ -94,7 +92,7 @@ def test_retry_after_the_window_resets_the_delay_and_counters(cluster: GreylistH
     assert cluster.indexed() == [key(1)], "its place in the index is still the first one"
 
 
-def test_hashed_check_erases_the_stored_plaintext_triplet(cluster: GreylistHost) -> None:
+def test_plaintext_triplet_is_erased_when_checked_in_privacy_mode(cluster: GreylistHost) -> None:
     cluster.check(1)
     assert cluster.record(1).triplet == b"triplet"
     hashed = HEAD.pack(0, key(1), NODE, HASHED) + b"c" * 16
@@ -195,7 +193,7 @@ def test_settings_history_is_bounded(cluster: GreylistHost, monkeypatch: pytest.
     assert len(cluster.rows.rows[SETTINGS]) == 6
 
 
-def test_check_with_a_stale_revision_returns_current_settings_without_writing(cluster: GreylistHost) -> None:
+def test_check_with_stale_settings_returns_the_current_settings(cluster: GreylistHost) -> None:
     cluster.propose("greylist", change({"delay": 300}))
     before = cluster.rows.image()
     assert cluster.check(1, revision=0) == ["settings", 1, {"delay": 300}]
@@ -301,7 +299,7 @@ def unpaced(cluster: GreylistHost) -> None:
 
 
 @pytest.mark.usefixtures("unpaced")
-def test_cleanup_work_is_bounded_by_the_number_of_checks_in_a_log_entry(cluster: GreylistHost) -> None:
+def test_cleanup_work_per_log_entry_is_bounded(cluster: GreylistHost) -> None:
     for start in range(0, 4000, 500):
         cluster.entry("greylist", [check(number) for number in range(start, start + 500)])
     cluster.now += WINDOW + 2 * HOUR

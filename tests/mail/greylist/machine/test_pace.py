@@ -49,7 +49,7 @@ class ExpiringHost(GreylistHost):
 
 @settings(max_examples=25)
 @given(st.lists(st.tuples(st.integers(0, 400) | st.integers(0, 400 * DAY), st.integers(0, 200)), max_size=20))
-def test_record_deletion_is_rate_limited_regardless_of_load_and_pauses(entries: list[tuple[int, int]]) -> None:
+def test_deletion_of_expired_records_is_rate_limited(entries: list[tuple[int, int]]) -> None:
     site = ExpiringHost()
     site.receive(1_500)
     site.now += WINDOW + 2 * HOUR
@@ -94,7 +94,7 @@ def test_expired_record_is_deleted_within_three_hours(window: int, entries: list
     assert not site.indexed()
 
 
-def test_expiry_under_low_traffic_needs_no_extra_proposals_or_state() -> None:
+def test_expiry_needs_no_extra_proposals_under_low_traffic() -> None:
     site = ExpiringHost()
     for _ in range(20):
         site.receive(30)

@@ -29,7 +29,7 @@ def test_record_round_trips_through_pack_and_unpack(record: Record) -> None:
 
 
 @given(RECORDS, RECORDS, RECORDS)
-def test_join_is_commutative_associative_and_idempotent(one: Record, two: Record, three: Record) -> None:
+def test_merging_records_is_commutative_associative_and_idempotent(one: Record, two: Record, three: Record) -> None:
     assert join(one, two) == join(two, one)
     assert join(join(one, two), three) == join(one, join(two, three))
     assert join(one, one) == one
@@ -37,7 +37,7 @@ def test_join_is_commutative_associative_and_idempotent(one: Record, two: Record
 
 
 @given(RECORDS, RECORDS)
-def test_join_keeps_the_widest_time_range_and_highest_counters(one: Record, two: Record) -> None:
+def test_merged_record_keeps_the_widest_time_range_and_highest_counters(one: Record, two: Record) -> None:
     joined = join(one, two)
     for record in (one, two):
         assert joined.first <= record.first
