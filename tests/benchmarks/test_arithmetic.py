@@ -64,7 +64,7 @@ class Recorder:
         return Sample(checks=int(self.rate * window.seconds), seconds=window.seconds, warm_up=window.warm_up)
 
 
-def test_compared_systems_run_one_at_a_time_in_alternating_order(tmp_path: Path) -> None:
+def test_systems_are_benchmarked_in_alternating_order(tmp_path: Path) -> None:
     events: list[str] = []
     a, b, c = (partial(Recorder, name, rate, events) for name, rate in {"a": 1, "b": 1, "c": 2}.items())
     cases = [rounds.Case("ours", "", 1, [a], 1), rounds.Case("theirs", "", 8, [b, c], 1)]
@@ -122,7 +122,7 @@ def test_full_benchmark_run_covers_every_performance_target() -> None:
     assert len(verdicts) == len([ratio for ratio in RATIOS if ratio.reach])
 
 
-def test_performance_targets_are_evaluated_from_per_round_ratios() -> None:
+def test_report_marks_each_performance_target_as_met_or_missed() -> None:
     rows = {
         "serve": row(sample(400, 2), sample(90, 2), sample(9000, 2)),
         "postgrey": row(sample(100, 5), sample(900, 5), sample(1000, 5)),
@@ -134,7 +134,7 @@ def test_performance_targets_are_evaluated_from_per_round_ratios() -> None:
 
 
 @pytest.mark.parametrize("failing", [sample(1, errors=Counter(["timeout"])), sample(0)])
-def test_performance_target_counts_as_missed_if_the_baseline_system_fails(failing: Sample) -> None:
+def test_target_is_reported_as_missed_if_the_baseline_fails(failing: Sample) -> None:
     rows = {"a": row(sample(100)), "b": row(failing)}
     assert report.verdict(Ratio("a", "b"), 2, rows) == "≥ 2 **missed**"
 
@@ -153,7 +153,7 @@ def test_report_for_an_interrupted_run_is_built_from_saved_results(tmp_path: Pat
     assert ours.startswith("| label (`serve`) | 2 of 3 disks | 64 | 20 | 2,000 | 1 | 4.99 | 2.00 | 2.00 (0.10-8.98) of")
 
 
-def test_publishing_requires_a_complete_run_with_the_c_extension() -> None:
+def test_incomplete_benchmark_results_cannot_be_published() -> None:
     results = whole_run()
     assert report.objections(results) == []
     results.rows["serve"].samples = [sample(1, warning="outdated")] * 2
@@ -197,7 +197,7 @@ def test_documented_benchmark_figures_match_the_saved_samples(section: report.Se
     assert within.replace(section.picture, "").strip() == table
 
 
-def test_publishing_a_sustained_load_run_updates_only_its_own_table(tmp_path: Path) -> None:
+def test_publishing_sustained_load_results_leaves_other_results_unchanged(tmp_path: Path) -> None:
     (tmp_path / report.PAGE).parent.mkdir(parents=True)
     (tmp_path / "benchmarks").mkdir()
     (tmp_path / report.PAGE).write_text((ROOT / report.PAGE).read_text())
@@ -218,7 +218,7 @@ def test_sustained_run_with_a_short_warm_up_is_not_published() -> None:
     assert report.objections(results) == ["--warm-up has changed postgrey-sustained, serve-sustained"]
 
 
-def test_publishing_leaves_the_rest_of_the_page_unchanged(tmp_path: Path) -> None:
+def test_writing_results_to_the_docs_preserves_surrounding_text(tmp_path: Path) -> None:
     (tmp_path / report.PAGE).parent.mkdir(parents=True)
     (tmp_path / "benchmarks").mkdir()
     before = (ROOT / report.PAGE).read_text()

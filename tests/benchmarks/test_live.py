@@ -25,7 +25,7 @@ def test_live_benchmark_requires_a_target_address() -> None:
     assert "there is no default" in result.stderr
 
 
-def test_target_accepts_postfix_address_syntax() -> None:
+def test_benchmark_accepts_postfix_style_server_addresses() -> None:
     assert Target.parse("inet:mx1:10023") == Target.parse("mx1:10023") == Target("mx1:10023", ("mx1", 10023))
     assert Target.parse("inet:[::1]:10023") == Target("[::1]:10023", ("::1", 10023))
     assert Target.parse("unix:/run/policy") == Target("/run/policy")
@@ -37,7 +37,7 @@ def test_malformed_target_address_is_rejected(text: str) -> None:
         Target.parse(text)
 
 
-def test_generated_mail_is_varied_but_uses_only_reserved_addresses() -> None:
+def test_generated_mail_uses_only_reserved_addresses() -> None:
     def variety(drawn: list[mail.Origin]) -> list[int]:
         rows = [(network_of(client, 24, 64), pool_of(name, client), *rest) for client, name, *rest in drawn]
         return [len(set(column)) for column in zip(*rows, strict=True)]

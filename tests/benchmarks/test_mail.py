@@ -20,7 +20,7 @@ def origins(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("first", [0, 20_000_000])
-def test_every_other_generated_message_has_a_unique_sender(origins: Path, first: int) -> None:
+def test_half_of_the_generated_messages_have_unique_senders(origins: Path, first: int) -> None:
     senders = []
     for caller in ("node0", "node1", "node2", "client"):
         stream = mail.Stream(origins, mail.sender_word(caller))

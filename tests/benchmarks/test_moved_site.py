@@ -52,7 +52,7 @@ def test_verdict_percentages_match_the_configured_mail_mix(tmp_path: Path, monke
     assert writing_share([stats]) == pytest.approx(1 - exempt / (ORIGINS - reasons["inherited"]))
 
 
-def test_write_ratio_does_not_double_count_cluster_totals() -> None:
+def test_stats_reported_by_two_nodes_are_counted_only_once() -> None:
     nodes = {"a": {"deferred": 30, "passed": 20}, "b": {"deferred": 20, "passed": 5}}
     stats = [{"nodes": nodes, "exempt": {"provider": 10, "allowed": 5}}, {"nodes": nodes, "exempt": {"provider": 10}}]
     assert writing_share(stats) == 0.75

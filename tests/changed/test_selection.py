@@ -31,7 +31,7 @@ OF_THE_CHECKOUT = {file.relative_to(ROOT): "" for file in ROOT.glob("tests/**/te
         ("docs/mail/lists.md", ["test_docs", "test_lists"]),
     ],
 )
-def test_selection_includes_tests_that_import_or_mention_the_changed_file(changed, expected):
+def test_changing_a_file_selects_the_tests_that_refer_to_it(changed, expected):
     chosen = selection.tests_of([Path(changed)], {Path(name): text for name, text in TESTS.items()})
     assert [each.stem for each in chosen] == expected
 
@@ -72,7 +72,7 @@ def test_selection_excludes_the_simulation_for_unrelated_changes(changed: str) -
         ("storage/segment.py", []),
     ],
 )
-def test_selection_includes_tests_for_affected_commands(changed: str, expected: list[str]) -> None:
+def test_changing_a_cli_module_selects_the_tests_that_use_it(changed: str, expected: list[str]) -> None:
     tests = {
         Path("tests/cli/test_status.py"): "from raftcluster.cli.status_screen import watch_screen",
         Path("tests/cli/test_running.py"): 'run("status", "--json")',

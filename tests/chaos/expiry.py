@@ -98,7 +98,7 @@ def test_single_node_renews_its_expired_certificate_at_startup(tmp_path: Path) -
 
 
 @pytest.mark.parametrize(("shown", "true"), [(40, 0), (365, 0), (40, 10), (200, 200)])
-def test_cluster_time_catches_up_only_after_both_voters_restart(tmp_path: Path, shown: int, true: int) -> None:
+def test_cluster_clock_stays_behind_until_both_voters_restart(tmp_path: Path, shown: int, true: int) -> None:
     with switched_off(tmp_path, 2, Served.stop) as (a, b):
         start(shown, b)
         wait_for_log(b, f"cluster time is {shown} days behind")
@@ -127,7 +127,7 @@ def test_certificates_are_renewed_when_hosts_restart_days_apart(tmp_path: Path) 
         wait_until_renewed(a, b, c)
 
 
-def test_host_that_misses_the_renewal_is_rejected_and_can_be_removed(tmp_path: Path) -> None:
+def test_host_that_misses_certificate_renewal_cannot_reconnect(tmp_path: Path) -> None:
     with switched_off(tmp_path, 3) as (a, b, c):
         start(200, a, b)
         wait_until_renewed(a, b)
@@ -138,7 +138,7 @@ def test_host_that_misses_the_renewal_is_rejected_and_can_be_removed(tmp_path: P
         assert len(a.client.members.list()) == 2
 
 
-def test_superseded_node_key_is_still_rejected_after_certificates_expire(tmp_path: Path) -> None:
+def test_old_node_key_is_rejected_even_after_all_certificates_expire(tmp_path: Path) -> None:
     with switched_off(tmp_path, 3) as (a, b, c):
         shutil.copytree(c.directory, tmp_path / "copy", ignore=shutil.ignore_patterns("*.sock"))
         start(70, a, b, c)

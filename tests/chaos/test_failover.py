@@ -56,7 +56,7 @@ def test_failover_time_is_measured_from_kill_to_first_successful_request(tmp_pat
     assert (found.patient, found.degraded) == (4, 1)
 
 
-def test_killed_node_counts_as_leader_only_if_it_won_the_latest_election(tmp_path: Path) -> None:
+def test_leader_at_kill_time_is_the_latest_election_winner(tmp_path: Path) -> None:
     history = recorded(tmp_path, leads(1.0, "mx2", 2), leads(2.0, "mx1", 3), leads(10.2, "mx2", 4))
     assert led(history, KILL)
     assert not led(recorded(tmp_path, leads(2.0, "mx1", 3), leads(9.99, "mx2", 4)), KILL)

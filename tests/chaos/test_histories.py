@@ -19,7 +19,7 @@ def test_generated_histories_cover_every_command_and_failure_mode() -> None:
     assert set(COMMANDS) <= set(vars(Goals))
 
 
-def test_one_in_six_generated_histories_enables_the_firewall() -> None:
+def test_firewall_is_enabled_in_one_of_every_six_scenarios() -> None:
     for first in range(30):
         assert sum("firewall" in each.traits for each in HISTORIES[first : first + 30]) == 5
 

@@ -30,7 +30,7 @@ def test_fault_kinds_can_be_filtered_by_name() -> None:
     assert [kind.name for kind in LONG._replace(only=("SIGSTOP",)).kinds] == ["SIGSTOP"]
 
 
-def test_soak_run_occasionally_makes_each_fault_last_longer() -> None:
+def test_soak_plan_includes_long_lasting_faults_of_every_kind() -> None:
     for place in range(len(KINDS)):
         assert sum(LONG.lasts_long(rounds, place) for rounds in range(12)) == 2
     assert not any(LONG._replace(long=False).lasts_long(rounds, 0) for rounds in range(12))
@@ -39,7 +39,7 @@ def test_soak_run_occasionally_makes_each_fault_last_longer() -> None:
 GOOD = Verdict({"a check": 5}, [], 1, Gap(1.0, Loss(0, "SIGKILL of mx1")))
 
 
-def test_run_with_enough_coverage_reports_no_problems() -> None:
+def test_thorough_chaos_run_passes_the_coverage_check() -> None:
     assert shortcomings(GOOD, {"kill -9": 1}) == []
 
 
@@ -53,7 +53,7 @@ def test_run_with_enough_coverage_reports_no_problems() -> None:
         (Verdict({}, [], 1, Gap(61.0, Loss(0, "SIGKILL of mx1"))), {}, "nobody could write for 61.0 s"),
     ],
 )
-def test_run_with_too_little_coverage_reports_the_reason(verdict: Verdict, faults: dict[str, int], words: str) -> None:
+def test_inconclusive_chaos_run_reports_the_reason(verdict: Verdict, faults: dict[str, int], words: str) -> None:
     found = shortcomings(verdict, faults)
     assert len(found) == 1
     assert words in found[0]

@@ -36,7 +36,7 @@ def test_parser_rejects_a_malformed_scenario(text: str) -> None:
         parse(text)
 
 
-def test_shrinking_preserves_the_original_violation() -> None:
+def test_minimized_scenario_violates_the_same_invariant() -> None:
     def play(story: Story) -> Failure | int:
         if ("stop", "mx1") not in story.events:
             return 0
@@ -57,7 +57,7 @@ def test_shrinking_preserves_the_original_violation() -> None:
     ],
     ids=["two histories", "not announced", "the later data was given up", "only a merged check", "only a lost file"],
 )
-def test_checker_allows_only_unavoidable_data_loss_with_a_warning(
+def test_data_loss_is_tolerated_only_if_unavoidable_and_reported(
     had: set[str], surviving: set[str], is_announced: bool, excused: set[str]
 ) -> None:
     traffic = Traffic(None)

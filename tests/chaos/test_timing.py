@@ -29,7 +29,7 @@ def test_checker_accepts_correct_greylist_timing() -> None:
         (pair(first=FIRST._replace(action="pass")), "mx1 -> mx2: the first attempt passed"),
     ],
 )
-def test_checker_detects_a_wrong_verdict(told: Pair, wrong: str) -> None:
+def test_checker_detects_an_incorrect_greylisting_decision(told: Pair, wrong: str) -> None:
     assert judge([pair(), told], RULES) == ([wrong], 2)
 
 

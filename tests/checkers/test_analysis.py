@@ -134,7 +134,7 @@ def test_analysis_detects_a_node_that_reports_healthy_while_degraded(tmp_path: P
     assert violation.startswith("health: mx1.001 said OK")
 
 
-def test_valid_history_passes_and_exercises_the_checkers(tmp_path: Path) -> None:
+def test_valid_history_has_no_violations(tmp_path: Path) -> None:
     verdict = analyze(tmp_path, valid_recording())
     assert verdict.violations == []
     unseen = {name for name, count in verdict.checks.items() if not count}

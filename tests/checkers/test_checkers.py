@@ -23,7 +23,7 @@ def assert_one_violation(found: list[str], words: str) -> None:
     assert words in found[0], found
 
 
-def test_order_checker_detects_reordered_and_duplicate_numbers() -> None:
+def test_checker_detects_out_of_order_and_duplicate_sequence_numbers() -> None:
     good = [
         NumberedChange(0, 5, 2, "a"),
         NumberedChange(1, 2, 1, "b"),
@@ -134,12 +134,12 @@ def test_greylist_checker_detects_an_injected_violation(planted: Check | RecordR
     assert any(words in text for text in greylisting.violations(checks, reads, RULES))
 
 
-def test_greylist_checker_detects_a_deferral_after_the_delay() -> None:
+def test_checker_detects_mail_that_is_greylisted_for_too_long() -> None:
     waiting = [Check("t", at, at + 0.1, "defer", "early") for at in (0.0, 3.0, 5.0, 5.5)]
     assert_one_violation(greylisting.violations(waiting, [], RULES), "deferred 5.400 s after the first answer")
 
 
-def test_greylist_checker_allows_a_retried_request_to_return_its_original_result() -> None:
+def test_greylist_checker_accepts_a_cached_result_for_a_retry() -> None:
     first = Check("t", 2, 4, None, request="mx1 i2")
     again = Check("t", 5.2, 5.3, "defer", "early", request="mx1 i2")
     checks = [Check("t", 0, 0.1, "defer", "new"), first, Check("t", 5, 5.1, "pass", "waited", 4)]

@@ -100,7 +100,7 @@ def test_retries_of_a_request_count_as_one_operation_with_one_result():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
-def test_checker_accepts_a_valid_history_with_concurrent_calls_and_unknown_outcomes(seed):
+def test_checker_accepts_a_valid_concurrent_history(seed):
     random, host = Random(seed), ObjectHost(*CLASSES.values())
     requests, history = ObjectRequests(random, "job"), []
     for number in range(2_000):

@@ -69,7 +69,7 @@ def test_checker_detects_a_spurious_compare_and_set_failure() -> None:
     assert violation([*history, Step(1.5, math.inf, "write", 9)]) is None, "an unanswered write may have come between"
 
 
-def test_unacknowledged_write_may_take_effect_but_cannot_be_undone() -> None:
+def test_unacknowledged_write_cannot_disappear_after_being_read() -> None:
     unanswered = Step(0, math.inf, "write", 1)
     seen, unseen = Step(2, 3, "read", 1), Step(2, 3, "read", None)
     assert violation([unanswered, seen]) is None

@@ -155,7 +155,7 @@ CHANGES = [
 
 
 @pytest.mark.parametrize("there", [["a"], ["a", "c"], ["a", "e"]])
-def test_checker_accepts_the_expected_list_entries(there: list[str]) -> None:
+def test_list_checker_accepts_entries_consistent_with_the_history(there: list[str]) -> None:
     assert entries.violations(CHANGES, there, "mx1") == []
 
 

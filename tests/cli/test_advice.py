@@ -92,7 +92,7 @@ def test_destroy_prompt_lists_the_files_and_software_to_remove(path: Path, progr
         assert "leave the program" in run(path, "destroy", "--keep-software", given="no\n").stderr
 
 
-def test_destroy_plan_does_not_list_an_unreadable_directory_as_empty(
+def test_destroy_dry_run_shows_unknown_size_for_an_unreadable_directory(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder = path / "backups"
@@ -109,7 +109,7 @@ def test_destroy_plan_does_not_list_an_unreadable_directory_as_empty(
         assert f"remove {folder} (size unknown" in run(path, "destroy", "--this-host", "--dry-run").stdout
 
 
-def test_suggested_destroy_retry_preserves_the_keep_software_flag(path: Path, program: Path) -> None:
+def test_suggested_destroy_command_honors_the_keep_software_flag(path: Path, program: Path) -> None:
     destroy_as_advised(path, run(path, "destroy", "--keep-software").stderr)
     assert program.exists()
     assert not path.exists()
@@ -126,7 +126,7 @@ def test_backup_warns_about_a_path_in_the_data_directory(path: Path, tmp_path: P
 
 
 @pytest.mark.parametrize("state", ["member", "REMOVED", "DESTROYED", "only the backup"])
-def test_suggested_cleanup_does_not_delete_the_backup_being_restored(path: Path, backup: Path, state: str) -> None:
+def test_restore_error_suggests_a_fix_that_keeps_the_backup(path: Path, backup: Path, state: str) -> None:
     if state == "only the backup":
         shutil.rmtree(path)
         path.mkdir()
@@ -142,9 +142,7 @@ def test_suggested_cleanup_does_not_delete_the_backup_being_restored(path: Path,
     assert run(path, "restore", moved, *ADDRESS).returncode == 0
 
 
-def test_restore_suggests_moving_the_contents_of_a_symlinked_data_directory(
-    path: Path, backup: Path, tmp_path: Path
-) -> None:
+def test_restore_into_a_symlinked_directory_suggests_emptying_it(path: Path, backup: Path, tmp_path: Path) -> None:
     link = tmp_path / "link"
     link.symlink_to(path)
     assert f"move everything in {link} " in run(link, "restore", str(backup), *ADDRESS).stderr
@@ -152,7 +150,7 @@ def test_restore_suggests_moving_the_contents_of_a_symlinked_data_directory(
 
 @pytest.mark.parametrize("state", ["member", "removed", "interrupted teardown"])
 @pytest.mark.parametrize("command", ["init", "certs request"])
-def test_suggested_cleanup_command_keeps_the_software_installed(
+def test_suggested_destroy_command_does_not_uninstall_the_program(
     path: Path, program: Path, state: str, command: str
 ) -> None:
     if state == "removed":
@@ -165,7 +163,7 @@ def test_suggested_cleanup_command_keeps_the_software_installed(
     assert run(path, *arguments, *ADDRESS).returncode == 0
 
 
-def test_restore_can_be_repeated_after_running_the_suggested_cleanup(path: Path, program: Path, backup: Path) -> None:
+def test_restore_succeeds_after_the_cleanup_suggested_by_its_error(path: Path, program: Path, backup: Path) -> None:
     shutil.rmtree(path)
     destroy_as_advised(path, run(path, "restore", str(backup), *ADDRESS).stderr)
     assert program.exists()
@@ -174,7 +172,7 @@ def test_restore_can_be_repeated_after_running_the_suggested_cleanup(path: Path,
 
 @pytest.mark.parametrize("was_kept", [False, True])
 @pytest.mark.parametrize("options", [(), ("--keep-software",)])
-def test_resumed_destroy_keeps_the_software_if_requested(
+def test_resumed_destroy_can_leave_the_program_installed(
     path: Path, program: Path, was_kept: bool, options: tuple[str, ...]
 ) -> None:
     interrupt_teardown(path, "" if was_kept else str(program))

@@ -180,7 +180,7 @@ def test_schema_mismatch_on_join_or_restore_suggests_the_app_option(folder: Path
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
 @pytest.mark.parametrize("machines", [(), (Visits,)], ids=["plain", "own classes"])
-def test_rejoin_hint_mentions_the_app_option_only_for_custom_state_machines(machines: tuple[type, ...]) -> None:
+def test_suggested_rejoin_command_includes_the_app_option_only_if_needed(machines: tuple[type, ...]) -> None:
     with Cluster(3, *machines, mail=False) as cluster:
         node = cluster[0]
         node._on_health("failed", REBUILD)
@@ -220,7 +220,7 @@ def test_app_can_be_loaded_by_module_name(folder: Path) -> None:
     assert load_app("shop:app")["product"] == "shop/1.0"
 
 
-def test_app_file_inside_a_package_is_imported_with_its_package(folder: Path) -> None:
+def test_app_file_in_a_package_can_use_relative_imports(folder: Path) -> None:
     (folder / "store").mkdir()
     (folder / "store/__init__.py").write_text("app = {'product': 'store/1'}")
     (folder / "store/cluster.py").write_text("import shop\nfrom . import app")

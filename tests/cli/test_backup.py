@@ -119,7 +119,7 @@ def test_recover_shows_a_preview_and_requires_confirmation(served: Path, tmp_pat
     assert "needs no other member" in needless.stderr
 
 
-def test_piped_backup_is_restored_into_a_fresh_volume(served: Path, tmp_path: Path) -> None:
+def test_backup_can_be_restored_from_stdin(served: Path, tmp_path: Path) -> None:
     def piped(directory: Path, content: bytes, *words: str) -> Result:
         return CliRunner().invoke(main, ["-C", str(directory), *words], input=content)
 

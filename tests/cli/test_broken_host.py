@@ -89,7 +89,7 @@ def test_commands_suggest_systemctl_when_a_unit_is_installed(path: Path, units: 
         ("ExecStart=/bin/raftcluster -C PATH serve", "ExecStart=\nExecStart=/bin/raftcluster -C /srv serve", False),
     ],
 )
-def test_systemctl_is_suggested_only_if_the_unit_uses_this_directory(
+def test_systemctl_is_suggested_only_for_a_node_managed_by_systemd(
     path: Path, units: Path, unit: str, drop_in: str, has_service: bool
 ) -> None:
     (units / "raftcluster.service").write_text(unit.replace("PATH", str(path)))
@@ -100,7 +100,7 @@ def test_systemctl_is_suggested_only_if_the_unit_uses_this_directory(
     assert step["command"] == START, "the key of release 0.4 stays"
 
 
-def test_status_of_an_embedded_node_suggests_starting_its_application(tmp_path: Path) -> None:
+def test_status_suggests_starting_the_application_that_embeds_the_node(tmp_path: Path) -> None:
     raftcluster.init(tmp_path / "data", cluster="test", node="mx1", listen=("127.0.0.1", 1), product="shop/1")
     assert first_commands(step_of(tmp_path / "data")) == ["start the program that runs the node"]
 
@@ -131,7 +131,7 @@ def test_status_reports_an_unexpected_exception_at_startup(path: Path, monkeypat
     assert "ZeroDivisionError" in step_of(path)["cause"]
 
 
-def test_duplicate_start_is_not_recorded_as_a_failed_start(path: Path) -> None:
+def test_starting_an_already_running_node_is_not_recorded_as_a_failure(path: Path) -> None:
     with Service(path, policy=None):
         fail_to_start(path)
     assert step_of(path)["code"] == "stopped"

@@ -148,7 +148,7 @@ def test_follower_can_transfer_leadership_to_itself(cluster: CommandLineCluster)
     assert cluster.leader() == here
 
 
-def test_certificates_are_renewed_from_a_follower(cluster: CommandLineCluster) -> None:
+def test_certs_rotate_succeeds_on_a_follower(cluster: CommandLineCluster) -> None:
     before = cli_json(cluster.follower(), "certs")["generation"]
     number = cli_json(cluster.follower(), "certs", "rotate")["generation"]
     assert number > before
@@ -156,7 +156,7 @@ def test_certificates_are_renewed_from_a_follower(cluster: CommandLineCluster) -
         eventually(lambda: client(directory).certs.show()["generation"] == number)  # noqa: B023 - called at once
 
 
-def test_audit_log_and_events_record_changes_on_every_node(cluster: CommandLineCluster) -> None:
+def test_admin_commands_appear_in_the_audit_log_of_every_node(cluster: CommandLineCluster) -> None:
     here, user = cluster.follower(), getpass.getuser()
     because = ("--reason", "audited")
     cli(here, "config", "set", "audited/key", "a-value", *because)

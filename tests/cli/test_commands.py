@@ -105,7 +105,7 @@ def test_config_history_can_be_listed_diffed_and_rolled_back(run: Run, node: Loc
     assert run("config", "at", "once").exit_code == 2
 
 
-def test_node_overrides_and_local_keys_can_be_set_and_deleted(run: Run) -> None:
+def test_per_node_config_values_can_be_set_and_deleted(run: Run) -> None:
     run("config", "set", "mail/limit", "5")
     run("config", "set", "mail/limit", "7", "--node", "mx2")
     assert run("config", "get", "mail/limit").stdout == "5\n"
@@ -141,7 +141,7 @@ def test_config_get_of_an_unset_key_exits_1(run: Run) -> None:
     assert (result.exit_code, result.stderr) == (1, "error: no/such is not set\n")
 
 
-def test_revision_mismatch_exits_4_with_a_json_error_code(run: Run) -> None:
+def test_revision_mismatch_exits_with_code_4(run: Run) -> None:
     run("config", "set", "a", "1")
     result = run("config", "set", "a", "2", "--expect-revision", "0", "--json")
     assert result.exit_code == 4
@@ -162,7 +162,7 @@ def test_greylist_settings_can_be_viewed_and_changed(run: Run) -> None:
 
 
 @pytest.mark.parametrize("off", [(), ("exempt_roles",), ("exempt_providers",), ("exempt_roles", "exempt_providers")])
-def test_exemptions_show_reports_disabled_exemptions(run: Run, off: tuple[str, ...]) -> None:
+def test_listing_exemptions_reports_which_ones_are_disabled(run: Run, off: tuple[str, ...]) -> None:
     before = value(run("greylist", "exemptions", "show", "--json"))
     assert run("greylist", "settings", *(f"{name}=off" for name in off)).exit_code == 0
     shown = run("greylist", "exemptions", "show")
@@ -195,7 +195,7 @@ def test_greylist_export_to_stdout_can_be_imported(run: Run, node: LocalNode, tm
     assert not Path("-").exists()
 
 
-def test_greylist_explain_and_stats_report_a_recorded_triplet(run: Run, node: LocalNode) -> None:
+def test_greylist_commands_report_a_recorded_delivery_attempt(run: Run, node: LocalNode) -> None:
     node.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
     explained = value(run("greylist", "explain", "192.0.2.7", "a@example.net", "b@example.org", "--json"))
     assert explained["key"]
@@ -204,9 +204,7 @@ def test_greylist_explain_and_stats_report_a_recorded_triplet(run: Run, node: Lo
     assert "records" in run("greylist", "stats").stdout
 
 
-def test_greylist_records_can_be_listed_exported_deleted_and_imported(
-    run: Run, node: LocalNode, tmp_path: Path
-) -> None:
+def test_cli_exports_and_imports_greylist_records(run: Run, node: LocalNode, tmp_path: Path) -> None:
     for number in range(3):
         node.greylist.check(client=f"192.0.{number}.7", sender=f"s{number}x@example.net", recipient="b@example.org")
     node.host.now += 1
@@ -354,7 +352,7 @@ def test_notifications_are_published_listed_and_acknowledged(run: Run) -> None:
     assert run("notifications", "publish", "loud", "x").exit_code == 4
 
 
-def test_members_move_changes_the_listed_address(run: Run, initialized_node: LocalNode) -> None:
+def test_move_command_changes_a_member_address(run: Run, initialized_node: LocalNode) -> None:
     assert "127.0.0.1:9777" in run("members").stdout
     assert value(run("members", "--json"))[0]["name"] == "mx1"
     moved = run("members", "move", "mx1", "[2001:db8::1]:9777")
@@ -460,7 +458,7 @@ def test_destroy_requires_the_cluster_name_as_confirmation(run: Run, initialized
     assert initialized_node.host.query("cluster", ClusterView.read).destruction is None
 
 
-def test_leadership_transfer_prints_the_leader_and_rejects_a_non_voter(run: Run, initialized_node: LocalNode) -> None:
+def test_leadership_transfer_to_a_non_voter_is_rejected(run: Run, initialized_node: LocalNode) -> None:
     initialized_node.held.set()
     assert run("transfer").stdout == "mx1 is the leader\n"
     refused = run("transfer", "mx9")

@@ -89,7 +89,7 @@ def test_commands_have_a_json_option(path: tuple[tuple[str, ...], click.Command]
 
 
 @pytest.mark.slow
-def test_cli_process_exits_7_without_a_node(tmp_path: Path) -> None:
+def test_cli_exits_with_code_7_when_no_node_is_running(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-m", "raftcluster.cli", "-C", str(tmp_path), "status", "--json"],
         capture_output=True,
@@ -143,7 +143,7 @@ def test_table_cells_are_formatted_by_type() -> None:
 
 
 @pytest.mark.parametrize("is_terminal", [True, False])
-def test_tables_are_not_wrapped_without_a_terminal_or_without_rich(
+def test_plain_text_tables_do_not_wrap_long_lines(
     is_terminal: bool, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if is_terminal:

@@ -205,7 +205,7 @@ def test_rerunning_destroy_completes_an_interrupted_teardown(tmp_path: Path, mon
     assert 10 < steps < 99
 
 
-def test_concurrent_destroy_commands_complete_the_same_teardown(tmp_path: Path) -> None:
+def test_concurrent_teardowns_of_a_host_all_succeed(tmp_path: Path) -> None:
     path = tmp_path / "mx0"
     init(path)
     with DataDirectory.open(path) as directory:
@@ -252,7 +252,7 @@ def test_repeated_destroy_reports_that_the_cluster_is_already_destroyed(tmp_path
 
 
 @pytest.mark.slow
-def test_replace_suggests_running_destroy_on_the_old_host(tmp_path: Path, running: ExitStack) -> None:
+def test_replacing_a_member_suggests_wiping_the_old_host(tmp_path: Path, running: ExitStack) -> None:
     with Cluster(tmp_path / "hosts", 2) as cluster:
         cluster.nodes[0].members.remove("mx1")
         cluster.stop(1)

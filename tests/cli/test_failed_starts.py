@@ -20,7 +20,7 @@ def status(directory):
 
 
 @pytest.mark.parametrize("typed", [["--hlep"], ["--deadline", "soon"]])
-def test_serve_usage_error_does_not_change_the_status(directory, typed):
+def test_usage_error_is_not_reported_as_a_failed_start(directory, typed):
     before = status(directory)
     assert run(directory, "serve", *typed).returncode == 2
     assert status(directory) == before

@@ -51,7 +51,9 @@ def set_value(directory: Path, content: bytes, *options: str) -> tuple[Any, str]
 
 @encodings
 @pytest.mark.parametrize(("text", "value"), [('{\r\n"Büro": "5 €"}\r\n', {"Büro": "5 €"}), ("Grüße\r\n", "Grüße\n")])
-def test_value_file_is_decoded_from_common_encodings(directory: Path, encoding: str, text: str, value: Any) -> None:
+def test_value_can_be_read_from_a_file_in_any_common_encoding(
+    directory: Path, encoding: str, text: str, value: Any
+) -> None:
     stored, note = set_value(directory, text.encode(encoding))
     assert stored == value
     assert ("Windows-1252" in note) == (encoding == "cp1252")
@@ -101,7 +103,7 @@ def test_invalid_host_error_reports_its_line_number() -> None:
 
 @encodings
 @pytest.mark.parametrize("text", ["rc1.a.b", "rc1.a.b\r\n", "\r\n# für mx2\r\n  rc1.a.b \r\nmore\r\n"])
-def test_token_is_decoded_from_common_encodings(encoding: str, text: str) -> None:
+def test_token_input_accepts_common_text_encodings(encoding: str, text: str) -> None:
     with CliRunner().isolation(text.encode(encoding)):
         assert read_token() == "rc1.a.b"
 

@@ -92,7 +92,9 @@ def test_if_needed_flag_does_not_suppress_conflict_or_argument_errors(node: Path
     assert run(node, "greylist", "lists", "remove", "allow", "client", "192.0.2.2").returncode == 4
 
 
-def test_concurrent_duplicate_add_reports_no_change(node: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_add_reports_no_change_if_another_client_added_the_entry_first(
+    node: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     answers = iter([["192.0.2.1"], []])
     Client(node / "control.sock").greylist.lists.add("allow", "client", "192.0.2.1")
     monkeypatch.setattr(raftcluster, "missing_patterns", lambda *_: next(answers))

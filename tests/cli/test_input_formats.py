@@ -70,12 +70,12 @@ def test_worker_uses_the_configured_reply_text_while_its_node_is_down(tmp_path: 
 
 
 @pytest.mark.parametrize("text", ["later", "in %s s", "100% %r", "%%s%", "a%20b"])
-def test_reply_text_is_converted_to_a_format_string_for_older_workers(text: str) -> None:
+def test_reply_template_renders_the_same_as_its_printf_equivalent(text: str) -> None:
     assert to_format(text) % 7 == to_reply(text, 7, "")
 
 
 @pytest.mark.parametrize("recipient", [b"root", b"a@x y", b"a@%s", b"a@\xff", b"a@b\n", b"a@" + b"x" * 300])
-def test_invalid_recipient_domain_is_omitted_from_the_reply(recipient: bytes) -> None:
+def test_reply_template_omits_an_invalid_recipient_domain(recipient: bytes) -> None:
     assert to_reply("<%r>", 7, recipient) == "<>"
 
 
@@ -161,7 +161,7 @@ def test_choice_values_are_case_insensitive(service: Service) -> None:
     assert (entry["effect"], entry["kind"]) == ("allow", "sender")
 
 
-def test_registered_setting_is_parsed_according_to_its_type(service: Service) -> None:
+def test_config_set_parses_values_by_their_declared_type(service: Service) -> None:
     class Banner(msgspec.Struct):
         text: str = ""
         is_shown: bool = True

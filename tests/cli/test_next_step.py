@@ -177,7 +177,7 @@ def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
         hosts.stop(name)
 
 
-def test_status_suggests_recovering_from_the_intact_host_after_a_rollback(hosts: Hosts) -> None:
+def test_status_suggests_recovery_when_a_peer_reverts_to_old_data(hosts: Hosts) -> None:
     hosts.form(2)
     hosts.snapshot("mx1")
     hosts["mx1"].config.set("kept", 1)
@@ -206,7 +206,7 @@ def test_status_suggests_recovering_from_the_intact_host_after_a_rollback(hosts:
     assert hosts["mx1"].config.get("kept") == 1
 
 
-def test_host_with_an_outdated_certificate_waits_for_a_quorum(hosts: Hosts) -> None:
+def test_status_reports_that_certificate_renewal_is_waiting_for_a_stopped_node(hosts: Hosts) -> None:
     hosts.form(3)
     hosts.stop("mx3")
     hosts["mx1"].certs.wait(hosts["mx1"].certs.rotate(exclude=["mx3"]))
@@ -225,7 +225,7 @@ def test_host_with_an_outdated_certificate_waits_for_a_quorum(hosts: Hosts) -> N
     hosts.wait_for_ok()
 
 
-def test_stopped_host_can_rejoin_after_its_peer_is_recovered(hosts: Hosts) -> None:
+def test_stopped_host_can_rejoin_a_recovered_cluster(hosts: Hosts) -> None:
     hosts.form(2)
     hosts.stop("mx1")
     step = hosts.wait_for_step("mx2", START)
@@ -241,7 +241,7 @@ def test_stopped_host_can_rejoin_after_its_peer_is_recovered(hosts: Hosts) -> No
     hosts.wait_for_ok()
 
 
-def test_recovery_is_suggested_on_an_observer_with_newer_data_than_the_voter(hosts: Hosts) -> None:
+def test_status_suggests_recovering_from_an_observer_if_it_has_the_newest_data(hosts: Hosts) -> None:
     hosts.form(2)
     hosts.add("mx3", observer=True)
     hosts.stop("mx1")
@@ -254,7 +254,7 @@ def test_recovery_is_suggested_on_an_observer_with_newer_data_than_the_voter(hos
     assert hosts["mx3"].config.get("kept") == 1
 
 
-def test_suggested_fix_names_the_observer_that_raised_the_alarm(hosts: Hosts) -> None:
+def test_suggested_fix_names_the_host_that_raised_the_alarm(hosts: Hosts) -> None:
     hosts.form(1)
     hosts.add("mx2", observer=True)
     hosts["mx2"]._alarms["postfix"] = "Postfix does not ask the node"
@@ -273,7 +273,7 @@ def test_removed_host_rejoins_with_the_suggested_command(hosts: Hosts) -> None:
     hosts.wait_for_ok()
 
 
-def test_status_suggests_replacing_a_host_restored_with_an_old_certificate(hosts: Hosts) -> None:
+def test_status_suggests_replacing_a_host_with_an_outdated_certificate(hosts: Hosts) -> None:
     hosts.form(3)
     hosts.snapshot("mx3")
     hosts["mx1"].certs.wait(hosts["mx1"].certs.rotate())
@@ -282,7 +282,7 @@ def test_status_suggests_replacing_a_host_restored_with_an_old_certificate(hosts
     hosts.wait_for_ok()
 
 
-def test_data_is_recoverable_after_the_first_node_is_rolled_back(hosts: Hosts) -> None:
+def test_data_is_recoverable_after_a_host_reverts_to_an_old_snapshot(hosts: Hosts) -> None:
     hosts.form(1)
     hosts.snapshot("mx1")
     hosts.add("mx2")
@@ -295,7 +295,7 @@ def test_data_is_recoverable_after_the_first_node_is_rolled_back(hosts: Hosts) -
     assert hosts["mx1"].config.get("kept") == 1
 
 
-def test_recovery_uses_the_host_with_newer_data_after_both_hosts_roll_back(hosts: Hosts) -> None:
+def test_recovery_keeps_the_newest_data_after_both_hosts_roll_back(hosts: Hosts) -> None:
     hosts.form(2)
     hosts.snapshot("mx1")
     hosts.change("kept")
@@ -313,9 +313,7 @@ def test_recovery_uses_the_host_with_newer_data_after_both_hosts_roll_back(hosts
 
 
 @pytest.mark.parametrize(("keeper", "kept"), [("mx1", "after"), ("mx3", "between")])
-def test_operator_chooses_which_data_to_keep_after_the_majority_rolls_back(
-    hosts: Hosts, keeper: str, kept: str
-) -> None:
+def test_diverged_cluster_can_be_repaired_from_either_side(hosts: Hosts, keeper: str, kept: str) -> None:
     hosts.form(3)
     hosts.snapshot("mx1", "mx2")
     hosts.change("between")
@@ -369,7 +367,7 @@ def test_recover_is_refused_while_an_observer_with_newer_data_is_running(hosts: 
     assert hosts["mx1"].config.get("kept") == 1
 
 
-def test_reinitialized_member_rejoins_without_a_recovery(hosts: Hosts) -> None:
+def test_reinitialized_member_can_rejoin_its_original_cluster(hosts: Hosts) -> None:
     hosts.form(3)
     cluster_id = hosts["mx1"].status()["cluster_id"]
     hosts.stop("mx3")

@@ -71,7 +71,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NoMailNode]:
     node.kill()
 
 
-def test_common_commands_do_not_mention_mail(node: NoMailNode) -> None:
+def test_command_output_does_not_mention_mail_when_mail_is_disabled(node: NoMailNode) -> None:
     run_without_mail(node, "config", "set", "jobs/parallel", "4")
     assert "leader" in run_without_mail(node, "status")
     assert "RAFTCLUSTER OK" in run_without_mail(node, "health")
@@ -96,7 +96,7 @@ def test_status_reports_that_mail_is_disabled(node: NoMailNode, tmp_path: Path) 
 
 
 @pytest.mark.parametrize("line", MAIL_COMMANDS)
-def test_mail_command_fails_with_a_one_line_error(node: NoMailNode, line: str) -> None:
+def test_mail_commands_fail_when_mail_is_disabled(node: NoMailNode, line: str) -> None:
     done = run(node.directory, *line.format(folder=node.directory.parent).split())
     assert done.returncode == 4, done.stderr
     assert re.fullmatch(r"error: cluster jobs was created without mail, so it has no .*\n", done.stderr)
@@ -105,7 +105,7 @@ def test_mail_command_fails_with_a_one_line_error(node: NoMailNode, line: str) -
 
 
 @pytest.mark.parametrize("line", ["logs", "greylist report --local"])
-def test_command_reports_that_mail_is_disabled_while_the_node_is_stopped(tmp_path: Path, line: str) -> None:
+def test_mail_commands_fail_on_a_stopped_node_with_mail_disabled(tmp_path: Path, line: str) -> None:
     node = new_node(tmp_path, "app1")
     node.init(mail=False)
     done = run(node.directory, *line.split(), "--json")
@@ -128,7 +128,7 @@ def test_serve_rejects_mail_options(tmp_path: Path, option: str, feature: str) -
     assert f"error: cluster test was created without mail, so it has no {feature} (" in errors
 
 
-def test_serve_ignores_the_default_mail_files_directory(tmp_path: Path) -> None:
+def test_file_sharing_is_off_by_default_when_mail_is_disabled(tmp_path: Path) -> None:
     node = new_node(tmp_path, "app1")
     node.init(mail=False)
     child = Child("app1", node.command(), tmp_path / "log", env={**os.environ, "RAFTCLUSTER_FILES": paths.FILES})
@@ -138,13 +138,13 @@ def test_serve_ignores_the_default_mail_files_directory(tmp_path: Path) -> None:
         child.kill()
 
 
-def test_serve_rejects_the_no_mail_flag_for_a_cluster_created_with_mail(tmp_path: Path) -> None:
+def test_serve_refuses_to_disable_mail_in_an_existing_mail_cluster(tmp_path: Path) -> None:
     node = new_node(tmp_path, "mx1")
     node.init()
     assert "which was created with mail" in failed_start_log(node, "--no-mail", "--policy=none", code=8)
 
 
-def test_serve_bootstraps_a_cluster_without_mail_from_the_environment(tmp_path: Path) -> None:
+def test_environment_variables_can_bootstrap_a_cluster_with_mail_disabled(tmp_path: Path) -> None:
     node = new_node(tmp_path, "app1")
     (tmp_path / "secret").write_text(bytes(range(32)).hex())
     variables = {
@@ -161,7 +161,9 @@ def test_serve_bootstraps_a_cluster_without_mail_from_the_environment(tmp_path: 
 
 
 @pytest.mark.parametrize(("made", "other"), [([], ["--no-mail"]), (["--no-mail"], [])])
-def test_repeated_init_cannot_turn_mail_on_or_off(tmp_path: Path, made: list[str], other: list[str]) -> None:
+def test_rerunning_init_with_a_different_mail_option_is_refused(
+    tmp_path: Path, made: list[str], other: list[str]
+) -> None:
     node = new_node(tmp_path, "app1")
     init = ["init", "--name", "jobs", "--if-needed", "--json", *node.options()]
     assert json.loads(run(node.directory, *init, *made).stdout)["changed"] is True
@@ -171,7 +173,7 @@ def test_repeated_init_cannot_turn_mail_on_or_off(tmp_path: Path, made: list[str
     assert f"was created {'without' if made else 'with'} mail" in refused.stderr
 
 
-def test_certificate_request_requires_the_no_mail_flag(tmp_path: Path) -> None:
+def test_offline_join_to_a_cluster_without_mail_requires_the_no_mail_flag(tmp_path: Path) -> None:
     with ServedCluster(tmp_path, 1, NoMailNode, mail=False) as cluster:
         member = cluster.leader()
         new = new_node(tmp_path, "app2")

@@ -194,7 +194,7 @@ def test_repeated_join_verifies_that_the_host_is_still_a_member(form_cluster: An
 
 
 @pytest.mark.slow
-def test_repeated_join_succeeds_after_the_seed_host_moves_to_another_cluster(form_cluster: Any, tmp_path: Path) -> None:
+def test_repeated_join_warns_if_the_address_belongs_to_another_cluster(form_cluster: Any, tmp_path: Path) -> None:
     cluster, other = form_cluster(1), form_cluster(1)
     host = tmp_path / "mx1"
     token, join = str(cluster[0].members.invite("mx1")), join_line(cluster, "mx1")
@@ -225,7 +225,7 @@ def test_certificate_rotation_commands_are_safe_to_repeat(form_cluster: Any) -> 
 
 
 @pytest.mark.slow
-def test_errors_distinguish_committed_changes_from_rejected_ones(form_cluster: Any) -> None:
+def test_errors_say_whether_a_change_was_rejected_or_is_in_progress(form_cluster: Any) -> None:
     cluster = form_cluster(3)
     here, node = cluster.path(0), cluster[0]
     node.transfer("mx0", deadline=SECONDS)
@@ -255,7 +255,9 @@ def test_errors_distinguish_committed_changes_from_rejected_ones(form_cluster: A
 
 
 @pytest.mark.parametrize(("kind", "base"), [(InProgress, Unavailable), (TryAgain, Rejected)])
-def test_older_client_receives_new_errors_as_their_base_class(kind: type[errors.RaftclusterError], base: type) -> None:
+def test_new_error_types_fall_back_to_their_base_class_on_old_clients(
+    kind: type[errors.RaftclusterError], base: type
+) -> None:
     described = protocol.describe(kind("text"))
     assert type(protocol.revive(described)) is kind
     del described["subclass"]

@@ -140,14 +140,14 @@ def test_command_does_not_follow_symlinks_to_root_owned_files(host: Host, line: 
 
 
 @pytest.mark.parametrize(("name", "line"), [("events.log.1", DESTROY), ("tables/lock.mdb", "verify --offline")])
-def test_symlinks_are_not_followed_under_a_root_only_directory(host: Host, name: str, line: str) -> None:
+def test_root_does_not_follow_symlinks_even_in_a_private_directory(host: Host, name: str, line: str) -> None:
     host.top.chmod(0o700)
     host.link(name)
     host.run(line)
     host.assert_root_is_unharmed(name)
 
 
-def test_forged_cluster_id_cannot_create_a_file_in_a_root_only_directory(host: Host) -> None:
+def test_destroy_as_root_prevents_path_traversal_via_the_cluster_id(host: Host) -> None:
     file = host.data / "node.json"
     file.write_text(json.dumps({**json.loads(file.read_text()), "cluster_id": f"{host.closed}/new"}))
     host.run(DESTROY)
@@ -224,7 +224,7 @@ def test_root_can_repair_destroy_and_recreate_a_node(host: Host, layout: str) ->
     assert {each.name: each.stat().st_uid for each in host.closed.iterdir()} == {"file": 0, "report": 0, "new": 0}
 
 
-def test_root_can_join_using_certificate_files_and_rejoin(host: Host) -> None:
+def test_root_can_run_the_certificate_import_and_rejoin_commands(host: Host) -> None:
     member = shutil.copytree(host.model, host.top / "member")
     request, bundle = host.closed / "request", host.closed / "bundle"
     host.succeed(DESTROY)
@@ -236,7 +236,7 @@ def test_root_can_join_using_certificate_files_and_rejoin(host: Host) -> None:
         host.succeed("rejoin")
 
 
-def test_verify_succeeds_if_only_root_can_read_the_installation(host: Host) -> None:
+def test_verify_succeeds_even_if_the_package_is_readable_only_by_root(host: Host) -> None:
     shutil.copytree(Path(raftcluster.__file__).parent, host.closed / "raftcluster")
     command = [sys.executable, "-m", "raftcluster.cli", "-C", str(host.data), "verify", "--offline"]
     done = subprocess.run(command, cwd=host.closed, capture_output=True, text=True, timeout=120)

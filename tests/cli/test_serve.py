@@ -218,7 +218,7 @@ def test_init_and_destroy_ignore_the_lost_and_found_directory(tmp_path: Path) ->
     assert sorted(volume.rglob("*")) == [found.parent, found]
 
 
-def test_destroy_deletes_quarantined_mail_but_keeps_postfix_lookup_tables(directory: Path, tmp_path: Path) -> None:
+def test_destroy_keeps_postfix_lookup_tables(directory: Path, tmp_path: Path) -> None:
     tables, (port,) = tmp_path / "tables", free_ports(1)
     options = ["--policy", f"unix:{tmp_path}/policy", "--files", str(tables), "--quarantine", f"127.0.0.1:{port}"]
     with ExitStack() as stack:

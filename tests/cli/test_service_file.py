@@ -63,12 +63,12 @@ def test_commands_load_the_app_named_in_the_service_file(file: Path, tmp_path: P
     assert "--app MODULE:NAME" in commands.run(directory, "recover", "--preview").stderr
 
 
-def test_commands_on_another_directory_ignore_the_configured_app(file: Path, tmp_path: Path) -> None:
+def test_configured_app_is_not_used_for_other_data_directories(file: Path, tmp_path: Path) -> None:
     init(tmp_path / "trial")
     assert product(tmp_path / "trial").startswith("raftcluster/")
 
 
-def test_service_file_is_used_only_for_the_deployed_data_directory(
+def test_service_settings_are_ignored_for_an_unrelated_data_directory(
     file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "directory").write_text(f"{tmp_path}/pushed\n")
@@ -102,7 +102,7 @@ def test_unreadable_service_file_is_ignored(file: Path, tmp_path: Path, fault: s
 
 
 @pytest.mark.parametrize("app", ["not_installed:app", "./till.py:app", "till.py", "/\0.py:app"])
-def test_unloadable_app_only_causes_a_warning(
+def test_init_warns_and_continues_if_the_app_fails_to_load(
     file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, app: str
 ) -> None:
     monkeypatch.chdir(tmp_path)  # The service does not run here, so a relative path does not mean this folder.
@@ -127,6 +127,8 @@ def test_unloadable_app_only_causes_a_warning(
         ("RAFTCLUSTER_OPTIONS=--app=shop:app # --app old:app", "shop:app"),
     ],
 )
-def test_service_file_is_parsed_with_environment_file_syntax(file: Path, tmp_path: Path, text: str, app: str) -> None:
+def test_service_settings_are_parsed_like_a_systemd_environment_file(
+    file: Path, tmp_path: Path, text: str, app: str
+) -> None:
     file.write_text(text)
     assert service_setting(tmp_path / "node", "app") == app

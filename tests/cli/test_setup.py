@@ -43,7 +43,7 @@ def test_setup_without_hosts_or_a_terminal_is_a_usage_error() -> None:
     assert "name a HOST" in done.stderr
 
 
-def test_push_rejects_check_combined_with_remove(tmp_path: Path) -> None:
+def test_push_rejects_the_check_and_remove_flags_together(tmp_path: Path) -> None:
     done = run(tmp_path, "push", "--remove", "--check", "127.0.0.1:1")
     assert done.returncode == 2
     assert "--check cannot preview --remove" in done.stderr

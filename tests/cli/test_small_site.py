@@ -140,7 +140,7 @@ def test_wildcard_address_is_not_advertised(data: Path) -> None:
     assert json.loads((data / "node.json").read_text())["advertise"] == ["127.0.0.1", 9778]
 
 
-def test_open_repairs_overly_permissive_file_modes(
+def test_opening_a_node_fixes_insecure_file_permissions(
     data: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     Node.open(data).close()

@@ -89,7 +89,7 @@ def test_piped_output_is_not_escaped(node):
 
 
 @pytest.mark.parametrize("helo", ["x  192.0.2.1  boss@example.org", " x ", "one space"])
-def test_spaces_in_a_value_cannot_forge_a_mail_log_column(node, helo):
+def test_mail_log_output_escapes_spaces_that_look_like_column_separators(node, helo):
     client = f"198.51.100.{len(helo)}"
     node.maillog.write("spam", "Held", client=client, helo=helo, sender=f"{helo}@example.net", reason="why")
     (line,) = eventually(lambda: re.findall(f".*{client} .*", run(node.directory.path, "logs").stdout))

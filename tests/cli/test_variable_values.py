@@ -105,7 +105,7 @@ def test_firewall_flags_override_environment_variables() -> None:
     assert wants_firewall("--no-firewall", firewall="yes", no_firewall="no") is False
 
 
-def test_contradictory_firewall_settings_are_ignored_or_rejected() -> None:
+def test_firewall_and_no_firewall_options_are_mutually_exclusive() -> None:
     assert wants_firewall(firewall="0", no_firewall="1") is False
     assert wants_firewall(firewall="0", no_firewall="0") is None  # Earlier releases have started with this.
     with pytest.raises(click.UsageError, match="give --firewall"):
@@ -152,11 +152,11 @@ def test_variable_containing_only_a_comment_is_treated_as_unset() -> None:
 
 
 @pytest.mark.parametrize("options", ["--web --keep-vote  # checked", "--web --keep-vote# checked"])
-def test_trailing_comment_in_the_options_variable_is_ignored(options: str) -> None:
+def test_trailing_comment_in_an_environment_variable_is_ignored(options: str) -> None:
     assert parameters(*options.split(), options=options) == parameters("--web", "--keep-vote")
 
 
-def test_hash_sign_is_preserved_in_options_and_the_alarm_command(tmp_path: Path) -> None:
+def test_hash_sign_in_an_option_is_not_treated_as_a_comment(tmp_path: Path) -> None:
     command = 'mail -s "alarm # 1" root # on call'
     assert parameters(alarm_command=command)["alarm_command"] == command
     assert parameters("--alarm-command", command, options=f"--alarm-command '{command}'")["alarm_command"] == command
@@ -165,14 +165,14 @@ def test_hash_sign_is_preserved_in_options_and_the_alarm_command(tmp_path: Path)
 
 
 @pytest.mark.parametrize("form", ["{}", "{}/workers.sock", "unix:{}/policy", "{}/shop.py:app"])
-def test_hash_sign_is_preserved_in_an_existing_path(tmp_path: Path, form: str) -> None:
+def test_hash_sign_in_an_existing_path_does_not_start_a_comment(tmp_path: Path, form: str) -> None:
     folder = tmp_path / "node  # checked"
     folder.mkdir()
     assert without_comment(form.format(folder)) == form.format(folder)
 
 
 @pytest.mark.parametrize("fate", ["runs", "has lost its data", "was destroyed"])
-def test_hash_sign_is_preserved_in_an_existing_cluster_name(tmp_path: Path, fate: str) -> None:
+def test_hash_sign_in_an_existing_cluster_name_does_not_start_a_comment(tmp_path: Path, fate: str) -> None:
     name = "mail  # checked"
     directory = tmp_path / "node"
     marks = str(tmp_path / "marks")
@@ -190,7 +190,7 @@ def test_hash_sign_is_preserved_in_an_existing_cluster_name(tmp_path: Path, fate
 
 
 @pytest.mark.slow
-def test_serve_bootstraps_a_cluster_from_variables_with_trailing_comments(tmp_path: Path) -> None:
+def test_serve_ignores_trailing_comments_in_environment_variables(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     (tmp_path / "secret").write_text(bytes(range(32)).hex())
     variables = {

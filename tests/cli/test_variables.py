@@ -50,7 +50,7 @@ def test_kubernetes_service_variables_are_not_reported_as_misspelled(service: st
     assert find_misspellings({f"{service}_{name}": value for name, value in links.items()}, OPTIONS) == {}
 
 
-def test_empty_and_unrelated_variables_are_not_reported_as_misspelled() -> None:
+def test_typo_check_ignores_empty_and_unrelated_variables() -> None:
     environment = {"RAFTCLUSTER_FILES_DIR": "", "CLUSTER_NAME": "a", "RAFT_PEERS": "b", "_RAFTCLUSTER_COMPLETE": "c"}
     assert find_misspellings(environment, OPTIONS) == {}
 

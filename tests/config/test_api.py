@@ -125,7 +125,7 @@ def test_override_applies_only_to_the_target_node(host: LocalHost, config: Confi
 
 @pytest.mark.parametrize("key", ["local/ui/theme", "local"])
 @pytest.mark.parametrize("node", [None, "mx1"])
-def test_setting_a_local_key_cluster_wide_fails_with_an_explanation(
+def test_node_local_setting_cannot_be_stored_in_the_cluster_config(
     host: LocalHost, config: Config, key: str, node: str | None
 ) -> None:
     with pytest.raises(NodeLocal, match="belongs to one node, on purpose") as caught:
@@ -201,7 +201,7 @@ def test_malformed_changes_are_not_proposed(host: LocalHost, config: Config, cha
 # --- cyclic and oversized values
 
 
-def test_cyclic_and_oversized_values_raise_different_errors(host: LocalHost, config: Config) -> None:
+def test_set_rejects_cyclic_and_oversized_values(host: LocalHost, config: Config) -> None:
     cyclic: list[Any] = []
     cyclic.append({"again": cyclic})
     shared: list[Any] = []
@@ -220,7 +220,7 @@ def test_cyclic_and_oversized_values_raise_different_errors(host: LocalHost, con
 # --- past revisions
 
 
-def test_past_revisions_can_be_listed_read_compared_and_restored(host: LocalHost, config: Config) -> None:
+def test_config_can_be_rolled_back_to_an_earlier_revision(host: LocalHost, config: Config) -> None:
     config.transact([], [("set", "a", 1), ("set", "b/x", True)])
     at = host.now / 1000
     host.now += 60_000
@@ -261,7 +261,7 @@ def test_diff_distinguishes_true_from_integer_1(config: Config) -> None:
     assert [each.key for each in config.diff(1)] == ["a"]
 
 
-def test_historical_reads_span_multiple_pages(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_history_queries_return_results_from_all_pages(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "KEYS", 3)
     monkeypatch.setattr(limits, "SCAN_ROWS", 4)
     for number in range(10):
@@ -416,7 +416,7 @@ def test_asynchronous_watch_delivers_changes_in_order(config: Config) -> None:
 
 
 @pytest.mark.parametrize("is_cancelled", [True, False], ids=["one is cancelled", "both go on"])
-def test_concurrent_reads_of_an_asynchronous_watch_deliver_each_change_once(
+def test_async_watch_delivers_each_change_once_with_concurrent_readers(
     config: Config, monkeypatch: pytest.MonkeyPatch, is_cancelled: bool
 ) -> None:
     config.set("a", 1)

@@ -137,7 +137,7 @@ def test_transaction_condition_can_compare_a_large_value(host: FaultyHost, confi
     assert host.leftovers() == (2, 10, 0), "what the refused ones had uploaded is gone"
 
 
-def test_transaction_larger_than_one_command_commits_as_one_revision(host: FaultyHost, config: Config) -> None:
+def test_large_transaction_commits_as_one_revision(host: FaultyHost, config: Config) -> None:
     changes = [("set", f"k/{number}", text(number, 20_000)) for number in range(40)]
     assert config.transact([], changes) == 1
     assert {key: each.value for key, each in config.at(1).items()} == {key: value for _, key, value in changes}
@@ -282,7 +282,7 @@ def test_malformed_upload_parts_are_rejected_without_changing_state(host: Faulty
     assert not any(host.tables["config"].rows.values())
 
 
-def test_new_upload_replaces_corrupt_parts(host: FaultyHost, config: Config) -> None:
+def test_upload_succeeds_after_a_corrupt_attempt(host: FaultyHost, config: Config) -> None:
     packed = codec.pack(text(1))
     digest, parts = sha256(packed).digest(), parts_of(packed)
     for number, part in enumerate(parts[:-1]):

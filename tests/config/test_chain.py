@@ -42,7 +42,7 @@ def cluster() -> Iterator[RevisedConfig]:
     cluster.config.close()
 
 
-def test_unaltered_history_verifies_with_a_reproducible_digest(cluster: RevisedConfig) -> None:
+def test_unmodified_history_passes_verification(cluster: RevisedConfig) -> None:
     proof = cluster.config.verify()
     assert (proof.first, proof.last, proof.bad, proof.reason) == (1, 14, None, "")
     assert proof == RevisedConfig().config.verify()
@@ -68,7 +68,7 @@ def test_verify_tolerates_concurrent_config_changes(cluster: RevisedConfig, monk
     assert cluster.config.verify().bad is None
 
 
-def test_verify_reads_a_bounded_amount_per_step(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_history_is_verified_in_small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     """A step runs on the tick thread."""
     host = LocalHost([ConfigMachine()])
     config = Config(host, MemoryRows())
@@ -101,7 +101,7 @@ def revision_of(table: str, key: bytes, rows: LocalTables) -> int:
 
 
 @pytest.mark.parametrize("table", [VALUES, HISTORY, CHANGES, "parts"])
-def test_verify_reports_the_revision_of_a_flipped_bit(cluster: RevisedConfig, table: str) -> None:
+def test_verify_reports_which_revision_is_corrupt(cluster: RevisedConfig, table: str) -> None:
     dice = random.Random(table)
     print(f"seed {table!r}")
     rows = cluster.rows.rows[table]
@@ -119,7 +119,7 @@ def test_verify_reports_the_revision_of_a_flipped_bit(cluster: RevisedConfig, ta
 
 
 @pytest.mark.parametrize("table", [VALUES, HISTORY, CHANGES, "parts"])
-def test_verify_reports_the_revision_of_a_missing_row(cluster: RevisedConfig, table: str) -> None:
+def test_verify_reports_which_revision_is_missing_a_row(cluster: RevisedConfig, table: str) -> None:
     rows = cluster.rows.rows[table]
     for key, row in sorted(rows.items()):
         expected = revision_of(table, key, cluster.rows)

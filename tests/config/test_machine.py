@@ -53,7 +53,7 @@ def test_config_machine_implements_the_state_machine_protocol() -> None:
     assert isinstance(ConfigMachine(), StateMachine)
 
 
-def test_transaction_decodes_a_schema_once(cluster: ConfigHost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_schema_is_decoded_once_per_transaction(cluster: ConfigHost, monkeypatch: pytest.MonkeyPatch) -> None:
     cluster.propose("config", ["schema", "p", 1, {"properties": {name: {} for name in "abc"}}])
     unpack, decoded = codec.unpack, []
     monkeypatch.setattr(codec, "unpack", lambda row: decoded.append(row) or unpack(row))
@@ -154,7 +154,7 @@ SEGMENTS = st.lists(st.from_regex(r"[a-z0-9_.-]{1,8}", fullmatch=True), max_size
 
 
 @given(SEGMENTS, st.sampled_from(["set", "delete"]), st.sampled_from([[], ["nodes", "mx1"]]))
-def test_local_keys_are_rejected(segments: list[str], operation: str, override: list[str]) -> None:
+def test_node_local_keys_cannot_be_replicated(segments: list[str], operation: str, override: list[str]) -> None:
     """The rejection says why a local key cannot be replicated."""
     cluster = ConfigHost()
     key = "/".join([*override, "local", *segments])
@@ -163,7 +163,7 @@ def test_local_keys_are_rejected(segments: list[str], operation: str, override: 
     assert not any(cluster.rows.rows.values())
 
 
-def test_greylist_keys_are_rejected(cluster: ConfigHost) -> None:
+def test_greylist_settings_cannot_be_written_as_plain_config_keys(cluster: ConfigHost) -> None:
     with pytest.raises(Rejected, match="checked together"):
         cluster.set("greylist/delay", 5)
 

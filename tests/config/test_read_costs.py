@@ -151,7 +151,7 @@ def test_cache_stays_correct_when_keys_change_during_pagination(host, monkeypatc
 
 
 @pytest.mark.parametrize("revisions", [1, 2, 3])
-def test_prefix_cache_is_reset_when_a_restored_cluster_reuses_revisions(host, revisions):
+def test_cache_drops_stale_keys_after_a_cluster_restore(host, revisions):
     for value in range(2):
         host.change(["set", "a/lost", value])
     copy = PrefixCopy()

@@ -64,7 +64,7 @@ def test_callback_receives_values_with_node_overrides_applied(host: LocalHost, c
     )
 
 
-def test_registration_can_be_retried_if_the_thread_fails_to_start(config: Config) -> None:
+def test_callback_registration_can_be_retried_after_thread_exhaustion(config: Config) -> None:
     """A thread that cannot start raises at each registration, until one can."""
     callback = RecordingCallback()
     config.set("mail/limit", 5)
@@ -96,7 +96,7 @@ def test_invalid_unicode_in_a_callback_error_is_escaped(config: Config) -> None:
     eventually(lambda: reported(config) == [(0, "mail/: OSError: no such file: \\udcff")])
 
 
-def test_node_reports_the_lowest_revision_applied_by_its_callbacks(config: Config) -> None:
+def test_node_does_not_report_a_revision_as_applied_if_a_callback_fails(config: Config) -> None:
     good, bad = RecordingCallback(), RecordingCallback()
     bad.broken = "no"
     config.set("a/x", 1)
@@ -128,7 +128,7 @@ def test_callback_does_not_receive_stale_values_at_startup(
         assert eventually(lambda: callback.seen) == [({"a/x": 2}, 2)]
 
 
-def test_progress_report_is_deferred_until_there_is_a_quorum(
+def test_applied_revision_is_reported_when_the_quorum_returns(
     host: LocalHost, config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(reconciler, "CONFIG_CATCH_UP_SECONDS", 0.01)
@@ -152,7 +152,7 @@ def test_malformed_progress_reports_are_rejected(host: LocalHost, report: list[A
         host.propose("config", ["report", *report])
 
 
-def test_number_of_stored_progress_reports_is_limited(
+def test_only_the_most_recent_node_reports_are_kept(
     host: LocalHost, config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(config_machine, "CONFIG_REPORTS", 3)

@@ -128,7 +128,7 @@ def test_invalid_arguments_are_rejected_before_they_are_proposed(host: LocalHost
     assert not any(host.tables["config"].rows.values())
 
 
-def test_externally_encoded_values_are_validated() -> None:
+def test_msgpack_extension_types_are_rejected() -> None:
     """The decoder rejects extension types such as timestamps."""
     host = LocalHost([ConfigMachine()])
     for packed in (msgpack.encode(msgpack.Ext(5, b"x")), msgpack.encode(datetime.datetime.now(datetime.UTC))):
@@ -141,7 +141,7 @@ def test_externally_encoded_values_are_validated() -> None:
 # --- keys
 
 
-def test_override_accepts_maximum_length_key_and_node_name(host: LocalHost, config: Config) -> None:
+def test_per_node_setting_accepts_the_longest_valid_key_and_node_name(host: LocalHost, config: Config) -> None:
     key, node = "k" * config_rules.CONFIG_KEY_BYTES, "n" * limits.NAME_BYTES
     host.name = node
     config.set(key, 1)
@@ -203,7 +203,7 @@ VALUES_OF_ALL_KINDS = st.recursive(
 
 @pytest.mark.slow
 @given(VALUES_OF_ALL_KINDS)
-def test_values_are_returned_unchanged(value: Any) -> None:
+def test_arbitrary_config_values_round_trip(value: Any) -> None:
     host = LocalHost([ConfigMachine()])
     config = Config(host, MemoryRows())
     config.set("a", value)
@@ -216,7 +216,7 @@ def test_values_are_returned_unchanged(value: Any) -> None:
 
 @pytest.mark.slow
 @given(VALUES_OF_ALL_KINDS, VALUES_OF_ALL_KINDS)
-def test_canonical_encodings_match_only_for_equal_values(one: Any, other: Any) -> None:
+def test_only_equal_values_have_the_same_canonical_encoding(one: Any, other: Any) -> None:
     assert (canonical(one) == canonical(other)) == (_text(one) == _text(other))
 
 
@@ -286,7 +286,7 @@ def test_schema_validation_has_a_step_limit(config: Config, host: LocalHost) -> 
     assert config.revision() == 1
 
 
-def test_registration_validates_existing_overrides(config: Config) -> None:
+def test_schema_registration_fails_if_a_node_override_is_invalid(config: Config) -> None:
     config.set("antispam/limit", 1)
     config.set("antispam/limit", "many", node="mx2")
     config.set("antispam/limit", "many", node="mx20")
@@ -305,7 +305,7 @@ def test_registration_validates_existing_overrides(config: Config) -> None:
     config.set("antispam/names", ["x"], node="mx2")
 
 
-def test_registration_validates_existing_values_across_pages(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_registering_a_schema_validates_all_existing_values(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "SCAN_ROWS", 3)
     model = msgspec.defstruct("Many", [(f"n{number}", int, 0) for number in range(10)])
     for number in range(10):
@@ -399,7 +399,7 @@ def test_log_pagination_never_splits_a_revision(config: Config) -> None:
     assert [each.value for each in config.history("a", 2)] == [4, 3]
 
 
-def test_lookup_by_time_fails_before_the_oldest_retained_change(
+def test_revision_lookup_fails_for_a_time_in_pruned_history(
     host: LocalHost, config: Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(config_machine, "CONFIG_CHANGES", 3)

@@ -69,7 +69,7 @@ def test_order_of_literal_values_does_not_change_the_schema(configs, library, pr
     assert configs[1].register(prefix, define(library, {"mode": (Literal["drop", "tag"], "tag")})) == 1
 
 
-def test_change_to_a_field_named_like_a_schema_keyword_is_detected(configs, library, prefix):
+def test_type_change_is_detected_in_a_field_named_title(configs, library, prefix):
     old, new = configs
     old.register(prefix, define(library, {"inner": (define(library, {"title": (int, 0)}) | None, None)}))
     with pytest.raises(InvalidValue, match="raise its version"):
@@ -77,7 +77,7 @@ def test_change_to_a_field_named_like_a_schema_keyword_is_detected(configs, libr
 
 
 @pytest.mark.parametrize("is_strict", [False, True])
-def test_dropped_and_renamed_fields_remain_available_to_older_hosts(configs, library, prefix, is_strict, caplog):
+def test_older_hosts_can_still_read_fields_removed_from_the_schema(configs, library, prefix, is_strict, caplog):
     old, new = configs
     first = define(library, {"legacy": (bool, False), "size": (int, 1)}, is_strict=is_strict)
     second = define(library, {"limit": (int, 1)}, is_strict=is_strict)
@@ -101,7 +101,7 @@ def test_dropped_and_renamed_fields_remain_available_to_older_hosts(configs, lib
         new.set(f"{prefix}/size", 1)
 
 
-def test_schema_compatible_with_older_releases_is_stored_unchanged(cluster, library, prefix):
+def test_backward_compatible_schema_is_stored_unchanged(cluster, library, prefix):
     config = cluster[0].config
     second = define(library, {"size": (int, 1)}, doc="The limits.")
     config.register(prefix, define(library, {"size": (int, 1), "unused": (int, 1)}))
@@ -151,7 +151,7 @@ def test_secrets_do_not_leak_into_schemas_or_errors(configs, prefix, caplog):
     assert "only this process" not in caplog.text
 
 
-def test_a_change_that_conflicts_with_an_override_is_refused(configs, library, prefix):
+def test_change_that_conflicts_with_a_node_override_is_rejected(configs, library, prefix):
     here, there = configs
     for config in configs:
         config.register(prefix, define(library, RANGE))
@@ -163,7 +163,7 @@ def test_a_change_that_conflicts_with_an_override_is_refused(configs, library, p
     assert load(there, prefix).low == 5
 
 
-def test_deleting_an_override_validates_the_cluster_wide_value(configs, library, prefix):
+def test_override_cannot_be_deleted_if_the_config_would_become_invalid(configs, library, prefix):
     config = configs[0]
     config.register(prefix, define(library, RANGE))
     config.set(f"{prefix}/high", 4)
@@ -181,7 +181,7 @@ def test_invalid_overrides_for_one_host_do_not_block_cluster_wide_changes(config
     assert load(config, prefix).low == 3
 
 
-def test_override_for_a_nonmember_does_not_block_a_change(configs, library, prefix, caplog):
+def test_config_change_succeeds_despite_a_conflicting_override_for_a_nonmember(configs, library, prefix, caplog):
     config = configs[0]
     config.register(prefix, define(library, RANGE))
     config.set(f"{prefix}/high", 4, node="retired")
@@ -190,7 +190,7 @@ def test_override_for_a_nonmember_does_not_block_a_change(configs, library, pref
     assert "with the overrides of retired, which is not a member" in caplog.text
 
 
-def test_overrides_for_a_nonmember_can_be_deleted_in_any_order(configs, library, prefix):
+def test_settings_for_a_node_outside_the_cluster_can_be_deleted_in_any_order(configs, library, prefix):
     config = configs[0]
     config.register(prefix, define(library, RANGE))
     config.set(f"{prefix}/high", 20, node="retired")
@@ -234,7 +234,7 @@ def test_schema_upgrade_can_be_rolled_back_and_repeated(cluster, configs, librar
     assert new.register(prefix, second, version=10) == 10
 
 
-def test_value_that_blocks_a_schema_downgrade_can_be_deleted(configs, library, prefix):
+def test_schema_downgrade_succeeds_after_deleting_an_incompatible_value(configs, library, prefix):
     config = configs[0]
     first = define(library, {"size": (int, 1)})
     config.register(prefix, first)
@@ -293,7 +293,9 @@ def test_dict_keys_are_validated(cluster, library, prefix, is_strict, keys, stor
 
 
 @pytest.mark.parametrize("annotation", [dict[float, str], list[dict[int, str]]])
-def test_registration_warns_of_dict_keys_that_the_schema_cannot_check(configs, library, prefix, annotation, caplog):
+def test_registering_a_schema_warns_if_other_nodes_cannot_validate_dict_keys(
+    configs, library, prefix, annotation, caplog
+):
     configs[0].register(prefix, define(library, {"texts": (annotation | None, None)}))
     assert f"only this process can check {prefix}/texts" in caplog.text
 
@@ -324,7 +326,7 @@ def test_worker_can_register_an_equivalent_schema_on_an_older_node(cluster, libr
         config.register(prefix, define(library, RANGE))
 
 
-def test_validation_error_from_older_msgspec_is_converted_to_invalid_value(configs, prefix, monkeypatch):
+def test_failed_validation_raises_invalid_value_with_older_msgspec(configs, prefix, monkeypatch):
     class ValidationError(Exception):
         """In msgspec 0.19 and 0.20 this is no `ValueError`."""
 
@@ -367,7 +369,7 @@ class Lenient(pydantic.BaseModel):
         return {"relay": "localhost", **values}
 
 
-def test_node_accepts_values_that_pass_validation_on_the_worker(cluster, prefix):
+def test_node_validation_is_no_stricter_than_worker_validation(cluster, prefix):
     config = cluster.worker(0).config
     config.register(prefix, Lenient)
     config.set(f"{prefix}/relay", "mx")

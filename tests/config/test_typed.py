@@ -96,7 +96,7 @@ def test_out_of_range_values_are_rejected_by_both_proposer_and_state_machine(
 
 
 @pytest.mark.parametrize("model", [Antispam, PydanticAntispam])
-def test_cross_field_rules_are_checked_by_the_proposer(config: Config, model: Any) -> None:
+def test_write_that_violates_a_cross_field_constraint_is_rejected(config: Config, model: Any) -> None:
     config.register("antispam", model)
     config.set("antispam/high", 4)
     with pytest.raises(InvalidValue, match="low 5 is above high 4"):
@@ -205,9 +205,7 @@ def test_schemas_with_unsupported_keywords_are_rejected(schema: Any) -> None:
         ({"minItems": 1, "maxItems": 2}, [[1], [1, 2]], [[], [1, 2, 3]]),
     ],
 )
-def test_schema_keywords_accept_valid_values_and_reject_invalid_ones(
-    schema: Any, good: list[Any], bad: list[Any]
-) -> None:
+def test_values_are_validated_against_json_schema_keywords(schema: Any, good: list[Any], bad: list[Any]) -> None:
     document = {"properties": {"a": schema}}
     check_document(document)
     for value in good:
@@ -226,9 +224,7 @@ def test_state_machine_does_not_evaluate_regex_patterns() -> None:
 
 
 @pytest.mark.parametrize("pattern", ["(", "\\Q", "(" * 5_000 + ")" * 5_000])
-def test_regex_patterns_are_compiled_only_by_the_registering_process(
-    host: LocalHost, config: Config, pattern: str
-) -> None:
+def test_state_machine_does_not_validate_regex_patterns(host: LocalHost, config: Config, pattern: str) -> None:
     """Python versions differ in the patterns that they compile: nodes would disagree on the same command."""
     document = {"properties": {"a": {"items": {"pattern": pattern}}}}
     with pytest.raises(InvalidValue, match="pattern cannot be"):

@@ -119,7 +119,7 @@ def test_upload_uses_small_chunks_on_a_congested_low_latency_link() -> None:
     assert line.longest_queue < 0.35
 
 
-def test_slow_upload_sends_each_part_once_in_a_mixed_version_cluster() -> None:
+def test_slow_upload_does_not_resend_chunks_in_a_mixed_version_cluster() -> None:
     line = SlowLinkHost(30_000, 0.03)
     line.has_old_member = True
     with config_on(line) as config:

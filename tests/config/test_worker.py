@@ -159,7 +159,7 @@ def test_node_reports_the_revision_applied_by_its_workers(node, worker):
     eventually(lambda: reported() == [(last, False)])
 
 
-def test_dead_workers_do_not_hold_back_the_reported_revision():
+def test_progress_report_ignores_dead_workers():
     problems = WorkerProblems()
     problems.note(0, "ended", "", 1)
     problems.note(0, "failing", "error", 2)
@@ -169,14 +169,14 @@ def test_dead_workers_do_not_hold_back_the_reported_revision():
 
 
 @pytest.mark.parametrize("default", [object(), (1, 2), []], ids=["sentinel", "tuple", "list"])
-def test_get_returns_the_same_default_object_for_a_missing_key(worker, default):
+def test_get_returns_the_default_for_a_missing_key(worker, default):
     worker.config.set("nothing", None)
     assert worker.config.get("nothing", default) is None
     assert worker.config.get("absent", default) is default
     assert asyncio.run(worker.config.local.aget("local/absent", default=default)) is default
 
 
-def test_errors_from_dead_workers_are_capped_and_expire():
+def test_errors_from_dead_workers_do_not_accumulate():
     problems = WorkerProblems()
     for number in range(2 * KEPT_WORKERS):
         problems.note(0, f"dead {number}", f"error {number}")
@@ -225,7 +225,7 @@ def test_callback_can_unregister_itself_and_be_registered_again(config):
         assert seen.get(timeout=60) == {"a/x": number}
 
 
-def test_closing_a_failing_callback_clears_the_alarm(node, config):
+def test_unregistering_a_failing_callback_clears_its_alarm(node, config):
     with config.apply("a/", lambda values, revision: values["a/missing"]):
         eventually(lambda: any(each.problem for each in node.config.reports()))
     eventually(lambda: not node.config.troubles())
@@ -249,7 +249,7 @@ def test_worker_is_garbage_collected_after_its_callback_is_unregistered(server):
     callback.close()
 
 
-def test_hung_callback_raises_the_alarm_until_it_returns(release, node, config):
+def test_hung_callback_triggers_an_alarm_until_it_returns(release, node, config):
     revision = config.set("a/x", 1)
     config.apply("a/", lambda values, revision: release.wait(60))
     assert "a/: the callback has not returned" in eventually(node.config.troubles)["config"]
@@ -264,7 +264,7 @@ def test_hung_callback_raises_the_alarm_until_it_returns(release, node, config):
     eventually(lambda: [(each.revision, each.problem) for each in node.config.reports()] == [(revision, "")])
 
 
-def test_close_waits_for_a_callback_reported_as_hung(release, node, config, monkeypatch):
+def test_close_waits_for_a_hung_callback(release, node, config, monkeypatch):
     returned = []
     config.apply("a/", lambda values, revision: returned.append(release.wait(60)))
     eventually(node.config.troubles)
@@ -296,7 +296,7 @@ def test_close_does_not_wait_forever_for_a_hung_callback(release, node, config, 
     assert returned == []
 
 
-def test_callback_receives_changes_to_local_keys(config):
+def test_callback_runs_when_a_node_local_setting_changes(config):
     seen = SimpleQueue()
     config.local.set("local/ui/theme", "dark")
     config.apply("local/ui/", lambda values, revision: seen.put(values))

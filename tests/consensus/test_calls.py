@@ -78,7 +78,7 @@ def test_failing_callback_does_not_affect_other_callbacks() -> None:
     assert received == [2]
 
 
-def test_call_fails_with_outcome_unknown_if_the_result_count_is_wrong() -> None:
+def test_wrong_number_of_results_causes_an_outcome_unknown_error() -> None:
     callers = Callers(1)
     callers.calls.answer([[DONE, 1], [DONE, 2]], None)
     assert isinstance(callers.received[0][0][1], OutcomeUnknown)

@@ -33,7 +33,7 @@ def keys_before_checkpoint(monkeypatch: pytest.MonkeyPatch, entry_keys: int, ove
     raise AssertionError(f"no checkpoint was written: {cluster.errors}")
 
 
-def test_checkpoint_threshold_is_unchanged_for_small_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_small_entries_use_the_default_checkpoint_threshold(monkeypatch: pytest.MonkeyPatch) -> None:
     assert keys_before_checkpoint(monkeypatch, 500, limits.OVERLAY_KEYS) == limits.CHECKPOINT_KEYS
 
 
@@ -42,5 +42,5 @@ def test_large_entries_raise_the_checkpoint_threshold(monkeypatch: pytest.Monkey
     assert keys == limits.OVERLAY_KEYS * limits.LARGE_CHECKPOINT_SHARE
 
 
-def test_checkpoint_threshold_is_not_raised_when_the_write_buffer_is_small(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_small_write_buffer_uses_the_default_checkpoint_threshold(monkeypatch: pytest.MonkeyPatch) -> None:
     assert keys_before_checkpoint(monkeypatch, 2_000, 3 * limits.CHECKPOINT_KEYS) == limits.CHECKPOINT_KEYS

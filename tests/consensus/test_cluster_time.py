@@ -42,7 +42,7 @@ def test_cluster_time_is_continuous_when_a_leader_is_reelected(wall_error: float
     assert abs(announced - true_time[0]) <= limits.CLOCK_SLEW * min(away, CORRECTION_MS) + 1e-6
 
 
-def test_clock_slew_is_limited_after_the_leader_process_was_suspended() -> None:
+def test_leader_does_not_overcorrect_its_clock_after_a_long_pause() -> None:
     """A leader's process was suspended for an hour and continues in the same term."""
     true_time = [1e6]
     n1 = slewing_leader(true_time, 2_500.0)  # closed in 50 s at 5 %, but no rate is good for longer than CORRECTION_MS
@@ -52,7 +52,7 @@ def test_clock_slew_is_limited_after_the_leader_process_was_suspended() -> None:
     assert time - true_time[0] == pytest.approx(limits.CLOCK_SLEW * CORRECTION_MS)
 
 
-def test_new_leaders_clock_lags_by_at_most_one_message_delay() -> None:
+def test_cluster_time_drift_is_bounded_after_a_leader_change() -> None:
     """n3 leads at a slow rate, there is no leader for 3.8 s, and n3 leads again.
 
     n1 leads next. It has received only the append that n3 sent before its first stamp, and that 0.33 s late.

@@ -70,7 +70,7 @@ def test_busy_leader_delays_notifying_idle_followers_of_commits(
     assert lagging(busy) == []
 
 
-def test_linearizable_read_does_not_wait_for_a_deferred_commit_notice(busy: GuardedCluster) -> None:
+def test_linearizable_read_on_a_lagging_follower_completes_without_delay(busy: GuardedCluster) -> None:
     commit_unnoticed(busy, "n1")
     follower, seen = busy.nodes["n3"], []
     assert "n3" in lagging(busy)

@@ -59,7 +59,7 @@ def steps_until_appended(network: DelayedNetwork, operations: int = 1, padding: 
 
 
 @pytest.mark.slow
-def test_batching_delay_increases_operations_per_entry_under_load(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_busy_leader_batches_more_operations_per_log_entry(monkeypatch: pytest.MonkeyPatch) -> None:
     gathered = keep_busy(with_delay(12), 800)
     monkeypatch.setattr(entry_pace, "BUSY_OPERATIONS", math.inf)
     assert gathered > 1.3 * keep_busy(with_delay(12), 800)
@@ -90,7 +90,7 @@ def test_batching_delay_is_skipped_after_an_idle_period() -> None:
     assert steps_until_appended(network) == 1
 
 
-def test_batching_delay_is_skipped_when_the_entry_is_full() -> None:
+def test_full_batch_is_appended_without_delay() -> None:
     network = with_delay(40)
     make_busy(network)
     assert steps_until_appended(network, 4, "x" * (network.leader.bounds.entry_bytes // 4)) == 1

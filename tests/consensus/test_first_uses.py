@@ -56,7 +56,7 @@ def test_request_id_cannot_be_reused_with_a_different_method(applier: Applier) -
     assert is_refused(applier, SECOND, "object", ["put", {}])
 
 
-def test_pending_call_fails_if_another_method_used_its_request_id(applier: Applier) -> None:
+def test_reusing_a_request_id_for_a_different_method_fails(applier: Applier) -> None:
     errors: Errors = {}
     submission = Submission("object", [["take", {}]], [FIRST], 0.0, lambda start, values, found: errors.update(found))
     waiting = Calls(FIRST, submission, 0, applier)

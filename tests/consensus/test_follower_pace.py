@@ -20,7 +20,7 @@ def network() -> DelayedNetwork:
 
 
 @pytest.mark.parametrize("size", [2, 3, 4, 5])
-def test_busy_leader_batches_appends_to_followers_not_needed_for_a_quorum(size: int) -> None:
+def test_busy_leader_sends_fewer_appends_to_followers_outside_the_quorum(size: int) -> None:
     network = DelayedNetwork(size)
     network.call(4 * RACE_ENTRIES)
     network.appends.clear()
@@ -65,7 +65,7 @@ def test_leader_replicates_to_the_faster_follower_first(network: DelayedNetwork,
 
 
 @pytest.mark.parametrize("delay", [4 * USUAL_STEPS, FROZEN])
-def test_stalled_follower_briefly_delays_at_most_one_commit(network: DelayedNetwork, delay: int) -> None:
+def test_stalled_follower_delays_at_most_one_commit(network: DelayedNetwork, delay: int) -> None:
     [usual] = network.call(1)
     network.call_until_one_is_spared()
     network.delays["n2"] = delay
@@ -74,7 +74,7 @@ def test_stalled_follower_briefly_delays_at_most_one_commit(network: DelayedNetw
     assert set(taken) == {usual}
 
 
-def test_leader_schedules_a_wakeup_for_when_a_commit_becomes_overdue(network: DelayedNetwork) -> None:
+def test_leader_wakes_up_in_time_to_detect_a_slow_commit(network: DelayedNetwork) -> None:
     [usual] = network.call(1)
     network.call_until_one_is_spared()
     network.cluster.propose("n1")
@@ -104,7 +104,7 @@ def test_follower_with_active_clients_receives_each_entry_immediately(network: D
     assert network.appends["n2"] < 40
 
 
-def test_fast_follower_is_not_throttled_in_favor_of_a_slow_one(network: DelayedNetwork) -> None:
+def test_prioritizing_a_slow_follower_does_not_throttle_a_fast_one(network: DelayedNetwork) -> None:
     network.delays["n3"] = USUAL_STEPS + 2
     network.cluster.nodes["n1"].engine.expedite("n3", 10**6)
     network.call(40)

@@ -89,7 +89,7 @@ def test_batch_with_the_wrong_number_of_request_ids_is_skipped() -> None:
     assert results(node, 2, *(Operation("text", ids, 0, [b"x", b"y"]) for ids in (A + B + C, A + B[1:], b""))) == []
 
 
-def test_command_that_reuses_a_batch_id_has_an_unknown_outcome() -> None:
+def test_reusing_the_request_id_of_a_batch_returns_outcome_unknown() -> None:
     node = Node(lambda: [Text()])
     results(node, 2, Operation("text", A, 0, [b"x", b"y"]))
     assert results(node, 3, Operation("text", A + B, 0, [b"v", b"w"])) == [[UNKNOWN], [DONE, b"xyw"]]

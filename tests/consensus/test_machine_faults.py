@@ -207,7 +207,7 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("source", ["node0", "killed", "backup"])
-def test_recover_and_restore_succeed_despite_undecodable_stored_results(
+def test_undecodable_command_results_do_not_prevent_recovery_or_restore(
     stored: Path, tmp_path: Path, source: str
 ) -> None:
     path = tmp_path / "n"

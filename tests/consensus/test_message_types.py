@@ -50,7 +50,7 @@ def with_one_wrong_type(value: Any) -> list[Any]:
 
 
 @pytest.mark.parametrize("message_class", CLASSES)
-def test_message_with_the_declared_types_is_accepted(message_class: type) -> None:
+def test_message_with_correct_field_types_is_accepted(message_class: type) -> None:
     message = received_sample(message_class)
     assert messages.check(message, 1) is message
 
@@ -64,7 +64,7 @@ def test_message_field_with_the_wrong_type_is_rejected(message_class: type) -> N
                 messages.check(message | {field: wrong}, 1)
 
 
-def test_every_new_message_type_is_advertised() -> None:
+def test_list_of_added_message_types_is_complete() -> None:
     assert sorted(messages.ADDED) == sorted(map(messages.kind_of, get_args(messages.AddedMessage)))
 
 

@@ -72,7 +72,7 @@ def test_linearizable_read_on_an_observer_is_not_delayed(cluster: GuardedCluster
     assert seen == [cluster.nodes["n1"].engine.applied]
 
 
-def test_voter_is_not_treated_as_an_observer(cluster: GuardedCluster) -> None:
+def test_marking_a_voter_as_an_observer_has_no_effect(cluster: GuardedCluster) -> None:
     cluster.nodes["n1"].engine.set_observers(["n2", "n3"])
     commit(cluster, "n1")
     assert not cluster.nodes["n1"].engine.is_observer("n2")

@@ -24,7 +24,7 @@ def with_learner(voters: list[str], learner: str) -> GuardedCluster:
 
 
 @pytest.mark.parametrize("reader", ["n1", "n2"])
-def test_pending_read_is_confirmed_by_a_newly_added_second_voter(reader: str) -> None:
+def test_pending_read_waits_for_the_new_quorum_when_a_voter_is_added(reader: str) -> None:
     cluster = with_learner(["n1"], "n2")
 
     # n2 becomes a voter while the read is pending.
@@ -36,7 +36,7 @@ def test_pending_read_is_confirmed_by_a_newly_added_second_voter(reader: str) ->
     assert outcome == ["read"]
 
 
-def test_new_voter_confirms_a_pending_read_while_another_voter_is_down() -> None:
+def test_new_voter_counts_toward_the_quorum_for_a_pending_read() -> None:
     cluster = with_learner(["n1", "n2", "n3"], "n4")
     cluster.crash("n3")
     outcome = start_read(cluster, "n1")
@@ -45,7 +45,7 @@ def test_new_voter_confirms_a_pending_read_while_another_voter_is_down() -> None
     assert outcome == ["read"]
 
 
-def test_read_probe_is_retried_if_the_send_buffer_was_full(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_completes_even_if_the_send_buffer_is_briefly_full(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = with_learner(["n1", "n2"], "n3")
     with monkeypatch.context() as patch:
         patch.setattr(cluster, "queue", lambda source, target, message: False)
@@ -54,7 +54,7 @@ def test_read_probe_is_retried_if_the_send_buffer_was_full(monkeypatch: pytest.M
     assert outcome == ["read"]
 
 
-def test_leader_sends_each_read_probe_to_a_voter_only_once() -> None:
+def test_pending_read_sends_only_one_probe_per_voter() -> None:
     cluster = with_learner(["n1", "n2"], "n3")
     start_read(cluster, "n1")
     for _ in range(3):
@@ -75,7 +75,7 @@ def test_pending_read_completes_after_a_voter_restarts() -> None:
     assert outcome == ["read"]
 
 
-def test_voter_that_missed_the_election_confirms_a_read() -> None:
+def test_voter_that_missed_the_election_counts_toward_the_read_quorum() -> None:
     cluster = GuardedCluster(["n1", "n2", "n3"])
 
     # n1 is elected while n3 is down.
@@ -106,7 +106,7 @@ def test_read_probe_from_an_earlier_term_is_not_acknowledged() -> None:
     assert "read_ack" not in [message["type"] for message in cluster.queues["n3", "n1"] + cluster.queues["n3", "n2"]]
 
 
-def test_voter_that_missed_a_reelection_confirms_a_read() -> None:
+def test_read_succeeds_when_a_follower_missed_the_last_election() -> None:
     cluster = GuardedCluster(["n1", "n2", "n3"])
     cluster.elect("n1", ["n2", "n3"])
     cluster.run_rounds(["n1", "n2", "n3"], rounds=8)

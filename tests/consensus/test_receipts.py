@@ -15,7 +15,7 @@ from raftcluster.consensus.receipts import Evidence
         pytest.param({"mx2": 120}, True, id="rolled back to before their first link"),
     ],
 )
-def test_lost_entries_are_detected_even_after_the_member_appends_new_entries(receipt, has_lost_entries):
+def test_new_log_entries_do_not_hide_earlier_data_loss(receipt, has_lost_entries):
     on_mx3 = Evidence({"mx1": {"mx2": 77, "mx3": 86}, "mx3": {"mx1": 62, "mx2": 62}})
     assert on_mx3.has_lost_entries_of("mx3", "mx1", receipt) == has_lost_entries
 

@@ -13,7 +13,7 @@ ANCHOR = Anchor(3, 2, b"\x00c", 1, ("n1",), 7)
 ENTRIES: list[Entry] = [(b"\x01", 1, 0), (b"\x01", 2, 1), (b"\x00c", 3, 2), (b"\x00d", 4, 2)]
 
 
-def test_recovery_keeps_a_log_that_contains_the_checkpoint_entry() -> None:
+def test_recovery_keeps_the_log_if_it_is_consistent_with_the_checkpoint() -> None:
     found = recover(LogImage(ENTRIES, 2, "n2", 3), ANCHOR)
     assert (found.entries, found.commit, found.term, found.vote, found.repair) == (ENTRIES, 3, 2, "n2", [])
 

@@ -99,7 +99,7 @@ def test_rolled_back_member_stops_and_triggers_an_alarm(tmp_path, parts, monkeyp
 
 
 @pytest.mark.parametrize(("lost", "since"), [(5, 1), (1, 8)])
-def test_nodes_stop_if_rolled_back_even_when_they_are_the_majority(tmp_path, lost, since):
+def test_majority_with_rolled_back_data_stops_when_an_intact_node_returns(tmp_path, lost, since):
     with Cluster(tmp_path, 3) as cluster:
         # Copy two of the three nodes, and make changes that the copies lack.
         copy_directories(cluster, 1, 2)
@@ -149,7 +149,7 @@ def withhold_commits_and_receipts(node):
     dispatcher.deliver = deliver_entries
 
 
-def test_divergence_is_detected_after_the_majority_is_rolled_back(tmp_path, monkeypatch):
+def test_divergence_is_detected_after_a_majority_restarts_from_old_data(tmp_path, monkeypatch):
     """The majority uses a term twice, so Raft takes the third node's entry for the one that has replaced it."""
     with Cluster(tmp_path, 3) as cluster:
         leader = cluster.leader()
@@ -191,7 +191,7 @@ def test_divergence_is_detected_after_the_majority_is_rolled_back(tmp_path, monk
         assert node.config.get("a/lost") == 1
 
 
-def test_startup_error_names_the_corrupt_receipts_file(tmp_path):
+def test_startup_fails_if_receipts_json_is_corrupt(tmp_path):
     with Cluster(tmp_path, 1) as cluster:
         cluster.stop(0)
         (cluster.path(0) / "receipts.json").write_text('{"receipts": 1}')

@@ -106,7 +106,7 @@ HOSTILE: dict[str, list[Any]] = {
 
 
 @pytest.mark.parametrize("name", HOSTILE)
-def test_malformed_stream_fails_the_fetch_and_leaves_the_store_unchanged(
+def test_fetching_a_malformed_snapshot_leaves_the_store_unchanged(
     stores: list[LmdbTableStore], tmp_path: Path, name: str
 ) -> None:
     target = stores[1]
@@ -161,7 +161,7 @@ def endless_fetch_error(
     return log.messages[-1]
 
 
-def test_endless_stream_is_aborted_at_the_size_limit(
+def test_snapshot_download_is_aborted_at_the_size_limit(
     stores: list[LmdbTableStore], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(limits, "SNAPSHOT_BYTES", 3 * limits.MIB)
@@ -191,9 +191,7 @@ class SlowPipe(Pipe):
         return self.carry(super().receive(timeout))
 
 
-def test_sender_and_receiver_estimate_the_remaining_time_of_a_slow_transfer(
-    stores: list[LmdbTableStore], tmp_path: Path
-) -> None:
+def test_snapshot_transfer_reports_the_estimated_time_remaining(stores: list[LmdbTableStore], tmp_path: Path) -> None:
     source, target = stores
     fill(source, 7, {b"%016d" % number: bytes(100 + number % 40) for number in range(20_000)})
     pipe = SlowPipe()
@@ -222,7 +220,7 @@ def test_transfer_aborts_when_the_log_is_compacted_past_the_snapshot(stores: lis
     assert pipe.queue.qsize() == 8
 
 
-def test_fetch_does_not_use_the_reserved_disk_space(
+def test_snapshot_download_fails_when_disk_space_is_low(
     stores: list[LmdbTableStore], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(limits, "DISK_RESERVE_BYTES", 2**60)
@@ -276,7 +274,7 @@ BLOCKS: dict[str, bytes] = {
 
 
 @pytest.mark.parametrize("name", BLOCKS)
-def test_malformed_block_leaves_the_store_unchanged(stores: list[LmdbTableStore], tmp_path: Path, name: str) -> None:
+def test_malformed_snapshot_leaves_the_store_unchanged(stores: list[LmdbTableStore], tmp_path: Path, name: str) -> None:
     target = stores[1]
     fill(target, 3, {b"key": b"value"})
     before, done = hashes(target), list[bool]()
@@ -382,7 +380,7 @@ def test_node_with_a_full_disk_does_not_fetch_snapshots(
 
 @pytest.mark.parametrize("is_room_made", [True, False])
 @pytest.mark.parametrize("step", ["receive", "install"])
-def test_fetch_that_ran_out_of_space_is_retried_later(
+def test_snapshot_download_is_retried_after_a_disk_full_error(
     stores: list[LmdbTableStore], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str, is_room_made: bool
 ) -> None:
     def refuse(*arguments: object) -> None:

@@ -31,7 +31,7 @@ def damage(cluster, number):
     cluster.start(number, ready_seconds=0)
 
 
-def test_node_with_a_corrupt_row_is_excluded_until_it_rejoins(tmp_path):
+def test_node_with_a_corrupt_row_is_evicted_and_can_rejoin(tmp_path):
     with Cluster(tmp_path, 3, timing=OFTEN) as cluster:
         damage(cluster, 2)
         assert_excluded(cluster, 2)
@@ -44,7 +44,7 @@ def test_node_with_a_corrupt_row_is_excluded_until_it_rejoins(tmp_path):
         assert not any(alarm(node, name) for node in cluster.nodes.values() for name in ("diverged", "tables-differ"))
 
 
-def test_leader_is_excluded_only_after_its_tables_diverge(tmp_path):
+def test_leader_with_diverged_data_is_excluded_from_the_cluster(tmp_path):
     with Cluster(tmp_path, 3, lambda: [NondeterministicMachine()], timing=OFTEN) as cluster:
         with load(list(cluster.nodes.values()), seed=1):
             compare(cluster, 15)

@@ -61,9 +61,7 @@ def test_single_wrong_clock_cannot_move_cluster_time_far_ahead(
 
 
 @given(days_off=ABSENCES, error=st.sampled_from([0, 4, 365]), is_set_right=st.booleans())
-def test_cluster_time_catches_up_once_two_hosts_are_running_again(
-    days_off: int, error: int, is_set_right: bool
-) -> None:
+def test_cluster_time_catches_up_after_a_full_shutdown(days_off: int, error: int, is_set_right: bool) -> None:
     cluster = RestartedCluster(1, days_off)
     cluster.errors[0] = error
     first = cluster.stamp(running=1)

@@ -72,7 +72,7 @@ def copy(tmp_path):
     return tmp_path
 
 
-def test_code_locations_mentioned_in_the_contributing_example_exist():
+def test_contributing_guide_example_refers_to_existing_code():
     assert additions()
     for file, name, _ in additions():
         assert end_of_entries((checkout.ROOT / file).read_text(), name) > 0
@@ -80,7 +80,7 @@ def test_code_locations_mentioned_in_the_contributing_example_exist():
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_example_code_change_passes_the_tests(copy):
+def test_example_in_the_contributing_guide_passes_its_tests(copy):
     for file, name, added in additions():
         source = (copy / file).read_text()
         lines = source.splitlines(keepends=True)

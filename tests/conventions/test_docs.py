@@ -39,7 +39,7 @@ def test_error_codes_are_unique() -> None:
 
 
 @pytest.mark.parametrize("error", [errors.Damaged, errors.OtherCluster, errors.Removed, errors.NotRunning], ids=str)
-def test_exit_codes_used_by_scripts_are_unambiguous(error: type[RaftclusterError]) -> None:
+def test_errors_that_scripts_check_for_have_unique_exit_codes(error: type[RaftclusterError]) -> None:
     assert [each for each in exit_codes_page.kinds() if each.exit_code == error.exit_code] == [error]
 
 

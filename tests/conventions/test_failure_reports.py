@@ -56,7 +56,7 @@ def test_timeout_message_shows_the_state_of_running_nodes():
 
 
 @pytest.mark.slow
-def test_timeout_message_includes_nodes_in_hung_child_processes(tmp_path, monkeypatch):
+def test_timeout_report_lists_hung_node_processes(tmp_path, monkeypatch):
     with ServedCluster(tmp_path, 1) as cluster:
         node = cluster.leader()
         label = f"{node.directory} of process {node.pid}"

@@ -73,7 +73,7 @@ def unchecked(text: str) -> list[str]:
 
 
 @pytest.mark.slow
-def test_every_test_command_listed_for_a_guarantee_exists() -> None:
+def test_documented_guarantees_refer_to_existing_tests() -> None:
     found = commands(PROOFS.read_text())
     assert len(found) > 60
     assert [what for command in found for what in made_up(command)] == []
@@ -99,7 +99,7 @@ def test_every_documented_guarantee_has_a_section_listing_its_tests() -> None:
         "./run simulate --profile nothing",
     ],
 )
-def test_nonexistent_command_is_detected(command: str) -> None:
+def test_docs_check_detects_a_nonexistent_command(command: str) -> None:
     assert list(made_up(command))
 
 

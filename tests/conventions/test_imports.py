@@ -139,7 +139,7 @@ Check = Callable[[Library], Iterator[str]]
 
 
 @pytest.mark.slow
-def test_library_follows_the_import_rules() -> None:
+def test_library_has_no_forbidden_or_circular_imports() -> None:
     library = Library(checkout.sources(*checkout.LIBRARY))
     assert {*PURE_MODULES, *STATE_MACHINES, *BY_NAME, ADAPTER, *HOOKS} <= set(library.imports)
     checks = (impure_imports, packages_without_owner, hidden_imports, circles)
@@ -171,12 +171,12 @@ def test_import_linter_sees_every_folder() -> None:
         (hidden_imports, "raftcluster/node/node.py", "x = getattr(engine, '_SyncObj__quorum')"),
     ],
 )
-def test_each_import_check_detects_a_violation(check: Check, path: str, source: str) -> None:
+def test_import_checks_detect_forbidden_imports(check: Check, path: str, source: str) -> None:
     (offence,) = check(Library({path: source}))
     assert offence.startswith(checkout.module_name(path))
 
 
-def test_modules_used_by_a_state_machine_must_be_pure_too() -> None:
+def test_indirect_impure_import_in_a_state_machine_is_detected() -> None:
     sources = {
         "raftcluster/membership/state/machine.py": "from raftcluster.membership.state.tables import put",
         "raftcluster/membership/state/tables.py": "from raftcluster.membership.state import records",

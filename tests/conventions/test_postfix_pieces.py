@@ -33,7 +33,7 @@ def test_every_documented_postfix_snippet_has_a_test() -> None:
         assert is_quoted, f"add a recipe to tests/e2e/mail_hosts/sites/recipes.py for this piece of {page}:\n{text}"
 
 
-def test_tests_listed_for_postfix_snippets_exist() -> None:
+def test_postfix_snippets_refer_to_existing_tests() -> None:
     for test in JUDGED_ELSEWHERE.values():
         path, name = test.split("::")
         assert f"def {name}" in (ROOT / "tests/e2e" / path).read_text()

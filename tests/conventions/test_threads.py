@@ -39,7 +39,7 @@ def makes_thread(node: ast.AST) -> bool:
     return any(ast.unparse(each).split(".")[-1] in MAKERS for each in used)
 
 
-def test_library_avoids_thread_pools_that_stop_when_the_main_thread_exits() -> None:
+def test_library_does_not_use_stdlib_thread_pools() -> None:
     """Python's own pools refuse all work once the main thread has returned."""
     pools = re.compile(r"ThreadPoolExecutor|to_thread\(|run_in_executor\(None")
     sources = [path for path in checkout.files() if path.suffix == ".py" and path.parts[0] in PACKAGES]

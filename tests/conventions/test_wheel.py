@@ -115,7 +115,7 @@ def contents(wheel: Path) -> tuple[set[str], dict[str, int], set[Requirement]]:
 
 
 @pytest.mark.parametrize("origin", ["wheel", "checkout"])
-def test_repacked_wheel_contains_the_same_files_as_a_built_wheel(
+def test_wheel_rebuilt_from_an_installation_has_the_original_contents(
     origin, wheel, installed, tmp_path, monkeypatch
 ) -> None:
     monkeypatch.delenv("RAFTCLUSTER_EXTENSION", raising=False)
@@ -155,7 +155,7 @@ def test_import_side_effects_of_pysyncobj_are_detected(installed: Path) -> None:
     assert "unpickler" in changed(installed, ["pysyncobj"])
 
 
-def test_cli_works_without_optional_dependencies(installed: Path, tmp_path: Path) -> None:
+def test_cli_runs_without_optional_dependencies(installed: Path, tmp_path: Path) -> None:
     """rich is optional: help and the answer that no node runs need none of it."""
     run = "sys.modules['rich'] = None\nfrom raftcluster.cli.main import main\nmain({}, prog_name='raftcluster')"
     done = embedder(installed, run.format(["--help"]))

@@ -49,7 +49,7 @@ def test_two_distant_voters_keep_their_leader_despite_packet_loss(providers: Pro
     assert unchecked(checks) <= 0.01 * len(checks)
 
 
-def test_distant_host_checks_mail_despite_packet_loss(providers: Providers) -> None:
+def test_greylisting_tolerates_high_latency_and_packet_loss(providers: Providers) -> None:
     providers.form()
     providers.move(one_far(FAR_SECONDS))
     providers.network.set_lines(one_far(FAR_SECONDS, loss=0.02))

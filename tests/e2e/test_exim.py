@@ -129,9 +129,7 @@ def test_documented_exim_configuration_greylists_mail(
 
 
 @pytest.mark.usefixtures("names")
-def test_exim_applies_the_configured_default_action_if_the_node_has_not_synced_yet(
-    hosts: Hosts, tmp_path: Path
-) -> None:
+def test_exim_uses_its_fallback_action_while_the_node_is_not_ready(hosts: Hosts, tmp_path: Path) -> None:
     (deferral,) = re.findall(r"`(action=DEFER .*?)`", PAGE)
     founder, node = RaftNode(hosts, 2, tmp_path), RaftNode(hosts, 1, tmp_path, deadline="1s")
     with ExitStack() as stack:

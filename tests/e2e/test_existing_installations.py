@@ -101,7 +101,7 @@ def test_setup_reuses_existing_debian_and_pip_installations(tmp_path: Path, arte
         assert unit_property(packaged, "UnitFileState") == "enabled"
 
 
-def test_host_with_two_raftcluster_installations_keeps_working(tmp_path: Path, artefact: Path, package: Path) -> None:
+def test_node_keeps_running_when_raftcluster_is_installed_twice(tmp_path: Path, artefact: Path, package: Path) -> None:
     with bare(tmp_path, 2, 2, systemd=2, roots=[debian("bookworm")] * 2) as site:
         first, second = site.machines
         second.output_of("sh", "-ec", f"mkdir -m 750 /srv/data; ln -s /srv/data {DIRECTORY}")

@@ -133,7 +133,7 @@ def test_firewall_of_an_existing_node_can_be_disabled_and_enabled(four: Hosts, t
     assert node.command("serve", "--firewall", "--no-firewall").returncode == 2
 
 
-def test_undeletable_firewall_table_raises_an_alarm_until_it_is_removed(four: Hosts, tmp_path: Path) -> None:
+def test_failure_to_disable_the_firewall_raises_an_alarm(four: Hosts, tmp_path: Path) -> None:
     node = RaftNode(four, 1, tmp_path)
     node.init()
     node.serve()
@@ -164,7 +164,7 @@ def test_node_starts_with_a_warning_if_the_firewall_cannot_be_enabled(four: Host
     node.stop()
 
 
-def test_former_member_learns_of_cluster_recovery_despite_the_firewall(four: Hosts, tmp_path: Path) -> None:
+def test_firewall_lets_a_former_member_detect_cluster_recovery(four: Hosts, tmp_path: Path) -> None:
     first, second = (RaftNode(four, number, tmp_path) for number in (1, 2))
     first.output_of(
         "init", "--name", "e2e", "--node", first.name, "--listen", first.address, "--advertise", first.address
@@ -216,7 +216,7 @@ def test_suggested_iptables_rule_opens_only_the_cluster_port(four: Hosts, tmp_pa
     assert obstacles(ruleset(four, 1), PORT) == []
 
 
-def test_firewall_admits_a_moved_member_without_a_quorum(four: Hosts, tmp_path: Path) -> None:
+def test_firewall_can_allow_a_new_member_address_without_a_quorum(four: Hosts, tmp_path: Path) -> None:
     """The cluster has two members, so there is no quorum without the one that has moved.
 
     The firewall must therefore let it in before the cluster can decide anything.

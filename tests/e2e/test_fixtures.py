@@ -75,7 +75,7 @@ def test_postfix_defers_mail_on_a_defer_action(
         postfix.close()
 
 
-def test_postfix_delivers_with_the_header_that_the_policy_prepends(
+def test_postfix_adds_the_header_returned_by_the_policy_server(
     hosts: Hosts, system_log: SystemLog, started: list[Child], tmp_path: Path
 ) -> None:
     answer(hosts, started, tmp_path, "PREPEND X-Stand-In: yes")
@@ -115,7 +115,7 @@ def test_postfix_starts_when_a_parameter_is_overridden_many_times(hosts: Hosts, 
         postfix.close()
 
 
-def test_closing_postfix_during_delivery_removes_its_directory(
+def test_postfix_fixture_cleans_up_even_during_mail_delivery(
     hosts: Hosts, system_log: SystemLog, started: list[Child], tmp_path: Path
 ) -> None:
     postfix = Postfix(hosts, 1, system_log, "permit")

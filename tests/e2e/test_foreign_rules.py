@@ -60,7 +60,7 @@ def judgement(hosts: Hosts) -> str:
         ("ip saddr 10.77.0.0/24 accept; reject", "uncertain"),
     ],
 )
-def test_effect_of_nft_rules_is_predicted_correctly(two: Hosts, rules: str, expected: str) -> None:
+def test_firewall_check_predicts_whether_nft_rules_block_traffic(two: Hosts, rules: str, expected: str) -> None:
     administer(two, f"nft flush ruleset; nft '{CHAINS.format(rules)}'")
     assert judgement(two) == expected
 
@@ -77,7 +77,7 @@ MATCHES = [
 ]
 
 
-def test_effect_of_random_iptables_rules_is_predicted_correctly(two: Hosts) -> None:
+def test_firewall_analysis_predicts_whether_random_iptables_rules_block_traffic(two: Hosts) -> None:
     choice = random.Random(SEED).choice
     for _ in range(25):
         lines = ["*filter", f":INPUT {choice(['ACCEPT', 'DROP'])}", ":more -"]
@@ -90,7 +90,7 @@ def test_effect_of_random_iptables_rules_is_predicted_correctly(two: Hosts) -> N
         assert judgement(two) != "uncertain"
 
 
-def test_port_blocked_by_ufw_is_detected_and_the_suggested_command_opens_it(two: Hosts, tmp_path: Path) -> None:
+def test_suggested_ufw_command_opens_a_blocked_port(two: Hosts, tmp_path: Path) -> None:
     private = f"mount --bind {tmp_path}/ufw /etc/ufw; mount -t tmpfs tmpfs /run"
     administer(two, f"nft flush ruleset; cp -a /etc/ufw {tmp_path}; : > {tmp_path}/ufw/sysctl.conf")
     administer(two, f"{private}; ufw limit 22/tcp; ufw allow 25,587/tcp; ufw --force enable")
@@ -106,7 +106,7 @@ def test_port_blocked_by_ufw_is_detected_and_the_suggested_command_opens_it(two:
     assert judgement(two) == "open"
 
 
-def test_ruleset_listing_omits_the_elements_of_third_party_sets(two: Hosts) -> None:
+def test_nft_ruleset_is_listed_without_set_elements(two: Hosts) -> None:
     administer(two, "nft flush ruleset; nft 'table ip t { set banned { type ipv4_addr; elements = { 192.0.2.9 }; }; }'")
     with two.inside(1):
         nft = Nft()

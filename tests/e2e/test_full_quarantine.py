@@ -33,7 +33,7 @@ def marked(subject: str, kilobytes: int) -> str:
     return f"{MARK}Subject: {subject}\r\n\r\n" + ("x" * 98 + "\r\n") * 10 * kilobytes
 
 
-def test_deferred_mail_is_quarantined_once_a_discard_frees_capacity(site: tuple[MailHost, RaftNode]) -> None:
+def test_full_quarantine_accepts_mail_again_after_space_is_freed(site: tuple[MailHost, RaftNode]) -> None:
     host, node = site
     with host.postfix(master="pickup unix n - n 60 1 pickup\n") as postfix:
 

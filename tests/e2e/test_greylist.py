@@ -91,7 +91,7 @@ def mail(three_hosts: Mail) -> Mail:
     return three_hosts
 
 
-def test_retry_passes_at_another_host_while_the_leader_is_partitioned(mail: Mail) -> None:
+def test_retried_mail_is_accepted_by_another_host_during_a_partition(mail: Mail) -> None:
     triplet = (CLIENT, "first@example.org", RECIPIENT)
     mail.configure(delay=LONG_SECONDS)
     mail.lead(1)
@@ -137,7 +137,7 @@ def _if_passed(explained: Any) -> Any:
     return explained if explained["rule"] == "known" else None
 
 
-def test_mail_passes_or_is_deferred_as_configured_without_a_quorum(mail: Mail) -> None:
+def test_node_without_a_quorum_fails_open_or_closed_as_configured(mail: Mail) -> None:
     triplet = (CLIENT, "second@example.org", RECIPIENT)
     mail.configure(on_unavailable="pass")
     mail.hosts.cut(1)
@@ -161,7 +161,7 @@ def test_mail_passes_or_is_deferred_as_configured_without_a_quorum(mail: Mail) -
     assert (served.recipient.code, "4.2.0" in served.recipient.text) == (450, True), "the majority goes on deciding"
 
 
-def test_postfix_accepts_mail_while_the_node_is_down_and_greylists_after_restart(mail: Mail) -> None:
+def test_postfix_fails_open_while_the_node_is_down(mail: Mail) -> None:
     triplet = (CLIENT, "third@example.org", RECIPIENT)
     mail.nodes[1].kill()
     passed = mail.postfix[1].send(*triplet, subject="no node")

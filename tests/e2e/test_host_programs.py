@@ -84,9 +84,7 @@ def set_delay(node: Served, seconds: int) -> None:
 
 
 @pytest.mark.parametrize("server", WEB_SERVERS)
-def test_greylisting_works_in_every_web_server_worker_process(
-    server: str, node: Served, host: Hosts, tmp_path: Path
-) -> None:
+def test_every_web_server_process_can_greylist_mail(server: str, node: Served, host: Hosts, tmp_path: Path) -> None:
     set_delay(node, 3600)
     mails = varied_mail((SEED, server))
     deferred: list[dict[str, Any]] = []

@@ -164,7 +164,7 @@ LocalReceiver(Device("mx1", "n1", "mail", "c1", "1"), False).send(entries, lambd
 """
 
 
-def test_exported_entry_keeps_its_original_timestamp_and_uses_the_mail_facility(journal: Journal) -> None:
+def test_delayed_journal_entry_keeps_its_original_timestamp(journal: Journal) -> None:
     done = journal.run("env", "TZ=UTC", sys.executable, "-c", LATE)
     assert done.returncode == 0, done.stderr
     journal.sync()

@@ -67,7 +67,7 @@ def login(site: SshSite, shell: str = "", config: str = "") -> Ssh:
 
 
 @pytest.mark.parametrize("shell", GREETINGS)
-def test_remote_commands_work_with_any_login_shell_and_banner(site: SshSite, shell: str) -> None:
+def test_remote_command_output_does_not_depend_on_the_login_shell(site: SshSite, shell: str) -> None:
     remote, (file, greeting) = login(site, shell), GREETINGS[shell]
     site.machines[0].write(f"/home/{shell}/{file}", greeting)
     word = "it's\necho !1 \\\\ $HOME\n"
@@ -78,7 +78,7 @@ def test_remote_commands_work_with_any_login_shell_and_banner(site: SshSite, she
     running.close()
 
 
-def test_account_without_a_shell_is_rejected(site: SshSite) -> None:
+def test_login_to_a_nologin_account_fails_with_an_explanation(site: SshSite) -> None:
     with pytest.raises(Refusal, match="POSIX shell: This account is currently not available"):
         query(login(site, "nologin"), "/d")
 
@@ -88,7 +88,7 @@ def test_failed_cipher_negotiation_is_reported(site: SshSite) -> None:
         query(login(site, config="Ciphers 3des-cbc\n"), "/d")
 
 
-def test_closed_connection_is_reported_as_unreachable(site: SshSite) -> None:
+def test_host_that_closes_the_ssh_connection_is_reported_as_unreachable(site: SshSite) -> None:
     site.machines[0].start("closing", [sys.executable, "-c", CLOSING])
     eventually(lambda: site.machines[0].listens(2222))
     with pytest.raises(SshFailed, match="Connection closed by") as caught:
@@ -108,7 +108,7 @@ def test_unknown_jump_host_key_fails_without_a_prompt(site: SshSite) -> None:
     assert known.run(["uname", "-n"]).out == "mx1\n"
 
 
-def test_password_login_works_with_a_noexec_temporary_directory(site: SshSite) -> None:
+def test_password_login_succeeds_even_if_tmpdir_is_noexec(site: SshSite) -> None:
     login(site)
     site.admin.output_of("mount", "-t", "tmpfs", "-o", "noexec", "tmpfs", "/mnt")
     env, program = ["env", "-u", "XDG_RUNTIME_DIR", "TMPDIR=/mnt"], [sys.executable, "-c", WITH_PASSWORD]

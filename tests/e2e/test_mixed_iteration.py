@@ -12,7 +12,7 @@ def launch(node, version):
     node.do("add_moving_rows")
 
 
-def test_writes_during_iteration_keep_replicas_consistent_throughout_an_upgrade(nodes, installed):
+def test_writing_while_iterating_is_deterministic_in_a_mixed_version_cluster(nodes, installed):
     mx1, mx2, _ = nodes
     groups = map(str, count())
 

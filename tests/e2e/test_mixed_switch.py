@@ -90,7 +90,7 @@ def test_commands_using_the_old_schema_are_rejected_after_an_upgrade(
     assert dict(Sizes2(cluster[0]).items()) == {"early": 5120, "node": 5120, "worker": 5120}
 
 
-def test_replicas_agree_if_one_runs_release_0_4_during_a_schema_migration(
+def test_schema_migration_keeps_mixed_version_replicas_consistent(
     cluster: Cluster, released: Path, tmp_path: Path
 ) -> None:
     errors = write_while_cut_off(cluster)

@@ -217,7 +217,7 @@ def test_rejoining_node_receives_a_snapshot_from_a_node_on_an_older_version(
 
 
 @with_each(BEFORE_0_2)
-def test_old_node_ignores_reverse_connections_until_it_is_upgraded(
+def test_old_node_links_to_an_outbound_only_peer_after_upgrading(
     release: str, nodes: list[Process], installed: Callable[[str], Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Releases before 0.2 do not know the reverse link, with which a member that nobody can dial calls them."""

@@ -16,7 +16,7 @@ from tests.support.served import ServedCluster
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
-def test_release_0_2_host_is_rejected_and_the_cluster_stays_healthy(
+def test_version_0_2_host_cannot_join_a_cluster_with_mail_disabled(
     tmp_path: Path, installed: Callable[[str], Path]
 ) -> None:
     released = environment(installed("0.2.0"))

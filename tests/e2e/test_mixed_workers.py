@@ -42,7 +42,7 @@ def restart(node: Served, code: Path, release: str = "0.4.0") -> None:
 
 
 @pytest.mark.parametrize("release", ["0.4.0", "0.6.0"])
-def test_old_and_new_workers_keep_working_across_node_downgrade_and_upgrade(
+def test_workers_survive_a_node_downgrade_and_upgrade(
     node: Served, installed: Callable[[str], Path], release: str, tmp_path: Path
 ) -> None:
     released = installed(release)
@@ -66,7 +66,7 @@ def test_old_and_new_workers_keep_working_across_node_downgrade_and_upgrade(
         call_in_every_way("upgraded")
 
 
-def test_client_with_200_threads_stays_within_the_connection_limit_of_an_old_node(node: Served, released: Path) -> None:
+def test_multithreaded_client_respects_the_connection_limit_of_an_older_release(node: Served, released: Path) -> None:
     """A node of release 0.4 takes only 128 connections."""
     restart(node, released)
     with (

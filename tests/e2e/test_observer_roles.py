@@ -56,7 +56,7 @@ def test_voter_demoted_while_down_rejoins_as_an_observer(tmp_path: Path) -> None
         assert [(each.name, each.role) for each in survivor.members.list()] == [("mx2", "voter")]
 
 
-def test_cli_adds_an_observer_from_a_join_request_file_and_changes_its_role(tmp_path: Path) -> None:
+def test_cli_can_add_an_observer_and_change_its_role(tmp_path: Path) -> None:
     def run(host: str, *words: str) -> str:
         done = commands.run(tmp_path / host, *words)
         assert done.returncode == 0, done.stderr

@@ -72,7 +72,7 @@ def test_permission_error_is_not_reported_as_a_missing_node(folder):
         assert_exits(cluster.nodes[0], [], {"status": 10, "serve --policy none": 10, "events": 10, "health": 3})
 
 
-def test_reader_group_can_only_read_and_editor_group_can_write(folder):
+def test_unix_group_determines_which_commands_a_user_can_run(folder):
     with ServedCluster(folder, 1, WithGroups) as cluster:
         (node,) = cluster.nodes
         reads = dict.fromkeys(["status", "health", "members", "certs show", "greylist stats"], 0)

@@ -118,7 +118,7 @@ with smtplib.SMTP(sys.argv[1], int(sys.argv[2]), "client.example.net", timeout=6
 
 
 @pytest.mark.parametrize(("option", "codes"), [("", "450 450"), ("try_limit=1, ", "450 250")])
-def test_postfix_retry_recovers_from_a_closed_policy_connection(
+def test_postfix_retries_when_the_policy_server_closes_the_connection(
     hosts: Hosts, system_log: SystemLog, tmp_path: Path, option: str, codes: str
 ) -> None:
     """This is why the printed restriction allows a retry, although that doubles the wait for a server that hangs."""

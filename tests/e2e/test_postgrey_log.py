@@ -74,7 +74,7 @@ def test_log_lines_match_those_of_postgrey(directory: Path, tmp_path: Path) -> N
     assert len(theirs) == 8
 
 
-def test_postgreyreport_lists_the_mail_that_never_passed(directory: Path, tmp_path: Path) -> None:
+def test_postgreyreport_lists_mail_that_never_passed_greylisting(directory: Path, tmp_path: Path) -> None:
     create = 'BerkeleyDB::Btree->new(-Filename => "postgrey.db", -Flags => DB_CREATE) or die'
     subprocess.run(["perl", "-MBerkeleyDB", "-e", create], cwd=tmp_path, check=True)
     command = ["postgreyreport", f"--dbdir={tmp_path}", f"--user={os.getuid()}", "--show_tries"]

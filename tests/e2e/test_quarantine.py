@@ -150,7 +150,7 @@ def recipients_of(message: str) -> list[str]:
     return re.findall(r"^Delivered-To: (.*)$", message, re.MULTILINE)
 
 
-def test_mail_released_at_another_host_reaches_only_the_envelope_recipient(mail: Mail) -> None:
+def test_released_mail_is_delivered_only_to_the_selected_recipient(mail: Mail) -> None:
     before = mail.ids()
     mail.send(1, "held", RECIPIENT, f"second@{DOMAIN}")
     shown = mail.held(2, but=before)

@@ -38,7 +38,7 @@ def delivered_to(postfix: Postfix, subject: str) -> list[str]:
     return sorted(re.findall(r"^Delivered-To: (.*)$", "".join(postfix.found(subject)), re.MULTILINE))
 
 
-def test_released_mail_reaches_the_alias_target_when_a_content_filter_is_used(host: MailHost) -> None:
+def test_mail_released_to_an_alias_is_delivered_despite_a_content_filter(host: MailHost) -> None:
     main = f"""\
 content_filter = smtp:[127.0.0.1]:10026
 receive_override_options = no_address_mappings
@@ -57,7 +57,7 @@ virtual_alias_maps = inline:{{ info@lists.example={ANN} }}
         assert delivered_to(postfix, "to an alias") == [ANN]
 
 
-def test_aliases_in_released_mail_are_expanded_once_without_a_content_filter(host: MailHost) -> None:
+def test_releasing_mail_does_not_expand_aliases_twice(host: MailHost) -> None:
     with host.postfix(f"virtual_alias_maps = inline:{{ {{ {ANN} = {ANN}, {BOB} }} }}\n") as postfix:
         host.send(f"{MARK}Subject: forwarded\r\n\r\nText\r\n", ANN)
         assert host.release("forwarded") == [ANN, BOB]

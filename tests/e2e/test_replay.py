@@ -16,7 +16,9 @@ from tests.support.checkout import ROOT
 from tests.support.helpers import eventually
 
 
-def test_replayed_requests_match_those_of_a_real_postfix(hosts: Hosts, system_log: SystemLog, tmp_path: Path) -> None:
+def test_simulated_policy_request_equals_a_real_postfix_request(
+    hosts: Hosts, system_log: SystemLog, tmp_path: Path
+) -> None:
     client = traffic.SmtpClient("192.0.2.7", f"client.{DOMAIN}")
     mail = traffic.Envelope(0, traffic.SINGLE, "a@example.net", f"b@{DOMAIN}", traffic.Fleet([client], schedules.never))
     log = tmp_path / "requests"

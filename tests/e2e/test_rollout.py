@@ -166,7 +166,7 @@ def members(site: SshSite) -> list[dict[str, Any]]:
 
 
 @pytest.mark.timeout(900)
-def test_push_installs_and_upgrades_hosts_one_at_a_time(tmp_path: Path, artefact: Path) -> None:
+def test_push_command_performs_a_rolling_install_and_upgrade(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 2, 2) as site:
         # First a host only gets the program, and ends up as it was before. Then one host begins a cluster, and the
         # other is joined from there.

@@ -82,9 +82,7 @@ def extension(message: str) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("kind", ["udp", "tcp", "tls"])
-def test_rsyslog_parses_every_decision_including_those_made_while_it_was_down(
-    mail: Mail, tmp_path: Path, kind: str
-) -> None:
+def test_rsyslog_receives_every_log_entry_despite_an_outage(mail: Mail, tmp_path: Path, kind: str) -> None:
     receiver = Rsyslog(tmp_path)
     if kind == "tls":
         mail.set(export_ca=str(receiver.ca), export_certificate=str(receiver.node_pem))
@@ -144,7 +142,7 @@ def test_rsyslog_parses_every_decision_including_those_made_while_it_was_down(
         assert mail.log()["export"]["lost"] >= first - 601
 
 
-def test_tls_export_reports_an_error_until_a_client_certificate_is_set(mail: Mail, tmp_path: Path) -> None:
+def test_tls_export_fails_until_a_client_certificate_is_configured(mail: Mail, tmp_path: Path) -> None:
     with Rsyslog(tmp_path) as receiver:
         mail.set(export_ca=str(receiver.ca), export=receiver.target("tls"))
         mail.arrive(50)

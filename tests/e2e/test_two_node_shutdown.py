@@ -25,9 +25,7 @@ def voters(node: served.Served) -> int:
     return len(node.client.status()["voters"])
 
 
-def test_node_gives_up_its_vote_on_shutdown_by_default(
-    two: served.ServedCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_node_demotes_itself_on_shutdown_by_default(two: served.ServedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     first, second = two.nodes
     assert first.stop() == 0
     assert "has given up its vote: mx2 continues alone" in first.log()
@@ -44,7 +42,7 @@ def test_node_gives_up_its_vote_on_shutdown_by_default(
     assert voters(second) == 2
 
 
-def test_downgraded_node_does_not_become_the_sole_voter(
+def test_stopping_node_remains_a_voter_if_its_peer_runs_an_old_version(
     two: served.ServedCluster, installed: Callable[[str], Path]
 ) -> None:
     first, second = two.nodes

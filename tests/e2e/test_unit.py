@@ -70,7 +70,7 @@ def test_postfix_starts_after_the_policy_server_is_listening(machine: Machine) -
     assert "<** 450 " in machine.run("swaks", *words, "--helo=example.net", "--quit-after=RCPT").stdout
 
 
-def test_service_is_sandboxed_and_can_restore_its_firewall(machine: Machine) -> None:
+def test_sandboxed_service_restores_flushed_firewall_rules(machine: Machine) -> None:
     status = machine.output_of("cat", f"/proc/{unit_property(machine, 'MainPID')}/status").splitlines()
     assert {"NoNewPrivs:\t1", "Seccomp:\t2", "CapBnd:\t0000000000001000"} <= set(status)
     machine.output_of("nft", "flush", "ruleset")
@@ -95,7 +95,7 @@ def test_scheduled_backups_are_written(machine: Machine) -> None:
     eventually(lambda: machine.output_of("ls", "/var/backups/raftcluster"))
 
 
-def test_backups_cannot_be_scheduled_to_systemd_private_tmp_directories(machine: Machine) -> None:
+def test_scheduling_backups_to_a_tmp_directory_is_rejected(machine: Machine) -> None:
     for folder in ("/var/tmp", "/tmp/backups"):
         assert "systemd deletes it" in machine.run(PROGRAM, "backup", "schedule", folder).stderr
 
@@ -107,7 +107,7 @@ def test_alarm_command_can_send_mail_but_cannot_write_to_etc(machine: Machine) -
     eventually(lambda: "Read-only file system" in machine.run("cat", f"/var/mail/{USER}").stdout)
 
 
-def test_unit_uses_type_exec_for_a_release_without_readiness_notification(machine: Machine) -> None:
+def test_switching_to_an_old_release_sets_the_systemd_type_to_exec(machine: Machine) -> None:
     current = Path(machine.output_of("readlink", f"{PREFIX}/current").strip()).name
     machine.write(f"{PREFIX}/releases/older/installed", "")
     for release, kind in (("older", "exec"), (current, "notify")):
@@ -179,7 +179,7 @@ def test_documented_pip_installation_sets_up_the_sandboxed_service(tmp_path: Pat
         eventually(lambda: host.run(COMMAND, "health").returncode == 0)
 
 
-def test_unit_is_inactive_rather_than_failed_after_removal_or_cleanup(tmp_path: Path, artefact: Path) -> None:
+def test_systemd_unit_stops_cleanly_when_its_node_is_removed(tmp_path: Path, artefact: Path) -> None:
     with bare(tmp_path, 2, 2, systemd=2) as site:
         login = ["--identity", f"{KEYS}/id", "--user", "root", "--artefact", str(artefact)]
         code, _, errors = site.command("setup", *login, "--name", "mail", *site.names)

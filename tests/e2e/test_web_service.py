@@ -172,7 +172,7 @@ def shops(tmp_path: Path, warehouse: Warehouse) -> Iterator[Shops]:
         yield shops
 
 
-def test_other_hosts_take_over_the_job_and_lock_of_a_killed_host(shops: Shops, warehouse: Warehouse) -> None:
+def test_jobs_and_locks_fail_over_when_a_host_is_killed(shops: Shops, warehouse: Warehouse) -> None:
     victim, *survivors = NAMES  # The first one has founded the cluster, so it is usually the leader, too.
     accepted = [shops.order(name) for name in NAMES * 5]
     warehouse.stalled_host = victim

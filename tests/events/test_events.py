@@ -59,7 +59,7 @@ def test_every_event_that_the_library_records_is_in_the_catalogue() -> None:
     )
 
 
-def test_events_are_numbered_and_persisted_in_an_owner_only_file(tmp_path: Path) -> None:
+def test_event_numbering_continues_after_the_log_is_reopened(tmp_path: Path) -> None:
     path = tmp_path / "events.log"
     recorder = Recorder(EventLog(path), NODE, NOWHERE, clock=lambda: 5.25)
     recorder.write("node-started", version="mta/1.0", listen="127.0.0.1:1")
@@ -174,7 +174,7 @@ def test_journal_datagram_matches_the_native_protocol() -> None:
     )
 
 
-def test_syslog_line_has_the_expected_format(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_event_is_formatted_as_a_syslog_line_with_structured_data(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.events.system_log.time.localtime", time.gmtime)
     assert syslog_line(event(), 42).decode() == (
         '<28>Nov 14 22:13:20 raftcluster[42]: a host at 192.0.2.7 was refused: token-replayed: a "quoted" '
@@ -190,7 +190,7 @@ def listener(path: Path) -> socket.socket:
     return found
 
 
-def test_system_log_prefers_journald_to_syslog_and_never_blocks(tmp_path: Path) -> None:
+def test_events_go_to_syslog_if_journald_is_unavailable(tmp_path: Path) -> None:
     outlet = SystemLog(journal=str(tmp_path / "journal"), syslog=str(tmp_path / "log"))
     assert outlet.send(event()) == "", "nobody runs"
     with listener(tmp_path / "log") as daemon:

@@ -84,7 +84,7 @@ def test_join_and_removal_logs_identify_members_by_name(tmp_path: Path, caplog: 
 
 
 @pytest.mark.parametrize("origin", ["init", "restore"])
-def test_changes_made_before_auditing_starts_are_recorded(
+def test_audit_log_includes_changes_made_during_startup(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, origin: str
 ) -> None:
     path, listen = tmp_path / "init", ("127.0.0.1", free_ports(1)[0])

@@ -110,7 +110,7 @@ def test_join_example_adds_a_second_node_to_the_cluster(tmp_path: Path) -> None:
     ("page", "first_lines"),
     [("configuration", []), ("leases", ["scanning invoices", "scanning letters"]), ("notifications", [])],
 )
-def test_manual_examples_print_the_documented_output(
+def test_examples_print_their_documented_output(
     page: str, first_lines: list[str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     source = in_the_first_block(page)
@@ -189,7 +189,7 @@ def test_status_page_example_shows_a_custom_section() -> None:
 
 
 @pytest.mark.slow
-def test_documented_counter_tests_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_example_tests_in_the_testing_guide_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The program is a module in a file, as on the page, so that the replay can import its class."""
     (tmp_path / "test_visits.py").write_text(program("testing", "class Visits") + program("testing", ".partition("))
     monkeypatch.syspath_prepend(tmp_path)
@@ -243,7 +243,7 @@ def test_rate_limit_example_counts_per_user_per_hour(limits: Any) -> None:
     assert len(host.tables["limits"].rows["counts"]) == 1, "the last hour's rows are removed"
 
 
-def test_count_example_paginates_beyond_the_scan_limit(limits: Any) -> None:
+def test_count_example_counts_all_rows_of_a_large_table(limits: Any) -> None:
     host, names = LocalHost([limits()]), {"Node": Node}
     host.entry("limits", [["take", f"user{number}", 1, 100] for number in range(1_100)])
     run(program("state-machines", "def count(").partition("\nwith ")[0], names)

@@ -84,7 +84,7 @@ def test_smtpd_can_be_started_before_its_node(gateway: Gateway, tmp_path: Path) 
         child.kill()
 
 
-def test_smtpd_greylists_and_applies_config_changes(gateway: Gateway, tmp_path: Path) -> None:
+def test_example_smtp_server_greylists_mail(gateway: Gateway, tmp_path: Path) -> None:
     (port,) = free_ports(1)
     child = started("smtpd", tmp_path, str(gateway.socket), f"127.0.0.1:{port}", str(tmp_path / "mail"))
     message = b"Subject: hello\r\n\r\ntext\r\n"

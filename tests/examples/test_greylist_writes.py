@@ -35,7 +35,7 @@ def test_reported_write_count_matches_the_stored_records(tmp_path: Path) -> None
     assert list(tmp_path.iterdir()) == [program]
 
 
-def test_only_replicated_writes_count_as_successful() -> None:
+def test_benchmark_counts_only_replicated_writes_as_successful() -> None:
     envelope = {"client": greylist_writes.CLIENT, "recipient": greylist_writes.RECIPIENT}
     mails = [Mail(sender=next(greylist_writes.senders), **envelope) for _ in range(1200)]
     with Cluster(2, replay=False) as cluster:

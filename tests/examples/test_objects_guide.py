@@ -167,7 +167,7 @@ def test_two_rate_limiters_have_independent_counters(load: Load, start: Callable
     assert messages.used("minute/anna") == 0
 
 
-def test_mailbox_example_totals_deliveries_per_user(load: Load) -> None:
+def test_mailbox_example_keeps_a_total_for_each_user(load: Load) -> None:
     page = load("tables")
     mailboxes = page.Mailboxes(ObjectHost(page.Mailboxes))
     assert mailboxes.deliver("anna", 3) != mailboxes.deliver("anna", 4)
@@ -238,7 +238,7 @@ def test_watch_example_resumes_after_the_last_change(
     assert capsys.readouterr().out == "tea 3 False\ncoffee\n"
 
 
-def test_local_copy_example_resyncs_when_its_watch_falls_behind(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_watch_example_resyncs_after_falling_behind(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rows, "OBJECT_CHANGES", 2)
     page = load("watching")
     prices = page.Prices(ObjectHost(page.Prices))
@@ -254,7 +254,7 @@ def test_local_copy_example_resyncs_when_its_watch_falls_behind(load: Load, monk
     copies.close()
 
 
-def test_asyncio_examples_run_a_command_and_consume_a_queue(
+def test_asyncio_examples_run_successfully(
     load: Load, limits: ModuleType, start: Callable[..., Cluster], capsys: pytest.CaptureFixture[str]
 ) -> None:
     page = load("asyncio")

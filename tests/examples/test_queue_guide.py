@@ -59,7 +59,9 @@ def test_job_abandoned_by_its_consumers_is_retried(guide: dict[str, Any]) -> Non
 
 
 @pytest.mark.parametrize(("seconds", "is_kept"), [(50, True), (70, False)])
-def test_long_job_is_redelivered_only_if_a_step_times_out(guide: dict[str, Any], seconds: int, is_kept: bool) -> None:
+def test_long_job_is_not_redelivered_while_it_makes_progress(
+    guide: dict[str, Any], seconds: int, is_kept: bool
+) -> None:
     scans = guide["scans"]
     run(LONG_JOB, guide)
 

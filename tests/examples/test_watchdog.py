@@ -58,7 +58,7 @@ def watchdog_alarms(node: Node) -> list[tuple[str, str]]:
     return [(row["subject"], row["text"]) for row in rows if row["code"] == "watchdog-overdue"]
 
 
-def test_overdue_job_raises_an_alarm_until_it_completes(cluster: Cluster, tmp_path: Path) -> None:
+def test_watchdog_raises_an_alarm_while_a_job_is_overdue(cluster: Cluster, tmp_path: Path) -> None:
     cluster.worker(0).call("watchdog.done", job="backup", within=3600)
     assert over_the_control_socket(cluster[1], tmp_path / "control.sock")["watchdog_overdue"] == []
 
@@ -82,7 +82,7 @@ def test_monitored_jobs_survive_a_node_restart(cluster: Cluster) -> None:
     assert Jobs(cluster[2]).overdue() == {}
 
 
-def test_status_hooks_work_without_a_quorum(cluster: Cluster) -> None:
+def test_status_shows_overdue_jobs_without_a_quorum(cluster: Cluster) -> None:
     cluster.worker(0).call("watchdog.done", job="backup", within=60)
     cluster.advance(61)
     cluster.partition([0])
@@ -124,7 +124,7 @@ def test_documented_watchdog_test_passes() -> None:
     run(TEST)["test_a_job_that_is_late_is_known_on_another_host"]()
 
 
-def test_documented_service_can_be_restored_from_a_backup(tmp_path: Path) -> None:
+def test_example_service_can_be_restored_from_a_backup(tmp_path: Path) -> None:
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
     raftcluster.init(tmp_path / "old", cluster="jobs", node="mx1", listen=first, firewall=False)
     run(SERVICE.replace("/var/lib/jobs", str(tmp_path / "old")))

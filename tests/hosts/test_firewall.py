@@ -102,7 +102,7 @@ def test_firewall_table_can_be_read_back_after_creation() -> None:
     assert kernel.objects == [], "the table may be missing"
 
 
-def test_table_comparison_ignores_small_timeout_differences() -> None:
+def test_nftables_comparison_ignores_small_timeout_differences() -> None:
     kernel = Kernel()
     kernel.apply(TABLE.creation())
     assert found(kernel).has_elements_of(replace(TABLE, invited={"192.0.2.9": 57}))
@@ -416,7 +416,7 @@ def test_external_changes_to_the_firewall_table_are_reverted(fixture: Reconciler
         {"type": "ipv4_addr", "elem": [{"elem": {"val": {"concat": ["192.0.2.7", 25]}, "timeout": 60}}]},
     ],
 )
-def test_sets_added_by_other_programs_are_removed(fixture: ReconcilerFixture, theirs: dict[str, Any]) -> None:
+def test_nftables_sets_added_by_other_programs_are_removed(fixture: ReconcilerFixture, theirs: dict[str, Any]) -> None:
     """Their elements are not addresses, which must not end the reconciler's thread."""
     fixture.reconciler.step()
     fixture.new_events()
@@ -431,14 +431,14 @@ def test_sets_added_by_other_programs_are_removed(fixture: ReconcilerFixture, th
     assert found(fixture.kernel).members == {"192.0.2.2"}
 
 
-def test_closed_reconciler_does_not_create_a_firewall_table(fixture: ReconcilerFixture) -> None:
+def test_reconciler_does_not_change_the_firewall_after_close(fixture: ReconcilerFixture) -> None:
     fixture.reconciler.close()
     fixture.reconciler.step()
     assert fixture.kernel.applied == 0
     assert fixture.new_events() == []
 
 
-def test_blocking_third_party_table_raises_an_alarm_and_is_left_unchanged(fixture: ReconcilerFixture) -> None:
+def test_third_party_rules_that_block_the_cluster_port_raise_an_alarm(fixture: ReconcilerFixture) -> None:
     foreign = {"chain": {"family": "ip", "table": "filter", "name": "INPUT", "hook": "input", "policy": "drop"}}
     fixture.kernel.objects.append(foreign)
     fixture.reconciler.step()
@@ -462,7 +462,7 @@ def test_lagging_node_still_detects_a_blocked_port(fixture: ReconcilerFixture) -
     assert fixture.reconciler.obstacles == []
 
 
-def test_reconciler_reports_a_repeated_nft_failure_once_and_then_recovers(fixture: ReconcilerFixture) -> None:
+def test_repeated_nft_failure_is_reported_once(fixture: ReconcilerFixture) -> None:
     fixture.kernel.failure = MissingPrivilege("this user is not permitted to use nft")
     fixture.reconciler.prepare({"n2": "192.0.2.2"})
     fixture.reconciler.step()
@@ -490,7 +490,7 @@ def test_firewall_table_is_restored_from_saved_addresses_after_a_restart(fixture
     assert found(fixture.kernel).members == {"192.0.2.2", "192.0.2.3", "198.51.100.7"}
 
 
-def test_newly_joined_node_resolves_member_hostnames_for_its_allowlist(fixture: ReconcilerFixture) -> None:
+def test_firewall_on_a_new_node_allows_existing_members(fixture: ReconcilerFixture) -> None:
     """Only one node of each pair dials, so the new node must admit the members before it has their table.
 
     Otherwise no member could link to it, and it would never get that table.
@@ -552,7 +552,7 @@ def test_table_name_is_derived_from_the_node_id() -> None:
     assert table_name("01234567-89ab-cdef-0123-456789abcdef") == NAME
 
 
-def test_flags_that_nft_reports_as_a_string_are_accepted(fixture: ReconcilerFixture) -> None:
+def test_nft_flags_in_string_form_are_accepted(fixture: ReconcilerFixture) -> None:
     """This is the format of nft 1.1.4."""
     fixture.wanted = WantedRules({}, invited={"192.0.2.9": 60})
     fixture.reconciler.step()
@@ -564,7 +564,7 @@ def test_flags_that_nft_reports_as_a_string_are_accepted(fixture: ReconcilerFixt
     assert "192.0.2.9" not in str(lasting_rules(fixture.kernel.objects))
 
 
-def test_alarm_is_raised_only_if_members_are_definitely_blocked(
+def test_third_party_rules_raise_an_alarm_only_if_known_to_block_members(
     fixture: ReconcilerFixture,
 ) -> None:
     fixture.kernel.objects += [
@@ -581,7 +581,7 @@ def test_alarm_is_raised_only_if_members_are_definitely_blocked(
     assert "ip6tables -I" in fixture.reconciler.troubles()["firewall-foreign"]
 
 
-def test_invited_address_stays_allowed_until_its_member_is_removed() -> None:
+def test_firewall_allows_an_invited_address_until_the_member_is_removed() -> None:
     known = MemberAddresses()
     members = {"id2": "192.0.2.2"}
     known.update(members, {}, lambda name: (), {"id2": ["192.0.2.9"]})

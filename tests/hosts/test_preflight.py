@@ -90,7 +90,7 @@ def test_port_checks_include_the_local_host_only_if_it_runs_a_node(has_node: boo
 
 
 @pytest.mark.parametrize(("directory", "node"), [("/d", {"name": "mx1"}), ("/home/app/data", None)])
-def test_data_under_home_is_allowed_if_the_default_systemd_unit_is_not_used(
+def test_data_directory_in_home_is_allowed_without_the_default_systemd_unit(
     directory: str, node: dict[str, str] | None
 ) -> None:
     facts = replace(query(fit(place="/home/data", systemd="yes"), directory), node=node)
@@ -250,7 +250,7 @@ def foreign() -> Iterator[int]:
 
 
 @pytest.mark.slow
-def test_port_check_probes_every_host_pair_and_closes_its_listeners(foreign: int) -> None:
+def test_port_check_reports_reachability_between_hosts(foreign: int) -> None:
     one, two, nowhere = free_ports(3)
     parties = [
         party("a", one, "b", "c", "d", "e"),

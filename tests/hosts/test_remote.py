@@ -109,7 +109,7 @@ def test_pinning_a_host_key_fails_if_known_hosts_is_not_writable(tmp_path: Path)
         hostkeys.pin(tmp_path, "mx2", [HostKey("ssh-ed25519", KEY)])
 
 
-def test_completion_reads_host_names_from_known_hosts_and_hosts_files(tmp_path: Path) -> None:
+def test_tab_completion_finds_names_in_known_hosts_and_etc_hosts(tmp_path: Path) -> None:
     known = tmp_path / "known_hosts"
     known.write_text(
         f"mx2,192.0.2.2 ssh-ed25519 {KEY}\n[mx3]:2222 ssh-ed25519 {KEY}\n|1|hash= ssh-ed25519 {KEY}\n*.x k v\n"
@@ -125,7 +125,7 @@ def test_completion_reads_host_names_from_known_hosts_and_hosts_files(tmp_path: 
     ]
 
 
-def test_completion_skips_oversized_and_special_files(tmp_path: Path) -> None:
+def test_hostname_completion_skips_oversized_and_special_files(tmp_path: Path) -> None:
     for name in ("short", "long"):
         (tmp_path / name).write_text(f"{name} ssh-ed25519 {KEY}\n")
     os.truncate(tmp_path / "long", hostkeys.KNOWN_HOSTS_BYTES + 1)
@@ -140,7 +140,7 @@ def test_shell_raises_an_error_if_a_command_times_out_or_cannot_start() -> None:
         LocalShell().run(["/nowhere/at/all"])
 
 
-def test_shell_transfers_large_data_up_to_the_output_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shell_captures_command_output_up_to_the_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     text = "one line of many\n" * 40_000
     done = LocalShell().run(["sh", "-c", "tee /dev/stderr"], text)
     assert done.out == text
@@ -241,14 +241,14 @@ def test_realm_is_detected_from_realmd_or_the_keytab(values: str, realm: str | N
     assert facts.realm == realm
 
 
-def test_realm_can_be_queried_without_a_full_host_probe() -> None:
+def test_kerberos_realm_of_a_host_is_detected() -> None:
     assert realm_of(LocalShell()) == "standalone"
     assert realm_of(ScriptedShell("mx1", {"realmd": ENROLLED})) == "EXAMPLE.ORG"
     with pytest.raises(MissingPrivilege, match="--realm"):
         realm_of(ScriptedShell("mx1", {"keytab": "unreadable"}))
 
 
-def test_python_interpreters_and_their_missing_modules_are_parsed() -> None:
+def test_installed_python_versions_are_parsed_from_probe_output() -> None:
     text = (
         "= hello\n\traftcluster-probe 1\n= pythons\n\t/usr/bin/python3 3.9.2 \n"
         "\t/usr/bin/python3.12 3.12.1 no-ensurepip \n\tnonsense\n= end\n"
@@ -276,7 +276,7 @@ def test_section_names_are_extracted_from_the_probe_script() -> None:
 
 @pytest.mark.slow
 @given(st.dictionaries(st.sampled_from([name.split(";")[0].strip() for name in NAMES]), VALUES))
-def test_failed_checks_suggest_a_fix_for_any_probe_output(values: dict[str, str]) -> None:
+def test_failed_host_checks_always_suggest_a_fix(values: dict[str, str]) -> None:
     facts = query(ScriptedShell("mx1", values), "/d")
     host = CheckedHost(Candidate("mx1", ("192.0.2.1",)), facts, realm=facts.realm)
     checked = check(

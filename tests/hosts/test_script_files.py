@@ -12,14 +12,14 @@ from raftcluster.hosts.script_files import read_script
 
 
 @pytest.mark.parametrize("step", ["LOOK", "COPY", "INSTALL", "ARRANGE", "SWITCH", "ENTER", "START", "STATUS"])
-def test_install_step_is_a_valid_self_contained_script(step: str) -> None:
+def test_install_scripts_are_valid_standalone_shell_scripts(step: str) -> None:
     script = scripts.HEAD + getattr(scripts, step)
     subprocess.run(["sh", "-n"], input=script, text=True, check=True)
     assert "\n. ./" not in script
 
 
 @pytest.mark.parametrize("name", ["supervise", "uninstall"])
-def test_installed_script_starts_with_a_shebang_and_an_origin_comment(name: str) -> None:
+def test_installed_scripts_are_valid_shell_scripts(name: str) -> None:
     script = HostPaths().files()[name]
     subprocess.run(["sh", "-n"], input=script, text=True, check=True)
     assert script.startswith("#!/bin/sh\n# Written by raftcluster push")

@@ -68,21 +68,21 @@ ports = st.integers(1, 65_535)
 
 @pytest.mark.slow
 @given(hosts.map(str), ports)
-def test_every_parser_accepts_a_formatted_address(host: str, port: int) -> None:
+def test_address_round_trips_through_every_parser(host: str, port: int) -> None:
     text = sockets.text((host, port))
     assert {name: read(text) for name, read in READERS.items()} == dict.fromkeys(READERS, (host, port))
     assert host_of(text) == host
 
 
 @given(hosts.map(str))
-def test_bare_ip_address_is_not_split_when_the_port_is_optional(host: str) -> None:
+def test_ip_address_without_a_port_is_parsed_as_the_host(host: str) -> None:
     for read in HAVE_A_DEFAULT.values():
         assert read(host)[0] == host
         assert read(f"[{host}]")[0] == host
 
 
 @given(st.ip_addresses(v=6).map(str), ports)
-def test_unbracketed_ipv6_address_with_a_port_is_parsed_as_in_earlier_releases(host: str, port: int) -> None:
+def test_legacy_ipv6_address_without_brackets_is_still_parsed(host: str, port: int) -> None:
     text = f"{host}:{port}"
     for name in ("command", "policy", "postfix"):
         assert NEED_A_PORT[name](text) == (host, port)
@@ -135,7 +135,7 @@ def test_error_suggests_a_correction_for_a_misformatted_address(read: Reader, te
         read(text)
 
 
-def test_bracketed_host_list_is_still_accepted() -> None:
+def test_host_list_may_be_enclosed_in_brackets() -> None:
     assert roster._hosts("[mx1, mx2]", "peers", {}) == {"mx1": ("mx1", 9777), "mx2": ("mx2", 9777)}
     assert Nameservers.of("[192.0.2.1, ::1]") == Nameservers((("192.0.2.1", 53), ("::1", 53)))
 
@@ -143,7 +143,7 @@ def test_bracketed_host_list_is_still_accepted() -> None:
 @pytest.mark.slow
 @settings(max_examples=300)
 @given(st.lists(st.sampled_from(["[", "]", ":", "::", "1", "9777", "mx1", "%eth0", " ", "\n", "²"])).map("".join))
-def test_accepted_host_round_trips_through_formatting(text: str) -> None:
+def test_valid_address_can_be_formatted_and_parsed_back(text: str) -> None:
     found = split_address(text)
     if found is None:
         with pytest.raises(Rejected, match=r"^listen="):

@@ -76,7 +76,7 @@ def test_negative_infinite_deadline_is_rejected_without_stopping_the_node(caller
     assert node.status()["failure"] is None
 
 
-def test_greylist_check_accepts_a_user_name_as_the_authenticated_argument(callers: Any) -> None:
+def test_authenticated_argument_accepts_a_user_name(callers: Any) -> None:
     for each in callers:
         assert each.greylist.check(**MAIL, authenticated="anna", spf_pass=None, helo=None).reason == "authenticated"
 

@@ -10,7 +10,7 @@ from raftcluster.internal.waiting import call_slots
 from raftcluster.internal.waiting.call_slots import CALLS_AT_ONCE, CallSlots
 
 
-def test_queued_reads_do_not_time_out_while_earlier_reads_succeed(monkeypatch) -> None:
+def test_queued_reads_do_not_time_out_while_the_queue_makes_progress(monkeypatch) -> None:
     finished = []
     monkeypatch.setattr(call_slots, "time", SimpleNamespace(monotonic=lambda: 10 * len(finished)))
     slots = CallSlots()

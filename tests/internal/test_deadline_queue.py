@@ -27,7 +27,7 @@ def test_server_maintains_goodput_when_load_is_three_times_its_capacity(size):
     assert sum(is_timely[-1_000:]) >= 700
 
 
-def test_work_is_admitted_in_deadline_order_unless_it_is_about_to_expire():
+def test_queue_orders_by_deadline_but_puts_nearly_expired_items_last():
     queue = DeadlineQueue()
     for name, end in {"patient": 60, "urgent": 4, "also urgent": 4, "pressed": 2, "expired": 1}.items():
         queue.enqueue(Ticket(name, MAX_IN_FLIGHT, end), 0)

@@ -8,7 +8,7 @@ from raftcluster.internal.throttling.duty_cycle import rest_after
 
 
 @given(step=st.floats(0.000_001, 100), share=st.floats(0.001, 1))
-def test_pause_after_a_step_yields_the_requested_duty_cycle(step, share):
+def test_pause_length_is_computed_from_the_duty_cycle(step, share):
     assert step / (step + rest_after(step, share)) == pytest.approx(share)
 
 

@@ -23,7 +23,7 @@ def test_file_type_checks_agree_with_pathlib(question, tmp_path):
 
 
 @pytest.mark.parametrize("number", [errno.EACCES, errno.EIO])
-def test_permission_and_io_errors_are_raised(question, number, tmp_path, monkeypatch):
+def test_stat_permission_and_io_errors_are_propagated(question, number, tmp_path, monkeypatch):
     real = os.stat
 
     def fail(path, **options):

@@ -155,7 +155,7 @@ def test_links_to_other_members_survive_forks(tmp_path: Path) -> None:
         eventually(lambda: all(len(node.mesh.links()) == 1 for node in cluster.nodes.values()), what="both are linked")
 
 
-def test_descriptor_reused_by_the_application_stays_open_in_a_forked_child(tmp_path: Path) -> None:
+def test_fork_does_not_close_application_file_descriptors(tmp_path: Path) -> None:
     Node.open(init_node(tmp_path)).close()
     kept = [os.open(ROOT / "README.md", os.O_RDONLY) for _ in range(40)]
     try:

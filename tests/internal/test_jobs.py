@@ -57,7 +57,7 @@ def fail_often(job: Job, error: Exception) -> None:
         job.note_failure(error)
 
 
-def test_failures_during_an_outage_raise_no_alarm_afterwards() -> None:
+def test_job_failures_during_a_cluster_outage_raise_no_alarm() -> None:
     jobs = Jobs()
     job = Job(jobs, "it is not done")
     with job.step():
@@ -69,7 +69,7 @@ def test_failures_during_an_outage_raise_no_alarm_afterwards() -> None:
         assert jobs.troubles() == []
 
 
-def test_outage_does_not_clear_an_earlier_alarm() -> None:
+def test_job_failure_alarm_stays_active_during_an_outage() -> None:
     jobs = Jobs()
     fail_often(Job(jobs, "it is not done"), ValueError())
     jobs.advance(FAILING_SECONDS, has_outage=False)
@@ -87,7 +87,7 @@ def run_probes(jobs: Jobs, seconds: float) -> None:
 
 @pytest.mark.slow
 @given(st.integers(1, 5), st.integers(0, 300))
-def test_alarm_for_an_idle_job_persists_until_the_fault_is_fixed(attempts: int, seconds: int) -> None:
+def test_failed_job_alarm_persists_until_the_fault_is_fixed(attempts: int, seconds: int) -> None:
     faults = [OSError(errno.EROFS, "Read-only file system")]
 
     def probe() -> None:

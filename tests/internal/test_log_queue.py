@@ -101,7 +101,7 @@ def test_log_handler_can_call_the_node_without_deadlocking(tmp_path, handler, ca
 
 
 @pytest.mark.slow
-def test_application_handler_receives_records_synchronously_in_a_test_cluster(handler, monkeypatch):
+def test_logging_is_synchronous_in_a_test_cluster(handler, monkeypatch):
     def log_and_read_records():
         log.warning("at once")
         return [each.msg for each in handler.records]
@@ -180,7 +180,7 @@ def test_caplog_and_assert_logs_capture_records_while_another_handler_hangs(hand
     assert captured.output == ["WARNING:raftcluster.example:second"]
 
 
-def test_third_party_log_records_are_queued_only_on_library_threads(handler, monkeypatch):
+def test_third_party_logging_stays_synchronous_on_application_threads(handler, monkeypatch):
     queue_foreign_loggers("foreign")
     foreign, seen = logging.getLogger("foreign"), []
     monkeypatch.setattr(foreign, "propagate", False)
@@ -192,7 +192,7 @@ def test_third_party_log_records_are_queued_only_on_library_threads(handler, mon
     assert seen == ["application", "library"]
 
 
-def test_serve_command_queues_all_log_records_while_stderr_is_blocked(monkeypatch):
+def test_logging_does_not_block_when_stderr_is_blocked(monkeypatch):
     thawed, written = threading.Event(), []
     stream = SimpleNamespace(write=lambda text: thawed.wait() and written.append(text), flush=lambda: None)
     with monkeypatch.context() as patch, ExitStack() as cleanup:

@@ -149,7 +149,7 @@ print(resource.getrusage(resource.RUSAGE_SELF).ru_minflt - before)
 """
 
 
-def test_repeated_log_entry_allocations_reuse_their_pages() -> None:
+def test_repeated_allocations_cause_few_page_faults() -> None:
     command = [sys.executable, "-c", ENTRIES]
     faults = int(subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout)
     pages_of_one_round = 4 * limits.ENTRY_BYTES // os.sysconf("SC_PAGE_SIZE")

@@ -175,7 +175,7 @@ def test_lease_ttl_is_measured_from_the_start_of_the_request(host: LocalHost) ->
     assert loss_reasons == ["the node was closed"]
 
 
-def test_grant_that_arrives_after_expiry_is_discarded(host: LocalHost) -> None:
+def test_acquire_fails_if_the_lease_expires_before_the_response_arrives(host: LocalHost) -> None:
     clock = Clock(host)
     propose = host.propose
 
@@ -297,7 +297,7 @@ def test_strict_mode_raises_on_exit_if_the_lease_was_lost(host: LocalHost, lease
         asyncio.run(work())
 
 
-def test_strict_mode_detects_expiry_before_the_holder_is_notified(host: LocalHost) -> None:
+def test_strict_lease_raises_if_it_expires_during_a_process_pause(host: LocalHost) -> None:
     """This happens after the process has been paused."""
     clock = Clock(host)
     with pytest.raises(LeaseLost), Lease(host, "job", 10.0, 0.0, 0.0, None, clock, strict=True):
@@ -314,7 +314,7 @@ def test_strict_mode_does_not_mask_an_exception_with_lease_lost(host: LocalHost,
         work()
 
 
-def test_strict_mode_exits_normally_if_the_lease_was_not_lost(host: LocalHost, leases: Leases) -> None:
+def test_strict_lease_does_not_raise_on_release(host: LocalHost, leases: Leases) -> None:
     with leases("job", strict=True) as lease:
         assert lease.release()
     with leases("job", strict=True) as lease:
@@ -330,7 +330,7 @@ def test_non_strict_mode_logs_a_warning_when_the_lease_is_lost(
     assert caplog.messages == ["the lease job is lost: the cluster has ended it"]
 
 
-def test_reentrancy_error_is_raised_only_in_the_holding_thread(leases: Leases) -> None:
+def test_lease_is_not_reentrant(leases: Leases) -> None:
     with ThreadPoolExecutor() as pool, leases("job"):
         with pytest.raises(LeaseHeld, match="already held by this thread") as caught, leases("job", wait=0.01):
             raise AssertionError("two have it")
@@ -351,7 +351,7 @@ def test_lease_cannot_be_reacquired_within_its_minimum_duration(leases: Leases) 
         raise AssertionError("the job runs twice")
 
 
-def test_reentrancy_error_is_raised_only_in_the_holding_task(leases: Leases) -> None:
+def test_lease_held_error_says_whether_the_current_task_is_the_holder(leases: Leases) -> None:
     async def work() -> None:
         async with leases("job"):
             with pytest.raises(LeaseHeld, match="already held by this task"):
@@ -362,7 +362,7 @@ def test_reentrancy_error_is_raised_only_in_the_holding_task(leases: Leases) -> 
     asyncio.run(work())
 
 
-def test_holding_thread_can_wait_for_another_thread_to_release_the_lease(
+def test_acquiring_a_lease_twice_warns_and_blocks_until_it_is_released(
     leases: Leases, caplog: pytest.LogCaptureFixture
 ) -> None:
     first = leases("job")
@@ -466,7 +466,7 @@ def test_a_lease_acquired_during_cancellation_is_released(
 
 
 @pytest.mark.parametrize("from_asyncio", [False, True])
-def test_retry_after_a_lost_reply_gets_the_original_grant_and_expiry(
+def test_retrying_acquire_after_a_lost_reply_returns_the_same_lease(
     host: LocalHost, monkeypatch: pytest.MonkeyPatch, from_asyncio: bool
 ) -> None:
     clock = Clock(host)

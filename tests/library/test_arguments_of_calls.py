@@ -52,7 +52,7 @@ def test_uuid_request_id_is_equivalent_to_its_bytes(cluster: Cluster, host: Any)
     assert visits.get(ident.hex) == 2
 
 
-def test_oversized_result_error_includes_the_method_and_a_workaround(host: Any) -> None:
+def test_error_for_an_oversized_result_suggests_a_workaround(host: Any) -> None:
     scans = Scans(host, deadline=SECONDS)
     large = bytes(20_000)
     scans["a"] = large
@@ -71,7 +71,7 @@ def test_oversized_result_error_includes_the_method_and_a_workaround(host: Any) 
     assert scans.delete("b")
 
 
-def test_oversized_result_error_text_is_unchanged_since_release_0_2(cluster: Cluster) -> None:
+def test_error_message_for_an_oversized_result_is_stable(cluster: Cluster) -> None:
     with pytest.raises(Rejected) as caught:
         cluster[0].propose("scans", ["setdefault", {"key": "c", "value": bytes(20_000)}], deadline=SECONDS)
     assert caught.value.message == "an answer of 20000 bytes"
@@ -103,7 +103,7 @@ def test_after_argument_must_be_a_number(cluster: Cluster, method: str) -> None:
         "greylist.records.acts",
     ],
 )
-def test_limit_argument_must_be_a_number(cluster: Cluster, method: str) -> None:
+def test_non_numeric_limit_is_rejected(cluster: Cluster, method: str) -> None:
     call = attrgetter(method)(cluster[0])
     assert call(limit=-5) == []
     assert call(limit=2**64) == call()

@@ -55,7 +55,7 @@ def test_subprocess_started_by_a_hook_receives_sigpipe() -> None:
     assert on_a_thread_of_the_node(lambda: hook.ask(run_child)) == -signal.SIGPIPE
 
 
-def test_alarm_command_receives_sigpipe() -> None:
+def test_alarm_command_runs_with_default_sigpipe_handling() -> None:
     change: Any = SimpleNamespace(alarm=SimpleNamespace(to_value=dict, title=""), is_raised=False, message="")
     command = f"exec /bin/bash -c '{ENDS_AT_SIGPIPE}'"
     assert on_a_thread_of_the_node(lambda: run_command(command, change, "", "")) == f"exit status {-signal.SIGPIPE}"
@@ -78,7 +78,7 @@ def test_pending_sigpipe_is_discarded_before_unblocking() -> None:
     assert not received
 
 
-def test_sigpipe_stays_blocked_if_it_would_kill_the_process() -> None:
+def test_sigpipe_stays_blocked_if_its_handler_is_the_default() -> None:
     def work() -> set[Any]:
         with allowing_sigpipe():
             return set(signal.pthread_sigmask(signal.SIG_BLOCK, []))

@@ -51,7 +51,7 @@ def callers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Node, Wo
         yield service.node, worker
 
 
-def test_query_sees_a_single_timestamp(callers: tuple[Node, Worker]) -> None:
+def test_current_time_stays_constant_during_a_query(callers: tuple[Node, Worker]) -> None:
     node, _ = callers
     times: set[int] = set()
 
@@ -73,7 +73,7 @@ def test_tables_cannot_be_used_after_the_query_returns(callers: tuple[Node, Work
             caller.query("echo", lambda tables, _: pool.submit(tables.scan, "t").result())
 
 
-def test_submit_copies_its_command(callers: tuple[Node, Worker]) -> None:
+def test_mutating_a_command_after_submit_has_no_effect(callers: tuple[Node, Worker]) -> None:
     node, command = callers[0], [0]
     results: SimpleQueue[Any] = SimpleQueue()
 
@@ -91,7 +91,7 @@ def test_retried_proposal_returns_the_same_result(callers: tuple[Node, Worker]) 
     assert asyncio.run(node.apropose("echo", 1)) == [1]
 
 
-def test_state_machine_exception_is_distinguished_from_a_rejection(callers: tuple[Node, Worker]) -> None:
+def test_state_machine_exception_is_reported_with_a_distinct_error_code(callers: tuple[Node, Worker]) -> None:
     for caller in callers:
         with pytest.raises(Rejected, match="ZeroDivisionError") as raised:
             caller.propose("echo", "defect")
@@ -137,7 +137,7 @@ def test_service_does_not_change_process_wide_settings_by_default(
 
 
 @pytest.mark.parametrize("dedicated", [False, True])
-def test_memory_is_trimmed_only_when_the_service_owns_the_process(tmp_path, monkeypatch, dedicated):
+def test_memory_trimming_runs_only_in_a_dedicated_process(tmp_path, monkeypatch, dedicated):
     def has_trimmer():
         return any(thread.name == "raftcluster-trim" for thread in threading.enumerate())
 

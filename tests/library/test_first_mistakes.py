@@ -70,7 +70,7 @@ def test_invalid_request_id_error_explains_how_to_create_a_valid_id(single: Clus
         assert remedy in caught.value.remedy
 
 
-def test_status_suggests_the_service_class_when_the_node_has_no_control_socket(single: Cluster) -> None:
+def test_status_explains_how_to_enable_the_control_socket(single: Cluster) -> None:
     done = commands.run(single.path(0), "status")
     assert done.returncode == 7
     assert f"process {os.getpid()} uses {single.path(0)}" in done.stdout
@@ -93,7 +93,7 @@ def test_status_suggests_the_service_class_when_the_node_has_no_control_socket(s
         ("workers.sock", "`Node.open` alone has no sockets"),
     ],
 )
-def test_wrong_worker_socket_path_error_explains_the_expected_path(
+def test_error_for_a_wrong_socket_path_suggests_a_fix(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, path: str, remedy: str
 ) -> None:
     monkeypatch.chdir(tmp_path)

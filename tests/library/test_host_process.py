@@ -46,7 +46,7 @@ def running(folder: Path, program: str, kind: str, **variables: str) -> Iterator
 @pytest.mark.parametrize("kind", ["node", "worker"])
 @pytest.mark.parametrize("program", PROGRAMS)
 @pytest.mark.slow
-def test_calls_do_not_hang_in_unusual_host_programs(tmp_path: Path, program: str, kind: str) -> None:
+def test_library_calls_do_not_hang_the_embedding_program(tmp_path: Path, program: str, kind: str) -> None:
     print(f"SEED={SEED}")
     raftcluster.init(tmp_path / "data", cluster="test", node="mx1", listen=("127.0.0.1", free_ports(1)[0]))
     with ExitStack() as stack:

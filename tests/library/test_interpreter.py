@@ -51,7 +51,7 @@ def test_package_help_lists_every_public_name_once():
 
 
 @pytest.mark.slow
-def test_dir_lists_all_public_names_without_optional_dependencies():
+def test_package_can_be_introspected_without_optional_dependencies():
     """Tools such as freezegun fetch every attribute that `dir` names."""
     program = """
 import inspect, rlcompleter, sys

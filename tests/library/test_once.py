@@ -67,7 +67,7 @@ def hold_in_task(host: Host, name: str, work: Callable[[], object]) -> int:
 
 
 @pytest.mark.parametrize("hold", [hold_in_thread, hold_in_task])
-def test_retried_once_block_cannot_acquire_a_lease_held_elsewhere(
+def test_retried_request_cannot_acquire_a_lease_held_by_another_node(
     cluster: Cluster, host: Host, name: str, hold: Hold
 ) -> None:
     request = os.urandom(16)
@@ -78,7 +78,7 @@ def test_retried_once_block_cannot_acquire_a_lease_held_elsewhere(
 
 
 @pytest.mark.parametrize("hold", [hold_in_thread, hold_in_task])
-def test_retried_once_block_reacquires_its_lease(host: Host, name: str, hold: Hold) -> None:
+def test_retried_request_reacquires_its_lease_without_repeating_writes(host: Host, name: str, hold: Hold) -> None:
     request = os.urandom(16)
     tokens = []
     for _ in range(2):
@@ -90,7 +90,9 @@ def test_retried_once_block_reacquires_its_lease(host: Host, name: str, hold: Ho
     assert hold(host, name, lambda: None) > tokens[1]
 
 
-def test_retried_once_block_acquires_a_previously_unavailable_lease(cluster: Cluster, host: Host, name: str) -> None:
+def test_failed_lease_acquisition_can_be_retried_with_the_same_request_id(
+    cluster: Cluster, host: Host, name: str
+) -> None:
     request = os.urandom(16)
     with cluster[1].lease(name, seconds=60), once(request), pytest.raises(LeaseHeld):
         hold_in_thread(host, name, lambda: Runs(host).add(1, name))
@@ -99,7 +101,7 @@ def test_retried_once_block_acquires_a_previously_unavailable_lease(cluster: Clu
     assert Runs(host).get(name) == 1
 
 
-def test_waiting_for_a_lease_does_not_change_the_ids_of_later_commands(cluster: Cluster, host: Host, name: str) -> None:
+def test_retry_is_deduplicated_even_after_waiting_for_a_lease(cluster: Cluster, host: Host, name: str) -> None:
     request = os.urandom(16)
     with once(request), host.lease(name, seconds=60):
         Runs(host).add(1, name)
@@ -110,7 +112,7 @@ def test_waiting_for_a_lease_does_not_change_the_ids_of_later_commands(cluster: 
     assert Runs(host).get(name) == 1
 
 
-def test_losing_a_lease_does_not_change_the_ids_of_later_commands(host: Host, name: str) -> None:
+def test_retried_command_is_applied_once_even_if_a_lease_was_lost(host: Host, name: str) -> None:
     request = os.urandom(16)
     with once(request):
         with host.lease(name, seconds=60) as lease:
@@ -124,7 +126,7 @@ def test_losing_a_lease_does_not_change_the_ids_of_later_commands(host: Host, na
     assert Runs(host).get(name) == 1
 
 
-def test_once_block_is_not_reapplied_after_an_upgrade_from_0_2(host: Host, name: str) -> None:
+def test_requests_from_version_0_2_are_deduplicated_after_an_upgrade(host: Host, name: str) -> None:
     request = os.urandom(16)
     with once(request):  # Version 0.2 proposed the lease's commands with the ids of the block.
         token, _ = host.propose("lease", ["acquire", name, host.id, host.name, 60_000, 0])
@@ -240,7 +242,7 @@ def test_forked_child_does_not_inherit_request_ids(cluster: Cluster, name: str) 
         assert runs.add(1, name) == 3
 
 
-def test_task_that_outlives_a_once_block_does_not_inherit_request_ids(host: Host, name: str) -> None:
+def test_background_task_is_not_deduplicated_after_its_context_exits(host: Host, name: str) -> None:
     async def attempt() -> int:
         with once(name):
             task = asyncio.create_task(Runs(host).aadd(1, name))
@@ -266,7 +268,7 @@ def test_call_keeps_its_request_id_after_its_caller_times_out(cluster: Cluster, 
 
 
 @pytest.mark.parametrize("has_own_block", [False, True])
-def test_sharing_a_once_block_between_tasks_logs_a_warning(host: Host, name: str, has_own_block: bool, caplog) -> None:
+def test_sharing_a_request_id_between_tasks_logs_a_warning(host: Host, name: str, has_own_block: bool, caplog) -> None:
     async def count(user: str) -> None:
         with once(f"{name}/{user}") if has_own_block else nullcontext():
             await Runs(host).aadd(1, name)

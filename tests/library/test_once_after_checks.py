@@ -76,7 +76,7 @@ def test_validation_failure_does_not_consume_the_request_id(host, name):
     assert host.config.load(name) == Range(9, 10)
 
 
-def test_retried_shared_file_changes_return_the_original_results(cluster, name):
+def test_retried_file_operations_return_their_original_results(cluster, name):
     files = cluster[0].files
     put = attempt(name, files.put, "a.txt", "example.org\n", expect_revision=0)
     assert attempt(name, files.put, "a.txt", "example.org\n", expect_revision=0) == put
@@ -97,7 +97,7 @@ def test_retried_removal_of_an_imported_list_returns_the_original_result(host, n
 
 
 @pytest.mark.slow
-def test_retried_member_rename_and_removal_return_the_same_member():
+def test_renaming_and_removing_a_member_are_idempotent():
     with Cluster(3, mail=False, replay=False) as cluster:
         members = cluster[0].members
         renamed = attempt("rename", members.rename, "mx2", "spare")

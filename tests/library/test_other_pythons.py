@@ -58,7 +58,7 @@ def test_node_runs_on_a_python_built_without_memfd(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stderr
 
 
-def test_key_file_is_sealed_on_a_python_built_without_memfd() -> None:
+def test_in_memory_key_file_is_sealed_even_if_python_lacks_memfd_create() -> None:
     done = run(OLD_BUILD + MEMORY_FILE)
     assert done.returncode == 0, done.stderr
 

@@ -29,7 +29,7 @@ def public_parameters() -> Iterator[tuple[str, inspect.Parameter]]:
                 yield from ((name, one) for one in inspect.signature(each).parameters.values())
 
 
-def test_node_settings_type_matches_the_node_constructor() -> None:
+def test_node_settings_and_node_constructor_have_the_same_type_hints() -> None:
     accepted = get_type_hints(Node.__init__)
     assert get_type_hints(NodeSettings) == {
         name: accepted[name] for name in accepted.keys() - {"path", "product", "return"}

@@ -180,7 +180,7 @@ def ask_policy_server(node: Node, mail: dict[str, str]) -> str:
         return postfix.ask(client_address=mail["client"], recipient=mail["recipient"])
 
 
-def test_every_public_method_has_a_startup_test(site: Path) -> None:
+def test_startup_tests_cover_every_public_method(site: Path) -> None:
     tried = {*cases.NEEDS_NOTHING, *cases.NEEDS_DATA, *cases.NEEDS_QUORUM, *cases.CHECKS, *cases.WAITS}
     left_out = {*chain(*cases.LEFT_OUT.values())}
     with started(site, "empty") as (node, worker):
@@ -192,7 +192,7 @@ def test_every_public_method_has_a_startup_test(site: Path) -> None:
 
 
 @pytest.mark.parametrize("name", HOSTS)
-def test_calls_at_startup_fail_only_for_lack_of_data_or_a_quorum(site: Path, name: str) -> None:
+def test_starting_node_answers_calls_unless_they_need_missing_data_or_a_quorum(site: Path, name: str) -> None:
     possible = cases.NEEDS_NOTHING + (cases.NEEDS_DATA if name in WITH_DATA else [])
     impossible = [path for path in cases.NEEDS_DATA + cases.NEEDS_QUORUM if path not in possible]
     with started(site, name) as hosts:
@@ -252,7 +252,7 @@ WAITERS: dict[str, list[Callable[[Any], Any]]] = {
 
 
 @pytest.mark.parametrize("name", HOSTS)
-def test_pending_waits_and_callbacks_complete_once_a_quorum_forms(site: Path, name: str) -> None:
+def test_blocked_calls_complete_once_a_quorum_forms(site: Path, name: str) -> None:
     table = site / "files" / "hosts.txt"
     table.parent.mkdir()
     table.write_text("from before the start\n")
@@ -291,7 +291,7 @@ def test_close_ends_a_subscription_that_is_waiting_for_startup(site: Path) -> No
 
 
 @pytest.mark.parametrize("action", ["pass", "defer"])
-def test_new_worker_uses_its_fallback_action_until_the_node_syncs(site: Path, action: str) -> None:
+def test_worker_returns_fallback_verdicts_until_its_node_catches_up(site: Path, action: str) -> None:
     with started(site, "empty", on_unavailable=action) as (node, worker):
         for mail in (MAIL, TO_ROLE):
             assert {(each.action, each.degraded) for each in verdicts(worker, mail)} == {(action, True)}
@@ -315,7 +315,7 @@ def test_unsynced_node_tells_older_workers_to_fail_open(site: Path) -> None:
     assert action == "pass"
 
 
-def test_unsynced_node_closes_policy_connections_without_replying(site: Path) -> None:
+def test_node_closes_policy_connections_until_it_has_caught_up(site: Path) -> None:
     with started(site, "empty") as (node, _):
         for mail in (MAIL, TO_ROLE):
             with pytest.raises(EOFError):
@@ -325,7 +325,7 @@ def test_unsynced_node_closes_policy_connections_without_replying(site: Path) ->
             assert ask_policy_server(node, ALLOWED) == "DUNNO"
 
 
-def test_unsynced_node_defers_all_but_authenticated_mail(site: Path) -> None:
+def test_node_defers_unauthenticated_mail_before_its_initial_sync(site: Path) -> None:
     with started(site, "empty") as (node, worker):
         for mail in (MAIL, TO_ROLE):
             assert {(each.action, each.degraded) for each in verdicts(node, mail)} == {("defer", True)}
@@ -339,7 +339,7 @@ def test_unsynced_node_defers_all_but_authenticated_mail(site: Path) -> None:
     assert answers.get_nowait().degraded
 
 
-def test_check_submitted_before_the_first_sync_uses_the_cluster_settings(site: Path) -> None:
+def test_greylist_check_at_startup_waits_for_the_cluster_settings(site: Path) -> None:
     answers: SimpleQueue[Verdict] = SimpleQueue()
     with started(site, "empty") as (node, worker):
         for host, mail in product((node, worker), (ALLOWED, TO_ROLE)):
@@ -352,7 +352,7 @@ def test_check_submitted_before_the_first_sync_uses_the_cluster_settings(site: P
 
 
 @pytest.mark.parametrize("name", WITH_DATA)
-def test_checks_without_a_quorum_use_the_stored_settings_and_lists(site: Path, name: str) -> None:
+def test_node_started_without_a_quorum_uses_its_saved_greylist_settings(site: Path, name: str) -> None:
     with started(site, name) as (node, worker):
         for host in (node, worker):
             assert {(each.action, each.text) for each in verdicts(host, TO_ROLE)} == {("defer", "Later")}
@@ -374,9 +374,7 @@ def test_single_node_is_usable_immediately_after_opening(tmp_path: Path, has_mai
 
 
 @pytest.mark.parametrize("is_batch", [False, True], ids=["acheck", "acheck_many"])
-def test_canceled_greylist_check_is_logged_even_after_the_event_loop_exits(
-    site: Path, is_batch: bool, monkeypatch
-) -> None:
+def test_canceled_async_greylist_check_is_still_logged(site: Path, is_batch: bool, monkeypatch) -> None:
     async def cancel(greylist: Any) -> None:
         task = asyncio.create_task(greylist.acheck_many([Mail(**MAIL)]) if is_batch else greylist.acheck(**MAIL))
         await asyncio.sleep(0)

@@ -174,7 +174,7 @@ def test_thousand_waiting_tasks_complete_without_threads_or_polling(
     run_without_threads(work, progress=lambda: len(turns))
 
 
-def test_number_of_concurrent_calls_from_waiting_tasks_is_limited() -> None:
+def test_waiting_tasks_run_with_bounded_concurrency() -> None:
     lines = Lines()
     under_way: set[object] = set()
     concurrency: list[int] = []
@@ -392,7 +392,7 @@ def test_blocking_get_inside_a_node_callback_is_rejected(cluster: Cluster) -> No
 
 
 @pytest.mark.slow
-def test_worker_polls_a_node_without_change_notifications(
+def test_worker_falls_back_to_polling_on_an_older_node(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This imitates a node of release 0.2, which also lacks the queue's read for waiters."""
@@ -447,7 +447,7 @@ def start_waiters(pool: Executor, host: Node | Worker) -> list[Any]:
 
 
 @pytest.mark.slow
-def test_waits_survive_quorum_loss_and_a_node_restart() -> None:
+def test_blocked_calls_complete_after_quorum_is_restored() -> None:
     with ThreadPoolExecutor(8) as pool, open_cluster(3) as cluster:
         leader = cluster.leader()
         staying, restarted = {0, 1, 2} - {leader}

@@ -85,7 +85,7 @@ def test_objects_are_replicated_when_mail_is_disabled() -> None:
 
 
 @pytest.mark.parametrize("mail", [True, False])
-def test_each_node_of_a_test_cluster_has_its_own_extension(mail: bool) -> None:
+def test_each_node_gets_a_separate_extension_instance(mail: bool) -> None:
     with Cluster(2, mail=mail, replay=False, extensions=[Statistics]) as cluster:
         assert [dict(node.status())["statistics_of"] for node in cluster] == ["mx0", "mx1"]
         assert [Visits(node).add("home") for node in cluster] == [1, 2]
@@ -96,7 +96,7 @@ def test_testing_cluster_rejects_a_shared_extension_instance() -> None:
         Cluster(2, mail=False, extensions=[Statistics()])
 
 
-def test_every_mail_method_is_recognized_as_requiring_mail() -> None:
+def test_every_mail_rpc_belongs_to_a_mail_feature() -> None:
     names = [call.name for extension in load_mail() for call in extension.calls]
     assert "greylist.settings" in names
     assert [name for name in names if mail_feature_of(name) is None] == []
@@ -126,7 +126,7 @@ CLIENT_CALLS: dict[str, Callable[[Client], object]] = {
 
 
 @pytest.mark.parametrize("name", WORKER_CALLS)
-def test_worker_mail_calls_are_rejected(path: Path, name: str) -> None:
+def test_worker_cannot_use_the_mail_api_when_mail_is_disabled(path: Path, name: str) -> None:
     with (
         Worker(path / "workers.sock") as worker,
         pytest.raises(Refusal, match="jobs was created without mail") as caught,
@@ -136,7 +136,7 @@ def test_worker_mail_calls_are_rejected(path: Path, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", CLIENT_CALLS)
-def test_client_mail_calls_are_rejected(path: Path, name: str) -> None:
+def test_client_mail_methods_fail_when_mail_is_disabled(path: Path, name: str) -> None:
     with pytest.raises(Refusal, match="jobs was created without mail") as caught:
         CLIENT_CALLS[name](Client(path / "control.sock"))
     assert caught.value.code == "without-mail"
@@ -157,7 +157,7 @@ def test_node_has_no_mail_attributes(tmp_path: Path) -> None:
             node.logs()
 
 
-def test_mail_setting_is_rejected_before_the_node_writes_any_data(tmp_path: Path) -> None:
+def test_open_with_a_mail_option_fails_without_side_effects(tmp_path: Path) -> None:
     path = init_node(tmp_path / "app1")
     with pytest.raises(Refusal, match="without mail, so it has no shared tables"):
         Node.open(path, files=tmp_path / "tables", arbiter=True, outlet=NO_SYSTEM_LOG)

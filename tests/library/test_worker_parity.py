@@ -100,7 +100,7 @@ def run_at_both(steps: list[Step], node: Any, worker: Any, request: bytes, rando
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_worker_and_node_give_the_same_results_errors_and_effects(seed: int) -> None:
+def test_worker_and_node_apis_behave_identically(seed: int) -> None:
     print(f"SEED={seed}")
     random = Random(seed)
     deck = [path for _ in range(SEQUENCES * STEPS // len(paths()) + 1) for path in paths()]

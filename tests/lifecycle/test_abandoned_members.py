@@ -76,7 +76,9 @@ def test_member_removal_reports_how_many_messages_would_be_lost(
         assert [each.name for each in nodes[0].members.list()] == ["mx0"]
 
 
-def test_removal_waits_until_unreplicated_messages_are_copied(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_member_removal_waits_until_its_quarantined_mail_is_replicated(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(census, "READING_SECONDS", 0)
     with Cluster(tmp_path, 2, **HOLDING) as cluster:
         staying, leaving = cluster.nodes[0], cluster.nodes[1]
@@ -104,7 +106,9 @@ def test_recovery_is_refused_while_a_member_with_newer_data_is_reachable(tmp_pat
         assert loss in backup.recover(cluster.path(0), confirm="test", force=True).possible_loss
 
 
-def test_lost_messages_are_restored_when_their_host_rejoins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_quarantined_mail_is_recovered_when_the_host_storing_it_rejoins(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with Cluster(tmp_path, 2, **HOLDING) as cluster:
         with monkeypatch.context() as slow_line:
             stop_copying(slow_line)
@@ -121,7 +125,7 @@ def test_lost_messages_are_restored_when_their_host_rejoins(tmp_path: Path, monk
         eventually(lambda: all(file_of(recovered, each).exists() for each in there))
 
 
-def test_recovery_is_refused_if_another_member_was_already_recovered(tmp_path: Path) -> None:
+def test_recovering_the_cluster_from_a_second_node_requires_force(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2) as cluster:
         cluster.stop(0)
         cluster.stop(1)
@@ -155,7 +159,7 @@ def rejoin_cluster_of(cluster: Cluster, number: int, to: Node) -> Node:
     return cluster.start(number)
 
 
-def test_voter_left_out_of_a_recovery_rejects_writes_until_it_rejoins(split: Cluster) -> None:
+def test_node_from_the_old_cluster_rejects_writes_after_a_recovery(split: Cluster) -> None:
     recovered, returned = split.nodes[0], split.nodes[1]
     with pytest.raises(Unavailable, match="accepts no changes, because mx0 was recovered"):
         returned.config.set("split", 1)
@@ -199,7 +203,7 @@ def test_voter_left_out_of_a_recovery_stays_read_only_after_a_restart(split: Clu
 
 
 @pytest.mark.parametrize("is_recovered", [True, False], ids=["recovered later", "runs the original"])
-def test_removed_host_cannot_suspend_the_recovered_cluster(
+def test_removed_host_cannot_block_writes_to_a_recovered_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_recovered: bool
 ) -> None:
     monkeypatch.setattr("raftcluster.node.membership.RecoveryInquiry", partial(RecoveryInquiry, look_s=0.1))

@@ -18,9 +18,7 @@ from raftcluster.transport import sockets
     ],
 )
 @pytest.mark.parametrize("advertise", [None, "mx1:9777"])
-def test_wildcard_listen_address_becomes_ipv6_only_on_a_host_without_ipv4(
-    monkeypatch, addresses, listen, expected, advertise
-):
+def test_host_without_ipv4_listens_on_the_ipv6_wildcard_address(monkeypatch, addresses, listen, expected, advertise):
     monkeypatch.setattr(sockets, "addresses", {"mx1": addresses}.get)
     chosen, _ = own_addresses("mx1", (listen, 9777), advertise)
     assert chosen == (expected, 9777)

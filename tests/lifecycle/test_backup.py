@@ -213,7 +213,7 @@ def test_restored_cluster_rejects_members_of_the_original_cluster(tmp_path: Path
             assert caught.value.code == "fingerprint"
 
 
-def test_without_a_quorum_only_a_local_backup_is_possible(tmp_path: Path) -> None:
+def test_only_local_backups_succeed_without_a_quorum(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2) as cluster:
         cluster.nodes[0].config.set("x", 1)
         eventually(lambda: cluster.nodes[0].config.get("x") == 1)
@@ -226,7 +226,7 @@ def test_without_a_quorum_only_a_local_backup_is_possible(tmp_path: Path) -> Non
         assert len(found.members) == 2
 
 
-def test_restore_rejects_a_backup_with_a_different_product_or_tables(tmp_path: Path, file: Path) -> None:
+def test_restore_rejects_a_backup_from_a_different_application(tmp_path: Path, file: Path) -> None:
     with pytest.raises(BackupForeign, match=r"'raftcluster/[\d.]+', but this is 'gateway/2'"):
         restored(tmp_path / "new", file, product="gateway/2")
     with pytest.raises(BackupForeign, match="counter absent in the backup, 1 here"):

@@ -97,7 +97,7 @@ def test_scheduled_backup_runs_without_a_quorum(tmp_path: Path, monkeypatch: pyt
         assert "backup" not in last.status()["alarms"]
 
 
-def test_schedule_command_validates_sets_and_clears_the_schedule(data: Path) -> None:
+def test_backup_schedule_can_be_set_and_cleared(data: Path) -> None:
     def run(*words: object, fails: bool = False) -> str:
         result = CliRunner().invoke(main, ["-C", str(data), "backup", "schedule", *map(str, words)])
         assert bool(result.exit_code) == fails, result.output

@@ -54,7 +54,7 @@ def test_corruption_can_be_repaired_with_the_suggested_fix(
     shutil.rmtree(folder)
 
 
-def test_verify_config_includes_uncheckpointed_changes_after_a_crash(templates: Templates) -> None:
+def test_verify_config_sees_all_revisions_after_a_crash(templates: Templates) -> None:
     proof = raftcluster.verify_config(templates(1) / "killed/node0")
     assert proof.last == ALL
     assert proof == raftcluster.verify_config(templates(1) / "stopped/node0")

@@ -110,7 +110,7 @@ def test_destroy_does_not_follow_symlinks(tmp_path: Path) -> None:
     assert (foreign / "file").read_text() == "It stays."
 
 
-def test_returning_node_learns_from_a_new_cluster_that_its_own_was_destroyed(three: Cluster, tmp_path: Path) -> None:
+def test_node_that_was_offline_during_destroy_wipes_itself_on_restart(three: Cluster, tmp_path: Path) -> None:
     away = three.path(2)
     cluster_id = three.nodes[2].cluster_id
     three.stop(2)
@@ -140,7 +140,7 @@ def test_returning_node_learns_from_a_new_cluster_that_its_own_was_destroyed(thr
         assert joined.cluster_id == new.cluster_id, "and is used in the other cluster"
 
 
-def test_tombstone_can_be_fetched_from_a_different_application(three: Cluster) -> None:
+def test_returning_node_wipes_itself_even_if_its_peer_now_runs_another_app(three: Cluster) -> None:
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
     event_id = three.nodes[0].destroy("test", every_node=True)
@@ -160,7 +160,7 @@ def test_tombstone_can_be_fetched_from_a_different_application(three: Cluster) -
     assert accepted["fields"] == {"event_id": event_id, "source": f"127.0.0.1:{three.ports[0]}"}
 
 
-def test_returning_node_skips_invalid_tombstones_and_accepts_the_valid_one(three: Cluster) -> None:
+def test_node_that_missed_destroy_wipes_itself_only_on_a_valid_signed_notice(three: Cluster) -> None:
     """The node's own tombstone is truncated, one peer's has too few signatures, and the other peer's is valid."""
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
@@ -205,7 +205,7 @@ def test_node_left_over_from_a_destroyed_cluster_raises_an_alarm(
 
 
 @pytest.mark.parametrize("running", [False, True])
-def test_wiping_a_leftover_node_requires_a_valid_tombstone(three: Cluster, running: bool) -> None:
+def test_node_is_not_wiped_by_a_forged_destroy_record(three: Cluster, running: bool) -> None:
     away, cluster_id = three.path(2), three.nodes[2].cluster_id
     three.stop(2)
     event_id = three.nodes[0].destroy("test", every_node=True)

@@ -113,7 +113,9 @@ def hosts(tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.
 
 
 @pytest.mark.slow
-def test_wiped_first_host_rejoins_as_a_new_member(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bootstrap_host_rejoins_as_a_new_member_after_being_wiped(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
     hosts.start(3, 1, 2)
     cluster = hosts.wait_until_formed()
     hosts.services[1].node.config.set("kept", b"yes")
@@ -180,7 +182,7 @@ def test_bootstrap_waits_for_an_observer_only_if_it_has_cluster_data(hosts: Host
 
 @pytest.mark.parametrize("has_marks", [False, True], ids=["rebuilt", "emptied"])
 @pytest.mark.slow
-def test_wiped_voters_wait_for_recovery_from_the_surviving_observer(hosts: Hosts, has_marks: bool) -> None:
+def test_wiped_voters_do_not_bootstrap_while_an_observer_still_has_data(hosts: Hosts, has_marks: bool) -> None:
     observers = [hosts.peers.pop()]
     hosts.start(1, 2, observers=observers)
     hosts.wait_until_formed()
@@ -226,7 +228,7 @@ def test_alarm_is_raised_if_an_observer_belongs_to_another_cluster(hosts: Hosts)
 
 
 @pytest.mark.slow
-def test_restored_host_rejects_writes_while_a_peer_runs_the_original_cluster(hosts: Hosts, monkeypatch) -> None:
+def test_restored_host_rejects_writes_while_the_original_cluster_is_running(hosts: Hosts, monkeypatch) -> None:
     monkeypatch.setattr(recovery_statement, "GIVE_WAY_DELAY", 0)
     monkeypatch.setattr(recovery_statement, "RETRY_INTERVAL", 0)
     del hosts.peers[2:]
@@ -253,7 +255,7 @@ def test_restored_host_rejects_writes_while_a_peer_runs_the_original_cluster(hos
     restored.config.set("alone", 1)
 
 
-def test_bootstrap_settings_digest_includes_observers(hosts: Hosts) -> None:
+def test_adding_observers_changes_the_bootstrap_config_hash(hosts: Hosts) -> None:
     plain = hosts.roster(1, peers="mx1,mx2")
     assert plain.hello == {ROSTER: plain.digest("hello", "mail", "mx1,mx2")}, "release 0.2 sends the same"
     observed = hosts.roster(1, peers="mx1,mx2", observers="web2, web1:9000")
@@ -399,7 +401,7 @@ def test_wiped_members_do_not_bootstrap_a_new_cluster_automatically(hosts: Hosts
 
 
 @pytest.mark.slow
-def test_destroy_deletes_only_its_own_membership_file(hosts: Hosts) -> None:
+def test_destroy_keeps_the_membership_file_of_another_node_on_the_same_host(hosts: Hosts) -> None:
     marks = hosts.folder / "marks"
     roster = hosts.roster(1, peers=hosts.peers[:1])
     with Service(hosts.folder / "a" / "data", policy=None, nameservers="none", roster=roster, marks=marks):
@@ -489,7 +491,7 @@ def test_restored_host_keeps_its_member_name(hosts: Hosts, monkeypatch: pytest.M
         assert "lacks the member mx1.example.org" in eventually(lambda: node.status()["alarms"].get("peers"))
 
 
-def test_host_waits_for_stale_dns_to_update_before_choosing_its_name(
+def test_host_waits_until_its_hostname_resolves_to_its_own_address(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     names = {"mx1.test": "127.0.0.1", "mx2.test": "192.0.2.2"}
@@ -600,7 +602,7 @@ def test_invalid_peer_list_is_rejected(hosts: Hosts, peers: str) -> None:
         hosts.roster(1, peers=peers)
 
 
-def test_secret_file_is_read_in_common_encodings_and_refused_if_weak_or_missing(tmp_path: Path) -> None:
+def test_secret_file_is_decoded_and_validated(tmp_path: Path) -> None:
     def read(content: bytes) -> bytes:
         (tmp_path / "secret").write_bytes(content)
         return Roster.read("mail", "mx1", tmp_path / "secret").secret
@@ -666,7 +668,7 @@ def test_serve_with_peers_requires_a_name_and_a_secret_file(tmp_path: Path) -> N
     assert "--name (RAFTCLUSTER_NAME) and --secret-file" in done.stderr
 
 
-def test_host_must_match_exactly_one_peer_entry(hosts: Hosts) -> None:
+def test_missing_or_ambiguous_local_host_in_the_peer_list_is_rejected(hosts: Hosts) -> None:
     with pytest.raises(Refusal, match="this host, mx4, is not on the list"):
         hosts.roster(4).own_entry()
     with pytest.raises(Refusal, match=r"matches mx1 and mx2 and mx3 in the list.*--node"):
@@ -674,7 +676,9 @@ def test_host_must_match_exactly_one_peer_entry(hosts: Hosts) -> None:
 
 
 @pytest.mark.slow
-def test_mail_setting_mismatch_blocks_bootstrap_but_not_a_rejoin(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bootstrap_waits_until_hosts_agree_on_whether_mail_is_enabled(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
     hosts.start(1, 2, mail=False)
     hosts.start(3)
     hosts.wait_for_log(

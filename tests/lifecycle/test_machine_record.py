@@ -108,7 +108,7 @@ def test_serve_fails_if_a_required_state_machine_is_missing(path: Path) -> None:
         assert node.propose("counter", "a") == COUNT + 1
 
 
-def test_missing_state_machine_is_detected_from_its_tables(path: Path) -> None:
+def test_open_fails_if_stored_tables_belong_to_a_missing_state_machine(path: Path) -> None:
     Node.open(path, machines=[Counter()]).close()
     (path / FILE).unlink()
     with pytest.raises(DataVersion, match="'counter'"):
@@ -125,7 +125,7 @@ def test_open_rejects_an_older_state_machine_schema(path: Path) -> None:
         assert node.propose("counter", "a") == COUNT + 1
 
 
-def test_node_opens_without_a_state_machine_that_is_no_longer_listed(path: Path) -> None:
+def test_unregistered_state_machine_is_not_required_at_startup(path: Path) -> None:
     Node.open(path, machines=[Counter()]).close()
     (path / FILE).write_text("{}")
     Node.open(path).close()

@@ -146,7 +146,7 @@ def test_rolling_migration_succeeds_under_load(tmp_path: Path) -> None:
         assert not any(each.missing for each in first.members.features() if ".machine." in each.name)
 
 
-def test_hosts_join_after_a_migration(tmp_path: Path) -> None:
+def test_upgraded_hosts_can_join_after_a_migration(tmp_path: Path) -> None:
     """The log is short enough to be kept whole, and the removed rows are still being deleted."""
     with Cluster(tmp_path, 1, lambda: BEFORE) as cluster:
         count(cluster.nodes[0])
@@ -170,7 +170,7 @@ def is_compacted_past(cluster: Cluster, index: int) -> bool:
 
 
 @pytest.mark.parametrize("by_snapshot", [False, True])
-def test_node_that_missed_a_migration_starts_only_with_the_migration_code(
+def test_node_that_missed_a_migration_cannot_skip_it(
     tmp_path: Path, by_snapshot: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The same holds for a missed feature, which the node discovers only in a peer's entries or snapshot."""
@@ -202,7 +202,7 @@ def test_node_that_missed_a_migration_starts_only_with_the_migration_code(
         assert removed_rows(cluster.nodes[2]) == 0
 
 
-def test_failed_start_with_incompatible_state_machines_does_not_block_the_next_start(tmp_path: Path) -> None:
+def test_node_can_restart_after_a_failed_upgrade(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2, lambda: BEFORE) as cluster:
         count(cluster.nodes[1])
         cluster.stop(1)

@@ -166,7 +166,7 @@ def test_recovery_keeps_uncommitted_log_entries(template: ClusterWithoutQuorum, 
             assert kept == (b"1" if held else None)
 
 
-def test_former_members_report_that_the_survivor_was_recovered(template: ClusterWithoutQuorum, tmp_path: Path) -> None:
+def test_members_left_out_of_a_recovery_raise_an_alarm(template: ClusterWithoutQuorum, tmp_path: Path) -> None:
     shutil.copytree(template.path.parent, tmp_path / "all")
     paths = {number: tmp_path / "all" / f"node{number}" for number in range(3)}
     done = template.recover(paths[template.survivor])
@@ -263,7 +263,7 @@ def test_cluster_with_expired_certificates_restarts_without_recovery(
             eventually(lambda: first.status()["alarms"] == {})
 
 
-def test_another_cluster_at_a_member_address_does_not_block_recovery(
+def test_recovery_succeeds_even_if_another_cluster_reuses_a_peer_address(
     template: ClusterWithoutQuorum, tmp_path: Path
 ) -> None:
     shutil.copytree(template.path, tmp_path / "node")
@@ -353,7 +353,7 @@ def test_a_completed_recovery_survives_a_power_failure(
 
 
 @pytest.mark.parametrize("gone", ["all", "end"])
-def test_recovery_uses_the_tables_if_the_log_is_corrupt(template: ClusterWithoutQuorum, copy: Path, gone: str) -> None:
+def test_recovery_preserves_data_despite_a_damaged_log(template: ClusterWithoutQuorum, copy: Path, gone: str) -> None:
     """The tables record the number of frames in the log, and the recovered node's log has fewer."""
     for each in (copy / "log").iterdir():
         data = each.read_bytes()

@@ -226,7 +226,7 @@ def test_rejoin_resumes_after_a_crash(tmp_path: Path, monkeypatch: pytest.Monkey
 
 
 @pytest.mark.slow
-def test_immediately_repeated_rejoin_returns_the_same_identity(tmp_path: Path) -> None:
+def test_rejoining_twice_in_a_row_returns_the_same_node_id(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         path = cluster.path(2)
         cluster.stop(2)

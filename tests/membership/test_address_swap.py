@@ -18,7 +18,7 @@ from tests.support.helpers import eventually
 
 
 @pytest.mark.parametrize("order", list(permutations(range(4))), ids=str)
-def test_any_permutation_of_member_addresses_can_be_recorded(order: tuple[int, ...]) -> None:
+def test_members_can_swap_addresses(order: tuple[int, ...]) -> None:
     log = joined_by("n2", "n3", "n4")
     members = list(log.view.live().values())
     actual = {member.node_id: recorded_address(members[at]) for member, at in zip(members, order, strict=True)}

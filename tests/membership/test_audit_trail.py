@@ -124,7 +124,7 @@ def test_a_repeated_join_request_is_recorded_once() -> None:
     assert log.entries()[3:] == ["transfer mx1", "transfer mx1"], "a decision that is taken twice is"
 
 
-def test_interleaved_join_and_readmission_retries_are_recorded_once() -> None:
+def test_retried_join_requests_are_logged_once() -> None:
     log = founded()
     for number in (2, 3):
         log.apply_attributed("invite", f"t{number}", b"k" * 32, f"mx{number}", 60, [])
@@ -149,7 +149,7 @@ def test_interleaved_join_and_readmission_retries_are_recorded_once() -> None:
 @pytest.mark.parametrize(
     "note", [None, [], ["a", "b"], ["a", "b", "c", "d"], ["a", "b", 7], ["a", "b", "x" * 1025], ["a", "b", "\udc80"]]
 )
-def test_malformed_attribution_is_rejected_without_changing_state(note: Any) -> None:
+def test_command_with_malformed_audit_metadata_is_rejected(note: Any) -> None:
     log = founded()
     machine, rows = log.replicas[0]
     before = dict(rows.rows)
@@ -164,7 +164,7 @@ def test_malformed_attribution_is_rejected_without_changing_state(note: Any) -> 
         assert rows.rows == before
 
 
-def test_nested_attribution_is_rejected() -> None:
+def test_command_with_nested_audit_metadata_is_rejected() -> None:
     inner = attributed(["transfer", ""], "a", "b", "c")
     assert founded().refused(*attributed(inner, "a", "b", "c")) == "malformed"
 

@@ -145,7 +145,7 @@ def test_node_removed_while_down_detects_its_removal_on_restart(cluster: Members
 
 
 @pytest.mark.usefixtures("short_recovery_delays")
-def test_node_that_missed_a_rotation_is_readmitted_although_its_proposals_fail(
+def test_node_that_missed_a_rotation_rejoins_even_if_it_cannot_propose(
     cluster: MembershipCluster,
 ) -> None:
     """The node's own tables say that it owes a certificate request, and proposing one needs a quorum.
@@ -179,7 +179,7 @@ def test_node_that_missed_a_rotation_is_readmitted_although_its_proposals_fail(
 
 
 @pytest.mark.usefixtures("short_recovery_delays")
-def test_two_nodes_removed_while_down_stop_even_if_connected_to_each_other(cluster: MembershipCluster) -> None:
+def test_removed_nodes_shut_down_even_if_connected_to_each_other(cluster: MembershipCluster) -> None:
     for number in (4, 5):
         join_host(cluster, cluster.members.invite(f"mx{number}.example.org"), number)
         cluster.add(cluster.folder / f"mx{number}").start()
@@ -200,7 +200,7 @@ def test_two_nodes_removed_while_down_stop_even_if_connected_to_each_other(clust
 
 
 @pytest.mark.usefixtures("short_recovery_delays")
-def test_removal_notice_is_accepted_only_after_the_manifest_chain_confirms_it(
+def test_node_ignores_its_removal_until_a_majority_confirms_it(
     cluster: MembershipCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     node = MembershipNode(stop_last_node(cluster), cluster.engine)
@@ -245,7 +245,7 @@ def test_removal_notice_with_an_untrusted_certificate_is_ignored(cluster: Member
 
 
 @pytest.mark.usefixtures("short_recovery_delays")
-def test_node_stopped_during_a_rotation_reconnects_without_a_second_rotation(cluster: MembershipCluster) -> None:
+def test_node_reconnects_after_missing_the_end_of_a_certificate_rotation(cluster: MembershipCluster) -> None:
     third = cluster.nodes[2]
     third.reconciler.close()
     number = cluster.certs.rotate()
@@ -344,7 +344,7 @@ def test_invite_and_rotate_fail_without_a_quorum(cluster: MembershipCluster) -> 
     assert cluster.view().newest == 2
 
 
-def test_host_joins_with_a_request_file_and_a_bundle(cluster: MembershipCluster, tmp_path: Path) -> None:
+def test_host_can_join_by_exchanging_certificate_files(cluster: MembershipCluster, tmp_path: Path) -> None:
     path, file, folder = tmp_path / "mx4", tmp_path / "request", tmp_path / "bundle"
     where = ("127.0.0.1", port())
     made = write_request(
@@ -421,7 +421,7 @@ def test_verify_reports_insecure_or_damaged_certificate_files(cluster: Membershi
         verify(cluster.folder)
 
 
-def test_restarted_node_refuses_to_sign_a_conflicting_manifest(cluster: MembershipCluster) -> None:
+def test_node_refuses_to_double_sign_after_a_restart(cluster: MembershipCluster) -> None:
     node = cluster.nodes[0]
     first = node.keystore.endorse(1_000, b"a" * 32, 2)
     again = Keystore(node.directory, node.cluster_id, node.id)

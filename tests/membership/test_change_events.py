@@ -117,7 +117,7 @@ def cluster(tmp_path: Path) -> WatchedCluster:
     return WatchedCluster(tmp_path)
 
 
-def test_each_membership_change_produces_its_events(cluster: WatchedCluster) -> None:
+def test_membership_changes_emit_events(cluster: WatchedCluster) -> None:
     first = cluster.observe().root
     assert cluster.new_events() == []
     cluster.join(2)
@@ -157,7 +157,7 @@ def test_no_event_is_lost_when_several_changes_happen_at_once(cluster: WatchedCl
     ]  # fmt: skip
 
 
-def test_observed_state_and_events_contain_no_secrets(cluster: WatchedCluster) -> None:
+def test_membership_events_contain_no_secrets(cluster: WatchedCluster) -> None:
     cluster.join(2)
     cluster.mint(2, [cluster.founder_id, "n2"])
     kept = repr(asdict(cluster.observe())) + repr(cluster.new_events())
@@ -358,7 +358,7 @@ def test_actions_on_quarantined_messages_are_logged_with_audit_details(
 
 
 @pytest.mark.slow
-def test_admin_actions_are_logged_once_with_author_origin_time_and_reason(
+def test_each_admin_action_is_logged_exactly_once(
     cluster: WatchedCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def administer(*command: Any) -> None:
@@ -393,7 +393,7 @@ def test_admin_actions_are_logged_once_with_author_origin_time_and_reason(
     assert [each["subject"] for each in third.audit_entries()[4:]] == ["mx7 (token t7)", "mx8 (token t8)"]
 
 
-def test_history_dropped_while_a_node_was_down_is_logged_as_missed(
+def test_restarted_node_logs_a_gap_in_the_config_history(
     cluster: WatchedCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "HISTORY_REVISIONS", 3)

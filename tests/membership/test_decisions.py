@@ -105,7 +105,7 @@ def test_leader_waits_briefly_for_other_invited_hosts_before_issuing_certificate
     assert ClusterView.read(log.rows, log.view.time + 1_000).invited == 0, "nor with a token that has expired"
 
 
-def test_rotation_does_not_reconnect_to_excluded_members() -> None:
+def test_node_does_not_reconnect_to_members_excluded_from_certificate_rotation() -> None:
     """An excluded member may hang: its link stays up for a while, and cannot be replaced."""
     log = three_voters()
     before = log.view.active.number  # type: ignore[union-attr]
@@ -161,7 +161,7 @@ def test_certificate_rotation_steps_run_in_order() -> None:
     assert decide(log.view, local) == []
 
 
-def test_third_voter_is_added_to_the_manifest_before_its_promotion() -> None:
+def test_leader_updates_the_signed_voter_list_before_adding_a_third_voter() -> None:
     log = three_voters()
     log.apply("removed", "n3")
     number = log.apply("rotate", "x", [], False)
@@ -198,7 +198,7 @@ def test_third_voter_is_added_to_the_manifest_before_its_promotion() -> None:
     assert decide(log.view, leader) == [AddVoter("n4")]
 
 
-def test_leader_switches_certificates_last_or_after_a_timeout() -> None:
+def test_leader_waits_for_followers_before_switching_certificates() -> None:
     log = three_voters()
     log.apply("rotate", "x", [], True)
     number = log.pending().number
@@ -325,7 +325,7 @@ def test_leader_whose_clock_is_ahead_issues_no_certificates() -> None:
         )
 
 
-def test_joining_node_keeps_using_its_first_certificate() -> None:
+def test_joining_node_does_not_switch_certificates() -> None:
     view = minted().view
     joiner = NodeState("n2", False, view.revision, {}, {2}, {1, 2}, 2, (1, 2), {"n1": 2}, rooted={1, 2})
     assert decide(view, joiner) == []
@@ -416,7 +416,7 @@ def test_removal_waits_until_the_voter_change_is_committed() -> None:
     assert decide(view, replace(leader, changing=False)) == [Propose(["removed", "n3"])]
 
 
-def test_an_excluded_member_loses_its_vote() -> None:
+def test_member_excluded_from_certificate_rotation_loses_its_vote() -> None:
     log = three_voters()
     number = log.apply("rotate", "x", ["n3"], True)
     for node in ("n1", "n2"):

@@ -69,7 +69,7 @@ def test_destroy_waits_for_a_majority_to_sign_the_tombstone() -> None:
     )
 
 
-def test_wipe_waits_until_all_connected_nodes_have_recorded_the_tombstone() -> None:
+def test_data_is_wiped_after_connected_nodes_acknowledge_cluster_destruction() -> None:
     log = destroying()
     here = replace(LEADER, signed=True, endorsed=True, recorded=True)
     assert decide(log.view, here) == [Propose(["recorded", "n1"])]
@@ -86,7 +86,7 @@ def test_wipe_waits_until_all_connected_nodes_have_recorded_the_tombstone() -> N
     assert actions(log, replace(here, destroying_s=FAREWELL_TIMEOUT)) == [Wipe]
 
 
-def test_wipe_proceeds_after_a_timeout_if_a_member_is_down() -> None:
+def test_destroy_stops_waiting_for_an_offline_member_after_a_timeout() -> None:
     log = destroying()
     log.apply("recorded", "n1")
     log.apply("recorded", "n2")
@@ -137,7 +137,7 @@ def destroyed(tmp_path: Path) -> DestroyedNode:
     return DestroyedNode(tmp_path / "mx1")
 
 
-def test_signed_tombstone_round_trips_and_verifies(destroyed: DestroyedNode) -> None:
+def test_signed_record_of_cluster_destruction_can_be_verified(destroyed: DestroyedNode) -> None:
     made = destroyed.tombstone()
     assert Tombstone.unpack(made.pack()) == made
     assert made.content().keep_software, "as it was decided: also for who returns"
@@ -207,7 +207,7 @@ def test_archive_ignores_damaged_tombstones(
     assert list(Archive(tmp_path / "file").statements(60)) == []
 
 
-def test_search_stops_at_the_first_valid_tombstone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_stops_querying_peers_once_it_finds_a_valid_destroy_notice(monkeypatch: pytest.MonkeyPatch) -> None:
     answers: dict[int, bytes | None] = {1: None, 2: b"forged", 3: b"good", 4: b"never asked for"}
     asked, accepted = [], []
 
@@ -230,7 +230,9 @@ def test_search_stops_at_the_first_valid_tombstone(monkeypatch: pytest.MonkeyPat
     assert accepted[1:] == ["this host's archive"]
 
 
-def test_tombstone_search_survives_a_disk_read_error(destroyed: DestroyedNode, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_check_for_cluster_destruction_retries_after_a_read_error(
+    destroyed: DestroyedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The peers' addresses are read from disk. Running out of file descriptors there used to end the thread."""
     keystore = Keystore(destroyed.directory, destroyed.node["cluster_id"], destroyed.node["node_id"])
     trust, failures = keystore.trust(), [OSError(errno.EMFILE, "Too many open files")]
@@ -258,7 +260,7 @@ def test_tombstone_search_survives_a_disk_read_error(destroyed: DestroyedNode, m
     assert not failures
 
 
-def test_teardown_fails_on_a_full_archive_disk_and_can_be_resumed(
+def test_destroy_can_be_resumed_after_a_disk_full_error(
     destroyed: DestroyedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """When the teardown ran on its own thread, this error used to go unreported."""
@@ -279,7 +281,7 @@ def test_teardown_fails_on_a_full_archive_disk_and_can_be_resumed(
 
 
 @pytest.mark.slow
-def test_archive_looks_up_tombstones_only_by_valid_cluster_id(destroyed: DestroyedNode, tmp_path: Path) -> None:
+def test_destroyed_cluster_lookup_ignores_invalid_cluster_ids(destroyed: DestroyedNode, tmp_path: Path) -> None:
     archive = Archive(tmp_path / "kept")
     cluster_id = destroyed.node["cluster_id"]
     assert archive.find(cluster_id) is None

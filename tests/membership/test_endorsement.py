@@ -37,7 +37,7 @@ def rotating() -> Log:
     return log
 
 
-def test_member_removal_during_a_rotation_does_not_block_manifest_signing() -> None:
+def test_removing_a_member_does_not_block_certificate_rotation() -> None:
     """The manifest still names the removed member; that must not count as a contradiction."""
     log = rotating()
     assert log.apply("removed", "n3") is None

@@ -28,7 +28,7 @@ def report_features(log: Log, node: str, *names: str, product: str = "mta/1.1") 
     return log.apply("report", node, product, list(names))
 
 
-def test_feature_is_enabled_once_all_members_report_it() -> None:
+def test_feature_is_enabled_once_all_members_support_it() -> None:
     log = three_voters()
     assert report_features(log, "n1", "a", "b") == ["mta/1.0", []]
     assert report_features(log, "n2", "b", "c") == ["mta/1.1", []]
@@ -43,7 +43,7 @@ def test_feature_is_enabled_once_all_members_report_it() -> None:
     assert report_features(log, "n2", "a", "b", "c") == ["mta/1.1", ["a"]]
 
 
-def test_feature_stays_enabled_when_a_member_stops_reporting_it() -> None:
+def test_feature_stays_enabled_when_a_member_drops_support_for_it() -> None:
     log = three_voters()
     for node in ("n1", "n2", "n3"):
         report_features(log, node, "b")
@@ -64,7 +64,7 @@ def test_feature_stays_disabled_until_a_new_member_reports_support() -> None:
     assert report_features(log, "n3", "b")[1] == ["b"]
 
 
-def test_feature_is_enabled_when_the_last_member_without_support_is_removed() -> None:
+def test_feature_is_enabled_once_the_last_outdated_member_is_removed() -> None:
     log = three_voters()
     report_features(log, "n1", "b")
     report_features(log, "n2", "b")
@@ -98,7 +98,7 @@ def test_malformed_feature_reports_are_rejected() -> None:
     assert log.view.reported == {}
 
 
-def test_a_node_reports_its_version_once() -> None:
+def test_node_reports_its_version_only_when_it_changes() -> None:
     log = three_voters()
     mine = replace(SINGLE_LEADER, product="mta/1.3", features=["b"])
 
@@ -114,7 +114,7 @@ def test_a_node_reports_its_version_once() -> None:
     )
 
 
-def test_library_features_are_reported_only_on_request() -> None:
+def test_node_advertises_a_built_in_feature_only_once_it_is_requested() -> None:
     log = three_voters()
     supported = ["product.next", "raftcluster.next"]
     assert reportable(log.view, supported) == ["product.next"]
@@ -127,7 +127,7 @@ def test_library_features_are_reported_only_on_request() -> None:
     assert reportable(log.view, supported) == supported, "it is enabled for good"
 
 
-def test_application_must_support_all_enabled_features() -> None:
+def test_application_that_lacks_an_enabled_feature_is_rejected() -> None:
     assert lacking(["a", "b"], ["a", "b", "c"]) == ""
     assert "enabled b," in lacking(["a", "b"], ["a"])
     with pytest.raises(DataVersion, match="enabled b,") as caught:

@@ -78,7 +78,7 @@ def test_recover_fails_if_an_enabled_feature_is_unsupported(path: Path) -> None:
     assert backup.preview(path, features=[FEATURE]).cluster == backup.preview(path).cluster == "mail"
 
 
-def test_support_for_library_features_is_always_checked(path: Path) -> None:
+def test_restore_rejects_a_backup_that_needs_an_unsupported_feature(path: Path) -> None:
     with Node.open(path, features=[FEATURE, LIBRARY_FEATURE]) as node:
         node.members.enable_feature(LIBRARY_FEATURE)
         node.backup(path.with_name("newer"))

@@ -22,7 +22,7 @@ def cluster_of(seed: int, size: int, *, crash: float = 0.0) -> CertificateSimula
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_joins_and_renewal_complete_despite_random_crashes(seed: int) -> None:
+def test_joins_and_certificate_renewal_complete_despite_random_crashes(seed: int) -> None:
     crash = 0.0 if seed == 0 else 0.2
     world = cluster_of(seed, 3, crash=crash)
     world.log.apply("rotate", "renew", [], True)

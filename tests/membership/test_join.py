@@ -252,7 +252,7 @@ def test_unknown_token_or_wrong_secret_is_rejected(cluster: MembershipCluster) -
     assert join_refusal(cluster, Token(token.id, secrets.token_bytes(16), token.root_hash)).code == "token-proof"
 
 
-def test_token_is_rejected_for_another_name_after_expiry_or_after_revocation(cluster: MembershipCluster) -> None:
+def test_expired_revoked_or_mismatched_join_token_is_rejected(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org", ttl_s=60)
     assert join_refusal(cluster, token, name="mx3.example.org").code == "token-name"
     cluster.engine.now += 60_000
@@ -331,7 +331,7 @@ def test_join_can_be_retried_after_a_full_disk(cluster: MembershipCluster, monke
         ({"schema": {"cluster": 1, "counter": 3}}, "schema", ("counter",)),
     ],
 )
-def test_joiner_with_another_product_or_schema_is_refused(
+def test_node_with_a_different_product_or_schema_cannot_join(
     cluster: MembershipCluster, other: dict[str, Any], reason: str, texts: tuple[str, ...]
 ) -> None:
     token = cluster.members.invite("mx2.example.org")

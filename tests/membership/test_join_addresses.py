@@ -87,7 +87,7 @@ def test_join_with_an_unresolvable_hostname_does_not_consume_the_token(
     assert "warning: q does not answer at q.invalid" in str(progress_lines), "its port may be opened later"
 
 
-def test_joining_host_is_recorded_under_its_listen_address(first: Node, tmp_path: Path) -> None:
+def test_member_address_defaults_to_the_listen_address_on_join(first: Node, tmp_path: Path) -> None:
     how = join_arguments(first, "q")
     how["listen"] = ("127.0.0.2", how["listen"][1])
     join_with_retries(tmp_path / "q", **how)

@@ -125,7 +125,7 @@ def test_incompatible_join_error_shows_the_mismatch_and_allowed_values(
     ],
     ids=["product", "realm", "machines"],
 )  # fmt: skip
-def test_incompatible_request_file_error_shows_the_mismatch(
+def test_incompatible_join_request_is_rejected_with_an_explanation(
     cluster: ServedCluster, tmp_path: Path, other: dict[str, Any], said: list[str]
 ) -> None:
     where, file = ("127.0.0.1", free_ports(1)[0]), tmp_path / "request"
@@ -140,7 +140,7 @@ def test_incompatible_request_file_error_shows_the_mismatch(
     assert cluster.nodes[0].client.tokens.list() == tokens, "no invitation is left either"
 
 
-def test_token_can_be_reused_after_fixing_a_product_mismatch(tmp_path: Path) -> None:
+def test_join_token_stays_valid_after_an_incompatible_node_is_refused(tmp_path: Path) -> None:
     """The host first joins with the wrong product, and then with another version of the right one."""
     with ServedCluster(tmp_path, 1) as cluster:
         eventually(cluster.settled, SECONDS)

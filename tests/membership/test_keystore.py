@@ -46,7 +46,7 @@ def init(path: Path, **options: Any) -> str:
     return creation.init(path, "mx1.example.org", ("127.0.0.1", 0), ("192.0.2.1", 9777), "mta/1", **options)
 
 
-def test_keystore_creates_stores_and_deletes_a_key_and_its_certificate(directory: DataDirectory) -> None:
+def test_keys_and_certificates_can_be_stored_and_deleted(directory: DataDirectory) -> None:
     keys = Keystore(directory, "c1", "n1")
     request = keys.request(1)
     assert keys.request(1) == request, "the same key, however often it is asked for"
@@ -103,7 +103,7 @@ def test_mismatched_certificates_are_refused(directory: DataDirectory) -> None:
     assert keys.stored() == set()
 
 
-def test_joiner_key_is_kept_after_its_certificate_is_stored(directory: DataDirectory) -> None:
+def test_joining_node_keeps_its_key_after_storing_its_certificate(directory: DataDirectory) -> None:
     keys = Keystore(directory, "c1", "n1")
     request = keys.request(UNNUMBERED)
     assert keys.on_disk() == set(), "not of a generation yet"
@@ -319,7 +319,9 @@ def test_unreadable_file_error_includes_the_path_and_suggests_a_fix(
         assert caught.value.remedy
 
 
-def test_root_key_scan_fails_on_an_unreadable_folder(directory: DataDirectory, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_search_for_root_keys_fails_if_a_directory_is_unreadable(
+    directory: DataDirectory, monkeypatch: pytest.MonkeyPatch
+) -> None:
     directory.write("local/deep/file", b"")
     real = os.scandir
 

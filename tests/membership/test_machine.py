@@ -141,7 +141,7 @@ def test_tokens_expire_by_cluster_time_and_can_be_revoked() -> None:
 
 
 @pytest.mark.slow
-def test_invitations_are_bounded_and_deleted_a_day_after_expiry() -> None:
+def test_number_of_stored_invitations_is_limited() -> None:
     log = founded()
     assert log.refused("invite", "t1", b"k" * 32, "mx1.example.org", 60, []) == "name-taken"
     assert log.refused("invite", "t1", b"k", "mx2.example.org", 60, []) == "malformed"
@@ -157,7 +157,7 @@ def test_invitations_are_bounded_and_deleted_a_day_after_expiry() -> None:
     assert [token.token_id for token in ClusterTables(log.rows).invitations()] == ["tx"]
 
 
-def test_newly_promoted_voter_cannot_be_removed_during_a_rotation() -> None:
+def test_new_voter_cannot_be_removed_during_certificate_rotation() -> None:
     """In the simulation members/28, the chain was left with two voters, one removed, which blocked all rotations."""
     log = voter_and_learner()
     log.apply("promoted", "n2")
@@ -198,7 +198,7 @@ def test_join_and_rotation_are_refused_while_a_rotation_is_in_progress() -> None
     assert found.used_by is None, "its token is as good as before"
 
 
-def test_second_join_shares_a_rotation_that_has_just_started() -> None:
+def test_concurrent_joins_share_one_certificate_rotation() -> None:
     log = invited()
     log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])
     log.apply("begin", "x", joiner())
@@ -234,7 +234,7 @@ def test_certificates_that_differ_from_the_signing_requests_are_rejected() -> No
     assert log.refused("csr", 2, "n1", b"late") == "minted-already"
 
 
-def test_out_of_order_rotation_steps_are_rejected_and_duplicates_are_ignored() -> None:
+def test_certificate_rotation_rejects_out_of_order_steps() -> None:
     log = invited()
     assert log.refused("trusted", 2, "n1", []) == "not-under-way"
     log.apply("begin", "x", joiner())
@@ -302,7 +302,7 @@ def test_removing_one_of_two_voters_requires_both_signatures() -> None:
     assert list(log.head().voters) == ["n2"]
 
 
-def test_rotation_for_a_removal_does_not_wait_for_a_dead_learner() -> None:
+def test_dead_learner_does_not_block_the_removal_of_another_member() -> None:
     """n3 dies before it can become a voter, while n2 is being removed.
 
     The generation used to be given up because of n3 and begun again for ever. Nor could n3 be removed, because the
@@ -373,7 +373,7 @@ def test_removing_an_unresponsive_member_unblocks_the_rotation() -> None:
     assert log.pending().phase == "switch"
 
 
-def test_amendment_adds_a_promoted_voter_to_the_manifest() -> None:
+def test_promoted_learner_is_added_to_the_signed_voter_list() -> None:
     log = voter_and_learner()
     assert list(log.head().voters) == ["n1"], "a joiner does not count"
     assert log.apply("amend", "x", "") is None, "nor does a learner"
@@ -394,7 +394,7 @@ def test_amendment_adds_a_promoted_voter_to_the_manifest() -> None:
     assert log.refused("amend", "x", "") == "generation-under-way"
 
 
-def test_manifest_lists_the_third_voter_before_its_promotion() -> None:
+def test_third_member_is_added_to_the_signed_voter_list_before_promotion() -> None:
     """From two voters to three, the chain names the new voter before it is promoted.
 
     A majority is two in both cases, so whoever dies next, the nodes that can decide can also endorse. That does not
@@ -411,7 +411,7 @@ def test_manifest_lists_the_third_voter_before_its_promotion() -> None:
     assert log.view.members["n3"].role == "learner"
 
 
-def test_obsolete_manifest_amendment_is_discarded() -> None:
+def test_certificate_rotation_cancels_a_pending_voter_list_update() -> None:
     log = three_voters()
     log.apply("invite", "t4", b"k" * 32, "mx4.example.org", 60, [])
     number = log.apply("begin", "x", joiner("n4", "t4", csr=b"csr-n4"))
@@ -426,7 +426,7 @@ def test_obsolete_manifest_amendment_is_discarded() -> None:
     assert sorted(log.head().voters) == ["n1", "n2", "n3", "n4"], "the generation has brought them up to date"
 
 
-def test_removal_cancels_the_pending_manifest_amendment() -> None:
+def test_removing_a_member_cancels_a_pending_voter_list_update() -> None:
     """The amendment may list the removed member, which would make a majority of two voters impossible."""
     log = voter_and_learner()
     log.apply("promoted", "n2")
@@ -438,7 +438,7 @@ def test_removal_cancels_the_pending_manifest_amendment() -> None:
     assert list(log.head().voters) == ["n1"]
 
 
-def test_overdue_rotation_aborts_or_excludes_the_missing_member() -> None:
+def test_timed_out_certificate_rotation_aborts_or_skips_unresponsive_members() -> None:
     log = three_voters()
     log.apply("rotate", "x", [], True)
     for node in ("n1", "n2"):
@@ -557,7 +557,7 @@ def test_readmission_is_refused_after_the_maximum_downtime() -> None:
         log.apply("return", "x", "n3", pin(3, "n3"), b"csr")
 
 
-def test_member_that_misses_the_end_of_a_rotation_keeps_its_certificates() -> None:
+def test_lagging_member_keeps_its_old_certificate_after_a_rotation() -> None:
     log = three_voters()
     log.apply("rotate", "x", [], True)
     for node in ("n1", "n2", "n3"):
@@ -601,7 +601,7 @@ def test_rotation_can_be_aborted_only_before_certificates_are_issued() -> None:
     assert log.refused("abort", 3, "") == "minted-already"
 
 
-def test_pruning_old_rotations_keeps_their_manifests() -> None:
+def test_pruning_old_certificate_rotations_preserves_the_trust_chain() -> None:
     log = founded()
     for number in range(2, 2 + 2 * MAX_OLD_GENERATIONS):
         log.apply("rotate", "x", [], True)
@@ -612,7 +612,7 @@ def test_pruning_old_rotations_keeps_their_manifests() -> None:
     assert len(ClusterTables(log.rows).links()) == 2 * MAX_OLD_GENERATIONS + 1, "a node that slept follows the chain"
 
 
-def test_removed_joiner_is_dropped_from_the_pending_rotation() -> None:
+def test_node_removed_while_joining_is_excluded_from_certificate_rotation() -> None:
     log = invited()
     log.apply("begin", "x", joiner())
     assert log.refused("promoted", "n2") == "no-certificate"
@@ -623,7 +623,7 @@ def test_removed_joiner_is_dropped_from_the_pending_rotation() -> None:
     assert log.pending().switched == []
 
 
-def test_promotion_is_refused_while_a_manifest_is_being_signed() -> None:
+def test_learner_cannot_be_promoted_until_new_certificates_are_trusted() -> None:
     """Otherwise a member that has yet to endorse the manifest would expect a different one, and never endorse it."""
     log = voter_and_learner()
     log.apply("invite", "t3", b"k" * 32, "mx3.example.org", 60, [])

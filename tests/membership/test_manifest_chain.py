@@ -77,13 +77,13 @@ def refusal_code(links: Sequence[ManifestLink]) -> str:
     return caught.value.code
 
 
-def test_endorsement_requires_a_majority_of_the_voters() -> None:
+def test_manifest_requires_signatures_from_a_majority_of_voters() -> None:
     assert [majority(count) for count in (1, 2, 3, 4, 5)] == [1, 2, 2, 3, 3]
     assert is_endorsed(["a", "b", "c"], ["a", "c", "z"])
     assert not is_endorsed(["a", "b"], ["a", "z"])
 
 
-def test_valid_chain_verifies_from_a_known_root_or_link(chain: list[ManifestLink]) -> None:
+def test_valid_manifest_chain_passes_verification(chain: list[ManifestLink]) -> None:
     assert manifest_chain.verify(chain, cluster_id=CLUSTER).generation == 5
     token = certificates.certificate_hash(chain[1].root)
     assert manifest_chain.verify(manifest_chain.first_of(chain, token)).voters.keys() == {"n1", "n2"}
@@ -141,7 +141,7 @@ def test_manifest_inconsistent_with_its_predecessor_is_rejected(chain: list[Mani
     assert refusal_code([*chain[:4], CHANGES[change](chain)]) == "chain-broken"
 
 
-def test_fork_error_names_the_members_that_signed_both_manifests(chain: list[ManifestLink]) -> None:
+def test_forked_chain_error_lists_the_members_that_signed_both_branches(chain: list[ManifestLink]) -> None:
     fork = make_link(5, ["n1", "n3"], chain[3], ["n1", "n3"])
     assert fork.content().sequence == chain[4].content().sequence
     assert fork.digest != chain[4].digest

@@ -70,5 +70,5 @@ def test_former_name_resolves_to_the_member_that_last_used_it(seed: int) -> None
         (["remove a", "join b (token 1)", "remove b", "rename c to b"], False),
     ],
 )
-def test_member_counts_as_replaced_only_after_the_new_host_joins(history: list[str], is_replaced: bool) -> None:
+def test_member_is_reported_as_replaced_only_after_its_replacement_joins(history: list[str], is_replaced: bool) -> None:
     assert has_joined_in_place_of(trail(history), "a", "b") == is_replaced

@@ -175,7 +175,7 @@ def test_dead_member_can_be_replaced_by_a_host_with_the_same_name(tmp_path: Path
         )
 
 
-def test_member_partitioned_during_its_removal_stops_without_a_quorum_alarm(
+def test_partitioned_member_does_not_report_quorum_loss_when_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The others close their links before the member has heard of the commit, and no certificates follow for a time."""

@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.usefixtures("real_nodes")
-def test_only_a_routine_renewal_is_signed_at_low_priority(tmp_path, monkeypatch):
+def test_certificate_signing_runs_at_low_priority_only_for_routine_renewals(tmp_path, monkeypatch):
     sign = reconciler.mint
     gentle = {}
 

@@ -84,9 +84,7 @@ def test_an_observer_behind_nat_raises_no_alarm_unless_it_votes(tmp_path: Path) 
         eventually(lambda: web.id in sampler.sample().failed_streams)
 
 
-def test_original_voter_can_be_demoted_right_after_a_second_is_promoted(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_sole_voter_can_swap_roles_with_an_observer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     refusals = []
     real_administer, real_propose = api.administer, Reconciler._propose
 

@@ -57,7 +57,7 @@ def test_product_rename_is_audited_once() -> None:
     assert entries == [("rename", "mta/1.0 to gateway/2.0")]
 
 
-def test_product_mismatch_raises_an_alarm_that_suggests_a_fix() -> None:
+def test_mismatched_product_name_raises_an_alarm() -> None:
     log = three_voters()
     mine = replace(SINGLE_LEADER, product="gateway/2.0")
     alarms = [each for each in decide(log.view, mine) if isinstance(each, Alarm)]

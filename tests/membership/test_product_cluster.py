@@ -36,7 +36,7 @@ def test_first_application_to_open_a_cluster_sets_the_product_name(tmp_path: Pat
     assert json.loads((tmp_path / "mx0" / "node.json").read_text())["product"] == FORMER
 
 
-def test_product_set_at_init_is_not_overwritten_on_open(tmp_path: Path) -> None:
+def test_opening_a_node_does_not_change_the_stored_product_name(tmp_path: Path) -> None:
     where = ("127.0.0.1", free_ports(1)[0])
     raftcluster.init(tmp_path / "mx0", cluster="mail", node="mx0", listen=where, product=FORMER)
     with Node.open(tmp_path / "mx0") as node:
@@ -89,7 +89,9 @@ def test_product_rename_is_not_mistaken_for_a_member_rename(tmp_path: Path) -> N
 
 
 @pytest.mark.slow
-def test_repeated_product_rename_needs_no_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_setting_the_same_product_name_again_succeeds_without_a_quorum(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with Cluster(tmp_path, 2) as cluster:
         members = cluster.nodes[0].members
         reads = []

@@ -46,7 +46,7 @@ def two_voters_and_a_named_learner() -> Log:
     return log
 
 
-def test_learner_excluded_from_the_pending_rotation_is_not_promoted() -> None:
+def test_learner_left_out_of_a_certificate_rotation_is_not_promoted() -> None:
     """Its `awake` came after the generation had begun. With a vote, it would have ended the quorum for good."""
     log = join(joined_by(), "n2", observer=True)
     complete(log)
@@ -60,7 +60,7 @@ def test_learner_excluded_from_the_pending_rotation_is_not_promoted() -> None:
     assert promotion.decide(log.view, leader(log, {"n1", "n2"}, {"n2"})) == [RemoveVoter("n2")]
 
 
-def test_learner_listed_in_the_manifest_is_promoted_first() -> None:
+def test_learner_already_on_the_signed_voter_list_is_promoted_first() -> None:
     log = two_voters_and_a_named_learner()
     behind = leader(log, {"n1", "n2"}, {"n4"})
     behind = replace(behind, links={**behind.links, "n3": behind.presented})
@@ -68,7 +68,7 @@ def test_learner_listed_in_the_manifest_is_promoted_first() -> None:
     assert decisions.decide(log.view, replace(behind, caught_up={"n3", "n4"})) == [AddVoter("n3")]
 
 
-def test_leader_renews_certificates_when_a_dead_learner_blocks_promotion() -> None:
+def test_leader_rotates_certificates_to_unblock_a_promotion() -> None:
     log = two_voters_and_a_named_learner()
     assert decisions.decide(log.view, leader(log, {"n1", "n2"}, set())) == [], "nobody waits"
     assert decisions.decide(log.view, leader(log, {"n1", "n2"}, {"n4"})) == [Renew()]
@@ -77,7 +77,7 @@ def test_leader_renews_certificates_when_a_dead_learner_blocks_promotion() -> No
     assert decisions.decide(log.view, leader(log, {"n1", "n2"}, {"n4"})) == [ProposeAmendment("n4")]
 
 
-def test_promotion_waits_for_the_pending_rotation() -> None:
+def test_learner_promotion_waits_for_certificate_rotation_to_finish() -> None:
     log = two_voters_and_a_named_learner()
     log.apply("rotate", "x", [], False)
     assert promotion.decide(log.view, leader(log, {"n1", "n2"}, {"n3"})) == []
@@ -85,7 +85,7 @@ def test_promotion_waits_for_the_pending_rotation() -> None:
     assert promotion.decide(log.view, leader(log, {"n1", "n2"}, {"n3"})) == [ProposeAmendment("n3")]
 
 
-def test_promotion_waits_until_the_manifest_drops_a_removed_voter() -> None:
+def test_promotion_waits_for_certificate_rotation_after_a_voter_is_removed() -> None:
     log = join(three_voters(), "n4")
     complete(log)
     log.apply("removed", "n3")

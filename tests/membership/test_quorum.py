@@ -57,7 +57,7 @@ def test_every_allowed_removal_leaves_a_quorum() -> None:
     assert [majority(number) for number in (1, 2, 3, 4, 5)] == [1, 2, 2, 3, 3]
 
 
-def test_removal_is_refused_if_the_member_must_sign_the_next_manifest() -> None:
+def test_removal_is_refused_if_too_few_voters_remain_to_approve_certificates() -> None:
     """One of four voters is down. After a removal two could commit, but three must endorse the next generation."""
     four = ["n0", "n1", "n2", "n3"]
     quorum_of(4, "012").check_removal("n2", NAMES)

@@ -159,7 +159,7 @@ def test_failed_connection_setup_is_retried(founder: Founder) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("where", ["disk", "links"])
 @pytest.mark.parametrize("before", range(3), ids=["both roots", "its certificate", "its root alone"])
-def test_failed_certificate_switch_is_retried(
+def test_switching_to_a_new_certificate_is_retried_after_an_io_error(
     founder: Founder, disk: list[Exception | None], where: str, before: int
 ) -> None:
     """Otherwise the old root would stay in force until the next start, or trust.json would name a deleted one."""
@@ -181,7 +181,7 @@ def test_failed_certificate_switch_is_retried(
 
 @pytest.mark.parametrize("trouble", [StorageFull("no space"), Unavailable("no more threads")])
 @pytest.mark.parametrize("why", ["removed", "destroyed"])
-def test_failed_node_shutdown_is_retried(
+def test_shutdown_is_retried_after_an_error(
     founder: Founder, why: str, trouble: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise the node would go on after its removal, or after the cluster's destruction."""

@@ -25,7 +25,7 @@ def view_of(node: Node) -> ClusterView:
 
 
 @pytest.mark.parametrize("size", range(3, 8))
-def test_removal_completes_only_when_any_quorum_can_sign_manifests(size: int) -> None:
+def test_removal_is_incomplete_until_every_quorum_can_sign_membership_changes(size: int) -> None:
     log = joined_by(*(f"n{number}" for number in range(2, size + 1)))
     assert len(log.view.chain_voters()) == size
     log.apply("leaving", "n2")
@@ -40,7 +40,7 @@ def test_removal_completes_only_when_any_quorum_can_sign_manifests(size: int) ->
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
 @pytest.mark.parametrize("how", ["by-another", "by-itself", "demoted"])
-def test_removing_or_demoting_a_voter_waits_for_the_manifest_update(
+def test_removal_and_demotion_wait_until_the_voter_list_is_updated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     with Cluster(tmp_path, 4) as cluster:
@@ -63,7 +63,7 @@ def test_removing_or_demoting_a_voter_waits_for_the_manifest_update(
 @pytest.mark.slow
 @pytest.mark.parametrize("by_itself", [False, True])
 @pytest.mark.parametrize("victim", ["n1", "n2"])
-def test_leaving_member_signs_the_manifest_if_another_voter_dies(victim: str, by_itself: bool) -> None:
+def test_member_removal_completes_even_if_another_voter_dies(victim: str, by_itself: bool) -> None:
     world = CertificateSimulator(1)
     for node_id in ("n2", "n3", "n4"):
         world.admit(node_id, 0.0)

@@ -15,9 +15,7 @@ from tests.support.helpers import eventually
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
-def test_removed_observer_is_notified_although_its_appends_are_deferred(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_observer_is_notified_of_its_removal_without_polling(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(1, observers=1, directory=tmp_path, mail=False, replay=False) as cluster:
         # The observer cannot ask the members, as if their firewalls dropped its packets.
         monkeypatch.setattr(ReadmissionClient, "attempt", lambda *arguments, **options: None)

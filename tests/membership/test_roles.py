@@ -127,7 +127,7 @@ def test_stale_certificate_request_from_an_observer_is_rejected() -> None:
     assert log.pending().requests == {"n4": b"second"}
 
 
-def test_observer_returning_during_a_rotation_keeps_its_active_key() -> None:
+def test_observer_key_stays_trusted_after_a_reconnect_during_certificate_rotation() -> None:
     log = with_observer()
     active = renew(log)
     number = log.apply("rotate", "x", [], True)
@@ -138,7 +138,7 @@ def test_observer_returning_during_a_rotation_keeps_its_active_key() -> None:
     assert log.view.members["n4"].pins == [pin(active, "n4"), pin(number, "n4")]
 
 
-def test_excluded_observer_keeps_its_role_when_readmitted() -> None:
+def test_readmitted_observer_remains_an_observer() -> None:
     log = with_observer()
     before = log.view.newest
     log.apply("rotate", "x", ["n4"], True)
@@ -150,7 +150,7 @@ def test_excluded_observer_keeps_its_role_when_readmitted() -> None:
     assert log.view.standing == {"n4": b"back"}
 
 
-def test_observer_absent_too_long_gets_no_more_certificates() -> None:
+def test_observer_certificate_is_not_renewed_after_a_long_absence() -> None:
     log = with_observer()
     last = renew(log)
     log.time += MAX_ASLEEP_MS + 1

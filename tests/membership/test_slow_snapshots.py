@@ -22,7 +22,7 @@ from tests.support.helpers import eventually, free_ports
 pytestmark = [pytest.mark.usefixtures("real_nodes", "short_recovery_delays"), pytest.mark.slow]
 
 
-def test_readmission_waits_until_another_joiner_has_caught_up(
+def test_returning_member_waits_until_a_joining_member_has_caught_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     for module in (admission, decisions, generations):

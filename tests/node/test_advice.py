@@ -63,9 +63,7 @@ def remedies(sample: NodeSample, *down: str) -> dict[str, str]:
 
 @pytest.mark.parametrize("observers", [[], ["web"]], ids=["", "observer"])
 @pytest.mark.parametrize(("size", "away"), [(1, []), (2, []), (2, ["mx1"]), (3, [])])
-def test_following_the_advice_repairs_any_cluster_within_five_steps(
-    size: int, away: list[str], observers: list[str]
-) -> None:
+def test_suggested_fixes_repair_any_cluster_within_five_steps(size: int, away: list[str], observers: list[str]) -> None:
     endorsers = {f"mx{number}" for number in range(1, size + 1)}
     names = [*sorted(endorsers), *observers]
     for fates in product(
@@ -109,7 +107,7 @@ def after_the_next_step(truth: Situation) -> Situation:
     return replace(truth, standings=rest, voters=rest.keys() & truth.voters, endorsers=rest.keys() & truth.endorsers)
 
 
-def test_single_voter_is_advised_to_replace_a_diverged_observer() -> None:
+def test_suggested_fix_for_a_diverged_observer_is_to_replace_it() -> None:
     standings = {"mx1": MemberStanding.UP, "web": MemberStanding.FORKED}
     keep = alternative_if(advice_for(Situation("mx1", standings, ["mx1"], ["mx1"], ["web"])), "keep mx1")
     assert command_lines(keep) == [
@@ -139,7 +137,7 @@ def test_rejoin_is_suggested_only_when_the_majority_is_unreachable(
     assert (way_back is not None) == may_be_left_behind
 
 
-def test_removed_host_is_advised_to_rejoin_only_when_enough_members_are_up() -> None:
+def test_rejoin_is_suggested_only_when_enough_members_are_up() -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.REMOVED, "mx3": MemberStanding.SILENT}
     situation = Situation("mx2", standings, standings, standings)
     step = advice_for(situation)
@@ -147,7 +145,7 @@ def test_removed_host_is_advised_to_rejoin_only_when_enough_members_are_up() -> 
     assert "rejoin --invited" in advice_for(situation.supposing("mx3", MemberStanding.UP))["command"]
 
 
-def test_removed_host_is_told_to_try_each_member_in_turn() -> None:
+def test_removed_host_suggests_rejoining_through_each_remaining_member() -> None:
     standings = {"mx1": MemberStanding.SILENT, "mx2": MemberStanding.SILENT, "mx3": MemberStanding.REMOVED}
     step = advice_for(Situation("mx3", standings, standings, standings))
     for member in ("mx1", "mx2"):
@@ -157,7 +155,7 @@ def test_removed_host_is_told_to_try_each_member_in_turn() -> None:
     assert alternative_if(step, "no-member")["commands"][0]["action"] == "restore"
 
 
-def test_keeping_the_minority_requires_all_other_members_to_rejoin() -> None:
+def test_restoring_from_one_diverged_node_requires_the_others_to_rejoin() -> None:
     voters = {"mx1": MemberStanding.UP, "mx2": MemberStanding.FORKED, "mx3": MemberStanding.FOREIGN}
     step = advice_for(Situation("mx1", {**voters, "web": MemberStanding.UP}, voters, voters, ["web"]))
     commands = command_lines(alternative_if(step, "keep mx1"))
@@ -166,7 +164,7 @@ def test_keeping_the_minority_requires_all_other_members_to_rejoin() -> None:
         assert places == sorted(places)
 
 
-def test_hosts_that_need_the_same_fix_are_grouped_in_one_step() -> None:
+def test_same_fix_is_suggested_once_for_all_affected_hosts() -> None:
     alarms = [ClusterAlarm("quarantine-former", name, f"on {name}: old mail") for name in ("mx2", "mx3")]
     step = first_step(sample_of(3).situation(()), alarms)
     assert (step.host, step.cause) == ("mx2", "on mx2: old mail")
@@ -174,14 +172,14 @@ def test_hosts_that_need_the_same_fix_are_grouped_in_one_step() -> None:
 
 
 @pytest.mark.parametrize("own", [MemberStanding.DAMAGED, MemberStanding.UNACCEPTED])
-def test_host_with_outdated_data_refers_the_operator_to_a_healthy_member(own: MemberStanding) -> None:
+def test_outdated_host_suggests_checking_a_healthy_member(own: MemberStanding) -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": own, "mx3": MemberStanding.SILENT}
     step = advice_for(Situation("mx2", standings, standings, standings))
     assert (step["host"], step["command"]) == ("mx1", "")
     assert (step["if_gone"]["host"], step["if_gone"]["command"]) == ("mx1", STOP)
 
 
-def test_host_to_be_stopped_is_not_described_as_gone() -> None:
+def test_suggested_fix_does_not_describe_a_running_host_as_lost() -> None:
     voters = ["mx1", "mx2", "mx3"]
     others = [MemberStanding.UP, MemberStanding.SILENT, MemberStanding.OUTSIDE, MemberStanding.DAMAGED]
     steps = [step_for_outsider(sample_of(2).situation(()), Outsider("mx3", "mx3:9777", is_rival=False))]
@@ -202,20 +200,20 @@ def test_host_to_be_stopped_is_not_described_as_gone() -> None:
     assert stops
 
 
-def test_recovery_is_advised_if_one_of_two_members_has_an_unknown_key() -> None:
+def test_recovery_is_suggested_for_a_key_mismatch_in_a_two_node_cluster() -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.UNACCEPTED}
     step = advice_for(Situation("mx1", standings, voters=["mx1"], endorsers=standings, away=["mx2"]))
     assert step["command"] == f"ssh mx2 {STOP} && {STOP} && raftcluster recover && {START}"
 
 
-def test_replacement_is_advised_if_one_of_three_members_has_an_unknown_key() -> None:
+def test_status_suggests_replacing_a_member_with_an_unknown_key() -> None:
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.UNACCEPTED, "mx3": MemberStanding.UP}
     step = advice_for(Situation("mx1", standings, standings, standings))
     assert step["host"] == "mx2"
     assert "ssh mx1 raftcluster members replace mx2 mx2 |" in step["command"]
 
 
-def test_isolated_host_is_told_it_may_have_been_removed() -> None:
+def test_isolated_host_reports_that_it_may_have_been_removed() -> None:
     standings = {"mx1": MemberStanding.SILENT, "mx2": MemberStanding.UP, "mx3": MemberStanding.SILENT}
     step = advice_for(Situation("mx2", standings, standings, standings))
     assert alternative_if(step, "unlisted mx1", "complete mx1")
@@ -223,19 +221,19 @@ def test_isolated_host_is_told_it_may_have_been_removed() -> None:
     assert alternative_if(step["if_gone"], "unlisted mx3", "complete mx3")
 
 
-def test_advice_includes_an_alternative_command_for_a_permanently_lost_host() -> None:
+def test_suggested_fix_includes_a_fallback_for_a_permanently_lost_host() -> None:
     for standing in (MemberStanding.EMPTY, MemberStanding.OUTSIDE, MemberStanding.FORKED, MemberStanding.FOREIGN):
         standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.UP, "mx3": standing}
         assert advice_for(Situation("mx1", standings, standings, standings))["if_gone"]["command"], standing
 
 
-def test_alarms_report_cpu_starvation_as_the_cause() -> None:
+def test_overload_alarms_mention_cpu_starvation() -> None:
     sample = replace(sample_of(3), starvation="busy threads")
     assert of_checks(sample, 10, 5.0).alarm.remedy == "busy threads"
     assert of_late_checks(sample, 0.5).alarm.remedy == "busy threads"
 
 
-def test_second_recovery_is_advised_only_if_the_recovered_cluster_is_lost() -> None:
+def test_recovering_again_is_suggested_only_as_a_last_resort() -> None:
     sample = replace(sample_of(2), troubles={"recovered": "mx2 has left this cluster"})
     step = advice_for(sample.situation(["id2"]))
     assert "mx1# raftcluster recover" in command_lines(alternative_if(step, "gone mx2", "no-later-host mx1"))
@@ -252,18 +250,18 @@ def test_host_without_data_is_advised_to_rejoin_or_restore() -> None:
     assert alternative_if(step, "gone mx1", "no-member")["commands"][0]["action"] == "restore"
 
 
-def test_joining_host_is_advised_to_join_the_recovered_cluster() -> None:
+def test_join_interrupted_by_cluster_recovery_suggests_a_new_invite() -> None:
     sample = NodeSample("mx2", {}, {"id1"}, leader=None, links={}, joining={"id2": "mx2"}, peers={"id1": "mx1"})
     step = advice_for(replace(sample, standings={"id1": MemberStanding.RECOVERED}).situation(()))
     assert "ssh mx1 raftcluster invite mx2" in step["command"]
 
 
-def test_advice_mentions_a_member_that_is_still_joining() -> None:
+def test_suggested_fix_accounts_for_a_member_that_is_still_joining() -> None:
     alarms = [ClusterAlarm("quarantine-copies", "mx1", "held messages on no member")]
     assert alternative_if(first_step(sample_of(1).situation(()), alarms, ["mx2"]).to_value(), "joined mx2")
 
 
-def test_starting_an_unreachable_observer_is_advised_before_recovery() -> None:
+def test_status_suggests_starting_an_unreachable_observer_before_recovery() -> None:
     voters = {"mx1": MemberStanding.UP, "mx2": MemberStanding.GONE}
     observers = dict.fromkeys(["web1", "web2"], MemberStanding.SILENT)
     step = advice_for(Situation("mx1", voters | observers, voters, voters, observers))
@@ -271,12 +269,12 @@ def test_starting_an_unreachable_observer_is_advised_before_recovery() -> None:
     assert "raftcluster recover" in step["if_gone"]["command"]
 
 
-def test_removing_a_down_member_is_advised_while_there_is_a_quorum() -> None:
+def test_member_down_alarm_suggests_removing_the_member() -> None:
     assert "on mx1: raftcluster members remove mx3" in remedies(sample_of(3), "id3")["member-down"]
 
 
 @pytest.mark.parametrize(("size", "down"), [(2, ["id2"]), (3, ["id2", "id3"]), (4, ["id3", "id4"])])
-def test_recovery_is_advised_instead_of_removal_without_a_quorum(size: int, down: list[str]) -> None:
+def test_quorum_loss_alarms_suggest_recovery_instead_of_member_removal(size: int, down: list[str]) -> None:
     found = remedies(sample_of(size), *down)
     assert "members remove" not in found["member-down"]
     assert RECOVER in found["no-quorum"]
@@ -311,12 +309,12 @@ def test_recovery_is_not_suggested_while_an_incompatible_peer_is_running(
 
 
 @pytest.mark.parametrize(("code", "advice"), [("firewall", "CAP_NET_ADMIN"), ("maillog", "free space")])
-def test_firewall_and_mail_log_alarms_suggest_a_default_fix(code: str, advice: str) -> None:
+def test_firewall_and_mail_log_alarms_suggest_a_fix(code: str, advice: str) -> None:
     (found,) = of_node(replace(sample_of(3), troubles={code: "Permission denied"}), ())
     assert advice in found.alarm.remedy
 
 
-def test_recovery_is_not_advised_while_a_member_runs_another_cluster():
+def test_recovery_is_not_suggested_first_if_a_peer_is_in_another_cluster():
     standings = {"arb": MemberStanding.UP, "mx1": MemberStanding.SILENT, "mx2": MemberStanding.FOREIGN}
     step = advice_for(Situation("arb", standings, voters=standings, endorsers=standings))["if_gone"]
     assert step["command"] == ""
@@ -324,7 +322,7 @@ def test_recovery_is_not_advised_while_a_member_runs_another_cluster():
     assert "raftcluster recover" in step["if_gone"]["command"]
 
 
-def test_advice_to_rejoin_states_the_possible_data_loss() -> None:
+def test_suggestion_to_rejoin_warns_about_data_loss() -> None:
     standings = {"mx1": MemberStanding.GONE, "mx3": MemberStanding.SILENT, "mx4": MemberStanding.UP}
     step = advice_for(Situation("mx4", standings, standings, standings))
     assert alternative_if(step, "unlisted mx3", "complete mx3")["loss"]["hosts"] == ["mx4"]
@@ -358,7 +356,7 @@ def situations() -> Iterator[Situation]:
             yield Situation("mx1", dict(zip(addresses, fates, strict=True)), addresses, addresses, addresses=addresses)
 
 
-def test_advice_is_concise_and_lists_safe_alternatives_first() -> None:
+def test_fixes_without_data_loss_are_suggested_first() -> None:
     for situation in situations():
         step = advice_for(situation)
         assert not re.search(r"\. |;|raftcluster", step["cause"]), step["cause"]
@@ -370,20 +368,20 @@ def test_advice_is_concise_and_lists_safe_alternatives_first() -> None:
         assert missing_on_screen(step, "\n".join(step_lines(step))) == ""
 
 
-def test_suggestions_to_recover_or_remove_warn_of_data_loss() -> None:
+def test_suggested_destructive_commands_include_a_data_loss_warning() -> None:
     for situation in situations():
         for alternative in advice_for(situation)["alternatives"]:
             if any(line.endswith("recover") or "members remove" in line for line in command_lines(alternative)):
                 assert alternative["loss"], situation
 
 
-def test_local_data_directory_is_not_assumed_for_remote_hosts() -> None:
+def test_command_suggested_for_a_remote_host_omits_the_local_data_directory() -> None:
     launcher = Launcher("mx1", "/srv/node")
     assert launcher.run("mx1", "verify").line == "raftcluster -C /srv/node verify"
     assert launcher.run("mx2", "verify").text == "specify the data directory of mx2 with -C"
 
 
-def test_advice_from_a_version_0_4_node_is_rendered() -> None:
+def test_repair_steps_from_a_version_0_4_node_can_be_displayed() -> None:
     remove = NextStep(
         cause="mx3 is gone; mail is lost", host="mx1", command="raftcluster members remove mx3", if_gone=None
     )
@@ -406,7 +404,7 @@ KNOWN_CAUSES = {
 
 @pytest.mark.parametrize("size", [2, 3])
 @pytest.mark.parametrize("code", KNOWN_CAUSES)
-def test_advice_for_a_known_benign_cause_includes_no_destructive_commands(code: str, size: int) -> None:
+def test_no_destructive_fix_is_suggested_for_a_benign_outage(code: str, size: int) -> None:
     sample = replace(sample_of(size), peers={"id2": "mx2"}, **KNOWN_CAUSES[code])
     alarms = [each.alarm for each in of_quorum(sample, ["id2"], ())]
     step = first_step(sample.situation(["id2"]), alarms).to_value()
@@ -415,7 +413,7 @@ def test_advice_for_a_known_benign_cause_includes_no_destructive_commands(code: 
     assert not any(re.search("recover|rejoin|remove", each.remedy) for each in alarms)
 
 
-def test_dns_failure_of_one_member_is_not_blamed_for_another_members_outage() -> None:
+def test_outage_is_not_attributed_to_an_unrelated_dns_failure() -> None:
     sample = replace(sample_of(3), peers={"id2": "mx2", "id3": "mx3"}, **KNOWN_CAUSES["lookup"])
     assert advice_for(sample.situation(["id3"]))["code"] == "member-silent"
 
@@ -427,19 +425,19 @@ def test_address_change_is_reported_as_the_cause_if_the_node_has_peers() -> None
     assert first_step(replace(sample, peers={}).situation(()), alarms).code == "quarantine-copies"
 
 
-def test_lost_address_raises_an_alarm_unless_the_node_has_no_peers() -> None:
+def test_address_change_raises_an_alarm_only_if_the_node_has_peers() -> None:
     sample = replace(sample_of(2), peers={"id2": "mx2"}, **KNOWN_CAUSES["address-changed"])
     assert [each.alarm.title for each in of_node(sample, ())] == ["lookup mx1"]
     assert list(of_node(replace(sample, peers={}), ())) == []
 
 
-def test_operator_is_told_to_fix_the_local_host_first() -> None:
+def test_fix_for_the_local_host_is_suggested_first() -> None:
     alarms = [ClusterAlarm("lookup", name, f"{name} cannot look up a name", "correct DNS") for name in ("mx1", "mx2")]
     (command,) = first_step(replace(sample_of(2), name="mx2").situation(()), alarms).alternatives[0].commands
     assert (command.host, command.text) == ("mx2", "correct DNS")
 
 
-def test_known_cause_on_another_host_takes_priority_over_generic_advice() -> None:
+def test_firewall_problem_is_reported_ahead_of_a_member_outage() -> None:
     alarms = [ClusterAlarm("member-down", "mx3", "mx3 is down"), ClusterAlarm("firewall-foreign", "mx2", "it drops")]
     step = first_step(sample_of(3).situation(["id3"]), alarms)
     assert (step.code, step.host, step.if_gone) == ("firewall-foreign", "mx2", None)
@@ -468,7 +466,7 @@ def test_outdated_host_suggests_stopping_a_decommissioned_peer(
 
 
 @pytest.mark.parametrize(("third", "may_be_replaced"), [("observer", False), ("voter", True)])
-def test_replacing_a_damaged_host_is_advised_only_if_enough_signers_remain(third: str, may_be_replaced: bool) -> None:
+def test_replacing_a_host_is_suggested_only_if_enough_voters_remain(third: str, may_be_replaced: bool) -> None:
     # One of two voters has a leader, too, if its partner has given up its vote for a stop.
     standings = {"mx1": MemberStanding.UP, "mx2": MemberStanding.DAMAGED}
     standings["mx3"] = MemberStanding.UP if third == "observer" else MemberStanding.SILENT
@@ -479,7 +477,7 @@ def test_replacing_a_damaged_host_is_advised_only_if_enough_signers_remain(third
     assert (alternative_if(step, "points-back mx1") is not None) == may_be_replaced
 
 
-def test_operator_is_told_to_start_all_stopped_members_in_one_step() -> None:
+def test_suggested_fix_is_to_start_all_stopped_members() -> None:
     voters = {"mx1": MemberStanding.UP, "mx2": MemberStanding.SILENT}
     step = advice_for(Situation("mx1", {**voters, "web": MemberStanding.SILENT}, voters, voters, ["web"]))
     (start,) = alternative_if(step, "stopped mx2")["commands"]
@@ -545,7 +543,7 @@ def advice_about(outsider: Outsider) -> NextStep:
     return first_step(situation, [ClusterAlarm("other-cluster", "mx1", "on mx1: another cluster")]).to_value()
 
 
-def test_split_brain_advice_offers_to_keep_either_cluster() -> None:
+def test_operator_can_choose_which_cluster_to_keep_after_a_split_brain() -> None:
     step = advice_about(Outsider("mx3", "mx3:9777", is_rival=True))
     assert step["command"] == "", "a script must not make this choice"
     own = alternative_if(step, "keep mx1")
@@ -556,7 +554,7 @@ def test_split_brain_advice_offers_to_keep_either_cluster() -> None:
     assert other["loss"]["hosts"] == ["mx1", "mx2"]
 
 
-def test_operator_is_told_to_inspect_the_host_of_a_suspended_cluster() -> None:
+def test_status_suggests_inspecting_a_host_that_belongs_to_another_cluster() -> None:
     step = advice_about(Outsider("mx3", "mx3:9777", is_rival=False))
     assert [(each["host"], each["action"]) for each in alternative_if(step)["commands"]] == [("mx3", "look")]
     assert command_lines(alternative_if(step, "gone mx3")) == [f"mx3# {STOP}"]
@@ -572,14 +570,14 @@ def test_advice_to_discard_quarantined_mail_warns_of_data_loss() -> None:
 
 
 @pytest.mark.parametrize("address", ["[2001:db8::1]:9777", "mx;true:9777", "$(id):9777"])
-def test_advised_arguments_are_quoted_for_the_shell(address):
+def test_suggested_commands_are_shell_quoted(address):
     line = Launcher("mx1", "/srv/my node").run("mx1", "rejoin", "--invited", address).line
     script = f'shopt -s failglob; printf "%s\\n" {line}'
     words = subprocess.run(["bash", "-c", script], capture_output=True, text=True, check=True).stdout.splitlines()
     assert words == ["raftcluster", "-C", "/srv/my node", "rejoin", "--invited", address]
 
 
-def test_member_excluded_from_a_rotation_does_not_count_as_a_signer() -> None:
+def test_recovery_is_suggested_if_too_few_members_have_current_certificates() -> None:
     standings = dict.fromkeys(["mx1", "mx2", "mx3"], MemberStanding.UP) | {"mx4": MemberStanding.SILENT}
     situation = Situation("mx1", standings, ["mx1", "mx2", "mx4"], standings)
     assert "members remove mx4" in advice_for(situation)["if_gone"]["command"]

@@ -65,7 +65,7 @@ class AlarmSimulation:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_member_outage_and_recovery_are_each_announced_once_within_ten_seconds(seed):
+def test_member_down_alarm_is_raised_and_cleared_promptly(seed):
     simulation = AlarmSimulation(seed)
     for _ in range(25):
         node = simulation.chance.choice("abc")
@@ -90,7 +90,7 @@ def return_without_reports(simulation):
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_restarted_node_gets_the_full_timeout_for_its_first_report(seed):
+def test_restarted_node_gets_a_grace_period_before_new_alarms(seed):
     simulation = AlarmSimulation(seed)
     name = return_without_reports(simulation)
     found = simulation.run(simulation.chance.uniform(3, limits.DOWN_SECONDS))
@@ -99,7 +99,7 @@ def test_restarted_node_gets_the_full_timeout_for_its_first_report(seed):
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_alarm_identifies_a_restarted_node_that_sends_no_reports(seed):
+def test_alarm_names_a_node_that_stays_silent_after_a_restart(seed):
     simulation = AlarmSimulation(seed)
     name = return_without_reports(simulation)
     simulation.run(10)
@@ -149,7 +149,7 @@ def test_last_running_node_announces_alarms_without_a_quorum():
 
 
 @pytest.mark.parametrize("returning", ["", "a", "ab"])
-def test_quorum_alarm_survives_a_restart_unless_a_majority_is_back(returning):
+def test_no_quorum_alarm_stays_active_across_a_restart_without_a_majority(returning):
     simulation = AlarmSimulation()
     simulation.up = {"c"}
     simulation.run(10)
@@ -210,7 +210,7 @@ def test_hung_disk_raises_an_alarm_but_a_slow_disk_does_not():
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_process_pause_during_a_write_raises_no_disk_alarm(seed):
+def test_process_pause_is_not_mistaken_for_a_stalled_disk(seed):
     simulation = AlarmSimulation(seed)
     node = simulation.chance.choice("abc")
     pause = simulation.chance.uniform(10, 60)
@@ -236,7 +236,7 @@ def test_hanging_disk_is_reported_despite_repeated_process_pauses(seed):
     assert f"the disk of {NAMES[node]} is not responding" in simulation.text(node)
 
 
-def test_hanging_disk_alarm_survives_a_process_pause():
+def test_process_pause_does_not_clear_a_disk_stall_alarm():
     simulation = AlarmSimulation()
     simulation.faults["a"] = {"disk_wait": 60.0}
     assert simulation.run(2) == ["+storage mx1"]
@@ -278,7 +278,7 @@ def test_slow_state_machine_is_not_reported_as_a_network_problem():
     assert "network" not in simulation.text("a")
 
 
-def test_member_fetching_a_snapshot_is_not_chosen_to_announce_alarms():
+def test_member_does_not_announce_alarms_while_fetching_a_snapshot():
     simulation = AlarmSimulation()
     simulation.faults["a"] = {"names": {}, "leader": "b", "is_fetching": True}
     assert simulation.run(15) == ["+catching-up mx1"]
@@ -295,7 +295,7 @@ def test_follower_keeps_an_alarm_while_peer_reports_are_delayed():
         assert "mx3 is not receiving the log" in simulation.text("c")
 
 
-def test_flapping_links_without_traffic_are_not_reported_as_a_lost_quorum():
+def test_flapping_connections_are_not_reported_as_quorum_loss():
     simulation = AlarmSimulation()
     simulation.mute = {"ac", "bc"}
     for _ in range(5):
@@ -315,7 +315,7 @@ def test_small_replication_lag_under_load_raises_no_alarm():
 
 
 @pytest.mark.parametrize("pause", [0.5, 120])
-def test_repeated_fallback_answers_raise_an_alarm(pause):
+def test_repeated_degraded_greylist_checks_raise_an_alarm(pause):
     simulation, counts = AlarmSimulation(), [0, 0]
 
     def checks(seconds, steps, *, degraded):
@@ -335,7 +335,7 @@ def test_repeated_fallback_answers_raise_an_alarm(pause):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("period", "expected"), [(10, ["+checks-late mx2"]), (200, [])])
-def test_late_answers_raise_a_warning_only_when_frequent(period, expected):
+def test_slow_greylist_checks_raise_a_warning_only_when_frequent(period, expected):
     simulation, counts, found = AlarmSimulation(), [0, 0], []
     for second in range(300):
         counts[second % period < 3] += 10
@@ -433,7 +433,7 @@ def test_alarm_histories_converge_after_merging(seed):
 
 
 @pytest.mark.parametrize("row", [None, [], [1, True, True, ["x", "", "a\nb", ""]], [-1, True, True, ["x", "", "", ""]]])
-def test_malformed_alarm_ledger_is_rejected(row):
+def test_alarm_message_with_a_malformed_entry_is_rejected(row):
     with pytest.raises(FrameError):
         messages.check({"type": "alarms", "reports": [], "ledger": [row]}, 0)
 

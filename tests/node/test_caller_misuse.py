@@ -88,7 +88,7 @@ def test_failing_listener_does_not_stop_the_node(node: Node) -> None:
     assert node.failure is None
 
 
-def test_apply_listener_can_read_tables_during_close(node: Node) -> None:
+def test_on_apply_callback_can_read_tables_while_the_node_closes(node: Node) -> None:
     is_applying = threading.Event()
     is_closing = threading.Event()
     found = []

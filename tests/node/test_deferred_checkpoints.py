@@ -78,7 +78,7 @@ def test_log_truncation_between_checkpoints_is_detected(tmp_path: Path, monkeypa
             cluster.start(0)
 
 
-def test_checkpoint_is_triggered_by_write_volume_replay_time_or_membership_change(
+def test_heavy_writes_and_membership_changes_trigger_a_checkpoint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "CHECKPOINT_BYTES", 80_000)
@@ -114,7 +114,7 @@ def test_single_change_is_eventually_checkpointed(tmp_path: Path) -> None:
         eventually(lambda: has_checkpoint(node, base + 1), SECONDS, "the checkpoint")
 
 
-def test_rows_not_yet_checkpointed_are_included_in_table_comparison(tmp_path: Path) -> None:
+def test_replica_comparison_includes_rows_written_since_the_last_checkpoint(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, timing=SOON) as cluster:
         node = cluster.nodes[0]
         base = checkpoint(node)

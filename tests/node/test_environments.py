@@ -75,7 +75,7 @@ def test_broken_interpreter_raises_an_alarm_at_startup(tmp_path: Path, caplog: p
         assert "interpreter" not in node.status()["alarms"]
 
 
-def test_node_ignores_the_default_lmdb_version_set_in_the_environment(tmp_path: Path) -> None:
+def test_environment_variable_cannot_change_the_lmdb_file_format(tmp_path: Path) -> None:
     subprocess.run(
         [sys.executable, "-c", RENEW], cwd=tmp_path, env={**os.environ, "LMDB_DEFAULT_LIB_VERSION": "1"}, check=True
     )

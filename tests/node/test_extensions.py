@@ -212,7 +212,7 @@ def test_recovery_preserves_extension_data(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_hook_results_appear_in_status_metrics_and_web_routes(directory: Path) -> None:
+def test_extension_can_add_status_fields_metrics_and_web_routes(directory: Path) -> None:
     async def hello() -> str:
         return "hello"
 
@@ -353,7 +353,7 @@ def test_blocked_hook_does_not_make_the_node_appear_down() -> None:
 
 
 @pytest.mark.slow
-def test_hung_hook_is_not_called_again_and_does_not_block_close(directory: Path) -> None:
+def test_hung_status_hook_is_not_called_again(directory: Path) -> None:
     released = threading.Event()
     calls = []
 
@@ -470,7 +470,7 @@ def test_invalid_extension_is_rejected_at_startup(directory: Path, extensions: l
         pytest.fail("the service has started")
 
 
-def test_call_with_an_unknown_permission_or_async_handler_cannot_be_declared() -> None:
+def test_invalid_rpc_declaration_is_rejected() -> None:
     with pytest.raises(Rejected, match="right='admin'"):
         Call("mine.a", run=fail, right="admin")
     with pytest.raises(Rejected, match="async def"):
@@ -480,7 +480,7 @@ def test_call_with_an_unknown_permission_or_async_handler_cannot_be_declared() -
 # ---- Calls
 
 
-def test_each_socket_restricts_calls_by_access_level(directory: Path) -> None:
+def test_extension_calls_are_rejected_without_the_required_permission(directory: Path) -> None:
     secret = returning({"name": "db", "password": "secret"})
     extension = extension_class(
         calls=[
@@ -607,7 +607,7 @@ def test_restarted_node_logs_the_extension_events_it_missed() -> None:
         (returning([TrailStep(1, "note-added")]), "do not match its kind"),
     ],
 )
-def test_failing_audit_trail_does_not_block_other_audit_trails(directory: Path, steps_after: Any, words: str) -> None:
+def test_extension_audit_failure_does_not_stop_config_auditing(directory: Path, steps_after: Any, words: str) -> None:
     faulty = trail(steps_after=steps_after, newest=fail)
     extension = extension_class(machines=[Notes()], audit_trails=[faulty], event_kinds=[event()])
     with Node.open(directory, extensions=[extension]) as node:
@@ -660,7 +660,7 @@ class Spooling(MinimalExtension):
 
 
 @pytest.mark.slow
-def test_extension_folder_and_local_rows_survive_a_rejoin() -> None:
+def test_local_extension_data_survives_a_rejoin() -> None:
     with Cluster(3, mail=False, replay=False, extensions=[Spooling]) as cluster:
         old_id = cluster[2].id
         (cluster.path(2) / "spool" / "file").write_text("kept")
@@ -673,7 +673,7 @@ def test_extension_folder_and_local_rows_survive_a_rejoin() -> None:
         assert extension_of(node).context.local.get(b"mine/row") == b"kept"
 
 
-def test_extension_folder_is_not_backed_up_and_is_deleted_on_destroy(directory: Path, tmp_path: Path) -> None:
+def test_node_local_extension_data_is_excluded_from_backups(directory: Path, tmp_path: Path) -> None:
     with Node.open(directory, extensions=[Spooling]) as node:
         (directory / "spool" / "file").write_text("of this host")
         extension_of(node).context.local.put(b"mine/row", b"of this host")

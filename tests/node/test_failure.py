@@ -56,7 +56,7 @@ def test_node_failure_after_sending_a_write_reports_an_unknown_outcome(tmp_path:
         assert isinstance(node.failure, StorageFailed)
 
 
-def test_node_failure_before_sending_a_write_reports_a_storage_error(tmp_path: Path) -> None:
+def test_unsent_write_gets_a_storage_error_when_the_node_fails(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as cluster:
         value, error = outcome_after_failure(cluster.nodes[0], lambda replica: True)
         assert value is None
@@ -74,7 +74,7 @@ class FailedTableStore(LmdbTableStore):
         raise StorageFailed("the disk broke")
 
 
-def test_table_failure_during_open_stops_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_storage_failure_at_startup_stops_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Such a failure used to go unnoticed.
 
     Applied changes waited in memory for checkpoints that were never written, until nothing was applied any more.

@@ -217,7 +217,7 @@ def assert_reported_then_recovered(
         eventually(lambda: site.health().level == "ok", what="the recovery")
 
 
-def test_unexpected_exception_in_a_job_is_reported_until_fixed(site: NodeWithJobs) -> None:
+def test_failing_background_job_is_reported_until_it_recovers(site: NodeWithJobs) -> None:
     def fail(is_over: threading.Event) -> None:
         raise PlantedError
 
@@ -234,7 +234,7 @@ def test_unexpected_exception_in_a_job_is_reported_until_fixed(site: NodeWithJob
     assert_reported_then_recovered(site, words, fail)
 
 
-def test_unexpected_library_error_in_a_job_is_reported_until_fixed(site: NodeWithJobs) -> None:
+def test_unexpected_error_in_a_background_job_is_reported_until_fixed(site: NodeWithJobs) -> None:
     def fail(is_over: threading.Event) -> None:
         raise PlantedLibraryError("it is planted")
 
@@ -255,7 +255,7 @@ def hang(is_over: threading.Event) -> None:
     is_over.wait()
 
 
-def test_hanging_jobs_are_reported_and_recover(site: NodeWithJobs) -> None:
+def test_hung_background_jobs_are_reported_until_they_resume(site: NodeWithJobs) -> None:
     words = {
         POLICY: "checks from Postfix are not being decided: a step has not advanced",
         WORKERS: "calls on the workers socket are not answered: a step has not advanced",
@@ -269,7 +269,7 @@ def test_hanging_jobs_are_reported_and_recover(site: NodeWithJobs) -> None:
     assert_reported_then_recovered(site, words, hang)
 
 
-def test_hung_quarantine_and_audit_jobs_are_reported_until_they_recover(site: NodeWithJobs) -> None:
+def test_hung_quarantine_and_audit_jobs_are_reported(site: NodeWithJobs) -> None:
     words = {
         RECEIVING: "the quarantine is not accepting mail: a step has not advanced",
         AUDIT: "changes are not recorded as events: a step has not advanced",
@@ -378,7 +378,9 @@ def test_pending_events_are_written_once_the_event_log_is_writable_again(
     assert sum("only/change" in each["message"] for each in raftcluster.read_events(site.folder / "mx1")) == 1
 
 
-def test_bad_input_and_a_slow_backup_raise_no_alarm(site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_neither_bad_input_nor_a_slow_backup_raises_an_alarm(
+    site: NodeWithJobs, monkeypatch: pytest.MonkeyPatch
+) -> None:
     is_judged = threading.Event()
     content = site.node.backups._content
 
@@ -416,7 +418,7 @@ def test_host_pause_is_not_reported_as_a_hang(site: NodeWithJobs, monkeypatch: p
         site.wait_for_clock(1)
 
 
-def test_job_failures_during_quorum_loss_leave_no_lasting_alarm(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_job_failures_during_an_outage_are_not_reported_after_recovery(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.node.alarms.tracker.BEHIND_SECONDS", 0.5)
     with Cluster(2, mail=False) as cluster:
         node = cluster[0]

@@ -145,7 +145,7 @@ def test_status_reports_the_role_of_each_node(cluster: Cluster) -> None:
         assert status["failure"] is None
 
 
-def test_configuration_and_watch_survive_the_loss_of_the_leader(cluster: Cluster) -> None:
+def test_config_watch_misses_no_changes_during_leader_failover(cluster: Cluster) -> None:
     leader = cluster.leader()
     observer, writer = [number for number in cluster.nodes if number != leader]
     watch = cluster.nodes[observer].config.watch("watched/")

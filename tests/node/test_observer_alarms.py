@@ -84,7 +84,7 @@ def test_critical_observer_alarm_is_only_a_warning_on_voters(simulation: Observe
     assert simulation.shown("app3") == ["critical storage app3", "warning observers-storage"]
 
 
-def test_observer_disconnection_raises_an_alarm_only_if_a_voter_is_involved(
+def test_link_alarm_ignores_broken_links_between_observers(
     simulation: ObserverAlarmSimulation,
 ) -> None:
     simulation.cut = set(map(frozenset, combinations(OBSERVERS, 2)))

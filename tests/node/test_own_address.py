@@ -45,7 +45,7 @@ def test_ip_address_change_behind_nat_is_not_reported(boot: Boot) -> None:
     assert boot("10.0.0.2", "192.0.2.1") is None
 
 
-def test_suggested_fix_for_an_ip_change_is_to_advertise_the_new_address() -> None:
+def test_node_suggests_advertising_its_new_address_after_an_ip_change() -> None:
     step = announce_address(Launcher("mx1"), "mx1", LostAddress(("192.0.2.1", 9777), "192.0.2.1", "192.0.2.31"))
     change, restart = step.alternatives[0].commands
     assert "RAFTCLUSTER_ADVERTISE=192.0.2.31:9777" in change.text

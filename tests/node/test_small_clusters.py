@@ -188,7 +188,7 @@ def test_cluster_grows_from_one_to_three_nodes_under_load(tmp_path: Path, load: 
 
 
 @pytest.mark.parametrize(("leads", "on_unavailable"), [(True, "pass"), (False, "defer")])
-def test_two_node_cluster_is_unavailable_during_a_node_outage_but_loses_no_data(
+def test_two_node_cluster_loses_no_data_when_one_node_crashes(
     tmp_path: Path, load: Load, leads: bool, on_unavailable: str
 ) -> None:
     with ServedCluster(tmp_path, 2) as cluster:

@@ -41,7 +41,7 @@ def unknown_keys(script: str) -> set[str]:
     return unknown | unpacked - keys(ClusterOverview, OverviewRow, AlarmRow) - OF_THE_PLOT - {"hash", "pathname"}
 
 
-def test_status_page_reads_only_existing_keys() -> None:
+def test_status_page_does_not_reference_unknown_fields() -> None:
     assert unknown_keys(SCRIPT) == set()
 
 
@@ -54,7 +54,7 @@ def test_status_page_has_a_label_for_each_member_state() -> None:
     assert {"up", *re.findall(r'^  (\w+): \["', SCRIPT, re.MULTILINE)} == set(get_args(Presence))
 
 
-def test_optional_status_keys_used_in_the_source_exist() -> None:
+def test_code_reads_only_declared_status_keys() -> None:
     package = Path(raftcluster.__file__).parent
     source = "".join(file.read_text() for part in ("cli", "node", "server") for file in (package / part).rglob("*.py"))
     asked = {a or b for a, b in re.findall(r'(?:status|status\(\)|before)\.get\("(\w+)"|"(\w+)" in status\b', source)}

@@ -57,7 +57,7 @@ def set_health(node: Node, health: str) -> None:
     node._runtime.call(lambda replica: setattr(replica, "health", health))
 
 
-def test_node_and_local_host_return_the_same_batch_results(node: Node) -> None:
+def test_batch_results_are_the_same_on_real_and_in_memory_nodes(node: Node) -> None:
     hosts: list[Host] = [node, LocalHost([Counter()])]
     for host in hosts:
         assert outcomes(submit_batch(host, [])) == []
@@ -79,7 +79,7 @@ def test_large_batch_is_split_and_applied_in_order(node: Node) -> None:
 
 
 @pytest.mark.parametrize(("is_enabled", "sizes"), [(True, [3]), (False, [1, 1, 1])])
-def test_calls_with_request_ids_are_batched_only_if_the_feature_is_enabled(
+def test_batching_calls_with_request_ids_requires_a_feature_flag(
     node: Node, monkeypatch: pytest.MonkeyPatch, is_enabled: bool, sizes: list[int]
 ) -> None:
     monkeypatch.setattr(node._replica.applier._gate, "is_enabled", lambda _: is_enabled)
@@ -111,7 +111,7 @@ def test_timeout_of_a_duplicate_request_does_not_fail_the_original(node: Node) -
     assert (outcomes(first), outcomes(second), operation_sizes(node)) == ([1, 2], [2, 3], [2, 1])
 
 
-def test_timed_out_batch_is_not_reapplied_after_its_results_are_evicted(node: Node) -> None:
+def test_late_retry_of_a_timed_out_batch_is_not_applied_twice(node: Node) -> None:
     node._replica.applier._ring._capacity = 4
     set_health(node, "full")
     assert outcomes(submit_batch(node, ["x", "x"], [A, B], deadline=0.05)) == [OutcomeUnknown] * 2

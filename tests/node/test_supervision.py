@@ -96,7 +96,7 @@ def open_with_all_parts(folder: Path, ports: list[int], running: ExitStack) -> r
 
 
 @pytest.mark.slow
-def test_every_background_thread_reports_an_exception_and_recovers(
+def test_background_threads_recover_from_exceptions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     ports = free_ports(4)

@@ -132,7 +132,7 @@ def test_peer_latency_is_readable_while_the_node_is_stalled(cluster: Cluster) ->
 
 
 @pytest.mark.parametrize("cause", ["pause", "earlier release"])
-def test_brief_delay_or_older_peer_does_not_trigger_small_chunks(
+def test_chunk_size_is_not_reduced_for_latency_spikes_or_older_peers(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, cause: str
 ) -> None:
     leader, follower = leader_and_follower(cluster)

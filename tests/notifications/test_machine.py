@@ -44,7 +44,7 @@ def cluster() -> NotificationsHost:
     return NotificationsHost()
 
 
-def test_inspect_accepts_valid_rows_and_rejects_corrupt_ones(cluster: NotificationsHost) -> None:
+def test_row_validation_detects_corrupt_notification_data(cluster: NotificationsHost) -> None:
     machine = NotificationsMachine()
     assert all(isinstance(machine, kind) for kind in (StateMachine, Inspectable))
     cluster.publish(key="disk", payload={"free": 5, "of": [1, 2.5, None, b"x"]})
@@ -57,7 +57,7 @@ def test_inspect_accepts_valid_rows_and_rejects_corrupt_ones(cluster: Notificati
                 machine.inspect(table, b"\xff" + key, value + b"x")
 
 
-def test_unacknowledged_notification_is_deduplicated_by_key(cluster: NotificationsHost) -> None:
+def test_duplicate_notifications_are_merged_until_acknowledged(cluster: NotificationsHost) -> None:
     assert cluster.publish("disk full", "disk") == [1, True]
     assert cluster.publish("disk still full", "disk") == [1, False]
     assert cluster.publish("other", "other") == [2, True]

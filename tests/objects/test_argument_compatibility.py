@@ -60,7 +60,7 @@ def fitted(running, calling, value, **options):
         (float, float | int, 3, 3),
     ],
 )
-def test_compatible_value_is_encoded_without_metadata(running, calling, value, plain):
+def test_backward_compatible_argument_is_encoded_as_a_plain_value(running, calling, value, plain):
     assert fitted(running, calling, value) == plain
 
 
@@ -81,6 +81,6 @@ def test_lossy_conversion_between_versions_is_rejected(running, calling, value, 
         fitted(running, calling, value)
 
 
-def test_default_value_is_rejected_if_an_upgrade_would_change_it():
+def test_lossy_conversion_of_an_argument_to_an_older_schema_is_rejected():
     with pytest.raises(Misfit, match="priority would be dropped"):
         fitted(Job, Urgent, Urgent("a"), upgrade={1: to_urgent})

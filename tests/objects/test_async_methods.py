@@ -75,7 +75,7 @@ def test_async_dict_methods_read_write_and_iterate():
     assert len(users) == 0
 
 
-def test_async_counter_and_queue_methods_read_and_write():
+def test_counter_and_queue_can_be_used_from_asyncio():
     visits, _ = handle(Visits)
     jobs, _ = handle(Jobs)
 
@@ -88,7 +88,7 @@ def test_async_counter_and_queue_methods_read_and_write():
     asyncio.run(work())
 
 
-def test_unknown_async_method_error_suggests_the_correct_name():
+def test_error_for_a_missing_async_method_suggests_a_fix():
     users, _ = handle(Users)
     jobs, _ = handle(Jobs)
     for method in (users.get, users.table.get, jobs.get):

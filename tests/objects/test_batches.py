@@ -146,7 +146,7 @@ def test_calls_in_a_batch_can_use_different_parameters():
     assert len(set(batch_of(bank.draw, [()] * 5).call())) == 5
 
 
-def test_add_rejects_a_bad_argument_and_keeps_the_other_calls():
+def test_batch_remains_usable_after_rejecting_an_invalid_call():
     bank, _ = handle(Bank)
     batch = batch_of(bank.book, [("anna", 1)])
     with pytest.raises(Rejected, match=r"bank\.book: amount: str where int is expected"):
@@ -245,7 +245,7 @@ def test_interrupted_batch_resumes_where_it_stopped(monkeypatch, send, number, e
     assert visits.get() == 2_100
 
 
-def test_retried_batch_returns_earlier_outcomes_and_applies_the_rest(monkeypatch):
+def test_retrying_a_partly_applied_batch_applies_each_call_once(monkeypatch):
     bank, host = handle(Bank)
     calls = [("anna", -1)] * 700 + [("anna", 1)] * 700
     request = os.urandom(16)
@@ -335,7 +335,7 @@ def test_resending_an_interrupted_batch_applies_each_call_once():
 
 
 @pytest.mark.slow
-def test_oversized_and_failing_calls_behave_the_same_batched_or_alone():
+def test_batched_calls_return_the_same_errors_as_individual_calls():
     most = limits.RESULT_BYTES
     calls = [(1,), (most,), (most + 1,), (-1,), (2,), (-2,), *[(6_000,)] * 5, (3, bytes(200_000)), (4, bytes(300_000))]
     calls += [(5, bytes(3_000_000)), *[(6, bytes(50_000))] * 8]
@@ -401,7 +401,7 @@ class Users2(Dict[str, User2], name="users", version=2):
 
 
 @pytest.mark.slow
-def test_batch_during_a_migration_rejects_only_calls_that_would_lose_data():
+def test_batched_call_that_would_lose_data_is_rejected_during_a_migration():
     calls = [("a", User2("a")), ("b", User2("b", blocked=True)), ("c", User2("c"))]
     with Cluster(3, Users) as cluster:
         cluster.stop(0)

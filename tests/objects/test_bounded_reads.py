@@ -71,7 +71,7 @@ def before_pinned_read(monkeypatch, action):
 
 
 @pytest.mark.parametrize("renewed", [0, ROWS // 3, ROWS])
-def test_len_scans_a_bounded_number_of_expired_rows_on_the_tick_thread(host, tick_rows, renewed):
+def test_len_does_bounded_work_on_the_raft_thread_when_rows_expire(host, tick_rows, renewed):
     host.write("table", range(renewed), 0, ttl=100)
     host.advance(10)
     assert len(host.handle) == renewed
@@ -80,9 +80,7 @@ def test_len_scans_a_bounded_number_of_expired_rows_on_the_tick_thread(host, tic
 
 @pytest.mark.parametrize("is_in_runs", [False, True])
 @pytest.mark.parametrize("reverse", [False, True])
-def test_iteration_scans_a_bounded_number_of_deleted_rows_on_the_tick_thread(
-    host, tick_rows, monkeypatch, is_in_runs, reverse
-):
+def test_iterating_over_deleted_rows_does_not_stall_the_raft_thread(host, tick_rows, monkeypatch, is_in_runs, reverse):
     monkeypatch.setattr(runs, "is_scattered", lambda *_: True)
     host.write("table", set(range(ROWS)) - {500, 501})
     if is_in_runs:
@@ -93,7 +91,7 @@ def test_iteration_scans_a_bounded_number_of_deleted_rows_on_the_tick_thread(
 
 @pytest.mark.parametrize("due", [0, 1, 4, 300, 500, 999, ROWS])
 @pytest.mark.parametrize(("table", "read"), [("_taken", "count_ready"), ("_Queue__deaths", "count_dead")])
-def test_queue_counts_scan_a_bounded_number_of_rows_on_the_tick_thread(tmp_path, tick_rows, table, read, due):
+def test_counting_queue_items_reads_few_rows_on_the_raft_thread(tmp_path, tick_rows, table, read, due):
     with closing(StoredObjectHost(Jobs, tmp_path)) as host:
         host.write(table, [(host.now / 1000 + 1 + number, number) for number in range(ROWS)], None)
         host.checkpoint()

@@ -26,21 +26,21 @@ def enabled(*announcements):
     return Catalog.read(tables).enabled[1]
 
 
-def test_stale_member_list_does_not_enable_an_unsupported_command():
+def test_unsupported_command_stays_disabled_even_with_a_stale_member_list():
     assert enabled(("a", OLD, "a", 1), ("b", OLD, "ab", 2), ("a", NEW, "a", 1)) == OLD
 
 
-def test_removing_the_last_outdated_host_enables_a_new_command():
+def test_new_command_is_enabled_once_the_last_outdated_host_is_removed():
     before = ("a", OLD, "a", 1), ("b", OLD, "ab", 2), ("a", NEW, "ab", 2)
     assert enabled(*before, ("a", NEW, "a", 3), ("b", OLD, "ab", 2)) == NEW
 
 
-def test_new_commands_stay_disabled_if_members_disagree_on_a_signature():
+def test_new_commands_stay_disabled_if_method_signatures_differ_between_members():
     wrong = {**NEW, "take": "() -> str"}
     assert enabled(("a", OLD, "a", 1), ("b", NEW, "ab", 2), ("a", wrong, "ab", 2)) == OLD
 
 
-def test_adding_a_row_upgrade_requires_a_version_bump():
+def test_adding_a_row_migration_requires_a_version_bump():
     def doubled(old: int) -> int:
         return 2 * old
 

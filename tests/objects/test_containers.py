@@ -72,7 +72,7 @@ def test_removing_a_missing_item_raises_key_error():
     assert list(blocked) == ["b"]
 
 
-def test_set_update_remove_and_pop_have_async_variants():
+def test_set_can_be_modified_through_async_methods():
     blocked, _ = handle(Blocked)
 
     async def work():
@@ -105,7 +105,7 @@ class MixinLast(Set[str], OwnNames[bytes], name="own"): ...
 
 
 @pytest.mark.parametrize("kind", [MixinFirst, MixinLast])
-def test_user_defined_attributes_override_newly_added_set_methods(kind):
+def test_set_subclass_can_override_built_in_methods(kind):
     own, _ = handle(kind)
     own.add("a")
     assert own.pop(b"1") == b"1"
@@ -116,7 +116,7 @@ def test_user_defined_attributes_override_newly_added_set_methods(kind):
     assert kind._definition.signatures["pop"] == "(note: bytes) -> bytes"
 
 
-def test_user_defined_read_can_override_a_newly_added_command():
+def test_subclass_can_override_a_built_in_command_with_a_read_method():
     class Own(Counter, name="own"):
         @read
         def set(self) -> list[str]:
@@ -167,7 +167,7 @@ def test_nan_expiry_inside_a_command_is_rejected(name):
     assert sizes["a"] == 1
 
 
-def test_negative_ttl_from_a_release_0_2_worker_is_still_applied():
+def test_negative_ttl_from_an_older_client_is_accepted():
     blocked, host = handle(Blocked)
     assert host.propose("blocked", ["add", {"item": "a", "ttl": -5.0}]) is True
     assert "a" not in blocked

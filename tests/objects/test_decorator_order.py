@@ -26,7 +26,7 @@ def traced_twice(function):
 
 @pytest.mark.parametrize("marker", [command, read])
 @pytest.mark.parametrize("decorator", [traced, traced_without_wraps, traced_twice])
-def test_decorator_applied_above_the_command_or_read_decorator_is_reported(decorator, marker, caplog):
+def test_wrong_decorator_order_is_reported(decorator, marker, caplog):
     advice = rf"Mine\.hidden is not a {marker.__name__}.*below @{marker.__name__}"
 
     class Mine(Replicated, name="mine"):

@@ -126,7 +126,7 @@ def test_blocking_call_inside_a_command_or_read_is_rejected(cluster, way, host):
     assert SURROUNDINGS["lease"].held
 
 
-def test_error_stored_for_a_blocking_command_is_unchanged_from_earlier_releases(cluster):
+def test_error_for_blocking_inside_a_command_is_stable_across_releases(cluster):
     text = "a callback on the tick thread must not wait"
     for way, remedy in (("command", "use submit"), ("read", "read locally")):
         request = os.urandom(16)
@@ -137,7 +137,7 @@ def test_error_stored_for_a_blocking_command_is_unchanged_from_earlier_releases(
             assert stored == [[REJECTED, "rejected", text, "thread", remedy]]
 
 
-def test_caller_receives_the_exception_message_from_its_own_node(cluster):
+def test_failed_command_reports_the_local_exception_message(cluster):
     request = os.urandom(16)
     for node in cluster:
         thread = node.query("defects", lambda tables, time: threading.get_ident())

@@ -162,7 +162,7 @@ PLAIN = st.recursive(
 
 @pytest.mark.slow
 @given(PLAIN)
-def test_decoding_arbitrary_values_succeeds_or_raises_mismatch(value):
+def test_decoding_arbitrary_values_raises_no_unexpected_errors(value):
     for annotation, _ in VALUES:
         encoding = encoding_of(annotation, Scope())
         try:

@@ -32,19 +32,19 @@ class Forms(Replicated, name="forms"):
 
 
 @pytest.mark.parametrize("annotation", TYPES, ids=str)
-def test_decoding_is_a_no_op_for_fast_path_scalars(annotation):
+def test_skipping_decoding_does_not_change_scalar_values(annotation):
     encoding = encoding_of(annotation, Scope())
     skipped = [each for each in SCALARS if type(each) in encoding.scalars]
     assert skipped
     assert [repr(encoding.decode(each)) for each in skipped] == [repr(each) for each in skipped]
 
 
-def test_arguments_of_another_scalar_type_are_still_converted():
+def test_scalar_arguments_are_converted_to_their_declared_types():
     _, host = handle(Forms)
     assert host.propose("forms", ["weigh", {"item": "a", "weight": 2, "count": True}]) == "a 2.0 1"
 
 
-def test_repeated_call_is_encoded_and_validated_like_the_first():
+def test_argument_encoding_is_consistent_across_repeated_calls():
     signature = Forms._definition.methods["weigh"]
     for _ in range(2):
         for given in ({"count": 2, "weight": 1.0}, {"weight": 1.0, "count": 2}):
@@ -54,7 +54,7 @@ def test_repeated_call_is_encoded_and_validated_like_the_first():
                 signature.encode(arguments, named)
 
 
-def test_result_size_equals_the_packed_size():
+def test_computed_result_size_equals_the_serialized_size():
     numbers = [sign * 2**bits + step for bits in range(63) for step in (-1, 0, 1) for sign in (1, -1)]
     for value in [*numbers, *(each for each in SCALARS if type(each) is not bytes)]:
         assert result_size(value) == len(pack([[DONE, value]]))

@@ -30,7 +30,7 @@ def test_named_objects_of_the_same_class_do_not_share_rows():
     assert OtherHashes.schema == 3
 
 
-def test_named_helper_is_equivalent_to_subclassing():
+def test_class_created_by_named_behaves_like_a_declared_subclass():
     class Sizes(Dict[str, int], name="sizes"): ...
 
     kind = named(Dict[str, int], "sizes")
@@ -44,13 +44,13 @@ def test_named_helper_is_equivalent_to_subclassing():
     ("kind", "name", "text"),
     [(dict[str, int], "a", "kind="), ("a", Counter, "kind="), (Counter, "A b", "name="), (Counter, None, "name=")],
 )
-def test_named_rejects_an_invalid_class_or_name(kind, name, text):
+def test_naming_an_object_rejects_invalid_arguments(kind, name, text):
     with pytest.raises(Rejected, match=text):
         named(kind, name)
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
-def test_replay_detects_nondeterminism_in_a_named_class():
+def test_replay_detects_nondeterminism_in_a_class_with_a_custom_name():
     with pytest.raises(ReplicasDiffer, match=r"OtherHashes\.store"), Cluster(1, OtherHashes) as cluster:
         OtherHashes(cluster[0]).store("ab", is_faulty=True)

@@ -65,7 +65,7 @@ def test_caught_error_rolls_back_only_the_inner_calls():
 
 
 @pytest.mark.parametrize("frames", [0, 1, 2, 3, 101])
-def test_result_after_a_caught_recursion_error_is_independent_of_stack_depth(frames):
+def test_command_that_catches_a_recursion_error_is_deterministic(frames):
     tree, _ = handle(Tree)
     assert with_deeper_stack(frames, lambda: tree.recurse_and_catch(0)) == 1
     assert list(tree.rows) == [0, 1]

@@ -119,7 +119,7 @@ def test_idle_cluster_removes_expired_rows(cluster):
     assert cluster[2].query("stock", lambda tables, _: tables.scan("expiry")) == []
 
 
-def test_errors_keep_their_type_and_roll_back_the_command(host, item):
+def test_command_that_raises_is_rolled_back(host, item):
     with pytest.raises(Empty) as caught:
         stock(host).add(item, -1)
     assert (caught.value.subject, caught.value.remedy) == (item, "order more")
@@ -147,7 +147,7 @@ def test_concurrent_async_commands_are_each_applied_once(host, item):
     assert asyncio.run(run()) == ([*range(1, 301)], [*range(1, 301)], 300, 300)
 
 
-def test_extra_reads_in_a_retried_request_do_not_cause_duplicate_writes(cluster, item):
+def test_retry_is_deduplicated_even_if_it_makes_extra_reads(cluster, item):
     request = os.urandom(16)
     for reads, host in enumerate([cluster.worker(1), cluster.worker(1), cluster.worker(2), cluster[0]]):
         with once(request):
@@ -191,7 +191,7 @@ def test_worker_commands_and_watches_survive_a_node_restart(cluster, item):
     assert [each.number - first.number for each in seen] == [*range(len(seen))]
 
 
-def test_on_leader_reports_leader_changes_until_closed(cluster, host):
+def test_callback_is_notified_of_leader_changes(cluster, host):
     def fail(name):
         failed.put(name)
         raise ValueError(name)

@@ -84,7 +84,7 @@ def test_item_is_dead_lettered_when_its_last_attempt_times_out():
     assert list(jobs.dead_letters()) == [DeadLetter("scan", 1, 2, "not acknowledged in time", jobs.now)]
 
 
-def test_late_consumer_can_acknowledge_but_not_revive_a_dead_letter():
+def test_dead_lettered_job_can_be_acknowledged_but_not_postponed():
     jobs, host = handle(Jobs)
     jobs.schedule("scan", max_attempts=1)
     jobs.take(lifetime=1)
@@ -95,7 +95,7 @@ def test_late_consumer_can_acknowledge_but_not_revive_a_dead_letter():
     assert jobs.count_dead() == 0
 
 
-def test_only_the_current_consumer_can_fail_an_item_and_only_once():
+def test_stale_or_duplicate_failure_reports_are_ignored():
     jobs, _ = handle(Jobs)
     jobs.put("scan")
     assert not jobs.fail(1, 0)
@@ -109,7 +109,7 @@ def test_only_the_current_consumer_can_fail_an_item_and_only_once():
     assert not jobs.is_ready()
 
 
-def test_retrying_a_dead_letter_resets_its_attempt_budget():
+def test_requeued_dead_letter_gets_the_full_number_of_attempts():
     jobs, _ = handle(Jobs)
     jobs.schedule("scan", max_attempts=2)
     assert [jobs.take(lifetime=0) for _ in range(3)] == [Delivery("scan", 1, 1), Delivery("scan", 1, 2), None]
@@ -166,7 +166,7 @@ def test_size_limit_counts_delayed_items_but_not_dead_letters(add):
 
 
 @pytest.mark.parametrize("clear", [Jobs.clear, lambda jobs: asyncio.run(jobs.aclear())], ids=["clear", "aclear"])
-def test_clear_removes_items_in_every_state_and_does_not_reuse_ids(clear):
+def test_clear_empties_the_queue_without_resetting_ids(clear):
     jobs, host = handle(Jobs)
     add_dead_letter(jobs)
     jobs.schedule("later", delay=60, max_attempts=3)
@@ -249,7 +249,7 @@ OWN_MEMBERS = {
 
 @pytest.mark.parametrize("is_in_mixin", [False, True], ids=["in the class", "in a later mixin"])
 @pytest.mark.parametrize("kind", OWN_MEMBERS)
-def test_subclass_attributes_override_newly_added_queue_methods(kind, is_in_mixin):
+def test_new_queue_methods_do_not_shadow_subclass_attributes(kind, is_in_mixin):
     make, is_own = OWN_MEMBERS[kind]
     members = {name: make() for name in NEW_NAMES}
     mixin = type("Mixin", (), members if is_in_mixin else {})

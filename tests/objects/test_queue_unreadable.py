@@ -47,7 +47,7 @@ class Validating(Queue[Validated], name="validating"): ...
 
 
 @pytest.mark.parametrize("get", GETS.values(), ids=GETS)
-def test_unreadable_item_is_skipped_until_the_program_is_fixed(get, monkeypatch, caplog, raft_cluster):
+def test_undecodable_item_is_skipped_and_retried_later(get, monkeypatch, caplog, raft_cluster):
     cluster = raft_cluster(1, Validating, mail=False, replay=False)  # The replay would lack the replaced method.
     jobs = Validating(cluster[0])
     jobs.put(Validated("bad"))
@@ -61,7 +61,7 @@ def test_unreadable_item_is_skipped_until_the_program_is_fixed(get, monkeypatch,
     assert get(jobs) == Delivery(Validated("bad"), 1, 2)
 
 
-def test_get_still_raises_errors_unrelated_to_decoding():
+def test_get_does_not_swallow_invalid_argument_errors():
     jobs, _ = handle(Jobs)
     jobs.put(Job("good"))
     with pytest.raises(Rejected, match="lifetime=-1"):
@@ -106,7 +106,7 @@ class TaggedJobs(Queue[TaggedJob], name="jobs", version=2): ...
 
 
 @pytest.mark.slow
-def test_old_and_new_consumers_read_items_after_a_defaulted_field_is_added():
+def test_adding_an_optional_item_field_does_not_break_consumers():
     with Cluster(1, Jobs, mail=False) as cluster:
         Jobs(cluster[0]).put(Job("old"))
         assert TaggedJobs(cluster.worker(0)).get(wait=0, lifetime=0).item == TaggedJob("old")

@@ -199,7 +199,7 @@ def pop_in_batch(rows):
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.slow
-def test_calls_between_versions_never_corrupt_values(seed):
+def test_values_stay_intact_during_a_rolling_upgrade(seed):
     print(f"SEED={seed}")
     random = Random(seed)
     objects = [VersionedContainers(f"pair{number}", random, is_converted=number % 2 == 0) for number in range(4)]

@@ -50,7 +50,7 @@ class Jobs(Queue[str], name="jobs"):
 class Recipients(RateLimit, name="recipients"): ...
 
 
-def test_dict_supports_mapping_operations_compare_and_set_and_ttl():
+def test_replicated_dict_supports_basic_operations():
     (users, host), anna, ben = handle(Users), ("a", 1), ("b", 1)
     users[anna] = User("anna")
     assert users.setdefault(anna, User("other")) == User("anna")
@@ -122,7 +122,7 @@ def test_unacknowledged_item_is_redelivered():
 @pytest.mark.timeout(20)
 @pytest.mark.parametrize("wait", [None, math.inf, math.nan])
 @pytest.mark.parametrize("method", ["claim", "peek"])
-def test_unbounded_queue_wait_inside_a_command_or_read_is_rejected(method, wait):
+def test_blocking_on_a_queue_inside_a_replicated_method_is_rejected(method, wait):
     jobs, _ = handle(Jobs)
     with pytest.raises(Rejected, match="cannot wait for an item of jobs") as caught:
         getattr(jobs, method)(wait)
@@ -139,7 +139,7 @@ def test_queue_get_inside_a_command_returns_without_waiting():
     assert jobs.peek(wait=3600) is None
 
 
-def test_put_rejects_an_item_too_large_to_deliver():
+def test_queue_rejects_an_oversized_item():
     jobs, host = handle(Jobs)
     with pytest.raises(Rejected, match="15000 bytes"):
         jobs.put("x" * 15_000)
@@ -148,7 +148,7 @@ def test_put_rejects_an_item_too_large_to_deliver():
 
 
 @given(st.lists(st.tuples(st.integers(0, 40_000), st.integers(0, 6)), max_size=30))
-def test_rate_limit_is_never_exceeded_and_is_accurate_to_one_second(steps):
+def test_rate_limiter_rejects_requests_only_when_they_exceed_the_limit(steps):
     (recipients, host), taken = handle(Recipients), []
 
     def within(milliseconds):
@@ -168,7 +168,7 @@ def test_rate_limit_is_never_exceeded_and_is_accurate_to_one_second(steps):
     assert host.stored("recipients", "rows") == []
 
 
-def test_rate_limit_rejects_a_negative_count_and_can_be_reset():
+def test_rate_limiter_rejects_a_negative_count():
     recipients, _ = handle(Recipients)
     recipients.take("anna", limit=1, seconds=60)
     with pytest.raises(Rejected, match="a count of -1"):

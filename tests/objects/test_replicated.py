@@ -77,7 +77,7 @@ def test_replicated_class_implements_the_state_machine_protocol():
     assert (Bank().name, Bank().schema) == ("bank", 1)
 
 
-def test_command_is_atomic_and_its_error_keeps_its_type():
+def test_command_that_raises_is_rolled_back():
     bank, _ = handle(Bank)
     bank.add("anna", 5)
     assert bank.transfer("anna", target="ben", amount=2) == (3, 2)
@@ -205,7 +205,7 @@ def test_malformed_command_is_rejected(command):
         ObjectHost(Bank).propose("bank", command)
 
 
-def test_wrong_result_type_error_identifies_the_command():
+def test_return_type_error_includes_the_command_name():
     with pytest.raises(TypeError, match=r"the result of bank\.wrong_result: str where int"):
         handle(Bank)[0].wrong_result()
 
@@ -287,7 +287,7 @@ def test_page_of_large_rows_fits_in_one_frame():
         rows.put([1], size=limits.OBJECT_ROW_BYTES)
 
 
-def test_expired_row_is_hidden_immediately_and_deleted_by_the_sweep():
+def test_expired_rows_are_hidden_before_they_are_deleted():
     rows, host = handle(Rows)
     rows.put(list(range(1500)), ttl=60)
     rows.put([0])
@@ -305,7 +305,7 @@ STEPS = st.tuples(st.sampled_from(["put", "delete", "advance", "sweep"]), st.int
 
 @pytest.mark.slow
 @given(st.lists(STEPS, max_size=30))
-def test_table_matches_a_dict_model_with_expiry(steps):
+def test_table_behaves_like_a_dict_with_expiring_keys(steps):
     (rows, host), model = handle(Rows), {}
     for step, key, seconds in steps:
         if step == "put":
@@ -344,7 +344,7 @@ def test_watch_yields_each_change_once_and_can_be_resumed():
         bank.balances.watch(since=4)
 
 
-def test_lagging_watch_raises_fell_behind(monkeypatch):
+def test_watch_raises_an_error_when_it_falls_too_far_behind(monkeypatch):
     monkeypatch.setattr(objects_rows, "OBJECT_CHANGES", 5)
     rows, host = handle(Rows)
     changes = rows.rows.watch()
@@ -355,7 +355,7 @@ def test_lagging_watch_raises_fell_behind(monkeypatch):
     assert len(host.stored("rows", "changes")) == 5
 
 
-def test_table_declaration_tolerates_annotations_that_mutate_the_class():
+def test_table_can_be_declared_with_lazily_evaluated_annotations():
     """Python 3.14 evaluates annotations at their first use, and caches them in the class. `cached` does so anywhere."""
 
     def cached(annotation):

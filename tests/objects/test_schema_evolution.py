@@ -169,7 +169,7 @@ def test_key_types_can_only_be_widened():
             migrate(version(1, int, key=old), version(2, int, key=new))
 
 
-def test_key_enum_can_gain_members_but_not_change_their_encoding():
+def test_enum_used_as_a_key_can_be_extended_but_not_renumbered():
     old = version(1, int, key=tuple[enum.IntEnum("Level", {"LOW": 1, "HIGH": 2}), bytes])
     migrate(old, version(2, int, key=tuple[enum.IntEnum("Level", {"LOW": 1, "HIGH": 2, "NONE": 0}), bytes]))
     renumbered = enum.IntEnum("Level", {"LOW": 2, "HIGH": 1})
@@ -251,7 +251,7 @@ def a_list():
         lambda: hash("a"),
     ],
 )
-def test_new_field_with_a_nondeterministic_default_requires_an_upgrade_function(factory):
+def test_migration_rejects_a_new_field_with_a_nondeterministic_default(factory):
     def convert(old: list[Row]): ...
 
     new = list[record(("quota", int, 100), ("id", Any, field(default_factory=factory)))]
@@ -272,7 +272,7 @@ def test_new_field_with_a_constant_default_needs_no_upgrade_function(factory):
     assert new(reopened(host, old, new)).rows["k"].more == factory()
 
 
-def test_version_3_must_be_able_to_read_remaining_version_1_rows():
+def test_schema_that_cannot_read_existing_rows_is_rejected():
     def to_noted(quota: int) -> Noted:
         return Noted(quota)
 
@@ -287,7 +287,7 @@ def test_version_3_must_be_able_to_read_remaining_version_1_rows():
     assert version(4, Row)(reopened(host, version(4, Row))).rows["k"] == Row(6)
 
 
-def test_dropped_field_need_not_be_declared_after_the_migration():
+def test_rows_stay_readable_after_a_finished_migration_is_removed():
     old = version(1, Noted)
     host = ObjectHost(old)
     old(host).put("k", Noted(5, "lost"))

@@ -74,7 +74,7 @@ def upgrade(cluster, number):
     cluster.start(number, Migration(old=Users(), new=Users2()))
 
 
-def test_new_field_value_is_not_silently_lost_during_a_rolling_migration():
+def test_writing_a_new_field_is_rejected_during_a_rolling_upgrade():
     blocked = User2("Anna", blocked=True)
     with Cluster(3, Users, mail=False, replay=False) as cluster:
         upgrade(cluster, 0)
@@ -127,7 +127,7 @@ def test_command_missing_on_one_node_is_rejected_without_crashing_that_node():
         assert [len(Less(node, deadline=PATIENT).rows) for node in cluster] == [0, 0, 0]
 
 
-def test_queued_command_is_rejected_if_peers_do_not_support_it():
+def test_command_submitted_without_a_quorum_is_rejected_if_peers_do_not_support_it():
     with stopped_cluster() as cluster:
         cluster.start(0, More)
         with pytest.raises(Unavailable):

@@ -205,7 +205,7 @@ def test_iteration_results_are_independent_of_page_size_and_garbage_collection(m
         assert on_table(Members(), seed, 37, keeps_abandoned=True) == on_model(seed, 37), f"seed {seed}"
 
 
-def test_model_comparison_detects_the_release_0_7_iteration_bug():
+def test_randomized_check_detects_a_known_iteration_bug():
     assert any(
         on_table(Members(is_upgraded=False), seed, 37, has_dict_methods=False)
         != on_model(seed, 37, has_dict_methods=False)
@@ -256,7 +256,7 @@ def test_snapshot_iteration_is_enabled_as_soon_as_the_last_member_upgrades():
     assert members.run(carry_over, apply) == CARRIED
 
 
-def test_follower_adopts_the_new_iteration_behavior_from_a_raft_snapshot():
+def test_follower_iterates_like_the_leader_after_installing_a_snapshot():
     leader = Members()
     follower = Members(is_upgraded=False)
     assert follower.run(carry_over) == CARRIED_IN_0_7
@@ -280,7 +280,7 @@ def test_pop_without_a_default_raises_for_a_missing_key():
         members.run(lambda owner: owner.cells.pop("a"))
 
 
-def test_setdefault_keeps_the_existing_ttl_and_update_replaces_it():
+def test_setdefault_preserves_the_ttl_unlike_update():
     def work(owner):
         owner.cells.setdefault("a", 1, ttl=10)
         owner.cells.setdefault("a", 2, ttl=20)

@@ -81,7 +81,7 @@ def test_str_enum_commands_fail_while_any_member_runs_release_0_2():
 
 
 @pytest.mark.parametrize("base", [enum.Enum, enum.IntEnum, enum.Flag])
-def test_other_enum_types_do_not_require_the_str_enum_feature(base):
+def test_non_string_enums_need_no_feature_flag(base):
     kind = base("Kind", ["A", "B"])
 
     class Kinds(Dict[str, kind], name="kinds"): ...

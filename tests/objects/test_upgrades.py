@@ -119,7 +119,7 @@ def test_new_command_is_enabled_only_after_all_hosts_upgrade():
             assert not WithReset(cluster.start(2, WithReset), deadline=PATIENT).reset("anna")
 
 
-def test_joining_host_must_support_all_enabled_commands(tmp_path):
+def test_new_member_fails_to_start_if_it_lacks_an_enabled_command(tmp_path):
     class Latest(WithReset, name="limits"):
         @command
         def users(self) -> int:
@@ -139,7 +139,7 @@ def test_joining_host_must_support_all_enabled_commands(tmp_path):
         assert Latest(node, deadline=PATIENT).users() == 1
 
 
-def test_rolling_migrations_change_add_and_remove_objects():
+def test_replicated_objects_are_migrated_during_a_rolling_upgrade():
     migrations = Migration(old=Limits(), new=Limits2()), Migration(new=Notes())
     with Cluster(3, Limits) as cluster, background_calls(Limits2(cluster.worker(1), deadline=PATIENT), "ben"):
         node = restart(cluster, 0, *migrations)

@@ -95,7 +95,7 @@ def batch_of(method, *arguments):
     return batch
 
 
-def test_in_flight_command_is_rejected_only_if_the_new_version_would_misread_it(cluster):
+def test_upgrade_rejects_only_incompatible_in_flight_commands(cluster):
     node = cluster[0]
     sizes = Sizes(node)
     sizes.update({"kept": 5, "deleted": 5})
@@ -157,7 +157,7 @@ def test_retry_never_returns_a_result_from_another_class_version(cluster):
             batch_of(Sizes2(host).setdefault, "batch", 5).call()
 
 
-def test_full_batch_of_commands_is_applied_in_order(cluster):
+def test_largest_allowed_batch_is_applied_in_order(cluster):
     jobs = Jobs(cluster[0])
     jobs.put(0)
     count = limits.OPERATION_COMMANDS
@@ -169,7 +169,7 @@ def test_full_batch_of_commands_is_applied_in_order(cluster):
             cluster[0].propose("jobs", [".pin", places])
 
 
-def test_version_pinning_stays_off_when_no_class_is_replaced():
+def test_adding_a_state_machine_does_not_enable_version_pinning():
     with Cluster(1, Sizes2, Migration(new=Visits()), mail=False, replay=False) as cluster:
         Sizes2(cluster[0]).set("a", 1)
         assert PINS_FEATURE not in [feature.name for feature in cluster[0].members.features()]

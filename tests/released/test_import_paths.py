@@ -95,14 +95,14 @@ def test_limit_constants_from_release_0_2_keep_their_import_path() -> None:
     run(LIMITS)
 
 
-def test_returned_types_keep_their_released_paths_and_fields() -> None:
+def test_public_return_types_stay_backward_compatible() -> None:
     for path, fields in TYPE_PATHS.items():
         module, _, name = path.rpartition(".")
         kind = getattr(importlib.import_module(module), name)
         assert set(fields) <= set(public_members(kind)), path
 
 
-def test_legacy_module_path_works_as_the_first_import_from_its_package() -> None:
+def test_legacy_module_paths_are_importable_in_a_fresh_interpreter() -> None:
     run("\n".join(f"import {former}" for names in FORMER_WITHIN.values() for former in names))
 
 

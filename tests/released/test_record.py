@@ -22,7 +22,7 @@ def made(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_release_without_fixtures_falls_back_to_an_earlier_release() -> None:
+def test_fixture_lookup_falls_back_to_an_earlier_release() -> None:
     assert file_in_force("0.5.2", INVENTORY) == recorded_file("0.5.0", INVENTORY)
     assert file_in_force("0.4.0", INVENTORY) == recorded_file("0.4.0", INVENTORY)
 
@@ -32,17 +32,17 @@ def test_every_feature_release_has_recorded_data_archives(name: str) -> None:
     assert {release for release in SINCE_0_2 if release.endswith(".0")} <= set(having(name))
 
 
-def test_patch_release_with_unchanged_files_is_not_a_new_format(made: Path) -> None:
+def test_unchanged_patch_release_is_not_reported_as_a_format_change(made: Path) -> None:
     assert not has_new_format("0.5.1", made)
     assert has_new_format("0.6.0", made)
 
 
-def test_changed_inventory_counts_as_a_new_format(made: Path) -> None:
+def test_changing_the_inventory_file_is_detected_as_a_format_change(made: Path) -> None:
     (made / INVENTORY).touch()
     assert has_new_format("0.5.1", made)
 
 
-def test_additional_file_counts_as_a_new_format(made: Path) -> None:
+def test_added_file_is_detected_as_a_format_change(made: Path) -> None:
     shutil.copy(made / "service.tar.xz", made / "production.tar.xz")
     assert has_new_format("0.5.1", made)
 

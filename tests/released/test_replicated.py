@@ -78,7 +78,7 @@ def test_replaying_logs_from_past_releases_reproduces_results_and_tables(release
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("release", "machine"), with_logs("objects.msgpack.xz"))
-def test_replaying_object_logs_from_past_releases_reproduces_results_and_tables(release: str, machine: str) -> None:
+def test_object_logs_from_past_releases_replay_identically(release: str, machine: str) -> None:
     own = [each for each in load(release, "objects.msgpack.xz") if each.machine == machine]
     assert own
     for released in own:
@@ -87,7 +87,7 @@ def test_replaying_object_logs_from_past_releases_reproduces_results_and_tables(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", having("replicated.json"))
-def test_recorded_logs_cover_success_and_rejection_of_every_released_command(release: str) -> None:
+def test_recorded_logs_cover_every_released_command(release: str) -> None:
     seen = set()
     for recording in [each for so_far in (*before(release), release) for each in load(so_far)]:
         for command, result in outcomes(recording):
@@ -99,13 +99,13 @@ def test_recorded_logs_cover_success_and_rejection_of_every_released_command(rel
 
 
 @pytest.mark.slow
-def test_every_change_to_replicated_behavior_is_declared() -> None:
+def test_state_machine_behavior_has_no_undeclared_changes() -> None:
     command = [sys.executable, "-m", "tests.released.replicated", "--compare"]
     if found := subprocess.check_output(command, cwd=checkout.ROOT, text=True):
         pytest.fail(found + GUIDE, pytrace=False)
 
 
-def test_every_feature_declaration_refers_to_an_existing_name() -> None:
+def test_feature_declarations_contain_no_unknown_names() -> None:
     assert checked(FEATURES) == sorted(ADDITIONS)
     assert all(name.startswith(ON_REQUEST) for name in ADDITIONS)
     assert sum(map(len, ADDITIONS.values())) == len(FEATURE_OF), "an addition has one feature"
@@ -139,9 +139,7 @@ def test_compatibility_check_suggests_a_fix_for_each_kind_of_change() -> None:
         ({}, True),
     ],
 )
-def test_compatibility_check_allows_moving_a_constant_but_not_changing_or_removing_it(
-    constants: dict[str, str], is_reported: bool
-) -> None:
+def test_compatibility_check_detects_changed_or_removed_constants(constants: dict[str, str], is_reported: bool) -> None:
     found = list(differences(Inventory({}, {"limits.SWEEP": "1"}, []), Inventory({}, constants, [])))
     assert len(found) == is_reported
 
@@ -154,7 +152,7 @@ def test_compatibility_check_allows_moving_a_constant_but_not_changing_or_removi
         ("match command:\n case ['stay-quiet']:\n  new()", {1, 2}),
     ],
 )
-def test_new_code_branch_is_reported_unless_guarded_by_a_declared_feature(source: str, lines: set[int]) -> None:
+def test_new_code_path_without_a_feature_flag_is_reported(source: str, lines: set[int]) -> None:
     assert list(replicated.unreached(ast.parse(source), lines, {"quiet"})) == ["new()"]
     assert list(replicated.unreached(ast.parse(source), lines, {"stay_quiet"})) == []
 
@@ -203,7 +201,7 @@ def test_state_machine_rejects_new_functionality_until_its_feature_flag_is_enabl
 
 
 @pytest.mark.parametrize("changes", [{"text": "later"}, {"text": "%s %r"}, {"header": ""}])
-def test_free_text_settings_are_rejected_until_their_feature_is_enabled(changes: dict[str, str]) -> None:
+def test_custom_greylist_messages_are_rejected_until_the_cluster_supports_them(changes: dict[str, str]) -> None:
     change = ("greylist", ["settings", changes, "", "", None, "mx1"])
     assert last_result(change)[0] == operations.REJECTED
     report = ("cluster", ["report", "id-1", "mta/1", ["raftcluster.greylist-free-texts"]])

@@ -116,7 +116,7 @@ def test_data_directory_from_a_past_release_opens_with_all_data(
     assert raftcluster.scrub(stored / "data", machines=machines).verdict == "sound"
 
 
-def test_lab_cluster_created_by_a_past_release_accepts_a_short_greylist_delay(
+def test_short_greylist_delay_is_still_allowed_after_an_upgrade(
     stored: Path, machines: list[Counter], expected: dict[str, Any]
 ) -> None:
     with opened(stored / "data", machines) as node:
@@ -125,9 +125,7 @@ def test_lab_cluster_created_by_a_past_release_accepts_a_short_greylist_delay(
         assert {each.name for each in requested_features(node)} <= {*expected.get("features", ())}, "none is needed"
 
 
-def test_production_cluster_created_by_a_past_release_accepts_a_short_greylist_delay(
-    release: str, tmp_path: Path
-) -> None:
+def test_short_greylist_delay_can_be_set_after_an_upgrade(release: str, tmp_path: Path) -> None:
     with Node.open(unpack(release, "production.tar.xz", tmp_path) / "data", ready_seconds=SECONDS) as node:
         assert not node.greylist.settings().lab
         assert [each["deferred"] for each in node.greylist.stats()["nodes"].values()] == [1], "a check was made"

@@ -86,7 +86,7 @@ def test_message_resent_after_an_upgrade_is_not_quarantined_twice(
         assert read(running.node) == expected
 
 
-def test_shared_table_rolls_back_to_a_revision_stored_by_a_past_release(
+def test_lookup_table_can_be_rolled_back_to_a_pre_upgrade_revision(
     release: str, stored: Path, expected: dict[str, Any], postfix: SmtpServer
 ) -> None:
     first = min(revision for name, _, revision, *_ in expected["tables, log"] if name == "recipients.txt")

@@ -99,7 +99,7 @@ def numbers(version: str) -> list[int]:
 
 
 @pytest.mark.parametrize("release", since("0.1.0-later"))
-def test_every_new_call_and_argument_is_listed_in_the_release_table(release):
+def test_api_additions_are_recorded_with_their_release_version(release):
     surface = recorded(release)
     later = [each for each in RELEASES if numbers(each.release) > numbers(release)]
     remedy = f"what {release} lacks belongs in the row of a later version, in raftcluster/calls/releases.py"
@@ -114,7 +114,7 @@ def test_every_new_call_and_argument_is_listed_in_the_release_table(release):
             assert added == {name for each in later for name in each.arguments.get(call, ())}, f"{call}: {remedy}"
 
 
-def test_each_listed_release_increments_the_minor_protocol_version():
+def test_minor_protocol_versions_are_consecutive():
     for earlier, later in pairwise(RELEASES):
         assert numbers(earlier.release) < numbers(later.release) <= numbers(VERSION)
         assert later.minor == earlier.minor + 1

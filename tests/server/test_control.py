@@ -118,7 +118,7 @@ def test_node_errors_reach_the_client_unchanged(client: Client, node: LocalNode,
     assert (type(seen), str(seen), seen.subject, seen.code) == (type(error), str(error), error.subject, error.code)
 
 
-def test_rejection_keeps_its_error_code(client: Client) -> None:
+def test_client_receives_the_error_code_of_a_rejected_request(client: Client) -> None:
     client.config.set("a", 1)
     with pytest.raises(Rejected) as raised:
         client.config.set("a", 2, expect_revision=0)
@@ -153,7 +153,7 @@ def test_unexpected_exception_is_logged_and_returned_to_the_client(
 
 
 @pytest.mark.parametrize("method", ["close", "config.close", "config._reader", "__class__", "host.propose", ""])
-def test_unlisted_methods_cannot_be_called(client: Client, method: str) -> None:
+def test_methods_outside_the_control_api_are_rejected(client: Client, method: str) -> None:
     with pytest.raises(Rejected, match="no method"):
         client.call(method)
 

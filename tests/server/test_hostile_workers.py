@@ -197,7 +197,9 @@ def test_stream_sends_at_most_one_window_of_unacknowledged_items(node: LocalNode
 
 
 @pytest.mark.parametrize("how", ["cancelled", "gone"])
-def test_unread_list_stream_stops_on_cancel_or_disconnect(node: LocalNode, server: WorkerServer, how: str) -> None:
+def test_blocked_stream_ends_when_the_client_cancels_or_disconnects(
+    node: LocalNode, server: WorkerServer, how: str
+) -> None:
     for number in range(3 * limits.WORKER_WINDOW):
         node.config.set("key", number)
     with RawClient(server.path) as raw:
@@ -230,7 +232,7 @@ def test_thread_exhaustion_fails_the_call_but_keeps_the_connection(server: Worke
         assert raw.receive() == [3, protocol.VALUE, []]
 
 
-def test_calls_queue_for_the_existing_thread_when_no_more_can_be_started(server: WorkerServer) -> None:
+def test_calls_succeed_when_the_server_cannot_start_more_threads(server: WorkerServer) -> None:
     with RawClient(server.path) as raw:
         raw.send([1, "config.keys", {}, None])
         raw.receive()
@@ -239,7 +241,7 @@ def test_calls_queue_for_the_existing_thread_when_no_more_can_be_started(server:
             assert [raw.receive()[1] for _ in range(2, 50)] == [protocol.VALUE] * 48
 
 
-def test_periodic_sweep_survives_thread_exhaustion(
+def test_worker_server_recovers_from_thread_exhaustion(
     node: LocalNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("raftcluster.server.call_server.SWEEP_SECONDS", 0.01)
@@ -285,7 +287,7 @@ def test_connecting_during_server_shutdown_does_not_leak_a_socket(node: LocalNod
     gc.collect()  # A socket that was not closed warns here.
 
 
-def test_unauthorized_user_is_disconnected_without_node_details(node: LocalNode, tmp_path: Path) -> None:
+def test_unauthorized_user_is_disconnected_without_leaking_node_info(node: LocalNode, tmp_path: Path) -> None:
     with closing(WorkerServer(node, tmp_path / "few.sock", users=())) as server:
         server.start()
         raw = RawClient(server.path)
@@ -305,7 +307,7 @@ def test_maximum_size_transaction_fits_in_one_frame(server: WorkerServer) -> Non
             assert raw.receive() == [number, protocol.VALUE, number]
 
 
-def test_large_responses_require_a_hello_message(server: WorkerServer) -> None:
+def test_large_responses_are_sent_only_after_the_handshake(server: WorkerServer) -> None:
     large = "x" * limits.WORKER_FRAME_BYTES
     with RawClient(server.path) as raw:
         raw.send([2, "config.get", {"key": "a", "default": large}, None])

@@ -225,7 +225,7 @@ def test_changing_a_schema_requires_permission_for_the_affected_keys(cluster, cl
                     assert isinstance(caught.value, MissingPrivilege) == (action not in allowed(group, key))
 
 
-def test_only_config_calls_accept_config_keys(cluster):
+def test_no_unexpected_api_call_takes_a_config_key_parameter(cluster):
     """Another call with such a parameter might reach the keys, too, and then needs a place among the routes."""
     others = set()
     for name, (call, owner) in offered_calls(cluster[0]).items():
@@ -236,7 +236,7 @@ def test_only_config_calls_accept_config_keys(cluster):
     assert others <= {"notifications.publish", "lease.list", *settings}
 
 
-def test_generic_calls_cannot_access_built_in_state_machines(cluster, clients):
+def test_workers_cannot_access_internal_state_machines_directly(cluster, clients):
     """Workers drive leases themselves, and the product holds none."""
     machines = {each.name for each in GatedMachine.__subclasses__() if each.__module__.startswith("raftcluster.")}
     values = {"command": ["x"], "reads": [], "version": 1, "request": ["x"], "table": "x", "since": 0}
@@ -271,7 +271,7 @@ def test_cached_response_for_a_privileged_worker_is_not_served_to_other_users(cl
         trusted.config.delete(key)
 
 
-def test_hidden_changes_do_not_count_toward_the_config_log_limit(cluster, clients):
+def test_config_log_is_filtered_by_permission_before_it_is_truncated(cluster, clients):
     config = cluster[0].config
     revision = config.set(OWN, 1)
     for number in range(3):
@@ -279,7 +279,7 @@ def test_hidden_changes_do_not_count_toward_the_config_log_limit(cluster, client
     assert [each["revision"] for each in clients["workers"].config.log(limit=1)] == [revision]
 
 
-def test_registered_schema_does_not_expose_protected_values(cluster, clients):
+def test_worker_cannot_read_protected_values_through_a_schema(cluster, clients):
     config = cluster[0].config
     config.set(f"{LINKS}typed/abc", 1)
     config._register_schema(f"{LINKS}typed", {"type": "object", "properties": {"abc": {}}}, 1, 5)
@@ -288,7 +288,7 @@ def test_registered_schema_does_not_expose_protected_values(cluster, clients):
     assert clients["workers"].call("config.values", **arguments) == {}
 
 
-def test_ordinary_keys_do_not_count_toward_the_file_quota(cluster, clients, monkeypatch):
+def test_non_file_config_keys_do_not_count_toward_the_file_quota(cluster, clients, monkeypatch):
     files, worker = cluster[0].files, clients["workers"].config
     own = [f"{FILES}max_size", f"{FILES}uploads/a.txt"]
     files.put("first.txt", "text")
@@ -302,7 +302,7 @@ def test_ordinary_keys_do_not_count_toward_the_file_quota(cluster, clients, monk
         worker.delete(key)
 
 
-def test_mail_key_prefixes_are_unrestricted_in_a_cluster_without_mail(monkeypatch):
+def test_config_keys_reserved_for_mail_are_writable_when_mail_is_disabled(monkeypatch):
     with Cluster(1, replay=False, mail=False) as cluster:
         monkeypatch.setattr(sockets, "peer_credentials", lambda transport: (os.getpid(), OTHER_USER, OTHER_USER))
         with Worker(cluster.worker(0).path) as worker:

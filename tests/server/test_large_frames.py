@@ -76,7 +76,7 @@ def test_frame_with_too_many_lists_closes_the_connection(server: WorkerServer, h
         assert raw.is_hung_up()
 
 
-def test_extension_calls_are_exempt_from_the_limit_on_lists_and_dicts(server: WorkerServer) -> None:
+def test_extension_call_accepts_arguments_with_very_many_lists(server: WorkerServer) -> None:
     class Counting:
         """Stands for the extension."""
 
@@ -110,7 +110,7 @@ def test_decoding_a_large_frame_does_not_block_other_clients(
         assert [raw.receive()[0], raw.receive()[0]] == [1, 2]
 
 
-def test_query_stops_reading_when_its_response_exceeds_the_frame_limit(
+def test_query_with_an_oversized_response_is_aborted_early(
     node: LocalNode, server: WorkerServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node.host.tables["lease"].put("leases", b"a", bytes(2**20))

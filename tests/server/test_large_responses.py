@@ -97,7 +97,7 @@ def slow_disk(monkeypatch):
     monkeypatch.setattr(config_api, "read_keys", from_a_slow_disk)
 
 
-def test_receiving_list_items_extends_the_default_timeout(worker, slow_disk, monkeypatch):
+def test_large_list_response_does_not_time_out_while_streaming(worker, slow_disk, monkeypatch):
     monkeypatch.setattr(limits, "CALL_SECONDS", 3.0)
     assert worker.config.keys("tenants/") == KEYS
 
@@ -110,7 +110,7 @@ def test_receiving_list_items_does_not_extend_an_explicit_timeout(kind, slow_dis
         caller.config.keys("tenants/")
 
 
-def test_receiving_list_items_does_not_extend_the_timeout_indefinitely(worker, slow_disk, monkeypatch):
+def test_slowly_streamed_response_eventually_times_out(worker, slow_disk, monkeypatch):
     monkeypatch.setattr(limits, "CALL_SECONDS", 1.0)
     monkeypatch.setattr("raftcluster.calls.node_client.ANSWER_SECONDS", 1.5)
     with pytest.raises((Unavailable, OutcomeUnknown)):
@@ -145,7 +145,7 @@ def test_list_request_restarts_if_the_connection_drops_midway(server, worker, mo
     assert connection not in server._connections
 
 
-def test_oversized_response_to_a_release_0_6_client_fails_with_an_upgrade_hint(server):
+def test_old_client_gets_an_upgrade_hint_if_a_response_is_too_large(server):
     with RawClient(server.path) as raw:
         raw.send([1, protocol.HELLO, protocol.MINOR_0_6, None], [1, "config.keys", {}, None])
         _, kind, error = raw.receive()

@@ -129,7 +129,7 @@ def test_retry_is_not_reapplied_after_its_result_is_evicted(host, threads, way):
     assert Visits(host.node).get() == 1
 
 
-def test_retry_returns_the_retained_result(host, threads):
+def test_retry_after_a_restart_returns_the_original_result(host, threads):
     host.lose_answers()
     call = threads.submit(Visits(host.worker, deadline=PATIENT).add)
     eventually(lambda: Visits(host.node).get() == 1)
@@ -138,7 +138,7 @@ def test_retry_returns_the_retained_result(host, threads):
     assert Visits(host.node).get() == 1
 
 
-def test_dropped_command_is_retried_successfully_on_a_long_lived_connection(host, threads, monkeypatch):
+def test_dropped_command_is_retried_on_a_long_lived_connection(host, threads, monkeypatch):
     monkeypatch.setattr(client_connection, "BEGUN_SECONDS", 0.0)
     visits = Visits(host.worker, deadline=PATIENT)
     visits.add()
@@ -189,7 +189,7 @@ def test_late_retry_of_queue_get_does_not_take_a_second_item(host, threads):
     assert Jobs(host.node).take().item == "second"
 
 
-def test_retry_is_compatible_with_a_release_0_5_node(host, threads, monkeypatch):
+def test_call_retried_against_a_version_0_5_node_is_applied_once(host, threads, monkeypatch):
     host.lose_answers()
     call = threads.submit(Visits(host.worker, deadline=PATIENT).add)
     eventually(lambda: Visits(host.node).get() == 1)
@@ -199,14 +199,14 @@ def test_retry_is_compatible_with_a_release_0_5_node(host, threads, monkeypatch)
     assert call.result(PATIENT) == 1
 
 
-def test_release_0_5_worker_is_not_sent_a_log_index(host, monkeypatch):
+def test_log_index_is_omitted_from_responses_to_old_workers(host, monkeypatch):
     monkeypatch.setattr("raftcluster.calls.node_socket.MINOR", 4)
     assert Visits(host.worker).add() == 1
     assert host.worker.connection()._attempts.index == 0
 
 
 @pytest.mark.parametrize("refusal", [Removed, StorageFailed, Unavailable])
-def test_rejected_retry_raises_outcome_unknown(host, threads, refusal):
+def test_outcome_is_unknown_if_a_response_is_lost_and_the_retry_is_rejected(host, threads, refusal):
     def refuse(*_):
         raise refusal("the node has stopped")
 
@@ -222,7 +222,7 @@ def test_rejected_retry_raises_outcome_unknown(host, threads, refusal):
         Visits(host.worker).add()
 
 
-def test_rejected_retry_of_a_blocking_wait_raises_outcome_unknown():
+def test_outcome_stays_unknown_if_the_retry_is_rejected():
     def attempt(is_repeated):
         raise Removed("the node was removed") if is_repeated else OutcomeUnknown("no result came in time")
 

@@ -73,7 +73,7 @@ def delayed(function: Callable[..., Any]) -> Callable[..., Any]:
         pytest.param(Link, "send", {"command"}, id="network"),
     ],
 )
-def test_delay_appears_only_in_the_histograms_of_the_affected_steps(
+def test_latency_metrics_show_which_stage_is_slow(
     cluster: Cluster, owner: object, function: str, expected: set[str]
 ) -> None:
     collector = MetricsCollector(cluster[0])
@@ -113,7 +113,7 @@ def test_greylist_latency_is_recorded_once_per_mail(cluster: Cluster, is_worker:
     assert value(registry, "greylist_check_duration_seconds_count") == before + 12
 
 
-def test_collector_reports_each_metric_and_node_once(cluster: Cluster) -> None:
+def test_collector_emits_no_duplicate_metrics(cluster: Cluster) -> None:
     registry = registry_of(cluster[0], cluster[1], cluster.worker(0))
     page = generate_latest(registry).decode()
     assert page.count("# TYPE raftcluster_term ") == 1

@@ -70,7 +70,7 @@ def test_remaining_host_accepts_writes_while_its_peer_is_stopped(two: Cluster, m
     assert node.members.features() == features
 
 
-def test_only_one_host_gives_up_its_vote_when_both_stop_at_once(two: Cluster) -> None:
+def test_one_of_two_hosts_remains_a_voter_when_both_stop_at_once(two: Cluster) -> None:
     two.nodes[0].config.set("kept", 1)
     with ThreadPoolExecutor(2) as threads:
         given_up = list(threads.map(Node.give_up_vote, [two.nodes[0], two.nodes[1]]))
@@ -153,7 +153,7 @@ def test_observer_raises_an_alarm_when_only_one_voter_remains(tmp_path: Path, mo
 
 
 @pytest.mark.parametrize("survivor", [0, 1], ids=["the only voter", "the host without a vote"])
-def test_either_host_recovers_when_the_other_has_lost_its_disk(two: Cluster, survivor: int) -> None:
+def test_two_node_cluster_can_be_recovered_after_losing_either_disk(two: Cluster, survivor: int) -> None:
     paths = [two.nodes[number].directory.path for number in (0, 1)]
     cluster = two.nodes[0].facts["cluster"]
     only_voter = two.nodes[0].name
@@ -174,7 +174,7 @@ def test_either_host_recovers_when_the_other_has_lost_its_disk(two: Cluster, sur
     node.config.set("after", 3)
 
 
-def test_node_keeps_its_vote_and_warns_if_its_peer_runs_an_older_version(
+def test_stopping_node_stays_a_voter_if_its_peer_is_outdated(
     two: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     stop(two, 1)
@@ -188,7 +188,7 @@ def test_node_keeps_its_vote_and_warns_if_its_peer_runs_an_older_version(
     assert voters(older) == 2
 
 
-def test_vote_handoff_times_out_if_the_peer_does_not_take_over(
+def test_graceful_shutdown_stops_waiting_if_the_peer_does_not_take_over(
     two: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(planned_stop, "GIVE_UP_SECONDS", 0.3)
@@ -197,9 +197,7 @@ def test_vote_handoff_times_out_if_the_peer_does_not_take_over(
     assert f"is stopping with its vote, because {two.nodes[0].name} has not taken over within 0.3 s" in caplog.text
 
 
-def test_stopping_service_hands_quarantined_mail_over_to_its_peer(
-    two: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_quarantined_mail_is_copied_to_a_peer_on_shutdown(two: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(copies, "_GATHER_SECONDS", 0.5)  # Without the hand-over, the copy would come too late.
     path = two.nodes[1].directory.path
     envelope = Envelope("a@example.net")

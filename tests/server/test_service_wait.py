@@ -47,7 +47,7 @@ def test_timed_out_or_canceled_wait_leaves_the_service_running(service):
     assert asyncio.run(service.await_stop()) is True
 
 
-def test_service_wait_ends_when_the_node_is_closed(service):
+def test_wait_returns_when_the_node_is_closed(service):
     assert asyncio.run(wait_during(service, service.node.close)) == [True]
 
 

@@ -57,7 +57,7 @@ def assert_returns_promptly():
     assert time.monotonic() - started < TOO_LONG
 
 
-def test_reads_preceding_a_write_respect_the_write_deadline(server, worker):
+def test_writes_time_out_promptly_when_the_node_is_unresponsive(server, worker):
     envelope = Envelope("anna@example.net")
     envelope.rcpt("ben@example.org")
     with paused(server):
@@ -71,7 +71,7 @@ def test_reads_preceding_a_write_respect_the_write_deadline(server, worker):
                 call()
 
 
-def test_calls_without_a_deadline_use_the_default(server, worker, monkeypatch):
+def test_calls_to_an_unresponsive_node_time_out_by_default(server, worker, monkeypatch):
     monkeypatch.setattr(limits, "CALL_SECONDS", 0.05)
     with paused(server):
         for call in (
@@ -84,7 +84,7 @@ def test_calls_without_a_deadline_use_the_default(server, worker, monkeypatch):
                 call()
 
 
-def test_only_potentially_slow_calls_have_no_default_deadline():
+def test_all_fast_calls_have_a_default_deadline():
     calls = Client("unused")._calls.values()
     without = {call.name for call in calls if call.workers and call.seconds is None and not call.is_stream}
     get_one_when_made = "check config.delete config.set config.transact"
@@ -128,7 +128,7 @@ def test_worker_callback_can_write_to_the_mail_log(node, worker):
 
 
 @pytest.mark.parametrize("timeout", [None, 60])
-def test_large_write_passes_the_worker_deadline_on_to_the_node(server, monkeypatch, timeout):
+def test_worker_propagates_its_deadline_for_large_writes(server, monkeypatch, timeout):
     with Worker(server.path, timeout=timeout) as worker:
         calls = {}
         outgoing = worker.outgoing

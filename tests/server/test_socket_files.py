@@ -97,7 +97,7 @@ def test_socket_of_another_process_is_neither_replaced_nor_deleted(service, run_
         assert [(run_directory / name).stat().st_ino for name in "wp"] == inodes
 
 
-def test_stale_socket_is_replaced_only_after_being_seen_twice(run_directory):
+def test_stale_socket_is_replaced_only_after_a_second_check(run_directory):
     file = SocketFile(str(run_directory / "s"), 1, lambda path: None, jobs.Jobs())
     with file.listen(), closing(file), socket.socket(socket.AF_UNIX) as other:
         assert file.renew() is None

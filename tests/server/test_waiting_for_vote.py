@@ -43,7 +43,7 @@ def join(cluster, number, **role):
 
 
 @pytest.mark.slow
-def test_newly_started_services_survive_losing_the_bootstrap_node(tmp_path):
+def test_cluster_survives_losing_its_first_node_right_after_two_others_join(tmp_path):
     with Cluster(tmp_path, 1) as cluster, join(cluster, 1) as second, join(cluster, 2) as third:
         assert len(third.node.status()["voters"]) == 3
         cluster.stop(0)
@@ -51,7 +51,7 @@ def test_newly_started_services_survive_losing_the_bootstrap_node(tmp_path):
 
 
 @pytest.mark.slow
-def test_restarted_service_regains_its_vote_before_startup_completes(tmp_path):
+def test_service_startup_waits_until_the_node_is_a_voter_again(tmp_path):
     with Cluster(tmp_path, 2) as cluster:
         assert cluster.nodes[1].give_up_vote()
         cluster.stop(1)
@@ -82,7 +82,7 @@ def test_service_starts_with_a_warning_if_it_is_not_promoted_to_voter(tmp_path, 
 
 
 @pytest.mark.usefixtures("without_promotions")
-def test_service_awaiting_promotion_serves_status_and_can_be_stopped(tmp_path, caplog):
+def test_learner_stays_responsive_while_waiting_for_promotion(tmp_path, caplog):
     with Cluster(tmp_path, 1) as cluster, ExitStack() as running, ThreadPoolExecutor(1) as pool:
         service = join(cluster, 1)
         entry = pool.submit(running.enter_context, service)

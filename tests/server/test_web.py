@@ -146,14 +146,14 @@ def test_alert_rules_dashboard_and_docs_match_the_exported_metrics(web: WebClien
     assert served <= set(re.findall(r"`(\w+)`", (ROOT / "docs/reference/metrics.md").read_text()))
 
 
-def test_order_of_mail_alert_rules_and_dashboard_panels_is_stable() -> None:
+def test_alert_rules_and_dashboard_panels_keep_their_order() -> None:
     rules = re.findall(r"^      - alert: Raftcluster(\w+)", raftcluster.alert_rules(), re.MULTILINE)
     assert rules[3:7] == ["NoSpareVoter", "DegradedChecks", "SlowChecks", "FrequentElections"]
     titles = {panel["id"]: panel["title"] for panel in json.loads(raftcluster.dashboard())["panels"]}
     assert [titles[n] for n in (5, 6, 7, 11)] == ["Certificate days", "Greylist records", "Checks", "Linked members"]
 
 
-def test_report_is_generated_once_without_blocking_other_requests(service: Service, web: WebClient) -> None:
+def test_concurrent_requests_generate_a_report_only_once(service: Service, web: WebClient) -> None:
     ask(web, "<b>bold</b>@example.net")
     assert service.node.maillog.flush(60)
     calls = []
@@ -245,9 +245,7 @@ def test_single_web_server_reports_the_state_of_the_whole_cluster(tmp_path: Path
 
 
 @pytest.mark.slow
-def test_custom_certificate_is_reloaded_and_an_invalid_one_is_reported(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_web_server_reloads_its_certificate_without_a_restart(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     authority = trustme.CA()
     own = authority.issue_cert("127.0.0.1")
     with Service(init_node(tmp_path), policy=None, web="127.0.0.1:0", ready_seconds=60):
@@ -268,7 +266,7 @@ def test_custom_certificate_is_reloaded_and_an_invalid_one_is_reported(
         pass
 
 
-def test_web_server_is_off_by_default_and_needs_tornado_only_when_enabled(
+def test_tornado_is_required_only_if_the_web_server_is_enabled(
     tmp_path: Path, web: WebClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with (

@@ -70,7 +70,7 @@ def test_pages_and_metrics_do_not_mention_mail(web: WebClient) -> None:
     assert {web.get(path, web.token)[0] for path in ("/desk.js", "/greylist.js", "/report/1d")} == {404}
 
 
-def test_help_desk_token_request_is_rejected(web: WebClient, tmp_path: Path) -> None:
+def test_help_desk_tokens_are_not_issued_when_mail_is_disabled(web: WebClient, tmp_path: Path) -> None:
     with pytest.raises(Rejected, match="cluster shop was created without mail, so it has no help desk"):
         web.control.web_token(desk="ann")
     result = CliRunner().invoke(main, ["-C", str(tmp_path), "web", "token", "--desk", "ann"])
@@ -94,7 +94,7 @@ def test_public_route_treats_an_invalid_token_as_anonymous(web: WebClient, visit
     assert visits.posted == [("", b"one")] * 4
 
 
-def test_extension_cannot_replace_a_built_in_page_file(tmp_path: Path, visits: Visits) -> None:
+def test_extension_cannot_override_a_built_in_static_file(tmp_path: Path, visits: Visits) -> None:
     visits.name = "page"
     service = Service(founded_without_mail(tmp_path), web="127.0.0.1:0", extensions=[visits])
     with pytest.raises(Rejected, match=r"serves /page\.css, which already exists"), service:

@@ -71,7 +71,7 @@ def metric(node, name):
 
 
 @pytest.mark.parametrize("facts", [{}, {"minor": 4}], ids=["this release", "0.5"])
-def test_entries_written_while_the_node_is_paused_are_logged_once(node, worker, monkeypatch, facts):
+def test_pausing_the_node_does_not_lose_or_duplicate_mail_log_entries(node, worker, monkeypatch, facts):
     with serving(node, worker, **facts) as server:
         eventually(lambda: worker.config.keys() == [])
         if facts:  # That release executes each repetition.
@@ -85,7 +85,7 @@ def test_entries_written_while_the_node_is_paused_are_logged_once(node, worker, 
     assert node.maillog.status()["dropped"] == 0
 
 
-def test_backlog_overflow_is_logged_as_dropped(node, worker, monkeypatch):
+def test_entries_dropped_from_a_full_backlog_are_counted(node, worker, monkeypatch):
     monkeypatch.setattr(node_client, "BACKLOG_CALLS", 10)
     write(worker, 25)
     with serving(node, worker):
@@ -95,7 +95,7 @@ def test_backlog_overflow_is_logged_as_dropped(node, worker, monkeypatch):
     assert node.maillog.status()["dropped"] == 15
 
 
-def test_entry_written_from_a_callback_is_queued_and_delivered(node, worker):
+def test_log_entry_written_in_a_callback_reaches_the_node(node, worker):
     written = threading.Event()
     worker.greylist.submit(lambda *_: (write(worker, 1), written.set()), **MAIL)
     assert written.wait(60)
@@ -107,7 +107,7 @@ def test_entry_written_from_a_callback_is_queued_and_delivered(node, worker):
     assert logged(node) == Counter([0])
 
 
-def test_new_worker_delivers_the_backlog_of_a_closed_worker(node, worker):
+def test_new_worker_sends_log_entries_left_by_a_closed_worker(node, worker):
     write(worker, 5)
     worker.close()
     assert [each for each in threading.enumerate() if each.name == "raftcluster-backlog"] == []
@@ -136,7 +136,7 @@ def test_forked_child_does_not_inherit_the_backlog(worker):
     assert len(backlog._calls) == 5
 
 
-def test_offline_verdicts_are_counted_once_the_worker_connects(node, worker):
+def test_metrics_include_checks_made_while_the_worker_was_disconnected(node, worker):
     worker.greylist.check(**MAIL)
     worker.greylist.check_many([Mail(**MAIL), Mail(**MAIL), Mail(**MAIL, authenticated=True)])
     with serving(node, worker):
@@ -147,7 +147,7 @@ def test_offline_verdicts_are_counted_once_the_worker_connects(node, worker):
     assert node.extensions.check_counts().degraded == 3
 
 
-def test_verdicts_made_during_a_restart_do_not_count_toward_alarms(worker):
+def test_checks_made_while_the_node_was_down_do_not_trigger_alarms(worker):
     worker.greylist.check_many([Mail(**MAIL)] * 50)
     eventually(lambda: WorkerBacklog.of(worker.connection())._calls)
     with Cluster(1, replay=False) as cluster, serving(cluster[0], worker):
@@ -163,7 +163,7 @@ def test_verdict_counts_are_not_sent_to_an_older_node(node, worker):
     assert metric(node, "degraded_checks_total") == 0
 
 
-def test_duplicate_verdict_report_is_counted_once(node, worker):
+def test_statistics_sent_twice_by_a_worker_are_counted_once(node, worker):
     reports = {"greylist.count_undecided": [["pass", "unheard-of", True, 7]], "maillog.count_dropped": [[7]]}
     with serving(node, worker), Worker(worker.path, timeout=60) as patient:
         for call, counts in [*reports.items()] * 2:

@@ -24,7 +24,7 @@ def check(path, **options):
         return worker.greylist.check(**MAIL)
 
 
-def test_worker_without_a_node_accepts_mail_unless_configured_to_defer(tmp_path):
+def test_worker_without_a_node_accepts_mail_by_default(tmp_path):
     assert check(tmp_path / "w").action == "pass"
     verdict = check(tmp_path / "w", on_unavailable="defer")
     assert (verdict.action, verdict.degraded, verdict.text) == ("defer", True, "Greylisted, retry in 180 s")
@@ -36,7 +36,7 @@ def test_worker_without_a_node_never_defers_authenticated_mail(tmp_path):
         assert [verdict.action for verdict in worker.greylist.check_many(mails)] == ["defer", "pass"]
 
 
-def test_cluster_setting_overrides_on_unavailable_after_the_first_connection(tmp_path):
+def test_worker_remembers_the_cluster_fallback_action_after_disconnecting(tmp_path):
     server = WorkerServer(LocalNode(), tmp_path / "w")
     server.start()
     with Worker(server.path) as worker:
@@ -46,18 +46,18 @@ def test_cluster_setting_overrides_on_unavailable_after_the_first_connection(tmp
 
 
 @pytest.mark.parametrize("wrong", ["local", "Defer", None])
-def test_invalid_on_unavailable_value_is_rejected(wrong):
+def test_invalid_fallback_action_is_rejected(wrong):
     with pytest.raises(Rejected, match="on_unavailable"):
         Worker("unused", on_unavailable=wrong)
 
 
 @pytest.mark.slow
-def test_worker_in_a_forkserver_child_can_defer_mail_without_a_node(tmp_path):
+def test_forked_worker_can_defer_mail_when_no_node_is_running(tmp_path):
     with ProcessPoolExecutor(1, multiprocessing.get_context("forkserver")) as children:
         assert children.submit(check, tmp_path / "w", on_unavailable="defer").result().action == "defer"
 
 
-def test_sending_a_worker_to_another_process_fails_with_a_hint():
+def test_passing_a_worker_to_another_process_raises_type_error():
     with Worker("unused") as worker:
         for sent in (worker, worker.greylist):
             with pytest.raises(TypeError, match="create a Worker in the other process"):

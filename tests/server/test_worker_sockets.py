@@ -147,7 +147,7 @@ def test_callers_queue_for_a_socket_when_descriptors_and_threads_are_exhausted(n
         assert [first.result(60), second.result(60)] == [expected, []]
 
 
-def test_worker_configured_not_to_wait_still_connects_to_a_running_node(server, monkeypatch):
+def test_worker_connects_to_a_running_node_even_with_a_zero_timeout(server, monkeypatch):
     monkeypatch.setattr("raftcluster.calls.conversation.GREETING_SECONDS", 60.0)
     with Worker(server.path, patience=0) as worker:
         assert worker.config.keys() == []
@@ -208,7 +208,7 @@ def test_worker_keeps_using_its_socket_when_new_connections_fail(node, server, w
     check_in_threads(worker, 20)
 
 
-def test_worker_uses_one_socket_and_small_frames_with_a_release_0_4_node(node, tmp_path):
+def test_worker_falls_back_to_one_socket_with_an_older_node(node, tmp_path):
     class Released(WorkerServer):
         def facts(self):
             return {**super().facts(), "minor": 3}
@@ -236,7 +236,7 @@ def test_garbage_collected_worker_disconnects_and_stops_its_thread(server):
     eventually(is_all_gone)
 
 
-def test_unreferenced_worker_still_completes_submitted_calls(node, server):
+def test_pending_calls_survive_garbage_collection(node, server):
     held = SimpleQueue()
     verdicts = SimpleQueue()
     expected = node.greylist.check(**MAIL)
@@ -274,14 +274,14 @@ def test_interrupting_a_call_closes_its_socket(node, server, worker):
     assert worker.config.keys() == []
 
 
-def test_write_on_a_stale_idle_socket_raises_not_running(server, worker):
+def test_write_after_server_shutdown_raises_not_running(server, worker):
     worker.config.set("a", 1)
     server.close()
     with pytest.raises(NotRunning):
         worker.config.set("a", 2, deadline=0.3)
 
 
-def test_worker_uses_the_latest_settings_after_the_node_goes_down(node, server, worker):
+def test_worker_uses_the_last_known_settings_while_its_node_is_down(node, server, worker):
     worker.about()
     node.greylist.configure({"delay": 240})
     eventually(lambda: server.about["without"][1] == 240)

@@ -31,7 +31,7 @@ from raftcluster.notifications.remote import RemoteNotifications
         (Quarantine, RemoteQuarantine, "attach", "close"),
     ],
 )
-def test_worker_exposes_all_node_methods_except_those_listed(
+def test_worker_exposes_the_node_api_except_for_local_only_methods(
     local: type, remote: type, with_types_or_callbacks: str, internal: str
 ) -> None:
     missing = {name for name in dir(local) if not name.startswith("_") and not hasattr(remote, name)}

@@ -20,7 +20,7 @@ def test_each_event_is_counted_once_despite_leader_crashes(seed: int) -> None:
     assert found.asked > found.events
 
 
-def test_event_count_simulation_fails_when_deduplication_is_disabled(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_detects_wrong_counts_when_deduplication_is_disabled(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Ring, "get", lambda self, ident: None)
     counting = CountingRun(3, 1)
     try:

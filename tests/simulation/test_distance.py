@@ -128,7 +128,7 @@ def test_requests_are_pipelined_over_high_latency_links():
 
 
 @pytest.mark.slow
-def test_batching_does_not_slow_down_clients_of_a_distant_voter():
+def test_batching_adds_no_latency_to_requests_on_a_distant_node():
     run = DistantRun(0, 0, FAR)
     messages = run.count_messages()
 

@@ -265,7 +265,7 @@ def match_index(cluster: AnyCluster, leader: str, peer: str) -> int:
     return cluster.nodes[leader].engine.match_index(peer) or 0
 
 
-def test_snapshot_install_keeps_later_acknowledged_entries(
+def test_installing_an_old_snapshot_keeps_acknowledged_entries(
     engine: str, make_cluster: Callable[..., AnyCluster]
 ) -> None:
     """A follower installs an old snapshot, and discards later entries that it has acknowledged."""
@@ -673,7 +673,7 @@ def test_follower_with_a_divergent_log_catches_up_over_several_batches(
 
 
 @pytest.mark.slow
-def test_leader_without_a_snapshot_does_not_flood_a_lagging_follower(
+def test_leader_does_not_flood_a_follower_waiting_for_a_snapshot(
     engine: str, make_cluster: Callable[..., AnyCluster]
 ) -> None:
     cluster = make_cluster(keep_entries=0)

@@ -44,7 +44,7 @@ def test_node_stuck_waiting_for_a_snapshot_does_not_report_healthy(
     assert "said OK" not in found
 
 
-def test_simulation_detects_a_false_health_report_from_a_joining_node(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_detects_a_joining_node_that_falsely_claims_to_be_healthy(monkeypatch: pytest.MonkeyPatch) -> None:
     """That release reported OK without evidence of progress, and a joining host ignored its log and its checks."""
     find_progress = AlarmTracker._find_progress
 

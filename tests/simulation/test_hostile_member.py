@@ -133,7 +133,7 @@ def test_pending_read_fails_when_the_leader_disconnects() -> None:
     assert outcomes == ["failed"]
 
 
-def test_read_is_confirmed_by_the_next_probe_if_the_first_probe_is_lost() -> None:
+def test_read_completes_even_if_its_first_quorum_check_is_lost() -> None:
     cluster = cluster_with_leader()
     leader, outcomes = cluster.nodes["n1"], []
 
@@ -148,7 +148,7 @@ def test_read_is_confirmed_by_the_next_probe_if_the_first_probe_is_lost() -> Non
     assert outcomes == [1, 2]
 
 
-def test_ack_for_an_unsent_probe_does_not_confirm_a_read() -> None:
+def test_unsolicited_read_ack_is_ignored() -> None:
     cluster = cluster_with_leader()
     leader, outcomes = cluster.nodes["n1"], []
     leader.deliver("n3", {"type": "read_ack", "term": cluster.term("n1"), "number": 1000})
@@ -203,7 +203,7 @@ def test_pending_local_operations_are_bounded_in_bytes() -> None:
     assert len(node.outbox) + len(answers) == 20
 
 
-def test_abandoned_calls_are_removed_from_the_send_queue() -> None:
+def test_canceled_calls_are_removed_from_the_send_queue() -> None:
     cluster = GuardedCluster(NODES)
     node = cluster.nodes["n1"]
 
@@ -238,7 +238,7 @@ def test_memory_error_while_decoding_an_operation_is_propagated(monkeypatch: pyt
         operations.entry_operations(b"\x00" * 9)
 
 
-def test_node_is_healthy_only_if_both_log_and_table_storage_are_healthy() -> None:
+def test_healthy_table_storage_does_not_mask_a_full_log_disk() -> None:
     cluster = cluster_with_leader()
     node = cluster.nodes["n2"]
 
@@ -257,7 +257,7 @@ def test_node_is_healthy_only_if_both_log_and_table_storage_are_healthy() -> Non
     assert not node.guard.is_disk_full
 
 
-def test_cached_results_are_bounded_in_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_result_cache_stays_within_its_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every node caches results. Without a limit, 65,536 rejections that quote 250 kB each took 16 GB."""
     monkeypatch.setattr(limits, "RING_BYTES", 20_000)
     cluster = cluster_with_leader()
@@ -311,7 +311,7 @@ def test_operation_is_rolled_back_if_its_result_is_too_large() -> None:
     assert applier.tables("history").scan("rows") != []
 
 
-def test_total_result_size_of_one_entry_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_total_size_of_results_is_limited_per_log_entry(monkeypatch: pytest.MonkeyPatch) -> None:
     """An entry can hold 4,096 * 256 commands. Beyond the limit, commands are undone and rejections are not cached."""
     monkeypatch.setattr(limits, "ENTRY_RESULT_BYTES", 1_000)
     cluster = cluster_with_leader()
@@ -336,7 +336,7 @@ def test_operation_with_too_many_commands_is_invalid() -> None:
     )
 
 
-def test_error_with_invalid_fields_can_be_serialized() -> None:
+def test_error_is_serializable_even_if_its_fields_are_invalid() -> None:
     error = Rejected("\udcff", subject=7, remedy="x" * 5_000)  # type: ignore[arg-type]
     assert pack(operations.rejection(error))
     assert operations.rejection(error)[3] == "7"

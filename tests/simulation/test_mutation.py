@@ -39,7 +39,7 @@ def test_design_doc_lists_the_mutation_test_for_each_safety_check() -> None:
 
 @pytest.mark.parametrize("check", DATE_CHECKS)
 @pytest.mark.slow
-def test_certificate_renewal_fails_when_a_date_check_is_disabled(check: str) -> None:
+def test_simulation_detects_a_disabled_certificate_date_check(check: str) -> None:
     seed, healed, violation = RENEWALS[check]
     options = replace(options_of("renewal", seed), healed=healed)
     assert Simulation("renewal", seed, options=options).run().violations == []

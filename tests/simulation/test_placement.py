@@ -110,7 +110,7 @@ class TwoSiteCluster(LightCluster):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("size", "far"), [(3, ["n1"]), (5, ["n1", "n2"])])
-def test_leadership_moves_once_to_the_site_with_the_most_voters(size, far):
+def test_leadership_moves_to_the_site_with_the_most_voters(size, far):
     sites = TwoSiteCluster(size, far=far, jitter=0.02)
     term = sites.term()
     assert sites.wait_for_leader(*(sites.nodes.keys() - set(far)))

@@ -32,7 +32,7 @@ def operation(number: int) -> Operation:
     return Operation("history", number.to_bytes(16, "big"), 1, [[number, ""]])
 
 
-def test_leader_retries_local_operations_when_its_queue_is_full() -> None:
+def test_leader_retries_its_own_proposals_when_its_queue_is_full() -> None:
     """The leader used to mark operations as sent although its queue was full, and never retried them."""
     cluster = GuardedCluster(["n1"])
     replica = cluster.nodes["n1"]
@@ -155,7 +155,7 @@ def test_isolated_learner_reports_no_leader() -> None:
     assert (learner.has_leader, cluster.nodes["n1"].has_leader) == (False, True)
 
 
-def test_snapshot_install_reports_its_index_to_the_apply_callback() -> None:
+def test_apply_callback_receives_the_index_of_an_installed_snapshot() -> None:
     """The hook used to get the log's last entry, which may not even be committed."""
     cluster = GuardedCluster(THREE, keep_entries=0)
     cluster.elect("n1", ["n2"])
@@ -267,7 +267,7 @@ def test_leader_delays_a_small_batch_while_a_larger_one_is_in_flight() -> None:
     assert [caller.results for caller in callers] == [[[0, number]] for number in range(13)]
 
 
-def test_compaction_keeps_the_entry_before_the_checkpoint() -> None:
+def test_committed_entries_survive_compaction_of_an_oversized_log() -> None:
     """A log over its size limit used to be compacted right up to the checkpoint.
 
     Recovery looks for the entry before the checkpoint. Without it, it discarded the log with its committed entries.
@@ -314,7 +314,7 @@ def test_repeatedly_forwarded_operation_is_appended_only_once() -> None:
     assert cluster.history("n3") == [0, 1, 2]
 
 
-def test_leader_appends_its_entry_despite_a_process_pause() -> None:
+def test_leader_appends_a_proposal_even_if_its_process_pauses() -> None:
     """The process pauses for longer than a heartbeat between two readings of the clock.
 
     The entry used to stay in the engine's own queue then. Once it was deposed, the engine forwarded the entry to the
@@ -364,7 +364,7 @@ def test_forwarded_operation_is_resent_immediately_after_a_reconnect() -> None:
     assert caller.results == [[0, 1]]
 
 
-def test_pending_follower_read_fails_immediately_on_a_reconnect() -> None:
+def test_reconnecting_to_the_leader_fails_pending_reads_immediately() -> None:
     """The follower used to miss that the link was replaced, so the read waited until its deadline."""
     cluster = GuardedCluster(THREE)
     cluster.elect("n1", ["n2"])

@@ -30,13 +30,13 @@ def test_table_comparison_detects_divergence_caused_by_a_reused_term():
     assert uncompared.violations[0].startswith("silent difference")
 
 
-def test_intact_nodes_detect_that_their_histories_have_diverged():
+def test_diverged_logs_are_detected_between_undamaged_nodes():
     outcome = simulate("rollback_recent", 891681953)
     assert outcome.violations == []
     assert outcome.counts["forks of intact nodes"] == 1
 
 
-def test_simulation_detects_a_false_report_of_diverged_histories(monkeypatch):
+def test_simulation_detects_a_node_wrongly_isolated_after_a_rollback(monkeypatch):
     compare = RollbackDetector._compare
 
     def compare_wrongly(detector, peer, link):
@@ -49,7 +49,7 @@ def test_simulation_detects_a_false_report_of_diverged_histories(monkeypatch):
     assert any("stays apart" in each for each in simulate("rollback_recent", 6).violations)
 
 
-def test_cloned_node_stalls_the_cluster_when_a_safety_check_is_disabled():
+def test_cloned_node_stalls_the_cluster_without_clone_detection():
     assert simulate("clone", 3).violations == []
     assert simulate("clone", 3, ["own_receipt"]).violations[0].startswith("progress")
 

@@ -53,7 +53,7 @@ def test_lease_checker_accepts_a_valid_history() -> None:
     )
 
 
-def test_lease_checker_tolerates_seeing_a_result_before_its_commit() -> None:
+def test_lease_checker_accepts_results_and_commits_out_of_order() -> None:
     """In seed small/300315, clients get all of an entry's results before the checker sees the entry."""
     found = Violations()
     checker = LeaseChecker(found, lambda: 0.0, lambda _: TimelinePosition(1, 0.0))
@@ -182,7 +182,7 @@ def test_notification_checker_detects_missing_or_wrong_notifications() -> None:
     ]
 
 
-def test_notification_checker_detects_a_falsely_reported_gap() -> None:
+def test_checker_detects_notifications_wrongly_reported_as_dropped() -> None:
     checker, found = check_notifications(*((publish(str(n)), [0, [n, True]], 0) for n in range(1, 5)))
     checker.check_page("n1", 0, None, 0)
     assert (checker.dropped, found) == (1, [])
@@ -232,7 +232,7 @@ def test_list_checker_accepts_a_valid_history() -> None:
         ((ADD, [1, "entry-exists"], 500), {}),
     ],
 )
-def test_list_checker_detects_invalid_results_and_contents(
+def test_list_checker_detects_an_inconsistent_history(
     committed: tuple[list[Any], list[Any], int], held: dict[Any, Any]
 ) -> None:
     checker, found = check_lists((ADD, [0, 1], 0), committed)
@@ -356,7 +356,7 @@ def test_simulation_detects_a_reused_fencing_token(monkeypatch: pytest.MonkeyPat
 
 
 @pytest.mark.slow
-def test_simulation_detects_a_message_claimed_twice(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_detects_concurrent_releases_of_a_quarantined_message(monkeypatch: pytest.MonkeyPatch) -> None:
     """On all nodes, a message can be claimed again during the last half second of a claim."""
 
     def lax(message: HeldMessage, release: Release, time: int) -> None:

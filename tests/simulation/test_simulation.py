@@ -63,7 +63,7 @@ def test_violation_is_printed_with_a_command_to_reproduce_it() -> None:
 
 
 @pytest.mark.slow
-def test_long_run_skips_completed_seeds(tmp_path: Path) -> None:
+def test_resumed_simulation_skips_completed_seeds(tmp_path: Path) -> None:
     done = tmp_path / "done"
     command = [sys.executable, "-m", "tests.simulation", "--profile", "single", "--seeds", "0:2", "--long", str(done)]
     first, second = (

@@ -31,13 +31,13 @@ def running(size=3, **options):
 
 
 @pytest.mark.parametrize("check", table_comparer.CHECKS)
-def test_simulation_fails_when_a_comparison_check_is_disabled(check):
+def test_simulation_detects_bugs_injected_into_table_comparison(check):
     seed, violation = FOUND_BY[check]
     assert not simulate("damage", seed).violations
     assert simulate("damage", seed, [check]).violations[0].startswith(violation)
 
 
-def test_damaged_node_is_excluded_once_a_third_node_breaks_the_tie():
+def test_corrupt_node_stops_only_when_a_majority_disagrees_with_it():
     cluster = running()
     away, victim = cluster.followers
 
@@ -76,7 +76,7 @@ def test_alarm_stays_active_until_the_damaged_node_is_repaired():
     assert not cluster.excluded
 
 
-def test_damaged_node_is_not_excluded_if_the_quorum_needs_it():
+def test_corrupt_node_stays_in_the_cluster_if_needed_for_quorum():
     cluster = running()
     first, second = cluster.followers
 
@@ -92,7 +92,7 @@ def test_damaged_node_is_not_excluded_if_the_quorum_needs_it():
     assert cluster.write(PATIENCE)
 
 
-def test_no_node_is_excluded_on_restart_after_a_snapshot_spreads_corruption():
+def test_nodes_with_identical_corruption_stay_in_the_cluster_after_a_restart():
     cluster = running()
     assert copied(cluster)[1]
     for node in cluster.running:
@@ -102,14 +102,14 @@ def test_no_node_is_excluded_on_restart_after_a_snapshot_spreads_corruption():
         assert not cluster.excluded
 
 
-def test_leader_that_loses_an_entire_table_is_excluded():
+def test_leader_stops_after_losing_all_rows_of_a_table():
     cluster = running(rows=3 * limits.COMPARE_SPAN_ROWS)
     leader = cluster.leader
     leader.disk.tables._view[TABLE].change(dict.fromkeys(cluster.old))
     assert cluster.run_until(lambda: cluster.has_stopped([leader]))
 
 
-def test_mismatched_command_results_raise_an_alarm_without_excluding_a_node():
+def test_divergent_command_results_raise_an_alarm_but_do_not_evict_the_node():
     cluster = running()
     odd = cluster.followers[0]
     ledger = odd.replica.applier._machines["ledger"][0]
@@ -130,7 +130,7 @@ def test_small_tables_do_not_starve_the_comparison_of_a_large_table():
     assert cluster.leader.table_comparer._cursors[TABLE] > cluster.old[before + 4 * 24]
 
 
-def test_corruption_is_detected_even_if_scans_stop_early(monkeypatch):
+def test_corruption_is_detected_even_if_tables_are_scanned_in_small_ranges(monkeypatch):
     def horizon(table, start, keys):
         return next((key for key in cluster.old[::5] if table == TABLE and key > start), None)
 
@@ -213,7 +213,7 @@ def test_comparison_round_uses_a_bounded_number_of_reads_and_messages(rows, valu
 
 
 @pytest.mark.slow
-def test_comparison_cost_does_not_grow_with_batch_size():
+def test_cost_of_comparing_replicas_is_independent_of_batch_size():
     def lines(commands):
         """The lines of the table comparer that run during ten entries, and a round after each."""
         cluster, counted = running(), Counter()

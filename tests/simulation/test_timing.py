@@ -104,7 +104,7 @@ def current_leader(run: Simulation) -> Process:
 @pytest.mark.slow
 @pytest.mark.parametrize("moment", MOMENTS)
 @pytest.mark.parametrize("happening", HAPPENINGS)
-def test_greylist_delay_is_enforced_across_all_pairs_of_nodes(happening: str, moment: str) -> None:
+def test_greylist_delay_is_enforced_whichever_node_receives_the_retry(happening: str, moment: str) -> None:
     check_all_pairs(happening, moment, DELAY)
 
 

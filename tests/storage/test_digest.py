@@ -21,7 +21,7 @@ def ranges_of(rows: dict[bytes, bytes], pieces: int = 1) -> list[Range]:
     return [*found, ranges.end()]
 
 
-def test_ranges_are_ordered_and_cover_all_rows() -> None:
+def test_key_ranges_cover_all_rows_in_order() -> None:
     ranges = ranges_of(ROWS)
     assert sum(each.rows for each in ranges) == len(ROWS)
     assert ranges[-1].last is None
@@ -29,11 +29,11 @@ def test_ranges_are_ordered_and_cover_all_rows() -> None:
     assert 10 < len(ranges) < 40, "one in 256 keys ends a range"
 
 
-def test_ranges_do_not_depend_on_chunk_size() -> None:
+def test_range_digests_do_not_depend_on_chunk_size() -> None:
     assert ranges_of(ROWS) == ranges_of(ROWS, 7) == ranges_of(ROWS, 999)
 
 
-def test_empty_table_has_a_single_digest_range() -> None:
+def test_empty_table_is_hashed_as_a_single_key_range() -> None:
     (only,) = ranges_of({})
     assert (only.last, only.rows) == (None, 0)
 
@@ -55,5 +55,5 @@ def test_changing_one_row_changes_the_table_digest(number: int, how: str) -> Non
     assert len(set(ours) ^ set(theirs)) <= 3
 
 
-def test_digest_depends_on_row_boundaries() -> None:
+def test_same_bytes_split_into_different_rows_hash_differently() -> None:
     assert ranges_of({b"a": b"bc"}) != ranges_of({b"ab": b"c"}) != ranges_of({b"a": b"b", b"c": b""})

@@ -117,7 +117,9 @@ def test_initialization_refuses_a_non_empty_directory_unless_resuming(tmp_path: 
         (root / name).unlink()
 
 
-def test_create_is_refused_if_another_process_wins_the_race(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_one_concurrent_attempt_to_create_a_data_directory_succeeds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     root = tmp_path / "data"
 
     def lose_race(path: Path) -> int:
@@ -271,7 +273,7 @@ def test_os_errors_are_converted_to_library_errors_that_suggest_a_fix(tmp_path: 
             raise other
 
 
-def test_archive_search_returns_only_private_directories(tmp_path: Path) -> None:
+def test_archive_search_skips_symlinks_and_group_writable_directories(tmp_path: Path) -> None:
     own, beside, inside = tmp_path / "mx-destroyed", tmp_path / "gateway-destroyed", tmp_path / "other" / "destroyed"
     shared, link = tmp_path / "shared-destroyed", tmp_path / "link-destroyed"
     for folder in (own, beside, inside, shared, tmp_path / "elsewhere"):
@@ -283,7 +285,9 @@ def test_archive_search_returns_only_private_directories(tmp_path: Path) -> None
     assert neighbours(tmp_path / "mx") == [beside, inside]
 
 
-def test_archive_search_skips_directories_owned_by_other_users(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_search_for_destroyed_nodes_skips_directories_of_other_users(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "gateway-destroyed").mkdir(mode=0o700)
     assert neighbours(tmp_path / "mx") == [tmp_path / "gateway-destroyed"]
     other_uid = os.geteuid() + 1

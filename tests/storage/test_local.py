@@ -83,7 +83,7 @@ def contents(path: Path) -> bytes:
         return b"\n".join(key + value for each in databases for key, value in reading.cursor(db=each))
 
 
-def test_exhausted_address_space_error_mentions_ulimit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_error_mentions_ulimit_when_address_space_runs_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(environment, "_address_space", lambda: 4 << 20)
     store = LocalStore(tmp_path / "local")
     with pytest.raises(StorageFull, match="ulimit -v"):

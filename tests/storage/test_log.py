@@ -99,7 +99,7 @@ def test_durability_callback_runs_before_waiters_are_unblocked(tmp_path: Path) -
 # --- segments
 
 
-def test_each_new_segment_starts_with_the_current_log_state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_segment_header_records_the_term_vote_and_commit_index(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     use_small_segments(monkeypatch)
     write_log(tmp_path, [("vote", 9, "mx1"), ("commit", 3)], *(appends(index, index, 900) for index in range(1, 31)))
     found = [file for file in files(tmp_path) if file.name != NEXT]
@@ -200,7 +200,7 @@ def test_segment_is_created_on_demand_if_preallocation_fails(tmp_path: Path, mon
     assert load_log(tmp_path / "log") == image(1, 2, 1_500)
 
 
-def test_segment_is_created_on_demand_if_no_thread_can_be_started(
+def test_log_rolls_over_to_a_new_segment_despite_thread_exhaustion(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Regression test: the log failed permanently without reporting its last write, and the node stopped."""
@@ -287,7 +287,7 @@ def test_flipped_bit_in_any_frame_is_reported_as_corruption(tmp_path: Path) -> N
             assert file.read_bytes() == changed
 
 
-def test_zeroed_frame_before_the_last_is_reported_as_corruption(tmp_path: Path) -> None:
+def test_zeroed_frame_in_the_middle_of_the_log_is_reported_as_corruption(tmp_path: Path) -> None:
     """A frame is written only after its predecessor is durable, so this cannot be a torn write."""
     write_log(tmp_path, appends(1, 3), appends(4, 4, 2_000), appends(5, 5))
     file, _, ends = layout(tmp_path)
@@ -378,7 +378,7 @@ def test_replay_rejects_a_segment_without_a_valid_header_record(start: Any) -> N
         Replay().add(segment.frame(1, start), 1)
 
 
-def test_replay_rejects_a_segment_that_contradicts_its_predecessor() -> None:
+def test_replay_rejects_a_segment_inconsistent_with_the_previous_one() -> None:
     replay = Replay()
     first = segment.frame(1, [["segment", 0, 0, 0, None, 0]]) + segment.frame(2, [("append", b"a", 3, 1)])
     assert replay.add(first, 1) == SegmentPosition(len(first), 3)
@@ -455,7 +455,9 @@ def test_error_names_the_log_path_if_it_is_not_a_directory(tmp_path: Path) -> No
         LogStore(tmp_path / "log")
 
 
-def test_unwritable_log_raises_missing_privilege(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_opening_an_unwritable_log_fails_with_a_permission_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     write_log(tmp_path, appends(1, 1))
 
     def refuse(self: LogStore, path: Path) -> int:

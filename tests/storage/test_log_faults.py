@@ -48,7 +48,7 @@ def test_frame_partly_written_to_a_full_disk_is_erased_before_the_retry(
         assert load_log(path).entries == entries_of((1, 700), (2, 2_000))
 
 
-def test_short_writes_are_completed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_writes_do_not_lose_log_data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     use_small_segments(monkeypatch)
     pwrite = os.pwrite
     monkeypatch.setattr(os, "pwrite", lambda file, data, offset: pwrite(file, data[:7], offset))

@@ -93,7 +93,7 @@ def test_long_read_is_aborted_before_the_disk_fills_up(tables: TablesOnDisk, chu
     assert raised.value.subject == str(tables.file.parent)
 
 
-def test_repeated_long_reads_are_aborted_until_space_is_freed(tables: TablesOnDisk) -> None:
+def test_long_reads_are_aborted_while_disk_space_is_low(tables: TablesOnDisk) -> None:
     # Each long read is aborted, and together they use no more space than one would.
     tables.leave_free(DISK_RESERVE_BYTES + 8 * MIB)
     for _ in range(5):
@@ -151,7 +151,7 @@ def test_briefly_paused_read_is_not_aborted(tables: TablesOnDisk, monkeypatch) -
     assert len(list(chunks)) == ROWS
 
 
-def test_writes_do_not_abort_a_read_while_free_pages_remain(tables: TablesOnDisk, monkeypatch) -> None:
+def test_long_read_survives_writes_that_fit_in_free_pages(tables: TablesOnDisk, monkeypatch) -> None:
     monkeypatch.setattr(long_reads, "STALL_SECONDS", 0)
     tables.bloat()
     tables.leave_free(DISK_RESERVE_BYTES // 2)
@@ -172,7 +172,7 @@ def test_write_on_a_nearly_full_disk_reuses_recently_freed_pages(tables: TablesO
 
 
 @pytest.mark.parametrize(("free_bytes", "count"), [(DISK_RESERVE_BYTES, 3000), (MIB, 1)])
-def test_write_waits_when_free_pages_or_disk_space_run_out(tables: TablesOnDisk, free_bytes: int, count: int) -> None:
+def test_write_blocks_until_disk_space_is_available(tables: TablesOnDisk, free_bytes: int, count: int) -> None:
     tables.bloat()
     tables.leave_free(free_bytes)
     chunks = tables.read()

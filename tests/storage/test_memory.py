@@ -104,7 +104,7 @@ def test_log_recovers_from_a_full_disk_but_not_from_an_io_error() -> None:
 
 
 @given(seed=st.integers(0, 2**32), units=st.integers(0, 12), torn=st.integers(0, 12), refresh=st.integers(0, 12))
-def test_crash_loses_only_unwritten_checkpoints(seed: int, units: int, torn: int, refresh: int) -> None:
+def test_completed_checkpoints_survive_a_crash(seed: int, units: int, torn: int, refresh: int) -> None:
     disk = MemoryDisk()
     store = MemoryTables(disk)
     answers: list[bool] = []

@@ -44,7 +44,7 @@ def test_node_preloads_its_tables_at_startup(tmp_path: Path, bytes_read: Counter
 
 
 @pytest.mark.parametrize(("memory", "wanted"), [(200_000, 100_000), (199_000, 0)])
-def test_file_is_preloaded_only_if_it_fits_in_half_of_physical_memory(
+def test_file_larger_than_half_of_ram_is_not_preloaded(
     tmp_path: Path, bytes_read: Counter[int], monkeypatch: pytest.MonkeyPatch, memory: int, wanted: int
 ) -> None:
     file = tmp_path / "data.mdb"

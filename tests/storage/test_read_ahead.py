@@ -38,7 +38,7 @@ def requests(monkeypatch):
     return found
 
 
-def test_full_scan_prefetches_the_table_in_few_requests(store, requests):
+def test_full_scan_prefetches_rows_in_batches(store, requests):
     read = []
     with closing(store.snapshot(chunk_bytes=1).chunks) as chunks:
         for _, (row,) in chunks:

@@ -169,7 +169,7 @@ def test_lookups_scans_and_snapshots_include_unmerged_rows(checked: CheckedStore
     assert len(seen) > 2, "runs came and went"
 
 
-def test_run_size_stays_bounded_with_uneven_write_batches(checked: CheckedStore) -> None:
+def test_sorted_run_size_stays_bounded_under_bursty_writes(checked: CheckedStore) -> None:
     """A sweep that counted planned keys instead of moved ones would fall behind.
 
     The next generation's last run would then grow without bound.
@@ -182,7 +182,7 @@ def test_run_size_stays_bounded_with_uneven_write_batches(checked: CheckedStore)
     assert longest <= SMALL.run_keys + 900 * 5 // 4, "a run that was full took more"
 
 
-def test_oversized_runs_trigger_an_early_merge(checked: CheckedStore) -> None:
+def test_large_write_bursts_trigger_early_compaction(checked: CheckedStore) -> None:
     """Otherwise the generation's index and the table's filter would grow with the size of the checkpoints."""
     checked.burst(400)
     checked.burst(400)
@@ -191,7 +191,7 @@ def test_oversized_runs_trigger_an_early_merge(checked: CheckedStore) -> None:
 
 
 @pytest.mark.parametrize("replaced_share", [0, 0.5, 1], ids=["overwritten", "mixed", "replaced"])
-def test_total_run_size_stays_proportional_to_the_table_size(tmp_path, replaced_share):
+def test_space_amplification_is_bounded(tmp_path, replaced_share):
     """Old versions and removed keys take space, and every scan must pass them."""
     checked = CheckedStore(tmp_path, SEED, replace(SMALL, runs=runs.DEFAULT.runs))
     most_keys = 0
@@ -220,7 +220,7 @@ def test_small_write_does_not_create_a_new_sorted_run(checked: CheckedStore) -> 
     checked.check()
 
 
-def test_close_merges_all_runs_into_the_table(checked: CheckedStore, tmp_path: Path) -> None:
+def test_close_merges_all_sorted_runs_into_the_main_table(checked: CheckedStore, tmp_path: Path) -> None:
     for _ in range(5):
         checked.burst(150)
     checked.store.close()
@@ -228,7 +228,9 @@ def test_close_merges_all_runs_into_the_table(checked: CheckedStore, tmp_path: P
         assert list(transaction.cursor()) == sorted(checked.rows.items())
 
 
-def test_store_can_be_reopened_with_lower_run_limits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_store_can_be_reopened_with_a_lower_limit_on_sorted_runs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The stored generations have more runs than the new bounds allow, and so more names are taken."""
     monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))
 
@@ -262,14 +264,14 @@ def test_store_can_be_reopened_with_lower_run_limits(tmp_path: Path, monkeypatch
     store.close()
 
 
-def test_run_count_and_size_limits_scale_with_the_table_size() -> None:
+def test_larger_tables_allow_more_and_larger_sorted_runs() -> None:
     bounds = runs.RunBounds(runs=3, most_runs=8, rows_a_run=1000)
     assert [bounds.full_runs(rows) for rows in (0, 3_999, 4_000, 8_999, 10**9)] == [3, 3, 4, 8, 8]
     assert [runs.DEFAULT.full_run(rows) for rows in (0, 10**6, 1_920_000, 10**9)] == [6_144, 6_144, 10_000, 18_432]
     assert runs.DEFAULT.most_runs < 256, "an ordinal is a byte"
 
 
-def test_larger_table_accumulates_more_runs_before_a_merge(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sorted_run_limit_grows_with_table_size(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))
     bounds = replace(SMALL, runs=1, most_runs=4, rows_a_run=250)
     checked = CheckedStore(tmp_path, SEED, bounds)
@@ -335,7 +337,7 @@ def test_scan_results_do_not_depend_on_earlier_scans(checked: CheckedStore) -> N
             assert found == [key for key in keys if start <= key < stop][:3]
 
 
-def test_full_bloom_filter_stays_correct_until_it_is_replaced(checked: CheckedStore) -> None:
+def test_bloom_filter_over_capacity_has_no_false_negatives(checked: CheckedStore) -> None:
     full = checked.wait_for_filter()
     full.left = 15
     checked.burst(30)
@@ -376,7 +378,7 @@ def test_sorted_runs_survive_a_process_crash(checked: CheckedStore, tmp_path: Pa
     checked.check()
 
 
-def test_close_stops_merging_at_its_time_limit(
+def test_no_data_is_lost_if_merging_times_out_on_close(
     checked: CheckedStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tables, "CLOSE_SECONDS", 0.0)
@@ -388,7 +390,7 @@ def test_close_stops_merging_at_its_time_limit(
     checked.check()
 
 
-def test_emptied_run_databases_are_reused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_empty_lmdb_databases_are_reused_after_compaction(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A table's own emptied runs must not count as databases of other tables."""
     monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))
     monkeypatch.setattr(limits, "TABLES", 2 * (len(("checkpoint", "a.one")) + 2 * SMALL.runs))
@@ -403,7 +405,7 @@ def test_emptied_run_databases_are_reused(tmp_path: Path, monkeypatch: pytest.Mo
             checked.check()
 
 
-def test_runs_do_not_exhaust_the_lmdb_database_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sorted_runs_stay_within_the_lmdb_database_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The limit on LMDB databases holds for the runs of all tables together."""
     monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))
     monkeypatch.setattr(limits, "TABLES", 32)
@@ -427,7 +429,7 @@ def test_runs_do_not_exhaust_the_lmdb_database_limit(tmp_path: Path, monkeypatch
         eventually(lambda: len(answers) == 30, what="tables of others")
 
 
-def test_idle_store_merges_its_runs(checked: CheckedStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_store_compacts_itself_when_idle(checked: CheckedStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tables, "IDLE_SECONDS", 0.0)
     monkeypatch.setattr(sweep_pace, "MIN_KEYS_PER_SECOND", 20_000)
     for _ in range(5):
@@ -439,7 +441,7 @@ def test_idle_store_merges_its_runs(checked: CheckedStore, monkeypatch: pytest.M
     checked.check()
 
 
-def test_non_overlapping_runs_are_merged_in_full_batches(tmp_path: Path) -> None:
+def test_disjoint_sorted_runs_are_merged_in_evenly_sized_batches(tmp_path: Path) -> None:
     with lmdb.open(str(tmp_path), max_dbs=17, sync=False) as env, env.begin(write=True) as transaction:
         names = tuple(f"a.one@{number}" for number in range(16))
         handles = {name: env.open_db(name.encode(), txn=transaction) for name in ("a.one", *names)}
@@ -454,7 +456,7 @@ def test_non_overlapping_runs_are_merged_in_full_batches(tmp_path: Path) -> None
         assert all(200 < each < 300 for each in slices[:-2]), slices
 
 
-def test_idle_merging_causes_little_file_growth(
+def test_background_compaction_reuses_freed_pages(
     checked: CheckedStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def sweep(*arguments: Any, **options: Any) -> int:
@@ -524,7 +526,7 @@ def test_small_writes_do_not_postpone_idle_merging(checked: CheckedStore, monkey
     checked.check()
 
 
-def test_view_is_stable_while_its_runs_are_merged_and_reused(checked: CheckedStore) -> None:
+def test_open_snapshot_is_unaffected_by_compaction(checked: CheckedStore) -> None:
     checked.burst(150)
     assert checked.runs
     before, keys = sorted(checked.rows.items()), sorted(checked.rows)
@@ -583,7 +585,9 @@ def test_snapshot_never_mixes_two_checkpoints(checked: CheckedStore) -> None:
     checked.check()
 
 
-def test_reads_stay_correct_when_run_names_are_reused(checked: CheckedStore, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reads_stay_correct_when_a_sorted_run_is_concurrently_recreated(
+    checked: CheckedStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Runs are swept and created again between reading the published state and beginning the transaction."""
     monkeypatch.setattr(runs, "time", SimpleNamespace(time=lambda: 1))  # Both get the same number.
     checked.burst(150)
@@ -627,11 +631,11 @@ def test_invalid_run_metadata_is_reported_as_corruption(tmp_path: Path, row: byt
         (11_000_000, 1, 8_000, False),
     ],
 )
-def test_larger_tables_have_a_lower_threshold_for_write_bursts(rows, keys, unit_keys, is_burst) -> None:
+def test_write_burst_detection_depends_on_table_size(rows, keys, unit_keys, is_burst) -> None:
     assert runs.DEFAULT.is_burst(rows, keys, unit_keys) == is_burst
 
 
-def test_writes_to_contiguous_key_ranges_do_not_create_a_run(checked: CheckedStore) -> None:
+def test_sequential_writes_go_directly_to_the_main_table(checked: CheckedStore) -> None:
     taken = dict.fromkeys(sorted(checked.rows)[:100])
     added = {b"\xf0 job %03d" % number: b"" for number in range(100)}
     answers: list[bool] = []
@@ -641,7 +645,7 @@ def test_writes_to_contiguous_key_ranges_do_not_create_a_run(checked: CheckedSto
 
 
 @pytest.mark.parametrize("days", [1.1, -1.1])
-def test_runs_are_merged_after_a_day_even_across_a_restart(
+def test_reopened_store_merges_sorted_runs_after_a_day(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, days: float
 ) -> None:
     bounds = replace(SMALL, large_rows=500)
@@ -658,7 +662,7 @@ def test_runs_are_merged_after_a_day_even_across_a_restart(
 
 
 @pytest.mark.parametrize("fault", [None, "missing", "empty", "swapped", "run changed by an older release"])
-def test_startup_scans_only_the_runs_that_lack_a_valid_key_file(
+def test_startup_does_not_scan_sorted_runs_whose_keys_are_cached(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str | None
 ) -> None:
     monkeypatch.setattr(key_files, "WRITE_INTERVAL", 0.0)

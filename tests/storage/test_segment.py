@@ -89,7 +89,7 @@ def test_frame_longer_than_its_file_is_reported_as_corrupt() -> None:
             segment.torn_length(data[:length], SegmentPosition(100, SEQUENCE))
 
 
-def test_payload_of_a_torn_frame_is_not_mistaken_for_a_later_frame() -> None:
+def test_frame_embedded_in_a_torn_write_is_ignored() -> None:
     """A command may contain any bytes, including a valid frame."""
     inner = segment.frame(SEQUENCE + 1, [("commit", 3)])
     data = segment.frame(SEQUENCE, [("append", inner + b"x" * 2_000, 1, 1)]) + bytes(512)

@@ -58,7 +58,7 @@ def test_external_lmdb_client_can_read_the_tables_while_the_store_is_open(tmp_pa
     assert {path.stat().st_mode & 0o777 for path in tmp_path.iterdir()} == {0o600}
 
 
-def test_new_tables_become_visible_atomically_with_their_checkpoint(tmp_path: Path) -> None:
+def test_checkpoint_creates_new_tables_atomically(tmp_path: Path) -> None:
     """Every unit makes a table, so a snapshot of index n must hold n tables.
 
     That also holds for a snapshot that is taken between a commit and its publishing.
@@ -146,7 +146,7 @@ def test_writes_that_exceed_the_lmdb_map_size_leave_the_tables_unchanged(tmp_pat
     store.close()
 
 
-def test_snapshot_with_too_many_tables_is_refused_without_failing_the_store(tmp_path: Path) -> None:
+def test_store_stays_usable_after_rejecting_a_snapshot_with_too_many_tables(tmp_path: Path) -> None:
     store = LmdbTableStore(tmp_path)
     write_unit(store, Unit(1, {"a.one": {b"k": b"v"}}, b""))
     answers: list[bool] = []
@@ -228,7 +228,7 @@ def test_checkpoint_records_the_durable_length_of_the_log(tmp_path: Path) -> Non
     store.close()
 
 
-def test_fifo_as_data_file_is_refused_without_blocking(tmp_path: Path) -> None:
+def test_store_fails_to_open_if_its_data_file_is_a_fifo(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "data.mdb")
     with pytest.raises(StorageFailed, match="not a regular file"):
         LmdbTableStore(tmp_path)

@@ -88,7 +88,7 @@ def test_new_store_is_empty(store: TableStore) -> None:
     assert store.scan("a.one") == []
 
 
-def test_checkpoint_becomes_visible_only_after_refresh(store: TableStore) -> None:
+def test_reads_see_a_new_checkpoint_only_after_the_store_is_refreshed(store: TableStore) -> None:
     driver = StoreDriver(store)
     driver.checkpoint(5, {"a.one": {b"k": b"v", b"gone": None}})
     eventually(lambda: driver.results == [(5, True)], what="done")
@@ -361,7 +361,7 @@ def test_checkpoint_older_than_the_installed_snapshot_is_discarded(store: TableS
     assert store.anchor() == (9, b"anchor of 9")
 
 
-def test_checkpoints_queue_on_a_full_disk_while_reads_continue(backend: Backend, store: TableStore) -> None:
+def test_checkpoints_are_queued_while_the_disk_is_full(backend: Backend, store: TableStore) -> None:
     driver = StoreDriver(store)
     driver.checkpoint(1, {"a.one": {b"k": b"1"}})
     driver.wait_for_results()

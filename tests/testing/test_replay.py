@@ -129,7 +129,7 @@ def test_deterministic_state_machines_pass_the_replay_check(processes: list[Any]
 
 
 @pytest.mark.slow
-def test_monkeypatched_constant_causes_a_warning_instead_of_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_determinism_check_warns_about_a_monkeypatched_constant(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replay, "PROCESSES", 2)
     monkeypatch.setattr(replayed, "LIMIT", 3)
     with closing(Cluster(1, Careful, mail=False)) as cluster:
@@ -158,7 +158,7 @@ def test_replay_is_skipped_when_disabled_or_unnecessary(processes: list[Any]) ->
     assert processes == []
 
 
-def test_failed_replay_process_only_causes_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replay_check_warns_if_its_subprocess_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     with closing(Cluster(1, Careful, mail=False)) as cluster:
         Careful(cluster[0]).limit()
         monkeypatch.setattr(sys, "executable", "/bin/false")
@@ -167,7 +167,7 @@ def test_failed_replay_process_only_causes_a_warning(monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.slow
-def test_script_without_a_main_guard_is_replayed_without_rerunning_it(tmp_path: Path) -> None:
+def test_replay_does_not_rerun_the_main_script(tmp_path: Path) -> None:
     (tmp_path / "script.py").write_text(SCRIPT)
     line = [sys.executable, "-W", "error", "script.py"]
     done = subprocess.run(line, cwd=tmp_path, capture_output=True, text=True, check=False)
@@ -175,7 +175,7 @@ def test_script_without_a_main_guard_is_replayed_without_rerunning_it(tmp_path: 
     assert (tmp_path / "runs").read_text() == "run "
 
 
-def test_replay_extracts_only_the_required_definitions_from_a_script() -> None:
+def test_replay_loads_only_a_class_and_its_dependencies_from_a_script() -> None:
     needed = [
         "from __future__ import annotations",
         "import re, os.path",

@@ -126,7 +126,7 @@ def test_leaf_issued_by_another_root_is_rejected() -> None:
 @pytest.mark.parametrize(
     "uri", ["raftcluster://mail/2/a", "raftcluster://other/1/a", "https://mail/1/a", "raftcluster://mail/1/"]
 )
-def test_leaf_whose_uri_does_not_match_its_root_is_rejected(uri: str) -> None:
+def test_certificate_with_a_wrong_uri_san_is_rejected(uri: str) -> None:
     root_key, leaf_key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
     root = certificates.issue_root(root_key, "mail", 1, now())
     leaf = certificates.issue_leaf(root_key, root, leaf_key.public_key(), uri, now())
@@ -189,7 +189,7 @@ def pem(certificate: x509.Certificate) -> bytes:
 
 @pytest.mark.slow
 @given(st.from_regex(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,62}[A-Za-z0-9])?", fullmatch=True), st.integers(1, 10**18 - 1))
-def test_subject_round_trips_through_its_uri(name: str, generation: int) -> None:
+def test_certificate_subject_can_be_formatted_and_parsed_as_a_uri(name: str, generation: int) -> None:
     subject = SubjectId(name, generation, name)
     assert SubjectId.parse(str(subject)) == subject
 
@@ -205,7 +205,7 @@ def test_invalid_cluster_and_node_names_are_rejected(name: str) -> None:
 
 
 @pytest.mark.parametrize("number", ["0", "01", "-1", "1.0", "", "x", "9" * 19, "\u0661"])
-def test_non_canonical_generation_numbers_are_rejected(number: str) -> None:
+def test_uri_san_with_a_non_canonical_number_is_rejected(number: str) -> None:
     with pytest.raises(Rejected):
         SubjectId.parse(f"raftcluster://c/{number}/a")
 
@@ -311,7 +311,7 @@ def test_error_is_raised_if_the_signing_process_cannot_run(monkeypatch: pytest.M
             mint.mint("mail", 1, {"a": request})
 
 
-def test_starved_signing_process_is_retried_at_normal_priority(
+def test_signing_is_retried_if_the_low_priority_subprocess_times_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(mint, "CHILD", "import signal; signal.pause()")
@@ -328,7 +328,7 @@ def test_only_the_first_signing_attempt_runs_at_low_priority(program: str, steps
     assert int(output) == min(19, os.nice(0) + steps)
 
 
-def test_request_hash_ignores_text_outside_the_pem_block() -> None:
+def test_csr_hash_ignores_text_outside_the_pem_block() -> None:
     request = certificates.make_request(certificates.new_key(), "a")
     assert certificates.request_hash(b"text before\n" + request) == certificates.request_hash(request)
     assert len(certificates.request_hash(request)) == 32
@@ -337,7 +337,7 @@ def test_request_hash_ignores_text_outside_the_pem_block() -> None:
 # --- tokens
 
 
-def test_parsed_token_produces_valid_signatures() -> None:
+def test_join_token_can_sign_messages_after_a_string_round_trip() -> None:
     made = Hierarchy(["a"])
     token = Token.new(made.root)
     again = Token.parse(f"  {token}\n")
@@ -365,7 +365,7 @@ def test_token_repr_hides_the_secret() -> None:
     assert len(token.public_key()) == 32
 
 
-def test_token_key_depends_on_the_token_id() -> None:
+def test_tokens_with_different_ids_have_different_public_keys() -> None:
     one, other = (Token(id_, bytes(16), bytes(32)) for id_ in ("0" * 16, "1" * 16))
     assert one.public_key() != other.public_key()
 

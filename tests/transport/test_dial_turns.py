@@ -21,7 +21,7 @@ def test_dials_to_low_priority_peers_are_staggered() -> None:
     assert turns.take("web2", 60.0) == 60.0
 
 
-def test_voter_is_redialed_while_dials_to_observers_are_delayed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reconnects_are_rate_limited_for_observers_but_not_voters(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dial_turns, "TURN_SECONDS", 1_000.0)
     turns = DialTurns()
     turns.set_unhurried(["web1", "web2"])

@@ -73,7 +73,7 @@ def test_partial_frame_is_buffered_until_it_is_complete() -> None:
 
 
 @pytest.mark.parametrize("length", [limits.HELLO_BYTES + 1, limits.FRAME_BYTES, 2**31, 2**32 - 1])
-def test_oversized_frame_from_an_unauthenticated_peer_is_rejected_before_its_body_arrives(length: int) -> None:
+def test_oversized_frame_is_rejected_before_its_body_arrives(length: int) -> None:
     decoder = Decoder()
     feed(decoder, struct.pack(">I", length))
     with pytest.raises(FrameError, match=str(length)):

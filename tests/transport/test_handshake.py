@@ -70,14 +70,14 @@ def test_unsupported_connection_kind_is_refused() -> None:
     assert refused({**OURS, "kind": SNAPSHOT}, (RAFT,)).reason == "kind"
 
 
-def test_overlapping_protocol_versions_are_compatible() -> None:
+def test_handshake_succeeds_if_protocol_version_ranges_overlap() -> None:
     newer = {**OURS, "protocol": handshake.PROTOCOL + 1, "oldest": handshake.PROTOCOL}
     assert handshake.check_hello(OURS, newer, KINDS) == newer
     other_build = {**OURS, "product": "gateway/5.0"}
     assert handshake.check_hello(OURS, other_build, KINDS) == other_build
 
 
-def test_renamed_product_is_compatible_if_either_side_lists_both_names() -> None:
+def test_handshake_succeeds_if_peers_share_a_product_name() -> None:
     renamed = {**OURS, "product": "filter/5.0"}
     both = {"products": ["gateway", "filter"]}
     for ours, theirs in (({**OURS, **both}, renamed), (OURS, {**renamed, **both})):
@@ -122,7 +122,7 @@ def test_refusal_text_from_a_peer_is_truncated_and_sanitized() -> None:
 
 
 @pytest.mark.parametrize("field", ["cluster", "product", "kind"])
-def test_names_from_a_peers_hello_are_truncated_and_sanitized_in_errors(field: str) -> None:
+def test_text_from_a_peer_is_sanitized_in_handshake_errors(field: str) -> None:
     """They go into the log, where they must not begin lines of their own."""
     error = refused({**OURS, field: "a\n\x1b[31m" + "x" * 10_000})
     assert error.reason == field
@@ -173,7 +173,7 @@ def test_identity_repr_hides_the_private_key() -> None:
     assert "SECRET" not in repr(Identity("c", "a", 1, b"certificate", b"SECRET"))
 
 
-def test_peer_disconnect_does_not_suppress_later_warnings(caplog: pytest.LogCaptureFixture) -> None:
+def test_tls_error_is_logged_even_right_after_a_peer_disconnects(caplog: pytest.LogCaptureFixture) -> None:
     log = RefusalCounter()
     with caplog.at_level(logging.INFO, "raftcluster.transport"):
         log.note("b", HungUp())

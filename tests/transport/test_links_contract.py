@@ -181,9 +181,7 @@ def test_restarted_node_reconnects_and_receives_no_stale_messages(cluster: Links
         ({**HELLO, "schema": {}}, "schema"),
     ],
 )
-def test_peer_with_a_different_product_or_schema_is_refused(
-    cluster: LinksCluster, hello: dict[str, object], reason: str
-) -> None:
+def test_incompatible_peer_is_refused(cluster: LinksCluster, hello: dict[str, object], reason: str) -> None:
     cluster.start("a")
     cluster.start("b", hello=hello)
     for node in "ab":
@@ -212,7 +210,7 @@ def test_address_in_use_error_names_the_port(cluster: LinksCluster) -> None:
         taken.close()
 
 
-def test_mismatched_credentials_are_rejected_and_the_link_stays_up(cluster: LinksCluster) -> None:
+def test_link_stays_up_after_an_invalid_credential_update(cluster: LinksCluster) -> None:
     cluster.link("ab")
     with pytest.raises(Rejected):
         cluster.nodes["a"].use(cluster.backend.identity("a", 2), cluster.backend.roots([1]))

@@ -101,7 +101,7 @@ def test_out_of_range_port_is_rejected(port: int) -> None:
         connect.dial_untrusted(("127.0.0.1", port))
 
 
-def test_listening_on_a_privileged_port_raises_missing_privilege() -> None:
+def test_unprivileged_user_cannot_listen_on_a_privileged_port() -> None:
     sockets.listen(LOOPBACK).close()  # Load the codecs now, because other users may be unable to read them.
     user = os.geteuid()
     if user == 0:
@@ -115,7 +115,7 @@ def test_listening_on_a_privileged_port_raises_missing_privilege() -> None:
     assert "above 1023" in caught.value.remedy
 
 
-def test_configure_can_be_retried_after_a_dial_thread_fails_to_start(nodes: Nodes) -> None:
+def test_node_can_connect_after_temporary_thread_exhaustion(nodes: Nodes) -> None:
     """The failure to start a thread used to end the reconciler's thread, which had asked for it.
 
     The member still counted as dialled, so it was never dialled again.
@@ -293,9 +293,7 @@ def test_cloned_node_is_refused_and_the_original_stays_connected(
     assert (a.seen, b.seen, copy.seen) == ([Up("b")], [Up("a")], [])
 
 
-def test_restarted_node_with_a_stale_link_is_not_mistaken_for_a_clone(
-    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_restarted_node_is_not_mistaken_for_a_duplicate_node(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
     a, _ = nodes.start("a"), nodes.start("b")
     members = nodes.configure_all()
     nodes.wait_until_linked()
@@ -310,7 +308,7 @@ def test_restarted_node_with_a_stale_link_is_not_mistaken_for_a_clone(
 
 
 @pytest.mark.parametrize("count", [1, limits.LINK_BURST_MESSAGES + 1])
-def test_last_messages_of_a_peer_are_delivered_although_a_write_to_it_fails(nodes: Nodes, count: int) -> None:
+def test_received_messages_are_delivered_even_if_a_write_to_the_peer_fails(nodes: Nodes, count: int) -> None:
     sender, receiver = nodes.start("a"), nodes.start("b")
     nodes.configure_all()
     nodes.wait_until_linked()
@@ -460,7 +458,7 @@ def test_either_peer_can_stream_a_snapshot_over_a_separate_connection(nodes: Nod
     assert a.seen == [Up("b")], "the link has noticed nothing"
 
 
-def test_snapshot_stream_requires_a_member_that_accepts_snapshots(nodes: Nodes) -> None:
+def test_snapshot_stream_is_refused_if_the_peer_does_not_serve_snapshots(nodes: Nodes) -> None:
     nodes.start("a")
     b = nodes.start("b")
     nodes.configure_all()
@@ -478,7 +476,7 @@ def test_opening_a_stream_to_a_stopped_peer_raises_unavailable(nodes: Nodes) -> 
         b.mesh.open_stream("a", handshake.SNAPSHOT)
 
 
-def test_stream_error_is_cleared_once_the_peer_is_reachable(nodes: Nodes) -> None:
+def test_connection_error_is_cleared_when_the_peer_becomes_reachable(nodes: Nodes) -> None:
     nodes.start("a")
     b = nodes.start("b")
     nodes.configure_all()
@@ -609,7 +607,7 @@ def test_unauthenticated_client_can_send_requests_without_verifying_the_server(n
     ("about", "reason"),
     [({**ABOUT, "product": "else/1"}, "product"), ({**ABOUT, "schema": {"counter": 2}}, "schema"), ({}, "product")],
 )
-def test_incompatible_joining_node_is_told_why_it_was_refused(nodes: Nodes, about: dict[str, Any], reason: str) -> None:
+def test_incompatible_node_is_refused_with_a_reason(nodes: Nodes, about: dict[str, Any], reason: str) -> None:
     a = nodes.start("a", SnapshotService().handlers)
     with pytest.raises(Refused) as caught:
         connect.dial_rooted(a.mesh.address, HIERARCHY.root, about)

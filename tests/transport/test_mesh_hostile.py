@@ -157,9 +157,7 @@ def test_certificate_from_an_untrusted_root_is_refused(cluster: AttackedCluster)
 
 
 @pytest.mark.parametrize("age", [95 * DAYS, -5 * DAYS])
-def test_unpinned_certificate_outside_its_validity_period_is_refused(
-    cluster: AttackedCluster, age: datetime.timedelta
-) -> None:
+def test_unknown_certificate_with_invalid_dates_is_refused(cluster: AttackedCluster, age: datetime.timedelta) -> None:
     with cluster.connect_as(cluster.forger.identity("m", age=age)) as attacker:
         assert attacker.refusal() == "pin"
     cluster.wait_for_refusal("pin")
@@ -174,7 +172,7 @@ def test_removed_member_is_refused(cluster: AttackedCluster) -> None:
     cluster.assert_healthy()
 
 
-def test_valid_chain_with_an_unpinned_key_is_refused(cluster: AttackedCluster) -> None:
+def test_valid_certificate_with_an_unpinned_key_is_rejected(cluster: AttackedCluster) -> None:
     with cluster.connect_as(cluster.forger.identity("m")) as attacker:
         assert attacker.refusal() == "pin"
     cluster.wait_for_refusal("pin", "m from 127.0.0.1")
@@ -190,7 +188,7 @@ def test_valid_chain_with_an_unpinned_key_is_refused(cluster: AttackedCluster) -
         ("https://mail/1/m", "certificate"),
     ],
 )
-def test_certificate_with_a_wrong_subject_uri_is_refused(cluster: AttackedCluster, uri: str, reason: str) -> None:
+def test_certificate_with_a_wrong_uri_san_is_refused(cluster: AttackedCluster, uri: str, reason: str) -> None:
     with cluster.connect_as(cluster.forger.identity("m", uri=uri)) as attacker:
         assert attacker.refusal() == reason
     cluster.wait_for_refusal(reason)
@@ -209,7 +207,7 @@ def test_certificate_with_a_wrong_subject_uri_is_refused(cluster: AttackedCluste
     ],
     ids=["none", "host name", "two"],
 )
-def test_certificate_without_exactly_one_uri_name_is_refused(
+def test_certificate_without_exactly_one_uri_san_is_rejected(
     cluster: AttackedCluster, names: list[x509.GeneralName]
 ) -> None:
     with cluster.connect_as(cluster.forger.named("m", names)) as attacker:
@@ -422,7 +420,7 @@ def test_incompatible_hello_is_refused(cluster: AttackedCluster, change: dict[st
     cluster.assert_healthy()
 
 
-def test_dial_from_the_member_with_the_lower_id_is_refused(cluster: AttackedCluster) -> None:
+def test_inbound_connection_from_a_member_with_a_lower_id_is_refused(cluster: AttackedCluster) -> None:
     lesser = cluster.forger.identity("0")
     cluster.a.mesh.configure({**cluster.members, "0": member(lesser)})
     with cluster.connect_as(lesser) as attacker:
@@ -745,7 +743,7 @@ def test_dialer_refuses_an_impostor_from_another_cluster(cluster: AttackedCluste
     Impostor(cluster, other.identity("a"), [other.root]).wait_for_refusal(cluster, "untrusted")
 
 
-def test_dialer_refuses_an_impostor_with_a_valid_chain_but_an_unpinned_key(cluster: AttackedCluster) -> None:
+def test_outgoing_connection_rejects_a_peer_with_an_unpinned_key(cluster: AttackedCluster) -> None:
     Impostor(cluster, cluster.forger.identity("a"), [cluster.forger.root]).wait_for_refusal(cluster, "pin")
 
 

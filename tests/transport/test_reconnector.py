@@ -86,7 +86,7 @@ def test_backoff_can_be_skipped_on_request(dials: Dials) -> None:
     eventually(lambda: len(dials.delivered) == 2, what="the second dial")
 
 
-def test_request_to_skip_the_backoff_is_not_lost_during_a_dial(dials: Dials) -> None:
+def test_reconnect_requested_during_a_dial_skips_the_backoff(dials: Dials) -> None:
     """The peer has moved: the dial to its old address fails, and the one to the new address follows at once."""
 
     def fail_with_news(opened: Callable[[Any], None]) -> PeerConnection:
@@ -127,7 +127,7 @@ def connection_count(dials: Dials) -> int:
     return len(dials.delivered)
 
 
-def test_losing_a_replaced_link_does_not_trigger_another_dial(dials: Dials) -> None:
+def test_losing_a_superseded_connection_does_not_trigger_a_reconnect(dials: Dials) -> None:
     """The peer has the new link first and closes the old one, before this node has seen the new one."""
     first = dials.delivered[0]
     held = PausedDial(dials)
@@ -137,7 +137,7 @@ def test_losing_a_replaced_link_does_not_trigger_another_dial(dials: Dials) -> N
     assert connection_count(dials) == 2
 
 
-def test_failed_dial_for_a_replacement_link_is_retried(dials: Dials) -> None:
+def test_failed_reconnect_is_retried(dials: Dials) -> None:
     first, dials.fails = dials.delivered[0], True
     held = PausedDial(dials)
     dials.reconnector.on_lost(first, 60.0)

@@ -70,14 +70,14 @@ def stalled(unread: Stream, monkeypatch: pytest.MonkeyPatch) -> Stream:
     return unread
 
 
-def test_send_to_a_slow_reader_returns_once_the_kernel_has_buffered_the_data(unread: Stream) -> None:
+def test_send_does_not_wait_for_a_slow_reader_if_the_data_fits_in_the_buffer(unread: Stream) -> None:
     unread.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 200_000)
     assert not sockets.is_peer_full(unread.socket)
     unread.send(bytes(100_000))
     assert sockets.unacknowledged(unread.socket) > 50_000
 
 
-def test_stalled_stream_buffers_little_data_before_timing_out(stalled: Stream) -> None:
+def test_send_buffer_stays_small_on_a_stalled_stream(stalled: Stream) -> None:
     with pytest.raises(Unavailable):
         stalled.send(bytes(1_000_000), timeout=0.1)
     assert sockets.unacknowledged(stalled.socket) < 50_000

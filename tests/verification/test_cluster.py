@@ -60,7 +60,7 @@ def test_healthy_cluster_passes_verification_from_every_node_under_load(cluster:
     )
 
 
-def test_verify_suggests_freeing_disk_space_when_its_read_is_aborted(
+def test_verify_suggests_freeing_space_when_the_disk_is_nearly_full(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     check_image = table_checker.check_image
@@ -85,7 +85,7 @@ def test_verify_suggests_freeing_disk_space_when_its_read_is_aborted(
         report.check()
 
 
-def test_verify_identifies_corrupted_rows_and_their_node(cluster: Cluster, tmp_path: Path) -> None:
+def test_verify_reports_which_rows_are_corrupt_on_which_node(cluster: Cluster, tmp_path: Path) -> None:
     for number in range(300):
         check(cluster.nodes[number % 3], number)
         cluster.nodes[0].config.set(f"key/{number}", number)

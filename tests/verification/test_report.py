@@ -83,7 +83,7 @@ def test_node_that_differs_from_the_majority_is_reported(change: Rows | None, od
     assert row.nodes["mx1"] == row.nodes["mx3"] != row.nodes["mx2"]
 
 
-def test_both_nodes_are_reported_when_they_differ_and_there_is_no_majority() -> None:
+def test_table_mismatch_in_a_two_node_cluster_is_reported_for_both_nodes() -> None:
     answers = {"mx1": answer(t=ROWS), "mx2": answer(t={**ROWS, b"x": b""})}
     (table,) = compare_tables(answers, [])
     assert set(table.nodes.values()) == {DIFFERENT}
@@ -98,7 +98,7 @@ def test_table_missing_on_one_node_is_reported_as_different() -> None:
     assert [each.table for each in differing(list(answers.values()))] == ["m.t"]
 
 
-def test_partly_read_table_is_reported_as_unreadable_rather_than_different() -> None:
+def test_read_error_is_not_reported_as_replica_divergence() -> None:
     broken = answer(a=ROWS)
     broken.tables["m.b"] = broken.tables["m.a"][:3]
     broken.add({"entries": 1, "troubles": [[TABLES, b"key", "unreadable"]], "more": 0})
@@ -121,7 +121,7 @@ def test_verification_is_incomplete_if_a_member_is_unreachable() -> None:
     assert report({"mx1": answer(t=ROWS), "mx2": answer(t={})}, silent).verdict == "damaged"
 
 
-def test_rows_beyond_a_truncated_response_are_not_compared() -> None:
+def test_row_comparison_stops_where_a_response_was_truncated() -> None:
     wanted = [KeyRange("m.t", b"", None)]
     theirs = {key + b"\0": value for key, value in ROWS.items() if key[-1] % 2}
     answers = {"mx1": rows_in(ROWS, wanted, 100), "mx2": rows_in(theirs, wanted, 100)}
@@ -130,7 +130,7 @@ def test_rows_beyond_a_truncated_response_are_not_compared() -> None:
     assert {each.key for each in rows if each.nodes["mx2"]} == {key for key in theirs if key <= sorted(ROWS)[99]}
 
 
-def test_responses_are_compared_at_the_most_common_log_index() -> None:
+def test_nodes_are_compared_at_the_log_index_that_most_of_them_report() -> None:
     five, nine, other = answer(5), answer(9), answer(9)
     assert common_index({"mx1": five, "mx2": nine, "mx3": other}) == (9, {"mx2": nine, "mx3": other})
     assert common_index({"mx1": nine, "mx2": five}) == (5, {"mx2": five})

@@ -88,7 +88,7 @@ class ThreeReplicas:
         return answers
 
 
-def test_replicas_are_compared_at_the_same_index_despite_different_checkpoints() -> None:
+def test_replicas_with_different_checkpoints_compare_equal() -> None:
     replicas = ThreeReplicas()
     replicas.cluster.compact("n2")
     replicas.commands(10)
@@ -196,7 +196,7 @@ class SilentStream:
         self.ended.set()
 
 
-def test_failure_to_start_a_thread_aborts_all_requests() -> None:
+def test_verification_leaks_no_threads_if_one_fails_to_start() -> None:
     members, silent = {"mx1": "n1", "mx3": "n3"}, SilentStream()
     verifier = Verifier(
         "n2", ThreeReplicas().checkers["n2"], lambda: members, lambda peer: silent, lambda mark, seconds: None
@@ -206,7 +206,7 @@ def test_failure_to_start_a_thread_aborts_all_requests() -> None:
     eventually(lambda: not [each for each in threading.enumerate() if each.name == "raftcluster-verify"])
 
 
-def test_closing_one_check_does_not_affect_a_concurrent_check() -> None:
+def test_canceling_one_verification_does_not_affect_another() -> None:
     """One check ends while the tick thread takes the image for another."""
     other = bytes(MARK_BYTES)
     images: list[int] = []

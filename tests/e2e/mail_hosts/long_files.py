@@ -47,7 +47,7 @@ def traffic(hosts: list[FilesHost], users: list[str]) -> Iterator[Counter[int]]:
 
 
 @pytest.mark.timeout(900)
-def test_large_table_is_active_on_all_hosts_when_put_returns(system_log: SystemLog) -> None:
+def test_put_waits_until_all_hosts_have_loaded_a_large_table(system_log: SystemLog) -> None:
     staff, seconds = table(*recipients(RECIPIENTS)), []
     with sharing(3, system_log, staff) as hosts:
         for number, host in enumerate(hosts):
@@ -60,7 +60,7 @@ def test_large_table_is_active_on_all_hosts_when_put_returns(system_log: SystemL
 
 
 @pytest.mark.timeout(1800)
-def test_no_valid_recipient_is_refused_while_the_table_changes(system_log: SystemLog) -> None:
+def test_valid_recipients_are_accepted_during_recipient_table_updates(system_log: SystemLog) -> None:
     users = recipients(RECIPIENTS)
     staff, seconds = table(*users), []
     with sharing(3, system_log, staff) as hosts:

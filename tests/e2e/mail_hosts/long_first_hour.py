@@ -19,7 +19,7 @@ from tests.support.helpers import eventually
 ANN, BOB = f"ann@{DOMAIN}", f"bob@{DOMAIN}"
 
 
-def test_new_cluster_replicates_tables_and_quarantined_mail(system_log, tmp_path, monkeypatch):
+def test_new_cluster_replicates_postfix_tables_and_quarantined_mail(system_log, tmp_path, monkeypatch):
     with forming_hosts(tmp_path) as forming, ExitStack() as stack:
         site = QuarantineHosts(forming.hosts, {each: RaftNode(forming.hosts, each, tmp_path) for each in LISTED}, {})
 

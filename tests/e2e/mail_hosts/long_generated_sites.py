@@ -23,7 +23,7 @@ def mx_pair():
 
 
 @pytest.mark.parametrize("name", public.SITES)
-def test_postfix_setup_supports_configurations_from_public_projects(mx_pair, name):
+def test_setup_succeeds_on_real_world_postfix_configurations(mx_pair, name):
     assert Trial(mx_pair, public.SITES[name], FIRST).run() == set()
 
 
@@ -39,5 +39,5 @@ def test_postfix_setup_does_not_break_a_random_configuration(mx_pair, seed):
 
 @pytest.mark.parametrize("name", RECIPES)
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + max(COUNT // 25, 1)))
-def test_documented_recipe_preserves_mail_handling(mx_pair, name, seed):
+def test_postfix_recipe_does_not_break_mail_delivery_on_generated_sites(mx_pair, name, seed):
     RecipeTrial(mx_pair, RECIPES[name], seed).run()

@@ -105,7 +105,7 @@ def site(system_log: SystemLog, tmp_path_factory: pytest.TempPathFactory) -> Ite
         yield CheckedMailHost(hosts, system_log, node, folder / "postfix")
 
 
-def test_policy_check_placed_after_permit_is_reported_and_fixed(site: CheckedMailHost) -> None:
+def test_misordered_postfix_restrictions_are_reported_and_fixed(site: CheckedMailHost) -> None:
     with site.running(policy="permit, check_policy_service inet:127.0.0.1:10023") as postfix:
         assert ("warning", "smtpd_recipient_restrictions") in site.findings()
         assert postfix.send("192.0.2.1", SENDER, ANN).recipient.code == 250
@@ -140,7 +140,7 @@ def test_broken_quarantine_configuration_raises_an_alarm_until_fixed(
         postfix.delivered(subject)
 
 
-def test_suggested_fix_stops_bounces_when_mail_is_released_to_an_alias(site: CheckedMailHost) -> None:
+def test_suggested_fix_prevents_released_mail_from_bouncing(site: CheckedMailHost) -> None:
     options = (*WITHOUT_GREYLISTING, "--marked-by", "client")
     with site.running(FILTER + ALIAS + RULE, RETURN_PORT + MASTER_LINES) as postfix:
         assert site.findings(*options) == [
@@ -156,7 +156,7 @@ def test_suggested_fix_stops_bounces_when_mail_is_released_to_an_alias(site: Che
         assert site.delivered_to("expanded") == [ANN]
 
 
-def test_suggested_fix_makes_postfix_quarantine_spam_flagged_by_a_filter(site: CheckedMailHost) -> None:
+def test_spam_is_quarantined_after_applying_the_suggested_postfix_fix(site: CheckedMailHost) -> None:
     marking = "smtp_header_checks = regexp:{ {/^Subject: spam/ PREPEND X-Spam-Flag: YES} }\n"
     with site.running(FILTER + marking + ALIAS + RULE, RETURN_PORT + MASTER_LINES) as postfix:
         assert site.findings(*WITHOUT_GREYLISTING) == [
@@ -173,7 +173,7 @@ def test_suggested_fix_makes_postfix_quarantine_spam_flagged_by_a_filter(site: C
         assert site.delivered_to("spam, held") == [ANN]
 
 
-def test_suggested_fix_makes_always_bcc_archive_released_mail(site: CheckedMailHost) -> None:
+def test_released_mail_is_copied_to_always_bcc_once_the_config_is_fixed(site: CheckedMailHost) -> None:
     main = f"""always_bcc = archive@lists.example
 virtual_alias_domains = lists.example
 virtual_alias_maps = inline:{{ archive@lists.example=vault@{DOMAIN}, {{ {ANN} = {ANN}, {BOB} }} }}

@@ -47,7 +47,7 @@ def node(node_command: list[str], tmp_path: Path) -> Iterator[Child]:
     child.kill()
 
 
-def test_bundled_node_answers_web_and_worker_requests(frozen: Path, node: Child, tmp_path: Path) -> None:
+def test_pyinstaller_build_answers_web_and_worker_requests(frozen: Path, node: Child, tmp_path: Path) -> None:
     assert node.line(SECONDS) == "the extension is in use"
     command = [frozen / "every_way", tmp_path / "workers.sock", tmp_path / "data/control.sock"]
     worker = subprocess.run(command, input="frozen\n", capture_output=True, text=True, timeout=SECONDS)

@@ -27,7 +27,7 @@ class VersionedNode(RaftNode):
 
 
 @pytest.mark.parametrize("release", BEFORE_0_2)
-def test_shared_tables_and_quarantine_work_when_the_leader_runs_an_old_release(
+def test_new_hosts_can_share_tables_and_quarantine_mail_under_an_older_leader(
     release, hosts, system_log, tmp_path, tmp_path_factory
 ):
     site = QuarantineHosts(hosts, {each: VersionedNode(hosts, each, tmp_path) for each in hosts.numbers}, {})

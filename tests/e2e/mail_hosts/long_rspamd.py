@@ -16,7 +16,7 @@ ANN, BOB = f"ann@{DOMAIN}", f"bob@{DOMAIN}"
 MARKED_BY_RSPAMD = f"smtpd_milters = inet:127.0.0.1:{MILTER_PORT}\n{MAIN_LINES}"
 
 
-def test_mail_marked_by_rspamd_is_held_and_released_without_a_second_scan(
+def test_spam_flagged_by_rspamd_is_not_quarantined_again_after_release(
     hosts: Hosts, system_log: SystemLog, tmp_path: Path
 ) -> None:
     with ExitStack() as stack:

@@ -35,7 +35,7 @@ def with_former_marks(released: Stored) -> Stored:
     return released._replace(content=re.sub(rb"(?m)^([Xx]-)Released-(?!Spam: Yes$)", rb"\1", released.content))
 
 
-def test_released_sample_messages_match_directly_delivered_ones(system_log: SystemLog, tmp_path: Path) -> None:
+def test_quarantine_and_release_preserve_message_content(system_log: SystemLog, tmp_path: Path) -> None:
     folders = [CPYTHON, *(Path(each) for each in os.environ.get("MAIL_SAMPLES", "").split(":") if each)]
     changed: list[Path] = []
     with mail_site(system_log, tmp_path) as site, site.running():

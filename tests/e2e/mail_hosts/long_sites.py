@@ -97,7 +97,7 @@ def test_released_mail_is_intact_with_rspamd_as_a_milter(site: MailSite, key: Dk
     assert not key.is_verified(first.content.replace(b"Customers", b"Customers@mx1.test")), "a change would show"
 
 
-def test_dkim_signature_covering_a_spam_header_stays_valid_in_released_mail(site: MailSite, key: DkimKey) -> None:
+def test_quarantine_preserves_a_dkim_signed_spam_header(site: MailSite, key: DkimKey) -> None:
     with site.running():
         site.send(BULK, [ANN], key.signed(b"X-Spam-Score: -0.1\r\n" + MESSAGE, "x-spam-score", *SIGNED_FIELDS))
         (released,) = site.release_all()
@@ -147,9 +147,7 @@ def test_released_mail_is_intact_with_mandatory_tls(site: MailSite, key: DkimKey
 
 
 @pytest.mark.parametrize("enabled", ["no", "yes"])
-def test_released_mail_is_intact_with_a_non_ascii_sender_without_smtputf8(
-    site: MailSite, key: DkimKey, enabled: str
-) -> None:
+def test_mail_from_a_non_ascii_sender_is_released_intact(site: MailSite, key: DkimKey, enabled: str) -> None:
     with site.running(f"{RSPAMD}{ALIASES}smtputf8_enable = {enabled}\n"):
         check_release(site, key, prefix="jörg.")
 
@@ -185,7 +183,7 @@ recipient_canonical_classes = envelope_recipient, header_recipient
 
 
 @pytest.mark.usefixtures("postsrsd")
-def test_srs_on_a_forwarding_port_rewrites_only_forwarded_mail(site: MailSite, key: DkimKey) -> None:
+def test_srs_rewrites_the_sender_only_for_forwarded_mail(site: MailSite, key: DkimKey) -> None:
     abroad = "carl@abroad.example"
     main = "default_transport = forward:[127.0.0.1]:10027\n" + ALIASES.replace(CARL, abroad)
     master = f"""\

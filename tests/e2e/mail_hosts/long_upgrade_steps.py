@@ -25,7 +25,7 @@ def mx_pair():
 
 @pytest.mark.parametrize("site", SITES)
 @pytest.mark.parametrize("recipe", RELEASED)
-def test_upgrade_steps_preserve_mail_handling_of_older_configurations(mx_pair, recipe, site):
+def test_upgrading_an_old_postfix_config_does_not_change_mail_handling(mx_pair, recipe, site):
     trial = upgrades.UpgradeTrial(mx_pair, SITES[site], RELEASED[recipe])
     assert not any("outsiders" in each for each in trial.before.findings)
     for step in (*upgrades.STEPS, upgrades.all_steps_in_turn):

@@ -13,7 +13,7 @@ from tests.support.helpers import eventually
 ANN, BOB = f"ann@{DOMAIN}", f"bob@{DOMAIN}"
 
 
-def test_held_mail_can_be_released_at_another_host_after_the_receiving_node_dies(
+def test_quarantined_mail_can_be_released_after_the_receiving_node_dies(
     hosts: Hosts, system_log: SystemLog, tmp_path: Path
 ) -> None:
     with quarantine_hosts(hosts, system_log, tmp_path, MARKED_BY_SENDER) as site:

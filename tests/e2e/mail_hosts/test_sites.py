@@ -95,7 +95,7 @@ def test_postfix_setup_supports_handwritten_configurations(mx_pair, name):
     assert Trial(mx_pair, CHOSEN[name], SEED, typing_errors=0).run() == set()
 
 
-def test_mail_held_before_the_virus_scanner_is_scanned_on_release(mx_pair):
+def test_mail_released_from_quarantine_is_scanned_for_viruses(mx_pair):
     mx_pair.clear()
     rule = dict(line.split(" = ") for line in MAIN_LINES.splitlines())
     set_up(mx_pair, mx_pair.primary, SiteSettings(MILTER_AND_SCANNER | rule, SMTP | SCANNED))
@@ -106,7 +106,7 @@ def test_mail_held_before_the_virus_scanner_is_scanned_on_release(mx_pair):
     assert not mx_pair.held()
 
 
-def test_postfix_check_detects_a_broken_smtp_port_and_an_unreachable_policy_service(mx_pair, monkeypatch):
+def test_check_command_reports_unreachable_services(mx_pair, monkeypatch):
     dead = {smtpd(2525): {"smtpd_tls_security_level": "mey"}}
     set_up(
         mx_pair,
@@ -128,7 +128,7 @@ def test_opt_out_honors_postfix_recipient_delimiters(mx_pair):
     eventually(lambda: mx_pair.talk(25, "outsider", mx_pair.new_word(), recipients) == (GREYLISTED, 250))
 
 
-def test_put_rejects_a_network_entry_that_makes_postfix_defer_mail(mx_pair):
+def test_upload_rejects_a_cidr_with_host_bits_set(mx_pair):
     text = "127.0.0.0/8\n198.19.5.1/24\n"
     mx_pair.primary.configure(SiteSettings({"mynetworks": "$tables/nets"}, SMTP, {"nets": text}))
     assert mx_pair.primary.start()
@@ -173,7 +173,7 @@ def test_access_table_validation_agrees_with_postfix(mx_pair):
         ("$mydestination, a.example", "$mydestination", False),
     ],
 )
-def test_equivalent_relay_domains_are_not_reported_as_a_difference(mx_pair, first, second, are_equal):
+def test_equivalent_relay_domains_settings_compare_equal(mx_pair, first, second, are_equal):
     outlines = []
     for instance, relayed in ((mx_pair.primary, first), (mx_pair.backup, second)):
         instance.configure(SiteSettings({"mydestination": "$myhostname, localhost", "relay_domains": relayed}, SMTP))
@@ -204,7 +204,7 @@ def test_mail_is_released_through_the_backup_mx_that_quarantined_it(mx_pair):
     assert [each.recipient for each in mx_pair.take_arrivals(subject)] == [BOB]
 
 
-def test_force_overrides_an_access_table_warning_but_not_an_error(mx_pair, tmp_path):
+def test_forced_table_upload_ignores_warnings_but_not_errors(mx_pair, tmp_path):
     def put(action, *options):
         (tmp_path / "senders").write_text(f"far.example {action}\n")
         return mx_pair.nodes[1].command("files", "put", "senders.table", str(tmp_path / "senders"), *options)
@@ -222,11 +222,11 @@ def test_force_overrides_an_access_table_warning_but_not_an_error(mx_pair, tmp_p
 
 
 @pytest.mark.parametrize("name", ["readme", "quick start", "first list", "quarantine"])
-def test_documented_recipe_preserves_mail_handling(mx_pair, name):
+def test_documented_postfix_recipe_does_not_break_mail_delivery(mx_pair, name):
     RecipeTrial(mx_pair, RECIPES[name], SEED).run()
 
 
-def test_recipe_that_rejects_authenticated_clients_fails_verification(mx_pair):
+def test_verification_catches_a_recipe_that_rejects_authenticated_clients(mx_pair):
     line = RECIPES["readme"].pieces[0].text.replace("permit_sasl_authenticated", "reject_unauth_destination")
     trial = RecipeTrial(mx_pair, Recipe([], partial(set_lines, lines=line), [has_no_restrictions]), SEED)
     trial.callers.sort(key=lambda caller: caller.client != "login")
@@ -234,7 +234,7 @@ def test_recipe_that_rejects_authenticated_clients_fails_verification(mx_pair):
         trial.run()
 
 
-def test_upgrade_steps_do_not_let_outsiders_bypass_greylisting(mx_pair):
+def test_check_detects_a_greylisting_bypass_left_by_old_upgrade_instructions(mx_pair):
     recipe = RECIPES["correspondents"].pieces[0].text
     trial = upgrades.UpgradeTrial(mx_pair, upgrades.PLAIN_SITE, lambda trial: set_lines(trial, recipe))
     trial.take(upgrades.drop_barrier)

@@ -145,7 +145,7 @@ def test_misconfigured_references_to_shared_tables_are_reported(host: Host) -> N
             assert expected[2] in findings[0].problem
 
 
-def test_first_write_creates_the_change_notification_file(host):
+def test_first_write_creates_the_file_that_signals_table_changes(host):
     host.write({"domains.txt": b"example.org\n"})
     assert (host.shared / "changed.db").exists()
 
@@ -204,7 +204,7 @@ def test_validation_accepts_an_include_file_readable_only_by_root(host):
     assert faults == []
 
 
-def test_hash_table_is_accepted_if_postfix_substitutes_lmdb(host):
+def test_hash_table_is_accepted_if_postfix_redirects_it_to_lmdb(host):
     """Only Postfix 3.11 knows that parameter. An older `postconf` prints it if another one refers to it."""
     main_cf = "default_database_type = lmdb\nrelay_recipient_maps = hash:$shared/boxes.table\n"
     for level, errors in (("disable", 1), ("enable-redirect", 0)):

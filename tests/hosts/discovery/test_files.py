@@ -116,7 +116,7 @@ def test_malformed_corosync_conf_is_rejected(tmp_path: Path, text: str, what: st
         found(Pacemaker(), tmp_path, {"/etc/corosync/corosync.conf": text})
 
 
-def test_members_are_read_from_a_legacy_udpu_list(tmp_path: Path) -> None:
+def test_members_are_discovered_from_a_legacy_corosync_config(tmp_path: Path) -> None:
     ring = "interface {\nmember {\nmemberaddr: NET.1\n}\nmember {\nmemberaddr: NET.2\n}\n}\n"
     text = "\ufefftotem {\n" + ring.replace("NET", "10.77.0") + ring.replace("NET", "10.77.1") + "}\n"
     said = found(Pacemaker(), tmp_path, {"/etc/corosync/corosync.conf": text})
@@ -178,7 +178,7 @@ def test_oversized_config_file_is_rejected(tmp_path: Path) -> None:
         )
 
 
-def test_comments_count_toward_the_include_expansion_limit(tmp_path: Path) -> None:
+def test_oversized_keepalived_includes_are_rejected_even_if_only_comments(tmp_path: Path) -> None:
     files = {"/etc/keepalived/keepalived.conf": "include long\n" * 20, "/etc/keepalived/long": "#" * limits.MIB}
     with pytest.raises(Refusal, match="long expands to too many lines"):
         found(Keepalived(), tmp_path, files)

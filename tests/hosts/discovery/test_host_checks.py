@@ -106,7 +106,7 @@ def test_cloned_machine_counts_as_a_separate_host() -> None:
     assert len(look(one, other).hosts) == 2
 
 
-def test_mixed_realms_error_lists_the_hosts_in_each_realm() -> None:
+def test_hosts_in_different_kerberos_realms_are_rejected() -> None:
     with pytest.raises(MixedRealms) as refused:
         look(
             ScriptedShell("mx1", {"realmd": AD}), ScriptedShell("mx2"), ScriptedShell("mx3", {"keytab": "EXAMPLE.ORG"})
@@ -115,7 +115,7 @@ def test_mixed_realms_error_lists_the_hosts_in_each_realm() -> None:
     assert refused.value.exit_code == 16
 
 
-def test_host_outside_the_cluster_realm_is_rejected() -> None:
+def test_host_outside_the_clusters_kerberos_realm_is_rejected() -> None:
     here = facts(node=json.dumps({**NODE, "realm": "EXAMPLE.ORG"}))
     with pytest.raises(MixedRealms) as refused:
         look(ScriptedShell("mx1", {"realmd": AD}), ScriptedShell("mx2"), here=here)

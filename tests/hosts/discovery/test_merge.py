@@ -34,7 +34,7 @@ def test_host_found_by_several_sources_becomes_one_candidate() -> None:
     )
 
 
-def test_candidates_are_merged_if_one_record_lists_both_addresses() -> None:
+def test_two_addresses_of_the_same_host_are_merged_into_one_entry() -> None:
     found = merged(
         Sighting("a", "", addresses=("198.51.100.1",)),
         Sighting("b", "", addresses=("198.51.100.2",)),
@@ -83,7 +83,7 @@ def test_conflicts_between_discovery_sources_are_reported() -> None:
     )
 
 
-def test_local_host_and_former_members_are_not_selected() -> None:
+def test_discovery_skips_the_local_host_and_former_members() -> None:
     known = names({}, here="10.0.0.1")
     found = merged(
         Sighting("a", "", "one", ("10.0.0.1",)),
@@ -111,7 +111,7 @@ SIGHTINGS = st.builds(
 
 @pytest.mark.slow
 @given(st.lists(SIGHTINGS, max_size=12))
-def test_merging_yields_disjoint_candidates_regardless_of_input_order(sightings: list[Sighting]) -> None:
+def test_merged_hosts_never_share_an_address_or_alias(sightings: list[Sighting]) -> None:
     known = names({})
     found = candidates(sightings, known)
     for what in ("addresses", "aliases"):

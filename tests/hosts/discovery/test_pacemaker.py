@@ -58,7 +58,7 @@ def test_stopped_member_is_reported_as_down(tmp_path: Path) -> None:
     assert members_of(found(tmp_path, "down")) == [*MEMBERS[:2], ("mx3", ("10.77.0.3",), State.DOWN)]
 
 
-def test_removed_member_is_reported_as_former_although_pacemaker_lists_it(tmp_path: Path) -> None:
+def test_removed_pacemaker_node_is_reported_as_a_former_member(tmp_path: Path) -> None:
     said = found(tmp_path, "past")
     assert members_of(said) == [*MEMBERS[:2], ("mx3", ("10.77.0.3",), State.PAST)]
     assert said.sightings[2].origin.endswith("node 3, past member")

@@ -93,7 +93,7 @@ def test_host_key_settings_are_read_from_ssh_config(
     assert key_name in ssh.remedy(Failure.KEY_CHANGED)
 
 
-def test_error_suggests_the_known_hosts_option_if_ssh_config_uses_dev_null(configure: Configure) -> None:
+def test_using_dev_null_as_known_hosts_fails_with_a_hint(configure: Configure) -> None:
     configure("Host third; UserKnownHostsFile /dev/null")
     ssh = Ssh("third", Login())
     assert "--known-hosts" in ssh.remedy(Failure.KEY_UNKNOWN)

@@ -78,7 +78,7 @@ def test_third_party_discovery_provider_is_queried(inventory: int) -> None:
     )
 
 
-def test_provider_failure_is_fatal_only_if_the_provider_was_requested(inventory: int) -> None:
+def test_discovery_skips_a_failing_provider_unless_explicitly_requested(inventory: int) -> None:
     said = raftcluster.discover(tried=False)
     assert "inventory: rack 7" in [origin for each in said.candidates for origin in each.provenance]
     assert said.remarks["test-failing"] == ("failed: the inventory is closed (come back tomorrow)",)

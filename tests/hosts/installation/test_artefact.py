@@ -38,13 +38,13 @@ def test_artefact_hash_depends_only_on_the_contents(tmp_path: Path) -> None:
     assert seal(tmp_path / "other").hash != one.hash
 
 
-def test_artefact_can_support_multiple_python_versions(tmp_path: Path) -> None:
+def test_artefact_can_contain_wheels_for_several_python_versions(tmp_path: Path) -> None:
     newer = NATIVE.replace("cp311", "cp313")
     sealed = seal(wheelhouse(tmp_path, OURS, NATIVE, newer, STABLE))
     assert [sealed.unfit((3, minor)) for minor in (11, 12, 13)] == [[], [NATIVE, newer], []]
 
 
-def test_sha256sum_verifies_an_artefact(tmp_path: Path) -> None:
+def test_artefact_checksums_can_be_verified_with_sha256sum(tmp_path: Path) -> None:
     sealed = seal(wheelhouse(tmp_path / "one", OURS, NATIVE))
     subprocess.run(["sha256sum", "--quiet", "-c", "../SHA256SUMS"], cwd=sealed.folder / "wheels", check=True)
     assert hashlib.sha256((sealed.folder / "SHA256SUMS").read_bytes()).hexdigest() == sealed.hash

@@ -54,7 +54,7 @@ def site(tmp_path, monkeypatch):
     return tmp_path / "site"
 
 
-def test_build_ignores_an_index_package_with_the_same_name(index, site, tmp_path):
+def test_build_uses_the_installed_package_instead_of_downloading_it(index, site, tmp_path):
     installed = own_wheel._distribution()
     info = installed.locate_file(f"raftcluster-{installed.version}.dist-info")
     shutil.copytree(info, site / info.name, ignore=shutil.ignore_patterns("direct_url.json"))
@@ -89,7 +89,7 @@ def test_failed_build_leaves_the_output_directory_empty(index, tmp_path):
     assert list((tmp_path / "built").iterdir()) == []
 
 
-def test_build_reuses_the_artefact_that_the_program_was_installed_from(tmp_path, monkeypatch):
+def test_build_reuses_the_installed_artefact(tmp_path, monkeypatch):
     (tmp_path / "release/wheels").mkdir(parents=True)
     publish(tmp_path / "release/wheels", "raftcluster", VERSION)
     release = seal(tmp_path / "release")
@@ -116,7 +116,7 @@ def test_stale_c_extension_is_excluded_from_the_wheel(tmp_path, monkeypatch, cap
     assert "this release has no C extension" in caplog.text
 
 
-def test_build_in_a_bundled_program_fails_and_suggests_a_prebuilt_artefact(tmp_path, monkeypatch):
+def test_build_is_refused_in_a_frozen_executable(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "frozen", True, raising=False)
     with pytest.raises(Refusal, match=r"bundle.*--artefact FOLDER"):
         artefact_build.build(tmp_path / "built")

@@ -60,7 +60,7 @@ def work(name: str, joining: str) -> Work:
     return Work(target, enter=True, left=[InstallStep.ENTER], found=InstalledState(begun=True, joining=joining))
 
 
-def test_observer_is_invited_with_the_observer_flag() -> None:
+def test_enrolling_an_observer_runs_invite_with_the_observer_option() -> None:
     member = Member()
     observer = work("mx3", "")
     observer.is_observer = True
@@ -69,7 +69,7 @@ def test_observer_is_invited_with_the_observer_flag() -> None:
 
 
 @pytest.mark.parametrize(("typed", "fits"), [("ann@Web1:9000", True), ("192.0.2.7", True), ("web2", False)])
-def test_observer_option_matches_a_host_by_name_alias_or_address(typed: str, fits: bool) -> None:
+def test_host_can_be_selected_by_name_alias_or_address(typed: str, fits: bool) -> None:
     assert is_named(Candidate("web1.example.org", ("192.0.2.7",), aliases=("web1",)), [typed]) is fits
 
 
@@ -81,7 +81,7 @@ def test_observer_option_matches_a_host_by_name_alias_or_address(typed: str, fit
         ("another", ["invite", "mx2"]),
     ],
 )
-def test_existing_member_is_replaced_only_if_its_join_was_interrupted(joining: str, verb: list[str]) -> None:
+def test_enrolment_replaces_a_member_only_after_an_interrupted_join(joining: str, verb: list[str]) -> None:
     seat, works = Member(), [work("mx2", joining), work("mx3", "")]
     said: list[str] = []
     enrol(Rollout(ARTEFACT, "", lambda host, text: said.append(f"{host} {text}")), works, WHERE, seat.command, None)
@@ -96,7 +96,7 @@ def test_existing_member_is_replaced_only_if_its_join_was_interrupted(joining: s
     ("voters", "observers", "mail", "is_set"),
     [(2, 0, True, True), (2, 1, True, True), (1, 1, True, False), (3, 0, True, False), (2, 0, False, False)],
 )
-def test_new_two_voter_cluster_is_configured_to_greylist_without_a_quorum(
+def test_installer_enables_local_greylisting_fallback_for_two_voter_clusters(
     monkeypatch: pytest.MonkeyPatch, voters: int, observers: int, mail: bool, is_set: bool
 ) -> None:
     founder = Member()

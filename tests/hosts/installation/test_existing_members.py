@@ -63,7 +63,7 @@ def test_cloned_node_is_detected_if_the_original_is_reachable(
         ([{"role": "leader", "quarantine": QUARANTINE | {"release": "it's"}}], None),
     ],
 )
-def test_new_voter_inherits_the_quarantine_options_common_to_all_voters(
+def test_new_voter_inherits_quarantine_options_from_existing_voters(
     statuses: list[dict[str, Any]], size: int | None
 ) -> None:
     expected = f"--quarantine 127.0.0.1:9779 --release [::1]:9780 --quarantine-size {size}" if size else ""
@@ -81,6 +81,6 @@ def test_new_voter_inherits_the_quarantine_options_common_to_all_voters(
         ({"facts": replace(FACTS, node=None, directory="")}, "there is no node on mx2"),
     ],
 )
-def test_upgrade_distinguishes_a_missing_node_from_a_failed_check(changes: dict[str, Any], text: str) -> None:
+def test_upgrade_reports_why_a_host_failed_the_node_check(changes: dict[str, Any], text: str) -> None:
     with pytest.raises(Refusal, match=text):
         _check_nodes([host(1, 1), replace(host(2, 2), **changes)])

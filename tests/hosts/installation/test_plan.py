@@ -85,7 +85,7 @@ def test_installing_over_a_different_release_requires_the_upgrade_option() -> No
     ]
 
 
-def test_different_build_of_the_same_version_is_replaced_only_on_upgrade() -> None:
+def test_same_version_is_not_reinstalled_unless_an_upgrade_is_requested() -> None:
     running = "/opt/raftcluster/releases/rebuilt/venv/bin/python"
     member = InstalledState(begun=True, current="rebuilt", node=True, running=running, version=ARTEFACT.version)
     assert steps(member) == [InstallStep.VERIFY]
@@ -209,7 +209,7 @@ def test_non_json_output_raises_an_error_that_names_the_host() -> None:
         target(Recorded(), root=True).command("status")
 
 
-def test_readiness_notification_module_is_at_the_expected_path() -> None:
+def test_readiness_module_path_points_to_an_existing_file() -> None:
     assert (ROOT / READINESS).is_file()
 
 

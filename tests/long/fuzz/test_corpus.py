@@ -35,7 +35,7 @@ def surface(name: str) -> Callable[[bytes], object]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", corpus.SURFACES)
-def test_corpus_replays_within_the_call_and_memory_limits(name: str) -> None:
+def test_fuzz_corpus_runs_within_resource_limits(name: str) -> None:
     run, inputs = surface(name), corpus.inputs(name)
     assert len(corpus.kept(name)) > 5
     run(inputs[0])  # Warm up, so that imports and caches do not count toward an input's cost.
@@ -74,7 +74,7 @@ def endless(data: bytes) -> None:
         len(data)
 
 
-def test_input_that_exceeds_the_call_limit_is_detected() -> None:
+def test_fuzzer_detects_an_infinite_loop() -> None:
     with pytest.raises(bounds.CallLimitExceeded, match="more than"):
         bounds.counted(endless, b"x")
     assert bounds.counted(bytes.hex, b"x") < 10

@@ -119,7 +119,7 @@ def search(page: Page, web: WebClient, address: str, held: int, waiting: int) ->
     return lists
 
 
-def test_mail_containing_html_can_be_safely_released_by_keyboard(
+def test_html_in_quarantined_mail_is_escaped(
     page: Page, web: WebClient, cluster: ServedCluster, smtp: SmtpServer
 ) -> None:
     _, second, third = cluster.nodes
@@ -154,7 +154,7 @@ def test_mail_containing_html_can_be_safely_released_by_keyboard(
     assert_accessible(page)
 
 
-def test_picture_for_the_manual_is_rendered_within_its_size_limit(
+def test_help_desk_picture_for_the_docs_fits_the_size_limit(
     page: Page, web: WebClient, cluster: ServedCluster, tmp_path: Path
 ) -> None:
     first, second, third = cluster.nodes
@@ -284,7 +284,7 @@ def test_slow_search_shows_its_progress(page: Page, web: WebClient, cluster: Ser
     expect(page.get_by_role("progressbar")).to_have_count(0)
 
 
-def test_page_shows_what_was_not_searched(page: Page, web: WebClient, cluster: ServedCluster) -> None:
+def test_help_desk_warns_when_a_search_is_incomplete(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     first = cluster.nodes[0]
     hold(first.lmtp, "ty@far.example", ["ute@example.org"], "Rechnung für März 4711", shown="山田 <ty@far.example>")
     sign_in(page, web, "ann")
@@ -295,7 +295,7 @@ def test_page_shows_what_was_not_searched(page: Page, web: WebClient, cluster: S
     expect(page.locator("#waiting-gaps")).to_contain_text("The subject was not searched")
 
 
-def test_repeated_search_hit_does_not_duplicate_its_row(page: Page, web: WebClient, cluster: ServedCluster) -> None:
+def test_duplicate_search_results_are_shown_once(page: Page, web: WebClient, cluster: ServedCluster) -> None:
     """Only a large greylist is searched in several parts, so the node's first answer is made an unfinished one."""
     ask(cluster.nodes[0], sender="twice@found.example", recipient="val@example.org")
     eventually(lambda: [row["client_kind"] for row in web.desk("waiting", address="twice@")["mails"]] == ["server"])
@@ -382,7 +382,7 @@ def test_allowing_a_sender_that_fails_spf_requires_confirmation(
     expect(forged).to_contain_text("Sender is let through")
 
 
-def test_page_warns_before_allowing_a_sender_seen_on_unrelated_servers(
+def test_page_warns_before_allowing_a_possibly_forged_sender(
     page: Page, web: WebClient, cluster: ServedCluster
 ) -> None:
     for sender, last_name in (("a@bakery.example", "mx2.bakery.example"), ("b@bakery.example", "mail.forger.example")):

@@ -89,7 +89,7 @@ def test_status_page_transfers_less_than_150_kb(page: Page, web: WebClient) -> N
     assert size < 150_000
 
 
-def test_observers_are_listed_separately_and_do_not_affect_fault_tolerance(
+def test_status_page_counts_observers_separately_from_voters(
     page: Page, web: WebClient, cluster: ServedCluster, tmp_path: Path
 ) -> None:
     first = cluster.nodes[0]

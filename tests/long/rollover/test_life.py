@@ -18,7 +18,7 @@ PER_SECOND = 200.0
 
 
 @pytest.mark.slow
-def test_certificate_rotation_causes_no_failed_or_degraded_checks(tmp_path: Path) -> None:
+def test_certificate_rotation_does_not_disrupt_greylisting(tmp_path: Path) -> None:
     life = live(tmp_path, per_second=PER_SECOND, quiet_s=0.5, kind=LongDeadlineServed)
     for each in life.stretches:
         print(each)

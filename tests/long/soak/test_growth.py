@@ -64,12 +64,12 @@ def test_oscillating_memory_is_not_reported_as_growth() -> None:
     assert grew([{**LEVELS, "anonymous": memory(n), "private": memory(n)} for n in range(SAMPLES)]) == []
 
 
-def test_large_descriptor_spike_late_in_the_run_is_reported_as_growth() -> None:
+def test_late_spike_in_open_file_descriptors_is_reported() -> None:
     rows = [{**LEVELS, "descriptors": 25 + 12 * (n == 700)} for n in range(SAMPLES)]
     assert grew(rows) == ["descriptors"]
 
 
-def test_brief_descriptor_spike_from_a_subprocess_is_not_reported_as_growth():
+def test_brief_spike_in_open_files_is_not_reported_as_a_leak():
     rows = [{**LEVELS, "descriptors": 25 + 7 * (n == 700)} for n in range(SAMPLES)]
     assert grew(rows) == []
 
@@ -86,7 +86,7 @@ def test_samples_with_a_missing_metric_are_tolerated() -> None:
     assert all("GREW" not in line for line in table(changes({"mx1": rows})))
 
 
-def test_rates_are_computed_for_the_second_and_last_quarters_of_the_run() -> None:
+def test_request_rate_is_measured_early_and_late_in_a_soak_run() -> None:
     rows = [{"at": 10.0 * n, "asked": 100.0 * n if n < 20 else 2000.0 + 50 * (n - 20)} for n in range(40)]
     assert rates(rows, "asked") == pytest.approx((10.0, 5.0))
 
@@ -152,11 +152,11 @@ def test_small_throughput_variation_counts_as_steady_load():
     assert growth.unsteadiness(load_samples(per_second_later=48, entries_later=62_000)) == []
 
 
-def test_throughput_drop_is_reported_as_unsteady_load():
+def test_drop_in_throughput_is_detected():
     (problem,) = growth.unsteadiness(load_samples(per_second_later=40))
     assert "50 checks a second in the second quarter, 40 in the last" in problem
 
 
-def test_drop_in_log_entry_count_is_reported_as_unsteady_load():
+def test_drop_in_load_during_a_soak_run_is_detected():
     (problem,) = growth.unsteadiness(load_samples(entries_later=30_000))
     assert "65,000 entries in the ring in the second quarter, 30,000 in the last" in problem

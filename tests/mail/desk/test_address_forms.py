@@ -63,7 +63,7 @@ def test_search_finds_rewritten_sender_addresses(data, user, domains):
 
 
 @pytest.mark.parametrize("sender", ["prvs=ann=1234abcdef@163.example", "SRS0=hQ2x=T7=163.example=ann@one.example"])
-def test_greylist_search_misses_addresses_altered_by_normalization(sender):
+def test_greylist_search_does_not_find_a_normalized_sender_by_its_original_address(sender):
     found = results_by_search("ann@163.example", sender)
     assert [name for name in found if not found[name]] == ["records at the desk"]
 
@@ -73,7 +73,7 @@ def test_desk_name_search_ignores_accents(typed, name):
     assert is_held_mail_found(typed, "x@a.example", by_words=True, from_header=f'"{name}" <x@a.example>')
 
 
-def test_api_search_does_not_ignore_accents_or_address_tags():
+def test_api_search_treats_accented_and_tagged_addresses_as_distinct():
     for typed in ("änn@a.example", "ann+spam@a.example", "prvs=1234abcdef=ann@a.example"):
         assert not is_held_mail_found(typed, "ann@a.example", by_words=False)
 

@@ -92,9 +92,7 @@ def test_desk_token_authorizes_only_desk_routes(service: Service, web: WebClient
             web.control.web_token(**wrong)
 
 
-def test_cookies_basic_auth_and_client_certificates_do_not_authorize_desk_requests(
-    service: Service, web: WebClient
-) -> None:
+def test_help_desk_rejects_requests_without_a_bearer_token(service: Service, web: WebClient) -> None:
     token = web.control.web_token(desk="ann")["token"]
     [folder] = (service.node.directory.path / "certificates").glob("[0-9]*")
     web.context.load_cert_chain(folder / "node.pem", folder / "node.key")
@@ -117,7 +115,7 @@ def test_malformed_requests_are_refused(web: WebClient) -> None:
     assert web.desk("let-through", key="").startswith("422")
 
 
-def test_desk_finds_and_allowlists_a_deferred_sender(service: Service, web: WebClient) -> None:
+def test_help_desk_can_allowlist_a_deferred_sender(service: Service, web: WebClient) -> None:
     node, mail = service.node, ("Order-4711@xn--bcher-kva.example", "bea@example.org")
     assert [check(node, *mail), check(node, *mail)] == ["defer", "defer"]
     [row] = search_all(web, "waiting", "BEA@")
@@ -136,9 +134,7 @@ def test_desk_finds_and_allowlists_a_deferred_sender(service: Service, web: WebC
 
 
 @pytest.mark.parametrize("sender", ["", "/.*/", "/.*|@example.net/", "noreply@", "*@example.net", "a@*.example.net"])
-def test_desk_refuses_to_allowlist_an_empty_or_pattern_like_sender(
-    service: Service, web: WebClient, sender: str
-) -> None:
+def test_help_desk_cannot_allowlist_an_empty_sender_or_a_pattern(service: Service, web: WebClient, sender: str) -> None:
     recipient, revision = f"odd{sender.encode().hex()}@example.org", service.node.greylist.lists.revision()
     check(service.node, sender, recipient)
     [row] = search_all(web, "waiting", recipient)
@@ -154,7 +150,7 @@ def test_search_omits_mail_that_was_never_deferred(service: Service, web: WebCli
     assert [row["network"] for row in search_all(web, "waiting", "hal@")] == ["192.0.2.0/24"]
 
 
-def test_desk_cannot_override_an_administrators_greylist_rule(service: Service, web: WebClient) -> None:
+def test_help_desk_cannot_allow_a_sender_greylisted_by_an_admin(service: Service, web: WebClient) -> None:
     service.node.greylist.lists.add("greylist", "sender", "news@bulk.example")
     check(service.node, "news@bulk.example", "cy@example.org")
     [row] = search_all(web, "waiting", "bulk.example")
@@ -162,7 +158,7 @@ def test_desk_cannot_override_an_administrators_greylist_rule(service: Service, 
     assert "A rule makes" in web.desk("let-through", key=row["key"])
 
 
-def test_desk_finds_held_mail_and_releases_it_only_once(web: WebClient, smtp: SmtpServer, lmtp: int) -> None:
+def test_help_desk_can_find_and_release_quarantined_mail(web: WebClient, smtp: SmtpServer, lmtp: int) -> None:
     hold(lmtp, "eve@spam.example", ["dan@example.org", "fay@example.org"], "<b>Invoice</b> \u202efdp.exe")
     assert [each["number"] for each in search_all(web, "held", "SPAM.example")] == [1, 2]
     [row] = search_all(web, "held", "fay@")
@@ -185,7 +181,7 @@ def test_desk_finds_held_mail_and_releases_it_only_once(web: WebClient, smtp: Sm
     assert "no longer held" in web.desk("release", id=row["id"], number=1)
 
 
-def test_held_mail_is_found_by_from_header_subject_or_address(web: WebClient, lmtp: int) -> None:
+def test_quarantine_can_be_searched_by_sender_recipient_or_subject(web: WebClient, lmtp: int) -> None:
     shown = "Supplier Ltd <billing@supplier.example>"
     hold(lmtp, "0a1b2c@bounces.example", ["dora+shop@example.org"], "Your order of May", shown=shown)
     [row] = search_all(web, "held", "billing@supplier.example")
@@ -236,7 +232,7 @@ def test_search_matches_both_the_srs_and_the_original_sender_address(web: WebCli
         assert [each["sender"] for each in search_all(web, "held", typed)] == [rewritten]
 
 
-def test_search_for_a_base_address_finds_deferred_mail_to_a_plus_address(service: Service, web: WebClient) -> None:
+def test_recipient_search_includes_plus_addresses(service: Service, web: WebClient) -> None:
     check(service.node, "shop@example.net", "nora+shop@example.org")
     for typed in ("nora@example.org", "nora+shop@example.org", "nora+shop"):
         assert [each["recipient"] for each in search_all(web, "waiting", typed)] == ["nora+shop@example.org"]
@@ -285,7 +281,7 @@ def test_search_results_are_paginated(service: Service, web: WebClient, monkeypa
             assert len({each["recipient"] for each in search_all(web, "waiting", "many@")}) == 6
 
 
-def test_held_mail_of_any_age_is_listed_once_newest_first(service: Service, web: WebClient) -> None:
+def test_quarantined_mail_is_listed_newest_first(service: Service, web: WebClient) -> None:
     envelope, ids = Envelope("old@example.net"), []
     envelope.rcpt("ida@example.org", orcpt="rfc822;sales+2Bnorth@example.org")
     for hours in (-5, 0, 1.5, 30, 700, 400_000):

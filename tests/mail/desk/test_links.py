@@ -75,9 +75,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[WebPair]:
         pair.stop(1)
 
 
-def test_desk_link_works_on_every_host_and_can_be_revoked_individually(
-    pair: WebPair, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_revoked_login_link_is_rejected_on_every_host(pair: WebPair, caplog: pytest.LogCaptureFixture) -> None:
     first, second = pair.paths
     ann = issue(first, "Ann")
     bob = issue(first, "Bob")
@@ -100,7 +98,7 @@ def test_desk_link_works_on_every_host_and_can_be_revoked_individually(
     assert secret not in caplog.text
 
 
-def test_config_rollback_does_not_restore_a_revoked_link(pair: WebPair) -> None:
+def test_revoked_login_link_stays_invalid_after_a_config_rollback(pair: WebPair) -> None:
     config = pair.services[0].node.config
     link = pair.webs[0].control.web_token(desk="Cy")
     before = config.revision()
@@ -109,7 +107,7 @@ def test_config_rollback_does_not_restore_a_revoked_link(pair: WebPair) -> None:
     assert pair.answers(link["token"]) == [401, 401]
 
 
-def test_config_rollback_keeps_newer_links(pair: WebPair) -> None:
+def test_config_rollback_does_not_revoke_help_desk_access_links(pair: WebPair) -> None:
     config = pair.services[0].node.config
     config.set("colour", "red")
     before = config.revision()
@@ -130,14 +128,16 @@ def test_expired_link_is_rejected_and_then_deleted(pair: WebPair) -> None:
     assert pair.services[0].node.config.entry(desk_links.PREFIX + link["id"]) is None
 
 
-def test_revoke_invalidates_all_links_on_every_host(pair: WebPair) -> None:
+def test_revoked_login_links_are_rejected_on_every_host(pair: WebPair) -> None:
     tokens = [issue(path, "Fay") for path in pair.paths]
     assert "withdrawn on every host" in command(pair.paths[0], "revoke").stdout
     assert [pair.answers(token) for token in tokens] == [[401, 401], [401, 401]]
     assert pair.answers(issue(pair.paths[1], "Fay")) == [200, 200]
 
 
-def test_links_are_issued_and_revoked_locally_without_a_quorum(pair: WebPair, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_login_link_changes_affect_only_the_local_node_without_a_quorum(
+    pair: WebPair, monkeypatch: pytest.MonkeyPatch
+) -> None:
     first = pair.paths[0]
     shared = issue(first, "Gus")
     pair.stop(1)
@@ -162,7 +162,7 @@ def test_links_are_issued_and_revoked_locally_without_a_quorum(pair: WebPair, mo
     assert pair.answers(shared) == [401, 401]
 
 
-def test_links_are_invalid_after_a_restore_from_backup(pair: WebPair, tmp_path: Path) -> None:
+def test_restoring_a_backup_invalidates_login_links(pair: WebPair, tmp_path: Path) -> None:
     token = issue(pair.paths[0], "Jo")
     pair.webs[0].control.backup(tmp_path / "backup")
     raftcluster.restore(tmp_path / "new", tmp_path / "backup", node="mx9", listen=("127.0.0.1", free_ports(1)[0]))
@@ -170,7 +170,7 @@ def test_links_are_invalid_after_a_restore_from_backup(pair: WebPair, tmp_path: 
         assert session_status(WebClient(tmp_path / "new"), token) == 401
 
 
-def test_invalid_stored_links_are_not_listed(pair):
+def test_malformed_sign_in_links_are_not_listed(pair):
     config = pair.services[0].node.config
     control = pair.webs[0].control
     link = control.web_token(desk="Flo")

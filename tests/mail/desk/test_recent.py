@@ -87,7 +87,7 @@ def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoHosts]:
         ("", "gil@example.org", ["gil@"]),
     ],
 )
-def test_searching_logs_and_searching_the_database_find_the_same_mail(
+def test_log_search_and_database_search_return_the_same_mail(
     hosts: TwoHosts, sender: str, recipient: str, texts: list[str]
 ) -> None:
     hosts.defer(sender, recipient)
@@ -119,9 +119,7 @@ def test_search_returns_the_newest_mail_first(hosts: TwoHosts, monkeypatch: pyte
     assert parts[-1]["searched"][hosts.far.name] == parts[1]["mails"][0]["time"]
 
 
-def test_attempts_logged_on_different_hosts_are_merged_across_pages(
-    hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_search_merges_delivery_attempts_from_different_hosts(hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch) -> None:
     mail = {"client": "192.0.2.1", "sender": "split@seven.example"}
     hosts.near.maillog.write("greylisting", "Rejected", recipient="user0@example.org", **mail)
     assert hosts.near.maillog.flush(60)
@@ -142,7 +140,7 @@ def test_reusing_a_search_cursor_loses_no_rows(hosts: TwoHosts, monkeypatch: pyt
     assert hosts.from_logs("lost@", cursor) == rows  # The node has dropped the search at its end.
 
 
-def test_search_finds_mail_even_if_a_member_returns_no_log_details(
+def test_search_finds_mail_even_if_a_peer_response_is_incomplete(
     hosts: TwoHosts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hosts.defer("released@nine.example", "al@example.org")
@@ -209,7 +207,7 @@ def test_search_cursor_from_an_older_release_is_accepted(hosts: TwoHosts) -> Non
         assert len(hosts.from_logs("balanced@", cursor)) == 1
 
 
-def test_log_is_read_backwards_across_files_despite_corruption(tmp_path: Path) -> None:
+def test_reading_the_log_backwards_skips_corrupt_data(tmp_path: Path) -> None:
     lines = [MailLogEntry(time.time(), "Rejected", sender="s" * (n % 900)).line(n) for n in range(1, 6_001)]
     (tmp_path / "1.jsonl").write_bytes(b"".join(lines[:3_000]) + bytes(2_000_000))
     (tmp_path / "3001.jsonl").write_bytes(b"".join(lines[3_000:]) + b'{"sequence":60')

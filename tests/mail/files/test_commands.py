@@ -68,7 +68,7 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[SharingNode
 
 @pytest.mark.slow
 @pytest.mark.parametrize("site", [3], indirect=True)
-def test_each_host_writes_a_file_and_reports_its_result(site: SharingNodes) -> None:
+def test_put_writes_the_file_on_every_host(site: SharingNodes) -> None:
     first = site.put(ANN)
     assert (results(first), site.indexes()) == (["written"] * 3, [ANN] * 3)
     assert site.put(ANN.replace("\n", "\r\n")) == {**first, "changed": False}
@@ -104,7 +104,9 @@ def test_each_host_writes_a_file_and_reports_its_result(site: SharingNodes) -> N
 
 
 @pytest.mark.slow
-def test_node_writes_no_files_until_it_first_has_a_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restarted_node_waits_for_a_quorum_before_writing_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(reconciler, "CONFIG_CATCH_UP_SECONDS", 0)
     with Cluster(2) as cluster:
         cluster[0].files.put("r.txt", ANN)
@@ -157,7 +159,7 @@ def test_adding_a_suspicious_line_requires_force(site: SharingNodes) -> None:
     assert site.out("files", "get", "h.regexp") == "/café/ REJECT\n"
 
 
-def test_duplicate_key_is_commented_out_by_both_diff_and_put(site: SharingNodes) -> None:
+def test_duplicate_table_key_is_commented_out(site: SharingNodes) -> None:
     export = ANN + ANN.title()
     assert f"@@\n+{ANN}" in site.out("files", "diff", "r.table", "-", given=export)
     assert results(site.put(export)) == ["written"]
@@ -208,7 +210,7 @@ def test_file_can_be_diffed_rolled_back_and_removed(site: SharingNodes, tmp_path
 
 @pytest.mark.slow
 @pytest.mark.parametrize("site", [2], indirect=True)
-def test_log_and_rollback_include_per_host_versions(site: SharingNodes) -> None:
+def test_rollback_also_reverts_host_specific_files(site: SharingNodes) -> None:
     def rows(*words: str) -> list[tuple[object, ...]]:
         found = json.loads(site.out("files", "log", *words, "--json"))
         return [(each["name"], each["node"], each["compressed"] is not None) for each in found]
@@ -295,7 +297,7 @@ def test_edit_is_saved_as_a_draft_when_the_file_changed_concurrently(
     assert site.out("files", "get", "r.table") == ANN + EVE
 
 
-def test_put_fails_and_reports_a_host_that_times_out(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_put_fails_if_a_host_times_out(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     go_on = threading.Event()
     monkeypatch.setattr(writer, "read_configuration", lambda: go_on.wait(60) and None)
     done = site.run("files", "put", "r.table", "-", "--wait", "0.2", given=ANN)
@@ -330,7 +332,7 @@ def test_deleted_folder_is_recreated_automatically(tmp_path: Path, monkeypatch: 
         eventually((tmp_path / "mx0" / "r.txt").exists)
 
 
-def test_non_file_config_keys_are_not_listed_logged_or_rolled_back(site: SharingNodes) -> None:
+def test_file_commands_ignore_unrelated_config_keys(site: SharingNodes) -> None:
     first = str(site.put(ANN)["revision"])
     site.out("config", "set", "files/max_size", "10")
     assert "max_size" not in site.out("files", "list")

@@ -61,7 +61,7 @@ def test_valid_tables_are_accepted_unchanged(name: str, text: str) -> None:
     assert prepare(name, text.encode()) == text
 
 
-def test_change_that_replaces_half_of_the_keys_is_rejected() -> None:
+def test_edit_that_drops_half_of_a_tables_keys_is_rejected() -> None:
     before = "".join(f"user{number}@example.org OK\n" for number in range(100))
     check_change("a.table", before, before.upper())
     check_change("a.table", before, before.replace(".org", ".net", 49))
@@ -78,7 +78,7 @@ def test_duplicate_key_is_rejected_only_if_its_values_differ() -> None:
 
 @pytest.mark.parametrize("name", ["a.pcre", "a.regexp"])
 @pytest.mark.parametrize(("raw", "escaped"), [(b"\xc0", r"\xC0"), (b"\xef\xbb\xbf", r"\xEF\xBB\xBF"), (b"\r", r"\x0D")])
-def test_pattern_that_reencoding_would_alter_is_rejected(name: str, raw: bytes, escaped: str) -> None:
+def test_pattern_is_rejected_if_charset_conversion_would_change_it(name: str, raw: bytes, escaped: str) -> None:
     with pytest.raises(Rejected, match="line 2") as refusal:
         prepare(name, b"# f\xfcr alle\r\n/a" + raw + b"/ REJECT\r\n")
     assert f"write {escaped}" in str(refusal.value)
@@ -101,7 +101,7 @@ def test_unicode_replacement_character_is_accepted_only_in_pcre_tables() -> None
         prepare("a.pcre", b"/\x81/ REJECT\n", force=True)
 
 
-def test_size_limit_applies_to_the_utf8_encoding(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_size_limit_is_measured_in_utf8_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "FILE_BYTES", 10)
     with pytest.raises(Rejected, match="has 17 bytes as UTF-8"):
         prepare("a.txt", b"\xe4" * 8)

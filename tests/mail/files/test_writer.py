@@ -53,7 +53,7 @@ def inodes(folder: Path) -> dict[str, int]:
         TABLE.encode("cp1252"),
     ],
 )
-def test_clean_normalizes_encodings_and_line_endings(saved: bytes) -> None:
+def test_file_encoding_and_line_endings_are_normalized(saved: bytes) -> None:
     assert clean("a.table", saved) == TABLE
 
 
@@ -94,9 +94,7 @@ def test_folder_is_not_created_when_there_are_no_files(folder: Path) -> None:
     ],
     ids=["lines", "pattern", "bytes", "cut", "large", "list", "null"],
 )
-def test_invalid_file_keeps_its_old_version_and_does_not_block_other_files(
-    folder: Path, name: str, bad: Value, problem: str
-) -> None:
+def test_invalid_update_does_not_overwrite_the_existing_file(folder: Path, name: str, bad: Value, problem: str) -> None:
     writer = Writer(folder)
     problems(writer, {name: TABLE})
     before = inodes(folder)
@@ -106,7 +104,7 @@ def test_invalid_file_keeps_its_old_version_and_does_not_block_other_files(
 
 
 @pytest.mark.parametrize("name", ["max_size", "changed", "../a.txt", "b/a.txt"])
-def test_non_file_config_keys_are_neither_written_nor_reported(folder: Path, name: str) -> None:
+def test_config_keys_that_are_not_file_names_are_ignored(folder: Path, name: str) -> None:
     assert problems(Writer(folder), {name: TABLE}) == {}
     assert list(inodes(folder.parent)) == ["bin"]
 
@@ -150,7 +148,7 @@ def test_writer_reverts_local_edits(folder: Path) -> None:
         ("-xP", "local/unix/alias_maps = hash:{0}/shared/a.table"),
     ],
 )
-def test_writer_refuses_a_folder_used_for_privileged_postfix_maps(
+def test_tables_are_not_written_to_a_directory_with_privileged_postfix_maps(
     folder: Path, tools: Path, option: str, line: str
 ) -> None:
     writer, settings = Writer(folder), tools / f"postconf{option}"
@@ -186,7 +184,7 @@ def test_txt_files_are_written_even_if_main_cf_is_missing(folder: Path, tools: P
     assert list(inodes(folder)) == ["b.txt"]
 
 
-def test_files_over_the_limit_do_not_displace_existing_files(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_existing_files_are_kept_when_the_file_limit_is_exceeded(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(files_limits, "FILES", 1)
     writer = Writer(folder)
     problems(writer, {"b.txt": TABLE})

@@ -27,7 +27,7 @@ def test_rates_include_only_recently_completed_seconds() -> None:
     assert activity.counts() == {("defer", "new", False): 3, ("pass", "waited", False): 1}
 
 
-def test_sender_accepted_on_another_node_is_not_listed_as_waiting() -> None:
+def test_sender_accepted_by_another_node_is_not_listed_as_deferred() -> None:
     here, there = Activity(iter([5000, 5001, 5002, 5100]).__next__), Activity(iter([50, 100]).__next__)
     for sender in ("a@example.net", "b@example.net", "b@example.net"):
         here.add(mail(sender), NEW)
@@ -36,7 +36,7 @@ def test_sender_accepted_on_another_node_is_not_listed_as_waiting() -> None:
     assert (row["sender"], row["node"], row["age"], row["seconds_left"]) == ("b@example.net", "mx1", 98, 202)
 
 
-def test_accepted_sender_does_not_reappear_as_waiting_when_history_overflows() -> None:
+def test_accepted_sender_is_not_listed_as_waiting_after_history_is_trimmed() -> None:
     activity = Activity()
     activity.add(mail("a@example.net"), NEW)
     for sender in ["a@example.net", *["b@example.net"] * greylist_activity.ACTIVITY_PASSES]:
@@ -44,7 +44,7 @@ def test_accepted_sender_does_not_reappear_as_waiting_when_history_overflows() -
     assert waiting_senders({"mx1": activity.latest()}) == []
 
 
-def test_unusual_senders_are_serialized_as_bounded_printable_text() -> None:
+def test_sender_addresses_are_sanitized_for_display() -> None:
     activity = Activity()
     for sender in (b"\xff@x", "\udcfe@x", "\u202emoc@x", "a" * 9000, ""):
         activity.add(mail(sender), NEW)
@@ -53,7 +53,7 @@ def test_unusual_senders_are_serialized_as_bounded_printable_text() -> None:
     assert all(row["sender"].isprintable() and len(row["sender"]) < 2000 for row in rows)
 
 
-def test_truncated_list_reports_the_time_span_that_it_covers() -> None:
+def test_activity_time_span_shrinks_when_old_deferrals_are_dropped() -> None:
     activity = Activity(itertools.count().__next__)
     spans = []
     for _ in range(2):

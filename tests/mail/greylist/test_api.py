@@ -84,7 +84,7 @@ def test_retry_with_equivalent_addresses_is_accepted(host: LocalHost, greylist: 
 
 
 @pytest.mark.parametrize(("sender", "reason"), [("a@example.net", "known"), ("", "new"), ("<>", "new")])
-def test_record_is_renewed_on_use_unless_the_sender_is_null(
+def test_record_lifetime_is_extended_on_use_except_for_bounces(
     host: LocalHost, greylist: Greylist, sender: str, reason: str
 ) -> None:
     mail = {**MAIL, "sender": sender}
@@ -148,9 +148,7 @@ def test_header_text_is_configurable(host: LocalHost, greylist: Greylist) -> Non
 
 
 @CHECK_METHODS
-def test_training_mode_accepts_all_mail_and_reports_would_be_deferrals(
-    host: LocalHost, greylist: Greylist, how: str
-) -> None:
+def test_training_mode_accepts_mail_instead_of_deferring_it(host: LocalHost, greylist: Greylist, how: str) -> None:
     greylist.configure({"training": True, "on_unavailable": "defer"})
     assert ask(greylist, how, **MAIL) == Verdict(action="pass", reason="new", seconds_left=180, training=True)
     host.now += DELAY - 1000
@@ -172,7 +170,7 @@ def test_training_mode_accepts_all_mail_and_reports_would_be_deferrals(
 
 @CHECK_METHODS
 @pytest.mark.parametrize("error", [Unavailable("no quorum"), OutcomeUnknown("who knows"), StorageFailed("disk")])
-def test_on_unavailable_setting_decides_the_verdict_after_a_cluster_error(
+def test_check_returns_the_configured_fallback_when_the_cluster_is_unavailable(
     host: LocalHost, greylist: Greylist, how: str, error: RaftclusterError
 ) -> None:
     host.failure = error
@@ -196,7 +194,7 @@ def test_closed_node_returns_degraded_verdicts(host: LocalHost, greylist: Greyli
 
 
 @CHECK_METHODS
-def test_check_propagates_a_refusal_exception_to_the_caller(host: LocalHost, greylist: Greylist, how: str) -> None:
+def test_check_raises_if_the_node_refuses_the_request(host: LocalHost, greylist: Greylist, how: str) -> None:
     host.failure = Refusal("the caller may not use this node")
     with pytest.raises(Refusal):
         ask(greylist, how, **MAIL)
@@ -213,7 +211,7 @@ def test_check_returns_a_degraded_verdict_when_the_node_hangs(
     assert (verdict.action, verdict.reason, verdict.degraded) == ("defer", OutcomeUnknown("").code, True)
 
 
-def test_blocking_check_on_the_tick_thread_is_rejected(host: LocalHost) -> None:
+def test_blocking_check_on_the_raft_thread_is_rejected(host: LocalHost) -> None:
     with pytest.raises(Rejected, match="must not wait"):
         Greylist(host, is_tick_thread=lambda: True).check(**MAIL)
     assert host.proposals == 0
@@ -243,7 +241,7 @@ def test_legacy_early_ack_setting_has_no_effect(host: LocalHost, greylist: Greyl
     assert greylist.stats()["early"] == 0
 
 
-def test_check_already_answered_by_an_older_node_counts_as_a_deferral(host: LocalHost, greylist: Greylist) -> None:
+def test_check_command_from_an_older_version_counts_as_a_deferral(host: LocalHost, greylist: Greylist) -> None:
     """Nodes of earlier versions send such checks: the first pass, and its header, are left for the next attempt."""
     request = CheckRequest(host.id, b"node-1\0\0", SettingsRevision(0, {}), Mail(*MAIL_FIELDS), None)
     flags = request.command[HEAD.size - 1] | ANSWERED
@@ -299,9 +297,7 @@ def test_settings_can_be_read_and_changed(greylist: Greylist) -> None:
         greylist.configure({})
 
 
-def test_configuring_a_short_delay_enables_the_required_feature_flag(
-    host: LocalHost, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_setting_a_short_delay_enables_the_any_delay_feature(host: LocalHost, caplog: pytest.LogCaptureFixture) -> None:
     requested: list[str] = []
     greylist = Greylist(host, enable_feature=requested.append)
     greylist.configure({"delay": 5})
@@ -319,7 +315,7 @@ def test_configuring_a_short_delay_enables_the_required_feature_flag(
     assert greylist.settings().delay == 5
 
 
-def test_configuring_a_feature_gated_setting_enables_the_feature_flag(
+def test_changing_a_setting_enables_the_feature_flag_it_requires(
     host: LocalHost, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(FEATURES.feature_of, "greylist setting training", "raftcluster.greylist-training")
@@ -395,7 +391,7 @@ def test_explain_predicts_the_verdict(host: LocalHost, greylist: Greylist) -> No
         assert actual == (explanation["action"], explanation["rule"], explanation["seconds_left"])
 
 
-def test_stats_count_records_clients_and_verdicts(host: LocalHost, greylist: Greylist) -> None:
+def test_stats_include_record_client_and_verdict_counts(host: LocalHost, greylist: Greylist) -> None:
     greylist.check(**MAIL)
     host.now += DELAY
     greylist.check(**MAIL)

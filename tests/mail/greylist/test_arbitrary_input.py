@@ -44,7 +44,7 @@ NETWORKS = st.builds(
 
 @given(*map(st.sampled_from, (envelope.SETTINGS, envelope.CLIENTS, envelope.NAMES)), VALUES, VALUES, VALUES)
 @example(envelope.SETTINGS[-1], b"192.0.2.7", b"", b"1." * 120 + b"@b", b"1." * 120 + b"@b", b"")
-def test_arbitrary_envelope_is_greylisted_at_bounded_cost(
+def test_fuzzed_envelopes_are_greylisted_within_resource_limits(
     settings: dict, client: bytes, name: bytes, sender: bytes, recipient: bytes, helo: bytes
 ) -> None:
     envelope.greylisted(settings, client, name, sender, recipient, helo)
@@ -59,7 +59,7 @@ def test_domain_that_expands_under_idna_is_greylisted(domain: str) -> None:
 
 
 @given(st.binary(min_size=7, max_size=60))
-def test_arbitrary_dns_answers_are_evaluated_at_bounded_cost(data: bytes) -> None:
+def test_fuzzed_dns_responses_cannot_cause_unbounded_work(data: bytes) -> None:
     answers.run(data)
 
 
@@ -83,7 +83,7 @@ def test_dns_parser_reads_answers_encoded_by_dnspython(data: st.DataObject, kind
 @given(
     st.lists(NETWORKS, max_size=5), st.sampled_from(["192.0.2.7", "192.0.3.9", "10.0.0.1", "2001:db8::", "2001:db8::7"])
 )
-def test_skipping_unrelated_networks_does_not_change_the_spf_result(terms: list[str], client: str) -> None:
+def test_optimized_spf_check_agrees_with_a_full_evaluation(terms: list[str], client: str) -> None:
     zone = [("TXT", " ".join(["v=spf1", *terms])), ("AAAA", "3001::1"), ("AAAA", "2001:db8::1")]
     zone += [("A", each) for each in ("203.0.113.1", "192.0.2.1", "192.0.2.7")]
 

@@ -99,9 +99,7 @@ def test_verdicts_are_returned_in_input_order(host: BatchHost, check: Check) -> 
     assert check(greylist, []) == []
 
 
-def test_repeated_check_counts_once_across_batch_and_single_calls(
-    host: BatchHost, greylist: Greylist, check: Check
-) -> None:
+def test_duplicate_greylist_checks_are_counted_once(host: BatchHost, greylist: Greylist, check: Check) -> None:
     first, second = mail("a", instance="1"), mail("a", instance="1", recipient="c@example.org")
     verdicts = check(greylist, [first, second, first])
     host.now += DELAY
@@ -112,7 +110,7 @@ def test_repeated_check_counts_once_across_batch_and_single_calls(
     assert counted(greylist) == 2
 
 
-def test_header_is_added_for_only_one_recipient_per_message(host: BatchHost, greylist: Greylist) -> None:
+def test_message_with_several_recipients_gets_only_one_greylist_header(host: BatchHost, greylist: Greylist) -> None:
     recipients = ("b@example.org", "c@example.org")
     greylist.check_many([mail("a", recipient=each) for each in recipients])
     host.now += DELAY
@@ -150,7 +148,7 @@ def test_batch_error_gives_the_index_of_the_invalid_mail(
 
 
 @pytest.mark.parametrize("bad", [each for each, _ in BAD] + [mail("x", client=None), mail("x", client_name=5)])
-def test_error_gives_the_index_of_an_invalid_mail_when_dns_is_enabled(host: BatchHost, bad: Any) -> None:
+def test_batch_error_identifies_the_invalid_mail_when_dns_is_enabled(host: BatchHost, bad: Any) -> None:
     greylist = Greylist(host, nameservers=Nameservers.of("127.0.0.1"))  # No mail is checked, so it is never asked.
     try:
         with pytest.raises(Rejected, match=r"^mails\[0\]: "):
@@ -176,7 +174,7 @@ def test_submit_many_reports_one_result_per_mail_even_if_some_are_invalid(host: 
 
 
 @pytest.mark.parametrize("policy", ["pass", "defer"])
-def test_non_exempt_mail_gets_a_degraded_verdict_during_an_outage(
+def test_batch_check_uses_the_fallback_action_during_an_outage(
     host: BatchHost, greylist: Greylist, check: Check, policy: Any
 ) -> None:
     greylist.configure({"on_unavailable": policy})
@@ -211,7 +209,7 @@ def test_every_mail_gets_a_verdict_when_the_node_hangs(
     assert verdicts[0].degraded
 
 
-def test_rest_of_a_batch_uses_newly_changed_settings(host: BatchHost, greylist: Greylist) -> None:
+def test_settings_change_takes_effect_in_the_middle_of_a_batch(host: BatchHost, greylist: Greylist) -> None:
     host.between = lambda at: at or Greylist(host).configure({"delay": 600})
     verdicts = greylist.check_many([mail(name, instance=name) for name in "abc"])
     assert [(each.reason, each.seconds_left) for each in verdicts] == [("new", 180), ("new", 600), ("new", 600)]

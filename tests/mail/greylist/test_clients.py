@@ -66,7 +66,7 @@ def test_client_is_auto_allowed_after_five_passes(host: LocalHost, greylist: Gre
     assert stats["nodes"]["node-1"] == {"deferred": 6, "passed": 6, "first_passes": 5, "client_passes": 1}
 
 
-def test_at_most_one_pass_per_hour_counts_toward_auto_allow(host: LocalHost, greylist: Greylist) -> None:
+def test_auto_allowlisting_counts_at_most_one_mail_per_hour(host: LocalHost, greylist: Greylist) -> None:
     accumulate_passes(greylist, host, 9, apart=HOUR // 2)  # at 0, 1, 2, 3 and 4 hours
     assert greylist.check(**mail(100)).reason == "client"
     other = read_client(host.tables["greylist"], NETWORK)
@@ -74,7 +74,7 @@ def test_at_most_one_pass_per_hour_counts_toward_auto_allow(host: LocalHost, gre
     assert other.passes == 5
 
 
-def test_repeated_passes_of_a_triplet_do_not_count_toward_auto_allow(host: LocalHost, greylist: Greylist) -> None:
+def test_same_triplet_counts_only_once_toward_auto_allowlisting(host: LocalHost, greylist: Greylist) -> None:
     accumulate_passes(greylist, host, 1)
     for _ in range(10):
         host.now += HOUR
@@ -82,7 +82,7 @@ def test_repeated_passes_of_a_triplet_do_not_count_toward_auto_allow(host: Local
     assert greylist.explain(**mail(0))["client"]["passes"] == 1
 
 
-def test_allowed_client_expires_one_lifetime_after_its_last_mail(host: LocalHost, greylist: Greylist) -> None:
+def test_automatically_allowed_client_expires_after_inactivity(host: LocalHost, greylist: Greylist) -> None:
     accumulate_passes(greylist, host, 5)
     greylist.check(**mail(99))
     for number in range(3):
@@ -131,7 +131,7 @@ def test_client_can_be_auto_allowed_again_after_the_threshold_is_lowered(host: L
     assert len(host.tables["greylist"].rows[ALLOWED]) == 1
 
 
-def test_explicitly_greylisted_client_is_not_auto_allowed(host: LocalHost, greylist: Greylist) -> None:
+def test_explicit_greylisting_overrides_automatic_allowlisting(host: LocalHost, greylist: Greylist) -> None:
     accumulate_passes(greylist, host, 5)
     greylist.lists.add("greylist", "client", "192.0.2.0/24")
     assert greylist.check(**mail(100)).reason == "new"
@@ -140,7 +140,7 @@ def test_explicitly_greylisted_client_is_not_auto_allowed(host: LocalHost, greyl
     assert "(entry: greylist client 192.0.2.0/24)" in explanation["text"]
 
 
-def test_explain_shows_an_allowed_client(host: LocalHost, greylist: Greylist) -> None:
+def test_explain_shows_why_a_client_is_exempt_from_greylisting(host: LocalHost, greylist: Greylist) -> None:
     accumulate_passes(greylist, host, 5)
     greylist.check(**mail(100))
     explanation = greylist.explain(**mail(101))
@@ -163,7 +163,7 @@ def test_explain_reports_the_matching_list_entry(greylist: Greylist, entry: tupl
     assert greylist.check(**mail(1)).reason == rule
 
 
-def test_explain_reports_a_pass_in_training_mode(greylist: Greylist) -> None:
+def test_explain_shows_that_training_mode_accepts_new_mail(greylist: Greylist) -> None:
     greylist.configure({"training": True})
     explanation = greylist.explain(**mail(1))
     assert (explanation["action"], explanation["rule"], explanation["seconds_left"]) == ("pass", "new", 180)
@@ -212,7 +212,7 @@ def test_restarted_node_loads_allowed_clients_before_its_first_check(host: Local
     assert Greylist(host).check(**mail(100)).reason == "client"
 
 
-def test_refresh_reads_all_pages_of_allowed_clients(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_client_allowlist_is_loaded_completely(host: LocalHost, monkeypatch: pytest.MonkeyPatch) -> None:
     tables = host.tables["greylist"]
     for number in range(2_500):
         assert clients.count(tables, client_key(b"%d" % number), b"%d" % number, host.now, LIFE, 1) is not None
@@ -237,7 +237,7 @@ def test_number_of_allowed_clients_is_bounded(host: LocalHost, monkeypatch: pyte
     assert len(tables.rows[ALLOWED]) == 3
 
 
-def test_check_of_an_unknown_client_does_not_read_the_clients_table(
+def test_checking_a_new_client_does_not_read_the_clients_table(
     host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The check reads only its triplet, its correspondent and its sender.

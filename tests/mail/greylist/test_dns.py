@@ -118,7 +118,7 @@ def reason(greylist: Greylist, how: str = "check", **changes: Any) -> str:
         ({"sender": "a@google.com"}, "new"),
     ],
 )
-def test_role_recipients_and_known_providers_are_exempt(
+def test_role_addresses_and_known_mail_providers_skip_greylisting(
     greylist: Greylist, mail: dict[str, str], expected: str
 ) -> None:
     assert reason(greylist, **mail) == expected
@@ -131,14 +131,12 @@ def test_built_in_exemptions_can_be_disabled_globally_or_per_provider(greylist: 
     assert reason(greylist, client_name="mail.google.com", recipient="abuse@example.org") == "new"
 
 
-def test_each_exempt_provider_cites_at_least_two_sources() -> None:
+def test_exemption_list_cites_at_least_two_sources_per_provider() -> None:
     file = tomllib.loads(exemptions.TEXT)
     assert all(len(set(each["sources"]) & set(file["sources"])) >= 2 for each in file["providers"].values())
 
 
-def test_refresh_updates_provider_ranges_unless_the_spf_record_is_invalid(
-    server: NameServer, greylist: Greylist
-) -> None:
+def test_mail_provider_ip_ranges_are_refreshed_from_spf_records(server: NameServer, greylist: Greylist) -> None:
     def ranges() -> set[str]:
         return {each["pattern"] for each in greylist.lists.show()["entries"]}
 
@@ -168,7 +166,7 @@ MODES = [{"replicate": True}, {"replicate": False}, {"privacy": True}, {"trainin
 
 
 @pytest.mark.parametrize("mode", MODES, ids=str)
-def test_hosts_in_one_spf_record_share_one_delay(
+def test_hosts_in_the_same_spf_record_are_treated_as_one_client(
     server: NameServer, host: LocalHost, greylist: Greylist, ask: Ask, mode: dict[str, bool]
 ) -> None:
     greylist.configure(mode)
@@ -183,7 +181,7 @@ def test_hosts_in_one_spf_record_share_one_delay(
         assert [(each["deferred"], each["passed"]) for each in greylist.stats()["nodes"].values()] == [(3, 1)]
 
 
-def test_hosts_in_one_spf_record_share_one_delay_without_a_quorum(
+def test_retry_from_another_spf_authorized_host_passes_during_quorum_loss(
     server: NameServer, host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def propose(*_: Any, **__: Any) -> None:
@@ -221,7 +219,9 @@ def test_suspicious_clients_are_greylisted_even_if_spf_passes(
         host.now += DELAY
 
 
-def test_cloud_hosts_in_one_spf_record_share_one_delay(server: NameServer, host: LocalHost, greylist: Greylist) -> None:
+def test_retry_from_another_cloud_host_in_the_same_spf_record_is_accepted(
+    server: NameServer, host: LocalHost, greylist: Greylist
+) -> None:
     server.spf("shop.example", "ip4:192.0.2.7 ip4:198.51.100.7 -all")
     assert reason(greylist, client_name="ec2-192-0-2-7.eu-west-1.compute.amazonaws.com") == "new"
     host.now += DELAY
@@ -244,7 +244,7 @@ def test_late_dns_answer_is_used_for_the_retry(server: NameServer, host: LocalHo
 
 
 @pytest.mark.parametrize("mode", MODES, ids=str)
-def test_triplet_is_remembered_after_an_spf_exemption(
+def test_triplet_is_recorded_even_if_spf_exempts_the_mail(
     server: NameServer, host: LocalHost, greylist: Greylist, mode: dict[str, bool]
 ) -> None:
     greylist.configure({"spf": "exempt", **mode})
@@ -346,7 +346,7 @@ def test_allowed_sender_domain_does_not_exempt_mail_that_fails_spf(
 
 
 @pytest.mark.parametrize("effect", ["allow", "greylist"])
-def test_non_matching_sender_regex_does_not_affect_the_spf_check(
+def test_unrelated_sender_regex_does_not_bypass_the_spf_check(
     server: NameServer, greylist: Greylist, ask: Ask, effect: str
 ) -> None:
     server.spf("shop.example", "ip4:198.51.100.0/24 -all")
@@ -573,7 +573,7 @@ def test_broken_block_list_is_skipped_until_it_recovers(server: NameServer, grey
 
 
 @pytest.mark.parametrize("flaw", ["lists it", "refuses to answer"])
-def test_block_list_is_used_despite_a_wrong_answer_for_localhost(server: NameServer, flaw: str) -> None:
+def test_dnsbl_is_used_even_if_it_fails_the_localhost_test(server: NameServer, flaw: str) -> None:
     for entry in ("2.0.0.127", "1.0.0.127"):
         server.add(f"{entry}.own.example", "A", "127.0.0.2")
     if flaw == "refuses to answer":
@@ -588,7 +588,7 @@ def test_block_list_is_used_despite_a_wrong_answer_for_localhost(server: NameSer
 
 
 @pytest.mark.usefixtures("resolv_conf")
-def test_local_block_list_is_used_even_without_a_test_entry(server: NameServer, host: LocalHost) -> None:
+def test_private_dnsbl_is_used_even_if_it_lacks_the_standard_test_record(server: NameServer, host: LocalHost) -> None:
     server.add("4.3.2.1.rbl.internal", "A", "127.0.0.2")
     with closing(Greylist(host, nameservers=Nameservers.of("system"))) as greylist:
         greylist.configure({"clients": "suspicious", "dnsbl": "rbl.internal"})
@@ -633,7 +633,7 @@ def test_cached_spf_result_is_used_without_a_dns_lookup(
     assert [(each["deferred"], each["passed"]) for each in greylist.stats()["nodes"].values()] == [(3, 1)]
 
 
-def test_deferred_mail_is_serialized_again_only_if_spf_passes(
+def test_mail_that_does_not_pass_spf_is_serialized_only_once(
     server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     packed = []
@@ -678,7 +678,7 @@ def test_mails_waiting_for_the_same_dns_answer_resume_together(
 
 
 @pytest.mark.parametrize("ttls", [(0, 3600), (3600, 3600), (3600, 0)], ids=str)
-def test_repeated_check_counts_once_regardless_of_the_dns_cache(
+def test_duplicate_request_is_counted_once_with_or_without_cached_dns(
     server: NameServer, host: LocalHost, greylist: Greylist, ttls: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server.spf("shop.example", POOL, ttl=ttls[0])
@@ -761,7 +761,7 @@ def test_canceling_one_caller_does_not_cancel_a_shared_query(server: NameServer)
     assert server.asked == ["a.example"] * 2
 
 
-def test_unresponsive_name_server_raises_an_alarm_and_stops_delaying_checks(
+def test_checks_stop_waiting_for_an_unresponsive_name_server(
     server: NameServer, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     greylist.configure({"clients": "suspicious", "dnsbl": "a.example"})
@@ -861,7 +861,7 @@ def is_listed(lookups: Lookups, number: int) -> bool:
     return bool(found.get(timeout=60).listed_by)
 
 
-def test_one_slow_block_list_answer_does_not_trigger_name_server_failover(
+def test_dnsbl_queries_do_not_fail_over_after_one_unrelated_timeout(
     server: NameServer, public: NameServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(dns_resolver, "DNS_NEXT_SERVER_SECONDS", 0.0)
@@ -923,7 +923,7 @@ def test_stray_datagrams_are_ignored(server: NameServer, greylist: Greylist) -> 
     assert server.asked == ["shop.example"]
 
 
-def test_header_only_refusal_is_recognized_as_a_dns_reply() -> None:
+def test_dns_refusal_is_recognized_without_a_question_section() -> None:
     question = wire.to_question(b"id", "shop.example", "TXT")
     refusal = b"id\x81\x05" + bytes(8)
     assert wire.is_reply(question, refusal)

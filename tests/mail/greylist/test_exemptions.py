@@ -46,7 +46,7 @@ def test_every_exemption_reason_has_a_test_case():
     assert not missing, f"add a mail for {missing} to EXAMPLES in tests/mail/greylist/test_exemptions.py"
 
 
-def test_every_built_in_exemption_has_a_defined_reason():
+def test_built_in_exemptions_use_known_reason_codes():
     variants = [Settings.of({name: value}) for name, values in SETTINGS.items() for value in values]
     missing = {each.reason for settings in variants for each in built_in.exemptions(settings)} - reasons.REASONS.keys()
     assert not missing, f"define {missing} in raftcluster/mail/greylist/reasons.py"
@@ -71,5 +71,5 @@ def test_explain_reports_the_exemption_reason(greylist, reason, fields):
 
 @pytest.mark.parametrize("settings", [{}])
 @pytest.mark.parametrize("fields", [fields for _, settings, fields in EXAMPLES if settings])
-def test_mail_is_deferred_when_its_exemption_is_not_configured(greylist, fields):
+def test_non_exempt_mail_is_deferred(greylist, fields):
     assert greylist.check(**ORDINARY_MAIL | fields).action == "defer"

@@ -62,7 +62,7 @@ def test_record_deletion_waits_for_the_slowest_member(tmp_path, monkeypatch, at_
         assert len(steps) > STEPS_UNDER_WAY
 
 
-def test_record_deletion_has_one_overall_deadline(tmp_path):
+def test_deadline_is_not_reset_between_deletion_steps(tmp_path):
     with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes[cluster.leader()]
         node.greylist.check_many(MAILS[:50])
@@ -72,7 +72,7 @@ def test_record_deletion_has_one_overall_deadline(tmp_path):
         assert 100 > deadlines[0] > deadlines[-1]
 
 
-def test_record_deletion_yields_to_incoming_mail_on_a_slow_disk(tmp_path, monkeypatch):
+def test_record_deletion_is_throttled_while_mail_is_arriving(tmp_path, monkeypatch):
     monkeypatch.setattr(records_api, "ROUND_SECONDS", 0)
     with Cluster(tmp_path, 1) as cluster:
         node = cluster.nodes[cluster.leader()]

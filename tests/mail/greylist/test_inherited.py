@@ -84,7 +84,7 @@ def test_imported_records_are_looked_up_in_chunks() -> None:
     assert soon == []
 
 
-def test_imported_records_are_not_looked_up_after_the_migration_period() -> None:
+def test_imported_records_are_ignored_after_their_cutoff_date() -> None:
     soon: list[Callable[[], None]] = []
     host = LocalHost([GreylistMachine(), ListsMachine()])
     greylist = Greylist(host, call_soon=soon.append)
@@ -120,7 +120,7 @@ SENDER_PARTS = [
 
 
 @pytest.mark.slow
-def test_postgrey_sender_prefilter_has_no_false_negatives() -> None:
+def test_prefilter_selects_every_sender_that_needs_a_postgrey_lookup() -> None:
     print("seed", SEED)
     chance = Random(SEED)
     scheme = KeyScheme("postgrey", 24, 64)

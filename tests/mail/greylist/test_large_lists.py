@@ -102,7 +102,7 @@ def test_restarted_node_is_degraded_until_its_lists_are_compiled(tmp_path: Path)
         assert [reason(node, name) for name in ("mail1.first7.com", "other.example")] == ["allowed", "new"]
 
 
-def test_arbiter_indexes_the_lists_lazily(tmp_path: Path) -> None:
+def test_arbiter_does_not_index_allowlists_at_startup(tmp_path: Path) -> None:
     with Cluster(1, replay=False) as cluster:
         cluster[0].greylist.lists.load(firms(tmp_path, "first"))
         cluster.stop(0)
@@ -111,7 +111,7 @@ def test_arbiter_indexes_the_lists_lazily(tmp_path: Path) -> None:
         assert reason(arbiter, "mail1.first7.com", deadline=PATIENCE_SECONDS) == "allowed"
 
 
-def test_previous_lists_are_used_during_compilation_unless_stale(tmp_path: Path) -> None:
+def test_old_lists_stay_in_use_for_a_limited_time_while_new_ones_compile(tmp_path: Path) -> None:
     with Cluster(3, replay=False) as cluster:
         lists, member = cluster[0].greylist.lists, cluster[2]
         lists.add("allow", "client-name", "/partner/")  # This enables the feature while all members are there.

@@ -148,7 +148,7 @@ def test_parser_never_silently_drops_an_entry(line: str, about: str) -> None:
         (r"/\Qa.b$/", "a.b$c", ""),
     ],
 )
-def test_required_suffix_prefilter_has_no_false_negatives(expression: str, matching: str, ending: str) -> None:
+def test_regex_prefilter_has_no_false_negatives(expression: str, matching: str, ending: str) -> None:
     assert is_match(expression, matching)
     assert required_ending(expression) == ending
     assert all(ExpressionSet([expression]).may_match(matching[at:]) for at in range(len(matching) + 1))
@@ -173,7 +173,7 @@ def test_import_removes_entries_only_with_the_sync_option(host: LocalHost, lists
     assert (allowed(lists), lists.files(), host.tables["lists"].rows["parts"]) == ("d", [], {})
 
 
-def test_imported_entries_can_be_listed_explained_and_overridden(lists: GreylistLists, file: Path) -> None:
+def test_manual_entry_overrides_an_imported_entry(lists: GreylistLists, file: Path) -> None:
     lists.load(file)
     lists.add("greylist", "client-name", "a.example")
     first = lists.show(limit=2)
@@ -195,9 +195,7 @@ def test_list_type_is_inferred_from_the_file_name(lists: GreylistLists, tmp_path
 
 
 @pytest.mark.parametrize("content", [b"", b"<html>\n<h1>Not Found</h1>\n</html>", b"\x1f\x8b\x08\0\0\0\0\0\0\x03"])
-def test_empty_html_or_binary_file_is_rejected_and_removes_no_entries(
-    lists: GreylistLists, file: Path, content: bytes
-) -> None:
+def test_syncing_from_an_invalid_file_removes_no_entries(lists: GreylistLists, file: Path, content: bytes) -> None:
     lists.load(file)
     file.write_bytes(content)
     with pytest.raises(Rejected, match=file.name):
@@ -312,14 +310,14 @@ def test_pattern_that_may_not_match_as_intended_gets_a_warning(
     ("action", "effects"), [("Greylist", ["greylist"]), ("allow", ["allow"]), ("OK", ["allow"]), ("REJECT", [])]
 )
 @pytest.mark.parametrize("pattern", ["bulk.example", "192.0.2.0/24"])
-def test_csv_action_column_determines_the_entrys_action(row, pattern, action, effects):
+def test_list_entry_action_is_read_from_the_csv_row(row, pattern, action, effects):
     entries, skipped = parse(row.format(pattern, action), "client", "allow")
     assert [(key[2], effect) for key, (effect, _) in entries.items()] == [(pattern, each) for each in effects]
     assert len(skipped) == 1 - len(effects)
 
 
 @pytest.mark.parametrize("line", ["a.example;SBL123", "a.example ; greylist", "a.example;greylisting breaks them"])
-def test_non_action_text_after_a_semicolon_is_a_comment(line):
+def test_free_text_after_a_semicolon_is_ignored(line):
     entries, _ = parse(line, "client", "allow")
     assert [effect for effect, _ in entries.values()] == ["allow"]
 

@@ -59,7 +59,7 @@ def test_unambiguous_row_is_parsed_without_a_warning(row, pattern):
 @pytest.mark.parametrize(
     "line", ["{} ; SBL123", "{};Holding AG;OK", "{}\tOK", "{}\t# greylisting fails, blocked", "{} # a;greylist", "{};;"]
 )
-def test_comment_causes_no_warning(line):
+def test_comments_in_a_list_file_are_silently_ignored(line):
     assert reported_and_parsed(line.format("a.example")) == ([], {"a.example": "allow"})
 
 
@@ -73,13 +73,13 @@ def test_unknown_word_in_the_action_column_is_reported():
 
 
 @pytest.mark.parametrize("row", ["a.example;{}, since May", "a.example,{} ; since May", 'a.example,"{}";since May'])
-def test_comma_or_semicolon_terminates_the_action(row):
+def test_action_keyword_can_be_followed_by_a_comma_or_semicolon(row):
     assert reported_and_parsed(row.format("greylist")) == ([], {"a.example": "greylist"})
     assert reported_and_parsed(row.format("OK"), "greylist") == ([], {"a.example": "allow"})
     assert reported_and_parsed(row.format("reject")) == ([1], {})
 
 
-def test_second_pattern_in_a_row_is_reported():
+def test_row_with_two_patterns_is_reported():
     assert reported_and_parsed("a.example,b.example,greylist") == ([1], {"a.example": "greylist"})
 
 
@@ -123,7 +123,7 @@ def test_address_that_contains_a_comma_gets_a_warning(line):
     assert ["comma" in each.why for each in warnings] == [True]
 
 
-def test_comma_does_not_always_start_a_comment():
+def test_comma_inside_an_entry_is_not_parsed_as_a_comment():
     assert reported_and_parsed("a.example, check_greylist")[1] == {"a.example": "greylist"}
     assert reported_and_parsed("/a/,b/")[1] == {"/a/,b/": "allow"}
 
@@ -131,7 +131,7 @@ def test_comma_does_not_always_start_a_comment():
 @pytest.mark.parametrize("answer", ["yes", "no", '"No"', " TRUE", "off", "0", "1"])
 @pytest.mark.parametrize("separator", ",;")
 @pytest.mark.parametrize("cells", [["anna@a.example"], ["sales@"], ["a.example", "Orders"]])
-def test_row_with_yes_or_no_instead_of_an_action_is_loaded_with_a_warning(cells, separator, answer):
+def test_yes_or_no_in_the_action_column_causes_a_warning(cells, separator, answer):
     warnings = []
     entries, skipped = parse(separator.join([*cells, answer]), "recipient", "opt-out", warnings.append)
     assert [each.line for each in warnings] == [1]
@@ -140,5 +140,5 @@ def test_row_with_yes_or_no_instead_of_an_action_is_loaded_with_a_warning(cells,
 
 
 @pytest.mark.parametrize("line", ["a.example,OK,yes", "a.example,no retries", "a.example\tOK\t1", "a.example # no"])
-def test_harmless_yes_or_no_in_a_row_causes_no_warning(line):
+def test_unrelated_yes_or_no_column_is_ignored(line):
     assert reported_and_parsed(line) == ([], {"a.example": "allow"})

@@ -49,5 +49,5 @@ def test_upload_over_a_fast_link_uses_few_chunks() -> None:
     assert len(imported(5_000, 100_000_000).steps) <= 10
 
 
-def test_large_file_on_a_slow_link_stays_within_the_chunk_limit() -> None:
+def test_slow_upload_does_not_exceed_the_maximum_chunk_count() -> None:
     assert len(imported(40_000, 20_000).steps) <= LIST_FILE_PARTS

@@ -126,7 +126,7 @@ KINDS_OF_ENTRIES = [
 
 
 @pytest.mark.parametrize(("kind", "matching", "near"), KINDS_OF_ENTRIES)
-def test_every_entry_kind_supports_allow_and_greylist(
+def test_list_entries_of_every_type_can_allow_or_greylist_mail(
     host: LocalHost, greylist: Greylist, kind: str, matching: str, near: str
 ) -> None:
     greylist.lists.add("allow", kind, near)
@@ -165,7 +165,7 @@ def test_invalid_unicode_client_name_matches_nothing(greylist: Greylist) -> None
     assert greylist.lists.test(**MAIL, client_name="\ud800")["rule"] == ""
 
 
-def test_greylist_entry_overrides_allow_unless_allow_is_more_specific(greylist: Greylist) -> None:
+def test_greylist_entry_takes_precedence_over_a_broader_allowlist_entry(greylist: Greylist) -> None:
     greylist.lists.add("allow", "client", "192.0.2.7")
     greylist.lists.add("greylist", "sender-domain", "example.net")
     assert reason(greylist) == "waits"
@@ -192,7 +192,7 @@ def test_recipients_can_opt_in_to_or_out_of_greylisting(greylist: Greylist) -> N
         greylist.lists.add("opt-out", "sender", "a@example.net")
 
 
-def test_local_part_can_be_opted_out_across_all_domains(greylist: Greylist) -> None:
+def test_recipient_opt_out_without_a_domain_covers_all_domains(greylist: Greylist) -> None:
     greylist.lists.add("opt-out", "recipient", "Hotline@")
     greylist.lists.add("opt-in", "recipient-domain", "example.org")
     greylist.lists.add("opt-in", "recipient", "hotline@example.com")
@@ -203,7 +203,7 @@ def test_local_part_can_be_opted_out_across_all_domains(greylist: Greylist) -> N
 
 
 @pytest.mark.parametrize("client", ["192.0.2.7", "2001:db8::7"])
-def test_unnamed_clients_can_be_greylisted_while_all_others_are_allowed(greylist: Greylist, client: str) -> None:
+def test_greylisting_can_be_limited_to_clients_without_reverse_dns(greylist: Greylist, client: str) -> None:
     greylist.lists.add("allow", "client", "*")
     greylist.lists.add("greylist", "client-name", "unknown")
     assert reason(greylist, client=client) == "allowed"
@@ -368,7 +368,7 @@ def test_hidden_characters_are_rejected(host: LocalHost, sign: str) -> None:
             host.propose("lists", ["add", [["allow", "sender-domain", pattern, comment, None]], "", "", "", False])
 
 
-def test_inspect_accepts_valid_rows_and_rejects_corrupt_rows(host: LocalHost, greylist: Greylist) -> None:
+def test_integrity_check_rejects_only_corrupt_rows(host: LocalHost, greylist: Greylist) -> None:
     for kind, pattern, _ in PATTERNS:
         greylist.lists.add("allow", kind, pattern, replace=True, lifetime=60, author="root")
     machine = ListsMachine()

@@ -122,7 +122,7 @@ def stories(**arguments: tuple[Any, ...]) -> st.SearchStrategy[list[tuple[str, A
 @pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(story=stories(restart_alone=(1, 100, 3_600), regain_quorum=(0,)), replicate=st.booleans())
-def test_restarts_and_merges_preserve_the_remaining_delay(story: list[Any], replicate: bool) -> None:
+def test_remaining_greylist_delay_is_preserved_across_restarts(story: list[Any], replicate: bool) -> None:
     with restarting_node(replicate=replicate) as node:
         node.play(story)
 
@@ -184,7 +184,7 @@ def test_records_expire_on_a_node_started_without_a_quorum() -> None:
 
 
 @pytest.mark.parametrize("wall_error", CLOCK_ERRORS)
-def test_wrong_clock_does_not_change_when_an_allowed_client_expires(wall_error: int) -> None:
+def test_auto_allowlisted_client_expires_on_time_despite_clock_skew(wall_error: int) -> None:
     with restarting_node(replicate=False, auto_allow=1) as node:
         node.set_wall_clock(wall_error)
         node.restart_alone(50 * DAY)
@@ -197,7 +197,7 @@ def test_wrong_clock_does_not_change_when_an_allowed_client_expires(wall_error: 
         assert node.check("cleo").reason == "new"
 
 
-def test_prematurely_expired_list_entry_is_restored_when_quorum_returns() -> None:
+def test_list_entry_expired_by_a_clock_jump_is_restored_when_quorum_returns() -> None:
     with restarting_node() as node:
         node.greylist.lists.add("allow", "sender-domain", "anna.example", lifetime=DAY)
         node.set_wall_clock(2 * DAY)

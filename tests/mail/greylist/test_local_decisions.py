@@ -111,7 +111,7 @@ def test_check_is_answered_while_the_disk_hangs(
         thawed.set()
 
 
-def test_local_decisions_use_replicated_records(node: Node) -> None:
+def test_node_uses_existing_greylist_records_after_losing_quorum(node: Node) -> None:
     began = node.host.now
     node.check()
     node.host.failure = NO_QUORUM
@@ -134,7 +134,7 @@ def test_delay_started_during_an_outage_continues_after_recovery(node: Node) -> 
     assert summary(node.check()) == ("pass", "waited", False)
 
 
-def test_local_records_from_two_nodes_are_merged_into_one(node: Node) -> None:
+def test_merging_records_after_a_partition_keeps_the_earliest_attempt(node: Node) -> None:
     """Both the isolated node and the cluster see the triplet. The earlier first attempt wins."""
     node.host.failure = NO_QUORUM
     began = node.host.now
@@ -149,7 +149,7 @@ def test_local_records_from_two_nodes_are_merged_into_one(node: Node) -> None:
     assert other.check(**MAIL).reason == "waited"
 
 
-def test_merge_does_not_restore_forgotten_records(node: Node) -> None:
+def test_deleted_record_stays_deleted_after_a_partition_heals(node: Node) -> None:
     node.check()
     node.host.now += DELAY
     node.check()
@@ -172,7 +172,7 @@ def test_merge_does_not_restore_expired_records(node: Node) -> None:
     assert summary(node.check()) == ("defer", "new", False)
 
 
-def test_local_records_are_merged_after_a_restart(node: Node) -> None:
+def test_records_created_without_a_quorum_are_replicated_after_a_restart(node: Node) -> None:
     node.host.failure = NO_QUORUM
     node.check()
     node.greylist.close()
@@ -183,7 +183,7 @@ def test_local_records_are_merged_after_a_restart(node: Node) -> None:
     assert node.record() is not None
 
 
-def test_merge_handles_more_records_than_fit_in_one_command(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_backlog_of_local_records_is_merged_after_an_outage(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(local_decisions, "ROWS_MAX", 7)
     node.host.failure = NO_QUORUM
     for number in range(40):
@@ -193,7 +193,7 @@ def test_merge_handles_more_records_than_fit_in_one_command(node: Node, monkeypa
     assert node.greylist.stats()["records"] == 40
 
 
-def test_record_modified_during_a_merge_is_merged_again(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_record_update_during_a_merge_is_not_lost(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     node.host.failure = NO_QUORUM
     node.check()
     held: list[Callable[[], None]] = []
@@ -217,7 +217,7 @@ def test_record_modified_during_a_merge_is_merged_again(node: Node, monkeypatch:
 
 
 @pytest.mark.parametrize("how", ["acheck", "submit"])
-def test_async_and_callback_checks_fall_back_to_local_decisions(node: Node, how: str) -> None:
+def test_async_checks_are_answered_locally_without_a_quorum(node: Node, how: str) -> None:
     node.host.failure = NO_QUORUM
     if how == "acheck":
         assert summary(asyncio.run(node.greylist.acheck(**MAIL))) == ("defer", "new", True)
@@ -232,7 +232,7 @@ def test_async_and_callback_checks_fall_back_to_local_decisions(node: Node, how:
     assert thread == "raftcluster-greylist", "no disk is waited for on the tick thread"
 
 
-def test_local_decisions_batch_their_disk_writes(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disk_writes_are_batched_during_an_outage(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     node.host.failure = NO_QUORUM
     node.check()
     writes: list[int] = []
@@ -283,7 +283,7 @@ def test_local_record_table_is_bounded(node: Node, monkeypatch: pytest.MonkeyPat
     assert node.check(sender="s0x@example.net").reason == "waited"
 
 
-def test_mail_is_deferred_in_an_outage_if_the_local_store_is_missing_or_closed(node: Node) -> None:
+def test_mail_is_deferred_if_both_cluster_and_local_store_are_unavailable(node: Node) -> None:
     node.host.failure = NO_QUORUM
     assert summary(Greylist(node.host).check(**MAIL)) == ("defer", "unavailable", True)
     node.greylist.close()
@@ -307,7 +307,7 @@ def test_training_mode_accepts_new_senders_during_an_outage(node: Node) -> None:
     assert (summary(verdict), verdict.training) == (("pass", "new", True), True)
 
 
-def test_local_decision_accepts_an_allowed_client(node: Node) -> None:
+def test_auto_allowed_client_is_accepted_without_a_quorum(node: Node) -> None:
     node.greylist.configure({"auto_allow": 1})
     node.check()
     node.host.now += DELAY
@@ -320,7 +320,7 @@ def test_local_decision_accepts_an_allowed_client(node: Node) -> None:
 @pytest.mark.parametrize(
     "error", [MissingPrivilege("may not be read"), StorageFailed("the disk broke"), Removed("gone")]
 )
-def test_store_errors_defer_mail_and_do_not_stop_the_worker(
+def test_mail_is_deferred_while_local_storage_is_failing(
     node: Node, monkeypatch: pytest.MonkeyPatch, error: RaftclusterError
 ) -> None:
     node.greylist.configure({"replicate": False})
@@ -385,7 +385,7 @@ def test_checks_are_answered_while_the_worker_thread_cannot_start(node: Node) ->
     assert summary(answers[0]) == ("defer", "new", True)
 
 
-def test_corrupt_replicated_record_does_not_block_local_decisions(node: Node) -> None:
+def test_corrupt_record_does_not_hang_checks_during_an_outage(node: Node) -> None:
     """Regression: reading the row killed the decision thread, and later callers blocked forever."""
     node.check()
     rows = node.host.tables["greylist"].rows["records"]

@@ -79,7 +79,7 @@ def test_local_decisions_are_merged_when_the_quorum_returns(tmp_path: Path) -> N
         cluster.nodes[1].verify(deadline=SECONDS).check()
 
 
-def test_node_started_without_a_quorum_accepts_senders_after_the_delay(tmp_path: Path) -> None:
+def test_node_started_without_a_quorum_still_greylists_mail(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2) as cluster:
         cluster.nodes[0].greylist.configure({"delay": DELAY, "on_unavailable": "local", "auto_allow": 0})
         cluster.stop(1)

@@ -106,7 +106,7 @@ def test_first_check_after_an_import_finds_the_imported_record(site: ImportTarge
 
 
 @pytest.mark.parametrize("name", ["postgrey.txt", "postgrey-privacy.txt", "rspamd.rdb"])
-def test_imported_pending_triplet_expires_without_a_retry(site: ImportTarget, name: str) -> None:
+def test_imported_triplet_expires_if_the_sender_never_retries(site: ImportTarget, name: str) -> None:
     site.move(name)
     site.host.now += 2 * DAY * 1000
     assert site.reason(*WAITING) == "new"
@@ -129,7 +129,7 @@ def test_large_import_creates_one_audit_entry(site: ImportTarget) -> None:
     assert (act.detail, act.author, site.greylist.stats()["records"]) == ("3000 records of csv", "admin", 3_000)
 
 
-def test_imported_pending_triplet_does_not_skip_the_delay(site: ImportTarget) -> None:
+def test_pending_triplet_is_still_greylisted_after_import(site: ImportTarget) -> None:
     site.move("rspamd.rdb")
     site.greylist.configure({"delay": DAY})
     assert site.reason(*WAITING) == "new"
@@ -144,7 +144,7 @@ def test_reimport_does_not_restore_a_forgotten_sender(site: ImportTarget, name: 
 
 
 @pytest.mark.parametrize(("name", "reason"), [("postgrey.txt", "client"), ("postgrey-privacy.txt", "inherited")])
-def test_greylist_entry_overrides_an_imported_client_exemption(site: ImportTarget, name: str, reason: str) -> None:
+def test_explicit_greylisting_overrides_an_imported_allowlist(site: ImportTarget, name: str, reason: str) -> None:
     site.move(name, "--auto-whitelist-clients=1", keep_settings=True)
     for client in ("192.0.2.7", "2001:db8:0:1::25"):
         assert site.reason(client, "new@example.com", "box@example.org") == reason
@@ -209,7 +209,9 @@ def test_unsupported_options_and_invalid_lines_are_reported(site: ImportTarget) 
     ],
     ids=["postgrey", "sqlgrey"],
 )
-def test_local_copy_is_used_for_an_unreachable_whitelist(site: ImportTarget, name: str, option: str, file: str) -> None:
+def test_import_can_read_a_remote_whitelist_from_a_local_file(
+    site: ImportTarget, name: str, option: str, file: str
+) -> None:
     site.file(file, "198.18.7\n")
     assert site.move(name, option)["skipped"] == []
     assert site.reason("198.18.7.1", "a@b.example", "box@example.org") == "allowed"
@@ -276,7 +278,7 @@ def test_invalid_csv_rows_are_reported_by_line(site: ImportTarget) -> None:
 
 
 @pytest.mark.parametrize("predecessor", ["postgrey", "sqlgrey", "rspamd", "csv"])
-def test_invalid_source_is_rejected_and_changes_nothing(site: ImportTarget, predecessor: str) -> None:
+def test_import_rejects_an_invalid_source_file(site: ImportTarget, predecessor: str) -> None:
     for source in (
         site.folder,
         site.folder / "absent",

@@ -65,7 +65,7 @@ def test_generic_host_names_are_not_grouped_by_domain() -> None:
     assert not any(pool_of(name, CLIENT) for name in (None, "", "unknown", "co.uk", "a..b", CLIENT, "\udc80.example"))
 
 
-def test_static_and_company_host_names_get_no_extra_delay() -> None:
+def test_static_ip_and_company_hostnames_are_not_classified_as_residential() -> None:
     assert not any(map(must_wait_longer, ["ipagstaticip-1a2b.sdsl.isp.example", "dynamics.co.uk", "cable.com.au"]))
     assert must_wait_longer("ipag-1a2b.sdsl.isp.example")
 
@@ -90,7 +90,7 @@ def test_per_message_identifiers_are_stripped_from_senders(form: str) -> None:
     assert len({service_of(normal_sender(each)) for each in senders}) == 1
 
 
-def test_ordinary_addresses_are_not_stripped() -> None:
+def test_sender_normalization_leaves_ordinary_addresses_unchanged() -> None:
     for each in (
         b"hans.schmidt1985@example.org",
         b"customerservice@example.org",
@@ -100,7 +100,7 @@ def test_ordinary_addresses_are_not_stripped() -> None:
         assert service_of(each) == each
 
 
-def test_simple_addresses_are_unchanged_by_every_normalization() -> None:
+def test_normalization_leaves_simple_addresses_unchanged() -> None:
     print("seed", SEED)
     draw, simple = random.Random(SEED), 0
     parts = [*b"anna dead beef schtr 1 1234 # - . . _ = + xn-- prvs=".split(), "ü".encode()]
@@ -120,7 +120,7 @@ def test_simple_addresses_are_unchanged_by_every_normalization() -> None:
 
 @pytest.mark.parametrize("stamp", ["Dec  5 00:41:58 mx1 ", "2026-12-05T00:41:58.123456+01:00 mx1 "])
 @pytest.mark.parametrize("end", ["\n", "\r\n"])
-def test_only_delivered_mail_from_local_users_counts_as_outgoing(
+def test_log_parser_extracts_only_delivered_outgoing_mail(
     stamp: str, end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     print("seed", SEED)

@@ -187,7 +187,7 @@ ROWS: Final[dict[str, list[Step]]] = {
 
 
 @pytest.mark.parametrize("option", ROWS)
-def test_each_option_gives_the_expected_verdicts(option: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_greylist_options_change_verdicts_as_expected(option: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         allowed_clients, "LOOK_SECONDS", 0.0
     )  # Refresh after each answer. A real node refreshes once a second.
@@ -196,7 +196,7 @@ def test_each_option_gives_the_expected_verdicts(option: str, monkeypatch: pytes
 
 
 @pytest.mark.parametrize("option", ROWS)
-def test_each_option_gives_the_expected_verdicts_without_replication(option: str) -> None:
+def test_options_take_effect_when_replication_is_disabled(option: str) -> None:
     host = LocalHost([GreylistMachine(), ListsMachine()])
     greylist = Greylist(host, MemoryRows())
     greylist.configure({"replicate": False})

@@ -102,7 +102,7 @@ def test_check_with_a_long_deadline_waits_for_the_quorum(site: OutageHost) -> No
     assert not site.check(0, deadline=600).degraded
 
 
-def test_first_check_reserves_time_for_a_local_decision(site: OutageHost) -> None:
+def test_check_stops_waiting_for_the_cluster_in_time_to_answer_locally(site: OutageHost) -> None:
     site.greylist.configure({"on_unavailable": "local"})
     site.decides = False
     assert site.check(0).reason == "new"
@@ -136,7 +136,7 @@ def test_explain_predicts_the_verdict_during_an_outage(site: OutageHost, setting
     assert "quorum" not in explanation["text"]
 
 
-def test_explain_ignores_an_outage_that_does_not_affect_the_mail(site: OutageHost) -> None:
+def test_explain_omits_quorum_loss_when_it_is_irrelevant(site: OutageHost) -> None:
     site.greylist.configure({"on_unavailable": "defer"})
     site.outage = Outage(time.monotonic() - 20, False)
     exempt = site.greylist.explain("192.0.2.7", "a@example.net", "postmaster@example.org")
@@ -149,7 +149,7 @@ def test_explain_ignores_an_outage_that_does_not_affect_the_mail(site: OutageHos
 
 
 @pytest.mark.parametrize(("polls", "rule"), [(3, "new"), (1_000, "unavailable")])
-def test_explain_waits_for_an_election_but_not_forever(polls: int, rule: str) -> None:
+def test_explain_waits_a_limited_time_for_a_leader(polls: int, rule: str) -> None:
     outages = iter([Outage(time.monotonic(), True)] * polls)
     with closing(
         Greylist(LocalHost([GreylistMachine(), ListsMachine()]), outage=lambda: next(outages, None))
@@ -170,7 +170,7 @@ def follower(election: Any, linked: set[str]) -> Any:
     )
 
 
-def test_follower_reports_an_outage_only_when_far_behind() -> None:
+def test_small_replication_lag_is_not_reported_as_an_outage() -> None:
     replica = follower(SimpleNamespace(), {"b", "c"})
     watch = OutageWatch(0.0)
 

@@ -205,7 +205,7 @@ def test_sweep_keeps_records_created_after_it_started(host: LocalHost, greylist:
     assert len(list_records(greylist)) == 200
 
 
-def test_deletion_sweep_continues_after_the_forget_call_times_out(
+def test_deletion_continues_in_the_background_after_a_timeout(
     host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(500):
@@ -223,7 +223,7 @@ def test_deletion_sweep_continues_after_the_forget_call_times_out(
 @pytest.mark.parametrize(
     "packed", [b"no triplet", b"\0\1", b"\0\0" * 4, Triplet(b"\xff/x", b"", b"").pack(), b"\xff" * 40]
 )
-def test_malformed_triplets_do_not_break_sweeping_or_listing(
+def test_malformed_triplets_can_be_listed_and_expired(
     host: LocalHost, greylist: Greylist, packed: bytes, tmp_path: Path
 ) -> None:
     """A check with such a triplet makes a record like any other.
@@ -244,7 +244,7 @@ def test_malformed_triplets_do_not_break_sweeping_or_listing(
     assert not image(host)
 
 
-def test_tombstones_are_bounded_and_expire(
+def test_number_of_tombstones_for_deleted_records_is_limited(
     host: LocalHost, greylist: Greylist, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tombstones, "TRIPLETS_MAX", 5)
@@ -317,7 +317,7 @@ def test_importing_an_export_is_idempotent(host: LocalHost, greylist: Greylist, 
     assert not image(there), "they are in the index"
 
 
-def test_import_of_a_corrupt_export_loads_intact_records_and_reports_the_rest(
+def test_import_skips_corrupt_lines_with_a_warning(
     host: LocalHost, greylist: Greylist, tmp_path: Path, form: Any
 ) -> None:
     add_records(host, greylist)
@@ -333,7 +333,9 @@ def test_import_of_a_corrupt_export_loads_intact_records_and_reports_the_rest(
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_reencoded_export_passes_a_strict_import(greylist: Greylist, tmp_path: Path, form: Any, encoding: str) -> None:
+def test_strict_import_accepts_other_encodings_and_line_endings(
+    greylist: Greylist, tmp_path: Path, form: Any, encoding: str
+) -> None:
     greylist.check(**MAIL)
     path = write_export(tmp_path, greylist, form)
     path.write_text("# of mx1\n\n" + path.read_text().rstrip(), encoding, newline="\r\n")
@@ -473,7 +475,7 @@ def test_import_does_not_restore_forgotten_records(host: LocalHost, greylist: Gr
     assert greylist.records.load(path) == {"records": 31, "joined": 10, "expired": 16, "forgotten": 5}
 
 
-def test_import_does_not_restore_forgotten_records_after_the_lifetime_is_shortened(
+def test_import_does_not_restore_deleted_records_even_if_the_ttl_was_reduced(
     host: LocalHost, greylist: Greylist, tmp_path: Path
 ) -> None:
     """The tombstone lasts for the new lifetime, which is shorter than that of the exported record."""
@@ -675,7 +677,7 @@ def test_merge_neither_loses_nor_resurrects_records(
     assert set(before) <= set(after)
 
 
-def test_forgetting_and_merging_commute(host: LocalHost) -> None:
+def test_merge_does_not_resurrect_deleted_records(host: LocalHost) -> None:
     """A copy that predates a `forget` is dropped, whether it is merged before or after that command."""
     names: list[Any] = [{TRIPLET: key_of(triplets(1, 1)[0].pack())}, {"client": "192.0.1.0/24"}]
     for named, order in itertools.product(names, ("merge first", "forget first")):
@@ -697,7 +699,7 @@ def test_merge_drops_stale_incoming_records(host: LocalHost) -> None:
 
 
 @pytest.mark.parametrize("named", [{"sender": "a@*.example.org"}, {"client": "fe80::1%a/128"}])
-def test_tombstones_normalized_by_an_older_release_can_be_read(
+def test_deletion_records_from_an_older_release_are_readable(
     host: LocalHost, greylist: Greylist, named: dict[str, Any]
 ) -> None:
     """Tombstones are read together, so an unreadable one would block `forget` and merges until it expires."""
@@ -754,7 +756,7 @@ def test_prefilter_never_skips_a_matching_record(sender, recipient):
                 assert not selection.matches(b"key", packed) or selection.candidates(rows) == rows
 
 
-def test_pagination_with_a_scan_limit_returns_the_same_records(host, greylist, monkeypatch):
+def test_paginated_and_unpaginated_searches_return_the_same_records(host, greylist, monkeypatch):
     add_records(host, greylist)
     domain = greylist.records.show()["records"][0]["recipient"].rpartition("@")[2]
     whole = greylist.records.show(recipient_domain=domain)["records"]
@@ -785,7 +787,7 @@ def test_deletion_iterator_deletes_records_lazily(host, greylist, monkeypatch):
     assert (last["searched"], last["forgotten"]) == (1, selected)
 
 
-def test_incremental_forget_does_not_consume_a_request_id(host, greylist):
+def test_bulk_delete_does_not_consume_the_callers_request_id(host, greylist):
     add_records(host, greylist)
     with once(bytes(16)):
         list(greylist.records.forgetting(recipient_domain="example.org"))
@@ -798,7 +800,7 @@ def test_incremental_forget_does_not_consume_a_request_id(host, greylist):
     st.booleans(),
     st.lists(st.tuples(st.binary(max_size=8), st.just(1), st.just(2)), max_size=3),
 )
-def test_exported_json_line_matches_the_displayed_record(address, is_private, passed, counters):
+def test_export_serializer_produces_the_same_output_as_json_dumps(address, is_private, passed, counters):
     triplet = b"" if is_private else Triplet(b"192.0.2.0/24", address, address[::-1]).pack()
     row = Record(1, 2, 3, passed, counters, triplet).pack()
     assert record_file._json_line(b"key", row) == json.dumps(record_file.shown(b"key", row)) + "\n"

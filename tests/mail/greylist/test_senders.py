@@ -81,7 +81,7 @@ def command(mail: Mail) -> bytes:
 
 
 @MODES
-def test_hosts_in_a_sender_pool_share_one_delay(site: ExplainedGreylist) -> None:
+def test_retry_from_another_host_of_the_same_provider_is_accepted(site: ExplainedGreylist) -> None:
     assert site.ask(*pool(1)) == "new"
     site.host.now += DELAY - 1
     assert site.ask(*pool(2)) == "early"
@@ -92,7 +92,7 @@ def test_hosts_in_a_sender_pool_share_one_delay(site: ExplainedGreylist) -> None
 
 
 @MODES
-def test_explain_shows_an_earlier_attempt_from_the_same_sender_pool(site: ExplainedGreylist) -> None:
+def test_explain_includes_attempts_from_the_senders_other_servers(site: ExplainedGreylist) -> None:
     site.ask(*pool(1))
     first = site.host.now
     site.host.now += DELAY
@@ -107,14 +107,14 @@ def test_explain_shows_an_earlier_attempt_from_the_same_sender_pool(site: Explai
 
 
 @pytest.mark.parametrize("name", ["unknown", "dsl{}.isp.example", "198-18-{}-9.isp.example", "vps{}.cloud.example"])
-def test_clients_with_generic_names_are_not_pooled(site: ExplainedGreylist, name: str) -> None:
+def test_clients_with_generic_hostnames_are_greylisted_separately(site: ExplainedGreylist, name: str) -> None:
     for number in range(3):
         assert site.ask(f"198.18.{number}.9", name.format(number)) == "new"
         site.host.now += DELAY
 
 
 @MODES
-def test_retry_from_another_host_is_deferred_if_too_late_or_pooling_is_off(site: ExplainedGreylist) -> None:
+def test_late_retry_from_a_server_pool_is_treated_as_new_mail(site: ExplainedGreylist) -> None:
     site.ask(*pool(1))
     site.host.now += WINDOW
     assert site.ask(*pool(2)) == "new"
@@ -124,7 +124,7 @@ def test_retry_from_another_host_is_deferred_if_too_late_or_pooling_is_off(site:
 
 
 @MODES
-def test_residential_client_gets_the_longer_delay_once(site: ExplainedGreylist) -> None:
+def test_residential_clients_are_greylisted_for_longer(site: ExplainedGreylist) -> None:
     assert site.ask(name=ACCESS_LINE_NAME) == "new"
     explanation = site.greylist.explain("192.0.2.7", ANNA, BOX, client_name=ACCESS_LINE_NAME)
     assert explanation["seconds_left"] == explanation["delay_seconds"] == 1500
@@ -138,7 +138,7 @@ def test_residential_client_gets_the_longer_delay_once(site: ExplainedGreylist) 
 @pytest.mark.parametrize(
     "name", [None, "unknown", "vps7.cloud.example", "7.static.dsl.isp.example", "smtp.dsl.isp.example", "a.dsl.example"]
 )
-def test_client_that_may_be_a_mail_server_gets_the_normal_delay(site: ExplainedGreylist, name: str | None) -> None:
+def test_possible_mail_server_gets_no_extra_greylist_delay(site: ExplainedGreylist, name: str | None) -> None:
     site.wait_out(name=name)
 
 
@@ -158,7 +158,7 @@ def test_delay_for_residential_clients_is_configurable(site: ExplainedGreylist, 
     assert (verdict.reason, verdict.seconds_left) == ("new", seconds)
 
 
-def test_residential_client_gets_the_normal_delay_until_the_feature_is_enabled(site: ExplainedGreylist) -> None:
+def test_extra_delay_for_residential_clients_requires_a_feature_flag(site: ExplainedGreylist) -> None:
     site.facts.delete("facts", b"enabled")
     site.wait_out(name=ACCESS_LINE_NAME)
     with pytest.raises(Rejected, match="malformed check"):
@@ -178,7 +178,7 @@ def test_resubmitted_check_is_counted_once(site: ExplainedGreylist) -> None:
     assert site.greylist.explain(client, ANNA, BOX)["seen_by"] == [{"node": "node-1", "deferred": 0, "passed": 1}]
 
 
-def test_retry_from_another_host_during_an_outage_is_remembered(site: ExplainedGreylist) -> None:
+def test_sender_accepted_during_an_outage_is_not_greylisted_again(site: ExplainedGreylist) -> None:
     site.greylist.configure({"on_unavailable": "local"})
     site.ask(*pool(1))
     site.host.failure = Unavailable("no quorum")
@@ -189,7 +189,7 @@ def test_retry_from_another_host_during_an_outage_is_remembered(site: ExplainedG
     assert (site.ask(*pool(3)), site.ask(*pool(4), to="cc@example.org")) == ("known", "sender")
 
 
-def test_old_triplet_is_shared_with_its_sender_pool_after_an_upgrade(site: ExplainedGreylist) -> None:
+def test_sender_known_before_an_upgrade_is_accepted_from_its_other_servers(site: ExplainedGreylist) -> None:
     site.facts.delete("facts", b"enabled")
     site.wait_out(*pool(1))
     with pytest.raises(Rejected, match="malformed check"):
@@ -237,7 +237,7 @@ def test_known_senders_can_be_recognized_by_address_or_domain(
 
 
 @pytest.mark.parametrize("name", ["unknown", "dsl7.isp.example"])
-def test_known_sender_from_a_suspicious_client_must_pass_spf(site: ExplainedGreylist, name: str) -> None:
+def test_known_sender_on_a_suspicious_host_is_greylisted_unless_spf_passes(site: ExplainedGreylist, name: str) -> None:
     site.greylist.correspondents.add([(BOX, ANNA)])
     assert site.ask(name=name, to="cc@example.org") == "new"
     site.host.now += LONG
@@ -253,7 +253,7 @@ def test_null_sender_never_becomes_a_known_sender(site: ExplainedGreylist) -> No
 
 
 @MODES
-def test_sender_with_per_message_addresses_must_retry_once(site: ExplainedGreylist) -> None:
+def test_verp_sender_is_trusted_after_one_successful_retry(site: ExplainedGreylist) -> None:
     sender = "0100018f2a7b3c4{}-000000@service.example".format
     assert site.ask(sender=sender("a")) == "new"
     site.host.now += DELAY
@@ -275,7 +275,7 @@ def test_sender_with_per_message_addresses_must_retry_once(site: ExplainedGreyli
         ("to", "a@xn--bcher-kva.example", "a@bücher.example"),
     ],
 )
-def test_equivalent_addresses_share_one_delay(site: ExplainedGreylist, part: str, one: str, other: str) -> None:
+def test_retry_with_an_equivalent_address_is_accepted(site: ExplainedGreylist, part: str, one: str, other: str) -> None:
     site.ask(**{part: one})
     site.host.now += DELAY
     assert site.ask(**{part: other}) == "waited"
@@ -293,7 +293,7 @@ def test_records_are_listed_and_forgotten_by_unicode_or_punycode_domain(site: Ex
 
 
 @MODES
-def test_replies_are_accepted_from_any_client_for_a_limited_time(site: ExplainedGreylist) -> None:
+def test_replies_to_recent_outgoing_mail_bypass_greylisting(site: ExplainedGreylist) -> None:
     assert site.ask() == "new"
     assert site.greylist.correspondents.add([("prvs=1234abcdef=Box+shop@example.org", "Anna@Example.net")]) == 1
     assert (
@@ -304,7 +304,7 @@ def test_replies_are_accepted_from_any_client_for_a_limited_time(site: Explained
     assert site.ask() == "new"
 
 
-def test_bounces_and_internal_mail_do_not_allowlist_their_recipients(site: ExplainedGreylist) -> None:
+def test_recipients_of_bounces_and_internal_mail_are_not_allowlisted(site: ExplainedGreylist) -> None:
     add = site.greylist.correspondents.add
     assert add([("", ANNA), ("root", ANNA), (BOX, BOX), (BOX, "cc@example.org"), (BOX, "a\0@b"), (BOX, "")]) == 0
     with pytest.raises(Rejected, match="sender, recipient"):

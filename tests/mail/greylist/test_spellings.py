@@ -12,7 +12,7 @@ TEXT = "# Bücher für 5 €\n\nexample.org\n"
 
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r", "\r\r\n"])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252"])
-def test_text_is_decoded_from_common_encodings_and_line_endings(encoding: str, end: str) -> None:
+def test_common_encodings_and_line_endings_are_accepted(encoding: str, end: str) -> None:
     assert to_text(TEXT.replace("\n", end).encode(encoding)) == TEXT
 
 

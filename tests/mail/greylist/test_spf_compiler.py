@@ -85,7 +85,9 @@ async def compare(seed: int, results: Counter[str]) -> None:
 
 
 @pytest.mark.parametrize("limit", ["", *LOW_LIMITS])
-def test_compiled_records_agree_with_the_evaluator(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_compiled_and_interpreted_spf_records_give_the_same_results(
+    limit: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     if limit:
         monkeypatch.setattr(limits if hasattr(limits, limit) else spf, limit, LOW_LIMITS[limit])
     results: Counter[str] = Counter()

@@ -106,7 +106,7 @@ def test_unreplicated_checks_bypass_the_raft_log(pair: NodePair, how: str) -> No
     assert greylist.stats()["degraded"] == {"pass": 0, "defer": 0}
 
 
-def test_unreplicated_checks_need_no_quorum(pair: NodePair) -> None:
+def test_checks_need_no_quorum_when_replication_is_disabled(pair: NodePair) -> None:
     pair.set_replication(False)
     pair.check()
     pair.host.failure = Unavailable("no quorum")
@@ -125,7 +125,7 @@ def test_disabling_replication_affects_only_new_records(pair: NodePair) -> None:
     assert [pair.check(node, sender="shared@example.net").reason for node in (0, 1)] == ["waited", "waited"]
 
 
-def test_reenabling_replication_keeps_the_earliest_attempt_and_all_counts(pair: NodePair) -> None:
+def test_local_records_are_merged_when_replication_is_reenabled(pair: NodePair) -> None:
     pair.set_replication(False)
     began = pair.host.now
     pair.check(0)
@@ -143,7 +143,7 @@ def test_reenabling_replication_keeps_the_earliest_attempt_and_all_counts(pair: 
     assert record.counters == ((b"node-1*\0", 1, 0), (b"node-2\0\0", 1, 1), (b"node-2*\0", 1, 0))
 
 
-def test_local_records_are_honored_right_after_enabling_replication(
+def test_enabling_replication_does_not_greylist_known_senders_again(
     pair: NodePair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The record is merged ahead of its check. The other records are merged in the background."""
@@ -160,7 +160,7 @@ def test_local_records_are_honored_right_after_enabling_replication(
     assert pair.nodes[0].stats()["records"] == 100
 
 
-def test_toggling_replication_does_not_restart_the_delay(pair: NodePair) -> None:
+def test_toggling_replication_does_not_restart_the_greylisting_delay(pair: NodePair) -> None:
     pair.check()
     began = pair.host.now
     for number in range(6):
@@ -173,7 +173,7 @@ def test_toggling_replication_does_not_restart_the_delay(pair: NodePair) -> None
     assert pair.check(0).reason == "known"
 
 
-def test_disabling_replication_during_a_check_produces_one_verdict(pair: NodePair) -> None:
+def test_in_flight_check_is_answered_once_if_replication_gets_disabled(pair: NodePair) -> None:
     """The check is submitted with replication on, but follows the change of the setting in the log."""
     held: list[Callable[[], None]] = []
     submit = pair.host.submit
@@ -212,7 +212,7 @@ def test_repeated_check_in_one_smtp_transaction_is_idempotent(pair: NodePair) ->
 
 @pytest.mark.parametrize("shared", [True, False])
 @pytest.mark.parametrize("change", [{"replicate": False}, {"replicate": True}, {"replicate": False, "delay": 100}])
-def test_repeated_check_after_a_settings_change_counts_once(
+def test_duplicate_check_is_counted_once_after_a_settings_change(
     pair: NodePair, shared: bool, change: dict[str, Any]
 ) -> None:
     pair.set_replication(shared)
@@ -248,7 +248,7 @@ def test_forgotten_records_do_not_reappear_on_any_node(pair: NodePair, named: di
     assert pair.check(0).reason == "early"
 
 
-def test_explain_includes_the_local_record(pair: NodePair) -> None:
+def test_explain_predicts_the_verdict_when_replication_is_disabled(pair: NodePair) -> None:
     pair.set_replication(False)
     for pause in (0, 1, DELAY - 2, 1, 1, WINDOW, LIFE - 1, LIFE):
         pair.host.now += pause
@@ -269,7 +269,7 @@ def test_expired_local_records_are_deleted_incrementally(pair: NodePair) -> None
     assert len(pair.stores[0].keys(b"greylist/")) == 1
 
 
-def test_long_lived_local_record_is_merged_when_replication_is_reenabled(pair: NodePair) -> None:
+def test_reenabling_replication_keeps_old_records_that_are_still_in_use(pair: NodePair) -> None:
     pair.set_replication(False)
     pair.check()
     pair.host.now += DELAY
@@ -294,7 +294,7 @@ def test_mail_is_deferred_when_the_disk_is_full(pair: NodePair, monkeypatch: pyt
     assert pair.check().reason == "new"
 
 
-def test_local_record_survives_an_outage_after_replication_is_reenabled(pair: NodePair) -> None:
+def test_record_awaiting_replication_survives_an_outage(pair: NodePair) -> None:
     """The cluster has no record of the first attempt until the node has merged it."""
     pair.set_replication(False)
     pair.check()
@@ -319,7 +319,7 @@ def clients(pair: NodePair) -> dict[str, Any]:
     return {name: pair.nodes[0].stats()[name] for name in ("clients", "allowed_clients")}
 
 
-def test_locally_allowed_client_is_allowed_on_all_nodes_after_the_merge(pair: NodePair) -> None:
+def test_allowed_clients_are_shared_when_replication_is_reenabled(pair: NodePair) -> None:
     accumulate_passes(pair, 0, 3)
     pair.set_replication(False)
     accumulate_passes(pair, 0, 2)
@@ -337,7 +337,7 @@ def test_locally_allowed_client_is_allowed_on_all_nodes_after_the_merge(pair: No
     assert pair.check(1, sender="another@example.net").reason == "client"
 
 
-def test_client_is_allowed_again_after_reaching_a_raised_threshold(pair: NodePair) -> None:
+def test_client_can_requalify_after_the_auto_allow_threshold_is_raised(pair: NodePair) -> None:
     """The client used to keep its old place in the order of allowed clients.
 
     Other nodes had read past that place before the number of required passes was raised, so they missed the client.
@@ -358,7 +358,7 @@ def test_client_is_allowed_again_after_reaching_a_raised_threshold(pair: NodePai
     assert clients(pair) == {"clients": 1, "allowed_clients": 1}
 
 
-def test_forgetting_a_client_revokes_auto_allow_on_all_nodes(pair: NodePair) -> None:
+def test_deleting_a_client_removes_it_from_the_auto_allowlist_on_all_nodes(pair: NodePair) -> None:
     pair.set_replication(False)
     accumulate_passes(pair, 0, 5)
     assert pair.check(0, sender="stranger@example.net").reason == "client"
@@ -447,7 +447,7 @@ CLIENTS: Any = st.lists(
 @pytest.mark.slow
 @settings(deadline=None)
 @given(CLIENTS, CLIENTS, st.booleans(), st.randoms(use_true_random=False))
-def test_merging_clients_is_commutative_associative_and_idempotent(
+def test_merging_client_records_is_order_independent_and_idempotent(
     there: list[Any], brought: list[Any], forget: bool, random: Any
 ) -> None:
     """Runs on the state machine, and includes expired and forgotten clients."""
@@ -567,7 +567,7 @@ def test_randomly_toggling_replication_causes_no_wrong_verdicts(steps: list[Any]
         local_decisions.RETRY_SECONDS = before  # type: ignore[misc]
 
 
-def test_local_check_does_not_overflow_a_full_record(pair: NodePair) -> None:
+def test_check_succeeds_on_a_record_with_the_maximum_number_of_counters(pair: NodePair) -> None:
     """Regression: one more counter overflowed the row and killed the decision thread, so no check was answered."""
     pair.check()
     record = pair.record()

@@ -82,7 +82,7 @@ def local_record_count(node: Node) -> int:
     return int(node.greylist.stats()["alone"])
 
 
-def test_toggling_replication_under_load_keeps_verdicts_and_records_correct(tmp_path: Path) -> None:
+def test_replication_can_be_safely_toggled_under_load(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         first = cluster.nodes[0]
         first.greylist.configure({"delay": DELAY, "auto_allow": 0})
@@ -121,7 +121,7 @@ def test_toggling_replication_under_load_keeps_verdicts_and_records_correct(tmp_
         nodes[1].verify(deadline=SECONDS).check()
 
 
-def test_local_decisions_survive_a_restart_and_need_no_peer(tmp_path: Path) -> None:
+def test_unreplicated_records_survive_a_restart(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         first = cluster.nodes[0]
         first.greylist.configure({"delay": DELAY, "auto_allow": 0, "replicate": False})

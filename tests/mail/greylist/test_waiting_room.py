@@ -139,7 +139,7 @@ def test_exempt_mail_is_accepted_even_if_its_batch_times_out(node, check_many):
 
 
 @pytest.mark.parametrize("count", [1, LONG])
-def test_late_timeout_does_not_double_count_a_check(node, count):
+def test_timed_out_check_is_counted_once(node, count):
     node.greylist.check(**MAIL, deadline=0.01)
     node.greylist.check_many(mails(count), deadline=0.1)
     node.host.failure = OutcomeUnknown("too late")
@@ -167,7 +167,7 @@ def test_canceling_a_batch_skips_its_remaining_mails(node):
     assert len(node.logged) == IN_FLIGHT
 
 
-def test_submit_many_reports_one_result_per_mail_in_a_large_batch(node):
+def test_large_batch_returns_one_verdict_per_message(node):
     answers = []
     node.greylist.submit_many(lambda *part: answers.extend(zip(*part, strict=True)), mails(LONG), deadline=PATIENT)
     node.resume()
@@ -192,7 +192,7 @@ def test_checks_over_capacity_are_decided_locally(settings, monkeypatch):
     ("thread", "has_outage", "expected"),
     [("application", False, 1), ("application", True, 0), ("raftcluster-workers", False, 0)],
 )
-def test_backpressure_is_skipped_for_internal_threads_and_during_outages(
+def test_backpressure_blocks_only_application_threads_in_a_healthy_cluster(
     node, monkeypatch, thread, has_outage, expected
 ):
     pauses = []
@@ -207,12 +207,12 @@ def test_backpressure_is_skipped_for_internal_threads_and_during_outages(
     assert len(pauses) == expected
 
 
-def test_batch_within_capacity_is_submitted_even_with_a_zero_deadline(node):
+def test_zero_deadline_does_not_prevent_submitting_a_batch(node):
     node.greylist.check_many(mails(IN_FLIGHT), deadline=0)
     assert len(node.commands) == IN_FLIGHT
 
 
-def test_submit_many_submits_the_whole_batch_at_once_during_an_outage(node, monkeypatch):
+def test_large_batch_is_submitted_all_at_once_during_an_outage(node, monkeypatch):
     node.greylist.configure({"on_unavailable": "local"})
     outage = SimpleNamespace(can_elect=True, since=time.monotonic())
     monkeypatch.setattr(node.greylist._decider, "_outage", lambda: outage)

@@ -100,7 +100,7 @@ def test_follow_continues_across_a_node_restart(cluster: Cluster) -> None:
     assert not reading.is_alive()
 
 
-def test_follow_ends_when_the_node_stops(tmp_path: Path) -> None:
+def test_log_tailing_ends_when_the_node_stops(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1) as alone:
         gathering = alone.nodes[0].logs(follow=True)
         reading = threading.Thread(target=lambda: list(gathering))
@@ -112,7 +112,7 @@ def test_follow_ends_when_the_node_stops(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("was_member", [False, True])
-def test_follow_includes_a_node_that_joins_later(tmp_path: Path, was_member: bool) -> None:
+def test_tailing_the_log_shows_entries_from_newly_joined_nodes(tmp_path: Path, was_member: bool) -> None:
     with Cluster(tmp_path, 2) as pair:
         node = pair.nodes[0]
         seen: list[tuple[str, str]] = []

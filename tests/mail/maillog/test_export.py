@@ -195,7 +195,7 @@ def test_entries_deleted_before_export_are_reported_as_a_gap(sender: Sender, tra
     assert sender.state()["lost"] == first - 1
 
 
-def test_unconfirmed_entries_are_resent_after_a_crash(sender: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_possibly_undelivered_entries_are_resent_after_a_crash(sender: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
     (port,) = free_ports(1)
     with StreamReceiver(port) as receiver:
         sender.set(export=f"tcp://127.0.0.1:{port}")
@@ -424,7 +424,7 @@ def system_log_socket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 
 
 @pytest.mark.slow
-def test_system_export_writes_to_the_journal(sender: Sender, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mail_log_can_be_exported_to_journald(sender: Sender, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with system_log_socket(tmp_path, monkeypatch, "journal") as receive:
         sender.set(export="system")
         sender.decide(500)  # more than its queue holds
@@ -435,7 +435,7 @@ def test_system_export_writes_to_the_journal(sender: Sender, tmp_path: Path, mon
         eventually(lambda: sender.state()["position"] == 500)
 
 
-def test_system_export_falls_back_to_syslog_without_a_journal(
+def test_export_falls_back_to_syslog_if_journald_is_missing(
     sender: Sender, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with system_log_socket(tmp_path, monkeypatch, "log") as receive:
@@ -464,7 +464,7 @@ POSTGREY = (
         ),
     ],
 )
-def test_system_export_supports_the_postgrey_format(
+def test_entries_can_be_exported_to_the_system_log_in_postgrey_format(
     sender: Sender, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, form: bytes
 ) -> None:
     with system_log_socket(tmp_path, monkeypatch, name) as receive:

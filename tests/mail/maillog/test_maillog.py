@@ -51,7 +51,7 @@ def fill(appender: Appender, count: int) -> None:
         (Verdict(action="pass", reason="new", seconds_left=300, training=True), "Passed"),
     ],
 )
-def test_verdict_is_logged_with_the_expected_action_and_fields(verdict: Verdict, action: str) -> None:
+def test_verdict_round_trips_through_a_log_line(verdict: Verdict, action: str) -> None:
     decided = (1_790_000_000.5, "policy", MAIL, verdict, "")
     made = parse(to_lines([decided], 17))
     assert made is not None
@@ -136,7 +136,7 @@ def test_unknown_fields_from_a_newer_release_are_ignored() -> None:
     assert (found.sequence, found.time) == (1, 2)
 
 
-def test_entries_are_numbered_across_files_and_restarts(tmp_path: Path) -> None:
+def test_sequence_numbers_continue_across_rotation_and_restart(tmp_path: Path) -> None:
     appender = Appender(tmp_path / "log", SMALL)
     assert files.files(tmp_path / "log") == []
     assert numbers(tmp_path / "log") == []
@@ -184,9 +184,7 @@ def fail(*_: Any) -> Any:
     raise OSError(5, "Input/output error")
 
 
-def test_log_file_is_written_only_after_its_directory_entry_is_synced(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_directory_sync_is_retried_on_the_next_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     appender = Appender(tmp_path, SMALL)
     appender.append([entry(1)])
     synced = list[Path]()
@@ -246,7 +244,7 @@ def test_appender_starts_a_new_file_after_a_rename(tmp_path: Path, again: bool) 
     assert numbers(tmp_path) == [2]
 
 
-def test_appender_starts_a_new_file_after_a_deletion(tmp_path: Path) -> None:
+def test_logging_continues_after_the_log_file_is_deleted(tmp_path: Path) -> None:
     appender = Appender(tmp_path, SMALL)
     appender.append([entry(1)])
     files.files(tmp_path)[0].path.unlink()
@@ -338,7 +336,7 @@ def test_since_filter_excludes_older_entries(tmp_path: Path) -> None:
     appender.close()
 
 
-def test_page_read_scans_a_bounded_number_of_old_entries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reading_one_page_does_not_scan_the_whole_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Reading a file of 1 GiB would take too long for one page."""
     monkeypatch.setattr(files, "MAILLOG_SCAN_BYTES", 1_000)
     appender = Appender(tmp_path, SMALL)
@@ -365,7 +363,7 @@ def test_oldest_files_are_deleted_when_the_log_exceeds_the_size_limit(tmp_path: 
     appender.close()
 
 
-def test_old_files_are_deleted_and_numbering_continues(tmp_path: Path) -> None:
+def test_sequence_numbers_continue_after_old_files_are_deleted(tmp_path: Path) -> None:
     appender = Appender(tmp_path, SMALL)
     appender.append([entry(1), entry(2)])
     old = time.time() - 31 * 86_400

@@ -148,7 +148,7 @@ def test_follow_without_a_start_time_skips_existing_entries(
     eventually(lambda: reading.times() == [3.0])
 
 
-def test_follow_catches_up_on_an_initially_unreachable_node(
+def test_log_tailing_fetches_missed_entries_when_a_node_becomes_reachable(
     logs: dict[str, LogSource], read: Callable[..., BackgroundReader], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(merge, "RETRY_SECONDS", 0.01)

@@ -40,7 +40,7 @@ def files_containing(folder: Path, what: bytes) -> list[str]:
     return [str(path) for path in folder.rglob("*") if path.is_file() and what in path.read_bytes()]
 
 
-def test_each_decision_is_logged_for_every_kind_of_caller(service: raftcluster.Service, tmp_path: Path) -> None:
+def test_greylist_decisions_from_every_api_are_logged(service: raftcluster.Service, tmp_path: Path) -> None:
     node = service.node
     mail: dict[str, Any] = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
     control = Client(node.directory.control_socket)

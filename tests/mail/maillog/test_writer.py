@@ -315,7 +315,7 @@ def test_unreadable_log_directory_does_not_prevent_startup(tmp_path: Path) -> No
     log.close()
 
 
-def test_open_failure_alarm_is_active_only_while_the_log_is_enabled(tmp_path: Path) -> None:
+def test_disabling_a_broken_mail_log_clears_its_alarm(tmp_path: Path) -> None:
     (tmp_path / "maillog").write_text("a file")
     local = LocalConfig(MemoryRows())
     log = MailLog(tmp_path / "maillog", local, FACTS)
@@ -382,7 +382,7 @@ def test_other_nodes_read_only_durable_entries(node: LoggingNode, monkeypatch: p
     assert len(logs._page(0, 0.0, 0.0).lines) == 1
 
 
-def test_disabling_the_log_does_not_mark_unsynced_entries_as_durable(
+def test_entries_are_not_durable_until_fsync_even_if_logging_is_turned_off(
     node: LoggingNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sync, power, reached = os.fdatasync, threading.Event(), threading.Event()
@@ -406,7 +406,7 @@ def test_disabling_the_log_does_not_mark_unsynced_entries_as_durable(
     assert node.log.durable() == 1
 
 
-def test_batch_is_truncated_to_the_queue_capacity(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_entries_beyond_the_queue_capacity_are_dropped(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(writer, "MAILLOG_QUEUE", 3)
     disk.writer.put(
         *[(1.5 + number // 2, "policy", MAIL._replace(helo=str(number)), VERDICT, "") for number in range(5)]
@@ -423,7 +423,7 @@ class MutatingQueue(deque[Any]):
         raise RuntimeError("deque mutated during iteration")
 
 
-def test_writer_tolerates_queue_growth_during_a_write(disk: Disk) -> None:
+def test_entries_queued_during_a_write_are_not_lost(disk: Disk) -> None:
     disk.writer._queue = MutatingQueue()
     for number in range(500):
         disk.put(number)
@@ -432,7 +432,7 @@ def test_writer_tolerates_queue_growth_during_a_write(disk: Disk) -> None:
     assert disk.writer.trouble == ""
 
 
-def test_unexpected_exception_drops_only_the_current_entries(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_writer_keeps_running_after_an_unexpected_exception(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk.writer, "_write", lambda entries: 1 // 0)
     disk.put(1)
     eventually(lambda: not disk.writer._queue)

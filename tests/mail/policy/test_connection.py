@@ -8,7 +8,7 @@ from raftcluster.mail.policy.connection import PolicyConnection
 REQUEST = b"a=b\n\n"
 
 
-def test_reading_pauses_while_the_client_does_not_read_its_answers():
+def test_backpressure_is_applied_to_a_client_that_stops_reading():
     connection = PolicyConnection(None, lambda *_: "x" * policy_connection.POLICY_UNSENT_BYTES, 0.0)
     connection.data_received(REQUEST * 3, 0.0)
     assert connection.events() == EPOLLIN | EPOLLOUT

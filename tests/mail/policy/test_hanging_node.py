@@ -76,7 +76,7 @@ def test_every_request_is_answered_in_time(
         eventually(lambda: clients[0].ask(instance="2").startswith("DEFER_IF_PERMIT 4.2.0"))
 
 
-def test_only_the_first_read_blocks_when_the_node_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hung_node_blocks_only_the_first_cache_refresh(monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(1, replay=False) as cluster:
         node = cluster[0]
         greylist = node.greylist

@@ -34,12 +34,12 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
 
 
 @pytest.mark.parametrize("deadline", [0.001, 0.5, 1, 1.9, 2, 30])
-def test_internal_timeouts_expire_before_the_response_is_due(deadline):
+def test_internal_timeouts_are_shorter_than_the_response_deadline(deadline):
     assert 0 < overdue.cluster_seconds(deadline) <= deadline
     assert overdue.cluster_seconds(deadline) < overdue.node_seconds(deadline) < max(deadline, 2) - overdue.POLL_INTERVAL
 
 
-def test_deadline_of_pipelined_requests_starts_at_arrival(cluster):
+def test_timeout_starts_when_a_pipelined_request_arrives(cluster):
     with closing(PolicyServer(cluster[0].greylist, "inet:127.0.0.1:0", deadline=1)) as server:
         server.start()
         with PolicyClient(server.address) as client, hanging_tick_thread(cluster[0]):

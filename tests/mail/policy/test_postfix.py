@@ -25,7 +25,9 @@ def postconf(folder: Path, monkeypatch: pytest.MonkeyPatch, script: str) -> None
     monkeypatch.setenv("PATH", str(command.parent))
 
 
-def test_socket_in_the_queue_directory_gets_a_relative_path(queue: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_socket_path_is_made_relative_to_the_postfix_queue_directory(
+    queue: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     assert to_smtpd_address(f"unix:{queue}/private/raftcluster") == "unix:private/raftcluster"
     assert caplog.records == []
 
@@ -38,7 +40,7 @@ def test_queue_directory_can_be_reached_through_a_symlink(queue: Path, tmp_path:
 
 
 @pytest.mark.parametrize("folder", ["run", "queue-2", "queue/../run"])
-def test_socket_outside_the_queue_directory_keeps_its_path_with_a_warning(
+def test_socket_outside_the_postfix_queue_directory_causes_a_warning(
     queue: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture, folder: str
 ) -> None:
     address = f"unix:{tmp_path}/{folder}/policy"
@@ -49,7 +51,7 @@ def test_socket_outside_the_queue_directory_keeps_its_path_with_a_warning(
     assert f"--policy unix:{queue}/private/raftcluster" in record.getMessage()
 
 
-def test_inet_address_is_left_unchanged(queue: Path) -> None:
+def test_inet_address_is_passed_to_postfix_unchanged(queue: Path) -> None:
     assert to_smtpd_address("inet:127.0.0.1:10023") == "inet:127.0.0.1:10023"
 
 

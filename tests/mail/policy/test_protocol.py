@@ -82,7 +82,7 @@ values = st.text(st.characters(exclude_characters="\n", exclude_categories=["Cs"
 
 @pytest.mark.slow
 @given(st.dictionaries(names, values, min_size=1), st.lists(st.integers(0, 10_000), max_size=5))
-def test_text_values_are_preserved(attributes: dict[str, str], places: list[int]) -> None:
+def test_parser_returns_attribute_values_unchanged(attributes: dict[str, str], places: list[int]) -> None:
     data = "".join(f"{name}={value}\n" for name, value in attributes.items()).encode() + b"\n"
     assert parse(cut(data, places)) == ([attributes], None)
 
@@ -110,7 +110,7 @@ def test_invalid_utf8_is_escaped() -> None:
         ((b"a=" + b"x" * 8000 + b"\n") * 9, "a request longer"),
     ],
 )
-def test_requests_preceding_malformed_input_are_parsed_before_the_error(data: bytes, words: str) -> None:
+def test_malformed_input_does_not_discard_earlier_requests(data: bytes, words: str) -> None:
     requests, trouble = parse([POSTFIX + data])
     assert len(requests) == 1
     assert trouble is not None

@@ -315,7 +315,7 @@ HOSTILE: dict[str, tuple[bytes, bytes, bytes, str]] = {
 
 
 @pytest.mark.parametrize("name", HOSTILE)
-def test_hostile_attribute_values_get_the_documented_response(host: LocalHost, serve: Serve, name: str) -> None:
+def test_server_keeps_answering_after_malicious_attribute_values(host: LocalHost, serve: Serve, name: str) -> None:
     """An empty expected answer means that the value is too long, and the client is disconnected."""
     client_address, sender, recipient, answer = HOSTILE[name]
     server = serve(host)
@@ -558,7 +558,7 @@ def test_simultaneous_requests_are_batched_and_answered_individually(
     assert (server.stats()["requests"], server.stats()["overdue"], sum(counts)) == (4, 1, 3)
 
 
-def test_exception_for_one_mail_in_a_batch_closes_only_its_connection(
+def test_exception_in_one_request_does_not_affect_other_connections(
     host: LocalHost, serve: Serve, tmp_path: Path
 ) -> None:
     server = serve(host, f"unix:{tmp_path}/s")
@@ -617,7 +617,7 @@ def test_suggested_postfix_config_line_includes_the_default_action(host: LocalHo
     assert "{ default_action = DEFER_IF_PERMIT 4.3.0 Greylisting is" in server.postfix_line()
 
 
-def test_each_deferral_text_contains_its_own_recipient_domain(serve: Serve, host: LocalHost) -> None:
+def test_deferral_reply_includes_the_recipient_domain(serve: Serve, host: LocalHost) -> None:
     Greylist(host).configure({"text": "see %r"})
     with PolicyClient(serve(host).address) as client:
         for domain in ("one.example", "two.example"):

@@ -67,7 +67,7 @@ def test_check_exits_0_when_findings_are_only_informational(tmp_path):
         f"smtpd_sasl_auth_enable = yes\nsmtpd_sender_restrictions = permit_mynetworks, {ASK}",
     ],
 )
-def test_check_omits_irrelevant_notes(main, tmp_path):
+def test_config_check_omits_hints_that_do_not_apply(main, tmp_path):
     done = PostfixDirectory(tmp_path, f"{GREYLISTING}\n{main}", POSTSCREEN).command("check", *POLICY)
     assert done.returncode == 0
     assert "correspondents" not in done.stdout
@@ -83,7 +83,7 @@ def test_check_omits_irrelevant_notes(main, tmp_path):
         ("inet, !smtp/inet", []),
     ],
 )
-def test_first_matching_master_service_disable_pattern_wins(disabled, enabled, tmp_path):
+def test_services_disabled_in_the_postfix_config_are_skipped(disabled, enabled, tmp_path):
     PostfixDirectory(tmp_path, f"master_service_disable = {disabled}")
     assert [server.name for server in paths.servers(read_configuration(tmp_path))] == enabled
 

@@ -63,7 +63,7 @@ def test_policy_check_is_inserted_into_existing_restrictions(main: str, expected
     assert site.value(RECIPIENTS) == expected
 
 
-def test_policy_check_is_added_to_a_services_own_restrictions(tmp_path: Path) -> None:
+def test_setup_adds_the_policy_check_to_overrides_in_master_cf(tmp_path: Path) -> None:
     site = PostfixDirectory(tmp_path, "", f"smtp inet n - y - - smtpd -o {RECIPIENTS}=reject_unauth_destination")
     assert site.findings(*POLICY) == [("warning", f"smtp/inet/{RECIPIENTS}")]
     site.set_up(*POLICY)
@@ -93,7 +93,7 @@ def test_inline_pattern_is_preserved_byte_for_byte(main, master, options, copies
     )
 
 
-def test_no_commands_are_generated_when_tables_cannot_be_copied_exactly(tmp_path):
+def test_config_generation_fails_if_lookup_tables_cannot_be_copied(tmp_path):
     main = f"always_bcc = a@example.org\nown = {SPACED}, {DATABASE}\nvirtual_alias_maps = ${{always_bcc?$own}}"
     done = PostfixDirectory(tmp_path, main).command("lines", *QUARANTINE)
     assert done.stdout == ""
@@ -119,14 +119,14 @@ def test_second_migration_reports_that_postfix_is_already_configured(tmp_path, m
     assert move_lines("postgrey", port, ASK) == ([line], [ALREADY_IN_MAIN_CF])
 
 
-def test_migration_preserves_patterns_and_strips_indentation(tmp_path, monkeypatch):
+def test_migration_from_postgrey_preserves_other_restrictions(tmp_path, monkeypatch):
     PostfixDirectory(tmp_path, f"{RECIPIENTS} =\n\tcheck_helo_access {SPACED},\n\tcheck_policy_service inet:60000")
     monkeypatch.setenv("MAIL_CONFIG", str(tmp_path))
     assert move_lines("postgrey", "60000", ASK).main_cf == [f"{RECIPIENTS} = check_helo_access {SPACED}, {LISTED_ASK}"]
 
 
 @pytest.mark.parametrize("table", [DATABASE, "inline:{ann@example.org=OK}"])
-def test_table_that_may_accept_all_recipients_does_not_bypass_greylisting(table, tmp_path):
+def test_generated_config_greylists_before_a_catch_all_recipient_table(table, tmp_path):
     recipients = f"{BARRIER}, check_recipient_access {table}"
     site = PostfixDirectory(
         tmp_path, f"virtual_mailbox_maps = inline:{{ann@example.org=ann/}}\n{RECIPIENTS} = {recipients}"
@@ -158,7 +158,7 @@ def test_existing_recipient_exemptions_are_preserved(tmp_path):
         (DATABASE, True),
     ],
 )
-def test_setup_refuses_a_recipient_table_that_may_relay_to_other_domains(table, is_declined, tmp_path):
+def test_setup_refuses_an_access_table_that_may_permit_relaying(table, is_declined, tmp_path):
     relaying = f"{OWN_CLIENTS}, check_recipient_access {table}, reject"
     site = PostfixDirectory(
         tmp_path, f"relay_domains = example.org\n{RELAYING} = {relaying}\n{RECIPIENTS} = reject_non_fqdn_sender"
@@ -189,7 +189,7 @@ def test_greylisting_is_not_added_when_a_policy_service_uses_port_10030(tmp_path
     assert "raftcluster greylist move-in" in done.stderr
 
 
-def test_output_asks_for_a_restart_of_the_content_filter(tmp_path):
+def test_setup_instructions_include_restarting_the_content_filter(tmp_path):
     assert (
         "restart the content filter"
         in PostfixDirectory(tmp_path, AMAVIS, RETURN_PORT).command("lines", *QUARANTINE).stderr

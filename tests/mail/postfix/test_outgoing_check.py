@@ -36,7 +36,7 @@ SUBMISSION = "submission inet n - n - - smtpd"
         ),
     ],
 )
-def test_treating_external_clients_as_local_senders_causes_a_warning(tmp_path, main, master, remedy):
+def test_config_check_warns_if_incoming_mail_is_treated_as_outgoing(tmp_path, main, master, remedy):
     done = PostfixDirectory(tmp_path, main, master).command("check", *POLICY)
     assert "outsiders reach the check with policy_context=outgoing." in done.stdout
     assert remedy in " ".join(done.stdout.split())
@@ -56,13 +56,13 @@ def test_treating_external_clients_as_local_senders_causes_a_warning(tmp_path, m
         (f"{UNGUARDED}smtpd_client_restrictions = {OWN_CLIENTS}, static:{BARRIER}", "", True),
     ],
 )
-def test_possibly_correct_config_gets_no_warning(tmp_path, main, master, is_remarked):
+def test_check_passes_if_the_config_is_not_clearly_wrong(tmp_path, main, master, is_remarked):
     done = PostfixDirectory(tmp_path, main, master).command("check", *POLICY)
     assert ("If outsiders reach" in done.stdout) == is_remarked
     assert done.returncode == 0, done.stdout
 
 
-def test_treating_incoming_mail_as_outgoing_causes_a_warning(tmp_path):
+def test_check_warns_if_postfix_treats_incoming_mail_as_outgoing(tmp_path):
     site = PostfixDirectory(tmp_path, CORRESPONDENTS.replace("permit_auth_destination,", ""))
     assert site.findings(*POLICY) == [("warning", RELAYING)]
     by_table = CORRESPONDENTS.replace("permit_auth_destination", "check_recipient_access socketmap:unix:maps:domains")
@@ -78,7 +78,7 @@ def test_treating_incoming_mail_as_outgoing_causes_a_warning(tmp_path):
         ("permit_mynetworks,permit_auth_destination,reject", False),
     ],
 )
-def test_mail_on_a_private_port_25_may_be_treated_as_outgoing(tmp_path, clients, is_closed):
+def test_treating_port_25_mail_as_outgoing_warns_unless_clients_are_restricted(tmp_path, clients, is_closed):
     main = f"report = {REPORT}\n{RECIPIENTS} = {OWN_CLIENTS}, {ASK}"
     options = f"-o smtpd_client_restrictions={clients} -o smtpd_sender_restrictions=$report"
     site = PostfixDirectory(tmp_path, main, f"10.0.0.1:25 inet n - n - - smtpd {options}")

@@ -35,11 +35,11 @@ def test_config_that_refuses_relay_clients_gets_a_warning(tmp_path, line, main, 
         (f"{LOGINS}\n{RELAYING} = permit_mynetworks, reject_unauth_destination", ""),
     ],
 )
-def test_config_that_refuses_no_relay_clients_gets_no_warning(tmp_path, main, master):
+def test_no_warning_is_given_if_relay_clients_are_not_blocked(tmp_path, main, master):
     assert PostfixDirectory(tmp_path, f"{FORMER}\n{main}", master).findings(*POLICY) == []
 
 
-def test_possibly_intentional_restriction_is_reported_as_informational(tmp_path):
+def test_check_notes_possibly_blocked_relay_clients_without_failing(tmp_path):
     site = PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, reject_unauth_destination, {ASK}\n{BY_TABLE}")
     done = site.command("check", *POLICY)
     assert f"may refuse clients that relay by `{PARTNERS}`" in done.stdout

@@ -73,7 +73,7 @@ lmtp_generic_maps = static:a@example.org""",
 
 
 @pytest.mark.parametrize("name", SITES)
-def test_generated_commands_clear_all_findings_and_are_idempotent(name: str, tmp_path: Path) -> None:
+def test_generated_commands_fix_all_config_warnings(name: str, tmp_path: Path) -> None:
     site = PostfixDirectory(tmp_path, *SITES[name])
     assert [level for level, _ in site.findings(*POLICY, *QUARANTINE)] == ["warning", "warning"]
     lines = site.command("lines", *POLICY, *QUARANTINE).stdout
@@ -139,7 +139,7 @@ def test_broken_quarantine_config_is_detected_and_repaired(change: str, expected
     assert site.findings(*QUARANTINE) == []
 
 
-def test_config_recommended_by_release_0_2_is_detected_and_replaced(tmp_path: Path) -> None:
+def test_setup_upgrades_a_postfix_config_from_release_0_2(tmp_path: Path) -> None:
     main = f"""{RSPAMD}virtual_transport = lmtp:inet:127.0.0.1:24
 milter_header_checks = regexp:{{ {{/^X-Spam: Yes/ FILTER lmtp:inet:127.0.0.1:9779}} }}
 lmtp_destination_recipient_limit = 1000"""
@@ -159,7 +159,7 @@ lmtp_destination_recipient_limit = 1000"""
     assert site.value("milter_header_checks") == "regexp:{ {/^X-Spam: Yes/ FILTER quarantine:inet:127.0.0.1:9779} }"
 
 
-def test_user_is_asked_to_edit_an_external_filter_file(tmp_path: Path) -> None:
+def test_filter_rule_in_a_separate_file_requires_a_manual_edit(tmp_path: Path) -> None:
     rules = "# FILTER lmtp:inet:127.0.0.1:1\n/^X-Spam: Yes/\n  FILTER lmtp:[127.0.0.1]:9779\n"
     (tmp_path / "rules").write_text(rules)
     site = PostfixDirectory(tmp_path, f"{RSPAMD}milter_header_checks = regexp:{tmp_path}/rules")
@@ -168,13 +168,13 @@ def test_user_is_asked_to_edit_an_external_filter_file(tmp_path: Path) -> None:
     assert "milter_header_checks" not in lines
 
 
-def test_checking_the_spam_header_too_early_causes_a_warning(tmp_path: Path) -> None:
+def test_using_header_checks_for_milter_headers_causes_a_warning(tmp_path: Path) -> None:
     site = PostfixDirectory(tmp_path, RSPAMD + MAIN_LINES.replace("milter_header", "header"), MASTER_LINES)
     assert site.findings(*QUARANTINE) == [("warning", "header_checks")]
     assert site.findings(*QUARANTINE, "--marked-by", "client") == []
 
 
-def test_quarantine_rule_is_an_error_on_a_node_without_a_quarantine(tmp_path: Path) -> None:
+def test_check_fails_if_postfix_routes_mail_to_a_disabled_quarantine(tmp_path: Path) -> None:
     site = PostfixDirectory(tmp_path, RSPAMD + MAIN_LINES, MASTER_LINES)
     (finding,) = check_postfix(PostfixUse.from_status({}), site.folder) or ()
     assert finding.level == "error"
@@ -214,7 +214,7 @@ smtpd_client_restrictions = check_client_access cidr:$shared/clients.cidr, permi
         ("no equals sign", POLICY, 4, "line 4"),
     ],
 )
-def test_invalid_options_or_config_print_an_error_and_no_commands(
+def test_invalid_input_produces_only_an_error_message(
     main: str, options: tuple[str, ...], exit_code: int, words: str, tmp_path: Path
 ) -> None:
     done = PostfixDirectory(tmp_path, main).command("lines", *options)
@@ -260,7 +260,7 @@ def test_unparsable_main_cf_raises_an_alarm_until_fixed_or_removed(
         eventually(lambda: not is_raised())
 
 
-def test_unsupported_feature_does_not_suppress_commands_for_other_features(tmp_path):
+def test_quarantine_is_configured_even_if_greylisting_needs_manual_setup(tmp_path):
     site = PostfixDirectory(tmp_path, f"{RELAYING} = permit_auth_destination, {PARTNERS}, reject")
     done = site.command("lines", *POLICY, *QUARANTINE)
     assert done.returncode == 4
@@ -351,7 +351,7 @@ def test_control_characters_from_tables_are_escaped_in_the_output(tmp_path):
     assert "x1b[8m" in lines
 
 
-def test_setup_adds_a_reload_trigger_for_proxied_tables(tmp_path):
+def test_setup_makes_proxymap_reload_changed_tables(tmp_path):
     (tmp_path / "shared").mkdir()
     for name in ("changed", "changed.db", "clients.cidr"):
         (tmp_path / "shared" / name).touch()
@@ -405,7 +405,7 @@ ONLY_PORT_25 = "submission inet n - y - - smtpd -o smtpd_relay_restrictions=reje
         ("", "", [], "see `raftcluster postfix lines`"),
     ],
 )
-def test_migration_replaces_postgrey_or_adds_the_policy_check(main, master, lines, note, tmp_path, monkeypatch):
+def test_migration_from_postgrey_generates_the_required_main_cf_lines(main, master, lines, note, tmp_path, monkeypatch):
     monkeypatch.setenv("MAIL_CONFIG", str(PostfixDirectory(tmp_path, main, master).folder))
     found = move_lines("postgrey", "60000", ASK)
     assert found.main_cf == lines
@@ -429,7 +429,7 @@ def test_quarantine_setup_refuses_conflicting_or_malformed_config(main, master, 
 
 
 @pytest.mark.parametrize(("main", "parameter"), [("", "header_checks"), (RSPAMD, "milter_header_checks")])
-def test_unused_quarantine_header_check_is_an_error(main, parameter, tmp_path):
+def test_check_fails_if_header_checks_omit_the_quarantine_filter(main, parameter, tmp_path):
     def errors_with(tables):
         site.run(f"postconf -c . '{parameter} = {tables}'")
         return [setting for level, setting in site.findings(*QUARANTINE) if level == "error"]
@@ -459,7 +459,7 @@ def test_rerunning_setup_moves_the_quarantine_behind_a_new_content_filter(tmp_pa
         ("/usr/local/bin/filter.sh", "", "127.0.0.1:10025/inet and pickup/unix"),
     ],
 )
-def test_quarantine_inspects_all_mail_reinjected_by_a_pipe_filter(program, next_filter, places, tmp_path):
+def test_quarantine_setup_covers_mail_reinjected_by_a_content_filter(program, next_filter, places, tmp_path):
     master = f"""smtp inet n - y - - smtpd -o content_filter=scan
 scan unix - n n - - pipe user=nobody argv={program}
 pickup unix n - y 60 1 pickup -o content_filter={next_filter}

@@ -114,7 +114,9 @@ def test_message_can_be_released_from_another_node(host: LocalHost, application:
     assert application.delivered == []
 
 
-def test_retried_release_locks_out_other_nodes(host: LocalHost, application: MailApplication) -> None:
+def test_other_nodes_cannot_release_a_message_during_a_delivery_retry(
+    host: LocalHost, application: MailApplication
+) -> None:
     other = MailApplication(host)
     ident = application.capture()
 
@@ -136,7 +138,7 @@ def test_retried_release_locks_out_other_nodes(host: LocalHost, application: Mai
     assert other.delivered == []
 
 
-def test_retried_command_is_deduplicated_after_a_rejected_release(application: MailApplication) -> None:
+def test_rejected_release_does_not_break_request_deduplication(application: MailApplication) -> None:
     ident = application.capture()
     spam = application.capture()
     with once(bytes(16)):
@@ -311,7 +313,7 @@ def test_oversized_messages_are_rejected_before_they_are_proposed(
     assert host.proposals == 0
 
 
-def test_missing_key_or_delivery_function_is_reported(host: LocalHost) -> None:
+def test_unconfigured_quarantine_refuses_to_hold_or_release_mail(host: LocalHost) -> None:
     bare = Quarantine(host)
     with pytest.raises(Rejected, match="no key"):
         bare.capture(envelope(), **capture_arguments())
@@ -338,7 +340,7 @@ def test_capturing_a_message_twice_stores_it_once(
     assert application.capture()
 
 
-def test_message_is_not_delivered_if_locking_it_times_out(host: LocalHost, application: MailApplication) -> None:
+def test_release_delivers_nothing_after_a_lock_timeout(host: LocalHost, application: MailApplication) -> None:
     ident = application.capture()
     propose = host.propose
 
@@ -388,7 +390,7 @@ def test_release_raises_outcome_unknown_if_the_result_is_never_committed(
 
 @pytest.mark.parametrize("fault", ["the message expires", "the node stops answering"])
 @pytest.mark.parametrize("call", ["release", "release_many", "release_alone"])
-def test_release_reports_delivery_even_if_the_new_state_cannot_be_read(
+def test_release_succeeds_even_if_a_read_fails_after_delivery(
     host: LocalHost, monkeypatch: pytest.MonkeyPatch, call: str, fault: str
 ) -> None:
     def unavailable(*arguments: Any, **options: Any) -> None:

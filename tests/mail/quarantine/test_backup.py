@@ -59,7 +59,7 @@ def test_restored_mail_can_be_released_intact_from_another_host(node: Node, tmp_
     assert [each.data for each in smtp.taken] == [content + b".\r\n" for content in held.values()]
 
 
-def test_backup_without_quarantined_mail_causes_a_warning(
+def test_backup_warns_when_it_omits_quarantined_mail(
     node: Node, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     directory = node.directory.path
@@ -106,7 +106,7 @@ def test_backup_fetches_missing_messages_from_a_peer(tmp_path: Path) -> None:
         assert cluster[1].backup(tmp_path / "backup", with_mail=True).files["held messages"].saved == 2
 
 
-def test_message_discarded_during_a_backup_counts_as_removed(node: Node, tmp_path: Path) -> None:
+def test_backup_stays_valid_if_a_message_is_discarded_while_it_runs(node: Node, tmp_path: Path) -> None:
     ident = hold(node, message("discarded"))
     content = node.backup_content(with_mail=True)
     node.quarantine.discard(ident)
@@ -158,7 +158,7 @@ def test_retention_keeps_the_last_complete_backup_when_the_newest_is_incomplete(
 
 
 @pytest.mark.parametrize("way", ["copied", "rejoined"])
-def test_restore_preserves_mail_newer_than_the_backup_and_raises_an_alarm(
+def test_restore_keeps_mail_quarantined_after_the_backup(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
 ) -> None:
     monkeypatch.setattr(former_mail, "LOOK_SECONDS", 0.1)

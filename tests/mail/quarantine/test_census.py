@@ -111,7 +111,7 @@ def test_verify_reports_corrupt_and_lost_messages(site: HoldingNodes, monkeypatc
     assert (page["lost"], page["unknown"], page["silent"]) == ([], [lost], [site.names[2]])
 
 
-def test_host_with_a_smaller_size_limit_does_not_evict_cluster_mail(site: HoldingNodes) -> None:
+def test_messages_are_not_evicted_when_only_the_smallest_host_is_full(site: HoldingNodes) -> None:
     small = site.cluster[1]
     small.quarantine.configure({"when_full": "evict"})
     small.keeper.store.limit = small.keeper.store.size
@@ -120,9 +120,7 @@ def test_host_with_a_smaller_size_limit_does_not_evict_cluster_mail(site: Holdin
     assert "give all hosts the same --quarantine-size" in small.status()["alarms"]["quarantine-full"]
 
 
-def test_files_on_a_host_running_release_0_2_are_reported_as_unchecked(
-    site: HoldingNodes, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_verify_reports_mail_on_older_nodes_as_unchecked(site: HoldingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     send = Stream.send
 
     def send_as_0_2(stream: Stream, value: Any, *more: Any, **named: Any) -> None:

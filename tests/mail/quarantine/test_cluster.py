@@ -60,7 +60,7 @@ def captured(node: Node) -> str:
     return node.quarantine.capture(envelope, **ABOUT, reference="1.eml")  # type: ignore[arg-type]
 
 
-def test_concurrent_releases_on_all_nodes_deliver_once_across_a_leader_change(
+def test_message_released_concurrently_is_delivered_only_once(
     cluster: Cluster, server: SmtpServer, tmp_path: Path
 ) -> None:
     ident = captured(cluster.nodes[0])

@@ -89,7 +89,7 @@ def fail_transfers(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return attempts
 
 
-def test_messages_are_replicated_to_running_restarted_and_rejoined_members(cluster: Cluster) -> None:
+def test_quarantined_mail_is_replicated_to_every_member(cluster: Cluster) -> None:
     first = hold(cluster[0], "large", os.urandom(limits.FRAME_BYTES))
     wait_for_copies(cluster, first)
     cluster.stop(2)
@@ -203,7 +203,7 @@ def capture(node: Node, ident: str, lifetime: float) -> str:
         return node.quarantine.capture(envelope(), id=ident, lifetime=lifetime, **about)
 
 
-def test_message_files_stay_in_sync_after_out_of_order_changes(cluster: Cluster) -> None:
+def test_hosts_stay_in_sync_as_messages_are_added_and_removed(cluster: Cluster) -> None:
     ids = [capture(cluster[0], f"{number:02}" * 16, 86_400 * number) for number in range(10, 90, 10)]
     wait_for_copies(cluster, *ids)
     cluster[1].quarantine.discard(ids.pop(4))
@@ -256,7 +256,7 @@ def test_restarted_node_deletes_messages_discarded_while_it_was_down(
     assert files(node) == [repeated]
 
 
-def test_message_file_is_not_deleted_while_being_stored_again(cluster: Cluster) -> None:
+def test_message_file_is_not_deleted_while_a_duplicate_is_being_received(cluster: Cluster) -> None:
     keeper = cluster[0].keeper
     assert keeper is not None
     repeated = hold(cluster[0], "repeated")
@@ -273,7 +273,7 @@ def test_message_file_is_not_deleted_while_being_stored_again(cluster: Cluster) 
     eventually(lambda: files(cluster[0]) == [failed], what="the file goes when the capture has ended")
 
 
-def test_full_host_resumes_copying_after_a_discard(cluster: Cluster) -> None:
+def test_replication_to_a_full_host_resumes_when_space_is_freed(cluster: Cluster) -> None:
     cluster.stop(2)
     small = cluster.start(2, quarantine_size=1_000)
     first = hold(cluster[0], "first", b"x" * 600)
@@ -397,7 +397,7 @@ def test_lost_message_raises_an_alarm_without_affecting_readiness(
 
 
 @pytest.mark.parametrize("is_older", [False, True])
-def test_host_is_not_ready_while_missing_mail_from_before_it_joined(
+def test_new_node_is_not_ready_until_it_has_fetched_existing_mail(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, is_older: bool
 ) -> None:
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_COPY_SECONDS", 0.0)
@@ -452,7 +452,7 @@ def test_host_with_the_only_copy_of_a_message_raises_an_alarm(
     wait_until_ready(*cluster)
 
 
-def test_messages_on_a_restarted_peer_are_verified_by_checksum(
+def test_replicas_on_a_peer_are_reconfirmed_after_it_restarts(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keeper = cluster[0].keeper
@@ -473,7 +473,7 @@ def test_messages_on_a_restarted_peer_are_verified_by_checksum(
     assert cluster[0].status()["quarantine"]["only_here"] == 0
 
 
-def test_single_node_cluster_raises_no_missing_copy_alarm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_single_node_cluster_raises_no_under_replication_alarm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_COPY_SECONDS", 0.0)
     monkeypatch.setattr(only_copies, "QUARANTINE_SEARCH_SECONDS", 0.05)
     searches: list[None] = []

@@ -53,7 +53,7 @@ def test_null_sender_mail_is_delivered_to_a_server_without_smtp_extensions() -> 
         assert server.sessions[0].commands[1:3] == [b"MAIL FROM:<>", b'RCPT TO:<"odd one"@example.org>']
 
 
-def test_non_ascii_mail_requires_smtp_extension_support(server: SmtpServer) -> None:
+def test_non_ascii_mail_is_sent_only_to_servers_that_support_it(server: SmtpServer) -> None:
     made = Envelope("bücher@example.net")
     made.rcpt(b"latin\xe9@example.org", orcpt="utf-8;bücher@example.org")
     deliver(server, made, 1, "Subject: ü\r\n\r\n".encode())
@@ -120,7 +120,7 @@ LINES = st.lists(st.binary(max_size=30).map(lambda line: line.replace(b"\r", b".
 
 @settings(max_examples=30)
 @given(LINES)
-def test_any_message_is_transmitted_unchanged(lines: list[bytes]) -> None:
+def test_arbitrary_message_content_is_sent_unchanged(lines: list[bytes]) -> None:
     message = b"".join(line + b"\r\n" for line in lines)
     with SmtpServer() as server:
         deliver(server, envelope(), 1, message)
@@ -142,7 +142,7 @@ def test_garbled_reply_to_end_of_data_raises_outcome_unknown(server: SmtpServer)
         deliver(server, envelope(), 1)
 
 
-def test_final_reply_has_a_ten_minute_timeout(server: SmtpServer) -> None:
+def test_smtp_end_of_data_timeout_is_ten_minutes(server: SmtpServer) -> None:
     smtp, made = server.connect(), envelope()
     connection = smtp.sock
     SmtpDelivery(lambda: smtp)(made, made.recipients[0], MESSAGE, lambda: LONG)
@@ -162,7 +162,7 @@ def test_smtputf8_is_requested_only_if_an_address_or_header_needs_it() -> None:
                 deliver(server, made, number, message)
 
 
-def test_only_postfix_delivery_renames_the_spam_header(server: SmtpServer) -> None:
+def test_spam_header_is_renamed_only_when_delivering_to_postfix(server: SmtpServer) -> None:
     made = envelope()
     for delivery in (SmtpDelivery, PostfixDelivery):
         delivery(server.connect)(made, made.recipients[0], b"X-Spam: Yes\r\n", lambda: LONG)

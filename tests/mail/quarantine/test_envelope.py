@@ -120,7 +120,7 @@ def test_number_of_recipients_is_limited() -> None:
 
 
 @given(st.binary(max_size=40))
-def test_accepted_address_cannot_inject_smtp_syntax(address: bytes) -> None:
+def test_envelope_validation_prevents_smtp_injection(address: bytes) -> None:
     try:
         envelope = Envelope(address)
     except Rejected:

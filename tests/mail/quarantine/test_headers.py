@@ -86,7 +86,7 @@ def test_terminal_and_bidi_control_characters_are_escaped() -> None:
         ("X-Spam: Yes", False),
     ],
 )
-def test_hold_reason_and_malware_flag_are_read_from_filter_headers(field: str, malware: bool) -> None:
+def test_content_filter_verdict_is_parsed_from_the_headers(field: str, malware: bool) -> None:
     assert read_verdict(f"Subject: Hello\r\n{field}\r\n\r\nX-Virus: only in the body".encode()) == (field, malware)
 
 
@@ -104,7 +104,7 @@ def test_virus_name_is_extracted_from_the_scanner_header() -> None:
     assert read_verdict(amavis) == ("X-Spam-Status: AV:Test.Phish.7", True)
 
 
-def test_forged_clean_header_does_not_override_an_infected_header() -> None:
+def test_forged_header_cannot_mark_infected_mail_as_clean() -> None:
     harmless = [b"X-Virus-Status: Clean", b"X-Virus: Clean", b"X-Spam-Status: No, score=-5"]
     assert read_verdict(b"\r\n".join(harmless)) == ("", False)
     for fields in permutations([*harmless, b"X-Spam: Yes", b"X-Virus-Status: Infected (A)"]):

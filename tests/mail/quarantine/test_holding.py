@@ -200,7 +200,7 @@ def test_invalid_quarantine_options_are_rejected(host: Host) -> None:
 
 
 @pytest.mark.slow
-def test_mail_is_deferred_and_releases_fail_without_a_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_quarantine_is_unavailable_without_a_quorum(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 2, quarantine=("127.0.0.1", 0)) as cluster:
         leader = cluster.leader()
         (node,) = (each for number, each in cluster.nodes.items() if number != leader)

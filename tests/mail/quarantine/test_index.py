@@ -68,7 +68,7 @@ def test_indexed_search_reads_only_matching_messages(shelf: IndexedShelf) -> Non
     assert shelf.reads_for(ids[4], address="author4@") == 1
 
 
-def test_unindexed_mail_is_found_even_with_an_old_id(shelf: IndexedShelf) -> None:
+def test_search_finds_mail_that_is_not_yet_indexed(shelf: IndexedShelf) -> None:
     ids = shelf.fill()
     shelf.index.keep_up()
     new = shelf.hold("Subject: New")

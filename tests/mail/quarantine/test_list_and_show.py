@@ -71,7 +71,7 @@ def test_subjects_are_searchable_on_a_node_with_quarantine_disabled(host: Host) 
     assert "not searched, because this host does not have them: 1." in done.stderr
 
 
-def test_releasing_a_single_message_warns_about_malware(host: Host) -> None:
+def test_release_command_warns_if_the_message_contains_malware(host: Host) -> None:
     infected = host.hold(INVOICE)
     clean = host.hold(b"Subject: Lunch\r\n\r\nBody\r\n")
     warned = run(host.path, "quarantine", "release", infected, "1")

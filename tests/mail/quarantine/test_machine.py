@@ -65,7 +65,7 @@ def cluster() -> QuarantineHost:
     return QuarantineHost()
 
 
-def test_inspect_accepts_valid_rows_and_rejects_corrupt_rows(cluster: QuarantineHost) -> None:
+def test_row_validation_rejects_only_corrupt_rows(cluster: QuarantineHost) -> None:
     machine = QuarantineMachine()
     assert all(isinstance(machine, kind) for kind in (StateMachine, Inspectable))
     ident = cluster.capture(1)
@@ -105,7 +105,7 @@ def test_message_can_be_claimed_again_after_a_failed_release(cluster: Quarantine
     assert cluster.state(ident) == "delivered"
 
 
-def test_delivery_is_recorded_even_after_the_claim_has_expired(cluster: QuarantineHost) -> None:
+def test_delivery_is_recorded_even_if_its_lock_has_expired(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     first = cluster.claim(ident)
     cluster.now += 9_999
@@ -126,7 +126,7 @@ def test_delivery_is_recorded_even_after_the_claim_has_expired(cluster: Quaranti
     assert (release.deliveries, release.delivered_by, release.claims) == (2, first, 2)
 
 
-def test_delivery_result_without_a_claim_is_rejected(cluster: QuarantineHost) -> None:
+def test_finishing_a_delivery_that_was_never_started_is_rejected(cluster: QuarantineHost) -> None:
     ident = cluster.capture(1)
     for token in (0, 1, -1, True, "1", None, 2**70):
         with pytest.raises((Rejected, OverflowError)):

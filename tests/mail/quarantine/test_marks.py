@@ -26,7 +26,7 @@ REST = b"Subject: X-Spam: Yes\r\n X-Spam: Yes\r\n\r\nX-Spam: Yes\r\n"
         b"X-Bogosity: Spam, tests=bogofilter",
     ],
 )
-def test_only_the_spam_header_is_renamed(mark: bytes) -> None:
+def test_renaming_spam_headers_leaves_the_rest_of_the_message_unchanged(mark: bytes) -> None:
     renamed = mark[:2] + b"Released-" + mark[2:]
     assert with_marks_renamed(mark + b"\r\n" + REST) == renamed + b"\r\n" + REST
     assert with_marks_renamed(b"To: a\r\n%b\r\n%b\r\n" % (mark, mark)) == b"To: a\r\n%b\r\n%b\r\n" % (renamed, renamed)
@@ -40,12 +40,12 @@ def test_non_spam_headers_are_unchanged(field: bytes) -> None:
     assert with_marks_renamed(field + b"\r\n" + REST) == field + b"\r\n" + REST
 
 
-def test_message_without_headers_is_unchanged() -> None:
+def test_renaming_spam_headers_leaves_a_headerless_message_unchanged() -> None:
     assert with_marks_renamed(b"\r\nX-Spam: Yes\r\n") == b"\r\nX-Spam: Yes\r\n"
 
 
 @pytest.mark.parametrize("name", [b"DKIM-Signature", b"ARC-Message-Signature"])
-def test_signed_spam_header_is_kept_and_unsigned_ones_are_renamed(name: bytes) -> None:
+def test_only_unsigned_spam_headers_are_renamed(name: bytes) -> None:
     signed = name + b": v=1; bh=x-spam;\r\n\th = from :\r\n\tX-Spam-Score; b=x\r\nX-Spam-Score: 0.1\r\n"
     message = b"X-Spam-Score: 9\r\n" + signed + b"X-Spam: Yes\r\n" + REST
     assert with_marks_renamed(message) == b"X-Released-Spam-Score: 9\r\n" + signed + b"X-Released-Spam: Yes\r\n" + REST

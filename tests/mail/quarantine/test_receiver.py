@@ -117,7 +117,7 @@ def test_message_is_decoded_byte_for_byte_regardless_of_chunking() -> None:
 
 
 @pytest.mark.slow
-def test_decoder_matches_a_line_by_line_reference_on_all_short_inputs() -> None:
+def test_lmtp_data_decoder_agrees_with_a_reference_implementation() -> None:
     for length in range(7):
         for letters in itertools.product(b"\r\n.a", repeat=length):
             data = bytes(letters) + b"\r\n" + END
@@ -145,9 +145,7 @@ def test_random_messages_are_received_unchanged(receiver: Receiver) -> None:
     assert receiver.held == messages
 
 
-def test_message_is_released_byte_for_byte_regardless_of_block_size(
-    receiver: Receiver, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_message_sent_in_small_chunks_arrives_intact(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = random.Random(SEED)
     messages = [any_message(rng).replace(b"x" * 1_200, b"x") for _ in range(20)]
     for message in messages:
@@ -247,7 +245,7 @@ def test_connection_limit_evicts_idle_connections_but_not_active_ones(
     assert send(reused, b"fourth\r\n") == 250
 
 
-def test_message_beyond_the_incoming_byte_limit_is_deferred(
+def test_message_is_deferred_when_the_receiver_is_over_capacity(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(quarantine_limits, "QUARANTINE_MESSAGE_BYTES", 1_000)
@@ -267,7 +265,9 @@ def test_message_beyond_the_incoming_byte_limit_is_deferred(
     assert receiver.held == [message, message]
 
 
-def test_messages_stay_spooled_on_disk_at_the_memory_limit(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_incoming_messages_wait_when_the_memory_limit_is_reached(
+    receiver: Receiver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(incoming, "QUARANTINE_LOADED_BYTES", 700_000)
     waiting: list[int] = []
     memory_for = incoming.Intake.memory_for

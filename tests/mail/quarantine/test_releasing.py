@@ -33,7 +33,7 @@ def audited_actions(host: Host) -> list[str]:
     return [each.action for each in host.node.audit() if each.log == "quarantine"][::-1]
 
 
-def test_repeat_release_requires_the_again_flag_and_is_audited(host: Host) -> None:
+def test_releasing_a_message_twice_requires_an_explicit_flag(host: Host) -> None:
     ident = host.hold()
     first = run(host.path, "quarantine", "release", ident, "1", "--again")
     assert first.stdout == "handed to Postfix for ann@example.org: 250 2.0.0 taken\n"

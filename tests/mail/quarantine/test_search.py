@@ -29,7 +29,7 @@ def shelf() -> MemoryQuarantine:
     ],
 )
 @pytest.mark.parametrize("exact", [False, True])
-def test_search_matches_tagged_rewritten_and_idn_forms_of_an_address(
+def test_search_finds_equivalent_forms_of_an_address(
     shelf: MemoryQuarantine, held: str, term: str, exact: bool
 ) -> None:
     sent = shelf.hold(sender=held)

@@ -84,7 +84,9 @@ def test_two_host_cluster_falls_back_to_local_greylisting_by_default(
     assert hosts.node("mx1").greylist.settings(consistency="linearizable").on_unavailable == "pass"
 
 
-def test_release_without_a_quorum_is_remembered_after_a_restart(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_message_released_without_a_quorum_is_not_delivered_twice(
+    hosts: Hosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
     ident = hold(hosts)
     path = hosts.folder / "mx1"
     hosts.fail("mx2")
@@ -151,7 +153,7 @@ def test_message_released_on_two_isolated_hosts_is_delivered_twice(
     assert len(hosts.postfix.taken) == 2
 
 
-def test_release_without_a_quorum_is_denied_to_unprivileged_callers() -> None:
+def test_unprivileged_callers_cannot_release_mail_without_a_quorum() -> None:
     (call,) = (each for each in CALLS if each.name == "quarantine.release_alone")
     assert not call.workers
     assert not call.is_open_to("change")

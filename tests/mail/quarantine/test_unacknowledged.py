@@ -63,7 +63,7 @@ def wait_for_later_times(node: Node, probe: Path) -> None:
 
 
 @pytest.mark.parametrize("end", ["stop", "crash"])
-def test_mail_deferred_without_a_quorum_is_quarantined_once_after_recovery(
+def test_mail_retried_after_quorum_loss_is_quarantined_only_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
     deferred = message("deferred")
@@ -101,7 +101,7 @@ def test_mail_deferred_without_a_quorum_is_quarantined_once_after_recovery(
 
 
 @pytest.mark.parametrize("way", ["rejoined", "copied"])
-def test_restore_preserves_all_mail_that_may_have_been_acknowledged(
+def test_restore_does_not_lose_mail_accepted_after_the_backup(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
 ) -> None:
     monkeypatch.setattr(former_mail, "LOOK_SECONDS", 0.1)
@@ -134,7 +134,7 @@ def test_restore_preserves_all_mail_that_may_have_been_acknowledged(
 
 
 @pytest.mark.parametrize("way", ["rejoined", "copied"])
-def test_restore_preserves_mail_deferred_before_the_backup_and_accepted_later(tmp_path: Path, way: str) -> None:
+def test_restore_preserves_mail_accepted_on_a_retry_after_the_backup(tmp_path: Path, way: str) -> None:
     old = tmp_path / "old"
     new = tmp_path / "new"
     retried = message("retried")

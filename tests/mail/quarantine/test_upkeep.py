@@ -108,9 +108,7 @@ def test_settings_changes_are_audited_and_can_be_reverted(site: WatchedQuarantin
         {"size": "5G"},
     ],
 )
-def test_invalid_setting_is_rejected_without_enabling_a_feature_flag(
-    site: WatchedQuarantine, changes: dict[str, Any]
-) -> None:
+def test_rejected_setting_does_not_enable_a_feature_flag(site: WatchedQuarantine, changes: dict[str, Any]) -> None:
     with pytest.raises(Rejected, match="give"):
         site.quarantine.configure(changes)
     assert site.features == []
@@ -134,7 +132,7 @@ def test_changing_retention_updates_the_expiry_of_existing_mail(site: WatchedQua
     assert site.held() == [own_lifetime]
 
 
-def test_retention_change_is_fully_applied_in_an_idle_cluster(site: WatchedQuarantine, tmp_path: Path) -> None:
+def test_retention_change_updates_all_messages_even_in_an_idle_cluster(site: WatchedQuarantine, tmp_path: Path) -> None:
     ids = [site.hold() for _ in range(501)]
     site.quarantine.configure({"retention": "60d"})
     StoreRoom(site.host, store_with(tmp_path, [], 1)).apply_retention()
@@ -205,7 +203,7 @@ def store_with(folder: Path, ids: list[str], messages: int) -> MessageStore:
     return store
 
 
-def test_full_host_evicts_only_as_many_messages_as_necessary(site: WatchedQuarantine, tmp_path: Path) -> None:
+def test_full_quarantine_evicts_only_enough_messages_to_make_room(site: WatchedQuarantine, tmp_path: Path) -> None:
     ids = [site.hold() for _ in range(25)]
     site.claim(ids[0])
     store = store_with(tmp_path, ids, 25)
@@ -221,9 +219,7 @@ def test_full_host_evicts_only_as_many_messages_as_necessary(site: WatchedQuaran
     assert room.alarm() == ""
 
 
-def test_host_with_too_little_capacity_for_existing_mail_evicts_nothing(
-    site: WatchedQuarantine, tmp_path: Path
-) -> None:
+def test_undersized_host_does_not_evict_existing_mail(site: WatchedQuarantine, tmp_path: Path) -> None:
     ids = [site.hold() for _ in range(10)]
     site.quarantine.configure({"when_full": "evict"})
     room = StoreRoom(site.host, store_with(tmp_path, ids[-3:], 3))
@@ -252,7 +248,7 @@ def test_bulk_discard_skips_messages_being_released(site: WatchedQuarantine) -> 
     ]
 
 
-def test_bulk_selection_requires_an_exact_address_or_domain(site: WatchedQuarantine) -> None:
+def test_bulk_operations_do_not_match_partial_addresses(site: WatchedQuarantine) -> None:
     ann = site.hold("News@example.net", ANN)
     joann = site.hold("fakenews@example.net", "joann@example.org")
     longer = site.hold("news@example.net.example.com", "ann+shop@example.org")

@@ -94,7 +94,9 @@ def test_nothing_is_deleted_when_the_clock_is_far_ahead(host: Path, set_day: Set
 
 
 @pytest.mark.parametrize("is_confirmed", [False, True])
-def test_mail_log_expires_only_after_a_clock_jump_is_confirmed(host: Path, set_day: SetDay, is_confirmed: bool) -> None:
+def test_clock_jump_deletes_no_mail_logs_until_an_operator_confirms_it(
+    host: Path, set_day: SetDay, is_confirmed: bool
+) -> None:
     old_files = list(host.glob("maillog/*.*"))
     set_day(40)
     with Node.open(host, **HOLDING) as node:
@@ -152,7 +154,7 @@ def test_cluster_time_does_not_jump_while_a_lease_is_held(host: Path, set_day: S
         eventually(lambda: days_behind(node) == 0)
 
 
-def test_idle_days_do_not_count_as_downtime(host: Path, set_day: SetDay) -> None:
+def test_cluster_time_advances_in_an_idle_cluster(host: Path, set_day: SetDay) -> None:
     for day in (2, 4):
         set_day(day)
         with Node.open(host, **HOLDING) as node:
@@ -187,7 +189,9 @@ class Jobs(Queue[str], name="jobs"): ...
 
 
 @pytest.mark.parametrize("mail", [False, True])
-def test_single_node_without_held_mail_trusts_its_clock(tmp_path: Path, set_day: SetDay, mail: bool) -> None:
+def test_single_node_with_an_empty_quarantine_accepts_forward_clock_jumps(
+    tmp_path: Path, set_day: SetDay, mail: bool
+) -> None:
     raftcluster.init(tmp_path / "data", cluster="demo", node="host1", listen=address(), mail=mail)
     for day in (0, 1, 5, 6, 40):
         set_day(day)
@@ -199,7 +203,7 @@ def test_single_node_without_held_mail_trusts_its_clock(tmp_path: Path, set_day:
             Jobs(node).schedule("next", delay=3600)
 
 
-def test_cluster_time_lag_is_logged_at_startup_while_mail_is_held(host: Path, set_day: SetDay, caplog) -> None:
+def test_lagging_cluster_clock_is_logged_at_startup(host: Path, set_day: SetDay, caplog) -> None:
     set_day(10)
     for _ in range(2):
         caplog.clear()

@@ -149,14 +149,14 @@ def test_trying_several_mx_hosts_counts_as_one_attempt(story: str, skew: int) ->
         ([at(60 * retry + n, "early", f"mx{n}") for retry in range(1, 41) for n in range(3)], 42, "early"),
     ],
 )
-def test_delay_cause_is_determined_per_attempt_not_per_connection(
+def test_report_derives_the_cause_of_a_delay_from_delivery_attempts(
     between: list[Logged], attempts: int, why: str
 ) -> None:
     (row,) = report(at(0, "new"), *between, waited(9_000))["longest"]
     assert (row["attempts"], row["why"], row["seconds"]) == (attempts, why, 9_000)
 
 
-def test_dual_stack_host_is_recognized_when_only_one_address_has_a_name() -> None:
+def test_dual_stack_host_is_identified_by_its_helo_name() -> None:
     nameless = at(0, "new", helo="mx.example.net", client_name="unknown", **IPV6)
     found = report(nameless, at(1, "new", helo="mx.example.net"))
     assert [(row["origin"], row["attempts"]) for row in found["stopped_servers"]] == [("example.net", 1)]
@@ -172,7 +172,7 @@ def test_recently_deferred_mail_counts_as_waiting() -> None:
     assert [each["client"] for each in found["waiting"]] == ["192.0.2.7"]
 
 
-def test_delay_spanning_two_periods_counts_once() -> None:
+def test_delayed_mail_is_counted_in_only_one_reporting_period() -> None:
     entries = at(DAY - 60, "new"), at(DAY + 300, "waited")
     assert outcomes(report(*entries, until=START + DAY)["total"]) == "delayed"
     assert outcomes(report(*entries, since=START + DAY)["total"]) == ""
@@ -257,7 +257,7 @@ def test_values_cannot_inject_fields_or_lines_into_postgrey_output() -> None:
     assert [(line.count(" to=<"), line.isprintable()) for line in postgreyreport_lines(batches)] == [(1, True)]
 
 
-def test_maximum_number_of_tracked_deferrals_fits_in_80_mb() -> None:
+def test_tracking_deferred_mail_uses_less_than_80_mb() -> None:
     waits = OpenWaits()
     waits.add(*at(0, "new"))  # Tables are loaded.
     tracemalloc.start()
@@ -310,7 +310,7 @@ def test_unknown_fields_in_a_batch_are_ignored() -> None:
 
 
 @pytest.mark.parametrize("field", ["client_name", "seconds_left", "delayed_seconds", "helo", "instance"])
-def test_records_may_use_none_for_unknown_values(field: str) -> None:
+def test_report_accepts_records_with_null_fields(field: str) -> None:
     """Database rows have None for NULL."""
     plain = Batch([at(0, "new"), at(60, "early"), at(300, "waited"), at(400, "new", sender="b@example.net")], [])
     records = plain.to_value()
@@ -321,7 +321,7 @@ def test_records_may_use_none_for_unknown_values(field: str) -> None:
 
 @pytest.mark.parametrize("field", ["seconds_left", "delayed_seconds"])
 @pytest.mark.parametrize("value", ["300", Decimal(300), timedelta(minutes=5), float("nan"), -1], ids=repr)
-def test_duration_that_is_not_a_positive_number_is_treated_as_unknown(field: str, value: object) -> None:
+def test_invalid_duration_is_treated_as_unknown(field: str, value: object) -> None:
     """A program's own records have such values if they come from a CSV file, a database or a data frame."""
 
     def total(seconds: object) -> Any:

@@ -64,13 +64,13 @@ def test_sender_approved_by_the_help_desk_is_still_accepted_a_week_later(site: D
     assert site.send(retry._replace(recipient=f"new.{retry.recipient}")) == "pass"
 
 
-def test_approved_retry_increments_the_pass_count_of_the_client(site: DeskSite) -> None:
+def test_retry_after_help_desk_approval_counts_as_a_greylist_pass(site: DeskSite) -> None:
     defer_and_allow(site, MAIL)
     site.send(MAIL)
     assert site.explain(MAIL)["client"]["passes"] == 1
 
 
-def test_help_desk_approval_gives_no_lasting_exemption_to_a_spoofing_bot(site: DeskSite) -> None:
+def test_approving_a_sender_does_not_permanently_exempt_spoofed_mail(site: DeskSite) -> None:
     defer_and_allow(site, MAIL)
     site.send(MAIL._replace(**BOT))
     site.advance(DAY + HOUR)
@@ -92,7 +92,7 @@ def test_help_desk_shows_when_approved_mail_has_passed_greylisting(site: DeskSit
     assert row["time"] < site.now() - 2 * DAY * 1000
 
 
-def test_help_desk_omits_mail_received_in_training_mode(site: DeskSite) -> None:
+def test_help_desk_search_omits_mail_received_in_training_mode(site: DeskSite) -> None:
     site.greylist.configure({"training": True})
     site.send(MAIL)
     site.advance(10)
@@ -114,7 +114,7 @@ def test_approved_mail_is_accepted_despite_an_spf_softfail(site: DeskSite, is_al
     assert site.send(mail) == "pass"
 
 
-def test_approved_sender_is_accepted_when_its_generated_address_changes(site: DeskSite) -> None:
+def test_approved_sender_is_accepted_with_a_new_bounce_address(site: DeskSite) -> None:
     first, second = (
         MAIL._replace(sender=f"0100018f2a7b3c4{letter}-1a2b3c4d-1234-4abc-9def-0123456789ab-000000@spf-none.example")
         for letter in "de"
@@ -136,7 +136,7 @@ def test_cluster_member_is_exempt_unless_explicitly_greylisted(site: DeskSite) -
     assert site.send(MAIL._replace(client=MEMBER)) == "defer"
 
 
-def test_mail_from_an_arbiter_is_not_exempt_from_greylisting(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mail_from_an_arbiter_node_is_greylisted(monkeypatch: pytest.MonkeyPatch) -> None:
     pretend_member_address(monkeypatch)
     with Cluster(2, replay=False) as cluster:
 
@@ -166,7 +166,7 @@ def test_training_mode_learns_senders_seen_twice_in_a_week(site: DeskSite, secon
     assert site.send(MAIL) == "pass"
 
 
-def test_training_mode_does_not_restore_a_forgotten_triplet(site: DeskSite) -> None:
+def test_deleted_record_stays_deleted_in_training_mode(site: DeskSite) -> None:
     site.greylist.configure({"training": True})
     site.send(MAIL)
     site.greylist.records.forget(client=MAIL.client, sender=MAIL.sender, recipient=MAIL.recipient)
@@ -175,7 +175,7 @@ def test_training_mode_does_not_restore_a_forgotten_triplet(site: DeskSite) -> N
 
 
 @pytest.mark.parametrize("reason", ["client", "correspondent", "allowed"])
-def test_mail_is_shown_as_passed_after_a_retry_from_an_exempt_server(site: DeskSite, reason: str) -> None:
+def test_help_desk_shows_that_a_retry_from_an_exempt_server_was_accepted(site: DeskSite, reason: str) -> None:
     retry = MAIL._replace(client="198.18.2.7")
     other_mail = retry._replace(sender="other@spf-none.example")
     site.greylist.configure({"auto_allow": 1})
@@ -209,7 +209,7 @@ def test_only_greylisting_the_client_overrides_help_desk_approval(site: DeskSite
     assert site.send(MAIL) == answer
 
 
-def test_help_desk_approval_is_refused_if_the_client_address_is_greylisted(site: DeskSite) -> None:
+def test_help_desk_cannot_approve_mail_from_an_explicitly_greylisted_client(site: DeskSite) -> None:
     site.greylist.lists.add("greylist", "client", MAIL.client)
     with pytest.raises(Rejected, match="A rule makes this mail wait"):
         defer_and_allow(site, MAIL)
@@ -257,7 +257,7 @@ def test_help_desk_can_approve_mail_after_its_greylist_entry_expires(site: DeskS
 @pytest.mark.parametrize(
     ("sender", "name"), [("boss@spf-none.example", "mail.one.com"), ("boss@spf-pass.example", "unknown")]
 )
-def test_approved_mail_is_accepted_from_another_server_of_the_sender(
+def test_approved_sender_can_retry_from_a_different_server(
     site: DeskSite, sender: str, name: str, days_before_click: int
 ) -> None:
     mail = MAIL._replace(client="198.18.11.7", name=name, sender=sender)
@@ -333,7 +333,7 @@ def test_help_desk_approval_with_a_forged_key_is_rejected(site: DeskSite) -> Non
 
 
 @pytest.mark.parametrize("name", ["unknown", "dsl-7-11-13.dynamic.carrier.com"])
-def test_spoofed_attempt_does_not_reveal_genuine_mail_to_the_help_desk(site: DeskSite, name: str) -> None:
+def test_help_desk_search_does_not_mix_up_spoofed_and_genuine_mail(site: DeskSite, name: str) -> None:
     site.greylist.configure({"training": True})
     site.send(MAIL)
     site.advance(HOUR)
@@ -364,7 +364,7 @@ def test_spf_result_is_logged_and_shown(site: DeskSite, result: str) -> None:
     assert len(entry) == 18, "released programs unpack entries"
 
 
-def test_spf_failure_is_still_shown_when_the_last_attempt_has_no_spf_result(site: DeskSite) -> None:
+def test_search_shows_an_spf_failure_from_an_earlier_attempt(site: DeskSite) -> None:
     mail = MAIL._replace(sender="boss@spf-fail.example")
     site.send(mail)
     site.greylist.configure({"spf": "off"})
@@ -376,13 +376,13 @@ def test_spf_failure_is_still_shown_when_the_last_attempt_has_no_spf_result(site
     assert "let it through" not in row["advice"]
 
 
-def test_spf_result_is_logged_for_a_mail_that_cannot_be_hashed(site: DeskSite) -> None:
+def test_spf_result_is_logged_when_helo_is_a_bytearray(site: DeskSite) -> None:
     mail = {"client": MAIL.client, "sender": "boss@spf-fail.example", "recipient": MAIL.recipient}
     assert site.greylist.check(**mail, helo=bytearray(b"mail.one.com")).reason == "new"
     assert [row["spf"] for row in site.search("boss@")] == ["fail"]
 
 
-def test_sender_can_be_found_by_the_digits_or_tag_in_its_address(site: DeskSite) -> None:
+def test_search_finds_addresses_containing_digits_or_a_plus_tag(site: DeskSite) -> None:
     for user, typed in [("Kim_1984", "kim_1984"), ("order-48299", "48299"), ("li+shop7", "+shop7")]:
         sender = f"{user}@spf-none.example"
         site.send(MAIL._replace(sender=sender), 1)
@@ -402,7 +402,7 @@ def test_help_desk_shows_the_delivery_history_of_old_mail(site: DeskSite) -> Non
     assert site.desk("waiting", address="nobody@")["searched"] == oldest
 
 
-def test_help_desk_does_not_assume_mail_is_lost_when_no_retry_is_logged(site: DeskSite) -> None:
+def test_mail_with_no_logged_retry_is_not_reported_as_lost(site: DeskSite) -> None:
     """To the desk, a retry that Postfix accepted while its node was stopped looks the same as no retry."""
     site.send(MAIL)
     site.advance(5 * HOUR)
@@ -411,7 +411,7 @@ def test_help_desk_does_not_assume_mail_is_lost_when_no_retry_is_logged(site: De
     assert "If the mail has not arrived" in row["advice"]
 
 
-def test_help_desk_shows_a_retry_on_a_host_without_a_mail_log(site: DeskSite) -> None:
+def test_help_desk_shows_retries_that_are_missing_from_the_mail_log(site: DeskSite) -> None:
     site.send(MAIL)
     with without_log(site, 1):
         site.advance(30)
@@ -442,7 +442,7 @@ def test_help_desk_suggests_resending_after_a_late_approval(site: DeskSite) -> N
     assert site.send(MAIL) == "pass"
 
 
-def test_help_desk_does_not_report_passing_greylisting_as_final_acceptance(site: DeskSite) -> None:
+def test_help_desk_warns_that_mail_may_be_refused_after_passing_greylisting(site: DeskSite) -> None:
     site.send(MAIL)
     site.advance(HOUR)
     site.send(MAIL, at=1)
@@ -451,7 +451,7 @@ def test_help_desk_does_not_report_passing_greylisting_as_final_acceptance(site:
     assert "may still have refused it" in row["advice"]
 
 
-def test_deferred_mail_keeps_waiting_when_mail_from_another_network_passes(site: DeskSite) -> None:
+def test_retry_from_another_network_does_not_mark_deferred_mail_as_passed(site: DeskSite) -> None:
     for pause in (HOUR, 3 * DAY):
         site.send(MAIL)
         site.advance(pause)
@@ -478,9 +478,7 @@ def test_help_desk_shows_mail_deferred_after_training_mode_ends(site: DeskSite) 
 
 @pytest.mark.parametrize("first_at", [0, 1])
 @pytest.mark.parametrize("retry", [MAIL, MAIL._replace(client="198.18.2.7")])
-def test_mail_is_not_shown_as_waiting_after_an_unlogged_retry_passes(
-    site: DeskSite, retry: Attempt, first_at: int
-) -> None:
+def test_mail_status_is_updated_even_if_the_retry_was_not_logged(site: DeskSite, retry: Attempt, first_at: int) -> None:
     with without_log(site, 1):
         site.send(MAIL, at=first_at)
         assert outcomes(site) == ["Waiting"]

@@ -21,7 +21,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
 
 
 @pytest.mark.parametrize("name", RELEASED)
-def test_program_from_a_past_release_prints_the_same_output_after_downtime(
+def test_programs_written_for_past_releases_print_the_same_output(
     name: str, installed: dict[str, Path], tmp_path: Path
 ) -> None:
     for release in distinct(PROGRAMS[name], installed):
@@ -29,12 +29,14 @@ def test_program_from_a_past_release_prints_the_same_output_after_downtime(
 
 
 @pytest.mark.parametrize("name", RELEASED)
-def test_expected_output_matches_the_original_release(name: str, installed: dict[str, Path], tmp_path: Path) -> None:
+def test_program_produces_the_expected_output_on_its_original_release(
+    name: str, installed: dict[str, Path], tmp_path: Path
+) -> None:
     released = installed[PROGRAMS[name].releases[0]]
     assert_same_output(PROGRAMS[name], released, tmp_path / "run", library=released)
 
 
-def test_downtime_check_detects_the_clock_regression_of_release_0_4(installed: dict[str, Path], tmp_path: Path) -> None:
+def test_compatibility_check_detects_a_known_clock_bug(installed: dict[str, Path], tmp_path: Path) -> None:
     with pytest.raises(AssertionError, match=r"after a week, the program printed .*80 \['anna', 'guest'\]"):
         assert_same_output(PROGRAMS["objects"], installed["0.3.0"], tmp_path / "run", library=installed["0.4.0"])
 

@@ -70,7 +70,9 @@ def test_triplet_is_deferred_until_the_delay_has_elapsed(cluster: GreylistHost) 
 
 
 @pytest.mark.parametrize(("flags", "extended"), [(0, True), (NULL_SENDER, False)])
-def test_record_is_renewed_on_use_unless_the_sender_is_null(cluster: GreylistHost, flags: int, extended: bool) -> None:
+def test_accepted_mail_extends_record_expiry_except_for_the_null_sender(
+    cluster: GreylistHost, flags: int, extended: bool
+) -> None:
     cluster.check(1, flags=flags)
     cluster.now += DELAY
     passed_at = cluster.now
@@ -92,7 +94,7 @@ def test_retry_after_the_window_resets_the_delay_and_counters(cluster: GreylistH
     assert cluster.indexed() == [key(1)], "its place in the index is still the first one"
 
 
-def test_plaintext_triplet_is_erased_when_checked_in_privacy_mode(cluster: GreylistHost) -> None:
+def test_check_in_privacy_mode_erases_the_stored_plaintext_triplet(cluster: GreylistHost) -> None:
     cluster.check(1)
     assert cluster.record(1).triplet == b"triplet"
     hashed = HEAD.pack(0, key(1), NODE, HASHED) + b"c" * 16
@@ -111,7 +113,7 @@ def test_counters_saturate_at_their_maximum(cluster: GreylistHost) -> None:
     assert cluster.record(1).counters == ((NODE, COUNT_MAX, COUNT_MAX),)
 
 
-def test_number_of_per_node_counters_in_a_record_is_capped(cluster: GreylistHost) -> None:
+def test_record_keeps_counters_for_a_limited_number_of_nodes(cluster: GreylistHost) -> None:
     counters = tuple((b"n%07d" % number, 1, 0) for number in range(NODES_MAX))
     cluster.rows.put(
         RECORDS, key(1), Record(cluster.now, cluster.now, cluster.now + WINDOW, False, counters, b"t").pack()
@@ -201,13 +203,13 @@ def test_check_with_stale_settings_returns_the_current_settings(cluster: Greylis
     assert cluster.check(1, revision=1)[3] == 300_000
 
 
-def test_settings_change_applies_to_later_commands_in_the_same_entry(cluster: GreylistHost) -> None:
+def test_settings_change_takes_effect_within_the_same_log_entry(cluster: GreylistHost) -> None:
     commands = [check(1), change({"delay": 300}), check(2, revision=1)]
     first, revision, second = map(decode_result, cluster.entry("greylist", commands))
     assert (first[3], revision, second[3]) == (DELAY, 1, 300_000)
 
 
-def test_pending_triplet_passes_after_delay_and_window_are_shortened(cluster: GreylistHost) -> None:
+def test_shortening_the_delay_lets_already_deferred_mail_pass_sooner(cluster: GreylistHost) -> None:
     cluster.check(1)
     expires = cluster.record(1).expires
     cluster.propose("greylist", change({"delay": 60, "window": 120}))

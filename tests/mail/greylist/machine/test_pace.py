@@ -65,7 +65,7 @@ def test_deletion_of_expired_records_is_rate_limited(entries: list[tuple[int, in
 
 @pytest.mark.parametrize("entry_interval", [1, 20, 250])
 @pytest.mark.parametrize(("indexed", "per_second"), [(0, 200), (16_500_000, 200), (86_400_000, 1_000)])
-def test_expiry_rate_scales_with_table_size_not_entry_rate(entry_interval: int, indexed: int, per_second: int) -> None:
+def test_expired_record_cleanup_rate_scales_with_table_size(entry_interval: int, indexed: int, per_second: int) -> None:
     site = ExpiringHost()
     site.receive(1_500)
     expiry.write_due(site.rows, {}, taken=-indexed)
@@ -94,7 +94,7 @@ def test_expired_record_is_deleted_within_three_hours(window: int, entries: list
     assert not site.indexed()
 
 
-def test_expiry_needs_no_extra_proposals_under_low_traffic() -> None:
+def test_record_expiry_adds_no_raft_proposals_under_low_traffic() -> None:
     site = ExpiringHost()
     for _ in range(20):
         site.receive(30)
@@ -103,7 +103,7 @@ def test_expiry_needs_no_extra_proposals_under_low_traffic() -> None:
     assert site.proposals == 1, "only the settings were proposed"
 
 
-def test_frequent_log_entries_do_not_speed_up_a_sweep() -> None:
+def test_background_deletion_is_rate_limited() -> None:
     site = ExpiringHost()
     site.receive(1_000)
     stone, _ = site.propose("greylist", ["forget", {"sender-domain": "example.net"}, "", "", ""])

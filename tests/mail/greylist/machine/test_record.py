@@ -37,7 +37,7 @@ def test_merging_records_is_commutative_associative_and_idempotent(one: Record, 
 
 
 @given(RECORDS, RECORDS)
-def test_merged_record_keeps_the_widest_time_range_and_highest_counters(one: Record, two: Record) -> None:
+def test_merging_records_never_loses_counts_or_shortens_the_lifetime(one: Record, two: Record) -> None:
     joined = join(one, two)
     for record in (one, two):
         assert joined.first <= record.first

@@ -234,7 +234,7 @@ def test_delay_and_window_boundaries_are_exact_to_the_millisecond(
 
 @pytest.mark.parametrize("null_sender", [False, True])
 @pytest.mark.parametrize("after", [0, 1, LIFE - 1])
-def test_lifetime_restarts_with_each_mail_except_for_the_null_sender(null_sender: bool, after: int) -> None:
+def test_expiry_is_reset_by_each_mail_unless_the_sender_is_null(null_sender: bool, after: int) -> None:
     passed_at = FIRST + DELAY
     now = passed_at + after
     decision, began, expires, before, _, _ = decide(FIRST, passed_at + LIFE, True, now, WAITS, null_sender)
