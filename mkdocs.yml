@@ -14,38 +14,8 @@ validation:
 exclude_docs: |
   /generators/
   /site/
-# Released versions name the pages below, which only lead on. See docs/contributing/compatibility.md.
 not_in_nav: |
   /repository/
-  /alarms.md
-  /configuration.md
-  /divergences.md
-  /embedding.md
-  /events.md
-  /exit-codes.md
-  /files.md
-  /five-minutes.md
-  /forming.md
-  /guarantees.md
-  /help-desk.md
-  /install.md
-  /installing.md
-  /logs.md
-  /logs-and-events.md
-  /mapping.md
-  /monitoring.md
-  /moving-in.md
-  /objects.md
-  /operate.md
-  /operations.md
-  /performance.md
-  /quarantine.md
-  /quickstart.md
-  /report.md
-  /upgrade.md
-  /cluster/alarms.md
-  /mail/report.md
-  /python/examples.md
 
 hooks:
   - docs/site/hooks.py
@@ -184,3 +154,4 @@ nav:
       - contributing/architecture.md
       - contributing/greylist-rules.md
       - contributing/compatibility.md
+      - moved-pages.md

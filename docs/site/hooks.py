@@ -14,13 +14,13 @@ from itertools import cycle
 from pathlib import Path
 
 from mkdocs.config.defaults import MkDocsConfig
-from mkdocs.structure.files import File, Files
+from mkdocs.structure.files import File, Files, InclusionLevel
 from mkdocs.structure.pages import Page
 from pygments.lexers import find_lexer_class_for_filename
 
 from docs.generators import reference
 from docs.generators.anchors import Anchors
-from docs.site import contents
+from docs.site import contents, redirects
 from docs.site.contents import DOCS, LINK, ROOT, entries, is_in_manual, linked_paths, target
 
 OUTSIDE = "repository"
@@ -28,6 +28,8 @@ PICTURES = (".png", ".svg")
 STYLE = DOCS / "site" / "manual.css"
 SOURCE_SETTINGS = "---\nsearch:\n  exclude: true\nhide: [navigation, toc]\n---\n"
 """The page of a source file or of a folder is left out of the search, and gets the whole width of the window."""
+REDIRECT_SETTINGS = "---\nmoved: true\nsearch:\n  exclude: true\n---\n"
+"""The page at an old path only leads on to others, which the search should find instead."""
 SEARCH_STARTER = "assets/instead-of-iframe-worker.js"
 """With "iframe-worker" in this name, the theme's plugin `offline` does not load that library from the internet."""
 SEARCH_STARTER_CODE = """\
@@ -49,10 +51,13 @@ def on_startup(command: str, dirty: bool) -> None:
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
-    """Add the files that links lead to, the style and the start of the search. Drop what the site never loads."""
+    """Add the linked files, the redirects, the style and the start of the search. Drop what the site never loads."""
     linked = linked_paths()
     for path in linked:
         files.append(File.generated(config, _place(path), content=_content(path, linked)))
+    for path, text in redirects.pages().items():
+        content = REDIRECT_SETTINGS + _with_links_of_site(path, text)
+        files.append(File.generated(config, _place(path), content=content, inclusion=InclusionLevel.NOT_IN_NAV))
     files.append(File.generated(config, f"assets/{STYLE.name}", abs_src_path=str(ROOT / STYLE)))
     [worker] = [file for file in files if re.fullmatch(r"assets/javascripts/workers/search.*\.js", file.src_uri)]
     starter = SEARCH_STARTER_CODE % json.dumps(worker.content_string)
@@ -65,15 +70,24 @@ def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Fil
     anchors = Anchors()
     config.mdx_configs["toc"]["slugify"] = lambda heading, separator: anchors.add(heading)
     if page.file.generated_by:
-        return markdown  # `_content` has changed the links already.
-    if page.file.inclusion.is_not_in_nav():
-        page.meta["search"] = {"exclude": True}  # The page only leads on to another, which the search should find.
-    return _with_links_of_site(DOCS / page.file.src_uri)
+        return markdown  # `on_files` has changed the links already.
+    path = DOCS / page.file.src_uri
+    return _with_links_of_site(path, contents.markdown(path))
 
 
 def on_page_content(content: str, page: Page, config: MkDocsConfig, files: Files) -> str:
     """Name the column in each cell of a wide table. On a phone, the style shows these names in place of the head."""
     return re.sub(r"<table>.*?</table>", lambda table: _with_column_names(table[0]), content, flags=re.DOTALL)
+
+
+def on_post_page(output: str, page: Page, config: MkDocsConfig) -> str:
+    """Send the browser from an old path to the new one. If the page has several successors, the reader chooses."""
+    if not page.meta.get("moved"):
+        return output
+    first, *others = re.findall(r'<li><a href="([^"]+)"', page.content or "")
+    if others:
+        return output
+    return output.replace("</head>", f'<meta http-equiv="refresh" content="0; url={first}"></head>', 1)
 
 
 def _with_column_names(table: str) -> str:
@@ -99,14 +113,14 @@ def _link(origin: Path, path: Path) -> str:
     return posixpath.relpath(_place(path), posixpath.dirname(_place(origin)) or ".")
 
 
-def _with_links_of_site(origin: Path) -> str:
+def _with_links_of_site(origin: Path, text: str) -> str:
     def changed(link: re.Match[str]) -> str:
         path = target(origin, link["path"])
         if path is None:
             return link[0]  # This is either code or a broken link, and MkDocs reports a broken link.
         return _link(origin, path) + (link["anchor"] or "")
 
-    return LINK.sub(changed, contents.markdown(origin))
+    return LINK.sub(changed, text)
 
 
 def _content(path: Path, linked: list[Path]) -> str | bytes:
@@ -116,7 +130,7 @@ def _content(path: Path, linked: list[Path]) -> str | bytes:
     if path.suffix in PICTURES:
         return file.read_bytes()
     if path.suffix == ".md":
-        return _with_links_of_site(path)
+        return _with_links_of_site(path, contents.markdown(path))
     return _source_page(path)
 
 

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
+import pytest
+
 from docs.generators import python_page
+from docs.site import contents, redirects
 from tests.support import checkout
 from tests.support.markdown_links import anchors
 
@@ -36,6 +41,15 @@ NAMED = {
 The Debian packages of 0.1 and 0.2 have a changelog but no manual, so the links of that changelog count, too. Later
 packages hold the pages that their changelog links to.
 """
+HEAD = "| old path | heading | now in |\n|---|---|---|\n"
+
+
+@pytest.fixture
+def table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The path of the table of moved pages in an empty manual."""
+    monkeypatch.setattr(contents, "ROOT", tmp_path)
+    (tmp_path / contents.DOCS).mkdir()
+    return tmp_path / redirects.TABLE
 
 
 def test_manual_pages_referenced_by_past_releases_exist() -> None:
@@ -43,9 +57,35 @@ def test_manual_pages_referenced_by_past_releases_exist() -> None:
     assert [link for link in links if not _exists(link)] == [], "see docs/contributing/compatibility.md#paths-of-pages"
 
 
+def test_redirect_links_to_every_successor_relative_to_the_old_path(table: Path) -> None:
+    table.write_text(
+        HEAD + "| `docs/mail/old.md` | Old | [A](mail/a.md#top), [B](../b.md) |\n"
+        "| `docs/mail/old.md#part` | Part | [C](c.md) |\n"
+    )
+    expected = (
+        "# Old\n\nThis page has moved to:\n\n* [A](a.md#top)\n* [B](../../b.md)\n\n"
+        "## Part\n\nThis section has moved to:\n\n* [C](../c.md)\n"
+    )
+    assert redirects.pages() == {Path("docs/mail/old.md"): expected}
+
+
+def test_row_without_a_link_is_refused(table: Path) -> None:
+    table.write_text(HEAD + "| `docs/old.md` | Old | new.md |\n")
+    with pytest.raises(ValueError, match=r"but found .*docs/old\.md"):
+        redirects.pages()
+
+
+def test_redirect_cannot_replace_an_existing_page(table: Path) -> None:
+    table.write_text(HEAD + "| `docs/old.md` | Old | [New](new.md) |\n")
+    table.with_name("old.md").touch()
+    with pytest.raises(ValueError, match=r"docs/old\.md still exists"):
+        redirects.pages()
+
+
 def _exists(link: str) -> bool:
     path, _, anchor = link.partition("#")
     page = checkout.ROOT / "docs" / path
     if page == python_page.INDEX:
         return True  # It is generated for the site and the package, and is not committed.
-    return page.is_file() and (not anchor or anchor in anchors(page.read_text()))
+    text = page.read_text() if page.is_file() else redirects.pages().get(contents.DOCS / path)
+    return text is not None and (not anchor or anchor in anchors(text))

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from docs.generators import cli_page
+from docs.site import redirects
 from raftcluster.cli.main import main
 from tests.e2e.hosts import Hosts
 from tests.e2e.installed import check_libraries, is_deferred, unit_property
@@ -61,6 +62,12 @@ def test_package_contains_the_manual_pages_referenced_in_messages(unpacked: Path
     named = set(re.findall(r"docs/[\w/-]+\.md", sources))
     assert "docs/mail/mail-log.md" in named
     assert [path for path in named if not (unpacked / MANUAL / path).is_file()] == []
+
+
+def test_package_has_a_redirect_for_each_moved_page(unpacked: Path) -> None:
+    packaged = {path: (unpacked / MANUAL / path).read_text() for path in redirects.pages()}
+    assert packaged == redirects.pages()
+    assert "(cluster/repair.md#rejoin)" in packaged[Path("docs/operate.md")]
 
 
 def test_packaged_manual_has_no_broken_links(unpacked: Path) -> None:
