@@ -1,4 +1,4 @@
-"""The benchmarks.
+"""The benchmarks, grouped by what they measure. README.md in this folder lists them.
 
 Their mail is made up, so their nodes ask only a name server on loopback: see tests/support/name_server.py.
 """

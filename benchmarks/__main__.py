@@ -1,4 +1,7 @@
-"""Measures raftcluster and its rivals in interleaved rounds. benchmarks/README.md has the method."""
+"""Measures the greylist's write throughput and other rates, beside other systems.
+
+benchmarks/README.md has the method.
+"""
 
 from __future__ import annotations
 
@@ -13,21 +16,37 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from benchmarks import cases, mail, moved_site, report, rounds
-from benchmarks.load import Window
-from benchmarks.results import ROOT, Results, Row, commit, machine, release
-from benchmarks.rounds import Case
+from benchmarks.support import mail
+from benchmarks.support.load import Window
+from benchmarks.support.paths import ROOT
+from benchmarks.support.results import Results, Row, commit, machine, release
+from benchmarks.throughput import cases, moved_site, report, rounds
+from benchmarks.throughput.rounds import Case
 
 DIRECTORY: Final = ROOT / "build/bench"
 OPEN_DIRECTORY: Final = Path("/var/tmp")
 MILLION: Final = 1_000_000
 TABLE_SECONDS: Final = 30
+OTHERS: Final = """\
+benchmarks with their own command (`python` is .venv/bin/python):
+  ./run bench --policy ADDRESS...           the throughput of running servers
+  ./run bench --replay                      which mail of a day is delayed
+  python -m benchmarks.latency.overload     floods, long lists and bursts
+  python -m benchmarks.latency.tick_thread  how long reads hold the tick thread
+  python -m benchmarks.waiting              an event loop with waiting tasks
+  python -m benchmarks.disk FOLDER          reads and writes for each check
+  python -m benchmarks.large_site FOLDER    joins and restarts with large tables
+  python -m benchmarks.observers            what observers cost the leader
+  python -m benchmarks.held_copies FOLDER   the memory of a large quarantine
+  python -m benchmarks.held_search FOLDER   searches in a large quarantine
+"""
 
 
-def _parser() -> argparse.ArgumentParser:
+def build_parser() -> argparse.ArgumentParser:
     known = "; ".join(f"{name}: {' '.join(c.name for c in group)}" for name, group in cases.groups().items())
-    epilog = "To load servers that are already running, see `./run bench --policy --help`."
-    parser = argparse.ArgumentParser(prog="./run bench", description=__doc__, epilog=epilog)
+    parser = argparse.ArgumentParser(
+        prog="./run bench", description=__doc__, epilog=OTHERS, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     add = parser.add_argument
     add("cases", nargs="*", metavar="CASE", help=f"cases or groups (default: those of the main table). {known}")
     add("--baseline", type=Path, metavar="PATH", help="another checkout with a .venv, or its Python: for base-*")
@@ -105,8 +124,9 @@ def _compare(chosen: list[Case], options: argparse.Namespace) -> Results:
 
 
 def _measure_part(options: argparse.Namespace) -> int | None:
-    from benchmarks import curve, distance, lists, table, timeline
-    from benchmarks.objects import memory
+    from benchmarks.disk import curve
+    from benchmarks.large_site import memory
+    from benchmarks.latency import distance, lists, table, timeline
     from tests.support import counted_work
 
     if options.table:
@@ -127,7 +147,7 @@ def _measure_part(options: argparse.Namespace) -> int | None:
 
 
 def main() -> None:
-    parser = _parser()
+    parser = build_parser()
     options = parser.parse_args()
     if options.rounds < 1 or (options.seconds is not None and options.seconds <= 0):
         parser.error("--rounds and --seconds must be positive")
@@ -145,7 +165,7 @@ def main() -> None:
             sys.exit(f"The page was not written: {'; '.join(objections)}.")
         report.write(results)
         if report.section_of(results).picture:
-            from benchmarks import plot  # Matplotlib takes seconds to load.
+            from benchmarks.throughput import plot  # Matplotlib takes seconds to load.
 
             plot.draw(results, ROOT / report.PAGE.parent / report.PLOT)
 

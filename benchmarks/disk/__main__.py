@@ -21,7 +21,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from benchmarks.aged import SETTLED_CPU_SHARE, SETTLED_SECONDS, try_checkpoint
 from benchmarks.disk import desk, template
 from benchmarks.disk.arrivals import Arrivals
 from benchmarks.disk.merge import measure_merge
@@ -30,7 +29,8 @@ from benchmarks.disk.population import Population
 from benchmarks.disk.rented_host import Limits, RentedHost
 from benchmarks.large_site.hosts import Host
 from benchmarks.large_site.scenarios import BACKUP, LIST, Site
-from benchmarks.peers.client import wait_for_port
+from benchmarks.support.aged import SETTLED_CPU_SHARE, SETTLED_SECONDS, try_checkpoint
+from benchmarks.throughput.peers.client import wait_for_port
 from tests.support.helpers import eventually
 
 DEADLINE_SECONDS: Final = 1_800.0

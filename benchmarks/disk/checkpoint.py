@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import lmdb
 
-from benchmarks.aged import STATE
+from benchmarks.support.aged import STATE
 from raftcluster.internal import limits
 from raftcluster.storage import runs, tables
 from raftcluster.storage.view import CHECKPOINT, INDEX

@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from benchmarks.aged import ALIASES, RECORDS
 from benchmarks.disk.checkpoint import read_checkpoint
 from benchmarks.disk.rented_host import RentedHost
 from benchmarks.disk.template import opened, put_into
+from benchmarks.support.aged import ALIASES, RECORDS
 from raftcluster.storage import runs
 
 SLICE_KEYS: Final = 256

@@ -8,10 +8,10 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from benchmarks.aged import RECORDS
 from benchmarks.disk.arrivals import Answers
 from benchmarks.disk.checkpoint import Checkpoint, read_checkpoint
 from benchmarks.disk.rented_host import RentedHost, Usage
+from benchmarks.support.aged import RECORDS
 from raftcluster.errors import RaftclusterError
 from raftcluster.mail.greylist.machine.rules import KEY_BYTES
 

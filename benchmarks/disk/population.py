@@ -9,8 +9,8 @@ from __future__ import annotations
 import time
 from typing import Final
 
-from benchmarks import mail
-from benchmarks.aged import ALIASES, RECORDS
+from benchmarks.support import mail
+from benchmarks.support.aged import ALIASES, RECORDS
 from raftcluster import Mail
 from raftcluster.mail.greylist.machine.aliases import earned
 from raftcluster.mail.greylist.machine.expiry import DAY_MS

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from benchmarks.large_site.hosts import Host
-from benchmarks.load import SECTOR_BYTES
+from benchmarks.support.load import SECTOR_BYTES
 from raftcluster.storage.environment import DATA
 
 DISK_SIZE: Final = "30G"

@@ -19,8 +19,8 @@ from random import Random
 from struct import pack
 from typing import Final
 
-from benchmarks.aged import ALIASES, EXPIRY, RECORDS, STATE
 from benchmarks.disk.population import KEPT_DAYS, Population
+from benchmarks.support.aged import ALIASES, EXPIRY, RECORDS, STATE
 from raftcluster.internal import limits
 from raftcluster.mail.greylist.machine.rules import KEY_BYTES
 from raftcluster.storage import runs, tables

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 import psutil
 
-from benchmarks import creation
+from benchmarks.support import creation
 from raftcluster import NodeHealth
 from raftcluster.assembly.client import Client
 from raftcluster.errors import RaftclusterError

@@ -17,11 +17,11 @@ from pathlib import Path
 from secrets import token_hex
 from typing import Final
 
-from benchmarks import go, mail
 from benchmarks.live import report
 from benchmarks.live.origins import RECIPIENT_DOMAIN, draw_origins
 from benchmarks.live.report import Outcomes, Result
 from benchmarks.live.target import CannotMeasure, Target
+from benchmarks.support import go, mail
 
 WARM_UP_SECONDS: Final = 1
 INTERRUPTED: Final = 130

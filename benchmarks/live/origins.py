@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from benchmarks import mail
+from benchmarks.support import mail
 
 SEED: Final = 1
 RECIPIENT_DOMAIN: Final = "raftcluster-bench.invalid"

@@ -6,14 +6,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from benchmarks.latency import quantile
+from benchmarks.support.latency import quantile
 
 PERCENTILES: Final = {"p50": 0.5, "p90": 0.9, "p99": 0.99, "p99.9": 0.999, "max": 1.0}
 
 
 @dataclass(frozen=True)
 class Outcomes:
-    """Counts of checks since the load began, as `client/live.go` prints them."""
+    """Counts of checks since the load began, as `go/client/live.go` prints them."""
 
     wrote: int = 0
     undecided: int = 0

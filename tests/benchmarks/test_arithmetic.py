@@ -17,11 +17,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from benchmarks import report, rounds
-from benchmarks.cases import RATIOS, Ratio, groups
-from benchmarks.latency import quantile
-from benchmarks.load import Sample, Window
-from benchmarks.results import ROOT, Results, Row
+from benchmarks.support.latency import quantile
+from benchmarks.support.load import Sample, Window
+from benchmarks.support.paths import ROOT
+from benchmarks.support.results import Results, Row
+from benchmarks.throughput import report, rounds
+from benchmarks.throughput.cases import RATIOS, Ratio, groups
 
 
 def sample(rate: float, p99_ms: float = 1.0, warm_up: float = 1, **more: Any) -> Sample:

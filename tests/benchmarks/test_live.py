@@ -10,9 +10,9 @@ from itertools import islice
 
 import pytest
 
-from benchmarks import mail
 from benchmarks.live import origins
 from benchmarks.live.target import Target
+from benchmarks.support import mail
 from raftcluster.mail.greylist.envelope.client_names import pool_of
 from raftcluster.mail.greylist.machine.rules import network_of
 from tests.support.checkout import ROOT

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks import mail
+from benchmarks.support import go, mail
 from raftcluster.mail.greylist.envelope.addresses import service_of
 from raftcluster.mail.greylist.machine.rules import normal_sender
 
@@ -38,7 +38,4 @@ def test_generated_mail_does_not_depend_on_batch_size(origins: Path) -> None:
 
 
 def test_go_and_python_benchmarks_use_the_same_greylist_delay() -> None:
-    assert (
-        f"const DelayMs = {mail.DELAY * 1000:_}\n"
-        in Path(mail.__file__).with_name("stream").joinpath("stream.go").read_text()
-    )
+    assert f"const DelayMs = {mail.DELAY * 1000:_}\n" in (go.SOURCES / "stream/stream.go").read_text()

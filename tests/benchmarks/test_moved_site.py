@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 import raftcluster
-from benchmarks import mail, moved_site
-from benchmarks.peers.ours import writing_share
+from benchmarks.support import mail
+from benchmarks.throughput import moved_site
+from benchmarks.throughput.peers.ours import writing_share
 from raftcluster.testing import Cluster
 from tests.support.helpers import SEED
 

@@ -82,7 +82,9 @@ def test_missing_interpreter_fails_with_instructions(tmp_path: Path, python: str
 
 
 def test_interpreter_probe_reports_the_base_executable_of_a_venv() -> None:
-    output = subprocess.check_output([sys.executable, "-I", ROOT / "benchmarks/interpreter.py"], text=True, timeout=60)
+    output = subprocess.check_output(
+        [sys.executable, "-I", ROOT / "benchmarks/support/interpreter.py"], text=True, timeout=60
+    )
     rank, path, description = output.splitlines()
     assert int(rank) >= 1
     assert Path(path).is_relative_to(Path(sys.base_prefix).resolve())

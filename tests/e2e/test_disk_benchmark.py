@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from benchmarks.results import ROOT
+from benchmarks.support.paths import ROOT
 
 
 def test_disk_benchmark_reports_the_amount_of_data_written(tmp_path: Path) -> None:

@@ -16,8 +16,8 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.peers.ours import Served
-from benchmarks.peers.postgrey import Postgrey
+from benchmarks.throughput.peers.ours import Served
+from benchmarks.throughput.peers.postgrey import Postgrey
 from raftcluster import Client
 from tests.support.checkout import ROOT
 from tests.support.children import Child

@@ -1,0 +1,6 @@
+"""The checkout that holds the benchmarks."""
+
+from pathlib import Path
+from typing import Final
+
+ROOT: Final = Path(__file__).resolve().parents[2]

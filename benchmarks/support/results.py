@@ -1,0 +1,136 @@
+"""The samples of a run and the facts of its machine, as a file that is rewritten after each sample."""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import statistics
+import subprocess
+import time
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+import psutil
+
+from benchmarks.support import interpreter
+from benchmarks.support.load import Sample
+from benchmarks.support.paths import ROOT
+
+RELEASES: Final = {
+    "920e69e": "0.1",
+    "09acf42": "0.2",
+    "accac3a": "0.3",
+    "ea39fdc": "0.4",
+    "6cfb578": "0.5",
+    "1951555": "0.5.1",
+    "fdf9659": "0.5.2",
+    "c81aa91": "0.6",
+    "ed9f708": "0.7",
+}
+PROBES: Final = 200
+PROBE_BYTES: Final = 4096
+
+
+@dataclass
+class Row:
+    """All rounds of one case. The fields before `samples` are those of its `rounds.Case`."""
+
+    label: str
+    in_flight: int
+    seconds: float
+    stored: str
+    figure: str
+    samples: list[Sample] = field(default_factory=list)
+
+    def values(self, figure: str) -> list[float]:
+        return [getattr(sample, figure) for sample in self.samples]
+
+    def median(self, figure: Callable[[Sample], float]) -> float:
+        """Return the median of the rounds that had answers, or NaN if there are none."""
+        return statistics.median([figure(sample) for sample in self.samples if sample.checks] or [math.nan])
+
+    @property
+    def timing(self) -> list[tuple[float, float]]:
+        """The warm-up and the measured seconds of each round."""
+        return [(sample.warm_up, self.seconds) for sample in self.samples]
+
+    def ratios(self, rival: Row, figure: str) -> list[float]:
+        """Return one ratio for each round in which the rival had answers.
+
+        Raises:
+            ValueError: The two cases differ in their warm-up, seconds or rounds.
+        """
+        if self.timing != rival.timing:
+            raise ValueError(f"{self.label} and {rival.label} differ in their warm-up, seconds or rounds")
+        pairs = zip(self.values(figure), rival.values(figure), strict=True)
+        return [ours / theirs for ours, theirs in pairs if 0 < theirs < math.inf] or [math.nan]
+
+    @property
+    def errors(self) -> int:
+        return sum(sample.errors.total() for sample in self.samples)
+
+
+@dataclass
+class Results:
+    """One run."""
+
+    commit: str
+    machine: str
+    seed: int
+    baseline: str
+    """The release or commit that has run the cases `base-*`."""
+    rows: dict[str, Row] = field(default_factory=dict)
+
+    def save(self, file: Path) -> None:
+        file.write_text(json.dumps(self, default=vars, indent=1) + "\n")
+
+    @classmethod
+    def load(cls, file: Path) -> Results:
+        results = cls(**json.loads(file.read_text()))
+        for name, row in json.loads(file.read_text())["rows"].items():
+            samples = [Sample(**{**each, "errors": Counter(each["errors"])}) for each in row["samples"]]
+            results.rows[name] = Row(**{**row, "samples": samples})
+        return results
+
+
+def commit(checkout: Path = ROOT) -> str:
+    """Return the commit's short hash, marked if the tree has changes."""
+    command = ["git", "-C", str(checkout), "describe", "--always", "--dirty", "--exclude=*"]
+    return subprocess.run(command, capture_output=True, text=True).stdout.strip() or "unknown"
+
+
+def release(checkout: Path) -> str:
+    """Return the name of the release that a checkout is, or else its commit."""
+    name = commit(checkout)
+    known = RELEASES.get(name[:7])
+    return f"release {known}" if known and not name.endswith("-dirty") else name
+
+
+def machine(directory: Path) -> str:
+    """Describe the facts of this machine on which the figures depend.
+
+    They include the time of an fsync: on a memory file system it costs nothing, and the figures are meaningless.
+    """
+    lines = Path("/proc/cpuinfo").read_text().splitlines()
+    model = next((line.split(":")[1].strip() for line in lines if "model name" in line), "unknown")
+    memory, fsync = psutil.virtual_memory().total / 2**30, _fsync_ms(directory / "fsync-probe")
+    return (
+        f"{os.cpu_count()} cores ({model}), {memory:.0f} GiB, {fsync:.2f} ms for an fsync, "
+        f"and Python {interpreter.describe()}"
+    )
+
+
+def _fsync_ms(path: Path) -> float:
+    took = []
+    with path.open("wb", buffering=0) as file:
+        for _ in range(PROBES):
+            begun = time.perf_counter()
+            file.write(bytes(PROBE_BYTES))
+            os.fsync(file.fileno())
+            took.append(time.perf_counter() - begun)
+    path.unlink()
+    return statistics.median(took) * 1000

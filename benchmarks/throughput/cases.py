@@ -1,0 +1,265 @@
+"""The cases that are measured, and the ratios between them with their targets.
+
+A case whose name begins with `base-` runs the code of another checkout, the baseline. Such cases are not published.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from benchmarks.support.aged import Age
+from benchmarks.throughput.objects.peers import TUNINGS, OurObjects, PySyncObj
+from benchmarks.throughput.peers import etcd, valkey
+from benchmarks.throughput.peers.hashicorp import Hashicorp
+from benchmarks.throughput.peers.ours import (
+    AgedEmbedded,
+    AgedServed,
+    Embedded,
+    Failover,
+    MovedEmbedded,
+    MovedServed,
+    Served,
+    ServedWithoutSpf,
+)
+from benchmarks.throughput.peers.postgres import Postgres
+from benchmarks.throughput.peers.postgrey import Postgrey, UsedPostgrey
+from benchmarks.throughput.peers.redis import Redis
+from benchmarks.throughput.peers.workers import RedisPy, Workers
+from benchmarks.throughput.rounds import Case, Layout
+
+BASE: Final = "base-"
+LONG_SECONDS: Final = 20
+"""The headline cases, and all that are compared with them, are measured for this long in each round."""
+SHORT_SECONDS: Final = 5
+SUSTAINED_WARM_UP: Final = 45
+"""The seconds of load that fill the DNS caches before a sustained case is measured."""
+THREADS: Final = 48
+"""This many threads call `check`, a third of them inside each node."""
+TASKS: Final = 192
+"""This many tasks await `acheck`, a third of them on one event loop inside each node."""
+LARGE_SITE: Final = Age(triplets=11_000_000)
+MAJORITY: Final = "2 of 3 disks"
+ONE_DISK: Final = "1 of 3 disks"
+NO_DISK: Final = "no disk"
+
+HEADINGS: Final = {
+    "moved": "A site that has moved in from postgrey",
+    "postfix": "A new site: checks over Postfix's protocol",
+    "batches": "A new site: checks in lists, inside a program",
+    "stores": "A new site: single checks, beside shared stores",
+    "objects": "Replicated objects",
+    "workers": "Worker processes, beside redis-py",
+    "conditions": "Other loads, and a fault",
+    "sustained": "A site that has moved in: cold and sustained",
+}
+"""These groups of cases are published, each under its heading."""
+_WITH_TWIN: Final = (
+    *("serve-moved", "many-moved", "check-moved", "acheck-moved"),
+    *("serve", "serve-random", "serve-delay", "many", "counter", "counter-1", "dict", "reads"),
+)
+
+
+def groups(baseline: Path | None = None) -> dict[str, list[Case]]:
+    """Return the groups of cases in the order of a round, in which the two sides of a target are neighbours.
+
+    Args:
+        baseline: The Python interpreter of the checkout that runs the cases `base-*`.
+    """
+    return {
+        "moved": _moved(),
+        "postfix": _postfix(),
+        "batches": _batches(),
+        "stores": _stores(),
+        "objects": _objects(),
+        "workers": _workers(),
+        "conditions": _conditions(),
+        "sustained": _sustained(),
+        "unpublished": _unpublished(baseline),
+    }
+
+
+def _long(name: str, label: str, in_flight: int, *layouts: Layout, stored: str = MAJORITY) -> Case:
+    return Case(name, label, in_flight, layouts, LONG_SECONDS, stored)
+
+
+def _short(name: str, label: str, in_flight: int, *layouts: Layout, stored: str = MAJORITY) -> Case:
+    return Case(name, label, in_flight, layouts, SHORT_SECONDS, stored)
+
+
+def _twin(case: Case, baseline: Path | None, name: str = "") -> Case:
+    """Return the same case, run by the baseline. Its name is `base-` and `name`, or else the name of the case."""
+    layouts = [partial(layout, python=baseline) for layout in case.layouts]
+    return replace(case, name=BASE + (name or case.name), layouts=layouts)
+
+
+def _submit(in_flight: int) -> Case:
+    return _short(f"submit-{in_flight}", "`submit`, no DNS or mail log", in_flight, Embedded)
+
+
+def _moved() -> list[Case]:
+    return [
+        _long("postgrey-moved", "postgrey on one host, with the same data", 64, UsedPostgrey, stored=NO_DISK),
+        _long("serve-moved", "**`serve`, as installed**", 64, MovedServed),
+        _long("check-moved", "`check` in threads, as installed", THREADS, partial(MovedEmbedded, call="check")),
+        _long("acheck-moved", "`acheck` in tasks, as installed", TASKS, partial(MovedEmbedded, call="acheck")),
+        _long("many-moved", "**`check_many`, as installed**", 4096, partial(MovedEmbedded, call="check_many")),
+    ]
+
+
+def _sustained() -> list[Case]:
+    """Return the sustained cases with cold ones of their own, because only the figures of one run are comparable."""
+
+    def beside_postgrey(suffix: str, warm_up: float) -> list[Case]:
+        theirs = _long(f"postgrey-{suffix}", f"postgrey on one host, {suffix}", 64, UsedPostgrey, stored=NO_DISK)
+        ours = _long(f"serve-{suffix}", f"`serve`, as installed, {suffix}", 64, MovedServed)
+        return [replace(case, warm_up=warm_up) for case in (theirs, ours)]
+
+    return [*beside_postgrey("cold", Case.warm_up), *beside_postgrey("sustained", SUSTAINED_WARM_UP)]
+
+
+def _postfix() -> list[Case]:
+    return [
+        _long("postgrey", "postgrey on one host", 64, Postgrey, stored=NO_DISK),
+        _long("serve", "`serve`, as installed", 64, Served),
+        _long("serve-11m", "`serve` with 11 million triplets", 64, partial(AgedServed, age=LARGE_SITE)),
+        _long("serve-five", "`serve` on five nodes", 64, partial(Served, nodes=5), stored="3 of 5 disks"),
+        _long("serve-plain", "`serve` without the C extension", 64, partial(Served, extension=False)),
+    ]
+
+
+def _batches() -> list[Case]:
+    many = partial(Embedded, call="check_many")
+    return [
+        _long("hashicorp", "Go, hashicorp/raft and bbolt", 4096, Hashicorp),
+        _long("many", "`check_many`, no DNS or mail log", 4096, many),
+        _long("many-11m", "the same with 11 million triplets", 4096, partial(AgedEmbedded, age=LARGE_SITE)),
+        _long("many-defaults", "`check_many`, as installed", 4096, partial(many, defaults=True)),
+    ]
+
+
+def _stores() -> list[Case]:
+    return [
+        _short("valkey", "Valkey with `WAITAOF`", 256, *valkey.LAYOUTS),
+        _short("redis", "Redis with `WAIT`", 256, Redis, stored=ONE_DISK),
+        _submit(256),
+        _short("postgres", "PostgreSQL, synchronous standby", 64, Postgres),
+        _short("etcd", "etcd", 256, *etcd.LAYOUTS),
+        _long("check", "`check` in threads, as installed", THREADS, partial(Embedded, call="check", defaults=True)),
+        _long("acheck", "`acheck` in tasks, as installed", TASKS, partial(Embedded, call="acheck", defaults=True)),
+    ]
+
+
+def _objects() -> list[Case]:
+    def beside_pysyncobj(work: str, ours: str, theirs: str) -> list[Case]:
+        tuned = [partial(PySyncObj, work=work, settings=tuning) for tuning in TUNINGS]
+        return [
+            _short(work, f"`{ours}`", 256, partial(OurObjects, work=work)),
+            _short(f"pysyncobj-{work}", f"PySyncObj's `{theirs}`", 256, *tuned, stored=NO_DISK),
+            _short(f"{work}-bulk", f"`{ours}` in batches", 4096, partial(OurObjects, work=f"{work}-bulk")),
+            _short(f"pysyncobj-{work}-bulk", f"PySyncObj's `{theirs}`", 4096, *tuned, stored=NO_DISK),
+        ]
+
+    return [
+        *beside_pysyncobj("counter", "Counter.add", "ReplCounter.add"),
+        *beside_pysyncobj("dict", "Dict.set", "ReplDict.set"),
+    ]
+
+
+def _conditions() -> list[Case]:
+    random = _short("serve-random", "`serve`, arrivals at random times", 64, partial(Served, rate=1000))
+    delay = _short("serve-delay", "`serve`, 1 ms between the nodes", 64, partial(Served, delay_ms=1))
+    reads = _short("reads", "local reads of a `Dict`'s row", 1, partial(OurObjects, work="reads"), stored="")
+    failover = _short("failover", "`serve`, the leader is killed", 64, Failover)
+    return [random, delay, _submit(1), reads, replace(failover, figure="pause_seconds")]
+
+
+def _workers() -> list[Case]:
+    def checks(suffix: str, shape: str, threads: int) -> list[Case]:
+        ours = partial(Workers, call="check", threads=threads)
+        theirs = partial(RedisPy, call="check", threads=threads)
+        return [
+            _short(f"worker-{suffix}", f"`greylist.check`, {shape}", 48, ours),
+            _short(f"redis-py-{suffix}", f"redis-py's check, {shape}", 48, theirs, stored=ONE_DISK),
+        ]
+
+    return [
+        *checks("check", "48 processes", threads=1),
+        *checks("threads", "3 processes of 16 threads", threads=16),
+        _short("worker-get", "`config.get`, 48 processes", 48, partial(Workers, call="get", threads=1), stored=""),
+        _short(
+            "redis-py-get", "redis-py's `get`, 48 processes", 48, partial(RedisPy, call="get", threads=1), stored=""
+        ),
+    ]
+
+
+def _unpublished(baseline: Path | None) -> list[Case]:
+    """Return the cases that only serve for comparison with an earlier checkout, or with `--policy`."""
+    single = _short("counter-1", "`Counter.add`, one at a time", 1, partial(OurObjects, work="counter"))
+    ours = {case.name: case for case in (*_moved(), *_postfix(), *_batches(), *_objects(), *_conditions(), single)}
+    return [
+        single,
+        _long("serve-no-spf", "`serve` without SPF", 64, ServedWithoutSpf),
+        *(_twin(ours[name], baseline) for name in _WITH_TWIN),
+        _twin(_submit(1), baseline, "1"),
+        _twin(_submit(256), baseline, "256"),
+        _submit(1024),
+        _twin(_submit(1024), baseline, "1024"),
+    ]
+
+
+@dataclass(frozen=True)
+class Ratio:
+    """A figure of one case divided by that of another case, round by round.
+
+    `reach` is the target, and `aim` is the more ambitious one. They are lower bounds for a rate, and upper bounds for
+    every other figure.
+    """
+
+    case: str
+    against: str
+    reach: float | None = None
+    aim: float | None = None
+    figure: str = "rate"
+
+    def is_within(self, ratio: float, bound: float) -> bool:
+        return ratio >= bound if self.figure == "rate" else ratio <= bound
+
+
+RATIOS: Final = (
+    Ratio("serve-moved", "postgrey-moved", reach=3.5, aim=5),
+    Ratio("serve-moved", "postgrey-moved", reach=0.5, aim=0.3, figure="p99_ms"),
+    Ratio("serve", "postgrey", reach=3.5, aim=5),
+    Ratio("serve", "postgrey", reach=0.5, aim=0.3, figure="p99_ms"),
+    Ratio("serve-11m", "serve", reach=0.75, aim=0.9),
+    Ratio("counter", "pysyncobj-counter", reach=1, aim=1.5),
+    Ratio("dict", "pysyncobj-dict", reach=0.75, aim=1.5),
+    Ratio("counter-bulk", "pysyncobj-counter-bulk", reach=4, aim=8),
+    Ratio("dict-bulk", "pysyncobj-dict-bulk", reach=4, aim=8),
+    Ratio("many", "hashicorp", reach=0.65, aim=1),
+    Ratio("worker-check", "redis-py-check", reach=0.9, aim=1.5),
+    Ratio("worker-threads", "redis-py-threads", reach=0.9, aim=1.5),
+    Ratio("worker-get", "redis-py-get", reach=0.5, aim=1),
+    # The others have no target.
+    Ratio("serve-cold", "postgrey-cold"),
+    Ratio("serve-cold", "postgrey-cold", figure="p99_ms"),
+    Ratio("serve-sustained", "postgrey-sustained"),
+    Ratio("serve-sustained", "postgrey-sustained", figure="p99_ms"),
+    Ratio("serve-moved", "serve"),
+    Ratio("check-moved", "check"),
+    Ratio("acheck-moved", "acheck"),
+    Ratio("many-moved", "many-defaults"),
+    Ratio("many-11m", "many"),
+    Ratio("serve-five", "serve"),
+    Ratio("serve-plain", "serve"),
+    Ratio("many-defaults", "hashicorp"),
+    *(Ratio(store, "submit-256") for store in ("valkey", "redis", "postgres", "etcd")),
+    *(Ratio(name, BASE + name) for name in _WITH_TWIN),
+    Ratio("serve-random", "base-serve-random", figure="p50_ms"),
+    Ratio("serve-random", "base-serve-random", figure="p99_ms"),
+    Ratio("submit-1", "base-1"),
+    Ratio("submit-256", "base-256"),
+    Ratio("submit-1024", "base-1024"),
+)

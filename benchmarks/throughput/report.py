@@ -1,0 +1,238 @@
+"""The table of a run and the verdicts on its targets, in Markdown, for the terminal and for publication."""
+
+from __future__ import annotations
+
+import statistics
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from benchmarks.support.load import Sample
+from benchmarks.support.paths import ROOT
+from benchmarks.support.results import Results, Row
+from benchmarks.throughput import cases
+from benchmarks.throughput.cases import BASE, HEADINGS, RATIOS, Ratio
+
+PAGE: Final = Path("docs/background/performance.md")
+PLOT: Final = "plots/throughput.png"
+END: Final = "<!-- End of the measured part. -->\n"
+UNEVEN_FACTOR: Final = 2
+"""The table gives the range of a case's rates if one round was this much faster than another."""
+STALL_SECONDS: Final = 1.0
+"""The table shows a caller's longest wait for an answer if it was this long."""
+
+_HEAD: Final = (
+    "| case | an answer waits for | in flight | seconds | per second | p99, ms | CPU, µs | written, kB | ratio |\n"
+    "|---|---|--:|--:|--:|--:|--:|--:|---|"
+)
+_FIGURES: Final = {"rate": "rate", "p50_ms": "median", "p99_ms": "p99"}
+
+
+@dataclass(frozen=True)
+class Section:
+    """A measured part of the page. All of its figures come from one run."""
+
+    command: str
+    groups: tuple[str, ...]
+    samples: Path
+    """The file that keeps the published run."""
+    picture: str = ""
+
+    @property
+    def begin(self) -> str:
+        """The line of the page after which the section begins. It lasts until the next `END`."""
+        return f"<!-- `{self.command}` replaces what follows. -->\n"
+
+
+SUSTAINED: Final = Section("./run bench sustained --write", ("sustained",), Path("benchmarks/sustained.json"))
+THROUGHPUT: Final = Section(
+    "./run bench --write",
+    tuple(group for group in HEADINGS if group not in SUSTAINED.groups),
+    Path("benchmarks/samples.json"),
+    f"![The rates of the table's first five groups, as bars]({PLOT})",
+)
+
+
+def section_of(results: Results) -> Section:
+    """Return the section in which a run would be published."""
+    sustained = {case.name for group in SUSTAINED.groups for case in cases.groups()[group]}
+    return SUSTAINED if results.rows.keys() <= sustained else THROUGHPUT
+
+
+def progress(name: str, figure: str, sample: Sample) -> str:
+    """Return one line about a sample of a case that is judged by this `figure`."""
+    each = 1e6 / max(1, sample.checks)
+    is_pause_notable = figure == "pause_seconds" or sample.pause_seconds >= STALL_SECONDS
+    pause = f", longest pause {sample.pause_seconds:.2f} s" if is_pause_notable else ""
+    return (
+        f"{name}: {sample.rate:,.0f}/s, p50 {sample.p50_ms:.3g} ms, p99 {sample.p99_ms:.3g} ms{pause}, "
+        f"{sample.passed * each / 1e4:.0f} % passed, CPU per check {sample.server_seconds * each:.1f} µs "
+        f"(load {sample.load_seconds * each:.1f}, DNS {sample.dns_seconds * each:.1f}), "
+        f"{(sample.written_bytes or 0) * each / 1e9:.2f} kB written "
+        f"{dict(sample.errors) or ''} {sample.warning}"
+    ).rstrip()
+
+
+def _spread(values: Sequence[float]) -> str:
+    """Return the median, and the range if there are several values."""
+    median = f"{statistics.median(values):.2f}"
+    return median if len(values) == 1 else f"{median} ({min(values):.2f}-{max(values):.2f})"
+
+
+def _rounded(value: float) -> str:
+    """Return three significant digits, without an exponent."""
+    return f"{float(f'{value:.3g}'):,.10g}"
+
+
+def _cells(*cells: object) -> str:
+    return f"| {' | '.join(map(str, cells))} |"
+
+
+def _values(ratio: Ratio, rows: Mapping[str, Row]) -> list[float]:
+    ours = rows[ratio.case]
+    return ours.ratios(rows[ratio.against], ratio.figure)
+
+
+def _present(rows: Mapping[str, Row]) -> list[Ratio]:
+    """Return the ratios of which the run has both sides."""
+    return [ratio for ratio in RATIOS if ratio.case in rows and ratio.against in rows]
+
+
+def _measured(rows: Mapping[str, Row]) -> list[Ratio]:
+    """Return the ratios whose sides had the same warm-up, seconds and rounds."""
+    return [ratio for ratio in _present(rows) if rows[ratio.case].timing == rows[ratio.against].timing]
+
+
+def _rival(ratio: Ratio, results: Results) -> str:
+    return results.baseline if ratio.against.startswith(BASE) else f"`{ratio.against}`"
+
+
+def verdict(ratio: Ratio, bound: float | None, rows: Mapping[str, Row]) -> str:
+    """Say whether the median of a ratio is within a bound. A failed check on either side misses every bound."""
+    if bound is None:
+        return ""
+    has_failures = any(rows[name].errors for name in (ratio.case, ratio.against))
+    is_met = not has_failures and ratio.is_within(statistics.median(_values(ratio, rows)), bound)
+    return f"{'≥' if ratio.figure == 'rate' else '≤'} {bound:g} {'met' if is_met else '**missed**'}"
+
+
+def targets(results: Results) -> str:
+    """Return a table with the verdict on each target that the run has measured, or nothing without any."""
+    rows = results.rows
+    lines = ["| case | figure | measured | reach | aim |", "|---|---|--:|---|---|"]
+    for ratio in _measured(rows):
+        if ratio.reach is not None:
+            figure = f"{_FIGURES[ratio.figure]}, times {_rival(ratio, results)}"
+            verdicts = [verdict(ratio, bound, rows) for bound in (ratio.reach, ratio.aim)]
+            lines.append(_cells(f"`{ratio.case}`", figure, _spread(_values(ratio, rows)), *verdicts))
+    return "\n".join(lines) if lines[2:] else ""
+
+
+def _ratios(name: str, results: Results) -> Iterable[str]:
+    for ratio in _measured(results.rows):
+        if ratio.case == name:
+            figure = "" if ratio.figure == "rate" else f"{_FIGURES[ratio.figure]}: "
+            yield f"{figure}{_spread(_values(ratio, results.rows))} of {_rival(ratio, results)}"
+
+
+def _written(row: Row) -> str:
+    """Return the kB that one server wrote for each answer, to ten bytes."""
+    if None in (sample.written_bytes for sample in row.samples):
+        return ""
+    return f"{row.median(lambda sample: (sample.written_bytes or 0) / sample.checks / 1e3):.2f}"
+
+
+def _stalls(row: Row) -> Iterable[str]:
+    """Yield what the median would hide: a long wait for an answer, and rounds that are far apart."""
+    if (pause := max(row.values("pause_seconds"))) >= STALL_SECONDS:
+        yield f"**a caller stalled for {pause:.1f} s**"
+    rates = row.values("rate")
+    if max(rates) > UNEVEN_FACTOR * min(rates):
+        yield f"**rounds from {_rounded(min(rates))} to {_rounded(max(rates))} a second**"
+
+
+def _line(name: str, results: Results) -> str:
+    row = results.rows[name]
+    numbers = [""] * 4
+    if row.figure == "rate":
+        numbers = [
+            _rounded(statistics.median(row.values("rate"))),
+            _rounded(statistics.median(row.values("p99_ms"))),
+            _rounded(row.median(lambda sample: 1e6 * sample.server_seconds / sample.checks)),
+            _written(row),
+        ]
+        findings = [*_ratios(name, results), *_stalls(row)]
+        if turnovers := [each.expired / each.arrived for each in row.samples if each.arrived]:
+            findings.append(f"{_spread(turnovers)} expired for each new one")
+        if shares := [each.writing_share for each in row.samples if each.writing_share is not None]:
+            findings.append(f"{100 * statistics.median(shares):.0f} % of the checks write a record")
+    else:
+        findings = [f"a pause of {_spread(row.values(row.figure))} s"]
+    if row.errors:
+        findings.append(f"**{row.errors} failed**")
+    return _cells(
+        f"{row.label} (`{name}`)", row.stored, row.in_flight, f"{row.seconds:g}", *numbers, "<br>".join(findings)
+    )
+
+
+def _sizes(rows: Mapping[str, Row]) -> Iterable[str]:
+    """Yield a sentence about the memory and one about the disk that a node takes, as far as the run has their cases."""
+    if "serve" in rows:
+        memory = rows["serve"].median(lambda sample: sample.memory_bytes / 1e6)
+        yield f"The largest node of `serve` had {memory:,.0f} MB of anonymous memory."
+    if "many" in rows:
+        triplets = rows["many"].median(lambda sample: sample.triplets)
+        each = rows["many"].median(lambda sample: sample.table_bytes / sample.triplets)
+        yield (
+            f"After `many`, a node's LMDB files had {each:,.0f} bytes for each of {_rounded(triplets)} triplets, "
+            "with their indexes and free pages."
+        )
+
+
+def _facts(results: Results) -> str:
+    rounds = max(len(row.samples) for row in results.rows.values())
+    kind = "medians of the rounds, with their ranges in brackets" if rounds > 1 else "single samples of unknown spread"
+    return (
+        f"The figures are {kind}. Rounds: {rounds}, "
+        f"commit: {results.commit}, seed: {results.seed}.\nThe machine had {results.machine}."
+    )
+
+
+def table(results: Results) -> str:
+    """Return the table of all cases but those of the baseline, with the facts of the run below it."""
+    lines = [_HEAD]
+    for group, members in cases.groups().items():
+        names = [case.name for case in members if case.name in results.rows and not case.name.startswith(BASE)]
+        if names:
+            lines.append(_cells(f"***{HEADINGS.get(group, 'Not published')}***", *[""] * 8))
+            lines += [_line(name, results) for name in names]
+    return "\n".join([*lines, "", _facts(results), *_sizes(results.rows)])
+
+
+def objections(results: Results) -> list[str]:
+    """Return the reasons for which a run must not be published."""
+    rows = results.rows
+    published = [case for group in section_of(results).groups for case in cases.groups()[group]]
+    found = sorted({f"{name}: {each.warning}" for name, row in rows.items() for each in row.samples if each.warning})
+    if missing := [case.name for case in published if case.name not in rows]:
+        found.append(f"the run lacks {', '.join(missing)}")
+    if brief := [case.name for case in published if case.name in rows and rows[case.name].seconds < case.seconds]:
+        found.append(f"--seconds has shortened {', '.join(brief)}")
+    present = [case for case in published if case.name in rows]
+    if changed := [case.name for case in present if set(rows[case.name].values("warm_up")) != {case.warm_up}]:
+        found.append(f"--warm-up has changed {', '.join(changed)}")
+    if unequal := sorted({ratio.case for ratio in _present(rows) if ratio not in _measured(rows)}):
+        found.append(f"the warm-up, seconds or rounds of {', '.join(unequal)} differ from those of the other side")
+    if silent := [name for name, row in rows.items() if 0 in row.values("checks")]:
+        found.append(f"a round of {', '.join(silent)} has no answers")
+    return found
+
+
+def write(results: Results, root: Path = ROOT) -> None:
+    """Publish a run in the checkout `root`: its samples and its table."""
+    section = section_of(results)
+    results.save(root / section.samples)
+    body = f"{table(results)}\n\n{section.picture}".rstrip()
+    before, after = (root / PAGE).read_text().split(section.begin)
+    (root / PAGE).write_text(f"{before}{section.begin}\n{body}\n\n{after[after.index(END) :]}")
