@@ -114,16 +114,16 @@ import os, re, sys
 from raftcluster import heap
 if sys.argv[1] == "lean":
     heap.lean()
-def anonymous_bytes():
+def anonymous_kib():
     return int(re.search(r"^Anonymous: +([0-9]+) kB$", open("/proc/self/smaps_rollup").read(), re.MULTILINE)[1])
 os.urandom(16 << 20)  # the first large block that is freed
-before = held()
+before = anonymous_kib()
 large, kept = [], []
 for _ in range(10):
     large.append(os.urandom(2 << 20))
     kept.append(os.urandom(100_000))
 large.clear()
-print(held() - before)
+print(anonymous_kib() - before)
 """
 
 
