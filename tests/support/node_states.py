@@ -6,10 +6,12 @@ The nodes are searched for, so that no test has to register them, and a test tha
 from __future__ import annotations
 
 import gc
+import os
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -57,7 +59,7 @@ def _own_nodes() -> Iterator[tuple[str, ReadStatus]]:
 
 def _nodes_of_descendants() -> Iterator[tuple[str, ReadStatus]]:
     """Find the data directories by their open lock files."""
-    sockets = {}
+    directories = {}
     for process in psutil.Process().children(recursive=True):
         with suppress(OSError):  # It has ended.
             for descriptor in Path(f"/proc/{process.pid}/fd").iterdir():
@@ -65,6 +67,14 @@ def _nodes_of_descendants() -> Iterator[tuple[str, ReadStatus]]:
                     if (file := descriptor.readlink()).name == "LOCK":
                         # The process may have a mount namespace of its own.
                         label = f"{file.parent} of process {process.pid}"
-                        sockets[label] = f"/proc/{process.pid}/root{file.parent}/control.sock"
-    for label, socket in sockets.items():
-        yield label, raftcluster.Client(socket, timeout=ANSWER_SECONDS).status
+                        directories[label] = f"/proc/{process.pid}/root{file.parent}"
+    for label, directory in directories.items():
+        yield label, partial(_read_status, directory)
+
+
+def _read_status(directory: str) -> Mapping[str, Any]:
+    descriptor = os.open(directory, os.O_PATH)  # The directory's path may be too long for the address of a socket.
+    try:
+        return raftcluster.Client(f"/proc/self/fd/{descriptor}/control.sock", timeout=ANSWER_SECONDS).status()
+    finally:
+        os.close(descriptor)
