@@ -200,8 +200,10 @@ class Member:
 
     def check_objects(self, mark: str, socket: str) -> None:
         """Check them as a worker of the node that has this socket, which may be of another version."""
+        from raftcluster.objects import Replicated
+
         # The checks use up what they find, so they cannot be repeated. Their calls must outlast an election.
-        raftcluster.Replicated.__init__.__kwdefaults__["deadline"] = SECONDS
+        Replicated.__init__.__kwdefaults__["deadline"] = SECONDS
         with raftcluster.Worker(socket, timeout=SECONDS) as worker:
             for module in self.modules:
                 module.check(worker, mark)
