@@ -21,8 +21,8 @@ UNAFFECTED = (
     "tests/conventions/test_rules.py",
     "tests/conventions/test_threads.py",
     "tests/server/test_rights.py",
-    "tests/released/test_replicated.py::test_released_logs_of_objects",
-    "tests/released/test_replicated.py::test_the_logs_have_every_released_command",
+    "tests/released/test_replicated.py::test_object_logs_from_past_releases_replay_identically",
+    "tests/released/test_replicated.py::test_recorded_logs_cover_every_released_command",
 )
 """Contract tests that a new rule cannot fail: those of the code's structure, rights, objects and recorded files."""
 

@@ -9,16 +9,22 @@ from tests.e2e.mail_hosts.sites.recipes import CONNECTING, QUARANTINE, RECIPES, 
 from tests.support.checkout import ROOT
 
 JUDGED_ELSEWHERE = {
-    Piece(TABLES, "# since May"): "mail_hosts/test_sites.py::test_force_overrides_an_access_table_warning",
+    Piece(TABLES, "# since May"): "mail_hosts/test_sites.py::test_forced_table_upload_ignores_warnings_but_not_errors",
     Piece(
         CONNECTING, "unix:private/"
     ): "test_policy_line.py::test_smtpd_connects_to_a_policy_socket_inside_the_queue_directory",
     Piece(CONNECTING, "-o raftcluster_greylisting="): (
-        "mail_hosts/long_generated_sites.py::test_postfix_setup_preserves"
+        "mail_hosts/long_generated_sites.py::test_postfix_setup_does_not_break_a_random_configuration"
     ),
-    Piece(QUARANTINE, "options=no_header_body_checks"): "test_quarantine_lines.py::test_with_a_content_filter",
-    Piece(QUARANTINE, "options = no_address_mappings"): "test_quarantine_lines.py::test_with_a_content_filter",
-    Piece("CHANGELOG.md", "grep policy_context"): "mail_hosts/test_sites.py::test_upgrade_steps_do_not_let",
+    Piece(
+        QUARANTINE, "options=no_header_body_checks"
+    ): "test_quarantine_lines.py::test_mail_released_to_an_alias_is_delivered_despite_a_content_filter",
+    Piece(
+        QUARANTINE, "options = no_address_mappings"
+    ): "test_quarantine_lines.py::test_mail_released_to_an_alias_is_delivered_despite_a_content_filter",
+    Piece(
+        "CHANGELOG.md", "grep policy_context"
+    ): "mail_hosts/test_sites.py::test_check_detects_a_greylisting_bypass_left_by_old_upgrade_instructions",
 }
 """Each of these pieces is mapped to the beginning of its test's name in tests/e2e."""
 
