@@ -553,7 +553,7 @@ def test_table_name_is_derived_from_the_node_id() -> None:
 
 
 def test_nft_flags_in_string_form_are_accepted(fixture: ReconcilerFixture) -> None:
-    """This is the format of nft 1.1.4."""
+    """The format of nft 1.1.4."""
     fixture.wanted = WantedRules({}, invited={"192.0.2.9": 60})
     fixture.reconciler.step()
     for each in fixture.kernel.objects:

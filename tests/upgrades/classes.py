@@ -37,7 +37,7 @@ class Caller(NamedTuple):
     jobs: Any
     random: Random
     was_served: bool
-    """This is true if the release was `ClassScenario.served_release` when the call began."""
+    """Whether the release was `ClassScenario.served_release` when the call began."""
 
 
 class ClassScenario:

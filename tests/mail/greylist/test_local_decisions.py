@@ -119,8 +119,8 @@ def test_node_uses_existing_greylist_records_after_losing_quorum(node: Node) -> 
     assert summary(node.check()) == ("pass", "waited", True)
     node.heal_and_wait_for_merge()
     record = node.record()
-    assert record is not None, "no wait begins anew"
-    assert record.first == began, "no wait begins anew"
+    assert record is not None, "the wait must not restart"
+    assert record.first == began, "the wait must not restart"
     assert record.counters == ((b"node-1\0\0", 1, 0), (b"node-1*\0", 0, 1))
 
 
