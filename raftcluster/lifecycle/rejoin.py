@@ -28,7 +28,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from raftcluster.errors import OutcomeUnknown, RaftclusterError, Rejected, StorageFull, StorageRefusal, Unavailable
+from raftcluster.errors import (
+    OutcomeUnknown,
+    RaftclusterError,
+    Rejected,
+    StorageFailed,
+    StorageFull,
+    StorageRefusal,
+    Unavailable,
+)
 from raftcluster.hosts.firewall.nft import Nft
 from raftcluster.internal import failpoints
 from raftcluster.internal.arguments import plain_name, to_address
@@ -66,7 +74,7 @@ from raftcluster.storage.directory import (
     sync_directory,
 )
 from raftcluster.storage.former_records import FORMER, save_records
-from raftcluster.transport.certificates import Token
+from raftcluster.transport.certificates import Token, verify_root
 from raftcluster.transport.ports import Address
 from raftcluster.transport.refusals import Refused
 
@@ -245,7 +253,7 @@ def _join(
     keystore = Keystore(directory, old["cluster_id"], old["node_id"])
     stage = _staging_folder(directory, old)
     begun = Token.parse(read_file(stage / "token").decode("ascii", "replace")) if exists(stage / "token") else None
-    token = invitation or begun or Token.new(keystore.roots([keystore.trust().presented])[0])
+    token = invitation or begun or Token.new(_oldest_trusted_root(keystore))
     addresses = [address] if address else [peer.address for peer in keystore.trust().peers.values()]
     former = None if invitation else FormerMember(old["node_id"], list(keystore.keys().values()))
     if token != begun:
@@ -270,6 +278,20 @@ def _join(
     # Clean up what an interrupted `join` leaves behind.
     Keystore(new, "", "").forget([UNNUMBERED])
     (stage / "new" / "join.json").unlink(missing_ok=True)
+
+
+def _oldest_trusted_root(keystore: Keystore) -> bytes:
+    """Return the root for the node's own token. The member that is asked must present that root or a successor.
+
+    A node presents a pending generation before some members do, for example right after it has joined. It then also
+    trusts the previous root, which is skipped only if its file is damaged.
+    """
+    trust = keystore.trust()
+    with suppress(StorageFailed, Rejected):
+        (root,) = keystore.roots([min(trust.trusted, default=trust.presented)])
+        verify_root(root, check_dates=False)
+        return root
+    return keystore.roots([trust.presented])[0]
 
 
 def _save_records(

@@ -9,6 +9,7 @@ import os
 import shutil
 import signal
 import subprocess
+import threading
 import time
 from pathlib import Path
 
@@ -22,10 +23,11 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.errors import Rejected, StorageRefusal, Unavailable
 from raftcluster.internal import failpoints
 from raftcluster.internal.own_state import reading_own_state
+from raftcluster.membership.api import read
 from raftcluster.membership.joining import join_protocol
 from raftcluster.membership.joining.admission import Admission
-from raftcluster.membership.reconciliation import decisions
-from raftcluster.membership.reconciliation.actions import Action, NodeState
+from raftcluster.membership.reconciliation import decisions, reconciler
+from raftcluster.membership.reconciliation.actions import Action, NodeState, TrustGeneration, UseGenerations
 from raftcluster.membership.state.records import Generation
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust import generations
@@ -241,6 +243,43 @@ def test_rejoining_twice_in_a_row_returns_the_same_node_id(tmp_path: Path) -> No
         wait_until_all_vote(cluster)
         cluster.stop(2)
         assert raftcluster.rejoin(path).former_id == second.node_id
+
+
+@pytest.mark.parametrize("stalled", [TrustGeneration, UseGenerations])
+def test_rejoin_succeeds_before_the_members_present_the_root_of_the_previous_rejoin(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, stalled: type
+) -> None:
+    """The members stop either before they endorse the new generation, or before they switch to it."""
+    decide, remove = reconciler.decide, Admission._remove
+    has_asked_again = threading.Event()
+
+    def decide_without_switching(view: ClusterView, local: NodeState) -> list[Action]:
+        actions = decide(view, local)
+        if has_asked_again.is_set() or view.pending is None or not view.pending.joiners:
+            return actions
+        if stalled is UseGenerations and view.pending.phase != "switch":
+            return actions
+        return [action for action in actions if not isinstance(action, stalled)]
+
+    def resume_and_remove(self, *arguments):
+        has_asked_again.set()
+        remove(self, *arguments)
+
+    with Cluster(tmp_path, 3) as cluster:
+        path = cluster.path(2)
+        cluster.stop(2)
+        monkeypatch.setattr(reconciler, "decide", decide_without_switching)
+        first = raftcluster.rejoin(path)
+        if stalled is UseGenerations:
+            for node in cluster.nodes.values():
+                eventually(lambda node=node: read(node).pending.phase == "switch", SECONDS)
+
+        os.utime(path / "node.json", (0, 0))  # Otherwise the next call would count as a repetition.
+        monkeypatch.setattr(Admission, "_remove", resume_and_remove)
+        assert raftcluster.rejoin(path).former_id == first.node_id
+
+        cluster.start(2)
+        wait_until_all_vote(cluster)
 
 
 @pytest.mark.slow

@@ -308,6 +308,23 @@ def test_join_succeeds_if_certificates_rotate_midway(
     assert join_host(cluster, cluster.members.invite("mx2.example.org"), progress=rotate).generation == 3
 
 
+def test_join_succeeds_if_the_root_in_the_greeting_is_two_generations_old(cluster: MembershipCluster) -> None:
+    def rotate_twice(has_mail: bool) -> Offer:
+        for _ in range(2):
+            rotate()
+        return Offer(SCHEMA, ())
+
+    def rotate() -> None:
+        number = cluster.certs.rotate()
+        cluster.engine.now += GATHER_TIMEOUT_MS
+        eventually(partial(cluster.settled, number), what="the member presents another root")
+
+    token = cluster.members.invite("mx2.example.org")
+    rotate()  # The token's own root would be accepted without the chain.
+    # The joiner asks for the offer after the greeting, and before it fetches the chain.
+    assert join_host(cluster, token, offer=rotate_twice).generation == 5
+
+
 def test_join_can_be_retried_after_a_full_disk(cluster: MembershipCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     token = cluster.members.invite("mx2.example.org")
 

@@ -279,18 +279,22 @@ def _dial(
     `origin` is the local address to connect from. `presented` is the root from the host's greeting, which must be the
     token's root or a proven successor.
     """
-    root = _proven_root(address, origin, presented, token, hello, progress)
-    try:
+
+    def dial(root: bytes) -> tuple[bytes, Stream]:
+        _check_root(address, origin, root, token, hello, progress)
         return root, dial_rooted(address, root, hello, origin=origin)
-    except Refused as refused:
-        if refused.reason != "untrusted":
+
+    try:
+        return dial(presented)
+    except (Refused, Rejected) as error:
+        reason = error.reason if isinstance(error, Refused) else error.code
+        if reason not in ("untrusted", "fingerprint"):
             raise
-        presented = _greeting(address, origin)["root"]
-        if presented == root:
+        latest = _greeting(address, origin)["root"]
+        if latest == presented:
             raise
-    # The host has switched to the next generation in the meantime, which happens soon after another host joins.
-    root = _proven_root(address, origin, presented, token, hello, progress)
-    return root, dial_rooted(address, root, hello, origin=origin)
+    # The host has switched to a later generation since its greeting, which happens soon after a change of members.
+    return dial(latest)
 
 
 def _greeting(address: Address, origin: str) -> dict[str, Any]:
@@ -300,10 +304,10 @@ def _greeting(address: Address, origin: str) -> dict[str, Any]:
     return dict(stream.greeting)
 
 
-def _proven_root(
+def _check_root(
     address: Address, origin: str, root: bytes, token: Token, hello: Mapping[str, Any], progress: Callable[[str], None]
-) -> bytes:
-    """Verify that `root` is the token's root or a successor of it, and return it.
+) -> None:
+    """Raise `Rejected` unless `root` is the token's root or a successor of it.
 
     `root` is the one that the host at `address` presented.
     """
@@ -311,7 +315,7 @@ def _proven_root(
     where = sockets.text(address)
     if root_hash == token.root_hash:
         progress("the root matches the token")
-        return root
+        return
     try:
         links = _from_token(token, request_chain(address, token.root_hash, hello, origin=origin))
     except Rejected as error:
@@ -335,7 +339,6 @@ def _proven_root(
             remedy="ask another member",
         )
     progress(f"the token's root was replaced: followed {len(links) - 1} manifests to generation {newest.generation}")
-    return root
 
 
 def _from_token(token: Token, links: Sequence[ManifestLink]) -> list[ManifestLink]:
