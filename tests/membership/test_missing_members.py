@@ -29,6 +29,8 @@ pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
 
 def test_membership_errors_identify_the_voter_that_is_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # `apply` reads this constant. If it changed while the nodes run, a slow follower would diverge from its leader.
+    monkeypatch.setattr(generations, "COLLECT_TIMEOUT_MS", 1_000)
     with Cluster(tmp_path, 3) as cluster:
         node = cluster.nodes[cluster.leader()]
         number = (cluster.leader() + 1) % 3
@@ -62,8 +64,7 @@ def test_membership_errors_identify_the_voter_that_is_down(tmp_path: Path, monke
         node.members.invite("mx4")
         how: dict[str, Any] = {"address": node.mesh.address, "node": "mx3", "listen": ("127.0.0.1", free_ports(1)[0])}
         with monkeypatch.context() as patch:
-            for module in (generations, decisions):
-                patch.setattr(module, "COLLECT_TIMEOUT_MS", 1_000)
+            patch.setattr(decisions, "COLLECT_TIMEOUT_MS", 1_000)
             with pytest.raises(Rejected, match=f"has no link to {dead}") as refused:
                 raftcluster.join(tmp_path / "new", token=token, **how)
         assert refused.value.code == "aborted"
