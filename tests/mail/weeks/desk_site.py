@@ -53,7 +53,6 @@ class DeskSite:
         self.cluster = cluster
         self.greylist = cluster[0].greylist
         self._instances = count()
-        self._without_log: list[str] = []
         self._loop = running.enter_context(asyncio.Runner())
         self._shown_since = 0
         self._postfix = []
@@ -118,28 +117,27 @@ class DeskSite:
         return json.loads(self._loop.run(route.body("carla", json.dumps(arguments).encode())))
 
     def search(self, address: str, at: int = 0) -> list[dict[str, Any]]:
-        """Return the rows that the page shows about the mail since `reset`, newest first."""
+        """Return the rows that the page shows about the mail since `reset`, newest first.
+
+        A jump of the clock can start a renewal, during which a host may not answer. The page then names that host, and
+        the search is repeated.
+        """
         for node in self.cluster:
             assert node.maillog.flush(PATIENCE_SECONDS)
-        part = self.desk("waiting", at, address=address)
-        rows = part["mails"]
-        while part["next"]:
-            part = self.desk("waiting", at, address=address, after=part["next"])
-            rows += part["mails"]
-        self._without_log = part.get("without_log", [])
+        logging = {node.name for node in self.cluster if node.config.local.get("local/maillog/enabled", True)}
+
+        def search_once() -> tuple[list[dict[str, Any]]] | None:
+            part = self.desk("waiting", at, address=address)
+            rows = part["mails"]
+            while part["next"]:
+                part = self.desk("waiting", at, address=address, after=part["next"])
+                rows += part["mails"]
+            return (rows,) if logging.isdisjoint(part.get("without_log", [])) else None
+
+        (rows,) = eventually(search_once)
         latest = {row["mail"]: row for row in rows}
         shown = [row for row in latest.values() if "recipient" in row and row["time"] >= self._shown_since]
         return sorted(shown, key=lambda row: row["time"], reverse=True)
-
-    def search_all_logs(self, address: str, at: int) -> list[dict[str, Any]]:
-        """Search again while the page names a host that has not answered, as may happen during a renewal."""
-
-        def attempt() -> tuple[list[dict[str, Any]]] | None:
-            rows = self.search(address, at)
-            return None if self._without_log else (rows,)
-
-        (rows,) = eventually(attempt)
-        return rows
 
 
 def pretend_member_address(patch: pytest.MonkeyPatch) -> None:

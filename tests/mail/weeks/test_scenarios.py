@@ -244,7 +244,7 @@ def test_help_desk_can_approve_mail_after_its_greylist_entry_expires(site: DeskS
     site.advance(3 * HOUR)
     assert outcomes(site) == ["Waiting"]
     site.advance(3 * DAY)
-    [row] = site.search_all_logs("boss@", at=0)
+    [row] = site.search("boss@", at=0)
     assert (row["outcome"], row["state"]) == ("No retry is known", "")
     assert site.desk("let-through", at=1, key=row["key"])["text"].endswith("Have the mail sent again.")
     assert outcomes(site) == ["No retry is known"]
@@ -263,7 +263,7 @@ def test_approved_sender_can_retry_from_a_different_server(
     mail = MAIL._replace(client="198.18.11.7", name=name, sender=sender)
     assert site.send(mail) == "defer"
     site.advance(10 + days_before_click * DAY)
-    [row] = site.search_all_logs("boss@", at=0)
+    [row] = site.search("boss@", at=0)
     site.desk("let-through", at=1, key=row["key"])
     site.advance(3 * DAY)
     assert site.send(mail._replace(**BOT)) == "defer"
@@ -273,9 +273,9 @@ def test_approved_sender_can_retry_from_a_different_server(
 def test_repeated_help_desk_approval_is_not_shown_as_a_delivery_attempt(site: DeskSite) -> None:
     defer_and_allow(site, MAIL)
     site.advance(3 * DAY)
-    [before] = site.search_all_logs("boss@", at=0)
+    [before] = site.search("boss@", at=0)
     site.desk("let-through", key=before["key"])
-    assert [row["history"] for row in site.search_all_logs("boss@", at=0)] == [before["history"]]
+    assert [row["history"] for row in site.search("boss@", at=0)] == [before["history"]]
 
 
 def test_privacy_mode_hides_the_client_from_the_help_desk(site: DeskSite) -> None:
@@ -395,7 +395,7 @@ def test_help_desk_shows_the_delivery_history_of_old_mail(site: DeskSite) -> Non
         site.send(MAIL, at)
         site.advance(HOUR)
     site.advance(5 * DAY)
-    [row] = site.search_all_logs("boss@", at=0)
+    [row] = site.search("boss@", at=0)
     first, second = (node.name for node in site.cluster)
     assert [(each["host"], each["answer"]) for each in row["history"]] == [(first, "Deferred"), (second, "Passed")]
     oldest = {node.name: int(1000 * next(iter(node.maillog.read())).time) for node in site.cluster}

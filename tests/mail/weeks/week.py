@@ -253,7 +253,7 @@ class Week:
     def _judge_desk(self) -> dict[tuple[str, str], list[Any]]:
         at = self._chance.randrange(2)
         rows = defaultdict[tuple[str, str], list[Any]](list)
-        for row in self._site.search_all_logs(f"@{self._domain}", at):
+        for row in self._site.search(f"@{self._domain}", at):
             rows[row["sender"], row["recipient"]].append(row)
         now = self._site.now(at)
         self.counts["search"] += 1
