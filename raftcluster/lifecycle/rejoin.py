@@ -74,7 +74,7 @@ from raftcluster.storage.directory import (
     sync_directory,
 )
 from raftcluster.storage.former_records import FORMER, save_records
-from raftcluster.transport.certificates import Token, verify_root
+from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
 from raftcluster.transport.refusals import Refused
 
@@ -284,13 +284,14 @@ def _oldest_trusted_root(keystore: Keystore) -> bytes:
     """Return the root for the node's own token. The member that is asked must present that root or a successor.
 
     A node presents a pending generation before some members do, for example right after it has joined. It then also
-    trusts the previous root, which is skipped only if its file is damaged.
+    trusts the previous root, which is used only if the stored chain confirms that its file is intact.
     """
     trust = keystore.trust()
-    with suppress(StorageFailed, Rejected):
-        (root,) = keystore.roots([min(trust.trusted, default=trust.presented)])
-        verify_root(root, check_dates=False)
-        return root
+    oldest = min((number for number in keystore.on_disk() if number in trust.trusted), default=trust.presented)
+    with suppress(StorageFailed):
+        (root,) = keystore.roots([oldest])
+        if root and any(link.root == root for link in keystore.chain()):
+            return root
     return keystore.roots([trust.presented])[0]
 
 

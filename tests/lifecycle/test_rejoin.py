@@ -282,6 +282,34 @@ def test_rejoin_succeeds_before_the_members_present_the_root_of_the_previous_rej
         wait_until_all_vote(cluster)
 
 
+@pytest.mark.parametrize("damage", ["empty-root", "foreign-root", "trust-list", "chain"])
+def test_rejoin_ignores_damage_to_the_previous_generation(tmp_path: Path, damage: str) -> None:
+    with Cluster(tmp_path, 3) as cluster:
+        path = cluster.path(2)
+        cluster.stop(2)
+        first = raftcluster.rejoin(path)
+        for node in cluster.nodes.values():
+            eventually(lambda node=node: read(node).pending is None, SECONDS)
+
+        certificates = path / "certificates"
+        trust = json.loads((certificates / "trust.json").read_text())
+        previous = trust["presented"] - 1
+        trust["trusted"] = [None if damage == "trust-list" else previous, trust["presented"]]
+        (certificates / "trust.json").write_text(json.dumps(trust))
+        root = certificates / str(previous) / "root.pem"
+        root.parent.mkdir(exist_ok=True)  # It is missing if the members switched before they sent the bundle.
+        if damage == "empty-root":
+            root.write_bytes(b"")
+        elif damage == "foreign-root":
+            with Cluster(tmp_path / "other", 1) as other:
+                shutil.copy(other.path(0) / "certificates" / "1" / "root.pem", root)
+        elif damage == "chain":
+            (certificates / "chain").write_bytes(b"damaged")
+
+        os.utime(path / "node.json", (0, 0))  # Otherwise the next call would count as a repetition.
+        assert raftcluster.rejoin(path).former_id == first.node_id
+
+
 @pytest.mark.slow
 def test_slow_member_removal_is_not_mistaken_for_clock_skew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     remove = Admission._remove
