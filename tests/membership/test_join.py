@@ -24,6 +24,7 @@ from raftcluster.membership.state.records import SCHEMA as RECORDS
 from raftcluster.membership.trust.generations import COLLECT_TIMEOUT_MS
 from raftcluster.membership.trust.keystore import UNNUMBERED, Keystore
 from raftcluster.storage.directory import DataDirectory
+from raftcluster.transport.acceptor import RateLimiter
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.connect import dial_rooted
 from tests.support.cluster_nodes import PRODUCT, SCHEMA, MembershipCluster, MembershipNode, port
@@ -135,6 +136,16 @@ def test_token_with_a_wrong_root_fingerprint_is_rejected(cluster: MembershipClus
     assert error.code == "fingerprint"
     assert other.root_hash.hex() in str(error), "both are shown"
     assert token.root_hash.hex() in str(error), "both are shown"
+
+
+def test_token_with_an_unknown_root_is_rejected_after_two_connections(
+    cluster: MembershipCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The greeting and the request for the chain suffice, so the rate limit for a third cannot hide the reason."""
+    token = cluster.members.invite("mx2.example.org")
+    allowed = iter([True, True])
+    monkeypatch.setattr(RateLimiter, "take", lambda self, key: next(allowed, False))
+    assert join_refusal(cluster, Token(token.id, token.secret, secrets.token_bytes(32))).code == "fingerprint"
 
 
 def test_token_from_another_cluster_is_rejected_and_stays_unused(cluster: MembershipCluster) -> None:

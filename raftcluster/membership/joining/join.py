@@ -43,6 +43,7 @@ from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir
 from raftcluster.membership.joining import address_trial
 from raftcluster.membership.joining.join_protocol import (
+    CHAIN_UNKNOWN,
     JOIN_CONTEXT,
     NONCE_BYTES,
     REJOIN_CONTEXT,
@@ -288,7 +289,9 @@ def _dial(
         return dial(presented)
     except (Refused, Rejected) as error:
         reason = error.reason if isinstance(error, Refused) else error.code
-        if reason not in ("untrusted", "fingerprint"):
+        # A host that does not know the token's root is not greeted again, which would count against its rate limit.
+        is_foreign = isinstance(error.__cause__, Rejected) and error.__cause__.code == CHAIN_UNKNOWN
+        if is_foreign or reason not in ("untrusted", "fingerprint"):
             raise
         latest = _greeting(address, origin)["root"]
         if latest == presented:
@@ -319,7 +322,7 @@ def _check_root(
     try:
         links = _from_token(token, request_chain(address, token.root_hash, hello, origin=origin))
     except Rejected as error:
-        if error.code != "chain-unknown":
+        if error.code != CHAIN_UNKNOWN:
             raise
         raise rejected(
             "fingerprint",
