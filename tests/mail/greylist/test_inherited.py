@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -20,7 +21,10 @@ from raftcluster.mail.greylist.lists.machine import ListsMachine
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.machine import GreylistMachine
 from raftcluster.mail.greylist.machine.record import Record
+from raftcluster.mail.greylist.stages import overdue
+from raftcluster.mail.greylist.stages.sliced_list import LIST_IN_FLIGHT
 from raftcluster.mail.policy.server import PolicyServer
+from raftcluster.testing import Cluster
 from tests.support.helpers import SEED, eventually, free_ports
 from tests.support.local_host import LocalHost
 from tests.support.policy_client import PolicyClient
@@ -136,3 +140,45 @@ def test_prefilter_selects_every_sender_that_needs_a_postgrey_lookup() -> None:
     assert [mails[at].sender for at in with_keys - concerned] == []
     assert len(with_keys) > 1_000
     assert len(concerned) < 0.7 * len(mails)
+
+
+@pytest.mark.slow
+def test_end_of_a_long_list_finds_inherited_records_when_it_is_too_late_for_the_cluster(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(overdue, "GRACE_SECONDS", 600)
+    monkeypatch.setattr(overdue, "PROMISED_SECONDS", 600)
+    dump, config = tmp_path / "dump.sql", tmp_path / "sqlgrey.conf"
+    dump.write_text(f"INSERT INTO domain_awl VALUES('example.net','192.0.2',0,{time.time():.0f});")
+    config.write_text("prepend = 0")
+    unknown = [Mail("192.0.2.7", None, "a@example.com", f"{each}@example.org") for each in range(LIST_IN_FLIGHT)]
+    known = Mail("192.0.2.7", None, "a@example.net", "b@example.org")
+    with Cluster(1, replay=False) as cluster:
+        greylist = cluster[0].greylist
+        greylist.configure({"on_unavailable": "defer"})
+        raftcluster.move_in(greylist, "sqlgrey", dump, config=config)
+        *others, last = greylist.check_many([*unknown, known], deadline=0.001)
+    assert (last.action, last.reason) == ("pass", "inherited")
+    assert {(each.action, each.degraded) for each in others} == {("defer", True)}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("call", ["submit_many", "check_many"])
+def test_inherited_records_are_found_while_other_checks_take_all_room(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
+) -> None:
+    dump, config = tmp_path / "dump.sql", tmp_path / "sqlgrey.conf"
+    dump.write_text(f"INSERT INTO domain_awl VALUES('example.net','192.0.2',0,{time.time():.0f});")
+    config.write_text("prepend = 0")
+    mails = [Mail("192.0.2.7", None, "a@example.com", f"{each}@example.org") for each in range(LIST_IN_FLIGHT)]
+    mails.append(Mail("192.0.2.7", None, "a@example.net", "b@example.org"))
+    monkeypatch.setattr("raftcluster.internal.throttling.deadline_queue.MAX_IN_FLIGHT", 0)
+    monkeypatch.setattr("raftcluster.mail.greylist.api.AMPLE_SECONDS", 600)
+    with ThreadPoolExecutor() as pool, Cluster(1, replay=False) as cluster:
+        greylist = cluster[0].greylist
+        greylist.configure({"on_unavailable": "defer"})
+        raftcluster.move_in(greylist, "sqlgrey", dump, config=config)
+        arguments = [mails] if call == "check_many" else [lambda *_: None, mails]
+        pool.submit(getattr(greylist, call), *arguments, deadline=120)
+        asked = {"client": "192.0.2.7", "sender": "a@example.net", "recipient": "b@example.org"}
+        eventually(lambda: greylist.explain(**asked)["rule"] == "known", 20, "the inherited record is adopted")

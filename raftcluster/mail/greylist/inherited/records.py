@@ -112,6 +112,10 @@ class InheritedRecords:
         self._waiting: deque[_LookUp] = deque()
         self._is_scheduled = False
 
+    def is_in_force(self, settings: Settings) -> bool:
+        """Return True if any scheme had not ended at the time of the last lookup."""
+        return any(self._now < end for end in from_setting(settings.inherited).values())
+
     def keys(self, settings: Settings, mails: Sequence[Mail], findings: Sequence[Findings]) -> list[Sequence[bytes]]:
         """Return the keys to look up for each mail, under the schemes that have not ended."""
         return inherited_keys(settings, mails, findings, self._now)

@@ -7,6 +7,7 @@ list. The slices that cannot start in time are never submitted. All of the work 
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Generator, Iterator
@@ -55,12 +56,23 @@ class SlicedList:
     """One call's way through its list."""
 
     def __init__(
-        self, mails: list[Mail], steps: SliceSteps, *, decide_by: float, answer_by: float, window: int = LIST_IN_FLIGHT
+        self,
+        mails: list[Mail],
+        steps: SliceSteps,
+        *,
+        decide_by: float,
+        answer_by: float,
+        window: int = LIST_IN_FLIGHT,
+        window_until: float = math.inf,
     ) -> None:
-        """Prepare the call. The cluster has until the monotonic time `decide_by`, and the node until `answer_by`."""
+        """Prepare the call. The cluster has until the monotonic time `decide_by`, and the node until `answer_by`.
+
+        At most `window` mails are in flight until the time `window_until`, after which all slices may start.
+        """
         self._mails = mails
         self._steps = steps
         self._window = window
+        self._window_until = window_until
         self._decide_by = decide_by
         self._answer_by = answer_by
         self._verdicts: list[Verdict] = []
@@ -113,7 +125,8 @@ class SlicedList:
             yield 0.0
         try:
             while True:
-                seconds_left = self._answer_by - time.monotonic()
+                now = time.monotonic()
+                seconds_left = self._answer_by - now
                 if self._may_start():
                     self._start_slice(wake)
                     yield 0.0
@@ -122,6 +135,8 @@ class SlicedList:
                 elif self._open[0][0].is_complete or seconds_left <= 0:
                     self._verdicts += self._steps.finish(self._open.popleft()[0])
                     yield 0.0
+                elif now < self._window_until:
+                    yield min(seconds_left, self._window_until - now)
                 else:
                     yield seconds_left
         finally:
@@ -134,7 +149,9 @@ class SlicedList:
     def _may_start(self) -> bool:
         while self._released:
             self._in_flight -= self._released.popleft()
-        if self._started == len(self._mails) or self._in_flight + SLICE_MAILS > self._window:
+        if self._started == len(self._mails):
+            return False
+        if self._in_flight + SLICE_MAILS > self._window and time.monotonic() < self._window_until:
             return False
         if self._open and self._open[0][0].is_complete:  # Finish it first, so that the mail log gets a steady flow.
             return False

@@ -81,14 +81,14 @@ class Decider:
 
     def decide(self, batch: MailBatch, on_decided: OnDecided) -> None:
         """Decide a packed batch without blocking. `on_decided` receives each mail once, on any thread."""
-        self._adopt_or(self._decide_by_records, batch, on_decided)
+        self.adopt_or(self._decide_by_records, batch, on_decided)
 
     @property
     def has_outage(self) -> bool:
         """Whether the cluster is known to be unavailable."""
         return self._outage() is not None
 
-    def _adopt_or(self, decide: _Decide, batch: MailBatch, on_decided: OnDecided) -> None:
+    def adopt_or(self, decide: _Decide, batch: MailBatch, on_decided: OnDecided) -> None:
         """Pass the mails that have an inherited record, and hand the others to `decide`."""
         if any(batch.inherited_keys):
             make_request = partial(self._packer.request_at, batch)
@@ -207,7 +207,7 @@ class Decider:
 
     def shed(self, batch: MailBatch, on_decided: OnDecided) -> None:
         """Decide a batch that found no room in time, without the cluster. This may wait for the tick thread."""
-        self._adopt_or(self._without_room, batch, on_decided)
+        self.adopt_or(self._without_room, batch, on_decided)
 
     def _without_room(self, batch: MailBatch, on_decided: OnDecided) -> None:
         error = Unavailable("the node is overloaded", subject=self._host.name)

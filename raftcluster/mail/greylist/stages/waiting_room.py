@@ -76,7 +76,13 @@ class WaitingRoom:
             has_room = not self._is_admitting and self._queue.try_start(ticket, now)
         if has_room:
             self._start(ticket)
-            return
+        else:  # An inherited record needs no room, and after the wait there may be no time left to look for it.
+            self._decider.adopt_or(self._enqueue, batch, on_decided)
+
+    def _enqueue(self, batch: MailBatch, on_decided: OnDecided) -> None:
+        batch.inherited_keys = []  # They have been looked up.
+        now = time.monotonic()
+        ticket = Ticket((batch, on_decided), len(batch.mails), batch.end)
         if batch.current.replicate:
             ticket.end = now + self._decider.seconds_to_wait(batch.current, batch.end - now)
         with self._lock:
