@@ -17,6 +17,7 @@ from typing import Final, TypedDict
 
 from raftcluster.errors import Rejected
 from raftcluster.mail.greylist.envelope.addresses import plain_address
+from raftcluster.mail.greylist.hashable import hashable_mail
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import DEFER, normal_recipient, normal_sender
 from raftcluster.mail.greylist.reasons import EARLY, KNOWN, NEW, WAITED
@@ -160,6 +161,8 @@ class Activity:
             now = self._clock()
             deferrals = list(self._deferrals)
             passes = list(self._passes)
+        deferrals = [(at, hashable_mail(mail), verdict) for at, mail, verdict in deferrals]
+        passes = [(at, hashable_mail(mail)) for at, mail in passes]
         return {
             "deferrals": [
                 {

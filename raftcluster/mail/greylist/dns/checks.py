@@ -121,7 +121,8 @@ class DnsChecks:
         """Record that a deferred mail is being rechecked with a second command."""
         if mail.instance:
             newer = self._repeated[0]
-            newer.add(hash(mail.instance))
+            with suppress(TypeError):  # `findings` treats an unhashable instance as repeated anyway.
+                newer.add(hash(mail.instance))
             if len(newer) >= SPF_REPEATED:
                 self._repeated = (set(), newer)
 

@@ -45,6 +45,7 @@ from raftcluster.mail.greylist import reasons
 from raftcluster.mail.greylist.dns.checks import DnsChecks, spf_sender
 from raftcluster.mail.greylist.dns.rules import spf_pool
 from raftcluster.mail.greylist.exempt.built_in import suspicion
+from raftcluster.mail.greylist.hashable import hashable_mail
 from raftcluster.mail.greylist.lists.api import GreylistLists
 from raftcluster.mail.greylist.machine.aliases import ALIAS, ALIASES, ATTEMPT, FORMER, earned
 from raftcluster.mail.greylist.machine.check import Mail
@@ -177,7 +178,7 @@ class WaitEndings(Background):
         confirms that it is one of the sender's mail servers, if it is in one of the entry's networks, or if its name is
         not suspicious. None of this needs the tables, so it stays off the tick thread.
         """
-        mail = passed.mail
+        mail = hashable_mail(passed.mail)
         make_request = partial(CheckRequest, self._host.id, self._node, current, mail, None)
         # Most exempt mail had no SPF lookup. To find attempts from the sender's other hosts, assume that the client is
         # in the SPF pool of the sender's domain. That is harmless, because marking a wait as ended changes no verdict.

@@ -12,6 +12,7 @@ from collections import OrderedDict, deque
 from collections.abc import Sequence
 from typing import Final
 
+from raftcluster.mail.greylist.hashable import hashable_mail
 from raftcluster.mail.greylist.machine.check import KEY_AT, Mail
 from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action
 from raftcluster.mail.greylist.request import NO_FINDINGS
@@ -71,6 +72,7 @@ class DegradedCounts:
             current = self._settings.known
             if current is None or not mails:
                 return
+            mails = list(map(hashable_mail, mails))
             batch = MailBatch(current, range(len(mails)), mails, [NO_FINDINGS] * len(mails))
             self._packer.pack(batch)
             for command in batch.commands:

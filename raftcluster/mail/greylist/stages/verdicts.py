@@ -10,6 +10,7 @@ from functools import lru_cache
 from typing import Final
 
 from raftcluster.codec import Value
+from raftcluster.mail.greylist.hashable import plain_text
 from raftcluster.mail.greylist.machine import check
 from raftcluster.mail.greylist.machine.check import ACCESS_LINE, FLAGS_AT, RESULT, CheckOutcome, Mail
 from raftcluster.mail.greylist.machine.rules import DEFER, PASS, Action, normal_recipient
@@ -105,7 +106,10 @@ class Verdicts:
             return True
         recipient = _recipient_of(mail)
         with self._lock:
-            owner = self._headers.setdefault(mail.instance, recipient)
+            try:
+                owner = self._headers.setdefault(mail.instance, recipient)
+            except TypeError:  # An unhashable instance must not fail the other checks of its batch.
+                owner = self._headers.setdefault(plain_text(mail.instance), recipient)
             if len(self._headers) > INSTANCES_KEPT:
                 self._headers.popitem(last=False)
         return owner == recipient
