@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from pathlib import Path
 
 import pytest
@@ -46,7 +47,13 @@ def test_add_command_skips_the_local_host() -> None:
 
 
 @pytest.mark.slow
-def test_add_and_preflight_fail_for_an_unresolvable_host() -> None:
+def test_add_and_preflight_fail_for_an_unresolvable_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # Neither this process nor ssh may ask the host's name servers.
+    monkeypatch.setattr(sockets, "addresses", lambda host: [])
+    ssh = tmp_path / "ssh"
+    ssh.write_text(f"#!/bin/sh\necho 'ssh: Could not resolve hostname {NOWHERE}: Name not known' >&2\nexit 255\n")
+    ssh.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     result = run("add", NOWHERE)
     assert result.exit_code == 4
     assert f"no address is known for {NOWHERE}" in result.stderr

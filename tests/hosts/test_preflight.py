@@ -257,7 +257,8 @@ def test_port_check_reports_reachability_between_hosts(foreign: int) -> None:
         party("b", two, "a", "c", "d", "e", at="localhost"),
         party("c", foreign, "a", "b", "d", "e"),
         party("d", nowhere, "a", "b", "c", "e", closed="on purpose"),
-        party("e", nowhere, "a", "b", "c", "d", at="no-such-name.invalid"),
+        # Child processes resolve this. Unlike an unknown name, an unknown zone fails without a DNS query.
+        party("e", nowhere, "a", "b", "c", "d", at="::1%no-such-link"),
     ]
     found = connect_all(parties)
     ways = reachability(found)

@@ -88,7 +88,13 @@ def test_port_in_use_error_names_the_address_and_suggests_a_fix(nodes: Nodes) ->
 
 
 @pytest.mark.parametrize("host", ["192.0.2.1", "no-such-host.invalid", "a..b", "x" * 300])
-def test_listen_error_names_a_non_local_or_invalid_host(host: str) -> None:
+def test_listen_error_names_a_non_local_or_invalid_host(host: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    real = socket.getaddrinfo
+
+    def resolve_without_dns(host: str, port: int, *, type: int, flags: int) -> Any:
+        return real(host, port, type=type, flags=flags | socket.AI_NUMERICHOST)
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve_without_dns)
     with pytest.raises(AddressInUse, match=host[:20]):
         sockets.listen((host, 0))
 
