@@ -60,7 +60,8 @@ class Network(Hosts):
         # With a higher priority, the switch keeps its delays while the nodes occupy all processors.
         command = ["nice", "-n", "-10", sys.executable, "-m", "tests.chaos.switch", str(self._seed), LINK, *hosts]
         self._process = Child("switch", command, self._log, pipes=True)
-        assert json.loads(self._process.line(COMMAND_SECONDS)) == "ready"
+        greeting = json.loads(self._process.line(COMMAND_SECONDS))
+        assert greeting == "ready", f"the switch said {greeting!r}"
         for number in self.numbers:
             self.plug(number, "up")
 

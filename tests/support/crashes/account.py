@@ -64,7 +64,7 @@ class Account:
             for node in range(len(self._acknowledged))
             for number in self.unknown(node)
         )
-        assert len(counts) == TRIPLETS
+        assert len(counts) == TRIPLETS, f"{len(counts)} counts for {TRIPLETS} triplets"
         return [
             f"round {self.round}, triplet {triplet}: {count} checks counted, "
             + (LOST if count < least[triplet] else TWICE)

@@ -126,7 +126,7 @@ class CrashingCluster:
 
         def joined() -> None:
             thread.join()
-            assert failures == []
+            assert failures == [], failures
 
         return joined
 
@@ -152,7 +152,7 @@ class CrashingCluster:
         for number in numbers:
             self.launch(number)
         for number in numbers:
-            assert self.receive(number) == "open"
+            assert (answer := self.receive(number)) == "open", answer
             self.fetch_id(number)
 
     def fetch_id(self, number: int) -> None:
@@ -262,7 +262,7 @@ class CrashingCluster:
         for number in set(range(self.size)) - set(numbers):
             self.account.stopped(number)
         for number in numbers:
-            assert self.ask(number, "write", self.account.seed, round_, number) == "writing"
+            assert (answer := self.ask(number, "write", self.account.seed, round_, number)) == "writing", answer
         self.writing = set(numbers)
 
     def wait_for_acks(self, number: int, count: int) -> None:
@@ -279,7 +279,7 @@ class CrashingCluster:
         for number in self.writing:
             self.send(number, "stop")
         for number in self.writing:
-            assert self.receive(number) == "stopped"
+            assert (answer := self.receive(number)) == "stopped", answer
             self.account.stopped(number)
         self.writing = set()
 
@@ -303,7 +303,7 @@ class CrashingCluster:
             again = self.random.sample(kept, min(REPEATED, len(kept)))
             self.send(number, "repeat", account.seed, account.round, number, [*account.unknown(number), *again])
         for number in self.nodes:
-            assert self.receive(number) == "repeated"
+            assert (answer := self.receive(number)) == "repeated", answer
             account.stopped(number)
         account.settle()
         problems += [f"after repetition: {text}" for text in account.compare(self.read(reader))]

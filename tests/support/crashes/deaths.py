@@ -97,7 +97,7 @@ def send(cluster: CrashingCluster, victim: int, failpoint: str, count: int = 1) 
     cluster.arm(victim, failpoint, count)
     cluster.launch(behind)
     expect_crash(cluster, victim)
-    assert cluster.receive(behind) == "open"
+    assert (answer := cluster.receive(behind)) == "open", answer
     cluster.fetch_id(behind)
     return None
 
