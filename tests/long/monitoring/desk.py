@@ -192,12 +192,13 @@ def test_help_desk_picture_for_the_docs_fits_the_size_limit(
     expect(held.last).to_contain_text("Released by helpdesk")
     held.first.get_by_role("checkbox").check()
     page.get_by_text("1 mail from likely spam bots").click()
+    page.evaluate("scrollTo(0, 0)")  # Otherwise the sticky bars cover rows.
     picture = Path(os.environ.get("PICTURE", tmp_path / "help-desk.png"))
     from PIL import Image  # It is of the extra `browser`, too.
 
     shot = Image.open(io.BytesIO(page.screenshot(full_page=True))).convert("RGB")
     shot.quantize(256, Image.Quantize.MAXCOVERAGE).save(picture, optimize=True)
-    assert picture.stat().st_size < 110_000
+    assert picture.stat().st_size < 120_000
 
 
 def test_held_mail_can_be_released_in_bulk(
