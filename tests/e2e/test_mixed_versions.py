@@ -25,7 +25,7 @@ from raftcluster.transport.connect import NoReverseLink
 from tests.e2e.member_process import MARKS, Process
 from tests.released import held_mail, replicated
 from tests.released.member import SECONDS
-from tests.released.releases import BEFORE_0_2, NEWEST, RELEASES, SINCE_0_2
+from tests.released.releases import BEFORE_0_2, NEWEST, RELEASES, SINCE_0_2, SINCE_0_8
 from tests.support.checkout import ROOT
 from tests.support.clusters import join_with_retries
 from tests.support.helpers import eventually
@@ -82,6 +82,8 @@ def use(nodes: list[Process], features: list[str]) -> None:
         if leader.postfix:
             for node, other in zip(nodes, nodes[1:] + nodes[:1], strict=True):
                 use_objects(node, other)
+                if node.release in SINCE_0_8:
+                    node.do("follow_node", next(MARKS), str(other.path.with_suffix(".sock")))
                 share_table(node, nodes)
                 mark = next(MARKS)
                 release_mail(other, node.do("hold", mark), mark)

@@ -208,6 +208,28 @@ class Member:
             for module in self.modules:
                 module.check(worker, mark)
 
+    def follow_node(self, mark: str, socket: str) -> None:
+        """Follow the configuration and collect the metrics, as a worker of the node that has this socket.
+
+        It needs release 0.8, at that node too.
+        """
+        from tests.support.helpers import eventually
+
+        prefix, key = f"followed/{mark}/", f"followed/{mark}/value"
+        updates: SimpleQueue[dict[str, Any]] = SimpleQueue()
+        with raftcluster.Worker(socket, timeout=SECONDS) as worker:
+            with worker.config.apply(prefix, lambda values, _: updates.put(values)):
+                for value in ("first", "second"):  # The worker has its copy by the second, and gets only the change.
+                    self.node.config.set(key, value, deadline=SECONDS)
+                    while updates.get(timeout=SECONDS) != {key: value}:
+                        pass
+            collector = raftcluster.MetricsCollector(worker)
+
+            def has_histograms() -> bool:
+                return any(family.type == "histogram" for family in collector.collect())
+
+            eventually(has_histograms, SECONDS, "the node's metrics are collected")
+
     def call_object(self, socket: str, name: str, method: str, *arguments: Any) -> Any:
         """Call a method of the object `name`, as a worker of the node that has this socket."""
         (kind,) = (type(each) for each in self.machines if each.name == name)

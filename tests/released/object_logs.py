@@ -21,7 +21,7 @@ import pytest
 from raftcluster import Node
 from raftcluster.codec import pack, unpack
 from raftcluster.testing import Cluster
-from tests.released import later_objects, objects, objects_of_0_4
+from tests.released import later_objects, objects
 from tests.released.later_objects import DAYS, Holidays, Letters, Stock
 from tests.released.objects import ENTRY, Blocked, Jobs, Ledger, Sent, Users, Visits, rejection
 from tests.released.recorder import PAUSES_MS, SEED, Commands, Log, covering, entry, spoilt, to_log, with_features
@@ -117,7 +117,8 @@ def _call_every_later_command(node: Node) -> None:
 def _applied() -> dict[str, Commands]:
     """Return the commands that each object applies in a real node."""
     found: dict[str, Commands] = {}
-    classes = (*objects.CLASSES, *later_objects.CLASSES, *objects_of_0_4.CLASSES)
+    modules = objects.modules(NEWEST)
+    classes = [kind for module in modules for kind in module.CLASSES]
     with pytest.MonkeyPatch.context() as patch:
         for kind in classes:
 
@@ -129,8 +130,10 @@ def _applied() -> dict[str, Commands]:
         with Cluster(1, *classes) as cluster:
             _call_every_command(cluster[0])
             _call_every_later_command(cluster[0])
-            objects_of_0_4.fill(cluster[0], "anna")
-            objects_of_0_4.check(cluster[0], "anna")
+            for module in modules:
+                if module not in (objects, later_objects):  # In the others, these two call every command.
+                    module.fill(cluster[0], "anna")
+                    module.check(cluster[0], "anna")
     return found
 
 

@@ -17,7 +17,7 @@ from uuid import UUID
 
 from raftcluster import Rejected
 from raftcluster.objects import Counter, Dict, Queue, RateLimit, Replicated, Set, Table, command, read
-from tests.released.releases import SINCE_0_3, SINCE_0_4
+from tests.released.releases import SINCE_0_3, SINCE_0_4, SINCE_0_8
 
 YEAR = 365 * 86_400.0
 
@@ -132,6 +132,8 @@ def modules(release: str) -> list[ModuleType]:
         names.append("later_objects")
     if release in SINCE_0_4:
         names.append("objects_of_0_4")
+    if release in SINCE_0_8:
+        names.append("objects_of_0_8")
     return [import_module(f"tests.released.{name}") for name in names]
 
 

@@ -49,6 +49,8 @@ SINCE_0_3 = since("0.3.0")
 """The releases that have `later_objects`, observers, and backups with held mail."""
 SINCE_0_4 = since("0.4.0")
 """The releases that have `objects_of_0_4`."""
+SINCE_0_8 = after("0.7.0")
+"""The releases that have `objects_of_0_8`, `MetricsCollector`, and SPF results in the mail log."""
 
 
 def recorded_file(release: str, name: str) -> Path:

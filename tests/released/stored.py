@@ -21,9 +21,10 @@ from typing import Annotated, Any
 import msgspec
 
 import raftcluster
-from raftcluster import Envelope, Migration, Node, Service, migration
+from raftcluster import Envelope, Mail, Migration, Node, Service, migration
 from raftcluster.codec import Value
 from raftcluster.machine import Tables
+from tests.released.releases import NEWEST, SINCE_0_8
 from tests.support.helpers import eventually, free_ports
 from tests.support.program import ADDITIONS
 
@@ -89,6 +90,7 @@ def read(node: Node) -> dict[str, Any]:
     entry = "key revision value author reason node number deleted time"
     settings = greylist.settings().values()
     held = [quarantine.show(each.id) for each in quarantine.list().messages]
+    logged = [each.entry for batch in raftcluster.read_logs(path, since=0.0) for each in batch.entries]
     found = {
         "node": [node.name, node.id, node.cluster_id],
         "config": {key: config.get(key) for key in config.keys("") if key != "large"},
@@ -117,10 +119,8 @@ def read(node: Node) -> dict[str, Any]:
         "invitations": rows(node.tokens.list(), "token_id name expires revoked used_by"),
         "counter": node.query("counter", lambda tables, _: [list(row) for row in tables.scan("totals", limit=10)]),
         "audit": rows(node.audit(1000), "log number action subject author reason"),
-        "mail log": rows(
-            (each.entry for batch in raftcluster.read_logs(path, since=0.0) for each in batch.entries),
-            "sequence time category action client sender recipient subject reason",
-        ),
+        "mail log": rows(logged, "sequence time category action client sender recipient subject reason"),
+        "mail log, SPF": rows((each for each in logged if "spf" in each.record()), "sequence spf"),
         "events": rows(raftcluster.read_events(path), "sequence id time event message"),
     }
     found |= {
@@ -215,6 +215,12 @@ def _use_features(node: Node, folder: Path) -> None:
     assert node.propose(Tally.name, "pears") == 1
 
 
+def _log_spf_result(node: Node) -> None:
+    """Log a deferral with an SPF result. A check finds none by itself, because the recorders run without DNS."""
+    verdict = node.greylist.check(**MAIL["deferred"])
+    node.maillog.decided(Mail(**MAIL["deferred"]), verdict, "api", "softfail")
+
+
 def _second_member(node: Node, folder: Path, address: tuple[str, int]) -> None:
     """Let a member join, become an observer and be removed, and leave an invitation open."""
     path, here = folder / "second", ("127.0.0.1", free_ports(1)[0])
@@ -245,10 +251,13 @@ def _make(archive: Path) -> None:
             _second_member(node, folder, address)
             _fill(node)
             _use_features(node, folder)
+            if NEWEST in SINCE_0_8:
+                _log_spf_result(node)
             node.maillog.flush()
             node.backup(saved)
             eventually(lambda: [each["event"] for each in raftcluster.read_events(data)].count("backup-taken"))
             expected = {"made": time.time(), "state": read(node)}
+            assert expected["state"]["mail log, SPF"] or NEWEST not in SINCE_0_8
             unused = ADDITIONS.keys() - {*expected["state"]["features"], migration.FEATURE}
             assert not unused, f"_use_features is to use {unused}, and `read` to find what they store"
         (folder / "expected.json").write_text(json.dumps(expected, indent=1, ensure_ascii=False) + "\n")

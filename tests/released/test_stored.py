@@ -26,7 +26,7 @@ from tests.support.helpers import eventually, free_ports
 from tests.support.program import BY_DEFAULT
 
 SECONDS = 60.0
-LOGS = {"members, log", "audit", "mail log", "events"}
+LOGS = {"members, log", "audit", "mail log", "mail log, SPF", "events"}
 """They go on when a node starts."""
 NOT_IN_BACKUPS = {
     "node",
@@ -34,6 +34,7 @@ NOT_IN_BACKUPS = {
     "members",
     "invitations",
     "mail log",
+    "mail log, SPF",
     "events",
     "backups",
     "backups, with mail",
