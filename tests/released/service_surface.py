@@ -59,6 +59,7 @@ def service_surface(folder: Path) -> Entries:
         client = WebClient(data)
         yield from _status(client)
         yield from _metrics(client)
+        yield from _collector_metrics(service)
         yield from _routes(client)
         arguments = dict(_arguments(service.node))
         yield from ((f"socket call {name}", {"call": ["*", *words]}) for name, words in arguments.items())
@@ -87,6 +88,18 @@ def _metrics(client: WebClient) -> Entries:
             labels = {label for sample in family.samples for label in sample.labels}
             is_steady = family.name != "raftcluster_alarm"  # The machine's disk may be nearly full, or not.
             yield f"metric {family.name}", {"value": family.type, "members": sorted(labels) if is_steady else []}
+
+
+def _collector_metrics(service: Service) -> Entries:
+    """Yield the metrics that only a `MetricsCollector` has, as `_metrics` does."""
+    if not hasattr(raftcluster, "MetricsCollector"):  # It came with release 0.8.
+        return
+    collector = raftcluster.MetricsCollector(service)
+    own = {family.name for family in collector.describe()}
+    for family in collector.collect():
+        if family.name in own:
+            labels = {label for sample in family.samples for label in sample.labels}
+            yield f"metric {family.name}", {"value": family.type, "members": sorted(labels)}
 
 
 def _routes(client: WebClient) -> Entries:

@@ -158,7 +158,8 @@ def surface() -> Surface:
         for name in names.split():
             found |= _described(f"{module}.{name}", getattr(home, name))
     # Programs do not construct these types, and their fields are recorded with the calls that return them.
-    found |= dict.fromkeys(f"raftcluster.types.{name}" for name in raftcluster.types.__all__)
+    if hasattr(raftcluster, "types"):  # It came with release 0.8.
+        found |= dict.fromkeys(f"raftcluster.types.{name}" for name in raftcluster.types.__all__)
     found |= _commands()
     documented = {name: about for name, about in found.items() if name.partition("(")[0] not in UNDOCUMENTED}
     for name, about in documented.items():
@@ -263,6 +264,8 @@ def _parameters(call: Any) -> list[str]:
     words: list[str] = []
     before: Any = inspect.Parameter.POSITIONAL_OR_KEYWORD
     for each in inspect.signature(call).parameters.values():
+        if each.name.startswith("_") and each.kind == each.KEYWORD_ONLY and each.default is not each.empty:
+            continue  # It is private, and no caller has to give it.
         if before == each.POSITIONAL_ONLY and each.kind != before:
             words.append("/")
         if each.kind == each.KEYWORD_ONLY and before not in (each.KEYWORD_ONLY, each.VAR_POSITIONAL):
