@@ -35,6 +35,10 @@ NAMED = {
     "0.7": """
         contributing/compatibility.md reference/limits.md
     """,
+    "0.8": """
+        cluster/install.md#ports-and-firewall cluster/upgrade.md#hosts-with-two-installations
+        contributing/greylist-rules.md mail/lists.md reference/state-machines.md#a-command-that-never-returns
+    """,
 }
 """Paths below docs/, by the first release that names them in its code, its examples, its man pages or its metadata.
 
