@@ -465,6 +465,28 @@ def test_retry_from_another_network_does_not_mark_deferred_mail_as_passed(site: 
     assert outcomes(site) == ["No retry is known", "Passed greylisting"]
 
 
+@pytest.mark.parametrize("effect", ["opt-out", "allow"])
+@pytest.mark.parametrize(
+    ("client", "name", "outcome"),
+    [
+        ("203.0.113.9", "unknown", "Waiting"),
+        ("203.0.113.9", "dsl-9-11-13.dynamic.carrier.com", "Waiting"),
+        ("198.18.2.7", "unknown", "Passed greylisting"),  # SPF lists this client.
+        ("203.0.113.9", "backup-mx.example.com", "Passed greylisting"),
+    ],
+)
+def test_exempt_mail_ends_the_wait_of_its_sender_unless_a_bot_has_forged_it(
+    site: DeskSite, effect: str, client: str, name: str, outcome: str
+) -> None:
+    mail = MAIL._replace(sender="boss@spf-pass.example")
+    assert site.send(mail) == "defer"
+    site.greylist.lists.add(effect, "recipient", mail.recipient)
+    site.advance(HOUR)
+    with without_log(site, 0):  # Only the record can then tell the help desk about the pass.
+        assert site.send(mail._replace(client=client, name=name)) == "pass"
+    assert outcomes(site) == [outcome]
+
+
 def test_help_desk_shows_mail_deferred_after_training_mode_ends(site: DeskSite) -> None:
     site.greylist.configure({"training": True})
     site.send(MAIL)

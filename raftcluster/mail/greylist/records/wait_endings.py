@@ -21,8 +21,9 @@ The work happens after the verdict, so that no check has to wait for it:
 1. `add` receives every verdict, and queues the mails that passed without consulting their record.
 2. The background thread takes a few of those mails at a time. For each, `_prepare_lookup` derives the keys, and decides
    whether the triplet should be *learned*, that is, stored as known.
-3. `_build_commands` looks up the records of earlier attempts in a single read, and builds the merge commands.
-4. The thread proposes those commands. If neither problem applies, there are none, and nothing is written.
+3. `_without_false_pools` keeps a bot that forges a sender from ending the wait of that sender's real mail.
+4. `_build_commands` looks up the records of earlier attempts in a single read, and builds the merge commands.
+5. The thread proposes those commands. If neither problem applies, there are none, and nothing is written.
 
 This is best effort: the queue is bounded and kept only in memory, and nothing is done while `replicate` is off.
 """
@@ -43,7 +44,7 @@ from raftcluster.internal.host import Host
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist import reasons
 from raftcluster.mail.greylist.dns.checks import DnsChecks, spf_sender
-from raftcluster.mail.greylist.dns.rules import spf_pool
+from raftcluster.mail.greylist.dns.rules import SPF_FAILURES, spf_pool
 from raftcluster.mail.greylist.exempt.built_in import suspicion
 from raftcluster.mail.greylist.hashable import hashable_mail
 from raftcluster.mail.greylist.lists.api import GreylistLists
@@ -85,6 +86,8 @@ _IGNORED_REASONS: Final = frozenset(
     )
 )
 """Verdict reasons that need no follow-up: the check already updated the record, or such mail never waits."""
+_SPF_NOT_LISTED: Final = (*SPF_FAILURES, "neutral")
+"""The SPF results by which a sender's record does not list the client. An error or a timeout proves nothing."""
 
 
 class _PassedMail(NamedTuple):
@@ -106,6 +109,8 @@ class _Lookup(NamedTuple):
     """The networks in the help desk's entries for this sender. Earlier attempts may have come from any of them."""
     should_learn: bool
     """Whether to store the triplet as known."""
+    possible_forgery: Mail | None = None
+    """The mail, if its client is suspicious and only assumed to be in the SPF pool of its sender."""
 
 
 class WaitEndings(Background):
@@ -168,6 +173,7 @@ class WaitEndings(Background):
         for passed in passes:
             with suppress(Rejected):  # The policy server lets invalid mail pass.
                 lookups.append(self._prepare_lookup(current, passed))
+        lookups = self._without_false_pools(current, lookups)
         for command in self._host.query(NAME, partial(self._build_commands, lookups)):
             self._host.propose(NAME, command)
 
@@ -181,21 +187,35 @@ class WaitEndings(Background):
         mail = hashable_mail(passed.mail)
         make_request = partial(CheckRequest, self._host.id, self._node, current, mail, None)
         # Most exempt mail had no SPF lookup. To find attempts from the sender's other hosts, assume that the client is
-        # in the SPF pool of the sender's domain. That is harmless, because marking a wait as ended changes no verdict.
+        # in the SPF pool of the sender's domain. That is safe, because marking a wait as ended changes no verdict.
         request = make_request(Findings(pool=spf_sender(mail)[1].lower()))
+        is_suspicious = bool(suspicion(mail.client_name, mail.client))
         desk_entries = self._lists.index().desk_entries
         networks = desk_entries.networks(request.sender)
         if networks and passed.reason == reasons.ALLOWED:
             pool = self._confirmed_pool(current, mail)
-            is_credible = (
-                pool
-                or desk_entries.has_client(request.sender, mail.client)
-                or not suspicion(mail.client_name, mail.client)
-            )
-            if is_credible:
+            if pool or desk_entries.has_client(request.sender, mail.client) or not is_suspicious:
                 # A known triplet does change verdicts, so it gets the confirmed pool instead of the assumed one.
                 return _Lookup(make_request(Findings(pool=pool)), passed.at, networks, should_learn=True)
-        return _Lookup(request, passed.at, networks, should_learn=False)
+        # A member relays the mail of others, so SPF says nothing about it.
+        possible_forgery = mail if is_suspicious and passed.reason != reasons.MEMBER else None
+        return _Lookup(request, passed.at, networks, should_learn=False, possible_forgery=possible_forgery)
+
+    def _without_false_pools(self, current: SettingsRevision, lookups: list[_Lookup]) -> list[_Lookup]:
+        """Drop the assumed pool from each lookup whose client is suspicious and is not listed by SPF.
+
+        Otherwise the help desk would show the sender's real mail as passed, and offer no way to let it through. SPF is
+        looked up only if the mail would end the wait of another triplet, which is rare.
+        """
+        if self._dns is None or not any(lookup.possible_forgery for lookup in lookups):
+            return lookups
+        checked = list(lookups)
+        for position, mail in self._host.query(NAME, partial(_forgeries_that_would_end_waits, lookups)):
+            question = self._dns.question_after_deferral(current.settings, mail)
+            if question is not None and self._dns.facts(question).spf.result in _SPF_NOT_LISTED:
+                request = CheckRequest(self._host.id, self._node, current, mail, None, Findings())
+                checked[position] = lookups[position]._replace(request=request)
+        return checked
 
     def _confirmed_pool(self, current: SettingsRevision, mail: Mail) -> str:
         """Return the sender's domain if SPF lists the client as one of its mail servers, or else an empty string."""
@@ -239,6 +259,17 @@ def _read_waiting_record(tables: ReadTables, key: bytes, now: int) -> Record | N
     """Return the record with this key if it has not expired and its last attempt was deferred."""
     record = read_record(tables, key)
     return record if record is not None and now < record.expires and ends_with_deferral(record) else None
+
+
+def _forgeries_that_would_end_waits(lookups: list[_Lookup], tables: ReadTables, now: int) -> list[tuple[int, Mail]]:
+    """Return the position and the mail of each possible forgery that finds a waiting record other than its own."""
+    found = []
+    for position, lookup in enumerate(lookups):
+        if lookup.possible_forgery is not None:
+            other_keys = _keys_of_earlier_attempts(lookup, tables) - {lookup.request.key}
+            if any(_read_waiting_record(tables, key, now) is not None for key in other_keys):
+                found.append((position, lookup.possible_forgery))
+    return found
 
 
 def _keys_of_earlier_attempts(lookup: _Lookup, tables: ReadTables) -> set[bytes]:
