@@ -269,6 +269,28 @@ def test_expired_local_records_are_deleted_incrementally(pair: NodePair) -> None
     assert len(pair.stores[0].keys(b"greylist/")) == 1
 
 
+def test_local_alias_lives_as_long_as_its_record(pair: NodePair) -> None:
+    def aliases() -> set[bytes]:
+        return set(pair.stores[0].keys(b"greylist-aliases/"))
+
+    pair.set_replication(False)
+    pair.check(client_name="out1.example.net")
+    of_passing_mail = aliases()
+    pair.check(client_name="out1.example.net", sender="never-retries@example.net")
+    assert aliases() > of_passing_mail
+    of_abandoned_mail = aliases() - of_passing_mail
+
+    # This retry does not name the pool, so it prolongs the record without writing the pool's alias again.
+    pair.host.now += DELAY
+    assert pair.check().reason == "waited"
+    pair.host.now += WINDOW
+    eventually(lambda: aliases().isdisjoint(of_abandoned_mail), what="the expired aliases are deleted")
+    assert pair.check(client="198.51.100.7", client_name="out2.example.net").reason == "known"
+
+    pair.host.now += 2 * LIFE
+    eventually(lambda: not aliases(), what="the aliases are deleted with their records")
+
+
 def test_reenabling_replication_keeps_old_records_that_are_still_in_use(pair: NodePair) -> None:
     pair.set_replication(False)
     pair.check()

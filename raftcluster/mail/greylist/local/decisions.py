@@ -503,9 +503,17 @@ class LocalDecisions(Background):
     def _remove_expired(self, most: int) -> None:
         if not most or self._is_merging:
             return
+        now = self._time.certain
+
+        def has_living_record(alias: LocalAlias) -> bool:
+            # A pass prolongs the record, but writes only the aliases that it knows. It has no SPF lookup, for example.
+            record = self._records.find(alias.key)
+            return record is not None and now < record.expires
+
         try:
-            for table in self._tables.values():
-                table.remove_expired(self._time.certain, most)
+            self._records.remove_expired(now, most)
+            self._clients.remove_expired(now, most)
+            self._aliases.remove_expired(now, most, has_living_record)
         except STORE_ERRORS as error:
             self._warnings.warning(f"the node's local records cannot be read: {error}", "read")
 

@@ -211,13 +211,15 @@ class LocalTable(Generic[R]):
         for key in same:
             self.keys.pop(key, None)
 
-    def remove_expired(self, now: int, most: int) -> None:
-        """Check the next `most` rows, and delete the expired ones."""
+    def remove_expired(self, now: int, most: int, is_needed: Callable[[R], bool] = lambda value: False) -> None:
+        """Check the next `most` rows, and delete the expired ones, unless `is_needed` keeps them."""
         if not self._unchecked:
             self._unchecked = list(self.keys)
         keys = self._unchecked[-most:]
         del self._unchecked[-most:]
-        if expired := {key: row for key, row, value in self.read(keys) if value.expires <= now}:
+        if expired := {
+            key: row for key, row, value in self.read(keys) if value.expires <= now and not is_needed(value)
+        }:
             self.remove(expired)
 
     def _decode_if_intact(self, key: bytes, row: bytes) -> R | None:
