@@ -161,7 +161,7 @@ class ListIndexer(Background):
         """Whether the index may be stale, so that `refresh` should be called."""
         if self._indexed is not self._applied:
             return time.monotonic() >= self._retry_at
-        return self._expiry_check_at is not None and time.monotonic() > self._expiry_check_at
+        return self._expiry_check_at is not None and time.monotonic() >= self._expiry_check_at
 
     def refresh(self) -> None:
         """Index the entries currently in force. If that fails or takes too long, the previous index stays in use."""
