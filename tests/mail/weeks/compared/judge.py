@@ -63,7 +63,9 @@ def compare(
     cache: Path = CACHE,
     seen: Counter[str] | None = None,
 ) -> Iterator[str]:
-    """Yield a report for each week and side that differs from the release, or breaks the rule about `explain`.
+    """Yield a report for each week and side that differs from the release, or breaks a rule of its own.
+
+    The rules are that `explain` foretells each verdict, and that the statistics count each degraded verdict once.
 
     Args:
         seeds: The weeks to play.
@@ -175,7 +177,7 @@ def _differences(path: str, one: Any, other: Any) -> Iterator[tuple[str, Any, An
 def _broken_rules(seed: int, side: Side, steps: Steps) -> Iterator[str]:
     for number, step in enumerate(steps):
         if step["broken"]:
-            heading = _heading(seed, number, step, f"explain has not foretold the verdict ({side.name})")
+            heading = _heading(seed, number, step, f"a rule is broken ({side.name})")
             yield "\n  ".join([heading, *step["broken"]])
             return
 

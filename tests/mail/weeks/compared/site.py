@@ -39,7 +39,8 @@ from tests.support.policy_client import PolicyClient, request
 SINGLE_WAYS = ("check", "acheck", "submit")
 LIST_WAYS = ("check_many", "acheck_many", "submit_many")
 CUT_NODE = 1
-_COUNTERS_OF_A_NODE = ("degraded", "unshared", "exempt")
+_COUNTERS_OF_A_NODE = ("unshared", "exempt")
+"""`miscounted` checks `degraded`, in which the release also counts a deferral that SPF then turns into a pass."""
 _SHORTEST_WINDOW = 2 * HOUR
 _MERGES = 5
 """A node merges its own records, clients and aliases one after the other, and may have begun a merge before."""
@@ -246,6 +247,18 @@ class ComparedSite(DeskSite):
             "triplet": repr(tuple(triplet_of(record.triplet) or ())),
         }
 
+    def miscounted(self) -> Iterator[str]:
+        """Yield a report for each node whose count of degraded verdicts differs from those in its mail log."""
+        for node in self.cluster:
+            assert node.maillog.flush(PATIENCE_SECONDS)
+            # The policy server passes an invalid request by itself, so the greylist has no verdict to count.
+            entries = [entry for entry in node.maillog.read() if entry.reason != "rejected"]
+            actions = [entry.action for entry in entries if entry.degraded]
+            deferred = sum("Rejected" in action for action in actions)
+            logged = {"pass": len(actions) - deferred, "defer": deferred}
+            if (counted := node.greylist.stats()["degraded"]) != logged:
+                yield f"{node.name} has counted {counted} degraded verdicts, but has logged {logged}"
+
     def logs(self) -> list[list[str]]:
         """Return the entries of both mail logs for each step. They are sorted, as a list may be answered in parts."""
         by_step: list[list[str]] = [[] for _ in self._step_times]
@@ -279,6 +292,7 @@ class Sites:
         self.cluster = Cluster(1, observers=1, replay=False, directory=folder / "nodes", **settings)
         running.callback(self.cluster.close)
         surroundings.lengthen_waits()
+        surroundings.assume_pools()
         for feature in sorted(set(FEATURES.feature_of.values())):  # Each would otherwise cost a wait in every week.
             self.cluster[0].members.enable_feature(feature)
         for at in (1, 0):

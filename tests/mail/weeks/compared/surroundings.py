@@ -95,6 +95,11 @@ class Surroundings:
             for module in owners:
                 setattr(module, name, PATIENCE_SECONDS)
 
+    def assume_pools(self) -> None:
+        """Let a forged mail end the wait of its sender, as in the release. `test_weeks` judges the corrected rule."""
+        if module := sys.modules.get("raftcluster.mail.greylist.records.wait_endings"):
+            module.WaitEndings._without_false_pools = lambda endings, current, lookups: lookups
+
     def take_parts(self) -> dict[str, Part]:
         """Return the parts of the node that was opened last, by their names."""
         names = (WAIT_ENDINGS, LOCAL_DECISIONS, MEMBER_ADDRESSES)

@@ -120,6 +120,7 @@ class Week:
         self._take(partial(self._configure, {"replicate": True}))  # The nodes' own records then show.
         for step, entries in zip(self._steps, self._site.logs(), strict=True):
             step["log"] = entries
+        self._steps[-1]["broken"] += self._site.miscounted()
         return self._steps
 
     def _take(self, action: Callable[[], None]) -> None:
