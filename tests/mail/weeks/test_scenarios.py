@@ -487,6 +487,29 @@ def test_exempt_mail_ends_the_wait_of_its_sender_unless_a_bot_has_forged_it(
     assert outcomes(site) == [outcome]
 
 
+@pytest.mark.parametrize("has_opted_out", [False, True])
+@pytest.mark.parametrize(
+    ("effect", "kind", "pattern", "outcome"),
+    [
+        ("allow", "client", "203.0.113.9", "Passed greylisting"),
+        ("allow", "client-name", "dynamic.carrier.com", "Passed greylisting"),
+        ("greylist", "client", "203.0.113.9", "Waiting"),
+    ],
+)
+def test_retry_through_an_allowed_relay_ends_the_wait_although_spf_does_not_list_it(
+    site: DeskSite, has_opted_out: bool, effect: str, kind: str, pattern: str, outcome: str
+) -> None:
+    mail = MAIL._replace(sender="boss@spf-pass.example")
+    assert site.send(mail) == "defer"
+    site.greylist.lists.add(effect, kind, pattern)
+    if has_opted_out:
+        site.greylist.lists.add("opt-out", "recipient", mail.recipient)
+    site.advance(HOUR)
+    with without_log(site, 0):
+        site.send(mail._replace(client="203.0.113.9", name="dsl-9-11-13.dynamic.carrier.com"))
+    assert set(outcomes(site)) == {outcome}
+
+
 def test_help_desk_shows_mail_deferred_after_training_mode_ends(site: DeskSite) -> None:
     site.greylist.configure({"training": True})
     site.send(MAIL)

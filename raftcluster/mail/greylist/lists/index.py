@@ -230,6 +230,10 @@ class ListIndex:
         """Return True if an entry matches this client address. May raise `Rejected` for an invalid address."""
         return self._client(client) is not None
 
+    def allows_client(self, client: str, name: str | None) -> bool:
+        """Return True if the entries for this client's address and name let it pass, whatever mail it sends."""
+        return {row[0] for row in (self._client(client), self._name(name)) if row is not None} == {rules.ALLOW}
+
     def has_listed_names(self) -> bool:
         """Return True if there is any `greylist` entry for a client name."""
         of_names = ("rule", rules.CLIENT_NAME)

@@ -190,15 +190,17 @@ class WaitEndings(Background):
         # in the SPF pool of the sender's domain. That is safe, because marking a wait as ended changes no verdict.
         request = make_request(Findings(pool=spf_sender(mail)[1].lower()))
         is_suspicious = bool(suspicion(mail.client_name, mail.client))
-        desk_entries = self._lists.index().desk_entries
+        index = self._lists.index()
+        desk_entries = index.desk_entries
         networks = desk_entries.networks(request.sender)
         if networks and passed.reason == reasons.ALLOWED:
             pool = self._confirmed_pool(current, mail)
             if pool or desk_entries.has_client(request.sender, mail.client) or not is_suspicious:
                 # A known triplet does change verdicts, so it gets the confirmed pool instead of the assumed one.
                 return _Lookup(make_request(Findings(pool=pool)), passed.at, networks, should_learn=True)
-        # A member relays the mail of others, so SPF says nothing about it.
-        possible_forgery = mail if is_suspicious and passed.reason != reasons.MEMBER else None
+        # A member or an allowed client may relay the mail of others, so SPF says nothing about it.
+        is_relay = passed.reason == reasons.MEMBER or index.allows_client(mail.client, mail.client_name)
+        possible_forgery = mail if is_suspicious and not is_relay else None
         return _Lookup(request, passed.at, networks, should_learn=False, possible_forgery=possible_forgery)
 
     def _without_false_pools(self, current: SettingsRevision, lookups: list[_Lookup]) -> list[_Lookup]:
@@ -211,7 +213,7 @@ class WaitEndings(Background):
             return lookups
         checked = list(lookups)
         for position, mail in self._host.query(NAME, partial(_forgeries_that_would_end_waits, lookups)):
-            question = self._dns.question_after_deferral(current.settings, mail)
+            question = self._dns.question_about_sender(current.settings, mail)
             if question is not None and self._dns.facts(question).spf.result in _SPF_NOT_LISTED:
                 request = CheckRequest(self._host.id, self._node, current, mail, None, Findings())
                 checked[position] = lookups[position]._replace(request=request)
