@@ -335,6 +335,28 @@ def test_received_messages_are_delivered_even_if_a_write_to_the_peer_fails(nodes
     assert isinstance(last, Down)
 
 
+def test_last_messages_of_a_peer_are_read_in_bursts_although_a_write_to_it_fails(nodes: Nodes) -> None:
+    """A peer that floods a link and then closes it must not hold the tick thread until everything is read."""
+    sender, receiver = nodes.start("a"), nodes.start("b")
+    nodes.configure_all()
+    nodes.wait_until_linked()
+    count = 10 * limits.LINK_BURST_MESSAGES
+    for _ in range(count):
+        sender.mesh.send("b", {})
+    sender.mesh.flush()
+    sender.mesh.close()
+    messages_by_poll = []
+
+    def link_has_ended() -> bool:
+        receiver.mesh.send("a", {})
+        messages_by_poll.append(sum(isinstance(event, Message) for event in receiver.mesh.poll(0)))
+        return not receiver.mesh.links()
+
+    eventually(link_has_ended)
+    assert sum(messages_by_poll) == count
+    assert max(messages_by_poll) <= 3 * limits.LINK_BURST_MESSAGES, "a poll reads once, and after each of two writes"
+
+
 def test_restarted_peer_reconnects_regardless_of_which_side_dials(nodes: Nodes) -> None:
     a, b = (nodes.start(node, listen=("127.0.0.1", port)) for node, port in zip("ab", free_ports(2), strict=True))
     nodes.configure_all()
