@@ -15,6 +15,8 @@ TOKEN: Final = r"rc1\.[0-9A-Za-z]{8,}\.[0-9A-Za-z_-]{16,}\."
 PAUSE_SECONDS: Final = 0.01
 PLACES: Final = ("/etc", "/opt/raftcluster", "/var/lib", "/var/log", "/root", "/home", "/run", "/tmp/raftcluster-*")
 """Below /tmp also lies what other tests of this machine write meanwhile."""
+NOT_SEARCHED: Final = (".pyenv", ".cache", ".npm", "raftcluster-chaos-*")
+"""A machine's root is an overlay of this host's, so it also shows the tokens of a chaos run that goes on meanwhile."""
 
 
 class Watch:
@@ -62,7 +64,7 @@ class Watch:
 
 def files(machine: Machine, *patterns: str, since: str) -> list[str]:
     """Files of the machine that were written after the file `since` was, and hold one of these."""
-    apart = ["(", "-name", ".pyenv", "-o", "-name", ".cache", "-o", "-name", ".npm", ")", "-prune", "-o"]
+    apart = ["(", *" -o ".join(f"-name {name}" for name in NOT_SEARCHED).split(), ")", "-prune", "-o"]
     found = ["find", *PLACES, "-xdev", *map(repr, apart), "-type", "f", "-cnewer", since, "-print0"]
     grep = ["xargs", "-0", "-r", "grep", "-lEa", "--", "|".join(patterns)]
     script = f'{" ".join(found)} 2>/dev/null | {" ".join(grep[:-1])} "$1" || :'

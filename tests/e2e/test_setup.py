@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shlex
 import subprocess
+import tempfile
 import time
 from contextlib import ExitStack
 from functools import partial
@@ -144,7 +145,9 @@ def test_leak_scanner_finds_secrets_in_arguments_environment_and_files(tmp_path:
 
         eventually(shown, what="a process that shows it for half a second is looked at")
         site.admin.write("/var/lib/left-behind", f"the password is {PASSWORD}")
-        assert secrets.files(site.admin, PASSWORD, secrets.TOKEN, since=MARK) == ["/var/lib/left-behind"]
+        with tempfile.TemporaryDirectory(prefix="raftcluster-chaos-", dir="/tmp") as of_another_test:
+            Path(of_another_test, "token").write_text(PASSWORD)  # The machine sees this file, but did not write it.
+            assert secrets.files(site.admin, PASSWORD, secrets.TOKEN, since=MARK) == ["/var/lib/left-behind"]
 
 
 def test_unit_file_passes_systemd_analyze_verify(tmp_path: Path) -> None:
