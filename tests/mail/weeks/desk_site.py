@@ -49,8 +49,9 @@ class Attempt(NamedTuple):
 class DeskSite:
     """The argument `at` is the number of the node that is asked."""
 
-    def __init__(self, cluster: Cluster, running: ExitStack) -> None:
+    def __init__(self, cluster: Cluster, name_server: NameServer, running: ExitStack) -> None:
         self.cluster = cluster
+        self.name_server = name_server
         self.greylist = cluster[0].greylist
         self._instances = count()
         self._loop = running.enter_context(asyncio.Runner())
@@ -161,7 +162,7 @@ def open_site() -> Iterator[DeskSite]:
         for result, terms in SPF_TERMS.items():
             names.spf(f"spf-{result}.example", terms)
         names.codes["spf-temperror.example"] = dns.rcode.SERVFAIL
-        site = DeskSite(running.enter_context(Cluster(2, replay=False, nameservers=names.address)), running)
+        site = DeskSite(running.enter_context(Cluster(2, replay=False, nameservers=names.address)), names, running)
         # The mail log has the time of its host, which must move with that of the cluster.
         patch.setattr(maillog_api, "time", SimpleNamespace(time=lambda: time.time() + site.cluster._advanced_ms / 1000))
         for at in (0, 1):

@@ -510,6 +510,41 @@ def test_retry_through_an_allowed_relay_ends_the_wait_although_spf_does_not_list
     assert set(outcomes(site)) == {outcome}
 
 
+@pytest.mark.parametrize("has_opted_out", [False, True])
+@pytest.mark.parametrize("relay_name", ["unknown", "a3-9-11-13.amazonses.com"], ids=["auto-allowed", "provider"])
+def test_retry_from_an_auto_allowed_client_or_a_provider_ends_the_wait_although_spf_does_not_list_it(
+    site: DeskSite, has_opted_out: bool, relay_name: str
+) -> None:
+    mail = MAIL._replace(sender="boss@spf-pass.example")
+    retry = mail._replace(client="203.0.113.9", name=relay_name)
+    if relay_name == "unknown":
+        site.greylist.configure({"auto_allow": 1})
+        earlier = retry._replace(sender="news@spf-none.example", recipient="bob@other.example")
+        assert site.send(earlier) == "defer"
+        site.advance(HOUR)
+        assert site.send(earlier) == "pass"
+        eventually(lambda: site.send(earlier._replace(recipient="eve@third.example")) == "pass")
+    assert site.send(mail) == "defer"
+    if has_opted_out:
+        site.greylist.lists.add("opt-out", "recipient", mail.recipient)
+    site.advance(HOUR)
+    with without_log(site, 0):
+        assert site.send(retry) == "pass"
+    assert outcomes(site) == ["Passed greylisting"]
+
+
+def test_check_for_a_forged_sender_asks_no_blocklist(site: DeskSite) -> None:
+    mail = MAIL._replace(sender="boss@spf-pass.example")
+    assert site.send(mail) == "defer"
+    site.greylist.configure({"dnsbl": "blocked.example"})
+    site.greylist.lists.add("opt-out", "recipient", mail.recipient)
+    site.advance(HOUR)
+    with without_log(site, 0):
+        assert site.send(mail._replace(**BOT)) == "pass"
+    assert outcomes(site) == ["Waiting"]
+    assert "9.113.0.203.blocked.example" not in site.name_server.asked
+
+
 def test_help_desk_shows_mail_deferred_after_training_mode_ends(site: DeskSite) -> None:
     site.greylist.configure({"training": True})
     site.send(MAIL)

@@ -45,7 +45,8 @@ from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist import reasons
 from raftcluster.mail.greylist.dns.checks import DnsChecks, spf_sender
 from raftcluster.mail.greylist.dns.rules import SPF_FAILURES, spf_pool
-from raftcluster.mail.greylist.exempt.built_in import suspicion
+from raftcluster.mail.greylist.exempt.built_in import is_provider, suspicion
+from raftcluster.mail.greylist.exempt.exemption import ending_of
 from raftcluster.mail.greylist.hashable import hashable_mail
 from raftcluster.mail.greylist.lists.api import GreylistLists
 from raftcluster.mail.greylist.machine.aliases import ALIAS, ALIASES, ATTEMPT, FORMER, earned
@@ -198,8 +199,12 @@ class WaitEndings(Background):
             if pool or desk_entries.has_client(request.sender, mail.client) or not is_suspicious:
                 # A known triplet does change verdicts, so it gets the confirmed pool instead of the assumed one.
                 return _Lookup(make_request(Findings(pool=pool)), passed.at, networks, should_learn=True)
-        # A member or an allowed client may relay the mail of others, so SPF says nothing about it.
-        is_relay = passed.reason == reasons.MEMBER or index.allows_client(mail.client, mail.client_name)
+        # A member, a provider or an allowed client may relay the mail of others, so SPF says nothing about it.
+        is_relay = (
+            passed.reason in (reasons.MEMBER, reasons.CLIENT)
+            or is_provider(ending_of(mail.client_name))
+            or index.allows_client(mail.client, mail.client_name)
+        )
         possible_forgery = mail if is_suspicious and not is_relay else None
         return _Lookup(request, passed.at, networks, should_learn=False, possible_forgery=possible_forgery)
 
@@ -263,11 +268,17 @@ def _read_waiting_record(tables: ReadTables, key: bytes, now: int) -> Record | N
     return record if record is not None and now < record.expires and ends_with_deferral(record) else None
 
 
+def _is_auto_allowed(request: CheckRequest, tables: ReadTables, now: int) -> bool:
+    """Return True if the client's network has proved that it retries, which bots do not."""
+    client = read_client(tables, request.network)
+    return client is not None and client.is_allowed(now, request.current.auto_allow)
+
+
 def _forgeries_that_would_end_waits(lookups: list[_Lookup], tables: ReadTables, now: int) -> list[tuple[int, Mail]]:
     """Return the position and the mail of each possible forgery that finds a waiting record other than its own."""
     found = []
     for position, lookup in enumerate(lookups):
-        if lookup.possible_forgery is not None:
+        if lookup.possible_forgery is not None and not _is_auto_allowed(lookup.request, tables, now):
             other_keys = _keys_of_earlier_attempts(lookup, tables) - {lookup.request.key}
             if any(_read_waiting_record(tables, key, now) is not None for key in other_keys):
                 found.append((position, lookup.possible_forgery))
