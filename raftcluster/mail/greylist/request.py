@@ -113,7 +113,7 @@ class CheckRequest:
         network = network_of(self.client, settings.network4, settings.network6)
         self.hinted = False
         if allow is not None and current.auto_allow:
-            if allowed := next(filter(allow, self._networks() if current.former_widths else (network,)), None):
+            if allowed := next(filter(allow, self.networks() if current.former_widths else (network,)), None):
                 network = allowed
                 self.hinted = True
         self.network = network
@@ -142,7 +142,7 @@ class CheckRequest:
         if (known := self._allow) is not None:
             self._pack(lambda network: known(network) or allow(network))
 
-    def _networks(self) -> list[bytes]:
+    def networks(self) -> list[bytes]:
         """Return the client's networks under the current and the former prefix lengths."""
         settings = self.current.settings
         widths = ((settings.network4, settings.network6), *self.current.former_widths)
@@ -203,7 +203,7 @@ class CheckRequest:
         return aliases
 
     def _former_aliases(self) -> bytes:
-        formers = (each for each in self._networks() if each != self.network)
+        formers = (each for each in self.networks() if each != self.network)
         return b"".join(FORMER + key_of(pack_triplet(each, self.sender, self.recipient)) for each in formers)
 
     @property

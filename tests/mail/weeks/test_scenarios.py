@@ -511,25 +511,41 @@ def test_retry_through_an_allowed_relay_ends_the_wait_although_spf_does_not_list
 
 
 @pytest.mark.parametrize("has_opted_out", [False, True])
-@pytest.mark.parametrize("relay_name", ["unknown", "a3-9-11-13.amazonses.com"], ids=["auto-allowed", "provider"])
-def test_retry_from_an_auto_allowed_client_or_a_provider_ends_the_wait_although_spf_does_not_list_it(
-    site: DeskSite, has_opted_out: bool, relay_name: str
+@pytest.mark.parametrize(
+    ("client", "name"), [(MEMBER, "unknown"), ("203.0.113.9", "a3-9-11-13.amazonses.com")], ids=["member", "provider"]
+)
+def test_retry_through_a_member_or_a_provider_ends_the_wait_although_spf_does_not_list_it(
+    site: DeskSite, has_opted_out: bool, client: str, name: str
 ) -> None:
     mail = MAIL._replace(sender="boss@spf-pass.example")
-    retry = mail._replace(client="203.0.113.9", name=relay_name)
-    if relay_name == "unknown":
-        site.greylist.configure({"auto_allow": 1})
-        earlier = retry._replace(sender="news@spf-none.example", recipient="bob@other.example")
-        assert site.send(earlier) == "defer"
-        site.advance(HOUR)
-        assert site.send(earlier) == "pass"
-        eventually(lambda: site.send(earlier._replace(recipient="eve@third.example")) == "pass")
     assert site.send(mail) == "defer"
     if has_opted_out:
         site.greylist.lists.add("opt-out", "recipient", mail.recipient)
     site.advance(HOUR)
     with without_log(site, 0):
-        assert site.send(retry) == "pass"
+        assert site.send(mail._replace(client=client, name=name)) == "pass"
+    assert outcomes(site) == ["Passed greylisting"]
+
+
+@pytest.mark.parametrize("has_opted_out", [False, True])
+@pytest.mark.parametrize("prefix_length", [24, 22])
+def test_retry_from_an_auto_allowed_client_ends_the_wait_although_spf_does_not_list_it(
+    site: DeskSite, has_opted_out: bool, prefix_length: int
+) -> None:
+    site.greylist.configure({"auto_allow": 1})
+    earlier = Attempt(**BOT, sender="news@spf-none.example", recipient="bob@other.example")
+    assert site.send(earlier) == "defer"
+    site.advance(HOUR)
+    assert site.send(earlier) == "pass"
+    eventually(lambda: site.send(earlier._replace(recipient="eve@third.example")) == "pass")
+    site.greylist.configure({"network4": prefix_length})
+    mail = MAIL._replace(sender="boss@spf-pass.example")
+    assert site.send(mail) == "defer"
+    if has_opted_out:
+        site.greylist.lists.add("opt-out", "recipient", mail.recipient)
+    site.advance(HOUR)
+    with without_log(site, 0):
+        assert site.send(mail._replace(**BOT)) == "pass"
     assert outcomes(site) == ["Passed greylisting"]
 
 

@@ -32,7 +32,7 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
@@ -117,13 +117,21 @@ class _Lookup(NamedTuple):
 class WaitEndings(Background):
     """Background task that updates the records of mail that passed without consulting them. Thread-safe."""
 
-    def __init__(self, host: Host, settings: KnownSettings, lists: GreylistLists, dns: DnsChecks | None) -> None:
+    def __init__(
+        self,
+        host: Host,
+        settings: KnownSettings,
+        lists: GreylistLists,
+        dns: DnsChecks | None,
+        member_addresses: Callable[[], frozenset[str]],
+    ) -> None:
         super().__init__("wait-endings", postpone_seconds=RETRY_INTERVAL, close_seconds=1.0)
         self._host = host
         self._node = node_label(host.id)
         self._settings = settings
         self._lists = lists
         self._dns = dns
+        self._member_addresses = member_addresses
         self._queue: deque[_PassedMail] = deque(maxlen=MAX_PASSES)
         self.is_idle = True
         """Whether the thread is waiting for a mail to be queued."""
@@ -200,8 +208,9 @@ class WaitEndings(Background):
                 # A known triplet does change verdicts, so it gets the confirmed pool instead of the assumed one.
                 return _Lookup(make_request(Findings(pool=pool)), passed.at, networks, should_learn=True)
         # A member, a provider or an allowed client may relay the mail of others, so SPF says nothing about it.
+        # The verdict's reason cannot tell, because it names only the first exemption that matched.
         is_relay = (
-            passed.reason in (reasons.MEMBER, reasons.CLIENT)
+            mail.client in self._member_addresses()
             or is_provider(ending_of(mail.client_name))
             or index.allows_client(mail.client, mail.client_name)
         )
@@ -270,8 +279,8 @@ def _read_waiting_record(tables: ReadTables, key: bytes, now: int) -> Record | N
 
 def _is_auto_allowed(request: CheckRequest, tables: ReadTables, now: int) -> bool:
     """Return True if the client's network has proved that it retries, which bots do not."""
-    client = read_client(tables, request.network)
-    return client is not None and client.is_allowed(now, request.current.auto_allow)
+    clients = (read_client(tables, network) for network in request.networks())
+    return any(client is not None and client.is_allowed(now, request.current.auto_allow) for client in clients)
 
 
 def _forgeries_that_would_end_waits(lookups: list[_Lookup], tables: ReadTables, now: int) -> list[tuple[int, Mail]]:
