@@ -129,6 +129,7 @@ class Link:
                 decoder.advance(count)
                 continue
             if not may_have_more or bytes_left <= 0:
+                self.pending = may_have_more
                 break
             try:
                 count = self._socket.recv_into(scratch)

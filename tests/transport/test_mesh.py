@@ -357,6 +357,31 @@ def test_last_messages_of_a_peer_are_read_in_bursts_although_a_write_to_it_fails
     assert max(messages_by_poll) <= 3 * limits.LINK_BURST_MESSAGES, "a poll reads once, and after each of two writes"
 
 
+def test_last_messages_of_a_peer_are_delivered_even_if_they_exceed_the_bytes_of_a_burst(
+    nodes: Nodes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # With the real limits, the messages would not fit into the kernel's buffer.
+    monkeypatch.setattr("raftcluster.transport.mesh.READ_BYTES", 1_024)
+    monkeypatch.setattr(limits, "LINK_BURST_BYTES", 1_024)
+    sender, receiver = nodes.start("a"), nodes.start("b")
+    nodes.configure_all()
+    nodes.wait_until_linked()
+    sent = [{"number": number, "padding": bytes(1_000)} for number in range(30)]
+    for message in sent:
+        sender.mesh.send("b", message)
+    sender.mesh.flush()
+    sender.mesh.close()
+    events = []
+
+    def link_has_ended() -> bool:
+        receiver.mesh.send("a", {})
+        events.extend(receiver.mesh.poll(0))
+        return not receiver.mesh.links()
+
+    eventually(link_has_ended)
+    assert [event.value for event in events if isinstance(event, Message)] == sent
+
+
 def test_restarted_peer_reconnects_regardless_of_which_side_dials(nodes: Nodes) -> None:
     a, b = (nodes.start(node, listen=("127.0.0.1", port)) for node, port in zip("ab", free_ports(2), strict=True))
     nodes.configure_all()
