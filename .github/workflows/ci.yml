@@ -4,6 +4,8 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
 
 permissions:
   contents: read
@@ -11,7 +13,7 @@ permissions:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 90
     container:
       image: debian:12 # ./run installs this system's packages.
       # The tests make network namespaces, mounts and firewall rules, and keep their data in /dev/shm.
@@ -26,4 +28,4 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # Docker mounts /dev/shm with noexec. The tests run programs from their data, so ./run would use the disk instead.
       - run: mount -o remount,exec /dev/shm
-      - run: bash .ci/run
+      - run: bash .ci/run ${{ github.event_name == 'schedule' && '--nightly' || '' }}

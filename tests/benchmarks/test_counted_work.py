@@ -33,6 +33,7 @@ above what `./run bench --counted` shows, and higher for the counts that depend 
 """
 
 
+@pytest.mark.nightly
 def test_cost_of_1000_greylist_checks_stays_within_budget(tmp_path: Path) -> None:
     sent = TrafficCounter()
     with sent.counting(), Cluster(tmp_path, 3, list) as cluster:

@@ -28,6 +28,7 @@ def write_dump(directory: Path) -> Path:
     return directory / "dump"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_verdict_percentages_match_the_configured_mail_mix(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(moved_site, "WAITING_TRIPLETS", 100)

@@ -87,6 +87,7 @@ def voters(directory: Path) -> int:
     return 0
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_commands_suggest_the_app_option_when_it_is_missing(folder: Path) -> None:
     addresses = {name: f"127.0.0.1:{port}" for name, port in zip("abcde", free_ports(5), strict=True)}

@@ -137,6 +137,7 @@ def test_starting_an_already_running_node_is_not_recorded_as_a_failure(path: Pat
     assert step_of(path)["code"] == "stopped"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("file", ["tables/data.mdb", "log/*"])
 def test_status_suggests_rejoin_for_a_member_with_corrupt_data(file: str) -> None:

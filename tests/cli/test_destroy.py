@@ -66,6 +66,7 @@ def no_wait_for_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.server.service.READY_SECONDS", 0.0)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.usefixtures("no_wait_for_quorum")
 def test_destroy_can_wipe_one_host_without_destroying_the_cluster(tmp_path: Path, running: ExitStack) -> None:

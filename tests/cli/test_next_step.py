@@ -206,6 +206,7 @@ def test_status_suggests_recovery_when_a_peer_reverts_to_old_data(hosts: Hosts) 
     assert hosts["mx1"].config.get("kept") == 1
 
 
+@pytest.mark.nightly
 def test_status_reports_that_certificate_renewal_is_waiting_for_a_stopped_node(hosts: Hosts) -> None:
     hosts.form(3)
     hosts.stop("mx3")
@@ -273,6 +274,7 @@ def test_removed_host_rejoins_with_the_suggested_command(hosts: Hosts) -> None:
     hosts.wait_for_ok()
 
 
+@pytest.mark.nightly
 def test_status_suggests_replacing_a_host_with_an_outdated_certificate(hosts: Hosts) -> None:
     hosts.form(3)
     hosts.snapshot("mx3")
@@ -312,6 +314,7 @@ def test_recovery_keeps_the_newest_data_after_both_hosts_roll_back(hosts: Hosts)
     assert hosts["mx2"].config.get("kept") == 1
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("keeper", "kept"), [("mx1", "after"), ("mx3", "between")])
 def test_diverged_cluster_can_be_repaired_from_either_side(hosts: Hosts, keeper: str, kept: str) -> None:
     hosts.form(3)
@@ -367,6 +370,7 @@ def test_recover_is_refused_while_an_observer_with_newer_data_is_running(hosts: 
     assert hosts["mx1"].config.get("kept") == 1
 
 
+@pytest.mark.nightly
 def test_reinitialized_member_can_rejoin_its_original_cluster(hosts: Hosts) -> None:
     hosts.form(3)
     cluster_id = hosts["mx1"].status()["cluster_id"]

@@ -159,6 +159,7 @@ def test_watch_commands_print_until_interrupted(
     assert watching.tail() == ""
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("arguments", "code"),
     [

@@ -77,6 +77,7 @@ def test_an_upload_does_not_wait_for_a_member_that_is_down(tmp_path: Path, monke
         assert node.config.get("rules/all") == document(0)
 
 
+@pytest.mark.nightly
 def test_large_values_are_written_atomically_across_a_leader_change(tmp_path: Path) -> None:
     assert len(pack(document(0))) > limits.ENTRY_BYTES
     with Cluster(tmp_path / "nodes", 3) as cluster:

@@ -34,6 +34,7 @@ def follow(node: Node, seen: list[ConfigVersion]) -> threading.Thread:
     return thread
 
 
+@pytest.mark.nightly
 def test_a_watch_resumes_after_a_restart_without_gaps(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, bounds=Bounds(checkpoint_keys=100, absent_seconds=0)) as cluster:
         seen: list[ConfigVersion] = []

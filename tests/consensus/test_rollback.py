@@ -98,6 +98,7 @@ def test_rolled_back_member_stops_and_triggers_an_alarm(tmp_path, parts, monkeyp
         assert "rolled-back" not in cluster.nodes[0].status()["alarms"]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("lost", "since"), [(5, 1), (1, 8)])
 def test_majority_with_rolled_back_data_stops_when_an_intact_node_returns(tmp_path, lost, since):
     with Cluster(tmp_path, 3) as cluster:

@@ -23,6 +23,7 @@ pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 ENTRIES = 600  # more than twice `LOG_KEEP_ENTRIES`
 
 
+@pytest.mark.nightly
 def test_lagging_node_catches_up_from_a_snapshot(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     with Cluster(tmp_path, 3, bounds=Bounds(checkpoint_keys=100, absent_seconds=0)) as cluster:
         # Stop a follower, and write until the others have compacted the entries that it needs.

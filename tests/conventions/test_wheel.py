@@ -114,6 +114,7 @@ def contents(wheel: Path) -> tuple[set[str], dict[str, int], set[Requirement]]:
         return {each.filename for each in files}, checksums, set(map(Requirement, requirements))
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("origin", ["wheel", "checkout"])
 def test_wheel_rebuilt_from_an_installation_has_the_original_contents(
     origin, wheel, installed, tmp_path, monkeypatch
@@ -126,6 +127,7 @@ def test_wheel_rebuilt_from_an_installation_has_the_original_contents(
     assert contents(Path(done.stdout.strip())) == contents(wheel)
 
 
+@pytest.mark.nightly
 def test_sdist_installs_without_a_compiler(wheel: Path, tmp_path: Path) -> None:
     (sdist,) = wheel.parent.glob("*.tar.gz")
     options = ["-qq", "--no-index", "--no-deps", "--no-build-isolation", "--no-cache-dir", f"--target={tmp_path}"]

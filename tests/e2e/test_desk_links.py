@@ -35,6 +35,7 @@ def restart(cluster: ServedCluster, node: Served, version: Path) -> None:
     eventually(cluster.settled)
 
 
+@pytest.mark.nightly
 def test_help_desk_links_stay_valid_after_an_upgrade(tmp_path: Path, installed: Callable[[str], Path]) -> None:
     released = installed("0.2.0")
     with ServedCluster(tmp_path, 2, DowngradableWebServed) as cluster:

@@ -7,9 +7,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from benchmarks.support.paths import ROOT
 
 
+@pytest.mark.nightly
 def test_disk_benchmark_reports_the_amount_of_data_written(tmp_path: Path) -> None:
     options = "--triplets 5000 --runs 0.01 --due-in 0 --settle 0 --rate 50 --seconds 2 --then crash"
     seed = os.environ.get("SEED", "1")

@@ -133,6 +133,7 @@ def test_firewall_of_an_existing_node_can_be_disabled_and_enabled(four: Hosts, t
     assert node.command("serve", "--firewall", "--no-firewall").returncode == 2
 
 
+@pytest.mark.nightly
 def test_failure_to_disable_the_firewall_raises_an_alarm(four: Hosts, tmp_path: Path) -> None:
     node = RaftNode(four, 1, tmp_path)
     node.init()

@@ -18,6 +18,7 @@ HISTORIES = (
 """They are given as texts, because the history of a seed changes with the generator."""
 
 
+@pytest.mark.nightly
 @pytest.mark.timeout(900)
 def test_membership_commands_preserve_invariants_under_injected_failures() -> None:
     command = [sys.executable, "-m", "tests.chaos", "--no-shrink", *(f"--history={each}" for each in HISTORIES)]

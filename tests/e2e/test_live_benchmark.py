@@ -24,6 +24,8 @@ from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
 from tests.support.name_server import NameServer
 
+pytestmark = pytest.mark.nightly
+
 TIMEOUT = 120
 TRIALS = 2
 """The checks that each server gets before the load."""

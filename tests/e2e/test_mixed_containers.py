@@ -6,6 +6,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from tests.e2e.member_process import Process, launch, socket_of, upgrade
 from tests.released.member import SECONDS
 from tests.support.helpers import eventually
@@ -13,6 +15,7 @@ from tests.support.helpers import eventually
 NEW_COMMANDS = [("visits", "set", 7), ("blocked", "update", ["b", "c"]), ("blocked", "remove", "b"), ("blocked", "pop")]
 
 
+@pytest.mark.nightly
 def test_new_commands_are_unavailable_until_all_members_are_upgraded(
     nodes: list[Process],
     tmp_path: Path,

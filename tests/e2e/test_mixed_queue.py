@@ -66,6 +66,7 @@ def assert_only_the_released_commands_work(node: Process) -> None:
         assert jobs.acknowledge(number)
 
 
+@pytest.mark.nightly
 def test_dead_lettering_is_unavailable_until_all_members_are_upgraded(
     nodes: list[Process],
     tmp_path: Path,

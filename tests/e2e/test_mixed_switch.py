@@ -72,6 +72,7 @@ def write_while_cut_off(cluster: Cluster) -> SimpleQueue[Any]:
     return errors
 
 
+@pytest.mark.nightly
 def test_commands_using_the_old_schema_are_rejected_after_an_upgrade(
     cluster: Cluster, released: Path, tmp_path: Path
 ) -> None:

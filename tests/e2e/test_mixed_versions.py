@@ -42,9 +42,9 @@ PREMATURE = {
 
 
 def with_each(releases: tuple[str, ...]) -> pytest.MarkDecorator:
-    """Run a test with each of these releases, which is long unless it is the first of them or the newest of all."""
-    in_ci = (releases[0], NEWEST)
-    cases = [pytest.param(each, marks=[] if each in in_ci else [pytest.mark.long]) for each in releases]
+    """Run a test with each of these releases: the newest of all for each commit, and the first of them at night."""
+    marks = {releases[0]: [pytest.mark.nightly], NEWEST: []}
+    cases = [pytest.param(each, marks=marks.get(each, [pytest.mark.long])) for each in releases]
     return pytest.mark.parametrize("release", cases)
 
 

@@ -66,6 +66,7 @@ def test_workers_survive_a_node_downgrade_and_upgrade(
         call_in_every_way("upgraded")
 
 
+@pytest.mark.nightly
 def test_multithreaded_client_respects_the_connection_limit_of_an_older_release(node: Served, released: Path) -> None:
     """A node of release 0.4 takes only 128 connections."""
     restart(node, released)

@@ -65,6 +65,7 @@ def test_node_connects_from_its_floating_ip_if_its_fixed_ip_is_blocked(hosts: Ho
             node.stop()
 
 
+@pytest.mark.nightly
 def test_cluster_forms_with_secondary_addresses_and_nat(hosts: Hosts, tmp_path: Path) -> None:
     first, second, hidden = nodes = [RaftNode(hosts, number, tmp_path) for number in hosts.numbers]
     for number, address in ((1, "10.77.0.11"), (2, "10.77.0.12"), (3, ROUTER)):

@@ -21,6 +21,7 @@ def test_power_loss_never_loses_acknowledged_writes(tmp_path: Path) -> None:
     assert outcome.shortcomings() == []
 
 
+@pytest.mark.nightly
 def test_checker_detects_data_loss_on_disks_that_ignore_fsync(tmp_path: Path) -> None:
     found = run_with_ignored_syncs(tmp_path, SEED)
     assert any(LOST in text for text in found)

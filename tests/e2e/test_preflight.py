@@ -168,6 +168,7 @@ def test_firewall_table_left_by_a_previous_node_does_not_fail_preflight(site: Pr
     assert (code, list(failed(report))) == (16, [("mx2.test", "firewall")]), said
 
 
+@pytest.mark.nightly
 def test_explicit_and_discovered_hosts_are_merged(site: PreflightMachines) -> None:
     one, two, three, _ = site.machines.values()
     conf = (

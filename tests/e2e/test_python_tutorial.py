@@ -15,6 +15,8 @@ import sysconfig
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
+
 from tests.e2e.hosts import Hosts
 from tests.support import checkout
 from tests.support.children import Child
@@ -53,6 +55,7 @@ def install(folder: Path) -> dict[str, str]:
     return environment
 
 
+@pytest.mark.nightly
 def test_tutorial_program_runs_on_three_hosts(hosts: Hosts, tmp_path: Path) -> None:
     environment = install(tmp_path)
     peers = re.sub(r"192\.0\.2\.(\d)", lambda found: hosts.address(int(found[1])), PEERS)

@@ -38,6 +38,7 @@ def peak_bytes(node: Served) -> int:
     return 1024 * int(re.findall(r"VmHWM:\s+(\d+) kB", Path(f"/proc/{node.pid}/status").read_text())[0])
 
 
+@pytest.mark.nightly
 def test_memory_stays_bounded_while_quarantining_many_large_messages(tmp_path: Path) -> None:
     with ServedCluster(tmp_path, 2, Holding, lab=True) as cluster, ExitStack() as stack:
         taking = cluster.nodes[0]

@@ -113,6 +113,7 @@ def site(hosts: Hosts, system_log: SystemLog, tmp_path: Path) -> Iterator[list[M
         yield site
 
 
+@pytest.mark.nightly
 def test_recipient_limit_is_enforced_exactly_across_a_leader_failover(site: list[Mx]) -> None:
     site[2].run("set-limit", "*", str(LIMIT))
     leader = site[0].node.leader()

@@ -11,6 +11,8 @@ from tests.released.programs.keeping_data import PROGRAMS
 from tests.released.programs.pauses import assert_same_output
 from tests.released.releases import install
 
+pytestmark = pytest.mark.nightly
+
 CHANGED_SINCE = {
     "0.3.0": [
         "test_embedding.py::test_the_mail_features_are_used",

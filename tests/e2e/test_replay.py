@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from benchmarks.replay import schedules, traffic
 from benchmarks.replay.delivery import to_request
 from tests.e2e.daemons import fixed_policy
@@ -36,6 +38,7 @@ def test_simulated_policy_request_equals_a_real_postfix_request(
     assert list(ours.items()) == list(real.items())[: len(ours)]  # Later versions append attributes.
 
 
+@pytest.mark.nightly
 def test_greylisting_delays_less_legitimate_mail_than_postgrey(tmp_path: Path) -> None:
     file = tmp_path / "rows.json"
     command = [sys.executable, "-m", "benchmarks.replay", "--messages=300", "--warm-up=0", f"--json={file}"]

@@ -29,6 +29,7 @@ head -n 1 <&3
 """
 
 
+@pytest.mark.nightly
 @pytest.mark.timeout(600)
 def test_setup_creates_a_cluster_on_fresh_hosts(tmp_path: Path, artefact: Path, system_log: SystemLog) -> None:
     with bare(tmp_path, 3, 1, systemd=1) as site, secrets.Watch(PASSWORD, secrets.TOKEN) as watch:

@@ -21,6 +21,7 @@ IDLE_BYTES_PER_SECOND = 20_000
 """This allows for heartbeats, pings and acknowledgements, so that a slow run does not look like a wasteful one."""
 
 
+@pytest.mark.nightly
 def test_member_on_a_slow_link_is_reported_as_catching_up(network: Network, tmp_path: Path) -> None:
     nodes = [RaftNode(network, number, tmp_path) for number in network.numbers]
     for node in nodes:

@@ -13,6 +13,7 @@ STORIES = ("2 hasty: stop mx1, rollback mx1", "1 firewall hasty: add mx2, remove
 GENERATED = 3
 
 
+@pytest.mark.nightly
 @pytest.mark.timeout(600)
 def test_commands_suggested_by_status_repair_the_cluster() -> None:
     chosen = [f"--stories={GENERATED}", *(f"--story={each}" for each in STORIES)]

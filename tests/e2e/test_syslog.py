@@ -81,6 +81,7 @@ def extension(message: str) -> dict[str, str]:
     return {key: re.sub(r"\\(.)", r"\1", value) for key, value in found}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("kind", ["udp", "tcp", "tls"])
 def test_rsyslog_receives_every_log_entry_despite_an_outage(mail: Mail, tmp_path: Path, kind: str) -> None:
     receiver = Rsyslog(tmp_path)

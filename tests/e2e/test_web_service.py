@@ -25,6 +25,8 @@ from tests.support.children import Child
 from tests.support.gateways import example
 from tests.support.helpers import eventually, free_ports
 
+pytestmark = pytest.mark.nightly
+
 NAMES = ("web1", "web2", "web3")
 TAKEOVER_SECONDS = 8.0
 RETRY_SECONDS = 0.1

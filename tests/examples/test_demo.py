@@ -30,6 +30,7 @@ def short_path() -> Iterator[Path]:
         yield Path(path)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_keep_option_leaves_the_demo_nodes_running(short_path: Path) -> None:
     done = subprocess.run(

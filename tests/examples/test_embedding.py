@@ -188,6 +188,7 @@ def test_status_page_example_shows_a_custom_section() -> None:
     assert ['id="size-members"' in page for page in pages] == [False, True]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_example_tests_in_the_testing_guide_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The program is a module in a file, as on the page, so that the replay can import its class."""

@@ -39,6 +39,7 @@ def gateway(tmp_path: Path) -> Iterator[Gateway]:
         yield node
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("has_node", "code"), [(False, 450), (True, 451)], ids=["before its node", "after an error"])
 def test_smtpd_returns_a_temporary_failure_when_the_check_fails(tmp_path: Path, has_node: bool, code: int) -> None:
     (port,) = free_ports(1)
@@ -60,6 +61,7 @@ def test_smtpd_defers_messages_until_its_settings_are_loaded() -> None:
     assert asyncio.run(handler.handle_DATA(None, None, Envelope())).startswith("451 ")
 
 
+@pytest.mark.nightly
 def test_smtpd_can_be_started_before_its_node(gateway: Gateway, tmp_path: Path) -> None:
     gateway.client.config.set("smtpd/largest", 10)
     gateway.client.greylist.configure({"training": True})
@@ -84,6 +86,7 @@ def test_smtpd_can_be_started_before_its_node(gateway: Gateway, tmp_path: Path) 
         child.kill()
 
 
+@pytest.mark.nightly
 def test_example_smtp_server_greylists_mail(gateway: Gateway, tmp_path: Path) -> None:
     (port,) = free_ports(1)
     child = started("smtpd", tmp_path, str(gateway.socket), f"127.0.0.1:{port}", str(tmp_path / "mail"))
@@ -171,6 +174,7 @@ class MailServer:
         return answers
 
 
+@pytest.mark.nightly
 def test_milter_greylists_and_adds_headers(gateway: Gateway, tmp_path: Path) -> None:
     (port,) = free_ports(1)
     child = started("milter", tmp_path, str(gateway.socket), f"127.0.0.1:{port}")

@@ -20,6 +20,7 @@ def column(lines: list[str], index: int) -> list[int]:
     return [int(line.split()[index].replace(",", "")) for line in lines]
 
 
+@pytest.mark.nightly
 def test_reported_write_count_matches_the_stored_records(tmp_path: Path) -> None:
     program = Path(shutil.copy(greylist_writes.__file__, tmp_path))
     command = [sys.executable, "-I", program.name, "--seconds", "0.3"]

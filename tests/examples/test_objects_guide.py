@@ -80,6 +80,7 @@ def start(real_nodes: None) -> Iterator[Callable[..., Cluster]]:
         yield lambda *machines: stack.enter_context(Cluster(1, *machines, mail=False, replay=False))
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_tutorial_test_file_passes(tmp_path: Path) -> None:
     (tmp_path / "limits.py").write_text(LIMITS)

@@ -58,6 +58,7 @@ def watchdog_alarms(node: Node) -> list[tuple[str, str]]:
     return [(row["subject"], row["text"]) for row in rows if row["code"] == "watchdog-overdue"]
 
 
+@pytest.mark.nightly
 def test_watchdog_raises_an_alarm_while_a_job_is_overdue(cluster: Cluster, tmp_path: Path) -> None:
     cluster.worker(0).call("watchdog.done", job="backup", within=3600)
     assert over_the_control_socket(cluster[1], tmp_path / "control.sock")["watchdog_overdue"] == []

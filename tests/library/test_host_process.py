@@ -43,6 +43,7 @@ def running(folder: Path, program: str, kind: str, **variables: str) -> Iterator
         child.kill()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("kind", ["node", "worker"])
 @pytest.mark.parametrize("program", PROGRAMS)
 @pytest.mark.slow

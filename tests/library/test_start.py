@@ -191,6 +191,7 @@ def test_startup_tests_cover_every_public_method(site: Path) -> None:
         assert {path for _, _, path, _ in forms([*tried], node, worker)} == tried
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", HOSTS)
 def test_starting_node_answers_calls_unless_they_need_missing_data_or_a_quorum(site: Path, name: str) -> None:
     possible = cases.NEEDS_NOTHING + (cases.NEEDS_DATA if name in WITH_DATA else [])
@@ -251,6 +252,7 @@ WAITERS: dict[str, list[Callable[[Any], Any]]] = {
 """The ways to wait with each method. Each returns a true value if it got what the cluster has."""
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", HOSTS)
 def test_blocked_calls_complete_once_a_quorum_forms(site: Path, name: str) -> None:
     table = site / "files" / "hosts.txt"

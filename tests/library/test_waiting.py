@@ -142,6 +142,7 @@ def waiters(lines: Lines) -> int:
         return sum(not waiter.is_invited for line in lines._lines.values() for waiter in line)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_thousand_waiting_tasks_complete_without_threads_or_polling(
     host: Node | Worker, polls: list[object], started_threads: list[str]
@@ -446,6 +447,7 @@ def start_waiters(pool: Executor, host: Node | Worker) -> list[Any]:
     return futures
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_blocked_calls_complete_after_quorum_is_restored() -> None:
     with ThreadPoolExecutor(8) as pool, open_cluster(3) as cluster:
@@ -467,6 +469,7 @@ def test_blocked_calls_complete_after_quorum_is_restored() -> None:
         assert [each.result(PATIENCE_SECONDS) for each in futures] == [True] * 8
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_pending_waits_raise_when_the_worker_or_node_stops() -> None:
     with ThreadPoolExecutor(8) as pool, open_cluster(1) as cluster:

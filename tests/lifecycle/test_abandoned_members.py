@@ -39,6 +39,7 @@ def stop_copying(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Copies, "_download", download)
 
 
+@pytest.mark.nightly
 def test_member_removal_reports_how_many_messages_would_be_lost(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -173,6 +174,7 @@ def test_node_from_the_old_cluster_rejects_writes_after_a_recovery(split: Cluste
     eventually(lambda: "other-cluster" not in recovered.status()["alarms"])
 
 
+@pytest.mark.nightly
 def test_voter_left_out_of_a_recovery_stays_read_only_after_a_restart(split: Cluster) -> None:
     assert "members remove" not in split.nodes[1].status()["alarms"]["recovered"]
     first_recovery = split.nodes[0].facts["recovered_from"]["decided_at"]

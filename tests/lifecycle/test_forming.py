@@ -112,6 +112,7 @@ def hosts(tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.
     found.stop(*found.services)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_bootstrap_host_rejoins_as_a_new_member_after_being_wiped(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch
@@ -180,6 +181,7 @@ def test_bootstrap_waits_for_an_observer_only_if_it_has_cluster_data(hosts: Host
     assert not hosts.has_node(1)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("has_marks", [False, True], ids=["rebuilt", "emptied"])
 @pytest.mark.slow
 def test_wiped_voters_do_not_bootstrap_while_an_observer_still_has_data(hosts: Hosts, has_marks: bool) -> None:
@@ -339,6 +341,7 @@ def test_join_requires_a_peer_list_entry_and_the_shared_secret(hosts: Hosts, mon
         assert (step["host"], step["command"]) == ("mx2", "systemctl start raftcluster")
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_removed_host_cannot_rejoin_through_a_member_with_outdated_settings(hosts: Hosts) -> None:
     def alarm(number: int) -> str:
@@ -514,6 +517,7 @@ def test_host_waits_until_its_hostname_resolves_to_its_own_address(
     assert answer == protocol.FormingAnswer(protocol.EMPTY, "mx2.test")
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_alarm_is_raised_while_a_stopped_voter_blocks_a_join(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     hosts.start(1, 2, 3)
@@ -533,6 +537,7 @@ def test_alarm_is_raised_while_a_stopped_voter_blocks_a_join(hosts: Hosts, monke
     eventually(lambda: "mx4 cannot join" not in member.status()["alarms"].get("forming", ""))
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_wiped_host_joins_once_a_peer_hostname_resolves_again(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     """See https://github.com/etcd-io/etcd/issues/7798, where the emptied host exits."""
@@ -675,6 +680,7 @@ def test_missing_or_ambiguous_local_host_in_the_peer_list_is_rejected(hosts: Hos
         hosts.roster(1, node=None).own_entry()
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_bootstrap_waits_until_hosts_agree_on_whether_mail_is_enabled(
     hosts: Hosts, monkeypatch: pytest.MonkeyPatch

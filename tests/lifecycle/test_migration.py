@@ -98,6 +98,7 @@ def join(cluster: Cluster, number: int, machines: Program, **more: Any) -> None:
     )
 
 
+@pytest.mark.nightly
 def test_rolling_migration_succeeds_under_load(tmp_path: Path) -> None:
     totals: list[int] = []
 
@@ -146,6 +147,7 @@ def test_rolling_migration_succeeds_under_load(tmp_path: Path) -> None:
         assert not any(each.missing for each in first.members.features() if ".machine." in each.name)
 
 
+@pytest.mark.nightly
 def test_upgraded_hosts_can_join_after_a_migration(tmp_path: Path) -> None:
     """The log is short enough to be kept whole, and the removed rows are still being deleted."""
     with Cluster(tmp_path, 1, lambda: BEFORE) as cluster:
@@ -169,6 +171,7 @@ def is_compacted_past(cluster: Cluster, index: int) -> bool:
     return all(node._replica.journal.first_index > index for node in cluster.nodes.values())
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("by_snapshot", [False, True])
 def test_node_that_missed_a_migration_cannot_skip_it(
     tmp_path: Path, by_snapshot: bool, caplog: pytest.LogCaptureFixture

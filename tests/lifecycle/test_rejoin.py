@@ -97,6 +97,7 @@ def exclude_stopped_members_soon(cluster: Cluster, monkeypatch: pytest.MonkeyPat
         monkeypatch.setattr(module, "COLLECT_TIMEOUT_MS", 2_000)
 
 
+@pytest.mark.nightly
 def test_two_of_five_nodes_rejoin_with_a_custom_state_machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 5, lambda: [Counter()]) as cluster:
         old = cluster.nodes[0]
@@ -143,6 +144,7 @@ def write_checkpoints(nodes: list[Node]) -> None:
     eventually(are_written, SECONDS, "the checkpoints are written")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("leader", ["mx0", "mx1"])
 def test_rejoined_node_does_not_reapply_earlier_commands(tmp_path: Path, leader: str) -> None:
     """The other nodes have their whole logs, and at first only checkpoints from before the command."""
@@ -173,6 +175,7 @@ def test_rejoined_node_does_not_reapply_earlier_commands(tmp_path: Path, leader:
         assert stored_number(new) in numbers
 
 
+@pytest.mark.nightly
 def test_rejoin_resumes_after_a_crash(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 3) as cluster:
         path, outdated, removed = cluster.path(2), tmp_path / "outdated", tmp_path / "removed"
@@ -227,6 +230,7 @@ def test_rejoin_resumes_after_a_crash(tmp_path: Path, monkeypatch: pytest.Monkey
             raftcluster.rejoin(cluster.path(1))
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_rejoining_twice_in_a_row_returns_the_same_node_id(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
@@ -245,6 +249,7 @@ def test_rejoining_twice_in_a_row_returns_the_same_node_id(tmp_path: Path) -> No
         assert raftcluster.rejoin(path).former_id == second.node_id
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("stalled", [TrustGeneration, UseGenerations])
 def test_rejoin_succeeds_before_the_members_present_the_root_of_the_previous_rejoin(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, stalled: type
@@ -282,6 +287,7 @@ def test_rejoin_succeeds_before_the_members_present_the_root_of_the_previous_rej
         wait_until_all_vote(cluster)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("damage", ["empty-root", "foreign-root", "trust-list", "chain"])
 def test_rejoin_ignores_damage_to_the_previous_generation(tmp_path: Path, damage: str) -> None:
     with Cluster(tmp_path, 3) as cluster:

@@ -39,6 +39,7 @@ def test_member_cannot_take_an_address_that_is_still_in_use() -> None:
     assert log.view.members == before
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
 @pytest.mark.parametrize("size", [2, 3])

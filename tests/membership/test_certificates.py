@@ -178,6 +178,7 @@ def test_node_that_missed_a_rotation_rejoins_even_if_it_cannot_propose(
     assert "csr" in refused
 
 
+@pytest.mark.nightly
 @pytest.mark.usefixtures("short_recovery_delays")
 def test_removed_nodes_shut_down_even_if_connected_to_each_other(cluster: MembershipCluster) -> None:
     for number in (4, 5):
@@ -295,6 +296,7 @@ def test_abort_cancels_the_pending_rotation(cluster: MembershipCluster) -> None:
     assert cluster.certs.show().generation == 2
 
 
+@pytest.mark.nightly
 def test_token_stays_valid_across_rotations(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx4.example.org")
     for _ in range(2):

@@ -89,6 +89,7 @@ def test_restore_rejects_a_backup_that_needs_an_unsupported_feature(path: Path) 
         raftcluster.restore(path.with_name("new"), path.with_name("newer"), node="mx9", listen=where)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_node_stops_on_receiving_a_snapshot_with_an_unsupported_feature(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, bounds=Bounds(checkpoint_keys=100, absent_seconds=0)) as cluster:

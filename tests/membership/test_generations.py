@@ -54,6 +54,7 @@ def test_rotation_completes_after_a_node_restarts_in_any_phase(phase: str, victi
     assert world.log.view.active.number == 4 == world.log.view.newest
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("phase", PHASES)
 @pytest.mark.parametrize("victim", ["the leader", "a follower"])
 @pytest.mark.parametrize("seed", range(3))

@@ -90,6 +90,7 @@ def test_membership_and_certificate_changes_fail_without_a_quorum(three: Cluster
     assert three.nodes[1].certs.show().generation == before
 
 
+@pytest.mark.nightly
 def test_two_joins_complete_when_the_leader_is_killed_during_a_rotation(tmp_path: Path) -> None:
     chance = random.Random(SEED)
     ports = free_ports(10)

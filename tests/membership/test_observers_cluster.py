@@ -120,6 +120,7 @@ def is_up_to_date(node: Node, generation: int) -> bool:
     return not member.asleep_since and request_fingerprint(view.standing[node.id]) not in member.pins
 
 
+@pytest.mark.nightly
 def test_stopped_observer_does_not_block_certificate_rotation(tmp_path: Path) -> None:
     with Cluster(tmp_path, 1, lambda: [Counter()]) as cluster:
         first = cluster.nodes[0]

@@ -23,6 +23,7 @@ def ask(node):
             eventually(partial(is_deferred, number), SECONDS, "the cluster decides")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("in_c", [{"mx1"}, {"mx2", "mx3"}], ids=["founder", "others"])
 @pytest.mark.slow
 def test_replicas_with_and_without_the_c_extension_stay_consistent(in_c, tmp_path):

@@ -328,6 +328,7 @@ def test_other_members_report_a_failing_hook_until_it_recovers() -> None:
         eventually(lambda: not alarm(cluster[1]))
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_blocked_hook_does_not_make_the_node_appear_down() -> None:
     def count(self: MinimalExtension) -> int:

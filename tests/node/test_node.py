@@ -293,6 +293,7 @@ def test_call_on_a_closed_node_raises_unavailable(tmp_path: Path) -> None:
         node.config.set("a/b", 1)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_open_and_close_leak_no_threads_descriptors_or_handlers(tmp_path: Path) -> None:
     path = init_single_node(tmp_path)

@@ -279,6 +279,7 @@ def test_batch_stops_at_the_first_malformed_entry(group):
 # ---- in real nodes
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_batch_can_be_sent_synchronously_or_asynchronously():
     with Cluster(3, Bank) as cluster:
@@ -308,6 +309,7 @@ def test_batch_can_be_sent_synchronously_or_asynchronously():
         assert caught.value.code == "id-reused"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_resending_an_interrupted_batch_applies_each_call_once():
     calls = 8 * COMMAND_CALLS
@@ -353,6 +355,7 @@ def test_batched_calls_return_the_same_errors_as_individual_calls():
             assert bank.total() == before + 2 * (len(calls) - 5)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_batches_are_not_applied_until_all_members_support_batching(monkeypatch):
     with Cluster(3, Visits) as cluster:
@@ -400,6 +403,7 @@ class Users2(Dict[str, User2], name="users", version=2):
         self.table[key] = User2(key, blocked=True)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_batched_call_that_would_lose_data_is_rejected_during_a_migration():
     calls = [("a", User2("a")), ("b", User2("b", blocked=True)), ("c", User2("c"))]
@@ -429,6 +433,7 @@ class Hashes(Replicated, name="hashes"):
         return hash(text)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_replay_detects_a_nondeterministic_command_in_a_batch():
     with pytest.raises(ReplicasDiffer) as caught, Cluster(1, Hashes) as cluster:

@@ -114,6 +114,7 @@ def test_infinitely_recursive_command_fails_on_every_node(cluster):
     assert_unchanged(cluster)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("host", ["node", "worker"])
 @pytest.mark.parametrize("way", WAITS)

@@ -91,6 +91,7 @@ def write(random: Random, cluster: Cluster, pair: VersionPair, *, is_migrated: b
     return f"{case}, acknowledged"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.slow
 def test_acknowledged_writes_survive_random_rolling_upgrades(seed):

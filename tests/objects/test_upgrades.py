@@ -98,6 +98,7 @@ def background_calls(handle, user):
         assert caller.result() > 0
 
 
+@pytest.mark.nightly
 def test_new_command_is_enabled_only_after_all_hosts_upgrade():
     with Cluster(3, Limits) as cluster, background_calls(Limits(cluster.worker(1), deadline=PATIENT), "ben"):
         first = WithReset(restart(cluster, 0, WithReset), deadline=PATIENT)
@@ -139,6 +140,7 @@ def test_new_member_fails_to_start_if_it_lacks_an_enabled_command(tmp_path):
         assert Latest(node, deadline=PATIENT).users() == 1
 
 
+@pytest.mark.nightly
 def test_replicated_objects_are_migrated_during_a_rolling_upgrade():
     migrations = Migration(old=Limits(), new=Limits2()), Migration(new=Notes())
     with Cluster(3, Limits) as cluster, background_calls(Limits2(cluster.worker(1), deadline=PATIENT), "ben"):

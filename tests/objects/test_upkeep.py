@@ -15,6 +15,7 @@ pytestmark = pytest.mark.slow
 class Notes(Dict[str, int], name="notes"): ...
 
 
+@pytest.mark.nightly
 def test_only_the_leader_records_a_member_removal_in_the_object_catalog(monkeypatch) -> None:
     monkeypatch.setattr("raftcluster.objects.upkeep.SETTLED_SECONDS", 1_000.0)
     with Cluster(4, Notes) as cluster:

@@ -95,6 +95,7 @@ def batch_of(method, *arguments):
     return batch
 
 
+@pytest.mark.nightly
 def test_upgrade_rejects_only_incompatible_in_flight_commands(cluster):
     node = cluster[0]
     sizes = Sizes(node)
@@ -130,6 +131,7 @@ def test_upgrade_rejects_only_incompatible_in_flight_commands(cluster):
     assert len(Jobs2(node)) == 1
 
 
+@pytest.mark.nightly
 def test_retry_never_returns_a_result_from_another_class_version(cluster):
     def attempt(handle, key):
         with once(key):

@@ -55,6 +55,7 @@ def bounded_memory():
         tracemalloc.stop()
 
 
+@pytest.mark.nightly
 def test_sending_a_large_value_to_all_watchers_uses_bounded_memory(node, server, worker):
     value = bytes(100_000)
     since = node.config.revision()

@@ -68,6 +68,7 @@ def test_list_responses_larger_than_one_frame_arrive_intact(node, kind, request)
     assert asyncio.run(both_at_once()) == expected
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("first", ["x", "\udcff"], ids=["text", "surrogate"])
 def test_responses_near_the_frame_size_limit_arrive_intact(worker, first):
     for size in range(limits.FRAME_BYTES - 20, limits.FRAME_BYTES - 4):

@@ -70,6 +70,7 @@ def test_service_keeps_running_after_the_main_thread_returns(tmp_path: Path) -> 
         assert process.rlimit(resource.RLIMIT_NOFILE)[0] == 1_024, "a few workers leave the program's limit alone"
 
 
+@pytest.mark.nightly
 def test_server_handles_a_thousand_workers(tmp_path: Path) -> None:
     with program(tmp_path, hard_limit=4_096) as process, ExitStack() as connected:
         path = str(tmp_path / "workers.sock")
@@ -100,6 +101,7 @@ def test_server_handles_a_thousand_workers(tmp_path: Path) -> None:
         assert len(low_descriptors) < 512, "the program can still use select"
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("own_files", "admitted"), [(0, 256), (750, 128)])
 def test_workers_beyond_the_open_file_limit_are_rejected_with_an_alarm(
     tmp_path: Path, own_files: int, admitted: int

@@ -113,6 +113,7 @@ def test_token_scope_and_expiry_are_enforced(service: Service, web: WebClient) -
             web.control.web_token(lifetime=lifetime)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @given(st.text() | st.text().map("page.never.".__add__))
 def test_arbitrary_text_is_not_a_valid_token(text: str) -> None:

@@ -105,6 +105,7 @@ def elections_of_two_far_voters(**options):
     return engine.term - term, max(run.seconds["n1"] + run.seconds["n3"])
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_light_packet_loss_causes_no_election_on_a_high_latency_link(seed):
@@ -171,6 +172,7 @@ def failover_seconds(distances, **options):
     return run.scheduler.time - began
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("distances", [(0, 0, FAR), (FAR, 0, 0), (0, 0, 0, 0, FAR)])
 def test_one_distant_host_does_not_slow_down_failover(distances):

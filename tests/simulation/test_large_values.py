@@ -87,6 +87,7 @@ def check_values(tables: ReadTables, known: set[bytes]) -> dict[bytes, int]:
     return references
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("profile", ["static", "power", "snapshot", "clocks"])
 def test_crashes_leave_no_partial_values_or_orphaned_chunks(profile: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(config_limits, "CONFIG_INLINE_BYTES", 60)

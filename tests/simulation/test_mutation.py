@@ -37,6 +37,7 @@ def test_design_doc_lists_the_mutation_test_for_each_safety_check() -> None:
     assert documented == profiles | schedules
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("check", DATE_CHECKS)
 @pytest.mark.slow
 def test_simulation_detects_a_disabled_certificate_date_check(check: str) -> None:
@@ -46,6 +47,7 @@ def test_simulation_detects_a_disabled_certificate_date_check(check: str) -> Non
     assert violation in Simulation("renewal", seed, options=options, disabled=[check]).run().violations[0]
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("rule", STOP_RULES)
 @pytest.mark.slow
 def test_shutdown_simulation_fails_when_a_safeguard_is_disabled(rule: str) -> None:

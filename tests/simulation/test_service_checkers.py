@@ -335,6 +335,7 @@ def first_violation(seeds: int, profile: str = "static") -> str:
     pytest.fail(f"{seeds} seeds of {profile}, and nothing was seen")
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_simulation_detects_a_lease_used_past_its_expiry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "LEASE_BELIEF", 1.5)
@@ -355,6 +356,7 @@ def test_simulation_detects_a_reused_fencing_token(monkeypatch: pytest.MonkeyPat
     assert "lease: the fencing token 1 of sync follows" in first_violation(20)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_simulation_detects_concurrent_releases_of_a_quarantined_message(monkeypatch: pytest.MonkeyPatch) -> None:
     """On all nodes, a message can be claimed again during the last half second of a claim."""

@@ -19,6 +19,7 @@ QUICK_PROFILES = {"static", "snapshot", "membership", "adversarial", "power", "f
 """The short simulation of `./run test`."""
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "profile",
     [pytest.param(name, marks=() if name in QUICK_PROFILES else pytest.mark.slow) for name in [*PROFILES, *LIGHT]],
@@ -31,6 +32,7 @@ def test_invariants_hold_in_every_simulation_scenario(profile: str) -> None:
             assert outcome.counts["acknowledged"] > 0, f"{profile}/{seed} did nothing"
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("profile", ["membership_snapshot", "adversarial"])
 def test_simulation_is_deterministic_across_python_hash_seeds(profile: str) -> None:

@@ -17,6 +17,7 @@ from tests.simulation.simulation import simulate
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("profile", ["snapshot", "membership_snapshot", "adversarial", "power", "hung_disk", "seven"])
 def test_invariants_hold_when_appends_to_some_followers_are_deferred(
     profile: str, monkeypatch: pytest.MonkeyPatch

@@ -12,6 +12,7 @@ pytestmark = pytest.mark.slow
 SEEDS = range(1_000, 1_008)
 
 
+@pytest.mark.nightly
 def test_partitioned_or_removed_node_does_not_depose_a_healthy_leader() -> None:
     assert not any(follower_deposes_leader(seed) for seed in SEEDS)
     assert any(follower_deposes_leader(seed, ["pre_vote", "sticky"]) for seed in SEEDS[:2])
@@ -22,6 +23,7 @@ def test_leader_without_a_quorum_steps_down_within_two_election_timeouts(seed: i
     assert seconds_to_step_down(seed) <= WITHIN_SECONDS
 
 
+@pytest.mark.nightly
 def test_half_hour_soak_shows_no_unbounded_growth() -> None:
     soak = Soak(0.5, 1, waits=(10, 60, 120))
     assert soak.run() == []

@@ -101,6 +101,7 @@ def current_leader(run: Simulation) -> Process:
     return leader
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("moment", MOMENTS)
 @pytest.mark.parametrize("happening", HAPPENINGS)

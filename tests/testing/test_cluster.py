@@ -106,6 +106,7 @@ def test_majority_stays_available_when_the_leader_is_killed_stopped_or_partition
     eventually(lambda: {*threading.enumerate()} <= threads, 30, "all threads have ended")
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_advancing_the_clock_affects_running_and_stopped_nodes() -> None:
     with Cluster(3, Notes) as cluster:
@@ -129,6 +130,7 @@ def test_advancing_the_clock_affects_running_and_stopped_nodes() -> None:
         assert not [code for each in cluster for code in each.status()["alarms"] if "cl" in code or "cert" in code]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("verb", "finding"),

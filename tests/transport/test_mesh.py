@@ -706,6 +706,7 @@ def open_and_close(members: int) -> None:
         polled.mesh.close()
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_repeated_open_and_close_leaks_no_threads_or_descriptors(nodes: Nodes) -> None:
     open_and_close(2)

@@ -133,6 +133,7 @@ def upgrade_under_load(cluster: Cluster, classes: ClassScenario, settings: Setti
         request_stop(threads)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", SEEDS)
 def test_rolling_upgrade_under_load_preserves_every_acknowledged_value(seed: int) -> None:
     print(f"SEED={seed}")

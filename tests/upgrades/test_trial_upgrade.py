@@ -212,6 +212,7 @@ def cluster() -> Iterator[Cluster]:
         yield running
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", SEEDS)
 def test_settings_stay_loadable_across_repeated_upgrades_and_rollbacks(cluster: Cluster, seed: int) -> None:
     print(f"SEED={seed}")

@@ -36,6 +36,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         yield made
 
 
+@pytest.mark.nightly
 def test_healthy_cluster_passes_verification_from_every_node_under_load(cluster: Cluster) -> None:
     began = time.monotonic()
     with load(list(cluster.nodes.values()), SEED) as answered:
@@ -85,6 +86,7 @@ def test_verify_suggests_freeing_space_when_the_disk_is_nearly_full(
         report.check()
 
 
+@pytest.mark.nightly
 def test_verify_reports_which_rows_are_corrupt_on_which_node(cluster: Cluster, tmp_path: Path) -> None:
     for number in range(300):
         check(cluster.nodes[number % 3], number)

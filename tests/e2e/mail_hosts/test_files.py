@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.e2e.daemons.postfix import DOMAIN, SystemLog
 from tests.e2e.mail_hosts.files_hosts import USER, sharing, table
 from tests.support.helpers import eventually
@@ -38,6 +40,7 @@ def test_postfix_picks_up_table_updates_made_on_another_host(system_log: SystemL
         assert ": reload" not in second.postfix.log()
 
 
+@pytest.mark.nightly
 def test_update_of_a_texthash_table_takes_effect_immediately(system_log: SystemLog) -> None:
     with sharing(1, system_log, table("ann")) as (host,):
         main_cf = host.postfix.configuration / "main.cf"

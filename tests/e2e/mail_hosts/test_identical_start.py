@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+import pytest
+
 from tests.e2e.hosts import LINK
 from tests.e2e.mail_hosts.forming_hosts import LISTED, forming_hosts
 from tests.e2e.node import PORT
@@ -13,6 +15,7 @@ from tests.support.helpers import eventually
 UNLISTED = 4
 
 
+@pytest.mark.nightly
 def test_three_hosts_form_one_cluster_behind_their_firewalls(tmp_path: Path) -> None:
     with forming_hosts(tmp_path, 4) as site:
         hosts = site.hosts

@@ -68,11 +68,13 @@ def hold(mx_pair, recipient, text, host=1):
     return subject, eventually(lambda: mx_pair.held().get(subject))
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("seed", range(SEED, SEED + 3))
 def test_postfix_setup_does_not_break_a_random_configuration(mx_pair, seed):
     assert "quarantine" not in Trial(mx_pair, generate(seed), seed).run()
 
 
+@pytest.mark.nightly
 def test_postfix_setup_supports_at_least_90_percent_of_random_configurations(mx_pair):
     judge_declines(mx_pair, range(1, 51))  # The seeds are fixed, because the share among so few varies by chance.
 

@@ -64,6 +64,7 @@ def test_build_uses_the_installed_package_instead_of_downloading_it(index, site,
         assert "raftcluster/cli/main.py" in wheel.namelist()
 
 
+@pytest.mark.nightly
 def test_build_pins_dependencies_to_installed_versions_where_possible(index, site, tmp_path):
     add_installed_version(site, "click", "8.1.1")
     publish(index, "click", "8.1.1")
@@ -74,6 +75,7 @@ def test_build_pins_dependencies_to_installed_versions_where_possible(index, sit
     assert (versions["click"], versions["tornado"]) == ("8.1.1", newest_tornado)
 
 
+@pytest.mark.nightly
 def test_build_uses_pip_from_the_base_interpreter_if_the_venv_has_no_pip(index, tmp_path, monkeypatch):
     monkeypatch.setattr(artefact_build, "is_installed", lambda project: False)
     assert artefact_build.build(tmp_path / "built").version == VERSION
@@ -82,6 +84,7 @@ def test_build_uses_pip_from_the_base_interpreter_if_the_venv_has_no_pip(index, 
         artefact_build.build(tmp_path / "other")
 
 
+@pytest.mark.nightly
 def test_failed_build_leaves_the_output_directory_empty(index, tmp_path):
     next(index.glob("lmdb-*")).unlink()
     with pytest.raises(Refusal, match=r"lmdb.*--artefact FOLDER"):

@@ -33,6 +33,7 @@ def surface(name: str) -> Callable[[bytes], object]:
     return run
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("name", corpus.SURFACES)
 def test_fuzz_corpus_runs_within_resource_limits(name: str) -> None:

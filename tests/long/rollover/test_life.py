@@ -17,6 +17,7 @@ pytestmark = pytest.mark.usefixtures("real_nodes")
 PER_SECOND = 200.0
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_certificate_rotation_does_not_disrupt_greylisting(tmp_path: Path) -> None:
     life = live(tmp_path, per_second=PER_SECOND, quiet_s=0.5, kind=LongDeadlineServed)

@@ -309,6 +309,7 @@ def test_slow_search_does_not_block_greylist_checks(
     assert sum(isinstance(each.result(), dict) for each in searches) == 2
 
 
+@pytest.mark.nightly
 def test_desk_explains_why_a_search_or_action_is_unavailable(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with Cluster(tmp_path, 2) as cluster:
         cluster.stop(0)

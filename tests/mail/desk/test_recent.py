@@ -75,6 +75,7 @@ def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TwoHosts]:
             yield TwoHosts(WebClient(cluster.path(0)), service.node, cluster.nodes[1])
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("sender", "recipient", "texts"),
     [

@@ -66,6 +66,7 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[SharingNode
         yield SharingNodes(cluster, tmp_path, stack)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("site", [3], indirect=True)
 def test_put_writes_the_file_on_every_host(site: SharingNodes) -> None:

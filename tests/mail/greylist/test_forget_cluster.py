@@ -25,6 +25,7 @@ def small_steps(monkeypatch):
     monkeypatch.setattr(records_api, "SWEEP_AHEAD_SECONDS", 0)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("at_leader", [True, False])
 def test_record_deletion_waits_for_the_slowest_member(tmp_path, monkeypatch, at_leader):

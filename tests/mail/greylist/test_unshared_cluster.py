@@ -82,6 +82,7 @@ def local_record_count(node: Node) -> int:
     return int(node.greylist.stats()["alone"])
 
 
+@pytest.mark.nightly
 def test_replication_can_be_safely_toggled_under_load(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3) as cluster:
         first = cluster.nodes[0]

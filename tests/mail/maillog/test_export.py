@@ -210,6 +210,7 @@ def test_possibly_undelivered_entries_are_resent_after_a_crash(sender: Sender, m
         assert receiver.sequences() == [*range(1, 101), *range(1, 102)]
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.parametrize("transport", ["tcp", "tls"], indirect=True)
 def test_no_entries_are_lost_when_the_receiver_stops_reading(sender: Sender, transport: StreamReceiver) -> None:

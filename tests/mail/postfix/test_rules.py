@@ -72,6 +72,7 @@ lmtp_generic_maps = static:a@example.org""",
 }
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", SITES)
 def test_generated_commands_fix_all_config_warnings(name: str, tmp_path: Path) -> None:
     site = PostfixDirectory(tmp_path, *SITES[name])
@@ -114,6 +115,7 @@ def test_socket_outside_the_chroot_is_an_error(tmp_path: Path) -> None:
     assert "{ unix:private/policy, " in site.command("lines", "--policy", "unix:/queue/private/policy").stdout
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("change", "expected"),
     [

@@ -66,6 +66,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[HoldingNod
         yield HoldingNodes(cluster, stack)
 
 
+@pytest.mark.nightly
 def test_verify_reports_corrupt_and_lost_messages(site: HoldingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     mended, lost, ruined = site.ids
     assert site.verify()[1]["hosts"] == {name: {"intact": 3} for name in site.names}

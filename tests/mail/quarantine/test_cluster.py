@@ -202,6 +202,7 @@ def release_when_the_claim_has_ended(node: Served, ident: str, until: int) -> di
     return done
 
 
+@pytest.mark.nightly
 def test_release_interrupted_by_a_crash_can_be_retried_on_another_node(
     gateways: ServedCluster, server: SmtpServer
 ) -> None:

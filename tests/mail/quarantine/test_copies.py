@@ -89,6 +89,7 @@ def fail_transfers(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return attempts
 
 
+@pytest.mark.nightly
 def test_quarantined_mail_is_replicated_to_every_member(cluster: Cluster) -> None:
     first = hold(cluster[0], "large", os.urandom(limits.FRAME_BYTES))
     wait_for_copies(cluster, first)

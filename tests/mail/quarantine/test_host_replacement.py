@@ -83,6 +83,7 @@ def replace(hosts: Hosts, name: str, link: ThrottledLink) -> None:
     link.allow(1)
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_no_message_is_lost_when_each_host_is_wiped_in_turn(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     keeper = hosts.node("mx1").keeper

@@ -382,6 +382,7 @@ class Model(RuleBasedStateMachine):
         assert size == sum(map(len, self.one.rows.rows["messages"].values()))
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 @pytest.mark.hypothesis
 def test_two_replicas_match_a_reference_model() -> None:

@@ -59,6 +59,7 @@ def test_releasing_a_message_twice_requires_an_explicit_flag(host: Host) -> None
     assert run(host.path, "verify").returncode == 0
 
 
+@pytest.mark.nightly
 @pytest.mark.slow
 def test_export_of_a_large_message_is_byte_exact_and_audited(host: Host) -> None:
     message = b"X-Spam: Yes\r\n" + MESSAGE + b"\xff\0" * (2 * limits.FRAME_BYTES) + b"\r\n"
