@@ -30,6 +30,7 @@ RELEASES: Final = {
     "fdf9659": "0.5.2",
     "c81aa91": "0.6",
     "ed9f708": "0.7",
+    "7be21b2": "0.8",
 }
 PROBES: Final = 200
 PROBE_BYTES: Final = 4096

@@ -21,6 +21,7 @@ COMMITS = {
     "0.5.2": "fdf9659",
     "0.6.0": "c81aa91",
     "0.7.0": "ed9f708",
+    "0.8.0": "7be21b2",
 }
 """The name of each release and its commit, oldest first. See docs/contributing/compatibility.md."""
 RELEASES = tuple(COMMITS)
