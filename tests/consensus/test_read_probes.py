@@ -131,3 +131,18 @@ def test_follower_ignores_a_read_probe_with_a_mismatched_term(terms_later: int) 
     cluster = with_learner(["n1", "n2"], "n3")
     cluster.deliver("n1", "n2", {"type": "read_probe", "term": cluster.term("n2") + terms_later, "number": 1})
     assert "read_ack" not in [message["type"] for message in cluster.queues["n2", "n1"]]
+
+
+def test_reads_that_reach_the_leader_in_one_turn_share_their_probes() -> None:
+    cluster = with_learner(["n1", "n2", "n3"], "n4")
+    outcome: list[str] = []
+    for _ in range(100):
+        cluster.nodes["n2"].queries.ask(lambda: outcome.append("read"), lambda _: outcome.append("failed"), within=None)
+    requests = cluster.queues["n2", "n1"]
+    while requests:
+        cluster.nodes["n1"].queries.on_message("n2", requests.popleft())
+    cluster.tick("n1")
+    assert [message["type"] for message in cluster.queues["n1", "n3"]].count("read_probe") == 2
+    assert outcome == []
+    cluster.run_rounds(["n1", "n2", "n3"], rounds=8)
+    assert outcome == ["read"] * 100
