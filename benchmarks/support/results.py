@@ -31,6 +31,7 @@ RELEASES: Final = {
     "c81aa91": "0.6",
     "ed9f708": "0.7",
     "7be21b2": "0.8",
+    "10b02f2": "0.8.1",
 }
 PROBES: Final = 200
 PROBE_BYTES: Final = 4096

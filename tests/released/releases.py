@@ -22,6 +22,7 @@ COMMITS = {
     "0.6.0": "c81aa91",
     "0.7.0": "ed9f708",
     "0.8.0": "7be21b2",
+    "0.8.1": "10b02f2",
 }
 """The name of each release and its commit, oldest first. See docs/contributing/compatibility.md."""
 RELEASES = tuple(COMMITS)
