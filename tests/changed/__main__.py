@@ -5,8 +5,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from tests.changed.selection import tests_of
 from tests.support.checkout import ROOT
 
@@ -31,7 +29,9 @@ def main():
         print("No test was run. Try `./run check COMMIT` to compare with an earlier commit, or `./run test`.")
         return
     print(*chosen, sep="\n", flush=True)
-    sys.exit(pytest.main(["--quiet", "--numprocesses=4", "--dist=worksteal", *map(str, chosen)]))
+    # The selection has imported the library. That is a plugin of pytest, which must be the first to import it.
+    command = [sys.executable, "-m", "pytest", "--quiet", "--numprocesses=4", "--dist=worksteal", *chosen]
+    sys.exit(subprocess.run(command, cwd=ROOT).returncode)
 
 
 if __name__ == "__main__":
