@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 LIBRARY = ("raftcluster", "storage", "transport", "cli")
-UNTRACKED = {"__pycache__", "build", "dist", "node_modules"}
 
 
-def files() -> list[Path]:
-    """Return the tracked files, relative to `ROOT`. Without git, or outside a clone, list the directory instead."""
-    if (ROOT / ".git").exists() and shutil.which("git"):
-        command = ["git", "-c", "safe.directory=*", "ls-files", "-z"]
-        listed = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True).stdout
-        found = [Path(name) for name in listed.split("\0") if name]
+def git(root: Path, *arguments: str) -> str:
+    """Run git in this checkout, which may belong to another user, and return its output."""
+    return subprocess.check_output(["git", "-c", "safe.directory=*", *arguments], cwd=root, text=True).strip()
+
+
+def files(root: Path = ROOT) -> list[Path]:
+    """Return the relative paths of the tracked files. Outside a clone, return those that git would track."""
+    if (root / ".git").exists() and shutil.which("git"):
+        found = map(Path, git(root, "ls-files", "-z").split("\0"))
     else:
-        found = [path.relative_to(ROOT) for path in ROOT.rglob("*")]
-    return sorted(path for path in found if _kept(path) and (ROOT / path).is_file() and not (ROOT / path).is_symlink())
+        found = _not_ignored(root)
+    return sorted(path for path in found if _kept(path) and (root / path).is_file() and not (root / path).is_symlink())
 
 
 def sources(*folders: str) -> dict[str, str]:
@@ -33,6 +37,16 @@ def module_name(path: str) -> str:
     return ".".join(parts if parts[0] == "raftcluster" else ["raftcluster", *parts])
 
 
+def _not_ignored(root: Path) -> Iterator[Path]:
+    from pathspec import GitIgnoreSpec  # The benchmarks import this module without the tests' libraries.
+
+    ignored = GitIgnoreSpec.from_lines((root / ".gitignore").read_text().splitlines())
+    for parent, folders, names in os.walk(root):
+        folder = Path(parent).relative_to(root)
+        folders[:] = [name for name in folders if not ignored.match_file(f"{folder / name}/")]
+        yield from (folder / name for name in names if not ignored.match_file(folder / name))
+
+
 def _kept(path: Path) -> bool:
-    generated = any(part in UNTRACKED or part.endswith(".egg-info") for part in path.parts)
-    return not generated and (not path.parts[0].startswith(".") or path.parts[0] == ".ci")
+    """Tell the project's own files from hidden ones, such as those of an editor."""
+    return not str(path).startswith(".") or str(path).startswith((".ci/", ".gitignore"))
