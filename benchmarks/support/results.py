@@ -19,20 +19,8 @@ import psutil
 from benchmarks.support import interpreter
 from benchmarks.support.load import Sample
 from benchmarks.support.paths import ROOT
+from tests.released.releases import COMMITS
 
-RELEASES: Final = {
-    "920e69e": "0.1",
-    "09acf42": "0.2",
-    "accac3a": "0.3",
-    "ea39fdc": "0.4",
-    "6cfb578": "0.5",
-    "1951555": "0.5.1",
-    "fdf9659": "0.5.2",
-    "c81aa91": "0.6",
-    "ed9f708": "0.7",
-    "7be21b2": "0.8",
-    "10b02f2": "0.8.1",
-}
 PROBES: Final = 200
 PROBE_BYTES: Final = 4096
 
@@ -108,7 +96,7 @@ def commit(checkout: Path = ROOT) -> str:
 def release(checkout: Path) -> str:
     """Return the name of the release that a checkout is, or else its commit."""
     name = commit(checkout)
-    known = RELEASES.get(name[:7])
+    known = next((version for version, released in COMMITS.items() if released.startswith(name[:7])), None)
     return f"release {known}" if known and not name.endswith("-dirty") else name
 
 

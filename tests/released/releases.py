@@ -6,25 +6,20 @@ import os
 import shutil
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 from tests.support.checkout import ROOT
 
-COMMITS = {
-    "0.1.0": "920e69e",
-    "0.1.0-later": "5124d0b",  # This later build also calls itself 0.1.0.
-    "0.2.0": "09acf42",
-    "0.3.0": "accac3a",
-    "0.4.0": "ea39fdc",
-    "0.5.0": "6cfb578",
-    "0.5.1": "1951555",
-    "0.5.2": "fdf9659",
-    "0.6.0": "c81aa91",
-    "0.7.0": "ed9f708",
-    "0.8.0": "7be21b2",
-    "0.8.1": "10b02f2",
-}
-"""The name of each release and its commit, oldest first. See docs/contributing/compatibility.md."""
+LIST = Path("tests/released/releases.toml")
+
+
+def listed(root: Path) -> dict[str, str]:
+    """Return the name of each release of this checkout and its commit, oldest first."""
+    return tomllib.loads((root / LIST).read_text())
+
+
+COMMITS = listed(ROOT)
 RELEASES = tuple(COMMITS)
 OLDEST, *_, PREVIOUS, NEWEST = RELEASES
 
