@@ -1,7 +1,7 @@
 """Settings for every test.
 
-Hypothesis has three profiles: `default` for every run, `fuzz` for `./run fuzz`, and `deep` for a night's run. A clock
-that a test has given to the engine is taken back before the next test runs in the same process.
+Hypothesis has two profiles: `default` for every run, and `fuzz` for `./run nightly fuzz`. A clock that a test has given
+to the engine is taken back before the next test runs in the same process.
 """
 
 from __future__ import annotations
@@ -39,13 +39,12 @@ BUSY = (HealthCheck.too_slow,)  # a machine with other work is no finding, nor i
 SEARCH = settings(deadline=None, suppress_health_check=BUSY, print_blob=True, derandomize=False)
 settings.register_profile("default", SEARCH, derandomize=True, database=None)  # the same examples in every run
 settings.register_profile("fuzz", SEARCH, max_examples=400)
-settings.register_profile("deep", SEARCH, max_examples=20_000)
 settings.load_profile("default")
 
 if "JITTER" in os.environ:
     jitter.install(int(os.environ["JITTER"]))
 
-if "mix_stderr" in inspect.signature(CliRunner).parameters:  # click 8.1, in `./run versions`
+if "mix_stderr" in inspect.signature(CliRunner).parameters:  # click 8.1, in `./run nightly versions`
     CliRunner.__init__ = partialmethod(CliRunner.__init__, mix_stderr=False)
 
 

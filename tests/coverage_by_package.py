@@ -1,4 +1,4 @@
-"""Prints the coverage of lines and branches that `./run coverage` has measured, for each package.
+"""Runs pytest with the given arguments, and prints the coverage of lines and branches for each package.
 
 Only Python is measured: neither the C extension, nor what a process has run before it was killed.
 """
@@ -6,6 +6,9 @@ Only Python is measured: neither the C extension, nor what a process has run bef
 from __future__ import annotations
 
 import json
+import shutil
+import subprocess
+import sys
 import tempfile
 from collections import Counter, defaultdict
 from pathlib import Path
@@ -26,9 +29,7 @@ def share(part: int, whole: int) -> str:
     return f"{part / whole:.1%}" if whole else "-"
 
 
-def main() -> None:
-    measurement = Coverage()
-    measurement.load()
+def print_by_package(measurement: Coverage) -> None:
     with tempfile.NamedTemporaryFile("r") as file:
         measurement.json_report(outfile=file.name)
         report = json.load(file)
@@ -43,5 +44,18 @@ def main() -> None:
         print(f"{name:<18}{counts['num_statements']:>12}{statements:>9}{counts['num_branches']:>12}{branches:>9}")
 
 
+def main() -> int:
+    shutil.rmtree("build/coverage", ignore_errors=True)
+    arguments = sys.argv[1:] or ["--numprocesses=4", "--dist=worksteal"]
+    # A test that fails does not prevent the report.
+    code = subprocess.run([sys.executable, "-m", "coverage", "run", "-m", "pytest", *arguments]).returncode
+    measurement = Coverage()
+    measurement.combine()
+    measurement.save()
+    measurement.html_report(directory="build/coverage/html")
+    print_by_package(measurement)
+    return code
+
+
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

@@ -4,8 +4,6 @@ on:
   push:
     branches: [main]
   pull_request:
-  schedule:
-    - cron: "17 2 * * *"
 
 permissions:
   contents: read
@@ -21,11 +19,11 @@ jobs:
     steps:
       # Without git, the checkout would have no history, from which the tests install the earlier releases.
       - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # Docker mounts /dev/shm with noexec. The tests run programs from their data, so ./run would use the disk instead.
       - run: mount -o remount,exec /dev/shm
-      - run: bash .ci/run ${{ github.event_name == 'schedule' && '--nightly' || '' }}
+      - run: bash .ci/run

@@ -1,6 +1,6 @@
 """Renews the manual's screenshot of the status page: `.venv/bin/python -m docs.generators.status_picture`.
 
-It sends generated mail to three real nodes for the five minutes that the page's chart covers. `./run monitoring`
+It sends generated mail to three real nodes for the five minutes that the page's chart covers. `./run nightly browser`
 installs Chromium and Playwright.
 """
 

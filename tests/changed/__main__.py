@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.changed.selection import tests_of
 from tests.support.checkout import ROOT
 
@@ -30,8 +32,10 @@ def main():
         return
     print(*chosen, sep="\n", flush=True)
     # The selection has imported the library. That is a plugin of pytest, which must be the first to import it.
-    command = [sys.executable, "-m", "pytest", "--quiet", "--numprocesses=4", "--dist=worksteal", *chosen]
-    sys.exit(subprocess.run(command, cwd=ROOT).returncode)
+    options = ["--quiet", f"--numprocesses={min(len(chosen), 4)}", "--dist=worksteal", "-m", "not nightly and not root"]
+    code = subprocess.run([sys.executable, "-m", "pytest", *options, *chosen], cwd=ROOT).returncode
+    print("Tests marked nightly or root were left out. `./run test FILE` runs all tests of a file.")
+    sys.exit(0 if code == pytest.ExitCode.NO_TESTS_COLLECTED else code)
 
 
 if __name__ == "__main__":

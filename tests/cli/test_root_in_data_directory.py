@@ -1,6 +1,6 @@
 """Commands that root runs on another user's data directory have only that user's rights there.
 
-`./run e2e` runs this file. With ALL_COMMANDS=1, each link is tried with every command, not only with those that write.
+With ALL_COMMANDS=1, each link is tried with every command, not only with those that write.
 """
 
 import json

@@ -150,7 +150,7 @@ def test_duplicate_headings_get_numbered_anchors() -> None:
 def test_scripts_and_modules_used_by_the_run_script_exist() -> None:
     """`./run` names scripts and modules; none of them may be missing."""
     script = (checkout.ROOT / "run").read_text()
-    modules = set(re.findall(r"in_venv -m ((?:tests|benchmarks)[\w.]*)", script))
+    modules = set(re.findall(r"(?:-m|program \w+) ((?:tests|benchmarks)[\w.]*)", script))
     stems = {name.replace(".", "/") for name in modules}
     paths = {f"{stem}/__main__.py" if (checkout.ROOT / stem).is_dir() else f"{stem}.py" for stem in stems}
     paths |= set(re.findall(r"(?:in_venv|sh) ((?:examples|tests)/[\w/.]+)", script))
@@ -160,9 +160,19 @@ def test_scripts_and_modules_used_by_the_run_script_exist() -> None:
 
 def test_run_script_help_lists_every_subcommand() -> None:
     script = (checkout.ROOT / "run").read_text()
-    verbs = re.findall(r"^    ([a-z0-9-]+)\)$", script, re.MULTILINE)
+    verbs = set(re.findall(r"^    ([a-z]+)[a-z |-]*\)", script, re.MULTILINE))
     assert len(verbs) >= 10
-    assert [verb for verb in verbs if f"\n  {verb} " not in script] == []
+    assert verbs - {"help", "prepare"} == _listed_verbs()
+
+
+def test_guides_use_only_the_verbs_that_the_help_lists() -> None:
+    for page in set(DOCS) - {Path("CHANGELOG.md")}:
+        used = set(re.findall(r"\./run ([a-z][\w-]*)", (checkout.ROOT / page).read_text()))
+        assert used <= {"help", *_listed_verbs()}, page
+
+
+def _listed_verbs() -> set[str]:
+    return set(re.findall(r"^  ([a-z]+) ", (checkout.ROOT / "run").read_text(), re.MULTILINE))
 
 
 def _names_command(words: str, known: set[str]) -> bool:

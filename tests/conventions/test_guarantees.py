@@ -57,7 +57,7 @@ def made_up(command: str) -> Iterator[str]:
         if f"\n    {verb})" not in script:
             yield f"./run {verb}"
             return
-        module = re.search(rf"\n    {verb}\)[^;]*?-m (tests[.\w]*) ", script)
+        module = re.search(rf"\n    {verb}\)[^;]*?program \w+ (tests[.\w]*) ", script)
         main = "" if module is None else (checkout.ROOT / module[1].replace(".", "/") / "__main__.py").read_text()
         yield from (option for option in options if option.startswith("--") and f'"{option}"' not in main)
         values = dict(zip(options, [each.strip("'") for each in options[1:]], strict=False))

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(autouse=True)
 def without_coverage(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A program that `./run coverage` measures would load sqlite3, in which the measurements are stored."""
+    """A program whose coverage is measured would load sqlite3, in which the measurements are stored."""
     monkeypatch.delenv("COVERAGE_PROCESS_CONFIG", raising=False)
 
 

@@ -1,8 +1,7 @@
-"""A plain `pytest` collects every file with tests, and runs those that need root or take long only on request."""
+"""Every test is collected, and its markers decide which run has it and which packages it gets."""
 
 from __future__ import annotations
 
-import os
 import re
 import shutil
 import subprocess
@@ -13,13 +12,40 @@ from pathlib import Path
 import pytest
 
 from tests.support import checkout
+from tests.support.nightly_parts import PARTS
 
 FILES = {
-    "plain": "tests/node/test_a.py",
-    "long": "tests/node/long_b.py",
-    "root": "tests/e2e/test_c.py",
-    "both": "tests/e2e/long_d.py",
+    "plain": ("tests/node/test_a.py", ""),
+    "costly": ("tests/node/test_b.py", "pytest.mark.nightly"),
+    "root": ("tests/e2e/test_c.py", ""),
+    "both": ("tests/e2e/test_d.py", "pytest.mark.nightly"),
+    "soak": ("tests/node/test_e.py", "pytest.mark.nightly, pytest.mark.nightly(part='soak')"),
 }
+
+
+def write_test(project: Path, name: str, path: str, markers: str) -> None:
+    (project / path).parent.mkdir(parents=True, exist_ok=True)
+    (project / path).write_text(f"import pytest\npytestmark = [{markers}]\ndef test_{name}(): ...")
+
+
+@pytest.fixture
+def project(tmp_path: Path) -> Path:
+    """A project with our settings of pytest, whose `run` only notes its arguments."""
+    for name, (path, markers) in FILES.items():
+        write_test(tmp_path, name, path, markers)
+    (tmp_path / "tests/support").mkdir()
+    modules = (f"tests/support/{name}.py" for name in ("markers", "checkout", "nightly_parts"))
+    for path in ("pyproject.toml", "packages.txt", "tests/__init__.py", *modules):
+        shutil.copy(checkout.ROOT / path, tmp_path / path)
+    (tmp_path / "run").write_text('#!/bin/sh\necho "$@" >called')
+    (tmp_path / "run").chmod(0o755)
+    return tmp_path
+
+
+def run_pytest(project: Path, arguments: str) -> subprocess.CompletedProcess[str]:
+    options = ["-q", "--disable-plugin-autoload", "-p", "pytest_timeout", "-p", "tests.support.markers"]
+    command = [sys.executable, "-m", "pytest", *options, *arguments.split()]
+    return subprocess.run(command, cwd=project, capture_output=True, text=True)
 
 
 def test_every_file_with_tests_is_collected(pytestconfig: pytest.Config) -> None:
@@ -37,25 +63,38 @@ def test_every_file_with_tests_is_collected(pytestconfig: pytest.Config) -> None
     ("arguments", "expected"),
     [
         ("", {"plain"}),
-        ("-m long", {"long"}),
+        ("-m nightly", {"costly", "soak"}),
         ("-m root", {"root"}),
         ("tests/e2e", {"root"}),
-        ("tests/e2e -m long", {"both"}),
-        ("tests/node tests/e2e/long_d.py::test_both", {"plain", "both"}),
+        ("tests/e2e -m nightly", {"both"}),
+        ("tests/node tests/e2e/test_d.py::test_both", {"plain", "both"}),
+        ("--part library", {"costly"}),
+        ("--part e2e", {"both"}),
+        ("--part soak", {"soak"}),
     ],
 )
-def test_pytest_arguments_select_the_expected_test_groups(tmp_path: Path, arguments: str, expected: set[str]) -> None:
-    for name, path in FILES.items():
-        (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / path).write_text(f"def test_{name}(): ...")
-    (tmp_path / "tests/support").mkdir()
-    for path in ("pyproject.toml", "tests/support/markers.py"):
-        shutil.copy(checkout.ROOT / path, tmp_path / path)
-    options = ["--collect-only", "-q", "--disable-plugin-autoload", "-p", "pytest_timeout", "-p", "markers"]
-    listed = subprocess.check_output(
-        [sys.executable, "-m", "pytest", *options, *arguments.split()],
-        cwd=tmp_path,
-        env={**os.environ, "PYTHONPATH": "tests/support"},
-        text=True,
-    )
+def test_pytest_arguments_select_the_expected_test_groups(project: Path, arguments: str, expected: set[str]) -> None:
+    listed = run_pytest(project, f"--collect-only {arguments}").stdout
     assert set(re.findall(r"::test_(\w+)", listed)) == expected
+
+
+@pytest.mark.slow
+def test_misspelled_part_fails_every_run(project: Path) -> None:
+    write_test(project, "orphan", "tests/node/test_f.py", "pytest.mark.nightly(part='soap')")
+    done = run_pytest(project, "")
+    assert done.returncode == pytest.ExitCode.USAGE_ERROR
+    assert "test_orphan would never run" in done.stderr
+
+
+@pytest.mark.slow
+def test_packages_are_installed_only_on_request_and_for_the_selected_tests(project: Path) -> None:
+    for arguments in ("--part soak", "--install"):
+        assert run_pytest(project, arguments).returncode == 0
+        assert not (project / "called").exists()
+    assert run_pytest(project, "--install tests/node/test_e.py").returncode == 0
+    assert (project / "called").read_text() == "prepare nightly soak\n"
+
+
+def test_guide_lists_every_nightly_part() -> None:
+    section = (checkout.ROOT / "tests/README.md").read_text().split("## The nightly run")[1].split("\n## ")[0]
+    assert re.findall(r"^\| `([\w-]+)`", section, re.MULTILINE) == list(PARTS)

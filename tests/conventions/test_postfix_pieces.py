@@ -14,7 +14,7 @@ JUDGED_ELSEWHERE = {
         CONNECTING, "unix:private/"
     ): "test_policy_line.py::test_smtpd_connects_to_a_policy_socket_inside_the_queue_directory",
     Piece(CONNECTING, "-o raftcluster_greylisting="): (
-        "mail_hosts/long_generated_sites.py::test_postfix_setup_does_not_break_a_random_configuration"
+        "mail_hosts/test_generated_sites.py::test_postfix_setup_does_not_break_a_random_configuration"
     ),
     Piece(
         QUARANTINE, "options=no_header_body_checks"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -59,6 +60,13 @@ def table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_manual_pages_referenced_by_past_releases_exist() -> None:
     links = [link for text in NAMED.values() for link in text.split()]
     assert [link for link in links if not _exists(link)] == [], "see docs/contributing/compatibility.md#paths-of-pages"
+
+
+@pytest.mark.slow
+def test_pages_that_the_code_names_are_listed_before_their_release() -> None:
+    sources = "".join(checkout.sources(*checkout.LIBRARY, "examples").values())
+    listed = {link.partition("#")[0] for text in NAMED.values() for link in text.split()}
+    assert set(re.findall(r"docs/([\w/-]+\.md)", sources)) <= listed, "add them to NAMED, under the next version"
 
 
 def test_redirect_links_to_every_successor_relative_to_the_old_path(table: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -26,12 +27,12 @@ def tools(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def need(tools: Path, fails: str) -> subprocess.CompletedProcess[str]:
-    script = (ROOT / "run").read_text()
-    functions = script[script.index("say()") : script.index("root()")]
+def need(tools: Path, fails: str, path: str = os.environ["PATH"]) -> subprocess.CompletedProcess[str]:
+    (tools / "packages.txt").write_text("wanted sed made-up=no-such-command +extra\nunwanted no-such-package\n")
     return subprocess.run(
-        ["sh", "-euc", f"{functions}\nneed 'made-up=no-such-command'\necho installed"],
-        env={"PATH": f"{tools}:{os.environ['PATH']}", "FAILS": fails},
+        ["/bin/sh", "-euc", '. "$0"; install_packages wanted; echo installed', ROOT / ".ci/install.sh"],
+        cwd=tools,
+        env={"PATH": f"{tools}:{path}", "FAILS": fails},
         capture_output=True,
         text=True,
         timeout=60,
@@ -51,3 +52,13 @@ def test_failed_installation_shows_the_full_apt_output(tools: Path, step: str) -
     assert f"{step}" in done.stderr
     assert "a warning" in done.stderr
     assert done.stderr.endswith("./run: the installation has failed, see above\n")
+
+
+def test_missing_programs_are_named_on_a_system_without_apt(tools: Path) -> None:
+    (tools / "apt-get").unlink()
+    for name in ("sed", "tr", "sort", "grep"):
+        (tools / name).symlink_to(shutil.which(name))
+    done = need(tools, "nothing fails", path=str(tools))
+    assert (done.returncode, done.stdout) == (3, "")
+    assert "then try again: no-such-command\n" in done.stderr
+    assert "apt-get" not in done.stderr

@@ -1,5 +1,5 @@
 #!/bin/sh
-# The proof that a checkout is all one needs: ./run bare ['VERB ARGUMENTS'...], by default demo and test.
+# The proof that a checkout is all one needs: bare.sh ['VERB ARGUMENTS'...], by default demo and test.
 #
 # Two chroots of a Debian 12 with nothing but its essential packages. In one, root runs the verbs. In the other an
 # ordinary user tries, is told the one line to have run as root (exit 3), root runs exactly that line, and the user runs

@@ -57,7 +57,7 @@ class Hosts:
     """The names of the namespaces begin with this, and with the id of the process that has made them."""
 
     def __init__(self, count: int) -> None:
-        assert os.geteuid() == 0, "network namespaces need root: ./run e2e"
+        assert os.geteuid() == 0, "network namespaces need root"
         self._tag = f"{self.prefix}{os.getpid()}-{next(_SERIAL)}-"
         self._switch = f"{self._tag}switch"
         self.numbers = range(1, count + 1)

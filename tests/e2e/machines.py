@@ -96,7 +96,7 @@ class Machine:
         self._started: list[Child] = []
 
     def __enter__(self) -> Machine:
-        assert os.geteuid() == 0, "a root of its own needs root: ./run e2e"
+        assert os.geteuid() == 0, "a root of its own needs root"
         self._folder.mkdir()
         unshare = ["unshare", "-m", "-p", "-u", "-i", "-C", "-f", "--kill-child", "--propagation", "private"]
         words = self._hosts.command(

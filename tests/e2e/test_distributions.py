@@ -1,4 +1,4 @@
-"""One cluster on hosts of four distributions, from one artefact: `./run distros` runs it.
+"""One cluster on hosts of four distributions, from one artefact.
 
 Debian 12 and 13 are made from their packages. Ubuntu 24.04 and Red Hat 9 are only imitated, by a Debian 12 with the
 differences that the set-up meets there. They do not have those systems' libraries, SELinux or firewalld.
@@ -17,13 +17,13 @@ from tests.e2e.machines import debian
 from tests.e2e.site import PASSWORD, PREFIX, USER, bare
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.long  # `./run distros` runs this file.
+pytestmark = pytest.mark.nightly(part="setups")
 
 PYTHON_312 = """
-prefix=$(python3.12 -c 'import sys; print(sys.base_prefix)')
-cd "$prefix"
+micromamba create --yes --quiet --prefix "$0.d" --channel conda-forge python=3.12
+cd "$0.d"
 tar -cf "$0" --exclude=test --exclude=site-packages --exclude='config-3*' --exclude='*.opt-?.pyc' \
-    bin/python3.12 lib/python3.12 $(find lib -maxdepth 1 -name 'libpython3.12.so*')
+    bin/python3.12 lib/python3.12 lib/*.so.*
 """
 UBUNTU_LAYOUT = f"""
 printf 'ID=ubuntu\\nVERSION_ID="24.04"\\n' >/etc/os-release

@@ -20,7 +20,7 @@ from tests.e2e.site import KEYS, PREFIX, bare
 from tests.support.checkout import ROOT
 from tests.support.helpers import eventually
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]  # `./run setups` runs this file.
+pytestmark = [pytest.mark.nightly(part="setups"), pytest.mark.timeout(900)]
 
 BY_PIP = """
 python3 -m venv /usr/local/lib/raftcluster

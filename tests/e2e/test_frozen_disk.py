@@ -1,4 +1,4 @@
-"""A leader whose file system is frozen. `./run alarms --freezes` measures how soon this happens."""
+"""A leader whose file system is frozen. `python -m tests.long.alarms --freezes` measures how soon this happens."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A host that admits only users with a Kerberos ticket; the KDC is a real one. `./run setups` runs it."""
+"""A host that admits only users with a Kerberos ticket; the KDC is a real one."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from tests.e2e.site import PREFIX, USER, bare
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.long  # `./run setups` runs this file.
+pytestmark = pytest.mark.nightly(part="setups")
 
 REALM = "EXAMPLE.ORG"
 TICKET_PASSWORD = "kaartje-8812"

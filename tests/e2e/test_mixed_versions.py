@@ -42,9 +42,9 @@ PREMATURE = {
 
 
 def with_each(releases: tuple[str, ...]) -> pytest.MarkDecorator:
-    """Run a test with each of these releases: the newest of all for each commit, and the first of them at night."""
-    marks = {releases[0]: [pytest.mark.nightly], NEWEST: []}
-    cases = [pytest.param(each, marks=marks.get(each, [pytest.mark.long])) for each in releases]
+    """Run a test with each of these releases: with the newest of all for each push, and with the others at night."""
+    at_night = pytest.mark.nightly(part="releases")
+    cases = [pytest.param(each, marks=[] if each == NEWEST else at_night) for each in releases]
     return pytest.mark.parametrize("release", cases)
 
 

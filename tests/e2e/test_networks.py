@@ -26,7 +26,7 @@ def root(hosts: Hosts, number: int, *words: str) -> str:
     return done.stdout
 
 
-@pytest.mark.long
+@pytest.mark.nightly(part="links")
 def test_node_connects_from_its_floating_ip_if_its_fixed_ip_is_blocked(hosts: Hosts, tmp_path: Path) -> None:
     first, second = nodes = [RaftNode(hosts, number, tmp_path) for number in (1, 2)]
     fixed = hosts.address(2)

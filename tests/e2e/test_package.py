@@ -1,8 +1,7 @@
-"""The Debian package at $RAFTCLUSTER_PACKAGE, without a network, under systemd: `./run deb --check` runs it."""
+"""The Debian package, without a network, under systemd."""
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 from pathlib import Path
@@ -17,9 +16,10 @@ from tests.e2e.installed import check_libraries, is_deferred, unit_property
 from tests.e2e.machines import Machine, debian
 from tests.support import checkout
 from tests.support.helpers import eventually
+from tests.support.made_once import MakeOnce
 from tests.support.markdown_links import dead_links
 
-pytestmark = pytest.mark.long  # `./run deb --check` runs this file.
+pytestmark = pytest.mark.nightly(part="setups")
 
 HOME = "/usr/lib/raftcluster"
 MANUAL = "usr/share/doc/raftcluster"
@@ -32,8 +32,10 @@ nft list tables
 
 
 @pytest.fixture
-def package() -> Path:
-    return Path(os.environ["RAFTCLUSTER_PACKAGE"])
+def package(make_once: MakeOnce) -> Path:
+    folder = make_once("package", lambda folder: subprocess.run([checkout.ROOT / "run", "deb", folder], check=True))
+    (file,) = folder.glob("*.deb")
+    return file
 
 
 @pytest.fixture

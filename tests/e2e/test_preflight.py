@@ -77,7 +77,7 @@ def failed(report: dict[str, Any]) -> dict[tuple[str, str], dict[str, str]]:
 
 
 def show(found: dict[tuple[str, str], dict[str, str]]) -> None:
-    """Print the failed rows with their remedies. `./run e2e -k detects_host_problems -s` shows them."""
+    """Print the failed rows with their remedies. `./run test tests/e2e -k detects_host_problems -s` shows them."""
     for (host, check), row in found.items():
         print(f"{host}: {check}: {row['said']}\n    {row['remedy']}")
 

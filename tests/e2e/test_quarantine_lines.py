@@ -144,7 +144,7 @@ def test_mail_at_the_postfix_size_limit_can_be_released(host: MailHost) -> None:
         eventually(lambda: postfix.mailbox().count(line.strip()) == most, what="all its lines are in the mailbox")
 
 
-@pytest.mark.long
+@pytest.mark.nightly(part="mail-hosts")
 def test_incomplete_quarantine_setup_raises_an_alarm(system_log: SystemLog, tmp_path: Path) -> None:
     def run(script: str) -> None:
         done = hosts.run(1, *postfix.inside(), *node.wrapper, "sh", "-ec", script)

@@ -30,7 +30,7 @@ CHANGED_SINCE = {
         "test_examples.py::test_smtpd_has_the_client_come_back_and_follows_the_configuration",
     ],
 }
-"""A release's tests of the programs that were changed or dropped after it. Today's tests/examples runs the others."""
+"""Some of a release's tests of programs that were changed or dropped after it."""
 
 
 @pytest.mark.parametrize("release", CHANGED_SINCE)

@@ -1,7 +1,4 @@
-"""The removal of the software that a push has installed is interrupted before each of its commands.
-
-`./run setups` runs these tests.
-"""
+"""The removal of the software that a push has installed is interrupted before each of its commands."""
 
 from __future__ import annotations
 
@@ -19,7 +16,7 @@ from tests.e2e.machines import Machine
 from tests.e2e.site import KEYS, bare, traces
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.long  # `./run setups` runs this file.
+pytestmark = pytest.mark.nightly(part="setups")
 
 PLACE = HostPaths()
 ID = "0123456789abcdef"

@@ -1,5 +1,4 @@
-"""Slow tests: a set-up of three hosts that is interrupted at every step and repeated, and an upgrade node by node.
-`./run setups` runs it."""
+"""Slow tests: a set-up of three hosts that is interrupted at every step and repeated, and an upgrade node by node."""
 
 from __future__ import annotations
 
@@ -20,7 +19,7 @@ from tests.support.checkout import ROOT
 from tests.support.children import Child
 from tests.support.helpers import SEED, eventually
 
-pytestmark = pytest.mark.long  # `./run setups` runs this file.
+pytestmark = pytest.mark.nightly(part="setups")
 
 NEWER_VERSION = "99.0"
 NEWER = f"raftcluster/{NEWER_VERSION}"

@@ -48,7 +48,7 @@ def test_member_on_a_slow_link_is_reported_as_catching_up(network: Network, tmp_
         node.stop()
 
 
-@pytest.mark.long
+@pytest.mark.nightly(part="links")
 def test_large_table_is_transferred_only_once_over_a_slow_link(tmp_path: Path) -> None:
     # With two hosts, mx2 has to send one copy even if an election makes it the leader.
     with Network(2, tmp_path, SEED) as network, closing(Providers(network, tmp_path)) as providers:

@@ -1,4 +1,4 @@
-"""The unit under systemd, beside Debian's Postfix: order, limits, and what they must allow. `./run setups` runs it."""
+"""The unit under systemd, beside Debian's Postfix: order, limits, and what they must allow."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.e2e.machines import Machine
 from tests.e2e.site import KEYS, PREFIX, USER, bare
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.long  # `./run setups` runs this file.
+pytestmark = pytest.mark.nightly(part="setups")
 
 PROGRAM = f"{PREFIX}/bin/raftcluster"
 MAIN_CF = """

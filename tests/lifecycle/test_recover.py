@@ -244,7 +244,7 @@ def expire(paths: list[Path]) -> None:
 def test_cluster_with_expired_certificates_restarts_without_recovery(
     template: ClusterWithoutQuorum, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Cluster time has stood still here, as on frozen hosts. In `./run expiry` months pass."""
+    """Cluster time has stood still here, as on frozen hosts. In tests/chaos/test_expiry.py, months pass."""
     shutil.copytree(template.path.parent, tmp_path / "all")
     paths = [tmp_path / "all" / f"node{number}" for number in range(3)]
     expire(paths)

@@ -1,1 +1,1 @@
-"""The programs behind the long runs of `./run help all`. Their `test_*.py` files are short, and run in CI."""
+"""Long-running programs, of which `./run nightly` runs a sample, and the tests in a browser."""

@@ -1,6 +1,6 @@
 """Check that mypy --strict and pyright accept the manual's code on objects, and find every mistake in `mistakes.py`.
 
-This is a part of `./run types`.
+This is a part of `./run lint`.
 """
 
 from __future__ import annotations

@@ -39,7 +39,7 @@ from tests.support.program import FEATURES, all_machines
 
 OF_MACHINES = re.compile(r"\b(Cluster|Config|Greylist|Lease|Lists|Notifications|Quarantine)Machine\b|cluster_log")
 """Text of a test file that applies commands."""
-NO_UNIT_TESTS = {"e2e", "integration", "native", "released", "simulation"}
+NO_UNIT_TESTS = {"e2e", "integration", "long", "native", "released", "simulation"}
 SEED = 1
 LOG_ENTRIES, LOG_BYTES = 120, 500_000
 COMPRESSED_BYTES = 20_000

@@ -1,4 +1,4 @@
-"""The web server of real nodes. `./run monitoring` adds a browser and Prometheus."""
+"""The web server of real nodes. tests/long/monitoring adds a browser and Prometheus."""
 
 from __future__ import annotations
 

@@ -73,7 +73,7 @@ def test_corrupt_root_page_is_detected_before_lmdb_reads_it(tmp_path: Path) -> N
 
 
 def test_random_corruption_never_crashes_the_process(tmp_path: Path) -> None:
-    """Without `find_damage`, this kills the process under the oldest py-lmdb, which `./run versions` uses."""
+    """Without `find_damage`, this kills the process under the oldest py-lmdb, which the nightly run uses."""
     random = Random(SEED)
     intact = write_checkpoint(tmp_path)
     page_bytes = int.from_bytes(intact[40:44], "little")

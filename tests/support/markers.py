@@ -1,46 +1,103 @@
-"""Keeps a plain `pytest` safe and short: tests that are marked `root` or `long` run only when they are asked for.
+"""The markers that decide when a test runs, and which packages it gets. tests/README.md has the rule for choosing one.
 
-They are still collected, so that a file which can no longer be imported fails the next run.
+A plain `pytest` stays safe and short, because tests that are marked `root` or `nightly` run only on request. They are
+still collected, so that a file which can no longer be imported fails the next run.
 """
 
 from __future__ import annotations
 
+import faulthandler
+import fcntl
+import importlib
 import os
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
-NEEDS_ROOT = Path(__file__).parents[1] / "e2e"
+from tests.support.checkout import ROOT
+from tests.support.nightly_parts import PARTS
+
+NEEDS_ROOT = ROOT / "tests/e2e"
+LONG_TEST_SECONDS = 3600
+"""The timeout of a test that names its part. Such a test may be a whole soak, or build the image of a distribution."""
+CLEAN_UP_SECONDS = 600
+CANNOT_RUN = 3
+"""The exit code with which `./run` asks for root or for packages."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--part", choices=list(PARTS), help="select the tests of this part of the nightly run")
+    parser.addoption("--install", action="store_true", help="install what packages.txt lists for the selected tests")
 
 
 def pytest_report_header() -> str:
-    return "Tests marked root or long are deselected, unless you name their file, or their markers with -m."
+    return "Tests marked root or nightly are deselected, unless you name their file, their markers, or their --part."
+
+
+def part_of(item: pytest.Item) -> str | None:
+    """Return the part of the nightly run that has this test, or None if it runs for each push."""
+    return next((marker.kwargs["part"] for marker in item.iter_markers("nightly") if "part" in marker.kwargs), None)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Derive markers from the file's path, so that a new file cannot omit them."""
+    """Add the markers that follow from the others, or from the folder."""
     if item.path.is_relative_to(NEEDS_ROOT):
         item.add_marker("root")
-    if not item.path.name.startswith("test_"):
-        item.add_marker("long")
+    if part_of(item):
+        if not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(LONG_TEST_SECONDS))
+    elif item.get_closest_marker("nightly"):
+        item.add_marker(pytest.mark.nightly(part="e2e" if item.get_closest_marker("root") else "library"))
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     # Like pytest, `abspath` follows no links.
     named = {Path(os.path.abspath(argument.partition("::")[0])) for argument in config.args}
-    unwanted = {"root", "long"} - set(re.findall(r"\w+", config.option.markexpr))
+    unwanted = {"root", "nightly"} - set(re.findall(r"\w+", config.option.markexpr))
     # All tests in tests/e2e need root, so naming that folder, or one in it, asks for the marker `root`.
     folders = [path for path in named if path.is_relative_to(NEEDS_ROOT)]
-    selected = []
-    deselected = []
+
+    def is_selected(item: pytest.Item) -> bool:
+        part = part_of(item)
+        if part is not None and part not in PARTS:
+            raise pytest.UsageError(f"{item.nodeid} would never run: its part must be one of {', '.join(PARTS)}")
+        if config.option.part:
+            return part == config.option.part
+        excluding = unwanted & {marker.name for marker in item.iter_markers()}
+        if any(map(item.path.is_relative_to, folders)):
+            excluding.discard("root")
+        return not excluding or item.path in named
+
+    selected, deselected = [], []
     for item in items:
-        obstacles = unwanted & {marker.name for marker in item.iter_markers()}
-        if "root" in obstacles and any(map(item.path.is_relative_to, folders)):
-            obstacles.remove("root")
-        if item.path in named or not obstacles:
-            selected.append(item)
-        else:
-            deselected.append(item)
+        (selected if is_selected(item) else deselected).append(item)
     config.hook.pytest_deselected(items=deselected)
     items[:] = selected
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Install the groups of packages.txt that are named after the selected tests' markers and parts."""
+    if not session.config.option.install or session.config.option.collectonly:
+        return
+    markers = {marker.name for item in session.items for marker in item.iter_markers()}
+    groups = (markers & {"slow", "nightly", "root"}) | set(filter(None, map(part_of, session.items)))
+    if "root" in groups and os.geteuid() != 0:
+        pytest.exit("Some of these tests need root. Run the same command as root.", CANNOT_RUN)
+    if groups:
+        with (ROOT / "packages.txt").open() as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)  # Each worker of xdist gets here.
+            if subprocess.run([ROOT / "run", "prepare", *sorted(groups)], stdout=sys.stderr).returncode:
+                pytest.exit("The packages for these tests are not installed, see above.", CANNOT_RUN)
+        importlib.invalidate_caches()
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Postpone `faulthandler_timeout` for a test whose own timeout is longer. It would otherwise end the process."""
+    marker = item.get_closest_marker("timeout")
+    if marker and marker.args[0] > float(item.config.getini("faulthandler_timeout")):
+        faulthandler.dump_traceback_later(marker.args[0] + CLEAN_UP_SECONDS, exit=True, file=sys.__stderr__)

@@ -192,8 +192,8 @@ def short_recovery_delays(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the nodes' delays, for in-process tests of nodes that return after an absence.
 
     There is no slow network between these nodes. They wait less for each other, and an isolated node asks sooner for
-    readmission or for a tombstone. The rate limit on such requests is raised, because all come from one address. `./run
-    e2e` uses the product's delays.
+    readmission or for a tombstone. The rate limit on such requests is raised, because all come from one address. The
+    tests in tests/e2e use the product's delays.
     """
     monkeypatch.setattr(decisions, "READMISSION_DELAY", 1.0)
     monkeypatch.setattr(reconciler, "READMISSION_INTERVAL", 1.0)

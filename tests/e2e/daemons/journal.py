@@ -35,7 +35,7 @@ class Journal:
     """Runs from entering to leaving. Root only. `folder` gets the journal's files."""
 
     def __init__(self, folder: Path) -> None:
-        assert os.geteuid() == 0, "a mount namespace needs root: ./run e2e"
+        assert os.geteuid() == 0, "a mount namespace needs root"
         self._folder = folder
         self._child: Child | None = None
 

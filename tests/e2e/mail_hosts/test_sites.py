@@ -1,4 +1,4 @@
-"""A few generated sites, and chosen ones, with a running Postfix. `long_generated_sites` has many more."""
+"""A few generated sites, and chosen ones, with a running Postfix. `test_generated_sites` has many more."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The web server with its real clients, Chromium and Prometheus: `./run monitoring`."""
+"""The web server with its real clients, Chromium and Prometheus: `./run nightly browser`."""

@@ -36,7 +36,7 @@ def expect(locator: Locator) -> LocatorAssertions:
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Browser]:
-    assert find_spec("playwright"), "These tests need Playwright. `./run monitoring` and `./run docs check` install it."
+    assert find_spec("playwright"), "These tests need Playwright. Run them with `./run test`, which installs it."
     from playwright.sync_api import sync_playwright
 
     with sync_playwright() as playwright:

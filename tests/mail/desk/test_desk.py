@@ -1,4 +1,4 @@
-"""The help desk's routes, at real nodes. `./run monitoring` adds the browser."""
+"""The help desk's routes, at real nodes. tests/long/monitoring adds the browser."""
 
 from __future__ import annotations
 

@@ -42,7 +42,7 @@ def assert_pass(release: str, folder: Path, *arguments: str) -> None:
         file.write_text(file.read_text().replace(released, corrected))
     for file in (folder / "tests/examples").glob("*.py"):
         file.write_text(_FORMER_HELPER.sub(r"\1ServedCluster as Cluster", file.read_text()))
-    command = [sys.executable, "-m", "pytest", "--quiet", "--tb=short", *arguments]
+    command = [sys.executable, "-m", "pytest", "--quiet", "--tb=short", "-m", "nightly or not nightly", *arguments]
     done = subprocess.run(command, cwd=folder, env=environment(folder), capture_output=True, text=True, check=False)
     print(done.stdout)
     assert done.returncode == 0, done.stderr

@@ -18,6 +18,8 @@ from tests.e2e.node import READY_SECONDS, RaftNode
 from tests.e2e.quarantine_lines import MARKED_BY_SENDER, MASTER_LINES
 from tests.support.helpers import eventually
 
+pytestmark = pytest.mark.nightly(part="mail-hosts")
+
 SENDER = "someone@example.org"
 ANN = f"ann@{DOMAIN}"
 BOB = f"bob@{DOMAIN}"

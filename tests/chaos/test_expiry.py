@@ -1,4 +1,4 @@
-"""`./run expiry`: clusters of real processes are killed, and started months later by their clocks."""
+"""Clusters of real processes are killed, and started months later by their clocks."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ import pytest
 from raftcluster.errors import RaftclusterError
 from tests.support.helpers import eventually
 from tests.support.served import SECONDS, Served, ServedCluster, retried
+
+pytestmark = pytest.mark.nightly(part="releases")
 
 SERVE = (
     "import os, raftcluster.internal.failpoints as points, raftcluster.cli.main as cli; "

@@ -12,6 +12,8 @@ from tests.e2e.mail_hosts.sites.recipes import PRINTED, RECIPIENTS, RELAYING, se
 from tests.e2e.mail_hosts.sites.site import PARTNER
 from tests.support.helpers import SEED
 
+pytestmark = pytest.mark.nightly(part="mail-hosts")
+
 RELEASED = upgrades.released_recipes()
 SITES = {"plain": upgrades.PLAIN_SITE, "submission": upgrades.SITE_WITH_SUBMISSION}
 REPORT = PRINTED.replace(" }", ", policy_context=outgoing }")

@@ -23,6 +23,8 @@ from tests.e2e.mail_hosts.quarantine_hosts import QuarantineHosts, quarantine_ho
 from tests.e2e.quarantine_lines import MARKED_BY_SENDER
 from tests.support.helpers import eventually
 
+pytestmark = pytest.mark.nightly(part="mail-hosts")
+
 SEED = int(os.environ.get("SEED", "1"))
 MAILS = 1_000
 ROUNDS = 5

@@ -28,6 +28,8 @@ from tests.e2e.mail_hosts.quarantine_hosts import SENDER, QuarantineHosts, quara
 from tests.e2e.quarantine_lines import MARKED_BY_SENDER
 from tests.support.helpers import eventually
 
+pytestmark = pytest.mark.nightly(part="mail-hosts")
+
 REBOOTS = int(os.environ.get("REBOOTS", "20"))
 SECONDS = 120.0
 UNIT_STOP_SECONDS = 60.0

@@ -16,6 +16,8 @@ from tests.e2e.node import RaftNode
 from tests.e2e.quarantine_lines import MARKED_BY_SENDER
 from tests.support.helpers import eventually
 
+pytestmark = pytest.mark.nightly(part="mail-hosts")
+
 ANN, BOB = f"ann@{DOMAIN}", f"bob@{DOMAIN}"
 
 

@@ -18,6 +18,8 @@ from tests.support.helpers import eventually, free_ports
 from tests.support.visits import Visits, founded_without_mail
 from tests.support.web_client import WebClient
 
+pytestmark = pytest.mark.nightly(part="browser")
+
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
 

@@ -12,6 +12,8 @@ from tests.e2e.mail_hosts.sites.mx_pair import running_mx_pair
 from tests.e2e.mail_hosts.sites.recipes import RECIPES, RecipeTrial
 from tests.e2e.mail_hosts.sites.trial import Trial, judge_declines
 
+pytestmark = pytest.mark.nightly(part="mail-hosts")
+
 FIRST = int(os.environ.get("SEED", "1"))
 COUNT = int(os.environ.get("SITES", "500"))
 

@@ -1,4 +1,4 @@
-"""The manual's site in Chromium, both opened as files and from a web server: `./run docs check` runs it."""
+"""The manual's site in Chromium, both opened as files and from a web server."""
 
 from __future__ import annotations
 
@@ -16,6 +16,8 @@ import pytest
 from tests.long.monitoring import chromium
 from tests.long.monitoring.chromium import expect
 from tests.support.checkout import ROOT
+
+pytestmark = pytest.mark.nightly(part="browser")
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

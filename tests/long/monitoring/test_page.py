@@ -7,6 +7,8 @@ from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING
 
+import pytest
+
 from raftcluster.internal.host import PRODUCT
 from tests.long.monitoring import chromium
 from tests.long.monitoring.chromium import MARKUP, assert_accessible, expect
@@ -15,6 +17,8 @@ from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
 from tests.support.served import Served, ServedCluster
 from tests.support.web_client import WebClient
+
+pytestmark = pytest.mark.nightly(part="browser")
 
 if TYPE_CHECKING:
     from playwright.sync_api import Page

@@ -22,6 +22,8 @@ from tests.e2e.daemons.postfix import DOMAIN, SystemLog
 from tests.e2e.mail_hosts.files_hosts import FilesHost, recipients, sharing, table
 from tests.support.helpers import SEED, eventually
 
+pytestmark = pytest.mark.nightly(part="mail-hosts")
+
 RECIPIENTS = int(os.environ.get("RECIPIENTS", "100000"))
 CHANGES = 100
 

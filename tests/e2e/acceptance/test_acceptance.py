@@ -1,6 +1,6 @@
 """The acceptance run: a new operator follows the manual, on machines that have only what it lists.
 
-`./run bare --acceptance` runs it. The product is that of HEAD, or of the commit in the variable COMMIT.
+The product is that of HEAD, or of the commit in the variable COMMIT.
 """
 
 from __future__ import annotations
@@ -22,6 +22,8 @@ from tests.e2e.installed import unit_property
 from tests.e2e.site import PREFIX
 from tests.support.helpers import eventually
 from tests.support.made_once import MakeOnce
+
+pytestmark = pytest.mark.nightly(part="acceptance")
 
 WAYS = {
     "package": ways.Package,

@@ -1,4 +1,4 @@
-"""Checks do not wait behind held mail or a snapshot: `./run e2e tests/e2e/long_transfers.py -rP`.
+"""Checks do not wait behind held mail or a snapshot: `./run test tests/e2e/test_transfers.py -rP`.
 
 The leader's line is thin, and has a queue of a second. The results depend on time, so run this on an idle machine.
 """
@@ -11,11 +11,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from random import Random
 
+import pytest
+
 from raftcluster.internal import limits
 from tests.chaos.network import Line
 from tests.e2e.node import settle
 from tests.e2e.providers import Providers, unchecked
 from tests.support.helpers import SEED, eventually
+
+pytestmark = pytest.mark.nightly(part="links")
 
 LINES = {1: Line(0.030, mbit=10, queue=1.0)}
 MEGABYTE = 1_000_000

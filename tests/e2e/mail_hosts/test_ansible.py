@@ -23,6 +23,8 @@ from tests.e2e.site import KEYS, SshSite, bare
 from tests.support.checkout import ROOT
 from tests.support.helpers import eventually
 
+pytestmark = pytest.mark.nightly(part="mail-hosts")
+
 PAGE = ROOT / "examples" / "ansible" / "README.md"
 FOLDER = "/root/play"
 MAIN_CF = """

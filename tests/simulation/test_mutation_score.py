@@ -1,10 +1,14 @@
-"""Something fails without each guard. `./run versions` runs this with each engine, and CI runs the same command."""
+"""Something fails without each guard. tests/long/versions runs this with each engine, and CI runs the same command."""
 
 import subprocess
 import sys
 
+import pytest
+
 from raftcluster.consensus.guard import GUARDS
 from tests.support import checkout
+
+pytestmark = pytest.mark.nightly(part="simulation")
 
 
 def test_mutation_run_kills_every_mutant() -> None:

@@ -11,9 +11,13 @@ import os
 import re
 from pathlib import Path
 
+import pytest
+
 from tests.e2e.daemons.dovecot import Stored
 from tests.e2e.daemons.postfix import DOMAIN, SystemLog
 from tests.e2e.mail_hosts.mail_site import BULK, ORDINARY, mail_site, without_traces
+
+pytestmark = pytest.mark.nightly(part="mail-hosts")
 
 ANN = f"ann@{DOMAIN}"
 CPYTHON = Path("/usr/lib/python3.11/test/test_email/data")

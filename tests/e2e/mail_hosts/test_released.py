@@ -14,6 +14,8 @@ from tests.e2e.quarantine_lines import MARKED_BY_SENDER
 from tests.released.releases import BEFORE_0_2, install
 from tests.support.helpers import eventually
 
+pytestmark = pytest.mark.nightly(part="mail-hosts")
+
 ANN = f"ann@{DOMAIN}"
 
 

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from raftcluster.internal import limits
 from tests.e2e.gateways import greylist_across_killed_leaders
+
+pytestmark = pytest.mark.nightly(part="chaos")
 
 
 def test_greylisting_continues_when_leaders_are_repeatedly_killed(tmp_path: Path) -> None:

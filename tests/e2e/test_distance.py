@@ -1,4 +1,4 @@
-"""Mail is checked on long, lossy and thin lines: `./run e2e tests/e2e/long_distance.py -rP`.
+"""Mail is checked on long, lossy and thin lines: `./run test tests/e2e/test_distance.py -rP`.
 
 Each new sender must be deferred at the policy port, so one that passes was not checked. The results depend on time and
 on random loss. Run these tests on an idle machine. They print their figures, which `-rP` shows.
@@ -16,6 +16,8 @@ from raftcluster.internal import limits
 from tests.chaos.failover import TARGET_SECONDS
 from tests.chaos.network import Line
 from tests.e2e.providers import Providers, all_apart, median_seconds, one_far, unchecked
+
+pytestmark = pytest.mark.nightly(part="links")
 
 ALL = (1, 2, 3)
 FAR_SECONDS = 0.280

@@ -1,6 +1,6 @@
 """The help desk in Chromium.
 
-`PICTURE=docs/screenshots/help-desk.png ./run monitoring -k picture` renews the manual's picture.
+`PICTURE=docs/screenshots/help-desk.png ./run test --part browser -k picture` renews the manual's picture.
 """
 
 from __future__ import annotations
@@ -28,6 +28,8 @@ from tests.support.policy_client import PolicyClient
 from tests.support.served import Served, ServedCluster
 from tests.support.smtp_server import SmtpServer
 from tests.support.web_client import WebClient, WebServed, hold
+
+pytestmark = pytest.mark.nightly(part="browser")
 
 if TYPE_CHECKING:
     from playwright.sync_api import Locator, Page, Route

@@ -19,6 +19,8 @@ import pytest
 from tests.e2e.mail_hosts.forming_hosts import LISTED, FormingHosts, forming_hosts
 from tests.support.helpers import SEED
 
+pytestmark = pytest.mark.nightly(part="mail-hosts")
+
 FORMINGS = int(os.environ.get("FORMINGS", "50"))
 TARGET_SECONDS = 15
 STEPS = ("", "founds cluster", "joins cluster", "forming: generation", "mx2 joins", "mx3 joins")

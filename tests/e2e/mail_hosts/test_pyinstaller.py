@@ -18,6 +18,8 @@ from tests.support.helpers import free_ports
 from tests.support.served import SECONDS
 from tests.support.web_client import WebClient
 
+pytestmark = pytest.mark.nightly(part="mail-hosts")
+
 
 @pytest.fixture(scope="module")
 def frozen(artefact: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:

@@ -5,12 +5,16 @@ from __future__ import annotations
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
+
 from tests.e2e.daemons.postfix import DOMAIN, SystemLog
 from tests.e2e.daemons.rspamd import MILTER_PORT, start_rspamd
 from tests.e2e.hosts import Hosts
 from tests.e2e.mail_hosts.quarantine_hosts import quarantine_hosts
 from tests.e2e.quarantine_lines import MAIN_LINES
 from tests.support.helpers import eventually
+
+pytestmark = pytest.mark.nightly(part="mail-hosts")
 
 ANN, BOB = f"ann@{DOMAIN}", f"bob@{DOMAIN}"
 MARKED_BY_RSPAMD = f"smtpd_milters = inet:127.0.0.1:{MILTER_PORT}\n{MAIN_LINES}"

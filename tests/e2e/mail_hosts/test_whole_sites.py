@@ -18,6 +18,8 @@ from tests.e2e.mail_hosts.mail_site import BULK, ORDINARY, RSPAMD, STOCK_LMTP, M
 from tests.e2e.quarantine_lines import AMAVIS_LINES
 from tests.support.helpers import eventually
 
+pytestmark = pytest.mark.nightly(part="mail-hosts")
+
 ANN = f"ann@{DOMAIN}"
 BOB = f"bob@{DOMAIN}"
 CARL = f"carl@{DOMAIN}"

@@ -1,4 +1,4 @@
-"""`./run expiry`: all examples and programs of the releases since 0.3 do on this checkout's library what they did."""
+"""All examples and programs of the releases since 0.3 do on this checkout's library what they did."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from tests.released.programs import own_tests
 from tests.released.programs.keeping_data import PROGRAMS
 from tests.released.programs.pauses import assert_same_output, distinct
 from tests.released.releases import SINCE_0_3, install
+
+pytestmark = pytest.mark.nightly(part="releases")
 
 RELEASED = [name for name, program in PROGRAMS.items() if program.releases]
 """A program is added before its first release is recorded, and runs from then on."""

@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
+import pytest
+
 import raftcluster
 from tests.support.checkout import ROOT
 from tests.support.children import Child
@@ -20,6 +22,8 @@ from tests.support.helpers import eventually, free_ports
 from tests.support.policy_client import PolicyClient
 from tests.support.served import ServedCluster
 from tests.support.web_client import WebClient
+
+pytestmark = pytest.mark.nightly(part="browser")
 
 RULES = "raftcluster.rules.yml"
 SERIES = {  # well for two hours, then bad for two

@@ -1,0 +1,34 @@
+# This is a workflow of its own, because GitHub disables a workflow with a schedule after 60 days without activity.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  nightly:
+    runs-on: ubuntu-latest
+    timeout-minutes: 300
+    container: # ci.yml explains the container and the first steps.
+      image: debian:12
+      # The test machines are overlay mounts, whose files cannot lie on the container's own overlay.
+      options: --privileged --init --shm-size=6g --volume /tmp --volume /var/tmp --volume /var/cache/raftcluster-tests
+    steps:
+      - run: apt-get update && apt-get install -y --no-install-recommends ca-certificates git
+      - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: mount -o remount,exec /dev/shm
+      - uses: mamba-org/setup-micromamba@v2 # It fetches the other versions of Python.
+      - run: ./run nightly
+      - uses: actions/upload-artifact@v7
+        if: always()
+        with:
+          name: nightly-results
+          path: tests/nightly/results.json

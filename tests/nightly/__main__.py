@@ -1,0 +1,81 @@
+"""Run pytest for each part of the nightly tests, and keep the results in tests/nightly/results.json.
+
+Each part gets a fresh seed, unless SEED is set. Without arguments, the parts that have passed at this commit within the
+last 12 hours are left out, so the same command resumes a run that was stopped.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import random
+import subprocess
+import sys
+import time
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+from tests.nightly import results
+from tests.nightly.results import Result
+from tests.support.checkout import ROOT
+from tests.support.nightly_parts import PARTS, SAMPLE_SIZES
+
+ONE_NIGHT = timedelta(hours=12)
+
+
+def remaining(root: Path, now: datetime) -> list[str]:
+    """Return the parts that have not passed tonight."""
+    commit = results.tested_commit(root)
+    done = {
+        part
+        for part, result in results.load(root).items()
+        if result.passed and result.commit == commit and now - datetime.fromisoformat(result.began) < ONE_NIGHT
+    }
+    return [part for part in PARTS if part not in done]
+
+
+def run_part(root: Path, part: str) -> Result:
+    """Run the tests of one part, and save the result. An interrupted part keeps its former result."""
+    seed = int(os.environ.get("SEED") or random.randrange(1, 10**9))
+    # Options from the environment could select a few tests, whose result would then count for the whole part.
+    variables = {**SAMPLE_SIZES, **os.environ, "SEED": str(seed), "PYTEST_ADDOPTS": ""}
+    if not PARTS[part].needs_disk and "FAST_TMPDIR" in variables:
+        variables["TMPDIR"] = variables["FAST_TMPDIR"]
+    print(f"=== SEED={seed} ./run nightly {part}", flush=True)
+    commit = results.tested_commit(root)
+    began, clock = datetime.now(UTC).isoformat(timespec="seconds"), time.monotonic()
+    command = [root / "run", "test", "--part", part, "--durations=10", *PARTS[part].options.split()]
+    process = subprocess.Popen(command, env=variables)
+    try:
+        process.wait()
+    finally:
+        process.wait()  # Ctrl-C reaches pytest too, which then removes its nodes and mounts.
+    result = Result(process.returncode == 0, commit, seed, began, round(time.monotonic() - clock))
+    results.save(root, part, result)
+    return result
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="./run nightly", description=__doc__)
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"run only these: {', '.join(PARTS)}")
+    named = parser.parse_args().parts
+    if unknown := [part for part in named if part not in PARTS]:
+        parser.error(f"there is no part {unknown[0]}; choose from {', '.join(PARTS)}")
+    if not named and os.geteuid() != 0:
+        parser.error("most parts need root; run it as root, or name a part such as library")
+    pending = remaining(ROOT, datetime.now(UTC))
+    if results.tested_commit(ROOT).endswith(results.MODIFIED):
+        print("The checkout has uncommitted changes, so these results will not count for a release.")
+    try:
+        passed = [run_part(ROOT, part).passed for part in named or pending]
+    except KeyboardInterrupt:
+        print("Stopped. `./run nightly` resumes with the parts that have not passed.")
+        return 130
+    latest = results.load(ROOT)
+    for part in named or PARTS:
+        print(f"{part:12}{latest[part]}")
+    return 0 if all(passed) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,126 @@
+"""The nightly run keeps its results, and a release relies on them.
+
+These tests use real git, in a small repository whose `run` and recorder only note how they were called.
+"""
+
+import subprocess
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from tests.nightly import results
+from tests.nightly.__main__ import remaining, run_part
+from tests.released import releases
+from tests.released.release import CHANGELOG, VERSION_FILE, refusals, release
+from tests.support.checkout import git
+from tests.support.nightly_parts import PARTS
+
+pytestmark = pytest.mark.slow
+
+PROGRAM = """#!/bin/sh
+echo "$(git log -1 --format=%s): SEED=$SEED $*" >>"$CALLS"
+case "$*" in *"$FAILS"*) exit 1 ;; esac
+"""
+
+
+def commit(root, files):
+    for name, text in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_text(text)
+        (root / name).chmod(0o755)
+    git(root, "add", "--all", "--force")
+    git(root, "commit", "--message=Change")
+    return git(root, "rev-parse", "HEAD")
+
+
+@pytest.fixture
+def root(tmp_path, monkeypatch):
+    """A repository with one commit after release 1.9.0, at which every part has passed."""
+    monkeypatch.delenv("SEED", raising=False)
+    monkeypatch.setenv("CALLS", str(tmp_path / "calls"))
+    monkeypatch.setenv("FAILS", "nothing")
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", str(tmp_path / "gitconfig"))
+    (tmp_path / "gitconfig").write_text("[user]\nname = Test\nemail = test@example.org\n")
+    git(tmp_path, "init", "--quiet", "project")
+    root = tmp_path / "project"
+    first = commit(root, {"run": PROGRAM, ".venv/bin/python": PROGRAM, VERSION_FILE: 'VERSION = "1.9.0"\n'})
+    commit(root, {releases.LIST: f'"1.9.0" = "{first}"\n', CHANGELOG: "## 1.9.1 (not yet released)\n"})
+    (root / results.FILE).parent.mkdir()
+    for part in PARTS:
+        run_part(root, part)
+    return root
+
+
+def calls(root):
+    return (root.parent / "calls").read_text().splitlines()
+
+
+def test_each_part_gets_a_fresh_seed_which_is_kept(root):
+    kept = results.load(root)
+    assert len({result.seed for result in kept.values()}) > 1
+    for part, call in zip(PARTS, calls(root), strict=True):
+        assert f"SEED={kept[part].seed} test --part {part} " in call
+
+
+def test_night_resumes_until_the_commit_or_the_day_changes(root, monkeypatch):
+    now = datetime.now(UTC)
+    monkeypatch.setenv("FAILS", "soak")
+    run_part(root, "soak")
+    assert remaining(root, now) == ["soak"]
+    commit(root, {})  # This commits only the results.
+    assert remaining(root, now) == ["soak"]
+    assert remaining(root, now + timedelta(days=1)) == list(PARTS)
+    commit(root, {"file": ""})
+    assert remaining(root, now) == list(PARTS)
+
+
+def test_release_names_each_part_that_has_not_passed_since_the_last_one(root):
+    good = results.load(root)["fuzz"]
+    (root / results.FILE).unlink()
+    changed = {
+        "fuzz": good._replace(passed=False),
+        "e2e": good._replace(commit=releases.listed(root)["1.9.0"]),
+        "links": good._replace(commit="0123456789ab"),
+    }
+    for part in PARTS.keys() - {"soak"}:
+        results.save(root, part, changed.get(part, good))
+    (root / "file").touch()
+    run_part(root, "chaos")
+    commit(root, {})
+    (reason,) = refusals(root, "1.10.0")
+    assert reason.endswith("./run nightly fuzz e2e links chaos soak")
+
+
+@pytest.mark.parametrize("version", ["1.9.0", "1.2.0", "2.0", "v2.0.0"])
+def test_release_refuses_a_version_that_is_malformed_or_not_higher(root, version):
+    assert list(refusals(root, version)) == ["Choose a version of three numbers that is higher than 1.9.0."]
+
+
+def test_release_refuses_uncommitted_changes_and_a_missing_changelog(root):
+    (root / CHANGELOG).write_text("")
+    uncommitted, undescribed = refusals(root, "1.10.0")
+    assert "uncommitted" in uncommitted
+    assert "## 1.10.0 (not yet released)" in undescribed
+
+
+def test_release_tags_and_lists_the_commit_that_passed_the_acceptance_test(root):
+    assert list(refusals(root, "1.10.0")) == []
+    release(root, "1.10.0")
+    assert calls(root)[len(PARTS)].startswith("Release 1.10.0: SEED= test --part acceptance")
+    assert git(root, "show", f"v1.10.0:{VERSION_FILE}") == 'VERSION = "1.10.0"'
+    datetime.strptime(git(root, "show", f"v1.10.0:{CHANGELOG}") + "Z", "## 1.10.0 (%Y-%m-%d)%z")
+    assert git(root, "rev-parse", "v1.10.0^{commit}").startswith(releases.listed(root)["1.10.0"])
+    assert git(root, "status", "--porcelain") == ""
+    # The same results cannot serve for the next release.
+    assert list(refusals(root, "1.10.1"))[-1].endswith(" ".join(PARTS))
+
+
+@pytest.mark.parametrize("step", ["acceptance", "tests.released.record", "tests/released"])
+def test_failed_release_leaves_nothing_behind(root, monkeypatch, step):
+    before = commit(root, {})
+    monkeypatch.setenv("FAILS", step)
+    with pytest.raises(subprocess.CalledProcessError):
+        release(root, "1.10.0")
+    assert git(root, "rev-parse", "HEAD") == before
+    assert len(git(root, "worktree", "list").splitlines()) == 1
+    assert list(refusals(root, "1.10.0")) == []

@@ -1,0 +1,129 @@
+"""Make a release, if every nightly part has passed since the last one.
+
+This sets the version and the date, runs the acceptance test on that commit, records it, and tags it. All that happens
+in a temporary work tree, which is merged last. So a failure leaves nothing to undo. Nothing is pushed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+
+from tests.nightly import results
+from tests.released import releases
+from tests.support.checkout import ROOT, git
+from tests.support.nightly_parts import PARTS
+
+CHANGELOG = Path("CHANGELOG.md")
+VERSION_FILE = Path("raftcluster/internal/version.py")
+UNRELEASED = re.compile(r"^## \S+ \(not yet released\)$", re.MULTILINE)
+
+
+def refusals(root: Path, version: str) -> Iterator[str]:
+    """Yield each reason why this checkout cannot be released under this version, with its remedy."""
+    if not (root / ".git").exists():
+        yield "A release needs the history. Make it in a git clone."
+        return
+    *_, (last, last_commit) = releases.listed(root).items()
+    if not re.fullmatch(r"\d+\.\d+\.\d+", version) or _numbers(version) <= _numbers(last):
+        yield f"Choose a version of three numbers that is higher than {last}."
+    elif git(root, "tag", "--list", f"v{version}"):
+        yield f"The tag v{version} exists. Delete it, or choose another version."
+    if results.tested_commit(root).endswith(results.MODIFIED):
+        yield "The checkout has uncommitted changes. Commit or remove them."
+    if not UNRELEASED.search((root / CHANGELOG).read_text()):
+        yield f"Describe the changes in {CHANGELOG}, under the heading `## {version} (not yet released)`."
+    if missing := dict(_unproven_parts(root, last_commit)):
+        reasons = "".join(f"  {part:12}{reason}\n" for part, reason in missing.items())
+        yield f"These nightly parts have not passed since {last}:\n{reasons}Run: ./run nightly {' '.join(missing)}"
+
+
+def _unproven_parts(root: Path, last_commit: str) -> Iterator[tuple[str, str]]:
+    later = git(root, "rev-list", "--ancestry-path", f"{last_commit}..HEAD").split()
+    latest = results.load(root)
+    for part in PARTS:
+        result = latest.get(part)
+        if result is None:
+            yield part, "has never run"
+        elif not result.passed:
+            yield part, str(result)
+        elif result.commit.endswith(results.MODIFIED):
+            yield part, "ran with uncommitted changes"
+        elif not any(commit.startswith(result.commit) for commit in later):
+            yield part, f"ran at {result.commit}, which is not between that release and HEAD"
+
+
+def _numbers(version: str) -> list[int]:
+    return [int(number) for number in version.split(".")]
+
+
+def release(root: Path, version: str) -> None:
+    """Add the release and its recordings to the current branch, and tag the release."""
+    if git(root, "status", "--porcelain"):
+        _commit(root, "Keep the nightly results", f"Release {version} relies on them.")
+    with tempfile.TemporaryDirectory(prefix="raftcluster-release-") as folder:
+        tree = Path(folder)
+        git(root, "worktree", "add", "--detach", folder)
+        try:
+            released = _set_version_and_date(tree, version)
+            options = PARTS["acceptance"].options.split()
+            _run(tree, "./run", "test", "--part", "acceptance", *options, "tests/e2e/acceptance")
+            recorded = _record(tree, version, released)
+        finally:
+            git(root, "worktree", "remove", "--force", folder)
+    git(root, "merge", "--no-edit", recorded)
+    git(root, "tag", "--annotate", "--message", f"Release {version}", f"v{version}", released)
+
+
+def _set_version_and_date(tree: Path, version: str) -> str:
+    source, changelog = tree / VERSION_FILE, tree / CHANGELOG
+    source.write_text(re.sub(r'VERSION = ".*"', f'VERSION = "{version}"', source.read_text()))
+    changelog.write_text(UNRELEASED.sub(f"## {version} ({datetime.now(UTC).date()})", changelog.read_text(), count=1))
+    return _commit(tree, f"Release {version}", "Every nightly part has passed since the last release.")
+
+
+def _record(tree: Path, version: str, commit: str) -> str:
+    with (tree / releases.LIST).open("a") as file:
+        file.write(f'"{version}" = "{commit[:12]}"\n')
+    _run(tree, ".venv/bin/python", "-m", "tests.released.record")
+    recorded = _commit(
+        tree, f"Record release {version}", "Later versions are tested against what it stores and offers."
+    )
+    _run(tree, "./run", "test", "-n", "2", "tests/released")
+    return recorded
+
+
+def _commit(tree: Path, subject: str, body: str) -> str:
+    git(tree, "add", "--all")
+    git(tree, "commit", "--message", subject, "--message", body)
+    return git(tree, "rev-parse", "HEAD")
+
+
+def _run(tree: Path, *command: str) -> None:
+    print("===", *command, flush=True)
+    # These variables could otherwise choose another commit for the acceptance test, or only some of its cases.
+    subprocess.run(command, cwd=tree, env=os.environ | {"COMMIT": "HEAD", "PYTEST_ADDOPTS": ""}, check=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="./run release", description=__doc__)
+    parser.add_argument("version", metavar="VERSION", help="such as 1.2.0")
+    version = parser.parse_args().version
+    try:
+        if reasons := list(refusals(ROOT, version)):
+            sys.exit("\n".join([f"{version} cannot be released.", *reasons]))
+        release(ROOT, version)
+    except subprocess.CalledProcessError as error:
+        sys.exit(f"{version} is not released, because `{' '.join(error.cmd)}` has failed. Fix that, and try again.")
+    print(f"{version} is released. Publish it with: git push --follow-tags")
+
+
+if __name__ == "__main__":
+    main()
