@@ -51,6 +51,7 @@ def test_released_options_and_cases_are_accepted(arguments: str) -> None:
     assert set(build_parser().parse_args(arguments.split()).cases) <= known
 
 
+@pytest.mark.slow
 def test_published_samples_are_reported_from_their_released_path(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "benchmarks", "--from", "benchmarks/samples.json", f"--directory={tmp_path}"]
     assert "serve-moved" in subprocess.check_output(command, cwd=ROOT, text=True, timeout=60)

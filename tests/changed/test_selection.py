@@ -36,6 +36,7 @@ def test_changing_a_file_selects_the_tests_that_refer_to_it(changed, expected):
     assert [each.stem for each in chosen] == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("changed", "expected"),
     [

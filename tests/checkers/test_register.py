@@ -47,6 +47,7 @@ def test_checker_accepts_linearizable_histories(seed: int) -> None:
     assert violation(generated(seed, 600, 6)) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_checker_detects_a_single_stale_read_in_a_long_history(seed: int) -> None:
     history = generated(seed, 600, 6)

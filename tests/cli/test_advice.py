@@ -83,6 +83,7 @@ def test_destroy_prompt_includes_the_dry_run_output(path: Path) -> None:
     assert run(path, "destroy", "--this-host", given="no\n").stderr.startswith(plan)
 
 
+@pytest.mark.slow
 def test_destroy_prompt_lists_the_files_and_software_to_remove(path: Path, program: Path) -> None:
     (path / "backups").mkdir()
     with Service(path, policy=None, ready_seconds=SECONDS):
@@ -125,6 +126,7 @@ def test_backup_warns_about_a_path_in_the_data_directory(path: Path, tmp_path: P
                 assert ("inside the data directory" in done.stderr) == is_inside, arguments
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["member", "REMOVED", "DESTROYED", "only the backup"])
 def test_restore_error_suggests_a_fix_that_keeps_the_backup(path: Path, backup: Path, state: str) -> None:
     if state == "only the backup":
@@ -148,6 +150,7 @@ def test_restore_into_a_symlinked_directory_suggests_emptying_it(path: Path, bac
     assert f"move everything in {link} " in run(link, "restore", str(backup), *ADDRESS).stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["member", "removed", "interrupted teardown"])
 @pytest.mark.parametrize("command", ["init", "certs request"])
 def test_suggested_destroy_command_does_not_uninstall_the_program(

@@ -267,6 +267,7 @@ MISTAKES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("app", MISTAKES)
 def test_invalid_app_option_fails_with_a_hint_and_creates_no_files(folder: Path, app: str) -> None:
     for name, source in FAULTY.items():

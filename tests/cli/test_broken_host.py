@@ -67,6 +67,7 @@ def fail_to_start(path: Path) -> None:
         pass
 
 
+@pytest.mark.slow
 def test_commands_suggest_systemctl_when_a_unit_is_installed(path: Path, units: Path) -> None:
     (units / "raftcluster.service").write_text(f"[Service]\nExecStart=/usr/bin/raftcluster -C {path} serve\n")
     step = step_of(path)
@@ -79,6 +80,7 @@ def test_commands_suggest_systemctl_when_a_unit_is_installed(path: Path, units: 
     assert run(path, "init", "--name", "test", "--no-firewall").stdout.endswith(f"start it with: {START}\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("unit", "drop_in", "has_service"),
     [
@@ -105,6 +107,7 @@ def test_status_suggests_starting_the_application_that_embeds_the_node(tmp_path:
     assert first_commands(step_of(tmp_path / "data")) == ["start the program that runs the node"]
 
 
+@pytest.mark.slow
 def test_status_reports_a_failed_start_until_a_start_succeeds(path: Path) -> None:
     host, port = DataDirectory.look(path).read_node()["listen"]
     with closing(sockets.listen((host, port))), pytest.raises(AddressInUse), Service(path, policy=None):
@@ -157,6 +160,7 @@ def test_status_suggests_rejoin_for_a_member_with_corrupt_data(file: str) -> Non
         assert cluster[2].config.get("kept", consistency="linearizable") == 1
 
 
+@pytest.mark.slow
 def test_single_node_rebuilds_corrupt_tables_from_an_intact_log(path: Path) -> None:
     with Service(path, policy=None, ready_seconds=30) as service:
         service.node.config.set("kept", 1)

@@ -302,6 +302,7 @@ def test_quarantined_mail_can_be_inspected_released_and_discarded(run: Run, node
     assert run("quarantine", "show", "17").exit_code == 4
 
 
+@pytest.mark.slow
 def test_allowlist_and_greylist_entries_can_be_added_and_queried(run: Run) -> None:
     assert run("greylist", "lists", "show").stdout == "no entries\n"
     assert "revision 1" in run("greylist", "lists", "add", "allow", "client", "192.0.2.7", "--comment", "ours").stdout

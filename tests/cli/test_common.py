@@ -61,6 +61,7 @@ def _sample_value(kind: click.ParamType[object]) -> str:
     return "1" if isinstance(kind, (Moment, click.types.IntParamType)) else "a"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "path", [each for each in LEAVES if " ".join(each[0]) not in WITHOUT_A_NODE], ids=lambda each: str(each)
 )
@@ -81,6 +82,7 @@ def test_node_commands_exit_7_if_no_node_is_running(
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "path", [each for each in LEAVES if each[0][0] not in ("serve", "completion")], ids=lambda each: str(each)
 )

@@ -217,6 +217,7 @@ def test_concurrent_teardowns_of_a_host_all_succeed(tmp_path: Path) -> None:
     assert host_teardown.describe(path) is None
 
 
+@pytest.mark.slow
 def test_repeated_destroy_reports_that_the_cluster_is_already_destroyed(tmp_path: Path, running: ExitStack) -> None:
     path = tmp_path / "mx0"
     init(path)

@@ -4,6 +4,8 @@ import pytest
 
 from tests.support.commands import run
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def directory(tmp_path, monkeypatch):

@@ -49,6 +49,7 @@ def set_value(directory: Path, content: bytes, *options: str) -> tuple[Any, str]
     return json.loads(CliRunner().invoke(main, [*config, "get", "local/a", "--json"]).stdout)["value"], done.stderr
 
 
+@pytest.mark.slow
 @encodings
 @pytest.mark.parametrize(("text", "value"), [('{\r\n"Büro": "5 €"}\r\n', {"Büro": "5 €"}), ("Grüße\r\n", "Grüße\n")])
 def test_value_can_be_read_from_a_file_in_any_common_encoding(

@@ -32,6 +32,7 @@ def node(tmp_path: Path) -> Iterator[Path]:
         yield tmp_path / "mx1"
 
 
+@pytest.mark.slow
 def test_repeated_init_and_join_change_nothing(node: Path, tmp_path: Path) -> None:
     init = "init --name mail --node mx1 --listen 127.0.0.1:1"
     assert not is_changed(node, init)

@@ -47,6 +47,7 @@ def connect(service: Service) -> PolicyClient:
     return PolicyClient(json.loads(run(service, "status", "--json").stdout)["policy"]["address"])
 
 
+@pytest.mark.slow
 def test_greylist_reply_can_be_customized(service: Service) -> None:
     with connect(service) as postfix:
         run(service, "greylist", "settings", "text=Greylisted, please try again later", "header=")
@@ -139,6 +140,7 @@ def test_printed_timestamp_parses_back_to_the_same_time(name: str) -> None:
         assert time.localtime(Time()("9:05"))[3:5] == time.localtime(Time()("yesterday 9:05"))[3:5] == (9, 5)
 
 
+@pytest.mark.slow
 def test_greylist_setting_is_parsed_according_to_its_type(service: Service) -> None:
     def stored(change: str) -> object:
         done = run(service, "greylist", "settings", change, "--json")

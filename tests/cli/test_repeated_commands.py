@@ -151,6 +151,7 @@ def test_command_succeeds_if_an_identical_command_finishes_concurrently(
             stale.clear()
 
 
+@pytest.mark.slow
 def test_join_can_be_retried_after_a_lost_response(
     form_cluster: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

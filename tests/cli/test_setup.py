@@ -8,12 +8,15 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.support.commands import run
 from tests.support.helpers import eventually
 
 COMMAND = [sys.executable, "-m", "raftcluster.cli"]
 
 
+@pytest.mark.slow
 def test_setup_prompts_for_hosts_on_a_terminal(tmp_path: Path) -> None:
     ours, theirs = pty.openpty()
     words = [*COMMAND, "-C", str(tmp_path), "setup", "--name", "mail"]

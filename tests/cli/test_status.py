@@ -26,6 +26,7 @@ def shown(status: Any, capsys: pytest.CaptureFixture[str]) -> list[str]:
     return [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
 
 
+@pytest.mark.slow
 def test_status_shows_the_library_version_next_to_the_product_name(
     status: dict[str, Any], capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -58,6 +58,7 @@ def at_terminal(node, command: str) -> str:
         return printed.result().decode()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [

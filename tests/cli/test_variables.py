@@ -55,6 +55,7 @@ def test_typo_check_ignores_empty_and_unrelated_variables() -> None:
     assert find_misspellings(environment, OPTIONS) == {}
 
 
+@pytest.mark.slow
 def test_variables_used_in_the_repository_are_not_reported_as_misspelled() -> None:
     files = [ROOT / "run", ROOT / "setup.py", *(ROOT / "examples").rglob("*.yml")]
     for folder in ("raftcluster", "debian", "tests", "benchmarks"):

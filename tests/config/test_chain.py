@@ -100,6 +100,7 @@ def revision_of(table: str, key: bytes, rows: LocalTables) -> int:
     return int(codec.unpack(rows.rows[VALUES][key if table == VALUES else b"c/d"])[0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", [VALUES, HISTORY, CHANGES, "parts"])
 def test_verify_reports_which_revision_is_corrupt(cluster: RevisedConfig, table: str) -> None:
     dice = random.Random(table)

@@ -153,6 +153,7 @@ def test_invalid_keys_are_rejected(cluster: ConfigHost, key: Any) -> None:
 SEGMENTS = st.lists(st.from_regex(r"[a-z0-9_.-]{1,8}", fullmatch=True), max_size=4)
 
 
+@pytest.mark.slow
 @given(SEGMENTS, st.sampled_from(["set", "delete"]), st.sampled_from([[], ["nodes", "mx1"]]))
 def test_node_local_keys_cannot_be_replicated(segments: list[str], operation: str, override: list[str]) -> None:
     """The rejection says why a local key cannot be replicated."""

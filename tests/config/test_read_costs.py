@@ -117,6 +117,7 @@ def test_keys_outside_the_prefix_count_toward_the_page_limit(host):
     assert machine.read_log(host.rows, "b/", 4, 100).reached == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prefix", ["", "a/", "n"])
 def test_cache_stays_correct_when_keys_change_during_pagination(host, monkeypatch, prefix):
     monkeypatch.setattr(machine, "CONFIG_CHANGES", 60)

@@ -120,6 +120,7 @@ class Settings(msgspec.Struct):
     names: list[str] = []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", list(INVALID_CALLS))
 def test_invalid_arguments_are_rejected_before_they_are_proposed(host: LocalHost, config: Config, what: str) -> None:
     with pytest.raises((Rejected, Unavailable)):

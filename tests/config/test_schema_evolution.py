@@ -53,6 +53,7 @@ def load(config: Any, prefix: str) -> Any:
     return config.load(prefix, consistency="linearizable")
 
 
+@pytest.mark.slow
 def test_docstrings_and_defaults_do_not_change_the_schema(configs, library, prefix):
     def start(config, text):
         inner = define(library, {"name": (str, text)}, doc=text)
@@ -76,6 +77,7 @@ def test_type_change_is_detected_in_a_field_named_title(configs, library, prefix
         new.register(prefix, define(library, {"inner": (define(library, {"title": (str, "")}) | None, None)}))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_strict", [False, True])
 def test_older_hosts_can_still_read_fields_removed_from_the_schema(configs, library, prefix, is_strict, caplog):
     old, new = configs
@@ -121,6 +123,7 @@ def test_changing_the_type_of_a_field_requires_renaming_it(configs, library, pre
     assert load(new, prefix).size_text == "5k"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_strict", [False, True])
 @pytest.mark.parametrize(
     ("field", "stored", "loaded"),
@@ -205,6 +208,7 @@ def version_in_force(cluster: Cluster, prefix: str) -> int:
     return next(each.version for each in cluster[0].config.schemas(consistency="linearizable") if each.prefix == prefix)
 
 
+@pytest.mark.slow
 def test_schema_upgrade_can_be_rolled_back_and_repeated(cluster, configs, library, prefix):
     old, new = configs
     first = define(library, {"banner": (str, ""), "mode": (Literal["on", "off", "log"], "on")})
@@ -271,6 +275,7 @@ def test_value_of_a_required_field_cannot_be_deleted(cluster, library, prefix):
     assert load(program, prefix).domain == "b.example"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_strict", [False, True])
 @pytest.mark.parametrize(
     ("keys", "stored", "loaded", "wrong"),

@@ -78,6 +78,7 @@ def config_on(line: SlowLinkHost) -> Iterator[Config]:
         yield config
 
 
+@pytest.mark.slow
 @given(st.integers(60_000, 3_000_000), st.floats(0.005, 0.3), st.booleans())
 @settings(max_examples=30)
 def test_upload_completes_without_saturating_the_link(rate: int, round_trip: float, is_needed: bool) -> None:
@@ -136,6 +137,7 @@ def test_upload_fails_if_it_stalls_or_exceeds_the_deadline(rate: int, deadline: 
     assert line.seconds == pytest.approx(seconds)
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(0, 2), st.integers(0, 4), st.integers(1, 10))), st.integers(1, 10))
 def test_stray_chunks_do_not_corrupt_an_upload(strays: list[Any], step: int) -> None:
     packed = codec.pack(bytes(range(23)))

@@ -19,6 +19,7 @@ def network() -> DelayedNetwork:
     return DelayedNetwork()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [2, 3, 4, 5])
 def test_busy_leader_sends_fewer_appends_to_followers_outside_the_quorum(size: int) -> None:
     network = DelayedNetwork(size)
@@ -50,6 +51,7 @@ def test_throttled_follower_catches_up_after_a_short_delay(network: DelayedNetwo
     assert network.cluster.history("n3") == network.cluster.history("n1")
 
 
+@pytest.mark.slow
 def test_appends_to_a_follower_outside_the_quorum_are_rate_limited(network: DelayedNetwork) -> None:
     network.call(8 * RACE_ENTRIES)
     network.appends.clear()
@@ -82,6 +84,7 @@ def test_leader_wakes_up_in_time_to_detect_a_slow_commit(network: DelayedNetwork
     assert network.leader.pause() <= PATIENCE * usual * STEP_SECONDS
 
 
+@pytest.mark.slow
 def test_commit_latency_recovers_after_one_follower_slows_down(network: DelayedNetwork) -> None:
     [usual] = network.call(1)
     network.call_until_one_is_spared()

@@ -54,6 +54,7 @@ def results(node: Node, index: int, *operations: Operation) -> list[Any]:
     return [result for _, found in node.applier.apply(entry(index, *operations))[0] for result in found]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_batch_is_equivalent_to_applying_its_commands_individually(seed: int) -> None:
     random = Random(seed)

@@ -158,6 +158,7 @@ def test_undecodable_command_is_rejected_without_affecting_its_batch(
         assert isinstance(refused, Rejected), refused
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", ERRORS)
 def test_state_machine_exception_fails_only_its_own_call(tmp_path: Path, error: str) -> None:
     with Node.open(init_directory(tmp_path / "n"), machines=[Faulty()]) as node:
@@ -206,6 +207,7 @@ def stored(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return top
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["node0", "killed", "backup"])
 def test_undecodable_command_results_do_not_prevent_recovery_or_restore(
     stored: Path, tmp_path: Path, source: str
@@ -238,6 +240,7 @@ def test_keyboard_interrupt_during_apply_aborts_recovery(stored: Path, tmp_path:
         signal.signal(signal.SIGUSR1, before)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [MemoryError(), StorageFailed("a damaged page"), StorageFull("no space")], ids=repr)
 def test_memory_or_storage_error_stops_the_node_without_losing_the_command(tmp_path: Path, error: Exception) -> None:
     class Stopping(Faulty):

@@ -76,6 +76,7 @@ ROWS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ROWS)
 def test_snapshot_transfer_preserves_large_rows(stores: list[LmdbTableStore], tmp_path: Path, name: str) -> None:
     source, target = stores
@@ -273,6 +274,7 @@ BLOCKS: dict[str, bytes] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", BLOCKS)
 def test_malformed_snapshot_leaves_the_store_unchanged(stores: list[LmdbTableStore], tmp_path: Path, name: str) -> None:
     target = stores[1]

@@ -10,7 +10,7 @@ from tests.support import node_states
 from tests.support.helpers import eventually
 from tests.support.served import Served, ServedCluster
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
 STATE = r"role=leader term=\d+ leader=\S+ last_index=\d+ durable_index=\d+ commit_index=\d+ applied_index=\d+"
 
@@ -55,7 +55,6 @@ def test_timeout_message_shows_the_state_of_running_nodes():
     assert directory not in timeout_report(lambda: False)
 
 
-@pytest.mark.slow
 def test_timeout_report_lists_hung_node_processes(tmp_path, monkeypatch):
     with ServedCluster(tmp_path, 1) as cluster:
         node = cluster.leader()

@@ -36,6 +36,7 @@ def test_every_command_has_a_man_page_with_the_standard_sections(pages: dict[str
         assert [each for each in sections if each in usual] == usual, name
 
 
+@pytest.mark.slow
 def test_every_man_page_is_cross_referenced(pages: dict[str, str]) -> None:
     references = re.findall(r"(raftcluster[\w-]*)\(1\)", printed("".join(pages.values())))
     assert {f"{name}.1" for name in references} == set(pages)

@@ -41,6 +41,7 @@ def test_only_the_queue_helper_calls_simplequeue_get_with_a_timeout() -> None:
     assert waiting == ["raftcluster/internal/waiting/queues.py"]
 
 
+@pytest.mark.slow
 def test_library_does_not_use_pathlib_existence_checks() -> None:
     """From Python 3.14 on, it takes every error for a missing file. Use `raftcluster.internal.system.file_status`."""
     names = "(exists|is_dir|is_file|is_socket|is_symlink)"

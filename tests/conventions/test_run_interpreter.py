@@ -11,6 +11,8 @@ import pytest
 
 from tests.support.checkout import ROOT
 
+pytestmark = pytest.mark.slow
+
 INTERPRETER = """#!/bin/sh
 case "$1 $2" in
     -I*) [ {rank} = 0 ] || printf '%s\\n' {rank} {path} 'of rank {rank}' ;;

@@ -39,6 +39,7 @@ def makes_thread(node: ast.AST) -> bool:
     return any(ast.unparse(each).split(".")[-1] in MAKERS for each in used)
 
 
+@pytest.mark.slow
 def test_library_does_not_use_stdlib_thread_pools() -> None:
     """Python's own pools refuse all work once the main thread has returned."""
     pools = re.compile(r"ThreadPoolExecutor|to_thread\(|run_in_executor\(None")

@@ -47,6 +47,7 @@ def test_event_definitions_are_valid_and_have_unique_ids() -> None:
         assert all(re.fullmatch(r"[a-z][a-z_]{0,40}", name) for name in each.fields), each.name
 
 
+@pytest.mark.slow
 def test_every_event_that_the_library_records_is_in_the_catalogue() -> None:
     library = "\n".join(checkout.sources(*checkout.LIBRARY).values())
     recorded = set(re.findall(r'(?:recorder|auditor)\.(?:note|write|post)\(\s*"([a-z-]+)"', library))

@@ -18,7 +18,7 @@ from raftcluster.internal.concurrency.background import UNTIL_WOKEN
 from raftcluster.node.auditor import Auditor
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
 
 def names(path: Path) -> list[str]:
@@ -65,7 +65,6 @@ def test_lifecycle_events_are_recorded_and_printed_by_the_cli(tmp_path: Path) ->
     assert CliRunner().invoke(main, ["-C", str(tmp_path / "none"), "events"]).exit_code == 8
 
 
-@pytest.mark.slow
 def test_join_and_removal_logs_identify_members_by_name(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "raftcluster")
     here, there = (("127.0.0.1", port) for port in free_ports(2))

@@ -29,7 +29,7 @@ from tests.support.features import requested_features
 from tests.support.helpers import eventually, free_ports
 from tests.support.local_host import LocalHost
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
 JOIN = "raftcluster.join("
 """Only the program for the second host contains this."""
@@ -129,7 +129,6 @@ def test_mail_examples_print_the_documented_output(capsys: pytest.CaptureFixture
     assert names["text"] == "example.org\n"
 
 
-@pytest.mark.slow
 def test_web_application_sees_config_set_from_the_command_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The test calls the application as a WSGI server does, because gunicorn is not among its dependencies."""
     visits, run_node, shop = programs("workers")
@@ -156,7 +155,6 @@ def test_web_application_sees_config_set_from_the_command_line(tmp_path: Path, m
     assert not Path("workers.sock").exists()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGTERM, 0), (signal.SIGINT, -signal.SIGINT)])
 def test_asyncio_example_shuts_down_on_a_signal(tmp_path: Path, number: int, code: int) -> None:
     init(tmp_path / "data", cluster="shop", node="a", listen=("127.0.0.1", *free_ports(1)), mail=False)
@@ -189,7 +187,6 @@ def test_status_page_example_shows_a_custom_section() -> None:
 
 
 @pytest.mark.nightly
-@pytest.mark.slow
 def test_example_tests_in_the_testing_guide_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The program is a module in a file, as on the page, so that the replay can import its class."""
     (tmp_path / "test_visits.py").write_text(program("testing", "class Visits") + program("testing", ".partition("))
@@ -202,7 +199,6 @@ def test_example_tests_in_the_testing_guide_pass(tmp_path: Path, monkeypatch: py
         sys.modules.pop("test_visits", None)
 
 
-@pytest.mark.slow
 def test_documented_fixture_tests_pass(raft_cluster: Callable[..., testing.Cluster]) -> None:
     names: dict[str, Any] = {}
     run(program("testing", "(raft_cluster)"), names)
@@ -251,7 +247,6 @@ def test_count_example_counts_all_rows_of_a_large_table(limits: Any) -> None:
     assert names["count"](host) == 1_100
 
 
-@pytest.mark.slow
 def test_rate_limit_is_shared_by_three_nodes(limits: Any) -> None:
     limits.apply.__globals__["HOUR"] *= 10**6  # no hour ends during the test
     with testing.Cluster(3, limits) as cluster:
@@ -261,7 +256,6 @@ def test_rate_limit_is_shared_by_three_nodes(limits: Any) -> None:
             cluster[1].propose("limits", ["take", "anna", 1, 100])
 
 
-@pytest.mark.slow
 def test_state_machine_can_add_a_table_in_a_rolling_upgrade(limits: Any) -> None:
     class Monthly(limits):  # type: ignore[misc]
         tables = (*limits.tables, "months")

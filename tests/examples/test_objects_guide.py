@@ -276,6 +276,7 @@ def test_asyncio_examples_run_successfully(
     assert capsys.readouterr().out == "scan\n"
 
 
+@pytest.mark.slow
 def test_migrated_classes_read_rows_written_by_the_previous_version(
     load: Load, limits: ModuleType, start: Callable[..., Cluster]
 ) -> None:

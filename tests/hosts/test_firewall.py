@@ -519,6 +519,7 @@ def test_firewall_is_not_required_for_a_loopback_address(host: str, needed: bool
     assert is_loopback(host) != needed
 
 
+@pytest.mark.slow
 def test_init_requires_nft_unless_the_firewall_is_disabled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftcluster.hosts.firewall.nft.shutil.which", lambda *_, **__: None)
     where: dict[str, Any] = {"cluster": "mail", "node": "mx1", "listen": ("0.0.0.0", 9777)}

@@ -70,6 +70,7 @@ def lost(failure: Failure) -> SshFailed:
     return SshFailed(f"ssh to mx1: {failure}", failure, subject="mx1", remedy=text)
 
 
+@pytest.mark.slow
 def test_alias_of_the_local_host_causes_no_port_conflict() -> None:
     here = query(LocalShell(), "/d")
     candidate = Candidate("alias", ("127.0.0.1",), "127.0.0.1", *free_ports(1))
@@ -78,6 +79,7 @@ def test_alias_of_the_local_host_causes_no_port_conflict() -> None:
     assert row(report, Check.INWARD, "alias").said == "there is no other host"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_node", [False, True])
 def test_port_checks_include_the_local_host_only_if_it_runs_a_node(has_node: bool) -> None:
     own_port, port = free_ports(2)
@@ -99,6 +101,7 @@ def test_data_directory_in_home_is_allowed_without_the_default_systemd_unit(
     assert row(report, Check.DISK) not in report.failed
 
 
+@pytest.mark.slow
 def test_preflight_warns_if_a_member_cannot_connect_to_a_new_host() -> None:
     facts = query(LocalShell(), "/d")
     member, reachable, blocked = (
@@ -274,6 +277,7 @@ def test_port_check_reports_reachability_between_hosts(foreign: int) -> None:
             pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["mx..example.org", f"{'x' * 64}.example.org"])
 def test_port_check_reports_an_invalid_hostname_as_unresolved(name: str) -> None:
     """Python raises `UnicodeError` for such names."""

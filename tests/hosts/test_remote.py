@@ -70,6 +70,7 @@ def test_every_ssh_error_suggests_a_fix(failure: Failure) -> None:
 TEXTS = st.text("ab \n\r\t'\"\\$!`;*#ä", max_size=12)
 
 
+@pytest.mark.slow
 @settings(max_examples=30, deadline=None)
 @given(TEXTS, TEXTS, TEXTS)
 def test_login_banners_are_stripped_from_command_output(word: str, stdin: str, greeting: str) -> None:

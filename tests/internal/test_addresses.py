@@ -74,6 +74,7 @@ def test_address_round_trips_through_every_parser(host: str, port: int) -> None:
     assert host_of(text) == host
 
 
+@pytest.mark.slow
 @given(hosts.map(str))
 def test_ip_address_without_a_port_is_parsed_as_the_host(host: str) -> None:
     for read in HAVE_A_DEFAULT.values():
@@ -81,6 +82,7 @@ def test_ip_address_without_a_port_is_parsed_as_the_host(host: str) -> None:
         assert read(f"[{host}]")[0] == host
 
 
+@pytest.mark.slow
 @given(st.ip_addresses(v=6).map(str), ports)
 def test_legacy_ipv6_address_without_brackets_is_still_parsed(host: str, port: int) -> None:
     text = f"{host}:{port}"

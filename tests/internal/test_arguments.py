@@ -49,6 +49,7 @@ def callers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Node, Wo
         yield service.node, worker
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "value"),
     [
@@ -120,6 +121,7 @@ def test_invalid_machines_argument_is_rejected_with_an_explanation(tmp_path: Pat
             Node.open(tmp_path / "n", machines=machines)
 
 
+@pytest.mark.slow
 def test_address_and_feature_arguments_accept_plain_strings(tmp_path: Path) -> None:
     first, second = (f"127.0.0.1:{port}" for port in free_ports(2))
     raftcluster.init(tmp_path / "1", cluster="c", node="mx1", listen=first)
@@ -144,6 +146,7 @@ def test_init_rejects_an_invalid_address_and_creates_no_files(tmp_path: Path, li
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.slow
 @given(st.ip_addresses(), st.integers(0, 65_535))
 def test_host_and_port_are_parsed_from_a_string(host: Any, port: int) -> None:
     assert to_address(f"{host}:{port}" if host.version == 4 else f"[{host}]:{port}", "listen") == (str(host), port)

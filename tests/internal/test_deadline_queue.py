@@ -9,6 +9,7 @@ import pytest
 from raftcluster.internal.throttling.deadline_queue import MAX_IN_FLIGHT, MAX_WAITING, DeadlineQueue, Ticket
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [5, 20, 400])
 def test_server_maintains_goodput_when_load_is_three_times_its_capacity(size):
     """The server finishes one ticket in each step of 10 ms, also if it has expired."""

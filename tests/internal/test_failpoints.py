@@ -26,6 +26,7 @@ def run(program: str, setting: str | None) -> tuple[int, list[str]]:
     return done.returncode, done.stdout.split()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("setting", "status", "lines"),
     [

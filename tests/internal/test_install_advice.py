@@ -29,6 +29,7 @@ def test_suggested_command_uses_uv_or_ensurepip_if_pip_is_missing(has_uv, expect
     assert expected in install_advice.extra_remedy("web")
 
 
+@pytest.mark.slow
 def test_code_and_docs_never_install_raftcluster_from_a_package_index():
     assert BY_NAME.search("python -m pip install -U 'raftcluster[web]'")
     paths = [each for each in checkout.files() if each.suffix in (".py", ".md", ".sh") and each.parts[0] != "tests"]

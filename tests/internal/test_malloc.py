@@ -29,6 +29,7 @@ def anonymous_bytes() -> int:
     return int(found[1]) * 1024
 
 
+@pytest.mark.slow
 def test_trim_releases_free_memory_from_every_arena() -> None:
     kept: list[list[bytes]] = []
 

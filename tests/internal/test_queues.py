@@ -10,6 +10,7 @@ import pytest
 from raftcluster.internal.waiting.queues import get_within
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(60)
 @pytest.mark.parametrize("seconds", [0, 1e-9, 1e-7, 1e-6])
 def test_get_with_a_tiny_timeout_does_not_hang(seconds):

@@ -156,6 +156,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(STEPS)
 def test_two_replicas_match_a_reference_model(steps: list[tuple[str, str, int, int]]) -> None:
     """Compare with a model that has the holder and end of each name."""

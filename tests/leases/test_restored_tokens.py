@@ -34,6 +34,7 @@ def host(tmp_path):
     return tmp_path / "mx1"
 
 
+@pytest.mark.slow
 def test_fencing_tokens_keep_increasing_when_a_backup_is_restored_twice(host, tmp_path):
     with Node.open(host) as node:
         node.backup(tmp_path / "backup")

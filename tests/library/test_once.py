@@ -66,6 +66,7 @@ def hold_in_task(host: Host, name: str, work: Callable[[], object]) -> int:
     return asyncio.run(hold())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hold", [hold_in_thread, hold_in_task])
 def test_retried_request_cannot_acquire_a_lease_held_by_another_node(
     cluster: Cluster, host: Host, name: str, hold: Hold
@@ -77,6 +78,7 @@ def test_retried_request_cannot_acquire_a_lease_held_by_another_node(
         hold(host, name, lambda: None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hold", [hold_in_thread, hold_in_task])
 def test_retried_request_reacquires_its_lease_without_repeating_writes(host: Host, name: str, hold: Hold) -> None:
     request = os.urandom(16)
@@ -101,6 +103,7 @@ def test_failed_lease_acquisition_can_be_retried_with_the_same_request_id(
     assert Runs(host).get(name) == 1
 
 
+@pytest.mark.slow
 def test_retry_is_deduplicated_even_after_waiting_for_a_lease(cluster: Cluster, host: Host, name: str) -> None:
     request = os.urandom(16)
     with once(request), host.lease(name, seconds=60):
@@ -231,6 +234,7 @@ def test_string_request_id_is_equivalent_to_its_hash(host: Host, name: str) -> N
         pass
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_forked_child_does_not_inherit_request_ids(cluster: Cluster, name: str) -> None:
     runs = Runs(cluster.worker(0))
@@ -267,6 +271,7 @@ def test_call_keeps_its_request_id_after_its_caller_times_out(cluster: Cluster, 
         assert config.set(name, 1) == first.revision
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_own_block", [False, True])
 def test_sharing_a_request_id_between_tasks_logs_a_warning(host: Host, name: str, has_own_block: bool, caplog) -> None:
     async def count(user: str) -> None:

@@ -39,6 +39,7 @@ def attempt(request, call, *arguments, **named):
         return call(*arguments, **named)
 
 
+@pytest.mark.slow
 def test_retried_transaction_on_a_large_value_returns_the_original_result(cluster, host, name):
     large = "x" * 70_000
     host.config.set(name, large)
@@ -86,6 +87,7 @@ def test_retried_file_operations_return_their_original_results(cluster, name):
     assert attempt(f"restore {name}", files.rollback, put.revision, "a.txt") == restored
 
 
+@pytest.mark.slow
 def test_retried_removal_of_an_imported_list_returns_the_original_result(host, name, tmp_path):
     lists = host.greylist.lists
     (tmp_path / "clients").write_text("192.0.2.1\n")

@@ -63,6 +63,7 @@ def test_in_memory_key_file_is_sealed_even_if_python_lacks_memfd_create() -> Non
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("statement", ["from raftcluster import Node", "from raftcluster import backup"])
 def test_import_error_includes_its_cause(statement: str) -> None:
     last = run(f"import asyncio, queue, time; del time.monotonic; {statement}").stderr.splitlines()[-1]

@@ -6,9 +6,12 @@ import ast
 from importlib import import_module
 from pathlib import Path
 
+import pytest
+
 import raftcluster
 
 
+@pytest.mark.slow
 def test_type_checking_imports_match_the_runtime_exports() -> None:
     tree = ast.parse(Path(raftcluster.__file__).read_text())
     imports = [node for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)]

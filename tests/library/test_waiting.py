@@ -198,6 +198,7 @@ def test_waiting_tasks_run_with_bounded_concurrency() -> None:
     assert 1 < max(concurrency) <= CALLS_AT_ONCE // 2
 
 
+@pytest.mark.slow
 def test_async_watches_and_reads_start_no_threads(host: Node | Worker, started_threads: list[str]) -> None:
     notes = Notes(host)
 
@@ -216,6 +217,7 @@ def test_async_watches_and_reads_start_no_threads(host: Node | Worker, started_t
     run_without_threads(work)
 
 
+@pytest.mark.slow
 def test_async_config_watches_and_subscriptions_start_no_threads(
     cluster: Cluster, host: Node | Worker, started_threads: list[str]
 ) -> None:
@@ -380,6 +382,7 @@ def test_next_waiter_is_served_after_earlier_ones_cancel_or_time_out(host: Node 
     run_without_threads(work)
 
 
+@pytest.mark.slow
 def test_blocking_get_inside_a_node_callback_is_rejected(cluster: Cluster) -> None:
     node = cluster[0]
     with ThreadPoolExecutor() as pool:

@@ -31,7 +31,7 @@ from tests.support.clusters import Cluster
 from tests.support.counter import Counter
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
 
 def init_single_node(path: Path, lab: bool = True) -> Path:
@@ -81,7 +81,6 @@ def file(tmp_path: Path) -> Path:
     return tmp_path / "file"
 
 
-@pytest.mark.slow
 def test_backup_is_a_consistent_snapshot_of_all_acknowledged_writes(tmp_path: Path) -> None:
     """Two keys are set in turn, so in every backup they differ by at most one.
 
@@ -132,7 +131,6 @@ def test_backup_contains_no_secrets(tmp_path: Path) -> None:
     assert key.read_bytes()[40:100] not in data
 
 
-@pytest.mark.slow
 def test_restore_keeps_the_data_and_replaces_the_cluster_identity(tmp_path: Path, file: Path) -> None:
     old = backup.verify(file)
     done = restored(tmp_path / "new", file)
@@ -171,7 +169,6 @@ def test_restore_keeps_the_data_and_replaces_the_cluster_identity(tmp_path: Path
         assert node.config.get("antispam/threshold") == 6
 
 
-@pytest.mark.slow
 def test_new_node_can_join_a_restored_cluster(tmp_path: Path, file: Path) -> None:
     port, other = free_ports(2)
     restored(tmp_path / "new", file, node="mx0", listen=("127.0.0.1", port), cluster="phoenix")
@@ -189,7 +186,6 @@ def test_new_node_can_join_a_restored_cluster(tmp_path: Path, file: Path) -> Non
             assert first.config.get("antispam/threshold", consistency="linearizable") == 7
 
 
-@pytest.mark.slow
 def test_restored_cluster_rejects_members_of_the_original_cluster(tmp_path: Path) -> None:
     with Cluster(tmp_path, 2) as cluster:
         fill(cluster.nodes[0], 3)
@@ -235,7 +231,6 @@ def test_restore_rejects_a_backup_from_a_different_application(tmp_path: Path, f
     restored(tmp_path / "new", file, product="raftcluster/7")
 
 
-@pytest.mark.slow
 def test_restore_refuses_a_nonempty_directory_and_leaves_it_unchanged(tmp_path: Path, file: Path) -> None:
     before = tables_on_disk(tmp_path / "old")
     with pytest.raises(StorageRefusal, match="is already a data directory"):
@@ -251,7 +246,6 @@ def test_restore_refuses_a_nonempty_directory_and_leaves_it_unchanged(tmp_path: 
     restored(tmp_path / "empty", file)
 
 
-@pytest.mark.slow
 def test_restore_from_a_corrupt_backup_creates_no_directory(tmp_path: Path, file: Path) -> None:
     data = bytearray(file.read_bytes())
     data[len(data) // 2] ^= 1
@@ -264,7 +258,6 @@ def test_restore_from_a_corrupt_backup_creates_no_directory(tmp_path: Path, file
             restored(tmp_path / "new", file, **wrong)
 
 
-@pytest.mark.slow
 def test_interrupted_restore_can_be_retried(tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The restore is interrupted at each of its durable steps."""
     steps = 0

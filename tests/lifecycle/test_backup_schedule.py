@@ -28,6 +28,7 @@ def data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "data"
 
 
+@pytest.mark.slow
 def test_newest_backups_are_kept_across_failures_and_restarts(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     now, folder = 1_893_456_000, data.parent / "backups"  # 2030-01-01
     monkeypatch.setattr("raftcluster.node.node.ScheduledBackups", partial(ScheduledBackups, clock=lambda: now))

@@ -54,6 +54,7 @@ def test_corruption_can_be_repaired_with_the_suggested_fix(
     shutil.rmtree(folder)
 
 
+@pytest.mark.slow
 def test_verify_config_sees_all_revisions_after_a_crash(templates: Templates) -> None:
     proof = raftcluster.verify_config(templates(1) / "killed/node0")
     assert proof.last == ALL

@@ -473,6 +473,7 @@ def test_host_serves_status_and_health_probes_while_waiting_for_peers(
     assert while_opening == [(200, "live: starting\n"), (503, "not ready: starting\n")]
 
 
+@pytest.mark.slow
 def test_restored_host_keeps_its_member_name(hosts: Hosts, monkeypatch: pytest.MonkeyPatch) -> None:
     address = hosts.peers[0].removeprefix("mx1=")
     backup = hosts.folder / "backup"

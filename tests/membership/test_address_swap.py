@@ -17,6 +17,7 @@ from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", list(permutations(range(4))), ids=str)
 def test_members_can_swap_addresses(order: tuple[int, ...]) -> None:
     log = joined_by("n2", "n3", "n4")

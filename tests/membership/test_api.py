@@ -54,6 +54,7 @@ def test_api_calls_raise_unavailable_before_the_cluster_is_initialized() -> None
     assert Tokens(empty).list() == []
 
 
+@pytest.mark.slow
 def test_invitation_records_the_addresses_of_the_invited_host(host: LocalHost) -> None:
     names = {"mx2.example.org": ["192.0.2.2", "2001:db8::2"]}
     members = Members(host, lambda name: names.get(name, []))

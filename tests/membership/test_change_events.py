@@ -40,6 +40,8 @@ from tests.support.hierarchy import Hierarchy
 from tests.support.local_host import LocalHost
 from tests.support.program import AUDIT_TRAILS, EVENT_KINDS
 
+pytestmark = pytest.mark.slow
+
 
 class WatchedCluster:
     """A cluster of one node. `new_events` returns the events since its previous call."""
@@ -357,7 +359,6 @@ def test_actions_on_quarantined_messages_are_logged_with_audit_details(
     assert missed == {"first": 8, "last": 10}
 
 
-@pytest.mark.slow
 def test_each_admin_action_is_logged_exactly_once(
     cluster: WatchedCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -42,6 +42,8 @@ from tests.support.cluster_log import Log
 from tests.support.helpers import eventually
 from tests.support.local_host import LocalHost
 
+pytestmark = pytest.mark.slow
+
 LINKED = {"n2": 3, "n3": 3}
 LEADER = NodeState("n1", True, 0, {}, {3}, {3}, 3, (3,), LINKED, voters={"n1", "n2", "n3"}, rooted={3})
 
@@ -170,7 +172,6 @@ def test_unsigned_forged_or_foreign_tombstone_is_rejected(destroyed: DestroyedNo
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "rubbish",
     [
@@ -280,7 +281,6 @@ def test_destroy_can_be_resumed_after_a_disk_full_error(
     assert not destroyed.directory.path.exists()
 
 
-@pytest.mark.slow
 def test_destroyed_cluster_lookup_ignores_invalid_cluster_ids(destroyed: DestroyedNode, tmp_path: Path) -> None:
     archive = Archive(tmp_path / "kept")
     cluster_id = destroyed.node["cluster_id"]

@@ -52,6 +52,7 @@ def test_node_stops_when_an_unsupported_feature_is_enabled(tmp_path: Path) -> No
         eventually(lambda: [each.enabled for each in requested_features(node)] == [True])
 
 
+@pytest.mark.slow
 def test_a_restored_cluster_keeps_its_features(path: Path) -> None:
     file, new = path.with_name("file"), path.with_name("new")
     about = {"node": "mx9", "listen": ("127.0.0.1", free_ports(1)[0])}

@@ -106,6 +106,7 @@ def test_cluster_grows_to_three_and_rotates_certificates_without_disconnecting(c
         assert node.keystore.root_keys() == [], "no file matches a root"
 
 
+@pytest.mark.slow
 def test_join_leaks_no_secret_to_replicated_state_logs_or_files(
     cluster: MembershipCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -200,6 +201,7 @@ class RawJoiner:
             stream.close()
 
 
+@pytest.mark.slow
 def test_replayed_or_modified_join_request_is_rejected(cluster: MembershipCluster, tmp_path: Path) -> None:
     joiner = RawJoiner(cluster, cluster.members.invite("mx2.example.org"))
     founder = cluster.nodes[0]
@@ -274,6 +276,7 @@ def test_expired_revoked_or_mismatched_join_token_is_rejected(cluster: Membershi
     assert {each.token_id: each.revoked for each in cluster.tokens.list()}[token.id]
 
 
+@pytest.mark.slow
 def test_used_token_is_rejected_for_a_second_host(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org")
     first = join_host(cluster, token)
@@ -319,6 +322,7 @@ def test_join_succeeds_if_certificates_rotate_midway(
     assert join_host(cluster, cluster.members.invite("mx2.example.org"), progress=rotate).generation == 3
 
 
+@pytest.mark.slow
 def test_join_succeeds_if_the_root_in_the_greeting_is_two_generations_old(cluster: MembershipCluster) -> None:
     def rotate_twice(has_mail: bool) -> Offer:
         for _ in range(2):
@@ -336,6 +340,7 @@ def test_join_succeeds_if_the_root_in_the_greeting_is_two_generations_old(cluste
     assert join_host(cluster, token, offer=rotate_twice).generation == 5
 
 
+@pytest.mark.slow
 def test_join_can_be_retried_after_a_full_disk(cluster: MembershipCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     token = cluster.members.invite("mx2.example.org")
 
@@ -423,6 +428,7 @@ def test_malformed_certificate_request_never_reaches_the_log(
     assert command_count(cluster) == before
 
 
+@pytest.mark.slow
 def test_concurrent_joins_share_one_certificate_rotation(cluster: MembershipCluster) -> None:
     first, second = (cluster.members.invite(f"mx{number}.example.org") for number in (2, 3))
     cluster.engine.failure = Unavailable("no quorum")
@@ -446,6 +452,7 @@ def test_concurrent_joins_share_one_certificate_rotation(cluster: MembershipClus
     assert {joined.generation for joined in outcome.values()} == {2}, "one generation for both"
 
 
+@pytest.mark.slow
 def test_removal_disconnects_the_member_and_rotates_certificates(cluster: MembershipCluster) -> None:
     join_host(cluster, cluster.members.invite("mx2.example.org"))
     cluster.add(cluster.folder / "mx2").start()

@@ -18,7 +18,7 @@ from raftcluster.transport import sockets
 from tests.support.clusters import join_with_retries
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
 HERE = "127.0.0.1"
 
@@ -54,7 +54,6 @@ def hosts(node: Node) -> dict[str, str]:
     return {each.name: each.host for each in node.members.list()}
 
 
-@pytest.mark.slow
 def test_hosts_without_dns_are_recorded_by_ip_address(first: Node, tmp_path: Path) -> None:
     progress_lines: list[str] = []
     join_with_retries(tmp_path / "q", **join_arguments(first, "q"), progress=progress_lines.append)

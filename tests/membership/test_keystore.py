@@ -148,6 +148,7 @@ def test_scan_detects_a_root_private_key_in_any_file(directory: DataDirectory) -
     assert keys.root_keys() == [directory.path / "local/deep/in/some.bin"]
 
 
+@pytest.mark.slow
 def test_init_creates_a_complete_data_directory(tmp_path: Path) -> None:
     path = tmp_path / "mx1"
     cluster_id = init(path, cluster="mail", realm="dns:example.org")
@@ -204,6 +205,7 @@ def test_interrupted_init_can_be_retried(tmp_path: Path, monkeypatch: pytest.Mon
         assert unpack((path / GENESIS).read_bytes())[2][1][0] == cluster_id
 
 
+@pytest.mark.slow
 def test_init_does_not_overwrite_a_concurrent_init(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "mx1"
     DataDirectory.create(path).close()
@@ -221,6 +223,7 @@ def test_init_does_not_overwrite_a_concurrent_init(tmp_path: Path, monkeypatch: 
         assert [directory.read_node()["cluster_id"]] == finished
 
 
+@pytest.mark.slow
 def test_interrupted_teardown_loses_no_events(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path, real = tmp_path / "mx1", shutil.rmtree
     init(path)
@@ -298,6 +301,7 @@ def test_missing_private_key_is_reported(tmp_path: Path) -> None:
         write_request(tmp_path / "mx2", tmp_path / "absent" / "request", **about)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", [errno.EACCES, errno.EIO, errno.EMFILE])
 def test_unreadable_file_error_includes_the_path_and_suggests_a_fix(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
@@ -335,6 +339,7 @@ def test_search_for_root_keys_fails_if_a_directory_is_unreadable(
         Keystore(directory, "c1", "n1").root_keys()
 
 
+@pytest.mark.slow
 def test_wipe_completes_after_repeated_interruptions(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "mx1"
     init(path)

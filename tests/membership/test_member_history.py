@@ -36,6 +36,7 @@ def test_role_of_a_removed_member_is_derived_from_the_audit_trail(history: list[
     assert role_before_removal(trail(history), "a") == role
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_former_name_resolves_to_the_member_that_last_used_it(seed: int) -> None:
     dice = random.Random(seed)

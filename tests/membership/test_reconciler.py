@@ -179,6 +179,7 @@ def test_switching_to_a_new_certificate_is_retried_after_an_io_error(
     assert (founder.links.generation, founder.links.trusted) == (2, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("trouble", [StorageFull("no space"), Unavailable("no more threads")])
 @pytest.mark.parametrize("why", ["removed", "destroyed"])
 def test_shutdown_is_retried_after_an_error(

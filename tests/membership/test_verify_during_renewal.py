@@ -16,6 +16,7 @@ from tests.support.helpers import eventually
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
+@pytest.mark.slow
 def test_verify_succeeds_during_a_concurrent_certificate_renewal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

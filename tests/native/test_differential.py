@@ -13,6 +13,8 @@ from raftcluster import native
 from tests.support import checkout
 from tests.support.helpers import SEED
 
+pytestmark = pytest.mark.slow
+
 SCALE = int(os.environ.get("SCALE", "1"))
 
 
@@ -49,7 +51,6 @@ def test_stale_c_extension_is_not_used(tmp_path):
         assert command.stdout.read().startswith("outdated")
 
 
-@pytest.mark.slow
 def test_c_and_python_produce_equal_commands_verdicts_and_tables():
     kinds, reasons = Counter(), set()
     for line in common_lines("tests.native.checks", SEED, 8 * SCALE, 200):

@@ -8,6 +8,8 @@ from raftcluster.native import PLAIN, extension
 from raftcluster.storage import runs
 from tests.support.helpers import SEED
 
+pytestmark = pytest.mark.slow
+
 
 def both(name):
     return getattr(extension, name), PLAIN[name]

@@ -61,6 +61,7 @@ def remedies(sample: NodeSample, *down: str) -> dict[str, str]:
     return {each.alarm.code: each.alarm.remedy for each in of_quorum(sample, down, ())}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("observers", [[], ["web"]], ids=["", "observer"])
 @pytest.mark.parametrize(("size", "away"), [(1, []), (2, []), (2, ["mx1"]), (3, [])])
 def test_suggested_fixes_repair_any_cluster_within_five_steps(size: int, away: list[str], observers: list[str]) -> None:
@@ -356,6 +357,7 @@ def situations() -> Iterator[Situation]:
             yield Situation("mx1", dict(zip(addresses, fates, strict=True)), addresses, addresses, addresses=addresses)
 
 
+@pytest.mark.slow
 def test_fixes_without_data_loss_are_suggested_first() -> None:
     for situation in situations():
         step = advice_for(situation)

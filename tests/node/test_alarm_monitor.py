@@ -13,14 +13,13 @@ from raftcluster.transport import sockets
 from tests.support.clusters import SECONDS, Cluster, join_with_retries
 from tests.support.helpers import eventually, free_ports
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
 
 def events(path, code):
     return [each["event"] for each in read_events(path) if each["fields"].get("code") == code]
 
 
-@pytest.mark.slow
 def test_member_down_alarm_is_announced_once_with_the_member_name(tmp_path, caplog, monkeypatch):
     out = tmp_path / "out"
     out.touch()
@@ -50,7 +49,6 @@ def test_member_down_alarm_is_announced_once_with_the_member_name(tmp_path, capl
     assert events(cluster.path(other), "member-down") == ["alarm-raised", "alarm-ended"]
 
 
-@pytest.mark.slow
 def test_member_down_alarm_persists_when_the_member_loses_its_vote(tmp_path, monkeypatch):
     """As a learner it used to get the grace of a host that has just joined, and its alarm was announced as ended."""
     monkeypatch.setattr(limits, "DOWN_SECONDS", 2.0)

@@ -89,6 +89,7 @@ def return_without_reports(simulation):
     return NAMES[node]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_restarted_node_gets_a_grace_period_before_new_alarms(seed):
     simulation = AlarmSimulation(seed)
@@ -98,6 +99,7 @@ def test_restarted_node_gets_a_grace_period_before_new_alarms(seed):
     assert found + simulation.run(20) == [f"-member-down {name}"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_alarm_names_a_node_that_stays_silent_after_a_restart(seed):
     simulation = AlarmSimulation(seed)
@@ -106,6 +108,7 @@ def test_alarm_names_a_node_that_stays_silent_after_a_restart(seed):
     assert all(f"is not receiving from {name}" in simulation.text(node) for node in NAMES if NAMES[node] != name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", [{}, FULL])
 def test_rolling_restart_leaves_alarms_unchanged(fault):
     simulation = AlarmSimulation()
@@ -181,6 +184,7 @@ def test_alerts_are_sent_in_a_mixed_version_cluster():
     assert simulation.run(10) == ["-member-down mx1"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_partition_alarms_clear_when_the_partition_heals(seed):
     simulation = AlarmSimulation(seed)
@@ -209,6 +213,7 @@ def test_hung_disk_raises_an_alarm_but_a_slow_disk_does_not():
     assert all("the disk of mx1 is not responding" in simulation.text(node) for node in NAMES)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_process_pause_is_not_mistaken_for_a_stalled_disk(seed):
     simulation = AlarmSimulation(seed)
@@ -222,6 +227,7 @@ def test_process_pause_is_not_mistaken_for_a_stalled_disk(seed):
     assert simulation.run(4) == [f"+storage {NAMES[node]}"], "the write has not returned while the node ran"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_hanging_disk_is_reported_despite_repeated_process_pauses(seed):
     simulation = AlarmSimulation(seed)
@@ -314,6 +320,7 @@ def test_small_replication_lag_under_load_raises_no_alarm():
         assert simulation.run(0.5) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pause", [0.5, 120])
 def test_repeated_degraded_greylist_checks_raise_an_alarm(pause):
     simulation, counts = AlarmSimulation(), [0, 0]
@@ -344,6 +351,7 @@ def test_slow_greylist_checks_raise_a_warning_only_when_frequent(period, expecte
     assert found == expected
 
 
+@pytest.mark.slow
 def test_steady_overload_raises_an_alarm_that_clears_afterwards():
     simulation = AlarmSimulation()
     found = []
@@ -419,6 +427,7 @@ def test_steady_long_distance_latency_raises_no_alarm():
     assert simulation.run(60) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_alarm_histories_converge_after_merging(seed):
     chance = random.Random(seed)

@@ -74,6 +74,7 @@ CALLS: dict[str, Callable[[Node], Any]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CALLS)
 def test_invalid_proposal_is_rejected_and_the_node_keeps_running(node: Node, name: str) -> None:
     with pytest.raises(Rejected):
@@ -222,6 +223,7 @@ def test_close_in_a_forked_child_does_not_affect_the_parent(node: Node) -> None:
     assert node.propose("counter", "a") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failure", [StorageFailed("the disk broke"), Removed("it was removed"), ZeroDivisionError()])
 def test_failed_node_returns_the_configured_fallback_answer(node: Node, failure: BaseException) -> None:
     """Postfix, waiting callers and callbacks all get the same answer as without a quorum."""

@@ -60,6 +60,7 @@ def test_crashed_node_replays_committed_entries_without_a_quorum(tmp_path: Path)
             cluster.stop(number)
 
 
+@pytest.mark.slow
 def test_log_truncation_between_checkpoints_is_detected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REPLAY_SECONDS", float("inf"))
     with Cluster(tmp_path, 1, timing=SOON) as cluster:
@@ -78,6 +79,7 @@ def test_log_truncation_between_checkpoints_is_detected(tmp_path: Path, monkeypa
             cluster.start(0)
 
 
+@pytest.mark.slow
 def test_heavy_writes_and_membership_changes_trigger_a_checkpoint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

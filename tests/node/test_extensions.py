@@ -142,6 +142,7 @@ class Recording(Extension):
         self.step("close")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("failing", "expected"),
     [
@@ -429,6 +430,7 @@ async def nothing(*arguments: object) -> str:
     return ""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("extensions", "words"),
     [
@@ -599,6 +601,7 @@ def test_restarted_node_logs_the_extension_events_it_missed() -> None:
         eventually(lambda: events(cluster.path(2), "note-added") == ["noted: one", "noted: two"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("steps_after", "words"),
     [

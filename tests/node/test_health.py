@@ -18,7 +18,7 @@ from raftcluster.server.web.readiness import obstacle
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
 
 @pytest.fixture
@@ -47,7 +47,6 @@ def check(node, **how):
     return node.greylist.check(client="192.0.2.1", sender="a@example.net", recipient="b@example.org", **how)
 
 
-@pytest.mark.slow
 def test_idle_node_reports_a_hanging_disk_without_blocking(node, monkeypatch):
     thawed = threading.Event()
     with monkeypatch.context() as patch:
@@ -63,7 +62,6 @@ def test_idle_node_reports_a_hanging_disk_without_blocking(node, monkeypatch):
     wait_for_health_text(node, "RAFTCLUSTER OK")
 
 
-@pytest.mark.slow
 def test_node_is_unhealthy_while_greylist_checks_keep_timing_out(node, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(progress, "DEGRADED_SECONDS", 0.1)

@@ -14,6 +14,7 @@ from tests.support.helpers import eventually
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
+@pytest.mark.slow
 def test_idle_node_releases_its_stale_database_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))
     monkeypatch.setattr(runs.RunBounds, "is_burst", lambda *_: True)

@@ -84,6 +84,7 @@ def test_critical_observer_alarm_is_only_a_warning_on_voters(simulation: Observe
     assert simulation.shown("app3") == ["critical storage app3", "warning observers-storage"]
 
 
+@pytest.mark.slow
 def test_link_alarm_ignores_broken_links_between_observers(
     simulation: ObserverAlarmSimulation,
 ) -> None:

@@ -14,6 +14,8 @@ from raftcluster.node.alarms.own_address import OwnAddress
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import sockets
 
+pytestmark = pytest.mark.slow
+
 Boot = Callable[[str, str], LostAddress | None]
 
 

@@ -103,6 +103,7 @@ def test_restarted_node_is_unhealthy_until_it_catches_up(tmp_path, monkeypatch):
         assert "not-ready" not in [each["fields"].get("code") for each in read_events(cluster.path(2))]
 
 
+@pytest.mark.slow
 def test_node_is_unhealthy_while_the_alarm_monitor_hangs(tmp_path, monkeypatch):
     thawed = threading.Event()
     with Cluster(tmp_path, 1) as cluster:

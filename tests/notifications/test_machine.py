@@ -159,6 +159,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(STEPS)
 def test_two_replicas_match_a_reference_model(steps: list[tuple[str, str, int]]) -> None:
     one, other = NotificationsHost(), NotificationsHost()

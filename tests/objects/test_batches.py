@@ -118,6 +118,7 @@ def fail_at(host, monkeypatch, number, error, *, is_applied):
 # ---- on one host in memory
 
 
+@pytest.mark.slow
 def test_batched_and_individual_calls_produce_the_same_results_and_rows():
     calls = [(f"account{number % 7}", number * 37 % 11 - 6) for number in range(2_500)]
     bank, host = handle(Bank)

@@ -89,6 +89,7 @@ def test_iterating_over_deleted_rows_does_not_stall_the_raft_thread(host, tick_r
     assert TICK_ROWS <= len(tick_rows) <= 2 * TICK_ROWS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("due", [0, 1, 4, 300, 500, 999, ROWS])
 @pytest.mark.parametrize(("table", "read"), [("_taken", "count_ready"), ("_Queue__deaths", "count_dead")])
 def test_counting_queue_items_reads_few_rows_on_the_raft_thread(tmp_path, tick_rows, table, read, due):

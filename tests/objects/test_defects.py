@@ -127,6 +127,7 @@ def test_blocking_call_inside_a_command_or_read_is_rejected(cluster, way, host):
     assert SURROUNDINGS["lease"].held
 
 
+@pytest.mark.slow
 def test_error_for_blocking_inside_a_command_is_stable_across_releases(cluster):
     text = "a callback on the tick thread must not wait"
     for way, remedy in (("command", "use submit"), ("read", "read locally")):
@@ -163,6 +164,7 @@ def test_missing_return_value_is_reported_as_a_type_error(defects):
         defects.forget_return()
 
 
+@pytest.mark.slow
 def test_exceptions_in_reads_and_commands_produce_readable_messages(defects):
     with pytest.raises(Rejected, match="the read failed: ValueError: no stock"):
         defects.fail_in_read("no stock")

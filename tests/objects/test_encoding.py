@@ -178,6 +178,7 @@ NUMBERS = st.integers(-(2**63), 2**64 - 1) | st.floats(allow_nan=False) | st.int
 TEXTS = st.text("a\0\x01ÿ\U0010ffff", max_size=3)
 
 
+@pytest.mark.slow
 @given(
     st.lists(NUMBERS)
     | st.lists(TEXTS)

@@ -86,6 +86,7 @@ def types_in(key):
     return [type(each) for each in key] if isinstance(key, tuple) else type(key)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", TYPES)
 @settings(max_examples=30, deadline=None)
 @given(data=st.data())
@@ -98,6 +99,7 @@ def test_keys_round_trip_and_preserve_python_sort_order(name, data):
     assert list(map(types_in, decoded)) == list(map(types_in, sorted(set(drawn))))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["bytes", *TUPLES])
 @settings(max_examples=30, deadline=None)
 @given(data=st.data(), length=st.integers(0, 3))

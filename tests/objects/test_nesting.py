@@ -64,6 +64,7 @@ def test_caught_error_rolls_back_only_the_inner_calls():
     assert len(tree.rows) == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("frames", [0, 1, 2, 3, 101])
 def test_command_that_catches_a_recursion_error_is_deterministic(frames):
     tree, _ = handle(Tree)

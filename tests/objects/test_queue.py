@@ -295,6 +295,7 @@ def test_items_on_their_last_attempt_count_toward_the_size_limit(running, dead):
     assert jobs.put("more", bound=running + 1) == running + dead + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("running", "dead", "bound"), [(100, 100, 1000), (100, 0, 100), (100, 2, 101), (2, 100, 2), (2, 100, 3)]
 )

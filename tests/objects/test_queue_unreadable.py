@@ -46,6 +46,7 @@ class Validated:
 class Validating(Queue[Validated], name="validating"): ...
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("get", GETS.values(), ids=GETS)
 def test_undecodable_item_is_skipped_and_retried_later(get, monkeypatch, caplog, raft_cluster):
     cluster = raft_cluster(1, Validating, mail=False, replay=False)  # The replay would lack the replaced method.

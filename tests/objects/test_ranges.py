@@ -35,6 +35,7 @@ async def collect(items):
     return [each async for each in items]
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(st.sets(KEYS, max_size=50), st.sets(KEYS, max_size=50), BOUNDS, BOUNDS, BOUNDS)
 def test_reverse_scan_returns_the_unexpired_rows_in_range(lasting, expiring, prefix, start, stop):

@@ -147,6 +147,7 @@ def test_queue_rejects_an_oversized_item():
     assert len(pack(host.propose("jobs", ["take", {}]))) < limits.RESULT_BYTES - 100
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.integers(0, 40_000), st.integers(0, 6)), max_size=30))
 def test_rate_limiter_rejects_requests_only_when_they_exceed_the_limit(steps):
     (recipients, host), taken = handle(Recipients), []

@@ -267,6 +267,7 @@ class Rows(Replicated, name="rows"):
         return self.rows.delete(key)
 
 
+@pytest.mark.slow
 def test_iteration_returns_all_keys_in_a_prefix_or_range():
     rows, _ = handle(Rows)
     rows.put([("anna", number) for number in range(-5, 2500)] + [("annabel", 1), "anna", "annabel", "ben", 7])

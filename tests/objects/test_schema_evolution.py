@@ -315,6 +315,7 @@ def test_invalid_migration_declaration_is_rejected_at_class_definition(words, bo
         exec(f"class Mine(Replicated, name='mine', version=2, {words}):\n {body}", dict(globals()))  # noqa: S102
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("real_nodes")
 def test_node_refuses_to_start_if_a_migration_would_lose_data():
     class UndeclaredChange(Replicated, name="rows", version=2):

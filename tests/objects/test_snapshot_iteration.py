@@ -190,12 +190,14 @@ def on_model(seed, size, **options):
     return Program(model, model.nested, seed, size, **options).run()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", SIZES)
 def test_table_iteration_matches_a_sorted_dict_model(size):
     for seed in range(1000 * size, 1000 * size + 8):
         assert on_table(Members(), seed, size) == on_model(seed, size), f"seed {seed}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("page_rows", "page_bytes"), [(1, 10**6), (7, 10**6), (256, 80)])
 def test_iteration_results_are_independent_of_page_size_and_garbage_collection(monkeypatch, page_rows, page_bytes):
     monkeypatch.setattr(table, "_FIRST_PAGE_ROWS", page_rows)

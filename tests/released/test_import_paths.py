@@ -115,6 +115,7 @@ def test_import_aliases_exist_only_for_previously_released_paths() -> None:
     assert hidden.isdisjoint(module_name(path) for path in sources(*LIBRARY)), "a module or package is still there"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "name"),
     [

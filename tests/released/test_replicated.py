@@ -57,6 +57,7 @@ def with_logs(name: str) -> list[tuple[str, str]]:
     return sorted({(release, each.machine) for release in having(name) for each in load(release, name)})
 
 
+@pytest.mark.slow
 def test_every_released_state_machine_has_a_recorded_command_log() -> None:
     built_in = {
         name.removesuffix(" schema") for name in replicated.read(NEWEST).names if re.fullmatch(r"\w+ schema", name)
@@ -105,6 +106,7 @@ def test_state_machine_behavior_has_no_undeclared_changes() -> None:
         pytest.fail(found + GUIDE, pytrace=False)
 
 
+@pytest.mark.slow
 def test_feature_declarations_contain_no_unknown_names() -> None:
     assert checked(FEATURES) == sorted(ADDITIONS)
     assert all(name.startswith(ON_REQUEST) for name in ADDITIONS)

@@ -42,7 +42,7 @@ NOT_IN_BACKUPS = {
 }
 
 
-pytestmark = pytest.mark.parametrize("release", having("stored.tar.xz"))
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("release", having("stored.tar.xz"))]
 
 
 @pytest.fixture
@@ -149,7 +149,6 @@ def test_opening_an_old_data_directory_fails_if_a_state_machine_is_missing(
         assert node.propose("counter", "apples", deadline=SECONDS) == 3
 
 
-@pytest.mark.slow
 def test_backup_from_a_past_release_restores_all_data(
     stored: Path, machines: list[Counter], expected: dict[str, Any]
 ) -> None:

@@ -276,6 +276,7 @@ def test_number_of_connections_is_limited(server: WorkerServer, monkeypatch: pyt
     assert_still_serving(server)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("error")
 def test_connecting_during_server_shutdown_does_not_leak_a_socket(node: LocalNode, tmp_path: Path) -> None:
     for _ in range(50):

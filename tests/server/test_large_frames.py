@@ -25,7 +25,7 @@ from tests.support.local_host import LocalTables
 from tests.support.local_node import LocalNode
 from tests.support.raw_client import RawClient
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
 COUNT = 10_000_000
 EMPTY_LISTS = b"\xdd" + COUNT.to_bytes(4, "big") + b"\x90" * COUNT

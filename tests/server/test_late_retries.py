@@ -17,7 +17,7 @@ from raftcluster.server import client_connection
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
 KEPT_RESULTS = 32
 PATIENT = 60.0

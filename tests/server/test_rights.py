@@ -53,6 +53,7 @@ def test_each_socket_allows_only_the_calls_permitted_for_its_group(cluster, clie
     assert found == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("group", "author"), [("workers", f"root (uid {OTHER_USER})"), ("change", f"uid {OTHER_USER}")]
 )

@@ -103,6 +103,7 @@ def test_metrics_contain_no_mail_addresses(web: WebClient) -> None:
     assert "@example" not in metrics
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE"])
 def test_status_page_is_read_only(web: WebClient, method: str) -> None:
     headers = {TOKEN_HEADER: web.control.web_token()["token"]}

@@ -58,6 +58,7 @@ def ask_policy(path):
         return client.recv(100)
 
 
+@pytest.mark.slow
 def test_deleted_sockets_are_recreated_with_their_permissions(service, tmp_path, run_directory):
     controls = [tmp_path / "n/control.sock", *(group_socket(tmp_path / "n", right) for right in ("read", "change"))]
     paths = [*controls, run_directory / "w", run_directory / "p"]

@@ -13,7 +13,7 @@ from tests.support.clusters import SECONDS, Cluster, join_with_retries
 from tests.support.helpers import free_ports
 from tests.support.served import retried
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
 WARNING = "is not a voter yet"
 
@@ -42,7 +42,6 @@ def join(cluster, number, **role):
     return service_of(cluster, number)
 
 
-@pytest.mark.slow
 def test_cluster_survives_losing_its_first_node_right_after_two_others_join(tmp_path):
     with Cluster(tmp_path, 1) as cluster, join(cluster, 1) as second, join(cluster, 2) as third:
         assert len(third.node.status()["voters"]) == 3
@@ -50,7 +49,6 @@ def test_cluster_survives_losing_its_first_node_right_after_two_others_join(tmp_
         assert second.node.config.set("a/b", 1, deadline=SECONDS) == 1
 
 
-@pytest.mark.slow
 def test_service_startup_waits_until_the_node_is_a_voter_again(tmp_path):
     with Cluster(tmp_path, 2) as cluster:
         assert cluster.nodes[1].give_up_vote()
@@ -59,7 +57,6 @@ def test_service_startup_waits_until_the_node_is_a_voter_again(tmp_path):
             assert service.node.id in service.node.status()["voters"]
 
 
-@pytest.mark.slow
 def test_voter_starts_without_a_quorum(tmp_path, caplog):
     with Cluster(tmp_path, 2) as cluster:
         cluster.stop(0)

@@ -128,6 +128,7 @@ def test_printed_login_link_works_until_revoked(service: Service, web: WebClient
     assert web.get("/overview", token)[0] == 401
 
 
+@pytest.mark.slow
 def test_metrics_count_greylist_checks(web: WebClient) -> None:
     ask(web, "counted@example.net")
     deferred = web.control.status()["policy"]["defer"]
@@ -154,6 +155,7 @@ def test_alert_rules_and_dashboard_panels_keep_their_order() -> None:
     assert [titles[n] for n in (5, 6, 7, 11)] == ["Certificate days", "Greylist records", "Checks", "Linked members"]
 
 
+@pytest.mark.slow
 def test_concurrent_requests_generate_a_report_only_once(service: Service, web: WebClient) -> None:
     ask(web, "<b>bold</b>@example.net")
     assert service.node.maillog.flush(60)
@@ -267,6 +269,7 @@ def test_web_server_reloads_its_certificate_without_a_restart(tmp_path: Path, ca
         pass
 
 
+@pytest.mark.slow
 def test_tornado_is_required_only_if_the_web_server_is_enabled(
     tmp_path: Path, web: WebClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -62,6 +62,7 @@ def test_web_server_imports_no_mail_modules(tmp_path: Path) -> None:
         program.kill()
 
 
+@pytest.mark.slow
 def test_pages_and_metrics_do_not_mention_mail(web: WebClient) -> None:
     for path in (*PAGE_FILES, "/metrics"):
         status, text = web.get(path, web.token)

@@ -70,6 +70,7 @@ def metric(node, name):
     return next(each.values for each in greylist_of(node).metrics() if each.name == name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("facts", [{}, {"minor": 4}], ids=["this release", "0.5"])
 def test_pausing_the_node_does_not_lose_or_duplicate_mail_log_entries(node, worker, monkeypatch, facts):
     with serving(node, worker, **facts) as server:

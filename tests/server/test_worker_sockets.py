@@ -208,6 +208,7 @@ def test_worker_keeps_using_its_socket_when_new_connections_fail(node, server, w
     check_in_threads(worker, 20)
 
 
+@pytest.mark.slow
 def test_worker_falls_back_to_one_socket_with_an_older_node(node, tmp_path):
     class Released(WorkerServer):
         def facts(self):
@@ -223,6 +224,7 @@ def test_worker_falls_back_to_one_socket_with_an_older_node(node, tmp_path):
     server.close()
 
 
+@pytest.mark.slow
 def test_garbage_collected_worker_disconnects_and_stops_its_thread(server):
     before = worker_threads()
     for _ in range(10):

@@ -39,6 +39,7 @@ def without_n3(*, is_released=False, **bounds):
     return cluster
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_released", [False, True])
 @pytest.mark.parametrize(("leader", "voter"), [TWO, TWO[::-1]])
 def test_reconnected_member_catches_up_without_a_snapshot(leader, voter, is_released):
@@ -66,6 +67,7 @@ def test_log_retention_is_limited_by_size_and_time():
     assert leader.retention.outrun_members() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["removed", "long gone", "this node is an observer"])
 def test_log_is_compacted_once_its_entries_are_no_longer_needed(cause):
     cluster = without_n3()
@@ -84,6 +86,7 @@ def test_log_is_compacted_once_its_entries_are_no_longer_needed(cause):
     assert len(node.journal) < 10
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_released", [False, True])
 def test_leader_sends_no_entries_to_a_member_during_its_snapshot_transfer(is_released):
     cluster = without_n3(is_released=is_released, absent_seconds=0)

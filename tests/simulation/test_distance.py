@@ -150,6 +150,7 @@ def test_cluster_stays_available_when_the_nearest_voter_freezes():
     assert max(run.seconds["n1"] + run.seconds["n3"]) < limits.CALL_SECONDS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_frozen", [False, True])
 def test_distant_learner_is_promoted_under_load_only_if_it_keeps_up(is_frozen):
     run = DistantRun(0, 0, FAR, voters=2, spares=1)
@@ -228,6 +229,7 @@ def test_brief_reconnects_do_not_trigger_an_election(is_replaced, seed):
     assert (run.leader(), run.processes["n1"].replica.engine.term) == ("n1", term)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("distances", "near"), [((0, 0, 0.04), "n2"), ((0, 0.04, 0), "n3")])
 def test_leadership_transfer_prefers_the_nearest_voter(distances, near):
     run = DistantRun(*distances)

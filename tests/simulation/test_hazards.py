@@ -635,6 +635,7 @@ def test_unreplicated_entry_is_not_committed_after_a_crash_truncates_the_log(
     assert_only_on_stock(engine, cluster.acknowledged.get(command) is True)
 
 
+@pytest.mark.slow
 def test_follower_with_a_divergent_log_catches_up_over_several_batches(
     engine: str, make_cluster: Callable[..., AnyCluster]
 ) -> None:
@@ -819,6 +820,7 @@ def test_crash_during_log_compaction_loses_no_entries(engine: str, tmp_path: Pat
     assert_only_on_stock(engine, left < 50)
 
 
+@pytest.mark.slow
 def test_large_entry_is_sent_in_one_message(engine: str, make_cluster: Callable[..., AnyCluster]) -> None:
     """The stock engine splits large entries, and for over a third of the sizes marks two parts as the last."""
     twice = 0

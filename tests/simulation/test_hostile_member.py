@@ -257,6 +257,7 @@ def test_healthy_table_storage_does_not_mask_a_full_log_disk() -> None:
     assert not node.guard.is_disk_full
 
 
+@pytest.mark.slow
 def test_result_cache_stays_within_its_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every node caches results. Without a limit, 65,536 rejections that quote 250 kB each took 16 GB."""
     monkeypatch.setattr(limits, "RING_BYTES", 20_000)

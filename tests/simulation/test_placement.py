@@ -12,6 +12,8 @@ from raftcluster.consensus.placement import PASS_OVER_SECONDS, STEADY_SECONDS, P
 from tests.simulation.light_cluster import LightCluster, LightNode
 from tests.simulation.scheduler import Scheduler
 
+pytestmark = pytest.mark.slow
+
 MOVE_SECONDS = 2 * STEADY_SECONDS + 6
 """A node that has just started gets the leadership within this time, if it gets it at all."""
 FAR = 0.040
@@ -108,7 +110,6 @@ class TwoSiteCluster(LightCluster):
         self.nodes[name].start()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("size", "far"), [(3, ["n1"]), (5, ["n1", "n2"])])
 def test_leadership_moves_to_the_site_with_the_most_voters(size, far):
     sites = TwoSiteCluster(size, far=far, jitter=0.02)
@@ -199,7 +200,6 @@ def test_leadership_is_not_transferred_to_a_preferred_host_with_a_stalled_disk()
     assert sites.leader() == "n1"
 
 
-@pytest.mark.slow
 def test_leadership_transfers_back_off_when_the_preferred_host_keeps_crashing():
     first_wait, second_wait, *_ = PASS_OVER_SECONDS
     sites = TwoSiteCluster()

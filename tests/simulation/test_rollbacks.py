@@ -5,6 +5,8 @@ import pytest
 from raftcluster.consensus.rollback_detector import CHECKS, RollbackDetector
 from tests.simulation.simulation import simulate
 
+pytestmark = pytest.mark.slow
+
 SEEDS = {
     "own_receipt": ("rollback", 0, "unnoticed"),
     "own_log": ("rollback_majority", 4, "unnoticed"),
@@ -54,7 +56,6 @@ def test_cloned_node_stalls_the_cluster_without_clone_detection():
     assert simulate("clone", 3, ["own_receipt"]).violations[0].startswith("progress")
 
 
-@pytest.mark.slow
 def test_history_divergence_caused_by_a_cloned_node_is_detected():
     outcome = simulate("clone_recent", 30)
     assert outcome.violations == []

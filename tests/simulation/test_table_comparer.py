@@ -30,6 +30,7 @@ def running(size=3, **options):
     return cluster
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("check", table_comparer.CHECKS)
 def test_simulation_detects_bugs_injected_into_table_comparison(check):
     seed, violation = FOUND_BY[check]

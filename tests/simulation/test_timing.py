@@ -116,6 +116,7 @@ def test_timing_check_detects_a_greylist_delay_that_is_off_by_three_seconds(dela
         check_all_pairs("steady", "between the two nodes", delay)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("happening", "seed"), [("leader killed", 2), ("leader's clock a day behind", 5), ("partition", 6)]
 )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -13,6 +14,7 @@ from tests.support.helpers import SEED
 KEYS = 10_000
 
 
+@pytest.mark.slow
 @given(keys=st.lists(st.binary(max_size=20)), room=st.integers(1, 100), bits=st.integers(1, 40))
 def test_bloom_filter_has_no_false_negatives(keys: list[bytes], room: int, bits: int) -> None:
     found = BloomFilter(room, bits)

@@ -59,6 +59,7 @@ def test_unused_store_creates_no_files(tmp_path: Path) -> None:
     assert not (tmp_path / "local").exists()
 
 
+@pytest.mark.slow
 def test_local_keys_are_not_written_to_replicated_storage(tmp_path: Path) -> None:
     """No byte of a key or value below `local/` is in the log, or in the tables that all nodes have."""
     path = tmp_path / "mx0"

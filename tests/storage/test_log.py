@@ -241,6 +241,7 @@ def layout(path: Path) -> tuple[Path, bytes, list[int]]:
     return file, data, ends
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [0, 300, 700, 5_000])
 def test_torn_last_frame_is_discarded_on_open(tmp_path: Path, size: int) -> None:
     """Any sectors of the frame may be missing. The rest is erased, and the log continues after the previous frame."""
@@ -266,6 +267,7 @@ def test_torn_last_frame_is_discarded_on_open(tmp_path: Path, size: int) -> None
         assert load_log(tmp_path).entries == entries_of((1, 4_000), (2, 0))
 
 
+@pytest.mark.slow
 def test_flipped_bit_in_any_frame_is_reported_as_corruption(tmp_path: Path) -> None:
     """In each frame, a bit is flipped in every byte of the head and in some other bytes.
 

@@ -90,6 +90,7 @@ def test_close_flushes_queued_records_and_is_idempotent(backend: Backend) -> Non
     assert reloaded(backend) == LogImage(entries(*range(1, 51)), 0, None, 49)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("records", "left"),
     [
@@ -125,6 +126,7 @@ def test_only_the_latest_vote_and_commit_index_are_kept(backend: Backend) -> Non
     assert reloaded(backend) == LogImage([], 4, None, 8)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", LOGS)
 @given(seed=st.integers(0, 2**32), tickets=st.lists(st.integers(0, 40), min_size=1, max_size=5))
 @settings(max_examples=40)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 from itertools import islice
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -103,6 +104,7 @@ def test_log_recovers_from_a_full_disk_but_not_from_an_io_error() -> None:
     assert log.health == "failed"
 
 
+@pytest.mark.slow
 @given(seed=st.integers(0, 2**32), units=st.integers(0, 12), torn=st.integers(0, 12), refresh=st.integers(0, 12))
 def test_completed_checkpoints_survive_a_crash(seed: int, units: int, torn: int, refresh: int) -> None:
     disk = MemoryDisk()

@@ -295,6 +295,7 @@ def test_forward_scans_do_not_reread_deleted_rows() -> None:
     assert view.scan("t", limit=1) == [(b"0500", b"again")]
 
 
+@pytest.mark.slow
 @given(st.lists(st.lists(st.integers(0, 2000), max_size=60), max_size=40))
 @settings(max_examples=50, deadline=None)
 def test_scans_between_writes_see_every_key_in_order(batches: list[list[int]]) -> None:

@@ -15,6 +15,8 @@ from raftcluster.storage.environment import DATA, Environment, peek
 from raftcluster.storage.pages import find_damage, is_truncated
 from tests.support.helpers import SEED
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("held_commits", [0, 300])
 def test_unwritten_trailing_pages_are_not_reported_as_corruption(tmp_path: Path, held_commits: int) -> None:

@@ -38,6 +38,7 @@ def requests(monkeypatch):
     return found
 
 
+@pytest.mark.slow
 def test_full_scan_prefetches_rows_in_batches(store, requests):
     read = []
     with closing(store.snapshot(chunk_bytes=1).chunks) as chunks:

@@ -48,6 +48,7 @@ def test_merging_yields_the_newest_version_of_every_key_in_order(
     assert list(merged_rows(found, table, runs.REMOVED)) == sorted(wanted.items(), key=lambda row: row[0])
 
 
+@pytest.mark.slow
 @given(
     st.dictionaries(
         st.sampled_from(["a.one", "b.two"]),
@@ -190,6 +191,7 @@ def test_large_write_bursts_trigger_early_compaction(checked: CheckedStore) -> N
     checked.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replaced_share", [0, 0.5, 1], ids=["overwritten", "mixed", "replaced"])
 def test_space_amplification_is_bounded(tmp_path, replaced_share):
     """Old versions and removed keys take space, and every scan must pass them."""
@@ -271,6 +273,7 @@ def test_larger_tables_allow_more_and_larger_sorted_runs() -> None:
     assert runs.DEFAULT.most_runs < 256, "an ordinal is a byte"
 
 
+@pytest.mark.slow
 def test_sorted_run_limit_grows_with_table_size(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tables, "IDLE_SECONDS", float("inf"))
     bounds = replace(SMALL, runs=1, most_runs=4, rows_a_run=250)
@@ -284,6 +287,7 @@ def test_sorted_run_limit_grows_with_table_size(tmp_path: Path, monkeypatch: pyt
     assert most == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(SEED, SEED + 3))
 def test_bloom_filter_built_during_writes_contains_every_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
@@ -326,6 +330,7 @@ def test_bloom_filter_is_built_after_open_and_after_snapshot_install(checked: Ch
     assert all(checked.wait_for_filter(other_than=after_start).may_have(key) for key, _ in rows)
 
 
+@pytest.mark.slow
 def test_scan_results_do_not_depend_on_earlier_scans(checked: CheckedStore) -> None:
     for _ in range(5):
         checked.burst(150)
@@ -546,6 +551,7 @@ def test_open_snapshot_is_unaffected_by_compaction(checked: CheckedStore) -> Non
     checked.check()
 
 
+@pytest.mark.slow
 def test_snapshot_never_mixes_two_checkpoints(checked: CheckedStore) -> None:
     """Every unit writes its index at one key, so a snapshot of index n has n there."""
     over = threading.Event()

@@ -46,6 +46,7 @@ def subsets_of(parts: list[tuple[int, int]], rng: Random) -> Iterator[list[tuple
     yield [each for each in parts if rng.random() < 0.5] or parts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(len(RECORDS)))
 def test_frame_with_missing_sectors_is_treated_as_a_torn_write(number: int) -> None:
     rng = Random(number)
@@ -58,6 +59,7 @@ def test_frame_with_missing_sectors_is_treated_as_a_torn_write(number: int) -> N
             assert (length == 0) == (not any(left)), f"at {begin} without {lost}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(len(RECORDS)))
 def test_partly_written_frame_is_treated_as_a_torn_write(number: int) -> None:
     for begin in (0, 100, *range(486, 512, 5)):
@@ -69,6 +71,7 @@ def test_partly_written_frame_is_treated_as_a_torn_write(number: int) -> None:
             )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(len(RECORDS)))
 def test_frame_with_a_flipped_bit_is_reported_as_corrupt(number: int) -> None:
     rng = Random(SEED)

@@ -2,6 +2,7 @@
 
 from collections import Counter
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -11,6 +12,7 @@ LARGEST_SLICE = 4_096
 UNITS = 30
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(interval=st.floats(0.1, 60), keys=st.integers(1, 12_000))
 def test_background_merge_keeps_up_with_a_steady_write_rate(interval, keys):

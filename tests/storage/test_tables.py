@@ -58,6 +58,7 @@ def test_external_lmdb_client_can_read_the_tables_while_the_store_is_open(tmp_pa
     assert {path.stat().st_mode & 0o777 for path in tmp_path.iterdir()} == {0o600}
 
 
+@pytest.mark.slow
 def test_checkpoint_creates_new_tables_atomically(tmp_path: Path) -> None:
     """Every unit makes a table, so a snapshot of index n must hold n tables.
 
@@ -96,6 +97,7 @@ def test_checkpoint_creates_new_tables_atomically(tmp_path: Path) -> None:
     assert all(index == tables for index, tables in seen)
 
 
+@pytest.mark.slow
 def test_snapshot_releases_its_lmdb_reader_when_closed_or_fully_read(tmp_path: Path) -> None:
     store = LmdbTableStore(tmp_path)
     write_unit(store, Unit(1, {"a.one": {b"k": b"v"}, "b.one": {b"k": b"v"}}, b""))

@@ -199,6 +199,7 @@ def test_reopened_store_matches_the_model_after_random_writes(kind: str, seed: i
             store.close()
 
 
+@pytest.mark.slow
 def test_snapshot_is_isolated_from_concurrent_writes(store: TableStore) -> None:
     driver = StoreDriver(store)
     first: dict[bytes, bytes | None] = {b"%05d" % number: b"1" * 500 for number in range(4000)}
@@ -308,6 +309,7 @@ class InterruptedChunks:
         raise ConnectionResetError("the sender is gone")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("index", "chunks"),
     [

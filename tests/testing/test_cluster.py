@@ -16,6 +16,8 @@ from raftcluster.server.web.metrics import scrape
 from raftcluster.testing import Cluster, ReplicasDiffer
 from tests.support.helpers import eventually
 
+pytestmark = pytest.mark.slow
+
 DAY = 86_400
 CALLS = itertools.count()
 
@@ -54,7 +56,6 @@ class Unsteady:
         tables.put("seen", b"key", self._value)
 
 
-@pytest.mark.slow
 def test_observers_can_write_but_do_not_count_toward_the_quorum() -> None:
     with Cluster(1, Notes, observers=2, mail=False, replay=False) as cluster:
         assert [each.status()["role"] for each in cluster] == ["leader", "observer", "observer"]
@@ -107,7 +108,6 @@ def test_majority_stays_available_when_the_leader_is_killed_stopped_or_partition
 
 
 @pytest.mark.nightly
-@pytest.mark.slow
 def test_advancing_the_clock_affects_running_and_stopped_nodes() -> None:
     with Cluster(3, Notes) as cluster:
         began = Notes(cluster[0]).write("short", "lived", ttl=DAY)
@@ -131,7 +131,6 @@ def test_advancing_the_clock_affects_running_and_stopped_nodes() -> None:
 
 
 @pytest.mark.nightly
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("verb", "finding"),
     [("count_calls", "table 'numbers' of machine 'notes', on mx0, mx1"), ("answer_calls", "the results of commands")],
@@ -145,7 +144,6 @@ def test_nondeterministic_command_is_detected_even_without_a_quorum(verb: str, f
     assert "texts" not in str(raised.value)
 
 
-@pytest.mark.slow
 def test_cluster_raises_an_error_when_a_replica_diverges() -> None:
     cluster = Cluster(3, Unsteady, timing=Timing(compare=0.02))
     with pytest.raises(ReplicasDiffer, match=r"table 'seen' of machine 'unsteady'.*\n.*mx2 has tables"), cluster:  # noqa: PT012

@@ -230,6 +230,7 @@ def test_signing_process_returns_valid_certificates_and_no_private_key() -> None
     assert mint.mint("mail", 4, requests).root_pem != minted.root_pem, "each run makes a root of its own"
 
 
+@pytest.mark.slow
 def test_signing_process_outputs_only_the_expected_fields(tmp_path: Path) -> None:
     job = codec.pack(["mail", 1, {"a": certificates.make_request(certificates.new_key(), "a")}, b""])
     child = subprocess.run(
@@ -297,6 +298,7 @@ def test_signing_request_with_an_unsupported_key_type_is_rejected() -> None:
         mint.mint("mail", 1, {"a": request.public_bytes(serialization.Encoding.PEM)})
 
 
+@pytest.mark.slow
 def test_signing_fails_if_two_nodes_share_a_key() -> None:
     request = certificates.make_request(certificates.new_key(), "a")
     with pytest.raises(Rejected, match="same key"):
@@ -311,6 +313,7 @@ def test_error_is_raised_if_the_signing_process_cannot_run(monkeypatch: pytest.M
             mint.mint("mail", 1, {"a": request})
 
 
+@pytest.mark.slow
 def test_signing_is_retried_if_the_low_priority_subprocess_times_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -320,6 +323,7 @@ def test_signing_is_retried_if_the_low_priority_subprocess_times_out(
     assert certificates.verify_root(minted.root_pem) == ("mail", 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("program", "steps"), [(mint.CHILD, 5), (mint.PROMPT, 0)])
 def test_only_the_first_signing_attempt_runs_at_low_priority(program: str, steps: int) -> None:
     asked = program.replace("mint.run()", "import os; print(os.nice(0))")

@@ -95,6 +95,7 @@ def test_malformed_hello_message_is_rejected(field: str, value: Any) -> None:
     assert refused({key: kept for key, kept in OURS.items() if key != field}).reason == "hello"
 
 
+@pytest.mark.slow
 @given(
     st.recursive(
         st.none() | st.integers() | st.text(max_size=5) | st.binary(max_size=5),
@@ -189,6 +190,7 @@ def test_refusals_are_logged_with_lazy_formatting(caplog: pytest.LogCaptureFixtu
     assert record.module == "refusals"
 
 
+@pytest.mark.slow
 def test_logging_of_refused_connections_is_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     clock = [100.0]
     log = RefusalCounter(lambda: clock[0])

@@ -18,6 +18,8 @@ from raftcluster.hosts.remote.hostkeys import pin
 from raftcluster.hosts.remote.ssh import Failure, Login, Ssh
 from tests.hosts.discovery.fake_lookup import MX
 
+pytestmark = pytest.mark.slow
+
 Configure = Callable[[str], None]
 
 

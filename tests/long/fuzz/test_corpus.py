@@ -18,6 +18,8 @@ from raftcluster.mail.policy.protocol import Parser
 from tests.long.fuzz import bounds, corpus
 from tests.long.fuzz.commands import Node
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def quiet() -> Iterator[None]:
@@ -34,7 +36,6 @@ def surface(name: str) -> Callable[[bytes], object]:
 
 
 @pytest.mark.nightly
-@pytest.mark.slow
 @pytest.mark.parametrize("name", corpus.SURFACES)
 def test_fuzz_corpus_runs_within_resource_limits(name: str) -> None:
     run, inputs = surface(name), corpus.inputs(name)
@@ -58,7 +59,6 @@ def test_corpus_files_stay_within_the_size_limit() -> None:
     assert {folder.name for folder in corpus.CORPUS.iterdir()} == set(corpus.SURFACES)
 
 
-@pytest.mark.slow
 def test_state_machines_do_not_depend_on_the_hash_seed() -> None:
     """Run the same commands in two processes with different hash seeds."""
     command = [sys.executable, "-m", "tests.long.fuzz.corpus"]

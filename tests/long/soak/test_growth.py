@@ -96,6 +96,7 @@ def test_growth_analysis_requires_a_minimum_number_of_samples() -> None:
         changes({"mx1": [LEVELS] * 8})
 
 
+@pytest.mark.slow
 def test_measurement_reports_process_memory_descriptors_and_file_sizes(tmp_path: Path) -> None:
     (tmp_path / "log").mkdir()
     (tmp_path / "log" / "1.segment").write_bytes(bytes(8192))

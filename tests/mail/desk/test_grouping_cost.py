@@ -22,6 +22,7 @@ def count_calls(bots: int, sender: str, reason: str) -> int:
     return sum(each.callcount for each in profile.getstats())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reason", ["known", "waited"])
 @pytest.mark.parametrize("sender", ["", "boss@example.net"])
 def test_grouping_cost_is_linear_in_the_number_of_attempts(sender: str, reason: str) -> None:

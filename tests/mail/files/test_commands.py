@@ -24,7 +24,7 @@ from raftcluster.testing import Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually
 
-pytestmark = pytest.mark.usefixtures("real_nodes", "tools")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes", "tools")]
 
 ANN, BEN, EVE = (f"{name}@example.org OK\n" for name in ("ann", "ben", "eve"))
 
@@ -67,7 +67,6 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[SharingNode
 
 
 @pytest.mark.nightly
-@pytest.mark.slow
 @pytest.mark.parametrize("site", [3], indirect=True)
 def test_put_writes_the_file_on_every_host(site: SharingNodes) -> None:
     first = site.put(ANN)
@@ -104,7 +103,6 @@ def test_put_writes_the_file_on_every_host(site: SharingNodes) -> None:
     assert (nowhere.returncode, "r.table was not written on any host" in nowhere.stderr) == (1, True)
 
 
-@pytest.mark.slow
 def test_restarted_node_waits_for_a_quorum_before_writing_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -209,7 +207,6 @@ def test_file_can_be_diffed_rolled_back_and_removed(site: SharingNodes, tmp_path
     assert "there is no file r.table" in site.run("files", "get", "r.table").stderr
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("site", [2], indirect=True)
 def test_rollback_also_reverts_host_specific_files(site: SharingNodes) -> None:
     def rows(*words: str) -> list[tuple[object, ...]]:
@@ -306,7 +303,6 @@ def test_put_fails_if_a_host_times_out(site: SharingNodes, monkeypatch: pytest.M
     assert (done.returncode, done.stdout.split("\n")[2].split()[:2]) == (1, ["mx0", "late"])
 
 
-@pytest.mark.slow
 def test_host_is_unhealthy_when_folder_access_hangs(site: SharingNodes, monkeypatch: pytest.MonkeyPatch) -> None:
     def health() -> NodeHealth:
         return NodeHealth.from_status(site.cluster[0].status())

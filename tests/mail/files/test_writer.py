@@ -81,6 +81,7 @@ def test_folder_is_not_created_when_there_are_no_files(folder: Path) -> None:
     assert not folder.exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "bad", "problem"),
     [
@@ -138,6 +139,7 @@ def test_writer_reverts_local_edits(folder: Path) -> None:
     assert writer.status["left_over"] == ["c.table"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("option", "line"),
     [

@@ -165,6 +165,7 @@ POOL = "ip4:192.0.2.0/24 ip4:198.51.100.0/24 ip4:203.0.113.0/24 -all"
 MODES = [{"replicate": True}, {"replicate": False}, {"privacy": True}, {"training": True}]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES, ids=str)
 def test_hosts_in_the_same_spf_record_are_treated_as_one_client(
     server: NameServer, host: LocalHost, greylist: Greylist, ask: Ask, mode: dict[str, bool]
@@ -196,6 +197,7 @@ def test_retry_from_another_spf_authorized_host_passes_during_quorum_loss(
     assert (verdict.reason, verdict.degraded) == ("waited", True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spf", ["pool", "exempt"])
 @pytest.mark.parametrize(
     ("terms", "name", "dnsbl"),
@@ -262,6 +264,7 @@ def test_spf_exempts_only_the_ranges_of_known_providers(server: NameServer, ask:
     assert ask() == "spf"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("terms", "expected"),
     [
@@ -312,6 +315,7 @@ def test_spf_check_supports_idn_domains_null_senders_and_ipv6(
     assert greylist.check(**MAIL | mail, deadline=60).reason == "spf"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("part", ["sender", "recipient"])
 @pytest.mark.parametrize(
     "local", ["a\x01b", "box+\x7f", "a\udcff", "\ud800", "\x01" * 2_000, "a" * 7_000], ids=range(6)
@@ -357,6 +361,7 @@ def test_unrelated_sender_regex_does_not_bypass_the_spf_check(
     assert ask(client="198.51.100.1") == ask(recipient="sales@example.org") == "allowed"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", MODES[:3], ids=str)
 def test_reply_to_outgoing_mail_is_deferred_if_it_fails_spf(
     server: NameServer, host: LocalHost, greylist: Greylist, ask: Ask, mode: dict[str, bool]
@@ -374,6 +379,7 @@ def test_reply_to_outgoing_mail_is_deferred_if_it_fails_spf(
     assert ask(instance="3") == "waited"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", [*MODES[:2], {"pools": False}], ids=str)
 @pytest.mark.parametrize("terms", ["ip4:192.0.2.0/24 -all", "exists:%{i}.spf.shop.example -all"])
 @pytest.mark.parametrize("name", ["vaadcmhout01.cable.isp.example", "unknown"])
@@ -439,6 +445,7 @@ def test_client_with_many_forged_ptr_names_still_fails_spf(server: NameServer, g
 LONG = "a." * 995 + "a"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "terms", ["-all", "exists:%{l}.%{h}.spf.shop.example -all", "include:%{l}.%{h}.spf.shop.example -all"]
 )

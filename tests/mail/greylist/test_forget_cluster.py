@@ -94,6 +94,7 @@ def test_record_deletion_is_throttled_while_mail_is_arriving(tmp_path, monkeypat
         assert plans[-1] == (0, records_api.SWEEPS_AT_ONCE)
 
 
+@pytest.mark.slow
 def test_idle_cluster_deletes_all_expired_records(monkeypatch):
     monkeypatch.setattr(idle_expiry, "POLL_INTERVAL", 0.05)
     with testing.Cluster(1) as cluster:

@@ -32,6 +32,7 @@ from tests.support.policy_client import PolicyClient
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicate", [True, False])
 def test_mail_from_a_domain_imported_from_sqlgrey_is_accepted(tmp_path: Path, replicate: bool) -> None:
     address = ("127.0.0.1", free_ports(1)[0])

@@ -117,6 +117,7 @@ PIECES = st.sampled_from([*"/.:@*#;![]<>\\ \t+ü", "192", "0", "db8", "Example",
 SPARSE = st.lists(st.sampled_from(["0", "1", "ffff"]), min_size=8, max_size=8).map(":".join).map(IPv6Address)
 
 
+@pytest.mark.slow
 @given(st.ip_addresses() | SPARSE, st.integers(0, 128))
 def test_fast_network_parsing_agrees_with_ipaddress(address: IPv4Address | IPv6Address, shift: int) -> None:
     shift %= address.max_prefixlen + 1
@@ -126,6 +127,7 @@ def test_fast_network_parsing_agrees_with_ipaddress(address: IPv4Address | IPv6A
         assert not is_plain_network(text) or to_pattern("client", text) == text
 
 
+@pytest.mark.slow
 @given(st.lists(PIECES | st.characters(codec="utf-8", exclude_characters="\n")).map("".join), st.sampled_from(ABOUT))
 def test_parser_never_silently_drops_an_entry(line: str, about: str) -> None:
     entries, skipped = parse(line, about, "allow")

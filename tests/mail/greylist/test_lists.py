@@ -125,6 +125,7 @@ KINDS_OF_ENTRIES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "matching", "near"), KINDS_OF_ENTRIES)
 def test_list_entries_of_every_type_can_allow_or_greylist_mail(
     host: LocalHost, greylist: Greylist, kind: str, matching: str, near: str

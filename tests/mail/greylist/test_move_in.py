@@ -82,6 +82,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ImportTarget:
     return ImportTarget(tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("own", [{}, {"network4": 32, "network6": 128}, {"network4": 16}, {"privacy": True}])
 @pytest.mark.parametrize("name", CONFIGS)
 def test_imported_senders_pass_without_a_delay(site: ImportTarget, name: str, own: dict[str, Any]) -> None:
@@ -294,6 +295,7 @@ def test_import_rejects_an_invalid_source_file(site: ImportTarget, predecessor: 
     assert site.host.proposals == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["postgrey.txt", "sqlgrey-mysql.sql", "sqlgrey-postgresql.sql", "rspamd.rdb"])
 def test_intact_records_are_imported_from_a_truncated_database(site: ImportTarget, name: str) -> None:
     whole = (RECORDED / name).read_bytes()
@@ -431,6 +433,7 @@ def test_import_does_not_load_all_rows_into_memory(
     assert peak(1_500) - peak(300) < 1_200 * 100
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("predecessor", ["postgrey", "sqlgrey", "rspamd", "csv"])
 def test_oversized_sources_are_rejected(site: ImportTarget, predecessor: str, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, limit in (("BYTES", 2 * limits.MIB), ("LINE_BYTES", limits.MIB), ("LINES", 1_000)):

@@ -195,6 +195,7 @@ def test_greylist_options_change_verdicts_as_expected(option: str, monkeypatch: 
     play(host, Greylist(host), option)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("option", ROWS)
 def test_options_take_effect_when_replication_is_disabled(option: str) -> None:
     host = LocalHost([GreylistMachine(), ListsMachine()])

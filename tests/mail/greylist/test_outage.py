@@ -78,6 +78,7 @@ def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[OutageHost]
     store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("setting", "action"), [("pass", "pass"), ("defer", "defer"), ("local", "defer")])
 @pytest.mark.parametrize("can_elect", [False, True])
 def test_at_most_one_check_waits_for_the_cluster_during_an_outage(

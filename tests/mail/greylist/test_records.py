@@ -85,6 +85,7 @@ def test_pagination_lists_each_unexpired_record_once(host: LocalHost, greylist: 
     assert list_records(greylist) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("named", "matches"),
     [
@@ -342,6 +343,7 @@ def test_strict_import_accepts_other_encodings_and_line_endings(
     assert greylist.records.load(path, strict=True)["joined"] == 1
 
 
+@pytest.mark.slow
 def test_strict_import_rejects_a_corrupt_file_and_reports_the_line_number(
     host: LocalHost, greylist: Greylist, tmp_path: Path, form: Any
 ) -> None:
@@ -417,6 +419,7 @@ def test_import_rejects_records_with_different_network_prefix_lengths(
     assert image(host) == before
 
 
+@pytest.mark.slow
 def test_large_import_is_split_into_bounded_commands(
     host: LocalHost, greylist: Greylist, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -744,6 +747,7 @@ PIECES = st.sampled_from([b"a", b"b.c", b"+", b"@", b".", b"(", b"\xff", "\ufffd
 ADDRESSES = st.lists(PIECES, min_size=1, max_size=6).map(b"".join)
 
 
+@pytest.mark.slow
 @given(ADDRESSES, ADDRESSES)
 def test_prefilter_never_skips_a_matching_record(sender, recipient):
     """`forget` uses this prefilter too, and must delete the same records as a node that decodes every row."""

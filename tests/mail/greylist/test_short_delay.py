@@ -49,6 +49,7 @@ def test_short_delay_is_rejected_until_all_members_support_it(tmp_path: Path, mo
         first.verify().check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lab", [True, False])
 def test_new_cluster_allows_a_very_short_greylist_delay(tmp_path: Path, lab: bool) -> None:
     raftcluster.init(tmp_path / "mx0", cluster="mail", node="mx0", listen=("127.0.0.1", free_ports(1)[0]), lab=lab)

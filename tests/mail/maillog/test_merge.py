@@ -81,6 +81,7 @@ def read() -> Iterator[Callable[..., BackgroundReader]]:
         assert not each.thread.is_alive()
 
 
+@pytest.mark.slow
 def test_entries_from_all_nodes_are_merged_in_time_order(
     logs: dict[str, LogSource], read: Callable[..., BackgroundReader]
 ) -> None:

@@ -118,6 +118,7 @@ def test_malformed_input_does_not_discard_earlier_requests(data: bytes, words: s
     assert parse(cut(POSTFIX + data, list(range(0, 5000, 7)))) == (requests, trouble)
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(0, 2 * len(POSTFIX))), st.randoms())
 def test_crlf_line_endings_are_accepted(places: list[int], chance: Random) -> None:
     mixed = b"".join(line + chance.choice([b"\n", b"\r\n"]) for line in (2 * POSTFIX).splitlines())

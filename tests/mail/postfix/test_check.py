@@ -18,6 +18,8 @@ from tests.mail.postfix.site import (
     PostfixDirectory,
 )
 
+pytestmark = pytest.mark.slow
+
 GREYLISTING = f"{RECIPIENTS} = {OWN_CLIENTS}, {ASK}"
 
 
@@ -88,7 +90,6 @@ def test_services_disabled_in_the_postfix_config_are_skipped(disabled, enabled, 
     assert [server.name for server in paths.servers(read_configuration(tmp_path))] == enabled
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("option", "demands_tls"), [("smtpd_tls_wrappermode=YES", True), ("smtpd_tls_security_level=MAY", False)]
 )

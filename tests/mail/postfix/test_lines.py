@@ -31,6 +31,7 @@ DATABASE = "socketmap:unix:private/maps:mailboxes"
 BARRIER = "reject_unauth_destination"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("main", "expected"),
     [
@@ -63,6 +64,7 @@ def test_policy_check_is_inserted_into_existing_restrictions(main: str, expected
     assert site.value(RECIPIENTS) == expected
 
 
+@pytest.mark.slow
 def test_setup_adds_the_policy_check_to_overrides_in_master_cf(tmp_path: Path) -> None:
     site = PostfixDirectory(tmp_path, "", f"smtp inet n - y - - smtpd -o {RECIPIENTS}=reject_unauth_destination")
     assert site.findings(*POLICY) == [("warning", f"smtp/inet/{RECIPIENTS}")]
@@ -110,6 +112,7 @@ def test_docs_and_commands_recommend_the_same_main_cf_line(tmp_path, monkeypatch
         assert recommended in " ".join((ROOT / page).read_text().split()), page
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("port", ["60000", "10023"])
 def test_second_migration_reports_that_postfix_is_already_configured(tmp_path, monkeypatch, port):
     site = PostfixDirectory(tmp_path, f"{RECIPIENTS} = {OWN_CLIENTS}, check_policy_service inet:127.0.0.1:{port}")
@@ -125,6 +128,7 @@ def test_migration_from_postgrey_preserves_other_restrictions(tmp_path, monkeypa
     assert move_lines("postgrey", "60000", ASK).main_cf == [f"{RECIPIENTS} = check_helo_access {SPACED}, {LISTED_ASK}"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("table", [DATABASE, "inline:{ann@example.org=OK}"])
 def test_generated_config_greylists_before_a_catch_all_recipient_table(table, tmp_path):
     recipients = f"{BARRIER}, check_recipient_access {table}"
@@ -147,6 +151,7 @@ def test_existing_recipient_exemptions_are_preserved(tmp_path):
     assert site.value(RECIPIENTS).endswith(f"{table}, {LISTED_ASK}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("table", "is_declined"),
     [
@@ -168,6 +173,7 @@ def test_setup_refuses_an_access_table_that_may_permit_relaying(table, is_declin
     assert site.value(RECIPIENTS).endswith(ASK) != is_declined
 
 
+@pytest.mark.slow
 def test_suggested_manual_edit_produces_a_valid_config(tmp_path):
     main = f"{RELAYING} = permit_auth_destination, {PARTNERS}, reject"
     output = PostfixDirectory(tmp_path, main).command("lines", *POLICY).stderr
@@ -217,6 +223,7 @@ def test_crlf_line_endings_do_not_change_the_generated_commands(tmp_path):
     assert PostfixDirectory(tmp_path, main.replace("\n", "\r\n")).command("lines", "--json", *POLICY).stdout == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("restrictions", "is_added"),
     [

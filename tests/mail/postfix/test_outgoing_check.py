@@ -16,6 +16,8 @@ from tests.mail.postfix.site import (
     PostfixDirectory,
 )
 
+pytestmark = pytest.mark.slow
+
 BARRIER = "reject_unauth_destination"
 UNGUARDED = CORRESPONDENTS.replace(BARRIER, "permit_sasl_authenticated")
 SUBMISSION = "submission inet n - n - - smtpd"

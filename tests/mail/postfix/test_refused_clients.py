@@ -6,6 +6,8 @@ import pytest
 
 from tests.mail.postfix.site import ASK, OWN_CLIENTS, PARTNERS, POLICY, RECIPIENTS, RELAYING, PostfixDirectory
 
+pytestmark = pytest.mark.slow
+
 UNDONE = f"{RECIPIENTS} = permit_mynetworks, reject_unauth_destination"
 FORMER = f"{UNDONE}, {ASK}"
 LOGINS = "smtpd_sasl_auth_enable=yes"

@@ -22,7 +22,7 @@ from tests.support.helpers import eventually
 from tests.support.quarantine_nodes import HOLDING, address, file_of, hold, message, restore
 from tests.support.smtp_server import SmtpServer
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
 WITHOUT_MAIL = "held mail is not in the backup, only its envelopes (messages: 1)"
 
@@ -34,7 +34,6 @@ def node(tmp_path: Path) -> Iterator[Node]:
         yield service.node
 
 
-@pytest.mark.slow
 def test_restored_mail_can_be_released_intact_from_another_host(node: Node, tmp_path: Path) -> None:
     held = {hold(node, content): content for content in (message("small"), message("large", 10_000))}
     file = tmp_path / "backup"
@@ -95,7 +94,6 @@ def test_backup_with_a_lost_message_is_written_but_reported_incomplete(node: Nod
     assert raftcluster.backup.verify(tmp_path / "second").files["held messages"].saved == 1
 
 
-@pytest.mark.slow
 def test_backup_fetches_missing_messages_from_a_peer(tmp_path: Path) -> None:
     with Cluster(tmp_path / "cluster", 2, quarantine=("127.0.0.1", 0)) as cluster:
         ids = [hold(cluster[0], message(subject)) for subject in ("deleted", "damaged")]

@@ -14,7 +14,7 @@ from tests.support.commands import run
 from tests.support.helpers import eventually
 from tests.support.smtp_server import SmtpServer
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
 REFUSED = ["451 4.3.0 temporary failure, try again later"]
 
@@ -43,7 +43,6 @@ def offer(host: Host, sender: str) -> list[str]:
         return send(client, MESSAGE, sender, ANN)
 
 
-@pytest.mark.slow
 def test_suggested_command_clears_the_alarm_for_a_full_quarantine(host: Host, caplog: pytest.LogCaptureFixture) -> None:
     done = run(host.path, "quarantine", "settings", "messages=1", "retention=2W", "--reason", "a trial")
     assert done.stdout.split() == ["retention", "14d", "messages", "1", "when_full", "wait"]

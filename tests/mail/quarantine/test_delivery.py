@@ -118,6 +118,7 @@ def test_refused_connection_raises_delivery_failed() -> None:
 LINES = st.lists(st.binary(max_size=30).map(lambda line: line.replace(b"\r", b".").replace(b"\n", b".")), min_size=1)
 
 
+@pytest.mark.slow
 @settings(max_examples=30)
 @given(LINES)
 def test_arbitrary_message_content_is_sent_unchanged(lines: list[bytes]) -> None:

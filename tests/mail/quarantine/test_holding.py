@@ -57,6 +57,7 @@ def test_message_can_be_held_released_and_discarded(host: Host) -> None:
     assert logged == [("Held", "192.0.2.7", each, ident, "Grüße") for each in (ANN[1:-1], '"b> c"@example.org')]
 
 
+@pytest.mark.slow
 def test_retried_delivery_is_stored_once(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     quarantine = host.node.quarantine
     for number, failure in enumerate(
@@ -87,6 +88,7 @@ def test_retried_delivery_is_stored_once(host: Host, monkeypatch: pytest.MonkeyP
     assert len(host.listed()) == 5
 
 
+@pytest.mark.slow
 def test_only_invalid_or_oversized_mail_is_rejected_permanently(host: Host, monkeypatch: pytest.MonkeyPatch) -> None:
     with host.lmtp() as client:
         assert client.docmd(f"RCPT TO:{ANN}")[0] == 503
@@ -113,6 +115,7 @@ def test_only_invalid_or_oversized_mail_is_rejected_permanently(host: Host, monk
         assert client.noop()[0] == 250
 
 
+@pytest.mark.slow
 def test_full_quarantine_defers_mail_and_raises_an_alarm(host: Host) -> None:
     host.start(quarantine_size=len(MESSAGE) * 3 // 2)
     ident = host.hold()
@@ -129,6 +132,7 @@ def test_full_quarantine_defers_mail_and_raises_an_alarm(host: Host) -> None:
     assert list(host.keeper.troubles()) == ["quarantine-full"], "it begins before mail is deferred"
 
 
+@pytest.mark.slow
 def test_commands_escape_control_characters_in_held_mail(host: Host) -> None:
     nasty = b"Subject: \x1b[2J =?utf-8?q?=1B]0;x=07=0Aforged:_=C2=9B=E2=80=AE?=\r\nX-A: \xff\x00\r\n\r\n"
     first = host.hold(nasty, "<News\u009b@example.net>", ANN, f"{BOB} ORCPT=rfc822;sales+2Bx@example.org")

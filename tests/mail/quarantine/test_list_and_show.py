@@ -24,6 +24,7 @@ INVOICE = (
 ).encode()
 
 
+@pytest.mark.slow
 def test_held_mail_can_be_listed_and_inspected(host: Host) -> None:
     invoice = host.hold(INVOICE, "<0a1b2c@mailer.example>", "<dora+shop@example.org>")
     long = host.hold(b"Subject: " + b"long " * 150 + b"\r\nX-Spam: Yes\r\n\r\nBody\r\n")

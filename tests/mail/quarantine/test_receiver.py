@@ -174,6 +174,7 @@ def peak_from_now() -> int:
     return tracemalloc.get_traced_memory()[0]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("tracing")
 @pytest.mark.parametrize("line", LINES.values(), ids=LINES.keys())
 def test_receiving_uses_little_more_memory_than_the_message_size(receiver: Receiver, line: bytes) -> None:
@@ -320,6 +321,7 @@ def test_pipelined_commands_are_answered_in_order(receiver: Receiver) -> None:
     assert receiver.held == [b"first\r\n", b"second\r\n"]
 
 
+@pytest.mark.slow
 def test_malformed_client_commands_do_not_count_as_node_failures(receiver: Receiver) -> None:
     chance = random.Random(SEED)
     verbs = b"VRFY,EXPN,HELP,NOOP,RSET,AUTH,STARTTLS,LHLO,HELO,MAIL FROM:,RCPT TO:,BDAT,\xff".split(b",")

@@ -33,6 +33,7 @@ def audited_actions(host: Host) -> list[str]:
     return [each.action for each in host.node.audit() if each.log == "quarantine"][::-1]
 
 
+@pytest.mark.slow
 def test_releasing_a_message_twice_requires_an_explicit_flag(host: Host) -> None:
     ident = host.hold()
     first = run(host.path, "quarantine", "release", ident, "1", "--again")

@@ -18,7 +18,7 @@ from tests.support.commands import run
 from tests.support.helpers import eventually
 from tests.support.quarantine_nodes import HOLDING, add_voter, address, hold, message
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
 SetDay = Callable[[float], None]
 
@@ -108,7 +108,6 @@ def test_clock_jump_deletes_no_mail_logs_until_an_operator_confirms_it(
     assert all(each.exists() for each in old_files) != is_confirmed
 
 
-@pytest.mark.slow
 def test_confirming_a_clock_jump_expires_old_mail_and_keeps_new_mail(host: Path, set_day: SetDay) -> None:
     another_day = today()
     set_day(40)
@@ -161,7 +160,6 @@ def test_cluster_time_advances_in_an_idle_cluster(host: Path, set_day: SetDay) -
             eventually(lambda: time.time() - node._runtime.replica.applier.stamp / 1000 < 3_600)
 
 
-@pytest.mark.slow
 def test_restore_resets_a_cluster_time_that_is_far_ahead(host: Path, set_day: SetDay) -> None:
     file = host.with_name("ahead")
     with Node.open(host, **HOLDING) as node:
@@ -225,7 +223,6 @@ def test_held_mail_survives_a_crash_followed_by_a_clock_jump(tmp_path: Path, set
         assert held(node) == {"last"}
 
 
-@pytest.mark.slow
 def test_clock_jump_just_past_the_retention_period_deletes_nothing(host: Path, set_day: SetDay) -> None:
     with Node.open(host, **HOLDING) as node:
         node.quarantine.configure({"retention": "2d"})
@@ -238,7 +235,6 @@ def test_clock_jump_just_past_the_retention_period_deletes_nothing(host: Path, s
         assert days_behind(node) == 0
 
 
-@pytest.mark.slow
 def test_cluster_time_two_days_ahead_raises_an_alarm(host: Path, set_day: SetDay) -> None:
     set_day(2)
     with Node.open(host, **HOLDING) as node:

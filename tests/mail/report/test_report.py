@@ -120,6 +120,7 @@ WALKS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("skew", [0, -5, 5, -55, 400, -170])
 @pytest.mark.parametrize("story", WALKS)
 def test_trying_several_mx_hosts_counts_as_one_attempt(story: str, skew: int) -> None:
@@ -257,6 +258,7 @@ def test_values_cannot_inject_fields_or_lines_into_postgrey_output() -> None:
     assert [(line.count(" to=<"), line.isprintable()) for line in postgreyreport_lines(batches)] == [(1, True)]
 
 
+@pytest.mark.slow
 def test_tracking_deferred_mail_uses_less_than_80_mb() -> None:
     waits = OpenWaits()
     waits.add(*at(0, "new"))  # Tables are loaded.
@@ -290,6 +292,7 @@ def test_busiest_client_ranks_first_when_counts_are_approximate(monkeypatch: pyt
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("octet", ["0", "9", "10", "99", "199", "249", "255", "256", "300", "00", "07", "", "7\n", "७"])
 @pytest.mark.parametrize("form", ["{}.0.2.7", "192.0.{}.7", "192.0.2.{}", "::ffff:192.0.{}.7", "192.0.2.7.{}"])
 def test_report_and_greylist_compute_the_same_client_network(form: str, octet: str) -> None:

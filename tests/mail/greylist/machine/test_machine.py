@@ -315,6 +315,7 @@ def test_cleanup_work_per_log_entry_is_bounded(cluster: GreylistHost) -> None:
         assert cluster.now == began
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("unpaced")
 def test_cleanup_keeps_up_with_a_steady_load(cluster: GreylistHost) -> None:
     """With 500 new triplets an hour and no retries, the table holds little more than one retry window of them."""

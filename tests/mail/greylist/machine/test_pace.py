@@ -47,6 +47,7 @@ class ExpiringHost(GreylistHost):
         self.now = end
 
 
+@pytest.mark.slow
 @settings(max_examples=25)
 @given(st.lists(st.tuples(st.integers(0, 400) | st.integers(0, 400 * DAY), st.integers(0, 200)), max_size=20))
 def test_deletion_of_expired_records_is_rate_limited(entries: list[tuple[int, int]]) -> None:

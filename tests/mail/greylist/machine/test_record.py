@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from raftcluster.mail.greylist.machine.record import COUNT_MAX, Record, join, node_label, node_text
+
+pytestmark = pytest.mark.slow
 
 TIMES = st.integers(0, 2**64 - 1)
 COUNTS = st.integers(0, COUNT_MAX)

@@ -172,6 +172,7 @@ ADDRESSES = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(ADDRESSES)
 def test_normalization_is_idempotent_for_any_input(address: str | bytes) -> None:
     normalisers = (normal_sender, normal_recipient) if address else (normal_sender,)
