@@ -116,6 +116,7 @@ def test_suggested_destroy_command_honors_the_keep_software_flag(path: Path, pro
     assert not path.exists()
 
 
+@pytest.mark.slow
 def test_backup_warns_about_a_path_in_the_data_directory(path: Path, tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to(path)
     with Service(path, policy=None, ready_seconds=SECONDS):

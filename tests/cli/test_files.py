@@ -60,6 +60,7 @@ def test_value_can_be_read_from_a_file_in_any_common_encoding(
     assert ("Windows-1252" in note) == (encoding == "cp1252")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "line"),
     [

@@ -78,6 +78,7 @@ def test_repeated_command_creates_no_new_revision(node: Path) -> None:
         assert revisions() == before, line
 
 
+@pytest.mark.slow
 def test_if_needed_flag_does_not_suppress_conflict_or_argument_errors(node: Path) -> None:
     assert is_changed(node, "greylist lists add greylist client 192.0.2.1")
     assert not is_changed(node, "greylist lists remove allow client 192.0.2.1")

@@ -158,6 +158,7 @@ def test_per_node_setting_accepts_the_longest_valid_key_and_node_name(host: Loca
             config.set(wrong, 1)
 
 
+@pytest.mark.slow
 @given(st.text(max_size=8))
 def test_accepted_keys_are_lowercase_ascii_and_stored_verbatim(text: str) -> None:
     """Keys are ASCII in lower case, so nothing is normalised."""

@@ -65,6 +65,7 @@ def test_docstrings_and_defaults_do_not_change_the_schema(configs, library, pref
     assert start(configs[0], "c") == "c"
 
 
+@pytest.mark.slow
 def test_order_of_literal_values_does_not_change_the_schema(configs, library, prefix):
     configs[0].register(prefix, define(library, {"mode": (Literal["tag", "drop"], "tag")}))
     assert configs[1].register(prefix, define(library, {"mode": (Literal["drop", "tag"], "tag")})) == 1

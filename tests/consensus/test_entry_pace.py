@@ -96,6 +96,7 @@ def test_full_batch_is_appended_without_delay() -> None:
     assert steps_until_appended(network, 4, "x" * (network.leader.bounds.entry_bytes // 4)) == 1
 
 
+@pytest.mark.slow
 def test_batching_delay_is_skipped_when_commits_are_slow() -> None:
     network = with_delay(round(2 * SLOW_ENTRY_SECONDS / STEP_SECONDS))
     make_busy(network)

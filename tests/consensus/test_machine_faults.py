@@ -224,6 +224,7 @@ def test_undecodable_command_results_do_not_prevent_recovery_or_restore(
         assert_unreadable(node, "tuple key")
 
 
+@pytest.mark.slow
 def test_keyboard_interrupt_during_apply_aborts_recovery(stored: Path, tmp_path: Path) -> None:
     class Interrupted(Faulty):
         def apply(self, command: Value, tables: Tables, time: int) -> Value:

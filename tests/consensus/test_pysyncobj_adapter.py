@@ -75,6 +75,7 @@ def test_node_neither_imports_pysyncobj_nor_patches_pickle(tmp_path):
     assert child.returncode == 0, child.stderr
 
 
+@pytest.mark.slow
 def test_importing_pysyncobj_does_not_break_ipv6_address_formatting(tmp_path):
     program = """
 import pysyncobj, socket

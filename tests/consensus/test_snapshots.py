@@ -192,6 +192,7 @@ class SlowPipe(Pipe):
         return self.carry(super().receive(timeout))
 
 
+@pytest.mark.slow
 def test_snapshot_transfer_reports_the_estimated_time_remaining(stores: list[LmdbTableStore], tmp_path: Path) -> None:
     source, target = stores
     fill(source, 7, {b"%016d" % number: bytes(100 + number % 40) for number in range(20_000)})

@@ -2,6 +2,8 @@
 
 import shutil
 
+import pytest
+
 from tests.support import checkout
 
 BUILT = (
@@ -17,6 +19,7 @@ BUILT = (
 )
 
 
+@pytest.mark.slow
 def test_built_files_are_not_listed_in_a_download_without_git(tmp_path):
     for name in [*checkout.files(), *BUILT]:
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)

@@ -146,6 +146,7 @@ def test_library_has_no_forbidden_or_circular_imports() -> None:
     assert [offence for check in checks for offence in check(library)] == []
 
 
+@pytest.mark.slow
 def test_import_linter_sees_every_folder() -> None:
     """It passes over a folder that has no `__init__.py`."""
     paths = [Path(path) for path in checkout.sources(*checkout.LIBRARY)]

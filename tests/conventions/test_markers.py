@@ -48,6 +48,7 @@ def run_pytest(project: Path, arguments: str) -> subprocess.CompletedProcess[str
     return subprocess.run(command, cwd=project, capture_output=True, text=True)
 
 
+@pytest.mark.slow
 def test_every_file_with_tests_is_collected(pytestconfig: pytest.Config) -> None:
     patterns = pytestconfig.getini("python_files")
     with_tests = [

@@ -29,6 +29,7 @@ JUDGED_ELSEWHERE = {
 """Each of these pieces is mapped to the beginning of its test's name in tests/e2e."""
 
 
+@pytest.mark.slow
 def test_every_documented_postfix_snippet_has_a_test() -> None:
     judged = list(JUDGED_ELSEWHERE)
     for recipe in RECIPES.values():

@@ -18,6 +18,8 @@ from raftcluster.internal import limits
 from raftcluster.internal.system import malloc
 from tests.support.helpers import PATIENCE_SECONDS, eventually
 
+pytestmark = pytest.mark.slow
+
 BLOCK_BYTES = 64 * 1024  # from an arena, not mapped by itself
 BLOCKS = 1000
 
@@ -29,7 +31,6 @@ def anonymous_bytes() -> int:
     return int(found[1]) * 1024
 
 
-@pytest.mark.slow
 def test_trim_releases_free_memory_from_every_arena() -> None:
     kept: list[list[bytes]] = []
 
@@ -46,7 +47,6 @@ def test_trim_releases_free_memory_from_every_arena() -> None:
     assert all(len(block) == BLOCK_BYTES for blocks in kept for block in blocks)
 
 
-@pytest.mark.slow
 def test_trimmer_releases_free_memory_periodically(monkeypatch):
     monkeypatch.setattr(malloc, "TRIM_SECONDS", 0.01)
     with closing(malloc.Trimmer()) as trimmer:
@@ -128,7 +128,6 @@ print(anonymous_kib() - before)
 """
 
 
-@pytest.mark.slow
 def test_tuned_malloc_returns_large_freed_blocks_to_the_os() -> None:
     def kib(how: str) -> int:
         command = [sys.executable, "-c", LARGE, how]

@@ -92,6 +92,7 @@ def test_retried_request_reacquires_its_lease_without_repeating_writes(host: Hos
     assert hold(host, name, lambda: None) > tokens[1]
 
 
+@pytest.mark.slow
 def test_failed_lease_acquisition_can_be_retried_with_the_same_request_id(
     cluster: Cluster, host: Host, name: str
 ) -> None:
@@ -203,6 +204,7 @@ def test_only_one_of_two_concurrent_calls_with_the_same_id_is_applied(
     assert is_applied == is_refused[::-1]
 
 
+@pytest.mark.slow
 def test_request_id_reuse_is_detected_after_a_restart(cluster: Cluster, name: str) -> None:
     request = os.urandom(16)
     with once(request):
@@ -255,6 +257,7 @@ def test_background_task_is_not_deduplicated_after_its_context_exits(host: Host,
     assert [asyncio.run(attempt()) for _ in range(2)] == [1, 2]
 
 
+@pytest.mark.slow
 def test_call_keeps_its_request_id_after_its_caller_times_out(cluster: Cluster, name: str, monkeypatch) -> None:
     config = cluster[0].config
     left = threading.Event()

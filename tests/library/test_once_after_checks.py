@@ -52,6 +52,7 @@ def test_retried_transaction_on_a_large_value_returns_the_original_result(cluste
     assert host.config.revision() == first
 
 
+@pytest.mark.slow
 def test_retried_set_succeeds_even_if_a_validator_now_rejects_the_value(host, name):
     host.config.register(name, Range)
     first = attempt(name, host.config.set, f"{name}/low", 7)

@@ -367,6 +367,7 @@ def test_canceled_task_releases_its_lease_and_queue_item(
     assert jobs.acknowledge(ident)
 
 
+@pytest.mark.slow
 def test_next_waiter_is_served_after_earlier_ones_cancel_or_time_out(host: Node | Worker, polls: list[object]) -> None:
     jobs = Jobs(host)
 

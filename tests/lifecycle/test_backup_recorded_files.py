@@ -47,6 +47,7 @@ class Gallery(Extension):
     recorded_files = (Portraits(),)
 
 
+@pytest.mark.slow
 def test_restore_includes_extension_files(tmp_path: Path) -> None:
     listen = ("127.0.0.1", *free_ports(1))
     raftcluster.init(tmp_path / "old", cluster="art", node="one", listen=listen, mail=False)

@@ -61,6 +61,7 @@ def test_verify_config_sees_all_revisions_after_a_crash(templates: Templates) ->
     assert proof == raftcluster.verify_config(templates(1) / "stopped/node0")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("omitted", ["certificates", "*.key"])
 def test_data_directory_copy_can_be_verified_without_private_keys(
     omitted: str, templates: Templates, tmp_path: Path, caplog

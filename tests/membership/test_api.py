@@ -72,6 +72,7 @@ def test_invitation_records_the_addresses_of_the_invited_host(host: LocalHost) -
     assert found == {**names, "mx3.example.org": ["192.0.2.3"], "mx5.example.org": []}
 
 
+@pytest.mark.slow
 def test_first_member_is_a_voter(host: LocalHost) -> None:
     (founder,) = Members(host).list()
     assert (founder.name, founder.host, founder.port, founder.role) == ("mx1.example.org", "192.0.2.1", 9777, "voter")

@@ -33,6 +33,7 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "mx0"
 
 
+@pytest.mark.slow
 def test_node_stops_when_an_unsupported_feature_is_enabled(tmp_path: Path) -> None:
     """A node used to go on applying entries that it did not understand.
 

@@ -292,6 +292,7 @@ def test_used_token_is_rejected_for_a_second_host(cluster: MembershipCluster) ->
     assert len(cluster.view().live()) == 2
 
 
+@pytest.mark.slow
 def test_interrupted_join_can_be_retried(cluster: MembershipCluster) -> None:
     token = cluster.members.invite("mx2.example.org")
     (founder,) = cluster.nodes

@@ -87,6 +87,7 @@ def receive(directory: DataDirectory, bundle: Any, keystore: Keystore) -> join.J
     return join.store_member(taken, directory, keystore, NODE, node, list)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CORRUPTIONS)
 def test_malformed_bundle_is_rejected_and_creates_no_node(tmp_path: Path, name: str) -> None:
     with DataDirectory.create(tmp_path / "node") as directory:

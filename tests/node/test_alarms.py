@@ -262,6 +262,7 @@ def test_node_cut_off_from_the_leader_does_not_report_a_lost_quorum():
         assert "recover" not in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("rate", "words"), [(1, "mx3 is catching up"), (0, "mx3 is not receiving")])
 def test_member_on_a_slow_link_raises_only_the_catching_up_alarm(rate, words):
     simulation, found = AlarmSimulation(), []

@@ -52,6 +52,7 @@ def simulation() -> ObserverAlarmSimulation:
     return ObserverAlarmSimulation()
 
 
+@pytest.mark.slow
 def test_multiple_stopped_observers_cause_only_one_warning(simulation: ObserverAlarmSimulation) -> None:
     simulation.up.remove("app7")
     assert simulation.run(10) == ["+observers-down"]

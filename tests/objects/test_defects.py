@@ -14,7 +14,7 @@ from raftcluster.consensus.operations import REJECTED
 from raftcluster.objects import Queue, Replicated, Table, command, read
 from raftcluster.testing import Cluster
 
-pytestmark = pytest.mark.usefixtures("real_nodes")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
 
 SURROUNDINGS = {}
 """What the commands reach as globals: a `node`, its `worker`, and a `watch` and a `lease` that were made there."""
@@ -104,7 +104,6 @@ def assert_unchanged(cluster):
         assert len(Jobs(node)) == 0
 
 
-@pytest.mark.slow
 def test_infinitely_recursive_command_fails_on_every_node(cluster):
     request = os.urandom(16)
     for node in cluster:
@@ -115,7 +114,6 @@ def test_infinitely_recursive_command_fails_on_every_node(cluster):
 
 
 @pytest.mark.nightly
-@pytest.mark.slow
 @pytest.mark.parametrize("host", ["node", "worker"])
 @pytest.mark.parametrize("way", WAITS)
 def test_blocking_call_inside_a_command_or_read_is_rejected(cluster, way, host):
@@ -127,7 +125,6 @@ def test_blocking_call_inside_a_command_or_read_is_rejected(cluster, way, host):
     assert SURROUNDINGS["lease"].held
 
 
-@pytest.mark.slow
 def test_error_for_blocking_inside_a_command_is_stable_across_releases(cluster):
     text = "a callback on the tick thread must not wait"
     for way, remedy in (("command", "use submit"), ("read", "read locally")):
@@ -164,7 +161,6 @@ def test_missing_return_value_is_reported_as_a_type_error(defects):
         defects.forget_return()
 
 
-@pytest.mark.slow
 def test_exceptions_in_reads_and_commands_produce_readable_messages(defects):
     with pytest.raises(Rejected, match="the read failed: ValueError: no stock"):
         defects.fail_in_read("no stock")

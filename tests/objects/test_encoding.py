@@ -188,6 +188,7 @@ def test_encoded_keys_preserve_python_sort_order(keys):
     assert [decode_key(each) for each in sorted(set(map(encode_key, keys)))] == sorted(set(keys))
 
 
+@pytest.mark.slow
 @given(st.lists(TEXTS, max_size=2).map(tuple), st.lists(TEXTS, max_size=3).map(tuple))
 def test_tuple_prefix_matches_only_whole_elements(prefix, key):
     assert (encode_key(prefix) <= encode_key(key) < encode_key(prefix) + END) == (key[: len(prefix)] == prefix)

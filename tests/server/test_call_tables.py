@@ -98,6 +98,7 @@ def numbers(version: str) -> list[int]:
     return [int(each) for each in re.findall(r"\d+", version)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", since("0.1.0-later"))
 def test_api_additions_are_recorded_with_their_release_version(release):
     surface = recorded(release)

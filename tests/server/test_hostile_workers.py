@@ -299,6 +299,7 @@ def test_unauthorized_user_is_disconnected_without_leaking_node_info(node: Local
     assert node.config.keys() == []
 
 
+@pytest.mark.slow
 def test_maximum_size_transaction_fits_in_one_frame(server: WorkerServer) -> None:
     value = "x" * (config_limits.CONFIG_VALUE_BYTES - 5)
     with RawClient(server.path) as raw:

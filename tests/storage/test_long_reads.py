@@ -93,6 +93,7 @@ def test_long_read_is_aborted_before_the_disk_fills_up(tables: TablesOnDisk, chu
     assert raised.value.subject == str(tables.file.parent)
 
 
+@pytest.mark.slow
 def test_long_reads_are_aborted_while_disk_space_is_low(tables: TablesOnDisk) -> None:
     # Each long read is aborted, and together they use no more space than one would.
     tables.leave_free(DISK_RESERVE_BYTES + 8 * MIB)
@@ -123,6 +124,7 @@ def test_read_is_aborted_before_the_lmdb_map_fills_up(tables: TablesOnDisk) -> N
         next(chunks)
 
 
+@pytest.mark.slow
 def test_long_read_is_aborted_when_a_write_needs_its_pinned_pages(tables: TablesOnDisk) -> None:
     chunks = tables.read()
     tables.rewrite(48)

@@ -248,6 +248,7 @@ def test_signing_process_outputs_only_the_expected_fields(tmp_path: Path) -> Non
         assert text.count(b"-----BEGIN CERTIFICATE-----") == text.count(b"-----BEGIN ") == 1
 
 
+@pytest.mark.slow
 def test_signing_process_disables_core_dumps() -> None:
     probe = (
         "import resource, sys; from raftcluster.transport import mint; sys.stdin.close(); "

@@ -78,6 +78,7 @@ def test_third_party_discovery_provider_is_queried(inventory: int) -> None:
     )
 
 
+@pytest.mark.slow
 def test_discovery_skips_a_failing_provider_unless_explicitly_requested(inventory: int) -> None:
     said = raftcluster.discover(tried=False)
     assert "inventory: rack 7" in [origin for each in said.candidates for origin in each.provenance]

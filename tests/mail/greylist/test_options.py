@@ -186,6 +186,7 @@ ROWS: Final[dict[str, list[Step]]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("option", ROWS)
 def test_greylist_options_change_verdicts_as_expected(option: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(

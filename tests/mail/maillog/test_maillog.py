@@ -283,6 +283,7 @@ def test_existing_log_file_is_synced_on_reopen(tmp_path: Path, monkeypatch: pyte
     assert synced == [str(files.files(tmp_path)[0].path)]
 
 
+@pytest.mark.slow
 def test_log_position_lookup_uses_binary_search(tmp_path: Path) -> None:
     appender = Appender(tmp_path, MailLogSettings())
     fill(appender, 20_000)

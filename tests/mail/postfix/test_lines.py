@@ -95,6 +95,7 @@ def test_inline_pattern_is_preserved_byte_for_byte(main, master, options, copies
     )
 
 
+@pytest.mark.slow
 def test_config_generation_fails_if_lookup_tables_cannot_be_copied(tmp_path):
     main = f"always_bcc = a@example.org\nown = {SPACED}, {DATABASE}\nvirtual_alias_maps = ${{always_bcc?$own}}"
     done = PostfixDirectory(tmp_path, main).command("lines", *QUARANTINE)
@@ -215,6 +216,7 @@ def test_greylisting_is_not_added_when_milter_greylist_is_configured(tmp_path):
     assert "seems to be another greylister" in done.stderr
 
 
+@pytest.mark.slow
 def test_crlf_line_endings_do_not_change_the_generated_commands(tmp_path):
     table = "regexp:{\n {/^a  b/ REJECT},\n {/^c/ REJECT}\n }"
     main = f"{RECIPIENTS} =\n permit_mynetworks,\n check_helo_access {table}\n reject_unauth_destination\n"

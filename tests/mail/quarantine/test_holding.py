@@ -28,6 +28,7 @@ from tests.support.helpers import eventually, free_ports
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
 
+@pytest.mark.slow
 def test_message_can_be_held_released_and_discarded(host: Host) -> None:
     with host.lmtp() as client:
         assert all(map(client.has_extn, ("dsn", "smtputf8", "8bitmime")))
