@@ -168,7 +168,7 @@ class OverlayAgainstModel(RuleBasedStateMachine):
 
 
 OverlayAgainstModel.TestCase.settings = settings(max_examples=80, stateful_step_count=40, deadline=None)
-TestOverlayAgainstModel = OverlayAgainstModel.TestCase
+TestOverlayAgainstModel = pytest.mark.slow(OverlayAgainstModel.TestCase)
 
 
 def new_overlay() -> tuple[MemoryTables, Overlay, TableWriter]:
