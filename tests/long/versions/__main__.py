@@ -1,6 +1,6 @@
 """Tests both ends of the version ranges in pyproject.toml, and replicated objects on each version of Python.
 
-    ./run versions [oldest|newest|3.11|3.12|3.13|3.14|3.15 ...] [ARGUMENTS OF PYTEST]
+    python -m tests.long.versions [oldest|newest|3.11|3.12|3.13|3.14|3.15 ...] [ARGUMENTS OF PYTEST]
 
 The versions of each end are installed in a temporary folder that precedes .venv on the path, also for the processes
 that the tests start.
@@ -20,7 +20,9 @@ from tests.long.versions.pythons import PYTHONS, lacking, passes_on
 from tests.support.checkout import ROOT
 
 TESTS = {
-    "pysyncobj": "simulation/test_hazards simulation/test_mutation simulation/mutation_score simulation/test_seeds",
+    "pysyncobj": (
+        "simulation/test_hazards simulation/test_mutation simulation/test_mutation_score simulation/test_seeds"
+    ),
     "dnspython": "hosts/discovery/test_dns_records",
     "spftrace": "mail/greylist/test_dns",
     "click": "cli/test_common cli/test_commands",
@@ -52,7 +54,7 @@ def main(arguments: list[str]) -> int:
     chosen = named or choices
     arguments = arguments[len(named) :]
     if text := lacking([each for each in chosen if each in PYTHONS]):
-        print(f"./run versions: {text} `./run versions oldest newest` needs neither.", file=sys.stderr)
+        print(f"{text} `python -m tests.long.versions oldest newest` needs neither.", file=sys.stderr)
         return 3
     names = " ".join([*(TESTS[re.split("[>=]", each)[0]] for each in ranges), WHOLE]).split()
     files = [f"tests/{name}.py" for name in names]

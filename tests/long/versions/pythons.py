@@ -49,5 +49,6 @@ def passes_on(version: str, arguments: list[str]) -> bool:
         install = ["install", "-qq", "--disable-pip-version-check", "--editable", f"{ROOT}[cli,test]"]
         subprocess.run([python, "-m", "pip", *install], env=environment, check=True)
         subprocess.run([python, "-VV"], check=True)
-        tests = [python, "-m", "pytest", "-q", *(arguments or OBJECT_TESTS)]
+        # In a folder, the tests marked `nightly` are deselected unless `-m` names that marker.
+        tests = [python, "-m", "pytest", "-q", *(arguments or [*OBJECT_TESTS, "-m", "nightly or not nightly"])]
         return subprocess.run(tests, env=environment, check=False).returncode == 0

@@ -1,4 +1,4 @@
-"""The parts of `./run versions` that can be tested without installing anything."""
+"""The parts of `python -m tests.long.versions` that can be tested without installing anything."""
 
 from __future__ import annotations
 
