@@ -11,6 +11,7 @@ import re
 import socket
 import struct
 import threading
+from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -25,10 +26,12 @@ from raftcluster.errors import OutcomeUnknown, Unavailable
 from raftcluster.internal import limits
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage.directory import DataDirectory
+from raftcluster.transport.link import Link
 from raftcluster.transport.ports import Identity
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 from tests.support.meshes import PATIENCE_SECONDS, Client, client, context
+from tests.support.steady_leader import steady_leader
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -36,7 +39,7 @@ LAST = 2**62 - 1
 MIB = 1024 * 1024
 
 PATIENT = Timing(election_min=4.0, election_max=6.0, check_quorum=6.0)
-"""Time-outs so long that load on the machine deposes no leader: only the hostile member can."""
+"""Timeouts that allow for two nodes and a flooding attacker in one interpreter."""
 
 
 class AttackedCluster:
@@ -77,7 +80,7 @@ class AttackedCluster:
     def linked(self, node: Node) -> Iterator[Client]:
         """Connect to `node` as the attacker."""
         with client(node.mesh.address, context(self.folder, self.identity)) as attacker:
-            attacker.sock.settimeout(20)
+            attacker.sock.settimeout(PATIENCE_SECONDS)
             attacker.send(node.mesh._trust.hello("raft") | {"messages": []})  # so it needs no evidence to be heard
             assert "refused" not in attacker.receive()
             eventually(lambda: self.attacker in node.mesh.links(), what="the enemy is linked")
@@ -111,6 +114,13 @@ def attacked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AttackedClust
     with pytest.MonkeyPatch.context() as patch, Cluster(folder, 3, timing=PATIENT) as cluster:
         patch.setattr(limits, "LINK_IDLE_SECONDS", PATIENCE_SECONDS)
         yield AttackedCluster(folder, cluster)
+
+
+@pytest.fixture
+def no_leader_timeouts(attacked: AttackedCluster) -> Iterator[None]:
+    """Ensure that only the attacker's messages can change the term, however slow the machine is."""
+    with steady_leader(attacked.nodes):
+        yield
 
 
 def wait_until_closed(attacker: Client) -> bool:
@@ -164,6 +174,7 @@ INVALID: dict[str, Forgery] = {
 
 
 @pytest.mark.parametrize("name", INVALID)
+@pytest.mark.usefixtures("no_leader_timeouts")
 def test_invalid_message_closes_the_connection_and_leaves_the_cluster_healthy(
     attacked: AttackedCluster, name: str, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -207,6 +218,7 @@ HARMLESS: dict[str, Forgery] = {
 
 
 @pytest.mark.parametrize("name", HARMLESS)
+@pytest.mark.usefixtures("no_leader_timeouts")
 def test_unsolicited_or_stale_message_has_no_effect(attacked: AttackedCluster, name: str) -> None:
     term = attacked.term()
     for node in attacked.nodes:
@@ -217,6 +229,7 @@ def test_unsolicited_or_stale_message_has_no_effect(attacked: AttackedCluster, n
     assert attacked.term() == term, "nobody was deposed"
 
 
+@pytest.mark.usefixtures("no_leader_timeouts")
 def test_replayed_leader_messages_have_no_effect(attacked: AttackedCluster) -> None:
     term, leader, follower = attacked.term(), attacked.leader, attacked.follower
     heard: list[dict[str, Any]] = []
@@ -254,12 +267,8 @@ FLOODS: dict[str, bytes] = {
 }
 
 
-@pytest.mark.parametrize("name", FLOODS)
-def test_message_flood_neither_starves_writes_nor_exhausts_memory(attacked: AttackedCluster, name: str) -> None:
-    """While the attacker sends as fast as it can, both nodes accept writes and the leader stays.
-
-    Without a limit, one turn of the loop read 200,000 messages, which blocked the node for seconds and took 80 MB.
-    """
+def assert_withstands_flood(attacked: AttackedCluster, name: str) -> None:
+    """Assert that both nodes accept writes, and the leader stays, while the attacker sends as fast as it can."""
     term, process = attacked.term(), psutil.Process()
     frame = struct.pack(">I", len(FLOODS[name])) + FLOODS[name]
     burst = frame * (200_000 // len(frame) + 1)
@@ -287,3 +296,61 @@ def test_message_flood_neither_starves_writes_nor_exhausts_memory(attacked: Atta
                 attacker.sock.shutdown(socket.SHUT_RDWR)
             flooding.join(60)
     assert attacked.term() == term
+
+
+@contextlib.contextmanager
+def busiest_turn(leader: Node, attacker: str) -> Iterator[Counter[str]]:
+    """Record the most messages that one turn of `leader` reads from `attacker`, and the most probes that it sends."""
+    most: Counter[str] = Counter()
+    this_turn: Counter[str] = Counter()
+    turn, handle, send = leader._runtime._turn, Link._handle, leader._replica.queries._send
+
+    def count(work: str) -> None:
+        this_turn[work] += 1
+        most[work] = max(most[work], this_turn[work])
+
+    def reset_and_turn() -> None:
+        this_turn.clear()
+        turn()
+
+    def count_and_handle(link: Link, *arguments: Any) -> None:
+        if link.peer == attacker:
+            count("messages read")
+        handle(link, *arguments)
+
+    def count_and_send(peer: str, message: Any) -> bool:
+        if peer != attacker and message["type"] == "read_probe":
+            count("probes sent")
+        return send(peer, message)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(leader._runtime, "_turn", reset_and_turn)
+        patch.setattr(Link, "_handle", count_and_handle)
+        patch.setattr(leader._replica.queries, "_send", count_and_send)
+        yield most
+
+
+@pytest.mark.parametrize("name", FLOODS)
+@pytest.mark.usefixtures("no_leader_timeouts")
+def test_message_flood_neither_starves_writes_nor_exhausts_memory(attacked: AttackedCluster, name: str) -> None:
+    """A flood cannot delay heartbeats, because the leader does a bounded amount of work for it in each turn.
+
+    Without a limit, one turn of the loop read 200,000 messages, which blocked the node for seconds and took 80 MB. With
+    a probe for each read request, heartbeats waited behind the probes on the link to the follower.
+    """
+    leader = attacked.leader
+    with busiest_turn(leader, attacked.attacker) as most:
+        assert_withstands_flood(attacked, name)
+        eventually(
+            lambda: attacked.attacker not in leader.mesh.links(), what="the closed link's last messages are read"
+        )
+    assert 0 < most["messages read"] <= 10_000, "a turn reads one burst, and another after each failed write"
+    assert 0 < most["probes sent"] <= 20, "two for the members' requests, and one for each of the leader's own reads"
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("name", FLOODS)
+def test_message_flood_does_not_delay_heartbeats_beyond_the_election_timeout(
+    attacked: AttackedCluster, name: str
+) -> None:
+    assert_withstands_flood(attacked, name)

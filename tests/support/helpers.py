@@ -22,7 +22,9 @@ other input.
 """
 
 PATIENCE_SECONDS = 30.0
-"""The deadline of calls that name none, in tests of real nodes."""
+"""The deadline of calls that name none, in tests of real nodes. Only a hang takes this long."""
+NEVER_SECONDS = 3600.0
+"""A timeout that no test outlasts. If the code under test waits for it, pytest's own timeout fails the test."""
 
 PORTS = range(16_384, 32_768)
 """The ports for servers lie below those that the kernel gives to outgoing connections, which could otherwise take a
