@@ -20,6 +20,7 @@ from raftcluster.cli.main import main
 from tests.support.helpers import eventually, free_ports
 from tests.support.leaders import agreed_leader
 from tests.support.policy_client import PolicyClient
+from tests.support.steady_leader import steady_leader
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -143,9 +144,10 @@ def test_admin_commands_can_be_run_on_a_follower(cluster: CommandLineCluster) ->
 
 
 def test_follower_can_transfer_leadership_to_itself(cluster: CommandLineCluster) -> None:
-    here = cluster.follower()
-    assert cli(here, "transfer", here.name).stdout == f"{here.name} is the leader\n"
-    assert cluster.leader() == here
+    with steady_leader([service.node for service in cluster.services]):
+        here = cluster.follower()
+        assert cli(here, "transfer", here.name).stdout == f"{here.name} is the leader\n"
+        assert cluster.leader() == here
 
 
 def test_certs_rotate_succeeds_on_a_follower(cluster: CommandLineCluster) -> None:
@@ -162,9 +164,10 @@ def test_admin_commands_appear_in_the_audit_log_of_every_node(cluster: CommandLi
     cli(here, "config", "set", "audited/key", "a-value", *because)
     token = cli(here, "invite", "mx9.example.org", *because).stdout.split(".")[1]
     cli(here, "tokens", "revoke", token, *because)
-    leader = cluster.leader().name
-    cli(here, "transfer", leader, *because)  # It is already the leader, so nothing is logged.
-    cli(here, "transfer", *because)
+    with steady_leader([service.node for service in cluster.services]):
+        leader = cluster.leader().name
+        cli(here, "transfer", leader, *because)  # It is already the leader, so nothing is logged.
+        cli(here, "transfer", *because)
     number = cli_json(here, "certs", "rotate", *because)["generation"]
     wanted = [
         ("cluster", "rotate", f"generation {number}"),

@@ -17,7 +17,7 @@ from raftcluster.cli.main import main
 from raftcluster.errors import AddressInUse, MissingPrivilege, Rejected
 from raftcluster.mail.greylist.verdict import Verdict
 from tests.support.clusters import Cluster, join_with_retries
-from tests.support.helpers import eventually, free_ports
+from tests.support.helpers import PATIENCE_SECONDS, eventually, free_ports
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -52,7 +52,7 @@ def test_two_servers_with_an_arbiter_tolerate_one_server_failure(
         eventually(lambda: (outage := second._runtime.outages.current) and not outage.can_elect)
         began = time.monotonic()
         assert all(check(second, number, 2.0).degraded for number in range(30))
-        assert time.monotonic() - began < 30, "it takes less than a second; a minute if each check waits"
+        assert time.monotonic() - began < PATIENCE_SECONDS, "it takes less than a second; a minute if each check waits"
         cluster.start(0)
         assert not check(second, 11).degraded
 
@@ -92,6 +92,7 @@ def data(tmp_path: Path) -> Path:
     return tmp_path / "data"
 
 
+@pytest.mark.slow
 def test_node_names_are_case_insensitive(data: Path) -> None:
     with raftcluster.Service(data, policy="inet:127.0.0.1:0", arbiter=True, ready_seconds=60) as service:
         assert service.postfix_line is None

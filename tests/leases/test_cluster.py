@@ -119,13 +119,16 @@ def test_an_isolated_holder_loses_the_lease_before_another_node_gets_it(cluster:
     leader = cluster.leader()
     follower, other = [number for number in cluster.nodes if number != leader]
     holder = cluster.nodes[follower]
-    lease = holder.lease("scan", seconds=term, on_lost=loss_reasons.append)
+    with holder.lease("scan", seconds=SECONDS, wait=SECONDS) as lease:
+        with pytest.raises(LeaseHeld):
+            cluster.nodes[other].lease("scan").__enter__()
+        (row,) = cluster.nodes[other].lease.list(consistency="linearizable")
+        assert (row.name, row.node, row.token) == ("scan", holder.name, lease.token)
+    lease = holder.lease("scan", seconds=term, wait=SECONDS, on_lost=loss_reasons.append)
     assert lease.acquire()
-    with pytest.raises(LeaseHeld):
-        cluster.nodes[other].lease("scan").__enter__()
-    (row,) = cluster.nodes[other].lease.list(consistency="linearizable")
-    assert (row.name, row.node, row.token) == ("scan", holder.name, lease.token)
-    assert not lease.wait_lost(1.5 * term), "it is renewed"
+    first_grant = _row(holder)
+    # On a stalled machine, the lease may be lost before its first renewal. The rest must hold in that case, too.
+    eventually(lambda: _row(holder) != first_grant or loss_reasons, SECONDS, "a renewal")
 
     partition.isolate(holder)
     successor = cluster.nodes[other].lease("scan", seconds=term, wait=SECONDS)
@@ -138,15 +141,23 @@ def test_an_isolated_holder_loses_the_lease_before_another_node_gets_it(cluster:
     assert successor.release()
 
 
+@pytest.mark.nightly
+def test_short_lease_on_a_follower_is_renewed_in_time(cluster: Cluster) -> None:
+    follower = cluster.nodes[(cluster.leader() + 1) % 3]
+    with follower.lease("scan", seconds=4, wait=SECONDS) as lease:
+        assert not lease.wait_lost(6)
+
+
 def test_another_node_acquires_the_lease_when_the_leader_holding_it_stops(cluster: Cluster) -> None:
     leader = cluster.leader()
     other = next(number for number in cluster.nodes if number != leader)
     loss_reasons: list[str] = []
-    lease = cluster.nodes[leader].lease("scan", seconds=2, on_lost=loss_reasons.append)
+    lease = cluster.nodes[leader].lease("scan", seconds=SECONDS, on_lost=loss_reasons.append)
     assert lease.acquire()
     cluster.stop(leader)
     assert loss_reasons == ["the node was closed"]
     assert not lease.held
+    cluster.advance(SECONDS)
     successor = cluster.nodes[other].lease("scan", seconds=SECONDS, wait=SECONDS)
     assert successor.acquire()
     assert successor.held

@@ -7,7 +7,7 @@ import pytest
 from raftcluster.codec import pack, unpack
 from raftcluster.consensus.operations import decode_operation
 from raftcluster.errors import FrameError
-from tests.support.helpers import cpu_seconds
+from tests.support.allocations import peak_allocation
 
 
 @pytest.mark.parametrize("marker", [b"\xdd", b"\xdf"])
@@ -21,7 +21,7 @@ def test_forged_array_and_map_lengths_are_rejected_quickly(marker: bytes) -> Non
             unpack(data)
         assert decode_operation(data) is None
 
-    assert cpu_seconds(refuse) < 0.025, "each took 50 ms"
+    assert peak_allocation(refuse) < 10 * size, "allocating the declared containers is what takes the time"
 
 
 def test_unpack_accepts_complete_data_and_rejects_truncated_or_trailing_bytes() -> None:

@@ -23,7 +23,8 @@ from raftcluster.errors import AddressInUse, OutcomeUnknown, Refusal, Rejected, 
 from raftcluster.internal import limits
 from tests.support.clusters import Cluster
 from tests.support.counter import Counter
-from tests.support.helpers import eventually, free_ports
+from tests.support.helpers import PATIENCE_SECONDS, eventually, free_ports
+from tests.support.steady_leader import steady_leader
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
 
@@ -56,6 +57,7 @@ def init_single_node(tmp_path: Path) -> Path:
     return path
 
 
+@pytest.mark.slow
 def test_command_is_applied_once_and_visible_on_all_nodes(cluster: Cluster) -> None:
     totals = [cluster.nodes[number % 3].propose("counter", "a") for number in range(9)]
     assert totals == list(range(1, 10))
@@ -65,6 +67,7 @@ def test_command_is_applied_once_and_visible_on_all_nodes(cluster: Cluster) -> N
         assert node.query("counter", lambda t, now: t.get("totals", b"a"), consistency=30.0) is not None
 
 
+@pytest.mark.slow
 def test_duplicate_request_id_is_applied_once(cluster: Cluster) -> None:
     ident = os.urandom(16)
     assert {cluster.nodes[number].propose("counter", "once", id=ident) for number in (0, 1, 2, 0)} == {1}
@@ -127,24 +130,27 @@ def test_batched_commands_succeed_and_fail_independently(cluster: Cluster) -> No
 
 
 def test_leadership_transfer_can_be_requested_on_any_node(cluster: Cluster) -> None:
-    for target in ("mx1", "mx2", "mx0"):
-        asked = next(node for node in cluster.nodes.values() if node.name != target)
-        leader = asked.transfer(target)
-        assert next(node for node in cluster.nodes.values() if node.id == leader).name == target
+    with steady_leader(cluster.nodes.values()):
+        for target in ("mx1", "mx2", "mx0"):
+            asked = next(node for node in cluster.nodes.values() if node.name != target)
+            leader = asked.transfer(target)
+            assert next(node for node in cluster.nodes.values() if node.id == leader).name == target
     with pytest.raises(Rejected, match="mx9 is not a member"):
         cluster.nodes[0].transfer("mx9")
 
 
 def test_status_reports_the_role_of_each_node(cluster: Cluster) -> None:
-    leader = cluster.leader()
-    for number, node in cluster.nodes.items():
-        status = node.status()
-        assert status["role"] == ("leader" if number == leader else "voter")
-        assert [row["role"] for row in status["members"]].count("leader") == 1
-        assert status["storage"] == "ok"
-        assert status["failure"] is None
+    with steady_leader(cluster.nodes.values()):
+        leader = cluster.leader()
+        for number, node in cluster.nodes.items():
+            status = node.status()
+            assert status["role"] == ("leader" if number == leader else "voter")
+            assert [row["role"] for row in status["members"]].count("leader") == 1
+            assert status["storage"] == "ok"
+            assert status["failure"] is None
 
 
+@pytest.mark.slow
 def test_config_watch_misses_no_changes_during_leader_failover(cluster: Cluster) -> None:
     leader = cluster.leader()
     observer, writer = [number for number in cluster.nodes if number != leader]
@@ -169,6 +175,7 @@ def test_config_watch_misses_no_changes_during_leader_failover(cluster: Cluster)
     assert cluster.nodes[leader].config.get("watched/value", consistency="linearizable") == 19
 
 
+@pytest.mark.slow
 def test_without_a_quorum_writes_fail_and_local_reads_succeed(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, lambda: [Counter()]) as cluster:
         assert cluster.nodes[0].propose("counter", "a") == 1
@@ -187,7 +194,7 @@ def test_without_a_quorum_writes_fail_and_local_reads_succeed(tmp_path: Path) ->
         ).degraded
         with pytest.raises(Unavailable):
             last.query("counter", lambda t, now: None, consistency="linearizable", deadline=0.5)
-        assert time.monotonic() - begun < 30.0
+        assert time.monotonic() - begun < PATIENCE_SECONDS
         assert last.query("counter", lambda t, now: t.get("totals", b"a")) == b"1"
         cluster.stop(rest[1])
         with pytest.raises(Unavailable, match="no leader within"):
@@ -235,6 +242,7 @@ def test_node_with_a_missing_log_refuses_to_start(tmp_path: Path) -> None:
         Node.open(path)
 
 
+@pytest.mark.slow
 def test_node_with_a_missing_or_stale_last_segment_refuses_to_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -259,6 +267,7 @@ def test_node_with_a_missing_or_stale_last_segment_refuses_to_start(
         Node.open(path)
 
 
+@pytest.mark.slow
 def test_address_in_use_error_includes_the_port(tmp_path: Path) -> None:
     path = init_single_node(tmp_path)
     with Node.open(path) as node:
@@ -271,6 +280,7 @@ def test_address_in_use_error_includes_the_port(tmp_path: Path) -> None:
     Node.open(other).close()
 
 
+@pytest.mark.slow
 def test_a_call_from_a_forked_child_is_rejected(tmp_path: Path) -> None:
     with Node.open(init_single_node(tmp_path), machines=[Counter()]) as node:
         child = os.fork()

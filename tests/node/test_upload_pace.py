@@ -20,6 +20,7 @@ from raftcluster.mail.greylist.lists import api as lists_api
 from raftcluster.membership.changes import roles
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.helpers import eventually
+from tests.support.steady_leader import steady_leader
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -43,6 +44,13 @@ def endless_waits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(uploads, "PEERS_SECONDS", FOREVER)
     monkeypatch.setattr(lists_api, "PEERS_SECONDS", FOREVER)
     monkeypatch.setitem(lists_api.GreylistLists.put_part.__kwdefaults__, "deadline", FOREVER)
+
+
+@pytest.fixture(autouse=True)
+def fixed_roles(cluster: Cluster, endless_waits: None) -> Iterator[None]:
+    """Keep the leader that a test has looked up in office until the test ends."""
+    with steady_leader(list(cluster)):
+        yield
 
 
 @contextmanager

@@ -19,6 +19,7 @@ from raftcluster.objects.rows import ObjectRows
 from raftcluster.storage.overlay import Overlay
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually
+from tests.support.steady_leader import steady_leader
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
 
@@ -198,20 +199,21 @@ def test_async_read_yields_to_the_event_loop(cluster):
 
 
 def test_concurrent_linearizable_reads_share_one_leader_confirmation(cluster, monkeypatch):
-    leader = cluster.leader()
-    node = cluster[(leader + 1) % 3]
-    number = Pair(cluster[leader]).step()
-    asks = count_calls(monkeypatch, Queries, "ask")
+    with steady_leader(list(cluster)):
+        leader = cluster.leader()
+        node = cluster[(leader + 1) % 3]
+        number = Pair(cluster[leader]).step()
+        asks = count_calls(monkeypatch, Queries, "ask")
 
-    async def work():
-        with blocked_tick_thread(node):
-            reads = [asyncio.create_task(Pair(node).rows.aget("first")) for _ in range(20)]
-            await asyncio.sleep(0)
-        reads.pop(0).cancel()  # The others must not lose their confirmation with it.
-        return await asyncio.gather(*reads)
+        async def work():
+            with blocked_tick_thread(node):
+                reads = [asyncio.create_task(Pair(node).rows.aget("first")) for _ in range(20)]
+                await asyncio.sleep(0)
+            reads.pop(0).cancel()  # The others must not lose their confirmation with it.
+            return await asyncio.gather(*reads)
 
-    assert asyncio.run(work()) == [number] * 19
-    assert asks[node._runtime._thread_id] <= 2  # The node's own upkeep may have asked, too.
+        assert asyncio.run(work()) == [number] * 19
+        assert asks[node._runtime._thread_id] <= 2  # The node's own upkeep may have asked, too.
 
 
 def test_reads_without_a_quorum_fail_and_leak_no_waiters(cluster):

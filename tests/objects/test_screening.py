@@ -159,5 +159,5 @@ def test_migration_waits_until_all_nodes_announce_the_new_version(monkeypatch):
         monkeypatch.setattr(f"{objects}.announce", lambda self: True)  # The usual announcement comes too late.
         node = cluster.start(0, Migration(old=Users(), new=Users2()))
         eventually(lambda: node.schemas()["users"] == 2)
-        Users2(node, deadline=5)["anna"] = User2("Anna", blocked=True)
+        Users2(node, deadline=PATIENT)["anna"] = User2("Anna", blocked=True)
         assert Users2(node, deadline=PATIENT)["anna"].blocked

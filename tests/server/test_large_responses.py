@@ -6,17 +6,19 @@ import asyncio
 import time
 from contextlib import closing
 from queue import SimpleQueue
+from types import SimpleNamespace
 
 import pytest
 
 from raftcluster import Client, OutcomeUnknown, Unavailable, Worker, WorkerServer
 from raftcluster.calls import protocol
+from raftcluster.calls.conversation import Conversation
 from raftcluster.calls.releases import MINOR
 from raftcluster.config import api as config_api
 from raftcluster.internal import limits
 from raftcluster.server.control_server import ControlServer
 from raftcluster.testing import Cluster
-from tests.support.helpers import eventually
+from tests.support.helpers import NEVER_SECONDS, eventually
 from tests.support.raw_client import RawClient
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -98,7 +100,28 @@ def slow_disk(monkeypatch):
     monkeypatch.setattr(config_api, "read_keys", from_a_slow_disk)
 
 
-def test_large_list_response_does_not_time_out_while_streaming(worker, slow_disk, monkeypatch):
+def test_large_list_response_does_not_time_out_while_streaming(worker, monkeypatch):
+    """By the worker's clock, more than half of the timeout passes after each part."""
+    timeout = NEVER_SECONDS
+    began = time.monotonic()
+    clock = SimpleNamespace(now=began, monotonic=lambda: clock.now)
+    on_part = Conversation.on_part
+
+    def receive_slowly(conversation, number, part, now, *, is_last):
+        clock.now = now + 0.6 * timeout
+        return on_part(conversation, number, part, now, is_last=is_last)
+
+    monkeypatch.setattr(limits, "CALL_SECONDS", timeout)
+    monkeypatch.setattr("raftcluster.calls.node_client.ANSWER_SECONDS", 1_000 * timeout)
+    monkeypatch.setattr(Conversation, "on_part", receive_slowly)
+    for module in ("node_connection", "node_socket", "socket_pool"):
+        monkeypatch.setattr(f"raftcluster.calls.{module}.time", clock)
+    assert worker.config.keys("tenants/") == KEYS
+    assert clock.now > began + 2 * timeout
+
+
+@pytest.mark.nightly
+def test_large_list_response_from_a_slow_disk_does_not_time_out(worker, slow_disk, monkeypatch):
     monkeypatch.setattr(limits, "CALL_SECONDS", 3.0)
     assert worker.config.keys("tenants/") == KEYS
 

@@ -146,7 +146,7 @@ def test_observer_raises_an_alarm_when_only_one_voter_remains(tmp_path: Path, mo
         monkeypatch.setattr(decisions, "ISOLATED_ALARM_DELAY", 0.001)
         eventually(lambda: {"one-copy", "member-down"} <= observer.status()["alarms"].keys())
         assert f"so {staying.name} has the only copy" in observer.status()["alarms"]["one-copy"]
-        eventually(lambda: "alone" not in observer.status()["alarms"], 10, "the observer is in touch")
+        eventually(lambda: "alone" not in observer.status()["alarms"], what="the observer is in touch")
     recovered = run(staying.directory.path, "recover", "--confirm", name)
     assert f"raftcluster invite {away}, then" in recovered.stdout
     assert f"raftcluster invite {observer.name} --observer, then" in recovered.stdout

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import time
 from contextlib import contextmanager
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -17,12 +18,9 @@ from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.mail.maillog import worker as maillog
 from raftcluster.testing import Cluster
 from tests.server.paused_server import paused
-from tests.support.helpers import eventually
+from tests.support.helpers import PATIENCE_SECONDS, eventually
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
-
-TOO_LONG = 20
-"""A call that ignores its deadline takes 30 seconds or more in these tests."""
 
 
 class Scores(msgspec.Struct):
@@ -54,7 +52,7 @@ def worker(server):
 def assert_returns_promptly():
     started = time.monotonic()
     yield
-    assert time.monotonic() - started < TOO_LONG
+    assert time.monotonic() - started < PATIENCE_SECONDS, "a call that ignores its deadline takes at least this long"
 
 
 def test_writes_time_out_promptly_when_the_node_is_unresponsive(server, worker):
@@ -129,6 +127,8 @@ def test_worker_callback_can_write_to_the_mail_log(node, worker):
 
 @pytest.mark.parametrize("timeout", [None, 60])
 def test_worker_propagates_its_deadline_for_large_writes(server, monkeypatch, timeout):
+    # The time that it takes to prepare a call is deducted from its deadline.
+    monkeypatch.setattr("raftcluster.calls.preparation.time", SimpleNamespace(monotonic=lambda: 0.0))
     with Worker(server.path, timeout=timeout) as worker:
         calls = {}
         outgoing = worker.outgoing

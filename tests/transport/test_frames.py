@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 import tracemalloc
+from functools import partial
 from typing import Any
 
 import pytest
@@ -15,6 +16,7 @@ from raftcluster.errors import FrameError
 from raftcluster.internal import limits
 from raftcluster.transport import frames
 from raftcluster.transport.frames import Decoder
+from tests.support.allocations import peak_allocation
 from tests.support.frame_decoder import feed
 from tests.support.helpers import cpu_seconds
 
@@ -195,10 +197,17 @@ def test_decoder_buffer_stays_bounded() -> None:
 
 
 def test_decoding_time_is_not_quadratic_in_the_number_of_reads() -> None:
-    """A frame in 977 pieces takes about as long as one in 4 pieces.
+    """Copying the whole buffer for each of the 977 pieces would allocate 500 times the frame's bytes."""
+    frame = frames.encode(bytes(4_000_000))
+    decoder = member_decoder()
+    pieces = [frame[begin : begin + 4_096] for begin in range(0, len(frame), 4_096)]
+    allocated = sum(peak_allocation(partial(decoded, decoder, piece)) for piece in pieces)
+    assert not decoder.unfinished
+    assert len(frame) < allocated < 10 * len(frame)
 
-    Copying the whole buffer for each piece would move 500 times the frame's bytes.
-    """
+
+@pytest.mark.nightly
+def test_frame_in_many_pieces_takes_about_as_long_to_decode_as_in_few() -> None:
     frame = frames.encode(bytes(4_000_000))
 
     def seconds(piece: int) -> float:
@@ -207,9 +216,19 @@ def test_decoding_time_is_not_quadratic_in_the_number_of_reads() -> None:
     assert seconds(4_096) < 10 * max(seconds(limits.MIB), 0.005)
 
 
+@pytest.mark.slow
 def test_ten_thousand_small_frames_decode_quickly() -> None:
     stream = frames.encode({"type": "append", "term": 5, "commit": 7}) * 10_000
     assert len(decoded(member_decoder(), stream, 65_536)) == 10_000
+    decoder = member_decoder()
+    feed(decoder, stream)
+    allocated = peak_allocation(lambda: sum(1 for _ in decoder.values()))
+    assert allocated < len(stream) / 2, "the rest of the buffer is not copied after each frame"
+
+
+@pytest.mark.nightly
+def test_ten_thousand_small_frames_decode_within_two_seconds() -> None:
+    stream = frames.encode({"type": "append", "term": 5, "commit": 7}) * 10_000
     assert cpu_seconds(lambda: decoded(member_decoder(), stream, 65_536)) < 2.0
 
 

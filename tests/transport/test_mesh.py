@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from types import MappingProxyType
+from types import MappingProxyType, SimpleNamespace
 from typing import Any
 
 import pytest
@@ -25,7 +25,7 @@ from raftcluster.transport.ports import Address, Down, Message, Peer, Up
 from raftcluster.transport.refusals import Refused
 from raftcluster.transport.sockets import RoundTrips
 from raftcluster.transport.stream import Stream
-from tests.support.helpers import eventually, free_ports, no_more_threads
+from tests.support.helpers import NEVER_SECONDS, eventually, free_ports, no_more_threads
 from tests.support.hierarchy import Hierarchy
 from tests.support.meshes import ABOUT, LOOPBACK, PATIENCE_SECONDS, PolledMesh, descriptors, poll_until
 from tests.support.tap import Tap
@@ -72,6 +72,14 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
     yield made
     for polled in made.by_name.values():
         polled.mesh.close()
+
+
+@pytest.fixture
+def no_default_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Turn a needless wait for a handshake, a frame or a thread into a hang."""
+    monkeypatch.setattr(limits, "HANDSHAKE_SECONDS", NEVER_SECONDS)
+    monkeypatch.setattr(Stream.receive, "__defaults__", (NEVER_SECONDS,))
+    monkeypatch.setattr("raftcluster.transport.mesh._CLOSE_SECONDS", NEVER_SECONDS)
 
 
 # --- addresses
@@ -234,6 +242,7 @@ def exchange_messages(a: PolledMesh, b: PolledMesh) -> None:
     poll_until(lambda: Message("b", marker) in a.seen and Message("a", marker) in b.seen, "arrival", a, b)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("hidden", "ab")
 def test_link_comes_up_when_only_one_side_can_dial(nodes: Nodes, both_dial: None, hidden: str) -> None:
     a, b = nodes.start("a"), nodes.start("b")
@@ -249,6 +258,7 @@ def test_link_comes_up_when_only_one_side_can_dial(nodes: Nodes, both_dial: None
     exchange_messages(a, b)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", ["ab", "ba", "aa", "bb"])
 def test_simultaneous_dials_result_in_one_link(nodes: Nodes, both_dial: None, first: str) -> None:
     """`first` names for each end whose connection it sees first."""
@@ -411,19 +421,22 @@ def test_unresponsive_peer_is_detected_by_the_idle_timeout(nodes: Nodes, monkeyp
 
 @pytest.mark.slow
 def test_idle_link_stays_up_and_measures_its_round_trip_time(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", 2.0)
-    monkeypatch.setattr(limits, "PING_SECONDS", 0.1)
     a, b = nodes.start("a"), nodes.start("b")
     nodes.configure_all()
     nodes.wait_until_linked()
-    begin = time.monotonic()
-    poll_until(lambda: time.monotonic() - begin > 1.25 * limits.LINK_IDLE_SECONDS, "time passes", a, b)
+    clock = SimpleNamespace(now=time.monotonic(), monotonic=lambda: clock.now)
+    monkeypatch.setattr("raftcluster.transport.mesh.time", clock)
+    monkeypatch.setattr("raftcluster.transport.link.time", clock)
+    links = [a.mesh._links["b"], b.mesh._links["a"]]
+    for _ in range(10):
+        clock.now += limits.LINK_IDLE_SECONDS / 4
+        poll_until(lambda: all(link.confirmed == clock.now for link in links), "both pings are answered", a, b)
     for polled, peer in ((a, "b"), (b, "a")):
         assert polled.seen == [Up(peer)]
         info = polled.mesh.links()[peer]
         assert info.round_trip is not None
         assert 0 <= info.round_trip < limits.LINK_IDLE_SECONDS
-        assert info.age > 2
+        assert info.age > 2 * limits.LINK_IDLE_SECONDS
         assert info.queued == 0
 
 
@@ -462,8 +475,8 @@ def test_poll_blocks_until_its_timeout_or_a_wakeup(nodes: Nodes) -> None:
     waker = threading.Timer(0.05, a.mesh.wake)
     waker.start()
     begin = time.monotonic()
-    assert a.mesh.poll(20) == []
-    assert time.monotonic() - begin < 20
+    assert a.mesh.poll(NEVER_SECONDS) == []
+    assert time.monotonic() - begin < PATIENCE_SECONDS
 
 
 # --- streams
@@ -615,7 +628,7 @@ def test_member_removed_during_the_handshake_cannot_use_a_stream(nodes: Nodes, m
     stream.close()
 
 
-def test_stream_receive_times_out(nodes: Nodes) -> None:
+def test_stream_receive_times_out(nodes: Nodes, no_default_timeouts: None) -> None:
     nodes.start("a", SnapshotService(0).handlers)
     b = nodes.start("b")
     nodes.configure_all()
@@ -623,7 +636,7 @@ def test_stream_receive_times_out(nodes: Nodes) -> None:
     begin = time.monotonic()
     with pytest.raises(Unavailable, match=r"too slow|timed out"):
         stream.receive(0.1)
-    assert time.monotonic() - begin < limits.FRAME_SECONDS / 2
+    assert time.monotonic() - begin < PATIENCE_SECONDS
     stream.close()
 
 
@@ -719,20 +732,18 @@ def test_repeated_open_and_close_leaks_no_threads_or_descriptors(nodes: Nodes) -
     eventually(lambda: threading.active_count() <= threads, what="threads are gone")
 
 
-def test_close_does_not_wait_for_an_unresponsive_peer(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "HANDSHAKE_SECONDS", 60.0)
+def test_close_does_not_wait_for_an_unresponsive_peer(nodes: Nodes, no_default_timeouts: None) -> None:
     with socket.create_server(("127.0.0.1", 0)) as deaf:
         b = nodes.start("b")
         b.mesh.configure({"a": HIERARCHY.peer("a", deaf.getsockname())})
         connection, _ = deaf.accept()
         begin = time.monotonic()
         b.mesh.close()
-        assert time.monotonic() - begin < limits.HANDSHAKE_SECONDS / 2
+        assert time.monotonic() - begin < PATIENCE_SECONDS
         connection.close()
 
 
-def test_closing_the_mesh_closes_open_streams(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "HANDSHAKE_SECONDS", 60.0)
+def test_closing_the_mesh_closes_open_streams(nodes: Nodes, no_default_timeouts: None) -> None:
     tables = SnapshotService(0)
     a, b = nodes.start("a", tables.handlers), nodes.start("b")
     nodes.configure_all()
@@ -740,7 +751,7 @@ def test_closing_the_mesh_closes_open_streams(nodes: Nodes, monkeypatch: pytest.
     assert tables.entered.acquire(timeout=60)
     begin = time.monotonic()
     a.mesh.close()
-    assert time.monotonic() - begin < limits.HANDSHAKE_SECONDS / 2
+    assert time.monotonic() - begin < PATIENCE_SECONDS
     with pytest.raises(Unavailable):
         stream.receive(10)
     stream.close()

@@ -179,6 +179,7 @@ def test_valid_certificate_with_an_unpinned_key_is_rejected(cluster: AttackedClu
     cluster.assert_healthy()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("uri", "reason"),
     [
@@ -195,6 +196,7 @@ def test_certificate_with_a_wrong_uri_san_is_refused(cluster: AttackedCluster, u
     cluster.assert_healthy()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "names",
     [
@@ -269,6 +271,7 @@ def test_tls_1_2_is_refused(cluster: AttackedCluster) -> None:
     cluster.assert_healthy()
 
 
+@pytest.mark.slow
 def test_short_lived_connections_leak_no_descriptors(cluster: AttackedCluster) -> None:
     before = descriptors()
     for _ in range(200):
@@ -345,7 +348,7 @@ def test_handshake_sent_byte_by_byte_times_out(cluster: AttackedCluster, monkeyp
             return bool(cluster.a.mesh.refusals)
 
         eventually(dripped, what="it is closed")
-        assert time.monotonic() - begin < 60, "with a deadline a drop it would be an hour"
+        assert time.monotonic() - begin < PATIENCE_SECONDS, "with a deadline a drop it would be an hour"
     cluster.wait_for_refusal("timeout")
     monkeypatch.setattr(limits, "HANDSHAKE_SECONDS", PATIENCE_SECONDS)
     cluster.assert_healthy()
@@ -374,6 +377,7 @@ HOSTILE_BODIES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("data", HOSTILE_BODIES.values(), ids=HOSTILE_BODIES)
 def test_malformed_first_frame_from_a_member_is_refused(cluster: AttackedCluster, data: bytes) -> None:
     with cluster.member() as attacker:
@@ -383,6 +387,7 @@ def test_malformed_first_frame_from_a_member_is_refused(cluster: AttackedCluster
     cluster.assert_healthy()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("data", HOSTILE_BODIES.values(), ids=HOSTILE_BODIES)
 def test_malformed_frame_from_an_unauthenticated_peer_is_rejected(cluster: AttackedCluster, data: bytes) -> None:
     with cluster.connect_as(None) as attacker:
@@ -393,6 +398,7 @@ def test_malformed_frame_from_an_unauthenticated_peer_is_rejected(cluster: Attac
     cluster.assert_healthy()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", [None, 1, "hello", [], {}, {"refused": 7}, {"protocol": 1}])
 def test_first_frame_that_is_not_a_hello_is_refused(cluster: AttackedCluster, value: Any) -> None:
     with cluster.member() as attacker:
@@ -402,6 +408,7 @@ def test_first_frame_that_is_not_a_hello_is_refused(cluster: AttackedCluster, va
     cluster.assert_healthy()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
@@ -442,6 +449,7 @@ def linked_attacker(cluster: AttackedCluster) -> Iterator[Client]:
         yield attacker
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("data", HOSTILE_BODIES.values(), ids=HOSTILE_BODIES)
 def test_malformed_frame_closes_only_the_senders_link(cluster: AttackedCluster, data: bytes) -> None:
     cluster.assert_healthy()
@@ -456,6 +464,7 @@ def test_malformed_frame_closes_only_the_senders_link(cluster: AttackedCluster, 
     cluster.assert_healthy()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", [None, 7, "text", [], [9], [0], [0, "x"], [1, None], [2, 2], [True, 1.0, 2]])
 def test_link_is_closed_when_a_peer_sends_an_invalid_message(cluster: AttackedCluster, value: Any) -> None:
     with linked_attacker(cluster) as attacker:
@@ -507,6 +516,7 @@ def test_message_backlog_is_delivered_in_bounded_batches(
     cluster.assert_healthy()
 
 
+@pytest.mark.slow
 def test_one_member_cannot_occupy_all_snapshot_streams(cluster: AttackedCluster) -> None:
     """Regression test: one member took all snapshot slots, and held them by reading slowly."""
     with contextlib.ExitStack() as stack:
@@ -582,8 +592,8 @@ def test_frame_timeout_restarts_for_each_frame(cluster: AttackedCluster, monkeyp
 
 
 def test_silent_member_is_disconnected(cluster: AttackedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", 0.5)
     with linked_attacker(cluster):
+        monkeypatch.setattr(limits, "LINK_IDLE_SECONDS", 0.5)
         poll_until(lambda: "m" not in cluster.a.mesh.links(), "its link is closed", cluster.a)
     assert any("silent" in event.reason for event in cluster.a.seen if isinstance(event, Down))
 
@@ -606,6 +616,7 @@ def test_memory_stays_bounded_when_a_member_stops_reading(cluster: AttackedClust
         cluster.assert_healthy()
 
 
+@pytest.mark.slow
 def test_message_flood_does_not_starve_other_members(cluster: AttackedCluster) -> None:
     """While m sends as fast as it can, b's messages arrive within a few turns."""
     cluster.assert_healthy()
@@ -652,11 +663,12 @@ def test_second_connection_from_the_same_member_replaces_the_first(cluster: Atta
 
 @pytest.mark.slow
 def test_unauthenticated_peers_are_rate_limited(cluster: AttackedCluster) -> None:
+    cluster.a.mesh._acceptor._rate._clock = lambda: 0.0  # The bucket does not refill, however slowly the test connects.
     reasons = []
     for _ in range(int(limits.JOIN_BURST) + 20):
         with cluster.connect_as(None) as attacker:
             reasons.append(attacker.refusal())
-    assert reasons.count("rate") > 0
+    assert reasons.count("rate") == 20
     assert "rate" not in reasons[: int(limits.JOIN_BURST)]
     cluster.wait_for_refusal("rate")
     cluster.assert_healthy()

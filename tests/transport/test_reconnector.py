@@ -47,11 +47,6 @@ class Dials:
         """Report that the newest link was lost after being up for `seconds`."""
         self.reconnector.on_lost(self.delivered[-1], seconds)
 
-    @property
-    def pause(self) -> float:
-        """Seconds until the next dial may start."""
-        return self.reconnector._not_before - time.monotonic()
-
 
 @pytest.fixture
 def dials(monkeypatch: pytest.MonkeyPatch) -> Iterator[Dials]:
@@ -72,8 +67,9 @@ def test_peer_is_redialed_immediately_after_a_stable_link_drops(dials: Dials) ->
 
 
 def test_peer_is_redialed_with_backoff_after_a_short_lived_link_drops(dials: Dials) -> None:
+    before = time.monotonic()
     dials.lose_link(0.01)
-    assert dials.pause > 40
+    assert dials.reconnector._not_before > before + 40
     dials.reconnector.replace_link()
     eventually(lambda: len(dials.delivered) == 2, what="a wish ends the pause")
 

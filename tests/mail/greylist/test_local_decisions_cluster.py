@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from raftcluster import Node, Verdict
+from raftcluster.mail.greylist.stages import overdue
 from raftcluster.mail.policy.server import PolicyServer
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
@@ -37,11 +38,14 @@ def is_known_to_cluster(node: Node) -> bool:
     return not verdict.degraded and verdict.reason == "known"
 
 
-def test_local_decisions_are_merged_when_the_quorum_returns(tmp_path: Path) -> None:
+def test_local_decisions_are_merged_when_the_quorum_returns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # The short deadline limits only the wait for the cluster, and a slow local decision is not replaced by a fallback.
+    monkeypatch.setattr(overdue, "GRACE_SECONDS", SECONDS)
+    monkeypatch.setattr(overdue, "PROMISED_SECONDS", SECONDS)
     with Cluster(tmp_path, 3) as cluster:
         first = cluster.nodes[0]
         first.greylist.configure({"delay": DELAY, "on_unavailable": "local", "auto_allow": 0})
-        assert check(first, MAIL).reason == "new"
+        assert first.greylist.check(**MAIL, deadline=SECONDS).reason == "new"
         cluster.stop(1)
         cluster.stop(2)
         first_verdict = eventually(

@@ -133,6 +133,6 @@ def test_tailing_the_log_shows_entries_from_newly_joined_nodes(tmp_path: Path, w
         pair._join(1, str(node.members.invite("mx1")))
         pair.start(1)
         check(pair, 1, "new@example.net")
-        eventually(lambda: ("mx1", "new@example.net") in seen, 15)
+        eventually(lambda: ("mx1", "new@example.net") in seen)
     reading.join(60)
     assert not reading.is_alive()

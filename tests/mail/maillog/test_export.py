@@ -26,7 +26,7 @@ from raftcluster.mail.greylist.verdict import Verdict
 from raftcluster.mail.maillog import exporter, files, target, writer
 from raftcluster.mail.maillog.api import MailLog
 from raftcluster.transport.outbound import Outbound
-from tests.support.helpers import eventually, free_ports
+from tests.support.helpers import NEVER_SECONDS, PATIENCE_SECONDS, eventually, free_ports
 from tests.support.local_host import MemoryRows
 from tests.support.receivers import DatagramReceiver, StreamReceiver
 
@@ -118,6 +118,7 @@ def transport(request: pytest.FixtureRequest, sender: Sender, pem: Pem) -> Itera
     receiver.stop()
 
 
+@pytest.mark.slow
 def test_every_entry_is_exported_once_and_in_order(sender: Sender, transport: Receiver) -> None:
     transport.start()
     sender.decide(2_000)
@@ -151,6 +152,7 @@ def test_udp_backlog_is_sent_in_bursts_that_fit_the_receive_buffer(
     assert min(later - earlier for earlier, later in pairwise(starts)) >= target.DATAGRAM_PAUSE_SECONDS
 
 
+@pytest.mark.slow
 def test_entries_logged_during_a_receiver_outage_are_sent_afterwards(sender: Sender, transport: Receiver) -> None:
     sender.decide(500)
     state = eventually(lambda: found if (found := sender.state())["state"] == "waiting" else {})
@@ -167,6 +169,7 @@ def test_entries_logged_during_a_receiver_outage_are_sent_afterwards(sender: Sen
     eventually(lambda: sender.state()["error"] == "")
 
 
+@pytest.mark.slow
 def test_clean_restart_exports_no_duplicates(sender: Sender, transport: Receiver) -> None:
     transport.start()
     sender.decide(300)
@@ -178,6 +181,7 @@ def test_clean_restart_exports_no_duplicates(sender: Sender, transport: Receiver
     assert transport.sequences() == list(range(1, 601))
 
 
+@pytest.mark.slow
 def test_entries_deleted_before_export_are_reported_as_a_gap(sender: Sender, transport: Receiver) -> None:
     sender.set(file_bytes=64 * 1024, keep_bytes=256 * 1024)
     for _ in range(20):
@@ -250,6 +254,7 @@ def test_export_resumes_immediately_after_a_long_stall(sender: Sender, monkeypat
         eventually(lambda: receiver.sequences() == list(range(1, backlog + 1)))
 
 
+@pytest.mark.slow
 def test_unread_entries_are_resent_after_the_receiver_crashes(sender: Sender) -> None:
     (port,) = free_ports(1)
     with StreamReceiver(port) as receiver:
@@ -263,6 +268,7 @@ def test_unread_entries_are_resent_after_the_receiver_crashes(sender: Sender) ->
         eventually(lambda: set(receiver.sequences()) == set(range(1, 2_001)))
 
 
+@pytest.mark.slow
 def test_entries_without_a_tcp_ack_are_resent(sender: Sender, monkeypatch: pytest.MonkeyPatch) -> None:
     """TCP retries for a quarter of an hour when a host is down, so entries sent a minute ago may not have arrived."""
     begin = target.SyslogReceiver.__init__
@@ -286,7 +292,8 @@ def test_entries_without_a_tcp_ack_are_resent(sender: Sender, monkeypatch: pytes
         assert receiver.sequences()[-1_001:] == list(range(1_001, 2_002))
 
 
-def test_pending_tls_handshake_does_not_delay_close(sender: Sender, pem: Pem) -> None:
+def test_pending_tls_handshake_does_not_delay_close(sender: Sender, pem: Pem, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(target, "DIAL_SECONDS", NEVER_SECONDS)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.settimeout(60)
         sender.set(export_ca=pem.ca, export=f"tls://localhost:{listener.getsockname()[1]}")
@@ -294,7 +301,7 @@ def test_pending_tls_handshake_does_not_delay_close(sender: Sender, pem: Pem) ->
             assert session.recv(1), "it has begun"
             began = time.monotonic()
             sender.log.close()
-            assert time.monotonic() < began + target.DIAL_SECONDS / 2
+            assert time.monotonic() - began < PATIENCE_SECONDS
 
 
 class EndlessSender:

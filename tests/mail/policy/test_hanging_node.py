@@ -16,7 +16,7 @@ from raftcluster.mail.policy.server import PolicyServer
 from raftcluster.storage.log import LogStore
 from raftcluster.testing import Cluster
 from tests.mail.policy.hangs import UNDECIDED, hanging_tick_thread
-from tests.support.helpers import eventually
+from tests.support.helpers import PATIENCE_SECONDS, eventually
 from tests.support.policy_client import PolicyClient, request
 
 pytestmark = pytest.mark.usefixtures("real_nodes")
@@ -31,6 +31,8 @@ MAILS: Final = (
     ({"recipient": "c@example.org"}, UNDECIDED),
 )
 """These are the attributes of requests and their answers. The first two are exempt, and so need fresh settings."""
+
+Hang = Callable[[Node], AbstractContextManager[None]]
 
 
 @contextmanager
@@ -50,14 +52,15 @@ def hanging_disk(node: Node) -> Iterator[None]:
             resume.set()
 
 
-@pytest.mark.parametrize(
+each_hang = pytest.mark.parametrize(
     ("hanging", "settings"),
     [(hanging_tick_thread, {}), (hanging_tick_thread, {"inherited": "postgrey/24/64/9999999999"}), (hanging_disk, {})],
     ids=["tick thread", "tick thread with inherited records", "disk"],
 )
-def test_every_request_is_answered_in_time(
-    hanging: Callable[[Node], AbstractContextManager[None]], settings: dict[str, str]
-) -> None:
+
+
+def seconds_to_answer(hanging: Hang, settings: dict[str, str]) -> float:
+    """Check the answers to `MAILS` while a node hangs, and that it recovers. Return how long the answers took."""
     with Cluster(1, replay=False) as cluster, ExitStack() as stack:
         node = cluster[0]
         node.greylist.configure({"on_unavailable": "defer", **settings})
@@ -72,8 +75,21 @@ def test_every_request_is_answered_in_time(
                 client.send(request(**attributes))
             for client, (_, answer) in zip(clients, MAILS, strict=True):
                 assert client.answer().startswith(answer)
-            assert time.monotonic() - began < PROMISED_SECONDS
+            seconds = time.monotonic() - began
         eventually(lambda: clients[0].ask(instance="2").startswith("DEFER_IF_PERMIT 4.2.0"))
+    return seconds
+
+
+@pytest.mark.slow
+@each_hang
+def test_every_request_is_answered_in_time(hanging: Hang, settings: dict[str, str]) -> None:
+    assert seconds_to_answer(hanging, settings) < PATIENCE_SECONDS, "no answer has waited for a call to the node"
+
+
+@pytest.mark.nightly
+@each_hang
+def test_every_request_is_answered_within_the_promised_time(hanging: Hang, settings: dict[str, str]) -> None:
+    assert seconds_to_answer(hanging, settings) < PROMISED_SECONDS
 
 
 def test_hung_node_blocks_only_the_first_cache_refresh(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -39,19 +39,27 @@ def test_internal_timeouts_are_shorter_than_the_response_deadline(deadline):
     assert overdue.cluster_seconds(deadline) < overdue.node_seconds(deadline) < max(deadline, 2) - overdue.POLL_INTERVAL
 
 
-def test_timeout_starts_when_a_pipelined_request_arrives(cluster):
+def test_timeout_starts_when_a_pipelined_request_arrives(cluster, monkeypatch):
+    timeout_starts = []
+    begin = PolicyServer._begin
+
+    def note_and_begin(server, checks, asked_at):
+        timeout_starts.append(asked_at)
+        begin(server, checks, asked_at)
+
+    monkeypatch.setattr(PolicyServer, "_begin", note_and_begin)
     with closing(PolicyServer(cluster[0].greylist, "inet:127.0.0.1:0", deadline=1)) as server:
         server.start()
         with PolicyClient(server.address) as client, hanging_tick_thread(cluster[0]):
-            began = time.monotonic()
-            for number in range(25):
-                client.send(request(instance=str(number)))
+            client.send(b"".join(request(instance=str(number)) for number in range(25)))
             client.send(request(recipient="postmaster@example.org"))
             assert all(client.answer().startswith(UNDECIDED) for _ in range(25))
             assert client.answer() == "DUNNO"
-            assert time.monotonic() - began < 10, "a deadline for each in turn takes more than 20 s"
+    assert len(timeout_starts) == 26
+    assert len(set(timeout_starts)) < 10, "requests that were read together share the start of their timeout"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("settings", [{}, {"inherited": "postgrey/24/64/9999999999"}, {"on_unavailable": "local"}])
 def test_every_check_method_returns_a_verdict_when_the_node_hangs(cluster, settings):
     greylist = cluster[0].greylist
