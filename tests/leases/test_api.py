@@ -60,10 +60,10 @@ def lease_with_clock(host: LocalHost, clock: Clock, loss_reasons: list[str], ter
 
 
 def test_context_manager_acquires_and_releases_the_lease(leases: Leases) -> None:
-    with leases("job") as lease:
+    with leases("job", seconds=3600) as lease:
         assert lease.held
         assert lease.token == 1
-        assert lease.seconds_left > 5
+        assert lease.seconds_left > 1800
         assert [(each.name, each.token, each.released) for each in leases.list()] == [("job", 1, False)]
         with pytest.raises(LeaseHeld, match="already held by this thread"), leases("job"):
             raise AssertionError("two have it")
