@@ -22,8 +22,9 @@
 
 A short run (at least 60 s) injects every kind of fault once; a member joins and leaves again, and a node is away until
 only a snapshot can help it. `--long` takes at least ten minutes and two hundred faults, some of which last for up to
-half a minute. The seed fixes the order and the targets of the faults, but not how the processes and the machine react
-to them. `--only` repeats just the given kinds of fault, which helps to look into a problem.
+half a minute. With `--seconds` below 600 it prolongs faults too, but ends as a short run does. The seed fixes the order
+and the targets of the faults, but not how the processes and the machine react to them. `--only` repeats just the given
+kinds of fault, which helps to look into a problem.
 
 Exit code 1 when a checker finds a violation, when a kind of fault did not take place, when the leader never changed, or
 when the cluster does not recover; then the data, logs and histories are kept, and it says where.
@@ -56,6 +57,12 @@ from tests.support.helpers import SEED
 SECONDS = 60.0
 LONG_SECONDS = 600.0
 ISOLATED = "RAFTCLUSTER_CHAOS_ISOLATED"
+
+
+class ShortPlan(Plan):
+    """A plan that ends once its time is over and each kind of fault has occurred, even if it prolongs faults."""
+
+    least = 1
 
 
 def isolate() -> None:
@@ -97,7 +104,8 @@ def main() -> int:
     isolate()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # leave every `with` on the way
     seconds = wanted.seconds or (LONG_SECONDS if wanted.long else SECONDS)
-    plan = Plan(wanted.seed, wanted.nodes, seconds, wanted.long, wanted.only)
+    plan_class = ShortPlan if seconds < LONG_SECONDS else Plan
+    plan = plan_class(wanted.seed, wanted.nodes, seconds, wanted.long, wanted.only)
     kills = wanted.failover or wanted.kills
     length = f"{kills} leaders killed" if kills else "exact timing" if wanted.matrix else f"{seconds:g} s"
     chosen = [*wanted.story, *map(generate, range(wanted.seed, wanted.seed + wanted.stories))]

@@ -1,6 +1,6 @@
-"""Test the alarms of real `raftcluster serve` processes.
+"""Test the alarms of real `raftcluster serve` processes: `python -m tests.long.alarms`.
 
-`./run alarms` first causes each fault of `faults`, and tests its alarm in both directions (see `both_ways`). Faults of
+The program first causes each fault of `faults`, and tests its alarm in both directions (see `both_ways`). Faults of
 disks need root. It then measures how soon the failures of three nodes under load are announced. `--faults [NAME...]`
 runs only the first part. `--failures`, `--freezes`, `--slow-disks` and `--quiet` run only the second.
 

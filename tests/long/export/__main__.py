@@ -1,6 +1,6 @@
-"""A million entries of the mail log through a real rsyslog that is stopped for a while: `./run export` (root).
+"""A million entries of the mail log through a real rsyslog that is stopped for a while. Needs root.
 
-    ./run export [--events N] [--transport udp|tcp|tls] [--folder DIR]
+    python -m tests.long.export [--events N] [--transport udp|tcp|tls] [--folder DIR]
 
 For each transport, a quarter of the entries is logged while rsyslogd runs. Then rsyslogd is stopped with SIGTERM, half
 of the entries are logged, and it is started again for the last quarter. All entries must arrive, and the number of
@@ -138,7 +138,9 @@ class Run:
 
 def main() -> int:
     """Run the test that the command line describes."""
-    parser = argparse.ArgumentParser(prog="./run export", description="the mail log through a rsyslog that is stopped")
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.long.export", description="the mail log through a rsyslog that is stopped"
+    )
     parser.add_argument("--events", type=int, default=1_000_000, help="entries for each transport")
     parser.add_argument("--transport", choices=TRANSPORTS, action="append", help="by default all three")
     parser.add_argument("--folder", type=Path, help="where its files are; by default a temporary one")

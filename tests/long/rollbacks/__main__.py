@@ -1,4 +1,6 @@
-"""Rollbacks of random subsets of three `raftcluster serve` processes: `./run rollbacks [--rounds N] [--seed N]`.
+"""Rollbacks of random subsets of three `raftcluster serve` processes.
+
+    python -m tests.long.rollbacks [--rounds N] [--seed N]
 
 Each round starts from a copy of one stopped cluster, which is also the snapshot. The program prints the time from the
 start of the last node (its event `node-started`, which precedes every link) until all nodes have recorded each

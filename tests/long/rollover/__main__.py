@@ -1,6 +1,6 @@
 """The effect of certificate replacement on mail. Real processes, real TLS, real disks; needs no root.
 
-    ./run rollover [--nodes 3] [--checks 600] [--quiet 5] [--rounds 5] [--json FILE]
+    python -m tests.long.rollover [--nodes 3] [--checks 600] [--quiet 5] [--rounds 5] [--json FILE]
 
 Every node is asked at the same rate. In each round a node joins and is removed, then another one joins whose program
 only starts at that moment and is removed, and then all certificates are replaced. The quiet time before and after each
@@ -27,7 +27,7 @@ from tests.long.rollover.life import Stretch, live
 
 def main() -> int:
     """Print a table, and return the exit code."""
-    parser = argparse.ArgumentParser(prog="./run rollover", description=__doc__.split("\n\n")[0])
+    parser = argparse.ArgumentParser(prog="python -m tests.long.rollover", description=__doc__.split("\n\n")[0])
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--checks", type=float, default=600.0, help="a second, over all nodes")
     parser.add_argument(

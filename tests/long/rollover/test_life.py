@@ -1,6 +1,6 @@
 """A member joins and is removed under load: not one check is lost, doubled, answered without the cluster, or an error.
 
-How fast that is, is printed, and decides nothing here; `./run rollover` measures it.
+How fast that is, is printed, and decides nothing here; `python -m tests.long.rollover` measures it.
 """
 
 from __future__ import annotations
