@@ -1,7 +1,7 @@
 """Checks that the resource usage of three real nodes stays flat under hours of moderate load. Needs no root.
 
-    ./run soak [--hours 2] [--checks 50] [--json FILE]
-    ./run soak --virtual 24 [--seed N]        the same question to the simulation, in minutes; see `virtual`
+    python -m tests.long.soak [--hours 2] [--checks 50] [--json FILE]
+    python -m tests.long.soak --virtual 24 [--seed N]    the same in the simulation, in minutes; see `virtual`
 
 The greylist's lives are short, so that records expire as fast as they come. Every so often the certificates are
 replaced, and a node stands still until only a snapshot can help it; each node has its turn, the leader too. The run
@@ -11,8 +11,11 @@ grown, if a new triplet passed, if the load was not steady, or if snapshots and 
 
 A node keeps the results of its last checks in a ring, together with their log entries. That takes the most memory when
 no two checks share an entry. So the run first fills the ring in this way, and then spaces its checks evenly. Other
-bounded buffers, such as the SMTP transactions that a node remembers, fill during the first quarter. A run that is much
-shorter than the default therefore reports that memory has grown.
+bounded buffers, such as the SMTP transactions that a node remembers, fill during the first quarter.
+
+A run with fewer checks than the default could not fill these buffers in time, so its nodes get smaller ones (see
+`NodeLimits`). The bounds on growth stay the same, and so a leak must be larger to show. A rate far above 100 checks a
+second is no substitute for time, because records then come faster than the greylist expires them.
 """
 
 from __future__ import annotations
@@ -27,19 +30,23 @@ import tempfile
 import threading
 import time
 from collections import Counter, defaultdict
+from functools import partial
 from itertools import product
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal import limits
+from raftcluster.mail.greylist.stages import verdicts
 from tests.long.soak import growth
-from tests.long.soak.load import SETTINGS, Load, ask_one_by_one
+from tests.long.soak.load import Load, ask_one_by_one, greylist_settings
 from tests.long.soak.virtual import virtual
 from tests.support.helpers import eventually
 from tests.support.served import Served, ServedCluster, program, retried
 
 NODES = 3
+HOURS = 2.0
+CHECKS_PER_SECOND = 50.0
 ROTATIONS = 12
 """In the whole run: every 10 minutes of two hours."""
 PAUSES = 24
@@ -55,11 +62,43 @@ SETTLE_SECONDS = 120.0
 SNAPSHOT_SENT = " rows as of entry "
 
 
+class NodeLimits(NamedTuple):
+    """The limits of a node that decide how long a run has to be."""
+
+    ring_results: int
+    smtp_transactions: int
+    checkpoint_seconds: float
+    """A pause lasts until the other nodes cut their logs, which they do after a checkpoint."""
+
+    @classmethod
+    def for_run(cls, seconds: float, per_second: float) -> NodeLimits:
+        """Return the product's limits, reduced in proportion if the run is smaller than the default one."""
+        share_of_time = seconds / (HOURS * 3600)
+        share_of_checks = min(1.0, share_of_time * per_second / CHECKS_PER_SECOND)
+        return cls(
+            round(limits.RING_RESULTS * share_of_checks),
+            round(verdicts.INSTANCES_KEPT * share_of_checks),
+            limits.QUIET_CHECKPOINT_SECONDS * min(1.0, share_of_time),
+        )
+
+
 class Forgetful(Served):
     """A node that keeps no log for absent members, so that a short pause of one leads to a snapshot."""
 
+    def __init__(self, node_limits: NodeLimits, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._limits = node_limits
+
     def command(self) -> list[str]:
-        return [*program(LOG_ABSENT_SECONDS=0), *super().command()[4:]]
+        *python, code = program(
+            LOG_ABSENT_SECONDS=0,
+            RING_RESULTS=self._limits.ring_results,
+            QUIET_CHECKPOINT_SECONDS=self._limits.checkpoint_seconds,
+        )
+        # Modules copy the limits when they are imported, so this import comes after the prelude has set them.
+        prelude, _, start = code.rpartition("; ")
+        cache = f"import {verdicts.__name__} as verdicts; verdicts.INSTANCES_KEPT = {self._limits.smtp_transactions}"
+        return [*python, f"{prelude}; {cache}; {start}", *super().command()[4:]]
 
 
 class Soak:
@@ -182,10 +221,10 @@ def problems(soak: Soak, found: list[growth.Change]) -> list[str]:
     return texts
 
 
-def warm(cluster: ServedCluster) -> None:
+def warm(cluster: ServedCluster, ring_results: int) -> None:
     """Fill the ring of recent results, which is large but bounded, before the measurement begins."""
     began = time.monotonic()
-    each = limits.RING_RESULTS // NODES + 1
+    each = ring_results // NODES + 1
     for node in cluster.nodes:
         ask_one_by_one(node, each)
     print(f"soak: {each * NODES} checks in {time.monotonic() - began:.0f} s to begin with", flush=True)
@@ -193,13 +232,14 @@ def warm(cluster: ServedCluster) -> None:
 
 def soak(directory: Path, seconds: float, per_second: float, file: Path | None) -> bool:
     """Run one soak test, print its report, and return True if it has passed."""
-    with ServedCluster(directory, NODES, Forgetful, lab=True) as cluster:
+    node_limits = NodeLimits.for_run(seconds, per_second)
+    with ServedCluster(directory, NODES, partial(Forgetful, node_limits), lab=True) as cluster:
         while len(cluster.nodes) < NODES:
             cluster.grow()
-        retried(lambda: cluster.nodes[0].client.greylist.configure(SETTINGS), "the settings")
+        retried(lambda: cluster.nodes[0].client.greylist.configure(greylist_settings(seconds)), "the settings")
         eventually(cluster.settled, SETTLE_SECONDS, "the cluster is complete")
         print(f"soak: {NODES} nodes run, pids {[node.pid for node in cluster.nodes]}, in {directory}", flush=True)
-        warm(cluster)
+        warm(cluster, node_limits.ring_results)
         running = Soak(cluster, seconds, per_second)
         try:
             running.run()
@@ -231,10 +271,10 @@ def soak(directory: Path, seconds: float, per_second: float, file: Path | None) 
 def main() -> int:
     """Run the soak test, and return the exit code."""
     parser = argparse.ArgumentParser(
-        prog="./run soak", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog="python -m tests.long.soak", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--hours", type=float, default=2.0, help="how long (2)")
-    parser.add_argument("--checks", type=float, default=50.0, help="a second, in all (50)")
+    parser.add_argument("--hours", type=float, default=HOURS, help="how long (2)")
+    parser.add_argument("--checks", type=float, default=CHECKS_PER_SECOND, help="a second, in all (50)")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write all samples and the verdict to it")
     parser.add_argument("--virtual", type=float, metavar="HOURS", help="of virtual time, in the simulation")
     parser.add_argument("--seed", type=int, default=secrets.randbelow(1_000_000), help="of the simulation (any)")

@@ -12,14 +12,8 @@ from tests.support.served import Served
 
 DELAY_SECONDS = 3
 WINDOW_SECONDS = 60
-LIFE_SECONDS = 300
-SETTINGS = {
-    "delay": DELAY_SECONDS,
-    "window": WINDOW_SECONDS,
-    "life": LIFE_SECONDS,
-    "on_unavailable": "defer",
-    "auto_allow": 0,
-}
+LIVES = 24
+"""A run lasts this many lives of a record, so that the tables reach their full size early in the first quarter."""
 RETRY_SECONDS = 4.0 * DELAY_SECONDS
 """Long after the delay, whatever the cluster's clock does."""
 ABANDONED = 4
@@ -28,9 +22,20 @@ NETWORKS = 1000
 RECONNECT_ASKS = 200
 BEHIND_SECONDS = 60.0
 """What it is further behind than this it does not catch up."""
-CONFIG_SECONDS = 9.0
+CONFIG_ASKS = 50
 CONFIG_KEY = "soak/value"
-"""One key, so that its history has reached its bound before the second quarter begins."""
+"""One key, so that its history has reached its bound before the second quarter of a default run begins."""
+
+
+def greylist_settings(run_seconds: float) -> dict[str, int | str]:
+    """Return the settings for a run of this length."""
+    return {
+        "delay": DELAY_SECONDS,
+        "window": WINDOW_SECONDS,
+        "life": max(WINDOW_SECONDS + 1, round(run_seconds / LIVES)),  # It must exceed the window.
+        "on_unavailable": "defer",
+        "auto_allow": 0,
+    }
 
 
 def ask_one_by_one(node: Served, count: int) -> None:
@@ -107,7 +112,7 @@ class Load(threading.Thread):
             self.wrong.append(f"stranger {number} of {self.name} was told {action}")
 
     def _configure(self) -> None:
-        if time.monotonic() - self._configured < CONFIG_SECONDS:
+        if time.monotonic() - self._configured < CONFIG_ASKS * self._pause:
             return
         self._configured = time.monotonic()
         try:
