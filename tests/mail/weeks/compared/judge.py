@@ -18,12 +18,12 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from tests.mail.weeks.compared.wording import in_current_words
-from tests.released.releases import environment, install
+from tests.released.releases import NEWEST, environment, install
 from tests.support.checkout import ROOT
 from tests.support.helpers import SEED
 
-RELEASE = "0.5.2"
-"""The reference release, whose verdicts the checkout must match."""
+RELEASE = NEWEST
+"""The release whose verdicts the checkout must match. An older one would differ in each result corrected since."""
 CACHE = ROOT / "build" / "weeks"
 PLAYER_FILES = ("tests/mail/weeks", "tests/mail/greylist/importers")
 """The player needs these folders, besides `tests/support`."""
@@ -123,7 +123,7 @@ def _judge(released: Side, others: list[Side], seeds: Sequence[int]) -> list[str
         for side, steps in played.items():
             if side is not released and released in played:
                 reports += _first_difference(seed, played[released], side, steps)
-            if side.product == ROOT:  # The release's `explain` is wrong during an outage.
+            if side.product == ROOT:  # A release can no longer be corrected.
                 reports += _broken_rules(seed, side, steps)
     return reports
 

@@ -40,7 +40,7 @@ SINGLE_WAYS = ("check", "acheck", "submit")
 LIST_WAYS = ("check_many", "acheck_many", "submit_many")
 CUT_NODE = 1
 _COUNTERS_OF_A_NODE = ("unshared", "exempt")
-"""`miscounted` checks `degraded`, in which the release also counts a deferral that SPF then turns into a pass."""
+"""`miscounted` checks the counter `degraded` against the verdicts."""
 _SHORTEST_WINDOW = 2 * HOUR
 _MERGES = 5
 """A node merges its own records, clients and aliases one after the other, and may have begun a merge before."""
@@ -77,7 +77,7 @@ class ComparedSite(DeskSite):
     """The argument `at` is the number of the node that is asked."""
 
     def __init__(self, sites: Sites, parts: list[dict[str, Part]], running: ExitStack) -> None:
-        super().__init__(sites.cluster, running)
+        super().__init__(sites.cluster, sites.zones, running)
         self.zones = sites.zones
         self.folder = sites.folder
         """A week may put files here."""
@@ -266,7 +266,6 @@ class ComparedSite(DeskSite):
             assert node.maillog.flush(PATIENCE_SECONDS)
             for entry in node.maillog.read():
                 fields = {name: value for name, value in entry.record().items() if name not in ("time", "sequence")}
-                fields.pop("spf", None)  # The release does not log it.
                 by_step[bisect_right(self._step_times, entry.time) - 1].append(f"{node.name} {fields!a}")
         return [sorted(entries) for entries in by_step]
 
@@ -292,7 +291,6 @@ class Sites:
         self.cluster = Cluster(1, observers=1, replay=False, directory=folder / "nodes", **settings)
         running.callback(self.cluster.close)
         surroundings.lengthen_waits()
-        surroundings.assume_pools()
         for feature in sorted(set(FEATURES.feature_of.values())):  # Each would otherwise cost a wait in every week.
             self.cluster[0].members.enable_feature(feature)
         for at in (1, 0):

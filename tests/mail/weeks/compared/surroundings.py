@@ -17,12 +17,8 @@ from collections import defaultdict
 from typing import Any
 
 from raftcluster.internal import limits
+from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
 from tests.support.helpers import PATIENCE_SECONDS
-
-try:
-    from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
-except ModuleNotFoundError:  # The release has the module in its former place.
-    from raftcluster.internal.background import UNTIL_WOKEN, Background
 
 START = 1_798_200_000
 """Each week begins at this Unix time, some hours after the databases of other greylisters were recorded."""
@@ -94,11 +90,6 @@ class Surroundings:
             assert owners, f"the greylist has no constant {name} any more: adapt {__file__}"
             for module in owners:
                 setattr(module, name, PATIENCE_SECONDS)
-
-    def assume_pools(self) -> None:
-        """Let a forged mail end the wait of its sender, as in the release. `test_weeks` judges the corrected rule."""
-        if module := sys.modules.get("raftcluster.mail.greylist.records.wait_endings"):
-            module.WaitEndings._without_false_pools = lambda endings, current, lookups: lookups
 
     def take_parts(self) -> dict[str, Part]:
         """Return the parts of the node that was opened last, by their names."""

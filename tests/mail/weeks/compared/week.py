@@ -325,7 +325,7 @@ class Week:
 
     def _explain(self, greylist: Any, mail: Mail) -> dict[str, Any]:
         said = self._site.explanation(greylist, mail)
-        # The release ignores an outage in its explanations. Those of the checkout are held against its verdicts.
+        # During an outage, an explanation is only compared with the verdict that follows it.
         self._note(f"explain {mail!a}", said if self._site.has_quorum(self._at) else None)
         return said
 
@@ -457,7 +457,7 @@ class Week:
 
         def click() -> list[object]:
             answer = self._site.desk("let-through", self._at, key=key)
-            return [answer["state"], "still waits" in answer["text"]]  # The release promises even overdue mail.
+            return [answer["state"], "still waits" in answer["text"]]
 
         self._note(f"let {mail!a} through", outcome_of(click))
 
