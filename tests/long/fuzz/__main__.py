@@ -1,4 +1,4 @@
-"""Fuzz the surfaces for some seconds each: `./run fuzz`. Exit code 1 when something was found.
+"""Fuzz the surfaces for some seconds each: `python -m tests.long.fuzz`. Exit code 1 when something was found.
 
 The fuzzer starts from the surface's own seeds and from what earlier runs have found (`corpus/`). With `--keep` the
 smallest set of inputs with the same coverage goes back there; they are replayed by every run of the tests.
@@ -72,7 +72,7 @@ def report(outcome: Outcome) -> None:
         kept.parent.mkdir(exist_ok=True)
         kept.write_bytes(outcome.finding.read_bytes())
         print(outcome.text[:6_000])
-        print(f"repeat it with: ./run fuzz --replay {kept} --target {outcome.surface}")
+        print(f"repeat it with: python -m tests.long.fuzz --replay {kept} --target {outcome.surface}")
 
 
 def replay(surface: str, file: Path) -> None:
@@ -83,7 +83,7 @@ def replay(surface: str, file: Path) -> None:
 
 def main() -> int:
     """Parse, run, report."""
-    parser = argparse.ArgumentParser("./run fuzz", description=__doc__)
+    parser = argparse.ArgumentParser("python -m tests.long.fuzz", description=__doc__)
     parser.add_argument("--seconds", type=int, default=SECONDS, help="for each target (default %(default)s)")
     parser.add_argument("--target", action="append", choices=SURFACES, help="only this one; may be repeated")
     parser.add_argument("--seed", type=int, default=1, help="of the mutations (default %(default)s)")
