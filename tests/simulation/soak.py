@@ -17,6 +17,7 @@ from types import GetSetDescriptorType, MemberDescriptorType
 from typing import Any, Final
 
 from raftcluster.config import machine as config_machine
+from raftcluster.consensus.applier import FAILURE_TEXTS
 from raftcluster.consensus.ports import Bounds, Timing
 from raftcluster.consensus.replica import Replica
 from raftcluster.internal import limits
@@ -50,6 +51,11 @@ OURS: Final = ("raftcluster.",)
 HIGH_BOUNDS: Final = {
     "rows of config.history": 3 * limits.HISTORY_REVISIONS,
     "rows of config.changes": config_machine.CONFIG_CHANGES,
+    "rows of lists.changes": limits.HISTORY_REVISIONS,
+    "rows of quarantine.acts": limits.HISTORY_REVISIONS,
+    "applier._failure_texts": FAILURE_TEXTS,
+    # Each of two peers has a queue of at most 64 unanswered appends, which fills only during a fault.
+    "retention._engine.guard._sent": 2 * (1 + 64),
     "disk: bytes of tables, in hundreds": 10_000,
 }
 """The limits of the quantities that do not reach their limit within hours."""
