@@ -99,3 +99,13 @@ def test_packages_are_installed_only_on_request_and_for_the_selected_tests(proje
 def test_guide_lists_every_nightly_part() -> None:
     section = (checkout.ROOT / "tests/README.md").read_text().split("## The nightly run")[1].split("\n## ")[0]
     assert re.findall(r"^\| `([\w-]+)`", section, re.MULTILINE) == list(PARTS)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", ["", "-p xdist -n 2"])
+def test_failed_installation_stops_the_run_with_its_reason(project: Path, options: str) -> None:
+    (project / "run").write_text("#!/bin/sh\nexit 3")
+    done = run_pytest(project, f"--install --part soak {options}")
+    assert done.returncode != 0
+    assert "are not installed" in done.stdout
+    assert "INTERNALERROR" not in done.stdout

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 from pathlib import Path
@@ -33,6 +34,9 @@ nft list tables
 
 @pytest.fixture
 def package(make_once: MakeOnce) -> Path:
+    """The package at $RAFTCLUSTER_PACKAGE, or else one that is built from this checkout."""
+    if given := os.environ.get("RAFTCLUSTER_PACKAGE"):
+        return Path(given)
     folder = make_once("package", lambda folder: subprocess.run([checkout.ROOT / "run", "deb", folder], check=True))
     (file,) = folder.glob("*.deb")
     return file

@@ -9,13 +9,13 @@ from __future__ import annotations
 import argparse
 import os
 import random
-import subprocess
 import sys
 import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from tests.nightly import results
+from tests.nightly.evidence_run import run_for_evidence
 from tests.nightly.results import Result
 from tests.support.checkout import ROOT
 from tests.support.nightly_parts import PARTS, SAMPLE_SIZES
@@ -37,20 +37,15 @@ def remaining(root: Path, now: datetime) -> list[str]:
 def run_part(root: Path, part: str) -> Result:
     """Run the tests of one part, and save the result. An interrupted part keeps its former result."""
     seed = int(os.environ.get("SEED") or random.randrange(1, 10**9))
-    # Options from the environment could select a few tests, whose result would then count for the whole part.
-    variables = {**SAMPLE_SIZES, **os.environ, "SEED": str(seed), "PYTEST_ADDOPTS": ""}
-    if not PARTS[part].needs_disk and "FAST_TMPDIR" in variables:
-        variables["TMPDIR"] = variables["FAST_TMPDIR"]
+    variables = {**SAMPLE_SIZES, "SEED": str(seed)}
+    if not PARTS[part].needs_disk and "FAST_TMPDIR" in os.environ:
+        variables["TMPDIR"] = os.environ["FAST_TMPDIR"]
     print(f"=== SEED={seed} ./run nightly {part}", flush=True)
     commit = results.tested_commit(root)
     began, clock = datetime.now(UTC).isoformat(timespec="seconds"), time.monotonic()
-    command = [root / "run", "test", "--part", part, "--durations=10", *PARTS[part].options.split()]
-    process = subprocess.Popen(command, env=variables)
-    try:
-        process.wait()
-    finally:
-        process.wait()  # Ctrl-C reaches pytest too, which then removes its nodes and mounts.
-    result = Result(process.returncode == 0, commit, seed, began, round(time.monotonic() - clock))
+    command = ["./run", "test", "--part", part, "--durations=10", *PARTS[part].options.split()]
+    code = run_for_evidence(root, command, **variables)
+    result = Result(code == 0, commit, seed, began, round(time.monotonic() - clock))
     results.save(root, part, result)
     return result
 
@@ -65,7 +60,7 @@ def main() -> int:
         parser.error("most parts need root; run it as root, or name a part such as library")
     pending = remaining(ROOT, datetime.now(UTC))
     if results.tested_commit(ROOT).endswith(results.MODIFIED):
-        print("The checkout has uncommitted changes, so these results will not count for a release.")
+        print("The checkout has uncommitted changes or untracked files, so these results will not count for a release.")
     try:
         passed = [run_part(ROOT, part).passed for part in named or pending]
     except KeyboardInterrupt:

@@ -91,7 +91,7 @@ def test_release_names_each_part_that_has_not_passed_since_the_last_one(root):
     assert reason.endswith("./run nightly fuzz e2e links chaos soak")
 
 
-@pytest.mark.parametrize("version", ["1.9.0", "1.2.0", "2.0", "v2.0.0"])
+@pytest.mark.parametrize("version", ["1.9.0", "1.2.0", "2.0", "v2.0.0", "2.00.0"])
 def test_release_refuses_a_version_that_is_malformed_or_not_higher(root, version):
     assert list(refusals(root, version)) == ["Choose a version of three numbers that is higher than 1.9.0."]
 
@@ -123,4 +123,12 @@ def test_failed_release_leaves_nothing_behind(root, monkeypatch, step):
         release(root, "1.10.0")
     assert git(root, "rev-parse", "HEAD") == before
     assert len(git(root, "worktree", "list").splitlines()) == 1
+    assert list(refusals(root, "1.10.0")) == []
+
+
+def test_release_can_be_repeated_after_its_tag_could_not_be_signed(root):
+    git(root, "config", "tag.gpgSign", "true")
+    git(root, "config", "gpg.program", "false")
+    with pytest.raises(subprocess.CalledProcessError):
+        release(root, "1.10.0")
     assert list(refusals(root, "1.10.0")) == []

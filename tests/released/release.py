@@ -7,7 +7,6 @@ in a temporary work tree, which is merged last. So a failure leaves nothing to u
 from __future__ import annotations
 
 import argparse
-import os
 import re
 import subprocess
 import sys
@@ -17,6 +16,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from tests.nightly import results
+from tests.nightly.evidence_run import run_for_evidence
 from tests.released import releases
 from tests.support.checkout import ROOT, git
 from tests.support.nightly_parts import PARTS
@@ -32,12 +32,14 @@ def refusals(root: Path, version: str) -> Iterator[str]:
         yield "A release needs the history. Make it in a git clone."
         return
     *_, (last, last_commit) = releases.listed(root).items()
-    if not re.fullmatch(r"\d+\.\d+\.\d+", version) or _numbers(version) <= _numbers(last):
+    if not re.fullmatch(r"(0|[1-9]\d*)(\.(0|[1-9]\d*)){2}", version) or _numbers(version) <= _numbers(last):
         yield f"Choose a version of three numbers that is higher than {last}."
     elif git(root, "tag", "--list", f"v{version}"):
         yield f"The tag v{version} exists. Delete it, or choose another version."
     if results.tested_commit(root).endswith(results.MODIFIED):
-        yield "The checkout has uncommitted changes. Commit or remove them."
+        yield "The checkout has uncommitted changes. Commit or remove what `git status` lists."
+    if not git(root, "branch", "--show-current"):
+        yield "HEAD is detached. Switch to the branch that is to get the release."
     if not UNRELEASED.search((root / CHANGELOG).read_text()):
         yield f"Describe the changes in {CHANGELOG}, under the heading `## {version} (not yet released)`."
     if missing := dict(_unproven_parts(root, last_commit)):
@@ -78,8 +80,12 @@ def release(root: Path, version: str) -> None:
             recorded = _record(tree, version, released)
         finally:
             git(root, "worktree", "remove", "--force", folder)
-    git(root, "merge", "--no-edit", recorded)
     git(root, "tag", "--annotate", "--message", f"Release {version}", f"v{version}", released)
+    try:
+        git(root, "merge", "--ff-only", recorded)
+    except subprocess.CalledProcessError:
+        git(root, "tag", "--delete", f"v{version}")
+        raise
 
 
 def _set_version_and_date(tree: Path, version: str) -> str:
@@ -108,8 +114,8 @@ def _commit(tree: Path, subject: str, body: str) -> str:
 
 def _run(tree: Path, *command: str) -> None:
     print("===", *command, flush=True)
-    # These variables could otherwise choose another commit for the acceptance test, or only some of its cases.
-    subprocess.run(command, cwd=tree, env=os.environ | {"COMMIT": "HEAD", "PYTEST_ADDOPTS": ""}, check=True)
+    if code := run_for_evidence(tree, command):
+        raise subprocess.CalledProcessError(code, command)
 
 
 def main() -> None:
@@ -119,7 +125,11 @@ def main() -> None:
     try:
         if reasons := list(refusals(ROOT, version)):
             sys.exit("\n".join([f"{version} cannot be released.", *reasons]))
+        for part, result in results.load(ROOT).items():
+            print(f"{part:12}{result}")
         release(ROOT, version)
+    except KeyboardInterrupt:
+        sys.exit(f"Stopped. {version} is not released.")
     except subprocess.CalledProcessError as error:
         sys.exit(f"{version} is not released, because `{' '.join(error.cmd)}` has failed. Fix that, and try again.")
     print(f"{version} is released. Publish it with: git push --follow-tags")

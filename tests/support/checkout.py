@@ -20,7 +20,7 @@ def git(root: Path, *arguments: str) -> str:
 def files(root: Path = ROOT) -> list[Path]:
     """Return the relative paths of the tracked files. Outside a clone, return those that git would track."""
     if (root / ".git").exists() and shutil.which("git"):
-        found = map(Path, git(root, "ls-files", "-z").split("\0"))
+        found: Iterator[Path] = map(Path, git(root, "ls-files", "-z").split("\0"))
     else:
         found = _not_ignored(root)
     return sorted(path for path in found if _kept(path) and (root / path).is_file() and not (root / path).is_symlink())

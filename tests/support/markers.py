@@ -24,7 +24,9 @@ NEEDS_ROOT = ROOT / "tests/e2e"
 LONG_TEST_SECONDS = 3600
 """The timeout of a test that names its part. Such a test may be a whole soak, or build the image of a distribution."""
 CLEAN_UP_SECONDS = 600
-CANNOT_RUN = 3
+CANNOT_RUN = pytest.StashKey[str]()
+"""Why the selected tests cannot run."""
+NEEDS_PREPARATION = 3
 """The exit code with which `./run` asks for root or for packages."""
 
 
@@ -87,16 +89,26 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     markers = {marker.name for item in session.items for marker in item.iter_markers()}
     groups = (markers & {"slow", "nightly", "root"}) | set(filter(None, map(part_of, session.items)))
     if "root" in groups and os.geteuid() != 0:
-        pytest.exit("Some of these tests need root. Run the same command as root.", CANNOT_RUN)
-    if groups:
+        session.stash[CANNOT_RUN] = "Some of these tests need root. Run the same command as root."
+    elif groups:
         with (ROOT / "packages.txt").open() as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)  # Each worker of xdist gets here.
             if subprocess.run([ROOT / "run", "prepare", *sorted(groups)], stdout=sys.stderr).returncode:
-                pytest.exit("The packages for these tests are not installed, see above.", CANNOT_RUN)
+                session.stash[CANNOT_RUN] = "The packages for these tests are not installed, see above."
         importlib.invalidate_caches()
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
+    if reason := item.session.stash.get(CANNOT_RUN, ""):
+        if not hasattr(item.config, "workerinput"):  # xdist would report the exit of a worker as a crash.
+            pytest.exit(reason, NEEDS_PREPARATION)
+        item.session.shouldfail = reason
+        pytest.fail(reason, pytrace=False)
+    _postpone_faulthandler(item)
+
+
+def _postpone_faulthandler(item: pytest.Item) -> None:
     """Postpone `faulthandler_timeout` for a test whose own timeout is longer. It would otherwise end the process."""
     marker = item.get_closest_marker("timeout")
     if marker and marker.args[0] > float(item.config.getini("faulthandler_timeout")):
