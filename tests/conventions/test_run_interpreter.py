@@ -28,7 +28,7 @@ def prepare(folder: Path, on_path: int, system: int) -> None:
         (folder / name).write_text(INTERPRETER.format(rank=rank, path=folder / name))
         (folder / name).chmod(0o755)
     (folder / "constraints.txt").touch()
-    (folder / "packages.txt").write_text("python python3 +cli\ntest +test\nfuzz +fuzz\n")
+    (folder / "packages.txt").write_text("python python3 +cli\ntest +test\ndocs +docs\n")
     (folder / ".ci").mkdir()
     for name in ("run", ".ci/install.sh"):
         (folder / name).write_text((ROOT / name).read_text().replace("/usr/bin/python3", str(folder / "system")))
@@ -66,7 +66,7 @@ def test_run_script_installs_extras_only_if_they_are_missing(tmp_path: Path) -> 
     prepare(tmp_path, 7, 8)
     assert "setting up .venv (cli,test)" in run(tmp_path, "simulate").stderr
     assert "setting up" not in run(tmp_path, "demo").stderr
-    assert "setting up .venv (cli,fuzz,test)" in run(tmp_path, "fuzz").stderr
+    assert "setting up .venv (cli,docs)" in run(tmp_path, "docs").stderr
 
 
 def test_existing_venv_is_preserved_if_rebuilding_it_fails(tmp_path: Path) -> None:
