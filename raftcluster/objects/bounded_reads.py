@@ -1,8 +1,9 @@
 """Keeps the library's own reads of an object from holding the tick thread for long.
 
 Most of them touch a few rows. But a count has to visit the rows whose time has passed, and a scan has to skip the rows
-that were removed recently. A read that exceeds `TICK_ROWS` is therefore aborted, and repeated on another thread with a
-pinned state of the tables. Unlike a read in several steps, it still sees exactly one state.
+that were removed recently. A read that exceeds `TICK_ROWS` is therefore aborted. A table's count keeps its progress in
+the `ExpiryIndex`, so it is just tried again. Any other read is repeated on another thread, with a pinned state of the
+tables. Either way, the result comes from exactly one state.
 """
 
 from __future__ import annotations
@@ -12,22 +13,29 @@ import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftcluster.codec import Value
 from raftcluster.errors import Unavailable
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machines.confinement import run_read
+from raftcluster.internal.machines.row_index import row_index
 from raftcluster.internal.machines.row_meter import run_metered
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.machine import ReadTables
+from raftcluster.objects.expiries import ExpiryIndex
+from raftcluster.objects.row_format import ROWS
 
 TICK_ROWS: Final = 4_000
 """Maximum number of rows, including removed ones, that a read may pass over on the tick thread."""
 
 Read = Callable[[ReadTables, int], Value]
 
-_TOO_LONG: Final = object()
+
+class _Aborted(NamedTuple):
+    """The outcome of an attempt that exceeded `TICK_ROWS`."""
+
+    has_progressed: bool
 
 
 class _TooManyRows(BaseException):
@@ -48,16 +56,16 @@ class BoundedReads:
         end = time.monotonic() + deadline
         attempt = partial(_attempt, read, threading.get_ident())
         result = self._node.query(machine, attempt, consistency=consistency, deadline=deadline)
-        return self._read_pinned(machine, read, end) if result is _TOO_LONG else result
+        return self._finish(machine, read, result, end) if type(result) is _Aborted else result
 
     async def aquery(self, machine: str, read: Read, *, consistency: Consistency, deadline: float) -> Value:
         end = time.monotonic() + deadline
         attempt = partial(_attempt, read, threading.get_ident())
         result = await self._node.aquery(machine, attempt, consistency=consistency, deadline=deadline)
-        return await self._aread_pinned(machine, read, end) if result is _TOO_LONG else result
+        return await self._afinish(machine, read, result, end) if type(result) is _Aborted else result
 
-    def _read_pinned(self, machine: str, read: Read, end: float) -> Value:
-        """Run the read on the calling thread. Raise `Unavailable` at the monotonic time `end`."""
+    def _finish(self, machine: str, read: Read, result: Value, end: float) -> Value:
+        """Finish a read whose `result` so far is `_Aborted`. Raise `Unavailable` at the monotonic time `end`."""
 
         def seconds_left() -> float:
             if self._is_closed():
@@ -69,24 +77,31 @@ class BoundedReads:
         if not self._turn.acquire(timeout=seconds_left()):
             raise _timed_out(machine)
         try:
-            # A local read suffices: this state is no older than that of the aborted attempt.
+            # Local reads suffice: their state is no older than that of the aborted attempt.
+            while result.has_progressed:
+                attempt = partial(_attempt, read, threading.get_ident())
+                result = self._runtime.query(machine, attempt, deadline=seconds_left())
+                if type(result) is not _Aborted:
+                    return result
             pinned, now = self._runtime.query(machine, _pin, deadline=seconds_left())
             with pinned as tables:
                 return run_metered(partial(run_read, read, tables, now), TICK_ROWS, seconds_left)
         finally:
             self._turn.release()
 
-    _aread_pinned = twin(_read_pinned)
+    _afinish = twin(_finish)
 
 
 def _attempt(read: Read, calling_thread: int, tables: ReadTables, now: int) -> Value:
-    """Return the result of the read, or `_TOO_LONG`. Runs on the tick thread."""
+    """Return the result of the read, or `_Aborted`. Runs on the tick thread."""
     if calling_thread == threading.get_ident():  # A callback on the tick thread must not wait for a turn.
         return read(tables, now)
+    index = row_index(tables, ROWS, ExpiryIndex) or ExpiryIndex()
+    progress = index.progress
     try:
         return run_metered(partial(read, tables, now), TICK_ROWS, _abort)
     except _TooManyRows:
-        return _TOO_LONG
+        return _Aborted(index.progress > progress)
 
 
 def _abort() -> None:

@@ -19,7 +19,7 @@ from typing import Final
 from raftcluster.codec import pack, unpack
 from raftcluster.machine import ReadTables, Tables
 from raftcluster.objects.encoding import Scope, encoding_of
-from raftcluster.objects.rows import FACTS
+from raftcluster.objects.row_format import FACTS
 
 Signatures = dict[str, str]
 """Maps the name of each command and table to a string that describes its types."""

@@ -42,7 +42,7 @@ class Function(Protocol):
 class Context(Protocol):
     """The interface through which an object's methods are called and its tables are accessed.
 
-    Keys and rows are encoded as described in the `rows` module.
+    Keys and rows are encoded as described in the `row_format` module.
     """
 
     is_handle: ClassVar[bool]

@@ -13,7 +13,8 @@ from hashlib import blake2b
 from typing import Final, TypeVar
 
 from raftcluster.internal.machines.machine_parts import NUMBER
-from raftcluster.objects.rows import FACTS, ObjectRows
+from raftcluster.objects.row_format import FACTS
+from raftcluster.objects.rows import ObjectRows
 
 T = TypeVar("T")
 

@@ -16,7 +16,8 @@ from raftcluster.objects.decorator_order import report_hidden_methods
 from raftcluster.objects.definition import Apply, Definition
 from raftcluster.objects.handle import Handle, ObjectHost
 from raftcluster.objects.random_numbers import Random
-from raftcluster.objects.rows import TABLES, inspect_row
+from raftcluster.objects.row_format import TABLES
+from raftcluster.objects.rows import inspect_row
 from raftcluster.objects.table_type import Upgrades
 from raftcluster.objects.twins import twin_names, twin_of
 

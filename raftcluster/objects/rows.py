@@ -1,27 +1,11 @@
-"""Storage format of a replicated object: the rows of all its tables, with their expiry, counts and changes.
-
-All `Table`s of an object share four stored tables, in which each has a prefix: its name followed by 0x00.
-
-    table     key                        value
-    rows      prefix + key               the `HEAD` of the row, and its packed value
-    expiry    due time + prefix + key    nothing
-    changes   prefix + number            the packed [key, row or None], from the first watch of that table on
-    facts     prefix                     the table's `_Counts`
-              ".catalog"                 the `catalog.Catalog`
-              ".draws"                   the counter of `random_numbers`
-
-Times are milliseconds of cluster time. An expired row is hidden until a sweep removes it.
-
-The due time of a row is the time at which a sweep examines it. It is never later than the row's expiry. It is left
-unchanged when the expiry is extended, so that renewing a `ttl` costs only one write. The sweep then finds the row still
-alive, and reschedules it.
+"""Reads and writes the rows of a replicated object, in the format that `row_format` describes.
 
 This module is pure: it uses no clock and does no input or output.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from struct import Struct
 from typing import Any, Final, NamedTuple
@@ -31,8 +15,21 @@ from raftcluster.internal import limits
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.machines.backward_scan import scan_back
 from raftcluster.internal.machines.machine_parts import NUMBER
+from raftcluster.internal.machines.row_index import Index, row_index
 from raftcluster.machine import Tables
+from raftcluster.objects.expiries import ExpiryIndex
 from raftcluster.objects.keys import decode_key
+from raftcluster.objects.row_format import (
+    AFTER_LASTING_ROWS,
+    CHANGES,
+    DUE_TIME_IN_ROW,
+    EXPIRY,
+    EXPIRY_IN_ROW,
+    FACTS,
+    HEAD,
+    NEVER,
+    ROWS,
+)
 from raftcluster.objects.snapshots import RowHistory, Span
 
 OBJECT_CHANGES: Final = 10_000
@@ -47,24 +44,6 @@ The limit keeps the command down to a few milliseconds.
 OBJECT_PAGE_BYTES: Final = 1 * MIB
 """Size limit for a page of rows, so that it fits in a worker's frame. The row that crosses the limit is included."""
 
-
-ROWS: Final = "rows"
-EXPIRY: Final = "expiry"
-CHANGES: Final = "changes"
-FACTS: Final = "facts"
-TABLES: Final = (ROWS, EXPIRY, CHANGES, FACTS)
-
-HEAD: Final = Struct(">QIQ")
-"""Row header: the expiry (0 for never), the class version that wrote the row, and the due time."""
-VALUE_IN_ROW: Final = slice(HEAD.size, None)
-AFTER_LASTING_ROWS: Final = NUMBER.pack(1)
-"""Threshold for a fast expiry test: `row < AFTER_LASTING_ROWS` if and only if the stored row never expires.
-
-The comparison is cheaper than unpacking `HEAD`.
-"""
-KEY_BYTES: Final = limits.KEY_BYTES - NUMBER.size
-"""Maximum combined size of a prefix and a key, leaving room for the due time in the `expiry` table."""
-
 Page = tuple[list[tuple[bytes, bytes]], bytes | None]
 """A list of (key, row) pairs, and the position at which the scan continues.
 
@@ -72,9 +51,6 @@ The position is the `start` of the next page, or the `stop` of the next page in 
 page.
 """
 
-_NEVER: Final = bytes(NUMBER.size)
-_EXPIRY_IN_ROW: Final = slice(0, NUMBER.size)
-_DUE_TIME_IN_ROW: Final = slice(HEAD.size - NUMBER.size, HEAD.size)
 _COUNTS: Final = Struct(">QQQQ")
 _NO_COUNTS: Final = bytes(_COUNTS.size)
 
@@ -138,11 +114,11 @@ class ObjectRows:
         limit = min(limit, limits.OBJECT_PAGE_ROWS)
         return self._to_page(scan_back(self.tables, ROWS, start, stop, limit), limit)
 
-    def snapshot(self, spans: Iterator[Span], reverse: bool) -> Iterator[Span]:
+    def snapshot(self, spans: Iterator[Span], first: bytes, end: bytes, reverse: bool) -> Iterator[Span]:
         """Return the lazily read `spans` of a table, without the effect of writes that follow the first read."""
         if self._history is None:
             self._history = RowHistory()
-        return self._history.snapshot(spans, reverse)
+        return self._history.snapshot(spans, first, end, reverse)
 
     def _to_page(self, found: list[tuple[bytes, bytes]], limit: int) -> Page:
         """Return the live rows of a scan that fit in a page, and the last key examined (None if no more follow)."""
@@ -158,18 +134,16 @@ class ObjectRows:
         return alive, last_key
 
     def count(self, prefix: bytes) -> int:
-        """Return the number of a table's unexpired rows. Reads only the rows whose due time has passed."""
-        total = self._counts(prefix).rows
-        start = b""
-        while due := self.due(limits.SCAN_ROWS, start):
-            keys = [each[NUMBER.size :] for each in due if each.startswith(prefix, NUMBER.size)]
-            total -= sum(not self.get(key) for key in keys)
-            start = due[-1] + b"\0"
-        return total
+        """Return the number of a table's unexpired rows."""
+        index = row_index(self.tables, ROWS, ExpiryIndex)
+        expired = (index or ExpiryIndex()).count_expired(self.tables, prefix, self.time)
+        if index is not None:
+            index.read_ahead(self.tables, prefix, self.time)
+        return self._counts(prefix).rows - expired
 
-    def due(self, limit: int, start: bytes = b"") -> list[bytes]:
-        """Return up to `limit` keys of the `expiry` table, beginning at `start`, whose rows are due for a sweep."""
-        return [key for key, _ in self.tables.scan(EXPIRY, start, NUMBER.pack(self.time + 1), limit)]
+    def due(self, limit: int) -> list[bytes]:
+        """Return up to `limit` keys of the `expiry` table whose rows are due for a sweep."""
+        return [key for key, _ in self.tables.scan(EXPIRY, b"", NUMBER.pack(self.time + 1), limit)]
 
     def changes(self, prefix: bytes, after: int, limit: int) -> list[tuple[int, bytes, bytes | None]] | None:
         """Return up to `limit` changes of a table whose sequence numbers are greater than `after`.
@@ -197,17 +171,17 @@ class ObjectRows:
 
         Also updates the table's due times, counts and changes.
         """
-        if self._history is not None and self._history.unfinished:
+        if self._history is not None and self._history.will_read(key):
             self._history.save(key, self.get(key))
         tables = self.tables
         old_row = tables.get(ROWS, key)
         if old_row and row and old_row < AFTER_LASTING_ROWS and row < AFTER_LASTING_ROWS and prefix in self._unwatched:
             tables.put(ROWS, key, row)  # Neither row has a due time, so nothing else changes.
             return
-        old_due = old_row[_DUE_TIME_IN_ROW] if old_row else _NEVER
-        new_due = row[_DUE_TIME_IN_ROW] if row else _NEVER
+        old_due = old_row[DUE_TIME_IN_ROW] if old_row else NEVER
+        new_due = row[DUE_TIME_IN_ROW] if row else NEVER
         if row is not None:
-            if _NEVER < old_due < new_due:  # The expiry is extended, so the due time can stay.
+            if NEVER < old_due < new_due:  # The expiry is extended, so the due time can stay.
                 row = _with_due_time(row, old_due)
                 new_due = old_due
             tables.put(ROWS, key, row)
@@ -233,9 +207,9 @@ class ObjectRows:
 
     def _move_due_time(self, key: bytes, old_due: bytes, new_due: bytes) -> None:
         """Move the entry for `key` in the `expiry` table from its old due time to its new one."""
-        if old_due != _NEVER:
+        if old_due != NEVER:
             self.tables.delete(EXPIRY, old_due + key)
-        if new_due != _NEVER:
+        if new_due != NEVER:
             self.tables.put(EXPIRY, new_due + key, b"")
 
     def _keep_change(self, prefix: bytes, change: bytes, first: int, last: int, size: int) -> tuple[int, int]:
@@ -266,9 +240,9 @@ class ObjectRows:
         for each in due:
             key = each[NUMBER.size :]
             if row := self.get(key):  # The row's expiry has been extended, so it becomes the new due time.
-                expiry = row[_EXPIRY_IN_ROW]
+                expiry = row[EXPIRY_IN_ROW]
                 self.tables.put(ROWS, key, _with_due_time(row, expiry))
-                self._move_due_time(key, row[_DUE_TIME_IN_ROW], expiry)
+                self._move_due_time(key, row[DUE_TIME_IN_ROW], expiry)
             else:
                 prefix = key[: key.index(0) + 1]
                 self.write(prefix, key, None)
@@ -288,8 +262,8 @@ class ObjectRows:
             yield
         except Exception:
             # An iteration that began in the block can outlive it, and to that iteration the undo is another write.
-            if self._history is not None and self._history.unfinished:
-                for key in inner.keys_written(ROWS, earlier_writes):
+            if self._history is not None:
+                for key in filter(self._history.will_read, inner.keys_written(ROWS, earlier_writes)):
                     self._history.save(key, self.get(key))
             inner.undo(earlier_writes)
             raise
@@ -330,6 +304,9 @@ class _UndoableTables:
     def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         return scan_back(self._tables, table, start, stop, limit)
 
+    def row_index(self, table: str, make: Callable[[], Index]) -> Index | None:
+        return row_index(self._tables, table, make)
+
     def put(self, table: str, key: bytes, value: bytes) -> None:
         self._replaced.append((table, key, self._tables.get(table, key)))
         self._tables.put(table, key, value)
@@ -358,7 +335,7 @@ class _UndoableTables:
 
 
 def _with_due_time(row: bytes, due: bytes) -> bytes:
-    return row[: _DUE_TIME_IN_ROW.start] + due + row[_DUE_TIME_IN_ROW.stop :]
+    return row[: DUE_TIME_IN_ROW.start] + due + row[DUE_TIME_IN_ROW.stop :]
 
 
 def _cut_to_page(rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:

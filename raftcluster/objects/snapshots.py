@@ -1,7 +1,7 @@
 """Snapshot iteration: in a command, an iteration yields the rows as they were when it read its first row.
 
-An iteration reads the live table page by page, so that it costs only what it yields. While one is unfinished, each
-write saves the row that it replaces, and later pages are corrected from the saved rows.
+An iteration reads the live table page by page, so that it costs only what it yields. A write to a key that it has
+yet to read saves the row that it replaces, and later pages are corrected from the saved rows.
 
 Releases before 0.8 do not correct the pages, and all nodes must produce the same result for a command. Every class
 therefore announces `SNAPSHOT_ITERATION` along with its commands and tables, and iterates as those releases do until the
@@ -12,14 +12,18 @@ This module is pure: it uses no clock and does no input or output.
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
+from bisect import bisect_left
 from collections.abc import Iterator
 from operator import itemgetter
 from typing import Final
 
+from sortedcontainers import SortedList
+
 SNAPSHOT_ITERATION: Final = ".snapshot-iteration"
 SNAPSHOT_ITERATION_SIGNATURE: Final = "of raftcluster 0.8"
 """The signature of `SNAPSHOT_ITERATION` in the catalog. An older node refuses to start and prints this string."""
+_COMPARED_ITERATIONS: Final = 16
+"""Number of unfinished iterations above which saving a row costs less than comparing its key with their ranges."""
 
 Span = tuple[bytes, bytes, list[tuple[bytes, bytes]]]
 """A `start`, a `stop`, and all unexpired (key, row) pairs with start <= key < stop, in the order of the iteration."""
@@ -33,43 +37,48 @@ class RowHistory:
     """
 
     def __init__(self) -> None:
-        self.unfinished: set[int] = set()
-        """The numbers of the iterations that may read another page.
-
-        An abandoned iteration stays here until Python collects it. That only saves rows that nobody reads, so no result
-        depends on when it happens.
-        """
+        # The range of keys that each iteration has yet to read, by its number. An abandoned iteration stays here until
+        # Python collects it. That only saves rows that nobody reads, so no result depends on when it happens.
+        self._unread: dict[int, tuple[bytes, bytes]] = {}
         self._newest = 0
         # For each key, the saved (number, row) pairs in ascending order. The row is None if the key had none.
         self._versions: dict[bytes, list[tuple[int, bytes | None]]] = {}
-        self._sorted_keys: list[bytes] = []
+        self._sorted_keys = SortedList()
+
+    def will_read(self, key: bytes) -> bool:
+        """Return whether an unfinished iteration may still read `key`."""
+        if len(self._unread) > _COMPARED_ITERATIONS:
+            return True
+        # The garbage collector may end an iteration at any time, so this loops over a copy.
+        return any(first <= key < end for first, end in self._unread.copy().values())
 
     def save(self, key: bytes, row: bytes | None) -> None:
         """Save the row that `key` has just before a write. `row` is None if there is none, or if it has expired."""
         versions = self._versions.get(key)
         if versions is None:
             self._versions[key] = [(self._newest, row)]
-            insort(self._sorted_keys, key)
+            self._sorted_keys.add(key)
         elif versions[-1][0] < self._newest:
             versions.append((self._newest, row))
 
-    def snapshot(self, spans: Iterator[Span], reverse: bool) -> Iterator[Span]:
-        """Yield the lazily read `spans` of a live table, with the rows that they had when the first one was read."""
-        if not self.unfinished:
+    def snapshot(self, spans: Iterator[Span], first: bytes, end: bytes, reverse: bool) -> Iterator[Span]:
+        """Yield the lazily read `spans` from `first` to `end`, as they were when the first one was read."""
+        if not self._unread:
             self._versions.clear()
             self._sorted_keys.clear()
         self._newest = number = self._newest + 1
-        self.unfinished.add(number)
         try:
             for position, span in enumerate(spans):
+                start, stop, _ = span
+                self._unread[number] = (first, start) if reverse else (stop, end)
                 yield self._restore(span, number, reverse) if position else span
         finally:
-            self.unfinished.discard(number)
+            self._unread.pop(number, None)
 
     def _restore(self, span: Span, number: int, reverse: bool) -> Span:
         """Return the span as it was when the iteration `number` began."""
         start, stop, live_rows = span
-        written = self._sorted_keys[bisect_left(self._sorted_keys, start) : bisect_left(self._sorted_keys, stop)]
+        written = list(self._sorted_keys.irange(start, stop, inclusive=(True, False)))
         if not written:
             return span
         rows: dict[bytes, bytes | None] = dict(live_rows)

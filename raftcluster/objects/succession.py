@@ -18,7 +18,8 @@ from raftcluster.objects.definition import Definition
 from raftcluster.objects.encoding import ANY
 from raftcluster.objects.key_type import is_basic
 from raftcluster.objects.keys import END
-from raftcluster.objects.rows import HEAD, ROWS, table_prefix
+from raftcluster.objects.row_format import HEAD, ROWS
+from raftcluster.objects.rows import table_prefix
 from raftcluster.objects.table_type import TableType
 from raftcluster.objects.type_changes import Fault, faults, table_types
 

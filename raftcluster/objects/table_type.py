@@ -14,7 +14,8 @@ from raftcluster.internal import limits
 from raftcluster.objects.encoding import Encoding, Mismatch, Scope, encoding_of
 from raftcluster.objects.key_type import keys_of
 from raftcluster.objects.keys import END, encode_key
-from raftcluster.objects.rows import HEAD, KEY_BYTES, VALUE_IN_ROW, table_prefix
+from raftcluster.objects.row_format import HEAD, KEY_BYTES, VALUE_IN_ROW
+from raftcluster.objects.rows import table_prefix
 
 Upgrades = Mapping[int, Callable[[Any], Any]]
 """Maps a class version to the function that converts the values written by that version to the next type."""

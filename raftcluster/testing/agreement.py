@@ -8,7 +8,7 @@ from pathlib import Path
 from raftcluster.consensus.operations import Ring
 from raftcluster.events.log import read_events
 from raftcluster.internal.machines.machine_parts import NUMBER
-from raftcluster.objects import rows
+from raftcluster.objects import row_format
 from raftcluster.verification.report import DIFFERENT, VerificationReport
 
 REMEDY = (
@@ -54,6 +54,6 @@ def describe_table(stored: str, key: bytes, objects: Collection[str]) -> str:
     if machine == Ring.MACHINE:
         return "the results of commands"
     if machine in objects:  # An object's tables share the stored tables, with the table name as a key prefix.
-        name, separator, _ = key[NUMBER.size if table == rows.EXPIRY else 0 :].partition(b"\0")
+        name, separator, _ = key[NUMBER.size if table == row_format.EXPIRY else 0 :].partition(b"\0")
         table = name.decode(errors="replace") if separator else table
     return f"table {table!r} of machine {machine!r}"

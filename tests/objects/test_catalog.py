@@ -9,7 +9,7 @@ import pytest
 from raftcluster import DataVersion, Rejected
 from raftcluster.objects import Queue, Replicated, Table
 from raftcluster.objects.catalog import Announcement, Catalog
-from raftcluster.objects.rows import TABLES
+from raftcluster.objects.row_format import TABLES
 from tests.objects.hosts import ObjectHost, handle
 from tests.support.local_host import LocalTables
 

@@ -16,7 +16,8 @@ from raftcluster.objects import Dict, Replicated, Set, Table, command
 from raftcluster.objects.encoding import Scope, encoding_of
 from raftcluster.objects.key_type import keys_of
 from raftcluster.objects.keys import encode_basic_key
-from raftcluster.objects.rows import CHANGES, ROWS, inspect_row
+from raftcluster.objects.row_format import CHANGES, ROWS
+from raftcluster.objects.rows import inspect_row
 from tests.objects.hosts import handle
 
 

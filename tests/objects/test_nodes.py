@@ -17,7 +17,7 @@ import raftcluster
 from raftcluster import Node, Rejected, Worker, once
 from raftcluster.objects import Change, Dict, NoSuchKey, Replicated, Table, command, read
 from raftcluster.objects.catalog import ANNOUNCEMENT, Announcement
-from raftcluster.objects.rows import ROWS
+from raftcluster.objects.row_format import ROWS
 from raftcluster.storage.overlay import TableReader
 from raftcluster.testing import Cluster
 from tests.support.helpers import eventually, free_ports

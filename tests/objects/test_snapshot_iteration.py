@@ -11,7 +11,7 @@ from raftcluster.internal import limits
 from raftcluster.objects import NoSuchKey, Replicated, Table, command, read, rows, table
 from raftcluster.objects.catalog import ANNOUNCEMENT, Announcement
 from raftcluster.objects.definition import ANNOUNCE
-from raftcluster.objects.snapshots import SNAPSHOT_ITERATION
+from raftcluster.objects.snapshots import SNAPSHOT_ITERATION, RowHistory
 from tests.objects.hosts import handle
 from tests.support.local_host import LocalTables
 
@@ -248,6 +248,22 @@ def carry_over(owner):
 
 CARRIED_IN_0_7 = [1, 2, 2, 2, 2, 3, 2, 2]
 CARRIED = [1, 2, 2, 2, 2, 2, 2, 2]
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_loop_saves_only_the_rows_that_it_has_yet_to_read(monkeypatch, reverse):
+    def work(owner):
+        for key in owner.cells.keys(stop=100, reverse=reverse):
+            del owner.cells[key]
+            owner.cells[key + 100] = 1
+
+    members = Members()
+    members.run(lambda owner: owner.cells.update(dict.fromkeys(range(100), 0)))
+    saved = []
+    monkeypatch.setattr(RowHistory, "save", lambda _, key, row: saved.append(key))
+    members.run(work)
+    assert saved == []
+    assert members.run(lambda owner: list(owner.cells)) == list(range(100, 200))
 
 
 def test_snapshot_iteration_is_enabled_as_soon_as_the_last_member_upgrades():

@@ -68,6 +68,12 @@ class Member:
 
         self.machines.append(Retries())
 
+    def add_expiring_rows(self) -> None:
+        """Add the object of `expiring_rows` to those of `equip`."""
+        from tests.released.expiring_rows import Quotas
+
+        self.machines.append(Quotas())
+
     def init(self) -> None:
         raftcluster.init(self.path, cluster="mail", **self.place)
 

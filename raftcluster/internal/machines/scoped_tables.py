@@ -12,6 +12,7 @@ from typing import TypeVar
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
 from raftcluster.internal.machines.backward_scan import scan_back
+from raftcluster.internal.machines.row_index import Index, row_index
 from raftcluster.machine import ReadTables
 
 T = TypeVar("T")
@@ -33,6 +34,9 @@ class _ScopedTables:
 
     def scan_back(self, table: str, start: bytes, stop: bytes, limit: int) -> list[tuple[bytes, bytes]]:
         return scan_back(self._checked(), table, start, stop, limit)
+
+    def row_index(self, table: str, make: Callable[[], Index]) -> Index | None:
+        return row_index(self._checked(), table, make)
 
     def _checked(self) -> ReadTables:
         if threading.get_ident() != self.thread:

@@ -24,6 +24,7 @@ TESTS = {
         "simulation/test_hazards simulation/test_mutation simulation/test_mutation_score simulation/test_seeds"
     ),
     "dnspython": "hosts/discovery/test_dns_records",
+    "sortedcontainers": "objects/test_counting objects/test_snapshot_iteration",
     "spftrace": "mail/greylist/test_dns",
     "click": "cli/test_common cli/test_commands",
     "cryptography": "transport/test_certificates",

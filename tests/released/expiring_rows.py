@@ -1,0 +1,22 @@
+"""An object of a program for release 0.8, which stores every count that its commands see."""
+
+from __future__ import annotations
+
+from raftcluster import Rejected
+from raftcluster.objects import Replicated, Table, command
+
+
+class Quotas(Replicated, name="quotas"):
+    used = Table(int, key=int)
+    counts = Table(tuple[int, int], key=int)
+
+    @command
+    def use(self, first: int, is_rejected: bool) -> int:
+        """Write 600 rows, of which some have expired already and the others will soon, and return their count."""
+        before = len(self.used)
+        for user in range(first, first + 600):
+            self.used.set(user, 1, expires=self.now + user % 7 * 0.02)
+        self.counts[len(self.counts)] = (before, len(self.used))
+        if is_rejected:
+            raise Rejected("the writes are undone")
+        return len(self.used)
