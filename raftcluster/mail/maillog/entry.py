@@ -13,7 +13,7 @@ import re
 from collections.abc import Callable, Iterable
 from functools import wraps
 from operator import itemgetter
-from typing import Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, TypeVar, cast
 
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import DEFER
@@ -36,7 +36,17 @@ LOG: Final = "log"
 DROPPED: Final = "Dropped"
 """Action of a placeholder entry that reports a gap: some preceding entries were lost."""
 
+_Class = TypeVar("_Class", bound=type)
 
+
+def _without_slots(kind: _Class) -> _Class:
+    """Return the same named tuple, but with a `__dict__`. A subclass would not do, because it is another type."""
+    members = {name: member for name, member in vars(kind).items() if name != "__slots__"}
+    return cast("_Class", type(kind.__name__, kind.__bases__, members))
+
+
+# Programs unpack entries and store them as rows, so the tuple must not grow. The SPF result is kept beside it.
+@_without_slots
 class MailLogEntry(NamedTuple):
     """One decision about one recipient of a message. The fields are in the order of the columns."""
 
@@ -80,7 +90,7 @@ class MailLogEntry(NamedTuple):
     @property
     def spf(self) -> str:
         """The SPF result of a deferred mail, such as `pass` or `fail`, if the node had one. Not part of the tuple."""
-        return ""
+        return getattr(self, "result", "")
 
     def record(self) -> dict[str, Any]:
         """Return the entry as a JSON object, without its empty fields."""
@@ -104,25 +114,15 @@ class MailLogEntry(NamedTuple):
         return f'{{"sequence":{sequence}{"".join(pairs)}}}\n'.encode("ascii")
 
 
-class _EntryWithSpf(MailLogEntry):
-    """An entry with an SPF result. Programs unpack entries and store them as rows, so the tuple must not grow."""
-
-    result = ""
-
-    @property
-    def spf(self) -> str:
-        return self.result
-
-    def __repr__(self) -> str:
-        return repr(MailLogEntry._make(self))
+_EntryWithSpf: Final = MailLogEntry
+"""The class that pickles of release 0.8 name. They also have the attribute `result`."""
 
 
 def make_entry(values: Iterable[Any], spf: object) -> MailLogEntry:
     """Return the entry with these values of all fields, and with the SPF result `spf` if that is a string."""
-    if not spf or type(spf) is not str:
-        return MailLogEntry._make(values)
-    entry = _EntryWithSpf._make(values)
-    entry.result = spf
+    entry = MailLogEntry._make(values)
+    if spf and type(spf) is str:
+        vars(entry)["result"] = spf
     return entry
 
 
