@@ -12,7 +12,7 @@ import click
 import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.common import Command, Since, data_directory, full_control, progress
-from raftcluster.internal.system.directory_owner import as_owner
+from raftcluster.internal.system.directory_owner import as_reader
 
 PERIOD_SECONDS = 7 * 86_400
 
@@ -47,7 +47,7 @@ def report(
     if since >= end:
         raise click.UsageError(f"--since must be before {output.moment(end * 1000)}")
     logs = partial(raftcluster.read_logs, data_directory()) if local else full_control().logs
-    with as_owner() if local else nullcontext():
+    with as_reader("maillog/*") if local else nullcontext():
         found = raftcluster.greylist_report(logs, since=since, until=until, limit=limit)
     if html is None:
         output.result(found, _print)

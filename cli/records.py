@@ -12,7 +12,7 @@ import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.common import Command, Since, control, data_directory, full_control, progress, until_interrupted
 from raftcluster.cli.mail_arguments import to_client, to_mailbox
-from raftcluster.internal.system.directory_owner import as_owner
+from raftcluster.internal.system.directory_owner import as_reader
 
 AUDIT_COLUMNS = ("time", "log", "number", "action", "subject", "author", "origin", "reason")
 LOG_COLUMNS = ("helo", "client", "sender", "recipient", "action", "seconds_left", "reason")
@@ -20,7 +20,7 @@ LOG_COLUMNS = ("helo", "client", "sender", "recipient", "action", "seconds_left"
 
 @click.command(cls=Command)
 @click.option("--event", "names", multiple=True, metavar="NAME", help="Show only events of this name. Repeatable.")
-@as_owner()
+@as_reader()
 def events(names: tuple[str, ...]) -> None:
     """Print the events recorded by this node, oldest first. The node does not have to be running.
 
@@ -117,7 +117,7 @@ def _own_log(since: float | None, follow: bool) -> Iterator[Mapping[str, Any]]:
     Users who cannot read the files, such as members of the `--change-group`, get the log from the node instead.
     """
     try:
-        click.get_current_context().with_resource(as_owner())
+        click.get_current_context().with_resource(as_reader("maillog/*"))
         log = raftcluster.read_logs(data_directory(), since, follow=follow)
     except raftcluster.MissingPrivilege as refusal:
         try:

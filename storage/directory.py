@@ -376,7 +376,7 @@ def open_file(file: str | os.PathLike[str]) -> BinaryIO:
     descriptor = os.open(file, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     opened = open(descriptor, "rb")  # noqa: SIM115 - The caller closes it.
     found = os.fstat(opened.fileno())
-    if stat.S_ISREG(found.st_mode) and may_read(found):
+    if stat.S_ISREG(found.st_mode) and may_read(descriptor):
         return opened
     opened.close()
     if stat.S_ISREG(found.st_mode):
@@ -534,7 +534,7 @@ def refusals(path: Path) -> Iterator[None]:
             if error.errno == errno.EROFS:
                 remedy = "make it writable"
             elif caller_identity():
-                remedy = "root works here as the directory's owner: check for links and files that this user cannot use"
+                remedy = "root works here as the node's user: check for links and files that this user cannot use"
             raise MissingPrivilege(reason, subject=str(path), remedy=remedy) from error
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             raise StorageFull(reason, subject=str(path), remedy="free disk space") from error

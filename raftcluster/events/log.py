@@ -21,7 +21,7 @@ from raftcluster.errors import StorageRefusal
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.system.directory_owner import as_caller
 from raftcluster.internal.system.file_status import exists, is_dir
-from raftcluster.storage.directory import EVENTS, archive, archive_of_root, refusals, sync_directory
+from raftcluster.storage.directory import EVENTS, archive, archive_of_root, open_file, refusals, sync_directory
 
 EVENT_LOG_BYTES: Final = 1 * MIB
 """Size at which the event file is rotated. A node writes a few dozen events a day."""
@@ -126,7 +126,7 @@ def files(path: Path) -> list[Path]:
 def read(path: Path) -> Iterator[dict[str, Any]]:
     """Yield all intact records, oldest first. Safe to call while a node is writing. May raise `OSError`."""
     for file in files(path):
-        with file.open("rb") as lines:
+        with open_file(file) as lines:
             yield from (record for line in lines if (record := decode(line)) is not None)
 
 

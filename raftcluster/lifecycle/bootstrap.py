@@ -18,7 +18,7 @@ from raftcluster.hosts.remote.facts import realm_of
 from raftcluster.hosts.remote.shell import LocalShell
 from raftcluster.internal.arguments import is_address, plain_name, to_address
 from raftcluster.internal.host import PRODUCT
-from raftcluster.internal.system.directory_owner import as_owner
+from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.internal.system.file_status import is_dir
 from raftcluster.internal.system.launcher import reuse_command
 from raftcluster.lifecycle.machine_set import MachineSet
@@ -190,7 +190,7 @@ def join(
     )
 
 
-@as_owner()
+@as_reader()
 def existing_node(
     path: str | os.PathLike[str], name: str | None = None, cluster: str | None = None, *, mail: bool | None = None
 ) -> dict[str, Any] | None:
@@ -286,7 +286,7 @@ def request_certificate(
     )
 
 
-@as_owner()
+@as_reader("**/*")
 def verify_certificates(path: str | os.PathLike[str]) -> CertificateReport:
     """Check the keys and certificates in the data directory `path`, from its files alone. The node may be running.
 

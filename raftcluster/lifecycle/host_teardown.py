@@ -30,7 +30,7 @@ from raftcluster.errors import (
 from raftcluster.events.log import EventLog
 from raftcluster.events.recorder import Recorder
 from raftcluster.internal.system import volumes
-from raftcluster.internal.system.directory_owner import as_owner
+from raftcluster.internal.system.directory_owner import as_owner, as_reader
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import Launcher, lock_holder, this_host_command
 from raftcluster.lifecycle import destruction, teardown_watch
@@ -67,7 +67,7 @@ class LocalNode(NamedTuple):
     is_teardown_begun: bool
 
 
-@as_owner()
+@as_reader()
 def describe(path: Path) -> LocalNode | None:
     """Describe the node in `path`, or return None if nothing of a node is left.
 
@@ -87,7 +87,7 @@ def describe(path: Path) -> LocalNode | None:
     )
 
 
-@as_owner()
+@as_reader()
 def check_removal_complete(path: Path, warn: Callable[[str], None]) -> None:
     """Raise `InProgress` if the members have not completed the removal of the node in `path`."""
     try:
@@ -98,7 +98,7 @@ def check_removal_complete(path: Path, warn: Callable[[str], None]) -> None:
         warn(f"warning: cannot ask the members whether the removal is complete: {error.message}")
 
 
-@as_owner()
+@as_reader("**/*")  # The steps give the size of each folder.
 def plan(path: Path, *, keep_software: bool) -> list[str]:
     """Return the steps of `tear_down`, without changing anything."""
     node = find_node(path)
@@ -184,7 +184,7 @@ def finish_destruction(path: Path, confirm: str | None) -> PastDestruction | Non
         return None
     elif os.path.exists(path / "node.json"):  # The node crashed after it had archived the tombstone.
         destruction.bury(path, data)
-    with as_owner():
+    with as_reader():
         return PastDestruction(statement.event_id, Archive(archive(path)).tombstone(statement.cluster_id))
 
 
@@ -197,7 +197,7 @@ def applied_event(path: Path, tombstone: bytes) -> str:
     return event_id if Tombstone.unpack(tombstone).content().event_id == event_id else ""
 
 
-@as_owner()
+@as_reader()
 def _own_tombstone(path: Path) -> bytes | None:
     """Return the archived tombstone of the node's cluster, or None if there is none or it cannot be read.
 
@@ -231,7 +231,7 @@ def _has_tables(path: Path) -> bool:
     return os.path.exists(path / "tables" / "data.mdb")
 
 
-@as_owner()
+@as_reader()
 def archive_note(path: Path) -> str:
     """Return a note that says what stays after `tear_down`, and whether it may be deleted."""
     folder = archive(path)
@@ -274,7 +274,7 @@ def _stop_first(path: Path) -> str:
     return f"{Launcher.find(path).how_to('stop')}, and run this command again"
 
 
-@as_owner()
+@as_reader()
 def find_node(path: Path) -> Mapping[str, Any] | None:
     """Return the node.json of the node that `path` holds or held, or None if nothing of a node is left.
 

@@ -18,7 +18,7 @@ from raftcluster.errors import DataVersion
 from raftcluster.internal.limits import SCAN_ROWS
 from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.internal.reporting.loggers import get_logger
-from raftcluster.internal.system.directory_owner import as_owner
+from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.lifecycle import machine_record
 from raftcluster.lifecycle.backup.offline import check_finished, replay
 from raftcluster.lifecycle.examination import DirectoryReport, Part, examine
@@ -39,7 +39,7 @@ from raftcluster.verification.table_checker import check_image, inspectors
 log = get_logger("raftcluster.scrub")
 
 
-@as_owner()
+@as_reader(locks=True)
 def scrub(
     load_mail: LoadMail,
     path: str | os.PathLike[str],
@@ -101,7 +101,7 @@ def scrub(
     return VerificationReport(answer.index, [finding], compare_tables({node["name"]: answer}, []), [], 0, uninspected)
 
 
-@as_owner()
+@as_reader(locks=True)
 def verify_config(path: str | os.PathLike[str]) -> Proof:
     """Verify the chain of configuration changes of the stopped node in `path`.
 

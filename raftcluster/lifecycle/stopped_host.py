@@ -22,7 +22,7 @@ from raftcluster.errors import MissingPrivilege, NotRunning, RaftclusterError, S
 from raftcluster.hosts.installation.paths import MARKS
 from raftcluster.internal.reporting.steps import Alternative, Condition, HostCommand, Loss, Step, simple_step
 from raftcluster.internal.system import volumes
-from raftcluster.internal.system.directory_owner import as_owner, caller_identity
+from raftcluster.internal.system.directory_owner import as_reader, caller_identity
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import UNIT, Launcher, lock_holder
 from raftcluster.lifecycle.backup.offline import check_finished
@@ -52,7 +52,7 @@ _OPTIONAL_PARTS: Final = {
 """Parts that a node can start without, each mapped to what is lost with it. {0} is the node's name."""
 
 
-@as_owner()
+@as_reader()
 def explain(path: Path, error: RaftclusterError, *, is_silent: bool) -> Step:
     """Return the operator's next step after a status request to the node in `path` raised `error`.
 
@@ -102,7 +102,7 @@ def step_instead_of_start(
     return None
 
 
-@as_owner()
+@as_reader()
 def refuse_removed(path: Path, *, ask: bool) -> None:
     """Raise `Removed` if the node in `path` was removed. If `ask` is true, also dial the members to find that out."""
     directory = DataDirectory.look(path)

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from raftcluster.errors import InProgress, MissingPrivilege, NotRunning, OutcomeUnknown, Refusal, Rejected, Unavailable
 from raftcluster.events.log import read_events
-from raftcluster.internal.system.directory_owner import as_owner
+from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import Launcher, lock_holder, this_host_command
 from raftcluster.internal.system.volumes import own_names
@@ -119,7 +119,7 @@ def _is_wiped(directory: Path) -> bool:
         return True
 
 
-@as_owner()
+@as_reader()
 def unconfirmed_members(directory: Path, event_id: str) -> list[str]:
     """Return the members that had not confirmed the tombstone when the node stopped, according to its events."""
     try:

@@ -18,7 +18,7 @@ import pytest
 import raftcluster
 from raftcluster.cli.command_table import SECTIONS
 from raftcluster.cli.main import main
-from tests.cli.audited_command import USED_AS_ROOT
+from tests.cli.audited_command import UNRELATED_FOLDER, USED_AS_ROOT, VISITED
 from tests.support.commands import run
 from tests.support.fork_server import ForkedChild
 from tests.support.helpers import eventually, free_ports
@@ -26,10 +26,13 @@ from tests.support.helpers import eventually, free_ports
 pytestmark = [pytest.mark.root, pytest.mark.usefixtures("real_nodes")]
 
 OWNER = 61_001
+OTHER_USER = 61_002
+SHARED_GROUP = 61_003
 SECRET = b"a file of root\n"
 NEW_NODE = "--node mx1 --listen 127.0.0.1:9777 --no-firewall"
 DESTROY = "destroy --this-host --confirm mail"
 WRITERS = ["verify --offline", "recover --confirm mail", DESTROY]
+READERS = ["logs", "events", "health", "status", "greylist report --local"]
 LEFT_OUT = {*SECTIONS["Installation over SSH"], "postfix", "move-in", "import", "serve"}
 """Commands that work on other hosts or on this host's mail system, and `serve`, which has its own test."""
 
@@ -66,6 +69,18 @@ class Host:
         shutil.rmtree(self.data, ignore_errors=True)
         subprocess.run(["cp", "-a", self.model, self.data], check=True)
         subprocess.run(["chown", "-R", f"{OWNER}:{OWNER}", self.data], check=True)
+
+    def share(self, top_owner: int, mode: int = 0o770) -> None:
+        """Give the top folder away, so that `OWNER` can only use it through a group."""
+        os.chown(self.data, top_owner, SHARED_GROUP)
+        self.data.chmod(mode)
+
+    def leave_files_of_root(self) -> None:
+        for each in set(self.data.rglob("*")) - {self.data / "certificates"}:
+            os.chown(each, 0, 0)
+
+    def owners_and_change_times(self) -> dict[Path, tuple[int, int]]:
+        return {each: (each.lstat().st_uid, each.lstat().st_ctime_ns) for each in self.data.rglob("*")}
 
     def link(self, name: str | Path) -> None:
         """Replace an entry of the data directory with the owner's link to root's file or folder."""
@@ -162,7 +177,7 @@ def test_hard_link_to_a_root_owned_file_is_not_chowned(host: Host) -> None:
 
 def test_bind_mounted_root_owned_directory_is_not_chowned(host: Host) -> None:
     (host.data / "backups").mkdir()
-    script = 'mount --bind "$1" "$2/backups" && "$0" -m raftcluster.cli -C "$2" events'
+    script = 'mount --bind "$1" "$2/backups" && "$0" -m raftcluster.cli -C "$2" verify --offline'
     subprocess.run(["unshare", "--mount", "sh", "-c", script, sys.executable, host.closed, host.data], check=True)
     host.assert_root_is_unharmed("mount")
 
@@ -172,7 +187,7 @@ def test_files_outside_a_data_directory_are_not_chowned(host: Host) -> None:
     os.chown(host.data, OWNER, OWNER)
     for name in ("VERSION", "LOCK"):
         (host.data / name).touch()
-    host.run("events")
+    host.run("verify --offline")
     assert {each.stat().st_uid for each in host.data.iterdir()} == {0}
 
 
@@ -190,7 +205,10 @@ def test_files_of_a_root_owned_node_keep_their_owner(host: Host) -> None:
 def test_root_owned_subdirectory_does_not_prevent_dropping_privileges(host: Host) -> None:
     shutil.rmtree(host.data / "certificates")
     (host.data / "certificates").mkdir(mode=0o700)
-    host.succeed("events")
+    code, output = host.run("events")
+    assert code == 0, output
+    assert USED_AS_ROOT not in output
+    host.succeed(DESTROY)
 
 
 @pytest.mark.parametrize(
@@ -203,16 +221,19 @@ def test_privileged_commands_reject_symlinks(host: Host, name: str, line: str) -
     assert "root does not follow it" in output
 
 
-@pytest.mark.parametrize("layout", ["plain", "linked", "enclosed", "files of root"])
+@pytest.mark.parametrize("layout", ["plain", "linked", "enclosed", "files of root", "shared", "shared by root"])
 def test_root_can_repair_destroy_and_recreate_a_node(host: Host, layout: str) -> None:
     if layout == "linked":
         host.data.symlink_to(host.data.rename(host.top / "volume"))
     elif layout == "enclosed":
         host.top.chmod(0o700)
     elif layout == "files of root":
-        for each in set(host.data.rglob("*")) - {host.data / "certificates"}:
-            os.chown(each, 0, 0)
-    for line in ("logs", f"greylist report --local --html {host.closed}/report", "verify --offline"):
+        host.leave_files_of_root()
+    elif layout == "shared":
+        host.share(OTHER_USER, 0o2770)
+    elif layout == "shared by root":
+        host.share(0)
+    for line in ("verify --offline", "logs", f"greylist report --local --html {host.closed}/report"):
         host.succeed(line)
     (host.data / "certificates/1/node.key").unlink()  # An only voter can be recovered only if it cannot start.
     host.succeed("recover --confirm mail")
@@ -222,6 +243,81 @@ def test_root_can_repair_destroy_and_recreate_a_node(host: Host, layout: str) ->
         host.succeed(f"{line} {NEW_NODE}")
         host.succeed(DESTROY)
     assert {each.name: each.stat().st_uid for each in host.closed.iterdir()} == {"file": 0, "report": 0, "new": 0}
+
+
+def test_root_can_recover_a_node_without_certificates_in_a_shared_directory(host: Host) -> None:
+    host.share(OTHER_USER)
+    shutil.rmtree(host.data / "certificates")
+    host.succeed("recover --confirm mail")
+
+
+@pytest.mark.parametrize("top_owner", [0, OTHER_USER])
+def test_root_does_not_follow_symlinks_in_a_shared_directory(host: Host, top_owner: int) -> None:
+    host.share(top_owner)
+    host.link("tables/lock.mdb")
+    host.run("verify --offline")
+    host.assert_root_is_unharmed(top_owner)
+
+
+@pytest.mark.parametrize("mode", [0o700, 0o1777])
+def test_node_in_a_private_or_sticky_directory_of_root_gets_no_files_of_root(host: Host, mode: int) -> None:
+    host.share(0, mode)
+    (host.data / "notes").touch()
+    code, output = host.run("verify --offline")
+    assert code == 0, output
+    assert (host.data / "notes").stat().st_uid == 0
+
+
+def test_reading_commands_read_files_of_root_and_change_nothing(host: Host) -> None:
+    expected = {line: host.run(line)[0] for line in (*READERS, "certs verify", "destroy --this-host --dry-run")}
+    events = host.succeed("events")
+    host.leave_files_of_root()
+    before = host.owners_and_change_times()
+    for line, expected_code in expected.items():
+        code, output = host.run(line)
+        assert code == expected_code, output
+        assert USED_AS_ROOT not in output, line
+        assert "Permission denied" not in output, line
+        assert host.owners_and_change_times() == before, line
+    assert host.run("events") == (0, events)
+
+
+def test_logs_command_reads_a_mail_log_that_is_the_only_file_of_root(host: Host) -> None:
+    file = host.data / "maillog" / "1.jsonl"
+    file.parent.mkdir()
+    os.chown(file.parent, OWNER, OWNER)
+    file.touch(mode=0o600)
+    code, output = host.run("logs")
+    assert code == 0, output
+    assert file.stat().st_uid == 0
+
+
+def test_reading_commands_do_not_list_unrelated_folders(host: Host) -> None:
+    folder = host.data / UNRELATED_FOLDER
+    folder.mkdir()
+    os.chown(folder, OWNER, OWNER)
+    for line in (*READERS, "verify --offline", "recover --preview"):
+        assert VISITED not in host.run(line)[1], line
+    assert VISITED in host.run("recover --confirm mail")[1]
+
+
+@pytest.mark.parametrize("link", [os.symlink, os.link])
+def test_events_command_does_not_read_a_file_of_root_outside_the_directory(host: Host, link) -> None:
+    assert "node-stopped" in host.succeed("events")
+    host.leave_files_of_root()
+    events = host.data / "events.log"
+    link(events.rename(host.closed / "events"), events)
+    code, output = host.run("events")
+    assert code == raftcluster.MissingPrivilege.exit_code
+    assert "node-stopped" not in output
+
+
+def test_files_of_root_are_handed_over_if_a_container_denies_the_right_to_read(host: Host) -> None:
+    host.leave_files_of_root()
+    container = ["setpriv", "--bounding-set=-dac_read_search", "--inh-caps=-dac_read_search"]
+    command = [*container, sys.executable, "-m", "raftcluster.cli", "-C", host.data, "events"]
+    assert "node-stopped" in subprocess.check_output(command, text=True, timeout=120)
+    assert (host.data / "events.log").stat().st_uid == OWNER
 
 
 def test_root_can_run_the_certificate_import_and_rejoin_commands(host: Host) -> None:

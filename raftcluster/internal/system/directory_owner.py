@@ -4,6 +4,9 @@ The owner controls every name in the directory, and every path that its files co
 under `as_owner`, and the kernel refuses whatever the owner could not have done itself. Only the effective ids change,
 so root's own files (`as_caller`) and programs such as nft (`caller_identity`) stay within reach.
 
+"The owner" is the user who runs the node. If a directory is shared through its group, that need not be the user to whom
+the top folder belongs.
+
 The ids belong to the whole process. They therefore change only inside `command_on`, which the command line enters in a
 process of its own. In an application, `as_owner` does nothing.
 """
@@ -27,16 +30,25 @@ from raftcluster.internal.system.volumes import SYSTEM_NAMES, mount_points
 
 _NO_GROUP: Final = 65_534
 _CAPABILITY_VERSION_3: Final = 0x20080522
-_CAP_DAC_READ_SEARCH: Final = 1 << 2
+_CAP_DAC_READ_SEARCH: Final = 2
+_PR_CAPBSET_READ: Final = 23
+
+_SIGNS_OF_A_NODE: Final = {"certificates": "[0-9]*/node.*", "tables": "data.mdb", "destroyed": "*.events.log"}
+"""Folders whose owner runs the node, each with a file that it must contain. A damaged or destroyed node lacks some."""
+_CORE_FILES: Final = ("*", "certificates/*", "certificates/*/*", "log/*", "tables/*", "local/*", "destroyed/*")
+"""The files that any command may read. They are few, whereas an extension's folder may have any number."""
 
 
 @dataclass(slots=True)
 class _Command:
     directory: Path | None = None
-    is_node_of_root: bool = False
+    # The result of `_find_node_folder` when the command began, because the command may delete that folder.
+    node_folder: os.stat_result | None = None
     is_owner: bool = False
-    # Whether root's right to read is kept, because the owner cannot reach the directory or the installation.
+    # Whether root's right to read is kept, because the owner cannot read all that the command needs.
     reads_as_root: bool = False
+    # The real path of the directory, while `as_reader` may read the files that root has left there.
+    readable_folder: Path | None = None
 
 
 class _Thread(threading.local):
@@ -51,7 +63,7 @@ _thread: Final = _Thread()
 def command_on(directory: Path) -> Iterator[None]:
     """Declare that this process does nothing but run a command on `directory`, which enables `as_owner`."""
     _command.directory = directory
-    _command.is_node_of_root = _has_keys_of_root(directory)  # Decided once, because a command may delete the keys.
+    _command.node_folder = _find_node_folder(directory)
     try:
         yield
     finally:
@@ -62,23 +74,34 @@ def command_on(directory: Path) -> Iterator[None]:
 def as_owner() -> Iterator[None]:
     """Take the rights of the data directory's owner, if root runs a command on another user's directory.
 
+    The owner first gets the files that root has left there. Work that changes nothing uses `as_reader` instead.
+
     Also a decorator, and may be nested. Threads that are started inside must end inside. Do not call the node inside,
     which records who calls it, nor wait for an uninstallation, which cannot delete a user who has a process.
     """
+    if _command.directory:
+        hand_over(_command.directory)
+    with _owner_or_link_check():
+        yield
+
+
+@contextmanager
+def as_reader(*patterns: str, locks: bool = False) -> Iterator[None]:
+    """Like `as_owner`, but read the files that root has left in the directory without giving them away.
+
+    Args:
+        patterns: Globs for the files that the work reads besides `_CORE_FILES`.
+        locks: Whether the work locks the directory and its tables, which needs the right to write to them. Then files
+            of root are handed over after all. The same goes for a container that denies root's right to read.
+    """
     directory = _command.directory
-    if directory is None or (owner := other_owner(directory)) is None:
-        yield
-        return
-    if _command.is_node_of_root:  # The directory's owner cannot use this node's files, and must not get its keys.
-        refuse_foreign_links(directory)
-        yield
-        return
-    hand_over(directory)
-    with ExitStack() as undo:
-        try:
-            undo.enter_context(_rights_of(owner, directory))
-        except OSError:  # A container may deny root the capabilities for this.
-            refuse_foreign_links(directory)
+    readable_folder = None
+    if directory and _owner(directory) and _has_files_of_root(directory.resolve(), (*_CORE_FILES, *patterns)):
+        if locks or ctypes.CDLL(None).prctl(_PR_CAPBSET_READ, ctypes.c_ulong(_CAP_DAC_READ_SEARCH)) != 1:
+            hand_over(directory)
+        else:
+            readable_folder = directory.resolve()
+    with _owner_or_link_check(readable_folder):
         yield
 
 
@@ -106,9 +129,14 @@ def caller_identity() -> dict[str, Any]:
     return {"user": 0, "group": os.getgid()} if _command.is_owner else {}
 
 
-def may_read(file: os.stat_result) -> bool:
-    """Return False for another user's file, if it may have opened only because `as_owner` kept root's right to read."""
-    return not _command.reads_as_root or _thread.is_caller or file.st_uid == os.geteuid()
+def may_read(descriptor: int) -> bool:
+    """Return False for another user's file, if it may have opened only because root's right to read was kept.
+
+    Under `as_reader`, such a file is allowed if its only name is in the data directory.
+    """
+    if not _command.reads_as_root or _thread.is_caller or (file := os.fstat(descriptor)).st_uid == os.geteuid():
+        return True
+    return file.st_nlink <= 1 and _command.readable_folder in Path(f"/proc/self/fd/{descriptor}").readlink().parents
 
 
 def other_owner(directory: Path) -> os.stat_result | None:
@@ -121,10 +149,11 @@ def other_owner(directory: Path) -> os.stat_result | None:
 
 def hand_over(directory: Path) -> None:
     """Give the files that root has left in another user's data directory to that user, as the service's start does."""
-    if other_owner(directory) is None or (_command.directory and _command.is_node_of_root):
+    if (owner := _owner(directory)) is None:
         return
     with suppress(OSError), _opened(directory, os.O_DIRECTORY) as top:
-        owner = os.fstat(top)
+        if os.fstat(top).st_uid != owner.st_uid and not _is_shared(os.fstat(top)):  # The path leads elsewhere by now.
+            return
         if not _is_data_directory(set(os.listdir(top)).difference(SYSTEM_NAMES)):
             return
         mounts = mount_points()
@@ -155,7 +184,7 @@ def refuse_foreign_links(directory: Path, paths: Iterable[Path] | None = None) -
             found = path.lstat()
             if not stat.S_ISLNK(found.st_mode) or found.st_uid == 0:
                 continue
-            if not os.path.exists(path) or path.stat().st_uid != owner.st_uid:
+            if not os.path.exists(path) or path.stat().st_uid not in (owner.st_uid, found.st_uid):
                 raise StorageRefusal(
                     f"{path} is another user's link to a file that is not theirs, so root does not follow it",
                     subject=str(path),
@@ -170,26 +199,67 @@ def _is_data_directory(names: set[str]) -> bool:
     return len(names & {"LOCK", "node.json", "before.json", "certificates", "tables"}) >= 3
 
 
-def _has_keys_of_root(directory: Path) -> bool:
-    """Return True if the node in another user's `directory` is root's.
+def _owner(directory: Path) -> os.stat_result | None:
+    """Return the status of a folder of the node's user, or None unless this process is root and that user is not."""
+    with suppress(OSError):  # The caller reports the error when it opens the directory.
+        if os.geteuid() == 0:
+            top = directory.stat()
+            found = (_command.node_folder if _command.directory else _find_node_folder(directory)) or top
+            return found if found.st_uid != 0 else None
+    return None
 
-    The owner can rename any folder of root there, such as lost+found, but cannot put a certificate into it.
+
+def _find_node_folder(directory: Path) -> os.stat_result | None:
+    """Return the status of a folder in `directory` that shows who runs the node, if that may not be the top's owner.
+
+    Whoever can write to the directory can rename another user's folder there, such as lost+found, but cannot put a
+    node's file into it. Only the keys make a node root's, because root may have left other files in anyone's node.
     """
-    if other_owner(directory) is None:
-        return False
-    with (
-        suppress(OSError),
-        _opened(directory, os.O_DIRECTORY) as top,
-        _opened("certificates", os.O_DIRECTORY | os.O_NOFOLLOW, top) as folder,
-    ):
-        found = os.fstat(folder)
-        if found.st_uid == 0 and not found.st_mode & 0o022:
-            return any(each.lstat().st_uid == 0 for each in Path(f"/proc/self/fd/{folder}").glob("[0-9]*/node.*"))
+    for name, pattern in _SIGNS_OF_A_NODE.items():
+        with (
+            suppress(OSError),
+            _opened(directory, os.O_DIRECTORY) as top,
+            _opened(name, os.O_DIRECTORY | os.O_NOFOLLOW, top) as folder,
+        ):
+            found = os.fstat(folder)
+            is_candidate = name == "certificates" if found.st_uid == 0 else _is_shared(os.fstat(top))
+            file_owners = (each.lstat().st_uid for each in Path(f"/proc/self/fd/{folder}").glob(pattern))
+            if is_candidate and not found.st_mode & 0o022 and found.st_uid in file_owners:
+                return found
+    return None
+
+
+def _is_shared(top: os.stat_result) -> bool:
+    """Return True if other users can run a node in this folder. One like /tmp must never count as theirs."""
+    return bool(top.st_mode & 0o022) and not (top.st_uid == 0 and top.st_mode & stat.S_ISVTX)
+
+
+def _has_files_of_root(real_directory: Path, patterns: Iterable[str]) -> bool:
+    """Return True if a glob matches an entry of root that is not behind a link. Opens no file."""
+    for pattern in patterns:
+        with suppress(OSError):  # The caller reports a folder that cannot be listed.
+            for path in real_directory.glob(pattern):
+                with suppress(FileNotFoundError):  # The node may be running.
+                    is_of_root = path.name not in SYSTEM_NAMES and path.lstat().st_uid == 0
+                    if is_of_root and os.path.realpath(path) == str(path):
+                        return True
     return False
 
 
 @contextmanager
-def _rights_of(owner: os.stat_result, directory: Path) -> Iterator[None]:
+def _owner_or_link_check(readable_folder: Path | None = None) -> Iterator[None]:
+    """Take the owner's rights, or check the directory's links if the command has to stay root."""
+    with ExitStack() as undo:
+        if directory := _command.directory:
+            if owner := _owner(directory):
+                with suppress(OSError):  # A container may deny root the capabilities for this.
+                    undo.enter_context(_rights_of(owner, directory, readable_folder))
+            refuse_foreign_links(directory)  # Does nothing unless the process is still root.
+        yield
+
+
+@contextmanager
+def _rights_of(owner: os.stat_result, directory: Path, readable_folder: Path | None) -> Iterator[None]:
     installation = _installation_paths()
     try:
         account = pwd.getpwuid(owner.st_uid)
@@ -198,6 +268,9 @@ def _rights_of(owner: os.stat_result, directory: Path) -> Iterator[None]:
     except KeyError:  # The user of a container has no account on the host.
         group = owner.st_gid or _NO_GROUP
         groups = []
+    top = directory.stat()
+    if top.st_uid != owner.st_uid and top.st_mode & stat.S_IWGRP:
+        groups.append(top.st_gid)  # The node may get this group from its unit or container instead of its account.
     former_group, former_groups = os.getegid(), os.getgroups()
     with ExitStack() as undo:
         os.setgroups(groups)
@@ -209,7 +282,8 @@ def _rights_of(owner: os.stat_result, directory: Path) -> Iterator[None]:
         _command.is_owner = True
         try:
             is_readable = all(os.access(each, os.R_OK, effective_ids=True) for each in installation)
-            _command.reads_as_root = not is_readable or not os.path.exists(directory)
+            _command.readable_folder = readable_folder
+            _command.reads_as_root = readable_folder is not None or not is_readable or not os.path.exists(directory)
             _keep_right_to_read()
             yield
         finally:
@@ -230,7 +304,7 @@ def _keep_right_to_read() -> None:
     header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0)
     sets = (ctypes.c_uint32 * 6)()  # Effective, permitted and inheritable, for each half of the capabilities.
     if libc.capget(header, sets) == 0:
-        sets[0] = _CAP_DAC_READ_SEARCH
+        sets[0] = 1 << _CAP_DAC_READ_SEARCH
         if libc.capset(header, sets) == 0:
             return
     raise PermissionError("this process lacks CAP_DAC_READ_SEARCH")

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.internal.reporting.steps import HostCommand
-from raftcluster.internal.system.directory_owner import as_caller, as_owner
+from raftcluster.internal.system.directory_owner import as_caller, as_reader
 from raftcluster.internal.system.file_status import exists
 from raftcluster.status import StepAction
 
@@ -136,7 +136,7 @@ def lock_holder(directory: Path) -> int | None:
     lock = directory / "LOCK"
     try:
         inode = lock.stat().st_ino
-        with as_owner(), lock.open("rb") as file:
+        with as_reader(), lock.open("rb") as file:
             last_holder = int(file.read(20))
         locks = Path("/proc/locks").read_text()
     except (OSError, ValueError):

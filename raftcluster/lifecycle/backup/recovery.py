@@ -38,7 +38,7 @@ from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import Extension
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.reporting.loggers import get_logger
-from raftcluster.internal.system.directory_owner import as_owner
+from raftcluster.internal.system.directory_owner import as_owner, as_reader
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import this_host_command
 from raftcluster.lifecycle.backup.offline import RECOVER, StoppedNode, check_finished
@@ -191,7 +191,7 @@ class Recovered:
     """The names among `removed` that were observers. Invite them as observers, or they will vote."""
 
 
-@as_owner()
+@as_reader(locks=True)
 def preview(
     load_mail: LoadMail,
     path: str | os.PathLike[str],

@@ -24,7 +24,7 @@ from raftcluster.mail.maillog import limits
 from raftcluster.mail.maillog.entry import Decision, MailLogEntry, parse, sequence_of, time_of, to_lines
 from raftcluster.mail.maillog.settings import MailLogSettings
 from raftcluster.mail.text import MAILLOG_TEXT
-from raftcluster.storage.directory import sync_directory
+from raftcluster.storage.directory import open_file, sync_directory
 
 MAILLOG_LINE_BYTES: Final = 128 * KIB
 """Maximum length of a log line: enough for eight full-length values in which every character is escaped."""
@@ -96,7 +96,7 @@ def page(
             if path.stat().st_mtime < since:
                 last = max(last, following - 1) if following is not None else last
                 continue
-            with path.open("rb") as file:
+            with open_file(path) as file:
                 file.seek(_locate(file.fileno(), after))
                 for line in file:
                     if not line.endswith(b"\n"):

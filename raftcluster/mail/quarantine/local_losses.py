@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from raftcluster.internal.system.directory_owner import as_owner
+from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.mail.quarantine.copies.former_mail import FORMER_FOLDER
 from raftcluster.mail.quarantine.extension import FOLDER
 from raftcluster.mail.quarantine.store import count_messages
 
 
-@as_owner()
+@as_reader()
 def held_mail_losses(directory: Path) -> list[str]:
     """Return a phrase for each kind of held mail in the data directory. Raises storage errors.
 

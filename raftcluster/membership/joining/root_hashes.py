@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from raftcluster.codec import Value
-from raftcluster.internal.system.directory_owner import as_owner
+from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.membership.joining.join_protocol import Bundle
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage.directory import DataDirectory
@@ -18,7 +18,7 @@ def exported_root_hash(bundle: Value) -> str:
     return certificate_hash(parsed.roots[parsed.generation]).hex()
 
 
-@as_owner()
+@as_reader()
 def imported_root_hash(path: Path, generation: int) -> str:
     """Return the SHA-256 of the root that the node in `path` has stored for `generation`."""
     (root,) = Keystore(DataDirectory.look(path), "", "").roots([generation])
