@@ -30,7 +30,7 @@ from raftcluster.hosts.installation import installed_software
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.host import Host
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_logger, queued_logging
 from raftcluster.internal.system.directory_owner import as_owner
 from raftcluster.internal.system.file_status import exists, is_dir, is_file, tree_without_links
 from raftcluster.internal.system.launcher import this_host_command
@@ -158,11 +158,11 @@ class ClusterDestruction:
         self._check_not_working(node)
         if dry_run:
             return ""
-        with self._marking:
+        with queued_logging(), self._marking:
             if marked := cleanup.find_marker(self._directory.path):
                 return marked.event_id
             event_id = mark_this_host(self._directory, node, self._recorder, confirm, keep_software, reason, author)
-        log.warning("destroy --this-host: stopping this node and removing its data")
+            log.warning("destroy --this-host: stopping this node and removing its data")
         self._on_destroyed()
         return event_id
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar
 from raftcluster.calls.call import Right
 from raftcluster.errors import Refusal, Unavailable
 from raftcluster.internal.arguments import to_address
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_logger, queued_logging
 from raftcluster.internal.system import malloc
 from raftcluster.internal.system.install_advice import extra_remedy
 from raftcluster.internal.waiting.queues import get_within
@@ -117,7 +117,7 @@ class CoreService(ABC, Generic[NodeT]):
             raise Unavailable("stopped before the cluster was formed", subject=str(self._path))
         if self._roster is not None:
             self._mark.write()
-        with ExitStack() as starting:
+        with queued_logging(), ExitStack() as starting:
             if self._is_dedicated:
                 raise_file_limit()
                 malloc.lean()
@@ -152,8 +152,9 @@ class CoreService(ABC, Generic[NodeT]):
         # In a forked child, everything belongs to the parent. At interpreter exit, the threads needed for closing have
         # already been stopped.
         if os.getpid() == self._pid and not sys.is_finalizing():
-            log.info("stopping")
-            self._running.close()
+            with queued_logging():  # A hung handler must not keep the node from stopping.
+                log.info("stopping")
+                self._running.close()
             if self._is_started and self.node.failure is None:  # A second start in this process may have left a note.
                 forget_failure(self._path)
 

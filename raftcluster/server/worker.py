@@ -17,6 +17,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.closing import Closing
 from raftcluster.internal.host import Completion
 from raftcluster.internal.reporting.log_queue import process_queue
+from raftcluster.internal.reporting.loggers import queued_logging
 from raftcluster.internal.retries.request_ids import from_uuid
 from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.aio import Followers
@@ -156,7 +157,8 @@ class CoreWorker(NodeApi, Closing):
         for connection in self._connections:
             connection.check_may_wait()
         self._callbacks.close()
-        self.lease.close()
+        with queued_logging():  # Other threads must learn at once that their leases are lost.
+            self.lease.close()
         self.objects.close()
         self._closed = True
         for connection in self._connections:

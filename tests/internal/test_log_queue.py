@@ -1,9 +1,11 @@
 """The application's log handlers get the library's records, but cannot hold up its threads."""
 
+import asyncio
 import logging
 import subprocess
 import sys
 import threading
+import traceback
 import unittest  # noqa: TID251 - Applications test with assertLogs.
 from contextlib import ExitStack
 from contextvars import ContextVar
@@ -11,12 +13,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftcluster import once, testing
+from raftcluster import Worker, once, testing
 from raftcluster.cli.log_writer import logging_to_stderr
 from raftcluster.internal.concurrency.threads import run_on_thread
 from raftcluster.internal.reporting import log_queue
 from raftcluster.internal.reporting.log_queue import process_queue
-from raftcluster.internal.reporting.loggers import get_logger, queue_foreign_loggers
+from raftcluster.internal.reporting.loggers import get_logger, queue_foreign_loggers, queued_logging
 from raftcluster.internal.retries import request_ids
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
@@ -113,11 +115,64 @@ def test_logging_is_synchronous_in_a_test_cluster(handler, monkeypatch):
         assert on_library_thread(log_and_read_records) == ["at once"]
 
 
+def test_worker_warns_of_unchecked_mail_on_the_callers_thread(handler, tmp_path, monkeypatch):
+    """Regression test: the warning was queued, so a `multiprocessing` child could exit without it."""
+    monkeypatch.setattr("raftcluster.mail.greylist.worker._warnings._seconds", 0)
+    seen = []
+    handler.filters = [lambda record: seen.append((record.getMessage(), threading.current_thread()))]
+    handler.take_over()
+    with Worker(tmp_path / "absent.sock", patience=0.01) as worker:
+        worker.greylist.check(client="192.0.2.7", sender="a@example.net", recipient="b@example.org")
+        assert [thread for text, thread in seen if "without greylisting" in text] == [threading.current_thread()]
+
+
+def test_handler_finds_the_caller_on_the_stack_as_loguru_does(handler):
+    stack = []
+    handler.addFilter(lambda _: stack.extend(traceback.extract_stack()[:-1]))
+    handler.take_over()
+    log.warning("direct")
+    assert [each.filename for each in stack if each.filename != logging.__file__][-1] == __file__
+
+
+def test_handler_on_the_callers_thread_is_outside_its_once_block(handler):
+    request, seen = ContextVar("request"), []
+    handler.addFilter(lambda _: seen.append((request.get(), request_ids._ids.get())))
+    handler.take_over()
+    request.set(1)
+    with once("work"):
+        log.warning("direct")
+    assert seen == [(1, None)]
+
+
+def test_blocked_log_handler_does_not_stall_an_event_loop(handler):
+    async def warn():
+        log.warning("in a task")
+
+    handler.hang()
+    asyncio.run(warn())
+    assert handler.records == []
+    assert handler.thaw() == ["in a task"]
+
+
+@pytest.mark.slow
+def test_blocked_log_handler_does_not_delay_on_lost_when_a_worker_closes(handler):
+    lost = []
+    handler.filters = [lambda record: record.name in (log.name, "raftcluster.lease")]
+    with testing.Cluster(1, mail=False, replay=False) as cluster:
+        worker = cluster.worker(0)
+        lease = worker.lease("job", on_lost=lost.append)
+        lease.acquire()
+        handler.hang()
+        worker.close()
+        assert (lost, handler.records) == (["the node was closed"], [])
+        assert handler.thaw() == ["the lease job is lost: the node was closed"]
+
+
 def test_queued_record_preserves_its_source_location_and_arguments(handler):
     handler.hang()
     peers, error = ["mx1"], ValueError()
     on_library_thread(log.error, "peers: %s", peers, exc_info=error)
-    log.warning("peer %s", "mx2")
+    on_library_thread(lambda: log.warning("peer %s", "mx2"))
     peers.clear()
     logging.getLogger("raftcluster").removeHandler(handler)
     assert handler.thaw() == ["peers: ['mx1']", "peer mx2"]
@@ -132,7 +187,7 @@ def test_log_filter_sees_the_callers_context_variables(handler, monkeypatch):
     request, seen = ContextVar("request"), []
     monkeypatch.setattr(log, "filters", [lambda _: seen.append((request.get(), request_ids._ids.get()))])
     request.set(1)
-    with once("work"):
+    with once("work"), queued_logging():
         log.warning("filtered out")
     request.set(2)
     assert seen == []
@@ -157,7 +212,7 @@ def test_critical_records_are_printed_to_stderr_when_a_flush_times_out(handler, 
     monkeypatch.setattr(log_queue, "FLUSH_SECONDS", 0.01)
     monkeypatch.setattr(log_queue, "STDERR_SECONDS", SECONDS)
     handler.hang()
-    log.critical("fatal")
+    on_library_thread(log.critical, "fatal")
     process_queue().flush()
     assert "records have not been written\nraftcluster: fatal\n" in capfd.readouterr().err
 
@@ -165,8 +220,8 @@ def test_critical_records_are_printed_to_stderr_when_a_flush_times_out(handler, 
 def test_handler_still_receives_records_after_raising_an_exception(handler, capsys):
     handler.hang()
     handler.addFilter(lambda record: record.msg != "bad" or sys.exit())
-    log.warning("bad")
-    log.warning("good")
+    on_library_thread(log.warning, "bad")
+    on_library_thread(log.warning, "good")
     assert handler.thaw() == ["good"]
     assert "cannot log 'bad'" in capsys.readouterr().err
 
@@ -209,7 +264,7 @@ def test_logging_does_not_block_when_stderr_is_blocked(monkeypatch):
 
 FORKING_PROGRAM = """
 import logging.config, os, threading
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_logger, queued_logging
 
 log = get_logger("raftcluster.example")
 thawed, parent = threading.Event(), os.getpid()
@@ -225,13 +280,15 @@ def refuse(thread):
 
 loggers = {"raftcluster": {"handlers": ["own"]}}
 logging.config.dictConfig({"version": 1, "handlers": {"own": {"()": Handler}}, "loggers": loggers})
-log.warning("one")
-log.warning("two")
+with queued_logging():
+    log.warning("one")
+    log.warning("two")
 for name in ("child", "threadless"):
     if os.fork() == 0:
         if name == "threadless":
             threading.Thread.start = refuse
-        log.warning(name)
+        with queued_logging():
+            log.warning(name)
         raise SystemExit
     os.wait()
 thawed.set()

@@ -1,6 +1,6 @@
-"""The queue between the threads that log and the application's handlers, which may be slow or hang.
+"""The queue between the library's threads and the application's handlers, which may be slow or hang.
 
-A process has one queue, so its records keep their order. The queue's thread runs while a node is open, and otherwise
+A process has one queue, which keeps records in order. The queue's thread runs while a node is open, and otherwise
 only while records are waiting, because a worker's process may fork at any time.
 
 Adding a record takes no lock: signal handlers and destructors log too, and may interrupt a thread anywhere.
@@ -80,7 +80,7 @@ class LogQueue:
             record = _snapshot(record, keep_frames=length < LIVE_TRACEBACKS)
             if is_critical:
                 self._waiting_critical.append(record)
-            self._work.put(partial(self._deliver, destination, record, _application_context(), self._dropped))
+            self._work.put(partial(self._deliver, destination, record, application_context(), self._dropped))
         self._start()
         self.wait_briefly()
 
@@ -90,7 +90,7 @@ class LogQueue:
         With prompt handlers, a call's records thus come before whatever its caller does next, such as logging, forking
         or `os._exit`. Within `testing`, every thread waits.
         """
-        may_wait = bool(self._tests) or not (is_library_thread() or _runs_event_loop())
+        may_wait = bool(self._tests) or not is_shared_thread()
         if not may_wait or self.is_delivering() or self._grace_failed_at == self._finished:
             return
         began = time.monotonic()
@@ -235,15 +235,16 @@ def is_library_thread() -> bool:
     return threading.current_thread().name.startswith("raftcluster-")
 
 
-def _runs_event_loop() -> bool:
+def is_shared_thread() -> bool:
+    """Return True if the current thread serves many callers: it runs an event loop, or it is the library's."""
     try:
         sys.modules["asyncio"].get_running_loop()  # A blocking worker does not load asyncio.
     except (KeyError, AttributeError, RuntimeError):
-        return False
+        return is_library_thread()
     return True
 
 
-def _application_context() -> Context:
+def application_context() -> Context:
     """Copy the context without the library's variables: a handler that calls a node must not draw the ids of `once`."""
     context = Context()
     for variable, value in copy_context().items():

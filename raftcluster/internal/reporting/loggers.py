@@ -1,6 +1,9 @@
-"""The library's loggers, whose filters and handlers run on the thread of the `LogQueue`.
+"""The library's loggers, which queue a record if a slow handler would delay anyone but the caller that logs it.
 
-They are the ordinary objects of `logging.getLogger`, with their `handle` method replaced. The usual `QueueHandler`
+That applies to the library's threads, to event loops, and within `queued_logging`. Any other record is handled at
+once, so that the handlers see the caller's thread and stack, and the process cannot exit without it.
+
+The loggers are those of `logging.getLogger`, with their `handle` method replaced. The usual `QueueHandler`
 would not do for a library: `dictConfig` and `assertLogs` remove it, it needs `propagate` turned off, and it misses a
 handler that the application adds to one of these loggers.
 """
@@ -9,19 +12,31 @@ from __future__ import annotations
 
 import io
 import logging
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar, copy_context
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from raftcluster.internal.reporting.log_queue import is_library_thread, process_queue
+from raftcluster.internal.reporting.log_queue import (
+    Destination,
+    application_context,
+    is_library_thread,
+    is_shared_thread,
+    process_queue,
+)
 
 _TEST_FRAMEWORKS: Final = ("_pytest.logging", "unittest._log", "unittest.mock", "testfixtures.logcapture")
 """The modules whose handlers capture records for a test."""
 
+_is_queuing: Final = ContextVar("raftcluster.is_queuing_records", default=False)
+
 
 def get_logger(name: str) -> logging.Logger:
-    """Return the logger `name`, and send its records through the queue."""
+    """Return the logger `name`, and queue its records wherever others would wait for a handler."""
     logger = logging.getLogger(name)
-    vars(logger)["handle"] = partial(_enqueue, logger)
+    vars(logger)["handle"] = _Router(logger, lambda: _is_queuing.get() or is_shared_thread())
     return logger
 
 
@@ -29,7 +44,17 @@ def queue_foreign_loggers(*names: str) -> None:
     """Queue what other packages log on the library's threads. The application's own use of them is unaffected."""
     for name in names:
         logger = logging.getLogger(name)
-        vars(logger)["handle"] = partial(_enqueue_on_library_thread, logger)
+        vars(logger)["handle"] = _Router(logger, is_library_thread)
+
+
+@contextmanager
+def queued_logging() -> Iterator[None]:
+    """Queue the records of a block in which an application's thread may hold a shared lock, or work for others."""
+    token = _is_queuing.set(True)
+    try:
+        yield
+    finally:
+        _is_queuing.reset(token)
 
 
 class QueuedHandler(logging.Handler):
@@ -55,11 +80,25 @@ class QueuedHandler(logging.Handler):
         return True
 
 
-def _enqueue_on_library_thread(logger: logging.Logger, record: logging.LogRecord) -> None:
-    if is_library_thread():
-        _enqueue(logger, record)
-    else:
-        type(logger).handle(logger, record)
+@dataclass(frozen=True)
+class _Router:
+    """The replacement for a logger's `handle` method."""
+
+    logger: logging.Logger
+    must_queue: Callable[[], bool]
+
+    @property
+    def __call__(self) -> Destination:
+        """The function that takes the record.
+
+        A method would stay on the stack, and loguru attributes a record to the first frame outside `logging`.
+        """
+        if self.must_queue():
+            return partial(_enqueue, self.logger)
+        handle = partial(type(self.logger).handle, self.logger)
+        context = application_context()
+        has_library_variables = len(context) < len(copy_context())
+        return partial(context.run, handle) if has_library_variables else handle
 
 
 def _enqueue(logger: logging.Logger, record: logging.LogRecord) -> None:

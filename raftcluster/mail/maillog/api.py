@@ -18,7 +18,7 @@ from typing import Any
 from raftcluster.config.local_keys import LocalConfig
 from raftcluster.errors import Forked, Rejected
 from raftcluster.internal.concurrency.supervision import Supervision
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_logger, queued_logging
 from raftcluster.internal.version import VERSION
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.verdict import Verdict
@@ -239,7 +239,7 @@ class MailLog:
 
     def _configure(self) -> None:
         """Apply the current settings, starting or stopping the writer and the exporter as needed."""
-        with self._lock, self._supervision.adopting():
+        with queued_logging(), self._lock, self._supervision.adopting():
             if self._closed:
                 return
             try:

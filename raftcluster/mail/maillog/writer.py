@@ -23,7 +23,7 @@ from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.concurrency.supervision import Supervision
 from raftcluster.internal.limits import MIB
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_logger, queued_logging
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.waiting.flags import Doorbell
 from raftcluster.mail.maillog.entry import DROPPED, LOG, Decision, MailLogEntry
@@ -142,7 +142,8 @@ class MailLogWriter(Background):
                 self.start()
             except RuntimeError as error:  # The system has no more threads; the next `put` tries again.
                 self._bell.answer()
-                self._on_error(str(error))
+                with queued_logging():  # The caller may hold a lock.
+                    self._on_error(str(error))
         self._wake.set()
 
     def _is_idle(self) -> bool:

@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_logger, queued_logging
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.storage.directory import read_file, refusals, sync_directory
 
@@ -52,7 +52,7 @@ class Unacknowledged:
 
         Raises the same errors as `MessageStore.put`.
         """
-        with self._lock:
+        with queued_logging(), self._lock:
             may_be_acknowledged = ident in self._store and not self._is_marked(ident)
             self._store.put(ident, message)
             if may_be_acknowledged:

@@ -36,7 +36,7 @@ from raftcluster.codec import Value, pack, unpack
 from raftcluster.errors import FrameError, RaftclusterError, Rejected
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_logger, queued_logging
 from raftcluster.internal.system.file_status import exists
 from raftcluster.membership.api import emptied_remedy
 from raftcluster.membership.changes.removal import Quorum
@@ -305,7 +305,7 @@ class RecoveryInquiry(Background):
         Returns what is still known of that member, or None if there is no such host. Nothing is committed, because the
         host may already have suspended this node.
         """
-        with self._lock:
+        with queued_logging(), self._lock:
             recovery = self._node.get("recovered_from", {})
             for name, (host, port) in recovery.get(GIVEN_UP, {}).items():
                 node_id, _ = recovery.get(FORMER_KEYS, {}).get(name, ("", []))

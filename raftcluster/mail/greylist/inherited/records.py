@@ -19,7 +19,7 @@ from typing import Final
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.host import Host
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_logger, queued_logging
 from raftcluster.internal.system import forks
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist import reasons
@@ -144,7 +144,8 @@ class InheritedRecords:
         try:
             self._call_soon(partial(self._look_up, INHERITED_LOOK_UPS))
         except RaftclusterError:
-            self._look_up(sys.maxsize)
+            with queued_logging():  # The lookups may be those of other callers.
+                self._look_up(sys.maxsize)
 
     def _look_up(self, most: int) -> None:
         """Look up at most `most` checks. Once the node has stopped, several threads may run this concurrently."""

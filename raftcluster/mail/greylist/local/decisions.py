@@ -32,7 +32,7 @@ from raftcluster.errors import OutcomeUnknown, RaftclusterError, Refusal, Reject
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.background import UNTIL_WOKEN, Background
 from raftcluster.internal.host import Host
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_logger, queued_logging
 from raftcluster.internal.throttling.quiet_log import QuietLog
 from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.local.clock import ClockReading, LocalClock
@@ -230,7 +230,8 @@ class LocalDecisions(Background):
             try:
                 self.start()
             except RuntimeError as error:  # The system is out of threads. The next request retries.
-                self._warnings.warning(f"the node cannot decide locally: {error}", "decide")
+                with queued_logging():
+                    self._warnings.warning(f"the node cannot decide locally: {error}", "decide")
                 return False
             for job in jobs:
                 self._queued_checks += _checks_in(job)

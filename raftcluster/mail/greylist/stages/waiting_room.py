@@ -15,6 +15,8 @@ from functools import partial
 from typing import Final
 
 from raftcluster.errors import RaftclusterError
+from raftcluster.internal.reporting.log_queue import is_library_thread
+from raftcluster.internal.reporting.loggers import queued_logging
 from raftcluster.internal.system import forks
 from raftcluster.internal.throttling.deadline_queue import DeadlineQueue, Ticket
 from raftcluster.mail.greylist.stages.batch import MailBatch, OnDecided, Outcome
@@ -62,7 +64,7 @@ class WaitingRoom:
         the node would accept ever more checks while it decides ever fewer. A pause gains nothing during an
         outage, and on one of the library's threads it would delay the answers to others.
         """
-        if self._queue.waiting and not _is_library_thread() and not self._decider.has_outage:
+        if self._queue.waiting and not is_library_thread() and not self._decider.has_outage:
             self._pause_owed += count * PAUSE_SECONDS
             if (seconds := self._pause_owed) >= MIN_PAUSE_SECONDS:
                 self._pause_owed = 0.0
@@ -121,8 +123,9 @@ class WaitingRoom:
                 self._is_admitting = True
             remaining = iter(tickets)
             try:
-                for ticket in remaining:
-                    self._start(ticket)
+                with queued_logging():  # The tickets may be those of other callers.
+                    for ticket in remaining:
+                        self._start(ticket)
             finally:
                 with self._lock:
                     self._is_admitting = False
@@ -148,7 +151,3 @@ class WaitingRoom:
             self._call_soon(shed)
         except RaftclusterError:  # The node has stopped, so nothing waits for its tick thread.
             shed()
-
-
-def _is_library_thread() -> bool:
-    return threading.current_thread().name.startswith("raftcluster-")

@@ -26,7 +26,7 @@ from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.backward_scan import scan_back
 from raftcluster.internal.machines.machine_parts import NUMBER, read_number
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.internal.reporting.loggers import get_logger, queued_logging
 from raftcluster.machine import ReadTables
 from raftcluster.mail import trail
 from raftcluster.mail.quarantine import store
@@ -128,7 +128,7 @@ class SearchIndex(Background):
         if file is None or not self._is_surveyed or not self._changing.acquire(timeout=_WAIT_SECONDS):
             return False
         try:
-            with self._discard_on_error(file):
+            with queued_logging(), self._discard_on_error(file):
                 self._follow(file)
             return self.is_complete and file is self._file
         finally:
@@ -276,7 +276,7 @@ class SearchIndex(Background):
         try:
             yield
         except (sqlite3.Error, OSError) as error:
-            with self._changing:
+            with queued_logging(), self._changing:
                 if file is self._file and not self._closed.is_set():
                     log.warning("rebuilding the search index in %s: %s", self._folder, error)
                     self._file = None
