@@ -50,7 +50,7 @@ from raftcluster.membership.state.preference import FEATURE as PREFERRED_LEADERS
 from raftcluster.membership.state.preference import read_preference
 from raftcluster.membership.state.product import FEATURE as RENAME_PRODUCT
 from raftcluster.membership.state.product import check_product
-from raftcluster.membership.state.records import ClusterFacts, Invitation, Member, product_name, rejected
+from raftcluster.membership.state.records import ClusterFacts, Generation, Invitation, Member, product_name, rejected
 from raftcluster.membership.state.tables import MAX_INVITATIONS, ClusterTables, ClusterView, check_address, check_name
 from raftcluster.membership.temporary import classified, try_again
 from raftcluster.membership.trust.manifests import ManifestLink
@@ -413,8 +413,7 @@ class Members:
         sources = self._sources(plain_name(name), addresses)
         self._check_invitation(plain_name(name), ttl_s, author, reason)
         view = read(self._host)
-        if view.active is None:
-            raise unfounded()
+        root = active_generation(view).root
         if any(member.name == plain_name(name) for member in view.live().values()):
             raise rejected(
                 "name-taken",
@@ -424,7 +423,7 @@ class Members:
             )
         if observer:
             self.enable_feature(roles.FEATURE)
-        token = Token.new(view.active.root)
+        token = Token.new(root)
         command = [
             roles.invitation_verb(observer),
             token.id,
@@ -915,6 +914,13 @@ def facts_of(view: ClusterView) -> ClusterFacts:
     if view.facts is None:
         raise unfounded()
     return view.facts
+
+
+def active_generation(view: ClusterView) -> Generation:
+    """Return the certificate generation in force. Raises `Unavailable` until the `genesis` command is applied."""
+    if view.active is None:
+        raise unfounded()
+    return view.active
 
 
 def emptied_remedy(name: str) -> str:

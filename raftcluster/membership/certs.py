@@ -23,7 +23,7 @@ from raftcluster.internal.host import Host
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.system.file_status import is_file
 from raftcluster.internal.waiting.aio import twin
-from raftcluster.membership.api import MACHINE, Members, administer, check_note, facts_of, read, unfounded
+from raftcluster.membership.api import MACHINE, Members, active_generation, administer, check_note, facts_of, read
 from raftcluster.membership.changes import roles
 from raftcluster.membership.changes.removal import Quorum, check_nobody_away
 from raftcluster.membership.joining.admission import Admission, generation_progress
@@ -155,9 +155,7 @@ class Certs:
             MACHINE, lambda tables, now: (ClusterView.read(tables, now), ClusterTables(tables).generations())
         )
         facts = facts_of(view)
-        active = view.active
-        if active is None:
-            raise unfounded()
+        active = active_generation(view)
         rows = []
         for node_id, pem in active.certificates.items():
             begin, end = validity(pem)
@@ -291,8 +289,7 @@ class Certs:
             raise rejected("no-directory", "this node cannot admit hosts")
         joiner = read_request(request)
         view = read(self._host)
-        if view.active is None:
-            raise unfounded()
+        root = active_generation(view).root
         pin = request_fingerprint(joiner.request)
         differing = differences(facts_of(view), joiner.product, joiner.schema, joiner.realm)
         ours = self._hello()
@@ -316,7 +313,7 @@ class Certs:
         check_note(author, reason)
         if observer:
             Members(self._host, features=[roles.FEATURE]).enable_feature(roles.FEATURE)
-        token = Token.new(view.active.root)
+        token = Token.new(root)
         sources = [joiner.host] if is_address(joiner.host) else []  # Each member resolves a name itself.
         command = [
             roles.invitation_verb(observer),
