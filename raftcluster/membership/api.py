@@ -424,14 +424,7 @@ class Members:
         if observer:
             self.enable_feature(roles.FEATURE)
         token = Token.new(root)
-        command = [
-            roles.invitation_verb(observer),
-            token.id,
-            token.public_key(),
-            plain_name(name),
-            math.ceil(ttl_s),
-            sources,
-        ]
+        command = invitation_command(token, plain_name(name), ttl_s, sources, observer=observer)
         with exempt_from_once():  # The cached result of an earlier attempt would refer to a different token.
             administer(self._host, command, author, reason)
         return token
@@ -921,6 +914,11 @@ def active_generation(view: ClusterView) -> Generation:
     if view.active is None:
         raise unfounded()
     return view.active
+
+
+def invitation_command(token: Token, name: str, ttl_s: float, sources: list[str], *, observer: bool) -> list[Value]:
+    """Return the command that lets the host `name` join with `token` from the addresses in `sources`."""
+    return [roles.invitation_verb(observer), token.id, token.public_key(), name, math.ceil(ttl_s), sources]
 
 
 def emptied_remedy(name: str) -> str:

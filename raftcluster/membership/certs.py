@@ -23,7 +23,16 @@ from raftcluster.internal.host import Host
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.system.file_status import is_file
 from raftcluster.internal.waiting.aio import twin
-from raftcluster.membership.api import MACHINE, Members, active_generation, administer, check_note, facts_of, read
+from raftcluster.membership.api import (
+    MACHINE,
+    Members,
+    active_generation,
+    administer,
+    check_note,
+    facts_of,
+    invitation_command,
+    read,
+)
 from raftcluster.membership.changes import roles
 from raftcluster.membership.changes.removal import Quorum, check_nobody_away
 from raftcluster.membership.joining.admission import Admission, generation_progress
@@ -315,14 +324,7 @@ class Certs:
             Members(self._host, features=[roles.FEATURE]).enable_feature(roles.FEATURE)
         token = Token.new(root)
         sources = [joiner.host] if is_address(joiner.host) else []  # Each member resolves a name itself.
-        command = [
-            roles.invitation_verb(observer),
-            token.id,
-            token.public_key(),
-            joiner.name,
-            EXPORT_TOKEN_LIFETIME,
-            sources,
-        ]
+        command = invitation_command(token, joiner.name, EXPORT_TOKEN_LIFETIME, sources, observer=observer)
         administer(self._host, command, author, reason)
         command = ["begin", str(uuid.uuid4()), joiner.joiner(token.id)]
         number = self._admission.begin(attributed(command, author, self._host.name, reason))
