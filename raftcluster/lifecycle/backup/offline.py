@@ -9,11 +9,11 @@ index and in a new term, with this node as the only voter. The log is then reset
 from __future__ import annotations
 
 import shlex
-import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
+from queue import SimpleQueue
 from typing import Final
 
 from raftcluster.codec import Value, pack, unpack
@@ -253,24 +253,19 @@ def wait_for_write(store: LmdbTableStore, write: Callable[[Callable[[bool], None
 
     Raises `StorageFull` or `StorageFailed` if the store reports a problem instead.
     """
-    ended = threading.Event()
-    results: list[bool] = []
-    failures: list[tuple[str, str]] = []
-
-    def on_done(result: bool) -> None:
-        results.append(result)
-        ended.set()
+    outcomes: SimpleQueue[bool | StorageRefusal] = SimpleQueue()
 
     def on_health(health: str, reason: str) -> None:
-        failures.append((health, reason))
-        ended.set()
+        if health == "full":
+            outcomes.put(StorageFull(reason, remedy="free disk space"))
+        else:
+            outcomes.put(StorageFailed(reason, remedy="check the disk"))
 
     store.on_health = on_health
     if store.health == "failed":  # The store reports a failure only once.
         raise StorageFailed("the tables have already failed", remedy="check the disk")
-    write(on_done)
-    ended.wait()
-    if failures:
-        kind = StorageFull if failures[0][0] == "full" else StorageFailed
-        raise kind(failures[0][1], remedy="free disk space" if kind is StorageFull else "check the disk")
-    return results[0]
+    write(outcomes.put)
+    outcome = outcomes.get()
+    if isinstance(outcome, StorageRefusal):
+        raise outcome
+    return outcome
