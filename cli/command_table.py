@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, MutableMapping
+from collections import UserDict
 from importlib import import_module
-from typing import Final
+from typing import Any, Final
 
 import click
 
@@ -63,35 +63,19 @@ Each command maps to the module of this package that defines it. There, the comm
 """
 
 
-class LazyCommands(MutableMapping[str, click.Command]):
-    """The `commands` of a click group. Listing their names imports nothing; looking one up imports its module."""
+class LazyCommands(UserDict[str, Any]):
+    """The `commands` of a click group. Listing their names imports nothing; looking one up imports its module.
 
-    def __init__(self, modules: Mapping[str, str]) -> None:
-        # Each built-in command is represented by the name of its module.
-        self._entries: dict[str, str | click.Command] = dict(modules)
+    Each built-in command is stored as the name of its module.
+    """
 
     def __getitem__(self, name: str) -> click.Command:
-        entry = self._entries[name]
+        entry: str | click.Command = self.data[name]
         if not isinstance(entry, str):
             return entry
         command: click.Command = getattr(import_module(f"raftcluster.cli.{entry}"), name)
         return command
 
-    def __setitem__(self, name: str, command: click.Command) -> None:
-        self._entries[name] = command
-
-    def __delitem__(self, name: str) -> None:
-        del self._entries[name]
-
-    def __contains__(self, name: object) -> bool:
-        return name in self._entries
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._entries)
-
-    def __len__(self) -> int:
-        return len(self._entries)
-
-    def copy(self) -> dict[str, click.Command]:
+    def copy(self) -> dict[str, click.Command]:  # type: ignore[override]
         """Return all commands in a new dict. Some programs expect a group's `commands` to be a dict, and call this."""
         return dict(self)
