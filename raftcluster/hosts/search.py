@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -188,10 +189,8 @@ def look_at(
     hosts = usable if search.agree(found) else []
     here = None
     if hosts:
-        try:
+        with suppress(RaftclusterError):  # a host without a shell has no node either
             here = query(LocalShell(), directory)
-        except RaftclusterError:  # a host without a shell has no node either
-            pass
     checked = check(
         hosts,
         lambda each: shell_of(each, login, password),

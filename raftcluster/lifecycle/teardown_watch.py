@@ -17,10 +17,8 @@ from raftcluster.events.log import read_events
 from raftcluster.internal.system.directory_owner import as_reader
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.launcher import Launcher, lock_holder, this_host_command
-from raftcluster.internal.system.volumes import own_names
-from raftcluster.membership.teardown.cleanup import MARKER
+from raftcluster.membership.teardown.cleanup import MARKER, is_wiped
 from raftcluster.membership.teardown.destruction import UNSIGNED_REMEDY
-from raftcluster.storage.directory import DESTROYED
 
 POLL_SECONDS: Final = 0.2
 """Interval for polling the node and its directory."""
@@ -114,7 +112,7 @@ def _is_wiped(directory: Path) -> bool:
     The installed software can be removed from then on.
     """
     try:
-        return own_names(directory) <= {MARKER, DESTROYED}
+        return is_wiped(directory)
     except FileNotFoundError:
         return True
 
