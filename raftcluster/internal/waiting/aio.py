@@ -336,16 +336,6 @@ class LoopThread:
             self.loop.call_soon_threadsafe(self.loop.stop)
             self._thread.join()
 
-    def end(self, last: Coroutine[Any, Any, object]) -> None:
-        """Have the loop run `last` and then shut down. This does not block, so any thread may call it."""
-
-        async def work() -> None:
-            await last
-            await _cancel_others()
-            self.loop.stop()
-
-        asyncio.run_coroutine_threadsafe(work(), self.loop)
-
     def _run(self) -> None:
         try:
             self.loop.run_forever()
@@ -381,10 +371,6 @@ class Mailbox:
         except RuntimeError:
             if not self.loop.is_closed():
                 raise
-
-    def hold(self) -> None:
-        """Suppress wakeups for further items, because the caller is about to call `drain`. Call this on the loop."""
-        self._bell.mute()
 
     def drain(self) -> None:
         """Deliver all items now. Call this on the loop."""

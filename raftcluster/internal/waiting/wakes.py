@@ -63,10 +63,6 @@ class TaskWake:
             with contextlib.suppress(RuntimeError):  # Raised if the loop is closed.
                 self.loop.call_soon_threadsafe(self._event.set)
 
-    def close(self) -> None:
-        """End the wait, because the source that it is waiting on has been closed."""
-        self.signal()
-
     def clear(self) -> None:
         """Discard any signals received so far."""
         self._is_signalled = False
