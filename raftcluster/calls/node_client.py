@@ -189,6 +189,15 @@ class NodeClient(ABC):
         return OutgoingCall(call, arguments, ident or None, wait, self.patience(seconds), max_seconds)
 
 
+def wait_for_result(client: NodeClient, outgoing: OutgoingCall, *, is_listing: bool = False) -> Value:
+    """Send a call whose timeouts the caller has chosen, and return its result or raise its error."""
+    connection = client.connection()
+    try:
+        return client.result(connection, outgoing.call.name, *connection.wait(outgoing, is_listing=is_listing))
+    finally:
+        client.release(connection)
+
+
 class WorkerBacklog:
     """Data that this process's workers have yet to deliver to the node at one path. Thread-safe.
 

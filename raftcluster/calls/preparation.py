@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from raftcluster.calls.node_client import NodeClient
+from raftcluster.calls.node_client import NodeClient, wait_for_result
 from raftcluster.calls.releases import NodeTooOld
 from raftcluster.codec import Value
 from raftcluster.errors import OutcomeUnknown, Unavailable
@@ -28,16 +28,13 @@ class Preparation:
             check_deadline(self.deadline)
             outgoing = outgoing._replace(seconds=self.deadline, patience=client.patience(self.deadline))
         started = time.monotonic()
-        connection = client.connection()
         try:
-            result = client.result(connection, method, *connection.wait(outgoing))
+            return wait_for_result(client, outgoing)
         except OutcomeUnknown as error:
             raise Unavailable(error.message, subject=error.subject, remedy="try again") from error
         finally:
-            client.release(connection)
             if self.deadline is not None:
                 self.deadline = max(self.deadline - (time.monotonic() - started), 0.001)
-        return result
 
     def is_repetition(self) -> bool:
         """Return True if the node already has a result for the prepared call. See `internal.retries.repetitions`."""

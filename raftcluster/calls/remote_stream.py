@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from raftcluster.calls.call import Call
 from raftcluster.calls.conversation import Disconnected, OutgoingCall
-from raftcluster.calls.node_client import ANSWER_SECONDS, NodeClient
+from raftcluster.calls.node_client import ANSWER_SECONDS, NodeClient, wait_for_result
 from raftcluster.calls.node_connection import NodeConnection
 from raftcluster.calls.protocol import CANCEL, ERROR, ITEM, MORE, VALUE
 from raftcluster.codec import Value
@@ -247,12 +247,7 @@ def listing(client: NodeClient, call: Call, arguments: dict[str, Value]) -> list
     """
     seconds = client.timeout or (call.is_read_only and call.seconds) or ANSWER_SECONDS
     outgoing = OutgoingCall(call, arguments, None, seconds, client.patience(), client.timeout or ANSWER_SECONDS)
-    connection = client.connection()
-    try:
-        answer = connection.wait(outgoing, is_listing=True)
-        return list(client.result(connection, call.name, *answer))
-    finally:
-        client.release(connection)
+    return list(wait_for_result(client, outgoing, is_listing=True))
 
 
 def _attach(iteration: Any, remote: RemoteCursor) -> Callable[[], object]:
