@@ -7,19 +7,15 @@ alarms. Those reads use the tables as they are, so no decision may be based on t
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import Final
+
+from raftcluster.internal.concurrency.context_variables import set_temporarily
 
 is_reading_own_state: Final = ContextVar("raftcluster.is_reading_own_state", default=False)
 
 
-@contextmanager
-def reading_own_state() -> Iterator[None]:
+def reading_own_state() -> AbstractContextManager[None]:
     """Let local reads in this block use the tables as they are, even if the node has never caught up."""
-    before = is_reading_own_state.set(True)
-    try:
-        yield
-    finally:
-        is_reading_own_state.reset(before)
+    return set_temporarily(is_reading_own_state, True)

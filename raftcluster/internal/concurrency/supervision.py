@@ -14,10 +14,11 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import Context, ContextVar
 from typing import Final
 
+from raftcluster.internal.concurrency.context_variables import set_temporarily
 from raftcluster.internal.concurrency.jobs import Jobs
 from raftcluster.internal.reporting.loggers import get_logger
 
@@ -67,14 +68,9 @@ class Supervision:
         """
         return _current.get() or Supervision()
 
-    @contextmanager
-    def adopting(self) -> Iterator[None]:
+    def adopting(self) -> AbstractContextManager[None]:
         """Attach every `SupervisedPart` that this thread creates within the block to this supervision."""
-        token = _current.set(self)
-        try:
-            yield
-        finally:
-            _current.reset(token)
+        return set_temporarily(_current, self)
 
     def add_failed(self, part: SupervisedPart) -> None:
         """Include `part` in the `background` alarm for as long as it reports a problem."""

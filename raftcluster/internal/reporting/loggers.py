@@ -12,13 +12,14 @@ from __future__ import annotations
 
 import io
 import logging
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from raftcluster.internal.concurrency.context_variables import set_temporarily
 from raftcluster.internal.reporting.log_queue import (
     Destination,
     application_context,
@@ -47,14 +48,9 @@ def queue_foreign_loggers(*names: str) -> None:
         vars(logger)["handle"] = _Router(logger, is_library_thread)
 
 
-@contextmanager
-def queued_logging() -> Iterator[None]:
+def queued_logging() -> AbstractContextManager[None]:
     """Queue the records of a block in which an application's thread may hold a shared lock, or work for others."""
-    token = _is_queuing.set(True)
-    try:
-        yield
-    finally:
-        _is_queuing.reset(token)
+    return set_temporarily(_is_queuing, True)
 
 
 class QueuedHandler(logging.Handler):

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import Final
+
+from raftcluster.internal.concurrency.context_variables import set_temporarily
 
 REPORT_SECONDS: Final = 0.25
 """Minimum interval between reports. A call that is shorter than this makes none."""
@@ -20,8 +22,7 @@ def note_read() -> None:
         on_read()
 
 
-@contextmanager
-def reporting_reads(report: Callable[[], None]) -> Iterator[None]:
+def reporting_reads(report: Callable[[], None]) -> AbstractContextManager[None]:
     """Call `report` periodically for as long as the block keeps starting reads."""
     reported_at = time.monotonic()
 
@@ -31,8 +32,4 @@ def reporting_reads(report: Callable[[], None]) -> Iterator[None]:
             reported_at = now
             report()
 
-    token = _on_read.set(on_read)
-    try:
-        yield
-    finally:
-        _on_read.reset(token)
+    return set_temporarily(_on_read, on_read)
