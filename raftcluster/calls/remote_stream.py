@@ -23,7 +23,7 @@ from raftcluster.codec import Value
 from raftcluster.errors import FrameError, RaftclusterError, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.waiting.aio import AsyncIteration, Cursor, Idle, Iteration
-from raftcluster.internal.waiting.wakes import run_blocking
+from raftcluster.internal.waiting.wakes import as_coroutine, run_blocking
 
 
 class _End(Exception):
@@ -63,11 +63,7 @@ class RemoteCursor:
 
     def begin(self) -> None:
         """Find the starting position, and request the stream. See `Cursor`."""
-
-        async def blocking_call(method: str, **arguments: Value) -> Value:
-            return self._client.call(method, **arguments)
-
-        run_blocking(self._begin(blocking_call))
+        run_blocking(self._begin(as_coroutine(self._client.call)))
 
     async def abegin(self) -> None:
         """The asyncio version of `begin`. See `AwaitedCursor`."""

@@ -19,7 +19,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.retries.request_ids import outside_once
 from raftcluster.internal.waiting.aio import AwaitedCursor, Cursor, Idle, PagedCursor
-from raftcluster.internal.waiting.wakes import run_blocking
+from raftcluster.internal.waiting.wakes import as_coroutine, run_blocking
 from raftcluster.machine import ReadTables
 
 R = TypeVar("R")
@@ -174,14 +174,7 @@ class ConsumerCursor(Generic[T]):
 
     def fetch(self) -> Idle | None:
         """Load more items, or commit the position if a commit is due. See `Cursor.fetch`."""
-
-        async def blocking_fetch() -> Idle | None:
-            return self._items.fetch()
-
-        async def blocking_advance(position: int) -> None:
-            self._advance(position)
-
-        return run_blocking(self._fetch(blocking_fetch, blocking_advance))
+        return run_blocking(self._fetch(as_coroutine(self._items.fetch), as_coroutine(self._advance)))
 
     async def afetch(self) -> Idle | None:
         """The asyncio version of `fetch`."""

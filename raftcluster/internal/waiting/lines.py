@@ -26,7 +26,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.retries.request_ids import RepeatedIds
 from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.aio import AsyncIteration, Followers, Idle
-from raftcluster.internal.waiting.wakes import TaskWake, ThreadWake, Wake, run_blocking
+from raftcluster.internal.waiting.wakes import TaskWake, ThreadWake, Wake, as_coroutine, run_blocking
 
 T = TypeVar("T")
 
@@ -112,17 +112,10 @@ class Lines:
             Unavailable: The last attempt raised it, or the node or worker was closed.
             OutcomeUnknown: The outcome of an attempt was still unknown at the timeout, or can no longer be determined.
         """
-
-        async def blocking_look() -> Outlook:
-            return look()
-
-        async def blocking_attempt(is_repeated: bool) -> T:
-            return attempt(is_repeated)
-
         forks.notice()
         # A thread always starts with an attempt, wherever it is in line, because that rejects a thread that must not
         # wait.
-        waiter = _Waiter(ThreadWake(), blocking_look, blocking_attempt, is_invited=True)
+        waiter = _Waiter(ThreadWake(), as_coroutine(look), as_coroutine(attempt), is_invited=True)
         try:
             return copy_context().run(run_blocking, self._wait(name, seconds, waiter))
         except BaseException:  # A signal handler may have raised while the waiter entered or left its line.

@@ -11,12 +11,13 @@ import asyncio
 import contextlib
 import math
 import time
-from collections.abc import Coroutine
-from typing import Any, TypeVar
+from collections.abc import Callable, Coroutine
+from typing import Any, ParamSpec, TypeVar
 
 from raftcluster.internal.machines.confinement import refuse_waiting
 from raftcluster.internal.waiting.flags import Flag
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 
@@ -86,6 +87,15 @@ class TaskWake:
 
 
 Wake = ThreadWake | TaskWake
+
+
+def as_coroutine(function: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:
+    """Make a blocking function awaitable within `run_blocking`. It still blocks, so no event loop may run it."""
+
+    async def call(*arguments: P.args, **named: P.kwargs) -> T:
+        return function(*arguments, **named)
+
+    return call
 
 
 def run_blocking(work: Coroutine[Any, Any, T]) -> T:
