@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Generic, Self, TypeVar
 
 from raftcluster.codec import Value
+from raftcluster.internal.closing import Closing
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.objects.table_type import TableType
 
@@ -49,7 +50,7 @@ class WatchedKeys:
         return Change(item["number"], self._type.from_key(stored_key), value, is_deleted)
 
 
-class Watch(Generic[K, V]):
+class Watch(Closing, Generic[K, V]):
     """An iterator that yields each `Change` of a table, blocking until the next. Returned by `BoundTable.watch`.
 
     It stops when it is closed, when its `with` block exits, or when its node closes. A worker's watch resumes after a
@@ -71,12 +72,6 @@ class Watch(Generic[K, V]):
         while True:
             if change := self._watched.decode(next(self._items)):
                 return change
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
     def close(self) -> None:
         """Stop the iteration, even if it is blocked in another thread."""

@@ -89,7 +89,8 @@ class Lines:
         """Reset to a state without waiters."""
         self._lock = threading.RLock()  # The garbage collector may end an interrupted wait while this is held.
         self._lines: dict[object, _Line] = {}
-        self._followers = Followers()
+        self.followers = Followers()
+        """The open watches of the state machine, which are signaled and closed along with the waiters."""
 
     def _on_fork(self) -> None:
         """Reset in a forked child, which has none of its parent's threads."""
@@ -138,14 +139,14 @@ class Lines:
             self._changes += 1
             for line in self._lines.values():
                 next(iter(line)).wake.signal()
-        self._followers.signal()
+        self.followers.signal()
 
     def awatch(self) -> AsyncIteration[bool]:
         """Return an iterator over changes.
 
         It yields True immediately, and again whenever `signal` has been called since the last item.
         """
-        return self._followers.add(AsyncIteration(_ChangeCursor(lambda: self._changes)))
+        return self.followers.add(AsyncIteration(_ChangeCursor(lambda: self._changes)))
 
     def close(self) -> None:
         """Fail all current and future waits with `Unavailable`."""
@@ -154,7 +155,7 @@ class Lines:
             for line in self._lines.values():
                 for waiter in line:
                     waiter.wake.signal()
-        self._followers.close()
+        self.followers.close()
 
     def _expect_signals(self) -> bool:
         """Return whether every further change will be signaled.
