@@ -12,9 +12,9 @@ from raftcluster.consensus.replica import Replica
 from raftcluster.consensus.runtime import Runtime
 from raftcluster.consensus.voter_set import VoterChange
 from raftcluster.errors import Unavailable
+from raftcluster.internal.machines.machine_parts import rejected
 from raftcluster.membership.changes.removal import Quorum
 from raftcluster.membership.reconciliation.reconciler import VoterStatus
-from raftcluster.membership.state.records import rejected
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.node import time_jump
 from raftcluster.transport.certificates import BACKDATED

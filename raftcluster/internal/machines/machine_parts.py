@@ -74,6 +74,13 @@ def check_marker(value: bytes) -> None:
         raise ValueError("the row has a value")
 
 
+def rejected(code: str, message: str, *, subject: str = "", remedy: str = "") -> Rejected:
+    """Return a `Rejected` error with the given stable `code`."""
+    error = Rejected(message, subject=subject, remedy=remedy)
+    error.code = code
+    return error
+
+
 def by_code(error: RaftclusterError, kinds: Mapping[str, type[Rejected]]) -> RaftclusterError:
     """Convert `error` to the class that `kinds` lists for its code, or return it unchanged if the code is not listed.
 

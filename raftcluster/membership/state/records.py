@@ -7,7 +7,8 @@ from dataclasses import dataclass, field
 from typing import ClassVar, Final, Literal, Self
 
 from raftcluster.codec import Value, pack, unpack
-from raftcluster.errors import FrameError, Rejected
+from raftcluster.errors import FrameError
+from raftcluster.internal.machines.machine_parts import rejected as rejected
 
 Role = Literal["learner", "voter", "observer", "removed"]
 """A member's role. A learner is about to gain or lose its vote. An observer never votes (see `changes.roles`)."""
@@ -224,10 +225,3 @@ def differences(facts: ClusterFacts, product: str, schema: int, realm: str) -> l
             f"trust realm: the cluster belongs to {facts.realm!a}, this node to {realm!a}; one cluster, one realm"
         )
     return reasons
-
-
-def rejected(code: str, message: str, *, subject: str = "", remedy: str = "") -> Rejected:
-    """Return a `Rejected` error with the given stable `code`."""
-    error = Rejected(message, subject=subject, remedy=remedy)
-    error.code = code
-    return error
