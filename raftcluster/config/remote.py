@@ -8,7 +8,7 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from raftcluster.calls.call import Call, Resumption
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns, if_node_answers
@@ -35,7 +35,13 @@ from raftcluster.internal.waiting.aio import twin
 CALLS: Final = CallTable(KINDS)
 
 
-def _updates(node: Any, *, prefix: str, known: Sequence[Value] | None) -> Items:
+class _Owner(Protocol):
+    """What the calls use of the node, which is in a higher layer."""
+
+    config: Config
+
+
+def _updates(node: _Owner, *, prefix: str, known: Sequence[Value] | None) -> Items:
     """Stream the `Update` for a worker's copy of a prefix. It may be too large for one frame.
 
     The first item is [position, is_complete]. Each further item has the fields of a `Row`.
@@ -53,7 +59,7 @@ def _updates(node: Any, *, prefix: str, known: Sequence[Value] | None) -> Items:
     return Items([(list(update.position), update.is_complete), *update.rows], list)
 
 
-def _changed(node: Any, *, prefix: str, known: Versions | None) -> Items:
+def _changed(node: _Owner, *, prefix: str, known: Versions | None) -> Items:
     """Stream all values below a prefix, for a worker of release 0.7 or earlier.
 
     The first item is [versions, revision]. Unless the versions equal `known`, a [key, value] follows for each key.
@@ -67,15 +73,15 @@ def _changed(node: Any, *, prefix: str, known: Versions | None) -> Items:
     return Items([(versions, update.position.revision), *values.items()])
 
 
-def _register_schema(node: Any, /, prefix: str, document: Value, version: int, deadline: float) -> Value:
+def _register_schema(node: _Owner, /, prefix: str, document: Value, version: int, deadline: float) -> Value:
     return node.config._register_schema(prefix, document, version, deadline)  # noqa: SLF001
 
 
-def _read_values(owner: Any, /, prefix: str, node: str | None, consistency: Value) -> Value:
+def _read_values(owner: _Owner, /, prefix: str, node: str | None, consistency: Value) -> Value:
     return owner.config._read_values(prefix, node, consistency)  # noqa: SLF001
 
 
-def _problem(node: Any, *, worker: str, problem: str, applied: int | None = None) -> None:
+def _problem(node: _Owner, *, worker: str, problem: str, applied: int | None = None) -> None:
     """Record the error of a worker's `apply` callback, and the revision that the worker has applied.
 
     An empty `problem` means that the worker's callbacks succeed. A release 0.4 worker sends no revision.
@@ -85,10 +91,10 @@ def _problem(node: Any, *, worker: str, problem: str, applied: int | None = None
     node.config.worker_problems.note(time.monotonic(), str(worker), str(problem), applied)
 
 
-def _has_result(node: Any, *, ident: bytes) -> bool:
+def _has_result(node: _Owner, *, ident: bytes) -> bool:
     """Return whether the node has a stored result for the command with this request id."""
     check_request_id(ident)
-    return bool(node.config._is_repetition(ident))  # noqa: SLF001
+    return node.config._is_repetition(ident)  # noqa: SLF001
 
 
 CALLS.add(Call("has_result", api=_has_result, run=_has_result, is_brief=True, right="change"))

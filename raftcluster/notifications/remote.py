@@ -6,7 +6,7 @@ import builtins
 import weakref
 from functools import partial
 from operator import itemgetter
-from typing import Any, Final
+from typing import Final, Protocol
 
 from raftcluster.calls.call import Call, Resumption
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns
@@ -22,15 +22,22 @@ from raftcluster.internal.waiting.call_slots import CallSlots
 from raftcluster.internal.waiting.cursors import ConsumerCursor, FellBehind
 from raftcluster.internal.waiting.late_start import LateStartCursor
 from raftcluster.notifications.api import Notifications
+from raftcluster.notifications.machine import Notification
 
 CALLS: Final = CallTable({FellBehind.code: FellBehind})
 
 
-def _follow(node: Any, since: int | None = None) -> Any:
+class _Owner(Protocol):
+    """What the calls use of the node, which is in a higher layer."""
+
+    notifications: Notifications
+
+
+def _follow(node: _Owner, since: int | None = None) -> Iteration[Notification]:
     return node.notifications.subscribe(since=since)
 
 
-def _afollow(node: Any, since: int | None = None) -> Any:
+def _afollow(node: _Owner, since: int | None = None) -> AsyncIteration[Notification]:
     return node.notifications.asubscribe(since=since)
 
 

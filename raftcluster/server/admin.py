@@ -10,7 +10,7 @@ import builtins
 import os
 import threading
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from raftcluster.calls.call import Call
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns
@@ -36,6 +36,9 @@ from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.server.access import choose_socket
 from raftcluster.server.status_api import StatusApi
 from raftcluster.status import NodeStatus
+
+if TYPE_CHECKING:
+    from raftcluster.node.node import CoreNode
 
 HOUR: Final = 3600.0
 CALLS: Final = CallTable()
@@ -64,25 +67,25 @@ class StatusWatch:
         self._closed.set()
 
 
-def _invite(node: Any, *, name: str, ttl_s: float = HOUR, **options: Any) -> Value:
+def _invite(node: CoreNode, *, name: str, ttl_s: float = HOUR, **options: Any) -> Value:
     return _invitation(node, name, node.members.invite(name, ttl_s, **options))
 
 
-def _replace(node: Any, *, old: str, new: str, ttl_s: float = HOUR, **options: Any) -> Value:
+def _replace(node: CoreNode, *, old: str, new: str, ttl_s: float = HOUR, **options: Any) -> Value:
     return _invitation(node, new, node.members.replace(old, new, ttl_s, **options))
 
 
-def _invitation(node: Any, name: str, token: object) -> Value:
+def _invitation(node: CoreNode, name: str, token: object) -> Value:
     own = node.members.get(node.id)
     invitation = {"name": name, "token": str(token), "host": own.host, "port": own.port}
     return {**invitation, "needs_app": True} if node.has_app else invitation
 
 
-def _backup(node: Any, *, local: bool = False, with_mail: bool = False) -> Items:
+def _backup(node: CoreNode, *, local: bool = False, with_mail: bool = False) -> Items:
     return Items(node.backup_content(consistency="local" if local else "linearizable", with_mail=with_mail))
 
 
-def _verify(node: Any, *, deadline: float) -> Items:
+def _verify(node: CoreNode, *, deadline: float) -> Items:
     steps = node.verification(deadline=deadline)
     return Items(steps, lambda step: {"progress": step} if isinstance(step, str) else {"report": step.values()})
 

@@ -10,7 +10,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from raftcluster.calls.call import Call, Resumption
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns
@@ -27,13 +27,16 @@ from raftcluster.internal.host import Completion, Consistency
 from raftcluster.internal.waiting.aio import AsyncIteration, Iteration
 from raftcluster.internal.waiting.leaders import Leaders
 from raftcluster.internal.waiting.lines import Lines
-from raftcluster.internal.waiting.wakes import run_blocking
+from raftcluster.internal.waiting.wakes import as_coroutine, run_blocking
 from raftcluster.leases import machine as lease
 from raftcluster.leases import remote as leases
 from raftcluster.machine import ReadTables
 from raftcluster.notifications import remote as notifications
 from raftcluster.server import status_api
 from raftcluster.server.status_api import StatusApi
+
+if TYPE_CHECKING:
+    from raftcluster.node.node import CoreNode
 
 T = TypeVar("T")
 
@@ -54,12 +57,12 @@ The lease machine is not listed, because workers send commands to it and read it
 """
 
 
-def _is_private(node: Any, machine: str) -> bool:
+def _is_private(node: CoreNode, machine: str) -> bool:
     return machine in _PRIVATE_MACHINES or machine in node.extensions.private_machines
 
 
 def _propose(
-    node: Any, *, machine: str, command: Value, deadline: float = limits.CALL_SECONDS, caller: bytes | None = None
+    node: CoreNode, *, machine: str, command: Value, deadline: float = limits.CALL_SECONDS, caller: bytes | None = None
 ) -> Value:
     """Prepare a client's command, and return the function that submits it.
 
@@ -74,7 +77,7 @@ def _propose(
 
 
 def _rows(
-    node: Any,
+    node: CoreNode,
     *,
     machine: str,
     reads: Sequence[Sequence[Value]],
@@ -85,13 +88,15 @@ def _rows(
         return node.query(machine, read, consistency=consistency, deadline=deadline)
 
 
-async def _arows(node: Any, *, machine: str, reads: Sequence[Sequence[Value]], **options: Any) -> Value:
+async def _arows(node: CoreNode, *, machine: str, reads: Sequence[Sequence[Value]], **options: Any) -> Value:
     with _reading(node, machine, reads) as read:
         return await node.aquery(machine, read, **options)
 
 
 @contextmanager
-def _reading(node: Any, machine: str, reads: Sequence[Sequence[Value]]) -> Iterator[Callable[[ReadTables, int], Value]]:
+def _reading(
+    node: CoreNode, machine: str, reads: Sequence[Sequence[Value]]
+) -> Iterator[Callable[[ReadTables, int], Value]]:
     """Yield a function that executes a client's reads. Raises `Rejected` for forbidden or invalid reads."""
     if _is_private(node, machine):
         raise Rejected(f"workers cannot read the tables of {machine}", subject=machine, remedy="use its methods")
@@ -152,13 +157,13 @@ def _least_packed_size(found: Value) -> int:
     return sum(len(key) + len(row) + 5 for key, row in found)  # A pair has three headers.
 
 
-def _changes(node: Any, *, machine: str) -> AsyncIteration[bool]:
+def _changes(node: CoreNode, *, machine: str) -> AsyncIteration[bool]:
     """Stream change notifications for the leases or an object to a worker's `RemoteLines`."""
     lines: Lines = node.lease.lines if machine == lease.NAME else node.objects.lines(machine)
     return lines.awatch()
 
 
-def _metrics(node: Any) -> Value:
+def _metrics(node: CoreNode) -> Value:
     """Return the node's metrics, for a `MetricsCollector` in another process."""
     from raftcluster.server.metrics import read_metrics  # Workers load this module, and have no use for the node's.
 
@@ -316,11 +321,7 @@ class NodeApi(StatusApi):
         Raises:
             Rejected: There is no such machine or table, or the machine is built in and has its own methods.
         """
-
-        async def blocking_call(method: str, **arguments: Value) -> Value:
-            return self.call(method, **arguments)
-
-        return run_blocking(_query(blocking_call, machine, read, consistency, deadline))
+        return run_blocking(_query(as_coroutine(self.call), machine, read, consistency, deadline))
 
     async def aquery(
         self,

@@ -81,6 +81,9 @@ from raftcluster.server.page_turns import PageTurns
 from raftcluster.server.streams import LoopStream, OutgoingMessage, ThreadStream, Window
 from raftcluster.transport.socket_file import SocketFile
 
+if TYPE_CHECKING:
+    from raftcluster.node.node import CoreNode
+
 START_RETRIES: Final = 30
 """How many times a starting server retries its first call to the node, which may still be catching up.
 
@@ -131,7 +134,7 @@ class OfferedCall(NamedTuple):
     owner: Any
 
 
-def offered_calls(node: Any) -> dict[str, OfferedCall]:
+def offered_calls(node: CoreNode) -> dict[str, OfferedCall]:
     """Return the calls of the core and of the node's extensions, by name. Raises `Rejected` for a name used twice."""
     offered = {call.name: OfferedCall(call, node) for table in CORE_TABLES for call in table}
     for extension in node.extensions:
@@ -160,7 +163,7 @@ class CallServer:
 
     def __init__(
         self,
-        node: Any,
+        node: CoreNode,
         path: str | os.PathLike[str],
         calls: Mapping[str, OfferedCall],
         name: str,

@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from raftcluster.calls.call import Right
 from raftcluster.calls.protocol import CallRequest
@@ -18,6 +18,9 @@ from raftcluster.lifecycle.forming.empty_host import Waiting
 from raftcluster.server import access, admin
 from raftcluster.server.call_server import CallServer, OfferedCall, offered_calls, user_name
 from raftcluster.server.client_connection import ClientConnection
+
+if TYPE_CHECKING:
+    from raftcluster.node.node import CoreNode
 
 
 class ControlServer(CallServer):
@@ -31,7 +34,7 @@ class ControlServer(CallServer):
     _can_streams_wait = False  # An administrator's streams are long-lived, so excess ones are refused immediately.
 
     def __init__(
-        self, node: Any, path: str | os.PathLike[str], extra: Callable[[], Mapping[str, Value]] = dict
+        self, node: CoreNode, path: str | os.PathLike[str], extra: Callable[[], Mapping[str, Value]] = dict
     ) -> None:
         """Set up the server. The socket is not created until `start` is called.
 
@@ -41,10 +44,10 @@ class ControlServer(CallServer):
             extra: Returns additional keys for `status`, such as the addresses and counters of other sockets.
         """
 
-        def status(node: Any) -> Value:
+        def status(node: CoreNode) -> Value:
             return {**node.status(), **extra()}
 
-        def watch(node: Any, *, every: float = 1.0) -> admin.StatusWatch:
+        def watch(node: CoreNode, *, every: float = 1.0) -> admin.StatusWatch:
             return admin.StatusWatch(lambda: status(node), every)
 
         calls = offered_calls(node)
@@ -57,7 +60,7 @@ class GroupServer(ControlServer):
     """A control socket for a Unix group. It serves only the calls that the group's right permits; see `access`."""
 
     def __init__(
-        self, node: Any, directory: Path, right: Right, group: str | int, extra: Callable[[], Mapping[str, Value]]
+        self, node: CoreNode, directory: Path, right: Right, group: str | int, extra: Callable[[], Mapping[str, Value]]
     ) -> None:
         super().__init__(node, access.group_socket(directory, right), extra)
         self._directory = directory
@@ -112,7 +115,8 @@ class WaitingServer(CallServer):
 
     def __init__(self, path: Path, waiting: Callable[[], Waiting], group: str | int | None = None) -> None:
         """Set up the server. `group` (a name or an id) may connect in addition to the owner and root."""
-        super().__init__(None, path, {}, "control", int(group) if group and str(group).isdecimal() else group)
+        no_node = cast("CoreNode", None)  # This server refuses each client before a call could need the node.
+        super().__init__(no_node, path, {}, "control", int(group) if group and str(group).isdecimal() else group)
         self._waiting = waiting
 
     def start(self) -> None:

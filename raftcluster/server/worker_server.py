@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
 from raftcluster.calls.call import Call
 from raftcluster.codec import Value
@@ -14,6 +14,9 @@ from raftcluster.leases import machine as lease
 from raftcluster.server import api, open_files
 from raftcluster.server.call_server import WORKER_CONNECTIONS, CallServer, OfferedCall, offered_calls
 from raftcluster.server.client_connection import ClientConnection
+
+if TYPE_CHECKING:
+    from raftcluster.node.node import CoreNode
 
 _MORE_FILES: Final = "close some workers, or raise the node's limit of open files with LimitNOFILE= or ulimit -n"
 
@@ -30,7 +33,7 @@ class WorkerServer(CallServer):
 
     def __init__(
         self,
-        node: Any,
+        node: CoreNode,
         path: str | os.PathLike[str],
         *,
         group: str | int | None = None,
@@ -92,7 +95,7 @@ class WorkerServer(CallServer):
         return error
 
 
-def _lease_rows(node: Any, *, table: str, consistency: Consistency, **read: Value) -> Value:
+def _lease_rows(node: CoreNode, *, table: str, consistency: Consistency, **read: Value) -> Value:
     wanted = [table, read["key"]] if "key" in read else [table, read["start"], read["stop"], read["limit"]]
     now, rows = api.QUERY.method(node)(machine=lease.NAME, reads=[wanted], consistency=consistency)
     return [now, rows[0]]

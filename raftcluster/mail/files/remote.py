@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from raftcluster.calls.call_table import ApiPart, CallTable
 from raftcluster.calls.results import (
@@ -18,11 +18,20 @@ from raftcluster.mail.results import (
     HostResultDict,
 )
 
+if TYPE_CHECKING:
+    from raftcluster.mail.files.api import SharedFiles
+
 CALLS: Final = CallTable()
 
 
+class _Owner(Protocol):
+    """What the calls use of `FilesExtension`, which imports this module."""
+
+    files: SharedFiles
+
+
 def _results(
-    extension: Any, /, name: str, revision: int, *, node: str | None = None, wait: float = limits.FILES_WAIT_SECONDS
+    extension: _Owner, /, name: str, revision: int, *, node: str | None = None, wait: float = limits.FILES_WAIT_SECONDS
 ) -> Value:
     """Serve `files.results`.
 

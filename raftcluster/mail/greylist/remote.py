@@ -11,7 +11,7 @@ from io import BufferedIOBase
 from itertools import product
 from operator import attrgetter
 from types import NoneType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from raftcluster.calls.call import Call, OnResult, Shortcut
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns, if_node_answers
@@ -34,6 +34,7 @@ from raftcluster.mail.results import (
 )
 
 if TYPE_CHECKING:
+    from raftcluster.mail.greylist.api import Greylist
     from raftcluster.mail.greylist.lists.remote import RemoteLists
     from raftcluster.mail.greylist.records.remote import RemoteRecords
 
@@ -54,12 +55,24 @@ _CHECK_TYPES: Final = frozenset(
 _VERDICT_FIELDS: Final = attrgetter(*Verdict.__slots__)
 
 
+class _Owner(Protocol):
+    """What the calls use of `GreylistExtension`, which imports this module."""
+
+    greylist: Greylist
+
+    def knows_settings(self) -> bool:
+        """Return True if the node knows the cluster's greylist settings."""
+
+    def count_undecided(self, counts: Value, since: Value) -> None:
+        """Count the verdicts that a worker issued without this node."""
+
+
 def is_check(fields: Value) -> bool:
     """Return True if `fields` are valid check arguments, in the order in which `_submit_check` unpacks them."""
     return type(fields) is list and tuple(map(type, fields)) in _CHECK_TYPES and fields[-1] > 0
 
 
-def _submit_check(extension: Any, fields: Value, on_verdict: OnResult) -> None:
+def _submit_check(extension: _Owner, fields: Value, on_verdict: OnResult) -> None:
     client, sender, recipient, client_name, instance, authenticated, spf_pass, helo, deadline = fields
     greylist = extension.greylist
     source = _SOURCE
@@ -83,7 +96,7 @@ def _submit_check(extension: Any, fields: Value, on_verdict: OnResult) -> None:
 
 
 def _answer_early_check(
-    greylist: Any, mail: Mail, on_verdict: OnResult, verdict: Verdict | None, error: RaftclusterError | None
+    greylist: Greylist, mail: Mail, on_verdict: OnResult, verdict: Verdict | None, error: RaftclusterError | None
 ) -> None:
     """Answer a check that arrived before the node knew the settings. If it still does not, the worker decides."""
     if verdict is WITHOUT_SETTINGS:
@@ -101,7 +114,7 @@ def _verdict_fields(verdict: Verdict) -> Value:
     return list(_VERDICT_FIELDS(verdict))
 
 
-def _probe_check(extension: Any) -> None:
+def _probe_check(extension: _Owner) -> None:
     # Imported here because workers and the command line load this module, and have no use for the pipeline.
     from raftcluster.mail.greylist.stages.intake import CheckIntake
 
@@ -113,7 +126,7 @@ CHECK: Final = CALLS.add(
 )
 
 
-def _count_undecided(extension: Any, *, counts: Value, since: float) -> None:
+def _count_undecided(extension: _Owner, *, counts: Value, since: float) -> None:
     """Count the verdicts that a worker issued without this node, as reported by its `WorkerBacklog`."""
     extension.count_undecided(counts, since)
 

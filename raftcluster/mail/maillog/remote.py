@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final, Protocol
 
 from raftcluster.calls.call import Call
 from raftcluster.calls.call_table import ApiPart, CallTable
@@ -11,6 +11,13 @@ from raftcluster.internal.waiting.aio import twin
 from raftcluster.mail.text import cut
 
 CALLS: Final = CallTable()
+
+
+class _Owner(Protocol):
+    """What the calls use of `MailLogExtension`, which imports this module."""
+
+    def count_dropped(self, counts: Value) -> None:
+        """Count the entries that a worker has dropped."""
 
 
 class RemoteMailLog(ApiPart):
@@ -27,7 +34,7 @@ class RemoteMailLog(ApiPart):
         self._client.call(WRITE.name, **entry)
 
 
-def _count_dropped(extension: Any, *, counts: Value, since: float) -> None:
+def _count_dropped(extension: _Owner, *, counts: Value, since: float) -> None:
     """Record how many mail log entries a worker has dropped. The worker's `WorkerBacklog` sends this report."""
     extension.count_dropped(counts)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from raftcluster.calls.call import Call
 from raftcluster.calls.call_table import CallTable
@@ -14,12 +14,21 @@ from raftcluster.codec import Value
 from raftcluster.internal.waiting.aio import Idle
 from raftcluster.mail.maillog.merge import Batch, LineBatch
 
+if TYPE_CHECKING:
+    from raftcluster.mail.maillog.cluster_logs import ClusterLogs
+
 CALLS: Final = CallTable()
+
+
+class _Owner(Protocol):
+    """What the calls use of `MailLogExtension`, which imports this module."""
+
+    cluster_logs: ClusterLogs
 
 
 class _LineBatches(Items):
     def __init__(
-        self, extension: Any, *, since: float | None = None, follow: bool = False, own_only: bool = False
+        self, extension: _Owner, *, since: float | None = None, follow: bool = False, own_only: bool = False
     ) -> None:
         self._log = extension.cluster_logs.read(since, follow=follow, own_only=own_only)
         super().__init__(self._log.line_batches(), LineBatch.to_value)
@@ -29,7 +38,7 @@ class _LineBatches(Items):
         self._log.close()
 
 
-def _parsed_batches(extension: Any, *, since: float | None = None, follow: bool = False) -> Items:
+def _parsed_batches(extension: _Owner, *, since: float | None = None, follow: bool = False) -> Items:
     return Items(extension.cluster_logs.read(since, follow=follow), Batch.to_value)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from raftcluster.calls.call_table import ApiPart, CallTable, Returns
 from raftcluster.calls.preparation import Preparation
@@ -28,9 +28,21 @@ from raftcluster.mail.results import (
     SelectionPageDict,
 )
 
+if TYPE_CHECKING:
+    from raftcluster.mail.quarantine.copies.census import Census
+    from raftcluster.mail.quarantine.held_mail import HeldMail
+
 CALLS: Final = CallTable(KINDS)
 _BLOCK_BYTES: Final = 64 * KIB
 """Block size for sending an exported message, which may be larger than a frame."""
+
+
+class _Owner(Protocol):
+    """What the calls use of `QuarantineExtension`, which imports this module."""
+
+    quarantine: Quarantine
+    census: Census
+    held_mail: HeldMail | None
 
 
 class _UntrustedReference(NamedTuple):
@@ -43,7 +55,7 @@ def _restrict_capture(arguments: dict[str, Value], author: object) -> dict[str, 
     return {**arguments, "reference": _UntrustedReference(arguments.get("reference"))}
 
 
-def _captured(extension: Any, *, envelope: Value, **about: Any) -> Value:
+def _captured(extension: _Owner, *, envelope: Value, **about: Any) -> Value:
     if isinstance(reference := about.get("reference"), _UntrustedReference):
         about["reference"] = reference.value
         # A second envelope would let the caller release someone else's message to any address.
@@ -56,16 +68,16 @@ def _captured(extension: Any, *, envelope: Value, **about: Any) -> Value:
     return extension.quarantine.capture(Envelope.of(envelope), **about)
 
 
-def _exported(extension: Any, *, id: str, author: str = "", deadline: float = CALL_SECONDS) -> Iterator[bytes]:
+def _exported(extension: _Owner, *, id: str, author: str = "", deadline: float = CALL_SECONDS) -> Iterator[bytes]:
     message = extension.quarantine.export(id, author=author, deadline=deadline)
     return (message[begin : begin + _BLOCK_BYTES] for begin in range(0, len(message), _BLOCK_BYTES))
 
 
-def _census(extension: Any, *, after: str = "") -> Value:
+def _census(extension: _Owner, *, after: str = "") -> Value:
     return extension.census.page(after)._asdict()
 
 
-def _copies(extension: Any, *, id: str) -> Value:
+def _copies(extension: _Owner, *, id: str) -> Value:
     return extension.census.of_message(id)
 
 

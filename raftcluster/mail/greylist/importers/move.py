@@ -16,7 +16,7 @@ from functools import partial
 from itertools import chain, islice
 from pathlib import Path
 from tempfile import gettempdir
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final, TypedDict
 
 from raftcluster.codec import Value
 from raftcluster.errors import Refusal, Rejected
@@ -32,6 +32,10 @@ from raftcluster.mail.greylist.machine.settings import NAMES, Settings
 from raftcluster.mail.greylist.records.record_file import BATCH_ROWS, put_all
 from raftcluster.mail.postfix.moving_in import move_lines
 
+if TYPE_CHECKING:
+    from raftcluster.mail.greylist.api import Greylist
+    from raftcluster.mail.greylist.remote import RemoteGreylist
+
 _MOVE_SHARE: Final = 0.4
 """Fraction of the time that the migration's commands may use, so that most checks are not delayed."""
 _MAX_PAUSE_SECONDS: Final = 0.15
@@ -42,8 +46,15 @@ A command that is slow enough to reach this limit spent most of its time waiting
 _READERS: Final = {"postgrey": postgrey.read, "sqlgrey": sqlgrey.read, "rspamd": rspamd.read, "csv": triplet_csv.read}
 
 
+class _Origin(TypedDict):
+    """What the audit trail records about each change of a migration."""
+
+    author: str
+    reason: str
+
+
 def move_in(
-    greylist: Any,
+    greylist: Greylist | RemoteGreylist,
     predecessor: str,
     *sources: str | os.PathLike[str],
     config: str | os.PathLike[str] | None = None,
@@ -181,14 +192,14 @@ def _put_throttled(put: Callable[..., list[int]], *arguments: Value) -> list[int
 class _Move:
     """Applies a migration's changes to the cluster. A rejected setting or list file is reported and skipped."""
 
-    def __init__(self, greylist: Any, found: Inventory, dry_run: bool, origin: dict[str, str]) -> None:
+    def __init__(self, greylist: Greylist | RemoteGreylist, found: Inventory, dry_run: bool, origin: _Origin) -> None:
         self._greylist = greylist
         self._found = found
         self._dry_run = dry_run
         self._origin = origin
         present = greylist.settings()
         self.settings: Settings = (
-            Settings.of({name: present[name] for name in NAMES if name in present})
+            Settings.of({name: value for name, value in present.items() if name in NAMES})
             if isinstance(present, Mapping)
             else present
         )
