@@ -9,6 +9,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from raftcluster.calls.node_client import wait_for_result
 from raftcluster.errors import RaftclusterError, Refusal, Unavailable
 from raftcluster.internal.arguments import invalid
 from raftcluster.internal.reporting.loggers import get_logger
@@ -41,6 +42,9 @@ class MetricsCollector:
     It reads the metrics at each scrape, and none at registration. A node that is down, closed or not started yet does
     not fail the scrape: its metrics are left out, the reason is logged, and `raftcluster_collector_up` is 0. A registry
     takes one such collector, so give it all of your nodes.
+
+    In multiprocess mode, register it in the registry that you create for each scrape, not in `REGISTRY`. A scrape that
+    selects metrics with `name[]` must also name `raftcluster_collector_up`.
     """
 
     def __init__(self, *sources: Node | Service | Worker | Client) -> None:
@@ -66,6 +70,7 @@ class MetricsCollector:
 
     def describe(self) -> list[Any]:
         """Return the one metric that is known without asking a node. The registry calls this at registration."""
+        # The registry refuses a name twice, so each further name could keep an application from starting.
         return self._to_metrics([_up_family([])])
 
     def collect(self) -> list[Any]:
@@ -112,8 +117,4 @@ def _reader(source: object) -> Callable[[], list[Family]]:
 def _read_remote(client: NodeApi) -> list[Family]:
     outgoing = client.outgoing(METRICS.name, {}, None)
     outgoing = outgoing._replace(seconds=ANSWER_SECONDS, max_seconds=ANSWER_SECONDS, patience=PATIENCE_SECONDS)
-    connection = client.connection()
-    try:
-        return list(client.result(connection, METRICS.name, *connection.wait(outgoing)))
-    finally:
-        client.release(connection)
+    return list(wait_for_result(client, outgoing))

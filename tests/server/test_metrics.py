@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -19,6 +20,7 @@ from raftcluster.extension import Extension, Metric
 from raftcluster.storage import log
 from raftcluster.testing import Cluster
 from raftcluster.transport.link import Link
+from tests.support import checkout
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
@@ -121,6 +123,36 @@ def test_collector_emits_no_duplicate_metrics(cluster: Cluster) -> None:
     assert "process_cpu" not in page
     with pytest.raises(ValueError, match="Duplicated"):
         registry.register(MetricsCollector(cluster[0]))
+
+
+def test_filtered_scrape_that_names_the_up_metric_gets_the_selected_metrics(cluster: Cluster) -> None:
+    names = {"raftcluster_collector_up", "raftcluster_term", "raftcluster_command_duration_seconds_count"}
+    selected = registry_of(cluster.worker(0)).restricted_registry(names)
+    assert {sample.name for metric in selected.collect() for sample in metric.samples} == names
+
+
+MULTIPROCESS_PROGRAM = """
+import sys
+import prometheus_client
+import raftcluster
+
+worker = raftcluster.Worker(sys.argv[1])
+prometheus_client.Counter("requests", "The application's own metric.").inc()
+{example}
+for _ in range(2):
+    print(metrics_page().decode())
+"""
+
+
+def test_multiprocess_example_in_the_manual_serves_node_and_application_metrics(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    blocks = (checkout.ROOT / "docs/cluster/monitoring.md").read_text().split("```")
+    (example,) = (block for block in blocks if "MultiProcessCollector" in block)
+    monkeypatch.setenv("PROMETHEUS_MULTIPROC_DIR", str(tmp_path))
+    program = MULTIPROCESS_PROGRAM.format(example=example)
+    pages = subprocess.check_output([sys.executable, "-c", program, cluster.worker(0).path], text=True, timeout=60)
+    assert pages.count("raftcluster_term{") == pages.count("requests_total 1.0") == 2
 
 
 OWN_NAMES = ("apply_duration_seconds", "greylist_check_duration_seconds")
