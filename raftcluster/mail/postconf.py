@@ -354,22 +354,35 @@ def _run_postconf(
         raise Refusal("postconf is not installed", subject="postconf", remedy="run this on a host with Postfix")
     place = () if directory is None else ("-c", os.path.abspath(directory))
     try:
-        done = subprocess.run(
-            [program, *place, *arguments],
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            errors="surrogateescape",
-            timeout=POSTCONF_SECONDS,
-            check=False,
-        )
-    except subprocess.TimeoutExpired:
-        raise Refusal(f"postconf did not finish within {POSTCONF_SECONDS:g} s", subject="postconf") from None
+        done = run_program([program, *place, *arguments], POSTCONF_SECONDS, errors="surrogateescape")
     except OSError as error:
         raise Refusal(f"postconf cannot be run: {error}", subject="postconf") from None
     if done.returncode:
         reason = done.stderr.strip().rpartition("\n")[2][:200] or f"postconf exited with status {done.returncode}"
         raise Refusal(f"Postfix's configuration cannot be checked: {reason}", subject="postconf")
     return done
+
+
+def run_program(
+    command: list[str], seconds: float, *, errors: str, folder: Path | None = None
+) -> subprocess.CompletedProcess[str]:
+    """Run one of Postfix's programs, and decode its output with the error handler `errors`.
+
+    Raises `Refusal` if it takes longer than `seconds`, and `OSError` if it cannot be started.
+    """
+    try:
+        return subprocess.run(
+            command,
+            cwd=folder,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            errors=errors,
+            timeout=seconds,
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        name = Path(command[0]).name
+        raise Refusal(f"{name} did not finish within {seconds:g} s", subject=name) from None
 
 
 def find(program: str) -> str | None:

@@ -10,7 +10,7 @@ from raftcluster.errors import Refusal, Rejected
 from raftcluster.mail.files import limits
 from raftcluster.mail.files.content import PATTERNS
 from raftcluster.mail.files.entries import read_entries
-from raftcluster.mail.postconf import find
+from raftcluster.mail.postconf import find, run_program
 
 
 def build(folder: Path, name: str, text: str) -> None:
@@ -51,18 +51,7 @@ def _run(program: str, *arguments: str, folder: Path | None = None) -> subproces
     if path is None:
         remedy = "install Postfix; only files that end in .txt work without it"
         raise Refusal(f"{program} is not installed", subject=program, remedy=remedy)
-    try:
-        return subprocess.run(
-            [path, *arguments],
-            cwd=folder,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            errors="replace",
-            timeout=limits.POSTMAP_SECONDS,
-            check=False,
-        )
-    except subprocess.TimeoutExpired:
-        raise Refusal(f"{program} did not finish within {limits.POSTMAP_SECONDS:g} s", subject=program) from None
+    return run_program([path, *arguments], limits.POSTMAP_SECONDS, errors="replace", folder=folder)
 
 
 def _last_line(done: subprocess.CompletedProcess[str]) -> str:
