@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
-from importlib.resources import files
 from typing import Any, Final, Protocol
 
 from raftcluster import errors
@@ -36,6 +35,7 @@ from raftcluster.mail.greylist.reply import to_format
 from raftcluster.mail.greylist.settings.first_settings import FirstSettings
 from raftcluster.mail.greylist.stages.intake import CheckIntake
 from raftcluster.mail.greylist.verdict import CANNOT_DECIDE, Verdict
+from raftcluster.mail.page_parts import read_page_part
 from raftcluster.status import ClusterOverview
 
 TRAINING: Final = (
@@ -255,12 +255,7 @@ class GreylistExtension(Extension, Rewindable):
         overview["waiting_seconds"] = complete_seconds(latest, waiting)
 
     def page_part(self) -> PagePart:
-        folder = files("raftcluster.mail.greylist") / "web"
-        return PagePart(
-            cards=(folder / "cards.html").read_text("utf-8"),
-            script=(folder / "script.js").read_text("utf-8"),
-            style=(folder / "style.css").read_text("utf-8"),
-        )
+        return read_page_part("raftcluster.mail.greylist", "cards.html", "script.js", "style.css")
 
 
 def _is_count(row: Value) -> bool:

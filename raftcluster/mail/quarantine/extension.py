@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
-from importlib.resources import files
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from raftcluster.extension import Extension, NodeContext, PagePart, StreamService
@@ -12,6 +11,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.timing.time_jumps import Perishable
 from raftcluster.machine import ReadTables
 from raftcluster.mail.maillog.extension import MailLogExtension
+from raftcluster.mail.page_parts import read_page_part
 from raftcluster.mail.postconf import REQUEUE
 from raftcluster.mail.quarantine import audit
 from raftcluster.mail.quarantine.alone import AloneReleases
@@ -163,10 +163,7 @@ class QuarantineExtension(Extension, Perishable):
         overview["held_messages"], _ = self._host.query(NAME, lambda tables, _: read_usage(tables))
 
     def page_part(self) -> PagePart:
-        folder = files("raftcluster.mail.quarantine") / "web"
-        return PagePart(
-            cards=(folder / "cards.html").read_text("utf-8"), script=(folder / "script.js").read_text("utf-8")
-        )
+        return read_page_part("raftcluster.mail.quarantine", "cards.html", "script.js")
 
     def unready_reason(self) -> str | None:
         return self.held_mail.unready_reason() if self.held_mail else None

@@ -5,12 +5,12 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 from functools import partial
-from importlib.resources import files
 from typing import Final
 
 from raftcluster.extension import Extension, NodeContext, PagePart, Route
 from raftcluster.internal.concurrency.reading import Reading
 from raftcluster.mail.maillog.extension import MailLogExtension
+from raftcluster.mail.page_parts import read_page_part
 from raftcluster.mail.report.process import make_report
 
 WEB_REPORT_SECONDS: Final = 300.0
@@ -37,12 +37,7 @@ class ReportExtension(Extension):
         return make_report(self._maillog.cluster_logs.sources(), since, self._closing)
 
     def page_part(self) -> PagePart:
-        folder = files("raftcluster.mail.report") / "web"
-        return PagePart(
-            cards=(folder / "cards.html").read_text("utf-8"),
-            script=(folder / "script.js").read_text("utf-8"),
-            style=(folder / "style.css").read_text("utf-8"),
-        )
+        return read_page_part("raftcluster.mail.report", "cards.html", "script.js", "style.css")
 
     def routes(self) -> Mapping[str, Route]:
         return {f"/report/{days}d": self._route(days) for days in PERIOD_DAYS}
