@@ -29,7 +29,11 @@ def cut(value: object) -> str:
 
 def printable(given: str | bytes) -> str:
     """Truncate the text as `cut` does, and escape invalid bytes and unprintable characters."""
-    text = cut(given)
+    return escape_unprintable(cut(given))
+
+
+def escape_unprintable(text: str) -> str:
+    """Replace each unprintable character with its escape sequence, as Python writes it."""
     return text if text.isprintable() else "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)
 
 

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 
 from raftcluster.errors import Refusal
 from raftcluster.mail.postconf import Configuration, MasterService
+from raftcluster.mail.text import escape_unprintable
 
 
 class Edits:
@@ -67,13 +68,8 @@ class Edits:
         The text may come from a shared table, so unprintable characters are escaped to keep it from controlling the
         terminal.
         """
-        comment = "# "
-        for character in " ".join(text.split()):
-            if character.isprintable():
-                comment += character
-            else:
-                comment += ascii(character).strip("'")  # This gives an escape such as \x1b.
-        self.lines.append(comment)
+        line = " ".join(text.split())
+        self.lines.append(f"# {escape_unprintable(line)}")
 
     def remark(self, text: str) -> None:
         """Add a comment, and also record it in `remarks`, unless it is already there."""

@@ -9,6 +9,7 @@ from raftcluster.mail.greylist import reasons
 from raftcluster.mail.maillog.waits import RETRY_HOURS
 from raftcluster.mail.report.figures import local
 from raftcluster.mail.report.rows import OUTCOMES, Counts, FirstAttempt, GreylistReport, StoppedRow
+from raftcluster.mail.text import escape_unprintable
 
 LABELS: Final = dict(zip(OUTCOMES, ("passed at once", "delayed", "still waiting", "never came back"), strict=True))
 CAUSES: Final = {
@@ -163,4 +164,4 @@ def _shown(text: str) -> str:
     """
     if len(text) > CELL_CHARACTERS:
         text = f"{text[: CELL_CHARACTERS // 2]}...{text[-CELL_CHARACTERS // 2 :]}"
-    return "".join(char if char.isprintable() else ascii(char)[1:-1] for char in text)
+    return escape_unprintable(text)
