@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from raftcluster.mail.quarantine.envelope import Recipient
+from raftcluster.mail.quarantine.envelope import Envelope, Recipient
 from raftcluster.mail.quarantine.machine import (
     HeldMessage,
     Release,
@@ -85,13 +85,17 @@ class Discarded(NamedTuple):
 
 def summarize(message: HeldMessage, sender: str, recipient: str, address: str) -> MessageSummary | None:
     """Return a message's summary for the list, or None if its addresses do not contain the given strings."""
-    content = message.content
     envelope = message.envelope
-    recipients = envelope.recipients
     wanted = (recipient, "" if _has(envelope.sender, address) else address)
-    first = next((each for each in recipients if all(_is_for(each, part) for part in wanted)), None)
+    first = next((each for each in envelope.recipients if all(_is_for(each, part) for part in wanted)), None)
     if first is None or not _has(envelope.sender, sender):
         return None
+    return summary_of(message, envelope, first)
+
+
+def summary_of(message: HeldMessage, envelope: Envelope, first: Recipient) -> MessageSummary:
+    """Return the summary of a message, given its decoded envelope and the recipient to show."""
+    content = message.content
     return MessageSummary(
         content.id.hex(),
         message.captured,
@@ -99,7 +103,7 @@ def summarize(message: HeldMessage, sender: str, recipient: str, address: str) -
         content.node,
         envelope.sender,
         first.address,
-        len(recipients),
+        len(envelope.recipients),
         message.delivered,
         content.size,
         content.reason,

@@ -16,6 +16,7 @@ from raftcluster.internal.limits import MIB
 from raftcluster.internal.machines.backward_scan import scan_back
 from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.machine import NAME, STATES, HeldMessage
+from raftcluster.mail.quarantine.results import summary_of
 from raftcluster.mail.quarantine.search.matching import Terms
 from raftcluster.mail.quarantine.search.reading import (
     END,
@@ -170,17 +171,9 @@ def _described(message: HeldMessage, beginning: bytes | None, heading: Heading, 
     envelope = message.envelope
     verdict = FilterVerdict("", malware=False) if beginning is None else read_verdict(beginning)
     is_known = verdict.malware or (beginning is not None and has_whole_header(beginning, content))
+    summary = summary_of(message, envelope, envelope.recipients[numbers[0] - 1])
     return FoundMessage(
-        id=content.id.hex(),
-        captured=message.captured,
-        expires=message.expires,
-        node=content.node,
-        sender=envelope.sender,
-        first=envelope.recipients[numbers[0] - 1].address,
-        recipients=len(envelope.recipients),
-        delivered=message.delivered,
-        size=content.size,
-        reason=content.reason,
+        *summary,
         numbers=numbers,
         from_header=heading.from_header,
         subject=heading.subject,
