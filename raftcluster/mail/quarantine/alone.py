@@ -21,13 +21,10 @@ from raftcluster.errors import RaftclusterError, Rejected
 from raftcluster.events.catalogue import utc_time
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.host import Host
-from raftcluster.internal.machines.machine_parts import by_code
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.machine import ReadTables
-from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.features import UPKEEP
 from raftcluster.mail.quarantine.machine import (
-    KINDS,
     NAME,
     AlreadyDelivered,
     Claimed,
@@ -37,6 +34,7 @@ from raftcluster.mail.quarantine.machine import (
     read_message,
     read_release,
 )
+from raftcluster.mail.quarantine.proposals import cut, propose
 from raftcluster.storage.local import LocalStore
 
 log = get_logger("raftcluster.quarantine")
@@ -78,8 +76,7 @@ class ReleaseNote(NamedTuple):
     @property
     def detail(self) -> str:
         """The text for the audit trail. Its timestamp lets a retried report detect that it was already recorded."""
-        text = f"released alone at {utc_time(self.time)}: {self.answer}"
-        return text.encode("utf-8", "backslashreplace")[: limits.QUARANTINE_REASON_BYTES].decode("utf-8", "ignore")
+        return cut(f"released alone at {utc_time(self.time)}: {self.answer}")
 
 
 class AloneReleases(Background):
@@ -249,7 +246,7 @@ class AloneReleases(Background):
         is_recorded = (release.node_id, release.detail) == (self._host.id, note.detail)
         if not is_recorded and not is_superseded:
             outcome = [note.outcome == "delivered", note.detail, note.author, self._host.name]
-            self._propose(["finish", note.message, note.number, self._claim(note, release), *outcome])
+            propose(self._host, ["finish", note.message, note.number, self._claim(note, release), *outcome])
         self._write(note._replace(is_reported=True))
 
     def _claim(self, note: ReleaseNote, release: Release) -> int:
@@ -261,14 +258,8 @@ class AloneReleases(Background):
         if release.state == "delivered":
             self._enable_feature(UPKEEP)
             command = ["claim-again", *command[1:], release.token]
-        token, _ = self._propose(command)
+        token, _ = propose(self._host, command)
         return int(token)
-
-    def _propose(self, command: list[Value]) -> Value:
-        try:
-            return self._host.propose(NAME, command)
-        except Rejected as error:
-            raise by_code(error, KINDS) from error
 
     def _read(self, note: ReleaseNote) -> Release:
         def read(tables: ReadTables, now: int) -> Release:

@@ -241,11 +241,6 @@ def has_disk_room(folder: Path, size: int) -> bool:
     return shutil.disk_usage(folder).free - size >= QUARANTINE_RESERVE_BYTES
 
 
-def is_id(name: str) -> bool:
-    """Return whether `name` is a valid name for a message file."""
-    return _ID.fullmatch(name) is not None
-
-
 def _entries(folder: Path) -> Iterator[os.DirEntry[str]]:
     """Yield the entries of a folder. Unlike a bare `os.scandir`, the iterator may be abandoned early."""
     with os.scandir(folder) as entries:

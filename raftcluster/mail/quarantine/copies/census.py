@@ -22,7 +22,7 @@ from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.api import QUARANTINE_PAGE_BYTES
 from raftcluster.mail.quarantine.copies.copies import STREAM, Copies, FileState, ask_for_presence, ask_for_states
 from raftcluster.mail.quarantine.machine import NAME, STATES, Content, HeldMessage, read_message, read_page
-from raftcluster.mail.quarantine.store import is_id
+from raftcluster.mail.quarantine.store import is_file_name
 
 log = get_logger("raftcluster.quarantine")
 
@@ -211,7 +211,7 @@ class Census:
 
 
 def _to_key(ident: str) -> bytes:
-    if not is_id(str(ident).lower()):
+    if not is_file_name(str(ident).lower()):
         raise Rejected(f"{ident!r:.80} is not a message id", subject="id", remedy="see `raftcluster quarantine list`")
     return bytes.fromhex(ident)
 

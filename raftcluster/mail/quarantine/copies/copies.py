@@ -38,7 +38,7 @@ from raftcluster.mail.quarantine.file_sizes import CHECKSUMS_BYTES, equal_groups
 from raftcluster.mail.quarantine.id_set import IdSet
 from raftcluster.mail.quarantine.ids import id_at
 from raftcluster.mail.quarantine.machine import NAME, Content, HeldMessage, UnknownMessage, read_message
-from raftcluster.mail.quarantine.store import MessageStore, has_disk_room, is_id
+from raftcluster.mail.quarantine.store import MessageStore, has_disk_room, is_file_name
 from raftcluster.storage.local import LocalStore
 from raftcluster.transport.handshake import INSTANCE
 from raftcluster.transport.stream import Stream
@@ -255,7 +255,7 @@ class Copies(Background):
                         while left > 0 and (chunk := file.read(min(left, _CHUNK_BYTES))):
                             stream.send(chunk)
                             left -= len(chunk)
-                case [str(ident), bytes(digest)] if is_id(ident):
+                case [str(ident), bytes(digest)] if is_file_name(ident):
                     stream.send(self.check(ident, digest).encode())
                 case str() if item == _CHECKSUMS:
                     stream.send(self._store.checksums())

@@ -35,6 +35,7 @@ from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.timing.time_jumps import unconfirmed_ms
 from raftcluster.machine import ReadTables
+from raftcluster.mail.quarantine.copies.records import read_unrecorded
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.ids import id_at, time_of
 from raftcluster.mail.quarantine.machine import ID_BYTES, MESSAGES, NAME, STATES
@@ -152,7 +153,7 @@ class FormerMail(Background):
         for start in range(0, len(later), _ROWS):
             if self._closed.wait(_THROTTLE_SECONDS):
                 return
-            for ident in self._context.host.query(NAME, partial(_read_unrecorded, later[start : start + _ROWS])):
+            for ident in self._context.host.query(NAME, partial(read_unrecorded, later[start : start + _ROWS])):
                 with suppress(FileNotFoundError):
                     file = self._store.folder / ident
                     if ident < founding or 1000 * file.stat().st_mtime < inheritance.changed_at:
@@ -222,10 +223,6 @@ def _has_files(folder: Path) -> bool:
     with suppress(OSError), os.scandir(folder) as entries:
         return any(entries)
     return False
-
-
-def _read_unrecorded(ids: Sequence[str], tables: ReadTables, now: int) -> list[str]:
-    return [ident for ident in ids if tables.get(STATES, bytes.fromhex(ident)) is None]
 
 
 def _read_newest_before(end: str, tables: ReadTables, now: int) -> str:

@@ -129,6 +129,11 @@ class RecordIds:
             self.ids.remove(gone)
 
 
+def read_unrecorded(ids: Sequence[str], tables: ReadTables, now: int) -> list[str]:
+    """Return those of `ids` that have no record."""
+    return [ident for ident in ids if tables.get(STATES, bytes.fromhex(ident)) is None]
+
+
 def _read_states(after: str, tables: ReadTables, now: int) -> list[tuple[bytes, bytes]]:
     return tables.scan(STATES, bytes.fromhex(after) + b"\0" if after else b"", limit=_IDS)
 

@@ -20,8 +20,9 @@ from typing import Final
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.machine_parts import NUMBER
 from raftcluster.machine import ReadTables
+from raftcluster.mail.quarantine.copies.records import read_unrecorded
 from raftcluster.mail.quarantine.id_set import IdSet
-from raftcluster.mail.quarantine.machine import EXPIRIES, ID_BYTES, NAME, STATES, QuarantineAct, read_acts
+from raftcluster.mail.quarantine.machine import EXPIRIES, ID_BYTES, NAME, QuarantineAct, read_acts
 from raftcluster.mail.quarantine.store import MessageStore
 
 QUARANTINE_ORPHAN_SECONDS: Final = 3_600.0
@@ -145,7 +146,7 @@ class Sweeper:
         self._throttle()
         asked_at = time.monotonic()
         kept: set[str] = set()
-        read = partial(_read_unrecorded, ids)
+        read = partial(read_unrecorded, ids)
         for ident in self._host.query(NAME, read, consistency="linearizable", deadline=_QUORUM_SECONDS):
             with self._lock:
                 if ident in self._in_progress or self._settled_at.get(ident, -math.inf) >= asked_at:
@@ -161,7 +162,3 @@ def _has_overdue_record(tables: ReadTables, now: int) -> bool:
 
 def _read_acts(after: int, tables: ReadTables, now: int) -> list[QuarantineAct]:
     return read_acts(tables, after, _ROWS)
-
-
-def _read_unrecorded(ids: Sequence[str], tables: ReadTables, now: int) -> list[str]:
-    return [ident for ident in ids if tables.get(STATES, bytes.fromhex(ident)) is None]
