@@ -27,7 +27,7 @@ from raftcluster.mail.postfix import (
 )
 from raftcluster.mail.postfix.api import findings_in, first_feature, in_order
 from raftcluster.mail.postfix.instances import other_instances
-from raftcluster.mail.postfix.restrictions import LISTS, Restriction, restrictions
+from raftcluster.mail.postfix.restrictions import Restriction
 from raftcluster.mail.postfix.table_text import FILE_TABLE_TYPES, read_entries
 from raftcluster.mail.postfix.use import RUN_LINES, PostfixUse, to_endpoint
 
@@ -188,11 +188,9 @@ class _Examiner:
 
     def _restrictions_in_force(self) -> Iterator[tuple[MasterService, Restriction]]:
         """Yield each restriction that mail can reach, together with its SMTP server."""
-        configuration = self._configuration
-        for server in paths.servers(configuration):
-            for list_name in (*LISTS, *configuration.classes(server)):
-                for restriction in relaying.reachable(restrictions(configuration, server, list_name)):
-                    yield server, restriction
+        for server in paths.servers(self._configuration):
+            for restriction in relaying.in_force(self._configuration, server):
+                yield server, restriction
 
     def _check_access_tables(self) -> None:
         """Report the access tables whose files are missing, and record those that cannot be read."""

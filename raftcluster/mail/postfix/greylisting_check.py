@@ -52,12 +52,9 @@ def _check_server(
     yield from refused_clients.check(configuration, server, policy)
     yield from outgoing_check.check(configuration, server, policy)
 
-    for list_name in (*LISTS, *configuration.classes(server)):
-        for restriction in relaying.reachable(restrictions(configuration, server, list_name)):
-            if restriction.name != ASK:
-                continue
-            if policy_services.is_server(configuration, address(restriction.argument), policy):
-                yield from _check_connection_settings(configuration, server, restriction)
+    for restriction in relaying.in_force(configuration, server):
+        if policy_services.asks_server(configuration, restriction, policy):
+            yield from _check_connection_settings(configuration, server, restriction)
 
 
 def _why_not_queried(configuration: Configuration, entrance: MasterService, policy: str) -> Finding:

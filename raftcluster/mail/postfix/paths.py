@@ -159,10 +159,7 @@ def aliases_of_archive(configuration: Configuration, tables: Iterable[str]) -> l
 
 def marking_milters(configuration: Configuration, service: MasterService) -> list[str]:
     """Return the milters of `service`, except those that are known not to mark spam."""
-    if has_option(configuration, service, "no_milters"):
-        return []
-    parameter = "smtpd_milters" if service.command == "smtpd" else "non_smtpd_milters"
-    milters = split_list(configuration.value(parameter, service))
+    milters = _milters(configuration, service)
     return [milter for milter in milters if not _NON_SPAM_MILTER_PATTERN.search(milter)]
 
 
@@ -173,10 +170,15 @@ def has_spam_milter(configuration: Configuration, service: MasterService) -> boo
 
 def greylisting_milters(configuration: Configuration, server: MasterService) -> list[str]:
     """Return the milters of an SMTP server that seem to greylist, judging by their address."""
-    if has_option(configuration, server, "no_milters"):
-        return []
-    milters = split_list(configuration.value("smtpd_milters", server))
+    milters = _milters(configuration, server)
     return [milter for milter in milters if re.search(r"gr[ea]y-?list|milter-gr[ea]y", milter, re.IGNORECASE)]
+
+
+def _milters(configuration: Configuration, service: MasterService) -> list[str]:
+    if has_option(configuration, service, "no_milters"):
+        return []
+    parameter = "smtpd_milters" if service.command == "smtpd" else "non_smtpd_milters"
+    return split_list(configuration.value(parameter, service))
 
 
 def has_flags_for_one(transport: MasterService) -> bool:

@@ -87,15 +87,16 @@ def socket_path(configuration: Configuration, asked: str) -> Path:
 
 def is_greylisting(configuration: Configuration, restriction: Restriction, policy: str) -> bool:
     """Return True for a policy check that queries the server at `policy` and does not merely report outgoing mail."""
-    return _asks_server(configuration, restriction, policy) and not _has_outgoing_context(restriction)
+    return asks_server(configuration, restriction, policy) and not _has_outgoing_context(restriction)
 
 
 def is_outgoing_check(configuration: Configuration, restriction: Restriction, policy: str) -> bool:
     """Return True for a policy check that reports all mail to the server at `policy` as outgoing."""
-    return _asks_server(configuration, restriction, policy) and _has_outgoing_context(restriction)
+    return asks_server(configuration, restriction, policy) and _has_outgoing_context(restriction)
 
 
-def _asks_server(configuration: Configuration, restriction: Restriction, policy: str) -> bool:
+def asks_server(configuration: Configuration, restriction: Restriction, policy: str) -> bool:
+    """Return whether the restriction asks the policy server at `policy`, in any context."""
     return restriction.name == ASK and is_server(configuration, address(restriction.argument), policy)
 
 
@@ -132,7 +133,7 @@ def reports_outgoing(configuration: Configuration, service: MasterService, polic
         for restriction in reachable(restrictions(configuration, service, list_name)):
             if restriction.name == LOGINS:
                 has_logins = False  # Authenticated clients leave the list here.
-            if _asks_server(configuration, restriction, policy) and (has_logins or _has_outgoing_context(restriction)):
+            if asks_server(configuration, restriction, policy) and (has_logins or _has_outgoing_context(restriction)):
                 return True
     return False
 

@@ -11,7 +11,7 @@ that has a barrier, an earlier restriction permits the client.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from raftcluster.mail.postconf import Configuration, MasterService, split_list
@@ -78,6 +78,12 @@ def reachable(items: Sequence[Restriction]) -> Sequence[Restriction]:
         if restriction.name == "permit" or rejects_all(restriction):
             return items[: position + 1]
     return items
+
+
+def in_force(configuration: Configuration, server: MasterService) -> Iterator[Restriction]:
+    """Yield each restriction that mail can reach in the lists and classes of an SMTP server."""
+    for list_name in (*LISTS, *configuration.classes(server)):
+        yield from reachable(restrictions(configuration, server, list_name))
 
 
 def is_barrier(restriction: Restriction) -> bool:
