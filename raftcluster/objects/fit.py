@@ -19,6 +19,7 @@ from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
 from raftcluster.codec import Value, pack
+from raftcluster.internal.machines.confinement import run_read
 from raftcluster.objects.encoding import Encoding, Mismatch
 
 _NOTE: Final = "\0raftcluster"
@@ -168,7 +169,7 @@ def _check_single_value(encoding: Encoding, plain: Value) -> None:
     That happens with unknown flags, for example, or with a large `int` that is read as a `float`.
     """
     try:
-        is_kept = encoding.encode(encoding.decode(plain)) == plain
+        is_kept = encoding.encode(run_read(encoding.decode, plain)) == plain  # It is decoded as a command would.
     except Mismatch:
         return
     if not is_kept:

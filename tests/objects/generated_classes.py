@@ -169,6 +169,6 @@ def _typed_dict(random: Random, depth: int) -> Changing:
 
     def sample() -> Sample:
         extra = random.choice([[], [], [Sample(None, 1, is_old=False, has_new_field=True)]])
-        return _combined([inner.sample(), *extra], by_name, by_name)
+        return _combined([inner.sample(), *extra], lambda values: by_name(values[:1]), by_name)
 
     return Changing(TypedDict("Keys", old_keys), TypedDict("Keys", new_keys), sample)

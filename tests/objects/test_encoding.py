@@ -192,3 +192,12 @@ def test_encoded_keys_preserve_python_sort_order(keys):
 @given(st.lists(TEXTS, max_size=2).map(tuple), st.lists(TEXTS, max_size=3).map(tuple))
 def test_tuple_prefix_matches_only_whole_elements(prefix, key):
     assert (encode_key(prefix) <= encode_key(key) < encode_key(prefix) + END) == (key[: len(prefix)] == prefix)
+
+
+def test_caller_does_not_silently_drop_an_unknown_flag():
+    rights = enum.Flag("Rights", "READ WRITE")
+    encoding = encoding_of(rights, Scope())
+    assert encoding.decode(3) == rights.READ | rights.WRITE
+    with pytest.raises(Mismatch):
+        encoding.decode(5)
+    assert encoding_of(enum.IntFlag("Kept", "READ WRITE"), Scope()).decode(5) == 5

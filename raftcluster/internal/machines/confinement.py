@@ -73,6 +73,11 @@ def run_read(read: Callable[..., T], *arguments: Any) -> T:
             raise confinement.fault
 
 
+def is_confined() -> bool:
+    """Return whether state machine code is running on this thread."""
+    return _thread.confinement is not None
+
+
 def note_fault(fault: StorageRefusal | MemoryError) -> None:
     """Record a storage or memory error, if state machine code is running on this thread."""
     confinement = _thread.confinement
