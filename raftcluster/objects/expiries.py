@@ -8,6 +8,7 @@ This module is pure: it uses no clock and does no input or output.
 
 from __future__ import annotations
 
+import threading
 from typing import Final
 
 from sortedcontainers import SortedList
@@ -44,6 +45,8 @@ class ExpiryIndex:
 
     def __init__(self) -> None:
         self._tallies: dict[bytes, _Tally] = {}
+        self.counting = threading.Lock()
+        """Held during a count, because a command may read its tables from several threads."""
         self.progress = 0
         """The number of full pages of due rows that were read. If it has grown, an aborted count was not in vain."""
 

@@ -135,10 +135,12 @@ class ObjectRows:
 
     def count(self, prefix: bytes) -> int:
         """Return the number of a table's unexpired rows."""
-        index = row_index(self.tables, ROWS, ExpiryIndex)
-        expired = (index or ExpiryIndex()).count_expired(self.tables, prefix, self.time)
-        if index is not None:
-            index.read_ahead(self.tables, prefix, self.time)
+        kept = row_index(self.tables, ROWS, ExpiryIndex)
+        index = kept or ExpiryIndex()
+        with index.counting:
+            expired = index.count_expired(self.tables, prefix, self.time)
+            if kept is not None:
+                index.read_ahead(self.tables, prefix, self.time)
         return self._counts(prefix).rows - expired
 
     def due(self, limit: int) -> list[bytes]:

@@ -24,13 +24,6 @@ SETTLED_SECONDS: Final = 10.0
 
 This is also how long a follower waits for the leader to announce a membership change before announcing it itself.
 """
-SWEEP_SECONDS: Final = 0.1
-"""Waiting time for which the next sweep is accompanied by another one.
-
-A sweep queues behind the commands. If only one were in flight, a long queue would leave it almost no share of the log.
-"""
-MAX_EXTRA_SWEEPS: Final = 15
-"""Limit for such additional sweeps, which the tick thread may have to apply in one turn."""
 
 log = get_logger("raftcluster.objects")
 
@@ -66,7 +59,6 @@ class ObjectUpkeep(Background):
         self._members_changed = threading.Event()
         self._announce_at = 0.0
         self._woken_at = time.monotonic()
-        self._extra_sweeps = 0
         self._host = host
         self._definitions = definitions
         self._schemas = schemas
@@ -175,10 +167,4 @@ class ObjectUpkeep(Background):
     def _sweep(self, name: str) -> None:
         is_due = self._is_leader() and self._host.query(name, lambda tables, now: ObjectRows(tables, now).due(1))
         while is_due and not self._closed.is_set():
-            began = time.monotonic()
-            try:
-                for _ in range(self._extra_sweeps):
-                    self._host.submit(name, [SWEEP, None], lambda result, error: None)
-                is_due = self._host.propose(name, [SWEEP, None])
-            finally:
-                self._extra_sweeps = min(int((time.monotonic() - began) / SWEEP_SECONDS), MAX_EXTRA_SWEEPS)
+            is_due = self._host.propose(name, [SWEEP, None])

@@ -1,16 +1,17 @@
 """A table's count is exact, and reads no row twice, however many have expired."""
 
 import random
+import select
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
-from types import SimpleNamespace
 
 import pytest
 
-from raftcluster.objects import Dict, bounded_reads, expiries, rows, upkeep
+from raftcluster.objects import Dict, bounded_reads, expiries, rows
 from raftcluster.objects.row_format import HEAD, ROWS
 from raftcluster.objects.rows import ObjectRows
 from raftcluster.storage import overlay
-from tests.objects.hosts import StoredObjectHost, handle
+from tests.objects.hosts import StoredObjectHost
 from tests.support.helpers import SEED
 
 PREFIXES = [b"a\0", b"ab\0", b"b\0"]
@@ -127,22 +128,14 @@ def test_long_count_on_a_handle_is_not_repeated_by_the_next(host, scanned, monke
     assert len(scanned) == MANY
 
 
-@pytest.mark.parametrize(("queue_seconds", "round_trips"), [(0.01, 41), (1.0, 5)])
-def test_more_sweeps_are_in_flight_only_behind_a_long_queue(monkeypatch, queue_seconds, round_trips):
-    entries, host = handle(Entries)
-    for key in range(40):
-        entries.set(key, 0, ttl=1)
-    host.advance(1)
-    waits = []
-    propose = host.propose
+def test_threads_of_one_command_may_count_at_once(tables, monkeypatch):
+    get = tables.get
 
-    def wait_and_propose(*arguments):
-        waits.append(queue_seconds)
-        return propose(*arguments)
+    def get_after_other_threads(*arguments):
+        select.select([], [], [], 1e-6)  # This releases the GIL in the middle of a page.
+        return get(*arguments)
 
-    monkeypatch.setattr(rows, "OBJECT_SWEEP_ROWS", 1)
-    monkeypatch.setattr(upkeep, "time", SimpleNamespace(monotonic=lambda: sum(waits)))
-    monkeypatch.setattr(host, "submit", lambda machine, command, _: propose(machine, command))
-    monkeypatch.setattr(host, "propose", wait_and_propose)
-    host.sweep()
-    assert (host.stored("entries", ROWS), len(waits)) == ([], round_trips)
+    monkeypatch.setattr(tables, "get", get_after_other_threads)
+    fill(tables, b"a\0", MANY, expiry=10)
+    with ThreadPoolExecutor(4) as pool:
+        assert list(pool.map(ObjectRows(tables, 10).count, [b"a\0"] * 8)) == [0] * 8
