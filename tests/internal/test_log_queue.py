@@ -126,6 +126,13 @@ def test_worker_warns_of_unchecked_mail_on_the_callers_thread(handler, tmp_path,
         assert [thread for text, thread in seen if "without greylisting" in text] == [threading.current_thread()]
 
 
+def test_faulty_filter_does_not_fail_the_caller(handler, capsys):
+    handler.addFilter(lambda _: ContextVar("request").get())
+    handler.take_over()
+    log.warning("direct")
+    assert "cannot log 'direct'" in capsys.readouterr().err
+
+
 def test_handler_finds_the_caller_on_the_stack_as_loguru_does(handler):
     stack = []
     handler.addFilter(lambda _: stack.extend(traceback.extract_stack()[:-1]))

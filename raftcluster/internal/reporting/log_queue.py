@@ -273,9 +273,14 @@ def _call(destination: Destination, record: logging.LogRecord) -> None:
     except KeyboardInterrupt:  # The main thread is standing in for the queue's.
         raise
     except BaseException:  # noqa: BLE001 - Not even `sys.exit` in a handler may cost the records that follow.
-        if logging.raiseExceptions:
-            with suppress(Exception):
-                sys.stderr.write(f"raftcluster: cannot log {record.getMessage()!r}\n{traceback.format_exc()}")
+        report_failure(record)
+
+
+def report_failure(record: logging.LogRecord) -> None:
+    """Print the exception that a handler has just raised for this record, as `logging` does for its own handlers."""
+    if logging.raiseExceptions:
+        with suppress(Exception):
+            sys.stderr.write(f"raftcluster: cannot log {record.getMessage()!r}\n{traceback.format_exc()}")
 
 
 def _write_to_stderr(text: str) -> None:

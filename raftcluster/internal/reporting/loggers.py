@@ -15,17 +15,16 @@ import logging
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from contextvars import ContextVar, copy_context
-from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
 from raftcluster.internal.concurrency.context_variables import set_temporarily
 from raftcluster.internal.reporting.log_queue import (
-    Destination,
     application_context,
     is_library_thread,
     is_shared_thread,
     process_queue,
+    report_failure,
 )
 
 _TEST_FRAMEWORKS: Final = ("_pytest.logging", "unittest._log", "unittest.mock", "testfixtures.logcapture")
@@ -37,7 +36,7 @@ _is_queuing: Final = ContextVar("raftcluster.is_queuing_records", default=False)
 def get_logger(name: str) -> logging.Logger:
     """Return the logger `name`, and queue its records wherever others would wait for a handler."""
     logger = logging.getLogger(name)
-    vars(logger)["handle"] = _Router(logger, lambda: _is_queuing.get() or is_shared_thread())
+    vars(logger)["handle"] = partial(_route, logger, lambda: _is_queuing.get() or is_shared_thread())
     return logger
 
 
@@ -45,7 +44,7 @@ def queue_foreign_loggers(*names: str) -> None:
     """Queue what other packages log on the library's threads. The application's own use of them is unaffected."""
     for name in names:
         logger = logging.getLogger(name)
-        vars(logger)["handle"] = _Router(logger, is_library_thread)
+        vars(logger)["handle"] = partial(_route, logger, is_library_thread)
 
 
 def queued_logging() -> AbstractContextManager[None]:
@@ -76,25 +75,22 @@ class QueuedHandler(logging.Handler):
         return True
 
 
-@dataclass(frozen=True)
-class _Router:
-    """The replacement for a logger's `handle` method."""
+def _route(logger: logging.Logger, must_queue: Callable[[], bool], record: logging.LogRecord) -> None:
+    """Replace a logger's `handle` method. A faulty handler does not fail the call, which may be a check of mail."""
+    if must_queue():
+        _enqueue(logger, record)
+        return
+    try:
+        if len(context := application_context()) < len(copy_context()):
+            context.run(type(logger).handle, logger, record)
+        else:
+            type(logger).handle(logger, record)
+    except Exception:  # noqa: BLE001 - The application's handlers and filters may raise anything.
+        report_failure(record)
 
-    logger: logging.Logger
-    must_queue: Callable[[], bool]
 
-    @property
-    def __call__(self) -> Destination:
-        """The function that takes the record.
-
-        A method would stay on the stack, and loguru attributes a record to the first frame outside `logging`.
-        """
-        if self.must_queue():
-            return partial(_enqueue, self.logger)
-        handle = partial(type(self.logger).handle, self.logger)
-        context = application_context()
-        has_library_variables = len(context) < len(copy_context())
-        return partial(context.run, handle) if has_library_variables else handle
+# loguru attributes a record to the first frame that is not in the file of `logging`, so this one must count as such.
+_route.__code__ = _route.__code__.replace(co_filename=logging.__file__)
 
 
 def _enqueue(logger: logging.Logger, record: logging.LogRecord) -> None:
