@@ -193,3 +193,9 @@ def test_pickled_log_entries_keep_their_spf_result(returned):
 def test_log_entry_pickled_by_an_earlier_release_loads_as_the_public_type():
     entry = pickle.loads(ENTRY_PICKLED_BY_0_8_1)
     assert (type(entry), entry.time, entry.action, entry.spf) == (types.MailLogEntry, 1.5, "Deferred", "fail")
+
+
+def test_pickled_log_entry_has_no_state_that_an_older_reader_could_not_set():
+    pickled = pickle.dumps(types.MailLogEntry(1.5, "Deferred", spf="fail"))
+    assert b"result" not in pickled
+    assert pickle.loads(pickled).spf == "fail"

@@ -11,9 +11,9 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable
-from functools import wraps
+from functools import partial, wraps
 from operator import itemgetter
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, SupportsIndex, TypeVar, cast
 
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import DEFER
@@ -90,7 +90,13 @@ class MailLogEntry(NamedTuple):
     @property
     def spf(self) -> str:
         """The SPF result of a deferred mail, such as `pass` or `fail`, if the node had one. Not part of the tuple."""
-        return getattr(self, "result", "")
+        return str(vars(self).get("result", ""))
+
+    def __reduce_ex__(self, protocol: SupportsIndex) -> str | tuple[Any, ...]:
+        """Pickle an SPF result as an argument, because the class of an older reader has no `__dict__`."""
+        if self.spf:
+            return partial(type(self), spf=self.spf), tuple(self)
+        return object.__reduce_ex__(self, protocol)
 
     def record(self) -> dict[str, Any]:
         """Return the entry as a JSON object, without its empty fields."""
