@@ -95,7 +95,7 @@ class MailLogEntry(NamedTuple):
     def __reduce_ex__(self, protocol: SupportsIndex) -> str | tuple[Any, ...]:
         """Pickle an SPF result as an argument, because the class of an older reader has no `__dict__`."""
         if self.spf:
-            return partial(type(self), spf=self.spf), tuple(self)
+            return partial(cast(Any, type(self)), spf=self.spf), tuple(self)
         return object.__reduce_ex__(self, protocol)
 
     def record(self) -> dict[str, Any]:
