@@ -59,9 +59,6 @@ class FirstUses:
         self._entries: OrderedDict[int, bytes] = OrderedDict()
         # Total size of the kept commands.
         self._bytes = 0
-        # Index of the entry in which each id first appeared, for the entries up to `_indexed`.
-        self._index_of: dict[bytes, int] = {}
-        self._indexed = 0
         self._uses_in = lru_cache(DECODED_ENTRIES)(self._decode)
 
     def use(self, machines: Sequence[StateMachine]) -> None:
@@ -110,18 +107,8 @@ class FirstUses:
         error.code = ID_REUSED
         return error
 
-    def index_of(self, ident: bytes) -> int:
-        """Return the index of the entry in which `ident` was first used, or 0 if that is not known."""
-        if len(self._index_of) > 2 * limits.RING_RESULTS:  # Most of these ids have left the ring, so start over.
-            self._index_of = {}
-            self._indexed = 0
-        for index, ids in self._ring.ids_after(self._indexed):
-            self._index_of.update(dict.fromkeys(ids, index))
-            self._indexed = index
-        return self._index_of.get(ident, 0)
-
     def _first_use(self, ident: bytes) -> _Use | None:
-        command = self._entries.get(self.index_of(ident))
+        command = self._entries.get(self._ring.index_of(ident))
         return None if command is None else self._uses_in(command).get(ident)
 
     def _decode(self, entry_command: bytes) -> dict[bytes, _Use]:

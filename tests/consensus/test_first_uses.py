@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import gc
+import tracemalloc
+
 import pytest
 
 from raftcluster.codec import Value
@@ -87,3 +90,50 @@ def test_oldest_request_ids_are_evicted_at_the_size_limit(applier: Applier, monk
     apply(applier, 3, "plain", SECOND, bytes(600))
     assert not is_refused(applier, FIRST, "object", None)
     assert is_refused(applier, SECOND, "object", None)
+
+
+def traced_bytes() -> int:
+    gc.collect()
+    return tracemalloc.get_traced_memory()[0]
+
+
+def test_lookup_holds_no_memory_after_the_ring_has_turned_over() -> None:
+    batch = 256
+    node = Node(lambda: [Plain()])
+    applier = Applier([Plain()], node.store, 4 * batch, 0)
+
+    def apply_batches(indexes: range) -> None:
+        for index in indexes:
+            ids = b"".join((index * batch + offset).to_bytes(16) for offset in range(batch))
+            apply(applier, index, "plain", ids, *[None] * batch)
+
+    tracemalloc.start()
+    try:
+        apply_batches(range(2, 14))  # The ring turns over until its own containers have their final size.
+        before = traced_bytes()
+        # The id is unknown, so the lookup indexes the ring without caching a decoded entry.
+        assert not is_refused(applier, FIRST, "object", None)
+        apply_batches(range(14, 18))
+        growth = traced_bytes() - before
+    finally:
+        tracemalloc.stop()
+    assert growth < 10_000  # The index of 1,024 ids takes about 90,000 bytes.
+
+
+def test_reuse_is_still_refused_after_older_ids_are_evicted(applier: Applier) -> None:
+    apply(applier, 2, "plain", FIRST, None)
+    apply(applier, 3, "plain", SECOND, None)
+    assert is_refused(applier, FIRST, "object", None)
+    for index in range(4, 3 + RING):
+        apply(applier, index, "plain", index.to_bytes(16), None)
+    assert not is_refused(applier, FIRST, "object", None)
+    assert is_refused(applier, SECOND, "object", None)
+
+
+def test_reuse_is_still_refused_after_a_reload() -> None:
+    node = Node(lambda: [Plain()])
+    apply(node.applier, 2, "plain", FIRST, None)
+    assert is_refused(node.applier, FIRST, "object", None)
+    node.checkpoint((REGULAR + encode_entry(1, []), 2, 1))
+    node.applier.reload(node.stamp)
+    assert is_refused(node.applier, FIRST, "object", None)
