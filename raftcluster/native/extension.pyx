@@ -10,6 +10,20 @@ from cpython.unicode cimport PyUnicode_AsUTF8AndSize, PyUnicode_DecodeUTF8
 from libc.stdint cimport int64_t, uint8_t, uint32_t, uint64_t
 from libc.string cimport memchr, memcmp, memcpy, memmove, memset
 
+# Some headers of Python 3.12 and 3.13 take these objects for immortal, even for the limited API of 3.11. There, each
+# return would lose a reference, until the interpreter aborts.
+cdef extern from *:
+    """
+    #undef Py_RETURN_NONE
+    #undef Py_RETURN_TRUE
+    #undef Py_RETURN_FALSE
+    #undef Py_RETURN_NOTIMPLEMENTED
+    #define Py_RETURN_NONE return Py_NewRef(Py_None)
+    #define Py_RETURN_TRUE return Py_NewRef(Py_True)
+    #define Py_RETURN_FALSE return Py_NewRef(Py_False)
+    #define Py_RETURN_NOTIMPLEMENTED return Py_NewRef(Py_NotImplemented)
+    """
+
 cdef extern from *:
     const int64_t SOURCES_CHECKSUM
     void prefetch "__builtin_prefetch"(const void*)
