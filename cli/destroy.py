@@ -11,6 +11,7 @@ import click
 import raftcluster
 from raftcluster.cli import output
 from raftcluster.cli.common import Command, author, confirmed, control, data_directory, progress, reason_option
+from raftcluster.cli.destroy_plan import cluster_plan
 from raftcluster.errors import NotRunning, OutcomeUnknown, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import read_limited
@@ -71,7 +72,7 @@ def destroy(
     try:
         if dry_run:
             plan = control().teardown.plan(keep_software=keep_software)
-            output.result(plan, _plan_text(plan, keep_software))
+            output.result(plan, _carry_option(cluster_plan(plan, in_full=True), keep_software))
         elif earlier := host_teardown.finish_destruction(data_directory(), confirm):
             _report("cluster already destroyed", earlier.event_id, str(earlier.tombstone), keep_software)
         else:
@@ -86,7 +87,8 @@ def destroy(
 def _destroy_cluster(confirm: str | None, *, every_node: bool, keep_software: bool, reason: str) -> None:
     directory = data_directory()
     if confirm is None:
-        progress(_plan_text(control().teardown.plan(keep_software=keep_software), keep_software))
+        plan = control().teardown.plan(keep_software=keep_software)
+        progress(_carry_option(cluster_plan(plan, in_full=False), keep_software))
     name = confirmed(confirm)
     removed_notes = _removed_hosts_notes()  # Afterward, there is no node to ask.
     try:
@@ -158,10 +160,6 @@ def _show_progress(report: Mapping[str, Any]) -> None:
 def _wait_for_removal() -> None:
     if not teardown_watch.wait_until_removed(data_directory()):
         progress("the program is still installed: run its script `uninstall` as root")
-
-
-def _plan_text(plan: list[dict[str, Any]], keep_software: bool) -> str:
-    return _carry_option("\n".join(output.numbered(row["node"], row["steps"]) for row in plan), keep_software)
 
 
 def _carry_option(advice: str, keep_software: bool) -> str:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from raftcluster.cli import output
 from raftcluster.cli.common import author, confirmed, control, data_directory, progress
+from raftcluster.cli.destroy_plan import host_plan
 from raftcluster.lifecycle import host_teardown
 from raftcluster.lifecycle.host_teardown import LocalNode
 from raftcluster.lifecycle.service_file import service_setting
@@ -33,7 +34,11 @@ def destroy_this_host(confirm: str | None, *, keep_software: bool, dry_run: bool
     report = {"node": node.name, "cluster": node.cluster, "losses": losses, "notes": notes}
     if dry_run or (confirm is None and not node.is_teardown_begun):
         steps = host_teardown.plan(path, keep_software=keep_software)
-        lines = [output.numbered(node.name, steps), *(f"this would delete {loss}" for loss in losses), *notes]
+        lines = [
+            host_plan(node.name, steps, in_full=dry_run),
+            *(f"this would delete {loss}" for loss in losses),
+            *notes,
+        ]
         plan = "\n".join(lines)
         if dry_run:
             output.result({"changed": False, "event_id": None, **report, "steps": steps}, plan)
@@ -45,12 +50,12 @@ def destroy_this_host(confirm: str | None, *, keep_software: bool, dry_run: bool
     user = author()
     ask_node = partial(call, name, keep_software=keep_software, reason=reason, author=user)
     event_id = host_teardown.tear_down(path, name, ask_node, keep_software=keep_software, reason=reason, author=user)
-    lines = [f"the node {node.name} is deleted from this host", *(f"deleted {loss}" for loss in losses), *notes]
+    lines = [f"the node {node.name} is deleted from this host", *(f"deleted {loss}" for loss in losses)]
     if event_id:
         lines.append(host_teardown.archive_note(path))
     if host_teardown.is_software_left(path):
         lines.append("the program is still installed: run its script `uninstall` as root")
-    output.result({"changed": True, "event_id": event_id or None, **report}, "\n".join(lines))
+    output.result({"changed": True, "event_id": event_id or None, **report}, "\n".join([*lines, *notes]))
 
 
 def _losses(path: Path, node: LocalNode) -> list[str]:

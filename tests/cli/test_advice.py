@@ -1,4 +1,4 @@
-"""The prompt of `destroy` shows the dry run's plan, and the printed steps for clearing a data directory work."""
+"""The prompt of `destroy` shows the plan in short, and the printed steps for clearing a data directory work."""
 
 from __future__ import annotations
 
@@ -76,11 +76,15 @@ def backup(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder / "monday"
 
 
-def test_destroy_prompt_includes_the_dry_run_output(path: Path) -> None:
+def test_destroy_prompt_groups_the_files_that_the_dry_run_lists(path: Path) -> None:
     (path / "backups").mkdir()
     plan = run(path, "destroy", "--this-host", "--dry-run").stdout
     assert f"remove {path / 'backups'}" in plan
-    assert run(path, "destroy", "--this-host", given="no\n").stderr.startswith(plan)
+    prompt = run(path, "destroy", "--this-host", given="no\n").stderr
+    assert f"remove from {path}: {', '.join(sorted(os.listdir(path)))}\n" in prompt
+    assert f"{path}/" not in prompt
+    other_lines = [line.lstrip(" 0123456789") for line in plan.splitlines() if f"{path}/" not in line]
+    assert [line for line in other_lines if line not in prompt] == []
 
 
 @pytest.mark.slow
@@ -88,7 +92,7 @@ def test_destroy_prompt_lists_the_files_and_software_to_remove(path: Path, progr
     (path / "backups").mkdir()
     with Service(path, policy=None, ready_seconds=SECONDS):
         prompt = run(path, "destroy", given="no\n").stderr
-        assert f"remove {path / 'backups'}" in prompt
+        assert "backups" in find(f"remove from {re.escape(str(path))}: (.*)", prompt).split(", ")
         assert f"remove what a push installed here: {program}" in prompt
         assert "leave the program" in run(path, "destroy", "--keep-software", given="no\n").stderr
 

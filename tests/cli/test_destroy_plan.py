@@ -1,0 +1,43 @@
+"""The plan of `destroy` groups files by folder, and ends with what the operator must do."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftcluster.cli.destroy_plan import cluster_plan, host_plan
+
+
+@pytest.mark.parametrize("in_full", [False, True])
+def test_plan_ends_with_the_tasks_of_all_hosts(in_full):
+    steps = ["for you to do: edit main.cf", "stop the node"]
+    plan = [
+        {"node": "mx1", "reached": True, "steps": steps},
+        {"node": "mx2", "reached": False, "steps": ["is down"]},
+        {"node": "mx3", "reached": True, "steps": steps},
+    ]
+    assert cluster_plan(plan, in_full=in_full).splitlines() == [
+        "mx1:",
+        "  1. stop the node",
+        "mx3:",
+        "  1. stop the node",
+        "for you to do:",
+        "  1. mx1, mx3: edit main.cf",
+        "  2. mx2: is down",
+    ]
+
+
+def test_short_plan_merges_only_the_files_of_one_folder():
+    software = "remove what a push installed here: /opt/raftcluster, the user (unless it still owns files)"
+    steps = [
+        "remove /data/log (1.5 MiB)",
+        "remove /data/notes (old) (12 bytes)",
+        "remove /data/private (size unknown: permission denied)",
+        "remove /other/file (0 bytes)",
+        software,
+    ]
+    assert host_plan("mx1", steps, in_full=False).splitlines() == [
+        "mx1:",
+        "  1. remove from /data: log, notes (old), private",
+        "  2. remove from /other: file",
+        f"  3. {software}",
+    ]
