@@ -300,9 +300,9 @@ invitation_options = options(
 
 
 def author() -> str:
-    """Return the current user's login name, to be recorded as the author of a change. Returns "" if it is unknown."""
+    """Return the login name to record as a change's author, or "" if unknown. Under sudo, it is that of the caller."""
     try:
-        return getpass.getuser()
+        return os.environ.get("SUDO_USER") or getpass.getuser()
     except (KeyError, OSError):  # a user id without a name
         return ""
 

@@ -41,6 +41,8 @@ settings.register_profile("default", SEARCH, derandomize=True, database=None)  #
 settings.register_profile("fuzz", SEARCH, max_examples=400)
 settings.load_profile("default")
 
+os.environ.pop("SUDO_USER", None)  # Commands would record that user as the author of a change.
+
 if "JITTER" in os.environ:
     jitter.install(int(os.environ["JITTER"]))
 

@@ -436,6 +436,14 @@ def test_audit_log_combines_config_greylist_and_membership_changes(run: Run, ini
     assert len(value(run("tokens", "--json"))) == 1, "nothing was half done"
 
 
+@pytest.mark.parametrize(("caller", "author"), [("ann", "ann"), ("", "root")])
+def test_audit_log_names_the_user_who_ran_sudo(run, initialized_node, monkeypatch, caller, author):
+    monkeypatch.setenv("LOGNAME", "root")
+    monkeypatch.setenv("SUDO_USER", caller)
+    run("config", "set", "a/b", "1")
+    assert [each["author"] for each in value(run("audit", "--json")) if each["subject"] == "a/b"] == [author]
+
+
 class EndOfInput(io.BytesIO):
     """An input that ends a prompt with EOFError, as `input` does.
 
