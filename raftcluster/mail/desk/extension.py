@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
-from importlib.resources import files
 
 from raftcluster.extension import Extension, NodeContext, PagePart, Route, StreamService
 from raftcluster.mail.desk.desk import DESK_REQUESTS, Desk
@@ -12,6 +11,7 @@ from raftcluster.mail.desk.log_search import LogSearch
 from raftcluster.mail.desk.recent import STREAM, RecentMail
 from raftcluster.mail.greylist.extension import GreylistExtension
 from raftcluster.mail.maillog.extension import MailLogExtension
+from raftcluster.mail.page_parts import read_page_part
 from raftcluster.mail.quarantine.extension import QuarantineExtension
 
 
@@ -33,12 +33,7 @@ class DeskExtension(Extension):
         return {STREAM: StreamService(self._recent.serve, DESK_REQUESTS)}
 
     def page_part(self) -> PagePart:
-        folder = files("raftcluster.mail.desk") / "web"
-        return PagePart(
-            view=(folder / "view.html").read_text("utf-8"),
-            script=(folder / "script.js").read_text("utf-8"),
-            style=(folder / "style.css").read_text("utf-8"),
-        )
+        return read_page_part("raftcluster.mail.desk", "view.html", "script.js", "style.css")
 
     def routes(self) -> Mapping[str, Route]:
         desk = Desk(self._greylist.greylist, self._quarantine.quarantine, self._node.status, self._recent)

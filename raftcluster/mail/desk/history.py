@@ -25,11 +25,17 @@ class DeferredMail(NamedTuple):
     passed: float = 0.0
     """The Unix time at which the mail passed, or 0."""
     waiting: FoundRecord | None = None
-    """The greylist record of the mail, if it is still waiting."""
+    """The greylist record of `main_deferral`, if the mail is still waiting."""
 
     @property
     def deferrals(self) -> list[Attempt]:
         return [attempt for attempt in self.attempts if attempt.is_deferral]
+
+    @property
+    def main_deferral(self) -> Attempt:
+        """The deferral that a click acts on: the last one that passed SPF, since others may be forged, or the last."""
+        deferrals = self.deferrals
+        return next((each for each in reversed(deferrals) if each.entry.spf == "pass"), deferrals[-1])
 
 
 def deferred_mails(attempts: list[Attempt], records: list[FoundRecord]) -> list[DeferredMail]:
@@ -83,4 +89,6 @@ def _with_outcome(mail: DeferredMail, records: list[FoundRecord]) -> DeferredMai
     waiting = next((each for each in own if not each.has_passed), None)
     if waiting and waiting.has_retry_after(attempts):
         attempts = [*attempts, waiting.last_attempt()]
+    if (client := mail.main_deferral.entry.client) != last.client:
+        waiting = next((each for each in records if each.has_client(client) and not each.has_passed), None)
     return mail._replace(attempts=attempts, waiting=waiting)

@@ -31,9 +31,9 @@ def deferred_row(mail: DeferredMail, triplet: Triplet, key: bytes, state: str, n
     """Return the row for a mail. If `state` is empty, the page shows the button that lets the mail through."""
     deferrals = mail.deferrals
     last = deferrals[-1].entry.time
-    logged = [each.entry for each in deferrals if each.host]
-    spf = _spf_result([entry.spf for entry in logged if entry.spf])
+    spf = _spf_result([each.entry.spf for each in deferrals if each.entry.spf])
     kind = _client_kind(mail, spf)
+    senders = [each.entry.sender for each in (*deferrals, mail.main_deferral) if each.host]
     if mail.passed:
         outcome = PASSED
         advice = f"{_UNLOGGED_PASS} {_MAY_BE_REFUSED}" if mail.attempts[-1].is_deferral else _MAY_BE_REFUSED
@@ -49,7 +49,7 @@ def deferred_row(mail: DeferredMail, triplet: Triplet, key: bytes, state: str, n
     recorded = count_deferrals(mail.waiting.record) if mail.waiting and not deferrals[-1].host else 0
     return {
         **{name: printable(part) for name, part in triplet._asdict().items()},
-        "logged_sender": printable(logged[-1].sender) if logged else "",
+        "logged_sender": printable(senders[-1]) if senders else "",
         "spf": printable(spf),
         "time": int(1000 * (mail.passed or last)),
         "key": key.hex(),
@@ -67,8 +67,11 @@ def deferred_row(mail: DeferredMail, triplet: Triplet, key: bytes, state: str, n
 
 
 def _spf_result(results: list[str]) -> str:
-    """Return the SPF result for a whole row. No attempt hides another's failure, and no timeout hides a pass."""
-    return next((result for result in (*SPF_FAILURES, "pass", *results[-1:]) if result in results), "")
+    """Return the SPF result for a whole row.
+
+    A pass comes first, because the row's button is then for that client. Nothing else hides a failure.
+    """
+    return next((result for result in ("pass", *SPF_FAILURES, *results[-1:]) if result in results), "")
 
 
 def _client_kind(mail: DeferredMail, spf: str) -> Literal["server", "bot", "unknown"]:

@@ -36,6 +36,7 @@ _READ_KEYS: Final = 8
 _ARRIVES: Final = "The mail arrives when the sender’s server tries again, usually within an hour."
 _SEND_AGAIN: Final = f"{NO_RETRY} Have the mail sent again."
 _NOT_WAITING: Final = "This mail is no longer waiting. Search again."
+_ODD_SENDER: Final = "This mail has no ordinary sender address, so it must wait. It arrives if its server tries again."
 _MAY_WAIT: Final = "If the administrator has a rule for that server, the mail still waits as long as usual."
 
 
@@ -77,13 +78,14 @@ class WaitingMail:
 
     def _add_records(self, evidence: MailEvidence, mails: list[DeferredMail], settings: Settings) -> None:
         """Look up the records of the mails whose pass is not in the logs, and add them to `evidence`."""
-        triplets = (logged_triplet(mail.attempts[-1].entry, settings) for mail in mails if not mail.passed)
+        deferrals = (each for mail in mails if not mail.passed for each in (mail.attempts[-1], mail.main_deferral))
+        triplets = (logged_triplet(each.entry, settings) for each in deferrals)
         keys = {key_of(triplet.pack()) for triplet in triplets if triplet}
         evidence.records |= self.find(sorted(keys - evidence.records.keys()))
 
     def _row(self, mail: DeferredMail, settings: Settings, now: float) -> Row | None:
         """Return the row that the page shows for a mail, or None if the mail has no triplet."""
-        deferral = mail.deferrals[-1]
+        deferral = mail.main_deferral
         triplet = mail.waiting.triplet if mail.waiting else logged_triplet(deferral.entry, settings)
         if triplet is None:
             return None
@@ -102,7 +104,7 @@ class WaitingMail:
             return "Must wait, by the administrator’s rule"
         if printable(triplet.network) in self._greylist.lists.index().desk_entries.networks(triplet.sender):
             return LET_THROUGH
-        return ""
+        return "" if _sender_pattern(triplet.sender) else "Must wait: no ordinary sender address"
 
     def let_through(self, author: str, key: str) -> Row:
         """Allow the sender of the row with this `key` for a day, and mark its triplet as known.
@@ -175,6 +177,8 @@ class WaitingMail:
         """
         lists = self._greylist.lists
         pattern = _sender_pattern(triplet.sender)
+        if pattern is None:
+            raise Declined(_ODD_SENDER)
         earlier = [entry for entry in lists.index().desk_entries.entries(triplet.sender) if entry.pattern == pattern]
         networks = [network for entry in earlier for network in desk_networks(entry)]
         try:
@@ -205,13 +209,13 @@ def _without_private_client(mail: DeferredMail, was_private: Callable[[float], o
     return mail._replace(attempts=[*earlier, hidden])
 
 
-def _sender_pattern(sender: bytes) -> str:
+def _sender_pattern(sender: bytes) -> str | None:
     """Return a list pattern that matches exactly this sender.
 
-    Raises `Declined` for the null sender, and for addresses such as `user@` or `/.*/` that would match many senders.
+    Returns None for the null sender, and for addresses such as `user@` or `/.*/` that would match many senders.
     """
     pattern = sender.decode("utf-8", "surrogateescape")
     with suppress(Rejected):
         if sender and wide_pattern(SENDER, pattern) is None and normal_pattern(SENDER, pattern) == pattern:
             return pattern
-    raise Declined("This mail has no ordinary sender address, so it must wait. It arrives if its server tries again.")
+    return None

@@ -61,6 +61,7 @@ def names() -> Iterator[NameServer]:
         MailHost.name_server = server.address
         for domain in ("dentist.example", "railway.example", "savings.example"):
             server.spf(domain, "ip4:198.51.100.0/24 -all")
+        server.spf("florist.example", "nonsense")
         yield server
 
 
@@ -340,6 +341,7 @@ def test_allowing_a_suspected_bot_requires_confirmation(page: Page, web: WebClie
     sign_in(page, web, "ann")
     _, waiting = search(page, web, "wes@", 0, 3)
     expect(waiting).to_contain_text(["garage", "clinic", "Likely bot"])
+    expect(waiting.last).to_be_hidden()
     expect(page.locator("#waiting-searched")).to_contain_text(f"{first.name} back to")
     page.get_by_label("All from mail servers").check()
     page.get_by_role("button", name="Let through 2 selected").click()
@@ -348,8 +350,7 @@ def test_allowing_a_suspected_bot_requires_confirmation(page: Page, web: WebClie
 
     _, bot = search(page, web, "wes@ bank", 0, 1)
     expect(page.get_by_text("No deferred mail from a mail server")).to_be_visible()
-    expect(bot).to_be_hidden()
-    page.get_by_text("1 mail from likely spam bots").click()
+    expect(bot).to_be_visible()
     bot.get_by_role("button").click()
     expect(bot).to_contain_text("every computer in 198.18.9.0/24 send as c@bank.example")
     assert_accessible(page)
@@ -383,6 +384,31 @@ def test_allowing_a_sender_that_fails_spf_requires_confirmation(
     assert_accessible(page)
     forged.get_by_role("button", name="Let through anyway").click()
     expect(forged).to_contain_text("Sender is let through")
+
+
+def test_rows_explain_spf_results_and_offer_only_useful_buttons(
+    page: Page, web: WebClient, cluster: ServedCluster
+) -> None:
+    for client, name, sender in [
+        ("198.51.100.9", "dd50111.hoster.example", "office@dentist.example"),
+        ("203.0.113.66", "unknown", "office@dentist.example"),
+        ("198.18.80.3", "mail.florist.example", "shop@florist.example"),
+        ("198.18.81.3", "mail.painter.example", "info@painter.example"),
+        ("198.18.82.3", "mail.printer.example", ""),
+    ]:
+        ask(cluster.nodes[1], client_address=client, client_name=name, sender=sender, recipient="abe@example.org")
+    sign_in(page, web, "ann")
+    eventually(lambda: sum(len(row["history"]) for row in web.desk("waiting", address="abe@")["mails"]) == 5)
+    _, waiting = search(page, web, "abe@", 0, 4)
+    bounce, without_record, faulty, imitated = waiting.all()
+    expect(bounce).to_contain_text("Must wait")
+    expect(bounce.locator("button, input")).to_have_count(0)
+    expect(without_record).to_contain_text("SPF none: the sender’s domain does not say")
+    expect(faulty).to_contain_text("SPF permerror: the sender’s domain has a mistake")
+    expect(imitated.get_by_role("heading")).to_have_text("Waiting")
+    imitated.get_by_role("button").click()
+    expect(imitated).to_contain_text("every computer in 198.51.100.0/24")
+    assert_accessible(page)
 
 
 def test_page_warns_before_allowing_a_possibly_forged_sender(

@@ -39,7 +39,8 @@ def judge_rows(
         expect(all(abs(one["time"] - other.time) < MARGIN_MS for one, other in times), "an attempt has its true time")
         results = [_true_spf(row["sender"], each) for each in listed]
         expect([each["spf"] for each in row["history"]] == results, "a deferral has its true SPF result")
-        kind = "server" if has_server_name else "unknown" if set(results) - {""} == {"pass"} else "bot"
+        has_spf_pass = any(_true_spf(row["sender"], each) == "pass" for each in sessions)
+        kind = "server" if has_server_name else "unknown" if has_spf_pass else "bot"
         expect(row["client_kind"] == kind, "bots are marked, and servers and clients that pass SPF are not")
         last = sessions[-1]
         if last.answer == "pass":

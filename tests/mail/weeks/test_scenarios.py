@@ -364,6 +364,25 @@ def test_spf_result_is_logged_and_shown(site: DeskSite, result: str) -> None:
     assert len(entry) == 18, "released programs unpack entries"
 
 
+@pytest.mark.parametrize("pause", [10, 3 * DAY], ids=["record", "only logged"])
+@pytest.mark.parametrize("is_forger_last", [False, True])
+def test_row_and_its_button_are_for_the_client_that_passes_spf(
+    site: DeskSite, is_forger_last: bool, pause: int
+) -> None:
+    real = MAIL._replace(name="unknown", sender="boss@spf-pass.example")
+    forged = real._replace(**BOT)
+    for attempt in (real, forged) if is_forger_last else (forged, real):
+        assert site.send(attempt) == "defer"
+    site.advance(pause)
+    [row] = site.search("boss@")
+    assert (row["client_kind"], row["spf"], row["network"]) == ("unknown", "pass", "198.18.1.0/24")
+    assert {each["spf"] for each in row["history"]} == {"pass", "fail"}
+
+    site.desk("let-through", key=row["key"])
+    assert [row["state"] for row in site.search("boss@")] == ["Sender is let through"]
+    assert (site.send(forged), site.send(real)) == ("defer", "pass")
+
+
 def test_search_shows_an_spf_failure_from_an_earlier_attempt(site: DeskSite) -> None:
     mail = MAIL._replace(sender="boss@spf-fail.example")
     site.send(mail)

@@ -8,6 +8,12 @@ const BOT_ROWS = 1000; // Bots have their own limit, so that they do not end a s
 const CLIENT_KINDS = ["server", "unknown", "bot"];
 const NAME_CHARACTERS = 60; // A longer name in a From header is cut, so that it cannot push the address out of sight.
 const NO_ANSWER = "The server does not answer. Search again in a minute to see where the mail is.";
+const SPF_MEANINGS = {
+  none: "the sender’s domain does not say which computers may send its mail",
+  neutral: "the sender’s domain neither allows nor forbids this computer",
+  permerror: "the sender’s domain has a mistake in its list of allowed computers",
+  temperror: "the sender’s domain could not be asked at that moment",
+};
 const LISTS = {
   held: { makeRow: heldRow, label: "Release", done: "released", warning: "Released spam cannot be recalled." },
   waiting: { makeRow: waitingRow, label: "Let through", done: "let through", warning: "Each sender passes for a day." },
@@ -184,11 +190,18 @@ function waitingRow(mail) {
   return row("waiting", shown, {
     heading: html("h3", { class: isOverdue ? "warning" : "" }, mark, forged, outcome),
     addresses,
-    facts: [attemptTable(mail)],
+    facts: [attemptTable(mail), ...spfNotes(mail)],
     caution: clientKind(mail) === "server" && !mail.has_unrelated_clients && !failsSpf(mail) ? "" : caution,
     request: mail.state ? null : ["let-through", { key: mail.key }],
     more: mail.advice ? html("p", { class: "advice" }, mail.advice) : "",
   });
+}
+
+// Explains the SPF results that look alarming, but say nothing about the mail.
+function spfNotes({ history = [] }) {
+  return Object.entries(SPF_MEANINGS)
+    .filter(([result]) => history.some(({ spf }) => spf === result))
+    .map(([result, meaning]) => html("small", {}, `SPF ${result}: ${meaning}. The mail may be real or forged.`));
 }
 
 function attemptTable(mail) {
@@ -349,6 +362,7 @@ async function find(list, terms, signal, state) {
       if (list === "waiting") {
         showCoverage(part.searched);
         byId("waiting-none").hidden = Boolean(state.after) || others() > 0;
+        if (!state.after && !others()) byId("waiting-bots").open = true;
       }
       showSelection(list);
       progress.value = part.progress;
