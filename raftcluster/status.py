@@ -429,7 +429,7 @@ class ClusterOverview(TypedDict):
     None if the `privacy` setting is on, and absent in a cluster without mail.
     """
     waiting_seconds: NotRequired[float]
-    """How far back, in seconds, `waiting` is complete."""
+    """How far back, in seconds, `waiting` is complete for the members that have answered."""
     alarms: NotRequired[list[AlarmRow]]
     """The alarms of all members. Only the web server adds this key."""
 

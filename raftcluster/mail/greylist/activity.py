@@ -13,7 +13,7 @@ import zlib
 from collections import defaultdict, deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
-from typing import Final, TypedDict
+from typing import Final, NotRequired, TypedDict
 
 from raftcluster.errors import Rejected
 from raftcluster.mail.greylist.envelope.addresses import plain_address
@@ -50,7 +50,9 @@ class LatestChecks(TypedDict):
     passes: list[tuple[int, float]]
     """(envelope hash, seconds since it passed) for each passed mail."""
     horizon: float
-    """The number of seconds into the past for which `passes` is known to be complete."""
+    """The number of seconds into the past for which `passes` has lost no entry to its size limit."""
+    uptime: NotRequired[float]
+    """The seconds since the node started. It remembers no earlier check. Absent up to release 0.8."""
 
 
 class Activity:
@@ -61,6 +63,7 @@ class Activity:
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
+        self._started = clock()
         self._lock = threading.RLock()  # Reentrant, because a signal handler may call in during a call.
         self._counts: defaultdict[tuple[str, str, bool], int] = defaultdict(int)
         # Degraded verdicts that workers issued while they were waiting for this node to start.
@@ -179,6 +182,7 @@ class Activity:
             ],
             "passes": [(_envelope(mail.sender, mail.recipient), now - at) for at, mail in passes],
             "horizon": now - passes[0][0] if len(passes) == self._passes.maxlen else ACTIVITY_WAIT_SECONDS,
+            "uptime": now - self._started,
         }
 
 
@@ -210,6 +214,7 @@ def complete_seconds(latest: Mapping[str, LatestChecks], waiting: list[WaitingRo
     """
     lists = [[row["age"] for row in waiting], *([row["age"] for row in each["deferrals"]] for each in latest.values())]
     cuts = [max(ages) for ages in lists if len(ages) >= ACTIVITY_DEFERRALS]
+    cuts += [each["uptime"] for each in latest.values() if "uptime" in each]
     return min([ACTIVITY_WAIT_SECONDS, *(each["horizon"] for each in latest.values()), *cuts])
 
 

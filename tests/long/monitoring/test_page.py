@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING
@@ -52,7 +53,7 @@ def test_status_page_can_be_navigated_by_keyboard(page: Page, web: WebClient, cl
     tab(1)
     page.keyboard.type("LONG")
     expect(page.locator("#waiting tbody tr")).to_have_count(1)
-    expect(page.locator("#waiting-note")).to_contain_text("complete for the last 4 h")
+    expect(page.locator("#waiting-note")).to_contain_text(re.compile(r"complete for the last \d+ (s|min);"))
     tab(2)
     page.keyboard.press("Enter")
     expect(page.locator("#report")).to_contain_text(MARKUP[:30])
@@ -111,6 +112,7 @@ def test_status_page_counts_observers_separately_from_voters(
         expect(page.locator("#summary")).to_contain_text("3 of 3 voters linked: 1 may fail. 0 of 1 observer linked.")
         expect(page.locator("#members li").last).to_contain_text("web1unreachable")
         expect(page.locator("#members li").first).not_to_contain_text("web1")
+        expect(page.locator("#waiting-note")).to_contain_text("except for mail at web1;")
         assert_accessible(page)
     finally:
         observer.kill()

@@ -10,6 +10,7 @@ from raftcluster.mail.greylist.activity import Activity, complete_seconds, waiti
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.verdict import Verdict
 
+DAY = 86_400
 NEW, PASSED = Verdict(action="defer", reason="new", seconds_left=300), Verdict(action="pass", reason="waited")
 
 
@@ -18,7 +19,7 @@ def mail(sender: str | bytes, client: str = "192.0.2.1") -> Mail:
 
 
 def test_rates_include_only_recently_completed_seconds() -> None:
-    activity = Activity(iter([10.1, 10.9, 12.5, 13.0, 13.5, 1000]).__next__)
+    activity = Activity(iter([0, 10.1, 10.9, 12.5, 13.0, 13.5, 1000]).__next__)
     for verdict in (NEW, PASSED, NEW, NEW):
         activity.add(mail("a@example.net"), verdict)
     rates = activity.rates()
@@ -28,7 +29,7 @@ def test_rates_include_only_recently_completed_seconds() -> None:
 
 
 def test_sender_accepted_by_another_node_is_not_listed_as_deferred() -> None:
-    here, there = Activity(iter([5000, 5001, 5002, 5100]).__next__), Activity(iter([50, 100]).__next__)
+    here, there = Activity(iter([0, 5000, 5001, 5002, 5100]).__next__), Activity(iter([0, 50, 100]).__next__)
     for sender in ("a@example.net", "b@example.net", "b@example.net"):
         here.add(mail(sender), NEW)
     there.add(mail("A@Example.net", "198.51.100.1"), PASSED)
@@ -54,7 +55,7 @@ def test_sender_addresses_are_sanitized_for_display() -> None:
 
 
 def test_activity_time_span_shrinks_when_old_deferrals_are_dropped() -> None:
-    activity = Activity(itertools.count().__next__)
+    activity = Activity(itertools.chain([-DAY], itertools.count()).__next__)
     spans = []
     for _ in range(2):
         for number in range(greylist_activity.ACTIVITY_DEFERRALS - 1):
@@ -62,3 +63,16 @@ def test_activity_time_span_shrinks_when_old_deferrals_are_dropped() -> None:
         latest = {"mx1": activity.latest()}
         spans.append(complete_seconds(latest, waiting_senders(latest)))
     assert spans == [greylist_activity.ACTIVITY_WAIT_SECONDS, greylist_activity.ACTIVITY_DEFERRALS + 1]
+
+
+def test_waiting_list_is_complete_only_since_the_latest_restart() -> None:
+    running = Activity(iter([0, DAY, DAY + 600]).__next__)
+    restarted = Activity(iter([100, 130]).__next__)
+    running.add(mail("a@example.net"), NEW)
+    latest = {"mx1": running.latest(), "mx2": restarted.latest()}
+    waiting = waiting_senders(latest)
+    assert complete_seconds(latest, waiting) == 30
+    assert [row["age"] for row in waiting] == [600], "what the other members remember is still listed"
+
+    del latest["mx2"]["uptime"]  # An older release does not send it.
+    assert complete_seconds(latest, waiting) == greylist_activity.ACTIVITY_WAIT_SECONDS

@@ -79,8 +79,10 @@ function showWaiting() {
   const found = rows.length
     ? `${count(rows.length, "mail")} recently deferred and not passed since, newest first.`
     : `No listed mail ${wanted ? "matches" : "is waiting"}.`;
+  const silent = overview.members.filter((each) => !each.rates).map((each) => each.name);
+  const gap = silent.length ? `, except for mail at ${silent.join(", ")}` : "";
   const note =
-    `${found} The list is complete for the last ${span(overview.waiting_seconds)}; ` +
+    `${found} The list is complete for the last ${span(overview.waiting_seconds)}${gap}; ` +
     "to find older mail: raftcluster logs --all-nodes --sender ADDRESS";
   show("waiting-note", overview.waiting ? note : "Not shown, because the setting privacy is on.");
   byId("waiting").hidden = !rows.length;
