@@ -389,7 +389,7 @@ CATALOGUE: Final = {
             "members or certificates: {action} {subject}, by {author} at {origin}, {changed}, reason: {reason}",
             (
                 "Members or certificates were changed. `action` is one of init, invite, revoke, join, return, remove, "
-                "role, move, rotate, abort, transfer, prefer, upgrade, restore, recover, destroy. "
+                "role, move, rename, rotate, abort, transfer, prefer, upgrade, restore, recover, destroy. "
                 "`origin` is the node where the command was given, or the address of a host that joins or returns. "
                 "The author `raftcluster` is the cluster itself."
             ),
