@@ -70,6 +70,8 @@ class _Main(Commands):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse `args`, and note whether they are the process's own, or come from an application."""
+        if sys.platform != "linux":
+            raise click.ClickException(f"raftcluster runs only on Linux, and this system is {sys.platform}")
         ctx.meta[_OWNS_PROCESS] = args == sys.argv[1:]
         return super().parse_args(ctx, args)
 

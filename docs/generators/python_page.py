@@ -278,7 +278,7 @@ INTERNAL = {
     "Envelope": "values of",
     "node.files": "start status",
     "node.maillog": "decided decided_many page troubles durable close",
-    "types.HostFacts": "missing_target",
+    "types.HostFacts": "architecture is_musl missing_target",
     "types.InstalledState": "active_hash adopted other_directory unused version",
     "types.LinkInfo": "line_round_trip",
     "types.Method": "is_reported",

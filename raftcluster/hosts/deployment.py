@@ -21,7 +21,7 @@ from raftcluster.hosts.discovery import named_hosts
 from raftcluster.hosts.discovery.candidate import PORT, Candidate
 from raftcluster.hosts.discovery.host_checks import Checked, CheckedHost
 from raftcluster.hosts.discovery.ssh_config import ssh_to
-from raftcluster.hosts.installation.artefact import Artefact, installed_from, read
+from raftcluster.hosts.installation.artefact import NO_EXTENSION, Artefact, has_extension, installed_from, read
 from raftcluster.hosts.installation.artefact_build import build, given_or_built
 from raftcluster.hosts.installation.clones import find_clones
 from raftcluster.hosts.installation.enrolment import (
@@ -50,9 +50,12 @@ from raftcluster.hosts.remote.ssh import Failure, Login, SshFailed
 from raftcluster.hosts.search import DIRECTORY, Wanted, look_at, shell_of
 from raftcluster.internal.arguments import to_names
 from raftcluster.internal.host import PRODUCT
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import exists
 
 __all__ = ["Artefact", "Pushed", "Way", "artefact", "install", "installed_artefact", "setup", "uninstall", "upgrade"]
+
+log = get_logger("raftcluster.artefact")
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,13 +157,17 @@ class Pushed:
 def artefact(folder: str | os.PathLike[str]) -> Artefact:
     """Return the verified wheelhouse in `folder`, building it first if the directory is empty or missing.
 
-    A new wheelhouse uses the locally installed package versions. Building blocks until pip finishes.
+    A new wheelhouse uses the locally installed package versions, or older ones if those have dropped Python 3.11.
+    Building blocks until pip finishes.
 
     Raises:
         Refusal: `folder` does not contain a wheelhouse, its files were modified, or the build failed.
     """
     path = Path(folder)
-    return read(path) if exists(path) and any(path.iterdir()) else build(path)
+    found = read(path) if exists(path) and any(path.iterdir()) else build(path)
+    if not has_extension(found):
+        log.warning(NO_EXTENSION)
+    return found
 
 
 def installed_artefact() -> Artefact | None:

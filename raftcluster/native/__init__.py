@@ -49,7 +49,10 @@ EXTENSION: Any = _module
 """The extension's module, or None if it is not in use."""
 EXTENSION_STATE: str = _state
 """The string "in use" if the C extension is in use, and otherwise the reason why it is not."""
-COST: Final = "checks use more CPU time without it; install gcc and python3-dev, then reinstall raftcluster"
+COST: Final = (
+    "checks use more CPU time without it; install gcc and python3-dev where you ran pip (with `setup`, on the "
+    'workstation), then reinstall raftcluster: see "The C extension" in docs/cluster/install.md'
+)
 
 
 PLAIN: Final[dict[str, Any]] = {}

@@ -172,6 +172,7 @@ def test_probe_reports_correct_facts_for_the_local_host(tmp_path: Path) -> None:
     before = time.time()
     facts = query(LocalShell(), str(directory))
     assert facts.place == str(tmp_path)
+    assert (facts.architecture, facts.is_musl) == (os.uname().machine, False)
     assert facts.free_bytes
     assert facts.filesystem
     assert facts.root == (os.geteuid() == 0 or facts.sudo == "free")

@@ -127,6 +127,7 @@ UNDOCUMENTED = """
     node.greylist.lists.use_delimiters node.quarantine.delivery_for node.supervision
     raftcluster.extension.Call.is_brief node.has_app raftcluster.browse().hosts.facts.missing_target
     node.teardown.destroy_this_host client.teardown.destroy_this_host
+    raftcluster.browse().hosts.facts.architecture raftcluster.browse().hosts.facts.is_musl
 """.split()
 """Names and fields of results that only the library itself uses. No release records them, so they may change."""
 UNDOCUMENTED += [
@@ -134,7 +135,7 @@ UNDOCUMENTED += [
     for call in ("install", "setup", "uninstall", "upgrade")
     for name in """
         is_founder keeps_program found.active_hash found.adopted found.other_directory found.unused found.version
-        target.facts.missing_target
+        target.facts.missing_target target.facts.architecture target.facts.is_musl
     """.split()
 ]
 OF_ENUMS = {"raftcluster.discovery.candidate.Reach.__init__", "raftcluster.discovery.candidate.State.__init__"}

@@ -15,13 +15,18 @@ from __future__ import annotations
 import hashlib
 import re
 import sys
+import zipfile
+import zlib
+from contextlib import suppress
 from dataclasses import dataclass
+from fnmatch import fnmatch
 from pathlib import Path
 from typing import Final
 
+from raftcluster import native
 from raftcluster.errors import Refusal, Rejected
 from raftcluster.internal.arguments import read_limited
-from raftcluster.internal.limits import MIB
+from raftcluster.internal.limits import KIB, MIB
 from raftcluster.internal.system.file_status import is_dir, is_file
 from raftcluster.storage.directory import open_file
 
@@ -35,6 +40,9 @@ EPOCH: Final = "315532800"
 SUMS: Final = "SHA256SUMS"
 WHEELS: Final = "wheels"
 PACKAGE: Final = "raftcluster"
+EXTENSION_FILE: Final = f"{PACKAGE}/native/extension.abi3.so"
+"""The C extension in the wheel of raftcluster, under the only name that all supported Python versions look for."""
+NO_EXTENSION: Final = f"the artefact has no C extension: {native.COST}"
 PYTHONS: Final = ((3, 11), (3, 12), (3, 13), (3, 14))
 """The Python versions supported on target hosts, regardless of which one builds the artifact."""
 GLIBC: Final = 28
@@ -44,8 +52,12 @@ USE_PREBUILT: Final = (
 )
 _REBUILD: Final = "build a new one in an empty folder: raftcluster artefact FOLDER"
 _NAME: Final = re.compile(
-    r"(?P<project>[A-Za-z0-9._]+)-(?P<version>[A-Za-z0-9._+!]+)(-\d[^-]*)?-(?P<tag>[^-]+)-(?P<abi>[^-]+)-[^-]+\.whl"
+    r"(?P<project>[A-Za-z0-9._]+)-(?P<version>[A-Za-z0-9._+!]+)(-\d[^-]*)?-(?P<tag>[^-]+)-(?P<abi>[^-]+)"
+    r"-(?P<platform>[^-]+)\.whl"
 )
+_LOWER_BOUND: Final = re.compile(rb"^Requires-Python:.*?(?:>=?|~=) *(\d{1,4})\.(\d{1,4})", re.MULTILINE)
+_MEMBER_BYTES: Final = 64 * KIB
+"""How much is read of a file in a wheel, which is enough for the header of its metadata."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +78,7 @@ class Wheel:
         return _parse(self.name)["version"]
 
     def fits(self, python: tuple[int, int]) -> bool:
-        """Return whether this CPython version can install the wheel. The platform tag is not checked."""
+        """Return whether the wheel's tags allow this CPython version. The platform tag is not checked."""
         parts = _parse(self.name)
         for tag in parts["tag"].split("."):
             if tag in (f"py{python[0]}", f"py{python[0]}{python[1]}", f"cp{python[0]}{python[1]}"):
@@ -116,11 +128,31 @@ class Artefact:
 
         `python` is a version such as `(3, 11)`. An empty list means that this version can install the wheelhouse.
         """
-        served = {each.project for each in self.wheels if each.fits(python)}
+        tagged = [each for each in self.wheels if each.fits(python)]
+        served = {each.project for each in tagged if oldest_python(self.file(each)) <= python}
         return [each.name for each in self.wheels if each.project not in served]
 
     def file(self, wheel: Wheel) -> Path:
         return self.folder / WHEELS / wheel.name
+
+
+def oldest_python(wheel: Path) -> tuple[int, int]:
+    """Return the lower bound of a wheel's `Requires-Python`, which its tags need not reflect."""
+    bound = _LOWER_BOUND.search(_read_member(wheel, "*.dist-info/METADATA"))
+    return (int(bound[1]), int(bound[2])) if bound else (3, 0)
+
+
+def has_extension(artefact: Artefact) -> bool:
+    """Return whether hosts that install `artefact` get the C extension."""
+    return any(_read_member(artefact.file(each), EXTENSION_FILE) for each in artefact.wheels if each.project == PACKAGE)
+
+
+def foreign_platform(artefact: Artefact, architecture: str, *, is_musl: bool) -> str:
+    """Return the platform tag of a library that has no wheel for such a host, or "" if every library has one."""
+    usable = re.compile(rf"any|(linux|{'musllinux' if is_musl else 'manylinux'}\w+)_{re.escape(architecture)}")
+    tags = [(each.project, tag) for each in artefact.wheels for tag in _parse(each.name)["platform"].split(".")]
+    served = {project for project, tag in tags if usable.fullmatch(tag)}
+    return next((tag for project, tag in tags if project not in served), "")
 
 
 def seal(folder: Path) -> Artefact:
@@ -192,6 +224,19 @@ def _content(file: Path, most: int) -> bytes:
             return read_limited(opened, most, _REBUILD, str(file))
         except Rejected as error:
             raise Refusal(error.message, subject=str(file), remedy=_REBUILD) from error
+
+
+def _read_member(wheel: Path, pattern: str) -> bytes:
+    """Return the beginning of the wheel's file that matches `pattern`, or nothing if there is none.
+
+    Nothing is also returned for an unreadable wheel, which the installation reports.
+    """
+    with suppress(OSError, zipfile.BadZipFile, zlib.error), zipfile.ZipFile(wheel) as archive:
+        for name in archive.namelist():
+            if fnmatch(name, pattern):
+                with archive.open(name) as member:
+                    return member.read(_MEMBER_BYTES)
+    return b""
 
 
 def _parse(name: str) -> re.Match[str]:

@@ -1,7 +1,8 @@
 """Builds the deployment artifact: the running raftcluster, and the wheels of its dependencies.
 
-Only the dependencies come from a package index. pip fetches them in the versions that are installed here. Timestamps
-are fixed, so the same program, versions and build tools produce the same hash.
+Only the dependencies come from a package index. pip fetches them in the versions that are installed here, or in
+older ones if those have dropped a Python version that hosts may have. Timestamps are fixed, so the same program,
+versions and build tools produce the same hash.
 """
 
 from __future__ import annotations
@@ -29,18 +30,27 @@ from raftcluster.hosts.installation.artefact import (
     Artefact,
     installed_from,
     list_wheels,
+    oldest_python,
     read,
     seal,
 )
-from raftcluster.hosts.remote.facts import PIP_WHEELS
+from raftcluster.hosts.remote.facts import PIP_WHEELS, PYTHON
 from raftcluster.hosts.remote.shell import run
+from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.system.file_status import exists
 from raftcluster.internal.system.install_advice import is_installed
+
+log = get_logger("raftcluster.artefact")
 
 EXTRAS: Final = ("cli", "quarantine", "web")
 SECONDS: Final = 600.0
 _BACKPORTS: Final = ("typing-extensions",)
 """Dependencies that only older Python versions need. pip would omit them when it runs on a newer version."""
+_SYSTEMS: Final = (*(f"manylinux_2_{minor}" for minor in range(GLIBC, 16, -1)), "manylinux2014")
+_UNFIT: Final = (
+    "hosts with Python %d.%d cannot install this artefact (%s); if you have such hosts, install a version of that "
+    "library here that has a wheel for them"
+)
 
 
 def build(folder: Path) -> Artefact:
@@ -90,6 +100,26 @@ def _collect_wheels(folder: Path) -> None:
             # If raftcluster was installed without an extra, another program may have brought an older version of the
             # extra's library.
             collect(_installed_versions(own_wheel.requirements(), extras=()))
+        if older := _versions_for_oldest_python(folder, program, Path(temporary)):
+            shutil.rmtree(folder / WHEELS)
+            collect(older)
+
+
+def _versions_for_oldest_python(folder: Path, program: str, scratch: Path) -> dict[str, str]:
+    """Return versions of all libraries that support the oldest Python, and are no newer than those in `folder`.
+
+    The result is empty if the wheels in `folder` support it already, or if the index has no such versions.
+    """
+    if all(oldest_python(each) <= PYTHON for each in (folder / WHEELS).iterdir()):
+        return {}
+    ceilings = scratch / "ceilings.txt"
+    ceilings.write_text("".join(f"{each.project}<={each.version}\n" for each in list_wheels(folder)))
+    try:
+        # A library that is published as source has a wheel only in `folder`.
+        _download(PYTHON, scratch, f"--find-links={folder / WHEELS}", f"--constraint={ceilings}", program, *_BACKPORTS)
+    except Refusal:
+        return {}  # The artifact still serves newer hosts, and `_add_native_wheels` warns about the others.
+    return {each.project: each.version for each in list_wheels(scratch)}
 
 
 def _installed_versions(requirements: Iterable[str], extras: Iterable[str]) -> dict[str, str]:
@@ -115,20 +145,29 @@ def _installed_versions(requirements: Iterable[str], extras: Iterable[str]) -> d
 def _add_native_wheels(folder: Path) -> None:
     """Download published wheels of the native dependencies for each supported Python version.
 
-    Host-specific wheels that the downloads supersede are deleted.
+    Host-specific wheels that the downloads supersede are deleted. A version that cannot be served gets only a warning,
+    because the hosts may all have other versions. A host that has this one is refused before it is changed.
     """
     built = [each for each in list_wheels(folder) if not each.name.endswith("-any.whl")]
-    systems = [*(f"manylinux_2_{minor}" for minor in range(GLIBC, 16, -1)), "manylinux2014"]
-    words = ["--no-deps", "--only-binary=:all:", f"--dest={folder / WHEELS}"]
-    words += [f"--platform={each}_{platform.machine()}" for each in systems]
-    words += [f"{each.project}=={each.version}" for each in built]
-    for major, minor in PYTHONS:
-        with suppress(Refusal):  # the other versions still work, and a host with this one gets an error
-            _run_pip("download", f"--python-version={major}.{minor}", *words)
+    for python in PYTHONS:
+        complaint = ""
+        try:
+            _download(python, folder, "--no-deps", *(f"{each.project}=={each.version}" for each in built))
+        except Refusal as error:
+            complaint = error.message.rpartition("ERROR: ")[2]
+        if unfit := Artefact(folder, list_wheels(folder)).unfit(python):
+            log.warning(_UNFIT, *python, complaint or f"{unfit[0]} needs a newer Python")
     replaced = {each.project for each in list_wheels(folder) if each not in built and each.fits(sys.version_info[:2])}
     for each in built:
-        if each.project in replaced and "manylinux" in each.name and not any(tag in each.name for tag in systems):
+        if each.project in replaced and "manylinux" in each.name and not any(tag in each.name for tag in _SYSTEMS):
             (folder / WHEELS / each.name).unlink()
+
+
+def _download(python: tuple[int, int], folder: Path, *words: str) -> None:
+    """Download published wheels for hosts with this Python version into the artifact in `folder`."""
+    target = [f"--python-version={python[0]}.{python[1]}"]
+    target += [f"--platform={each}_{platform.machine()}" for each in _SYSTEMS]
+    _run_pip("download", "--only-binary=:all:", f"--dest={folder / WHEELS}", *target, *words)
 
 
 def _pip_command() -> list[str]:

@@ -20,13 +20,10 @@ from typing import Final
 
 from raftcluster import native
 from raftcluster.errors import Refusal
-from raftcluster.hosts.installation.artefact import PACKAGE, USE_PREBUILT
-from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.hosts.installation.artefact import EXTENSION_FILE, PACKAGE, USE_PREBUILT
 from raftcluster.internal.system.file_status import is_dir, is_file
 from raftcluster.internal.version import VERSION
 from raftcluster.native.sources import checksum
-
-log = get_logger("raftcluster.artefact")
 
 _ROOT: Final = Path(__file__).parents[2]
 _ROOT_FOLDERS: Final = ("cli", "storage", "transport")
@@ -67,10 +64,7 @@ def _program_files() -> dict[str, Path]:
     }
     # The sources of a checkout may have changed since the import, and the target host cannot detect a stale build.
     if native.EXTENSION is not None and checksum() in (0, native.EXTENSION.CHECKSUM):
-        extension = Path(native.EXTENSION.__file__)
-        files[f"{PACKAGE}/native/{extension.name}"] = extension
-    else:
-        log.warning("this release has no C extension, since none is in use here: %s", native.COST)
+        files[EXTENSION_FILE] = Path(native.EXTENSION.__file__)
     return files
 
 

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from raftcluster.errors import PushFailed, RaftclusterError
 from raftcluster.hosts.installation import existing
-from raftcluster.hosts.installation.artefact import Artefact
+from raftcluster.hosts.installation.artefact import NO_EXTENSION, Artefact, has_extension
 from raftcluster.hosts.installation.paths import OPTIONS, HostPaths
 from raftcluster.hosts.installation.target import InstalledState, TargetHost
 from raftcluster.internal.concurrency.threads import ThreadPool
@@ -152,6 +152,9 @@ class Rollout:
                 self.say(work.name, note)
 
         self._each(works, look)
+        receiving = [each.name for each in works if InstallStep.SWITCH in each.left]
+        if receiving and not has_extension(self.artefact):
+            self.say(receiving[0], f"warning: {NO_EXTENSION}")
 
     def prepare(self, works: Sequence[Work], *, switch: bool = True) -> None:
         """Install the artifact on each host. If `switch` is false, the previous release stays active."""

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from raftcluster.errors import MissingPrivilege, PushFailed, Refusal
 from raftcluster.hosts.installation import scripts
-from raftcluster.hosts.installation.artefact import SUMS, WHEELS, Artefact
+from raftcluster.hosts.installation.artefact import SUMS, WHEELS, Artefact, foreign_platform
 from raftcluster.hosts.installation.paths import RUN_NODE, HostPaths
 from raftcluster.hosts.remote.facts import HostFacts
 from raftcluster.hosts.remote.shell import Shell
@@ -88,6 +88,7 @@ class TargetHost:
         Raises `Refusal` or `MissingPrivilege` if installation is impossible.
         """
         self._check_root()
+        self._check_platform(artefact)
         if self.facts.lacks:
             raise Refusal(
                 f"{self.name} lacks {', '.join(self.facts.lacks)}, or has only BusyBox's",
@@ -112,6 +113,16 @@ class TargetHost:
                 f"build the artefact with Python {version} (raftcluster artefact FOLDER) and give it with --artefact"
             ),
         )
+
+    def _check_platform(self, artefact: Artefact) -> None:
+        architecture = self.facts.architecture
+        if architecture and (other := foreign_platform(artefact, architecture, is_musl=self.facts.is_musl)):
+            platform = f"{architecture} with musl" if self.facts.is_musl else architecture
+            raise Refusal(
+                f"{self.name} is {platform}, but the artefact is for {other}",
+                subject=self.name,
+                remedy=f"build the artefact on {platform} (raftcluster artefact FOLDER) and give it with --artefact",
+            )
 
     def _check_root(self) -> None:
         if not self.facts.root:

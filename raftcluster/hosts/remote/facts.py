@@ -111,6 +111,10 @@ class HostFacts:
     """Commands needed for installation that are missing or provided only by BusyBox."""
     missing_target: str = ""
     """The target of the data directory, if that is a symbolic link that leads to no directory."""
+    architecture: str = ""
+    """The processor architecture, as `uname -m` prints it."""
+    is_musl: bool = False
+    """Whether the C library is musl, which cannot load the wheels for glibc."""
 
     @property
     def identity(self) -> tuple[str, str, str]:
@@ -180,6 +184,8 @@ def parse(text: str, began: float, ended: float) -> HostFacts | None:
         commands=frozenset(value("commands").split()),
         pythons=tuple(found for line in value("pythons").splitlines() if (found := _python(line))),
         lacks=tuple(value("lacks").split()),
+        architecture=value("architecture"),
+        is_musl="musl" in value("libc"),
         place=value("place"),
         missing_target=value("missing_target"),
         free_bytes=_free_bytes(value("disk")),

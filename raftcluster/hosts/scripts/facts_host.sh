@@ -8,6 +8,8 @@
 id -un 2>/dev/null | tell user
 id -u | tell uid
 uname -n | tell host
+uname -m | tell architecture
+ldd /bin/sh 2>/dev/null | tell libc
 cat /etc/machine-id 2>/dev/null | tell machine
 cat /proc/sys/kernel/random/boot_id 2>/dev/null | tell boot
 cat /etc/os-release 2>/dev/null | tell os

@@ -113,7 +113,8 @@ class Images:
 
     def _installed_from_folder(self) -> Layer:
         """Return what the manual's pip commands add. They change no file of Debian, so this also fits on a host."""
-        return self._layer("pip-folder", self.workstation(), _install_from_folder)
+        compiler = self._layer("compiler", self.workstation(), _install_compiler)
+        return self._layer("pip-folder", compiler.root, _install_from_folder)
 
     def _builder(self) -> Layer:
         """Return a workstation on which the administrator has built the package. `./run` installs what that needs."""
@@ -163,6 +164,10 @@ def _built_file(pattern: str, layer: Layer) -> Path:
     return file
 
 
+def _install_compiler(layer: Layer) -> None:
+    layer.run(manual.PIP.command("apt install").replace("apt install", INSTALL))
+
+
 def _install_from_folder(layer: Layer) -> None:
     _copy_source(layer)
     layer.run(*manual.PIP.block("-m venv"))
@@ -172,8 +177,7 @@ def _install_from(layer: Layer, url: str) -> None:
     """Run the manual's commands with a URL in place of the folder."""
     create, install, link = manual.PIP.block("-m venv")
     pip, _, extras = install.removesuffix("'").partition(SOURCE)
-    # Without a compiler, translating the extension to C is in vain. The installation from a folder covers that.
-    layer.run("export RAFTCLUSTER_BUILD=no", create, f"{pip}raftcluster{extras} @ {url}'", link)
+    layer.run(create, f"{pip}raftcluster{extras} @ {url}'", link)
 
 
 def _publish_namesake(index: Path, layer: Layer) -> None:

@@ -101,7 +101,9 @@ def check_members(way: ways.Way, hosts: list[Terminal]) -> None:
 
     eventually(lambda: roles() == {full_name(host): "voter" for host in hosts}, SECONDS, "the hosts are the voters")
     for host in hosts:
-        command_line = host.machine.output_of("cat", f"/proc/{unit_property(host.machine, 'MainPID')}/cmdline")
+        process = f"/proc/{unit_property(host.machine, 'MainPID')}"
+        assert ("/native/extension." in host.machine.output_of("cat", f"{process}/maps")) == way.has_extension
+        command_line = host.machine.output_of("cat", f"{process}/cmdline")
         assert command_line.startswith(f"{way.home}/"), "the service runs another installation"
         assert host.type("realpath $(command -v raftcluster)").startswith(f"{way.home}/")
         assert unit_property(host.machine, "UnitFileState") == "enabled"

@@ -20,6 +20,8 @@ class Way(ABC):
 
     home: str
     """The folder that the nodes must run from."""
+    has_extension = True
+    """Whether the nodes must run with the C extension."""
 
     def __init__(self, images: Images) -> None:
         self._images = images
@@ -128,9 +130,13 @@ class SetupOnPackage(Setup):
 
 
 class Wizard(Way):
-    """`setup` without hosts or a name, with a password and sudo. The workstation has the program from a git URL."""
+    """`setup` without hosts or a name, with a password and sudo. The workstation has the program from a git URL.
+
+    This operator has skipped the installation of the compiler.
+    """
 
     home = PREFIX
+    has_extension = False
 
     def workstation_root(self) -> str:
         return self._images.workstation_from_git()
@@ -149,6 +155,7 @@ class Wizard(Way):
         line = f"{manual.OVER_SSH.command('raftcluster setup')} {manual.LOGIN.command('--ask-pass')}"
         names = " ".join(full_name(host) for host in hosts)
         shown = site.workstation.type(line, {"^Hosts": names, "^password": PASSWORD, **answers})
+        assert re.search(r"(?s)no C extension.*workstation.*  copy$", shown, re.MULTILINE), "no warning before the copy"
         assert PASSWORD not in shown, "the password was shown"
         assert f"cluster {CLUSTER}" in shown.splitlines()[-1], "the last line does not name the cluster"
 

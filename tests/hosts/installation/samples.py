@@ -1,7 +1,8 @@
-"""A sample artefact, and the facts of a sample host."""
+"""A sample artefact, sample wheels, and the facts of a sample host."""
 
 from __future__ import annotations
 
+import zipfile
 from pathlib import Path
 
 from raftcluster.hosts.installation.artefact import Artefact, Wheel
@@ -32,3 +33,13 @@ FACTS = HostFacts(
     unread="",
     ruleset=None,
 )
+
+
+def publish(index, name, version, *fields, tag="py3-none-any"):
+    """Add a wheel without code to the folder `index`."""
+    with zipfile.ZipFile(index / f"{name}-{version}-{tag}.whl", "w") as wheel:
+        info = f"{name}-{version}.dist-info"
+        header = ["Metadata-Version: 2.1", f"Name: {name}", f"Version: {version}", *fields]
+        wheel.writestr(f"{info}/METADATA", "\n".join(header))
+        wheel.writestr(f"{info}/WHEEL", f"Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: {tag}\n")
+        wheel.writestr(f"{info}/RECORD", "")

@@ -1,5 +1,6 @@
 """Building the artefact. tests/conventions/test_wheel.py compares its raftcluster wheel with a normally built one."""
 
+import platform
 import shutil
 import sys
 import zipfile
@@ -8,22 +9,14 @@ from importlib import metadata
 import pytest
 from packaging.requirements import Requirement
 
-from raftcluster import native
+from raftcluster import artefact, native
 from raftcluster.errors import Refusal
 from raftcluster.hosts.installation import artefact_build, own_wheel
 from raftcluster.hosts.installation.artefact import seal
 from raftcluster.internal.version import VERSION
+from tests.hosts.installation.samples import publish
 
 pytestmark = pytest.mark.slow
-
-
-def publish(index, name, version):
-    """Add a wheel without code to the folder `index`."""
-    with zipfile.ZipFile(index / f"{name}-{version}-py3-none-any.whl", "w") as wheel:
-        info = f"{name}-{version}.dist-info"
-        wheel.writestr(f"{info}/METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n")
-        wheel.writestr(f"{info}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
-        wheel.writestr(f"{info}/RECORD", "")
 
 
 def add_installed_version(site, name, version):
@@ -36,7 +29,7 @@ def index(tmp_path, monkeypatch):
     """The only source of pip: a folder with the dependencies, and another project that is also named raftcluster."""
     folder = tmp_path / "index"
     folder.mkdir()
-    for each in map(Requirement, [*metadata.requires("raftcluster"), "typing-extensions"]):
+    for each in map(Requirement, [*own_wheel.requirements(), "typing-extensions"]):
         if each.marker is None or any(each.marker.evaluate({"extra": extra}) for extra in artefact_build.EXTRAS):
             publish(folder, each.name.replace("-", "_"), metadata.version(each.name))
     publish(folder, "raftcluster", VERSION)
@@ -108,7 +101,7 @@ def test_wheel_built_from_a_checkout_ignores_stale_installed_metadata(site, tmp_
         assert "spftrace" in [Requirement(each).name for each in packed.requires]
 
 
-def test_stale_c_extension_is_excluded_from_the_wheel(tmp_path, monkeypatch, caplog):
+def test_stale_c_extension_is_excluded_from_the_wheel(tmp_path, monkeypatch):
     def has_extension():
         with zipfile.ZipFile(own_wheel.pack(tmp_path)) as wheel:
             return any(name.endswith(".so") for name in wheel.namelist())
@@ -116,7 +109,33 @@ def test_stale_c_extension_is_excluded_from_the_wheel(tmp_path, monkeypatch, cap
     assert has_extension() == (native.EXTENSION is not None)
     monkeypatch.setattr(own_wheel, "checksum", lambda: -1)
     assert not has_extension()
-    assert "this release has no C extension" in caplog.text
+
+
+def test_artefact_without_the_c_extension_is_reported(tmp_path, caplog):
+    (tmp_path / "wheels").mkdir()
+    publish(tmp_path / "wheels", "raftcluster", VERSION)
+    artefact(seal(tmp_path).folder)
+    assert "the artefact has no C extension" in caplog.text
+
+
+@pytest.mark.parametrize("required", [">=3.12", "<4, >= 3.12.0", "~=3.12", "!=3.9.1,>3.12"])
+def test_artefact_does_not_fit_a_python_that_a_library_has_dropped(tmp_path, required):
+    (tmp_path / "wheels").mkdir()
+    publish(tmp_path / "wheels", "raftcluster", VERSION, "Requires-Python: >=3.9")
+    publish(tmp_path / "wheels", "click", "9", f"Requires-Python: {required}")
+    sealed = seal(tmp_path)
+    assert [sealed.unfit((3, minor)) for minor in (11, 12)] == [["click-9-py3-none-any.whl"], []]
+
+
+def test_build_warns_of_each_python_for_which_a_library_has_no_wheel(index, tmp_path, monkeypatch, caplog):
+    minor = sys.version_info.minor
+    monkeypatch.setattr(artefact_build, "PYTHONS", ((3, minor), (3, minor + 1)))
+    next(index.glob("lmdb-*")).unlink()
+    publish(index, "lmdb", metadata.version("lmdb"), tag=f"cp3{minor}-cp3{minor}-linux_{platform.machine()}")
+    artefact_build.build(tmp_path / "built")
+    (warning,) = caplog.messages
+    assert f"hosts with Python 3.{minor + 1} cannot install" in warning
+    assert "lmdb" in warning
 
 
 def test_build_is_refused_in_a_frozen_executable(tmp_path, monkeypatch):

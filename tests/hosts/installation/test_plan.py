@@ -6,6 +6,7 @@ import base64
 import io
 import subprocess
 import tarfile
+import zipfile
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -197,6 +198,38 @@ def test_installation_requires_root() -> None:
     other = Artefact(Path("/nowhere"), (*ARTEFACT.wheels, Wheel("cffi-2-cp313-cp313-linux_x86_64.whl", "", 1)))
     with pytest.raises(Refusal, match=r"Python 3\.11, which cannot install cffi"):
         target(Recorded(), root=True).check(other)
+
+
+@pytest.mark.parametrize(
+    ("host", "foreign", "fitting"),
+    [
+        ({"architecture": "aarch64"}, "manylinux2014_x86_64", "manylinux2014_aarch64.manylinux_2_17_aarch64"),
+        ({"architecture": "ppc64"}, "linux_ppc64le", "linux_ppc64"),
+        ({"architecture": "x86_64", "is_musl": True}, "manylinux_2_28_x86_64", "musllinux_1_2_x86_64"),
+    ],
+)
+def test_host_is_refused_unless_each_library_has_a_wheel_for_its_platform(host, foreign, fitting):
+    def check(*tags):
+        wheels = [Wheel(f"cffi-2-cp311-cp311-{tag}.whl", "", 1) for tag in tags]
+        return target(Recorded(), root=True, **host).check(replace(ARTEFACT, wheels=(*ARTEFACT.wheels, *wheels)))
+
+    with pytest.raises(Refusal, match=f"mx1 is {host['architecture']}.*, but the artefact is for {foreign}"):
+        check(foreign)
+    assert check(fitting) == check(foreign, fitting) == "/usr/bin/python3"
+
+
+@pytest.mark.parametrize(
+    ("file", "warnings"), [("extension.abi3.so", 0), ("extension.pyi", 1), ("extension.abi3-x86_64-linux-gnu.so", 1)]
+)
+def test_missing_c_extension_is_reported_once_before_any_host_is_changed(tmp_path, file, warnings):
+    (tmp_path / "wheels").mkdir()
+    with zipfile.ZipFile(tmp_path / "wheels" / ARTEFACT.wheels[0].name, "w") as wheel:
+        wheel.writestr(f"raftcluster/native/{file}", "content")
+    works = [Work(target(Recorded(), root=True)) for _ in range(3)]
+    said = []
+    Rollout(seal(tmp_path), "", lambda host, text: said.append(text)).look(works)
+    assert len([text for text in said if "no C extension" in text and "workstation" in text]) == warnings
+    assert failed(works) is None
 
 
 def test_pre_install_check_rejects_a_host_with_missing_tools() -> None:

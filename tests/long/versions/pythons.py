@@ -32,16 +32,20 @@ def _is_installed(version: str) -> bool:
     return subprocess.run([python, "-c", "import ensurepip, venv"], capture_output=True, check=False).returncode == 0
 
 
+def create_environment(version: str, prefix: Path) -> Path:
+    """Create an environment that has only this Python and pip, and return its interpreter."""
+    if shutil.which("micromamba"):
+        create = ["micromamba", "create", "--yes", "--quiet", "--prefix", str(prefix), "--channel", "conda-forge"]
+        subprocess.run([*create, f"python={version}", "pip"], check=True)
+    else:
+        subprocess.run([f"python{version}", "-m", "venv", prefix], check=True)
+    return prefix / "bin" / "python"
+
+
 def passes_on(version: str, arguments: list[str]) -> bool:
     """Run pytest with these arguments, or on the tests of objects, and return whether it has passed."""
     with tempfile.TemporaryDirectory(prefix="raftcluster-versions-") as folder:
-        prefix = Path(folder, "python")
-        if shutil.which("micromamba"):
-            create = ["micromamba", "create", "--yes", "--quiet", "--prefix", str(prefix), "--channel", "conda-forge"]
-            subprocess.run([*create, f"python={version}", "pip"], check=True)
-        else:
-            subprocess.run([f"python{version}", "-m", "venv", prefix], check=True)
-        python = prefix / "bin" / "python"
+        python = create_environment(version, Path(folder, "python"))
         # The C extension that `./run` has built serves every version of Python.
         environment = {**os.environ, "RAFTCLUSTER_BUILD": "no", "PATH": f"{python.parent}:{os.environ['PATH']}"}
         # Only the version of Python shall differ from .venv, so the packages are the pinned ones.
