@@ -1,7 +1,7 @@
 """Outgoing connections. A member presents its certificate, and a host that wants to join connects without one.
 
 The `origin` argument is the preferred source host, which is normally the host that the caller listens on. See
-`sockets.dial` for how it is used.
+`sockets.dial` for how it is used. A running node passes its `Resolver.addresses` as `resolve`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from raftcluster.transport import certificates, handshake, sockets, tls
 from raftcluster.transport.handshake import JOIN, RAFT
 from raftcluster.transport.ports import Address, Peer
 from raftcluster.transport.refusals import Refused
-from raftcluster.transport.sockets import Socket
+from raftcluster.transport.sockets import Resolve, Socket
 from raftcluster.transport.stream import Stream
 from raftcluster.transport.tls import Channel
 from raftcluster.transport.trust import PeerConnection, Trust
@@ -29,7 +29,12 @@ class NoReverseLink(Exception):
 
 
 def dial_member(
-    trust: Trust, node_id: str, kind: str, on_socket: Callable[[Socket], None], origin: str = ""
+    trust: Trust,
+    node_id: str,
+    kind: str,
+    on_socket: Callable[[Socket], None],
+    origin: str = "",
+    resolve: Resolve | None = None,
 ) -> PeerConnection:
     """Open a connection of `kind` to a member within `HANDSHAKE_SECONDS`. `on_socket` is passed to `sockets.dial`.
 
@@ -40,20 +45,20 @@ def dial_member(
     if peer is None:
         raise Refused("not-a-member", f"{trust.label(node_id)} is not a member", subject=node_id)
     try:
-        return _dial_member(trust, peer, kind, on_socket, origin)
+        return _dial_member(trust, peer, kind, on_socket, origin, resolve)
     except Refused as refused:
         if refused.reason == "untrusted" and not refused.by_peer:
-            _check_cluster(trust, peer.address, origin)
+            _check_cluster(trust, peer.address, origin, resolve)
         raise
 
 
-def _check_cluster(trust: Trust, address: Address, origin: str) -> None:
+def _check_cluster(trust: Trust, address: Address, origin: str, resolve: Resolve | None) -> None:
     """Ask a peer with an untrusted root for its cluster id, in order to give a clearer error than "untrusted".
 
     Raises `Refused` if the peer belongs to another cluster, or to none.
     """
     try:
-        stream = _dial(address, origin, tls.unverified())
+        stream = _dial(address, origin, tls.unverified(), resolve=resolve)
     except (Unavailable, Rejected):
         return
     theirs = stream.greeting.get("cluster")
@@ -73,12 +78,12 @@ def _check_cluster(trust: Trust, address: Address, origin: str) -> None:
 
 
 def _dial_member(
-    trust: Trust, peer: Peer, kind: str, on_socket: Callable[[Socket], None], origin: str
+    trust: Trust, peer: Peer, kind: str, on_socket: Callable[[Socket], None], origin: str, resolve: Resolve | None
 ) -> PeerConnection:
     deadline = time.monotonic() + limits.HANDSHAKE_SECONDS
     node_id = peer.node_id
     credentials = trust.credentials
-    stream = Stream(sockets.dial(peer.address, deadline, on_socket, origin), credentials.client_channel())
+    stream = Stream(sockets.dial(peer.address, deadline, on_socket, origin, resolve), credentials.client_channel())
     with _closed_on_error(stream):
         stream.handshake(deadline)
         certificate = credentials.verify(stream.channel)
@@ -111,6 +116,7 @@ def dial_untrusted(
     *,
     origin: str = "",
     on_connecting: Callable[[Callable[[], None]], None] = lambda abort: None,
+    resolve: Resolve | None = None,
 ) -> Stream:
     """Connect without trusting the server. This is the first step of joining.
 
@@ -121,7 +127,7 @@ def dial_untrusted(
     `on_connecting` receives a function that another thread can call to abort the attempt. Raises `Unavailable`,
     `LinkRefused`, `FrameError`, or `Rejected` for an invalid certificate.
     """
-    stream = _dial(address, origin, tls.unverified(), on_connecting)
+    stream = _dial(address, origin, tls.unverified(), on_connecting, resolve)
     with _closed_on_error(stream):
         if not isinstance(stream.greeting["root"], bytes):
             raise Refused(
@@ -145,14 +151,20 @@ def dial_any_cluster(address: Address, origin: str = "") -> Stream:
 
 
 def dial_rooted(
-    address: Address, root: bytes, hello: Mapping[str, Any], *, origin: str = "", check_dates: bool = True
+    address: Address,
+    root: bytes,
+    hello: Mapping[str, Any],
+    *,
+    origin: str = "",
+    check_dates: bool = True,
+    resolve: Resolve | None = None,
 ) -> Stream:
     """Connect to a node whose certificate was issued by `root` (PEM). This is the second step of joining.
 
     `hello` contains the joiner's product and schema. `stream.peer` and `stream.peer_certificate` identify the node. A
     member that asks for readmission turns `check_dates` off. Raises the same errors as `dial_untrusted`.
     """
-    stream = _dial(address, origin, tls.rooted(root, check_dates=check_dates))
+    stream = _dial(address, origin, tls.rooted(root, check_dates=check_dates), resolve=resolve)
     with _closed_on_error(stream):
         try:
             assert stream.peer_certificate is not None, "TLS has required one"
@@ -171,15 +183,18 @@ def _dial(
     origin: str,
     channel: Channel,
     on_connecting: Callable[[Callable[[], None]], None] = lambda abort: None,
+    resolve: Resolve | None = None,
 ) -> Stream:
     """Connect without a client certificate and receive the server's greeting."""
     deadline = time.monotonic() + limits.HANDSHAKE_SECONDS
     where = sockets.text(address)
     try:
-        sock = sockets.dial(address, deadline, lambda sock: on_connecting(partial(sockets.abort, sock)), origin)
+        sock = sockets.dial(
+            address, deadline, lambda sock: on_connecting(partial(sockets.abort, sock)), origin, resolve
+        )
     except OSError as error:
         remedy = "is raftcluster running there?"
-        if isinstance(error, TimeoutError) and (sources := sockets.sources(origin, address[0])):
+        if isinstance(error, TimeoutError) and (sources := sockets.sources(origin, address[0], resolve)):
             remedy += f" Its firewall must allow {sources}, from which this host connects: invite NAME --address"
         raise Unavailable(f"cannot reach {where}: {error}", subject=where, remedy=remedy) from error
     stream = Stream(sock, channel)

@@ -23,7 +23,13 @@ from raftcluster.internal.system import forks
 from raftcluster.internal.system.file_status import is_socket
 from raftcluster.transport.ports import Address
 
+# `import raftcluster` itself must work everywhere, because pytest loads our plugin wherever the package is installed.
+if sys.platform != "linux":
+    raise ImportError(f"raftcluster runs only on Linux, and this system is {sys.platform}")
+
 Socket = socket.socket
+Resolve = Callable[[str], list[str]]
+"""A function that returns the IP addresses of a host, if any, in place of the system's resolver."""
 
 BACKLOG: Final = 128
 NO_SIGNAL: Final = int(socket.MSG_NOSIGNAL)
@@ -124,7 +130,13 @@ def accept(listener: Socket) -> tuple[Socket, Address] | None:
     return sock, (str(address[0]), int(address[1]))
 
 
-def dial(address: Address, deadline: float, on_socket: Callable[[Socket], None], origin: str = "") -> Socket:
+def dial(
+    address: Address,
+    deadline: float,
+    on_socket: Callable[[Socket], None],
+    origin: str = "",
+    resolve: Resolve | None = None,
+) -> Socket:
     """Connect to a member, and return the socket. Raises `OSError` on failure.
 
     The name is resolved on each call, and each of its addresses gets a share of the time until `deadline`, a monotonic
@@ -133,7 +145,7 @@ def dial(address: Address, deadline: float, on_socket: Callable[[Socket], None],
     `origin` is the host that this node listens on or advertises. It is used as the source address, since firewalls know
     the node by that address. If connecting from that address fails, the kernel chooses the source address.
     """
-    return _connect(address, socket.SOCK_STREAM, deadline, on_socket, _MEMBER_OPTIONS, origin)
+    return _connect(address, socket.SOCK_STREAM, deadline, on_socket, _MEMBER_OPTIONS, origin, resolve)
 
 
 def dial_external(address: Address, datagrams: bool, deadline: float, on_socket: Callable[[Socket], None]) -> Socket:
@@ -150,8 +162,12 @@ def _connect(
     on_socket: Callable[[Socket], None],
     options: Iterable[tuple[int, int, int]],
     origin: str = "",
+    resolve: Resolve | None = None,
 ) -> Socket:
-    attempts = [(*each, local) for each in _resolve(address, type=kind) for local in origins(origin, each[3][0])]
+    name, port = address
+    hosts = resolve(name) if resolve else [name]
+    targets = [target for host in hosts for target in _resolve((host, port), type=kind)]
+    attempts = [(*each, local) for each in targets for local in origins(origin, each[3][0], resolve)]
     for left, (family, _, protocol, resolved, local) in zip(range(len(attempts), 0, -1), attempts, strict=True):
         sock = None
         try:
@@ -171,10 +187,10 @@ def _connect(
                 raise
         else:
             return sock
-    raise OSError(errno.EADDRNOTAVAIL, f"{text(address)} has no address")
+    raise OSError(errno.EADDRNOTAVAIL, f"cannot look up {name}")
 
 
-def origins(host: str, target: str) -> list[str]:
+def origins(host: str, target: str, resolve: Resolve | None = None) -> list[str]:
     """Return the local addresses to try for a connection from `host` to the IP address `target`.
 
     The address "" leaves the choice to the kernel.
@@ -182,16 +198,16 @@ def origins(host: str, target: str) -> list[str]:
     remote = ip_address(target)
     if not host:
         return [""]
-    for each in addresses(host):
+    for each in sorted((resolve or addresses)(host)):
         local = ip_address(each)
         if local.version == remote.version and local.is_loopback == remote.is_loopback and not local.is_unspecified:
             return [""] if each == source(target) else [each, ""]
     return [""]
 
 
-def sources(origin: str, host: str) -> str:
+def sources(origin: str, host: str, resolve: Resolve | None = None) -> str:
     """Describe the source addresses that `dial` uses for `host`, for an error's remedy. Return "" if there are none."""
-    found = (each or source(far) for far in addresses(host) for each in origins(origin, far))
+    found = (each or source(far) for far in (resolve or addresses)(host) for each in origins(origin, far, resolve))
     return " or ".join(dict.fromkeys(filter(None, found)))
 
 
@@ -288,6 +304,12 @@ def addresses(host: str) -> list[str]:
     except OSError:
         return []
     return sorted({str(resolved[0]) for _, _, _, resolved in found})
+
+
+def look_up(host: str) -> list[str]:
+    """Return the IP addresses of a host in the order in which to dial them. Blocks on DNS, and raises `OSError`."""
+    # `getnameinfo` keeps the interface of a link-local address.
+    return [socket.getnameinfo(resolved, socket.NI_NUMERICHOST)[0] for _, _, _, resolved in _resolve((host, 1))]
 
 
 def name_of(address: str) -> str:

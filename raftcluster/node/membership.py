@@ -138,9 +138,11 @@ class NodeMembership:
             default_features=default_features,
             prepare_report=prepare_report,
             sign=sign,
+            resolve=mesh.resolver.addresses,
         )
+        listed = roster.hosts if roster else {}
         self._inquiry = RecoveryInquiry(
-            host, mesh, directory, voters.quorum, replication.replica.suspend, roster.hosts if roster else {}
+            host, mesh, directory, voters.quorum, replication.replica.suspend, listed, resolve=mesh.resolver.addresses
         )
         self._firewall = firewall_reconciler(
             host,

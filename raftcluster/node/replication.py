@@ -25,7 +25,7 @@ from raftcluster.membership.state.tables import ClusterTables
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.membership.trust.recovery_statement import public_statement
 from raftcluster.migration import is_migration
-from raftcluster.node import time_jump
+from raftcluster.node import known_addresses, time_jump
 from raftcluster.node.arbiter import arbiter_hello
 from raftcluster.node.storage import NodeStorage
 from raftcluster.node.surroundings import Surroundings
@@ -186,7 +186,13 @@ class Replication:
         host, port = facts["listen"]
         advertised_host, _ = facts["advertise"]
         return Mesh(
-            identity, roots, (host, port), self.hello, advertised_host=advertised_host, can_reach=surroundings.can_reach
+            identity,
+            roots,
+            (host, port),
+            self.hello,
+            advertised_host=advertised_host,
+            known_addresses=known_addresses.stored(facts),
+            can_reach=surroundings.can_reach,
         )
 
     def _make_ports(self, surroundings: Surroundings) -> Ports:

@@ -75,7 +75,7 @@ def test_join_fails_if_a_member_hostname_cannot_be_resolved(first: Node, tmp_pat
 def test_join_with_an_unresolvable_hostname_does_not_consume_the_token(
     first: Node, tmp_path: Path, names: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sockets, "origins", lambda host, target: [""])
+    monkeypatch.setattr(sockets, "origins", lambda host, target, resolve: [""])
     how, progress_lines = join_arguments(first, "q"), list[str]()
     how["listen"] = ("127.0.0.2", how["listen"][1])  # It connects from another address, as behind NAT.
     with pytest.raises(Rejected, match=r"cannot look up q\.invalid.*/etc/hosts.*--advertise"):

@@ -48,7 +48,9 @@ def test_joining_node_waits_until_its_certificate_is_trusted(monkeypatch: pytest
     dialled: list[bytes] = []
     answer: dict[str, Any] = {"member": True}
 
-    def dial_rooted(address: Any, root: bytes, hello: Any, origin: str, check_dates: bool) -> ScriptedStream:
+    def dial_rooted(
+        address: Any, root: bytes, hello: Any, origin: str, check_dates: bool, resolve: object
+    ) -> ScriptedStream:
         dialled.append(root)
         return ScriptedStream(answer)
 

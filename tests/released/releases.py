@@ -48,6 +48,8 @@ SINCE_0_4 = since("0.4.0")
 """The releases that have `objects_of_0_4`."""
 SINCE_0_8 = after("0.7.0")
 """The releases that have `objects_of_0_8`, `MetricsCollector`, and SPF results in the mail log."""
+SINCE_0_9 = after("0.8.1")
+"""The releases that store the addresses of the members' names."""
 
 
 def recorded_file(release: str, name: str) -> Path:

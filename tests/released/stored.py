@@ -24,7 +24,7 @@ import raftcluster
 from raftcluster import Envelope, Mail, Migration, Node, Service, migration
 from raftcluster.codec import Value
 from raftcluster.machine import Tables
-from tests.released.releases import NEWEST, SINCE_0_8
+from tests.released.releases import NEWEST, SINCE_0_8, SINCE_0_9
 from tests.support.helpers import eventually, free_ports
 from tests.support.program import ADDITIONS
 
@@ -269,9 +269,13 @@ def _make(archive: Path) -> None:
 def _make_production(archive: Path) -> None:
     with tempfile.TemporaryDirectory(prefix="raftcluster-stored-") as name:
         data = Path(name) / "data"
-        raftcluster.init(data, cluster="production", node="mx1", listen=("127.0.0.1", free_ports(1)[0]))
+        (port,) = free_ports(1)
+        host = "localhost" if NEWEST in SINCE_0_9 else "127.0.0.1"
+        raftcluster.init(data, cluster="production", node="mx1", listen=("127.0.0.1", port), advertise=(host, port))
         with Node.open(data) as node:
             assert node.greylist.check(**MAIL["deferred"]).action == "defer"
+            if NEWEST in SINCE_0_9:
+                eventually(lambda: "known_addresses" in (data / "node.json").read_text())
         with tarfile.open(archive, "w:xz") as packed:
             packed.add(data, "data")
 

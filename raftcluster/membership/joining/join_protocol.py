@@ -37,6 +37,7 @@ from raftcluster.transport.certificates import certificate_hash, public_key, req
 from raftcluster.transport.connect import dial_untrusted
 from raftcluster.transport.handshake import NO_CLUSTER
 from raftcluster.transport.ports import Address, Peer
+from raftcluster.transport.sockets import Resolve
 from raftcluster.transport.stream import Stream
 
 NONCE_BYTES: Final = 16
@@ -230,7 +231,13 @@ def parse(message: Value, kinds: Mapping[str, type], optional: Mapping[str, type
 
 
 def request_chain(
-    address: Address, since: bytes | int, hello: Mapping[str, Any], *, cluster_id: str | None = None, origin: str = ""
+    address: Address,
+    since: bytes | int,
+    hello: Mapping[str, Any],
+    *,
+    cluster_id: str | None = None,
+    origin: str = "",
+    resolve: Resolve | None = None,
 ) -> list[ManifestLink]:
     """Fetch the public chain of the host at `address`, without verifying it.
 
@@ -240,7 +247,7 @@ def request_chain(
     if it names a cluster other than `cluster_id`. Any other refusal raises `Unavailable`, since an unauthenticated host
     proves nothing. `LinkRefused` and `FrameError` propagate.
     """
-    with closing(dial_untrusted(address, hello, origin=origin)) as stream:
+    with closing(dial_untrusted(address, hello, origin=origin, resolve=resolve)) as stream:
         theirs = stream.greeting["cluster"]
         if theirs == NO_CLUSTER:
             raise Unavailable(f"{sockets.text(address)} has an empty data directory", subject=stream.address)

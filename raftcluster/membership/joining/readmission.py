@@ -38,6 +38,8 @@ from raftcluster.membership.trust.keystore import Keystore, StoredTrust
 from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.transport.connect import dial_rooted
 from raftcluster.transport.ports import Address, Peer
+from raftcluster.transport.sockets import Resolve
+from raftcluster.transport.stream import Stream
 
 log = get_logger("raftcluster.cluster")
 
@@ -56,10 +58,12 @@ class ReadmissionClient:
         hello: Mapping[str, Any],
         *,
         origin: Callable[[], str] = lambda: "",
+        resolve: Resolve | None = None,
         is_stopping: Callable[[], bool] = lambda: False,
     ) -> None:
         """Set up the client. `origin` returns the local address to connect from, on which this node also listens."""
         self._origin = origin
+        self._resolve = resolve
         self._keystore = keystore
         self._cluster_id = cluster_id
         self._node_id = node_id
@@ -121,7 +125,9 @@ class ReadmissionClient:
         If the chain has a generation newer than `presented`, get a new certificate. Otherwise return None.
         """
         since = known.content().sequence
-        links = request_chain(peer.address, since, self._hello, cluster_id=self._cluster_id, origin=self._origin())
+        links = request_chain(
+            peer.address, since, self._hello, cluster_id=self._cluster_id, origin=self._origin(), resolve=self._resolve
+        )
         links = manifest_chain.after(links, known)
         newest = manifest_chain.verify(links, cluster_id=self._cluster_id)
         with self._removal_checked(links, is_leaving):
@@ -161,9 +167,12 @@ class ReadmissionClient:
                 raise Unavailable(f"{error.message}, but the chain of manifests does not confirm that yet") from error
             raise Removed(error.message, subject=error.subject, remedy=error.remedy) from error
 
+    def _dial(self, address: Address, root: bytes) -> Stream:
+        return dial_rooted(address, root, self._hello, origin=self._origin(), check_dates=False, resolve=self._resolve)
+
     def _check_member(self, address: Address, root: bytes) -> None:
         """Ask the peer at `address` whether this node is still a member, and raise the peer's refusal if it is not."""
-        with closing(dial_rooted(address, root, self._hello, origin=self._origin(), check_dates=False)) as stream:
+        with closing(self._dial(address, root)) as stream:
             stream.receive()
             stream.send({"member": self._node_id})
             answer = stream.receive()
@@ -174,7 +183,7 @@ class ReadmissionClient:
         self, address: Address, root: bytes, known_part: Callable[[Sequence[ManifestLink]], list[ManifestLink]]
     ) -> StoredTrust:
         """Prove to the peer at `address` that this node holds its keys, and store the bundle sent in reply."""
-        with closing(dial_rooted(address, root, self._hello, origin=self._origin(), check_dates=False)) as stream:
+        with closing(self._dial(address, root)) as stream:
             challenge = field(stream.receive(), "nonce", bytes)
             own_nonce = secrets.token_bytes(NONCE_BYTES)
             assert stream.peer_certificate is not None, "dial_rooted has verified one"

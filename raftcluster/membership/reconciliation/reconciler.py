@@ -49,6 +49,7 @@ from raftcluster.transport.certificates import fingerprint, validity
 from raftcluster.transport.handshake import printable
 from raftcluster.transport.mint import Signer, mint
 from raftcluster.transport.ports import Address, Links, Peer
+from raftcluster.transport.sockets import Resolve
 
 log = get_logger("raftcluster.cluster")
 
@@ -157,6 +158,7 @@ class Reconciler(Background):
         on_renamed: Callable[[str], None] = lambda name: None,
         interval_s: float = STEP_INTERVAL,
         sign: Signer | None = None,
+        resolve: Resolve | None = None,
     ) -> None:
         """Configure `links` with the peers stored on disk. The reconciler must be created before the links start.
 
@@ -216,6 +218,7 @@ class Reconciler(Background):
             host.id,
             hello,
             origin=lambda: links.address[0],
+            resolve=resolve,
             is_stopping=self._closed.is_set,
         )
         links.configure(self._trust.peers)
@@ -437,6 +440,8 @@ class Reconciler(Background):
                 self._relink(peers)
             case actions.Propose(["overdue", *_] as command):
                 self._propose(command, "its deadline has passed")
+            case actions.Propose(["rotate", *_] as command):
+                self._propose(command, f"{view.members[view.removing].name} is being removed")
             case actions.Propose(["report", *_]) if not self._prepare_report():
                 raise Unavailable("the classes of this node's objects are not announced yet", subject=self._name)
             case actions.Propose(["report", _, product, features] as command) if self._is_first_report(

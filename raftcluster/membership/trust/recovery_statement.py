@@ -227,16 +227,19 @@ class RecoveryInquiry(Background):
         suspend: Callable[[str], None],
         listed: Mapping[str, Address],
         *,
+        resolve: sockets.Resolve | None = None,
         look_s: float = POLL_INTERVAL,
     ) -> None:
         """Set up the inquiry.
 
         `suspend` is called with the reason why the node must not accept changes, or "" if it may. `listed` is the
-        roster.
+        roster. `resolve` must be that of the links: members that can form a quorum without DNS must also notice a
+        recovery without it.
         """
         super().__init__(f"inquiry-{host.name}", postpone_seconds=look_s)
         self._host = host
         self._links = links
+        self._resolve = resolve
         self._directory = directory
         self._node = directory.read_node()
         self._quorum = quorum
@@ -506,7 +509,8 @@ class RecoveryInquiry(Background):
     def _greeting(self, address: Address) -> dict[str, Value] | None:
         """Return the greeting at an address, or None if nothing answers."""
         try:
-            stream = dial_untrusted(address, origin=self._links.address[0], on_connecting=self._on_opened)
+            origin, _ = self._links.address
+            stream = dial_untrusted(address, origin=origin, on_connecting=self._on_opened, resolve=self._resolve)
             stream.close()
             pin = fingerprint(stream.peer_certificate or b"").hex()
         except RaftclusterError as error:

@@ -61,6 +61,7 @@ LOOKUP_AGAIN_SECONDS: Final = 3.0
 """Interval between lookups while something is wrong.
 
 It applies while a name does not resolve, this host's address is lost, or a peer other than an observer has no link.
+It also applies once after the links have changed, so that a new member's address is stored soon.
 """
 STREAM_AGAIN_SECONDS: Final = 3.0
 """Retry interval for opening a stream to a linked peer after a failed attempt."""
@@ -111,6 +112,7 @@ class AlarmMonitor(Background):
         # Start time of the last completed step.
         self._stepped_at = time.monotonic()
         self._last_lookup_at = -math.inf
+        self._linked_at_lookup: set[str] = set()
         self._last_dial_at = -math.inf
         # The latest helper thread for each kind of blocking work.
         self._jobs: dict[str, BackgroundTask] = {}
@@ -238,10 +240,11 @@ class AlarmMonitor(Background):
 
         is_linked_to_all = sample.addresses.keys() <= {*sample.links, *sample.observers}
         is_healthy = is_linked_to_all and not sample.unresolved and sample.lost_address is None
-        interval = LOOKUP_SECONDS if is_healthy else LOOKUP_AGAIN_SECONDS
+        interval = LOOKUP_SECONDS if is_healthy and {*sample.links} == self._linked_at_lookup else LOOKUP_AGAIN_SECONDS
         if now - self._last_lookup_at >= interval:
             self._last_lookup_at = now
-            self._start_job("lookup", self._sampler.look_up)
+            self._linked_at_lookup = {*sample.links}
+            self._start_job("lookup", partial(self._sampler.look_up, self._directory))
 
         if now - self._last_dial_at >= STREAM_AGAIN_SECONDS:
             self._last_dial_at = now

@@ -51,7 +51,9 @@ def restore_names(me: str, unresolved: Mapping[str, str]) -> Step:
         # The name may have been deleted along with its host. Only the operator can know that, and must confirm it.
         enter = HostCommand(me, "repair", f"enter the last address of {host} in /etc/hosts, and run this command again")
         alternatives.append(Alternative([enter], [Condition("gone", member)]))
-    return Step("lookup", f"{me} cannot look up {names}, and so cannot connect to that member", me, alternatives)
+    return Step(
+        "lookup", f"{me} cannot look up {names}, and knows no address at which that member answers", me, alternatives
+    )
 
 
 def announce_address(launcher: Launcher, me: str, lost: LostAddress) -> Step:

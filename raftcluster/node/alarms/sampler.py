@@ -17,6 +17,7 @@ from raftcluster.internal import limits
 from raftcluster.internal.system.launcher import Launcher
 from raftcluster.membership.reporting.advice import MemberStanding
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
+from raftcluster.node import known_addresses
 from raftcluster.node.alarms.busy_threads import BusyThreads
 from raftcluster.node.alarms.conditions import NodeSample, with_remedies
 from raftcluster.node.alarms.disk_watch import DiskWatch
@@ -26,6 +27,7 @@ from raftcluster.node.arbiter import ARBITER
 from raftcluster.node.extensions import Extensions
 from raftcluster.node.leader_view import match_indexes
 from raftcluster.node.membership import NodeMembership
+from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport import sockets
 from raftcluster.transport.certificates import validity
 from raftcluster.transport.handshake import STATUS
@@ -115,17 +117,20 @@ class NodeSampler:
         )
         return replace(sample, troubles=with_remedies(sample))
 
-    def look_up(self) -> None:
-        """Resolve the peers' host names, and check that this host still has its own address. Blocks on DNS.
+    def look_up(self, directory: DataDirectory) -> None:
+        """Resolve the members' names, store the answers in `directory`, and check that this host still has its address.
 
         Later samples report the results. Without these lookups, a name that no longer resolves would go unnoticed until
-        the link to that peer had to be reestablished.
+        the link to that peer had to be reestablished. Blocks on DNS and on the disk.
         """
         members = {}
         for peer in self._mesh.peers.values():
             host, _ = peer.address
             members[host] = peer.label
-        self._unresolved = {host: name for host, name in members.items() if not sockets.addresses(host)}
+        hosts = [*members, self._membership.own_address[0]]
+        failed = self._mesh.resolver.check(hosts)
+        self._unresolved = {host: name for host, name in members.items() if host in failed}
+        known_addresses.save(directory, self._mesh.resolver, hosts)
         self._own_address.look(self._membership.own_address, members.keys() - self._unresolved.keys())
 
     def try_stream(self, peer: str) -> None:

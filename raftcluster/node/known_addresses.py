@@ -1,0 +1,27 @@
+"""Keeps the members' last known IP addresses in node.json, for a restart while DNS is down."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from raftcluster.errors import RaftclusterError
+from raftcluster.storage.directory import DataDirectory
+from raftcluster.transport.resolver import Resolver
+
+_FIELD: Final = "known_addresses"
+
+
+def stored(facts: Mapping[str, Any]) -> dict[str, list[str]]:
+    """Return the IP addresses of each host name in `facts`, the content of node.json."""
+    return dict(facts.get(_FIELD, {}))
+
+
+def save(directory: DataDirectory, resolver: Resolver, member_hosts: list[str]) -> None:
+    """Store the addresses of `member_hosts` and of the host that this node listens on, and forget all others."""
+    with suppress(RaftclusterError):  # The next call retries. Disk errors have their own alarm.
+        facts = directory.read_node()
+        known = resolver.last_known([*member_hosts, facts["listen"][0]])
+        if known != stored(facts):
+            directory.update_node(**{_FIELD: known})

@@ -1,0 +1,65 @@
+"""The name comes first, and the last answer serves while lookups fail or hang."""
+
+from __future__ import annotations
+
+import threading
+
+import pytest
+
+from raftcluster.transport import resolver, sockets
+from raftcluster.transport.resolver import Resolver
+from tests.support.helpers import NEVER_SECONDS, eventually, no_more_threads
+
+OLD = ["192.0.2.1"]
+
+
+@pytest.fixture(autouse=True)
+def no_timeout(monkeypatch):
+    monkeypatch.setattr(resolver, "ANSWER_SECONDS", NEVER_SECONDS)
+
+
+def test_answer_replaces_the_last_known_address():
+    names = Resolver({"localhost": OLD})
+    assert sorted(set(names.addresses("localhost"))) == sockets.addresses("localhost")
+    assert names.check(["localhost"]) == set()
+
+
+def test_failed_lookup_keeps_the_last_known_address():
+    names = Resolver({"a..b": OLD})
+    assert names.addresses("a..b") == OLD
+    assert names.addresses("c..d") == []
+    assert names.check(["a..b", "localhost"]) == {"a..b"}
+
+
+def test_ip_address_is_not_stored():
+    names = Resolver({})
+    assert names.addresses("192.0.2.1") == OLD
+    assert names.check(OLD) == set()
+    assert names.last_known(OLD) == {}
+
+
+def test_slow_lookup_is_awaited_once_and_its_late_answer_is_used(monkeypatch):
+    may_answer = threading.Event()
+    look_up = sockets.look_up
+    asked = []
+
+    def look_up_slowly(host):
+        asked.append(host)
+        may_answer.wait()
+        return look_up(host)
+
+    monkeypatch.setattr(sockets, "look_up", look_up_slowly)
+    names = Resolver({"localhost": OLD})
+    with monkeypatch.context() as patch:
+        patch.setattr(resolver, "ANSWER_SECONDS", 0.0)
+        assert names.addresses("localhost") == OLD
+    assert names.addresses("localhost") == OLD
+    assert eventually(lambda: asked) == ["localhost"]
+
+    may_answer.set()
+    eventually(lambda: "127.0.0.1" in names.last_known(["localhost"])["localhost"])
+
+
+def test_last_known_address_is_used_if_no_thread_can_be_started():
+    with no_more_threads():
+        assert Resolver({"localhost": OLD}).addresses("localhost") == OLD

@@ -1,0 +1,83 @@
+"""Resolves the members' host names, and remembers the answers, so that the members find each other while DNS is down.
+
+The name always comes first: each use starts a lookup, and each answer replaces the last one, even if it arrives late. A
+stale address does no harm, because a peer is identified by its certificate.
+
+A lookup cannot be interrupted, and a silent name server blocks it for longer than a whole dial may take. So lookups run
+on their own threads, at most one for each name.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterable, Mapping
+from concurrent.futures import Future, wait
+from contextlib import suppress
+from typing import Final
+
+from raftcluster.internal.arguments import is_address
+from raftcluster.internal.concurrency.threads import has_result, run_on_thread
+from raftcluster.transport import sockets
+
+ANSWER_SECONDS: Final = 2.0
+"""Time after which a lookup counts as failed. It leaves a dial most of `HANDSHAKE_SECONDS`."""
+
+
+class Resolver:
+    """One node's name lookups. Thread-safe, but the tick thread must not wait for them."""
+
+    def __init__(self, known: Mapping[str, list[str]]) -> None:
+        """Start with the `known` IP addresses of each name, as `last_known` returned them before a restart."""
+        self._known = dict(known)
+        # The names that failed their last `check`.
+        self._failing: set[str] = set()
+        # The latest lookup of each name. Its result is whether the answer came in time.
+        self._lookups: dict[str, Future[bool]] = {}
+        # Guards changes to `_failing` and `_lookups`.
+        self._lock = threading.Lock()
+
+    def addresses(self, host: str) -> list[str]:
+        """Return the current IP addresses of `host`, or else its last known ones, which may be none.
+
+        This waits for at most `ANSWER_SECONDS`, and not at all if the name is known to fail.
+        """
+        if not _is_name(host):
+            return [host]
+        with suppress(RuntimeError):  # The process has hit its thread limit.
+            if host in self._failing:
+                self._start(host)
+            else:
+                self.check([host])
+        return self._known.get(host, [])
+
+    def check(self, hosts: Iterable[str]) -> set[str]:
+        """Look up all `hosts` concurrently, and return those that do not resolve within `ANSWER_SECONDS`.
+
+        Raises `RuntimeError` if a thread cannot be started.
+        """
+        lookups = {host: self._start(host) for host in hosts if _is_name(host)}
+        wait(lookups.values(), ANSWER_SECONDS)
+        failed = {host for host, lookup in lookups.items() if not (has_result(lookup) and lookup.result())}
+        with self._lock:
+            self._failing = self._failing.difference(lookups) | failed
+        return failed
+
+    def last_known(self, hosts: Iterable[str]) -> dict[str, list[str]]:
+        """Return the latest answer for each name among `hosts` that has ever resolved."""
+        return {host: self._known[host] for host in hosts if host in self._known}
+
+    def _start(self, host: str) -> Future[bool]:
+        with self._lock:
+            if host not in self._lookups or self._lookups[host].done():
+                self._lookups[host] = run_on_thread("raftcluster-lookup", self._look_up, host)
+            return self._lookups[host]
+
+    def _look_up(self, host: str) -> bool:
+        deadline = time.monotonic() + ANSWER_SECONDS
+        self._known[host] = sockets.look_up(host)
+        return time.monotonic() < deadline
+
+
+def _is_name(host: str) -> bool:
+    return bool(host) and not is_address(host)
