@@ -109,7 +109,7 @@ def test_backup_schedule_can_be_set_and_cleared(data: Path) -> None:
         assert "name a FOLDER" in run("--keep", 3, fails=True)
         assert "at least 1" in run(folder, "--keep", 0, fails=True)
         assert "a minute" in run(folder, "--every", "1s", fails=True)
-        assert "install -d" in run(data / "VERSION" / "below", fails=True)
+        assert "name a new folder" in run(data / "VERSION" / "below", fails=True)
         with pytest.raises(raftcluster.Rejected, match="backup schedule"):
             service.node.config.local.set(KEY, 5)
         assert "no backup schedule" in run()

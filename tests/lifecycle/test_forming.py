@@ -626,7 +626,7 @@ def test_secret_file_is_decoded_and_validated(tmp_path: Path) -> None:
         assert SECRET not in str(raised.value)
 
 
-@pytest.mark.parametrize(("closed", "remedy"), [("file", r"`chgrp \S+ \S+ && chmod 640 "), ("folder", "file in /etc")])
+@pytest.mark.parametrize(("closed", "remedy"), [("file", "name that copy"), ("folder", "file to /etc")])
 def test_unreadable_secret_file_error_suggests_a_fix(closed: str, remedy: str) -> None:
     user = os.geteuid()
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:  # Other users cannot reach the folders of pytest.

@@ -310,7 +310,7 @@ def _is_protected(path: str) -> bool:
 
 def _disk(facts: HostFacts, directory: str) -> Finding:
     if facts.missing_target:
-        remedy = f"install -d -m 700 {shlex.quote(facts.missing_target)} # after mounting its disk, if it has one"
+        remedy = f"mkdir -p -m 700 {shlex.quote(facts.missing_target)} # after mounting its disk, if it has one"
         return _failed(f"{directory} is a link to {facts.missing_target}, which is not a directory", remedy)
     # An existing node has found a way to run, and a path that is itself protected is not meant for the stock unit.
     is_for_stock_unit = facts.systemd and facts.node is None and not _is_protected(directory)

@@ -148,8 +148,7 @@ class ScheduledBackups:
             raise StorageRefusal(
                 f"the node cannot write to {wanted.folder}: {error.strerror}",
                 subject=wanted.folder,
-                remedy="give it to the node's user: "
-                f"sudo install -d -m 700 -o {os.geteuid()} {shlex.quote(wanted.folder)}",
+                remedy=_folder_remedy(Path(wanted.folder), error),
             ) from error
         self._local.set(KEY, wanted.stored())
         return self.status()
@@ -305,6 +304,16 @@ class ScheduledBackups:
             with suppress(ValueError):
                 return datetime.strptime(name, self._name_format + ending).replace(tzinfo=UTC).timestamp()
         return None
+
+
+def _folder_remedy(folder: Path, error: OSError) -> str:
+    """Return advice for a folder that the node cannot write to. Following it changes nothing that exists."""
+    existing = next(filter(os.path.lexists, (folder, *folder.parents)))
+    if not isinstance(error, PermissionError) or not os.access(existing, os.X_OK, effective_ids=True):
+        return "name a new folder on a writable disk that the node's user can reach, for example in /var/backups"
+    new = shlex.quote(str(folder / "raftcluster" if existing == folder else folder))
+    # `install` would also take over an existing folder, which the service's sandbox may hide from this process.
+    return f"create {new}, and name that: sudo test ! -e {new} && sudo install -d -m 700 -o {os.geteuid()} {new}"
 
 
 def _check_not_private(folder: str) -> None:

@@ -252,21 +252,22 @@ def _secret(file: str) -> bytes:
     if weakness := _weakness(secret):
         log.warning("the secret in %s is too weak: %s; %s", file, weakness, _NEW_SECRET)
     if is_public:
-        log.warning("every user of this host can read the secret %s, which grants membership: chmod o-r", file)
+        log.warning("every user of this host can read the secret %s, and so join the cluster: use a private file", file)
     return secret
 
 
 def _permission_remedy(file: str) -> str:
-    """Return advice on how to give this process read access to `file`."""
+    """Return advice on how to give this process a readable copy of `file`, which other programs may depend on."""
     try:
         group = grp.getgrgid(os.getegid()).gr_name
     except KeyError:  # A container's group often has no entry.
         group = str(os.getegid())
     if os.path.exists(file):
-        path = shlex.quote(file)
-        return f"the node runs with the group {group}, so run `chgrp {group} {path} && chmod 640 {path}` as root"
+        copy = shlex.quote(f"{file}.{group}")
+        command = f"test ! -e {copy} && install -g {shlex.quote(group)} -m 640 {shlex.quote(file)} {copy}"
+        return f"the node runs with the group {group}, so run `{command}` as root, and name that copy instead"
     return (
-        f"the node cannot enter its folder, and the service sees no home directories: keep the file in /etc, with the "
+        f"the node cannot enter its folder, and the service sees no home directories: copy the file to /etc, with the "
         f"group {group} and the mode 640"
     )
 
