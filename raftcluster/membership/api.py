@@ -205,19 +205,19 @@ class Members:
         up = view.live() if self._quorum is None else self._quorum().up
         down = sorted(row.name for row in view.live().values() if row.name in missing and row.node_id not in up)
         text = f"the feature {name} is not supported by all members yet; missing: {', '.join(missing)}"
+        running = [row for row in view.live().values() if row.name in missing and row.name not in down]
+        product = view.members[self._host.id].product
         steps = []
-        if running := [row for row in view.live().values() if row.name in missing and row.name not in down]:
-            names = ", ".join(sorted(row.name for row in running))
-            if not down and {row.product for row in running} == {view.members[self._host.id].product}:
-                # They are probably just slow. However, one version of an application can run on several of raftcluster.
-                remedy = f"try again; if the error persists, upgrade {names} to this version"
-                return try_again("feature-missing", text, subject=names, remedy=remedy)
-            steps.append(f"upgrade {names} to this version")
-        else:
+        if outdated := sorted(row.name for row in running if row.product != product):
+            steps.append(f"upgrade {', '.join(outdated)} to this version")
+        elif down:
             text = f"every member must confirm the feature {name} before its first use; down: {', '.join(down)}"
         if down:
             steps.append(f"start {', '.join(down)}, or remove members that are gone for good")
-        remedy = "; ".join([*steps, "then try again"])
+        if steps:
+            remedy = "; ".join([*steps, "then try again"])
+        else:  # They are probably just slow. However, one version of an application can run on several of raftcluster.
+            remedy = f"try again; if the error persists, upgrade {', '.join(missing)} to this version"
         return try_again("feature-missing", text, subject=", ".join(missing), remedy=remedy)
 
     @draws_one_id
@@ -598,20 +598,10 @@ class Members:
             self._start_removal(member, wait_s, force, author, reason)
         try:
             with committed(f"the removal of {member.name}"):
-                if awaits_renewal:
-                    is_done = self._wait_for_removal(member.node_id, wait_s)
-                else:
-                    is_done = _wait(lambda: member.node_id not in read(self._host).live(), wait_s)
+                self._wait_for_removal(member, wait_s, awaits_renewal)
         except Removed as error:
             if member.node_id != self._host.id or is_relied_on(self._stored_chain(), member.node_id):
                 raise unconfirmed_removal(member.name) from error
-            return member
-        if not is_done:
-            raise InProgress(
-                f"the removal of {member.name} did not finish within {wait_s:g} s",
-                subject=member.name,
-                remedy="it continues in the background; see the alarms in `raftcluster status`",
-            )
         return member
 
     def _present_or_removed(self, name: str) -> Member:
@@ -660,7 +650,7 @@ class Members:
     def _renew_without_this_node(self, author: str, reason: str) -> None:
         """Start the generation that this node's own removal needs, if any.
 
-        The generation is started before the removal, because a removed node has no links and could not wait for it.
+        A leader of release 0.8 would remove the node first, which then has no links and cannot wait for the generation.
         """
         me = self._host.id
         if not weakens_chain(read(self._host), me):
@@ -672,11 +662,20 @@ class Members:
             with outside_once(), suppress(Rejected):
                 administer(self._host, ["rotate", f"remove {me}", [me], False], author, reason)
 
-    def _wait_for_removal(self, node_id: str, wait_s: float) -> bool:
-        """Wait until a removal that has begun is complete. Return False on timeout."""
-        if not _wait(lambda: removal_stage(read(self._host), node_id) != "removing", wait_s):
-            return False
-        return _wait(lambda: removal_stage(read(self._host), node_id) == "complete", RENEWAL_TIMEOUT)
+    def _wait_for_removal(self, member: Member, wait_s: float, awaits_renewal: bool) -> None:
+        """Wait until a removal that has begun is complete. Raise `InProgress` on timeout."""
+        node_id = member.node_id
+        if not awaits_renewal:
+            is_done = _wait(lambda: node_id not in read(self._host).live(), wait_s)
+        elif is_done := _wait(lambda: removal_stage(read(self._host), node_id) != "removing", wait_s):
+            wait_s = RENEWAL_TIMEOUT
+            is_done = _wait(lambda: removal_stage(read(self._host), node_id) == "complete", wait_s)
+        if not is_done:
+            raise InProgress(
+                f"the removal of {member.name} did not finish within {wait_s:g} s",
+                subject=member.name,
+                remedy="it continues in the background; see the alarms in `raftcluster status`",
+            )
 
     def _has_earlier_attempt_succeeded(self) -> bool:
         """Return True if this call is a retry inside a `once` block, and an earlier attempt succeeded.

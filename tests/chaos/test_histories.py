@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import product
+
 import pytest
 
 from tests.chaos.histories.goals import Goals
@@ -13,9 +15,8 @@ HISTORIES = [generate(seed) for seed in range(1000)]
 def test_generated_histories_cover_every_command_and_failure_mode() -> None:
     pairs = {(step.command, step.manner) for history in HISTORIES for step in history.events}
     assert pairs >= {(command, manner) for command in COMMANDS for manner in (*MANNERS, "down", "crash")}
-    assert pairs >= {
-        (command, manner) for command in ("remove", "leave", "replace", "join", "role") for manner in MISHAPS
-    }
+    assert pairs >= set(product(("remove", "leave"), MISHAPS))
+    assert pairs >= set(product(("replace", "join", "role"), MISHAPS.keys() - {"silent"}))
     assert set(COMMANDS) <= set(vars(Goals))
 
 

@@ -1,4 +1,4 @@
-"""Two histories of membership commands. `./run chaos --histories N` plays more."""
+"""A few histories of membership commands. `./run chaos --histories N` plays more."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ HISTORIES = (
     "4 firewall: remove mx2 lost-after mx4, prefer mx1 crash mx1, rename mx1 mistyped, destroy mx1 mistyped",
     # An interrupted command is repeated.
     "2: replace mx2 killed, remove mx2 down mx2, join web once, destroy web ctrl-c",
+    # A voter still seems to be up when another is removed.
+    "4: remove mx2 silent mx4",
 )
 """They are given as texts, because the history of a seed changes with the generator."""
 

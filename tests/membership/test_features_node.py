@@ -10,6 +10,7 @@ import raftcluster
 from raftcluster import Node, backup
 from raftcluster.consensus.ports import Bounds
 from raftcluster.errors import BackupForeign, DataVersion
+from raftcluster.internal.host import PRODUCT
 from tests.support.clusters import Cluster
 from tests.support.features import requested_features
 from tests.support.helpers import eventually, free_ports
@@ -89,6 +90,21 @@ def test_restore_rejects_a_backup_that_needs_an_unsupported_feature(path: Path) 
     where = ("127.0.0.1", free_ports(1)[0])
     with pytest.raises(BackupForeign, match=LIBRARY_FEATURE):
         raftcluster.restore(path.with_name("new"), path.with_name("newer"), node="mx9", listen=where)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_older", [False, True])
+def test_upgrade_is_advised_only_for_another_version_while_a_member_is_down(tmp_path: Path, is_older: bool) -> None:
+    """mx1 does not report the feature, so with the same version it looks like a member that is slow."""
+    with Cluster(tmp_path, 3) as cluster:
+        cluster.stop(2)
+        cluster.stop(0)
+        product = "raftcluster/99" if is_older else PRODUCT
+        node = cluster.start(0, features=[FEATURE], product=product)
+        eventually(lambda: node.members.get("mx0").product == product, SECONDS)
+        with pytest.raises(raftcluster.TryAgain, match="start mx2") as caught:
+            node.members.enable_feature(FEATURE, deadline=0)
+        assert ("upgrade mx1" in caught.value.remedy) == is_older
 
 
 @pytest.mark.nightly

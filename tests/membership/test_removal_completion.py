@@ -9,7 +9,9 @@ from pathlib import Path
 import pytest
 
 from raftcluster import InProgress, Node
+from raftcluster.membership import api
 from raftcluster.membership.api import Members
+from raftcluster.membership.changes import removal
 from raftcluster.membership.changes.removal import RENEWAL_TIMEOUT, removal_stage
 from raftcluster.membership.reconciliation import decisions
 from raftcluster.membership.state.tables import ClusterView
@@ -60,25 +62,54 @@ def test_removal_and_demotion_wait_until_the_voter_list_is_updated(
         assert gone.id not in view_of(node).chain_voters()
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("by_itself", [False, True])
-@pytest.mark.parametrize("victim", ["n1", "n2"])
-def test_member_removal_completes_even_if_another_voter_dies(victim: str, by_itself: bool) -> None:
+def simulated_voters(size: int) -> CertificateSimulator:
     world = CertificateSimulator(1)
-    for node_id in ("n2", "n3", "n4"):
-        world.admit(node_id, 0.0)
+    for number in range(2, size + 1):
+        world.admit(f"n{number}", 0.0)
     world.link(1.0)
     world.time = True
+    return world
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_up", [False, True])
+def test_removal_among_healthy_voters_needs_one_generation(is_up: bool) -> None:
+    world = simulated_voters(4)
+    before = world.log.view.newest
+    if not is_up:
+        world.stop("n4")
+    world.log.apply("leaving", "n4")
+    world.run_until_phase("switch")
+    world.stop("n4")
+    world.run(0.0)
+    assert (world.log.view.newest, world.voters) == (before + 1, {"n1", "n2", "n3"})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("by_itself", [False, True])
+@pytest.mark.parametrize(
+    ("size", "victims", "linked_ms"),
+    [(4, ["n1"], 0), (4, ["n2"], 0), (4, ["n2"], 5_000), (4, ["n2"], 60_000), (6, ["n2", "n3"], 5_000)],
+)
+def test_member_removal_completes_even_if_other_voters_die(
+    size: int, victims: list[str], linked_ms: int, by_itself: bool
+) -> None:
+    """The victims keep their links for `linked_ms`, as after a power failure, or with a hung disk."""
+    world = simulated_voters(size)
     if by_itself:
         world.log.apply("rotate", "remove n4", ["n4"], False)
     world.log.apply("leaving", "n4")
-    world.stop(victim)
-    end = world.log.time + RENEWAL_TIMEOUT * 1000
+    for victim in victims:
+        world.node(victim).is_hung = True
+    start = world.log.time
     while world.log.view.removing:
-        assert world.log.time < end
+        assert world.log.time < start + RENEWAL_TIMEOUT * 1000
+        for victim in victims:
+            if world.node(victim).up and world.log.time >= start + linked_ms:
+                world.stop(victim)
         world.round(0.0)
     view = world.log.view
-    assert is_endorsed(view.chain_voters(), set(view.live()) - {victim})
+    assert is_endorsed(view.chain_voters(), set(view.live()) - set(victims))
     assert removal_stage(view, "n4") == "complete"
 
 
@@ -90,7 +121,8 @@ def test_unfinished_self_removal_is_reported_as_in_progress(tmp_path: Path, monk
         eventually(lambda: len(view_of(gone).chain_voters()) == 4, SECONDS)
         repeat = partial(run, cluster.path(3), "members", "remove", gone.name)
         with monkeypatch.context() as patch:
-            # As after an aborted generation, none is pending when the leader removes the node.
+            # The leader does not keep the node, as if it had no link to it.
+            patch.setattr(removal, "_must_stay", lambda *arguments: False)
             patch.setattr(Members, "_renew_without_this_node", lambda *arguments: None)
             patch.setattr(decisions, "_is_time_to_renew", lambda *arguments: False)
             with pytest.raises(InProgress, match="left the cluster before it was complete"):
@@ -98,3 +130,15 @@ def test_unfinished_self_removal_is_reported_as_in_progress(tmp_path: Path, monk
             eventually(lambda: repeat().returncode == InProgress.exit_code, SECONDS)
         node.members.remove(gone.name, wait_s=SECONDS)
         eventually(lambda: repeat().returncode == 0, SECONDS)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_nodes")
+def test_removal_timeout_names_the_wait_that_expired(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with Cluster(tmp_path, 4) as cluster:
+        gone, node = cluster.nodes[3], cluster.nodes[0]
+        eventually(lambda: len(view_of(node).chain_voters()) == 4 and not view_of(node).pending, SECONDS)
+        monkeypatch.setattr(decisions, "_end_collect_phase", lambda *arguments: [])
+        monkeypatch.setattr(api, "RENEWAL_TIMEOUT", 0.25)
+        with pytest.raises(InProgress, match=r"within 0\.25 s"):
+            node.members.remove(gone.name, wait_s=SECONDS)

@@ -95,6 +95,7 @@ class Node:
     def __init__(self, simulator: CertificateSimulator, node: str) -> None:
         self.simulator, self.id = simulator, node
         self.up = True
+        self.is_hung = False  # A hung node keeps its links, but does nothing.
         self.requests: dict[int, bytes] = {}
         self.stored: set[int] = set()
         self.rooted: set[int] = set()
@@ -147,7 +148,7 @@ class Node:
 
     def step(self) -> Iterator[None]:
         """Run one round of the reconciler. Each `yield` is a point at which the caller may crash the node."""
-        if not self.up:
+        if not self.up or self.is_hung:
             return
         if self.reaches_leader:
             self.apply(self.simulator.random.randint(self.applied, len(self.simulator.log.commands)))
@@ -386,7 +387,7 @@ class CertificateSimulator:
     def elect(self) -> None:
         """Elect a random running voter, possibly the current leader, and bring its replica up to date."""
         able = [each for each in self.nodes if each.up and each.id in self.voters and each.id in self.log.view.live()]
-        if able:
+        if able := [each for each in able if not each.is_hung]:
             chosen = self.random.choice(able)
             chosen.apply(len(self.log.commands))
             self.leader = chosen.id

@@ -19,13 +19,13 @@ endorse than to commit. For example, after one of four voters is removed, two of
 three must endorse. One more failure would then block all further changes, so the removal is not complete yet
 (`removal_stage`).
 
-A node that removes itself could not see that generation, because it loses its links. So the node starts the generation
-first, with itself excluded, and the leader delays `removed` until the chain has dropped the node. If the node is
-removed earlier all the same, it reports the removal as still in progress (`is_relied_on`).
+So a member that is up stays until the chain can do without it (`_must_stay`). The leader starts a generation that
+excludes the member. If that fails because another voter is down, the member is still there to endorse a generation
+without that voter. A link does not prove that the other voters are up, since it outlasts a silent host by seconds.
 
-Another voter may fail after the removal has begun, and leave too few to endorse without the member. The leader then
-delays `removed` as well, and first starts a generation that the member endorses, and that leaves out the failed voter
-(`is_needed_to_endorse`).
+A leader of release 0.8 keeps the member only for a generation that has already begun, so a node that removes itself
+starts that generation first. If the node is removed too early all the same, for example while it has no link to the
+leader, it reports the removal as still in progress (`is_relied_on`).
 """
 
 from __future__ import annotations
@@ -193,19 +193,13 @@ def unconfirmed_removal(name: str) -> InProgress:
     )
 
 
-def is_needed_to_endorse(view: ClusterView, local: NodeState) -> bool:
-    """Return True if the member being removed has lost its vote, but must still endorse in place of a failed voter.
+def _must_stay(view: ClusterView, node_id: str) -> bool:
+    """Return True if `removed` would drop the member immediately, although the chain may still need its endorsement.
 
-    `local` is the leader's state. The command `removed` makes this check only for voters that are asleep, because the
-    tables do not show who is down.
+    If too few of the others are awake to endorse, that command keeps the member by itself (`_endorsed_before`).
     """
-    if not view.removing or view.removing in local.voters:
-        return False
-    named = view.chain_voters()
     awake = {member.node_id for member in view.live().values() if not member.asleep_since}
-    up = awake & {local.node_id, *local.links}
-    leaver = {view.removing}
-    return is_endorsed(named, awake - leaver) and is_endorsed(named, up) and not is_endorsed(named, up - leaver)
+    return weakens_chain(view, node_id) and is_endorsed(view.chain_voters(), awake - {node_id})
 
 
 def is_renewal_urgent(view: ClusterView) -> bool:
@@ -219,12 +213,8 @@ def removal_stage(view: ClusterView, node_id: str) -> Literal["removing", "renew
     "renewing" means that the removal is waiting for a certificate generation without the member.
     """
     if node_id in view.live():
-        return "renewing" if _is_excluded(view, node_id) else "removing"
+        return "renewing" if view.pending is not None and _must_stay(view, node_id) else "removing"
     return "renewing" if weakens_chain(view, node_id) else "complete"
-
-
-def _is_excluded(view: ClusterView, node_id: str) -> bool:
-    return view.pending is not None and node_id in view.pending.excluded
 
 
 # ---- commands
@@ -341,14 +331,27 @@ def decide(view: ClusterView, local: NodeState) -> list[Action]:
     node_id = view.removing
     # A member that has to endorse the pending generation first is removed by that generation.
     is_endorsing = view.pending is not None and node_id in view.pending.leaving
-    # A node that removes itself keeps its links until it can see that the chain has dropped it.
-    is_watching = node_id in local.links and _is_excluded(view, node_id) and weakens_chain(view, node_id)
     actions: list[Action] = []
     if node_id in local.voters:
         actions.append(RemoveVoter(node_id))
-    elif node_id and not is_endorsing and not is_watching and not is_needed_to_endorse(view, local):
+    elif node_id in (local.node_id, *local.links) and _must_stay(view, node_id):
+        if view.pending is None:
+            actions.append(_renewal(view, local))
+    elif node_id and not is_endorsing:
         actions.append(Propose(["removed", node_id]))
     # A Raft voter that is no longer a member also loses its vote.
     for voter in sorted(set(local.voters) - set(view.live())):
         actions.append(RemoveVoter(voter))
     return actions
+
+
+def _renewal(view: ClusterView, local: NodeState) -> Action:
+    """Return the start of a generation that excludes the leaving member, provided that the others can do without it.
+
+    Otherwise the member takes part, and the generation excludes the voters that do not answer.
+    """
+    voters = {member.node_id for member in view.live().values() if member.role == "voter"}
+    up = {node_id for node_id in voters & {local.node_id, *local.links} if not view.members[node_id].asleep_since}
+    others = up - {view.removing}
+    can_exclude = is_endorsed(voters, others) and is_endorsed(view.chain_voters(), others) and not view.renewal_failed
+    return Propose(["rotate", f"remove {view.removing}", [view.removing] if can_exclude else [], False])

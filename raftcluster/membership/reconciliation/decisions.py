@@ -146,8 +146,6 @@ def renewal_reason(view: ClusterView, local: NodeState | None = None) -> str:
         return f"{', '.join(removed)} removed: a generation without it"
     age_ms = view.time - view.active.minted
     if local is not None:
-        if local.leader and removal.is_needed_to_endorse(view, local):
-            return f"a voter went down during the removal of {view.members[view.removing].name}"
         if stalled := promotion.stalled_learners(view, local):
             return f"{', '.join(stalled)} down before getting a vote: other members wait for theirs"
         # Age alone is not enough, because cluster time lags if hosts were frozen or started with old clocks. A leader
@@ -383,9 +381,7 @@ def _is_paused(view: ClusterView) -> bool:
 
 
 def _is_time_to_renew(view: ClusterView, local: NodeState) -> bool:
-    if _is_paused(view) and not removal.is_needed_to_endorse(view, local):
-        return False
-    if not renewal_reason(view, local):
+    if _is_paused(view) or not renewal_reason(view, local):
         return False
     # The chain still names a member that is away for a planned stop, so nothing can be endorsed without it.
     return not view.away(local.voters)

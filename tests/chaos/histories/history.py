@@ -37,7 +37,7 @@ REMOVALS = ("remove", "leave")
 """The commands that are `members remove`."""
 MANNERS = {"once": 1, "twice": 2, "mistyped": 3, "together": 2, "ctrl-c": 2, "killed": 2}
 """Weight of each way to run a command while all hosts work."""
-MISHAPS = {"against": 2, "down": 2, "crash": 2, "lost-during": 1, "lost-after": 2}
+MISHAPS = {"against": 2, "down": 2, "crash": 2, "lost-during": 1, "lost-after": 2, "silent": 0}
 """Weight of each manner that involves a further host. DESIGN.md describes them."""
 
 
@@ -109,6 +109,9 @@ def _step(dice: random.Random, command: str, host: str, members: set[str]) -> St
     weights = MANNERS | MISHAPS
     if command in ("remove", "leave", "replace", "role"):
         weights["lost-after"] *= 3  # A loss matters most when the voters have just changed.
+    if command in REMOVALS:
+        # When four voters become three, all three must endorse that.
+        weights["silent"] = 20 if len(members - {OBSERVER}) == 4 else 2
     if command == "leave":
         weights["lost-during"] *= 8  # The member that reports the outcome may be gone before it is decided.
     while True:
@@ -124,6 +127,8 @@ def is_playable(step: Step, members: set[str]) -> bool:
         return True
     if step.other not in members or not members - {step.host, step.other}:
         return False
+    if step.manner == "silent":
+        return step.command in REMOVALS and step.other not in (step.host, OBSERVER)
     if step.manner in ("down", "crash"):
         return step.other != step.host or step.command not in ("rejoin", "destroy")
     # The operator knows hosts only by their own names, so it cannot follow advice about a renamed member.
@@ -136,7 +141,7 @@ def is_playable(step: Step, members: set[str]) -> bool:
 
 def _members_after(step: Step, members: set[str]) -> set[str]:
     """Return the probable members after a step."""
-    if step.manner in ("against", "lost-during", "lost-after"):
+    if step.manner in ("against", "lost-during", "lost-after", "silent"):
         members = members - {step.other}
     if step.manner == "lost-during":
         return members

@@ -25,6 +25,8 @@ MEAN_DELAY_SECONDS = 0.15
 WATCH_SECONDS = 0.05
 LONGEST_HESITATION_SECONDS = 5.0
 """An interrupted command is run again either while the cluster still works on it, or afterward."""
+LONGEST_SILENCE_SECONDS = 2.0
+"""How long before a command a host may fall silent. Its links outlast that, so it still seems to be up."""
 LATE_EFFECT_SECONDS = 3.0
 """How long a cluster that is complete again is watched for the effect of a command that was "not applied"."""
 SINGLE_RUNS = ("once", "mistyped", "lost-after")
@@ -95,7 +97,10 @@ class Player:
             return
         rival = goals.remove(site.host(step.other)) if step.manner == "against" else None
         with self._writing():
-            self._pursue(step, [goal, rival] if rival else [goal], member)
+            if step.manner == "silent":
+                self._remove_despite_silence(goal, site.host(step.other), member)
+            else:
+                self._pursue(step, [goal, rival] if rival else [goal], member)
 
     def _settle(self) -> None:
         """Follow the advice until all is OK, and check that all acknowledged data is on every host, old and new."""
@@ -166,6 +171,22 @@ class Player:
             return
         for goal, done in finished:
             goal.follow_up(done)
+
+    def _remove_despite_silence(self, goal: Goal, silent: Host, member: Host) -> None:
+        """Remove a member just after another has fallen silent for good. A remaining majority must get rid of both."""
+        site = self._site
+        voters = committed_view(member).voters - {goal.leaver.name}
+        site.note(f"# {silent.name} falls silent")
+        silent.hang()
+        pause(self._dice.uniform(0, LONGEST_SILENCE_SECONDS))
+        self._terminal.run(goal.first_host or member, goal.line)
+        self._kill(silent)
+        if 2 * len(voters - {silent.name}) <= len(voters):
+            self._outlive(silent, goal)
+            return
+        site.retire(goal.leaver)
+        self._remove_lost(silent, member)
+        goal.follow_up(self._terminal.finish(member, goal.line, rule=Rule.TOLERANCE))
 
     def _attempt(self, step: Step, goals: list[Goal], member: Host) -> list[tuple[Goal, Outcome]]:
         """Run each goal's command once in the step's manner."""
@@ -242,11 +263,14 @@ class Player:
         self._kill(lost)
         if 2 * len(voters - {lost.name}) <= len(voters):
             return False
+        self._remove_lost(lost, member)
+        return True
+
+    def _remove_lost(self, lost: Host, member: Host) -> None:
         self._site.retire(lost)
         wait_for(lambda: lost.name in _unlinked(member), Rule.TRUE_OK, f"{lost.name} is still shown as linked")
         self._terminal.finish(member, f"members remove {lost.name}", rule=Rule.TOLERANCE)
         self._clearing.clear(lost)
-        return True
 
     def _outlive(self, lost: Host, goal: Goal) -> None:
         """Give up the goal and the lost host, and let the advice lead the other hosts to OK. Then clear the rest."""
