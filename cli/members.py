@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -156,7 +156,8 @@ def remove(name: str, force: bool, reason: str) -> None:
     """
     removed: Mapping[str, Any]
     try:
-        removed = control().members.remove(name, reason=reason, author=author(), force=force)
+        with _warning_if_unreachable(name):
+            removed = control().members.remove(name, reason=reason, author=author(), force=force)
     except NotRunning:
         if (own := _own_removal(name)) is None:
             raise
@@ -169,6 +170,19 @@ def remove(name: str, force: bool, reason: str) -> None:
     else:
         done = f"{name} has already been removed"
     output.result(removed, f"{done}\n{_how_to_clear(name)}")
+
+
+@contextmanager
+def _warning_if_unreachable(name: str) -> Iterator[None]:
+    """Wrap the removal of the member `name`, and warn afterward if this node had no link to it."""
+    rows = control().status().get("members", ())
+    yield
+    for row in rows:
+        if plain_name(name) in (row["name"], row["id"]) and not row["linked"]:
+            progress(
+                f"warning: {row['name']} is down or unreachable, and could not be told. If its node runs again, it may "
+                "keep answering without a quorum: take it out of Postfix or your application there, and clear that host"
+            )
 
 
 def _how_to_clear(name: str, *, joins_again: bool = False) -> str:
@@ -208,7 +222,8 @@ def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], force: b
     output. If the command is interrupted, run it again to get the token.
     """
     try:
-        invited = control().members.replace(old, new, ttl, addresses, reason=reason, author=author(), force=force)
+        with _warning_if_unreachable(old):
+            invited = control().members.replace(old, new, ttl, addresses, reason=reason, author=author(), force=force)
     except Rejected as error:
         if error.code != "already-replaced":
             raise

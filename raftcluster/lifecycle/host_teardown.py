@@ -334,7 +334,7 @@ def _tear_down_stopped(path: Path, confirm: str, keep_software: bool, reason: st
         node = find_node(path) or node  # Only now is it certain that no other command replaces the node.
         with closing(Recorder(EventLog(directory.events), node)) as recorder:
             event_id = destruction.mark_this_host(directory, node, recorder, confirm, keep_software, reason, author)
-    forget_service_failure(path)  # The service of a removed or damaged node fails at every boot.
+    forget_service_failure(path)  # The service of a damaged node fails at every boot.
     destruction.finish_stopped(path)
     return event_id
 

@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Final, Generic, Self, TypeVar
 
 from raftcluster.calls.call import Right
-from raftcluster.errors import Refusal, Unavailable
+from raftcluster.errors import Refusal, Removed, Unavailable
 from raftcluster.internal.arguments import to_address
 from raftcluster.internal.reporting.loggers import get_logger, queued_logging
 from raftcluster.internal.system import malloc
@@ -105,8 +105,14 @@ class CoreService(ABC, Generic[NodeT]):
         """Open the node in the service's directory."""
 
     def __enter__(self) -> Self:
-        with noting_failure(self._path):
-            self._start()
+        try:
+            with noting_failure(self._path):
+                self._start()
+        except Removed:
+            # systemd fails a unit that exits before it is ready, even with an exit code that counts as success.
+            if self._supervisor is not None:
+                self._supervisor.notify("READY=1")
+            raise
         forget_failure(self._path)
         log.info("node %s (%s) runs in %s", self.node.name, self.node.id, self._path)
         return self

@@ -151,7 +151,8 @@ def test_documented_pip_installation_sets_up_the_sandboxed_service(tmp_path: Pat
     page = (Path(__file__).parents[2] / "docs/cluster/install.md").read_text()
     section = page[page.index("## pip") : page.index("## The service")]
     commands = "\n".join(line.removeprefix("mx1# ") for line in section.splitlines() if line.startswith("mx1# "))
-    # The host reaches no package index, so it installs wheels in place of the source.
+    # The host reaches no package index, so it installs wheels in place of the source, and needs no compiler.
+    commands = commands.replace("apt install", "# apt install")
     commands = commands.replace("'/usr/src/raftcluster[", f"--no-index --find-links {artefact}/wheels 'raftcluster[")
     with bare(tmp_path, 1, 1, systemd=1) as site:
         (host,) = site.machines
@@ -171,10 +172,12 @@ def test_documented_pip_installation_sets_up_the_sandboxed_service(tmp_path: Pat
         # A service that cannot read its secret logs the command that lets it.
         host.output_of("chgrp", "root", secret)
         assert host.run("systemctl", "restart", "raftcluster").returncode != 0
-        remedy = f"chgrp raftcluster {secret} && chmod 640 {secret}"
+        copy = f"{secret}.raftcluster"
+        remedy = f"test ! -e {copy} && install -g raftcluster -m 640 {secret} {copy}"
         journal = ["journalctl", "--merge", "-o", "cat"]  # The host has got its machine id after the journal began.
         eventually(lambda: "cannot be read" in host.output_of(*journal), what="the service has logged its error")
         assert f"`{remedy}`" in host.output_of(*journal)
+        host.output_of("sed", "-i", f"s|{secret}|{copy}|", OPTIONS)
         host.output_of("sh", "-ec", f"{remedy}; systemctl reset-failed raftcluster; systemctl restart raftcluster")
         eventually(lambda: host.run(COMMAND, "health").returncode == 0)
 
@@ -189,9 +192,10 @@ def test_systemd_unit_stops_cleanly_when_its_node_is_removed(tmp_path: Path, art
         eventually(lambda: unit_property(removed, "ActiveState") in ("inactive", "failed"))
         assert unit_property(removed, "ActiveState") == "inactive"
 
-        # An attempt to start the removed node is still an error, and systemd does not repeat it.
-        assert removed.run("systemctl", "start", "raftcluster").returncode != 0
-        assert unit_property(removed, "ActiveState") == "failed"
+        # After a further start, as at a reboot, the node stops again, and the unit has not failed.
+        removed.output_of("systemctl", "start", "raftcluster")
+        eventually(lambda: unit_property(removed, "ActiveState") in ("inactive", "failed"))
+        assert (unit_property(removed, "ActiveState"), unit_property(removed, "Result")) == ("inactive", "success")
         assert "was removed" in removed.run(PROGRAM, "status").stdout
         removed.output_of(PROGRAM, "destroy", "--this-host", "--keep-software", "--confirm", "mail")
         assert unit_property(removed, "ActiveState") == "inactive"

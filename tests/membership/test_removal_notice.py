@@ -6,10 +6,14 @@ from pathlib import Path
 
 import pytest
 
+from raftcluster import Service
 from raftcluster.membership.joining.readmission import ReadmissionClient
+from raftcluster.membership.state.tables import ClusterView
 from raftcluster.storage.directory import knows_removal
 from raftcluster.testing import Cluster
+from tests.support import clusters
 from tests.support.clusters import SECONDS
+from tests.support.commands import run
 from tests.support.helpers import eventually
 
 
@@ -21,3 +25,21 @@ def test_observer_is_notified_of_its_removal_without_polling(tmp_path: Path, mon
         monkeypatch.setattr(ReadmissionClient, "attempt", lambda *arguments, **options: None)
         cluster[0].members.remove(cluster[1].name, wait_s=SECONDS)
         eventually(lambda: knows_removal(cluster.path(1)), SECONDS, "the member knows of its removal")
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_nodes")
+@pytest.mark.parametrize(
+    ("command", "is_down"), [("remove mx2", False), ("remove mx2", True), ("replace mx2 mx3 --address 127.0.0.1", True)]
+)
+def test_removal_warns_only_if_the_host_could_not_be_told(tmp_path: Path, command: str, is_down: bool) -> None:
+    with clusters.Cluster(tmp_path, 3) as cluster:
+        eventually(lambda: len(cluster.nodes[0].query("cluster", ClusterView.read).chain_voters()) == 3, SECONDS)
+        if is_down:
+            cluster.stop(2)
+        cluster.stop(0)
+        with Service(cluster.path(0), policy=None, ready_seconds=SECONDS) as service:
+            eventually(lambda: sum(not row["linked"] for row in service.node.status()["members"]) == is_down, SECONDS)
+            done = run(cluster.path(0), "members", *command.split())
+        assert done.returncode == 0, done.stderr
+        assert ("mx2 is down or unreachable, and could not be told" in done.stderr) == is_down

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import subprocess
 import textwrap
@@ -154,6 +155,33 @@ def test_removed_host_suggests_rejoining_through_each_remaining_member() -> None
         assert "raftcluster invite mx3 | ssh mx3 raftcluster rejoin --invited" in step["command"]
         step = step["if_gone"]
     assert alternative_if(step, "no-member")["commands"][0]["action"] == "restore"
+
+
+@pytest.mark.parametrize("size", [3, 4, 7])
+def test_removed_host_first_suggests_clearing_it(size: int) -> None:
+    standings = {f"mx{number}": MemberStanding.SILENT for number in range(1, size + 1)}
+    situation = Situation("mx3", standings, standings, standings).supposing("mx3", MemberStanding.REMOVED)
+    first, *others = advice_for(situation)["alternatives"]
+    assert command_lines(first) == ["mx3# raftcluster destroy --this-host --dry-run"]
+    assert [each["commands"][-1]["action"] for each in others] == ["start", "look", "look", "repair", "restore"]
+
+
+@pytest.mark.parametrize(
+    ("size", "missing", "state_age", "may_be_removed"),
+    [
+        (3, ["id2", "id3"], math.inf, True),
+        (3, ["id2", "id3"], 60.0, False),  # It was a member after its start.
+        (4, ["id2", "id3"], math.inf, False),  # A member still accepts it.
+        (2, ["id2"], math.inf, False),  # One of two voters cannot remove the other.
+    ],
+)
+def test_host_that_has_been_alone_since_its_start_suspects_its_removal(
+    size: int, missing: list[str], state_age: float, may_be_removed: bool
+) -> None:
+    step = advice_for(replace(sample_of(size), state_age=state_age).situation(missing))
+    assert ("removed while it was down" in step["cause"]) == may_be_removed
+    assert (step["alternatives"][0] == alternative_if(step, "unlisted mx2", "retired mx1")) == may_be_removed
+    assert step["command"] == START
 
 
 def test_restoring_from_one_diverged_node_requires_the_others_to_rejoin() -> None:

@@ -140,13 +140,18 @@ class Step:
     """
     premise: str = ""
     """For a step that is the `if_gone` of another: when it applies, if "the host is gone" would be misleading."""
+    opening: Sequence[Alternative] = ()
+    """Alternatives that take this host out of service, and are listed first.
+
+    The one-line forms of the step omit them, because those are about bringing a host back.
+    """
 
     def all_alternatives(self) -> list[Alternative]:
         """Return this step's alternatives, and those that apply if its hosts are permanently lost.
 
         Alternatives that lose no data come first.
         """
-        alternatives = list(self.alternatives)
+        alternatives = [*self.opening, *self.alternatives]
         hosts, last_resort = self._last_resort()
         later = [] if last_resort is None else last_resort.all_alternatives()
         premise = "" if last_resort is None else last_resort.premise
@@ -200,7 +205,7 @@ class Step:
         """
         hosts = [self.host]
         step = self.if_gone
-        while self.stand_in is not None and step is not None and step.code == self.code:
+        while self.stand_in is not None and step is not None and step.code == self.code and step.if_gone is not None:
             hosts.append(step.host)
             step = step.if_gone
         return hosts, step

@@ -105,6 +105,8 @@ class Situation:
     """The step that removes a known blocker between this host and the others, such as a firewall."""
     left_out: Collection[str] = ()
     """Members that cannot endorse the generation that is waiting for endorsements, because it excludes them."""
+    has_caught_up: bool = True
+    """False if this host's node has never been up to date since it started."""
 
     def having(self, *standings: MemberStanding) -> list[str]:
         """Return the members with one of the given standings. Those most likely to have all the data come first."""
@@ -182,8 +184,7 @@ def step_for(situation: Situation, name: str) -> Step:
         case MemberStanding.ORIGINAL:
             return _yield_to_original(situation, name)
         case MemberStanding.REMOVED:
-            step = _ask_a_member(situation)
-            return replace(step, alternatives=[*step.alternatives, _retire(situation)])
+            return replace(_ask_a_member(situation), opening=[_retire(situation)])
         case MemberStanding.MOVED:
             return _ask_a_member(situation)
         case MemberStanding.FULL:
@@ -295,11 +296,12 @@ def _stop_decommissioned(situation: Situation, name: str, code: str, cause: str)
     return replace(step, premise=f"{name} was decommissioned but still runs")
 
 
-def _retire(situation: Situation) -> Alternative:
-    """Return the alternative that deletes this host's node after its removal."""
+def _retire(situation: Situation, *conditions: Condition) -> Alternative:
+    """Return the alternative that clears this host after its removal. It starts with a dry run, which loses nothing."""
     me = situation.me
-    destroy = situation.launcher.run(me, "destroy", "--this-host")
-    return Alternative([destroy], [Condition("retired", me)], _only_on(situation, me))
+    text = "shows what is lost; then run it without --dry-run"
+    destroy = situation.launcher.run(me, "destroy", "--this-host", "--dry-run", text=text)
+    return Alternative([destroy], [*conditions, Condition("retired", me)])
 
 
 def _silent_non_observers(situation: Situation) -> list[str]:
@@ -320,9 +322,9 @@ def _start(situation: Situation, name: str) -> Step:
     """Return the step that starts a silent member, or repairs the network if that member is already running."""
     me = situation.me
     silent = situation.having(MemberStanding.SILENT)
-    is_cut_off = len(silent) > 1 and situation.standings.keys() == {me, *silent}
+    is_cut_off = situation.standings.keys() == {me, *silent}
     detail = ", and has given up its vote for a stop" if name in situation.away else ""
-    if is_cut_off:
+    if is_cut_off and len(silent) > 1:
         detail += f", and {me} cannot reach any other member either, so check its network"
     for other in situation.having(MemberStanding.OUTSIDE):
         detail += f", while {situation.describe(other)}"
@@ -347,6 +349,10 @@ def _start(situation: Situation, name: str) -> Step:
 
     if_gone = _if_gone(situation, name)
     step = _step(situation, name, name, alternatives, detail=detail, if_gone=if_gone)
+    # Nothing tells a host that it was removed while it was down, if the members' firewalls keep it out.
+    if is_cut_off and not situation.has_caught_up and situation.can_change_members(MemberStanding.SILENT):
+        cause = f"{me} reaches no member: either it was removed while it was down, or {situation.describe(name)}"
+        step = replace(step, cause=cause, opening=[_retire(situation, Condition("unlisted", name, me))])
     if if_gone.code == step.code or any(each.needs_another_host for each in if_gone.alternatives):
         return replace(step, stand_in=_stand_in(situation, name))
     return step
@@ -554,7 +560,8 @@ def _ask_a_member(situation: Situation) -> Step:
         return _step(situation, me, member, [Alternative([move])])
     if situation.standings[member] is MemberStanding.SILENT:  # Only the operator knows if that member still exists.
         if_gone = _ask_a_member(situation.supposing(member, MemberStanding.GONE))
-        return _step(situation, me, member, _join(situation, member), if_gone=if_gone)
+        step = _step(situation, me, member, _join(situation, member), if_gone=if_gone)
+        return replace(step, stand_in=_stand_in(situation, member))
 
     step = _step(situation, me, me, _join(situation, member))
     silent = _silent_non_observers(situation)
