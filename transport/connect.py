@@ -1,7 +1,7 @@
 """Outgoing connections. A member presents its certificate, and a host that wants to join connects without one.
 
 The `origin` argument is the preferred source host, which is normally the host that the caller listens on. See
-`sockets.dial` for how it is used. A running node passes its `Resolver.addresses` as `resolve`.
+`sockets.dial` for how it is used. A running node passes its `MemberResolver.addresses` as `resolve`.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ ANSWER_SECONDS: Final = 2.0
 """Time after which a lookup counts as failed. It leaves a dial most of `HANDSHAKE_SECONDS`."""
 
 
-class Resolver:
+class MemberResolver:
     """One node's name lookups. Thread-safe, but the tick thread must not wait for them."""
 
     def __init__(self, known: Mapping[str, list[str]]) -> None:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.storage.directory import DataDirectory
-from raftcluster.transport.resolver import Resolver
+from raftcluster.transport.resolver import MemberResolver
 
 _FIELD: Final = "known_addresses"
 
@@ -18,7 +18,7 @@ def stored(facts: Mapping[str, Any]) -> dict[str, list[str]]:
     return dict(facts.get(_FIELD, {}))
 
 
-def save(directory: DataDirectory, resolver: Resolver, member_hosts: list[str]) -> None:
+def save(directory: DataDirectory, resolver: MemberResolver, member_hosts: list[str]) -> None:
     """Store the addresses of `member_hosts` and of the host that this node listens on, and forget all others."""
     with suppress(RaftclusterError):  # The next call retries. Disk errors have their own alarm.
         facts = directory.read_node()

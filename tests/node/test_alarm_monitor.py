@@ -9,7 +9,7 @@ from raftcluster.internal import limits
 from raftcluster.membership.joining.node_record import REJOINED
 from raftcluster.node.alarms import monitor, sampler
 from raftcluster.storage.directory import DataDirectory
-from raftcluster.transport.resolver import Resolver
+from raftcluster.transport.resolver import MemberResolver
 from tests.support.clusters import SECONDS, Cluster, join_with_retries
 from tests.support.helpers import eventually, free_ports
 
@@ -28,7 +28,7 @@ def test_member_down_alarm_is_announced_once_with_the_member_name(tmp_path, capl
         victim, other, _ = sorted(cluster.nodes, key=lambda number: cluster.nodes[number].id)  # the announcer first
         name, node_id, node = f"mx{victim}", cluster.nodes[victim].id, cluster.nodes[other]
         cluster.stop(victim)
-        monkeypatch.setattr(Resolver, "check", lambda resolver, hosts: set(hosts))
+        monkeypatch.setattr(MemberResolver, "check", lambda resolver, hosts: set(hosts))
 
         def notices(**which):
             return [each.severity for each in node.notifications.list(**which) if f"member-down/{name}" in each.key]

@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from raftcluster.transport import resolver, sockets
-from raftcluster.transport.resolver import Resolver
+from raftcluster.transport.resolver import MemberResolver
 from tests.support.helpers import NEVER_SECONDS, eventually, no_more_threads
 
 OLD = ["192.0.2.1"]
@@ -19,20 +19,20 @@ def no_timeout(monkeypatch):
 
 
 def test_answer_replaces_the_last_known_address():
-    names = Resolver({"localhost": OLD})
+    names = MemberResolver({"localhost": OLD})
     assert sorted(set(names.addresses("localhost"))) == sockets.addresses("localhost")
     assert names.check(["localhost"]) == set()
 
 
 def test_failed_lookup_keeps_the_last_known_address():
-    names = Resolver({"a..b": OLD})
+    names = MemberResolver({"a..b": OLD})
     assert names.addresses("a..b") == OLD
     assert names.addresses("c..d") == []
     assert names.check(["a..b", "localhost"]) == {"a..b"}
 
 
 def test_ip_address_is_not_stored():
-    names = Resolver({})
+    names = MemberResolver({})
     assert names.addresses("192.0.2.1") == OLD
     assert names.check(OLD) == set()
     assert names.last_known(OLD) == {}
@@ -49,7 +49,7 @@ def test_slow_lookup_is_awaited_once_and_its_late_answer_is_used(monkeypatch):
         return look_up(host)
 
     monkeypatch.setattr(sockets, "look_up", look_up_slowly)
-    names = Resolver({"localhost": OLD})
+    names = MemberResolver({"localhost": OLD})
     with monkeypatch.context() as patch:
         patch.setattr(resolver, "ANSWER_SECONDS", 0.0)
         assert names.addresses("localhost") == OLD
@@ -62,4 +62,4 @@ def test_slow_lookup_is_awaited_once_and_its_late_answer_is_used(monkeypatch):
 
 def test_last_known_address_is_used_if_no_thread_can_be_started():
     with no_more_threads():
-        assert Resolver({"localhost": OLD}).addresses("localhost") == OLD
+        assert MemberResolver({"localhost": OLD}).addresses("localhost") == OLD
