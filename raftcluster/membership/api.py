@@ -595,7 +595,11 @@ class Members:
         check_note(author, reason)
         member = self._present_or_removed(name)
         if member.role != "removed" and read(self._host).removing != member.node_id:
-            self._start_removal(member, wait_s, force, author, reason)
+            try:
+                self._start_removal(member, wait_s, force, author, reason)
+            except Removed:  # If this node is the member, a concurrent call has done the work.
+                if member.node_id != self._host.id:
+                    raise
         try:
             with committed(f"the removal of {member.name}"):
                 self._wait_for_removal(member, wait_s, awaits_renewal)

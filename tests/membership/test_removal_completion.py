@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from raftcluster import InProgress, Node
+from raftcluster.errors import Removed
 from raftcluster.membership import api
 from raftcluster.membership.api import Members
 from raftcluster.membership.changes import removal
@@ -142,3 +143,25 @@ def test_removal_timeout_names_the_wait_that_expired(tmp_path: Path, monkeypatch
         monkeypatch.setattr(api, "RENEWAL_TIMEOUT", 0.25)
         with pytest.raises(InProgress, match=r"within 0\.25 s"):
             node.members.remove(gone.name, wait_s=SECONDS)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("real_nodes")
+@pytest.mark.parametrize("is_own", [False, True])
+def test_node_that_is_removed_during_its_checks_reports_only_its_own_removal_as_done(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_own: bool
+) -> None:
+    with Cluster(tmp_path, 3) as cluster:
+        gone, node = cluster.nodes[2], cluster.nodes[0]
+        eventually(lambda: len(view_of(gone).chain_voters()) == 3, SECONDS)
+
+        def overtake(member) -> None:
+            node.members.remove(gone.name, wait_s=SECONDS)
+            eventually(lambda: gone.failure, SECONDS)
+
+        monkeypatch.setattr(gone.members, "_check_removal", overtake)
+        if is_own:
+            assert gone.members.remove(gone.name).node_id == gone.id
+        else:
+            with pytest.raises(Removed):
+                gone.members.remove(node.name)
