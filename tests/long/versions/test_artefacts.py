@@ -20,16 +20,21 @@ COUNT_LOST_REFERENCES = f"""
 import gc, sys
 from raftcluster.testing import Cluster
 
-def references_after_changes(greylist):
-    for n in range({CHANGES}):
-        greylist.configure({{"delay": 301 + n % 2}})
-        greylist.check(client="192.0.2.1", sender="a@example.net", recipient="b@example.org")
+def change_settings():
+    with Cluster(1) as cluster:
+        for n in range({CHANGES}):
+            cluster[0].greylist.configure({{"delay": 301 + n % 2}})
+            cluster[0].greylist.check(client="192.0.2.1", sender="a@example.net", recipient="b@example.org")
+
+def references_after_changes():
+    change_settings()
+    # A running node and the type cache each hold a varying number of references.
     gc.collect()
+    sys._clear_type_cache()
     return [sys.getrefcount(each) for each in (True, False, None, NotImplemented)]
 
-with Cluster(1) as cluster:
-    before = references_after_changes(cluster[0].greylist)
-    after = references_after_changes(cluster[0].greylist)
+before = references_after_changes()
+after = references_after_changes()
 print(max(old - new for old, new in zip(before, after)))
 """
 
