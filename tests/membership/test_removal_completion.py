@@ -15,9 +15,11 @@ from raftcluster.membership.api import Members
 from raftcluster.membership.changes import removal
 from raftcluster.membership.changes.removal import RENEWAL_TIMEOUT, removal_stage
 from raftcluster.membership.reconciliation import decisions
+from raftcluster.membership.reconciliation.actions import Relink
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust.manifests import is_endorsed, majority
 from tests.support.certificate_simulator import CertificateSimulator, joined_by
+from tests.support.certificate_simulator import Node as SimulatedNode
 from tests.support.clusters import SECONDS, Cluster
 from tests.support.commands import run
 from tests.support.helpers import eventually
@@ -84,6 +86,59 @@ def test_removal_among_healthy_voters_needs_one_generation(is_up: bool) -> None:
     world.stop("n4")
     world.run(0.0)
     assert (world.log.view.newest, world.voters) == (before + 1, {"n1", "n2", "n3"})
+
+
+def run_for(world: CertificateSimulator, seconds: float) -> None:
+    """Advance the simulated time."""
+    end = world.log.time + seconds * 1000
+    while world.log.time < end:
+        world.round(0.0)
+
+
+@pytest.fixture
+def world(monkeypatch: pytest.MonkeyPatch) -> CertificateSimulator:
+    """Four voters, of which n1 always leads."""
+    monkeypatch.setattr("tests.support.certificate_simulator.ROUND_MS", 100)
+    world = simulated_voters(4)
+    world.leader = "n1"
+    monkeypatch.setattr(world, "elect", lambda: None)
+    return world
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("phase", ["collect", "trust", "switch"])
+def test_member_that_hangs_during_a_rotation_can_be_removed(world, monkeypatch, phase):
+    world.log.apply("rotate", "x", [], True)
+    world.run_until_phase(phase)
+    world.node("n4").is_hung = True
+    perform = SimulatedNode.perform
+
+    def perform_without_answer(node, action, view):
+        if isinstance(action, Relink):
+            action = Relink(tuple(peer for peer in action.peers if peer != "n4"))
+        return perform(node, action, view)
+
+    monkeypatch.setattr(SimulatedNode, "perform", perform_without_answer)
+    world.log.apply("leaving", "n4")
+    run_for(world, RENEWAL_TIMEOUT)
+    assert removal_stage(world.log.view, "n4") == "complete"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("is_other_linked", "attempts"), [(True, 2), (False, 1)])
+def test_failed_renewals_pause_and_a_hung_member_stays_only_if_needed(world, is_other_linked, attempts):
+    before = world.log.view.newest
+    world.node("n2").is_hung = world.node("n4").is_hung = True
+    if not is_other_linked:
+        world.stop("n2")
+    world.log.apply("leaving", "n4")
+    run_for(world, 60)
+    assert world.log.view.newest == before + attempts
+    assert ("n4" not in world.log.view.live()) == is_other_linked
+
+    world.node("n2" if is_other_linked else "n4").is_hung = False
+    run_for(world, RENEWAL_TIMEOUT)
+    assert removal_stage(world.log.view, "n4") == "complete"
 
 
 @pytest.mark.slow

@@ -22,6 +22,7 @@ three must endorse. One more failure would then block all further changes, so th
 So a member that is up stays until the chain can do without it (`_must_stay`). The leader starts a generation that
 excludes the member. If that fails because another voter is down, the member is still there to endorse a generation
 without that voter. A link does not prove that the other voters are up, since it outlasts a silent host by seconds.
+Nor does it prove that the member works, so the leader stops waiting if that has not helped (`_is_kept_in_vain`).
 
 A leader of release 0.8 keeps the member only for a generation that has already begun, so a node that removes itself
 starts that generation first. If the node is removed too early all the same, for example while it has no link to the
@@ -41,6 +42,9 @@ from raftcluster.membership.state.records import Member, rejected
 from raftcluster.membership.state.tables import FACTS, ClusterView, Commands, WritableClusterTables
 from raftcluster.membership.temporary import try_again
 from raftcluster.membership.trust.generations import (
+    RETIRE_TIMEOUT_MS,
+    SWITCH_TIMEOUT_MS,
+    TRUST_TIMEOUT_MS,
     advance,
     busy,
     endorsement_needed,
@@ -326,16 +330,19 @@ COMMANDS: Commands = {"leaving": (_leaving, (str,)), "removed": (_removed, (str,
 # ---- the leader's part
 
 
-def decide(view: ClusterView, local: NodeState) -> list[Action]:
-    """Return the leader's next actions for a removal. Called only while no change of voters is uncommitted."""
+def decide(view: ClusterView, local: NodeState, *, is_paused: bool) -> list[Action]:
+    """Return the leader's next actions for a removal. Called only while no change of voters is uncommitted.
+
+    `is_paused` is True during the pause in renewals that follows an aborted generation.
+    """
     node_id = view.removing
     # A member that has to endorse the pending generation first is removed by that generation.
     is_endorsing = view.pending is not None and node_id in view.pending.leaving
     actions: list[Action] = []
     if node_id in local.voters:
         actions.append(RemoveVoter(node_id))
-    elif node_id in (local.node_id, *local.links) and _must_stay(view, node_id):
-        if view.pending is None:
+    elif node_id in (local.node_id, *local.links) and _must_stay(view, node_id) and not _is_kept_in_vain(view, local):
+        if view.pending is None and not (is_paused and _has_failed_with_member(view)):
             actions.append(_renewal(view, local))
     elif node_id and not is_endorsing:
         actions.append(Propose(["removed", node_id]))
@@ -345,13 +352,40 @@ def decide(view: ClusterView, local: NodeState) -> list[Action]:
     return actions
 
 
+def _is_kept_in_vain(view: ClusterView, local: NodeState) -> bool:
+    """Return True if a generation with the leaving member has failed or is stuck, and the others may do without it."""
+    if not is_endorsed(view.chain_voters(), _others_up(view, local)):
+        return False  # If the missing voters are lost, only this member can spare the cluster a recovery.
+    pending = view.pending
+    if pending is None:
+        return _has_failed_with_member(view)
+    if view.removing not in pending.certificates:
+        return False
+    if view.removing not in pending.trusted:
+        return view.time - pending.minted >= TRUST_TIMEOUT_MS
+    # No node reports `switched` while it cannot replace its link to the member. A generation that only waits for a
+    # voter that is down comes into force before this deadline.
+    return pending.phase == "switch" and view.time - pending.switching >= RETIRE_TIMEOUT_MS + SWITCH_TIMEOUT_MS
+
+
+def _has_failed_with_member(view: ClusterView) -> bool:
+    """Return True if the newest generation was for this removal, and was aborted without excluding the member."""
+    aborted = view.aborted_generation
+    return aborted is not None and aborted.txid == f"remove {view.removing}" and view.removing not in aborted.excluded
+
+
+def _others_up(view: ClusterView, local: NodeState) -> set[str]:
+    """Return the ids of the members that are awake and that the leader reaches, except the leaving one."""
+    awake = {member.node_id for member in view.live().values() if not member.asleep_since}
+    return (awake & {local.node_id, *local.links}) - {view.removing}
+
+
 def _renewal(view: ClusterView, local: NodeState) -> Action:
     """Return the start of a generation that excludes the leaving member, provided that the others can do without it.
 
     Otherwise the member takes part, and the generation excludes the voters that do not answer.
     """
     voters = {member.node_id for member in view.live().values() if member.role == "voter"}
-    up = {node_id for node_id in voters & {local.node_id, *local.links} if not view.members[node_id].asleep_since}
-    others = up - {view.removing}
+    others = voters & _others_up(view, local)
     can_exclude = is_endorsed(voters, others) and is_endorsed(view.chain_voters(), others) and not view.renewal_failed
     return Propose(["rotate", f"remove {view.removing}", [view.removing] if can_exclude else [], False])

@@ -371,7 +371,7 @@ def _lead(view: ClusterView, local: NodeState) -> list[Action]:
     if not local.changing:
         # Demotions wait until there is nothing left to do for learners.
         actions += promotion.decide(view, local) or roles.decide(view, local)
-        actions += removal.decide(view, local)
+        actions += removal.decide(view, local, is_paused=_is_paused(view))
     return actions
 
 

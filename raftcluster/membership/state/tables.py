@@ -330,6 +330,8 @@ class ClusterView:
     """The standing certificate request of each member that is or was an observer, by node id."""
     renewal_failed: bool = False
     """True if the newest generation was aborted even though it was allowed to exclude late members (not `patient`)."""
+    aborted_generation: Generation | None = None
+    """The newest generation, if it was aborted."""
 
     @classmethod
     def read(cls, tables: ReadTables, time: int) -> Self:
@@ -365,6 +367,7 @@ class ClusterView:
             demoting=cluster.demoting(),
             standing=cluster.standing(),
             renewal_failed=aborted is not None and not aborted.patient,
+            aborted_generation=aborted,
         )
 
     def live(self) -> dict[str, Member]:
