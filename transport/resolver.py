@@ -21,7 +21,9 @@ from raftcluster.internal.concurrency.threads import has_result, run_on_thread
 from raftcluster.transport import sockets
 
 ANSWER_SECONDS: Final = 2.0
-"""Time after which a lookup counts as failed. It leaves a dial most of `HANDSHAKE_SECONDS`."""
+"""How long a dial waits for a lookup. It leaves the dial most of `HANDSHAKE_SECONDS`."""
+SILENCE_SECONDS: Final = 7.0
+"""Time after which a lookup counts as failed. The system's resolver takes 5 s to turn to its second name server."""
 
 
 class MemberResolver:
@@ -30,37 +32,42 @@ class MemberResolver:
     def __init__(self, known: Mapping[str, list[str]]) -> None:
         """Start with the `known` IP addresses of each name, as `last_known` returned them before a restart."""
         self._known = dict(known)
-        # The names that failed their last `check`.
+        # The names whose last awaited lookup failed, or was too slow for a dial.
         self._failing: set[str] = set()
         # The latest lookup of each name. Its result is whether the answer came in time.
         self._lookups: dict[str, Future[bool]] = {}
         # Guards changes to `_failing` and `_lookups`.
         self._lock = threading.Lock()
 
-    def addresses(self, host: str) -> list[str]:
+    def addresses(self, host: str, *, is_patient: bool = False) -> list[str]:
         """Return the current IP addresses of `host`, or else its last known ones, which may be none.
 
-        This waits for at most `ANSWER_SECONDS`, and not at all if the name is known to fail.
+        This waits for at most `ANSWER_SECONDS`, and not at all if the name is known to fail or to be slow. With
+        `is_patient`, it waits for up to `SILENCE_SECONDS` in any case.
         """
         if not _is_name(host):
             return [host]
         with suppress(RuntimeError):  # The process has hit its thread limit.
-            if host in self._failing:
+            if host in self._failing and not is_patient:
                 self._start(host)
             else:
-                self.check([host])
+                self._check_within([host], SILENCE_SECONDS if is_patient else ANSWER_SECONDS)
         return self._known.get(host, [])
 
     def check(self, hosts: Iterable[str]) -> set[str]:
-        """Look up all `hosts` concurrently, and return those that do not resolve within `ANSWER_SECONDS`.
+        """Look up all `hosts` concurrently, and return those that do not resolve within `SILENCE_SECONDS`.
 
         Raises `RuntimeError` if a thread cannot be started.
         """
+        return self._check_within(hosts, SILENCE_SECONDS)
+
+    def _check_within(self, hosts: Iterable[str], seconds: float) -> set[str]:
         lookups = {host: self._start(host) for host in hosts if _is_name(host)}
-        wait(lookups.values(), ANSWER_SECONDS)
-        failed = {host for host, lookup in lookups.items() if not (has_result(lookup) and lookup.result())}
+        wait(lookups.values(), seconds)
+        failed = {host for host, lookup in lookups.items() if not has_result(lookup)}
+        slow = {host for host in lookups.keys() - failed if not lookups[host].result()}
         with self._lock:
-            self._failing = self._failing.difference(lookups) | failed
+            self._failing = self._failing.difference(lookups) | failed | slow
         return failed
 
     def last_known(self, hosts: Iterable[str]) -> dict[str, list[str]]:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from raftcluster.errors import RaftclusterError
+from raftcluster.internal.arguments import is_address
 from raftcluster.storage.directory import DataDirectory
 from raftcluster.transport.resolver import MemberResolver
 
@@ -14,8 +15,15 @@ _FIELD: Final = "known_addresses"
 
 
 def stored(facts: Mapping[str, Any]) -> dict[str, list[str]]:
-    """Return the IP addresses of each host name in `facts`, the content of node.json."""
-    return dict(facts.get(_FIELD, {}))
+    """Return the IP addresses of each host name in `facts`, the content of node.json. Ignore malformed ones."""
+    known = facts.get(_FIELD)
+    if not isinstance(known, dict):
+        return {}
+    return {host: addresses for host, addresses in known.items() if _is_address_list(addresses)}
+
+
+def _is_address_list(value: object) -> bool:
+    return isinstance(value, list) and all(isinstance(each, str) and is_address(each) for each in value)
 
 
 def save(directory: DataDirectory, resolver: MemberResolver, member_hosts: list[str]) -> None:

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import json
 import socket
+import threading
 
 import pytest
 
 import raftcluster
 from raftcluster import Node
+from raftcluster.node import known_addresses
 from raftcluster.storage.directory import DataDirectory
+from raftcluster.transport import resolver, sockets
 from tests.support.helpers import eventually, free_ports
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("real_nodes")]
@@ -43,3 +47,25 @@ def test_addresses_survive_a_restart_and_are_forgotten_with_their_member(tmp_pat
 
         first.members.remove("mx2", force=True)
         eventually(lambda: stored_names(one) == {"mx1.test"})
+
+
+@pytest.mark.parametrize("known", [None, 5, "text", [1], {"a": None}, {"a": "::1"}, {"a": [1]}, {"a": ["text"]}])
+def test_malformed_addresses_are_ignored(known):
+    assert known_addresses.stored({"known_addresses": known}) == {}
+
+
+@pytest.mark.parametrize("known", [{"localhost": ["127.0.0.2"]}, "malformed"])
+def test_node_listens_on_its_current_address_despite_slow_dns(tmp_path, monkeypatch, known):
+    def look_up_slowly(host):
+        threading.Event().wait(0.1)
+        return ["127.0.0.1"]
+
+    (port,) = free_ports(1)
+    path = tmp_path / "mx1"
+    raftcluster.init(path, cluster="test", node="mx1", listen=("localhost", port), firewall=False)
+    facts = path / "node.json"
+    facts.write_text(json.dumps(json.loads(facts.read_text()) | {"known_addresses": known}))
+    monkeypatch.setattr(resolver, "ANSWER_SECONDS", 0.0)
+    monkeypatch.setattr(sockets, "look_up", look_up_slowly)
+    with Node.open(path), socket.socket() as probe:
+        assert probe.connect_ex(("127.0.0.1", port)) == 0

@@ -16,6 +16,7 @@ OLD = ["192.0.2.1"]
 @pytest.fixture(autouse=True)
 def no_timeout(monkeypatch):
     monkeypatch.setattr(resolver, "ANSWER_SECONDS", NEVER_SECONDS)
+    monkeypatch.setattr(resolver, "SILENCE_SECONDS", NEVER_SECONDS)
 
 
 def test_answer_replaces_the_last_known_address():
@@ -53,6 +54,8 @@ def test_slow_lookup_is_awaited_once_and_its_late_answer_is_used(monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(resolver, "ANSWER_SECONDS", 0.0)
         assert names.addresses("localhost") == OLD
+        patch.setattr(resolver, "SILENCE_SECONDS", 0.0)
+        assert names.check(["localhost"]) == {"localhost"}
     assert names.addresses("localhost") == OLD
     assert eventually(lambda: asked) == ["localhost"]
 
@@ -63,3 +66,8 @@ def test_slow_lookup_is_awaited_once_and_its_late_answer_is_used(monkeypatch):
 def test_last_known_address_is_used_if_no_thread_can_be_started():
     with no_more_threads():
         assert MemberResolver({"localhost": OLD}).addresses("localhost") == OLD
+
+
+def test_answer_that_is_too_late_for_a_dial_is_no_failure(monkeypatch):
+    monkeypatch.setattr(resolver, "ANSWER_SECONDS", 0.0)
+    assert MemberResolver({}).check(["localhost"]) == set()

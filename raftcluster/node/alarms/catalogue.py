@@ -327,9 +327,9 @@ _NETWORK: Final = (
         is_measured=True,
         is_obstacle=True,
         meaning="""
-            For 7 s, a node has been unable to resolve the host name of a member, or has had to wait over 2 s for each
-            answer. It uses the member's last known address meanwhile, also after a restart, and so may not find a
-            member that is new or has moved.
+            For 7 s, a node has been unable to resolve the host name of a member. A lookup also counts as failed once it
+            has gone unanswered for 7 s. The node uses the member's last known address meanwhile, also after a restart,
+            and so may not find a member that is new or has moved.
             """,
         remedy="""
             Correct DNS or `/etc/hosts` on the host that the alarm names. Or give the member an IP address with

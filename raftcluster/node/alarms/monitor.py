@@ -244,7 +244,7 @@ class AlarmMonitor(Background):
         if now - self._last_lookup_at >= interval:
             self._last_lookup_at = now
             self._linked_at_lookup = {*sample.links}
-            self._start_job("lookup", partial(self._sampler.look_up, self._directory))
+            self._start_job("lookup", partial(self._sampler.look_up, self._directory, self._closed.is_set))
 
         if now - self._last_dial_at >= STREAM_AGAIN_SECONDS:
             self._last_dial_at = now

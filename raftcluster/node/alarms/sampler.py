@@ -117,7 +117,7 @@ class NodeSampler:
         )
         return replace(sample, troubles=with_remedies(sample))
 
-    def look_up(self, directory: DataDirectory) -> None:
+    def look_up(self, directory: DataDirectory, is_closed: Callable[[], bool]) -> None:
         """Resolve the members' names, store the answers in `directory`, and check that this host still has its address.
 
         Later samples report the results. Without these lookups, a name that no longer resolves would go unnoticed until
@@ -129,6 +129,8 @@ class NodeSampler:
             members[host] = peer.label
         hosts = [*members, self._membership.own_address[0]]
         failed = self._mesh.resolver.check(hosts)
+        if is_closed():  # The lookups can outlast the node, and with it the lock on the directory.
+            return
         self._unresolved = {host: name for host, name in members.items() if host in failed}
         known_addresses.save(directory, self._mesh.resolver, hosts)
         self._own_address.look(self._membership.own_address, members.keys() - self._unresolved.keys())
