@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -156,12 +156,13 @@ def remove(name: str, force: bool, reason: str) -> None:
     """
     removed: Mapping[str, Any]
     try:
-        with _warning_if_unreachable(name):
-            removed = control().members.remove(name, reason=reason, author=author(), force=force)
+        removed = control().members.remove(name, reason=reason, author=author(), force=force)
     except NotRunning:
         if (own := _own_removal(name)) is None:
             raise
         removed = own
+    else:
+        _warn_of_missed_removal(removed["name"])
     name = removed["name"]
     if removed["role"] != "removed":
         done = f"removed {name}"
@@ -172,17 +173,12 @@ def remove(name: str, force: bool, reason: str) -> None:
     output.result(removed, f"{done}\n{_how_to_clear(name)}")
 
 
-@contextmanager
-def _warning_if_unreachable(name: str) -> Iterator[None]:
-    """Wrap the removal of the member `name`, and warn afterward if this node had no link to it."""
-    rows = control().status().get("members", ())
-    yield
-    for row in rows:
-        if plain_name(name) in (row["name"], row["id"]) and not row["linked"]:
-            progress(
-                f"warning: {row['name']} is down or unreachable, and could not be told. If its node runs again, it may "
-                "keep answering without a quorum: take it out of Postfix or your application there, and clear that host"
-            )
+def _warn_of_missed_removal(name: str) -> None:
+    """Warn after every removal, because a link outlasts a silent host, and so does not prove that it was told."""
+    progress(
+        f"if {name} was down or unreachable, it could not be told, and may keep answering without a quorum: "
+        "take its node out of Postfix or your application there, and clear that host"
+    )
 
 
 def _how_to_clear(name: str, *, joins_again: bool = False) -> str:
@@ -222,8 +218,7 @@ def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], force: b
     output. If the command is interrupted, run it again to get the token.
     """
     try:
-        with _warning_if_unreachable(old):
-            invited = control().members.replace(old, new, ttl, addresses, reason=reason, author=author(), force=force)
+        invited = control().members.replace(old, new, ttl, addresses, reason=reason, author=author(), force=force)
     except Rejected as error:
         if error.code != "already-replaced":
             raise
@@ -232,6 +227,7 @@ def replace(old: str, new: str, ttl: float, addresses: tuple[str, ...], force: b
     else:
         _warn_of_omitted_addresses(invited, addresses)
         output.result(invited, partial(_show_replacement, old))
+        _warn_of_missed_removal(old)
 
 
 def _show_replacement(old: str, invited: IssuedInvitationDict) -> None:

@@ -197,5 +197,11 @@ def test_systemd_unit_stops_cleanly_when_its_node_is_removed(tmp_path: Path, art
         eventually(lambda: unit_property(removed, "ActiveState") in ("inactive", "failed"))
         assert (unit_property(removed, "ActiveState"), unit_property(removed, "Result")) == ("inactive", "success")
         assert "was removed" in removed.run(PROGRAM, "status").stdout
+
+        # A push must not take that for a successful start.
+        code, printed, errors = site.command("push", *login, *site.names)
+        assert code != 0
+        assert "the node does not start: it was removed" in f"{printed}{errors}"
+        eventually(lambda: unit_property(removed, "ActiveState") == "inactive")
         removed.output_of(PROGRAM, "destroy", "--this-host", "--keep-software", "--confirm", "mail")
         assert unit_property(removed, "ActiveState") == "inactive"

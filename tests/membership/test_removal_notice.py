@@ -32,7 +32,7 @@ def test_observer_is_notified_of_its_removal_without_polling(tmp_path: Path, mon
 @pytest.mark.parametrize(
     ("command", "is_down"), [("remove mx2", False), ("remove mx2", True), ("replace mx2 mx3 --address 127.0.0.1", True)]
 )
-def test_removal_warns_only_if_the_host_could_not_be_told(tmp_path: Path, command: str, is_down: bool) -> None:
+def test_removal_warns_that_the_host_may_not_have_been_told(tmp_path: Path, command: str, is_down: bool) -> None:
     with clusters.Cluster(tmp_path, 3) as cluster:
         eventually(lambda: len(cluster.nodes[0].query("cluster", ClusterView.read).chain_voters()) == 3, SECONDS)
         if is_down:
@@ -42,4 +42,5 @@ def test_removal_warns_only_if_the_host_could_not_be_told(tmp_path: Path, comman
             eventually(lambda: sum(not row["linked"] for row in service.node.status()["members"]) == is_down, SECONDS)
             done = run(cluster.path(0), "members", *command.split())
         assert done.returncode == 0, done.stderr
-        assert ("mx2 is down or unreachable, and could not be told" in done.stderr) == is_down
+        assert "if mx2 was down or unreachable" in done.stderr
+        assert "Postfix" in done.stderr

@@ -179,8 +179,9 @@ def test_host_that_has_been_alone_since_its_start_suspects_its_removal(
     size: int, missing: list[str], state_age: float, may_be_removed: bool
 ) -> None:
     step = advice_for(replace(sample_of(size), state_age=state_age).situation(missing))
-    assert ("removed while it was down" in step["cause"]) == may_be_removed
-    assert (step["alternatives"][0] == alternative_if(step, "unlisted mx2", "retired mx1")) == may_be_removed
+    assert ("check its network, or it was removed while it was down" in step["cause"]) == may_be_removed
+    assert step["alternatives"][0] == alternative_if(step, "stopped mx2")
+    assert (step["alternatives"][1] == alternative_if(step, "unlisted mx2", "retired mx1")) == may_be_removed
     assert step["command"] == START
 
 

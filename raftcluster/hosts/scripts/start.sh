@@ -11,6 +11,9 @@ if [ -d /run/systemd/system ]; then
     systemctl enable --quiet raftcluster.service
     systemctl restart raftcluster.service 9>&- 2>/dev/null ||
         fail "the node does not start: $(journalctl _SYSTEMD_UNIT=raftcluster.service -n 3 --no-pager -o cat)"
+    # A removed node reports that it is ready before it exits, so that its unit does not fail at every boot.
+    [ ! -e "$directory/REMOVED" ] ||
+        fail "the node does not start: it was removed from its cluster; see raftcluster status there"
     exit 0
 fi
 if running >/dev/null; then

@@ -347,12 +347,14 @@ def _start(situation: Situation, name: str) -> Step:
         conditions = [Condition("unlisted", name, me), Condition("complete", name)]
         alternatives.append(Alternative(_rejoin_with_token(situation, me, name), conditions, _only_on(situation, me)))
 
+    # Nothing tells a host that it was removed while it was down, if the members' firewalls keep it out. However, the
+    # first host to start after a stop of all nodes sees the same, and that is more common.
+    if is_cut_off and not situation.has_caught_up and situation.can_change_members(MemberStanding.SILENT):
+        detail += f", or {'it' if len(silent) > 1 else me} was removed while it was down"
+        alternatives.insert(1, _retire(situation, Condition("unlisted", name, me)))
+
     if_gone = _if_gone(situation, name)
     step = _step(situation, name, name, alternatives, detail=detail, if_gone=if_gone)
-    # Nothing tells a host that it was removed while it was down, if the members' firewalls keep it out.
-    if is_cut_off and not situation.has_caught_up and situation.can_change_members(MemberStanding.SILENT):
-        cause = f"{me} reaches no member: either it was removed while it was down, or {situation.describe(name)}"
-        step = replace(step, cause=cause, opening=[_retire(situation, Condition("unlisted", name, me))])
     if if_gone.code == step.code or any(each.needs_another_host for each in if_gone.alternatives):
         return replace(step, stand_in=_stand_in(situation, name))
     return step
