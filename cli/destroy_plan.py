@@ -18,13 +18,16 @@ _TASK_PREFIX: Final = "for you to do: "
 
 
 def cluster_plan(plan: Iterable[Mapping[str, Any]], *, in_full: bool) -> str:
-    """Return the steps of each node, followed by what the operator must do. A task of several hosts is listed once."""
+    """Return the steps of each node, followed by what the operator must do. A task of several hosts is listed once.
+
+    With `in_full`, each task stays among the steps of its node, where scripts that read a dry run expect it.
+    """
     parts = []
     hosts_by_task = defaultdict[str, list[str]](list)
     for row in plan:
         steps = []
         for step in row["steps"]:
-            if row["reached"] and not step.startswith(_TASK_PREFIX):
+            if in_full or (row["reached"] and not step.startswith(_TASK_PREFIX)):
                 steps.append(step)
             else:
                 hosts_by_task[step.removeprefix(_TASK_PREFIX)].append(row["node"])

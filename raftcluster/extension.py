@@ -512,7 +512,7 @@ class Extension:
     def destroy_notes(self) -> Sequence[str]:
         """Return what `raftcluster destroy` tells the operator: what stays on this host, and what is left to do.
 
-        A note that starts with `for you to do: ` is printed at the end of the plan, once for all hosts.
+        A note that starts with `for you to do: ` is printed just before the prompt, once for all hosts.
         """
         return ()
 

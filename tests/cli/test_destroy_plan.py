@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
-import pytest
-
 from raftcluster.cli.destroy_plan import cluster_plan, host_plan
 
 
-@pytest.mark.parametrize("in_full", [False, True])
-def test_plan_ends_with_the_tasks_of_all_hosts(in_full):
+def test_full_plan_keeps_each_task_with_its_host():
+    plan = [
+        {"node": "mx1", "reached": True, "steps": ["for you to do: edit main.cf"]},
+        {"node": "mx2", "reached": False, "steps": ["is down"]},
+    ]
+    assert cluster_plan(plan, in_full=True) == "mx1:\n  1. for you to do: edit main.cf\nmx2:\n  1. is down"
+
+
+def test_short_plan_ends_with_the_tasks_of_all_hosts():
     steps = ["for you to do: edit main.cf", "stop the node"]
     plan = [
         {"node": "mx1", "reached": True, "steps": steps},
         {"node": "mx2", "reached": False, "steps": ["is down"]},
         {"node": "mx3", "reached": True, "steps": steps},
     ]
-    assert cluster_plan(plan, in_full=in_full).splitlines() == [
+    assert cluster_plan(plan, in_full=False).splitlines() == [
         "mx1:",
         "  1. stop the node",
         "mx3:",

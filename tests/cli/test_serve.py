@@ -232,8 +232,7 @@ def test_destroy_keeps_postfix_lookup_tables(directory: Path, tmp_path: Path) ->
         plan = commands.run(directory, "destroy", "--dry-run").stdout
         assert f"remove {directory}/quarantine" in plan
         assert f"leave the tables in {tables}" in plan
-        assert plan.splitlines()[-2] == "for you to do:"
-        assert "FILTER" in plan.splitlines()[-1]
+        assert "for you to do: remove the quarantine's FILTER rule" in plan
         assert commands.run(directory, "destroy", "--confirm", "mail").returncode == 0
         eventually(lambda: not directory.exists())  # The server removes the empty directory last.
     assert (tables / "a.txt").read_text() == "ann\n"
