@@ -6,9 +6,11 @@ to the engine is taken back before the next test runs in the same process.
 
 from __future__ import annotations
 
+import _socket
 import gc
 import inspect
 import os
+import socket
 import time
 from collections.abc import Generator, Iterator
 from functools import partialmethod
@@ -63,6 +65,11 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+def pytest_collectreport() -> None:
+    """Repair `socket.inet_ntop`, which breaks when a test module imports PySyncObj itself."""
+    socket.inet_ntop = _socket.inet_ntop
 
 
 @pytest.fixture(autouse=True)
