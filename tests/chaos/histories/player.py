@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import random
 import threading
 from collections.abc import Callable, Iterator
@@ -131,8 +132,10 @@ class Player:
                 changes = f"has changed {before} to {after}" if after != before else "has changed nothing"
                 raise Violation(Rule.BAD_ARGUMENTS, f"`{line[:80]}` exits with {done.code}, and {changes}")
 
-    def _identity(self, host: Host) -> bytes:
-        return (host.data / "node.json").read_bytes() if host.has_data else b""
+    def _identity(self, host: Host) -> dict[str, object]:
+        """Return the host's node.json, without the addresses that a running node stores there by itself."""
+        facts = json.loads((host.data / "node.json").read_bytes()) if host.has_data else {}
+        return {name: value for name, value in facts.items() if name != "known_addresses"}
 
     def _pursue(self, step: Step, goals: list[Goal], member: Host) -> None:
         """Run the commands in the step's manner, judge their outcomes, and run them again until they succeed."""
