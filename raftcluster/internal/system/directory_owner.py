@@ -212,7 +212,7 @@ def _owner(directory: Path) -> os.stat_result | None:
 def _find_node_folder(directory: Path) -> os.stat_result | None:
     """Return the status of a folder in `directory` that shows who runs the node, if that may not be the top's owner.
 
-    Whoever can write to the directory can rename another user's folder there, such as lost+found, but cannot put a
+    Anyone who can write to the directory can rename another user's folder there, such as lost+found, but cannot put a
     node's file into it. Only the keys make a node root's, because root may have left other files in anyone's node.
     """
     for name, pattern in _SIGNS_OF_A_NODE.items():
