@@ -15,6 +15,7 @@ from functools import partial, wraps
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, SupportsIndex, TypeVar, cast
 
+from raftcluster.internal.machines.confinement import is_confined
 from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.rules import DEFER
 from raftcluster.mail.greylist.verdict import Verdict
@@ -122,13 +123,21 @@ class MailLogEntry(NamedTuple):
 
 _EntryWithSpf: Final = MailLogEntry
 """The class that pickles of release 0.8 name. They also have the attribute `result`."""
+_EntryInCommand: Final[type[MailLogEntry]] = type(
+    "_EntryWithSpf", (MailLogEntry,), {"__repr__": lambda self: repr(MailLogEntry._make(self))}
+)
+"""The class of an entry with an SPF result that a command builds itself.
+
+A node of release 0.8 refuses to store such an entry, and names this class. Every node must reach the same result.
+"""
 
 
 def make_entry(values: Iterable[Any], spf: object) -> MailLogEntry:
     """Return the entry with these values of all fields, and with the SPF result `spf` if that is a string."""
-    entry = MailLogEntry._make(values)
-    if spf and type(spf) is str:
-        vars(entry)["result"] = spf
+    if not spf or type(spf) is not str:
+        return MailLogEntry._make(values)
+    entry = (_EntryInCommand if is_confined() else MailLogEntry)._make(values)
+    vars(entry)["result"] = spf
     return entry
 
 
