@@ -89,6 +89,12 @@ class ClusterTime:
         self._peer_clocks: dict[str, _PeerClocks] = {}
         # True while this leader's time omits the cluster's downtime.
         self._is_held_back = False
+        self.set_back = 0.0
+        """Total milliseconds by which new leaders have set this node's estimate back.
+
+        That happens if a leader is elected by restarted nodes, and takes the time from their wall clocks. To compare
+        cluster times of different terms, add to each the value that this attribute had then.
+        """
         self.awaits_log = False
         """True while this leader must apply its log before it can decide whether to trust its clock."""
         self.can_jump: Callable[[], bool] = lambda: True
@@ -134,7 +140,9 @@ class ClusterTime:
 
     def follow(self, term: int, time: float) -> None:
         """Update this follower's estimate from the cluster `time` in an append by the leader of `term`."""
-        if self._time is not None and term == self._term and "late_time" not in self._disabled:
+        if self._time is not None and term != self._term:
+            self.set_back += max(0.0, self._extrapolate() - time)
+        elif self._time is not None and "late_time" not in self._disabled:
             lower_bound = self._time + self._elapsed() * (1 - limits.CLOCK_SLEW)
             time = max(time, lower_bound)
         self._set_time(time, term)

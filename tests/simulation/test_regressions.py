@@ -222,6 +222,31 @@ def test_follower_of_a_partitioned_leader_reports_stale_state() -> None:
     assert cluster.nodes["n2"].queries.staleness() > 2.0
 
 
+@pytest.mark.parametrize("step_ms", [-60_000.0, -2_000.0, 0.0])
+def test_follower_state_keeps_aging_if_a_new_leader_sets_cluster_time_back(step_ms: float) -> None:
+    """A leader that only restarted nodes have elected takes the time from their wall clocks, which may be behind."""
+    cluster = GuardedCluster(["n1", "n2", "n3"])
+    cluster.elect("n1", ["n2", "n3"])
+    cluster.run_rounds(["n1", "n2", "n3"])
+    follower = cluster.nodes["n2"]
+    age = follower.queries.staleness()
+
+    def hear_from_new_leader(time: float, commit_index: int) -> None:
+        _, index, term = follower.journal.last
+        heartbeat = {"type": "append_entries", "entries": [], "prevLogIdx": index, "prevLogTerm": term, "seq": 1}
+        follower.deliver("n3", heartbeat | {"term": 9, "commit_index": commit_index, "time": time, "fresh": time})
+        follower.step()
+
+    # The new leader has committed entries that n2 lacks, so n2's state gets no fresher.
+    hear_from_new_leader(follower.clock.now() + step_ms, follower.engine.applied + 5)
+    cluster.clock.now += 0.25
+    assert follower.queries.staleness() == pytest.approx(age + 0.25, abs=0.001)
+
+    # A state that is up to date counts as fresh at once, by the new time.
+    hear_from_new_leader(follower.clock.now(), follower.engine.applied)
+    assert follower.queries.staleness() == pytest.approx(0.0, abs=0.001)
+
+
 def test_leader_stops_appending_entries_while_its_write_buffer_is_full() -> None:
     """When a slow disk had filled the overlay, the leader used to keep appending, including every retry."""
     cluster = GuardedCluster(["n1"])
