@@ -328,6 +328,8 @@ class Membership:
         live = view.live()
         if view.pending is not None or view.amendment is not None or view.removing:
             return f"under way: {view.pending and view.pending.phase}, {view.amendment}, {view.removing}"
+        # A removed host learns of its removal from a member that it knows. If it knows none, the operator clears it.
+        here = [each for each in here if each.name in live or not live.keys().isdisjoint(each.pins)]
         if set(live) != {each.name for each in here}:
             return f"members are {sorted(live)}, here are {[each.name for each in here]}"
         for each in here:
