@@ -1,10 +1,11 @@
-"""The entry point of the tick loop into a node: it routes link events and messages, and runs one step of each part.
+"""The entry point of the tick loop into a node: it routes link events and messages, and steps the replica.
 
     tick loop -> Dispatcher -> rollback detector   evidence; decides which links the replica may use
                             -> handlers            the message types of other parts, such as `compare` or `alarms`
                             -> replica             all other messages
 
-Parts that run next to the replica, such as `placement` and `table_comparer`, attach through `register` and `on_step`.
+Parts that run next to the replica, such as `placement` and `table_comparer`, attach through `register` and
+`Replica.on_upkeep`.
 """
 
 from __future__ import annotations
@@ -32,8 +33,6 @@ class Dispatcher:
         self.rollback_detector = rollback_detector
         # Handlers by message type. `register` ensures that each one takes the class of its type.
         self._handlers: dict[str, Callable[[str, Any], None]] = {}
-        self.on_step: list[Callable[[], None]] = []
-        """Callbacks that run after each step of the replica."""
         self.on_link_down: Callable[[str], None] = lambda peer: None
         """Called with each peer whose link has closed."""
         self.once_linked: set[str] = set()
@@ -88,7 +87,7 @@ class Dispatcher:
             self._replica.deliver(peer, message)
 
     def step(self) -> None:
-        """Step the replica, the attached parts and the rollback detector. On an excluded node, only the detector runs.
+        """Step the replica and the rollback detector. On an excluded node, only the detector runs.
 
         Any exception from this method must stop the node, as with `Replica.step`.
         """
@@ -97,8 +96,6 @@ class Dispatcher:
             detector.stop_when_due()
         else:
             self._replica.step()
-            for on_step in self.on_step:
-                on_step()
             detector.compare_pending_digests()
         detector.publish_evidence()
 

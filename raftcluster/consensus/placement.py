@@ -92,7 +92,7 @@ class Placement:
     """Reports this node's fitness to lead or, on the leader, picks a better leader. Runs on the tick thread."""
 
     def __init__(self, replica: Replica, dispatcher: Dispatcher, ports: PlacementPorts, *, is_arbiter: bool) -> None:
-        """Register a message handler and a step callback with `dispatcher`. An arbiter is never fit to lead."""
+        """Attach to the messages of `dispatcher` and the upkeep of `replica`. An arbiter is never fit to lead."""
         self._replica = replica
         self._dispatcher = dispatcher
         self._ports = ports
@@ -112,7 +112,7 @@ class Placement:
         self._stop_expected_until = -math.inf
         self._named_at = 0
         dispatcher.register(Prospect, self._on_prospect)
-        dispatcher.on_step.append(self._step)
+        replica.on_upkeep.append(self._step)
 
     def _step(self) -> None:
         replica = self._replica

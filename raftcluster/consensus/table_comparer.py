@@ -133,7 +133,7 @@ class TableComparer:
 
         dispatcher.register(Compare, self._on_compare)
         dispatcher.register(Digests, self._on_digests)
-        dispatcher.on_step.append(self._step)
+        replica.on_upkeep.append(self._step)
         observer = replica.observer
         self._next_on_applied = observer.on_applied
         observer.on_applied = self._on_applied

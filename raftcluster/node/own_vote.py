@@ -30,12 +30,11 @@ class OwnVote:
     """Waits for this node's vote, and gives it up for a stop. Usable from any thread except the tick thread."""
 
     def __init__(self, runtime: Runtime, replica: Replica, dispatcher: Dispatcher) -> None:
-        """Hook into the messages and steps of `dispatcher`. The tick thread must not have started yet."""
+        """Hook into the messages of `dispatcher`. The tick thread must not have started yet."""
         self._runtime = runtime
         self._stop = PlannedStop(replica, lambda peer: dispatcher.can_send(peer, MESSAGE))
         dispatcher.register(StopNotice, self._stop.on_message)
         dispatcher.on_link_down = self._stop.on_link_down
-        dispatcher.on_step.append(self._stop.step)
 
     def wait(self, end: float, is_stopped: Callable[[], bool]) -> None:
         """Wait until this node is a voter, or knows that it is an observer.

@@ -33,8 +33,6 @@ MESSAGE: Final = "planned_stop"
 """The message type of this protocol. `StopNotice` has its fields."""
 GIVE_UP_SECONDS: Final = 10.0
 """Timeout after which a node stops even if it may still have its vote. The systemd unit allows 60 s for a stop."""
-LOOK_SECONDS: Final = 0.05
-"""Minimum interval between protocol steps. In each step, a node resends its request and the leader handles requests."""
 
 STOP_RULES: Final = {
     "hand_over": "A leader that stops hands the leadership over, since it cannot take its own vote.",
@@ -62,7 +60,7 @@ class PlannedStop:
     """Both sides of the protocol: the stopping or returning node, and the leader. Runs on the tick thread."""
 
     def __init__(self, replica: Replica, can_send: Callable[[str], bool], disabled: Collection[str] = ()) -> None:
-        """Set up the protocol for `replica`.
+        """Set up the protocol, as part of the upkeep of `replica`.
 
         `can_send` returns whether a peer supports `MESSAGE`. Tests pass names from `STOP_RULES` in `disabled` to turn
         those rules off.
@@ -76,13 +74,13 @@ class PlannedStop:
         self._deadline: float | None = None
         self._on_done: Callable[[StopOutcome], None] | None = None
         self._is_confirmed = False
-        self._next_step_at = 0.0
+        replica.on_upkeep.append(self._step)
 
     def begin(self, on_done: Callable[[StopOutcome], None]) -> None:
-        """Start giving up this node's vote. A later `step` calls `on_done` once, when the node may stop."""
+        """Start giving up this node's vote. `on_done` is called once, as soon as the node may stop."""
         self._deadline = self._replica.ports.now() + GIVE_UP_SECONDS
         self._on_done = on_done
-        self._next_step_at = 0.0
+        self._step()  # Most nodes have no vote to give up, and must not wait for the upkeep.
 
     def on_message(self, peer: str, message: StopNotice) -> None:
         """Record a peer's request, or the leader's confirmation of this node's request."""
@@ -95,18 +93,14 @@ class PlannedStop:
         """Forget the peer's request, because its next link may belong to a new process."""
         self._requests.pop(peer, None)
 
-    def step(self) -> None:
-        """Advance the protocol. The dispatcher calls this after each step of the replica."""
+    def _step(self) -> None:
+        """Advance the protocol: a node resends its request, and the leader handles the requests that it has."""
         replica = self._replica
-        now = replica.ports.now()
-        if now < self._next_step_at:
-            return
-        self._next_step_at = now + LOOK_SECONDS
         if replica.engine.is_leader:
             self._lead()
         if self._deadline is not None:
             self._send_to_voters("stopping")
-            self._continue_stopping(is_late=now >= self._deadline and self._is_on("deadline"))
+            self._continue_stopping(is_late=replica.ports.now() >= self._deadline and self._is_on("deadline"))
         elif self.is_away():
             self._send_to_voters("back")
 

@@ -298,8 +298,6 @@ class Process:
             self._step_within(self.paused_until - self.scheduler.time)
             return
         self.run(self.replica.step)
-        if self.planned_stop is not None:
-            self.run(self.planned_stop.step)
         if self.up:
             random = self.scheduler.random
             slow = self.slow_until > self.scheduler.time
