@@ -173,6 +173,8 @@ class PolicyServer:
         # The batches with unanswered checks, oldest first.
         self._batches: OrderedDict[_Batch, None] = OrderedDict()
         self._answers: deque[tuple[_Batch, Sequence[int], _Answers]] = deque()
+        # The checks that were answered in this turn. They are logged together, before their answers are sent.
+        self._answered: list[tuple[PolicyConnection, Mail, Verdict]] = []
         self._is_asleep = self._is_closing = False
         self._thread: threading.Thread | None = None
 
@@ -296,6 +298,8 @@ class PolicyServer:
             self._answer(now, batch, places, verdicts)
         if now >= until:
             self._answer_overdue(now)
+        if self._answered:
+            self._log_answered()
         if self._admission.waiting:
             for batch in self._admission.admit(now):
                 self._submit(batch)
@@ -390,9 +394,9 @@ class PolicyServer:
             log.warning(NOT_AT_RCPT.format(state=state))
 
     def _answer(self, now: float, batch: _Batch, places: Sequence[int], answers: _Answers) -> None:
-        """Log the answers to part of a batch, and queue them on the connections that are still waiting."""
-        waiting, counts, connections, unflushed = batch.waiting, self._counts, self._connections, self._poller.unflushed
-        answered, mails, verdicts = [], [], []
+        """Queue the answers to part of a batch on the connections that are still waiting."""
+        waiting, counts, connections, answered = batch.waiting, self._counts, self._connections, self._answered
+        earlier = len(answered)
         knows_settings = self._intake.knows_settings
         for place, answer in zip(places, answers, strict=True):
             if place not in waiting:
@@ -418,16 +422,17 @@ class PolicyServer:
             except Exception as error:  # noqa: BLE001 - it is logged
                 self._poller.fail(connection, error)
             else:
-                answered.append(connection)
-                mails.append(mail)
-                verdicts.append(verdict)
+                answered.append((connection, mail, verdict))
         if not waiting:
             self._batches.pop(batch, None)
-        if not answered:
-            return
-        self.durations.observe(now - batch.asked_at, len(answered))
-        self._intake.durations.observe(now - batch.asked_at, len(answered))
-        unflushed.update(answered)
+        self.durations.observe(now - batch.asked_at, len(answered) - earlier)
+        self._intake.durations.observe(now - batch.asked_at, len(answered) - earlier)
+
+    def _log_answered(self) -> None:
+        """Log this turn's verdicts, and have their answers sent. If that fails, close the connections instead."""
+        answered, mails, verdicts = zip(*self._answered, strict=True)
+        self._answered.clear()
+        self._poller.unflushed.update(answered)
         try:
             self._greylist.decided_many(mails, verdicts, SOURCE)
         except Exception as error:  # noqa: BLE001 - it is logged

@@ -232,6 +232,30 @@ def test_each_answer_is_logged_once_even_if_the_verdict_is_late(slow: SlowHost, 
     ]
 
 
+def test_no_answer_is_sent_if_its_verdict_cannot_be_logged(slow: SlowHost, serve: Serve) -> None:
+    """Two batches may be answered in one turn. Neither gets through, and the server keeps working."""
+    is_broken = True
+
+    def decided(*_: object) -> None:
+        if is_broken:
+            raise RuntimeError("the log is broken")
+
+    server = serve(slow, deadline=30, decided=decided)
+    with PolicyClient(server.address) as first, PolicyClient(server.address) as second:
+        for count, client in enumerate((first, second), 1):
+            client.send(request(instance=str(count)))
+            eventually(lambda count=count: len(slow.held) == count)
+        slow.release()
+        assert first.hung_up()
+        assert second.hung_up()
+    is_broken = False
+    with PolicyClient(server.address) as client:
+        client.send(request(instance="3"))
+        eventually(lambda: slow.held)
+        slow.release()
+        assert client.answer().startswith("DEFER_IF_PERMIT")
+
+
 # --- connections
 
 
