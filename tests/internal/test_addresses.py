@@ -17,7 +17,7 @@ from raftcluster.cli.common import Address
 from raftcluster.hosts.discovery import dns_records, named_hosts
 from raftcluster.internal.arguments import host_of, split_address, to_address
 from raftcluster.lifecycle.forming import roster
-from raftcluster.mail.greylist.dns.nameservers import Nameservers
+from raftcluster.mail.greylist.dns.nameservers import Nameservers, client_address
 from raftcluster.mail.maillog.settings import parse_receiver
 from raftcluster.mail.policy.server import parse_listen
 from raftcluster.mail.postfix.use import to_endpoint
@@ -154,3 +154,11 @@ def test_valid_address_can_be_formatted_and_parsed_back(text: str) -> None:
     assert to_address(sockets.text((found.host, 1)), "listen") == (found.host, 1)
     if ":" in found.host:
         IPv6Address(found.host)
+
+
+@given(st.ip_addresses(), st.sampled_from(["compressed", "exploded"]), st.booleans(), st.booleans())
+def test_client_address_drops_the_zone_and_the_ipv6_mapping(address, form: str, is_upper: bool, has_zone: bool) -> None:
+    texts = [getattr(address, form), *([f"::ffff:{address}"] if address.version == 4 else [])]
+    for text in texts:
+        spelled = (text.upper() if is_upper else text) + ("%eth0" if has_zone and ":" in text else "")
+        assert client_address(spelled) == (getattr(address, "ipv4_mapped", None) or address)

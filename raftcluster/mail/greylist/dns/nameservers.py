@@ -8,7 +8,7 @@ from _socket import AF_INET, AF_INET6, inet_pton
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import lru_cache
-from ipaddress import IPv6Address, ip_address
+from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from raftcluster.errors import Rejected
@@ -81,13 +81,12 @@ class Nameservers(NamedTuple):
 
 
 def client_address(client: str) -> ClientAddress:
-    """Parse a client's address. Its zone is dropped, and an IPv4 address that is mapped into IPv6 becomes IPv4."""
-    address = ip_address(client.partition("%")[0])
-    return (address.ipv4_mapped or address) if isinstance(address, IPv6Address) else address
+    """Parse a valid client's address as `packed_address` does, but drop its zone."""
+    return ip_address(packed_address(client.partition("%")[0]))
 
 
 def packed_address(client: str) -> bytes:
-    """Faster equivalent of `client_address(client).packed`.
+    """Return the 4 or 16 bytes of a client's address. An IPv4 address that is mapped into IPv6 becomes IPv4.
 
     Raises `OSError` or `ValueError` for a string that is not an IP address, and for an address with a zone.
     """

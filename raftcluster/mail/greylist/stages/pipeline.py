@@ -21,7 +21,7 @@ from raftcluster.mail.greylist.stages.batch import Deciding, MailBatch, OnDecide
 from raftcluster.mail.greylist.stages.first_data import FirstDataWait
 from raftcluster.mail.greylist.stages.stage1_screen import ConditionalExemption, Screen, SortedOut, Unscreened
 from raftcluster.mail.greylist.stages.stage2_pack import Packer
-from raftcluster.mail.greylist.stages.stage4_review import Review
+from raftcluster.mail.greylist.stages.stage4_review import Review, answer_place
 from raftcluster.mail.greylist.verdict import Verdict
 
 
@@ -77,11 +77,11 @@ class Pipeline:
         answers: dict[int, Answer] = {}
         for place, ruling in sorted_out.items():
             if isinstance(ruling, ConditionalExemption):
-                self._review.settle(ruling, batch.current, partial(_answer_place, on_answers, place), end)
+                self._review.settle(ruling, batch.current, partial(answer_place, on_answers, place), end)
             elif not isinstance(ruling, Unscreened):
                 answers[place] = ruling
             elif batch.current is UNKNOWN and self._first_data is not None:
-                self._hold(self._first_data, ruling.mail, partial(_answer_place, on_answers, place), end)
+                self._hold(self._first_data, ruling.mail, partial(answer_place, on_answers, place), end)
             else:
                 answers[place] = self._decider.overdue(ruling.mail)
         if answers:
@@ -125,7 +125,3 @@ class Pipeline:
         """Re-run a batch that stage 4 has sent back, starting from stage 2."""
         self._packer.pack(batch)
         self._decider.decide(batch, self._review.review)
-
-
-def _answer_place(on_answers: OnAnswers, place: int, answer: Answer) -> None:
-    on_answers((place,), (answer,))

@@ -43,7 +43,7 @@ from raftcluster.mail.greylist.machine.check import Mail
 from raftcluster.mail.greylist.machine.settings import SettingsRevision
 from raftcluster.mail.greylist.reasons import CORRESPONDENT, EARLY, NEW, SPF
 from raftcluster.mail.greylist.request import NO_FINDINGS, Findings, next_request_id
-from raftcluster.mail.greylist.stages.answer_sheet import Answer
+from raftcluster.mail.greylist.stages.answer_sheet import Answer, OnAnswers
 from raftcluster.mail.greylist.stages.batch import MailBatch, Outcome, Outdated
 from raftcluster.mail.greylist.stages.overdue import seconds_until
 from raftcluster.mail.greylist.stages.stage1_screen import ConditionalExemption, exempt
@@ -65,9 +65,10 @@ class _Waiting(NamedTuple):
     current: SettingsRevision
     mail: Mail
     findings: Findings
-    """The findings for the mail's next run, including that run's request id."""
     on_answer: OnAnswer
     end: float
+    request_id: bytes | None = None
+    """The request id of the mail's last check."""
 
 
 class Review:
@@ -139,12 +140,20 @@ def _needing_dns(batch: MailBatch, outcomes: Sequence[Outcome]) -> list[int]:
 
 
 def _detach(batch: MailBatch, at: int) -> _Waiting:
-    """Take a mail out of its batch, and prepare it to be checked a second time."""
-    place = batch.places[at]
-    on_answers = batch.on_answers
-    request_id = next_request_id(batch.request_ids[at], batch.current)
-    findings = batch.findings[at]._replace(request_id=request_id, is_repetition=True)
-    return _Waiting(batch.current, batch.mails[at], findings, lambda answer: on_answers((place,), (answer,)), batch.end)
+    """Take a checked mail out of its batch."""
+    on_answer = partial(answer_place, batch.on_answers, batch.places[at])
+    return _Waiting(batch.current, batch.mails[at], batch.findings[at], on_answer, batch.end, batch.request_ids[at])
+
+
+def _for_repetition(waiting: _Waiting, findings: Findings, on_answer: OnAnswer) -> _Waiting:
+    """Prepare a mail to be checked a second time, with these findings. Few of the mails that wait for DNS need that."""
+    findings = findings._replace(request_id=next_request_id(waiting.request_id, waiting.current), is_repetition=True)
+    return waiting._replace(findings=findings, on_answer=on_answer)
+
+
+def answer_place(on_answers: OnAnswers, place: int, answer: Answer) -> None:
+    """Pass on the answer for the mail at `place` of its caller's list."""
+    on_answers((place,), (answer,))
 
 
 class _DnsReview:
@@ -191,12 +200,12 @@ class _DnsReview:
 
     def _review_correspondent(self, waiting: _Waiting, verdict: Verdict, facts: DnsFacts) -> None:
         if objection(facts):
-            self._queue_rerun(waiting._replace(findings=waiting.findings._replace(must_wait=True)))
+            self._queue_rerun(_for_repetition(waiting, waiting.findings._replace(must_wait=True), waiting.on_answer))
         else:
             waiting.on_answer(verdict)
 
     def _review_deferral(self, waiting: _Waiting, deferral: Verdict, deferred_at: float, facts: DnsFacts) -> None:
-        current, mail, findings, on_answer, _ = waiting
+        current, mail, findings, on_answer, _, _ = waiting
         settings = current.settings
 
         def on_repeated(answer: Answer) -> None:
@@ -246,7 +255,7 @@ class _DnsReview:
     def _repeat(self, waiting: _Waiting, findings: Findings, on_answer: OnAnswer) -> None:
         """Check a deferred mail a second time."""
         self._dns.note_repetition(waiting.mail)
-        self._queue_rerun(waiting._replace(findings=findings, on_answer=on_answer))
+        self._queue_rerun(_for_repetition(waiting, findings, on_answer))
 
     def _queue_rerun(self, waiting: _Waiting) -> None:
         """Re-run a mail, in one batch with the others that become ready at the same time."""
