@@ -80,7 +80,7 @@ class PlannedStop:
         """Start giving up this node's vote. `on_done` is called once, as soon as the node may stop."""
         self._deadline = self._replica.ports.now() + GIVE_UP_SECONDS
         self._on_done = on_done
-        self._step()  # Most nodes have no vote to give up, and must not wait for the upkeep.
+        self._continue_stopping(is_late=False)  # Most nodes have no vote to give up, and must not wait for the upkeep.
 
     def on_message(self, peer: str, message: StopNotice) -> None:
         """Record a peer's request, or the leader's confirmation of this node's request."""
