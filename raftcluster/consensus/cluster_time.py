@@ -92,8 +92,9 @@ class ClusterTime:
         self.set_back = 0.0
         """Total milliseconds by which new leaders have set this node's estimate back.
 
-        That happens if a leader is elected by restarted nodes, and takes the time from their wall clocks. To compare
-        cluster times of different terms, add to each the value that this attribute had then.
+        A change of leader usually costs at most the delay of a message. A leader that only restarted nodes have elected
+        takes the time from their wall clocks, which may be far behind. To compare cluster times of different terms, add
+        to each the value that this attribute had then.
         """
         self.awaits_log = False
         """True while this leader must apply its log before it can decide whether to trust its clock."""
