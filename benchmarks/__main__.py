@@ -20,11 +20,12 @@ from benchmarks.support import mail
 from benchmarks.support.load import Window
 from benchmarks.support.paths import ROOT
 from benchmarks.support.results import Results, Row, commit, machine, release
-from benchmarks.throughput import cases, moved_site, report, rounds
+from benchmarks.throughput import cases, moved_site, publication, report, rounds
 from benchmarks.throughput.rounds import Case
 
 DIRECTORY: Final = ROOT / "build/bench"
 OPEN_DIRECTORY: Final = Path("/var/tmp")
+ALL: Final = "all"
 MILLION: Final = 1_000_000
 TABLE_SECONDS: Final = 30
 OTHERS: Final = """\
@@ -48,7 +49,8 @@ def build_parser() -> argparse.ArgumentParser:
         prog="./run bench", description=__doc__, epilog=OTHERS, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     add = parser.add_argument
-    add("cases", nargs="*", metavar="CASE", help=f"cases or groups (default: those of the main table). {known}")
+    default = "default: those of the summary, in under ten minutes"
+    add("cases", nargs="*", metavar="CASE", help=f"cases, groups, or `{ALL}` that are published ({default}). {known}")
     add("--baseline", type=Path, metavar="PATH", help="another checkout with a .venv, or its Python: for base-*")
     add("--rounds", type=int, default=3, help="default: %(default)s")
     add("--seconds", type=float, help="of every case in a round (default: each case has its own)")
@@ -71,20 +73,22 @@ def build_parser() -> argparse.ArgumentParser:
 
 
 def _choose(parser: argparse.ArgumentParser, options: argparse.Namespace) -> list[Case]:
-    """Return the cases that the command line names, or else those of the main table."""
+    """Return the cases that the command line names, or else those of the summary."""
     baseline = options.baseline
     python = baseline and (baseline / ".venv/bin/python" if baseline.is_dir() else baseline).absolute()
     if python and not python.exists():
         parser.error(f"--baseline: {python} does not exist; `./run demo` in that checkout makes it")
-    names = options.cases or report.THROUGHPUT.groups
+    names = set(options.cases or publication.SUMMARY.names)
+    if ALL in names:
+        names = names - {ALL} | set(cases.HEADINGS)
     groups = cases.groups(python)
-    if unknown := set(names) - set(groups) - {case.name for group in groups.values() for case in group}:
+    if unknown := names - set(groups) - {case.name for group in groups.values() for case in group}:
         parser.error(f"there is no case {', '.join(sorted(unknown))}; --help lists them")
     if not python and any(name.startswith(cases.BASE) for name in names):
         parser.error("the cases base-* need --baseline")
-    is_whole = tuple(names) in (report.THROUGHPUT.groups, report.SUSTAINED.groups)
+    is_whole = options.cases in ([], [ALL], ["sustained"])
     if options.write and (not is_whole or options.seconds or options.warm_up is not None):
-        parser.error("--write publishes a whole run: name no cases or `sustained`, without --seconds and --warm-up")
+        parser.error("--write publishes a whole run: name nothing, `all` or `sustained`, and no --seconds or --warm-up")
     chosen = [case for name, group in groups.items() for case in group if name in names or case.name in names]
     if not python:
         chosen = [case for case in chosen if not case.name.startswith(cases.BASE)]
@@ -146,6 +150,19 @@ def _measure_part(options: argparse.Namespace) -> int | None:
     return None
 
 
+def _publish(results: Results) -> None:
+    from benchmarks.throughput import plot  # Matplotlib takes seconds to load.
+
+    if objections := publication.objections(results):
+        sys.exit(f"The page was not written: {'; '.join(objections)}.")
+    publication.write(results)
+    sections = publication.sections_of(results)
+    if publication.SUMMARY in sections:
+        plot.draw_curves(results, ROOT / "docs/background/plots/concurrency.png")
+    if publication.FULL_TABLE in sections:
+        plot.draw_bars(results, ROOT / "benchmarks/throughput.png")
+
+
 def main() -> None:
     parser = build_parser()
     options = parser.parse_args()
@@ -160,14 +177,10 @@ def main() -> None:
     else:
         results = _compare(_choose(parser, options), options)
     print(f"\n{report.table(results)}\n\n{report.targets(results)}")
+    if results.rows.keys() == publication.SUMMARY.names and not publication.objections(results):
+        print(f"\n{report.summary(results)}")
     if options.write:
-        if objections := report.objections(results):
-            sys.exit(f"The page was not written: {'; '.join(objections)}.")
-        report.write(results)
-        if report.section_of(results).picture:
-            from benchmarks.throughput import plot  # Matplotlib takes seconds to load.
-
-            plot.draw(results, ROOT / report.PAGE.parent / report.PLOT)
+        _publish(results)
 
 
 if __name__ == "__main__":

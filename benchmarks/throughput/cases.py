@@ -31,11 +31,13 @@ from benchmarks.throughput.peers.workers import RedisPy, Workers
 from benchmarks.throughput.rounds import Case, Layout
 
 BASE: Final = "base-"
-LONG_SECONDS: Final = 20
+LONG_SECONDS: Final = 10
 """The headline cases, and all that are compared with them, are measured for this long in each round."""
 SHORT_SECONDS: Final = 5
 SUSTAINED_WARM_UP: Final = 45
-"""The seconds of load that fill the DNS caches before a sustained case is measured."""
+"""The seconds of load that fill the DNS caches and the tables before a sustained case is measured."""
+SUSTAINED_SECONDS: Final = 20
+"""The measured time of the sustained cases. It is longer than that of the others, to include several checkpoints."""
 THREADS: Final = 48
 """This many threads call `check`, a third of them inside each node."""
 TASKS: Final = 192
@@ -45,8 +47,15 @@ MAJORITY: Final = "2 of 3 disks"
 ONE_DISK: Final = "1 of 3 disks"
 NO_DISK: Final = "no disk"
 
+CURVE: Final = {
+    connections: ("serve", "postgrey") if connections == 64 else (f"serve-{connections}", f"postgrey-{connections}")
+    for connections in (1, 4, 16, 64, 300)
+}
+"""Our case and postgrey's for each number of connections. Postfix by default opens up to 100 on each of three hosts."""
+
 HEADINGS: Final = {
     "moved": "A site that has moved in from postgrey",
+    "concurrency": "A new site: fewer and more connections",
     "postfix": "A new site: checks over Postfix's protocol",
     "batches": "A new site: checks in lists, inside a program",
     "stores": "A new site: single checks, beside shared stores",
@@ -70,6 +79,7 @@ def groups(baseline: Path | None = None) -> dict[str, list[Case]]:
     """
     return {
         "moved": _moved(),
+        "concurrency": [case for connections in CURVE if connections != 64 for case in _beside_postgrey(connections)],
         "postfix": _postfix(),
         "batches": _batches(),
         "stores": _stores(),
@@ -115,15 +125,22 @@ def _sustained() -> list[Case]:
     def beside_postgrey(suffix: str, warm_up: float) -> list[Case]:
         theirs = _long(f"postgrey-{suffix}", f"postgrey on one host, {suffix}", 64, UsedPostgrey, stored=NO_DISK)
         ours = _long(f"serve-{suffix}", f"`serve`, as installed, {suffix}", 64, MovedServed)
-        return [replace(case, warm_up=warm_up) for case in (theirs, ours)]
+        return [replace(case, warm_up=warm_up, seconds=SUSTAINED_SECONDS) for case in (theirs, ours)]
 
     return [*beside_postgrey("cold", Case.warm_up), *beside_postgrey("sustained", SUSTAINED_WARM_UP)]
 
 
+def _beside_postgrey(connections: int) -> list[Case]:
+    ours, theirs = CURVE[connections]
+    return [
+        _long(theirs, "postgrey on one host", connections, Postgrey, stored=NO_DISK),
+        _long(ours, "`serve`, as installed", connections, Served),
+    ]
+
+
 def _postfix() -> list[Case]:
     return [
-        _long("postgrey", "postgrey on one host", 64, Postgrey, stored=NO_DISK),
-        _long("serve", "`serve`, as installed", 64, Served),
+        *_beside_postgrey(64),
         _long("serve-11m", "`serve` with 11 million triplets", 64, partial(AgedServed, age=LARGE_SITE)),
         _long("serve-five", "`serve` on five nodes", 64, partial(Served, nodes=5), stored="3 of 5 disks"),
         _long("serve-plain", "`serve` without the C extension", 64, partial(Served, extension=False)),
@@ -137,6 +154,7 @@ def _batches() -> list[Case]:
         _long("many", "`check_many`, no DNS or mail log", 4096, many),
         _long("many-11m", "the same with 11 million triplets", 4096, partial(AgedEmbedded, age=LARGE_SITE)),
         _long("many-defaults", "`check_many`, as installed", 4096, partial(many, defaults=True)),
+        _long("many-plain", "the same without the C extension", 4096, partial(many, defaults=True, extension=False)),
     ]
 
 
@@ -243,6 +261,7 @@ RATIOS: Final = (
     Ratio("worker-threads", "redis-py-threads", reach=0.9, aim=1.5),
     Ratio("worker-get", "redis-py-get", reach=0.5, aim=1),
     # The others have no target.
+    *(Ratio(ours, theirs) for ours, theirs in CURVE.values() if ours != "serve"),
     Ratio("serve-cold", "postgrey-cold"),
     Ratio("serve-cold", "postgrey-cold", figure="p99_ms"),
     Ratio("serve-sustained", "postgrey-sustained"),
@@ -255,6 +274,7 @@ RATIOS: Final = (
     Ratio("serve-five", "serve"),
     Ratio("serve-plain", "serve"),
     Ratio("many-defaults", "hashicorp"),
+    Ratio("many-defaults", "many-plain"),
     *(Ratio(store, "submit-256") for store in ("valkey", "redis", "postgres", "etcd")),
     *(Ratio(name, BASE + name) for name in _WITH_TWIN),
     Ratio("serve-random", "base-serve-random", figure="p50_ms"),

@@ -1,4 +1,4 @@
-"""The plot of a run: the rate of each case beside those of its rivals, with the range of its rounds."""
+"""The plots of a run. They show each case beside its rivals, with the median and the range of its rounds."""
 
 from __future__ import annotations
 
@@ -17,8 +17,38 @@ GROUPS: Final = ("moved", "postfix", "batches", "stores", "objects")
 OURS: Final = ("serve", "submit", "many", "check", "acheck", "counter", "dict")
 
 
-def draw(results: Results, file: Path) -> None:
-    """Save the plot of a run that has all published cases."""
+def draw_curves(results: Results, file: Path) -> None:
+    """Save the plot of rate and latency against the number of connections, for `serve` and postgrey."""
+    figure = Figure(figsize=(10, 4), layout="constrained")
+    rate, latency = figure.subplots(ncols=2)
+    ours, theirs = ([results.rows[name] for name in names] for names in zip(*cases.CURVE.values(), strict=True))
+    for name, rows, color in (("raftcluster", ours, "tab:blue"), ("postgrey", theirs, "dimgrey")):
+        _draw_curve(rate, rows, "rate", name, color, "o-")
+        _draw_curve(latency, rows, "p50_ms", f"{name}, median", color, "o-")
+        _draw_curve(latency, rows, "p99_ms", f"{name}, p99", color, ".--")
+    rate.set_ylim(bottom=0)
+    latency.set_yscale("log")
+    for axes, title in ((rate, "Checks per second"), (latency, "Milliseconds until the answer")):
+        axes.set_title(title, loc="left", fontweight="bold", fontsize=11)
+        axes.set_xscale("log")
+        axes.set_xticks([*cases.CURVE], [*map(str, cases.CURVE)])
+        axes.set_xlabel("Connections")
+        axes.minorticks_off()
+        axes.yaxis.set_major_formatter("{x:,g}")
+        axes.spines[["top", "right"]].set_visible(False)
+        axes.legend(frameon=False)
+    figure.savefig(file, dpi=100)
+
+
+def _draw_curve(axes: Axes, rows: list[Row], figure: str, label: str, color: str, style: str) -> None:
+    connections = [row.in_flight for row in rows]
+    rounds = [row.values(figure) for row in rows]
+    axes.plot(connections, [*map(statistics.median, rounds)], style, color=color, label=label)
+    axes.fill_between(connections, [*map(min, rounds)], [*map(max, rounds)], color=color, alpha=0.15, linewidth=0)
+
+
+def draw_bars(results: Results, file: Path) -> None:
+    """Save the plot of the rates of a run that has all published cases."""
     panels = [
         {case.name: results.rows[case.name] for case in cases.groups()[group] if case.name in results.rows}
         for group in GROUPS
@@ -27,7 +57,7 @@ def draw(results: Results, file: Path) -> None:
     all_axes = figure.subplots(len(panels), height_ratios=[len(rows) for rows in panels])
     for axes, group, rows in zip(all_axes, GROUPS, panels, strict=True):
         axes.set_title(cases.HEADINGS[group], loc="left", fontweight="bold", fontsize=11)
-        _draw_bars(axes, rows)
+        _draw_group(axes, rows)
     figure.supxlabel(
         f"Answers per second at commit {results.commit}, as median and range of the rounds.\n"
         "Calls in flight are in brackets. raftcluster is blue. Hatched bars do not wait for the disks of a majority.",
@@ -36,7 +66,7 @@ def draw(results: Results, file: Path) -> None:
     figure.savefig(file, dpi=100)
 
 
-def _draw_bars(axes: Axes, rows: dict[str, Row]) -> None:
+def _draw_group(axes: Axes, rows: dict[str, Row]) -> None:
     for place, (name, row) in enumerate(rows.items()):
         rates = row.values("rate")
         median = statistics.median(rates)

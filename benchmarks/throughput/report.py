@@ -1,22 +1,16 @@
-"""The table of a run and the verdicts on its targets, in Markdown, for the terminal and for publication."""
+"""The tables of a run and the verdicts on its targets, in Markdown, for the terminal and for publication."""
 
 from __future__ import annotations
 
 import statistics
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from pathlib import Path
 from typing import Final
 
 from benchmarks.support.load import Sample
-from benchmarks.support.paths import ROOT
 from benchmarks.support.results import Results, Row
 from benchmarks.throughput import cases
-from benchmarks.throughput.cases import BASE, HEADINGS, RATIOS, Ratio
+from benchmarks.throughput.cases import BASE, CURVE, HEADINGS, RATIOS, Ratio
 
-PAGE: Final = Path("docs/background/performance.md")
-PLOT: Final = "plots/throughput.png"
-END: Final = "<!-- End of the measured part. -->\n"
 UNEVEN_FACTOR: Final = 2
 """The table gives the range of a case's rates if one round was this much faster than another."""
 STALL_SECONDS: Final = 1.0
@@ -26,38 +20,12 @@ _HEAD: Final = (
     "| case | an answer waits for | in flight | seconds | per second | p99, ms | CPU, µs | written, kB | ratio |\n"
     "|---|---|--:|--:|--:|--:|--:|--:|---|"
 )
-_FIGURES: Final = {"rate": "rate", "p50_ms": "median", "p99_ms": "p99"}
-
-
-@dataclass(frozen=True)
-class Section:
-    """A measured part of the page. All of its figures come from one run."""
-
-    command: str
-    groups: tuple[str, ...]
-    samples: Path
-    """The file that keeps the published run."""
-    picture: str = ""
-
-    @property
-    def begin(self) -> str:
-        """The line of the page after which the section begins. It lasts until the next `END`."""
-        return f"<!-- `{self.command}` replaces what follows. -->\n"
-
-
-SUSTAINED: Final = Section("./run bench sustained --write", ("sustained",), Path("benchmarks/sustained.json"))
-THROUGHPUT: Final = Section(
-    "./run bench --write",
-    tuple(group for group in HEADINGS if group not in SUSTAINED.groups),
-    Path("benchmarks/samples.json"),
-    f"![The rates of the table's first five groups, as bars]({PLOT})",
+_SUMMARY_HEAD: Final = (
+    "| connections | `serve`, checks per second | postgrey | `serve`, times postgrey "
+    "| `serve`, median and p99 in ms | postgrey |\n"
+    "|--:|--:|--:|--:|--:|--:|"
 )
-
-
-def section_of(results: Results) -> Section:
-    """Return the section in which a run would be published."""
-    sustained = {case.name for group in SUSTAINED.groups for case in cases.groups()[group]}
-    return SUSTAINED if results.rows.keys() <= sustained else THROUGHPUT
+_FIGURES: Final = {"rate": "rate", "p50_ms": "median", "p99_ms": "p99"}
 
 
 def progress(name: str, figure: str, sample: Sample) -> str:
@@ -102,6 +70,11 @@ def _present(rows: Mapping[str, Row]) -> list[Ratio]:
 def _measured(rows: Mapping[str, Row]) -> list[Ratio]:
     """Return the ratios whose sides had the same warm-up, seconds and rounds."""
     return [ratio for ratio in _present(rows) if rows[ratio.case].timing == rows[ratio.against].timing]
+
+
+def incomparable(rows: Mapping[str, Row]) -> list[Ratio]:
+    """Return the ratios whose sides differ in their warm-up, seconds or rounds."""
+    return [ratio for ratio in _present(rows) if ratio not in _measured(rows)]
 
 
 def _rival(ratio: Ratio, results: Results) -> str:
@@ -210,29 +183,23 @@ def table(results: Results) -> str:
     return "\n".join([*lines, "", _facts(results), *_sizes(results.rows)])
 
 
-def objections(results: Results) -> list[str]:
-    """Return the reasons for which a run must not be published."""
-    rows = results.rows
-    published = [case for group in section_of(results).groups for case in cases.groups()[group]]
-    found = sorted({f"{name}: {each.warning}" for name, row in rows.items() for each in row.samples if each.warning})
-    if missing := [case.name for case in published if case.name not in rows]:
-        found.append(f"the run lacks {', '.join(missing)}")
-    if brief := [case.name for case in published if case.name in rows and rows[case.name].seconds < case.seconds]:
-        found.append(f"--seconds has shortened {', '.join(brief)}")
-    present = [case for case in published if case.name in rows]
-    if changed := [case.name for case in present if set(rows[case.name].values("warm_up")) != {case.warm_up}]:
-        found.append(f"--warm-up has changed {', '.join(changed)}")
-    if unequal := sorted({ratio.case for ratio in _present(rows) if ratio not in _measured(rows)}):
-        found.append(f"the warm-up, seconds or rounds of {', '.join(unequal)} differ from those of the other side")
-    if silent := [name for name, row in rows.items() if 0 in row.values("checks")]:
-        found.append(f"a round of {', '.join(silent)} has no answers")
-    return found
+def summary(results: Results) -> str:
+    """Return the short table of rates and latencies by connections, and a sentence about `check_many`."""
 
+    def median(name: str, figure: str = "rate") -> str:
+        return _rounded(statistics.median(results.rows[name].values(figure)))
 
-def write(results: Results, root: Path = ROOT) -> None:
-    """Publish a run in the checkout `root`: its samples and its table."""
-    section = section_of(results)
-    results.save(root / section.samples)
-    body = f"{table(results)}\n\n{section.picture}".rstrip()
-    before, after = (root / PAGE).read_text().split(section.begin)
-    (root / PAGE).write_text(f"{before}{section.begin}\n{body}\n\n{after[after.index(END) :]}")
+    def ratio(name: str, against: str) -> str:
+        return _spread(_values(Ratio(name, against), results.rows))
+
+    lines = [_SUMMARY_HEAD]
+    for connections, pair in CURVE.items():
+        latencies = [f"{median(name, 'p50_ms')} and {median(name, 'p99_ms')}" for name in pair]
+        lines.append(_cells(connections, *map(median, pair), ratio(*pair), *latencies))
+    lists = (
+        f"Inside a program, `check_many` answers **{median('many-defaults')} checks per second**, "
+        f"and {median('many-plain')} without the C extension.\n"
+        f"The extension's gain is a factor of {ratio('many-defaults', 'many-plain')}."
+    )
+    failures = [f"**In `{name}`, {row.errors} checks failed.**" for name, row in results.rows.items() if row.errors]
+    return "\n".join([*lines, "", lists, *failures, "", _facts(results)])

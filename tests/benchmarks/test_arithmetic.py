@@ -10,6 +10,7 @@ from collections import Counter
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -21,8 +22,9 @@ from benchmarks.support.latency import quantile
 from benchmarks.support.load import Sample, Window
 from benchmarks.support.paths import ROOT
 from benchmarks.support.results import Results, Row
-from benchmarks.throughput import report, rounds
+from benchmarks.throughput import publication, report, rounds
 from benchmarks.throughput.cases import RATIOS, Ratio, groups
+from benchmarks.throughput.publication import FULL_TABLE, SECTIONS, SUMMARY, SUSTAINED, Section
 
 
 def sample(rate: float, p99_ms: float = 1.0, warm_up: float = 1, **more: Any) -> Sample:
@@ -33,12 +35,12 @@ def row(*samples: Sample) -> Row:
     return Row("label", 64, 20, "2 of 3 disks", "rate", [*samples])
 
 
-def whole_run(section: report.Section = report.THROUGHPUT) -> Results:
-    """Return a run of all cases of a section, each with the same two samples."""
+def whole_run(section: Section | None = None) -> Results:
+    """Return a run of the cases of a section, or else of all sections. Each case has the same two samples."""
     samples = [sample(100, pause_seconds=pause, triplets=1000, table_bytes=500_000) for pause in (0.2, 0.4)]
     rows = {}
-    for group in section.groups:
-        for case in groups()[group]:
+    for case in chain(*groups().values()):
+        if any(case.name in each.names for each in ([section] if section else SECTIONS)):
             own = [replace(each, warm_up=case.warm_up) for each in samples]
             rows[case.name] = Row(case.label, case.in_flight, case.seconds, case.stored, case.figure, own)
     return Results("abc", "two cores", 1, "release 0.2", rows)
@@ -112,7 +114,7 @@ def test_results_are_compared_only_if_measured_the_same_way(
         results.rows[name] = replace(results.rows[name], seconds=seconds, samples=samples)
     is_alike = ours == theirs
     assert ("of `many`" in report.table(results)) == is_alike
-    unequal = [objection for objection in report.objections(results) if "the other side" in objection]
+    unequal = [objection for objection in publication.objections(results) if "the other side" in objection]
     assert any("many-11m" in objection for objection in unequal) != is_alike
     with nullcontext() if is_alike else pytest.raises(ValueError, match="differ in their warm-up, seconds or rounds"):
         results.rows["many-11m"].ratios(results.rows["many"], "rate")
@@ -156,12 +158,12 @@ def test_report_for_an_interrupted_run_is_built_from_saved_results(tmp_path: Pat
 
 def test_incomplete_benchmark_results_cannot_be_published() -> None:
     results = whole_run()
-    assert report.objections(results) == []
+    assert publication.objections(results) == []
     results.rows["serve"].samples = [sample(1, warning="outdated")] * 2
     results.rows["reads"].seconds = 3
     results.rows["redis"].samples = [sample(1), sample(0)]
     del results.rows["etcd"]
-    assert report.objections(results) == [
+    assert publication.objections(results) == [
         "serve: outdated",
         "the run lacks etcd",
         "--seconds has shortened reads",
@@ -172,7 +174,7 @@ def test_incomplete_benchmark_results_cannot_be_published() -> None:
 def test_results_table_flags_a_benchmark_that_stalled() -> None:
     results = whole_run()
     results.rows["valkey"].samples = [sample(8000), sample(1700, pause_seconds=4)]
-    assert report.objections(results) == []
+    assert publication.objections(results) == []
     assert "**a caller stalled for 4.0 s**<br>**rounds from 1,700 to 8,000 a second** |" in report.table(results)
 
 
@@ -183,57 +185,76 @@ def test_results_table_shows_the_write_percentage_if_measured() -> None:
     assert "of `serve`<br>80 % of the checks write a record |" in report.table(results)
 
 
-def split_page(root: Path, section: report.Section) -> tuple[str, str, str]:
+def split_page(root: Path, section: Section) -> tuple[str, str, str]:
     """Return the text before a section, within it, and after it."""
-    before, rest = (root / report.PAGE).read_text().split(section.begin)
-    within, after = rest.split(report.END, 1)
+    before, rest = (root / section.page).read_text().split(section.begin)
+    within, after = rest.split(publication.END, 1)
     return before, within, after
 
 
-@pytest.mark.parametrize("section", [report.THROUGHPUT, report.SUSTAINED], ids=["throughput", "sustained"])
-def test_documented_benchmark_figures_match_the_saved_samples(section: report.Section) -> None:
-    file = ROOT / section.samples
-    table = report.table(Results.load(file)) if file.exists() else "No run is published."
+@pytest.fixture
+def checkout(tmp_path: Path) -> Path:
+    """A folder with copies of the pages that have measured sections."""
+    for page in {section.page for section in SECTIONS}:
+        (tmp_path / page).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / page).write_text((ROOT / page).read_text())
+    return tmp_path
+
+
+@pytest.mark.parametrize("section", SECTIONS, ids=lambda section: section.samples.stem)
+def test_documented_benchmark_figures_match_the_saved_samples(section: Section) -> None:
     _, within, _ = split_page(ROOT, section)
-    assert within.replace(section.picture, "").strip() == table
+    assert within.strip() == section.render(Results.load(ROOT / section.samples))
 
 
-def test_publishing_sustained_load_results_leaves_other_results_unchanged(tmp_path: Path) -> None:
-    (tmp_path / report.PAGE).parent.mkdir(parents=True)
-    (tmp_path / "benchmarks").mkdir()
-    (tmp_path / report.PAGE).write_text((ROOT / report.PAGE).read_text())
-    results = whole_run(report.SUSTAINED)
-    assert report.objections(results) == []
-    report.write(results, tmp_path)
-    before, _, after = split_page(ROOT, report.SUSTAINED)
-    assert split_page(tmp_path, report.SUSTAINED) == (before, f"\n{report.table(results)}\n\n", after)
-    assert "of `postgrey-sustained`" in report.table(results)
-    assert Results.load(tmp_path / report.SUSTAINED.samples) == results
-    assert not (tmp_path / report.THROUGHPUT.samples).exists()
+@pytest.mark.parametrize("section", [SUMMARY, SUSTAINED], ids=lambda section: section.samples.stem)
+def test_publishing_one_section_leaves_the_others_unchanged(checkout: Path, section: Section) -> None:
+    results = whole_run(section)
+    assert publication.objections(results) == []
+    publication.write(results, checkout)
+    before, _, after = split_page(ROOT, section)
+    assert split_page(checkout, section) == (before, f"\n{section.render(results)}\n\n", after)
+    assert split_page(checkout, FULL_TABLE) == split_page(ROOT, FULL_TABLE)
+    assert [*checkout.rglob("*.json")] == [checkout / section.samples]
+    assert Results.load(checkout / section.samples) == results
 
 
 def test_sustained_run_with_a_short_warm_up_is_not_published() -> None:
-    results = whole_run(report.SUSTAINED)
+    results = whole_run(SUSTAINED)
     for each in results.rows.values():
         each.samples = [sample(100, warm_up=1)]
-    assert report.objections(results) == ["--warm-up has changed postgrey-sustained, serve-sustained"]
+    assert publication.objections(results) == ["--warm-up has changed postgrey-sustained, serve-sustained"]
 
 
-def test_writing_results_to_the_docs_preserves_surrounding_text(tmp_path: Path) -> None:
-    (tmp_path / report.PAGE).parent.mkdir(parents=True)
-    (tmp_path / "benchmarks").mkdir()
-    before = (ROOT / report.PAGE).read_text()
-    (tmp_path / report.PAGE).write_text(before)
-    report.write(whole_run(), tmp_path)
-    page = (tmp_path / report.PAGE).read_text()
-    assert page.startswith(before[: before.index(report.THROUGHPUT.begin)])
-    assert page.endswith(before[before.index(report.END) :])
-    assert page.count("(`worker-check`)") == 1
-    assert "| 1.00 (1.00-1.00) of `serve` |" in page
-    assert "release 0.2" not in page
-    assert "| a pause of 0.30 (0.20-0.40) s |" in page
-    assert "500 bytes for each of 1,000 triplets" in page
-    assert Results.load(tmp_path / report.THROUGHPUT.samples) == whole_run()
+def test_summary_with_a_missing_point_is_not_published() -> None:
+    results = whole_run(SUMMARY)
+    del results.rows["postgrey-1"]
+    assert publication.objections(results) == ["the run lacks postgrey-1"]
+
+
+def test_summary_shows_where_postgrey_is_faster_and_where_checks_failed() -> None:
+    results = whole_run(SUMMARY)
+    results.rows["serve-4"].samples = [sample(rate, 9, p50_ms=4) for rate in (400, 600)]
+    results.rows["postgrey-4"].samples = [sample(2000, 5, p50_ms=2), sample(2000, 5, p50_ms=2, errors=Counter("x"))]
+    results.rows["many-plain"].samples = [sample(40), sample(50)]
+    text = report.summary(results)
+    assert "\n| 4 | 500 | 2,000 | 0.25 (0.20-0.30) | 4 and 9 | 2 and 5 |\n" in text
+    assert "a factor of 2.25 (2.00-2.50)." in text
+    assert "**In `postgrey-4`, 1 checks failed.**" in text
+
+
+def test_publishing_a_full_run_replaces_every_section(checkout: Path) -> None:
+    publication.write(whole_run(), checkout)
+    for section in SECTIONS:
+        assert Results.load(checkout / section.samples) == whole_run(section)
+        assert "commit: abc," in split_page(checkout, section)[1]
+    before, table, after = split_page(checkout, FULL_TABLE)
+    assert (before, after) == split_page(ROOT, FULL_TABLE)[::2]
+    assert table.count("(`worker-check`)") == 1
+    assert "| 1.00 (1.00-1.00) of `serve` |" in table
+    assert "release 0.2" not in table
+    assert "| a pause of 0.30 (0.20-0.40) s |" in table
+    assert "500 bytes for each of 1,000 triplets" in table
 
 
 def test_quantiles_are_computed_from_a_latency_histogram() -> None:
