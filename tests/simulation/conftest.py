@@ -18,3 +18,13 @@ def restore_global_state() -> Iterator[None]:
     notifications_machine.NOTIFICATIONS = kept  # type: ignore[misc]
     for name in ("raftcluster", "pysyncobj"):
         logging.getLogger(name).setLevel(logging.NOTSET)
+
+
+@pytest.fixture
+def upkeep_in_every_step(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Run the replicas' upkeep in every step, as on an idle node.
+
+    A seed replays a run only under the timing with which it was found. This is for seeds whose runs are so rare that
+    a long search has found no replacement.
+    """
+    monkeypatch.setattr("raftcluster.internal.limits.UPKEEP_SECONDS", 0)

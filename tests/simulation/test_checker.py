@@ -41,13 +41,14 @@ def history_alone(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("history_alone")
+@pytest.mark.usefixtures("history_alone", "upkeep_in_every_step")
 def test_linearizability_check_detects_entries_acknowledged_before_fsync() -> None:
     assert simulate("objects", 520).violations == []
     assert "none of these can follow" in simulate("objects", 520, ["ack_gate"]).violations[0]
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("upkeep_in_every_step")
 def test_queue_checker_tolerates_a_clock_jump_after_a_power_cut(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -67,10 +68,10 @@ DEFECTS = {
     "reads are local": (Queries, "ask", lambda self, read, fail, within: read(), 9, "none of these can follow"),
     "results are forgotten": (Ring, "get", lambda self, ident: None, 0, "several results"),
     "no item comes back": (Queue, "_overdue", lambda self: iter(()), 0, "the queue is not empty"),
-    "items come back at once": (Queue, "_after", lambda self, lifetime: self.now, 0, "none of these can follow"),
+    "items come back at once": (Queue, "_after", lambda self, lifetime: self.now, 2, "none of these can follow"),
     "delays are ignored": (Queue, "_Queue__add", _add_without_delay, 1, "none of these can follow"),
     "attempts have no limit": (Queue, "_Queue__is_last_attempt", lambda *_: False, 0, "none of these can follow"),
-    "reasons are lost": (Queue, "_Queue__reason", lambda *_: "", 0, "none of these can follow"),
+    "reasons are lost": (Queue, "_Queue__reason", lambda *_: "", 3, "none of these can follow"),
 }
 """For each defect: the attribute to patch, its replacement, a seed that reveals it, and the expected violation."""
 

@@ -8,12 +8,12 @@ from tests.simulation.simulation import simulate
 pytestmark = pytest.mark.slow
 
 SEEDS = {
-    "own_receipt": ("rollback", 0, "unnoticed"),
-    "own_log": ("rollback_majority", 4, "unnoticed"),
+    "own_receipt": ("rollback", 1, "unnoticed"),
+    "own_log": ("rollback_majority", 17, "unnoticed"),
     "two_lives": ("rollback_majority", 8, "lost"),
-    "digests": ("rollback_recent", 2, "silent difference"),
+    "digests": ("rollback_recent", 1, "silent difference"),
     "saved_first": ("rollback", 1, "false alarm"),
-    "roll_call": ("rollback", 26, "too late"),
+    "roll_call": ("rollback", 4, "too late"),
 }
 
 
@@ -25,13 +25,14 @@ def test_simulation_fails_when_a_rollback_check_is_disabled(check):
 
 
 def test_table_comparison_detects_divergence_caused_by_a_reused_term():
-    outcome = simulate("rollback_recent", 891682055)
+    outcome = simulate("rollback_recent", 2376)
     assert outcome.violations == []
     assert outcome.counts["diverged"] == outcome.counts["stopped"] == 1
-    uncompared = simulate("rollback_recent", 891682055, ["slices", "samples"])
+    uncompared = simulate("rollback_recent", 2376, ["slices", "samples"])
     assert uncompared.violations[0].startswith("silent difference")
 
 
+@pytest.mark.usefixtures("upkeep_in_every_step")
 def test_diverged_logs_are_detected_between_undamaged_nodes():
     outcome = simulate("rollback_recent", 891681953)
     assert outcome.violations == []
@@ -52,13 +53,13 @@ def test_simulation_detects_a_node_wrongly_isolated_after_a_rollback(monkeypatch
 
 
 def test_cloned_node_stalls_the_cluster_without_clone_detection():
-    assert simulate("clone", 3).violations == []
-    assert simulate("clone", 3, ["own_receipt"]).violations[0].startswith("progress")
+    assert simulate("clone", 65).violations == []
+    assert simulate("clone", 65, ["own_receipt"]).violations[0].startswith("progress")
 
 
 def test_history_divergence_caused_by_a_cloned_node_is_detected():
-    outcome = simulate("clone_recent", 30)
+    outcome = simulate("clone_recent", 71)
     assert outcome.violations == []
     assert outcome.counts["forks"] == 1
-    unnamed = simulate("clone_recent", 30, ["digests", "two_lives"])
+    unnamed = simulate("clone_recent", 71, ["digests", "two_lives"])
     assert any(each.startswith("lost") for each in unnamed.violations)
