@@ -19,6 +19,7 @@
     control.sock   the control socket
     read.sock      an optional socket for a group of users; with it, the directory has mode 0711
     change.sock    a second optional socket for a group, with the same effect on the mode
+    workers.sock   the worker socket, if the application has put it here
 
 Node extensions may add folders of their own.
 
@@ -74,6 +75,7 @@ _LEFTOVER_NAMES: Final = {
     "control.sock",
     "read.sock",
     "change.sock",
+    "workers.sock",
 }
 """Names that may be left behind by an interrupted `create`, or by a host killed while waiting for its cluster."""
 

@@ -2,7 +2,7 @@
 
 The command line talks to a node only through this class and its base classes.
 
-    client = Client("/var/lib/raftcluster/control.sock")
+    client = Client("/var/lib/raftcluster")
     client.config.set("antispam/threshold", 5, reason="holiday wave")
     for status in client.watch_status():
         ...
@@ -43,7 +43,7 @@ class Client(CoreClient):
         """Create a client, without connecting. Each call opens its own connection.
 
         Args:
-            path: The node's control socket, `control.sock` in its data directory. If the user belongs to a group with
+            path: The node's data directory, or the socket `control.sock` in it. If the user belongs to a group with
                 access rights, that group's socket in the same directory is used.
             timeout: The timeout in seconds for each call that is not given a deadline.
         """

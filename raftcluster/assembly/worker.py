@@ -53,7 +53,7 @@ class Worker(CoreWorker):
         """Create a worker, without connecting. It connects on its first call.
 
         Args:
-            path: The node's worker socket.
+            path: The node's worker socket, or its data directory if that socket is `workers.sock` in it.
             timeout: The timeout in seconds for a call such as `config.set`, if you do not pass that call a `deadline`.
                 It has no effect on the handle of a replicated object, so give the handle its own deadline:
                 `Visits(worker, deadline=0.3)`. Leases, `propose`, `submit`, `query`, `config.register` and greylist

@@ -7,6 +7,8 @@ import re
 from pathlib import Path
 from typing import Final
 
+from raftcluster.calls.socket_path import WORKERS
+
 _NETWORK_ADDRESS: Final = re.compile(r"\w+://.*|[^/]*:[0-9]+")
 _WORKER_SOCKET: Final = "the path that the node was given as Service(..., workers=PATH) or `serve --workers PATH`"
 _HANGS: Final = "its socket accepts connections, so the node is hung or its host is overloaded"
@@ -18,19 +20,19 @@ def advice(path: str, *, is_worker: bool, is_silent: bool) -> str:
     The caller is either a worker or a client of the control socket. `is_silent` means that a process is listening on
     the socket, but has not sent anything.
     """
-    wanted = _WORKER_SOCKET if is_worker else "control.sock in the node's data directory"
+    wanted = _WORKER_SOCKET if is_worker else "the node's data directory"
     if _NETWORK_ADDRESS.fullmatch(path):
         return f"this is a network address, but only a node on the same host can be called: give {wanted}"
-    if os.path.isdir(path):
-        return f"this is a directory, not a socket: give {wanted}"
     if is_worker:
         if is_silent:
             return f"{_HANGS}; run `raftcluster status` for advice"
+        if os.path.isdir(path):
+            return f"this is a directory: start the node with `--workers {path}/{WORKERS}`, or give {wanted}"
         return f"start the node, and give {wanted}; `Node.open` alone has no sockets"
 
     from raftcluster.internal.system.launcher import Launcher, lock_holder  # Lazy, since workers must start quickly.
 
-    directory = Path(path).parent
+    directory = Path(path).parent if path.endswith(".sock") else Path(path)
     launcher = Launcher.find(directory)
     if is_silent:
         return f"{_HANGS}; {launcher.how_to('restart')}"

@@ -28,6 +28,7 @@ from raftcluster.calls.protocol import (
     revive,
 )
 from raftcluster.calls.releases import MINOR
+from raftcluster.calls.socket_path import WORKERS, socket_at
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError, MissingPrivilege, RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits
@@ -205,7 +206,7 @@ class NodeSocket:
 
 def _connect(node: KnownNode) -> GuardedSocket | None:
     try:
-        return GuardedSocket.connect(node.path)
+        return GuardedSocket.connect(socket_at(node.path, WORKERS) if node.is_worker else node.path)
     except OSError as error:
         if "path too long" not in str(error):  # Python itself raises this error, without an errno.
             raise_if_from_handler(error)

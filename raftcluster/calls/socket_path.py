@@ -1,4 +1,4 @@
-"""The path of a Unix socket, in a form that stays valid when the application changes its working directory."""
+"""The path of a node's Unix socket, which an application may name directly or by the node's data directory."""
 
 from __future__ import annotations
 
@@ -6,12 +6,24 @@ import os
 from pathlib import Path
 from typing import Final
 
+CONTROL: Final = "control.sock"
+WORKERS: Final = "workers.sock"
+"""The name under which a `Worker` looks for its socket in a data directory."""
+
 _LONGEST_PATH_BYTES: Final = 107
 """Maximum length of a Unix socket path on Linux."""
 
 
+def socket_at(path: str, name: str) -> str:
+    """Return the socket `name` in `path` if that is a directory, and otherwise `path` itself.
+
+    Call this for each connection, because a client may start before its node has created the directory.
+    """
+    return os.path.join(path, name) if os.path.isdir(path) else path
+
+
 def lasting_path(path: str | os.PathLike[str]) -> str:
-    """Return `path` as an absolute path.
+    """Return `path` as an absolute path, which stays valid when the application changes its working directory.
 
     A relative path is returned unchanged if its absolute form would be too long for a socket. So are abstract socket
     names and strings that look like network addresses.
@@ -20,4 +32,4 @@ def lasting_path(path: str | os.PathLike[str]) -> str:
     if given.startswith("\0") or (":" in given and not os.path.exists(given)):  # Abstract, or a network address.
         return given
     absolute = str(Path(given).absolute())
-    return absolute if len(os.fsencode(absolute)) <= _LONGEST_PATH_BYTES else given
+    return absolute if len(os.fsencode(socket_at(absolute, WORKERS))) <= _LONGEST_PATH_BYTES else given

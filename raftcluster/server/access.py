@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import Final
 
 from raftcluster.calls.call import Right
+from raftcluster.calls.socket_path import CONTROL
 
-CONTROL: Final = "control.sock"
 RIGHTS: Final[tuple[Right, ...]] = ("change", "read")
 """The rights that a group can have, strongest first."""
 

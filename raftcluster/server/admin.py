@@ -29,6 +29,7 @@ from raftcluster.calls.results import (
     MemberDict,
     TeardownProgressDict,
 )
+from raftcluster.calls.socket_path import CONTROL, socket_at
 from raftcluster.codec import Value
 from raftcluster.errors import FrameError
 from raftcluster.internal import limits
@@ -372,7 +373,7 @@ class ClusterClient(StatusApi):
 
     def connection(self) -> NodeConnection:
         """Return a new connection. Each call has its own, so that the call ends when the client exits."""
-        return NodeConnection(choose_socket(self._socket_path), reconnects=False)
+        return NodeConnection(choose_socket(socket_at(self._socket_path, CONTROL)), reconnects=False)
 
     def release(self, connection: NodeConnection) -> None:
         """Close the connection of a finished call."""

@@ -1,0 +1,77 @@
+"""`Worker` and `Client` find their sockets in the directory that `Service` was given."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+import raftcluster
+from raftcluster import Client, NotRunning, Service, Worker
+from tests.support.helpers import eventually, free_ports
+
+pytestmark = [pytest.mark.usefixtures("real_nodes"), pytest.mark.slow]
+
+
+@pytest.fixture(autouse=True)
+def in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+@contextmanager
+def running(directory: str, *, has_workers: bool = True) -> Iterator[Service]:
+    (port,) = free_ports(1)
+    raftcluster.init(directory, cluster="demo", node="host1", listen=("127.0.0.1", port), mail=False)
+    with Service(directory, workers=f"{directory}/workers.sock" if has_workers else None, ready_seconds=30) as service:
+        yield service
+
+
+@pytest.mark.parametrize("path", ["data", "data/", Path("data")], ids=repr)
+def test_worker_and_client_accept_the_data_directory(path, monkeypatch) -> None:
+    with running("data"), Worker(path) as worker:
+        client = Client(path)
+        with monkeypatch.context() as patch:
+            patch.chdir("/")
+            worker.config.set("shop/greeting", "hello")
+            assert client.config.get("shop/greeting") == "hello"
+            assert client.status()["workers"]["connections"] >= 1
+
+
+def test_worker_and_client_may_be_used_before_the_directory_exists() -> None:
+    client = Client("data")
+    with Worker("data", patience=0.05) as worker:
+        for each in (worker, client):
+            with pytest.raises(NotRunning):
+                each.config.get("shop/greeting")
+        with running("data"):
+            client.config.set("shop/greeting", "hello")
+            assert eventually(lambda: value_or_none(worker)) == "hello"
+
+
+def value_or_none(worker: Worker) -> object:
+    try:
+        return worker.config.get("shop/greeting")
+    except NotRunning:  # It pauses between two attempts to connect.
+        return None
+
+
+def test_directory_is_kept_relative_if_its_socket_would_have_too_long_a_path(tmp_path: Path) -> None:
+    directory = "d" * (100 - len(f"{tmp_path}/"))
+    with running(directory), Worker(directory) as worker:
+        worker.config.set("shop/greeting", "hello")
+        assert Client(directory).config.get("shop/greeting") == "hello"
+
+
+def test_worker_of_a_node_without_a_worker_socket_says_how_to_get_one(tmp_path: Path) -> None:
+    worker = Worker("data", patience=0.05)
+    with running("data", has_workers=False), worker, pytest.raises(NotRunning) as caught:
+        worker.config.get("shop/greeting")
+    assert f"--workers {tmp_path}/data/workers.sock" in caught.value.remedy
+
+
+def test_client_of_a_missing_directory_names_that_directory_in_its_advice(tmp_path: Path) -> None:
+    with pytest.raises(NotRunning) as caught:
+        Client("data").status()
+    assert f"-C {tmp_path}/data serve" in caught.value.remedy
