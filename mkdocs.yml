@@ -91,6 +91,7 @@ nav:
       - cluster/troubleshooting.md
       - cluster/repair.md
   - Python:
+      - python/mail-product.md
       - python/tutorial.md
       - python/your-own-class.md
       - python/ready-made.md
