@@ -1,4 +1,4 @@
-"""The installation of docs/python/tutorial.md, and its program on three hosts with their firewalls.
+"""The installation of docs/python/mail-product.md, and the tutorial's program on three hosts with their firewalls.
 
 pip finds the dependencies among the packages of the tests, so it needs no index. It builds no C extension.
 """
@@ -30,7 +30,7 @@ SystemLog.__init__.__defaults__ = (None, None, *SystemLog.__init__.__defaults__[
 
 
 def install(folder: Path) -> dict[str, str]:
-    """Run the tutorial's installation in the folder, and return the environment that its Python needs."""
+    """Run the manual's installation in the folder, and return the environment that its Python needs."""
     source = folder / "checkout"
     for path in checkout.files():
         (source / path).parent.mkdir(parents=True, exist_ok=True)

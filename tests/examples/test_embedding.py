@@ -5,8 +5,8 @@ Each page gets names of its own, so a program fails if it uses a name that only 
 
 from __future__ import annotations
 
+import queue
 import re
-import shlex
 import signal
 import ssl
 import subprocess
@@ -21,7 +21,7 @@ from typing import Any
 
 import pytest
 
-from raftcluster import Node, init, testing
+from raftcluster import Node, Worker, init, testing
 from raftcluster.errors import Rejected
 from tests.support import python_pages
 from tests.support.clusters import Cluster
@@ -38,8 +38,9 @@ STARTS = "class Starts("
 
 
 @pytest.fixture(autouse=True)
-def temporary_directory(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def temporary_directory(monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     """Remove the temporary directories of the programs. `tmp_path` is too long for the sockets in them."""
+    tmp_path_factory.getbasetemp()  # Otherwise pytest would make its own folder in the one that is removed.
     with tempfile.TemporaryDirectory() as folder:
         monkeypatch.setattr(tempfile, "tempdir", folder)
         yield
@@ -84,9 +85,11 @@ def test_embedding_example_creates_and_opens_a_node(tmp_path: Path, capsys: pyte
 def test_single_node_example_persists_data_across_runs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (port,) = free_ports(1)
     here = {'"data"': repr(str(tmp_path / "data")), "9777": str(port)}
+    names: dict[str, Any] = {"__name__": "embedder"}
     for _ in range(2):
-        run(program("embed", STARTS), {"__name__": "embedder"}, **here)
+        run(program("embed", STARTS), names, **here)
     assert capsys.readouterr().out == "1\n2\n"
+    assert not names["node"].has_mail
 
 
 def test_join_example_adds_a_second_node_to_the_cluster(tmp_path: Path) -> None:
@@ -125,34 +128,38 @@ def test_mail_examples_print_the_documented_output(capsys: pytest.CaptureFixture
     logged = '    eventually(lambda: "You have won" in str(list(node.maillog.read())))\n'
     run(source + logged, names, **{"10026": str(closed_port)})
     assert capsys.readouterr().out.splitlines() == printed_in_comments(source)
-    assert names["reply"].startswith("450 4.2.0 ")
     assert names["text"] == "example.org\n"
 
 
-def test_web_application_sees_config_set_from_the_command_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The test calls the application as a WSGI server does, because gunicorn is not among its dependencies."""
-    visits, run_node, shop = programs("workers")
-    (command,) = re.findall(r"`(raftcluster -C data [^`]*)`", python_pages.text("workers"))
-    (port,) = free_ports(1)
-    monkeypatch.chdir(tmp_path)
-    Path("run_node.py").write_text(run_node.replace("9777", str(port)))
-    Path("visits.py").write_text(visits)
-    monkeypatch.syspath_prepend(tmp_path)
-    names: dict[str, Any] = {}
-    run(shop, names)
-    del sys.modules["visits"]
-    with subprocess.Popen([sys.executable, "run_node.py"], stdout=subprocess.PIPE, text=True) as node:
-        try:
-            assert node.stdout is not None
-            assert node.stdout.readline() == "ready\n"
-            assert names["application"]({}, lambda *_: None) == [b"hello, visitor 1\n"]
-            subprocess.run([sys.executable, "-m", "raftcluster.cli", *shlex.split(command)[1:]], check=True)
-            assert names["application"]({}, lambda *_: None) == [b"welcome, visitor 2\n"]
-        finally:
-            names["worker"].close()
-            node.terminate()
+SERVICE = """
+import signal
+
+import raftcluster
+
+service = raftcluster.Service("data", workers="data/workers.sock", ready_seconds=60)
+signal.signal(signal.SIGTERM, lambda *_: service.stop())
+with service:
+    print("ready", flush=True)
+    service.wait()
+"""
+
+
+def test_service_serves_a_worker_until_a_signal_handler_stops_it(tmp_path: Path) -> None:
+    directory = tmp_path / "data"
+    with Worker(directory) as worker:  # Neither the node nor its directory exists yet.
+        init(directory, cluster="shop", node="a", listen=("127.0.0.1", *free_ports(1)), mail=False)
+        with subprocess.Popen([sys.executable, "-c", SERVICE], cwd=tmp_path, stdout=subprocess.PIPE, text=True) as node:
+            try:
+                assert node.stdout.readline() == "ready\n"
+                worker.config.set("shop/greeting", "hello")
+                assert worker.config.get("shop/greeting") == "hello"
+                leaders: queue.Queue[str | None] = queue.Queue()
+                with closing(worker.on_leader(leaders.put)):
+                    assert leaders.get(timeout=60) == "a"
+            finally:
+                node.terminate()
     assert node.returncode == 0
-    assert not Path("workers.sock").exists()
+    assert not (directory / "workers.sock").exists()
 
 
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGTERM, 0), (signal.SIGINT, -signal.SIGINT)])
@@ -189,22 +196,23 @@ def test_status_page_example_shows_a_custom_section() -> None:
 @pytest.mark.nightly
 def test_example_tests_in_the_testing_guide_pass(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The program is a module in a file, as on the page, so that the replay can import its class."""
-    (tmp_path / "test_visits.py").write_text(program("testing", "class Visits") + program("testing", ".partition("))
+    (tmp_path / "test_visits.py").write_text(program("testing", "class Visits"))
     monkeypatch.syspath_prepend(tmp_path)
     try:
         module = __import__("test_visits")
-        module.test_the_count_survives_the_loss_of_a_host()
         module.test_a_host_that_is_cut_off_cannot_count()
     finally:
         sys.modules.pop("test_visits", None)
 
 
-def test_documented_fixture_tests_pass(raft_cluster: Callable[..., testing.Cluster]) -> None:
-    names: dict[str, Any] = {}
-    run(program("testing", "(raft_cluster)"), names)
-    names["test_a_sender_that_has_waited_passes_at_another_host"](raft_cluster)
-    run(program("testing", "config.apply"), names)
-    names["test_a_worker_gets_the_settings"](raft_cluster)
+def test_queue_of_the_configuration_guide_also_works_on_a_worker(
+    raft_cluster: Callable[..., testing.Cluster], capsys: pytest.CaptureFixture[str]
+) -> None:
+    worker = raft_cluster(1).worker(0)
+    worker.config.set("antispam/threshold", 6.5)
+    source = program("configuration", "config.apply")
+    run(source, {"node": worker})
+    assert capsys.readouterr().out.splitlines() == printed_in_comments(source)
 
 
 def test_state_machine_example_runs_and_enables_its_feature_flag(capsys: pytest.CaptureFixture[str]) -> None:

@@ -15,7 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from raftcluster import Client, RaftclusterError
+from raftcluster import Client, RaftclusterError, Worker
+from raftcluster.config.rules import InvalidValue
 from tests.support import python_pages
 from tests.support.helpers import eventually, free_ports
 from tests.support.terminals import Terminals
@@ -54,7 +55,6 @@ def has_voters(directory: Path, count: int) -> bool:
     return len(status.get("voters", ())) == count and bool(status["leader"])
 
 
-@pytest.mark.nightly
 @pytest.mark.usefixtures("terminals")
 def test_test_file_of_the_page_passes(tmp_path: Path) -> None:
     (tmp_path / ".venv").symlink_to(sys.prefix)
@@ -74,7 +74,8 @@ def test_gateway_on_one_machine_gives_the_documented_answers(terminals: Terminal
     assert output(terminals, CHECK).startswith(GREYLISTED)
     eventually(lambda: output(terminals, CHECK) == ACCEPTED)
     assert output(terminals, CHECK) == LIMITED
-    assert terminals.run(LOWER_LIMIT.removesuffix("1") + "0").returncode != 0, "the node knows the setting's type"
+    with Worker(tmp_path / "data") as worker, pytest.raises(InvalidValue):
+        worker.config.set("gateway/per_hour", 0, deadline=60)  # This worker has no type, so the node refuses it.
 
     assert node.stop(60) == 0
     assert not (tmp_path / "data/workers.sock").exists()
@@ -85,7 +86,6 @@ def test_gateway_without_a_node_answers_451(terminals: Terminals) -> None:
     assert output(terminals, CHECK) == TRY_AGAIN
 
 
-@pytest.mark.nightly
 def test_three_hosts_with_the_documented_variables_share_the_limit(terminals: Terminals, tmp_path: Path) -> None:
     """Each host is a folder and a loopback port, and its node gets the variables as it would from systemd."""
     (make_secret,) = re.findall(r"`(openssl .*?)`", TEXT)

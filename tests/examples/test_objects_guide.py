@@ -7,9 +7,11 @@ page on queues.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import re
 import subprocess
 import sys
+import textwrap
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -20,13 +22,23 @@ from typing import Any
 import pytest
 
 import raftcluster
-from raftcluster.objects import Dict, Queue, RateExceeded, Table, named, rows
+from raftcluster.objects import Dict, Queue, RateExceeded, RateLimit, Table, command, named, rows
 from raftcluster.testing import Cluster
 from tests.objects.hosts import ObjectHost
 from tests.support import python_pages
 from tests.support.children import Child
 from tests.support.helpers import eventually, free_ports
-from tests.support.python_pages import DIALOGUE, HOST, IN_TERMINALS, LIMITS, MAKE_SECRET, PYTEST, SERVE, STATUS, TEST
+from tests.support.python_pages import (
+    APP_OPTION,
+    DIALOGUE,
+    HOST,
+    IN_TERMINALS,
+    LIMITS,
+    MAKE_SECRET,
+    PYTEST,
+    STATUS,
+    TEST,
+)
 from tests.support.terminals import Terminals
 
 SECONDS = 60.0
@@ -121,19 +133,19 @@ def test_three_node_tutorial_prints_the_documented_output(tmp_path: Path, limits
 
         third.process.stdin.close()  # This is Ctrl-D.
         assert third.process.wait(SECONDS) == 0
-        terminals.start(SERVE)
+        terminals.start(f"raftcluster -C mx3 serve {APP_OPTION} --workers mx3/workers.sock")
         with raftcluster.Worker(tmp_path / "mx3/workers.sock") as worker:
             assert limits.Limits(worker, deadline=SECONDS).take("anna", 2) == 3
         assert ask(first, "anna 0") == "3"
 
 
 @pytest.mark.slow
-def test_pytest_fixture_in_the_tutorial_starts_a_cluster(raft_cluster: Callable[..., Cluster]) -> None:
-    page = ModuleType("tutorial")
+def test_pytest_fixture_in_the_testing_guide_starts_a_cluster(raft_cluster: Callable[..., Cluster]) -> None:
+    page = ModuleType("testing")
     page.raft_cluster = raft_cluster
-    [line] = re.findall(r"`(cluster = raft_cluster.*?)`", python_pages.text("tutorial"))
-    run(f"{LIMITS}\n{line}", page)
-    assert page.Limits(page.cluster[2], deadline=SECONDS).take("anna", 60) == 40
+    [line] = re.findall(r"`(cluster = raft_cluster.*?)`", python_pages.text("testing"))
+    run(f"{python_pages.blocks('testing')[0]}\n{line}", page)
+    assert page.Visits(page.cluster[2], deadline=SECONDS).add(5) == 5
 
 
 def test_built_in_object_examples_give_the_documented_results(load: Load, start: Callable[..., Cluster]) -> None:
@@ -147,13 +159,16 @@ def test_built_in_object_examples_give_the_documented_results(load: Load, start:
     assert page.count == 1
     assert page.visits.get("/about") == 1000
     assert page.left == 97
-    assert page.job == "scan"
-    assert len(page.jobs) == 0
+    assert len(page.Jobs(node)) == 0
     assert len(page.Errors(node)) == 0
 
 
 def test_two_rate_limiters_have_independent_counters(load: Load, start: Callable[..., Cluster]) -> None:
+    """The page refers to the example in the docstring of `RateLimit`."""
     page = load("ready-made")
+    page.command = command
+    example = inspect.cleandoc(RateLimit.__doc__)
+    run(textwrap.dedent(example[example.index("    class Messages") :]), page)
     cluster = start(page.Messages)
     messages = page.Messages(cluster[0])
     for _ in range(5):
@@ -262,7 +277,14 @@ def test_asyncio_examples_run_successfully(
     kind = named(Queue[str], "jobs")
     node = start(limits.Limits, kind)[0]
     finish(page, node)
-    assert asyncio.run(page.handle("dora")) == 1
+
+    async def take_and_read() -> int:
+        handle = limits.Limits(node)
+        await handle.atake("dora", 1)
+        await handle.take.acall("dora", 1)
+        return await handle.sent.aget("dora")
+
+    assert asyncio.run(take_and_read()) == 2
 
     jobs = kind(node)
     jobs.put("scan")

@@ -16,7 +16,6 @@ _PARTS = {
     "ready-made": ("python/ready-made", "", "## Watching a table"),
     "watching": ("python/ready-made", "## Watching a table", None),
     "embed": ("python/embed", "", "## Worker processes"),
-    "workers": ("python/embed", "## Worker processes", "## asyncio"),
     "asyncio": ("python/embed", "## asyncio", None),
     "extensions": ("python/extensions", "", "## The status page"),
     "status-page": ("python/extensions", "## The status page", None),
@@ -42,8 +41,15 @@ def blocks(page: str, language: str = "python") -> list[str]:
 # The tutorial's three files, and the line that replaces one of `host.py` on real hosts.
 LIMITS, TEST, HOST, PEERS = blocks("tutorial")
 # The tutorial's commands: those of one terminal, and those that have a prompt for each of three.
-INSTALL, PYTEST, MAKE_SECRET, STATUS, SERVE = blocks("tutorial", "sh")
-IN_TERMINALS, ON_HOSTS = (re.findall(r"[$#] (.*)", each) for each in blocks("tutorial", ""))
+MAKE_SECRET, STATUS = blocks("tutorial", "sh")
+(IN_TERMINALS,) = (re.findall(r"\$ (.*)", each) for each in blocks("tutorial", ""))
+# The commands that the tutorial gives in its sentences.
+PYTEST, _ON_A_HOST = re.findall(r"`(\.venv/bin/.*?)`", text("tutorial"))
+ON_HOSTS = [_ON_A_HOST.replace("NAME", name) for name in ("mx1", "mx2", "mx3")]
+(APP_OPTION,) = re.findall(r"`(--app .*?)`", text("tutorial"))
+
+INSTALL = blocks("mail-product", "sh")[0]
+"""The installation, to which the tutorial refers, too."""
 
 DIALOGUE = re.findall(r"^\| \d \| `(.*?)` \| `(.*?)` \|$", text("tutorial"), re.MULTILINE)
 """What the reader of the tutorial types into each of the three processes, and what that process prints."""
