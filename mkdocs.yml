@@ -152,6 +152,7 @@ nav:
       - repository/CHANGELOG.md
       - repository/CONTRIBUTING.md
       - repository/SECURITY.md
+      - repository/raftcluster/README.md
       - contributing/architecture.md
       - contributing/greylist-rules.md
       - contributing/compatibility.md
