@@ -32,7 +32,8 @@ def advice(path: str, *, is_worker: bool, is_silent: bool) -> str:
 
     from raftcluster.internal.system.launcher import Launcher, lock_holder  # Lazy, since workers must start quickly.
 
-    directory = Path(path).parent if path.endswith(".sock") else Path(path)
+    is_socket = path.endswith(".sock") or "\0" in path or os.path.islink(path)  # Otherwise it is a missing directory.
+    directory = Path(path).parent if is_socket else Path(path)
     launcher = Launcher.find(directory)
     if is_silent:
         return f"{_HANGS}; {launcher.how_to('restart')}"

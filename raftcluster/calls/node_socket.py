@@ -221,4 +221,6 @@ def _connect_error(error: OSError, node: KnownNode) -> RaftclusterError:
     if error.errno in (errno.EMFILE, errno.ENFILE):
         return Unavailable(text, subject=node.path, remedy="raise this process's open file limit")
     remedy = "run it with sudo, or have the node serve this user's group"
+    if error.errno is None:
+        remedy = "the path of the socket, including its name, is limited to 107 bytes; use a shorter or a relative one"
     return MissingPrivilege(text, subject=node.path, remedy=remedy)

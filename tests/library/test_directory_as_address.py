@@ -75,3 +75,19 @@ def test_client_of_a_missing_directory_names_that_directory_in_its_advice(tmp_pa
     with pytest.raises(NotRunning) as caught:
         Client("data").status()
     assert f"-C {tmp_path}/data serve" in caught.value.remedy
+
+
+@pytest.mark.parametrize("path", ["control.sock", "link", "\0abstract"], ids=repr)
+def test_advice_does_not_take_a_socket_for_a_directory(tmp_path: Path, path: str) -> None:
+    Path("link").symlink_to("control.sock")
+    with pytest.raises(NotRunning) as caught:
+        Client(path).status()
+    assert f"{path} serve" not in caught.value.remedy
+
+
+def test_directory_with_too_long_a_socket_path_is_not_blamed_on_permissions(tmp_path: Path) -> None:
+    directory = tmp_path / ("d" * 100)
+    directory.mkdir()
+    with Worker(directory, patience=0.05) as worker, pytest.raises(raftcluster.RaftclusterError) as caught:
+        worker.config.get("shop/greeting")
+    assert "107 bytes" in caught.value.remedy
