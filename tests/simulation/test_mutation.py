@@ -16,9 +16,9 @@ from tests.simulation.simulation import Simulation, simulate
 from tests.support.checkout import ROOT
 
 RENEWALS = {
-    "expired": (3, 150.0, "is expired"),
-    "postdated": (7, 10.0, "is postdated"),
-    "clock_ahead": (8, 90.0, "mints by a clock that is ahead"),
+    "expired": (2, 150.0, "is expired"),
+    "postdated": (1, 10.0, "is postdated"),
+    "clock_ahead": (54, 90.0, "mints by a clock that is ahead"),
 }
 """For each check: a seed of the profile `renewal`, the seconds that its run needs to heal, and the violation that shows
 without the check.
