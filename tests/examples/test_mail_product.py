@@ -25,10 +25,11 @@ pytestmark = pytest.mark.slow
 
 TEXT = python_pages.text("mail-product")
 FILES = dict(zip(re.findall(r"Save this as `(.*?)`", TEXT), python_pages.blocks("mail-product"), strict=True))
-_, FIRST_TERMINAL, SECOND_TERMINAL, _, AS_ANOTHER_USER = python_pages.blocks("mail-product", "sh")
+_, FIRST_TERMINAL, SECOND_TERMINAL, EACH_OF_THREE, _, AS_ANOTHER_USER = python_pages.blocks("mail-product", "sh")
 (DEFAULTS,) = python_pages.blocks("mail-product", "ini")
 SHORTEN_DELAY, LOWER_LIMIT, CHECK = SECOND_TERMINAL.splitlines()
 GREYLISTED, ACCEPTED, LIMITED = re.findall(r"`(\d{3} \d\.\d\.\d.*?)`", TEXT)
+SECRET_FOR_ONE_MACHINE, SECRET_FOR_HOSTS = re.findall(r"`(openssl .*?)`", TEXT)
 TRY_AGAIN = "451 4.3.0 Try again later"
 
 
@@ -86,10 +87,24 @@ def test_gateway_without_a_node_answers_451(terminals: Terminals) -> None:
     assert output(terminals, CHECK) == TRY_AGAIN
 
 
+def test_three_nodes_on_one_machine_survive_the_stop_of_one(terminals: Terminals, tmp_path: Path) -> None:
+    subprocess.run(["sh", "-ec", SECRET_FOR_ONE_MACHINE], cwd=tmp_path, check=True)
+    _, serve = EACH_OF_THREE.replace("\\\n", "").splitlines()
+    ports = iter(free_ports(3))
+    serve = re.sub(r":977\d", lambda _: f":{next(ports)}", serve)
+    nodes = [terminals.start(serve.replace("$node", name)) for name in "abc"]
+    eventually(lambda: all(node.alive() for node in nodes) and all(has_voters(tmp_path / name, 3) for name in "abc"))
+    for line in (SHORTEN_DELAY, LOWER_LIMIT):
+        output(terminals, line.replace(" data ", " a "))
+    assert output(terminals, CHECK.replace(" data ", " a ")).startswith(GREYLISTED)
+    eventually(lambda: output(terminals, CHECK.replace(" data ", " b ")) == ACCEPTED)
+    assert nodes[0].stop(60) == 0
+    eventually(lambda: output(terminals, CHECK.replace(" data ", " c ")) == LIMITED)
+
+
 def test_three_hosts_with_the_documented_variables_share_the_limit(terminals: Terminals, tmp_path: Path) -> None:
     """Each host is a folder and a loopback port, and its node gets the variables as it would from systemd."""
-    (make_secret,) = re.findall(r"`(openssl .*?)`", TEXT)
-    subprocess.run(["sh", "-ec", f"{make_secret}; chmod 640 secret"], cwd=tmp_path, check=True)
+    subprocess.run(["sh", "-ec", f"{SECRET_FOR_HOSTS}; chmod 640 secret"], cwd=tmp_path, check=True)
     hosts = ["mx1", "mx2", "mx3"]
     peers = ",".join(f"{host}=127.0.0.1:{port}" for host, port in zip(hosts, free_ports(3), strict=True))
     here = {
