@@ -16,6 +16,8 @@ pytestmark = pytest.mark.nightly(part="mail-hosts")
 
 FIRST = int(os.environ.get("SEED", "1"))
 COUNT = int(os.environ.get("SITES", "500"))
+SITES_FOR_A_SHARE = 500
+"""A smaller sample would often miss the target by chance. These sites are cheap, because they get no mail."""
 
 
 @pytest.fixture(scope="module")
@@ -30,7 +32,7 @@ def test_setup_succeeds_on_real_world_postfix_configurations(mx_pair, name):
 
 
 def test_postfix_setup_supports_at_least_90_percent_of_random_configurations(mx_pair):
-    judge_declines(mx_pair, range(FIRST, FIRST + COUNT))
+    judge_declines(mx_pair, range(FIRST, FIRST + max(COUNT, SITES_FOR_A_SHARE)))
 
 
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + COUNT))
