@@ -27,12 +27,13 @@ def advice(path: str, *, is_worker: bool, is_silent: bool) -> str:
         if is_silent:
             return f"{_HANGS}; run `raftcluster status` for advice"
         if os.path.isdir(path):
-            return f"this is a directory: start the node with `--workers {path}/{WORKERS}`, or give {wanted}"
+            return f"start the node with `--workers {path}/{WORKERS}`, or give {wanted}"
         return f"start the node, and give {wanted}; `Node.open` alone has no sockets"
 
     from raftcluster.internal.system.launcher import Launcher, lock_holder  # Lazy, since workers must start quickly.
 
-    is_socket = path.endswith(".sock") or "\0" in path or os.path.islink(path)  # Otherwise it is a missing directory.
+    # The client has already added the socket's name to a directory that exists. A missing path may be either.
+    is_socket = path.endswith(".sock") or "\0" in path or os.path.lexists(path)
     directory = Path(path).parent if is_socket else Path(path)
     launcher = Launcher.find(directory)
     if is_silent:

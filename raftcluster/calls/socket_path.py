@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -17,9 +18,16 @@ _LONGEST_PATH_BYTES: Final = 107
 def socket_at(path: str, name: str) -> str:
     """Return the socket `name` in `path` if that is a directory, and otherwise `path` itself.
 
-    Call this for each connection, because a client may start before its node has created the directory.
+    Call this for each connection, because a client may start before its node has created the directory. If `name`
+    makes the path too long for a socket, the result is relative to the working directory where that is possible.
     """
-    return os.path.join(path, name) if os.path.isdir(path) else path
+    if not os.path.isdir(path):
+        return path
+    socket = os.path.join(path, name)
+    if len(os.fsencode(socket)) > _LONGEST_PATH_BYTES:
+        with suppress(FileNotFoundError):  # The working directory was deleted.
+            return socket.removeprefix(os.path.join(os.getcwd(), ""))
+    return socket
 
 
 def lasting_path(path: str | os.PathLike[str]) -> str:
@@ -32,4 +40,4 @@ def lasting_path(path: str | os.PathLike[str]) -> str:
     if given.startswith("\0") or (":" in given and not os.path.exists(given)):  # Abstract, or a network address.
         return given
     absolute = str(Path(given).absolute())
-    return absolute if len(os.fsencode(socket_at(absolute, WORKERS))) <= _LONGEST_PATH_BYTES else given
+    return absolute if len(os.fsencode(absolute)) <= _LONGEST_PATH_BYTES else given

@@ -57,11 +57,14 @@ def value_or_none(worker: Worker) -> object:
         return None
 
 
-def test_directory_is_kept_relative_if_its_socket_would_have_too_long_a_path(tmp_path: Path) -> None:
-    directory = "d" * (100 - len(f"{tmp_path}/"))
-    with running(directory), Worker(directory) as worker:
-        worker.config.set("shop/greeting", "hello")
-        assert Client(directory).config.get("shop/greeting") == "hello"
+@pytest.mark.parametrize("length", [94, 95, 107, 108])
+def test_relative_directory_works_even_if_the_absolute_path_of_its_socket_is_too_long(tmp_path: Path, length) -> None:
+    directory = "d" * (length - len(f"{tmp_path}/"))
+    early_worker, early_client = Worker(directory), Client(directory)
+    with running(directory), early_worker, Worker(directory) as late_worker:
+        for caller in (early_worker, early_client, late_worker, Client(directory)):
+            caller.config.set("shop/greeting", "hello")
+            assert caller.config.get("shop/greeting") == "hello"
 
 
 def test_worker_of_a_node_without_a_worker_socket_says_how_to_get_one(tmp_path: Path) -> None:
@@ -77,9 +80,10 @@ def test_client_of_a_missing_directory_names_that_directory_in_its_advice(tmp_pa
     assert f"-C {tmp_path}/data serve" in caught.value.remedy
 
 
-@pytest.mark.parametrize("path", ["control.sock", "link", "\0abstract"], ids=repr)
+@pytest.mark.parametrize("path", ["control.sock", "link", "file", "\0abstract"], ids=repr)
 def test_advice_does_not_take_a_socket_for_a_directory(tmp_path: Path, path: str) -> None:
     Path("link").symlink_to("control.sock")
+    Path("file").touch()
     with pytest.raises(NotRunning) as caught:
         Client(path).status()
     assert f"{path} serve" not in caught.value.remedy
