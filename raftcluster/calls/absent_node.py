@@ -32,9 +32,10 @@ def advice(path: str, *, is_worker: bool, is_silent: bool) -> str:
 
     from raftcluster.internal.system.launcher import Launcher, lock_holder  # Lazy, since workers must start quickly.
 
+    file = path.partition("\0")[0]  # What follows a null byte, such as an abstract name, is not in the file system.
     # The client has already added the socket's name to a directory that exists. A missing path may be either.
-    is_socket = path.endswith(".sock") or "\0" in path or os.path.lexists(path)
-    directory = Path(path).parent if is_socket else Path(path)
+    is_socket = file.endswith(".sock") or os.path.lexists(file)
+    directory = Path(file).parent if is_socket else Path(file)
     launcher = Launcher.find(directory)
     if is_silent:
         return f"{_HANGS}; {launcher.how_to('restart')}"

@@ -80,7 +80,7 @@ def test_client_of_a_missing_directory_names_that_directory_in_its_advice(tmp_pa
     assert f"-C {tmp_path}/data serve" in caught.value.remedy
 
 
-@pytest.mark.parametrize("path", ["control.sock", "link", "file", "\0abstract"], ids=repr)
+@pytest.mark.parametrize("path", ["control.sock", "link", "file", "\0abstract", "\0a/b", "a\0/b"], ids=repr)
 def test_advice_does_not_take_a_socket_for_a_directory(tmp_path: Path, path: str) -> None:
     Path("link").symlink_to("control.sock")
     Path("file").touch()
