@@ -9,7 +9,6 @@ The state is saved only after its events are recorded, so a crash in between dup
 
 from __future__ import annotations
 
-import json
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -32,7 +31,7 @@ from raftcluster.internal.system.file_status import exists
 from raftcluster.membership.reconciliation.reconciler import GENESIS
 from raftcluster.membership.reporting.change_events import ObservedCluster, changes
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
-from raftcluster.node.change_feed import ChangeFeed, keep_progress
+from raftcluster.node.change_feed import ChangeFeed, keep_progress, read_progress
 from raftcluster.storage.directory import DataDirectory, read_file
 from raftcluster.transport.ports import Address
 
@@ -248,16 +247,8 @@ class Auditor(Background):
 
     def _read(self) -> ObservedCluster | None:
         """Return the stored state, or None if the file is missing or damaged."""
-        try:
-            content = (self._directory.path / FILE).read_bytes()
-            return ObservedCluster(**json.loads(content))
-        except FileNotFoundError:
-            return None
-        except (ValueError, TypeError) as error:
-            log.warning(
-                "%s is damaged; events of what happened while this node was down are not recorded: %s", FILE, error
-            )
-            return None
+        loss = "events of what happened while this node was down are not recorded"
+        return read_progress(self._directory, FILE, lambda fields: ObservedCluster(**fields), loss)
 
     def _check_leader(self) -> None:
         """Record a new leader or term, or the lack of a leader once that has persisted."""

@@ -8,8 +8,8 @@ than losing it.
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Sequence
-from typing import Final
+from collections.abc import Callable, Collection, Sequence
+from typing import Any, Final, TypeVar
 
 from raftcluster.errors import RaftclusterError
 from raftcluster.events.audit import AuditTrail
@@ -18,6 +18,8 @@ from raftcluster.internal.concurrency.jobs import Job
 from raftcluster.internal.host import Host
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.storage.directory import DataDirectory
+
+T = TypeVar("T")
 
 log = get_logger("raftcluster.events")
 
@@ -85,17 +87,27 @@ class ChangeFeed:
 
     def _read(self) -> dict[str, int] | None:
         """Return the stored numbers, or None if the file is missing or damaged."""
-        try:
-            numbers = json.loads((self._directory.path / FILE).read_bytes())
+
+        def parse(numbers: Any) -> dict[str, int]:
             # A trail that is missing from the file was added by a later version or a new extension.
             return {trail.name: int(numbers.get(trail.name, 0)) for trail in self._trails}
-        except FileNotFoundError:
-            return None
-        except (ValueError, TypeError, AttributeError) as error:
-            log.warning(
-                "%s is damaged; events of changes made while this node was down are not reported: %s", FILE, error
-            )
-            return None
+
+        loss = "events of changes made while this node was down are not reported"
+        return read_progress(self._directory, FILE, parse, loss)
+
+
+def read_progress(directory: DataDirectory, name: str, parse: Callable[[Any], T], loss: str) -> T | None:
+    """Return what `keep_progress` has saved to the file `name`, converted by `parse`.
+
+    Return None if the file is missing or damaged. Damage is logged together with `loss`, which says what it costs.
+    """
+    try:
+        return parse(json.loads((directory.path / name).read_bytes()))
+    except FileNotFoundError:
+        return None
+    except (ValueError, TypeError, AttributeError) as error:
+        log.warning("%s is damaged; %s: %s", name, loss, error)
+        return None
 
 
 def keep_progress(directory: DataDirectory, name: str, progress: object) -> None:
