@@ -22,7 +22,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import contextvars
 import math
 import threading
 import time
@@ -34,6 +33,7 @@ from typing import Final, Self
 from raftcluster.codec import Value
 from raftcluster.errors import RaftclusterError, Rejected, Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.concurrency.context_variables import start_without_context
 from raftcluster.internal.concurrency.supervision import join_thread
 from raftcluster.internal.host import Host
 from raftcluster.internal.machines.confinement import refuse_waiting
@@ -435,11 +435,8 @@ class Lease:
                 return False
             self._lost.clear()
             self._renewer_end = Future()
-            # Since Python 3.14, a thread may inherit its creator's context, including the request ids of `once`.
-            renew = partial(contextvars.Context().run, self._run_renewer, self._renewer_end)
-            renewer = threading.Thread(target=renew, name="raftcluster-lease", daemon=True)
             try:
-                renewer.start()
+                renewer = start_without_context("raftcluster-lease", partial(self._run_renewer, self._renewer_end))
             except RuntimeError as error:  # Out of threads.
                 self._lost.set()
                 self._loss_reason = "its renewal thread could not be started"

@@ -1,8 +1,12 @@
-"""Sets a context variable for a `with` block, which `ContextVar.set` supports only since Python 3.14."""
+"""Helpers that make context variables behave alike in all supported versions of Python.
 
-from collections.abc import Iterator
+Since Python 3.14, `ContextVar.set` supports a `with` block, and a thread may inherit its creator's context.
+"""
+
+import threading
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -16,3 +20,13 @@ def set_temporarily(variable: ContextVar[T], value: T) -> Iterator[None]:
         yield
     finally:
         variable.reset(token)
+
+
+def start_without_context(name: str, work: Callable[[], None]) -> threading.Thread:
+    """Run `work` on a new daemon thread that inherits no context variables, such as the request ids of `once`.
+
+    Raises `RuntimeError` if the process cannot start more threads.
+    """
+    thread = threading.Thread(target=Context().run, args=(work,), name=name, daemon=True)
+    thread.start()
+    return thread

@@ -12,11 +12,11 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
-from contextvars import Context
 from functools import partial
 from queue import SimpleQueue
 from typing import Any, ParamSpec, TypeVar
 
+from raftcluster.internal.concurrency.context_variables import start_without_context
 from raftcluster.internal.reporting.loggers import get_logger
 
 log = get_logger("raftcluster.node")
@@ -39,7 +39,7 @@ def run_on_thread(name: str, function: Callable[P, T], /, *arguments: P.args, **
 
     future: Future[T] = Future()
     future.set_running_or_notify_cancel()
-    _start_thread(name, partial(_complete, future, call))
+    start_without_context(name, partial(_complete, future, call))
     return future
 
 
@@ -87,7 +87,7 @@ class ThreadPool(Executor):
 
     def _add_thread(self) -> None:
         try:
-            self._threads.append(_start_thread(self._name, self._serve))
+            self._threads.append(start_without_context(self._name, self._serve))
         except RuntimeError:
             if not self._threads:
                 raise
@@ -101,13 +101,6 @@ class ThreadPool(Executor):
         if future.set_running_or_notify_cancel():
             _complete(future, call)
         self._unfinished.discard(future)
-
-
-def _start_thread(name: str, work: Callable[[], None]) -> threading.Thread:
-    # Since Python 3.14, a thread may inherit its creator's context, and with it the ids of `once`.
-    thread = threading.Thread(target=Context().run, args=(work,), name=name, daemon=True)
-    thread.start()
-    return thread
 
 
 def _complete(future: Future[T], call: Callable[[], T]) -> None:

@@ -24,6 +24,8 @@ from functools import lru_cache, partial
 from queue import SimpleQueue
 from typing import Final
 
+from raftcluster.internal.concurrency.context_variables import start_without_context
+
 LOG_LINES: Final = 10_000
 """Maximum number of queued records. Further ones are dropped and counted."""
 CRITICAL_RESERVE: Final = 100
@@ -42,6 +44,7 @@ TEST_GRACE_SECONDS: Final = 0.25
 
 Destination = Callable[[logging.LogRecord], object]
 
+_THREAD_NAME: Final = "raftcluster-logging"
 _IMMUTABLE: Final = (str, int, float, bool, bytes, type(None))
 
 
@@ -169,7 +172,7 @@ class LogQueue:
         if self._consuming.locked():
             return
         try:
-            _start_thread(partial(self._consume, threading.get_native_id()))
+            start_without_context(_THREAD_NAME, partial(self._consume, threading.get_native_id()))
         except RuntimeError:
             # The process is exiting, or may not have threads. Only the application's own thread can stand in.
             if not is_library_thread():
@@ -291,12 +294,6 @@ def _write_to_stderr(text: str) -> None:
             os.write(sys.stderr.fileno(), text.encode(errors="backslashreplace"))
 
     try:
-        _start_thread(write).join(STDERR_SECONDS)
+        start_without_context(_THREAD_NAME, write).join(STDERR_SECONDS)
     except RuntimeError:  # Since Python 3.12, an exit handler may be unable to start a thread.
         write()
-
-
-def _start_thread(work: Callable[[], None]) -> threading.Thread:
-    thread = threading.Thread(target=Context().run, args=(work,), name="raftcluster-logging", daemon=True)
-    thread.start()
-    return thread
