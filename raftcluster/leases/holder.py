@@ -102,10 +102,6 @@ class Lease:
         self._wait = wait
         self._on_lost = on_lost
         self._clock = clock
-        self._lock = threading.RLock()  # Reentrant, because a signal handler may close the node or worker.
-        self._wake = Flag()
-        self._lost = Flag()
-        self._lost.set()
         self._token = 0
         # Time on `clock` at which the holder stops considering the lease valid.
         self._until = 0.0
@@ -117,15 +113,23 @@ class Lease:
         # Whether the lease table has changed since this lease was last looked up.
         self._table_changed = False
         self._loss_reason = "it was never acquired"
-        self._renewer: threading.Thread | None = None
         # Resolved as the renewal thread's last step, so that a task can await its exit.
         self._renewer_end: Future[None] = Future()
         self._closed = False
-        # True from acquisition until the first call of `release`, even if the lease is lost in between.
-        self._awaits_release = False
         # True in a child that was forked while its parent held the lease.
         self._is_inherited = False
+        self._reset()
         forks.on_fork(self, Lease._on_fork)
+
+    def _reset(self) -> None:
+        """Set up the state of a lease that is not held, and that no thread is using."""
+        self._lock = threading.RLock()  # Reentrant, because a signal handler may close the node or worker.
+        self._wake = Flag()
+        self._lost = Flag()
+        self._lost.set()
+        self._renewer: threading.Thread | None = None
+        # True from acquisition until the first call of `release`, even if the lease is lost in between.
+        self._awaits_release = False
 
     def __repr__(self) -> str:
         state = f"held with token {self._token}" if self.held else "not held"
@@ -316,12 +320,7 @@ class Lease:
             self._is_inherited = True
             self._loss_reason = "this process is a fork, and the lease stays with its parent"
         # The parent's threads do not exist in the child, so a lock that one of them held would never be released.
-        self._lock = threading.RLock()
-        self._wake = Flag()
-        self._lost = Flag()
-        self._lost.set()
-        self._renewer = None
-        self._awaits_release = False
+        self._reset()
 
     # ---- acquiring
 
