@@ -20,6 +20,7 @@ from raftcluster.errors import Unavailable
 from raftcluster.internal.system import forks
 from raftcluster.internal.waiting.call_slots import CallSlots
 from raftcluster.internal.waiting.queues import get_within
+from raftcluster.internal.waiting.wakes import call_in_loop
 
 T = TypeVar("T")
 _Work = Callable[[], None]
@@ -59,15 +60,11 @@ async def in_thread_within(kind: Hashable, deadline: float, call: Callable[[floa
         if not outcome.done():
             outcome.set_result((value, error))
 
-    def report(value: Any, error: BaseException | None) -> None:
-        with contextlib.suppress(RuntimeError):  # Raised if the loop is closed.
-            loop.call_soon_threadsafe(finish, value, error)
-
     def work() -> None:
         try:
-            report(context.run(call, left), None)
+            call_in_loop(loop, finish, context.run(call, left), None)
         except BaseException as error:  # noqa: BLE001 - The task raises it.
-            report(None, error)
+            call_in_loop(loop, finish, None, error)
 
     try:
         _hand_over(work)

@@ -6,11 +6,13 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from raftcluster.errors import OutcomeUnknown, RaftclusterError
 from raftcluster.internal import limits
 from raftcluster.internal.machines.confinement import refuse_waiting
+from raftcluster.internal.waiting.wakes import call_in_loop
 
 Submit = Callable[[Callable[[Any, RaftclusterError | None], None]], object]
 """A function that submits a command. Its callback is called once, on any thread, with the result and the error."""
@@ -38,11 +40,7 @@ async def complete(
         if not outcome.done():
             outcome.set_result((value, error))
 
-    def on_outcome(value: Any, error: RaftclusterError | None) -> None:
-        with contextlib.suppress(RuntimeError):  # Raised if the loop is closed.
-            loop.call_soon_threadsafe(resolve, value, error)
-
-    submit(on_outcome)
+    submit(partial(call_in_loop, loop, resolve))
     overdue = OutcomeUnknown("the node did not answer in time", subject="node", remedy="try again")
     timer = loop.call_later((limits.CALL_SECONDS if deadline is None else deadline) + 1.0, resolve, None, overdue)
     try:

@@ -61,8 +61,7 @@ class TaskWake:
         """End the current or the next wait. May be called from any thread."""
         if not self._is_signalled:
             self._is_signalled = True
-            with contextlib.suppress(RuntimeError):  # Raised if the loop is closed.
-                self.loop.call_soon_threadsafe(self._event.set)
+            call_in_loop(self.loop, self._event.set)
 
     def clear(self) -> None:
         """Discard any signals received so far."""
@@ -87,6 +86,12 @@ class TaskWake:
 
 
 Wake = ThreadWake | TaskWake
+
+
+def call_in_loop(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *arguments: object) -> None:
+    """Schedule `callback(*arguments)` in `loop` from any thread. Do nothing if it is closed."""
+    with contextlib.suppress(RuntimeError):  # Raised if the loop is closed.
+        loop.call_soon_threadsafe(callback, *arguments)
 
 
 def as_coroutine(function: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:
