@@ -85,7 +85,7 @@ class CoreService(ABC, Generic[NodeT]):
         self._product = product
         self._roster = roster
         self._join = join
-        self._supervisor = Supervisor() if notify else None
+        self._supervisor = Supervisor(is_enabled=notify)
         self._is_dedicated = dedicated
         self._gives_up_vote = give_up_vote
         self._stop: SimpleQueue[bool] = SimpleQueue()
@@ -111,8 +111,7 @@ class CoreService(ABC, Generic[NodeT]):
                 self._start()
         except Removed:
             # systemd fails a unit that exits before it is ready, even with an exit code that counts as success.
-            if self._supervisor is not None:
-                self._supervisor.notify("READY=1")
+            self._supervisor.notify("READY=1")
             raise
         forget_failure(self._path)
         log.info("node %s (%s) runs in %s", self.node.name, self.node.id, self._path)
@@ -148,9 +147,8 @@ class CoreService(ABC, Generic[NodeT]):
             self._is_started = True
             if self._gives_up_vote:  # Runs first at shutdown, so the servers keep answering in the meantime.
                 starting.callback(self.node.give_up_vote)
-            if self._supervisor is not None:
-                self._supervisor.notify("READY=1")
-                starting.callback(self._supervisor.notify, "STOPPING=1")
+            self._supervisor.notify("READY=1")
+            starting.callback(self._supervisor.notify, "STOPPING=1")
             self._running = starting.pop_all()
 
     def __exit__(
@@ -181,8 +179,7 @@ class CoreService(ABC, Generic[NodeT]):
 
         def report(waiting: Waiting) -> None:
             self._waiting = waiting
-            if self._supervisor is not None:
-                self._supervisor.notify(f"READY=1\nSTATUS={' '.join(waiting.text.split())}")
+            self._supervisor.notify(f"READY=1\nSTATUS={' '.join(waiting.text.split())}")
 
         def is_stopped() -> bool:
             return not self._stop.empty()

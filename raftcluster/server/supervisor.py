@@ -16,9 +16,10 @@ log = get_logger("raftcluster.service")
 class Supervisor:
     """The service manager at $NOTIFY_SOCKET, if there is one. Thread-safe."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_enabled: bool = True) -> None:
+        """Take over $NOTIFY_SOCKET. Unless `is_enabled`, leave it to the application, and send nothing."""
         # Remove the variable, so that child processes cannot send notifications on the node's behalf.
-        self._address = os.environ.pop("NOTIFY_SOCKET", "")
+        self._address = os.environ.pop("NOTIFY_SOCKET", "") if is_enabled else ""
 
     def notify(self, state: str) -> None:
         """Send a state such as READY=1. A failure is logged."""
