@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import Final
 
 from raftcluster.internal.concurrency.context_variables import set_temporarily
+from raftcluster.internal.throttling.progress import at_most_every
 
 REPORT_SECONDS: Final = 0.25
 """Minimum interval between reports. A call that is shorter than this makes none."""
@@ -24,12 +24,4 @@ def note_read() -> None:
 
 def reporting_reads(report: Callable[[], None]) -> AbstractContextManager[None]:
     """Call `report` periodically for as long as the block keeps starting reads."""
-    reported_at = time.monotonic()
-
-    def on_read() -> None:
-        nonlocal reported_at
-        if (now := time.monotonic()) >= reported_at + REPORT_SECONDS:
-            reported_at = now
-            report()
-
-    return set_temporarily(_on_read, on_read)
+    return set_temporarily(_on_read, at_most_every(REPORT_SECONDS, report))
