@@ -13,8 +13,9 @@ from typing import Final, NamedTuple
 from raftcluster import codec
 from raftcluster.calls.protocol import WORKER_MESSAGES, CallRequest, request
 from raftcluster.codec import ContainerBudget, TooManyContainers, Value
-from raftcluster.errors import FrameError, RaftclusterError, Rejected
+from raftcluster.errors import FrameError, RaftclusterError
 from raftcluster.internal import limits
+from raftcluster.internal.machines.machine_parts import rejected
 
 LARGE_FRAME_BYTES: Final = limits.WORKER_FRAME_BYTES // 4
 """Size above which a frame counts as large. Clients put only one message in such a frame."""
@@ -67,9 +68,8 @@ def decode(body: bytes, takes_any_size: Callable[[str], bool]) -> LargeFrame | R
         if call is None:
             raise
     text = f"the arguments of {call.method:.80} have more than {FRAME_CONTAINERS} lists and dicts"
-    refusal = Rejected(text, subject=call.method[:80], remedy="send less at once")
-    refusal.code = "value-too-large" if call.method.startswith("config.") else "too-large"  # The call's own error code.
-    return RefusedCall(call.number, refusal)
+    code = "value-too-large" if call.method.startswith("config.") else "too-large"  # The call's own error code.
+    return RefusedCall(call.number, rejected(code, text, subject=call.method[:80], remedy="send less at once"))
 
 
 def _only_call(body: bytes) -> CallRequest | None:

@@ -63,7 +63,7 @@ def issue(node: CoreNode, name: str, expires: int, author: str) -> dict[str, Val
     """Store a new link, and return its `id` and its `token`. Raises the same errors as `Config.set`."""
     link_id = secrets.token_hex(6)
     token = f"desk.{link_id}.{secrets.token_hex(20)}"
-    value: Value = {"name": name, "expires": expires, "cluster": _cluster(node), "sha256": _digest(token)}
+    value: Value = {"name": name, "expires": expires, "cluster": node.cluster_id, "sha256": _digest(token)}
     reason = f"the help desk's link for {name} is issued"
     node.config.set(PREFIX + link_id, value, author=author, reason=reason, deadline=LINK_CHANGE_SECONDS)
     _remove_invalid(node, author)
@@ -150,7 +150,7 @@ def _read(node: CoreNode, key: str) -> DeskLink | None:
         case {"name": str(name), "expires": int(expires), "cluster": cluster, "sha256": str(digest)}:
             # `config set` can store any value here, so recheck the limits that apply when a link is issued.
             is_in_time = 0 < expires - time.time() <= (limits.WEB_CERTIFICATE_DAYS + 1) * 86_400
-            if cluster == _cluster(node) and is_in_time and name.isprintable():
+            if cluster == node.cluster_id and is_in_time and name.isprintable():
                 return DeskLink(key.removeprefix(PREFIX), name, expires, entry.time, entry.author, digest)
     return None
 
@@ -164,10 +164,6 @@ def _revoked_until(node: CoreNode) -> int:
         return int((node.directory.path / REVOKED).read_bytes())
     except FileNotFoundError:
         return 0
-
-
-def _cluster(node: CoreNode) -> str:
-    return str(node.facts["cluster_id"])
 
 
 def _digest(token: str) -> str:
