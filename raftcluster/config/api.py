@@ -60,8 +60,7 @@ from raftcluster.config.uploads import Peers, Upload
 from raftcluster.config.worker_problems import WorkerProblems
 from raftcluster.errors import Rejected, Unavailable
 from raftcluster.internal import limits as core_limits
-from raftcluster.internal.arguments import check_deadline, check_not_async, to_count
-from raftcluster.internal.concurrency.supervision import allowing_sigpipe
+from raftcluster.internal.arguments import check_deadline, to_count
 from raftcluster.internal.host import Consistency, Host
 from raftcluster.internal.machines.machine_parts import by_code
 from raftcluster.internal.retries.repetitions import is_repetition
@@ -384,12 +383,11 @@ class Config:
         Returns:
             A handle whose `close` stops the calls. If you discard it, they continue until the node is closed.
         """
-        check_not_async("apply", apply)
-        return self._reconciler.add(prefix, allowing_sigpipe()(apply), lifetime, needs_quorum=needs_quorum)
+        return self._reconciler.add(prefix, apply, lifetime, needs_quorum=needs_quorum)
 
     def _apply_unwatched(self, prefix: str, apply: Apply, lifetime: float) -> None:
         """Like `apply` with `needs_quorum`, for a callback that may take long and that reports its own hangs."""
-        self._reconciler.add(prefix, allowing_sigpipe()(apply), lifetime, needs_quorum=True, is_watched=False)
+        self._reconciler.add(prefix, apply, lifetime, needs_quorum=True, is_watched=False)
 
     def reports(self, *, consistency: Consistency = "local") -> list[ApplyReport]:
         """Return the progress of each member that uses `apply`: its revision, and its problem if it has one.

@@ -25,7 +25,7 @@ from raftcluster.internal.closing import Closing
 from raftcluster.internal.concurrency import jobs
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.concurrency.jobs import Job
-from raftcluster.internal.concurrency.supervision import Supervision
+from raftcluster.internal.concurrency.supervision import Supervision, allowing_sigpipe
 from raftcluster.internal.host import Host
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.waiting.flags import Flag
@@ -194,7 +194,7 @@ class ConfigReconciler(Background):
         check_not_async("apply", apply)
         if lifetime is not None and not 0 < lifetime < threading.TIMEOUT_MAX:
             raise invalid("lifetime", lifetime, "give seconds, more than 0")
-        target = _Target(prefix, apply, lifetime or math.inf, needs_quorum, is_watched)
+        target = _Target(prefix, allowing_sigpipe()(apply), lifetime or math.inf, needs_quorum, is_watched)
         with self._lock:
             self.start()
             if is_watched:

@@ -23,7 +23,6 @@ from raftcluster.config.rules import NODES, InvalidValue, check_prefix, is_local
 from raftcluster.config.typed_settings import TypedSettings
 from raftcluster.errors import FrameError, RaftclusterError, Unavailable
 from raftcluster.internal.arguments import check_not_async
-from raftcluster.internal.concurrency.supervision import allowing_sigpipe
 from raftcluster.internal.host import Consistency
 from raftcluster.internal.waiting.aio import twin
 
@@ -66,7 +65,7 @@ class WorkerConfig(RemoteConfig):
         while True:
             self._client.connection()  # If the worker is closed, fail here rather than on the callback thread.
             with self._reconciler_lock:
-                callback = self._reconciler.add(prefix, allowing_sigpipe()(apply), lifetime, needs_quorum=needs_quorum)
+                callback = self._reconciler.add(prefix, apply, lifetime, needs_quorum=needs_quorum)
                 # Checked afterward, because until then another thread may close the reconciler's last callback.
                 if not self._reconciler.is_stopped:
                     return callback
