@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Literal
+from typing import Literal, TypeVar
 
 from raftcluster.codec import Value
 from raftcluster.errors import InProgress, OutcomeUnknown, Rejected, Removed, TryAgain, Unavailable
@@ -56,6 +56,8 @@ from raftcluster.membership.temporary import classified, try_again
 from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.transport.certificates import Token
 from raftcluster.transport.ports import Address
+
+T = TypeVar("T")
 
 MACHINE = "cluster"
 DEFAULT_TOKEN_LIFETIME = 3600.0
@@ -641,9 +643,7 @@ class Members:
     def _revoke_spare_tokens(self, member: Member, author: str, reason: str) -> None:
         """Revoke the open tokens for a member's name, which would admit a host as soon as the name is free again."""
         # One query reads both, so that a token for a successor, created after a concurrent removal, is left alone.
-        view, tokens = self._host.query(
-            MACHINE, lambda rows, now: (ClusterView.read(rows, now), ClusterTables(rows).invitations())
-        )
+        view, tokens = read_with(self._host, ClusterTables.invitations)
         if view.named(member.name) is None:
             return
         for token in tokens:
@@ -894,6 +894,11 @@ def _is_changing_to(view: ClusterView, node_id: str, role: str) -> bool:
 def read(host: Host) -> ClusterView:
     """Return the cluster's tables as this node has applied them."""
     return host.query(MACHINE, ClusterView.read)
+
+
+def read_with(host: Host, more: Callable[[ClusterTables], T]) -> tuple[ClusterView, T]:
+    """Like `read`, but also return what `more` reads from the same state of the tables, such as the invitations."""
+    return host.query(MACHINE, lambda rows, now: (ClusterView.read(rows, now), more(ClusterTables(rows))))
 
 
 def remove_for_rejoin(members: Members, node_id: str, wait_s: float, author: str, reason: str) -> Member:

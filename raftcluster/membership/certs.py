@@ -24,7 +24,6 @@ from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.internal.system.file_status import is_file
 from raftcluster.internal.waiting.aio import twin
 from raftcluster.membership.api import (
-    MACHINE,
     Members,
     active_generation,
     administer,
@@ -32,6 +31,7 @@ from raftcluster.membership.api import (
     facts_of,
     invitation_command,
     read,
+    read_with,
 )
 from raftcluster.membership.changes import roles
 from raftcluster.membership.changes.removal import Quorum, check_nobody_away
@@ -160,9 +160,7 @@ class Certs:
         Raises:
             Unavailable: The cluster is new, and has not committed its first entry yet.
         """
-        view, records = self._host.query(
-            MACHINE, lambda tables, now: (ClusterView.read(tables, now), ClusterTables(tables).generations())
-        )
+        view, records = read_with(self._host, ClusterTables.generations)
         facts = facts_of(view)
         active = active_generation(view)
         rows = []
@@ -245,9 +243,7 @@ class Certs:
         """
         end = time.monotonic() + seconds
         while True:
-            view, record = self._host.query(
-                MACHINE, lambda tables, now: (ClusterView.read(tables, now), ClusterTables(tables).generation(number))
-            )
+            view, record = read_with(self._host, lambda tables: tables.generation(number))
             if view.active is not None and view.active.number >= number:
                 return
             if record is not None and record.phase == "aborted":

@@ -25,7 +25,14 @@ from raftcluster.internal import limits
 from raftcluster.internal.arguments import host_of, to_address
 from raftcluster.internal.host import Host
 from raftcluster.internal.reporting.loggers import get_logger
-from raftcluster.membership.api import DEFAULT_TOKEN_LIFETIME, Members, emptied_remedy, facts_of, remove_for_rejoin
+from raftcluster.membership.api import (
+    DEFAULT_TOKEN_LIFETIME,
+    Members,
+    emptied_remedy,
+    facts_of,
+    read_with,
+    remove_for_rejoin,
+)
 from raftcluster.membership.changes.roles import invitation_verb
 from raftcluster.membership.joining import address_trial
 from raftcluster.membership.joining import join_protocol as protocol
@@ -160,14 +167,7 @@ class Admission:
         end = time.monotonic() + seconds
         while time.monotonic() < end:
             seen = self._changes
-            view, admitting, chain = self._host.query(
-                "cluster",
-                lambda tables, now: (
-                    ClusterView.read(tables, now),
-                    ClusterTables(tables).generation(number),
-                    ClusterTables(tables).links(),
-                ),
-            )
+            view, (admitting, chain) = read_with(self._host, lambda tables: (tables.generation(number), tables.links()))
             if view.facts is None or node_id not in view.live():
                 if admitting is not None and admitting.phase == "aborted":
                     raise self._abort_refusal(view, admitting)
