@@ -512,11 +512,7 @@ class Members:
         change = f"changing the role of {member.name} to {role}"
         with committed(change):
             if not _wait(lambda: not _is_changing_to(read(self._host), member.node_id, role), end - time.monotonic()):
-                raise InProgress(
-                    f"{change} did not finish within {deadline:g} s",
-                    subject=member.name,
-                    remedy="it continues in the background; see the alarms in `raftcluster status`",
-                )
+                raise _unfinished(change, member, deadline)
             member = self.get(member.node_id)
         if member.role != role:
             raise Unavailable(f"{change} was canceled by another command", subject=member.name, remedy="try again")
@@ -675,11 +671,7 @@ class Members:
             wait_s = RENEWAL_TIMEOUT
             is_done = _wait(lambda: removal_stage(read(self._host), node_id) == "complete", wait_s)
         if not is_done:
-            raise InProgress(
-                f"the removal of {member.name} did not finish within {wait_s:g} s",
-                subject=member.name,
-                remedy="it continues in the background; see the alarms in `raftcluster status`",
-            )
+            raise _unfinished(f"the removal of {member.name}", member, wait_s)
 
     def _has_earlier_attempt_succeeded(self) -> bool:
         """Return True if this call is a retry inside a `once` block, and an earlier attempt succeeded.
@@ -874,6 +866,15 @@ def _wait(is_done: Callable[[], bool], seconds: float) -> bool:
             return False
         threading.Event().wait(POLL_INTERVAL)
     return True
+
+
+def _unfinished(change: str, member: Member, seconds: float) -> InProgress:
+    """Return the error for a change of `member` that is committed, but has not finished within `seconds`."""
+    return InProgress(
+        f"{change} did not finish within {seconds:g} s",
+        subject=member.name,
+        remedy="it continues in the background; see the alarms in `raftcluster status`",
+    )
 
 
 def _last_removed(view: ClusterView, name: str) -> Member | None:
