@@ -9,10 +9,10 @@ before the other members do.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import wait
 from contextlib import closing
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from raftcluster.errors import RaftclusterError, Removed
 from raftcluster.internal import limits
@@ -26,6 +26,9 @@ from raftcluster.transport.certificates import root_subject
 from raftcluster.transport.connect import dial_any_cluster
 from raftcluster.transport.handshake import NO_CLUSTER
 from raftcluster.transport.ports import Address
+
+H = TypeVar("H")
+A = TypeVar("A")
 
 
 class _Answer(NamedTuple):
@@ -104,6 +107,18 @@ def confirm_removal(directory: DataDirectory, warn: Callable[[str], None]) -> No
         raise unconfirmed_removal(node["name"])
 
 
+def ask_concurrently(ask: Callable[[H], A], hosts: Collection[H]) -> dict[H, A]:
+    """Call `ask` for all hosts at once, and return the answers that arrive within `CALL_SECONDS`.
+
+    Unlike with `fan_out.ask_all`, the answers keep the order of `hosts`, and an error of `ask` reaches the caller.
+    """
+    pool = ThreadPool(len(hosts), "raftcluster-situation")
+    questions = {host: pool.submit(ask, host) for host in hosts}
+    pool.shutdown(wait=False)  # A DNS lookup cannot be interrupted, so its thread is abandoned.
+    wait(questions.values(), limits.CALL_SECONDS)
+    return {host: question.result() for host, question in questions.items() if question.done()}
+
+
 def _peer_addresses(directory: DataDirectory, node: Mapping[str, Any]) -> set[Address]:
     peers = Keystore(directory, node["cluster_id"], node["node_id"]).trust().peers.values()
     return {peer.address for peer in peers}
@@ -112,13 +127,8 @@ def _peer_addresses(directory: DataDirectory, node: Mapping[str, Any]) -> set[Ad
 def _ask_all(directory: DataDirectory, node: Mapping[str, Any], extra: Address | None = None) -> dict[Address, _Answer]:
     """Ask the node's peers and the host at `extra` concurrently, and return the answers that arrive in time."""
     addresses = _peer_addresses(directory, node) | ({extra} if extra else set())
-    if not addresses:
-        return {}
-    pool = ThreadPool(len(addresses), "raftcluster-situation")
-    questions = {address: pool.submit(_ask, address, node) for address in addresses}
-    pool.shutdown(wait=False)  # A DNS lookup cannot be interrupted, so its thread is abandoned.
-    wait(questions.values(), limits.CALL_SECONDS)
-    return {address: answer for address, asked in questions.items() if asked.done() and (answer := asked.result())}
+    answers = ask_concurrently(lambda address: _ask(address, node), addresses)
+    return {address: answer for address, answer in answers.items() if answer is not None}
 
 
 def _ask(address: Address, node: Mapping[str, Any]) -> _Answer | None:

@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from concurrent.futures import wait
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 from raftcluster.errors import RaftclusterError, Removed
-from raftcluster.internal import limits
-from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.reporting.steps import Step
 from raftcluster.internal.system.launcher import SOME_APP, Launcher
 from raftcluster.membership.changes.data_loss import ask_for_status
 from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.membership.reporting.advice import MemberStanding, Situation, next_step
+from raftcluster.membership.reporting.confirmation import ask_concurrently
 from raftcluster.membership.state.records import product_name
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.membership.trust.recovery_statement import standing_of
@@ -84,7 +82,7 @@ def stored_step(
     standings = dict.fromkeys(names.values(), MemberStanding.UP) | {me: own}
     promised = evidence.promised_indexes() if evidence else {}
     behind = set()
-    answers = _ask_all(peers, node, keystore) if ask and peers else {}
+    answers = _ask_all(peers, node, keystore) if ask else {}
     for node_id, answer in answers.items():
         for name, standing in answer.standings.items():
             if standings[name] is not MemberStanding.REMOVED:
@@ -133,14 +131,8 @@ def _forked_peers(me: str, evidence: RollbackEvidence, answers: Mapping[str, _Pe
 
 def _ask_all(peers: Sequence[Peer], node: Mapping[str, Any], keystore: Keystore) -> dict[str, _PeerAnswer]:
     """Query all peers concurrently and return their answers by id. A peer that times out counts as silent."""
-    pool = ThreadPool(len(peers), "raftcluster-situation")
-    questions = {peer: pool.submit(_ask, peer, node, keystore) for peer in peers}
-    pool.shutdown(wait=False)  # A DNS lookup cannot be interrupted, so its thread is abandoned.
-    wait(questions.values(), limits.CALL_SECONDS)
-    return {
-        peer.node_id: question.result() if question.done() else _PeerAnswer({peer.label: MemberStanding.SILENT})
-        for peer, question in questions.items()
-    }
+    answers = ask_concurrently(lambda peer: _ask(peer, node, keystore), peers)
+    return {peer.node_id: answers.get(peer, _PeerAnswer({peer.label: MemberStanding.SILENT})) for peer in peers}
 
 
 def _ask(peer: Peer, node: Mapping[str, Any], keystore: Keystore) -> _PeerAnswer:
