@@ -14,6 +14,7 @@ from typing import Final
 from raftcluster.errors import RaftclusterError
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.reporting.loggers import get_logger
+from raftcluster.membership.joining.join_protocol import public_query
 from raftcluster.transport.connect import dial_any_cluster
 from raftcluster.transport.handshake import printable
 from raftcluster.transport.ports import Address, Peer
@@ -30,9 +31,7 @@ def ask(address: Address, cluster_id: str, origin: str = "") -> bytes | None:
     Raises `Unavailable`, `LinkRefused` or `FrameError`.
     """
     with closing(dial_any_cluster(address, origin)) as stream:
-        stream.receive()
-        stream.send({"tombstone": cluster_id})
-        answer = stream.receive()
+        answer = public_query(stream, "tombstone", cluster_id)
     found = answer.get("answer") if isinstance(answer, dict) else None
     return found if isinstance(found, bytes) else None
 

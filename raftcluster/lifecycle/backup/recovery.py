@@ -49,6 +49,7 @@ from raftcluster.lifecycle.stopped_host import refuse_damaged, step_instead_of_s
 from raftcluster.machine import StateMachine
 from raftcluster.membership.changes.data_loss import DataLoss, changes_only_on, check_nothing_lost, files_only_elsewhere
 from raftcluster.membership.joining.creation import first_generation
+from raftcluster.membership.joining.join_protocol import request_greeting
 from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.membership.reconciliation.reconciler import GENESIS
 from raftcluster.membership.reporting.advice import MemberStanding
@@ -68,7 +69,6 @@ from raftcluster.membership.trust.recovery_statement import (
 from raftcluster.migration import Migration
 from raftcluster.storage.directory import DataDirectory, damaged, read_object
 from raftcluster.transport.certificates import certificate_hash, key_matches
-from raftcluster.transport.connect import dial_untrusted
 
 log = get_logger("raftcluster.backup")
 
@@ -547,16 +547,15 @@ def _ask_members(directory: DataDirectory, state: StoppedNode, node: dict[str, A
 
     def ask(member: Member) -> _Answers:
         try:
-            stream = dial_untrusted((member.host, member.port), origin=origin)
+            greeting = request_greeting((member.host, member.port), origin)
         except RaftclusterError as error:
             log.info("no answer from %s:%s: %s", member.host, member.port, error)
             return {}
-        stream.close()
-        if standing_of(stream.greeting, cluster_id, member.node_id) is MemberStanding.RECOVERED:
+        if standing_of(greeting, cluster_id, member.node_id) is MemberStanding.RECOVERED:
             recovered.append(member)
-        if stream.greeting.get("cluster") != cluster_id:
+        if greeting.get("cluster") != cluster_id:
             return {}
-        return {member.node_id: changes_only_on(member, stream.greeting, keystore, origin, last_index)}
+        return {member.node_id: changes_only_on(member, greeting, keystore, origin, last_index)}
 
     others = [each for each in view.live().values() if each.node_id != node["node_id"]]
     with ThreadPool(max(1, len(others)), "raftcluster-recovery") as pool:

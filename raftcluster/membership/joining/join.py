@@ -54,6 +54,7 @@ from raftcluster.membership.joining.join_protocol import (
     proof_message,
     receive_bundle,
     request_chain,
+    request_greeting,
 )
 from raftcluster.membership.joining.node_record import JOINED_WITH, cluster_fields, has_mail, own_fields
 from raftcluster.membership.reporting.confirmation import confirm_join
@@ -87,7 +88,7 @@ from raftcluster.transport.certificates import (
     verify_leaf,
     verify_root,
 )
-from raftcluster.transport.connect import dial_rooted, dial_untrusted
+from raftcluster.transport.connect import dial_rooted
 from raftcluster.transport.ports import Address
 from raftcluster.transport.refusals import Refused
 from raftcluster.transport.stream import Stream
@@ -202,7 +203,7 @@ def join(
     with _begin_directory(path) as directory:
         node_id = _begin_attempt(directory, token.id)
         # The greeting is not verified. A forged one can only lead to an offer that the members refuse.
-        greeting = _greeting(address, listen[0])
+        greeting = request_greeting(address, listen[0])
         schema, features = offer(has_mail(greeting))
         hello = {"product": product, "schema": dict(schema), "migrating": targets(checked(features))}
         root, stream = _dial(address, listen[0], greeting["root"], token, hello, progress)
@@ -293,18 +294,11 @@ def _dial(
         is_foreign = isinstance(error.__cause__, Rejected) and error.__cause__.code == CHAIN_UNKNOWN
         if is_foreign or reason not in ("untrusted", "fingerprint"):
             raise
-        latest = _greeting(address, origin)["root"]
+        latest = request_greeting(address, origin)["root"]
         if latest == presented:
             raise
     # The host has switched to a later generation since its greeting, which happens soon after a change of members.
     return dial(latest)
-
-
-def _greeting(address: Address, origin: str) -> dict[str, Any]:
-    """Return the greeting of the host at `address`, including its `root`. None of it is verified."""
-    stream = dial_untrusted(address, origin=origin)
-    stream.close()
-    return dict(stream.greeting)
 
 
 def _check_root(

@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
-from typing import Any, Final, Self
+from typing import Any, Final, Literal, Self
 
 from raftcluster.codec import Value, pack
 from raftcluster.errors import FrameError, OtherCluster, OutcomeUnknown, RaftclusterError, Unavailable
@@ -230,6 +230,22 @@ def parse(message: Value, kinds: Mapping[str, type], optional: Mapping[str, type
     return message
 
 
+def request_greeting(address: Address, origin: str) -> dict[str, Any]:
+    """Return the greeting of the host at `address`, including its `root`. None of it is verified."""
+    with closing(dial_untrusted(address, origin=origin)) as stream:
+        return dict(stream.greeting)
+
+
+def public_query(stream: Stream, kind: Literal["chain", "member", "tombstone"], about: Value) -> Value:
+    """Send a query that needs no proof on a newly opened stream, and return the answer, which may be a refusal.
+
+    Released nodes know only these kinds. For a new one, see "Changing the wire" in docs/contributing/compatibility.md.
+    """
+    stream.receive()  # Only a proof needs the member's opening nonce.
+    stream.send({kind: about})
+    return stream.receive()
+
+
 def request_chain(
     address: Address,
     since: bytes | int,
@@ -258,10 +274,7 @@ def request_chain(
                 remedy="give each cluster on a host its own port, or tell the members the right address; "
                 "if this node's cluster was destroyed: raftcluster destroy --this-host",
             )
-        # Skip the member's opening nonce, which this public query does not need.
-        stream.receive()
-        stream.send({"chain": since})
-        answer = stream.receive()
+        answer = public_query(stream, "chain", since)
         if isinstance(answer, dict) and "refused" in answer:
             error = refusal(answer)
             if error.code in (CHAIN_UNKNOWN, CHAIN_BEHIND):

@@ -28,6 +28,7 @@ from raftcluster.membership.joining.join_protocol import (
     field,
     key_proofs,
     proof_message,
+    public_query,
     receive_bundle,
     refusal,
     request_chain,
@@ -173,9 +174,7 @@ class ReadmissionClient:
     def _check_member(self, address: Address, root: bytes) -> None:
         """Ask the peer at `address` whether this node is still a member, and raise the peer's refusal if it is not."""
         with closing(self._dial(address, root)) as stream:
-            stream.receive()
-            stream.send({"member": self._node_id})
-            answer = stream.receive()
+            answer = public_query(stream, "member", self._node_id)
         if isinstance(answer, dict) and "refused" in answer:
             raise refusal(answer)
 

@@ -18,6 +18,7 @@ from raftcluster.errors import RaftclusterError, Removed
 from raftcluster.internal import limits
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.membership.changes.removal import is_relied_on, unconfirmed_removal
+from raftcluster.membership.joining.join_protocol import public_query
 from raftcluster.membership.state.records import rejected
 from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.storage.directory import DataDirectory, has_run, knows_removal
@@ -139,9 +140,7 @@ def _ask(address: Address, node: Mapping[str, Any]) -> _Answer | None:
             if stream.greeting["cluster"] == NO_CLUSTER or not isinstance(root, bytes):
                 return None
             cluster_id, generation = root_subject(root)
-            stream.receive()
-            stream.send({"member": node["node_id"]})
-            reply = stream.receive()
+            reply = public_query(stream, "member", node["node_id"])
     except RaftclusterError:
         return None
     if cluster_id != node["cluster_id"] or not isinstance(reply, dict):

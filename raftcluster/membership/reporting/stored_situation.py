@@ -12,6 +12,7 @@ from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.reporting.steps import Step
 from raftcluster.internal.system.launcher import SOME_APP, Launcher
 from raftcluster.membership.changes.data_loss import ask_for_status
+from raftcluster.membership.joining.join_protocol import public_query, request_greeting
 from raftcluster.membership.joining.node_record import has_mail
 from raftcluster.membership.reporting.advice import MemberStanding, Situation, next_step
 from raftcluster.membership.reporting.confirmation import ask_concurrently
@@ -143,8 +144,7 @@ def _ask(peer: Peer, node: Mapping[str, Any], keystore: Keystore) -> _PeerAnswer
     """
     origin = node["listen"][0]
     try:
-        with closing(dial_untrusted(peer.address, origin=origin)) as stream:
-            greeting = stream.greeting
+        greeting = request_greeting(peer.address, origin)
         standing = standing_of(greeting, node["cluster_id"], peer.node_id)
         if standing is not MemberStanding.OUTSIDE:
             return _PeerAnswer({peer.label: standing})
@@ -152,9 +152,7 @@ def _ask(peer: Peer, node: Mapping[str, Any], keystore: Keystore) -> _PeerAnswer
         # The query is public, and the application's state machines are not known here, so echo the peer's.
         hello = {key: greeting.get(key) for key in ("product", "schema")}
         with closing(dial_untrusted(peer.address, hello, origin=origin)) as stream:
-            stream.receive()
-            stream.send({"member": node["node_id"]})
-            answer = stream.receive()
+            answer = public_query(stream, "member", node["node_id"])
     except RaftclusterError:
         return _PeerAnswer({peer.label: MemberStanding.SILENT})
     if isinstance(answer, dict) and answer.get("refused") == Removed.code:
