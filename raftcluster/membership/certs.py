@@ -44,7 +44,7 @@ from raftcluster.membership.state.records import Generation, differences, reject
 from raftcluster.membership.state.tables import ClusterTables, ClusterView
 from raftcluster.membership.temporary import try_again
 from raftcluster.membership.trust import manifest_chain
-from raftcluster.membership.trust.keystore import Keystore, StoredTrust
+from raftcluster.membership.trust.keystore import Keystore
 from raftcluster.membership.trust.manifests import ManifestLink
 from raftcluster.migration import targets
 from raftcluster.storage.directory import DataDirectory, files_below
@@ -403,13 +403,13 @@ def verify(path: str | os.PathLike[str]) -> CertificateReport:
         problems = [f"{file} holds the private key of a root" for file in keystore.root_keys()]
         problems += _check_modes(directory.path / "certificates")
         while True:
-            trust = _readable_trust(keystore)
+            trust = keystore.readable_trust()
             trust_problems: list[str] = []
             links = _verified_chain(keystore, node["cluster_id"], trust_problems)
             presented, trusted, expires = _check_presented(keystore, links, trust_problems)
             # A running node updates its trust before it deletes a generation. So if the trust is unchanged, the files
             # just read were consistent with each other.
-            if _readable_trust(keystore) == trust:
+            if keystore.readable_trust() == trust:
                 break
         problems += trust_problems
         return CertificateReport(
@@ -425,14 +425,6 @@ def verify(path: str | os.PathLike[str]) -> CertificateReport:
             expires=expires,
             problems=problems,
         )
-
-
-def _readable_trust(keystore: Keystore) -> StoredTrust | None:
-    """Return the content of trust.json, or None if the file is missing or damaged."""
-    try:
-        return keystore.trust()
-    except RaftclusterError:
-        return None
 
 
 def _check_modes(folder: Path) -> list[str]:

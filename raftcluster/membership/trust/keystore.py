@@ -286,12 +286,17 @@ class Keystore:
                 f"{file} cannot be used: {error}", subject=str(file), remedy="restore it, or join again"
             ) from error
 
+    def readable_trust(self) -> StoredTrust | None:
+        """Like `trust`, but return None if the file is missing or damaged."""
+        try:
+            return self.trust()
+        except StorageFailed:
+            return None
+
     def revision(self) -> int:
         """Return the revision in trust.json, or 0 if the file is missing or damaged."""
-        try:
-            return self.trust().revision
-        except StorageFailed:
-            return 0
+        trust = self.readable_trust()
+        return 0 if trust is None else trust.revision
 
     def keep(self, trust: StoredTrust) -> None:
         """Write `trust` to trust.json. The stored revision never decreases."""
