@@ -11,6 +11,7 @@ Errors are `Rejected` with a stable code:
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import pairwise
 
 from raftcluster.errors import FrameError, Rejected
 from raftcluster.membership.state.records import rejected
@@ -66,16 +67,12 @@ def verify(links: Sequence[ManifestLink], *, cluster_id: str = "") -> Manifest:
     """
     if not links:
         raise rejected("chain-unknown", "the chain of manifests is empty", subject="chain", remedy=REMEDY)
-    previous_link = links[0]
-    previous = previous_link.content()
-    if cluster_id and previous.cluster_id != cluster_id:
-        raise _broken(previous, f"belongs to cluster {previous.cluster_id}, not to {cluster_id}")
-    for link in links[1:]:
-        manifest = link.content()
-        _check_succession(previous_link, previous, link, manifest)
-        previous_link = link
-        previous = manifest
-    return previous
+    first = links[0].content()
+    if cluster_id and first.cluster_id != cluster_id:
+        raise _broken(first, f"belongs to cluster {first.cluster_id}, not to {cluster_id}")
+    for previous_link, link in pairwise(links):
+        _check_succession(previous_link, link)
+    return links[-1].content()
 
 
 def signers(manifest: Manifest, statement: bytes, signatures: Mapping[str, Sequence[bytes]]) -> list[str]:
@@ -96,8 +93,10 @@ def endorsers(link: ManifestLink, known: Manifest) -> list[str]:
     return signers(known, endorsed(link.digest), link.endorsements)
 
 
-def _check_succession(previous_link: ManifestLink, previous: Manifest, link: ManifestLink, manifest: Manifest) -> None:
+def _check_succession(previous_link: ManifestLink, link: ManifestLink) -> None:
     """Raise `Rejected` unless `link` follows the previous link and is endorsed by a majority of that link's voters."""
+    previous = previous_link.content()
+    manifest = link.content()
     if manifest.cluster_id != previous.cluster_id:
         raise _broken(manifest, f"belongs to cluster {manifest.cluster_id}")
     if manifest.previous != previous_link.digest or manifest.sequence <= previous.sequence:
