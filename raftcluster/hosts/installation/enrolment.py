@@ -116,12 +116,9 @@ def wait_for_voters(rollout: Rollout, member: MemberCommand | None, works: Seque
         generations = {each["generation"] for each in rows if each["role"] != "observer" or each["name"] in names}
         if names <= voters and len(generations) == 1:
             return rows
-        statuses = [status]
-        for work in works:
-            if work.member_name in names - voters:
-                with suppress(RaftclusterError):  # Only the host itself knows its snapshot install progress.
-                    statuses.append(work.target.command("status"))
-        if deadline.has_passed(statuses):
+        # Only the host itself knows its snapshot install progress.
+        awaited = {each.name: each.target.command for each in works if each.member_name in names - voters}
+        if deadline.has_passed([status, *statuses_of(awaited).values()]):
             return rows
         Event().wait(PAUSE_SECONDS)
 
