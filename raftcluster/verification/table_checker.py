@@ -11,6 +11,7 @@ from __future__ import annotations
 import hashlib
 import time
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import closing
 from itertools import groupby
 from operator import itemgetter
 from queue import Empty, SimpleQueue
@@ -112,14 +113,12 @@ class TableChecker:
             image = self._wait(box, time.monotonic() + seconds)
         finally:
             self._armed.pop(mark, None)  # A late image is freed along with its box.
-        try:
+        with closing(image):
             yield {"index": image.index}
             if wanted is None:
                 yield from check_image(image, self._log.scrub, self._inspectors, self._sleep)
             else:
                 yield from _wanted_rows(image, wanted, self._sleep)
-        finally:
-            image.close()
 
     def _wait(self, box: SimpleQueue[Image | RaftclusterError], end: float) -> Image:
         while (left := end - time.monotonic()) > 0:

@@ -117,14 +117,11 @@ class Verifier:
         if node_id == self._node_id:
             yield from self._checker.check(mark, wanted)
             return
-        stream = self._open_stream(node_id)
-        try:
+        with closing(self._open_stream(node_id)) as stream:
             on_stream(stream)
             stream.send({"mark": mark, "wanted": None if wanted is None else [list(each) for each in wanted]})
             while True:
                 yield stream.receive(MARK_SECONDS + limits.FRAME_SECONDS)
-        finally:
-            stream.close()
 
     def propose(self, mark: bytes, end: float) -> None:
         """Commit the log entry at which the tables are compared, and wait until this node has applied it.

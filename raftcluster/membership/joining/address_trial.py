@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
@@ -76,11 +76,8 @@ def as_joiner(stream: Stream, listen: Address, progress: Callable[[str], None]) 
         # Port 0 tells the member that this host is not listening.
         stream.send({"findings": findings, "port": listen[1] if listener else 0})
 
-    try:
+    with listener or nullcontext():
         yield answer
-    finally:
-        if listener is not None:
-            listener.close()
 
 
 def as_member(
