@@ -10,7 +10,7 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime, timedelta
 from io import BufferedReader
 from pathlib import Path
@@ -305,6 +305,15 @@ def author() -> str:
         return os.environ.get("SUDO_USER") or getpass.getuser()
     except (KeyError, OSError):  # a user id without a name
         return ""
+
+
+def assignments(words: Iterable[str]) -> Iterator[tuple[str, str]]:
+    """Split each NAME=VALUE argument into its name and its value."""
+    for word in words:
+        name, equals, value = word.partition("=")
+        if not equals:
+            raise click.BadParameter(f"{word!r} is not NAME=VALUE")
+        yield name, value
 
 
 def json_or_text(value: str) -> Any:

@@ -19,6 +19,7 @@ from raftcluster.calls.releases import NodeTooOld
 from raftcluster.cli import output
 from raftcluster.cli.common import (
     Commands,
+    assignments,
     author,
     full_control,
     if_needed_option,
@@ -116,10 +117,7 @@ def settings(changes: tuple[str, ...], reason: str, if_needed: bool) -> None:
     """
     wanted = {}
     current = dict(full_control().greylist.settings()) if changes else {}
-    for change in changes:
-        name, equals, value = change.partition("=")
-        if not equals:
-            raise click.BadParameter(f"{change!r} is not NAME=VALUE")
+    for name, value in assignments(changes):
         if name in _MAIN_SWITCH:
             remedy = "training=on lets all mail pass, training=off greylists again"
             raise raftcluster.Rejected(f"there is no greylist setting {name!a}", subject=name, remedy=remedy)

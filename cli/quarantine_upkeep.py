@@ -14,6 +14,7 @@ from raftcluster.cli import output
 from raftcluster.cli.common import (
     Command,
     Since,
+    assignments,
     author,
     full_control,
     if_needed_option,
@@ -58,12 +59,7 @@ def settings(changes: tuple[str, ...], reason: str, if_needed: bool, yes: bool) 
 
     NAME=null restores the default. A change that would delete held mail requires confirmation.
     """
-    given = {}
-    for change in changes:
-        name, equals, value = change.partition("=")
-        if not equals:
-            raise click.BadParameter(f"{change!r} is not NAME=VALUE")
-        given[name] = json_or_text(value)
+    given = {name: json_or_text(value) for name, value in assignments(changes)}
     quarantine = full_control().quarantine
     is_changed = False
     if given:
