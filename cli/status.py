@@ -136,13 +136,7 @@ def _show_status(status: NodeStatus) -> None:
         "applied": f"{status['applied_index']} of {status['commit_index']} committed",
         "cluster_time_ms": status["cluster_time_ms"],
         "storage": status["storage"],
-        "warnings": "; ".join(status.get("warnings", ())),
-        "failure": status["failure"],
     }
-    if copies := status.get("copies"):
-        facts["copy"] = "; ".join(map(_copy_text, copies))
-    if note := status.get("two_hosts"):
-        facts["two hosts"] = note
     policy = dict(status.get("policy", {}))
     if policy.get("asked_ms") == 0:  # This zero matters: it usually means that Postfix is not set up.
         policy["asked_ms"] = "never"
@@ -150,7 +144,11 @@ def _show_status(status: NodeStatus) -> None:
     export = mail_log.pop("export", None)
     if mail_log.get("enabled"):
         del mail_log["enabled"]
-    blocks = {
+    optional = {
+        "warnings": "; ".join(status.get("warnings", ())),
+        "failure": status["failure"],
+        "copy": "; ".join(map(_copy_text, status.get("copies", ()))),
+        "two hosts": status.get("two_hosts"),
         "members": _member_table(status),
         "observers": observers_line(status),
         "alarms": _alarm_texts(status),
@@ -161,5 +159,5 @@ def _show_status(status: NodeStatus) -> None:
         "export": _notable(export, without=("position", "sent")),
         "mail log": _notable(mail_log, without=("first", "last", "bytes")),
     }
-    shown = {name: value for name, value in facts.items() if value or name not in ("preferred", "warnings", "failure")}
-    output.document(shown | {name: block for name, block in blocks.items() if block})
+    shown = {name: value for name, value in facts.items() if value or name != "preferred"}
+    output.document(shown | {name: value for name, value in optional.items() if value})
