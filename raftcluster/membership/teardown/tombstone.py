@@ -29,7 +29,7 @@ from raftcluster.membership.state.records import TableRow, rejected
 from raftcluster.membership.state.tables import ClusterView
 from raftcluster.membership.trust import manifest_chain
 from raftcluster.membership.trust.manifest_chain import signers
-from raftcluster.membership.trust.manifests import ManifestLink, majority
+from raftcluster.membership.trust.manifests import ManifestLink, are_signatures, majority
 from raftcluster.storage.directory import EVENTS, archive, neighbours, read_file, replace_file, sync_directory
 from raftcluster.transport.certificates import public_key, sign
 
@@ -128,10 +128,8 @@ class Tombstone:
         _, statement, signatures, links = parts
         if not isinstance(statement, bytes) or not isinstance(signatures, dict) or not isinstance(links, list):
             raise FrameError("not a tombstone", subject="tombstone")
-        for node_id, given in signatures.items():
-            types = [type(part) for part in given] if isinstance(given, list) else []
-            if not isinstance(node_id, str) or types != [bytes, bytes]:
-                raise FrameError("not a tombstone's signature", subject="tombstone")
+        if not are_signatures(signatures):
+            raise FrameError("not a tombstone's signature", subject="tombstone")
         return cls(statement, signatures, [ManifestLink.check(values) for values in links])
 
     def content(self) -> DestructionStatement:

@@ -80,7 +80,7 @@ class ManifestLink(TableRow):
     def check(cls, values: Value) -> Self:
         """Build a link from a list of its fields. Raises `FrameError` if any has the wrong type."""
         link = cls.of(values)
-        if not _has_types(link.values(), (bytes, bytes, bytes, dict)) or not _are_endorsements(link.endorsements):
+        if not _has_types(link.values(), (bytes, bytes, bytes, dict)) or not are_signatures(link.endorsements):
             raise FrameError("not a link of a chain of manifests", subject="chain")
         return link
 
@@ -114,11 +114,9 @@ def is_endorsed(voters: Collection[str], endorsers: Collection[str]) -> bool:
     return len(set(voters) & set(endorsers)) >= majority(len(voters))
 
 
-def _are_endorsements(endorsements: Mapping[Value, Value]) -> bool:
-    return all(
-        isinstance(node_id, str) and _has_types(endorsement, (bytes, bytes))
-        for node_id, endorsement in endorsements.items()
-    )
+def are_signatures(signatures: Mapping[Value, Value]) -> bool:
+    """Return True if `signatures` has the form {node id: [public key, signature]}. Nothing is verified."""
+    return all(isinstance(node_id, str) and _has_types(pair, (bytes, bytes)) for node_id, pair in signatures.items())
 
 
 def _has_types(values: Value, kinds: tuple[type, ...]) -> bool:
