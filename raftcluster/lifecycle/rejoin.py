@@ -193,15 +193,12 @@ def rejoin(
                 progress=progress,
             )
             try:
-                _join(directory, old, address, invitation, ask)
+                new = _join(directory, old, address, invitation, ask)
             except RaftclusterError as failure:
                 if invitation is None:
                     _advise_on_damage(failure, directory, old)
                 raise
-            if (
-                DataDirectory.look(_staging_folder(directory, old) / "new").read_node()["cluster_id"]
-                != old["cluster_id"]
-            ):
+            if new.read_node()["cluster_id"] != old["cluster_id"]:
                 progress(
                     f"warning: {old['name']} is moving to another cluster; data only in its former one is set aside"
                 )
@@ -245,8 +242,8 @@ def _join(
     address: Address | None,
     invitation: Token | None,
     ask: Callable[..., object],
-) -> None:
-    """Join the cluster with the staging folder as the data directory (step 1).
+) -> DataDirectory:
+    """Join the cluster with the staging folder as the data directory (step 1), and return that directory.
 
     If a first attempt without an invitation fails and no member can have acted on it, the folder is removed again.
     """
@@ -278,6 +275,7 @@ def _join(
     # Clean up what an interrupted `join` leaves behind.
     Keystore(new, "", "").forget([UNNUMBERED])
     (stage / "new" / "join.json").unlink(missing_ok=True)
+    return new
 
 
 def _oldest_trusted_root(keystore: Keystore) -> bytes:
