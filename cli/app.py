@@ -110,16 +110,14 @@ def _validate_app_dict(app: str, arguments: Mapping[Any, Any]) -> dict[str, Any]
     for key in arguments:
         if key not in KEYS:
             remedy = f"its keys may be {', '.join(KEYS)}; the settings of a host are options of `serve`"
-            raise Rejected(f"--app {app} has the key {key!r}", subject="app", remedy=remedy)
+            raise _invalid(app, f"has the key {key!r}", remedy)
     for key, value in arguments.items():
         if key == "product" and not isinstance(value, str):
-            raise Rejected(f"--app {app} has the product {value!r:.80}", subject="app", remedy='give "name/version"')
+            raise _invalid(app, f"has the product {value!r:.80}", 'give "name/version"')
         if key != "product" and not isinstance(value, list | tuple):
-            raise Rejected(f"--app {app} has {value!r:.80} as its {key}", subject="app", remedy="give a list")
+            raise _invalid(app, f"has {value!r:.80} as its {key}", "give a list")
     if not all(isinstance(each, str) for each in arguments.get("features", ())):
-        raise Rejected(
-            f"--app {app} has a feature that is not a string", subject="app", remedy="list the features' names"
-        )
+        raise _invalid(app, "has a feature that is not a string", "list the features' names")
     return dict(arguments)
 
 
@@ -162,8 +160,11 @@ def _instantiate(app: str, kind: type) -> object:
 def _unusable_error(app: str, found: object) -> Rejected:
     if inspect.isfunction(found):
         remedy = f"--app does not call functions: write `app = {found.__name__}()` in the module, and name `app`"
-        return Rejected(f"--app {app} names the function {found.__name__}", subject="app", remedy=remedy)
+        return _invalid(app, f"names the function {found.__name__}", remedy)
     what = f"the class {found.__name__}" if inspect.isclass(found) else f"an object of type {type(found).__name__}"
-    return Rejected(
-        f"--app {app} names {what}, which is not a state machine or extension", subject="app", remedy=_FORMS
-    )
+    return _invalid(app, f"names {what}, which is not a state machine or extension", _FORMS)
+
+
+def _invalid(app: str, problem: str, remedy: str) -> Rejected:
+    """Return the error for an `app` that names something unusable. `problem` continues the sentence "--app APP"."""
+    return Rejected(f"--app {app} {problem}", subject="app", remedy=remedy)
