@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 import click
@@ -152,12 +153,9 @@ def _warn_about_malware(id: str) -> None:
 
     We do not ask for confirmation, because a prompt would block existing scripts that run at a terminal.
     """
-    try:
-        if not full_control().quarantine.is_malware(id):
-            return
-    except RaftclusterError:  # The node may be too old to tell. The release itself reports any other error.
-        return
-    progress("warning: a filter has marked this message as malware")
+    with suppress(RaftclusterError):  # The node may be too old to tell. The release itself reports any other error.
+        if full_control().quarantine.is_malware(id):
+            progress("warning: a filter has marked this message as malware")
 
 
 def _release_one(id: str, number: int, claim: float, again: bool, alone: bool) -> None:

@@ -95,10 +95,8 @@ def logs(
     elif since is not None and since > time.time():
         progress(f"warning: --since is in the future; it is now {output.moment(time.time() * 1000)}")
     silent = set[str]()
-    if all_nodes:
-        batches = _with_notices(full_control().logs(since, follow=follow), silent)
-    else:
-        batches = _with_notices(_own_log(since, follow), silent)
+    source = full_control().logs(since, follow=follow) if all_nodes else _own_log(since, follow)
+    batches = _with_notices(source, silent)
     if any(each is not None for each in selection.values()):
         batches = raftcluster.select_logs(batches, **selection)
     if form is None:
