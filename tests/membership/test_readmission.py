@@ -21,6 +21,9 @@ PEER = Peer("n1", ("192.0.2.1", 9777), frozenset())
 class FakeKeystore:
     """The keystore of a node that has the roots of all generations."""
 
+    cluster_id = "c1"
+    node_id = "n2"
+
     def chain(self) -> list[ManifestLink]:
         return CHAIN
 
@@ -56,7 +59,7 @@ def test_joining_node_waits_until_its_certificate_is_trusted(monkeypatch: pytest
 
     monkeypatch.setattr(readmission, "request_chain", lambda *asked, **more: CHAIN)
     monkeypatch.setattr(readmission, "dial_rooted", dial_rooted)
-    client = ReadmissionClient(cast(Keystore, FakeKeystore()), "c1", "n2", {})
+    client = ReadmissionClient(cast(Keystore, FakeKeystore()), {})
     assert client.attempt([PEER], presented) is None
     assert dialled == [b"root-1"], "what the members show"
     answer = {"refused": Removed.code, "text": "n2 was removed", "remedy": ""}

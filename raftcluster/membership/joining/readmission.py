@@ -54,8 +54,6 @@ class ReadmissionClient:
     def __init__(
         self,
         keystore: Keystore,
-        cluster_id: str,
-        node_id: str,
         hello: Mapping[str, Any],
         *,
         origin: Callable[[], str] = lambda: "",
@@ -66,8 +64,8 @@ class ReadmissionClient:
         self._origin = origin
         self._resolve = resolve
         self._keystore = keystore
-        self._cluster_id = cluster_id
-        self._node_id = node_id
+        self._cluster_id = keystore.cluster_id
+        self._node_id = keystore.node_id
         self._hello = hello
         self._is_stopping = is_stopping
         self.other_chains: frozenset[str] = frozenset()

@@ -214,8 +214,6 @@ class Reconciler(Background):
         self._validity = self._read_validity(self._trust.presented)
         self._readmission = ReadmissionClient(
             keystore,
-            keystore.cluster_id,
-            host.id,
             hello,
             origin=lambda: links.address[0],
             resolve=resolve,
