@@ -208,7 +208,7 @@ def _read(file: BinaryIO, name: str, *, is_verbatim: bool) -> str:
             f"{name} does not contain text in a known encoding", subject=name, remedy="save it as UTF-8"
         )
     if b"\0" not in content:
-        output.echo(f"{name} is not UTF-8 and was read as Windows-1252; check the value with `config get`", err=True)
+        progress(f"{name} is not UTF-8 and was read as Windows-1252; check the value with `config get`")
     return text
 
 
@@ -344,7 +344,7 @@ def applied() -> None:
     # If a node's own process applies the configuration, its workers' errors appear only in its alarm.
     for alarm in client.status().get("cluster_alarms", ()):
         if alarm["code"] == "config":
-            output.echo(f"warning: {alarm['subject']}: {alarm['text']}", err=True)
+            progress(f"warning: {alarm['subject']}: {alarm['text']}")
 
 
 @config.command()

@@ -219,9 +219,9 @@ def _put(name: str, text: str, how: dict[str, Any], **more: Any) -> dict[str, An
     change = dict(remote.put(name, remote.pack(name, text), author=author(), **given, **more))
     doubts = remote.describe_doubts(name, text)
     for doubt in doubts[:_MAX_WARNINGS]:
-        output.echo(f"warning: {doubt}", err=True)
+        progress(f"warning: {doubt}")
     if len(doubts) > _MAX_WARNINGS:
-        output.echo(f"warning: {len(doubts) - _MAX_WARNINGS} more lines are suspicious", err=True)
+        progress(f"warning: {len(doubts) - _MAX_WARNINGS} more lines are suspicious")
     return change
 
 

@@ -71,10 +71,9 @@ def _warn_of_omitted_addresses(invited: IssuedInvitationDict, given: Sequence[st
     if not given:
         omitted = [f"any further addresses of {invited['name']}"]
     if omitted:
-        output.echo(
+        progress(
             f"warning: an invitation has at most {INVITED_ADDRESSES} addresses; not admitted: {', '.join(omitted)} "
-            "(if the host connects from such an address, invite it again with only that --address)",
-            err=True,
+            "(if the host connects from such an address, invite it again with only that --address)"
         )
 
 
@@ -98,7 +97,7 @@ def _warn_of_missing_voters() -> None:
     rows = control().members.list() if unlinked else []
     voters = [row for row in rows if row["role"] == "voter" and not row["asleep_since"]]
     if down := ", ".join(row["name"] for row in voters if row["node_id"] in unlinked):
-        output.echo(f"warning: no host can join while a voter is down; first start or remove {down}", err=True)
+        progress(f"warning: no host can join while a voter is down; first start or remove {down}")
 
 
 @click.group(cls=Commands, invoke_without_command=True)

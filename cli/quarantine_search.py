@@ -11,7 +11,7 @@ import click
 
 from raftcluster.calls.releases import NodeTooOld
 from raftcluster.cli import output
-from raftcluster.cli.common import full_control, pages
+from raftcluster.cli.common import full_control, pages, progress
 from raftcluster.mail.text import readable
 
 _CELL_CHARACTERS: Final = 60
@@ -77,10 +77,9 @@ def _search(terms: Mapping[str, Any], most: int | None) -> list[dict[str, Any]]:
         _show_progress(f"searched {page['progress']:.0%}, found {len(found)}")
     _show_progress("")
     if unread:
-        output.echo(
+        progress(
             f"Messages whose header was not searched, because this host does not have them: {unread}. "
-            "Search on a host that runs with --quarantine and has its copies.",
-            err=True,
+            "Search on a host that runs with --quarantine and has its copies."
         )
     return found
 

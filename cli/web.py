@@ -14,7 +14,7 @@ from raftcluster.calls.results import (
 )
 from raftcluster.calls.without_mail import without_mail
 from raftcluster.cli import output
-from raftcluster.cli.common import Commands, Duration, author, control, core_control, reason_option
+from raftcluster.cli.common import Commands, Duration, author, control, core_control, progress, reason_option
 from raftcluster.errors import Refusal
 
 
@@ -96,10 +96,9 @@ def revoke() -> None:
         said += f", and all links to the help desk are withdrawn on every host ({withdrawn})"
     output.result({"revoked": True, "links": withdrawn}, said)
     if withdrawn is None:
-        output.echo(
+        progress(
             "warning: there is no quorum, so the other hosts still accept the links to the help desk; "
-            "run this again when there is one",
-            err=True,
+            "run this again when there is one"
         )
 
 
