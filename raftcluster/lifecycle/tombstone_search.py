@@ -31,7 +31,7 @@ def ask(address: Address, cluster_id: str, origin: str = "") -> bytes | None:
     Raises `Unavailable`, `LinkRefused` or `FrameError`.
     """
     with closing(dial_any_cluster(address, origin)) as stream:
-        answer = public_query(stream, "tombstone", cluster_id)
+        answer = public_query(stream, {"tombstone": cluster_id})
     found = answer.get("answer") if isinstance(answer, dict) else None
     return found if isinstance(found, bytes) else None
 

@@ -322,11 +322,13 @@ def _texts(function: ast.AST, lines: set[int]) -> Iterator[str]:
 
 
 def _sent_fields(source: str) -> Iterator[str]:
-    """The keys in each `stream.send({...})`."""
-    if ".send(" in source:
+    """The keys in each `stream.send({...})` and `public_query(stream, {...})`."""
+    if ".send(" in source or "public_query(" in source:
         for node in ast.walk(ast.parse(source)):
             match node:
-                case ast.Call(ast.Attribute(attr="send"), [ast.Dict(keys)]):
+                case ast.Call(ast.Attribute(attr="send"), [ast.Dict(keys)]) | ast.Call(
+                    ast.Name("public_query"), [_, ast.Dict(keys)]
+                ):
                     yield from (str(key.value) for key in keys if isinstance(key, ast.Constant))
 
 

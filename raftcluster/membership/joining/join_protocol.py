@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
-from typing import Any, Final, Literal, Self
+from typing import Any, Final, Self
 
 from raftcluster.codec import Value, pack
 from raftcluster.errors import FrameError, OtherCluster, OutcomeUnknown, RaftclusterError, Unavailable
@@ -236,13 +236,10 @@ def request_greeting(address: Address, origin: str) -> dict[str, Any]:
         return dict(stream.greeting)
 
 
-def public_query(stream: Stream, kind: Literal["chain", "member", "tombstone"], about: Value) -> Value:
-    """Send a query that needs no proof on a newly opened stream, and return the answer, which may be a refusal.
-
-    Released nodes know only these kinds. For a new one, see "Changing the wire" in docs/contributing/compatibility.md.
-    """
+def public_query(stream: Stream, query: dict[str, Value]) -> Value:
+    """Send a query that needs no proof on a newly opened stream, and return the answer, which may be a refusal."""
     stream.receive()  # Only a proof needs the member's opening nonce.
-    stream.send({kind: about})
+    stream.send(query)
     return stream.receive()
 
 
@@ -274,7 +271,7 @@ def request_chain(
                 remedy="give each cluster on a host its own port, or tell the members the right address; "
                 "if this node's cluster was destroyed: raftcluster destroy --this-host",
             )
-        answer = public_query(stream, "chain", since)
+        answer = public_query(stream, {"chain": since})
         if isinstance(answer, dict) and "refused" in answer:
             error = refusal(answer)
             if error.code in (CHAIN_UNKNOWN, CHAIN_BEHIND):

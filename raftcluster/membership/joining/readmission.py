@@ -172,7 +172,7 @@ class ReadmissionClient:
     def _check_member(self, address: Address, root: bytes) -> None:
         """Ask the peer at `address` whether this node is still a member, and raise the peer's refusal if it is not."""
         with closing(self._dial(address, root)) as stream:
-            answer = public_query(stream, "member", self._node_id)
+            answer = public_query(stream, {"member": self._node_id})
         if isinstance(answer, dict) and "refused" in answer:
             raise refusal(answer)
 

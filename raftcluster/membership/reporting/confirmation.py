@@ -140,7 +140,7 @@ def _ask(address: Address, node: Mapping[str, Any]) -> _Answer | None:
             if stream.greeting["cluster"] == NO_CLUSTER or not isinstance(root, bytes):
                 return None
             cluster_id, generation = root_subject(root)
-            reply = public_query(stream, "member", node["node_id"])
+            reply = public_query(stream, {"member": node["node_id"]})
     except RaftclusterError:
         return None
     if cluster_id != node["cluster_id"] or not isinstance(reply, dict):

@@ -152,7 +152,7 @@ def _ask(peer: Peer, node: Mapping[str, Any], keystore: Keystore) -> _PeerAnswer
         # The query is public, and the application's state machines are not known here, so echo the peer's.
         hello = {key: greeting.get(key) for key in ("product", "schema")}
         with closing(dial_untrusted(peer.address, hello, origin=origin)) as stream:
-            answer = public_query(stream, "member", node["node_id"])
+            answer = public_query(stream, {"member": node["node_id"]})
     except RaftclusterError:
         return _PeerAnswer({peer.label: MemberStanding.SILENT})
     if isinstance(answer, dict) and answer.get("refused") == Removed.code:
