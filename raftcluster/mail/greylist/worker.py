@@ -351,9 +351,7 @@ class WorkerGreylist(RemoteGreylist):
         if _lacks_greylist(connection):
             raise error
         check_valid(mail)
-        (verdict,) = self._decide_alone(connection, [mail], error)
-        WorkerBacklog.of(connection).count(COUNT_UNDECIDED, verdict.action, verdict.reason, verdict.degraded)
-        return verdict
+        return self._undecided(connection, [mail], error)[0]
 
     def _undecided(self, connection: NodeConnection, mails: list[Mail], error: RaftclusterError) -> list[Verdict]:
         verdicts = self._decide_alone(connection, mails, error)
