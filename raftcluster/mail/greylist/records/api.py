@@ -32,7 +32,7 @@ from raftcluster.mail.greylist.machine.rules import Triplet, key_of
 from raftcluster.mail.greylist.machine.selection import KINDS, TRIPLET, Selection
 from raftcluster.mail.greylist.machine.tombstones import read_tombstone
 from raftcluster.mail.greylist.records import record_file
-from raftcluster.mail.greylist.records.record_file import Format, exported, loaded
+from raftcluster.mail.greylist.records.record_file import Format, exported, import_command, loaded
 
 LOOK_ROWS: Final = 250
 """Number of rows that one read compares with a selection. Such a read delays checks by about a millisecond."""
@@ -321,8 +321,7 @@ class Records:
         Each item is [key, began, packed record], where `began` is 0 for an import. With the first batch of a file, pass
         `why` as [description, author, reason] for the audit trail.
         """
-        origin = None if why is None else [why[0], why[1], self._host.name, why[2]]
-        return self._host.propose(NAME, ["import", rows, origin])  # type: ignore[no-any-return]
+        return self._host.propose(NAME, import_command(rows, why, self._host.name))  # type: ignore[no-any-return]
 
     aput = twin(put)
 

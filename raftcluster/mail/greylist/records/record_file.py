@@ -137,6 +137,12 @@ def loaded(
     return {"records": records, **counts, **({"warnings": warnings} if warnings else {})}
 
 
+def import_command(rows: list[list[Value]], why: Sequence[Value] | None, node: str) -> list[Value]:
+    """Return the command by which `node` merges rows. `why` is (description, author, reason) for the audit trail."""
+    origin = None if why is None else [why[0], why[1], node, why[2]]
+    return ["import", rows, origin]
+
+
 def put_all(rows: Iterable[Row], put: Put, why: list[Value] | None) -> dict[str, int]:
     """Merge rows in commands of bounded size. Return the counts of `joined`, `expired` and `forgotten` rows."""
     total = [0, 0, 0]

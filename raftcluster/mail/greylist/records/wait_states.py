@@ -20,6 +20,7 @@ from raftcluster.machine import ReadTables
 from raftcluster.mail.greylist.machine.machine import NAME, read_record, read_settings, read_settings_history
 from raftcluster.mail.greylist.machine.record import Record, join, node_label
 from raftcluster.mail.greylist.machine.rules import KEY_BYTES
+from raftcluster.mail.greylist.records.record_file import import_command
 
 _Switch = Literal["training", "privacy"]
 
@@ -93,11 +94,7 @@ class WaitStates:
             return current._replace(passed=True, expires=current.last + read_settings(tables).waits.life)
 
         known = self._host.query(NAME, read_known)
-        origin = None
-        if why is not None:
-            description, author, reason = why
-            origin = [description, author, self._host.name, reason]
-        self._host.propose(NAME, ["import", [[key, 0, known.pack()]], origin], deadline=deadline)
+        self._host.propose(NAME, import_command([[key, 0, known.pack()]], why, self._host.name), deadline=deadline)
 
     def history_of(self, setting: _Switch) -> Callable[[float], bool]:
         """Return a function that reports whether `setting` was on at a given time, in milliseconds."""
