@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
+from raftcluster.config.paging import scan_lazily
 from raftcluster.internal.machines.machine_parts import STATE
 from raftcluster.machine import Tables
 from raftcluster.mail.greylist.machine import expiry, pace
@@ -22,22 +21,15 @@ def rewind_greylist(tables: Tables, time: int) -> None:
     expiry.reset_cursor(tables)
     tables.delete(STATE, pace.EXPIRED_AT)
     tables.delete(STATE, pace.SWEPT_AT)
-    for key, row in _rows(tables, RECORDS):
+    for key, row in scan_lazily(tables, RECORDS, b""):
         record = Record.unpack(row)
         if record.first > time:
             tables.put(RECORDS, key, record._replace(first=time, last=time).pack())
-    for key, row in _rows(tables, CLIENTS):
+    for key, row in scan_lazily(tables, CLIENTS, b""):
         client = ClientRecord.unpack(row)
         if client.counted > time:
             tables.put(CLIENTS, key, client._replace(counted=time, last=time).pack())
-    for key, row in _rows(tables, FORGOTTEN):
+    for key, row in scan_lazily(tables, FORGOTTEN, b""):
         stone = GreylistTombstone.unpack(row)
         if stone.before > time:
             tables.put(FORGOTTEN, key, stone._replace(before=time).pack())
-
-
-def _rows(tables: Tables, table: str) -> Iterator[tuple[bytes, bytes]]:
-    start = b""
-    while rows := tables.scan(table, start):
-        yield from rows
-        start = rows[-1][0] + b"\0"
