@@ -107,20 +107,9 @@ class QuarantineExtension(Extension, Perishable):
     def _open_held_mail(self, context: NodeContext, holding: HoldingSettings) -> HeldMail:
         from raftcluster.mail.quarantine.held_mail import HeldMail  # smtplib is slow to import.
 
+        folder = context.directory / FOLDER
         return HeldMail(
-            context.host,
-            context.links,
-            context.local,
-            self.quarantine,
-            self._maillog.maillog,
-            context.directory / FOLDER,
-            holding.size,
-            holding.listen,
-            holding.release,
-            lambda: {each.node_id: each.joined_at for each in context.node.members.list()},
-            lambda: {
-                each.name: each.node_id for each in context.node.members.list() if each.node_id != context.host.id
-            },
+            context, self.quarantine, self._maillog.maillog, folder, holding.size, holding.listen, holding.release
         )
 
     def start(self) -> None:

@@ -13,23 +13,22 @@ import re
 import smtplib
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
 from raftcluster import codec
 from raftcluster.errors import Refusal
-from raftcluster.extension import MemberLinks
+from raftcluster.extension import NodeContext
 from raftcluster.internal.arguments import invalid, to_address
-from raftcluster.internal.host import Host
 from raftcluster.internal.system.install_advice import extra_remedy
 from raftcluster.internal.timing.time_jumps import DAY_MS, unconfirmed_ms
 from raftcluster.machine import ReadTables
 from raftcluster.mail.maillog.api import MailLog
 from raftcluster.mail.quarantine import limits
 from raftcluster.mail.quarantine.api import QUARANTINE_SECONDS, Quarantine
-from raftcluster.mail.quarantine.copies.copies import Copies, ReadMembers
+from raftcluster.mail.quarantine.copies.copies import Copies
 from raftcluster.mail.quarantine.copies.only_copies import OnlyCopies
 from raftcluster.mail.quarantine.delivery import PostfixDelivery
 from raftcluster.mail.quarantine.envelope import Envelope
@@ -45,7 +44,6 @@ from raftcluster.mail.quarantine.settings import read_settings
 from raftcluster.mail.quarantine.store import MessageStore, is_file_name
 from raftcluster.mail.quarantine.unacknowledged import Unacknowledged
 from raftcluster.status import OptionalStatus
-from raftcluster.storage.local import LocalStore
 from raftcluster.transport import sockets
 from raftcluster.transport.ports import Address
 
@@ -70,17 +68,13 @@ class HeldMail:
 
     def __init__(
         self,
-        host: Host,
-        links: MemberLinks,
-        local: LocalStore,
+        context: NodeContext,
         quarantine: Quarantine,
         maillog: MailLog,
         folder: Path,
         size: int,
         listen: str | Address,
         release: str | Address,
-        members: ReadMembers,
-        other_members: Callable[[], Mapping[str, str]],
     ) -> None:
         """Create the components, and listen for LMTP at `listen`. The caller must start the `threads`.
 
@@ -96,20 +90,21 @@ class HeldMail:
             raise invalid(
                 "release", sockets.text(release), "give Postfix's port for released mail, not the quarantine's"
             )
+        self._host = context.host
+        self._node = context.node
         self.store = MessageStore(folder, size)
         self.unacknowledged = Unacknowledged(self.store)
-        self.copies = Copies(host, links, local, self.store, members)
-        self._only_copies = OnlyCopies(host.id, members, self.store, self.copies)
+        self.copies = Copies(context.host, context.links, context.local, self.store, self._join_times)
+        self._only_copies = OnlyCopies(context.host.id, self._join_times, self.store, self.copies)
         self._quarantine, self._maillog, self._release = quarantine, maillog, release
-        self._host = host
         self._naming = threading.Lock()
         self._loop = ""
-        self.room = StoreRoom(host, self.store, self.copies.limits_of_others)
+        self.room = StoreRoom(context.host, self.store, self.copies.limits_of_others)
         delivery = PostfixDelivery(self._connect)
         quarantine.attach(KEY, self.copies.open, delivery)
-        self.handing_back = HandingBack(links, local, other_members, delivery)
+        self.handing_back = HandingBack(context.links, context.local, self._other_members, delivery)
         quarantine.delivery_for = self.handing_back.delivery_for
-        self.index = SearchIndex(host, folder.with_name(INDEX_FOLDER), self.store.open)
+        self.index = SearchIndex(context.host, folder.with_name(INDEX_FOLDER), self.store.open)
         quarantine.index = self.index
         self.receiver = LmtpReceiver(listen, self.hold, self.probe, folder)
         self.threads = (self.receiver, self.handing_back, self.room, self.index, self._only_copies, self.copies)
@@ -202,6 +197,14 @@ class HeldMail:
         full = self.room.refusal() or self.copies.trouble or self.room.alarm()
         alarms = {"quarantine-full": full, "quarantine-loop": self._loop, "quarantine-copies": self._copies_alarm()}
         return {code: text for code, text in alarms.items() if text}
+
+    def _join_times(self) -> dict[str, int]:
+        """Return when each member joined, by its node id."""
+        return {each.node_id: each.joined_at for each in self._node.members.list()}
+
+    def _other_members(self) -> dict[str, str]:
+        """Return the node ids of the other members, by their names."""
+        return {each.name: each.node_id for each in self._node.members.list() if each.node_id != self._host.id}
 
     def _copies_alarm(self) -> str:
         tally = self.copies.tally()
