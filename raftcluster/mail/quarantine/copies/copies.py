@@ -225,7 +225,8 @@ class Copies(Background):
         state: FileState
         try:
             with self._store.open(ident) as file:
-                state = "intact" if _digest(file) == digest else "damaged"
+                found = hashlib.file_digest(file, "sha256")  # type: ignore[call-overload]  # It does have `readinto`.
+            state = "intact" if found.digest() == digest else "damaged"
         except FileNotFoundError:
             state = "absent"
         except OSError:
@@ -476,7 +477,8 @@ class Copies(Background):
         The other ids are removed from the backlog.
         """
         stored = {ident for ident in ids if ident in self._store}
-        contents = self._contents(ident for ident in ids if ident not in stored)
+        absent = [ident for ident in ids if ident not in stored]
+        contents = self._host.query(NAME, partial(_read_contents, absent)) if absent else []
         settled = list({*ids} - {each.reference for each in contents})
         self._wanted.remove(settled)
         self._backlog.remove(settled)
@@ -598,10 +600,6 @@ class Copies(Background):
         self._damaged.remove([ident])
         self.trouble = ""
 
-    def _contents(self, ids: Iterable[str]) -> list[Content]:
-        ids = list(ids)
-        return self._host.query(NAME, partial(_read_contents, ids)) if ids else []
-
     def _batches(self, ids: Sequence[str]) -> Iterator[Sequence[str]]:
         for start in range(0, len(ids), _ROWS):
             self._throttle()
@@ -657,13 +655,6 @@ def _receive(stream: Stream, size: int) -> bytes:
             raise Unavailable("the answer is not the message that was asked for", subject=stream.label)
         message.write(chunk)
     return message.getvalue()
-
-
-def _digest(file: BinaryIO) -> bytes:
-    digest = hashlib.sha256()
-    while chunk := file.read(_CHUNK_BYTES):
-        digest.update(chunk)
-    return digest.digest()
 
 
 def _is_intact(content: Content, message: bytes) -> bool:
