@@ -340,9 +340,7 @@ class Quarantine:
             Tampered: The message differs from what was captured.
             Rejected: No `open_message` is attached.
         """
-        self._attachment.check_can_read()
-        message = self._host.query(NAME, lambda tables, now: read_message(tables, now, to_ident(id)))
-        return read_verdict(self._attachment.read_body(message.content)).malware
+        return read_verdict(self._read_body(id)).malware
 
     ais_malware = twin(is_malware)
 
@@ -401,9 +399,7 @@ class Quarantine:
             Tampered: The message differs from what was captured.
             Rejected: No `open_message` is attached.
         """
-        self._attachment.check_can_read()
-        message = self._host.query(NAME, lambda tables, now: read_message(tables, now, to_ident(id)))
-        return read_headers(self._attachment.read_body(message.content))
+        return read_headers(self._read_body(id))
 
     aheaders = twin(headers)
 
@@ -742,6 +738,11 @@ class Quarantine:
     def close(self) -> None:
         """Stop proposing the outcomes of releases. Called by `Node.close`; idempotent."""
         self._releaser.close()
+
+    def _read_body(self, id: str) -> bytes:
+        self._attachment.check_can_read()
+        message = self._host.query(NAME, lambda tables, now: read_message(tables, now, to_ident(id)))
+        return self._attachment.read_body(message.content)
 
     def _delivery_of(self, message: HeldMessage) -> Deliver:
         assert self._attachment.deliver is not None

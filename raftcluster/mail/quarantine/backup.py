@@ -18,6 +18,7 @@ from raftcluster.internal.system.file_status import is_file
 from raftcluster.mail.quarantine.copies.census import Census
 from raftcluster.mail.quarantine.ids import time_of
 from raftcluster.mail.quarantine.machine import EXPIRIES, MESSAGES, NAME, Content, UnknownMessage, read_message
+from raftcluster.mail.quarantine.search.reading import is_kept_by_node
 from raftcluster.mail.quarantine.store import MessageStore
 from raftcluster.storage.directory import refusals
 
@@ -46,8 +47,7 @@ class MessageFiles(RecordedFiles):
     def file_of(self, key: bytes, value: bytes) -> tuple[str, bytes] | None:
         *fields, _seal = codec.unpack(value)
         content = Content(key, *fields)
-        is_kept_by_the_nodes = content.reference == key.hex()
-        return (content.reference, content.digest) if is_kept_by_the_nodes else None
+        return (content.reference, content.digest) if is_kept_by_node(content) else None
 
     def copies(self, name: str) -> Iterator[BinaryIO]:
         if self._held_mail is None:

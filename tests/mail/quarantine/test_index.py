@@ -10,7 +10,7 @@ import pytest
 
 from raftcluster.mail.quarantine import store
 from raftcluster.mail.quarantine.ids import id_at
-from raftcluster.mail.quarantine.search import index, reading, search
+from raftcluster.mail.quarantine.search import index, reading
 from raftcluster.mail.quarantine.search.index import SearchIndex
 from tests.support.held_messages import MemoryQuarantine
 
@@ -43,7 +43,7 @@ class IndexedShelf(MemoryQuarantine):
 @pytest.fixture
 def shelf(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[IndexedShelf]:
     """The steps are so small that thirty messages need several of each kind."""
-    for module in (index, reading, search):
+    for module in (index, reading):
         monkeypatch.setattr(module, "STATE_ROWS", 7)
     monkeypatch.setattr(index, "_NEWEST_ROWS", 3)
     monkeypatch.setattr(index, "_STEP_ENTRIES", 8)

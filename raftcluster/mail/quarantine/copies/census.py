@@ -22,6 +22,7 @@ from raftcluster.machine import ReadTables
 from raftcluster.mail.quarantine.api import QUARANTINE_PAGE_BYTES
 from raftcluster.mail.quarantine.copies.copies import STREAM, Copies, FileState, ask_for_presence, ask_for_states
 from raftcluster.mail.quarantine.machine import NAME, STATES, Content, HeldMessage, read_message, read_page
+from raftcluster.mail.quarantine.search.reading import is_kept_by_node
 from raftcluster.mail.quarantine.store import is_file_name
 
 log = get_logger("raftcluster.quarantine")
@@ -177,7 +178,7 @@ class Census:
 
         The nodes use the message's id as its reference. That alone is no proof, because an application may do the same.
         """
-        if message.content.reference != message.content.id.hex():
+        if not is_kept_by_node(message.content):
             return False
         if self._copies is not None:
             return True

@@ -38,6 +38,7 @@ from raftcluster.mail.quarantine.file_sizes import CHECKSUMS_BYTES, equal_groups
 from raftcluster.mail.quarantine.id_set import IdSet
 from raftcluster.mail.quarantine.ids import id_at
 from raftcluster.mail.quarantine.machine import NAME, Content, HeldMessage, UnknownMessage, read_message
+from raftcluster.mail.quarantine.search.reading import is_kept_by_node
 from raftcluster.mail.quarantine.store import MessageStore, has_disk_room, is_file_name
 from raftcluster.storage.local import LocalStore
 from raftcluster.transport.handshake import INSTANCE
@@ -633,7 +634,7 @@ def _read_messages(ids: Iterable[str], tables: ReadTables, now: int) -> list[Hel
     for ident in ids:
         with suppress(UnknownMessage):
             found.append(read_message(tables, now, bytes.fromhex(ident)))
-    return [each for each in found if each.content.reference == each.content.id.hex()]
+    return [each for each in found if is_kept_by_node(each.content)]
 
 
 def _read_contents(ids: Iterable[str], tables: ReadTables, now: int) -> list[Content]:

@@ -187,8 +187,7 @@ class SearchIndex(Background):
         while stop:
             self._throttle()
             with self._changing:
-                rows = read_states(self._host, b"", stop)
-                start = rows[-1][0] if len(rows) == STATE_ROWS else b""
+                rows, start = read_states(self._host, stop)
                 self._compare(file, rows, start, stop)
             if self._follow(file) and not is_survey:
                 return

@@ -69,9 +69,13 @@ class Heading(NamedTuple):
     subject: str
 
 
-def read_states(host: Host, start: bytes, stop: bytes) -> list[tuple[bytes, bytes]]:
-    """Return the last `STATE_ROWS` ids in [`start`, `stop`) with their packed states, in descending order."""
-    return host.query(NAME, lambda tables, now: scan_back(tables, STATES, start, stop, STATE_ROWS))
+def read_states(host: Host, stop: bytes) -> tuple[list[tuple[bytes, bytes]], bytes]:
+    """Return the last `STATE_ROWS` ids before `stop` with their packed states, in descending order.
+
+    Also return the start of the range that they cover, which is empty if the scan reached the table's beginning.
+    """
+    rows = host.query(NAME, lambda tables, now: scan_back(tables, STATES, b"", stop, STATE_ROWS))
+    return rows, (rows[-1][0] if len(rows) == STATE_ROWS else b"")
 
 
 def read_records(host: Host, ids: Sequence[bytes]) -> Iterator[tuple[bytes, HeldMessage | None]]:

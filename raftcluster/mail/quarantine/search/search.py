@@ -20,7 +20,6 @@ from raftcluster.mail.quarantine.results import summary_of
 from raftcluster.mail.quarantine.search.matching import Terms
 from raftcluster.mail.quarantine.search.reading import (
     END,
-    STATE_ROWS,
     Heading,
     MessageState,
     OpenMessage,
@@ -128,8 +127,7 @@ class Search:
 
     def _walk(self, stop: bytes) -> SearchStep:
         """Scan the next ids directly in the tables, and skip those that are known not to match."""
-        rows = read_states(self._host, b"", stop)
-        start = rows[-1][0] if len(rows) == STATE_ROWS else b""
+        rows, start = read_states(self._host, stop)
         ids = [ident for ident, row in rows if self._terms.is_in_time(MessageState.of(row).captured)]
         unfitting = self._index.unfitting(self._terms, ids[-1], ids[0] + b"\0") if self._index and ids else set()
         return SearchStep([ident for ident in ids if ident not in unfitting], start)
