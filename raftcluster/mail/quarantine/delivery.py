@@ -33,7 +33,6 @@ QUARANTINE_REPLY_SECONDS: Final = 600.0
 
 BARE: Final = re.compile(rb"(?<!\r)\n|\r(?!\n)")
 _BLOCK: Final = 256 * 1024
-_AS_TRANSMITTED: Final = "store messages exactly as SMTP transmitted them"
 
 
 class _Declarations(NamedTuple):
@@ -79,21 +78,13 @@ class SmtpDelivery:
             OutcomeUnknown: The whole message was sent, but the server's answer was lost or garbled.
         """
         if found := BARE.search(message):
-            raise DeliveryFailed(
-                f"the message has a line that does not end in CRLF, at byte {found.start()}",
-                subject="message",
-                remedy=_AS_TRANSMITTED,
-            )
+            raise _malformed(f"the message has a line that does not end in CRLF, at byte {found.start()}")
         if not message.endswith(b"\r\n"):
-            raise DeliveryFailed(
-                "the message's last line does not end in CRLF", subject="message", remedy=_AS_TRANSMITTED
-            )
+            raise _malformed("the message's last line does not end in CRLF")
         try:
             smtp = self._connect()
         except (OSError, smtplib.SMTPException) as error:
-            raise DeliveryDeferred(
-                f"cannot connect to the server: {error}", subject="smtp", remedy="release it again"
-            ) from error
+            raise _deferred(f"cannot connect to the server: {error}") from error
         try:
             return _deliver(smtp, envelope, recipient, message, left, self._declarations)
         finally:
@@ -161,11 +152,9 @@ def _deliver(
         for block in _stuffed_blocks(message):
             smtp.send(block)
     except (OSError, smtplib.SMTPException) as error:
-        raise DeliveryDeferred(
-            f"the server did not accept the message: {error}", subject="smtp", remedy="release it again"
-        ) from error
+        raise _deferred(f"the server did not accept the message: {error}") from error
     if left() <= 0:
-        raise DeliveryDeferred("the delivery took too long and was aborted", subject="smtp", remedy="release it again")
+        raise _deferred("the delivery took too long and was aborted")
     try:
         smtp.send(b".\r\n")
         if smtp.sock is not None:
@@ -216,3 +205,11 @@ def _check_reply(wanted: int, code: int, text: bytes) -> str:
         kind = DeliveryDeferred if code // 100 == 4 else DeliveryFailed
         raise kind(f"the server did not accept the message: {reply}", subject="smtp", remedy="see the server's answer")
     return reply
+
+
+def _deferred(problem: str) -> DeliveryDeferred:
+    return DeliveryDeferred(problem, subject="smtp", remedy="release it again")
+
+
+def _malformed(problem: str) -> DeliveryFailed:
+    return DeliveryFailed(problem, subject="message", remedy="store messages exactly as SMTP transmitted them")

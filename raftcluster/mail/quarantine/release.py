@@ -81,9 +81,9 @@ class Releaser:
 
     def release(self, id: str, number: int, author: str, again: bool, claim: float, deadline: float) -> RecipientState:
         """Deliver a message under a claim. `Quarantine.release` describes the arguments and the errors."""
-        with exempt_from_once():
-            return self._release(id, number, author, again, claim, deadline, self._delivery_of)
+        return self._release(id, number, author, again, claim, deadline, self._delivery_of)
 
+    @exempt_from_once()
     def _release(
         self, id: str, number: int, author: str, again: bool, claim: float, deadline: float, delivery_of: _DeliveryOf
     ) -> RecipientState:
@@ -187,8 +187,7 @@ class Releaser:
         check_text("author", author, core_limits.NAME_BYTES)  # The cluster must be able to record it later.
         if self._has_quorum():
             claim = limits.QUARANTINE_CLAIM_SECONDS
-            with exempt_from_once():
-                return self._release(id, number, author, again, claim, core_limits.CALL_SECONDS, self._delivery_alone)
+            return self._release(id, number, author, again, claim, core_limits.CALL_SECONDS, self._delivery_alone)
 
         def read(tables: ReadTables, now: int) -> tuple[HeldMessage, Release]:
             message = read_message(tables, now, ident)
