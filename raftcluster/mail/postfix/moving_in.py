@@ -132,10 +132,8 @@ def _nothing_replaced(configuration: Configuration, predecessor: str, port: str,
 
     Postfix may query it at another address, or from a place that was not searched.
     """
-    addresses = set()
-    for server in (None, *paths.servers(configuration)):
-        for question in policy_services.questions(configuration, server):
-            addresses.add(address(question.argument))
+    questions = policy_services.all_questions(configuration, [None, *paths.servers(configuration)])
+    addresses = {address(question.argument) for question in questions}
     other_addresses = [asked for asked in addresses if not policy_services.is_server(configuration, asked, policy)]
     if other_addresses:
         problem = f"Nothing was replaced in main.cf, which still asks {', '.join(sorted(other_addresses))}"

@@ -69,11 +69,8 @@ def remarks(configuration: Configuration, policy: str) -> Iterator[str]:
 
 def is_in_use(configuration: Configuration, policy: str) -> bool:
     """Return True if any SMTP server has an outgoing check. Such a check may rely on a relay barrier in main.cf."""
-    return any(
-        policy_services.is_outgoing_check(configuration, question, policy)
-        for server in paths.servers(configuration)
-        for question in policy_services.questions(configuration, server)
-    )
+    questions = policy_services.all_questions(configuration, paths.servers(configuration))
+    return any(policy_services.is_outgoing_check(configuration, question, policy) for question in questions)
 
 
 def _is_for_own_clients(configuration: Configuration, server: MasterService, policy: str) -> bool:

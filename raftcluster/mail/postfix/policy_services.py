@@ -8,7 +8,7 @@ in Postfix, and `policy` is the address on which the node listens.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -58,6 +58,11 @@ def questions(configuration: Configuration, service: MasterService | None) -> li
     """Return the policy checks in all restriction lists and classes of a service."""
     items = all_restrictions(configuration, service)
     return [restriction for restriction in items if restriction.name == ASK and restriction.argument]
+
+
+def all_questions(configuration: Configuration, services: Iterable[MasterService | None]) -> list[Restriction]:
+    """Return the policy checks of all these services, without duplicates."""
+    return list(dict.fromkeys(question for service in services for question in questions(configuration, service)))
 
 
 def addresses_in(table: str) -> list[str]:

@@ -37,15 +37,11 @@ def check_policy(configuration: Configuration, policy: str | None) -> Iterator[F
 
     Yields nothing if Postfix also queries this node's own server at `policy`.
     """
-    address_by_question = {}
-    for server in paths.servers(configuration):
-        for question in policy_services.questions(configuration, server):
-            address_by_question[question] = policy_services.address(question.argument)
-    if policy is not None:
-        for asked in address_by_question.values():
-            if policy_services.is_server(configuration, asked, policy):
-                return
-    for question, asked in address_by_question.items():
+    questions = policy_services.all_questions(configuration, paths.servers(configuration))
+    if policy is not None and any(policy_services.asks_server(configuration, each, policy) for each in questions):
+        return
+    for question in questions:
+        asked = policy_services.address(question.argument)
         if _is_for_node(configuration, question.argument) and _is_unanswered(configuration, asked):
             problem = f"Postfix asks {asked}, where the node runs no policy server, so nothing is greylisted."
             remedy = f"Give the node --policy {asked}, or remove that check from the restrictions."
