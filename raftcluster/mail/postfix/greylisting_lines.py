@@ -28,13 +28,13 @@ from raftcluster.mail.postfix.edits import Edits
 from raftcluster.mail.postfix.policy_services import ASK
 from raftcluster.mail.postfix.relaying import CLIENT_PERMITS, LOGINS, OWN_NETWORKS
 from raftcluster.mail.postfix.restrictions import (
-    LISTS,
     RECIPIENTS,
     RELAYING,
     SENDERS,
     TRIAL,
     Restriction,
     all_restrictions,
+    lists_and_classes,
     lists_at_rcpt,
     restrictions,
 )
@@ -235,11 +235,8 @@ def _remark_on_tables(
 def _missing_permits(configuration: Configuration, entrance: MasterService, before: Sequence[Restriction]) -> list[str]:
     """Return the permits to add after the restrictions `before`, so that no outgoing mail reaches the policy check."""
     present = {str(restriction) for restriction in before}
-    missing = []
-    for permit in (OWN_NETWORKS, LOGINS, *relaying.relaying_past(configuration, entrance, before)):
-        if permit not in present and permit not in missing:
-            missing.append(permit)
-    return missing
+    needed = (OWN_NETWORKS, LOGINS, *relaying.relaying_past(configuration, entrance, before))
+    return [permit for permit in dict.fromkeys(needed) if permit not in present]
 
 
 def _lookups_among(permits: Sequence[str]) -> list[str]:
@@ -339,7 +336,7 @@ def _may_discard(configuration: Configuration, restriction: Restriction) -> bool
 
 def _lists_using(configuration: Configuration, server: MasterService, setting: str) -> list[str]:
     """Return the lists and classes of a server that a change to this setting would affect."""
-    names = (*LISTS, *configuration.classes(server))
+    names = lists_and_classes(configuration, server)
     return [name for name in names if setting in configuration.sources(name, server)]
 
 

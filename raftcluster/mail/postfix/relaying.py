@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from raftcluster.mail.postconf import Configuration, MasterService, split_list
-from raftcluster.mail.postfix.restrictions import LISTS, Restriction, restrictions
+from raftcluster.mail.postfix.restrictions import LISTS, Restriction, lists_and_classes, restrictions
 from raftcluster.mail.postfix.table_text import Entry, read_entries
 
 OWN_NETWORKS: Final = "permit_mynetworks"
@@ -82,7 +82,7 @@ def reachable(items: Sequence[Restriction]) -> Sequence[Restriction]:
 
 def in_force(configuration: Configuration, server: MasterService) -> Iterator[Restriction]:
     """Yield each restriction that mail can reach in the lists and classes of an SMTP server."""
-    for list_name in (*LISTS, *configuration.classes(server)):
+    for list_name in lists_and_classes(configuration, server):
         yield from reachable(restrictions(configuration, server, list_name))
 
 

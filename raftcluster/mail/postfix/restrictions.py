@@ -63,11 +63,15 @@ def restrictions(configuration: Configuration, service: MasterService | None, na
     return list(_read(configuration, service, (name,), is_trial=False))
 
 
+def lists_and_classes(configuration: Configuration, service: MasterService | None) -> tuple[str, ...]:
+    """Return the names of all restriction lists and classes of a service."""
+    return (*LISTS, *configuration.classes(service))
+
+
 def all_restrictions(configuration: Configuration, service: MasterService | None) -> list[Restriction]:
     """Return the restrictions of all lists and classes of a service, without duplicates."""
-    names = (*LISTS, *configuration.classes(service))
     items = []
-    for name in names:
+    for name in lists_and_classes(configuration, service):
         items += restrictions(configuration, service, name)
     return list(dict.fromkeys(items))
 

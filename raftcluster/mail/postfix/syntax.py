@@ -11,7 +11,7 @@ from raftcluster.mail.postconf import Configuration, MasterService, split_list
 from raftcluster.mail.postfix import paths, policy_services
 from raftcluster.mail.postfix.filter_rules import CONTENT_CHECKS
 from raftcluster.mail.postfix.relaying import reachable
-from raftcluster.mail.postfix.restrictions import LISTS, Restriction, restrictions
+from raftcluster.mail.postfix.restrictions import LISTS, Restriction, lists_and_classes, restrictions
 from raftcluster.mail.restriction_names import NEWEST_POSTFIX, REMOVED_IN_3_9, WITH_ARGUMENT, WITH_TABLE, is_restriction
 
 _TIME_PATTERN: Final = r"0*[1-9][0-9]*[smhdw]?"
@@ -54,7 +54,7 @@ def all_mistakes(configuration: Configuration) -> Iterator[Mistake]:
 
 def mistakes(configuration: Configuration, server: MasterService) -> Iterator[Mistake]:
     """Yield the typos in an SMTP server's restrictions, its master.cf entry, and its cleanup service."""
-    for name in (*LISTS, *configuration.classes(server)):
+    for name in lists_and_classes(configuration, server):
         if name not in LISTS and not configuration.value(name, server):
             yield Mistake("smtpd_restriction_classes", f"the class `{name}` has no definition")
         yield from _list_mistakes(configuration, restrictions(configuration, server, name))

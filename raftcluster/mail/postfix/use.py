@@ -9,6 +9,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from raftcluster.errors import Rejected
 from raftcluster.internal.arguments import host_of, spell_address
+from raftcluster.transport import sockets
 
 Marker = Literal["milter", "content-filter", "client"]
 """The source of the spam header: a milter, a filter that reinjects mail, or a gateway in front of this Postfix."""
@@ -80,12 +81,7 @@ class Endpoint(NamedTuple):
     port: int
 
     def __str__(self) -> str:
-        return f"{self.bracketed_host}:{self.port}"
-
-    @property
-    def bracketed_host(self) -> str:
-        """The host, in brackets if it is an IPv6 address."""
-        return f"[{self.host}]" if ":" in self.host else self.host
+        return sockets.text(self)
 
     @property
     def is_wildcard(self) -> bool:
