@@ -24,7 +24,7 @@ from raftcluster.internal.arguments import to_count
 from raftcluster.internal.limits import MIB
 from raftcluster.internal.retries.request_ids import draws_one_id
 from raftcluster.mail.files import limits, postfix
-from raftcluster.mail.files.content import PREFIX, inflate, is_file_key, is_name, pack, to_key, unpack
+from raftcluster.mail.files.content import PREFIX, inflate, is_file_key, is_name, pack, to_key, unpack, with_text
 from raftcluster.mail.files.source import check_change, prepare
 from raftcluster.mail.files.usage import Use, check_usable, find_uses
 from raftcluster.mail.files.writer import Writer
@@ -202,9 +202,7 @@ class SharedFiles:
         Returns:
             The fields of the version, with `text` in place of the compressed `value`.
         """
-        version = self.get(name, node=node, revision=revision)._asdict()
-        text = unpack(name, version.pop("value"))
-        return {**version, "text": text}
+        return with_text(name, self.get(name, node=node, revision=revision)._asdict())
 
     @draws_one_id
     def remove(self, name: str, *, node: str | None = None, reason: str = "", author: str = "") -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import zlib
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -79,6 +80,12 @@ def unpack(name: str, value: Value) -> str:
     Raises `Rejected` for any other value.
     """
     return clean(name, inflate(name, value))
+
+
+def with_text(name: str, version: Mapping[str, Value]) -> dict[str, Value]:
+    """Return the fields of a stored version, with its `text` in place of the compressed `value`."""
+    fields = {field: value for field, value in version.items() if field != "value"}
+    return {**fields, "text": unpack(name, version["value"])}
 
 
 def inflate(name: str, value: Value) -> bytes:

@@ -59,9 +59,7 @@ class RemoteFiles(ApiPart):
 
     def read(self, name: str, *, node: str | None = None, revision: int | None = None) -> dict[str, Value]:
         """Like `get`, but return the `text` instead of the compressed `value`."""
-        version = dict(self.get(name, node=node, revision=revision))
-        text = content.unpack(name, version.pop("value"))
-        return {**version, "text": text}
+        return content.with_text(name, self.get(name, node=node, revision=revision))
 
     @CALLS.declared("files.remove", right="change")
     @draws_one_id
