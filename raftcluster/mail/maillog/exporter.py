@@ -143,10 +143,9 @@ class Exporter(Background):
         """Close the connection gracefully, save the position and stop the thread. Idempotent."""
         self._closed.set()
         self._changed.set()
-        self._wake.set()
         if (sock := self._connecting_socket) is not None:
             sockets.abort(sock)
-        self.join()
+        super().close()
         self._job.close()
 
     # --- the thread

@@ -234,11 +234,9 @@ class MergedLog:
 
     def _new_entries(self) -> Iterator[_Line]:
         for channel in self._channels.values():
-            try:
+            with contextlib.suppress(Empty):
                 while True:
                     yield from channel.get_nowait() or ()
-            except Empty:
-                pass
 
     # --- a node's thread
 
