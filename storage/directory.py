@@ -42,6 +42,7 @@ from typing import Any, BinaryIO, Final
 
 from raftcluster.errors import DataVersion, MissingPrivilege, StorageFailed, StorageFull, StorageRefusal
 from raftcluster.internal import failpoints
+from raftcluster.internal.closing import closed_on_error
 from raftcluster.internal.system import forks
 from raftcluster.internal.system.directory_owner import as_caller, caller_identity, may_read
 from raftcluster.internal.system.file_status import exists, is_dir, is_file
@@ -127,7 +128,7 @@ class DataDirectory:
             # Check before locking: not even the lock file may go into a directory with other content.
             _check_unused(root)
             directory = cls(root, _take_lock(root))
-            try:
+            with closed_on_error(directory):
                 _check_unused(root)  # Another process may have created it in the meantime.
                 for folder in _FOLDERS:
                     (root / folder).mkdir(mode=0o700, exist_ok=True)
@@ -137,9 +138,6 @@ class DataDirectory:
                 for folder_made in (root, *map(Path, directory.read_before().get("made", []))):
                     with as_caller():  # The owner may not be allowed to list the folders above.
                         sync_directory(folder_made.parent)
-            except BaseException:
-                directory.close()
-                raise
             return directory
 
     @classmethod
@@ -169,12 +167,9 @@ class DataDirectory:
             if not exists(root / "VERSION"):
                 return cls.create(root)
             directory = cls.open(root)
-            try:
+            with closed_on_error(directory):
                 if not unfinished(root) and not _is_new(root):
                     raise _exists_error(root)
-            except BaseException:
-                directory.close()
-                raise
             return directory
 
     @classmethod

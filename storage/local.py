@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftcluster.errors import Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.closing import closed_on_error
 from raftcluster.internal.system.file_status import exists
 from raftcluster.storage.environment import Environment
 
@@ -88,9 +89,6 @@ class LocalStore:
             raise Unavailable("the node is closed", subject=str(self._path))
         if self._opened is None:
             environment = Environment(self._path, limits.LOCAL_MAP_BYTES)
-            try:
+            with closed_on_error(environment):
                 self._opened = environment, environment.database(VALUES)
-            except BaseException:
-                environment.close()
-                raise
         return self._opened

@@ -41,6 +41,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftcluster.errors import RaftclusterError, Rejected, StorageFull, StorageRefusal, Unavailable
 from raftcluster.internal import failpoints, limits
+from raftcluster.internal.closing import closed_on_error
 from raftcluster.internal.reporting.loggers import get_logger
 from raftcluster.internal.waiting.queues import get_within
 from raftcluster.storage import disk, key_files, runs
@@ -177,16 +178,13 @@ class LmdbTableStore:
         self._sweep_pace = SweepPace(bounds.slice_keys, self._opened_at)
         self._warm_up_pace = WarmUpPace()
         self._key_files = key_files.KeyFiles(path)
-        try:
+        with closed_on_error(env):
             env.database(CHECKPOINT)
             self._state = self._load_state(env)
             self._key_files.remove_others(self._state)
             self._preloader = Preloader(path / DATA)
             self._filter_builder = FilterBuilder(self._state, bounds)
             self._view = self._begin_view()
-        except BaseException:
-            env.close()
-            raise
         self._writer.start()
 
     @property

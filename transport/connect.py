@@ -7,13 +7,13 @@ The `origin` argument is the preferred source host, which is normally the host t
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
 from raftcluster.errors import FrameError, LinkRefused, Rejected, Unavailable
 from raftcluster.internal import limits
+from raftcluster.internal.closing import closed_on_error
 from raftcluster.transport import certificates, handshake, sockets, tls
 from raftcluster.transport.handshake import JOIN, RAFT
 from raftcluster.transport.ports import Address, Peer
@@ -84,7 +84,7 @@ def _dial_member(
     node_id = peer.node_id
     credentials = trust.credentials
     stream = Stream(sockets.dial(peer.address, deadline, on_socket, origin, resolve), credentials.client_channel())
-    with _closed_on_error(stream):
+    with closed_on_error(stream):
         stream.handshake(deadline)
         certificate = credentials.verify(stream.channel)
         if certificate is None:
@@ -128,7 +128,7 @@ def dial_untrusted(
     `LinkRefused`, `FrameError`, or `Rejected` for an invalid certificate.
     """
     stream = _dial(address, origin, tls.unverified(), on_connecting, resolve)
-    with _closed_on_error(stream):
+    with closed_on_error(stream):
         if not isinstance(stream.greeting["root"], bytes):
             raise Refused(
                 "hello", f"{sockets.text(address)} did not send a root certificate", subject=sockets.text(address)
@@ -144,7 +144,7 @@ def dial_any_cluster(address: Address, origin: str = "") -> Stream:
     Our hello echoes the cluster and product that the other node states. Raises the same errors as `dial_untrusted`.
     """
     stream = _dial(address, origin, tls.unverified())
-    with _closed_on_error(stream):
+    with closed_on_error(stream):
         about = {name: stream.greeting.get(name) for name in ("product", "schema")}
         _exchange_hellos(stream, stream.greeting.get("cluster"), about)
     return stream
@@ -165,7 +165,7 @@ def dial_rooted(
     member that asks for readmission turns `check_dates` off. Raises the same errors as `dial_untrusted`.
     """
     stream = _dial(address, origin, tls.rooted(root, check_dates=check_dates), resolve=resolve)
-    with _closed_on_error(stream):
+    with closed_on_error(stream):
         try:
             assert stream.peer_certificate is not None, "TLS has required one"
             subject = certificates.verify_leaf(stream.peer_certificate, root, check_dates=check_dates)
@@ -198,7 +198,7 @@ def _dial(
             remedy += f" Its firewall must allow {sources}, from which this host connects: invite NAME --address"
         raise Unavailable(f"cannot reach {where}: {error}", subject=where, remedy=remedy) from error
     stream = Stream(sock, channel)
-    with _closed_on_error(stream):
+    with closed_on_error(stream):
         try:
             stream.handshake(deadline)
         except OSError as error:
@@ -220,12 +220,3 @@ def _exchange_hellos(stream: Stream, cluster_id: str, about: Mapping[str, Any]) 
     handshake.check_hello(ours, stream.greeting, (JOIN,))
     stream.send(ours)
     handshake.check_hello(ours, stream.receive(limits.HANDSHAKE_SECONDS), (JOIN,))
-
-
-@contextmanager
-def _closed_on_error(stream: Stream) -> Iterator[None]:
-    try:
-        yield
-    except BaseException:
-        stream.close()
-        raise

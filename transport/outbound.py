@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from raftcluster.errors import Unavailable
+from raftcluster.internal.closing import closed_on_error
 from raftcluster.transport import sockets, tls
 from raftcluster.transport.ports import Address
 from raftcluster.transport.sockets import Socket
@@ -114,12 +115,9 @@ def dial(
     deadline = time.monotonic() + seconds
     sock = sockets.dial_external(address, kind == "udp", deadline, on_socket)
     if kind == "tls":
-        try:
+        with closed_on_error(sock):
             sock.settimeout(max(0.001, deadline - time.monotonic()))
             sock = tls.connect_external(sock, name, files, on_socket)
-        except BaseException:
-            sock.close()
-            raise
     return Outbound(sock)
 
 

@@ -33,6 +33,7 @@ from functools import cached_property
 from typing import Final
 
 from raftcluster.errors import RaftclusterError, Rejected
+from raftcluster.internal.closing import closed_on_error
 from raftcluster.transport import certificates
 from raftcluster.transport.memory_file import memory_file
 from raftcluster.transport.ports import Identity, SubjectId
@@ -218,12 +219,9 @@ def connect_external(
     if certificate:
         context.load_cert_chain(certificate, key or None, password="")  # A password prompt would hang forever.
     secured = context.wrap_socket(sock, server_hostname=name, do_handshake_on_connect=False)
-    try:
+    with closed_on_error(secured):
         on_socket(secured)
         secured.do_handshake()
-    except BaseException:
-        secured.close()
-        raise
     return secured
 
 

@@ -1,6 +1,12 @@
-"""A base class for objects that are closed at the end of a `with` block."""
+"""Context managers that close something at the end of a `with` block."""
 
-from typing import TYPE_CHECKING, Self
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Protocol, Self
+
+
+class _Closable(Protocol):
+    def close(self) -> None: ...
 
 
 class Closing:
@@ -15,3 +21,13 @@ class Closing:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+@contextmanager
+def closed_on_error(resource: _Closable) -> Iterator[None]:
+    """Close `resource` if the block raises anything, even `KeyboardInterrupt`. Otherwise leave it open."""
+    try:
+        yield
+    except BaseException:
+        resource.close()
+        raise

@@ -23,6 +23,7 @@ from raftcluster.events.system_log import SystemLog
 from raftcluster.extension import Extension
 from raftcluster.internal import limits
 from raftcluster.internal.arguments import invalid
+from raftcluster.internal.closing import closed_on_error
 from raftcluster.internal.concurrency.threads import ThreadPool
 from raftcluster.internal.host import PRODUCT
 from raftcluster.internal.reporting.log_queue import process_queue
@@ -125,7 +126,7 @@ class Cluster:
         self._workers: dict[int, Worker] = {}
         self._servers: dict[int, WorkerServer] = {}
         self._undo = ExitStack()
-        try:
+        with closed_on_error(self):
             self._temporary = Path(self._undo.enter_context(tempfile.TemporaryDirectory(prefix="raftcluster-")))
             self._directory = self._temporary if directory is None else Path(directory)
             self._ports = self._reserve_ports(size)
@@ -133,9 +134,6 @@ class Cluster:
             with process_queue().testing():  # The many records of forming must not use up the time of the test.
                 self._form()
             self._undo.enter_context(process_queue().testing())
-        except BaseException:
-            self.close()
-            raise
 
     def __repr__(self) -> str:
         return f"<Cluster: {len(self._nodes)} of {len(self._machines)} nodes running>"

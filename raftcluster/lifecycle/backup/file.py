@@ -41,7 +41,7 @@ from raftcluster.errors import (
     StorageFull,
 )
 from raftcluster.internal import limits
-from raftcluster.internal.closing import Closing
+from raftcluster.internal.closing import Closing, closed_on_error
 from raftcluster.internal.system.directory_owner import as_caller
 from raftcluster.membership.state.records import SCHEMA, Member
 from raftcluster.migration import schemas_after
@@ -365,11 +365,8 @@ class BackupReader(Closing):
             self.bytes = os.fstat(self._file.fileno()).st_size
         except OSError as error:
             raise _refusal(Path(path), error) from error
-        try:
+        with closed_on_error(self._file):
             self._read_header()
-        except BaseException:
-            self._file.close()
-            raise
 
     def close(self) -> None:
         self._file.close()
