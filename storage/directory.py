@@ -42,7 +42,7 @@ from typing import Any, BinaryIO, Final
 
 from raftcluster.errors import DataVersion, MissingPrivilege, StorageFailed, StorageFull, StorageRefusal
 from raftcluster.internal import failpoints
-from raftcluster.internal.closing import closed_on_error
+from raftcluster.internal.closing import closed_on_error, open_descriptor
 from raftcluster.internal.system import forks
 from raftcluster.internal.system.directory_owner import as_caller, caller_identity, may_read
 from raftcluster.internal.system.file_status import exists, is_dir, is_file
@@ -512,11 +512,8 @@ def _take_lock(root: Path) -> int:
 
 def sync_directory(folder: Path) -> None:
     """Fsync `folder`, so that file creations, renames and removals in it are durable. Raises `OSError`."""
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
+    with open_descriptor(folder, os.O_RDONLY | os.O_DIRECTORY) as descriptor:
         os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 @contextlib.contextmanager

@@ -15,6 +15,7 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
+from raftcluster.internal.closing import open_descriptor
 from raftcluster.storage.directory import refusals, replace_file
 from raftcluster.storage.segment import SECTOR
 
@@ -48,12 +49,9 @@ class SectorFile:
         self._stored = padded
 
     def _overwrite(self, data: bytes) -> None:
-        descriptor = os.open(self._path, os.O_WRONLY | os.O_DSYNC | os.O_CLOEXEC | os.O_NOFOLLOW)
-        try:
+        with open_descriptor(self._path, os.O_WRONLY | os.O_DSYNC | os.O_NOFOLLOW) as descriptor:
             if os.write(descriptor, data) < len(data):
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        finally:
-            os.close(descriptor)
 
 
 def _padded(part: bytes) -> bytes:

@@ -1,5 +1,6 @@
 """Context managers that close something at the end of a `with` block."""
 
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Protocol, Self
@@ -31,3 +32,16 @@ def closed_on_error(resource: _Closable) -> Iterator[None]:
     except BaseException:
         resource.close()
         raise
+
+
+@contextmanager
+def open_descriptor(path: str | os.PathLike[str], flags: int, parent: int | None = None) -> Iterator[int]:
+    """Open an existing file or folder, and close its descriptor after the block. Raises `OSError`.
+
+    `parent` is the descriptor of the folder in which a relative `path` begins.
+    """
+    descriptor = os.open(path, flags | os.O_CLOEXEC, dir_fd=parent)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)

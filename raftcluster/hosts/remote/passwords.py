@@ -10,12 +10,14 @@ import shlex
 import tempfile
 import threading
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, Self
 
 from raftcluster.errors import MissingPrivilege, Refusal
 from raftcluster.hosts.remote.shell import SECONDS, CommandResult, RunningCommand, Shell
 from raftcluster.hosts.script_files import read_script
+from raftcluster.internal.closing import open_descriptor
 
 _ACCESS: Final = read_script("root_access.sh")
 
@@ -53,14 +55,10 @@ class Askpass:
 
     def _write(self) -> None:
         while not self._closed:
-            writer = os.open(self._pipe, os.O_WRONLY)
-            try:
+            # The reader may close the pipe before the answer is written.
+            with open_descriptor(self._pipe, os.O_WRONLY) as writer, suppress(BrokenPipeError):
                 if not self._closed:
                     os.write(writer, self._answer)
-            except BrokenPipeError:  # the reader has closed the pipe
-                continue
-            finally:
-                os.close(writer)
 
 
 def _executable_directory() -> str:

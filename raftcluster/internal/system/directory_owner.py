@@ -26,6 +26,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftcluster.errors import StorageRefusal
+from raftcluster.internal.closing import open_descriptor
 from raftcluster.internal.system.volumes import SYSTEM_NAMES, mount_points
 
 _NO_GROUP: Final = 65_534
@@ -151,7 +152,7 @@ def hand_over(directory: Path) -> None:
     """Give the files that root has left in another user's data directory to that user, as the service's start does."""
     if (owner := _owner(directory)) is None:
         return
-    with suppress(OSError), _opened(directory, os.O_DIRECTORY) as top:
+    with suppress(OSError), open_descriptor(directory, os.O_DIRECTORY) as top:
         if os.fstat(top).st_uid != owner.st_uid and not _is_shared(os.fstat(top)):  # The path leads elsewhere by now.
             return
         if not _is_data_directory(set(os.listdir(top)).difference(SYSTEM_NAMES)):
@@ -161,7 +162,7 @@ def hand_over(directory: Path) -> None:
             folders[:] = set(folders).difference(SYSTEM_NAMES)
             for name in {*folders, *files}.difference(SYSTEM_NAMES):
                 # The descriptor pins the file, whose name the owner can give to another one at any time.
-                with suppress(OSError), _opened(name, os.O_PATH | os.O_NOFOLLOW, parent) as entry:
+                with suppress(OSError), open_descriptor(name, os.O_PATH | os.O_NOFOLLOW, parent) as entry:
                     found = os.fstat(entry)
                     if found.st_uid != owner.st_uid and os.readlink(f"/proc/self/fd/{entry}") in mounts:
                         folders[:] = [each for each in folders if each != name]
@@ -218,8 +219,8 @@ def _find_node_folder(directory: Path) -> os.stat_result | None:
     for name, pattern in _SIGNS_OF_A_NODE.items():
         with (
             suppress(OSError),
-            _opened(directory, os.O_DIRECTORY) as top,
-            _opened(name, os.O_DIRECTORY | os.O_NOFOLLOW, top) as folder,
+            open_descriptor(directory, os.O_DIRECTORY) as top,
+            open_descriptor(name, os.O_DIRECTORY | os.O_NOFOLLOW, top) as folder,
         ):
             found = os.fstat(folder)
             is_candidate = name == "certificates" if found.st_uid == 0 else _is_shared(os.fstat(top))
@@ -308,12 +309,3 @@ def _keep_right_to_read() -> None:
         if libc.capset(header, sets) == 0:
             return
     raise PermissionError("this process lacks CAP_DAC_READ_SEARCH")
-
-
-@contextmanager
-def _opened(path: str | Path, flags: int, parent: int | None = None) -> Iterator[int]:
-    descriptor = os.open(path, flags | os.O_CLOEXEC, dir_fd=parent)
-    try:
-        yield descriptor
-    finally:
-        os.close(descriptor)

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from raftcluster.internal import limits
+from raftcluster.internal.closing import open_descriptor
 from raftcluster.internal.concurrency.background import Background
 from raftcluster.internal.reporting.loggers import get_logger
 
@@ -61,13 +62,10 @@ class DiskWatch(Background):
         change = os.utime if self._probes % PROBES_PER_WRITE == 0 else self._wait_while_frozen
         try:
             self._began = time.monotonic()
-            descriptor = os.open(self._file, os.O_RDONLY | os.O_CLOEXEC)
-            try:
+            with open_descriptor(self._file, os.O_RDONLY) as descriptor:
                 for call in (self._read_space, change, os.fsync):
                     self._began = time.monotonic()
                     call(descriptor)
-            finally:
-                os.close(descriptor)
         except OSError as error:  # Reporting a failing disk is left to the stores.
             log.debug("the disk was not probed: %s", error)
         finally:
