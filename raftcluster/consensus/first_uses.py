@@ -18,6 +18,7 @@ from raftcluster.consensus.capabilities import has_methods
 from raftcluster.consensus.operations import Operation, Ring, decode_operation, entry_operations, split_ids
 from raftcluster.errors import Rejected
 from raftcluster.internal import limits
+from raftcluster.internal.machines.machine_parts import rejected
 from raftcluster.machine import StateMachine
 
 ID_REUSED: Final = "id-reused"
@@ -99,13 +100,12 @@ class FirstUses:
         is_other_method = present.method and first.method and present.method != first.method
         if present.machine == first.machine and not is_other_method:
             return None
-        error = Rejected(
+        return rejected(
+            ID_REUSED,
             f"the request id of {present} was already used for {first}",
             subject="request id",
             remedy="make the same calls in the same order in each attempt, and use a different id for other work",
         )
-        error.code = ID_REUSED
-        return error
 
     def _first_use(self, ident: bytes) -> _Use | None:
         command = self._entries.get(self._ring.index_of(ident))
