@@ -79,11 +79,7 @@ def listen(address: Address, option: str = "--listen") -> Socket:
     try:
         family, kind, protocol, resolved = _resolve(address, socket.AI_PASSIVE)[0]
     except OSError as error:
-        raise AddressInUse(
-            f"cannot listen at {where}: {error}",
-            subject=where,
-            remedy=f"specify an address of this host, or 0.0.0.0, with {option}",
-        ) from error
+        raise _unusable_address(where, str(error), option) from error
     listener = socket.socket(family, kind, protocol)
     forks.release(listener.fileno())
     try:
@@ -384,8 +380,12 @@ def _cannot_listen(error: OSError, where: str, option: str) -> AddressInUse | Mi
             subject=where,
             remedy="stop it (`ss -ltnp` shows it), or use another port",
         )
+    return _unusable_address(where, error.strerror, option)
+
+
+def _unusable_address(where: str, reason: str | None, option: str) -> AddressInUse:
     return AddressInUse(
-        f"cannot listen at {where}: {error.strerror}",
+        f"cannot listen at {where}: {reason}",
         subject=where,
         remedy=f"specify an address of this host, or 0.0.0.0, with {option}",
     )
