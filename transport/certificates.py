@@ -96,7 +96,7 @@ def sign(key_pem: bytes, message: bytes) -> bytes:
 
 def verify(certificate_pem: bytes, message: bytes, signature: bytes) -> None:
     """Verify a signature against a certificate's public key. Raises `Rejected`."""
-    _verify(_require_p256(_parse_certificate(certificate_pem).public_key()), message, signature)
+    _verify(_certified_key(certificate_pem), message, signature)
 
 
 def public_key(key_pem: bytes) -> bytes:
@@ -120,9 +120,7 @@ def verify_key(public: bytes, message: bytes, signature: bytes) -> None:
 
 def key_matches(key_pem: bytes, certificate_pem: bytes) -> bool:
     """Return True if the certificate was issued for this private key."""
-    return _public_der(_parse_key(key_pem).public_key()) == _public_der(
-        _require_p256(_parse_certificate(certificate_pem).public_key())
-    )
+    return public_key(key_pem) == _public_der(_certified_key(certificate_pem))
 
 
 # --- requests
@@ -150,7 +148,7 @@ def request_fingerprint(request_pem: bytes) -> bytes:
 
 def fingerprint(certificate_pem: bytes) -> bytes:
     """Return the certificate's pin, which is the SHA-256 of its public key (SubjectPublicKeyInfo, DER)."""
-    return key_fingerprint(_public_der(_require_p256(_parse_certificate(certificate_pem).public_key())))
+    return key_fingerprint(_public_der(_certified_key(certificate_pem)))
 
 
 def certificate_hash(certificate_pem: bytes) -> bytes:
@@ -222,7 +220,7 @@ def verify_leaf(
 
 def verify_manifest(root_pem: bytes, manifest: bytes, signature: bytes) -> None:
     """Verify the root's signature over a manifest. Raises `Rejected`."""
-    _verify(_require_p256(_parse_certificate(root_pem).public_key()), MANIFEST_CONTEXT + manifest, signature)
+    _verify(_certified_key(root_pem), MANIFEST_CONTEXT + manifest, signature)
 
 
 def issue(
@@ -413,6 +411,10 @@ def _require_p256(key: object) -> ec.EllipticCurvePublicKey:
     if not isinstance(key, ec.EllipticCurvePublicKey) or key.curve.name != "secp256r1":
         raise Rejected("not an EC P-256 public key", subject="key", remedy="only keys made by raftcluster are used")
     return key
+
+
+def _certified_key(certificate_pem: bytes) -> ec.EllipticCurvePublicKey:
+    return _require_p256(_parse_certificate(certificate_pem).public_key())
 
 
 def _public_der(key: ec.EllipticCurvePublicKey) -> bytes:
