@@ -10,17 +10,20 @@ import pytest
 from tests.support import checkout
 
 PACKAGES = ("raftcluster", "cli", "storage", "transport")
-MAKERS = ("Thread", "Timer", "start_new_thread")
+MAKERS = ("Thread", "Timer", "start_new_thread", "start_without_context")
 STOPS_NODE = "Its failure stops the node."
 ONE_REQUEST = "It serves one request, and the next request gets a new thread."
 BY_HAND = [
     ("raftcluster/internal/reporting/log_queue.py", "It writes the log itself, and belongs to no node."),
+    ("raftcluster/internal/reporting/log_queue.py", "It writes one message to standard error, as a last resort."),
     ("raftcluster/consensus/runtime.py", STOPS_NODE),
     ("raftcluster/consensus/snapshot_fetcher.py", "A node that gets no copy has the alarm `catching-up`."),
     ("raftcluster/hosts/remote/passwords.py", ONE_REQUEST),
     ("raftcluster/internal/waiting/call_threads.py", "The task that waits gets the error."),
+    ("raftcluster/internal/concurrency/context_variables.py", "Each caller of `start_without_context` has a row."),
     ("raftcluster/internal/concurrency/supervision.py", "This makes the supervised threads."),
     ("raftcluster/internal/concurrency/threads.py", "The future has the error, which its caller raises or logs."),
+    ("raftcluster/internal/concurrency/threads.py", "Likewise for each call that a pool's thread runs."),
     ("raftcluster/leases/holder.py", "The holder is told that the lease is lost."),
     ("raftcluster/lifecycle/destruction.py", "It closes the node, and the next start finishes its work."),
     ("raftcluster/mail/maillog/merge.py", ONE_REQUEST),
