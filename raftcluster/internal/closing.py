@@ -24,14 +24,21 @@ class Closing:
         self.close()
 
 
-@contextmanager
-def closed_on_error(resource: _Closable) -> Iterator[None]:
-    """Close `resource` if the block raises anything, even `KeyboardInterrupt`. Otherwise leave it open."""
-    try:
-        yield
-    except BaseException:
-        resource.close()
-        raise
+class closed_on_error:  # noqa: N801 - It is used like `contextlib.closing`.
+    """Closes `resource` if the block raises anything, even `KeyboardInterrupt`, and otherwise leaves it open.
+
+    This is a class because `contextmanager` assigns to an exception's traceback, which fails for a frozen dataclass.
+    """
+
+    def __init__(self, resource: _Closable) -> None:
+        self._resource = resource
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if kind is not None:
+            self._resource.close()
 
 
 @contextmanager

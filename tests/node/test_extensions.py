@@ -161,6 +161,19 @@ def test_extensions_are_closed_if_any_lifecycle_hook_fails(directory: Path, fail
     Node.open(directory, extensions=[first]).close()  # The directory, the port and the instance are free again.
 
 
+def test_immutable_error_of_wait_ready_reaches_the_caller(directory: Path) -> None:
+    @dataclass(frozen=True)
+    class NotLicensedError(Exception):
+        reason: str
+
+    class Licensed(MinimalExtension):
+        def wait_ready(self, seconds: float) -> None:
+            raise NotLicensedError("expired")
+
+    with pytest.raises(NotLicensedError):
+        Node.open(directory, extensions=[Licensed])
+
+
 def test_extensions_start_in_order_and_stop_in_reverse_order(directory: Path) -> None:
     steps: list[str] = []
     with serve(directory, Recording("a", steps), Recording("b", steps)):
