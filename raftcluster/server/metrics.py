@@ -9,7 +9,7 @@ from typing import Any, Literal
 from raftcluster.extension import Histogram
 from raftcluster.node.alarms.health import NodeHealth
 from raftcluster.node.node import CoreNode
-from raftcluster.server.web.readiness import obstacle
+from raftcluster.server.web.readiness import unready_reason
 from raftcluster.status import NodeStatus, has_leader
 
 Sample = tuple[str, dict[str, str], float]
@@ -37,7 +37,7 @@ def _of_node(node: CoreNode, status: NodeStatus) -> Iterator[Family]:
     yield _metric("build_info", "The program that runs the node.", product, "product")
     yield _metric("health", "The result of raftcluster health: 0 ok, 1 warning, 2 critical.", health.exit_code)
     yield _metric("alarm", "1 for each current alarm of the cluster.", alarms, "alarm", "subject", "level")
-    yield _metric("ready", "1 if /ready succeeds.", not obstacle(status))
+    yield _metric("ready", "1 if /ready succeeds.", not unready_reason(status))
     yield _metric("has_leader", "1 if the node is the leader or is linked to it.", has_leader(status))
     yield _metric("is_leader", "1 if the node is the leader.", status["role"] == "leader")
     yield _metric("term", "The Raft term, which rises with each election.", status["term"])

@@ -26,7 +26,7 @@ from raftcluster.internal import limits
 from raftcluster.lifecycle.forming import empty_host, inviter, protocol
 from raftcluster.membership.joining import join
 from raftcluster.membership.trust import recovery_statement
-from raftcluster.server.web.readiness import obstacle
+from raftcluster.server.web.readiness import unready_reason
 from raftcluster.transport.connect import dial_any_cluster
 from raftcluster.transport.handshake import ROSTER
 from raftcluster.transport.stream import Stream
@@ -81,7 +81,7 @@ class Hosts:
                 nodes = [each.node for each in self.services.values()]
                 ids = sorted(node.id for node in nodes)
                 states = (node.status() for node in nodes)  # Lazily, because a status is expensive.
-                if all(each["voters"] == ids and not each["forming"] and not obstacle(each) for each in states):
+                if all(each["voters"] == ids and not each["forming"] and not unready_reason(each) for each in states):
                     return {node.cluster_id for node in nodes}
             return set()
 
@@ -162,7 +162,7 @@ def test_bootstrap_waits_for_an_observer_only_if_it_has_cluster_data(hosts: Host
     def is_observing() -> bool:
         with suppress(AttributeError, Unavailable):  # The service has no node yet.
             status = hosts.services[2].node.status()
-            return status["role"] == "observer" and not obstacle(status)
+            return status["role"] == "observer" and not unready_reason(status)
         return False
 
     eventually(is_observing, what="mx2 is a ready observer")
@@ -331,7 +331,7 @@ def test_join_requires_a_peer_list_entry_and_the_shared_secret(hosts: Hosts, mon
         with pytest.raises(Rejected, match="the secrets differ"):
             ask("mx2", asker=hosts.roster(2, SECRET[::-1]))
         assert node.tokens.list() == []
-        assert obstacle(node.status()) == "the cluster is forming"
+        assert unready_reason(node.status()) == "the cluster is forming"
         alarm = eventually(
             lambda: "no vote of mx2, mx3" in (text := node.status()["alarms"].get("forming", "")) and text
         )

@@ -14,7 +14,7 @@ from raftcluster.lifecycle import machine_watch
 from raftcluster.lifecycle.stopped_host import explain
 from raftcluster.mail.maillog import files
 from raftcluster.node.alarms import disk_watch, monitor, progress
-from raftcluster.server.web.readiness import obstacle
+from raftcluster.server.web.readiness import unready_reason
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 
@@ -56,7 +56,7 @@ def test_idle_node_reports_a_hanging_disk_without_blocking(node, monkeypatch):
         patch.setattr(limits, "DISK_HANG_SECONDS", 0.1)
         try:
             assert wait_for_health_text(node, "the disk of mx0 is not responding").level == "critical"
-            assert obstacle(node.status()) == "the disk does not take writes"
+            assert unready_reason(node.status()) == "the disk does not take writes"
         finally:
             thawed.set()
     wait_for_health_text(node, "RAFTCLUSTER OK")
@@ -68,8 +68,8 @@ def test_node_is_unhealthy_while_greylist_checks_keep_timing_out(node, monkeypat
         patch.setattr(node._replica, "_route", lambda: None)
         eventually(lambda: check(node, deadline=0.05).degraded and health(node).level == "critical")
         assert "without the cluster" in health(node).summary
-        assert obstacle(node.status()) == "checks are answered without the cluster"
-    eventually(lambda: not check(node).degraded and health(node).level == "ok" and not obstacle(node.status()))
+        assert unready_reason(node.status()) == "checks are answered without the cluster"
+    eventually(lambda: not check(node).degraded and health(node).level == "ok" and not unready_reason(node.status()))
 
 
 def test_training_mode_causes_a_health_warning(node):

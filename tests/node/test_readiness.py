@@ -14,7 +14,7 @@ from raftcluster.consensus.guard import Guard
 from raftcluster.internal import limits
 from raftcluster.node.alarms import fitness, monitor, progress
 from raftcluster.server.web.metrics import scrape
-from raftcluster.server.web.readiness import obstacle
+from raftcluster.server.web.readiness import unready_reason
 from tests.support.clusters import Cluster, join_with_retries
 from tests.support.helpers import eventually, free_ports
 
@@ -33,13 +33,13 @@ def assert_unfit(node: Node) -> None:
     status = node.status()
     metrics = scrape(node, status).decode()
     assert NodeHealth.from_status(status).level != "ok"
-    assert obstacle(status)
+    assert unready_reason(status)
     assert re.search(r"raftcluster_health\{.*\} [12]\.0", metrics)
     assert re.search(r"raftcluster_ready\{.*\} 0\.0", metrics)
 
 
 def is_fit(node: Node) -> bool:
-    return health(node).level == "ok" and not obstacle(node.status())
+    return health(node).level == "ok" and not unready_reason(node.status())
 
 
 def is_degraded(node: Node) -> bool:
@@ -82,7 +82,7 @@ def test_joining_node_is_reported_unhealthy_until_it_catches_up(tmp_path, monkey
             assert_unfit(new)
             eventually(lambda: is_degraded(new) and {"catching-up new", "degraded new"} <= titles(new))
             eventually(lambda: "catching-up new" in titles(leader))
-            eventually(lambda: not obstacle(leader.status()))
+            eventually(lambda: not unready_reason(leader.status()))
             let_catch_up(new)
             eventually(lambda: is_fit(new) and is_fit(leader))
 

@@ -26,7 +26,7 @@ from raftcluster.errors import AddressInUse, Refusal, Rejected
 from raftcluster.server.web import routes as web_routes
 from raftcluster.server.web import server as web_server
 from raftcluster.server.web import tokens
-from raftcluster.server.web.readiness import obstacle
+from raftcluster.server.web.readiness import unready_reason
 from raftcluster.server.web.routes import TOKEN_HEADER
 from tests.support.checkout import ROOT
 from tests.support.clusters import Cluster
@@ -209,7 +209,7 @@ def test_idle_clients_do_not_block_health_probes(web: WebClient) -> None:
 def test_readiness_check_reports_why_the_node_is_not_ready(
     service: Service, change: dict[str, object], reason: str
 ) -> None:
-    assert obstacle(service.node.status() | change) == reason
+    assert unready_reason(service.node.status() | change) == reason
 
 
 @pytest.mark.slow

@@ -6,7 +6,7 @@ from raftcluster.node.alarms.fitness import unfit_reason
 from raftcluster.status import NodeStatus
 
 
-def obstacle(status: NodeStatus) -> str:
+def unready_reason(status: NodeStatus) -> str:
     """Return why this node is not ready, or an empty string. The text is public, so it contains no names.
 
     A node that is unfit (see `unfit_reason`) is not ready. The other reasons, such as being an arbiter, are not faults,

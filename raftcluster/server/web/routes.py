@@ -24,7 +24,7 @@ from raftcluster.node.alarms.health import NodeHealth
 from raftcluster.node.node import CoreNode
 from raftcluster.server.web import desk_links, metrics, tokens
 from raftcluster.server.web.page_files import core_files, part_files
-from raftcluster.server.web.readiness import obstacle
+from raftcluster.server.web.readiness import unready_reason
 from raftcluster.status import NodeStatus
 
 WEB_STATUS_SECONDS: Final = 0.5
@@ -75,8 +75,10 @@ def routes(node: CoreNode, status: Callable[[], NodeStatus]) -> dict[str, Route]
     parts = {each.name: each.page_part() for each in node.extensions}
     found = {
         **core_files(parts),
-        "/live": Route("text/plain", partial(probe, lambda found: obstacle(found) if found["failure"] else "", "live")),
-        "/ready": Route("text/plain", partial(probe, obstacle, "ready")),
+        "/live": Route(
+            "text/plain", partial(probe, lambda found: unready_reason(found) if found["failure"] else "", "live")
+        ),
+        "/ready": Route("text/plain", partial(probe, unready_reason, "ready")),
         "/metrics": Route(metrics.CONTENT_TYPE, scrape.get, (tokens.PAGE, tokens.METRICS)),
         "/overview": Route("application/json", overview.get, (tokens.PAGE,)),
     }

@@ -23,7 +23,7 @@ from raftcluster.mail.quarantine.copies.only_copies import OnlyCopies
 from raftcluster.mail.quarantine.envelope import Envelope
 from raftcluster.mail.quarantine.machine import Tampered
 from raftcluster.mail.quarantine.store import MessageStore
-from raftcluster.server.web.readiness import obstacle
+from raftcluster.server.web.readiness import unready_reason
 from tests.support.clusters import Cluster
 from tests.support.helpers import eventually
 
@@ -74,7 +74,7 @@ def copies_alarm(node: Node) -> str:
 
 
 def wait_until_ready(*nodes: Node) -> None:
-    eventually(lambda: not any(obstacle(node.status()) for node in nodes), what="the hosts are ready")
+    eventually(lambda: not any(unready_reason(node.status()) for node in nodes), what="the hosts are ready")
 
 
 def fail_transfers(monkeypatch: pytest.MonkeyPatch) -> list[int]:
@@ -373,7 +373,9 @@ def test_host_becomes_unready_when_message_replication_falls_behind(
     with monkeypatch.context() as broken:
         fail_transfers(broken)
         ident = hold(cluster[0], "late")
-        eventually(lambda: obstacle(cluster[1].status()) == "held messages left to fetch: 1", what="it is not ready")
+        eventually(
+            lambda: unready_reason(cluster[1].status()) == "held messages left to fetch: 1", what="it is not ready"
+        )
     wait_until_ready(*cluster)
     assert ident in store(cluster[1])
 
@@ -447,7 +449,9 @@ def test_host_with_the_only_copy_of_a_message_raises_an_alarm(
     shutil.rmtree(cluster.path(1) / "quarantine")
     cluster.start(1, quarantine_size=1)
     eventually(lambda: "on this host only: 1" in copies_alarm(cluster[0]), what="the lost copy is noticed")
-    eventually(lambda: obstacle(cluster[1].status()) == "held messages left to fetch: 1", what="a full host lacks it")
+    eventually(
+        lambda: unready_reason(cluster[1].status()) == "held messages left to fetch: 1", what="a full host lacks it"
+    )
     cluster[0].quarantine.discard(ident)
     eventually(lambda: not copies_alarm(cluster[0]), what="the discard ends the alarm")
     wait_until_ready(*cluster)
